@@ -103,7 +103,7 @@ enum Command {
     /// Files in a recovery point, without restoring its disks
     #[command(subcommand)]
     Files(files::Command),
-    /// People who use the console
+    /// Users of the console
     #[command(subcommand)]
     User(user::Command),
     /// Show who did what

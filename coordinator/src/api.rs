@@ -24,7 +24,7 @@ const MAX_MESSAGE: usize = 64 << 20;
 /// Messages queued for a client that reads a stream.
 const STREAM_QUEUE: usize = 64;
 
-/// Proves that this member leads, and waits until it is ready to answer as the leader.
+/// Confirms that this member leads, and waits until it is ready to answer as the leader.
 async fn leading(leader: &Leader) -> Result<(), Status> {
     let term = leader.member().prove().await.map_err(|error| proposal(leader, error))?;
     leader.introduce(term).await;
@@ -65,7 +65,7 @@ fn refused(refusal: &Refusal) -> Status {
 }
 
 /// The leader's address. `None` if this member believes that it leads, because then it has just
-/// failed to prove that.
+/// failed to confirm that.
 fn other_leader(leader: &Leader) -> Option<String> {
     if leader.member().leads().is_some() { None } else { leader.member().leader_address() }
 }

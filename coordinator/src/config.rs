@@ -74,7 +74,7 @@ pub struct Config {
     /// State backups on the storage nodes.
     #[serde(default)]
     pub copies: CopiesConfig,
-    /// Deletion of recovery points and collection of their space.
+    /// Deletion of recovery points and garbage collection.
     #[serde(default)]
     pub retention: RetentionConfig,
     /// The web console and the HTTP API.

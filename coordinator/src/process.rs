@@ -67,7 +67,7 @@ pub async fn run(
     let mut ready = Some(ready);
     loop {
         match run_once(&config, frontend.as_deref(), &mut ready, token.clone()).await {
-            // The next start begins with an empty database, and the other members fill it.
+            // The next start begins with an empty database, and catches up with the other members.
             Err(CoordinatorError::Raft(StartError::Contradicted)) => {}
             ended => return ended,
         }

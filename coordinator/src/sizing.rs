@@ -1,6 +1,6 @@
 //! What benchmarks need of the coordinator. `outrider bench coordinator` measures what a state of a
 //! given size costs: the state is generated, because a year of commits would take a year. `outrider
-//! bench year` removes recovery points and collects their space as the leader does. In both, the
+//! bench year` removes recovery points and collects garbage as the leader does. In both, the
 //! same code decides that serves real states.
 
 use std::time::{Duration, Instant};
@@ -149,7 +149,7 @@ pub fn expired(taken_ms: &[u64], rule: RetentionRule) -> Vec<bool> {
     verdicts.into_iter().map(|verdict| verdict == RetentionVerdict::Expire).collect()
 }
 
-/// Time between two collections of space while only retention removes points. The last one `waited`
+/// Time between two GC runs while only retention removes points. The last one `waited`
 /// and found `garbage` bytes in a store of `stored` bytes.
 #[must_use]
 pub fn collection_interval(waited: Duration, garbage: u64, stored: u64) -> Duration {

@@ -63,7 +63,7 @@ fn named_group(name: &str) -> rpc::CreateGroupRequest {
 }
 
 /// Two of three members have a change. One loses its disk, the other is away, and the third never
-/// had it. The first and the third are a majority, but must not continue without the change.
+/// had it. The first and the third are a quorum, but must not continue without the change.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_that_lost_its_disk_outvotes_nobody_who_knows_more() {
     let mut fabric = Fabric::start(3).await;
@@ -161,8 +161,8 @@ async fn two_vms_of_one_name_are_distinguished_by_key() {
     fabric.shutdown().await;
 }
 
-/// Covers the whole protocol: group, run, lease, duty, refused and accepted commit, binding, end,
-/// restore, restart.
+/// Covers the whole protocol: group, run, lease, cleanup task, refused and accepted commit,
+/// binding, end, restore, restart.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_backup_is_committed_by_receipts_only_and_survives_a_restart_from_disk() {
     let mut fabric = Fabric::start(3).await;

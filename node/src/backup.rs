@@ -1,10 +1,10 @@
 //! A backup, divided into phases.
 //!
 //! ```text
-//! ask -> clear orphans -> pre-backup hook -> precheck -> duty recorded -> checkpoint created -> named -> duty: created
+//! ask -> clear orphans -> pre-backup hook -> precheck -> cleanup task recorded -> checkpoint created -> named -> task: created
 //!     -> configuration, disks, changes (journalled once) -> pipeline -> manifest -> root -> commit
-//!     -> converting (journalled) -> convert -> duty: converted -> bind -> remove the older reference point
-//!     -> verify that the host is clean -> duty: done -> post-backup hook -> finish
+//!     -> converting (journalled) -> convert -> task: converted -> bind -> remove the older reference point
+//!     -> verify that the host is clean -> task: done -> post-backup hook -> finish
 //! ```
 //! A later attempt (with a new lease, after a crash or a move) asks the coordinator first and
 //! continues from there:
@@ -12,10 +12,10 @@
 //! | state found | action |
 //! | --- | --- |
 //! | the job has committed | does the hand-over only |
-//! | the duty's checkpoint exists and the journal covers it | adopts both, and reads only the missing parts |
+//! | the cleanup task's checkpoint exists and the journal covers it | adopts both, and reads only the missing parts |
 //! | the checkpoint exists, the journal does not cover it | removes it (nothing was read) and starts over |
 //! | the checkpoint is lost, change tracking continues | makes a new one, reuses unchanged data (`reuse_after_loss`) |
-//! | the checkpoint is lost | starts over with a new checkpoint and a new duty; the old journal is void |
+//! | the checkpoint is lost | starts over with a new checkpoint and a new cleanup task; the old journal is void |
 //!
 //! While the host's bandwidth window pauses backups, no checkpoint is made. When the backup window of the
 //! group closes, the attempt removes its checkpoint and fails with [`JobError::HoursOver`].
@@ -24,7 +24,7 @@
 //! | --- | --- |
 //! | `hooks` | the pre- and post-backup hooks |
 //! | [`precheck`], [`consistency`] | what prevents a checkpoint, and how it is taken (pure) |
-//! | `checkpoint` | prechecks, the duty, the checkpoint and its name |
+//! | `checkpoint` | prechecks, the cleanup task, the checkpoint and its name |
 //! | `base` | the base rule: which recovery point an incremental may build on (pure) |
 //! | `capture` | disks, changes and configuration: the input of the pipeline |
 //! | `config` | configuration sets of checkpoints, saved states included |
@@ -95,7 +95,7 @@ impl BackupAttempt<'_> {
     }
 }
 
-/// A checkpoint to read from, with the duty that covers it.
+/// A checkpoint to read from, with the cleanup task that covers it.
 struct OpenCheckpoint {
     checkpoint: Checkpoint,
     duty: rpc::Duty,
@@ -340,7 +340,7 @@ async fn gone(context: &JobContext, vm: &VmKey, checkpoint: &Checkpoint) -> Opti
     }
 }
 
-/// The checkpoint of an open duty of this job, if it exists and the journal covers it.
+/// The checkpoint of an open cleanup task of this job, if it exists and the journal covers it.
 async fn adoptable(
     context: &JobContext,
     vm: &VmKey,

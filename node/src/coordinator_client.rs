@@ -49,9 +49,9 @@ pub enum CoordinatorError {
 /// The calls of a job. Each is idempotent, so it can be repeated when its outcome is unknown.
 #[async_trait]
 pub trait Coordinator: Send + Sync + 'static {
-    /// Records a duty, before the checkpoint is created.
+    /// Records a cleanup task, before the checkpoint is created.
     async fn record_duty(&self, request: RecordDutyRequest) -> Result<Duty, CoordinatorError>;
-    /// Reports the new state of a duty.
+    /// Reports the new state of a cleanup task.
     async fn update_duty(&self, request: UpdateDutyRequest) -> Result<Duty, CoordinatorError>;
     /// Replaces many claims with one.
     async fn fold_claims(

@@ -238,7 +238,7 @@ pub struct MemoryCoordinator {
 /// The coordinator's state.
 #[derive(Debug, Clone, Default)]
 pub struct CoordinatorState {
-    /// All duties.
+    /// All cleanup tasks.
     pub duties: Vec<Duty>,
     /// The VM's binding.
     pub binding: Option<Binding>,

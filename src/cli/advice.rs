@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use clap::{Command, CommandFactory};
 
-/// The commands in a text: what stands after `outrider` in backquotes.
+/// The commands in a text: what follows `outrider` in backquotes.
 fn advised(text: &str) -> Vec<String> {
     // A string of the source continues on the next line after a backslash.
     let mut whole = String::with_capacity(text.len());

@@ -57,7 +57,7 @@ struct OperatorFile {
 /// Options of [`Connection`].
 const SHARED: [&str; 4] = ["--coordinators", "--identity", "--operator-config", "--patience"];
 
-/// Moves the shared options behind the command, so that they may also stand before it, as `--identity`
+/// Moves the shared options behind the command, so that they may also come before it, as `--identity`
 /// does in `--identity DIR vm list`.
 pub(crate) fn shared_last(arguments: impl IntoIterator<Item = OsString>) -> Vec<OsString> {
     let mut arguments = arguments.into_iter().peekable();

@@ -1,7 +1,7 @@
 //! Lets the names of VMs and groups begin with a hyphen, so that hints such as `--vm -x` work.
 //!
 //! Clap's `allow_hyphen_values` would also take `--vm --wait` for a name. Here a word is a name only
-//! if it is no option of the command, and only where it has to match something that exists.
+//! if it is not an option of the command, and only where it has to match something that exists.
 
 use std::ffi::OsString;
 

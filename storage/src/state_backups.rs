@@ -1,8 +1,8 @@
 //! Backups of the coordinators' state, with one file per record.
 //!
 //! Records in segments cannot be removed individually, and a new copy is made every 15 minutes.
-//! Copies are therefore stored in separate files, so that old ones can be removed. The node reads
-//! only their names; the content is sealed.
+//! State backups are therefore stored in separate files, so that old ones can be removed. The node
+//! reads only their names; the content is sealed.
 //!
 //! Key records arrive the same way. They have a folder of their own, from which nothing is removed.
 
@@ -34,7 +34,7 @@ pub enum StateBackupError {
     /// The coordinator is from before a recovery.
     #[error(transparent)]
     Generation(#[from] GenerationError),
-    /// The node already has newer copies.
+    /// The node already has newer state backups.
     #[error(
         "this node holds {RETAINED_BACKUPS} newer backups of the coordinators' state: the coordinator that sent this one was set back in time"
     )]
@@ -50,7 +50,7 @@ pub enum StateBackupError {
     Closed,
 }
 
-/// The copies of a storage node.
+/// The state backups of a storage node.
 #[derive(Debug)]
 pub struct StateBackups {
     dir: PathBuf,
@@ -63,7 +63,7 @@ pub struct StateBackups {
 }
 
 impl StateBackups {
-    /// Opens the copies in a data folder.
+    /// Opens the state backups in a data folder.
     ///
     /// # Errors
     /// [`StateBackupError::Fs`].
@@ -98,7 +98,7 @@ impl StateBackups {
         &self.generation
     }
 
-    /// Number of complete copies.
+    /// Number of complete state backups.
     #[must_use]
     pub fn count(&self) -> u64 {
         heads(&self.lock()).count() as u64
@@ -128,7 +128,7 @@ impl StateBackups {
     }
 
     /// Stores a record, which is durable when this returns. If a head completes a copy, all but the
-    /// newest copies are removed.
+    /// newest state backups are removed.
     ///
     /// # Errors
     /// [`StateBackupError`].
@@ -179,8 +179,8 @@ impl StateBackups {
         Ok(())
     }
 
-    /// Removes records that are older than the newest complete copies. If that fails, the next call
-    /// tries again.
+    /// Removes records that are older than the newest complete state backups. If that fails, the
+    /// next call tries again.
     fn prune(&self) {
         let keys = self.lock().clone();
         let mut whole: Vec<StateBackupName> = heads(&keys).collect();

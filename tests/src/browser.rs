@@ -111,7 +111,7 @@ impl Browser {
                 json!({ "width": width, "height": height, "pixelRatio": 1.0, "touch": true });
             options["mobileEmulation"] = json!({ "deviceMetrics": metrics });
         }
-        // The console's certificate is issued by the fabric's own authority.
+        // The console's certificate is issued by the fabric's own CA.
         let wanted = json!({
             "acceptInsecureCerts": true, "goog:chromeOptions": options,
             "goog:loggingPrefs": { "browser": "ALL" },

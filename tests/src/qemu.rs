@@ -268,8 +268,8 @@ impl QemuFabric {
     }
 
     /// Asserts that backups have left nothing in a VM's QEMU except one recording bitmap per disk,
-    /// which belongs to the bound reference point. No duty may be open, and no scratch file may
-    /// exist.
+    /// which belongs to the bound reference point. No cleanup task may be open, and no scratch file
+    /// may exist.
     pub async fn assert_clean(&mut self, name: &str) {
         let known = self.operator.vm(name).await.expect("the VM is known");
         let bound = known.bound_reference_point.to_lowercase().replace('-', "");

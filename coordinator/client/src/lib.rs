@@ -49,13 +49,13 @@ macro_rules! ask {
 const MAX_ANSWER: usize = 64 << 20;
 
 /// Longest wait for a leader before `status` shows another member's view. Within a few seconds a
-/// member knows whether there is a majority.
+/// member knows whether there is a quorum.
 const ELECTION: Duration = Duration::from_secs(8);
 /// Polling interval during that wait.
 const STEP: Duration = Duration::from_millis(50);
 /// Longest time that renewing the certificate may add to a command.
 const RENEWAL: Duration = Duration::from_secs(5);
-/// Code of the alarm that a coordinator without a majority raises.
+/// Code of the alarm that a coordinator without a quorum raises.
 pub const NO_MAJORITY: &str = "no-majority";
 
 /// A connection to the fabric as an operator.
@@ -117,7 +117,7 @@ impl Operator {
 
     /// The state of the fabric as the leader sees it. During an election this waits for a new
     /// leader. It returns another member's view (`stale`) only when that member reports that there
-    /// is no majority, or when the wait times out.
+    /// is no quorum, or when the wait times out.
     pub async fn status(&self) -> Result<rpc::StatusReply, Status> {
         let until = tokio::time::Instant::now() + self.patience.min(ELECTION);
         loop {
@@ -138,7 +138,8 @@ impl Operator {
         Ok(ask!(self, list_hosts, rpc::ListHostsRequest {})?.hosts)
     }
 
-    /// Leftovers of backups on a host (empty: on all hosts) that no recorded duty accounts for.
+    /// Orphans of backups on a host (empty: on all hosts) that no recorded cleanup task accounts
+    /// for.
     pub async fn orphans(&self, host: &str) -> Result<rpc::ListOrphansReply, Status> {
         ask!(self, list_orphans, rpc::ListOrphansRequest { host: host.to_owned() })
     }
@@ -189,7 +190,7 @@ impl Operator {
         Ok(ask!(self, list_vms, request)?.vms)
     }
 
-    /// Marks the leftovers of a deleted VM as settled by the operator.
+    /// Marks the orphans of a deleted VM as settled by the operator.
     pub async fn settle_vm(&self, vm: &str) -> Result<rpc::Vm, Status> {
         let request = rpc::SettleVmRequest { vm: vm.to_owned() };
         ask!(self, settle_vm, request)
@@ -392,7 +393,7 @@ impl Operator {
         ask!(self, StorageLayoutClient, change_layout, request)
     }
 
-    /// How many copies of a recovery point are reachable now.
+    /// How many replicas of a recovery point are reachable now.
     pub async fn count_copies(&self, point: &str) -> Result<rpc::CountCopiesReply, Status> {
         let request = rpc::CountCopiesRequest { point_id: point.to_owned() };
         ask!(self, StorageLayoutClient, count_copies, request)

@@ -27,7 +27,7 @@ pub enum Action {
     Sample(ChunkId),
     /// Queues an event for the follow controller, and waits while the queue is full.
     Report(Box<FollowEvent>),
-    /// Queues an event unless the queue is full. The controllers are told if it was queued.
+    /// Queues an event unless the queue is full. The controllers are notified if it was queued.
     TryReport(Box<FollowEvent>),
     /// Proposes a change to Raft.
     Propose(Box<Change>, Option<FollowUp>),

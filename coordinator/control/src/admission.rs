@@ -22,7 +22,7 @@ pub fn is_contested(cx: &Context<'_>) -> bool {
     objections(cx).any(|(_, objection)| objection.contests())
 }
 
-/// Why nothing may expire, be removed or be collected now.
+/// Why nothing may expire, be removed or be garbage collected now.
 pub(crate) fn deletion_obstacle(cx: &Context<'_>) -> Option<String> {
     if let Some((node, objection)) = objections(cx).find(|(_, objection)| objection.contests()) {
         let (what, next) = objection.describe(node);

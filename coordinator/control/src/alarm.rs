@@ -30,7 +30,8 @@ codes! {
     MemberUnreachable = "member-unreachable",
     /// Another coordinator answers at this one's address.
     MemberMixedUp = "member-mixed-up",
-    /// The coordinator's database was empty or damaged, and the other members are filling it.
+    /// The coordinator's database was empty or damaged, and it is catching up with the other
+    /// members.
     MemberEmpty = "member-empty",
     MemberBehind = "member-behind",
     /// The coordinator's release cannot read what the others write.

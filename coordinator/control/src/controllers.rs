@@ -58,7 +58,7 @@ pub enum Round {
     Dispatch,
     /// Brings all sessions up to date. Follows each dispatch round, also one that failed.
     Announce,
-    /// Ends recovery points, and collects their space.
+    /// Retention and garbage collection.
     Retention,
     Clocks,
     Pruning,

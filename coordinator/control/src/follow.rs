@@ -147,7 +147,7 @@ impl PlacementTracker {
         changes
     }
 
-    /// VMs of a realm that no host reports, although a duty or a job still refers to them.
+    /// VMs of a realm that no host reports, although a cleanup task or a job still refers to them.
     pub fn sought(&self, realm: &str, state: &State) -> Vec<VmKey> {
         let shown = |vm: &VmKey| {
             roles(vm).any(|role| self.vms.get(&role).is_some_and(|reports| !reports.by.is_empty()))
@@ -259,7 +259,7 @@ impl PlacementTracker {
             }
         }
         self.renew_claim(&key, host);
-        // A planned instance is no evidence about the VM; even its name may differ.
+        // A planned instance is not evidence about the VM; even its name may differ.
         let known = state.vms.get(&key);
         if !realized {
             if known.is_none() && is_defined(&facts, host, state) {

@@ -6,11 +6,11 @@
 //! | marking | all nodes know which data recovery points refer to |
 //! | confirming | an operator agrees, if an unusual share would be removed |
 //! | condemning | no node reports the unreferenced data as present any more |
-//! | waiting | all backup attempts have ended that may have been told earlier that the data is present |
+//! | waiting | all backup attempts have ended whose earlier lookups may have found the data present |
 //! | sweeping | all nodes have removed the unreferenced data |
 //!
-//! None of this is replicated. A new leader starts a new collection, and so does one that loses a
-//! node during a collection.
+//! None of this is replicated. A new leader starts a new GC run, and so does one that loses a
+//! node during a GC run.
 
 mod deadlocks;
 #[cfg(test)]
@@ -48,35 +48,35 @@ const MIN_VERSION: u32 = 1;
 #[derive(Debug, Default)]
 pub(crate) struct GcController {
     stage: GcStage,
-    /// Number of the current or the last collection.
+    /// Number of the current or the last GC run.
     number: u64,
     layout: LayoutEpoch,
     /// Data that the current stage needs.
     payload: GcPayload,
-    /// Something was removed since the last collection started.
+    /// Something was removed since the last GC run started.
     has_garbage: bool,
     /// An operator deleted some of it, and may be waiting for the space.
     is_awaited: bool,
-    /// A collection has to start now.
+    /// A GC run has to start now.
     is_requested: bool,
     is_confirmed: bool,
-    /// Time between the last collection and the current one.
+    /// Time between the last GC run and the current one.
     waited: Duration,
     /// See [`interval`].
     interval: Duration,
     /// Space that would be free on all nodes without the points of each protection group, when it
     /// was last counted. `None` stands for VMs without a group.
     pub(crate) own_bytes: BTreeMap<Option<GroupId>, u64>,
-    /// When the last collection ended. Initially, when the leader's term began.
+    /// When the last GC run ended. Initially, when the leader's term began.
     ended: Option<Duration>,
     last: Option<GcResult>,
-    /// Since when a problem has held up collections, and the latest description of it.
+    /// Since when a problem has held up GC runs, and the latest description of it.
     problem: Option<(Duration, String)>,
-    /// No collection starts before this time, so that recovery points can be removed.
+    /// No GC run starts before this time, so that recovery points can be removed.
     not_before: Duration,
     /// Root records that may belong to recovery points that the catalogue lacks.
     unlisted: BTreeMap<PointId, Root>,
-    /// The last collection and step that were sent to each storage node.
+    /// The last GC run and step that were sent to each storage node.
     ordered: PerSession<Option<(u64, CollectionStep)>>,
 }
 
@@ -111,7 +111,7 @@ enum GcObstacle {
     OldCoordinators,
     #[error("there is no layout yet: start more storage nodes")]
     NoLayout,
-    /// A collection must not miss a replica in transit and remove the old one. The wait ends by itself,
+    /// A GC run must not miss a replica in transit and remove the old one. The wait ends by itself,
     /// or the alarm about a stalled repair explains why it does not.
     #[error(
         "data is on its way to other storage nodes, see `outrider storage layout show`: garbage is collected afterwards"
@@ -129,7 +129,7 @@ impl GcController {
         Self { has_garbage: true, ..Self::default() }
     }
 
-    /// Advances the collection by one stage if possible.
+    /// Advances the GC run by one stage if possible.
     pub(crate) fn advance(
         &mut self,
         sessions: &SessionController,
@@ -173,7 +173,7 @@ impl GcController {
         vec![action]
     }
 
-    /// Starts a collection with the result of [`Scan::GcMark`].
+    /// Starts a GC run with the result of [`Scan::GcMark`].
     pub(crate) fn begin_marking(&mut self, payload: GcPayload, layout: LayoutEpoch, now_ms: u64) {
         self.number = now_ms.max(self.number + 1);
         tracing::info!(collection = self.number, "garbage collection started");
@@ -190,7 +190,7 @@ impl GcController {
             self.begin_waiting(state);
             return Vec::new();
         }
-        // Imports may have been told that condemned data is present, and must ask again.
+        // Lookups of imports may have found condemned data present, and must ask again.
         let fence = Change::Import(Box::new(ImportChange::Fence));
         vec![Action::propose_then(fence, FollowUp::GcImportsFenced)]
     }
@@ -229,7 +229,7 @@ impl GcController {
         self.stage == GcStage::Idle
     }
 
-    /// Whether the last order to a node was part of a collection.
+    /// Whether the last order to a node was part of a GC run.
     pub(crate) fn has_ordered(&self, node: &StorageSession) -> bool {
         matches!(self.ordered.get(&node.id), Some(Some((number, _))) if *number != 0)
     }
@@ -245,7 +245,7 @@ impl GcController {
         self.is_requested = true;
     }
 
-    /// Records that an operator wants a collection now, or confirms a large one.
+    /// Records that an operator wants a GC run now, or confirms a large one.
     pub(crate) fn request(&mut self, run: bool, confirm: bool) {
         self.is_requested |= run && self.is_idle();
         self.is_confirmed |= confirm && matches!(self.stage, GcStage::Confirming(..));

@@ -1,6 +1,6 @@
 //! Compares what backups left on hosts with the state. Finds checkpoints, reference points and
-//! child files that no duty and no base explains, and determines their likely owner and a remedy.
-//! Pure; it changes nothing on hosts.
+//! child files that no cleanup task and no base explains, and determines their likely owner and a
+//! remedy. Pure; it changes nothing on hosts.
 
 pub mod controller;
 mod message;
@@ -77,7 +77,7 @@ pub struct RecordedArtifacts {
     pub bound: Option<String>,
 }
 
-/// An open duty.
+/// An open cleanup task.
 #[derive(Debug, Clone, Default)]
 pub struct RecordedCleanup {
     pub checkpoint: String,

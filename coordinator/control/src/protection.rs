@@ -81,7 +81,7 @@ impl Protection {
     }
 }
 
-/// The totals of a set of VMs. Copies need no backups and are not counted.
+/// The totals of a set of VMs. Clones need no backups and are not counted.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct ProtectionSummary {
     pub vms: usize,

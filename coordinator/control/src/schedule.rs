@@ -33,8 +33,8 @@ use crate::settings::JobLimits;
 pub struct LeaderFacts {
     /// Attached agents with the id of their process start.
     pub attached: BTreeMap<String, u64>,
-    /// VMs on hosts that are being drained with Outrider orphans that no recorded duty explains,
-    /// and when they were seen.
+    /// VMs on hosts that are being drained with Outrider orphans that no recorded cleanup task
+    /// explains, and when they were seen.
     pub litter: BTreeMap<VmKey, u64>,
     /// Number of storage nodes of the layout that are connected.
     pub storage_nodes: usize,
@@ -57,7 +57,7 @@ pub enum ScheduleDecision {
         skipped: u64,
         next_run_ms: u64,
     },
-    /// The VM has open duties, or Outrider left something on a host that is being drained.
+    /// The VM has open cleanup tasks, or Outrider left something on a host that is being drained.
     Cleanup { vm: VmKey, why: String },
     /// The VM's host is being drained, so the VM gives up its base.
     Release { vm: VmKey },
@@ -221,8 +221,8 @@ fn departures(state: &State) -> Vec<ScheduleDecision> {
     decisions
 }
 
-/// Cleanups for open duties and for orphans on hosts that are being drained. Both are retried
-/// after a back-off.
+/// Cleanups for open cleanup tasks and for orphans on hosts that are being drained. Both are
+/// retried after a back-off.
 fn due_cleanups(
     state: &State,
     live: &LeaderFacts,

@@ -1,4 +1,4 @@
-//! Sessions: which agents and storage nodes are attached to this leader, and what each was told about
+//! Sessions: which agents and storage nodes are attached to this leader, and what each was sent about
 //! the fabric. The other controllers read them, and keep their own memory in a [`PerSession`].
 
 mod announcements;
@@ -86,7 +86,7 @@ pub(crate) struct StorageSession {
 #[derive(Debug)]
 struct HostLiveness {
     last_seen: Duration,
-    /// What the follow controller was last told.
+    /// What was last reported to the follow controller.
     reported_unreachable: bool,
 }
 

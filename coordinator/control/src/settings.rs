@@ -125,7 +125,7 @@ impl Default for StorageConfig {
     }
 }
 
-/// `[retention]`: deletion of recovery points and collection of their space.
+/// `[retention]`: deletion of recovery points and garbage collection.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct RetentionConfig {

@@ -41,7 +41,7 @@ pub fn cleanup_task(duty: &CleanupTask) -> rpc::Duty {
     }
 }
 
-/// A fulfilled duty.
+/// A fulfilled cleanup task.
 pub fn done_cleanup_task(id: DutyId, job: JobId) -> rpc::Duty {
     rpc::Duty {
         duty_id: id.to_string(),

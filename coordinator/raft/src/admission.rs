@@ -403,7 +403,7 @@ impl Admission {
     }
 
     /// Records that this member was rolled back. Durable when it returns, because the members that
-    /// know it may be silent at the next start.
+    /// know it may be unreachable at the next start.
     pub(super) async fn set_back(&self) -> Result<(), FsError> {
         self.keep(StoredParticipation::SetBack, Participation::SetBack).await
     }

@@ -12,7 +12,7 @@ use tonic::{Request, Status};
 #[derive(Debug, Clone)]
 pub struct Inside {
     pub peer: PeerName,
-    /// Answer from this member's state, even if no majority confirms that it is current.
+    /// Answer from this member's state, even if no quorum confirms that it is current.
     pub stale: bool,
 }
 

@@ -266,7 +266,7 @@ impl Member {
     /// Hands leadership to `to`, or to the nearest member that can lead. Returns the new leader.
     ///
     /// Members vote for another leader only after they have not heard from the current one for a
-    /// while. So this leader stays silent until then, and asks the target, which has all entries,
+    /// while. So this leader sends nothing until then, and asks the target, which has all entries,
     /// to stand for election before any other member does.
     ///
     /// # Errors

@@ -9,7 +9,7 @@ use outrider_state::jobs::Work;
 use outrider_state::retention::RetentionChange;
 use outrider_state::{Change, State};
 
-/// The groups to which a caller is confined. Empty: there is no limit.
+/// The groups to which a caller is scoped. Empty: there is no limit.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Scope(pub BTreeSet<GroupId>);
 
@@ -75,7 +75,7 @@ impl Scope {
                 }
                 GroupChange::Create { .. } | GroupChange::Delete { .. } => false,
             },
-            // Their own login. Only administrators manage others, and those are never confined.
+            // Their own login. Only administrators manage others, and those are never scoped.
             Change::Users(_) => true,
             _ => false,
         }

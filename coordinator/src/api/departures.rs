@@ -25,8 +25,8 @@ pub(super) async fn forget(
     }
 }
 
-/// Finds Outrider's orphans on a host that no recorded duty accounts for, and describes them to
-/// the operator. This changes nothing: the leader acts on what was seen (`schedule`).
+/// Finds Outrider's orphans on a host that no recorded cleanup task accounts for, and describes
+/// them to the operator. This changes nothing: the leader acts on what was seen (`schedule`).
 pub(super) async fn describe_orphans(leader: &Leader, host: &str) -> Vec<String> {
     let found = match leader.survey(host).await {
         Ok(found) => found,

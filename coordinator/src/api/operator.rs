@@ -146,8 +146,8 @@ impl Operator for OperatorService {
         request: Request<rpc::StatusRequest>,
     ) -> Result<Response<rpc::StatusReply>, Status> {
         caller::require(&request, Role::Operator)?;
-        // Any member answers. A member that cannot prove that it leads marks the answer as possibly
-        // stale.
+        // Any member answers. A member that cannot confirm that it leads marks the answer as
+        // possibly stale.
         let stale = match self.leader.member().prove().await {
             Ok(_) => false,
             // Its state is empty or outdated.

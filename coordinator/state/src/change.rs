@@ -53,7 +53,7 @@ pub enum Change {
     CreateKeys(Box<WrappedKeys>),
     /// Records where agents and operators reach the leader.
     Advertise { member: u64, address: String },
-    /// Sets the authority that signs certificates of joining machines. The first one stays.
+    /// Sets the CA that signs certificates of joining machines. The first one stays.
     SetEnrolmentAuthority(Box<EnrolmentCa>),
     /// Creates a join token.
     CreateToken(Box<NewToken>),
@@ -72,7 +72,7 @@ pub enum Change {
     /// Stops draining a host.
     KeepHost { host: String },
     /// Gives up the base of a VM on a host that is being drained. Its reference point becomes a
-    /// duty.
+    /// cleanup task.
     ReleaseBase { vm: VmKey, duty: DutyId },
     /// An operator wants no change tracking of Outrider on the VM's disks until its next backup.
     ReleaseTracking { vm: VmKey, duty: DutyId },
@@ -89,12 +89,13 @@ pub enum Change {
     VmCopied { vm: VmKey, host: String, runs: bool },
     /// No host has the VM any more.
     VmGone { vm: VmKey },
-    /// The VM is proven absent: its waiting jobs end, and its duties rest until it returns.
+    /// The VM is proven absent: its waiting jobs end, and its cleanup tasks are suspended until it
+    /// returns.
     VmAbsent { vm: VmKey },
     /// Conditions that a check of a host found and that should be temporary.
     #[serde(rename = "Lasting")]
     Stuck { host: String, vms: Vec<(VmKey, StuckConditions)> },
-    /// An operator has dealt with what a deleted VM left, so its resting duties end.
+    /// An operator has dealt with what a deleted VM left, so its suspended cleanup tasks end.
     SettleVm { vm: VmKey },
     /// The VM has another role in its realm now.
     RoleLeft { vm: VmKey },
@@ -116,8 +117,8 @@ pub enum Change {
     CreateJob(Box<NewJob>),
     /// Leases a pending job to a host.
     Lease { job: JobId, host: String, boot_id: u64, placement: PlacementEpoch },
-    /// The holder is silent, restarted, or gave the lease up. The job is not leased again before
-    /// `not_before_ms`.
+    /// The holder is unreachable, restarted, or gave the lease up. The job is not leased again
+    /// before `not_before_ms`.
     LeaseLost { job: JobId, epoch: LeaseEpoch, why: String, not_before_ms: u64 },
     /// The holder of an ended lease has closed everything it had open.
     SourcesClosed { job: JobId, epoch: LeaseEpoch },
@@ -127,10 +128,10 @@ pub enum Change {
     CancelWithCode { job: JobId, by: String, error_code: String },
     /// The holder ends its attempt. Without `retry_at_ms` a failure is final.
     Finish { job: JobId, epoch: LeaseEpoch, report: Box<AttemptReport>, retry_at_ms: Option<u64> },
-    /// Records a duty before its checkpoint is created.
+    /// Records a cleanup task before its checkpoint is created.
     #[serde(rename = "RecordDuty")]
     RecordCleanupTask(Box<NewCleanupTask>),
-    /// Updates a duty.
+    /// Updates a cleanup task.
     UpdateCleanupTask { job: JobId, epoch: LeaseEpoch, duty: DutyId, step: CleanupStep },
     /// Commits a recovery point whose receipts were verified.
     Commit(Box<CommitProposal>),
@@ -201,7 +202,7 @@ pub enum Outcome {
     Superseded(String),
     /// The receipts name a layout or an incarnation that is no longer current.
     ReceiptsVoid,
-    /// The duty is recorded.
+    /// The cleanup task is recorded.
     #[serde(rename = "Duty")]
     CleanupTask(DutyId),
     /// The binding is recorded.

@@ -131,7 +131,7 @@ pub struct BackupPolicy {
     /// next run.
     #[serde(default = "week")]
     pub check_within_ms: u64,
-    /// How test restores prove that the VMs can be restored. `None`: there are none.
+    /// The test restore policy. `None`: no test restores.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub proof: Option<TestRestorePolicy>,
 }

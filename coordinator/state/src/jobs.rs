@@ -97,7 +97,7 @@ pub struct Job {
     #[serde(default)]
     #[serde(rename = "commands")]
     pub hooks: Vec<HookRun>,
-    /// Whether the job keeps to the hours of its group.
+    /// Whether the job keeps to the backup window of its group.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub scheduled: bool,
     /// The dedup domain whose keys the job works with. `None`: the fabric's first one.

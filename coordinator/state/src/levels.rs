@@ -38,7 +38,7 @@ pub const DAMAGE: u32 = 4;
 pub const ALERTS: u32 = 5;
 /// Since this level, test restores prove that VMs can be restored.
 pub const TEST_RESTORES: u32 = 6;
-/// Since this level, groups choose VMs by labels and folders, and have hours, locks, and policies for
+/// Since this level, groups choose VMs by labels and folders, and have backup windows, locks, and policies for
 /// single VMs.
 pub const GROUPS: u32 = 7;
 /// Since this level, the state knows the notes, folders and volumes of VMs, and which VMs cannot be
@@ -63,11 +63,11 @@ pub const MOVES: u32 = 7;
 /// Since this level, backups stay in the statistics when their jobs are removed.
 pub const STATISTICS: u32 = 7;
 /// Since this level, users have second factors, come from an identity provider, and can be auditors
-/// or confined to groups.
+/// or scoped to groups.
 pub const LOGINS: u32 = 7;
 /// Since this level, a VM can continue the history of another one.
 pub const INHERITING: u32 = 7;
-/// Since this level, the state knows copies of VMs that run on other hosts.
+/// Since this level, the state knows clones of VMs that run on other hosts.
 pub const CLONES: u32 = 7;
 /// Since this level, the state records comparisons of recovery points with their source disks.
 pub const COMPARISONS: u32 = 8;

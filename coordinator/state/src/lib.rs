@@ -104,7 +104,7 @@ pub struct State {
     pub advertised: BTreeMap<u64, String>,
     /// The coordinators.
     pub members: Members,
-    /// Join tokens, the enrolment authority, and the machines that joined.
+    /// Join tokens, the enrolment CA, and the machines that joined.
     pub enrolment: Enrolment,
     /// Hosts by name.
     pub hosts: BTreeMap<String, Host>,
@@ -122,9 +122,9 @@ pub struct State {
     #[serde(with = "crate::pairs", skip_serializing_if = "OrdMap::is_empty")]
     #[serde(rename = "tallies")]
     pub statistics: OrdMap<VmKey, VmStatistics>,
-    /// Duties that are not fulfilled yet.
+    /// Cleanup tasks that are not fulfilled yet.
     pub cleanup_tasks: BTreeMap<DutyId, CleanupTask>,
-    /// Failed cleanups, per VM with open duties.
+    /// Failed cleanups, per VM with open cleanup tasks.
     #[serde(with = "crate::pairs")]
     pub failed_cleanups: BTreeMap<VmKey, FailedCleanups>,
     /// Bases of the next incremental backups.

@@ -25,7 +25,7 @@ pub struct PruneBatch {
     pub jobs: Vec<JobId>,
     /// Unfinished jobs with too many attempts.
     pub attempts: Vec<JobId>,
-    /// VMs that are gone and left neither points nor duties.
+    /// VMs that are gone and left neither points nor cleanup tasks.
     pub vms: Vec<VmKey>,
 }
 
@@ -93,7 +93,7 @@ impl State {
         Outcome::Done
     }
 
-    /// Jobs that duties or open attempts still refer to.
+    /// Jobs that cleanup tasks or open attempts still refer to.
     fn referred_jobs(&self) -> BTreeSet<JobId> {
         let owed = self.cleanup_tasks.values().map(|duty| duty.job);
         owed.chain(self.jobs.open().map(|(job, _)| job.id)).collect()

@@ -83,8 +83,8 @@ pub struct PendingRemoval {
 /// Changes of what is kept.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum RetentionChange {
-    /// Deletes points. Each comes with an id for the duty to remove its reference point, if it has
-    /// one.
+    /// Deletes points. Each comes with an id for the cleanup task to remove its reference point, if
+    /// it has one.
     Delete {
         points: Vec<(PointId, DutyId)>,
         by: String,

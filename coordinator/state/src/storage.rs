@@ -37,7 +37,7 @@ pub struct StoredLayout {
     /// Per PG, the first epoch with its present replicas. Older receipts for the PG are void.
     /// Empty: the current epoch.
     pub since: Vec<LayoutEpoch>,
-    /// Revision of the wishes that the layout follows, and the epoch in which it began to.
+    /// Revision of the desired layout that is in effect, and the epoch in which it began to.
     pub planned: u64,
     pub planned_at: LayoutEpoch,
 }

@@ -1,4 +1,4 @@
-//! A fabric on loopback: an authority, coordinators in this process, and certificates for simulated
+//! A fabric on loopback: a CA, coordinators in this process, and certificates for simulated
 //! members.
 
 use std::collections::BTreeMap;

@@ -102,7 +102,7 @@ async fn a_leader_hands_over_while_it_is_asked() {
     let to = rpc::TransferLeaderRequest { id: 0 };
     let mut operator = fabric.operator_at(old).await;
     let (reply, ()) = tokio::join!(operator.transfer_leader(to), async {
-        // Proofs and proposals must not keep the others from electing a new leader.
+        // Leadership checks and proposals must not keep the others from electing a new leader.
         let mut other = fabric.operator_at(old).await;
         while handed.elapsed() < Duration::from_secs(1) {
             let _ = other.list_hosts(rpc::ListHostsRequest {}).await;

@@ -1,6 +1,6 @@
 //! Backup artifacts at a hypervisor, of Outrider and of other products: for operators who look
 //! for them, and for hosts that are about to be removed. Read-only. The coordinators decide which
-//! artifacts are accounted for, because they hold the duties and bases.
+//! artifacts are accounted for, because they hold the cleanup tasks and bases.
 
 use outrider_proto::ids::VmGuid;
 

@@ -1,4 +1,4 @@
-//! The start of a checkpoint: prechecks, duty, creation and name.
+//! The start of a checkpoint: prechecks, cleanup task, creation and name.
 
 use outrider_hypervisor::{
     CHECKPOINT_PREFIX, Checkpoint, CheckpointRequest, HypervisorError, PowerState, ReferencePoint,
@@ -45,8 +45,8 @@ pub(super) fn is_own(checkpoint: &Checkpoint) -> bool {
     is_outrider_name(&checkpoint.name)
 }
 
-/// Suffix of a checkpoint's name when the VM may be saved for it. The duty contains the name, so
-/// any later attempt knows that it may have to start the VM again.
+/// Suffix of a checkpoint's name when the VM may be saved for it. The cleanup task contains the
+/// name, so any later attempt knows that it may have to start the VM again.
 const SAVED_STATE_SUFFIX: &str = " saves";
 
 /// The name of this attempt's checkpoint.
@@ -56,7 +56,7 @@ fn name(context: &JobContext, attempt: u32, plan: &Plan) -> String {
     format!("{CHECKPOINT_PREFIX}{} {attempt} {}{end}", context.lease.job(), context.lease.epoch())
 }
 
-/// Whether the VM may have been saved under this duty and not started again.
+/// Whether the VM may have been saved under this cleanup task and not started again.
 pub(super) fn may_have_saved(duty: &rpc::Duty) -> bool {
     duty.state() == rpc::DutyState::Recorded && duty.checkpoint_name.ends_with(SAVED_STATE_SUFFIX)
 }
@@ -69,11 +69,11 @@ pub(super) fn untracked(state: &VmState, work: &rpc::BackupWork) -> Option<Strin
     precheck::untracked(state)
 }
 
-/// Runs the prechecks, records the duty, makes and names the checkpoint, and reports it.
+/// Runs the prechecks, records the cleanup task, makes and names the checkpoint, and reports it.
 ///
-/// `late`: an earlier attempt recorded its duty and died, and the hypervisor may execute its call
-/// only now. A nameless recovery checkpoint that appears meanwhile comes from that call and is
-/// removed.
+/// `late`: an earlier attempt recorded its cleanup task and died, and the hypervisor may execute
+/// its call only now. A nameless recovery checkpoint that appears meanwhile comes from that call
+/// and is removed.
 pub(super) async fn make(
     context: &JobContext,
     message: &rpc::JobLease,
@@ -153,13 +153,14 @@ pub(super) async fn make(
     })
 }
 
-/// Ends the duty of a checkpoint that could not be made, if certainly nothing of it exists. While
-/// the duty is *recorded*, a cleanup takes a nameless recovery checkpoint for Outrider's and
-/// removes it. The duty must therefore not be open while another product makes its checkpoint.
+/// Ends the cleanup task of a checkpoint that could not be made, if certainly nothing of it exists.
+/// While the cleanup task is *recorded*, a cleanup takes a nameless recovery checkpoint for
+/// Outrider's and removes it. The cleanup task must therefore not be open while another product
+/// makes its checkpoint.
 ///
-/// The duty stays open when the attempt was superseded (the duty then belongs to the next lease
-/// holder), when the outcome is unknown, or when the VM may not be running again. A later cleanup
-/// ends it.
+/// The cleanup task stays open when the attempt was superseded (the cleanup task then belongs to
+/// the next lease holder), when the outcome is unknown, or when the VM may not be running again. A
+/// later cleanup ends it.
 async fn settle(
     context: &JobContext,
     vm: VmGuid,
@@ -336,8 +337,9 @@ impl CheckpointAttempt<'_> {
             Ok(()) => hypervisor.create_checkpoint(lease, self.vm, self.name, request).await,
             Err(e) => Err(e),
         };
-        // The VM has to run again in any case. If resuming fails, the duty makes the next attempt
-        // do it. A VM that was shut down meanwhile is not in the saved state, and stays off.
+        // The VM has to run again in any case. If resuming fails, the cleanup task makes the next
+        // attempt do it. A VM that was shut down meanwhile is not in the saved state, and stays
+        // off.
         let off = hypervisor.vm(self.vm).await.is_ok_and(|state| state.vm.power == PowerState::Off);
         let resumed = match off {
             true => Ok(()),
@@ -349,7 +351,7 @@ impl CheckpointAttempt<'_> {
     }
 }
 
-/// Reports the new state of a duty to the coordinator.
+/// Reports the new state of a cleanup task to the coordinator.
 pub(super) async fn update_duty(
     context: &JobContext,
     duty: &rpc::Duty,

@@ -1,16 +1,16 @@
 //! Removes the orphans of earlier attempts and jobs from the hypervisor.
 //!
 //! These orphans are Outrider's: a checkpoint with one of Outrider's names, or whose GUID is in
-//! an open duty; a reference point that is in an open duty and is not bound.
+//! an open cleanup task; a reference point that is in an open cleanup task and is not bound.
 //!
-//! One case needs an inference: the duty was recorded and the checkpoint was made, but the agent
-//! died before naming it. If a duty is still *recorded* and exactly one nameless recovery
-//! checkpoint exists, that checkpoint is considered Outrider's and is removed (nothing was read
-//! from it). This is safe for three reasons. A duty is recorded only while the VM has no recovery
-//! checkpoint of another product (the precheck refuses these). The duty ends as soon as the agent's
-//! call is known to have made nothing (`checkpoint::settle`). And another product cannot make a
-//! checkpoint while Outrider's exists. If there are several nameless checkpoints, none is removed,
-//! and the duty stays open for the operator.
+//! One case needs an inference: the cleanup task was recorded and the checkpoint was made, but the
+//! agent died before naming it. If a cleanup task is still *recorded* and exactly one nameless
+//! recovery checkpoint exists, that checkpoint is considered Outrider's and is removed (nothing was
+//! read from it). This is safe for three reasons. A cleanup task is recorded only while the VM has
+//! no recovery checkpoint of another product (the precheck refuses these). The cleanup task ends as
+//! soon as the agent's call is known to have made nothing (`checkpoint::settle`). And another
+//! product cannot make a checkpoint while Outrider's exists. If there are several nameless
+//! checkpoints, none is removed, and the cleanup task stays open for the operator.
 //!
 //! A reference point from a conversion that was never reported is identified in a similar way: see
 //! `left_by_conversion`.
@@ -25,7 +25,7 @@ use tokio::time::Instant;
 use super::checkpoint::{is_own, may_have_saved, update_duty};
 use crate::job::{JobContext, JobError, JobOutcome};
 
-/// A cleanup job: removes only what open duties name.
+/// A cleanup job: removes only what open cleanup tasks name.
 pub(crate) async fn run(
     context: &JobContext,
     message: &rpc::JobLease,
@@ -46,18 +46,18 @@ pub(crate) async fn run(
     }
 }
 
-/// What happens to a *recorded* duty when no checkpoint of it is found.
+/// What happens to a *recorded* cleanup task when no checkpoint of it is found.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum OnMissingCheckpoint {
-    /// The duty ends.
+    /// The cleanup task ends.
     End,
-    /// The duty stays open: the hypervisor may still execute the call of a dead attempt.
+    /// The cleanup task stays open: the hypervisor may still execute the call of a dead attempt.
     Keep,
 }
 
 /// Removes the checkpoints and reference points that `duties` or Outrider's names identify, and
-/// ends the duties. If the hypervisor can identify Outrider's reference points, this removes all of
-/// them except the bound one and `spare`.
+/// ends the cleanup tasks. If the hypervisor can identify Outrider's reference points, this removes
+/// all of them except the bound one and `spare`.
 pub(super) async fn clear(
     context: &JobContext,
     vm: VmGuid,
@@ -129,7 +129,7 @@ pub(super) async fn clear(
         }
     }
     if let Some(unclear) = unclear {
-        // The duties stay open, because the operator has to decide.
+        // The cleanup tasks stay open, because the operator has to decide.
         return Err(unclear);
     }
     if recorded == OnMissingCheckpoint::End && !open.is_empty() {
@@ -152,7 +152,7 @@ pub(super) async fn clear(
 }
 
 /// Waits while the hypervisor is busy with the VM: it may be making the checkpoint of an attempt
-/// that has ended, and the duty of that checkpoint must not end before.
+/// that has ended, and the cleanup task of that checkpoint must not end before.
 async fn wait_until_idle(context: &JobContext, vm: VmGuid) -> Result<(), JobError> {
     let until = Instant::now() + context.times.merge_wait;
     let mut backoff =
@@ -179,7 +179,7 @@ async fn wait_until_idle(context: &JobContext, vm: VmGuid) -> Result<(), JobErro
 /// taken the merge along.
 ///
 /// # Errors
-/// [`HypervisorError::TooLong`] when the merge exceeds the timeout; its duty stays open.
+/// [`HypervisorError::TooLong`] when the merge exceeds the timeout; its cleanup task stays open.
 pub(super) async fn wait_for_merge(context: &JobContext, vm: VmGuid) -> Result<(), JobError> {
     let until = Instant::now() + context.times.merge_wait;
     let mut backoff =
@@ -228,9 +228,10 @@ enum ConversionOutcome<'a> {
 }
 
 /// Finds the reference point that an unreported conversion made. Reference points have no names, so
-/// it is found by exclusion. The duty lists the reference points from before the conversion, and
-/// those that are bound or named by a duty are accounted for. While the checkpoint exists, no
-/// conversion has happened, and no other product can make a checkpoint and convert it.
+/// it is found by exclusion. The cleanup task lists the reference points from before the
+/// conversion, and those that are bound or named by a cleanup task are accounted for. While the
+/// checkpoint exists, no conversion has happened, and no other product can make a checkpoint and
+/// convert it.
 fn left_by_conversion<'a>(
     duty: &rpc::Duty,
     checkpoint_there: bool,
@@ -260,7 +261,7 @@ fn named_by(checkpoint: &Checkpoint, duties: &[&rpc::Duty]) -> bool {
     duties.iter().any(|d| names(d, checkpoint))
 }
 
-/// Whether a duty refers to this checkpoint.
+/// Whether a cleanup task refers to this checkpoint.
 pub(super) fn names(duty: &rpc::Duty, checkpoint: &Checkpoint) -> bool {
     (!duty.checkpoint_id.is_empty() && duty.checkpoint_id == checkpoint.id.to_string())
         || (!duty.checkpoint_name.is_empty() && duty.checkpoint_name == checkpoint.name)

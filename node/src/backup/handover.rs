@@ -3,7 +3,7 @@
 //!
 //! The hand-over starts only after the commit is acknowledged. A reference point is bound only when
 //! it is known to come from the committed point's checkpoint: either the conversion returned it or
-//! the duty names it. One that merely appeared is removed, never bound.
+//! the cleanup task names it. One that merely appeared is removed, never bound.
 
 use std::collections::HashSet;
 
@@ -138,7 +138,7 @@ async fn finish_duty(
             };
             return convert_and_bind(context, work, checkpoint, &mut writer).await;
         }
-        // The reference point is known to come from this duty's checkpoint.
+        // The reference point is known to come from this cleanup task's checkpoint.
         (None, Some((manifest_id, manifest))) if duty.state() == DutyState::Converted => {
             let named = points.iter().find(|p| p.id.eq_ignore_ascii_case(&duty.reference_point_id));
             if let Some(named) = named {
@@ -178,8 +178,8 @@ async fn finish_duty(
         _ => {}
     }
     // The base stays unchanged: the next run decides by the base rule. While the checkpoint exists,
-    // no conversion has happened. If the conversion was reported, the duty names its reference
-    // point. In both cases a new reference point belongs to another product.
+    // no conversion has happened. If the conversion was reported, the cleanup task names its
+    // reference point. In both cases a new reference point belongs to another product.
     let reported = checkpoint.is_some() || !duty.reference_point_id.is_empty();
     if let Some(before) = before.as_ref().filter(|_| !reported) {
         remove_unknown(context, vm, before, &points, bound.as_deref()).await?;
@@ -319,8 +319,8 @@ async fn bind(
     Ok(())
 }
 
-/// Ends all open duties of the VM, and waits until nothing of Outrider's is left and the merge is
-/// done.
+/// Ends all open cleanup tasks of the VM, and waits until nothing of Outrider's is left and the
+/// merge is done.
 async fn clean(context: &JobContext, vm: &VmKey, known: &[rpc::Duty]) -> Result<(), JobError> {
     context.phase("verifying that the host is clean");
     let ask = rpc::AskRequest { job_id: context.lease.job().to_string(), vm: Some(vm.into()) };

@@ -1,5 +1,5 @@
 //! Removes what a restore wrote into the folder of its VM, and nothing else: a restore can take hours,
-//! and other programs and people may put files there meanwhile.
+//! and other programs and users may put files there meanwhile.
 
 use std::io::{self, ErrorKind};
 use std::path::Path;

@@ -47,7 +47,7 @@ impl VmRestore<'_> {
                 );
                 continue;
             }
-            // Not every hypervisor lists the ids. A wrong disk would only be read in vain.
+            // Not every hypervisor lists the ids. A wrong disk would only cost a needless read.
             let is_it = |old: &&VmDisk| match old.disk_id {
                 Some(id) => id == file.disk.disk_id,
                 None => old.slot == file.slot,

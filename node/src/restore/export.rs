@@ -1,4 +1,4 @@
-//! Writes the disks of a recovery point into a folder, for people and tools. No VM is made of them.
+//! Writes the disks of a recovery point into a folder, for users and tools. No VM is made of them.
 
 use std::io::Write;
 use std::path::{Path, PathBuf};

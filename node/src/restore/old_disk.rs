@@ -12,7 +12,7 @@ use outrider_proto::ids::ChunkId;
 use outrider_proto::seal::Sealer;
 
 /// After this many chunks in a row that differ, only samples are compared: a disk that was encrypted
-/// by an attacker is not read in vain.
+/// by an attacker is not read needlessly.
 const MAX_CONSECUTIVE_MISSES: u32 = 256;
 
 /// A chunk with its place on the disk.
@@ -54,7 +54,7 @@ impl OldDisk {
 
     fn read(&self, sealer: &Sealer, chunk: &ChunkRequest) -> Option<Vec<u8>> {
         let mut bytes = vec![0; chunk.len];
-        // An error is no obstacle: the chunk is fetched.
+        // An error is not fatal: the chunk is fetched.
         self.disk.read_at(chunk.offset, &mut bytes).ok()?;
         (sealer.chunk_id(&bytes) == chunk.id).then_some(bytes)
     }

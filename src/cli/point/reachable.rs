@@ -1,4 +1,4 @@
-//! Shows how many copies of a recovery point are reachable.
+//! Shows how many replicas of a recovery point are reachable.
 
 use outrider_proto::rpc::CountCopiesReply;
 use tonic::{Code, Status};

@@ -1,7 +1,7 @@
 //! The file of `outrider restore --map`: one VM a row, as CSV or as TOML.
 //!
-//! People write it with spreadsheets, so any of their separators, encodings and line ends will do, and
-//! rows above the header and columns of their own are no obstacle.
+//! Users write it with spreadsheets, so any of their separators, encodings and line ends will do, and
+//! rows above the header and columns of their own are ignored.
 
 use std::collections::BTreeSet;
 use std::path::Path;

@@ -11,7 +11,7 @@ use outrider_terminal::{CommandError, CommandResult};
 
 use crate::cli::connect::Connection;
 
-/// Polling interval while a collection runs.
+/// Polling interval during a GC run.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 #[derive(Debug, Subcommand)]

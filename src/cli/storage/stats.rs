@@ -34,9 +34,9 @@ struct Used {
     logical: u64,
     /// Bytes that the group's points added to storage.
     unique: u64,
-    /// Bytes that its backups add on a usual day, copies included.
+    /// Bytes that its backups add on a usual day, replicas included.
     added_per_day: u64,
-    /// Bytes that would be free without its points, copies included. `None` if not counted yet.
+    /// Bytes that would be free without its points, replicas included. `None` if not counted yet.
     own: Option<u64>,
 }
 
@@ -45,7 +45,7 @@ struct Used {
 struct Forecast {
     vms: usize,
     disk_bytes: u64,
-    /// Space that they will need, copies included.
+    /// Space that they will need, replicas included.
     needed: u64,
     /// Whether other VMs were there to judge by.
     guessed: bool,

@@ -26,7 +26,7 @@ pub enum ClientRole {
     Storage = 2,
     /// The restore of an operator.
     Operator = 3,
-    /// A coordinator that stores copies of its state.
+    /// A coordinator that stores state backups.
     Coordinator = 4,
 }
 

@@ -1,4 +1,4 @@
-//! A VM is deleted while its backup runs. Nothing waits for it forever, and its leftovers stay on
+//! A VM is deleted while its backup runs. Nothing waits for it forever, and its orphans stay on
 //! record (promise 5, F15).
 
 use std::time::Duration;
@@ -124,7 +124,7 @@ async fn cleanup_of_a_vm_deleted_in_mid_backup_is_suspended_until_it_returns() {
     fabric.assert_restores_exactly(&next, "alpha").await;
     fabric.assert_clean("doomed").await;
 
-    // If the VM does not return, an operator settles its leftovers.
+    // If the VM does not return, an operator settles its orphans.
     fabric.operator.backed_up("dropped", BackupKind::Full).await;
     deleted_in_mid_backup(&fabric, "dropped").await;
     open_duties(&fabric, 0).await;

@@ -16,7 +16,7 @@ const VM: &str = "ledger";
 /// The moment at which an agent dies: after the named step, and before the next one.
 #[derive(Debug, Clone, Copy)]
 enum Arrow {
-    /// The duty is recorded, but the checkpoint does not exist.
+    /// The cleanup task is recorded, but the checkpoint does not exist.
     Duty,
     /// The checkpoint exists, but its creation was not reported.
     Create,

@@ -1,4 +1,4 @@
-//! Leftovers of backups on hosts are found, and a host that leaves the fabric keeps nothing of
+//! Orphans of backups on hosts are found, and a host that leaves the fabric keeps nothing of
 //! Outrider.
 
 use std::fs;
@@ -132,7 +132,8 @@ async fn orphans_are_listed_with_their_owner_and_nothing_is_touched() {
         if reported && outcome.code == Some(1) { Ok(()) } else { Err(format!("{outcome:?}")) }
     })
     .await;
-    // The next job of the VM removes Outrider's leftovers without a duty, as the list announces.
+    // The next job of the VM removes Outrider's orphans without a cleanup task, as the list
+    // announces.
     fabric.agent("beta").restart();
     fabric.agent("beta").ready().await;
     fabric.settled().await;

@@ -82,7 +82,7 @@ async fn what_an_operator_gets_wrong_is_reported_and_changes_nothing() {
     other.issue(Role::Operator, "op", DAY).expect("issued").save(&stranger).expect("saved");
     let outcome = fabric.operator.cli_as(&stranger, &["status", "--json", "--patience", "3s"]);
     assert_refused(&outcome, None, &["certificate"]);
-    // A certificate of the right authority for the wrong role.
+    // A certificate of the right CA for the wrong role.
     let identity = fabric.identity(Role::Node, "alpha");
     let outcome = fabric.operator.cli_as(&identity, &["status", "--json", "--patience", "3s"]);
     assert_refused(&outcome, Some(error_code::DENIED.code), &["operator"]);

@@ -246,7 +246,7 @@ async fn a_group_is_made_in_the_browser_and_reported_and_deleted_with_a_question
     picture(&browser, "report");
     is_open_to_all(&browser, "report");
 
-    // Somebody who may only look.
+    // A user with read-only access.
     browser.press("Users").await;
     browser.fill("user", "bob").await;
     browser.fill("password", "correct horse").await;

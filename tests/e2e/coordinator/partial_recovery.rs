@@ -1,4 +1,4 @@
-//! Recovery when copies of the state, root records or coordinators are damaged or out of date.
+//! Recovery when state backups, root records or coordinators are damaged or out of date.
 
 use std::path::{Path, PathBuf};
 
@@ -170,7 +170,7 @@ async fn coordinators_of_before_a_recovery_are_refused_and_join_it_as_new_member
     let operator = Operator::new(fabric.addresses[..1].to_vec(), identity);
     followed(&operator).await;
 
-    // The two others form a majority again and elect a leader, while the recovered one is down.
+    // The two others form a quorum again and elect a leader, while the recovered one is down.
     fabric.coordinators[0].kill();
     for place in [1, 2] {
         fabric.coordinators[place].restart();
@@ -202,7 +202,7 @@ async fn coordinators_of_before_a_recovery_are_refused_and_join_it_as_new_member
         let added = operator.cli(&["coordinator", "add", &id, address]);
         assert_eq!(added.code, Some(0), "{added:?}");
     }
-    // Both vote again: one of them and the first coordinator form a majority.
+    // Both vote again: one of them and the first coordinator form a quorum.
     fabric.coordinators[2].kill();
     fabric.settled().await;
     fabric.assert_restores_exactly(&full, "beta").await;

@@ -129,8 +129,8 @@ async fn killed_at_any_call_of_the_hypervisor_the_next_attempt_finishes_clean_an
 }
 
 /// When another product's checkpoint comes first, the job waits for it and never removes it,
-/// however long it lasts. The job closes its own duty meanwhile, because an open duty marks a
-/// checkpoint without a name as possibly Outrider's.
+/// however long it lasts. The job closes its own cleanup task meanwhile, because an open cleanup
+/// task marks a checkpoint without a name as possibly Outrider's.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn another_products_checkpoint_that_comes_first_is_never_taken_for_the_backups_own() {
     let world = World::small().await;

@@ -1,4 +1,4 @@
-//! A backup that stops at the end of its hours leaves nothing on the host, and the next attempt does
+//! A backup that stops when its backup window closes leaves nothing on the host, and the next attempt does
 //! not send again what storage has.
 
 use outrider_lab::GateSpec;
@@ -10,7 +10,7 @@ use crate::hyperv::fixture::{Job, MIB, World};
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_backup_stops_when_its_window_closes_and_continues_in_the_next_one() {
     let mut world = World::small().await;
-    // The attempt reads a part of the disks, and stands still there when its hours end.
+    // The attempt reads a part of the disks, and is stalled there when its backup window closes.
     let spec = GateSpec { vm: world.name(), host: Some("alpha".into()), budget: 5 * MIB };
     let gate = world.lab.set_gate(spec).await.expect("a gate");
     let job = Job::new(BackupKind::Full);

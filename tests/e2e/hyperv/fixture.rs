@@ -47,7 +47,7 @@ pub(crate) struct World {
     pub(crate) role: VmRole,
     /// Workers and memory of the agents, shared by all jobs. Both are small.
     pub(crate) pool: Pool,
-    /// When the hours of the next attempts end, after their start.
+    /// When the backup windows of the next attempts close, after their start.
     pub(crate) stop_after_ms: Option<u64>,
 }
 

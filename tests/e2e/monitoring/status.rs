@@ -1,4 +1,4 @@
-//! `outrider status` reports coordinators without a majority, two processes with the same identity,
+//! `outrider status` reports coordinators without a quorum, two processes with the same identity,
 //! and certificates that expire soon.
 
 use std::process::Stdio;

@@ -1,5 +1,5 @@
 //! What a failed restore leaves and reports. Files that a VM may use are never removed, a VM that
-//! was stopped for replacement runs again, and a host with leftovers is not reported as clean.
+//! was stopped for replacement runs again, and a host with orphaned files is not reported as clean.
 
 use std::path::{Path, PathBuf};
 
@@ -261,7 +261,7 @@ async fn a_cancelled_restore_leaves_no_files_and_the_vm_that_it_was_to_replace_r
         assert_eq!(now(&fabric), before, "the agent dies: {agent_dies}");
     }
 
-    // Somebody put a disk of another VM beside those of the restore.
+    // A user put a disk of another VM beside those of the restore.
     let job = fabric.operator.restore(copy_to(&point, "beta", "copy")).await.expect("starts");
     let disks = eventually("a disk is written", async || {
         let files = files_of_restores(&fabric);

@@ -18,7 +18,7 @@ fn edit(fabric: &Fabric, args: &[&str]) {
     assert_eq!(edited.code, Some(0), "{args:?}: {edited:?}");
 }
 
-/// The VM's proof, once a test restore after `last` has ended.
+/// The VM's test restore result, once one after `last` has ended.
 async fn proof_after(fabric: &Fabric, last: &str) -> rpc::Proof {
     eventually("a test restore has a result", async || {
         let vm = fabric.operator.vm(VM).await.map_err(|e| e.to_string())?;

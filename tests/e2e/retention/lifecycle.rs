@@ -83,7 +83,7 @@ async fn a_deleted_point_comes_back_or_goes_for_good_with_its_space() {
     let node = &end["nodes"][0];
     assert!(node["locked_bytes"].as_u64() > Some(stored(&fabric, 0) / 2), "{end}");
     assert_eq!(node["waiting_bytes"], 0, "{end}");
-    // The collection also counted what only this VM's points use: nearly everything.
+    // The GC run also counted what only this VM's points use: nearly everything.
     let stats = done(&fabric, &["storage", "stats"]);
     let own = stats["groups"][0]["own_bytes"].as_u64().expect("counted");
     let all = stats["stored_bytes"].as_u64().expect("stored");
@@ -163,7 +163,7 @@ async fn garbage_collection_keeps_what_an_unfinished_backup_has_stored() {
     fabric.assert_restores_exactly(&point, "beta").await;
 }
 
-/// Runs backups, deletions, collections and kills in random order. The seed is printed.
+/// Runs backups, deletions, GC runs and kills in random order. The seed is printed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn whatever_is_deleted_and_killed_the_points_that_stay_are_exact() {
     let seed = std::env::var("OUTRIDER_TEST_SEED").ok().and_then(|seed| seed.parse().ok());

@@ -99,7 +99,7 @@ async fn deleting_a_point_brings_back_a_node_whose_disk_another_program_has_fill
     let mut disk = fabric.move_to_small_disk(0, 96 * MIB).await;
     let [first, second] = two_points(&fabric).await;
     disk.fill();
-    // A collection may release the reserve meanwhile.
+    // A GC run may release the reserve meanwhile.
     eventually("the node reports the free space of its disk", async || {
         let (node, free) = (node_is(&fabric, "s1", "full").await, disk.free_bytes());
         if node.free_bytes.abs_diff(free) < MIB { Ok(()) } else { Err(format!("{free}: {node:?}")) }

@@ -103,7 +103,7 @@ async fn moves_wait_for(fabric: &Fabric, name: &str) {
     .await;
 }
 
-/// Lets the node with the last copies return, and checks that the fabric heals.
+/// Lets the node with the last replicas return, and checks that the fabric heals.
 async fn heals_with(fabric: &mut Fabric, name: &str, point: &rpc::Point) {
     restart(fabric, name).await;
     settled(fabric).await;

@@ -142,8 +142,8 @@ async fn lost_storage_nodes_and_corrupt_replicas_do_not_affect_a_restore() {
     fabric.assert_restores_exactly(&second, "alpha").await;
     fabric.assert_restores_exactly(&full, "alpha").await;
 
-    // With only bad copies left, a restore fails with a reason. It never returns wrong bytes, and
-    // leaves nothing behind. The node may have healed its copies, so they are corrupted again.
+    // With only bad replicas left, a restore fails with a reason. It never returns wrong bytes, and
+    // leaves nothing behind. The node may have repaired its replicas, so they are corrupted again.
     fabric.storage[2].kill();
     fabric.storage[1].kill();
     corruption::corrupt_data(&fabric.storage_dir(1));
@@ -171,7 +171,7 @@ async fn lost_storage_nodes_and_corrupt_replicas_do_not_affect_a_restore() {
 }
 
 /// The other coordinators send the state to the empty one. Then it votes again, and forms a
-/// majority with either of the others.
+/// quorum with either of the others.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_coordinator_that_lost_its_disk_is_filled_anew_and_counts_again() {
     let mut fabric = Fabric::start(Plan { coordinators: 3, ..patient() }).await;

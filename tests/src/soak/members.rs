@@ -37,7 +37,7 @@ impl Members<'_> {
 pub enum Outage {
     /// It was killed.
     Killed,
-    /// It stands still.
+    /// It is suspended.
     Frozen,
     /// Its machine has no power. This is its data folder.
     WithoutPower(PathBuf),

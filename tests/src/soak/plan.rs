@@ -45,7 +45,7 @@ pub enum Step {
     HostDies { host: usize, ms: u64 },
     /// A process is killed.
     Kill { member: Member, ms: u64 },
-    /// A process stands still.
+    /// A process is suspended.
     Freeze { member: Member, ms: u64 },
     /// A storage node loses power, and everything that it had not made durable.
     CutPower { storage: usize, ms: u64 },

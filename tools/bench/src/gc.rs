@@ -99,7 +99,7 @@ async fn measure(chunks: u64, backup: bool, dir: &Path) -> Result<Vec<Measuremen
     }
     let removed =
         (chunks..chunks + garbage).filter(|n| store.contains(&id(*n)) == Ok(false)).count() as u64;
-    // The collection has added its manifest.
+    // The GC run has added its manifest.
     if store.status().chunks + removed != stored + 1 {
         return Err(CommandError::new("garbage collection has removed chunks that are in use"));
     }

@@ -300,7 +300,7 @@ struct ClientRun<'a> {
 }
 
 impl ClientRun<'_> {
-    /// Writes all records until more than half of the nodes have them on disk.
+    /// Writes all records until a quorum of the nodes has them on disk.
     async fn put(&self, tier: &StorageTier) -> Result<Duration, CommandError> {
         let opened = tier.open(self.agent, self.domain, Operations::BACKUP)?;
         let began = Instant::now();

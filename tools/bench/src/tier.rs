@@ -204,7 +204,7 @@ pub(super) fn page(sealer: &Sealer, links: &Links) -> Result<Record, CommandErro
 }
 
 /// Lets a node take one step of a GC run, and waits for it. The first step begins a new
-/// collection.
+/// GC run.
 pub(super) async fn collect(
     server: &StorageServer,
     step: GcStep,

@@ -95,7 +95,7 @@ struct YearSimulation {
     deleted: VecDeque<(u64, Arc<Point>)>,
     /// When a VM was last deleted.
     replaced: u64,
-    /// Whether root records were removed since the last collection, when that was, and the time to
+    /// Whether root records were removed since the last GC run, when that was, and the time to
     /// the next one.
     wanted: bool,
     collected: u64,
@@ -274,7 +274,7 @@ impl YearSimulation {
         self.replaced = self.hour;
     }
 
-    /// Collects space as the leader does, while backups run: it waits for those that began before
+    /// Collects garbage as the leader does, while backups run: it waits for those that began before
     /// the storage node answered `no` for everything that is to be removed.
     /// Returns the bytes that no point referred to.
     async fn collect(&mut self) -> Result<u64, CommandError> {

@@ -333,7 +333,7 @@ impl Cluster {
         vm.guest.wait_for_line("verified", from).await.map(drop)
     }
 
-    /// Possible leftovers of a backup in a VM's QEMU (see [`Qmp::leftovers`]), without bitmaps
+    /// Possible orphans of a backup in a VM's QEMU (see [`Qmp::leftovers`]), without bitmaps
     /// whose names start with `bitmaps`.
     ///
     /// # Errors
@@ -369,7 +369,7 @@ fn make(folder: &Path) -> Result<(), Error> {
 }
 
 /// KVM_PROBE_TIMEOUT if it can run guests, otherwise software emulation. This is tested once per process, because
-/// the device file alone is no proof: on some machines a guest under KVM_PROBE_TIMEOUT never starts.
+/// the device file alone is not enough: on some machines a guest under KVM never starts.
 /// `OUTRIDER_QEMU_ACCEL` overrides the test.
 async fn accelerator(boot: &BootFiles, dir: &Path) -> &'static str {
     static FOUND: OnceCell<&'static str> = OnceCell::const_new();

@@ -29,7 +29,7 @@ pub struct Migration {
 pub struct AbandonedTarget {
     /// Its run state.
     pub state: String,
-    /// Possible leftovers of a backup in it (see [`crate::qmp::Qmp::leftovers`]).
+    /// Possible orphans of a backup in it (see [`crate::qmp::Qmp::leftovers`]).
     pub left: Vec<String>,
 }
 

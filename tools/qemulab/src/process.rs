@@ -85,7 +85,7 @@ impl Process {
         }
     }
 
-    /// Sends SIGSTOP or SIGCONT. While suspended, the whole VM stands still, including its
+    /// Sends SIGSTOP or SIGCONT. While suspended, the whole VM is frozen, including its
     /// monitors.
     pub fn pause(&self, paused: bool) {
         let signal = if paused { Signal::STOP } else { Signal::CONT };

@@ -93,7 +93,7 @@ async fn run_gc(call: Call, _: Empty) -> ApiResult<GarbageCollection> {
 }
 
 async fn confirm_gc(call: Call, _: Empty) -> ApiResult<GarbageCollection> {
-    // A confirmation in advance would cover a run that nobody has looked at.
+    // A confirmation in advance would cover a run that no operator has reviewed.
     if gc(&call, rpc::CollectionRequest::default()).await?.state != "needs confirmation" {
         let error = ApiError::with_status(
             StatusCode::CONFLICT,

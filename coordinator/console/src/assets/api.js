@@ -14,7 +14,7 @@ export class Failure extends Error {
 /** Called with each answer: since when its data may be old (milliseconds), or null; and when a person has looked at failed runs. */
 export const watchers = { stale: () => {}, loggedOut: () => {}, looked: () => {} };
 
-/** The proof that changes come from this page. */
+/** Keeps the session's CSRF token, which every change must carry. */
 export function prove(session) {
   proof = session?.proof ?? "";
 }

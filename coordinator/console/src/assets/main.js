@@ -46,7 +46,7 @@ let current = null;
 let stopEvents = null;
 let due = null;
 let loadedAt = 0;
-/** The name of the identity provider, if people can log in by one. */
+/** The name of the identity provider, if users can log in by one. */
 let provider = null;
 
 function place() {

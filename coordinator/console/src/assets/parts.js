@@ -25,7 +25,7 @@ export function severity({ condition, condition_severity: level }) {
   return SEVERITY[level] ?? (condition === "protected" ? "good" : "warn");
 }
 
-/** A sentence of the coordinator, whose commands stand between backquotes. */
+/** A sentence of the coordinator, with commands between backquotes. */
 export function prose(text) {
   return text.split("`").map((part, n) => (n % 2 ? h("code", null, part) : part));
 }

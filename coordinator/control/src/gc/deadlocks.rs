@@ -1,10 +1,10 @@
 //! Breaks the two circular waits of garbage collection.
 //!
-//! - A collection waits for running backups, and a backup may wait for the space that the collection
+//! - A GC run waits for running backups, and a backup may wait for the space that the GC run
 //!   would free. Such a backup loses its lease. That is not a failure: its next attempt adopts the
 //!   checkpoint and the journal, and asks storage again for all that it relies on.
-//! - Recovery points are removed only between collections, and a collection may fail until a point
-//!   is removed. Such a collection is abandoned, and starts over after the removals.
+//! - Recovery points are removed only between GC runs, and a GC run may fail until a point
+//!   is removed. Such a GC run is abandoned, and starts over after the removals.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,13 +16,13 @@ use crate::action::Action;
 use crate::context::Context;
 use crate::progress::ProgressTracker;
 
-/// How long a failing collection may hold up removals.
+/// How long a failing GC run may hold up removals.
 const MAX_FAILING_TIME: Duration = Duration::from_secs(30);
-/// Time for removals before the collection starts over: two of their retry intervals.
+/// Time for removals before the GC run starts over: two of their retry intervals.
 const REMOVAL_TIME: Duration = Duration::from_secs(10);
 
 impl GcController {
-    /// Abandons a collection that keeps failing. Returns whether it did.
+    /// Abandons a GC run that keeps failing. Returns whether it did.
     pub(super) fn yield_to_removals(&mut self, now: Duration) -> bool {
         let failing = self.problem.as_ref().map(|(since, _)| now.saturating_sub(*since));
         if self.is_idle() || failing.is_none_or(|failing| failing < MAX_FAILING_TIME) {
@@ -36,7 +36,7 @@ impl GcController {
         true
     }
 
-    /// While a storage node is full, ends the attempts that the collection waits for and that are
+    /// While a storage node is full, ends the attempts that the GC run waits for and that are
     /// waiting themselves.
     pub(super) fn interrupt_waiting_backups(
         &self,

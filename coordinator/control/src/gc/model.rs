@@ -1,7 +1,7 @@
 //! A model of the garbage collection protocol that is small enough to try every order of steps. It
 //! has two storage nodes, one page with one chunk below it, a recovery point, and backups. Points
-//! are deleted, space is collected, storage nodes restart and lose what was not synced, data moves
-//! to another node, and the coordinators are recovered from an old copy of their state.
+//! are deleted, garbage is collected, storage nodes restart and lose what was not synced, data
+//! moves to another node, and the coordinators are recovered from an old copy of their state.
 //!
 //! The leader of the model is the real one: [`GcController::transition`] makes its decisions. The storage
 //! nodes follow the rules of `storage/src/gc.rs`. The rules can be switched off individually.
@@ -60,7 +60,7 @@ struct Rules {
     /// The base of a running backup cannot be deleted. This rule and the previous one protect
     /// against the same loss, so either of them is enough.
     bases_stay: bool,
-    /// A restarted node does not continue a collection.
+    /// A restarted node does not continue a GC run.
     restart_ends_it: bool,
     /// The node answers `no` for condemned records.
     condemned_is_no: bool,
@@ -68,7 +68,7 @@ struct Rules {
     restart_voids_receipts: bool,
     /// A backup asks again for everything when the replicas change.
     layout_voids_receipts: bool,
-    /// A collection does not survive a change of the layout.
+    /// A GC run does not survive a change of the layout.
     layout_ends_it: bool,
     /// The data moves only when no node hides condemned records any more.
     moves_wait_for_nodes: bool,
@@ -102,7 +102,7 @@ struct Store {
     /// Records that are not synced.
     unsynced: u8,
     marks: u8,
-    /// Another node kept the data when this one marked, so the copies here are not needed.
+    /// Another node kept the data when this one marked, so the replicas here are not needed.
     foreign: bool,
     collection: u8,
     /// The last step that the node has completed.
@@ -190,7 +190,7 @@ struct World {
     /// The copy of both from which the coordinators would be recovered.
     copy: Option<(u8, u8)>,
     led: Led,
-    /// Number of the last collection, and the layout epoch in which it began.
+    /// Number of the last GC run, and the layout epoch in which it began.
     number: u8,
     begun: u8,
     epoch: u8,
@@ -240,7 +240,7 @@ impl World {
     }
 
     /// A recovery point needs both records on at least one node (`min_durable` is 1). During a move,
-    /// the old node still has its copies.
+    /// the old node still has its replicas.
     fn loses_something(&self) -> bool {
         let holders = self.keeps | self.moving.map_or(0, |moving| moving.from);
         let there = |what: u8| {

@@ -10,11 +10,11 @@ use super::{BackupAttempt, GcController, GcNode, GcResult};
 use crate::settings::RetentionConfig;
 use crate::time::Now;
 
-/// Interval of collections when nothing was deleted. Failed backups also leave unreferenced data.
+/// Interval of GC runs when nothing was deleted. Failed backups also leave unreferenced data.
 const MAX_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 /// The same while a storage node is full.
 pub(super) const MAX_INTERVAL_WHEN_FULL: Duration = Duration::from_secs(3600);
-/// The part of the stored data that a collection should remove, as a divisor. A collection reads the
+/// The part of the stored data that a GC run should remove, as a divisor. A GC run reads the
 /// pages of all recovery points, however little there is to remove.
 const TARGET_GARBAGE_SHARE: u64 = 100;
 
@@ -113,7 +113,7 @@ impl GcController {
     fn end_marking(&mut self, nodes: &BTreeMap<String, GcNode>, config: &RetentionConfig) {
         let worst = nodes.values().map(|node| node.progress.worst_permille).max().unwrap_or(0);
         let bytes = nodes.values().map(|node| node.progress.reclaimable_bytes).sum();
-        // A collection soon after another one finds too little to judge by.
+        // A GC run soon after another one finds too little to judge by.
         if self.waited >= config.collect_every {
             let stored = nodes.values().map(|node| node.stored_bytes).sum();
             self.interval = interval(self.waited, bytes, stored);
@@ -129,16 +129,16 @@ impl GcController {
             if is_unusual { GcStage::Confirming(worst, bytes) } else { GcStage::Condemning };
     }
 
-    /// Time between the last collection and the next one.
+    /// Time between the last GC run and the next one.
     pub(super) fn pause(&self, config: &RetentionConfig) -> Duration {
         let interval = if self.is_awaited { Duration::ZERO } else { self.interval };
         interval.max(config.collect_every)
     }
 }
 
-/// How long to wait for the next collection while only retention removes points: until there is
-/// enough garbage, judging by what the last collection found after it had `waited`. So the cost of
-/// collections follows what changes, and not the size of the store.
+/// How long to wait for the next GC run while only retention removes points: until there is
+/// enough garbage, judging by what the last GC run found after it had `waited`. So the cost of
+/// GC runs follows what changes, and not the size of the store.
 pub fn interval(waited: Duration, garbage: u64, stored: u64) -> Duration {
     let factor = (stored / TARGET_GARBAGE_SHARE) as f64 / garbage.max(1) as f64;
     let interval = Duration::try_from_secs_f64(waited.as_secs_f64() * factor);

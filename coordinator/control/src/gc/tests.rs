@@ -34,7 +34,7 @@ impl GcFixture {
         )
     }
 
-    /// Starts a collection as the leader does.
+    /// Starts a GC run as the leader does.
     fn begin(&mut self, number: u64) {
         self.gc = GcController {
             stage: GcStage::Marking,

@@ -66,7 +66,7 @@ pub fn shortfall(storage: &StorageState, statuses: &StorageStatuses) -> ReplicaS
     found
 }
 
-/// The name of the request, if a change gives up copies and so needs a second operator.
+/// The name of the request, if a change gives up replicas and so needs a second operator.
 pub fn approval(storage: &StorageState, change: &LayoutChange) -> Option<String> {
     match change {
         LayoutChange::Apply { copies: Some((copies, durable)) } => {

@@ -421,7 +421,7 @@ mod tests {
         }
     }
 
-    /// Allows at most a tenth more moves than the nodes with new copies lacked. Allows more if
+    /// Allows at most a tenth more moves than the nodes with new replicas lacked. Allows more if
     /// there are few nodes or zones.
     fn least(before: &[Vec<usize>], after: &[Vec<usize>], sites: &[Site], copies: usize) {
         let (had, have) = (counts(before, sites.len()), counts(after, sites.len()));

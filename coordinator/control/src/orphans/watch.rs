@@ -60,8 +60,8 @@ impl SurveyLog {
         self.vms.retain(|_, seen| seen.host != host);
     }
 
-    /// VMs on draining hosts with Outrider orphans that no duty and no base explains, and when
-    /// they were seen.
+    /// VMs on draining hosts with Outrider orphans that no cleanup task and no base explains, and
+    /// when they were seen.
     pub fn own_orphans(&self, state: &State) -> BTreeMap<VmKey, u64> {
         let leaving = self.vms.iter().filter(|(_, seen)| state.is_draining(&seen.host));
         let littered = leaving.filter(|(vm, seen)| {

@@ -457,7 +457,7 @@ fn backups_of_one_volume_and_of_few_storage_nodes_are_limited() {
     };
     let volumes = JobLimits { per_volume: Some(1), ..JobLimits::default() };
     assert_eq!(started(&volumes, &live), 2, "one on each volume, whatever the host");
-    // Each job writes three copies, so it counts on three storage nodes.
+    // Each job writes three replicas, so it counts on three storage nodes.
     let storage = JobLimits { per_storage_node: Some(4), ..JobLimits::default() };
     assert_eq!(started(&storage, &live), 4);
     assert_eq!(started(&storage, &LeaderFacts { storage_nodes: 2, ..live }), 2);

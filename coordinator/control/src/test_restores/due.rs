@@ -34,7 +34,7 @@ pub struct DueTestRestore {
     pub boot: bool,
 }
 
-/// A VM that has to be proven restorable.
+/// A VM that needs test restores.
 pub struct TestCandidate<'s> {
     pub key: &'s VmKey,
     pub vm: &'s Vm,
@@ -44,7 +44,7 @@ pub struct TestCandidate<'s> {
 }
 
 impl TestCandidate<'_> {
-    /// When the VM was last proven restorable. Before the first test restore, the time since which one is
+    /// When the VM last passed a test restore. Before the first test restore, the time since which one is
     /// wanted.
     pub fn proven_ms(&self) -> u64 {
         let proven = self.last.and_then(|last| last.proven_ms);
@@ -158,7 +158,7 @@ fn is_read_in_full(state: &State, vm: &VmKey) -> bool {
     })
 }
 
-/// For each group that wants test restores, when its VM with the oldest test restore was proven restorable, Unix
+/// For each group that wants test restores, the oldest of its VMs' last passed test restores, Unix
 /// milliseconds.
 pub fn oldest_by_group(state: &State, overview: &ProtectionOverview) -> BTreeMap<GroupId, u64> {
     let mut oldest: BTreeMap<GroupId, u64> = BTreeMap::new();

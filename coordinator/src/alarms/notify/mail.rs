@@ -71,7 +71,7 @@ impl Mailer {
         Ok(())
     }
 
-    /// The header names all recipients, so that each knows who else is told. The envelope names one.
+    /// The header names all recipients, so that each knows who else is notified. The envelope names one.
     fn compose(&self, to: Address, message: &Message) -> Result<lettre::Message, String> {
         let from = mailbox(&self.config.from)?;
         let envelope = lettre::address::Envelope::new(Some(from.email.clone()), vec![to]);

@@ -428,7 +428,7 @@ fn texts(wish: Option<rpc::Texts>, now: &[String]) -> Result<Vec<String>, Status
     Ok(texts)
 }
 
-/// How the VMs are to be proven restorable. `now` is the group's rule, which stays if the request
+/// The test restore policy. `now` is the group's rule, which stays if the request
 /// has none: older clients do not know it.
 fn proof(
     state: &State,
@@ -452,8 +452,8 @@ fn proof(
     Ok(Some(TestRestorePolicy { every_ms, host, folder, boot: !disks_only, since_ms }))
 }
 
-/// The requested policy, with defaults for omitted fields. `rule`: how the group's VMs are proven
-/// restorable now.
+/// The requested policy, with defaults for omitted fields. `rule`: how the group's VMs are verified
+/// as restorable now.
 pub(super) fn policy(
     state: &State,
     p: rpc::Policy,

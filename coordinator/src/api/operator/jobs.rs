@@ -29,7 +29,7 @@ use crate::leader::backup;
 /// How long a new job waits for a cleanup, and the pause between two looks at it.
 const CLEANUP: Duration = Duration::from_secs(15);
 const CLEANUP_LOOK: Duration = Duration::from_millis(50);
-/// Number of a group's jobs that are created at the same time. Each waits for the disks of a majority,
+/// Number of a group's jobs that are created at the same time. Each waits for the disks of a quorum,
 /// so one after the other would take minutes for a large group.
 const CREATED_AT_ONCE: usize = 64;
 
@@ -109,7 +109,7 @@ impl OperatorService {
         Ok(Response::new(ReceiverStream::new(receiver)))
     }
 
-    /// Cancels the backup of a VM if it only waits for the hours of its group, so that other work on
+    /// Cancels the backup of a VM if it only waits for the backup window of its group, so that other work on
     /// the VM does not wait until the evening.
     async fn make_way(&self, vm: &VmKey, by: String) -> Result<(), Status> {
         let now = self.leader.member().clock().unix_millis();

@@ -28,7 +28,8 @@ pub(super) fn refuse_replica(state: &State, key: &VmKey, text: &str) -> Option<S
     })
 }
 
-/// Why a VM cannot be backed up, now or later. If only its host is silent, the job waits instead.
+/// Why a VM cannot be backed up, now or later. If only its host is unreachable, the job waits
+/// instead.
 pub(super) fn unworkable(state: &State, key: &VmKey) -> Option<Status> {
     let vm = state.vms.get(key)?;
     let reason = if !vm.held_back.is_empty() {

@@ -1,4 +1,4 @@
-//! Join tokens, the enrolment authority, and the keys of machines that joined.
+//! Join tokens, the enrolment CA, and the keys of machines that joined.
 //!
 //! The state holds only the public key of a token, so the Raft log cannot be used to join.
 
@@ -19,11 +19,11 @@ const EXPIRED_TOKEN_RETENTION_MS: u64 = 90 * 24 * 3_600_000;
 /// Maximum number of machines that may join with one token.
 pub const MAX_USES: u32 = 1_000;
 
-/// Join tokens, and the authorities that sign and renew certificates.
+/// Join tokens, and the CAs that sign and renew certificates.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Enrolment {
-    /// The authority that signs certificates. `None` until a coordinator that has one leads.
+    /// The CA that signs certificates. `None` until a coordinator that has one leads.
     pub authority: Option<EnrolmentCa>,
     /// Tokens by public key, hexadecimal.
     pub tokens: BTreeMap<String, StoredJoinToken>,
@@ -34,10 +34,10 @@ pub struct Enrolment {
     pub revoked: BTreeMap<String, RevocationRecord>,
 }
 
-/// The authority that signs certificates of machines that join or renew.
+/// The CA that signs certificates of machines that join or renew.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct EnrolmentCa {
-    /// The authority's certificate, PEM.
+    /// The CA's certificate, PEM.
     pub cert_pem: String,
     /// Its private key, wrapped by the key-encryption key.
     pub key: Vec<u8>,
@@ -140,7 +140,7 @@ pub fn member_key(role: Role, name: &str) -> String {
 }
 
 impl State {
-    /// Sets the authority. The first one stays, because several coordinators may bring the same
+    /// Sets the CA. The first one stays, because several coordinators may bring the same
     /// one.
     pub(crate) fn set_enrolment_authority(&mut self, authority: EnrolmentCa) -> Outcome {
         self.enrolment.authority.get_or_insert(authority);

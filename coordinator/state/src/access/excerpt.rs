@@ -9,7 +9,7 @@ use crate::groups::roster::MembershipIndex;
 use crate::points::verification::Verifications;
 
 impl State {
-    /// A state with these groups and their VMs only, to answer people who may see no others. It is
+    /// A state with these groups and their VMs only, to answer users who may see no others. It is
     /// for reading: never apply a change to it.
     ///
     /// A part of the state that is not listed here stays empty, so a new one reveals nothing.

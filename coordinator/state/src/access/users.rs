@@ -32,7 +32,7 @@ pub struct UserDirectory {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct User {
     pub role: UserRole,
-    /// Argon2 hash, PHC string. Empty for people who log in by the identity provider.
+    /// Argon2 hash, PHC string. Empty for users who log in by the identity provider.
     pub password: String,
     pub created_ms: u64,
     pub created_by: String,

@@ -1,5 +1,5 @@
-//! Calculates when a protection group runs, from rules in local time, hours in which runs may
-//! start, and days without runs.
+//! Calculates when a protection group runs, from rules in local time, backup windows in which runs
+//! may start, and days without runs.
 //!
 //! The state keeps the text as it was written ([`Schedule`]); a [`Calendar`] is its parsed form.
 //! The module is pure: times in, times out. Only the leader reads calendars, because members may
@@ -7,7 +7,7 @@
 //!
 //! - A local time that a clock change skips runs at the first moment after the gap. One that exists
 //!   twice runs once.
-//! - A run that is due outside the permitted hours starts when the next ones begin. All runs that
+//! - A run that is due outside the backup window starts when the next one opens. All runs that
 //!   become due meanwhile are merged into it.
 //! - On a day without runs, nothing is due and nothing starts.
 
@@ -42,24 +42,25 @@ pub struct Schedule {
     pub rules: Vec<String>,
     /// IANA name of the time zone.
     pub zone: String,
-    /// Hours in which runs may start, such as `mon-fri 20:00-06:00`. Empty: always.
+    /// Backup windows, in which runs may start, such as `mon-fri 20:00-06:00`. Empty: always.
     #[serde(rename = "hours")]
     pub window: Vec<String>,
     /// Days without runs, such as `12-24..12-26`.
     pub blackouts: Vec<String>,
     /// Start of the count of intervals and cycles, Unix milliseconds.
     pub from_ms: u64,
-    /// Hours in which first full backups may start, such as `sat,sun`. Empty: those of all runs.
+    /// Backup windows in which first full backups may start, such as `sat,sun`. Empty: those of all
+    /// runs.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[serde(rename = "first_full_hours")]
     pub first_full_window: Vec<String>,
-    /// Whether backups stop at the end of their hours. They continue in the next ones.
+    /// Whether backups stop when their backup window closes. They continue in the next one.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub stops: bool,
 }
 
 impl Schedule {
-    /// Whether jobs of the group may have to wait or stop because of its hours.
+    /// Whether jobs of the group may have to wait or stop because of its backup window.
     pub fn bounds_jobs(&self) -> bool {
         self.stops || !self.first_full_window.is_empty()
     }
@@ -104,7 +105,7 @@ pub struct Calendar {
     zone: TimeZone,
     rules: Vec<(String, ScheduleRule)>,
     hours: Vec<TimeWindow>,
-    /// Hours of first full backups, if they have their own.
+    /// Backup windows of first full backups, if they have their own.
     first: Vec<TimeWindow>,
     blackouts: Vec<Blackout>,
     from_ms: u64,
@@ -236,7 +237,7 @@ impl Calendar {
         gaps.max().unwrap_or(366 * DAY_MS)
     }
 
-    /// When a rule is next due, ignoring the hours in which runs may start.
+    /// When a rule is next due, ignoring the backup windows.
     fn due(&self, rule: &ScheduleRule, after_ms: u64) -> Option<u64> {
         match &rule.when {
             Recurrence::Every(every) => {

@@ -1,9 +1,9 @@
-//! VMs that are proven to be nowhere in their realm (rule F15 of `docs/follow.md`): deleted, or
+//! VMs that are proven absent from their realm (rule F15 of `docs/follow.md`): deleted, or
 //! moved to another realm.
 //!
-//! The VM's recovery points and history stay. Jobs stop waiting for it, and its duties rest. If the
-//! VM returns under its GUID, it was registered again: its base is given up and its duties are open
-//! again. So even a wrong proof costs only a base.
+//! The VM's recovery points and history stay. Jobs stop waiting for it, and its cleanup tasks are
+//! suspended. If the VM returns under its GUID, it was registered again: its base is given up and
+//! its cleanup tasks are open again. So even a wrong proof costs only a base.
 
 use outrider_proto::error_code;
 use outrider_proto::ids::{DutyId, JobId, VmKey};
@@ -16,7 +16,7 @@ use crate::{Outcome, Refusal, State};
 /// Why a VM that returns has no base.
 const NO_BASE_REASON: &str = "no host of its realm had the VM for a while: it was registered again, and nothing shows what changed its disks in between";
 
-/// A duty of a VM that no longer exists.
+/// A cleanup task of a VM that no longer exists.
 #[derive(Debug, Clone, PartialEq)]
 pub struct OrphanedCheckpoint<'a> {
     pub vm: &'a VmKey,
@@ -58,8 +58,8 @@ impl State {
         left.collect()
     }
 
-    /// VMs worth searching for: they have open duties or a waiting job, or another VM was restored
-    /// in their place; and no job is working on them.
+    /// VMs worth searching for: they have open cleanup tasks or a waiting job, or another VM was
+    /// restored in their place; and no job is working on them.
     pub fn vms_to_locate(&self) -> Vec<VmKey> {
         let duties = self.cleanup_tasks.values().filter(|duty| duty.is_open()).map(|duty| &duty.vm);
         let waiting = self.jobs.unfinished().filter(|job| job.work.follows_vm());
@@ -81,8 +81,8 @@ impl State {
         leased.or_else(open).map(|job| job.id)
     }
 
-    /// Ends the VM's waiting jobs and lets its duties rest. Refused while a job may still work on
-    /// the VM.
+    /// Ends the VM's waiting jobs and suspends its cleanup tasks. Refused while a job may
+    /// still work on the VM.
     pub(crate) fn vm_absent(&mut self, key: &VmKey, now: u64) -> Outcome {
         if let Some(job) = self.at_work(key) {
             return Refusal::Busy { vm: key.clone(), job }.into();
@@ -97,9 +97,9 @@ impl State {
                 vm.incarnation = vm.incarnation.next();
             }
             self.missing_base_reasons.insert(key.clone(), NO_BASE_REASON.to_owned());
-            // Reference points have no name. If the VM returns, only this duty identifies the
-            // reference point as Outrider's. A job binds one base, so its number is free for one
-            // duty.
+            // Reference points have no name. If the VM returns, only this cleanup task identifies
+            // the reference point as Outrider's. A job binds one base, so its number is free for
+            // one cleanup task.
             let duty = CleanupTask::to_remove_base(DutyId(base.job.0), key, base);
             self.cleanup_tasks.insert(duty.id, duty);
         }
@@ -131,8 +131,8 @@ impl State {
         self.jobs.end(id, end, "failed: the VM is not there any more", now);
     }
 
-    /// Ends the resting duties of a VM on an operator's request. If the VM exists, its host must
-    /// fulfil its duties.
+    /// Ends the suspended cleanup tasks of a VM on an operator's request. If the VM exists, its
+    /// host must fulfil its cleanup tasks.
     pub(crate) fn settle_vm(&mut self, key: &VmKey) -> Outcome {
         if !self.vms.contains_key(key) {
             return Refusal::UnknownVm(key.clone()).into();

@@ -1,4 +1,5 @@
-//! Removes VMs from the list at an operator's request: VMs that are gone and have no open duties.
+//! Removes VMs from the list at an operator's request: VMs that are gone and have no open cleanup
+//! tasks.
 
 use outrider_proto::ids::{VmIncarnation, VmKey};
 
@@ -80,7 +81,7 @@ impl State {
     }
 
     /// VMs of groups that are gone and were restored as another VM, which no group lists. It takes
-    /// their place once they are proven to be nowhere.
+    /// their place once they are proven absent.
     pub(crate) fn succeeded(&self) -> impl Iterator<Item = &VmKey> {
         let listed = self.groups.values().flat_map(|group| &group.vms);
         listed.filter(move |key| {

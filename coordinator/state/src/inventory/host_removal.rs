@@ -2,9 +2,9 @@
 //! removed. Then the name is free and the certificate is refused.
 //!
 //! The base of a VM on a draining host is given up *before* its reference point is removed: in one
-//! step, the binding becomes an open duty. Cleanup jobs do the rest, under leases as always. A VM
-//! that moves away before this step keeps its base; one that moves away after it takes its duty
-//! along.
+//! step, the binding becomes an open cleanup task. Cleanup jobs do the rest, under leases as
+//! always. A VM that moves away before this step keeps its base; one that moves away after it takes
+//! its cleanup task along.
 
 use outrider_proto::ids::{DutyId, JobId, VmKey};
 use outrider_proto::role::Role;
@@ -33,7 +33,7 @@ pub struct DrainStatus {
     pub running: Vec<JobId>,
     /// VMs on the host whose reference point is still bound.
     pub bases: Vec<VmKey>,
-    /// VMs on the host with open duties, and the number of failed cleanups of each.
+    /// VMs on the host with open cleanup tasks, and the number of failed cleanups of each.
     pub duties: Vec<(VmKey, u32)>,
     /// Jobs that wait for the host. It no longer gets them.
     pub pending: Vec<JobId>,
@@ -68,7 +68,8 @@ impl DrainStatus {
 }
 
 impl State {
-    /// What keeps a host from being clean. VMs that moved away took their bases and duties along.
+    /// What keeps a host from being clean. VMs that moved away took their bases and cleanup tasks
+    /// along.
     pub fn drain_status(&self, host: &str) -> DrainStatus {
         let here = |vm: &VmKey| {
             self.vms.get(vm).is_some_and(|v| v.host.as_deref() == Some(host) && v.is_workable())
@@ -144,7 +145,8 @@ impl State {
         }
     }
 
-    /// Turns the binding of a VM on a draining host into a duty to remove its reference point.
+    /// Turns the binding of a VM on a draining host into a cleanup task to remove its reference
+    /// point.
     pub(crate) fn release_base(&mut self, vm: &VmKey, duty: DutyId) -> Outcome {
         let host = self.vms.get(vm).filter(|v| v.is_workable()).and_then(|v| v.host.clone());
         let Some(host) = host.filter(|host| self.is_draining(host)) else {
@@ -170,7 +172,7 @@ impl State {
     }
 
     /// Removes a host and frees its name. With `force`, something of Outrider's may be left there.
-    /// Bases and duties stay with their VMs, for the next host that reports them.
+    /// Bases and cleanup tasks stay with their VMs, for the next host that reports them.
     pub(crate) fn forget_host(&mut self, host: &str, by: &str, force: bool, now: u64) -> Outcome {
         let member = member_key(Role::Node, host);
         if !self.hosts.contains_key(host) && !self.enrolment.members.contains_key(&member) {

@@ -32,7 +32,7 @@ impl State {
             self.test_restores.insert(heir.clone(), proof);
         }
         // The reference points may have come along with the disks. A job binds one base, so its number
-        // is free for one duty.
+        // is free for one cleanup task.
         if let Some(base) = self.bases.remove(from) {
             let duty = CleanupTask::to_remove_base(DutyId(base.job.0), heir, base);
             self.cleanup_tasks.insert(duty.id, duty);

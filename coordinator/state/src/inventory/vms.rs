@@ -198,7 +198,7 @@ impl State {
         vm.gone_since_ms = None;
         vm.duplicate = false;
         vm.clones.remove(host);
-        // Duties that rested while the VM was absent are open again.
+        // Cleanup tasks that were suspended while the VM was absent are open again.
         for duty in self.cleanup_tasks.values_mut().filter(|duty| duty.vm == *key) {
             duty.resting_since_ms = None;
         }

@@ -1,8 +1,9 @@
-//! A duty is the recorded promise to clean up a host. It is recorded before the checkpoint exists,
-//! every later lease of the VM carries it, and it ends only when the holder reports DONE.
+//! A cleanup task is the recorded obligation to clean up a host. It is recorded before the
+//! checkpoint exists, every later lease of the VM carries it, and it ends only when the holder
+//! reports DONE.
 //!
-//! The duty of a VM that is proven to be nowhere *rests*, because no host can fulfil it. It is
-//! reported to operators, and opens again as soon as the VM is placed on a host.
+//! The cleanup task of a VM that is proven absent is *suspended*, because no host can fulfil it. It
+//! is reported to operators, and opens again as soon as the VM is placed on a host.
 
 use outrider_proto::ids::{DutyId, JobId, LeaseEpoch, VmKey};
 use serde::{Deserialize, Serialize};
@@ -10,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use crate::points::bindings::IncrementalBase;
 use crate::{Outcome, Refusal, State};
 
-/// An open or resting duty.
+/// An open or suspended cleanup task.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct CleanupTask {
     pub id: DutyId,
@@ -24,13 +25,14 @@ pub struct CleanupTask {
     /// Reference points of the VM just before the checkpoint's conversion began.
     #[serde(default)]
     pub converting: Option<Vec<String>>,
-    /// Since when the VM has been proven absent, Unix milliseconds. `None` if the duty is open.
+    /// Since when the VM has been proven absent, Unix milliseconds. `None` if the cleanup task is
+    /// open.
     #[serde(default)]
     pub resting_since_ms: Option<u64>,
 }
 
 impl CleanupTask {
-    /// Creates the duty to remove the reference point of a base that was given up.
+    /// Creates the cleanup task to remove the reference point of a base that was given up.
     pub(crate) fn to_remove_base(id: DutyId, vm: &VmKey, base: IncrementalBase) -> Self {
         Self {
             id,
@@ -46,18 +48,18 @@ impl CleanupTask {
         }
     }
 
-    /// Whether it is the duty to remove the reference point of a base that was given up.
+    /// Whether it is the cleanup task to remove the reference point of a base that was given up.
     pub(crate) fn removes_base(&self) -> bool {
         self.attempt == 0 && self.state == CleanupState::Converted
     }
 
-    /// Whether a host has to fulfil the duty.
+    /// Whether a host has to fulfil the cleanup task.
     pub fn is_open(&self) -> bool {
         self.resting_since_ms.is_none()
     }
 }
 
-/// Progress of a duty.
+/// Progress of a cleanup task.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum CleanupState {
     Recorded,
@@ -75,7 +77,7 @@ pub struct NewCleanupTask {
     pub checkpoint_name: String,
 }
 
-/// An update of a duty. Empty texts leave the old ones unchanged.
+/// An update of a cleanup task. Empty texts leave the old ones unchanged.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct CleanupStep {
     pub state: CleanupState,
@@ -103,7 +105,7 @@ impl State {
         self.cleanup_tasks.values().filter(move |duty| duty.vm == *vm && duty.is_open())
     }
 
-    /// Duties of VMs that are proven absent.
+    /// Cleanup tasks of VMs that are proven absent.
     pub fn suspended_cleanup_tasks(&self) -> impl Iterator<Item = &CleanupTask> {
         self.cleanup_tasks.values().filter(|duty| !duty.is_open())
     }
@@ -118,8 +120,8 @@ impl State {
             && self.open_cleanup_tasks(vm).all(CleanupTask::removes_base)
     }
 
-    /// The same checkpoint name is the same duty: the request was repeated because its answer was
-    /// lost.
+    /// The same checkpoint name is the same cleanup task: the request was repeated because its
+    /// answer was lost.
     pub(crate) fn record_cleanup_task(&mut self, new: NewCleanupTask) -> Outcome {
         let Some(job) = self.jobs.get(new.job) else { return Refusal::UnknownJob(new.job).into() };
         if job.current(new.epoch).is_none() {
@@ -148,7 +150,7 @@ impl State {
         Outcome::CleanupTask(new.id)
     }
 
-    /// Any current lease of the VM may fulfil its duties, whichever job created them.
+    /// Any current lease of the VM may fulfil its cleanup tasks, whichever job created them.
     pub(crate) fn update_cleanup_task(
         &mut self,
         id: JobId,
@@ -165,7 +167,7 @@ impl State {
             if self.cleanup_tasks.get(&duty).is_some_and(|d| d.vm != vm) {
                 return Refusal::UnknownCleanupTask(duty).into();
             }
-            // The duty may be gone: it was done before, and the answer was lost.
+            // The cleanup task may be gone: it was done before, and the answer was lost.
             self.cleanup_tasks.remove(&duty);
             return Outcome::CleanupTask(duty);
         }

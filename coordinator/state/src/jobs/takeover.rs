@@ -53,7 +53,7 @@ impl State {
             return None;
         };
         let offer = restore.offer.filter(|it| it.epoch == job.lease_epoch && !it.withdrawn)?;
-        // A host whose agent is only silent may still write. One that is down has no shared volumes.
+        // A host whose agent is only unreachable may still write. One that is down has no shared volumes.
         let is_down = self.hosts.get(&restore.host).is_some_and(|host| !host.up);
         let holds_files = || self.jobs.open().any(|(open, _)| open.id == job.id);
         (is_down && !holds_files()).then_some((restore, offer.replaces))

@@ -41,7 +41,7 @@ impl State {
             if !waiting_cleanup || matches!(new.work, Work::Cleanup { .. }) {
                 return Refusal::Busy { vm: new.vm, job: other.id }.into();
             }
-            // Every lease carries the VM's open duties, so the new job does the cleanup too.
+            // Every lease carries the VM's open cleanup tasks, so the new job does the cleanup too.
             let id = other.id;
             self.jobs.end(id, JobEnd::Cancelled, "another job does the work", now);
         }
@@ -294,7 +294,7 @@ impl State {
         let restores = self.keeps_places() && matches!(job.work, Work::Restore(_));
         if let Some(base) = self.bases.remove(key).filter(|_| restores) {
             // If the restore fails, the VM stays, and its reference point with it. A job binds one
-            // base, so its number is free for one duty.
+            // base, so its number is free for one cleanup task.
             let duty = CleanupTask::to_remove_base(DutyId(base.job.0), key, base);
             self.cleanup_tasks.insert(duty.id, duty);
         }

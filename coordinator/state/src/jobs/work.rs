@@ -73,7 +73,7 @@ impl Work {
 
 impl JobKind {
     /// Whether the job waits for a free slot on its host and in the fabric. A VM in instant recovery
-    /// stands still while its job waits, and the job may last for days.
+    /// does not advance while its job waits, and the job may last for days.
     pub fn is_limited(self) -> bool {
         match self {
             Self::Backup

@@ -98,14 +98,14 @@ impl State {
     /// Gives up a base whose point other keys encrypt: a backup in `domain` cannot build on it.
     pub(crate) fn leave_domain(&mut self, vm: &VmKey, domain: Option<DomainId>) {
         if let Some(base) = self.bases.get(vm).filter(|base| base.domain != domain) {
-            // A job binds one base, so its number is free for one duty.
+            // A job binds one base, so its number is free for one cleanup task.
             let duty = DutyId(base.job.0);
             self.give_up_base(vm, Some(duty), "its protection group has other encryption keys now");
         }
     }
 
     /// Gives up the base, so that the next backup reads everything. The reference point on the host
-    /// becomes a duty.
+    /// becomes a cleanup task.
     pub(crate) fn give_up_base(&mut self, vm: &VmKey, duty: Option<DutyId>, why: &str) {
         let Some(base) = self.bases.remove(vm) else { return };
         self.missing_base_reasons.insert(vm.clone(), why.to_owned());

@@ -1,7 +1,7 @@
 //! Recovery points with data that no storage node has any more.
 //!
 //! Each storage node detects missing records and reports them for itself. The state keeps the
-//! reports, so that a new leader knows at once which points are whole, and no member takes a
+//! reports, so that a new leader knows at once which points are intact, and no member takes a
 //! damaged point for the last good one.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -38,7 +38,7 @@ impl State {
         Outcome::Done
     }
 
-    /// Number of places at which a point lacks a record that no storage node has. 0 if it is whole
+    /// Number of places at which a point lacks a record that no storage node has. 0 if it is intact
     /// as far as is known.
     pub fn missing(&self, point: &PointId) -> u64 {
         let speaks = |node: &&String| self.storage.layout.nodes.contains(node);

@@ -1,6 +1,6 @@
 //! Imports of recovery points from folders.
 //!
-//! An import runs on an operator's machine, which may disappear at any time. So a collection does not
+//! An import runs on an operator's machine, which may disappear at any time. So a GC run does not
 //! wait for it as it does for a backup. It supersedes the attempt instead: the next attempt asks the
 //! storage nodes again for everything that it relies on. What an open import has sent is kept.
 

@@ -1,4 +1,4 @@
-//! Proofs that VMs can be restored: how often a group wants them, and the result of each VM's last
+//! Test restores: how often a group wants them, and the result of each VM's last
 //! test restore.
 //!
 //! A test restore is a restore job whose VM is removed after the check, whatever the result. The
@@ -20,7 +20,7 @@ const ID_DIGITS: usize = 8;
 const REMOVAL_RETRY_MS: u64 = 5_000;
 const MAX_DOUBLINGS: u32 = 6;
 
-/// How the VMs of a group are proven restorable.
+/// How often and how the VMs of a group get test restores.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TestRestorePolicy {
     /// Longest time between two test restores of a VM, milliseconds.

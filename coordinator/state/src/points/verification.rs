@@ -14,7 +14,7 @@ use crate::{Outcome, Refusal, State, levels};
 pub enum VerificationLevel {
     /// Enough storage nodes list every page and chunk.
     Presence,
-    /// The storage nodes have read all copies and checked their hashes.
+    /// The storage nodes have read all replicas and checked their hashes.
     Content,
     /// A consistency check read all of the VM's disks to make the point.
     Source,

@@ -17,16 +17,16 @@ use crate::{Outcome, Refusal, State};
 pub struct DesiredLayout {
     /// Grows with each change that needs a new plan.
     pub revision: u64,
-    /// Number of copies, and how many make a chunk durable. `None`: as in the current layout.
+    /// Number of replicas, and how many make a chunk durable. `None`: as in the current layout.
     pub copies: Option<(u8, u8)>,
-    /// Wishes for single nodes.
+    /// Settings of individual nodes.
     pub nodes: BTreeMap<String, DesiredNode>,
     /// Nodes that were removed for good, with their receipt keys. A process with such a key is not
     /// accepted again.
     pub removed: BTreeMap<String, Vec<u8>>,
 }
 
-/// What is wished of one storage node.
+/// The desired state of one storage node.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct DesiredNode {
@@ -34,7 +34,7 @@ pub struct DesiredNode {
     pub joined: bool,
     /// The node is draining: it should keep no data.
     pub leaving: bool,
-    /// The node has been silent for so long that its copies are recreated elsewhere.
+    /// The node has been unreachable for so long that its replicas are recreated elsewhere.
     pub away: bool,
     /// The node is forgotten as soon as it keeps no data.
     pub removing: bool,
@@ -43,10 +43,10 @@ pub struct DesiredNode {
     pub capacity_bytes: Option<u64>,
 }
 
-/// A change of the layout, or of the wishes.
+/// A change of the layout, or of the desired layout.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum LayoutChange {
-    /// Includes all registered nodes, with the given numbers of copies and durable copies.
+    /// Includes all registered nodes, with the given numbers of replicas and durable replicas.
     Apply {
         copies: Option<(u8, u8)>,
     },
@@ -89,7 +89,7 @@ pub enum LayoutChange {
     },
 }
 
-/// Why a wish is refused.
+/// Why a layout change is refused.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, thiserror::Error)]
 pub enum LayoutRefusal {
     #[error("no storage node {0:?} is known; list them with `outrider storage list`")]
@@ -176,7 +176,7 @@ impl StorageState {
         Some(node)
     }
 
-    /// Whether a node should keep copies.
+    /// Whether a node should keep replicas.
     pub fn takes_part(&self, name: &str) -> bool {
         let wish = self.wishes.of(name);
         let stays = !wish.leaving && !wish.away && !wish.removing;
@@ -195,7 +195,7 @@ impl StorageState {
         self.nodes.keys().filter(|name| self.takes_part(name)).cloned().collect()
     }
 
-    /// Desired number of copies, and how many make a chunk durable.
+    /// Desired number of replicas, and how many make a chunk durable.
     pub fn replicas(&self) -> (u8, u8) {
         self.wishes.copies.unwrap_or((self.layout.replicas, self.layout.min_durable))
     }
@@ -206,7 +206,7 @@ impl StorageState {
         (0..self.layout.pgs.len()).filter(|pg| self.layout.involves(place, *pg)).count()
     }
 
-    /// Applies a change of the wishes. Also used on a copy, to preview its effect.
+    /// Applies a change of the desired layout. Also used on a copy, to preview its effect.
     ///
     /// # Errors
     /// [`LayoutRefusal`]. Nothing is changed then.

@@ -1,4 +1,4 @@
-//! Duties to clean up hosts.
+//! Cleanup tasks.
 
 use super::*;
 

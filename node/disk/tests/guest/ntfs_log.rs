@@ -279,7 +279,6 @@ fn a_log_that_lacks_a_page_is_replayed_up_to_there_and_says_so() {
     assert!(tree(&*fs) == tree(&*replayed(volumes[0].clone())));
 }
 
-/// P8
 #[test]
 fn the_page_file_of_a_running_guest_is_left_out_unless_the_log_moves_it() {
     let Some(volumes) = volumes() else { return };

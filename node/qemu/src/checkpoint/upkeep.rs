@@ -31,7 +31,8 @@ impl Checkpoints {
     }
 
     /// Cleans up after a monitor was connected: thaws what an earlier agent left frozen, and
-    /// removes incomplete checkpoints. A complete checkpoint is kept for the job with its duty.
+    /// removes incomplete checkpoints. A complete checkpoint is kept for the job with its cleanup
+    /// task.
     pub(crate) async fn recover(&self, machine: &Arc<Machine>) {
         self.freezer.release(machine).await;
         let _one = machine.graph.lock().await;

@@ -42,7 +42,7 @@ struct OptionPath {
     how: PathUsage,
     /// Its place among the pairs of the value.
     at: usize,
-    /// What stands before it, if the path is in the key.
+    /// What precedes it, if the path is in the key.
     prefix: Option<&'static str>,
     path: String,
 }

@@ -89,8 +89,8 @@ fn nanos(time: std::io::Result<SystemTime>) -> u64 {
     since.and_then(|since| u64::try_from(since.as_nanos()).ok()).unwrap_or(0)
 }
 
-/// The absolute path of a file that a process has open. Its working directory is no help, because
-/// `-daemonize` changes it.
+/// The absolute path of a file that a process has open. Its working directory does not help,
+/// because `-daemonize` changes it.
 fn resolve(pid: Option<i32>, file: PathBuf) -> PathBuf {
     let Some(pid) = pid.filter(|_| file.is_relative()) else { return file };
     let tail: PathBuf = file.components().filter(|c| matches!(c, Component::Normal(_))).collect();

@@ -3,7 +3,7 @@
 //! a VM that cannot be backed up until it has a UUID of its own.
 //!
 //! The original is known by its images: those that the coordinators name, else those of its last
-//! backup, else those of the process that was there first. Copies are remembered, so that they do not take the place of an original that
+//! backup, else those of the process that was there first. Clones are remembered, so that they do not take the place of an original that
 //! is turned off.
 
 use std::collections::BTreeMap;
@@ -17,10 +17,10 @@ use uuid::{Builder, Uuid};
 
 use crate::definition::{self, VmDefinition};
 
-/// File in the scratch folder with the images of the copies, by the UUID that they were started with.
+/// File in the scratch folder with the images of the clones, by the UUID that they were started with.
 const FILE: &str = "copies.json";
 
-/// The known copies of this host.
+/// The known clones of this host.
 pub(crate) struct CloneRegistry {
     scratch: PathBuf,
     images: Mutex<BTreeMap<Uuid, Vec<PathBuf>>>,
@@ -38,7 +38,7 @@ pub(crate) enum CloneSide {
 }
 
 impl CloneRegistry {
-    /// Loads the known copies. Without the file, copies are found again when they run beside their
+    /// Loads the known clones. Without the file, clones are found again when they run beside their
     /// original.
     pub(crate) fn open(scratch: &Path) -> Self {
         let text = std::fs::read(scratch.join(FILE)).unwrap_or_default();

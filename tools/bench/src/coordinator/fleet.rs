@@ -192,7 +192,7 @@ impl Fleet {
         while began.elapsed() < EVENT_TIMEOUT {
             let status = operator.status().await;
             if status.is_ok_and(|status| !status.stale && status.leader_id != killed) {
-                // A leader answers this call only after a majority has confirmed it.
+                // A leader answers this call only after a quorum has confirmed it.
                 operator.hosts().await?;
                 return Ok(Instant::now());
             }

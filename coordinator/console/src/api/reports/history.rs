@@ -46,7 +46,7 @@ pub(super) struct VmHistory {
     pub(super) throughout: Option<bool>,
     /// The VM's first backup, if it lies in the period and the VM has been protected ever since.
     pub(super) since_ms: Option<u64>,
-    /// When the VM was last proven restorable, if that was in the period.
+    /// When the VM last passed a test restore, if that was in the period.
     pub(super) proven_ms: Option<u64>,
     /// Why the last test restore failed. Empty if it did not.
     pub(super) proof_failed: String,
@@ -93,7 +93,7 @@ impl ProtectionHistory {
     }
 }
 
-/// Gaps come first, then VMs without a schedule, then those that were not proven restorable.
+/// Gaps come first, then VMs without a schedule, then those that passed no test restore.
 fn urgency(record: &VmHistory) -> u8 {
     match (record.throughout, record.proven_ms) {
         (Some(false), _) if record.since_ms.is_none() => 0,
@@ -160,7 +160,7 @@ fn record(
     let mut made = runs.made;
     let complete = state.points.of(key).filter(|point| flaws::is_complete(point));
     made.extend(complete.map(|point| point.committed_ms));
-    // Tallies stand for backups whose jobs were removed, which all lie before the period.
+    // The sums represent backups whose jobs were removed, which all lie before the period.
     let is_older = runs.before.is_some() || state.statistics.contains_key(key);
     let first_ms = made.iter().min().copied().filter(|first| !is_older && *first > period.start);
     // Only the time counts in which there was the VM. A gap may have begun before the period.

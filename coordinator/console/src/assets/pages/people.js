@@ -47,7 +47,7 @@ function groupsOf(user) {
   return user.groups ?? [];
 }
 
-/** Asks to which groups the role of a user is to be confined. */
+/** Asks to which groups the role of a user is scoped. */
 async function confine(user, groups) {
   const boxes = groups.map((group) => ({ group, input: h("input", { type: "checkbox", checked: groupsOf(user).includes(group.name) }) }));
   const content = boxes.map(({ group, input }) => h("label", { class: "option" }, input, h("span", null, group.name)));

@@ -1,4 +1,4 @@
-// Was everything protected, and proven restorable? A page that prints well.
+// Was everything protected, and did its test restores pass? A page that prints well.
 
 import { ask, query as toQuery } from "../api.js";
 import { bars } from "../charts.js";

@@ -1,4 +1,4 @@
-// Is there room, and until when? The machines of the fabric.
+// Free space and its forecast, and the machines of the fabric.
 
 import { ask } from "../api.js";
 import { h } from "../dom.js";

@@ -109,7 +109,7 @@ export function remarks(point) {
   return [point.kind, ...faults.map((fault) => h("span", { class: "next" }, badge("bad", fault))), notes.length > 0 && h("span", { class: "quiet next" }, notes.join("; "))];
 }
 
-/** When the VM was last proven restorable, and why the last test restore failed. */
+/** When the VM last passed a test restore, and why the last test restore failed. */
 function proofOf(proof) {
   const failed = proof.result === "failed" && h("span", { class: "quiet next" }, t("proofFailed"), " ", when(proof.ended_unix_ms), ": ", prose(proof.why));
   return [when(proof.proven_unix_ms), failed];

@@ -224,7 +224,7 @@ export default {
   planWaits: "Im Weg",
   startRestore: "Wiederherstellen",
   notAllowed: "Ihre Rolle erlaubt das nicht.",
-  // People
+  // Users
   users: "Benutzer",
   tokens: "API-Token",
   addUser: "Benutzer anlegen",

@@ -221,7 +221,7 @@ export default {
   planWaits: "存在阻碍",
   startRestore: "恢复",
   notAllowed: "您的角色不允许此操作。",
-  // People
+  // Users
   users: "用户",
   tokens: "API 令牌",
   addUser: "添加用户",

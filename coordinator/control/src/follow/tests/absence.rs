@@ -55,7 +55,7 @@ fn f15_a_vm_is_absent_when_all_hosts_have_said_so_twice_and_not_before() {
     l.searched(72, &["hv2"], &vm, false);
     assert!(l.rests(), "all have");
     assert!(l.follow.sought("cluster", &l.w.state).is_empty());
-    // The VM returns, imported under its GUID, so its duty is open again.
+    // The VM returns, imported under its GUID, so its cleanup task is open again.
     l.seen("hv2", clustered(&vm, "hv2"));
     assert_eq!(l.w.state.open_cleanup_tasks(&vm).count(), 1);
     assert!(!l.rests());

@@ -77,7 +77,7 @@ impl World {
     }
 
     /// Takes the next step of moving the data to the other node. The leader takes none while it
-    /// collects space.
+    /// collects garbage.
     pub(super) fn move_data(&self, rules: Rules, next: &mut Vec<Self>) {
         let hides = |node: &Store| [MARK, CONDEMN].contains(&node.reached);
         let waits =

@@ -26,7 +26,7 @@ fn complete(leader: &mut TestLeader, order: &rpc::CollectionOrder, state: &str) 
     NODES.iter().for_each(|node| leader.report_status(node, status.clone()));
 }
 
-/// Starts a collection, and takes it to where all nodes have condemned the garbage.
+/// Starts a GC run, and takes it to where all nodes have condemned the garbage.
 fn condemn(leader: &mut TestLeader, state: &str) {
     leader.controllers.request_gc(true, false);
     for step in [CollectionStep::Mark, CollectionStep::Condemn] {

@@ -13,7 +13,7 @@ use outrider_state::groups::change::GroupTiming;
 use outrider_state::groups::{BackupPolicy, Group};
 use tonic::Status;
 
-/// Shortest interval in a schedule with permitted hours or days without runs, because each of its
+/// Shortest interval in a schedule with a backup window or blackout days, because each of its
 /// runs is computed separately.
 const SHORTEST_MS: u64 = 60_000;
 

@@ -82,7 +82,7 @@ fn without_replaced(state: &State, mut members: Vec<VmKey>) -> Vec<VmKey> {
     members
 }
 
-/// Why a VM cannot be backed up now. If only its host is silent, the job waits instead.
+/// Why a VM cannot be backed up now. If only its host is unreachable, the job waits instead.
 fn hindrance(state: &State, key: &VmKey, now_ms: u64) -> Option<Status> {
     if let Some(error) = unworkable(state, key) {
         return Some(error);

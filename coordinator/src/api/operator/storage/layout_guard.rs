@@ -22,7 +22,8 @@ const AUDIT_TIMEOUT: Duration = Duration::from_secs(3);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 impl OperatorService {
-    /// Refuses a change that would give up copies without proof, or copies of locked points.
+    /// Refuses a change that would give up replicas without confirmation, or replicas of locked
+    /// points.
     pub(crate) async fn check_layout_change(&self, change: &LayoutChange) -> Result<(), Status> {
         let gives_up_copies = self.read(|state| approval(&state.storage, change).is_some());
         if gives_up_copies {

@@ -169,7 +169,7 @@ fn hours_end_at_their_last_minute_or_when_a_blackout_day_begins() {
     let nightly = calendar_with(&["every 1h"], "Europe/Berlin", &hours, &["12-24"]);
     let table = [
         ("2026-06-01T19:00:00Z", "2026-06-02T04:00:00Z"),
-        // These hours follow each other without a break.
+        // These windows follow each other without a break.
         ("2026-06-05T19:00:00Z", "2026-06-06T06:00:00Z"),
         ("2026-12-23T20:00:00Z", "2026-12-23T23:00:00Z"),
         ("2026-06-01T12:00:00Z", "2026-06-01T12:00:00Z"),
