@@ -185,6 +185,7 @@ fn made_up_point(id: PointId, vm: &VmKey, n: u32, host: &str, disks: &[DiskInfo]
         reasons: vec!["the guest's writers took part".into()].into(),
         omitted: Vec::new(),
         disks_only: String::new(),
+        excluded_disks: Vec::new(),
         checkpoint: VmGuid::random().to_string(),
         tracking_unproven: false,
         disks: disks.into(),

@@ -11,6 +11,8 @@
 //! | `plan` | obstacles on this host, found before anything is written (pure) |
 //! | `target` | the place of a restored VM, and what is in its way |
 //! | `steps` | the steps of a restore |
+//! | `guardians` | sees that this host can open the VM's virtual TPM |
+//! | `single_disk` | writes one disk of a point, and attaches it to a VM |
 //! | `boot` | checks whether the restored VM boots |
 //! | `instant_recovery` | runs the VM from its recovery point while its disks are written |
 //! | `test_restore` | removes the VM of a test restore |
@@ -28,6 +30,7 @@ mod disk_files;
 mod disks;
 mod error;
 mod export;
+mod guardians;
 pub(crate) mod guest_files;
 mod instant_recovery;
 mod old_disk;
@@ -36,6 +39,7 @@ mod planned_vms;
 mod private_folder;
 mod progress_file;
 mod replace;
+pub(crate) mod single_disk;
 mod steps;
 mod takeover;
 mod target;
@@ -226,6 +230,8 @@ async fn restore_vm(
         return Err(JobError::HostUnsuitable(why).into());
     }
     warnings.extend(context.hypervisor.folder_warning(&target.folder));
+    let replaces = target.replaces.is_some();
+    warnings.extend(guardians::provide(context, &manifest, work, &facts, replaces).await?);
     if work.keep_guid || target.replaces == Some(manifest.vm.guid) {
         // Existing change tracking of these disks does not record what is written now.
         context

@@ -81,6 +81,8 @@ fn manifest() -> Manifest {
         reasons: vec!["first backup".into()],
         omitted: Vec::new(),
         disks_only: String::new(),
+        excluded_disks: Vec::new(),
+        guardian_keys: Vec::new(),
         tracking_unproven: true,
         config: vec![ConfigFile {
             name: "vm.vmcx".into(),
@@ -295,6 +297,26 @@ fn golden_manifests_of_other_disk_formats_open_to_the_same_bytes_for_ever() {
     assert_eq!(Manifest::open(&sealer, &sealed).expect("opens"), manifest);
     let body = sealer.open(&sealed).expect("opens");
     compare("manifests-v2-formats.txt", &[("manifest-formats".to_owned(), body)]);
+}
+
+#[test]
+fn a_golden_manifest_with_excluded_disks_and_guardian_keys_opens_to_the_same_bytes_for_ever() {
+    use crate::manifest::{ExcludedDisk, GuardianKeys};
+
+    let sealer = sealer();
+    let manifest = Manifest {
+        excluded_disks: vec![ExcludedDisk {
+            disk_id: DiskId::from_bytes([4; 16]),
+            slot: "0/2".into(),
+            size: 512,
+        }],
+        guardian_keys: vec![GuardianKeys { signing: "AB".into(), pfx: vec![201, 202] }],
+        ..manifest()
+    };
+    assert!(!format!("{manifest:?}").contains("201, 202"), "keys must not reach logs");
+    let sealed = manifest.seal(&sealer).expect("seals");
+    assert_eq!(Manifest::open(&sealer, &sealed).expect("opens"), manifest);
+    compare("excluded-disks.txt", &[("manifest".to_owned(), sealer.open(&sealed).expect("opens"))]);
 }
 
 #[test]

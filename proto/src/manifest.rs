@@ -14,7 +14,9 @@ mod sections;
 pub use at_checkpoint::CheckpointLookupError;
 pub use checkpoints::{CheckpointFacts, CheckpointTree, FormerDisk, FrozenLayer, SavedCheckpoint};
 pub use format::{ImageFormat, UnknownFormat};
-pub use machine::{ClusterGroup, Guardian, Hardware, Image, Machine, Nic, Security, Switch};
+pub use machine::{
+    ClusterGroup, Guardian, GuardianKeys, Hardware, Image, Machine, Nic, Security, Switch,
+};
 
 use serde::{Deserialize, Serialize};
 
@@ -79,6 +81,23 @@ pub struct Manifest {
     /// (section 8). Only the next backup reads it.
     #[serde(skip)]
     pub tracking: Vec<(DiskId, String)>,
+    /// Disks that an operator leaves out of the VM's backups (section 10).
+    #[serde(skip)]
+    pub excluded_disks: Vec<ExcludedDisk>,
+    /// The private keys of guardians of the VM's virtual TPM, if its group keeps them (section 11).
+    #[serde(skip)]
+    pub guardian_keys: Vec<GuardianKeys>,
+}
+
+/// A disk that a recovery point leaves out on purpose.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ExcludedDisk {
+    /// The disk's VirtualDiskId.
+    pub disk_id: DiskId,
+    /// Where it was attached.
+    pub slot: String,
+    /// Guest-visible size, bytes.
+    pub size: u64,
 }
 
 /// A file of the VM's configuration (`.vmcx`, `.vmrs`, `.vmgs`), stored as chunks.

@@ -4,13 +4,16 @@
 //! Messages that are only displayed, such as lists for operators, have no counterpart.
 
 mod capabilities;
+mod disks;
 pub mod legacy;
 mod omitted;
+mod work;
 
 use std::collections::BTreeMap;
 use std::str::FromStr;
 
 pub use capabilities::Capabilities;
+pub use disks::{DiskLookupError, find_disk};
 pub use omitted::{OmittedDisk, disks_only};
 
 use crate::ids::{

@@ -6,6 +6,7 @@ mod file;
 pub(super) mod guest;
 mod info;
 mod map;
+mod restore;
 
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -27,6 +28,8 @@ pub(crate) enum Command {
     },
     /// Flatten a disk and its parents into a sparse raw file
     Export(export::Args),
+    /// Restore one disk of a recovery point onto a host, and attach it to a VM
+    Restore(restore::Args),
     /// Create a disk
     Create(create::Args),
     /// List the volumes of a disk, or the files of one: NTFS, FAT, exFAT, ext2/3/4 or XFS on MBR, GPT or the bare disk
@@ -60,6 +63,7 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
         Command::Info { file } => info::run(&file, json),
         Command::Map { file } => map::run(&file, json),
         Command::Export(args) => export::run(args, json).await,
+        Command::Restore(args) => restore::run(args, json).await,
         Command::Create(args) => create::run(&args, json),
         Command::Ls { file, volumes: true, .. } => guest::ls_volumes(&file, json),
         Command::Ls { file, path, which, .. } => guest::ls(&file, path.as_deref(), &which, json),

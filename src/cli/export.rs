@@ -25,6 +25,9 @@ pub(super) struct Args {
     /// The disks as they were at this checkpoint of the point (name or GUID)
     #[arg(long, value_name = "CHECKPOINT", conflicts_with = "with_checkpoints")]
     checkpoint: Option<String>,
+    /// Only this disk: its id, its slot, or its number in the point, from 1
+    #[arg(long, conflicts_with = "with_checkpoints")]
+    disk: Option<String>,
     /// A differencing disk for each checkpoint, too, over the one that it follows
     #[arg(long)]
     with_checkpoints: bool,
@@ -69,10 +72,13 @@ pub(super) struct ExportOutput {
 
 pub(super) async fn run(args: Args, json: bool) -> CommandResult {
     let kind = args.format.map_or(ImageKind::Original, ImageKind::from);
-    let what = match &args.checkpoint {
-        Some(checkpoint) => ExportScope::Checkpoint(checkpoint, kind),
-        None if args.with_checkpoints => ExportScope::Tree,
-        None => ExportScope::Point(kind),
+    let what = match args.with_checkpoints {
+        true => ExportScope::Tree,
+        false => ExportScope::Flat {
+            checkpoint: args.checkpoint.as_deref(),
+            disk: args.disk.as_deref(),
+            kind,
+        },
     };
     let files = match args.offline.open().await? {
         Some(fabric) => {

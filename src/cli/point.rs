@@ -156,6 +156,11 @@ fn remarks(kind: &str, p: &rpc::Point) -> String {
     if left_out > 0 {
         text.push_str(&format!(", {} left out", bytes(left_out)));
     }
+    match p.excluded_disks.len() {
+        0 => {}
+        1 => text.push_str(", 1 disk excluded"),
+        disks => text.push_str(&format!(", {disks} disks excluded")),
+    }
     match text::missing_disks(p).len() {
         0 => {}
         1 => text.push_str(", 1 disk missing"),

@@ -217,10 +217,13 @@ async fn to_dir(args: Args, json: bool) -> CommandResult {
             "Leave out all but --point or --vm, --checkpoint, --with-checkpoints and --to-dir.",
         ));
     }
-    let what = match &args.checkpoint {
-        Some(checkpoint) => ExportScope::Checkpoint(checkpoint, ImageKind::Original),
-        None if args.with_checkpoints => ExportScope::Tree,
-        None => ExportScope::Point(ImageKind::Original),
+    let what = match args.with_checkpoints {
+        true => ExportScope::Tree,
+        false => ExportScope::Flat {
+            checkpoint: args.checkpoint.as_deref(),
+            disk: None,
+            kind: ImageKind::Original,
+        },
     };
     let Some(fabric) = args.offline.open().await? else {
         return Err(CommandError::usage("--offline needs --kit FILE"));

@@ -1,5 +1,7 @@
 //! `outrider vm`
 
+mod disks;
+
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
@@ -24,6 +26,28 @@ pub(super) enum Command {
         /// Only VMs of this name
         #[arg(long)]
         name: Option<String>,
+        #[command(flatten)]
+        connection: Connection,
+    },
+    /// List the disks of a VM, and which of them are excluded from its backups
+    Disks {
+        /// Name or id
+        vm: String,
+        #[command(flatten)]
+        connection: Connection,
+    },
+    /// Leave a disk out of a Hyper-V VM's backups, in whichever slot it is
+    ExcludeDisk(disks::Args),
+    /// Back up an excluded disk again
+    IncludeDisk(disks::Args),
+    /// Confirm that the guardian certificates of a VM's virtual TPM are stored elsewhere, with their private keys. It holds for all
+    /// VMs with the same guardians
+    ConfirmGuardians {
+        /// Name or id
+        vm: String,
+        /// Withdraw the confirmation
+        #[arg(long)]
+        withdraw: bool,
         #[command(flatten)]
         connection: Connection,
     },
@@ -82,6 +106,19 @@ struct VmListOutput {
 pub(super) async fn run(command: Command, json: bool) -> CommandResult {
     match command {
         Command::List { name, connection } => list(name, &connection, json).await,
+        Command::Disks { vm, connection } => disks::list(&vm, &connection, json).await,
+        Command::ExcludeDisk(args) => disks::set(args, false, json).await,
+        Command::IncludeDisk(args) => disks::set(args, true, json).await,
+        Command::ConfirmGuardians { vm, withdraw, connection } => {
+            let request = rpc::ConfirmGuardiansRequest { vm, withdraw };
+            let vm = connection.open()?.confirm_guardians(request).await?;
+            if json {
+                output::result(true, &VmAnswer { vm: (&vm).into() });
+            } else {
+                eprintln!("guardian keys of VM {:?}: {}", vm.name, vm.guardian_keys);
+            }
+            Ok(ExitCode::SUCCESS)
+        }
         Command::Moves { connection } => super::history::moves(&connection, json).await,
         Command::Forget { vm, connection } => {
             let forgotten = connection.open()?.forget_vm(&vm).await?;

@@ -5,6 +5,7 @@ pub(crate) mod backup_window;
 pub(crate) mod change_tracking;
 pub(crate) mod checkpoint_trees;
 pub(crate) mod events;
+pub(crate) mod excluded_disks;
 pub(crate) mod fixture;
 pub(crate) mod host_crash;
 pub(crate) mod prechecks;

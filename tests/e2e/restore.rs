@@ -5,9 +5,11 @@ pub(crate) mod checkpoint_trees;
 pub(crate) mod failures;
 pub(crate) mod files;
 pub(crate) mod files_by_hosts;
+pub(crate) mod guardians;
 pub(crate) mod instant_recovery;
 #[cfg(target_os = "linux")]
 pub(crate) mod served_disks;
+pub(crate) mod single_disks;
 #[cfg(target_os = "linux")]
 pub(crate) mod smb_shares;
 pub(crate) mod takeover;

@@ -207,6 +207,19 @@ impl Operator {
         ask!(self, release_vm, request)
     }
 
+    /// Leaves a disk out of a VM's backups, or takes it in again.
+    pub async fn exclude_disk(&self, request: rpc::ExcludeDiskRequest) -> Result<rpc::Vm, Status> {
+        ask!(self, exclude_disk, request)
+    }
+
+    /// Records whether the guardian certificates of a VM are stored elsewhere.
+    pub async fn confirm_guardians(
+        &self,
+        request: rpc::ConfirmGuardiansRequest,
+    ) -> Result<rpc::Vm, Status> {
+        ask!(self, confirm_guardians, request)
+    }
+
     /// Removes a deleted VM from the list.
     pub async fn forget_vm(&self, vm: &str) -> Result<rpc::ForgetVmReply, Status> {
         let request = rpc::ForgetVmRequest { vm: vm.to_owned() };
@@ -430,6 +443,11 @@ impl Operator {
         request: rpc::RestoreFilesRequest,
     ) -> Result<rpc::Job, Status> {
         ask!(self, RestoresClient, restore_files, request)
+    }
+
+    /// Starts the restore of one disk.
+    pub async fn restore_disk(&self, request: rpc::RestoreDiskRequest) -> Result<rpc::Job, Status> {
+        ask!(self, RestoresClient, restore_disk, request)
     }
 
     /// Returns what a restore of many VMs would do, without starting it.

@@ -92,6 +92,8 @@ codes! {
     PointDamaged = "point-damaged",
     /// A comparison with the source found a change that change tracking missed.
     TrackingMismatch = "tracking-mismatch",
+    /// The keys that open a virtual TPM exist only on its hosts.
+    GuardiansUnsaved = "guardians-unsaved",
     /// Two hosts run a VM of one identity.
     VmTwice = "vm-twice",
     /// A VM was deleted during a backup.

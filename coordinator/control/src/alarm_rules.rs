@@ -4,6 +4,7 @@ pub mod backups;
 pub mod comparisons;
 pub mod damage;
 pub mod fabric;
+pub mod guardians;
 pub mod retention;
 pub mod test_restores;
 
@@ -18,5 +19,6 @@ pub fn of_vms(state: &State, overview: &ProtectionOverview, now_ms: u64) -> Vec<
     alarms.extend(test_restores::alarms(state, overview, now_ms));
     alarms.extend(damage::alarms(state));
     alarms.extend(comparisons::alarms(state));
+    alarms.extend(guardians::alarms(state));
     alarms
 }

@@ -110,6 +110,14 @@ pub fn describe(state: &State, change: &Change) -> (String, String) {
         Change::Cancel { job: id, .. } => ("cancel job", job(*id)),
         Change::SettleVm { vm: key } => ("settle deleted VM", vm(key)),
         Change::ReleaseTracking { vm: key, .. } => ("release change tracking", vm(key)),
+        Change::ExcludeDisk { vm: key, disk, excluded } => (
+            if *excluded { "exclude disk" } else { "include disk" },
+            format!("{} of {}", disk.id, vm(key)),
+        ),
+        Change::ConfirmGuardians { subject, confirmed: true } => {
+            ("confirm stored guardians", subject.clone())
+        }
+        Change::ConfirmGuardians { subject, .. } => ("withdraw stored guardians", subject.clone()),
         Change::RetireHost { host, .. } => ("retire host", host.clone()),
         Change::KeepHost { host } => ("keep host", host.clone()),
         Change::ForgetHost { host, .. } => ("forget host", host.clone()),
@@ -143,6 +151,12 @@ fn new_job(state: &State, new: &NewJob) -> (String, String) {
             let point = state.points.get(&restore.point);
             let of = point.map_or_else(vm, |point| point.vm_name.clone());
             let action = match &restore.kind {
+                RestoreKind::Disk(disk) => {
+                    return (
+                        "restore disk".to_owned(),
+                        format!("{of}: {}", restore.describe_disk(disk)),
+                    );
+                }
                 RestoreKind::Files(files) => {
                     return (
                         "restore files".to_owned(),

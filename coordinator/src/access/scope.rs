@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use outrider_proto::ids::{GroupId, PointId, VmKey};
 use outrider_state::groups::change::{GroupChange, GroupEdit};
-use outrider_state::jobs::Work;
+use outrider_state::jobs::{RestoreKind, Work};
 use outrider_state::retention::RetentionChange;
 use outrider_state::{Change, State};
 
@@ -58,7 +58,12 @@ impl Scope {
                         key.guid.to_string() == restore.options.replace
                             || restore.options.overwrite && is_there && vm.name == restore.name
                     });
+                    let attach_to = match &restore.kind {
+                        RestoreKind::Disk(disk) => disk.attach_to.as_ref(),
+                        _ => None,
+                    };
                     self.covers_point(state, &restore.point)
+                        && attach_to.is_none_or(|vm| self.holds(state, vm))
                         && replaced.all(|(vm, _)| self.holds(state, vm))
                 }
             },

@@ -17,12 +17,12 @@ mod view;
 use std::sync::Arc;
 
 use access::join_tokens;
-use inventory::orphans;
+use inventory::{orphans, vm_settings};
 use names::NameError;
 use outrider_control::wire;
 use outrider_process::identity::PeerName;
 use outrider_process::runtime::tasks::TaskSpawner;
-use outrider_proto::ids::{DutyId, GroupId};
+use outrider_proto::ids::{DutyId, GroupId, VmKey};
 use outrider_proto::model::required;
 use outrider_proto::role::Role;
 use outrider_proto::rpc::operator_server::{Operator, OperatorServer};
@@ -53,6 +53,14 @@ pub struct OperatorService {
 }
 
 impl OperatorService {
+    /// Makes a change, and shows the VM as it is then.
+    async fn change_vm(&self, vm: VmKey, change: Change) -> Result<Response<rpc::Vm>, Status> {
+        self.propose(change).await?;
+        let overview = self.leader.protection();
+        let shown = self.read(|state| view::vms(state, &overview, vec![vm.clone()])).pop();
+        shown.map(Response::new).ok_or_else(|| named(NameError::UnknownVm(vm.to_string())))
+    }
+
     pub fn new(leader: Arc<Leader>, tasks: TaskSpawner) -> Self {
         Self { leader, tasks }
     }
@@ -218,10 +226,26 @@ impl Operator for OperatorService {
         let wanted = request.into_inner().vm;
         let vm = self.read(|state| names::vm(state, &wanted)).map_err(named)?;
         let duty = DutyId::random();
-        self.propose(Change::ReleaseTracking { vm: vm.clone(), duty }).await?;
-        let overview = self.leader.protection();
-        let shown = self.read(|state| view::vms(state, &overview, vec![vm])).pop();
-        shown.map(Response::new).ok_or_else(|| named(NameError::UnknownVm(wanted)))
+        self.change_vm(vm.clone(), Change::ReleaseTracking { vm, duty }).await
+    }
+
+    async fn exclude_disk(
+        &self,
+        request: Request<rpc::ExcludeDiskRequest>,
+    ) -> Result<Response<rpc::Vm>, Status> {
+        self.enter(&request).await?;
+        let (vm, change) = self.read(|state| vm_settings::exclusion(state, request.get_ref()))?;
+        self.change_vm(vm, change).await
+    }
+
+    async fn confirm_guardians(
+        &self,
+        request: Request<rpc::ConfirmGuardiansRequest>,
+    ) -> Result<Response<rpc::Vm>, Status> {
+        self.enter(&request).await?;
+        let (vm, change) =
+            self.read(|state| vm_settings::confirmation(state, request.get_ref()))?;
+        self.change_vm(vm, change).await
     }
 
     /// For older clients; newer ones call `change_group`.

@@ -12,6 +12,7 @@ use outrider_proto::ids::{JobId, LeaseEpoch, PgId, PlacementEpoch, PointId, Wind
 use outrider_proto::model::{FieldError, parse, parse_optional};
 use outrider_proto::rpc;
 use outrider_raft::ProposeError;
+use outrider_state::inventory::guardians::GuardianReport;
 use outrider_state::points::CommitProposal;
 use outrider_state::points::comparisons::{Comparison, Mismatch};
 use outrider_state::{Change, Outcome, Refusal, State, levels};
@@ -81,6 +82,9 @@ async fn decide(
     if replica.read(|state| state.members.level < levels::COMPARISONS) {
         // Members of older releases would ignore it. The job's warning still reports a mismatch.
         proposal.comparison = None;
+    }
+    if replica.read(|state| state.members.level < levels::GUARDIANS) {
+        proposal.guardians = None;
     }
     let evidence = Arc::new(CommitEvidence {
         claims: claims(leader, job, &request.windows)?,
@@ -216,6 +220,12 @@ fn proposal(
         reasons: r.reasons.clone(),
         omitted: r.omitted.iter().map(Into::into).collect(),
         disks_only: r.disks_only.clone(),
+        excluded_disks: r.excluded_disks.iter().cloned().map(wire::to_disk).collect(),
+        guardians: r.guardians.as_ref().map(|report| GuardianReport {
+            has_tpm: report.has_tpm,
+            guardians: report.guardians.iter().cloned().collect(),
+            keys_kept: report.keys_kept,
+        }),
         checkpoint: r.checkpoint_id.clone(),
         tracking_unproven: r.tracking_unproven,
         disks: r.disks.iter().cloned().map(wire::to_disk).collect(),

@@ -154,6 +154,11 @@ fn point(root: Root, manifest: Manifest) -> Point {
         reasons: manifest.reasons.into(),
         omitted: manifest.omitted,
         disks_only: manifest.disks_only,
+        excluded_disks: manifest
+            .excluded_disks
+            .into_iter()
+            .map(|d| DiskInfo { id: d.disk_id.to_string(), size_bytes: d.size, slot: d.slot })
+            .collect(),
         checkpoint: manifest.checkpoint.to_string(),
         tracking_unproven: manifest.tracking_unproven,
         disks: manifest

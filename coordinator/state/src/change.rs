@@ -97,6 +97,10 @@ pub enum Change {
     Stuck { host: String, vms: Vec<(VmKey, StuckConditions)> },
     /// An operator has dealt with what a deleted VM left, so its suspended cleanup tasks end.
     SettleVm { vm: VmKey },
+    /// An operator leaves a disk out of the VM's backups, or takes it in again.
+    ExcludeDisk { vm: VmKey, disk: crate::facts::DiskInfo, excluded: bool },
+    /// An operator has stored the private keys of guardians elsewhere, or withdraws that.
+    ConfirmGuardians { subject: String, confirmed: bool },
     /// The VM has another role in its realm now.
     RoleLeft { vm: VmKey },
     /// The VM's former host crashed, although the VM has moved since.

@@ -1,7 +1,9 @@
 //! Hosts and VMs: which exist, where each VM runs, and how they leave the fabric.
 
 pub mod absence;
+mod exclusions;
 mod forget;
+pub mod guardians;
 pub mod host_removal;
 pub mod hosts;
 pub mod images;

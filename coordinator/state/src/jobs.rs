@@ -22,7 +22,9 @@ use outrider_proto::ids::{
 };
 use queue::JobQueue;
 use register::JobRegister;
-pub use restore::{BootCheck, FileSelection, Restore, RestoreKind, RestoreOptions, RestoreOrder};
+pub use restore::{
+    BootCheck, DiskRestore, FileSelection, Restore, RestoreKind, RestoreOptions, RestoreOrder,
+};
 use serde::{Deserialize, Serialize};
 pub use work::{JobKind, Work};
 

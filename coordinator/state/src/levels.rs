@@ -83,6 +83,10 @@ pub const RETENTION: u32 = 8;
 /// Since this level, groups record the VMs that left them without an edit, and can accept incomplete
 /// recovery points.
 pub const PROTECTION: u32 = 8;
+/// Since this level, single disks can be excluded from backups and restored.
+const SINGLE_DISKS: u32 = 9;
+/// Since this level, the state records where the keys of the guardians of virtual TPMs are.
+pub const GUARDIANS: u32 = 9;
 /// Since this level, hosts restore single files.
 const FILES: u32 = 7;
 /// Since this level, another host continues a restore whose host is down.
@@ -95,6 +99,8 @@ const PORTS: u32 = 7;
 pub fn level_of(change: &Change) -> u32 {
     match change {
         Change::Many(all) => all.iter().map(level_of).max().unwrap_or(0),
+        Change::Commit(proposal) if !proposal.excluded_disks.is_empty() => SINGLE_DISKS,
+        Change::Commit(proposal) if proposal.guardians.is_some() => GUARDIANS,
         Change::Commit(proposal) if proposal.comparison.is_some() => COMPARISONS,
         Change::HostAttached(host) if host.capabilities.is_some() => CAPABILITIES,
         Change::CreateKeys(_)
@@ -178,6 +184,8 @@ pub fn level_of(change: &Change) -> u32 {
         Change::AlertSent(_) => ALERTS,
         Change::Revocation(_) | Change::Distrust(_) => REVOCATION,
         Change::ReleaseTracking { .. } => PLACES,
+        Change::ExcludeDisk { .. } => SINGLE_DISKS,
+        Change::ConfirmGuardians { .. } => GUARDIANS,
         Change::InheritVm { .. } => INHERITING,
         Change::VmCopied { .. } => CLONES,
         Change::OfferRestore { .. } | Change::TakeOverRestore { .. } => TAKEOVERS,
@@ -190,6 +198,7 @@ fn of_restore(restore: &Restore) -> u32 {
         restore.options.boot_check.as_ref().is_some_and(|check| !check.port.is_empty());
     match restore.kind {
         RestoreKind::Files(_) => FILES,
+        RestoreKind::Disk(_) => SINGLE_DISKS,
         RestoreKind::Test(_) => TEST_RESTORES,
         RestoreKind::Vm | RestoreKind::Instant if waits_for_port => PORTS,
         RestoreKind::Vm | RestoreKind::Instant => 0,
@@ -198,7 +207,9 @@ fn of_restore(restore: &Restore) -> u32 {
 
 /// The level of a command that sets this policy.
 fn of_policy(policy: &BackupPolicy) -> u32 {
-    if policy.options.compare_within_ms.is_some() {
+    if policy.options.keep_guardians {
+        GUARDIANS
+    } else if policy.options.compare_within_ms.is_some() {
         COMPARISONS
     } else if policy.options.checkpoint_space > 0 {
         GROUPS

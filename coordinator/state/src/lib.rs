@@ -59,7 +59,9 @@ use crate::coordinators::members::Members;
 use crate::coordinators::notifications::Known;
 use crate::coordinators::recovery::Recovery;
 use crate::coordinators::state_backups::StateBackups;
+use crate::facts::DiskInfo;
 use crate::groups::Group;
+use crate::inventory::guardians::Guardians;
 use crate::inventory::hosts::Host;
 use crate::inventory::moves::MoveHistory;
 use crate::inventory::stuck::StuckConditions;
@@ -114,6 +116,12 @@ pub struct State {
     /// The latest moves of VMs between hosts.
     #[serde(skip_serializing_if = "MoveHistory::is_empty")]
     pub moves: MoveHistory,
+    /// Disks that are left out of backups.
+    #[serde(with = "crate::pairs", skip_serializing_if = "BTreeMap::is_empty")]
+    pub exclusions: BTreeMap<VmKey, Vec<DiskInfo>>,
+    /// The guardians of virtual TPMs.
+    #[serde(skip_serializing_if = "Guardians::is_empty")]
+    pub guardians: Guardians,
     /// Protection groups.
     pub groups: BTreeMap<GroupId, Group>,
     /// Jobs with their attempts and leases.
@@ -224,6 +232,10 @@ impl State {
             Change::CreateGroup(group) => self.create_group(*group),
             Change::EditGroup { group, policy } => self.edit_group(group, *policy, now),
             Change::Group(change) => self.change_group(*change, now),
+            Change::ExcludeDisk { vm, disk, excluded } => self.exclude_disk(vm, disk, excluded),
+            Change::ConfirmGuardians { subject, confirmed } => {
+                self.confirm_guardians(subject, confirmed)
+            }
             Change::ForgetVm { vm } => self.forget_vm(&vm),
             Change::InheritVm { vm, from } => self.inherit(&vm, &from),
             Change::RunGroup { group, jobs, skipped, next_run_ms } => {

@@ -19,6 +19,7 @@ use outrider_proto::model::{self, OmittedDisk};
 use serde::{Deserialize, Serialize};
 
 use crate::facts::{BackupKind, Consistency, DiskInfo, RunStats};
+use crate::inventory::guardians::GuardianReport;
 use crate::jobs::Work;
 use crate::points::verification::VerificationLevel;
 use crate::{Outcome, Refusal, State};
@@ -61,6 +62,9 @@ pub struct Point {
     /// The protection group whose retention policy may expire the point. `None`: no group's.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub group: Option<GroupId>,
+    /// Disks of the VM that were left out on purpose. The point is complete without them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub excluded_disks: Vec<DiskInfo>,
 }
 
 impl Point {
@@ -114,6 +118,11 @@ pub struct CommitProposal {
     pub witnesses: Vec<(String, NodeIncarnation)>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub comparison: Option<comparisons::Comparison>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub excluded_disks: Vec<DiskInfo>,
+    /// `None`: the agent is of an older release.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub guardians: Option<GuardianReport>,
 }
 
 impl State {
@@ -180,10 +189,14 @@ impl State {
             omitted: if self.stores_typed_facts() { p.omitted } else { Vec::new() },
             disks_only: if self.stores_typed_facts() { p.disks_only } else { String::new() },
             group: self.group_for_new_point(&job.vm),
+            excluded_disks: p.excluded_disks,
         };
         point.number = self.next_number();
         if let Some(comparison) = p.comparison {
             self.note_comparison(&point, comparison);
+        }
+        if let Some(report) = p.guardians {
+            self.guardians.note(&point.vm, report);
         }
         let vm = point.vm.clone();
         self.points.insert(point.id, point);

@@ -181,6 +181,8 @@ impl World {
             reasons: Vec::new(),
             omitted: Vec::new(),
             disks_only: String::new(),
+            excluded_disks: Vec::new(),
+            guardians: None,
             checkpoint: "cp".into(),
             tracking_unproven: false,
             disks: Vec::new(),

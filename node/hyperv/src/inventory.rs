@@ -12,8 +12,8 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use outrider_hypervisor::{
-    FailoverCluster, HostFacts, HostInventory, HypervisorError, Inventory,
-    InventoryEvent, VmSearchResult, VmState,
+    FailoverCluster, HostFacts, HostInventory, HypervisorError, Inventory, InventoryEvent,
+    VmSearchResult, VmState,
 };
 use outrider_process::net::network::Subnet;
 use outrider_proto::ids::VmGuid;
@@ -34,6 +34,7 @@ impl HostInventory for HyperV {
             lists_stopped_vms: true,
             shared_storage: true,
             restores: vec![self.name().into()],
+            stable_disk_ids: true,
         }
     }
 

@@ -7,6 +7,7 @@
 //! | `inventory` | the VMs of a host, their state, and how they change |
 //! | `backup` | checkpoints, change tracking, and what a recovery point records of a VM |
 //! | `restore` | planned VMs, and the replacement of existing VMs |
+//! | `guardians` | the certificates that open virtual TPMs |
 //! | `instant_recovery` | VMs that run from their recovery point |
 //! | `vm` | power state, drives and guest of one VM |
 //! | [`contract`] | what the agent needs of WMI, and what it assumes |
@@ -18,6 +19,7 @@ pub mod codes;
 pub mod contract;
 mod diagnosis;
 mod error;
+mod guardians;
 mod instant_recovery;
 mod inventory;
 mod provider;
@@ -31,8 +33,8 @@ use std::sync::Arc;
 
 use outrider_hypervisor::config::JobTimes;
 use outrider_hypervisor::{
-    BootTest, CheckpointTrees, FailoverCluster, GuestFileCopy, Hypervisor, InstantRecovery,
-    PlannedVms, SavedState,
+    BootTest, CheckpointTrees, DiskAttachment, FailoverCluster, GuardianStore, GuestFileCopy,
+    Hypervisor, InstantRecovery, PlannedVms, SavedState,
 };
 use outrider_wmi::Wmi;
 use outrider_wmi::files::HostFiles;
@@ -92,6 +94,14 @@ impl Hypervisor for HyperV {
     }
 
     fn planned_vms(&self) -> Option<&dyn PlannedVms> {
+        Some(self)
+    }
+
+    fn disk_attachment(&self) -> Option<&dyn DiskAttachment> {
+        Some(self)
+    }
+
+    fn guardian_store(&self) -> Option<&dyn GuardianStore> {
         Some(self)
     }
 

@@ -5,6 +5,7 @@
 //! right before each call to the hypervisor, retries included. A stale agent that wakes up in the
 //! middle of a back-off therefore changes nothing.
 
+mod attachment;
 mod backup;
 mod boot;
 mod cluster;
@@ -13,6 +14,7 @@ mod dirty_bitmaps;
 mod error;
 pub mod facts;
 mod frozen;
+mod guardians;
 mod guest_files;
 pub mod history;
 mod instant_recovery;
@@ -28,6 +30,7 @@ mod restore;
 mod saved_state;
 mod user_checkpoints;
 
+pub use attachment::DiskAttachment;
 pub use backup::{
     BackupSource, Checkpoint, CheckpointRequest, FrozenDisk, ReferencePoint, tracks_changes,
 };
@@ -36,6 +39,7 @@ pub use cluster::{FailoverCluster, VmSearchResult};
 pub use dirty_bitmaps::DirtyBitmaps;
 pub use error::{BackendError, HypervisorError, RetryHint};
 pub use frozen::{FrozenSource, open_chain, read_exact};
+pub use guardians::GuardianStore;
 pub use guest_files::GuestFileCopy;
 pub use instant_recovery::{ExportGuard, ExportedDisk, InstantRecovery};
 pub use inventory::{
@@ -88,6 +92,16 @@ pub trait Hypervisor: HostInventory + BackupSource + RestoreTarget {
 
     /// Imports VMs in stages.
     fn planned_vms(&self) -> Option<&dyn PlannedVms> {
+        None
+    }
+
+    /// Adds disks to existing VMs.
+    fn disk_attachment(&self) -> Option<&dyn DiskAttachment> {
+        None
+    }
+
+    /// Exports and imports the keys that open virtual TPMs.
+    fn guardian_store(&self) -> Option<&dyn GuardianStore> {
         None
     }
 

@@ -284,7 +284,12 @@ impl HostInventory for Libvirt {
 
     fn capabilities(&self) -> Capabilities {
         let restores = vec!["libvirt".into(), "hyperv".into()];
-        Capabilities { lists_stopped_vms: true, shared_storage: false, restores }
+        Capabilities {
+            lists_stopped_vms: true,
+            shared_storage: false,
+            restores,
+            stable_disk_ids: false,
+        }
     }
 
     fn files(&self) -> Arc<dyn HostFiles> {

@@ -92,9 +92,11 @@ async fn dispatch(context: &JobContext, message: &rpc::JobLease, stats: &Arc<Sta
         Err(e) => return JobOutcome::failed(JobError::Message(e), true),
     };
     match &message.work {
-        Some(Work::Backup(work)) => backup::run(context, message, vm, work, stats).boxed().await,
+        Some(Work::Backup(work) | Work::ExtendedBackup(work)) => {
+            backup::run(context, message, vm, work, stats).boxed().await
+        }
         Some(Work::Cleanup(work)) => backup::cleanup::run(context, message, vm, work).boxed().await,
-        Some(Work::Restore(work) | Work::TestRestore(work)) => {
+        Some(Work::Restore(work) | Work::ExtendedRestore(work) | Work::TestRestore(work)) => {
             restore::run(context, message, vm, work, stats).boxed().await
         }
         Some(Work::UndoRestore(work) | Work::DiscardRestore(work)) => {
@@ -102,6 +104,9 @@ async fn dispatch(context: &JobContext, message: &rpc::JobLease, stats: &Arc<Sta
         }
         Some(Work::RestoreFiles(work)) => {
             restore::guest_files::run(context, message, vm.guid, work, stats).boxed().await
+        }
+        Some(Work::RestoreDisk(work)) => {
+            restore::single_disk::run(context, message, work, stats).boxed().await
         }
         None => JobOutcome::failed(
             JobError::Message(model::FieldError {

@@ -320,7 +320,10 @@ fn context(
     // A VM that runs from its recovery point must not wait for the end of a pause.
     let restores = match &message.work {
         Some(Work::Restore(work)) => !work.instant,
-        work => matches!(work, Some(Work::TestRestore(_) | Work::RestoreFiles(_))),
+        work => matches!(
+            work,
+            Some(Work::TestRestore(_) | Work::RestoreFiles(_) | Work::RestoreDisk(_))
+        ),
     };
     let bandwidth = agent.bandwidth.clone();
     let store = LimitedStore::new(Arc::new(store), bandwidth, lease.clone(), restores);

@@ -194,7 +194,7 @@ async fn attach(
                 }
                 Some(agent_down::What::Lease(lease)) => {
                     accept_layout(agent, lease.layout.as_ref(), &mut newest_layout);
-                    if jobs.leased(lease) {
+                    if jobs.leased(lease.with_plain_work()) {
                         // A new lease permits no changes until a heartbeat is answered, so send one
                         // now.
                         next_beat = Instant::now();

@@ -2,6 +2,8 @@
 //! computed once per checkpoint and journalled, so that a later attempt uses the same list.
 
 mod disks;
+mod exclusions;
+pub(super) mod guardians;
 mod machine;
 mod read_plan;
 mod tracking;
@@ -16,7 +18,7 @@ use outrider_disk::{ByteRange, RangeSet};
 use outrider_hypervisor::HypervisorError;
 use outrider_proto::ids::{ChunkId, PointId};
 use outrider_proto::journal::{JournalEntry, JournalStart};
-use outrider_proto::manifest::{ConfigFile, Machine, Manifest};
+use outrider_proto::manifest::{ConfigFile, ExcludedDisk, GuardianKeys, Machine, Manifest};
 use outrider_proto::model::{Binding, parse};
 use outrider_proto::record::Record;
 use outrider_proto::rpc;
@@ -53,6 +55,8 @@ pub(super) struct CaptureResult {
     pub(super) said: Vec<String>,
     /// Why no VM can be created from the point; empty if one can.
     pub(super) disks_only: String,
+    pub(super) excluded_disks: Vec<ExcludedDisk>,
+    pub(super) guardian_keys: Vec<GuardianKeys>,
 }
 
 /// Reads the missing parts of the checkpoint into storage.
@@ -66,7 +70,8 @@ pub(super) async fn run(
     let BackupAttempt { context, vm, work, stats, .. } = attempt;
     context.phase("opening the disks");
     let frozen = context.hypervisor.checkpoint_disks(&open.checkpoint).await?;
-    let disks = open_disks(context, frozen).await?;
+    let mut disks = open_disks(context, frozen).await?;
+    let excluded_disks = exclusions::take(&mut disks, &work.excluded_disks, &open.origin, warnings);
     let mut tracking = TrackingCheck::begin(attempt, open, binding, &disks).await?;
     let mut appender = JournalWriter::after(
         journal,
@@ -139,7 +144,10 @@ pub(super) async fn run(
     context.phase("saving the configuration");
     let mut sets = ConfigSets::new(start.chunk_size);
     let config = sets.save(context, &open.checkpoint, &pipeline).await?;
-    let mut said = Vec::new();
+    let mut said: Vec<String> = excluded_disks
+        .iter()
+        .map(|disk| format!("disk {} at {} is excluded from backups", disk.disk_id, disk.slot))
+        .collect();
     let is_defined = config.iter().any(|f| context.hypervisor.is_definition(Path::new(&f.name)));
     let undefined = "the checkpoint has no file that defines the VM; check why the host does not write it, and back up again";
     let obstacle = context.hypervisor.definition_obstacle(&open.checkpoint).await?;
@@ -150,7 +158,8 @@ pub(super) async fn run(
         warnings.push(sentence.clone());
         said.push(sentence);
     }
-    let machine = machine(context, open, warnings).await?;
+    let machine = machine(context, vm.guid, open, warnings).await?;
+    let guardian_keys = guardians::export(context, work, &machine, warnings).await;
     context.phase("running");
     let tracking_unproven = binding.is_some_and(|b| b.tracking_unproven) && start.parent.is_some();
     let journal = Arc::new(tokio::sync::Mutex::new(appender));
@@ -171,6 +180,7 @@ pub(super) async fn run(
         start: &start,
         parent: parent.as_ref(),
         disks: &disks,
+        excluded_disks: &excluded_disks,
         roots: &roots,
         adopted: match &open.origin {
             CheckpointOrigin::Adopted(adopted) => Some(adopted),
@@ -206,6 +216,8 @@ pub(super) async fn run(
         layers,
         said,
         disks_only: disks_only.unwrap_or_default(),
+        excluded_disks,
+        guardian_keys,
     })
 }
 

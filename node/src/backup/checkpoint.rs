@@ -130,7 +130,9 @@ pub(super) async fn make(
             context.lease.report_wait(&collision.sentence);
             tokio::time::sleep(pause).await;
         } else {
-            return Err(error);
+            let is_final = matches!(e, HypervisorError::Refused { .. }) && !error.retry();
+            let explained = precheck::vhd_set_refusal(&state, &e.to_string()).filter(|_| is_final);
+            return Err(explained.map_or(error, JobError::Precheck));
         }
     };
     if way.method != plan.ways.first().map_or(way.method, |w| w.method) {

@@ -72,6 +72,16 @@ pub(super) async fn run(
             reasons: manifest.reasons.clone(),
             omitted: manifest.omitted.iter().map(Into::into).collect(),
             disks_only: manifest.disks_only.clone(),
+            excluded_disks: manifest
+                .excluded_disks
+                .iter()
+                .map(|d| rpc::DiskIdentity {
+                    disk_id: d.disk_id.to_string(),
+                    size_bytes: d.size,
+                    slot: d.slot.clone(),
+                })
+                .collect(),
+            guardians: Some(capture::guardians::report(&manifest.machine, &manifest.guardian_keys)),
             kind: captured.start.kind,
             taken_unix_ms: captured.start.taken_unix_ms,
             checkpoint_id: open.checkpoint.id.to_string(),
@@ -164,6 +174,8 @@ fn manifest(
         tree,
         omitted: captured.start.omitted.clone(),
         disks_only: captured.disks_only.clone(),
+        excluded_disks: captured.excluded_disks.clone(),
+        guardian_keys: captured.guardian_keys.clone(),
         tracking: captured.checked.records.clone(),
     }
 }

@@ -24,7 +24,7 @@ use outrider_disk::{RangeSet, ReadDisk};
 use outrider_hypervisor::HypervisorError;
 use outrider_proto::ids::{ChunkId, PgId, VmKey};
 use outrider_proto::journal::{JournalEntry, JournalStart};
-use outrider_proto::manifest::{Manifest, SavedCheckpoint};
+use outrider_proto::manifest::{ExcludedDisk, Manifest, SavedCheckpoint};
 
 use self::find::TreeDisk;
 use self::order::{LayerBase, LayerStep};
@@ -43,6 +43,8 @@ pub(super) struct LayerInputs<'a> {
     /// The manifest whose unchanged pages are reused.
     pub(super) parent: Option<&'a Manifest>,
     pub(super) disks: &'a [SourceFacts],
+    /// These are left out of the checkpoints, too.
+    pub(super) excluded_disks: &'a [ExcludedDisk],
     /// The trees of the disks at the point.
     pub(super) roots: &'a [TreeRoot],
     /// The results of an earlier attempt on this checkpoint.
@@ -121,7 +123,7 @@ async fn captured(
         return Ok(None);
     }
     context.phase("reading checkpoints");
-    let disks = find::disks(context, &mut tree, begun.disks).await?;
+    let disks = find::disks(context, &mut tree, begun.disks, begun.excluded_disks).await?;
     let checkpoints = find::checkpoints(context, &tree, begun.pipeline, sets).await?;
     // Flush first: the barrier of another pipeline could not resend these chunks if they were lost.
     while !begun.pipeline.flush().await? {

@@ -306,16 +306,6 @@ fn volumes(
 fn disks(state: &VmState, require_all: bool, warnings: &mut Vec<String>) -> Option<Obstacle> {
     let vm = &state.vm.name;
     for disk in &state.vm.disks {
-        if disk.format == DiskFileFormat::VhdSet {
-            return refused(
-                error_code::DISK_UNSUPPORTED,
-                format!(
-                    "disk {} ({}) of VM {vm:?} is a VHD set, which can be captured only together with all VMs that share it; \
-                     protect the guest cluster from inside its guests",
-                    disk.slot, disk.path
-                ),
-            );
-        }
         if let Some(server) = server_of(&disk.path)
             && server.parse::<std::net::IpAddr>().is_ok()
         {
@@ -334,6 +324,20 @@ fn disks(state: &VmState, require_all: bool, warnings: &mut Vec<String>) -> Opti
         warnings.push(OmittedDisk::new(&disk.slot, &disk.path, &sentence).message);
     }
     None
+}
+
+/// Explains a checkpoint that Hyper-V refused for a VM with a VHD set. No source says whether it
+/// skips a VHD set as it skips other shared disks.
+pub(crate) fn vhd_set_refusal(state: &VmState, refusal: &str) -> Option<Obstacle> {
+    let disk = state.vm.disks.iter().find(|disk| disk.format == DiskFileFormat::VhdSet)?;
+    refused(
+        error_code::DISK_UNSUPPORTED,
+        format!(
+            "{refusal}; the likely cause is the VHD set {} of VM {:?}: if this host makes no checkpoint without it, protect the \
+             guest cluster from inside its guests",
+            disk.path, state.vm.name
+        ),
+    )
 }
 
 /// The disks that a checkpoint of the VM lacks.

@@ -127,22 +127,31 @@ pub(super) async fn counted<T>(
     work: impl Future<Output = T>,
 ) -> T {
     let counting = async {
-        let mut total = 0;
-        for (disk, below) in &disks {
-            let Some(layer) = disk.layers.last() else { continue };
-            let mut leaves = LeafCursor::new(reader, disk.size, chunk_size, layer.root, *below);
-            // The work meets the same error, and reports it.
-            while let Ok(Some((leaf, _))) = leaves.next().await {
-                total += leaves.bytes_of(leaf);
-            }
-        }
-        Stats::set(&reader.stats.changed_bytes, total);
+        Stats::set(&reader.stats.changed_bytes, data_bytes(reader, &disks, chunk_size).await);
         std::future::pending::<Infallible>().await
     };
     tokio::select! {
         done = work => done,
         never = counting => match never {},
     }
+}
+
+/// How much of these disks there is to read, each with the tree of its parent.
+pub(super) async fn data_bytes(
+    reader: &Reader,
+    disks: &[(DiskManifest, Option<ChunkId>)],
+    chunk_size: u32,
+) -> u64 {
+    let mut total = 0;
+    for (disk, below) in disks {
+        let Some(layer) = disk.layers.last() else { continue };
+        let mut leaves = LeafCursor::new(reader, disk.size, chunk_size, layer.root, *below);
+        // Writing meets the same error, and reports it.
+        while let Ok(Some((leaf, _))) = leaves.next().await {
+            total += leaves.bytes_of(leaf);
+        }
+    }
+    total
 }
 
 /// The leaf pages of a disk that have to be read.

@@ -175,7 +175,7 @@ async fn write(
 }
 
 /// The disk's file name, with the extension of the new format instead of the original's.
-fn named_as(name: &str, extension: &str) -> String {
+pub(super) fn named_as(name: &str, extension: &str) -> String {
     let images = ["vhdx", "avhdx", "vhd", "avhd", "raw", "img", "qcow2", "vmdk"];
     let stem = name
         .rsplit_once('.')

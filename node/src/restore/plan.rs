@@ -2,7 +2,7 @@
 //! written. Pure.
 
 use outrider_hypervisor::HostFacts;
-use outrider_proto::manifest::{Guardian, Machine, Manifest};
+use outrider_proto::manifest::{Machine, Manifest};
 use outrider_proto::rpc::RestoreWork;
 
 use crate::job::JobError;
@@ -18,7 +18,7 @@ pub(super) fn check(
     version(manifest, facts, host)?;
     saved_state(manifest, work, host)?;
     let mut warnings = switches(machine, work, facts, host)?;
-    warnings.extend(guardians(machine, facts, host));
+    warnings.extend(shielded(machine, host));
     if work.with_checkpoints && manifest.tree.checkpoints.is_empty() {
         warnings
             .push("the recovery point holds no checkpoints: the VM is restored without any".into());
@@ -120,53 +120,17 @@ fn switches(
     Ok(warnings)
 }
 
-/// A vTPM can be opened only with the private keys of one of its guardians.
-fn guardians(machine: &Machine, facts: &HostFacts, host: &str) -> Vec<String> {
-    let Some(security) = &machine.security else { return Vec::new() };
-    let mut warnings = Vec::new();
-    if security.shielded {
-        warnings.push(format!(
+fn shielded(machine: &Machine, host: &str) -> Option<String> {
+    machine.security.as_ref().filter(|security| security.shielded).map(|_| {
+        format!(
             "the VM is shielded: it starts on {host} only if the host guardian service that protects it attests that host"
-        ));
-    }
-    if !security.tpm {
-        return warnings;
-    }
-    if security.guardians.is_empty() {
-        warnings.push(format!("the VM has a virtual TPM whose guardians the backup could not read: it starts on {host} only if that host has the \
-             certificates in \"Shielded VM Local Certificates\" of host {:?}", machine.host));
-        return warnings;
-    }
-    let Some(here) = &facts.guardians else {
-        warnings.push(format!(
-            "the VM has a virtual TPM, and host {host} does not report its guardians: it starts only if the host has the \
-             certificates of {}",
-            named(&security.guardians)
-        ));
-        return warnings;
-    };
-    let held = |g: &Guardian| here.iter().any(|h| h.private_keys && h.signing == g.signing);
-    if !security.guardians.iter().any(held) {
-        warnings.push(format!(
-            "the VM has a virtual TPM that host {host} cannot open: import the certificates of {} with their private keys \
-             into \"Shielded VM Local Certificates\" there before the VM is started (exported from host {:?})",
-            named(&security.guardians),
-            machine.host
-        ));
-    }
-    warnings
-}
-
-fn named(guardians: &[Guardian]) -> String {
-    let one = |g: &Guardian| {
-        format!("guardian {:?} (signing {}, encryption {})", g.name, g.signing, g.encryption)
-    };
-    guardians.iter().map(one).collect::<Vec<_>>().join(" or ")
+        )
+    })
 }
 
 #[cfg(test)]
 mod tests {
-    use outrider_proto::manifest::{Nic, Security, Switch};
+    use outrider_proto::manifest::{Nic, Switch};
     use outrider_proto::rpc::SwitchChoice;
 
     use super::*;
@@ -230,33 +194,5 @@ mod tests {
         assert!(refused.contains("it has: LAN"), "{refused}");
         let odd = describe(&manifest, &to("Lan", "a1"), &host()).expect("allowed");
         assert!(odd.contains("no adapter"), "{odd}");
-    }
-
-    #[test]
-    fn guardians_that_the_host_lacks_are_named() {
-        let mut manifest = manifest();
-        let guardian = |signing: &str, private_keys| Guardian {
-            name: "UntrustedGuardian".into(),
-            signing: signing.into(),
-            encryption: "E".into(),
-            private_keys,
-        };
-        manifest.machine.security = Some(Security {
-            tpm: true,
-            guardians: vec![guardian("S1", true)],
-            ..Security::default()
-        });
-        let mut facts = host();
-        let work = RestoreWork::default();
-        let warned = describe(&manifest, &work, &facts).expect("allowed");
-        assert!(warned.contains("S1") && warned.contains("cannot open"), "{warned}");
-        facts.guardians = Some(vec![guardian("S1", false)]);
-        assert!(describe(&manifest, &work, &facts).expect("allowed").contains("cannot open"));
-        facts.guardians = Some(vec![guardian("S1", true)]);
-        assert_eq!(describe(&manifest, &work, &facts), Ok(String::new()));
-        facts.guardians = None;
-        assert!(describe(&manifest, &work, &facts).expect("allowed").contains("does not report"));
-        manifest.machine.security = Some(Security { tpm: true, ..Security::default() });
-        assert!(describe(&manifest, &work, &facts).expect("allowed").contains("could not read"));
     }
 }

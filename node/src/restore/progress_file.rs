@@ -104,6 +104,9 @@ pub(super) struct ReplacedVm {
     /// once the restored VM exists.
     #[serde(default)]
     pub(super) restored: Vec<PathBuf>,
+    /// Those of its disk files that are excluded from backups, which the restored VM gets.
+    #[serde(default)]
+    pub(super) reattach: Vec<PathBuf>,
     pub(super) group: Option<ClusterGroup>,
     /// Whether it was running before.
     pub(super) ran: bool,
@@ -211,6 +214,7 @@ mod tests {
             folder: "old".into(),
             disks: vec![("0/0".into(), "old/os.vhdx".into())],
             restored: vec!["old/os.vhdx".into()],
+            reattach: Vec::new(),
             group: Some(ClusterGroup::default()),
             ran: true,
         });

@@ -138,7 +138,8 @@ impl VmRestore<'_> {
             name: aside.name,
             folder: folder.map(Path::to_owned).unwrap_or_default(),
             definition: definition.map(|(_, copy)| copy),
-            restored: in_point(self.manifest, &aside.disks),
+            restored: in_point(self.manifest, &self.work.excluded_disks, &aside.disks),
+            reattach: left_out(self.manifest, &self.work.excluded_disks, &aside.disks),
             disks: aside.disks.into_iter().map(|d| (d.slot, d.file)).collect(),
             group: aside.group,
             ran,
@@ -177,6 +178,20 @@ impl VmRestore<'_> {
                 self.target.folder.display()
             )),
         }
+    }
+
+    /// Gives the excluded disks of the replaced VM to the restored one, before it starts.
+    pub(super) async fn reattach_excluded(&mut self, vm: VmGuid) -> Result<(), JobError> {
+        let Some(attachment) = self.context.hypervisor.disk_attachment() else { return Ok(()) };
+        for file in self.progress.replaced.iter().flat_map(|replaced| &replaced.reattach) {
+            let outcome = match attachment.attach_disk(&self.context.lease, vm, file).await {
+                Ok(()) => "it was attached again, with its present content".to_owned(),
+                Err(HypervisorError::Lease(lost)) => return Err(lost.into()),
+                Err(e) => format!("it is kept, but could not be attached ({e})"),
+            };
+            self.notes.push(format!("{} is excluded from backups: {outcome}", file.display()));
+        }
+        Ok(())
     }
 
     /// Removes the files of the replaced VM once the restored one exists, unless they are to be
@@ -221,7 +236,7 @@ impl VmRestore<'_> {
         for disk in &replaced.disks {
             let (slot, file) = disk;
             if used.iter().any(|other| outrider_hypervisor::paths::is_same(other, file)) {
-                tracing::warn!(vm = %made, slot, file = %file.display(), "a file of the replaced VM is another VM's disk, too: it stays");
+                tracing::info!(vm = %made, slot, file = %file.display(), "a file of the replaced VM is in use: it stays");
                 continue;
             }
             if !replaced.restored.contains(file) {
@@ -239,7 +254,7 @@ impl VmRestore<'_> {
             .push(format!("the files of the VM that was replaced were removed: {}", listed(&gone)));
         if !kept.is_empty() {
             self.notes.push(format!(
-                "the recovery point does not hold these disks of the VM that was replaced, so their files were kept: {}; attach \
+                "the recovery point does not hold these disks of the VM that was replaced, or they are excluded from backups, so their files were kept: {}; attach \
                  them to the VM again, or remove them when the data on them is no longer needed",
                 listed(&kept)
             ));
@@ -318,14 +333,26 @@ fn removed(disks: &[(String, PathBuf)], replaced: &ReplacedVm, copy: &Path) -> V
 /// The files of disks that the recovery point contains. Disks are matched by id, not by path:
 /// another disk may now have the path of a disk of the point. A disk that was added after the
 /// point, or that points never contain (a shared one), may have no other copy. The same holds for a
-/// disk of unknown id.
-fn in_point(manifest: &Manifest, disks: &[DiskToReplace]) -> Vec<PathBuf> {
-    let held: Vec<DiskId> = manifest.disks.iter().map(|d| d.disk_id).collect();
+/// disk of unknown id, and for one that is excluded from backups now.
+fn in_point(manifest: &Manifest, excluded: &[String], disks: &[DiskToReplace]) -> Vec<PathBuf> {
+    let held = manifest.disks.iter().map(|d| d.disk_id);
+    let held: Vec<DiskId> = held.filter(|id| !excluded.contains(&id.to_string())).collect();
     // A copy of a disk has the same id, for example an attached export. Such ids are ambiguous.
     let is_one = |id: DiskId| disks.iter().filter(|disk| disk.id == Some(id)).count() == 1;
     let is_held =
         |disk: &&DiskToReplace| disk.id.is_some_and(|id| held.contains(&id) && is_one(id));
     disks.iter().filter(is_held).map(|disk| disk.file.clone()).collect()
+}
+
+/// The files of excluded disks that the recovery point lacks. The restored VM goes on using them.
+fn left_out(manifest: &Manifest, excluded: &[String], disks: &[DiskToReplace]) -> Vec<PathBuf> {
+    let is_left_out = |id: DiskId| {
+        manifest.disks.iter().all(|disk| disk.disk_id != id)
+            && (excluded.contains(&id.to_string())
+                || manifest.excluded_disks.iter().any(|disk| disk.disk_id == id))
+    };
+    let disks = disks.iter().filter(|disk| disk.id.is_some_and(is_left_out));
+    disks.map(|disk| disk.file.clone()).collect()
 }
 
 pub(super) fn listed(disks: &[(String, PathBuf)]) -> String {
@@ -363,8 +390,9 @@ mod tests {
             disk("in its slot.vhdx", Some(DiskId::random())),
             disk("untold.vhdx", None),
         ];
-        assert_eq!(in_point(&manifest, &disks), [PathBuf::from("moved.vhdx")]);
+        assert_eq!(in_point(&manifest, &[], &disks), [PathBuf::from("moved.vhdx")]);
+        assert_eq!(in_point(&manifest, &[held.to_string()], &disks), [] as [PathBuf; 0]);
         let twice = [disk("os.vhdx", Some(held)), disk("a copy of it.vhdx", Some(held))];
-        assert_eq!(in_point(&manifest, &twice), [] as [PathBuf; 0]);
+        assert_eq!(in_point(&manifest, &[], &twice), [] as [PathBuf; 0]);
     }
 }

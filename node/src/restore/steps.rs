@@ -113,6 +113,7 @@ impl<'a> VmRestore<'a> {
             }
             None => self.make().await?,
         };
+        self.reattach_excluded(vm).await?;
         match self.work.instant {
             true => self.run_exported(vm).await?,
             false => self.start(vm).await?,

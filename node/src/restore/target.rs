@@ -353,6 +353,8 @@ pub(super) mod tests {
             reasons: vec![],
             omitted: Vec::new(),
             disks_only: String::new(),
+            excluded_disks: Vec::new(),
+            guardian_keys: Vec::new(),
             tracking_unproven: false,
             config: vec![],
             disks: vec![],

@@ -6,6 +6,7 @@
 //! Shared Volume may pause I/O. Calls block, so make them on threads that may block.
 
 pub(crate) mod aligned;
+mod certificates;
 #[cfg(windows)]
 mod privilege;
 mod rights;
@@ -17,6 +18,7 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
+pub use self::certificates::CertificateAction;
 #[cfg(windows)]
 pub use self::windows::WindowsFiles;
 
@@ -55,6 +57,19 @@ pub trait HostFiles: Send + Sync {
     /// The operating system's error.
     fn grant(&self, vm: uuid::Uuid, folder: &Path) -> io::Result<()> {
         rights::grant(vm, folder)
+    }
+
+    /// Acts on the guardian certificates with these SHA-1 thumbprints. Returns the export, or else no
+    /// bytes; `None` if the host lacks one of them, or its private key, afterwards.
+    ///
+    /// # Errors
+    /// The operating system's error, also for a key that is not exportable.
+    fn certificates(
+        &self,
+        thumbprints: &[String],
+        action: &CertificateAction,
+    ) -> io::Result<Option<Vec<u8>>> {
+        certificates::of_machine(thumbprints, action)
     }
 }
 

@@ -49,6 +49,11 @@ view! {
         cluster_group: String,
         /// Every allocated byte was read or compared with its source at this time or later; 0: unknown.
         compared_unix_ms: u64,
+        /// Left out of its backups; they may be detached.
+        excluded_disks: Vec<Disk>,
+        /// Where the keys for its virtual TPM are: `kept` in its newest recovery point, `confirmed` to be elsewhere, or
+        /// `unsaved`. Empty without a virtual TPM.
+        guardian_keys: String,
     }
 }
 
@@ -123,6 +128,13 @@ view! {
 pub struct InheritRequest {
     /// Name or id of the VM that is gone.
     pub from: String,
+}
+
+#[derive(Debug, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct DiskChoice {
+    /// The disk's id, slot, or number from 1.
+    pub disk: String,
 }
 
 view! {

@@ -14,7 +14,7 @@ view! {
     /// A backup, restore or cleanup, with its attempts, progress and results.
     Job from |job: rpc::Job| {
         job_id: String,
-        /// `backup`, `cleanup`, `restore`, `instant_recovery`, `test_restore` or `file_restore`.
+        /// `backup`, `cleanup`, `restore`, `instant_recovery`, `test_restore`, `file_restore` or `disk_restore`.
         #[serde(rename = "type")]
         job_type: &'static str = text::job_type(job.job_type()),
         /// `backup`, `cleanup`, or `restore` for all other types.

@@ -38,6 +38,8 @@ view! {
         /// Why it may be forged or lack writes; empty if it is trusted.
         suspicion: String,
         omitted_disks: Vec<OmittedDisk> = list(&point.omitted_disks()),
+        /// Left out on purpose; the point is complete without them.
+        excluded_disks: Vec<Disk>,
         /// Why no VM can be created from it.
         disks_only: Option<String> = point.disks_only_reason().map(Into::into),
         /// Present if the VM's last test restore was of this point.

@@ -233,6 +233,23 @@ pub struct FileRestoreRequest {
     pub folder: String,
 }
 
+/// The options of `outrider disk restore`.
+#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct DiskRestoreRequest {
+    pub point: String,
+    /// For its newest recovery point, instead of `point`.
+    pub vm: String,
+    /// The disk's id, slot, or number from 1.
+    pub disk: String,
+    /// Name or id of the VM that gets the disk; empty: only its file is written.
+    pub attach_to: String,
+    /// Empty: that of `attach_to`, or else where the VM ran last.
+    pub to_host: String,
+    /// It gets a new folder with the disk; empty: the folder of a disk of `attach_to`.
+    pub folder: String,
+}
+
 fn switches(map: BTreeMap<String, String>) -> Vec<rpc::SwitchChoice> {
     map.into_iter().map(|(from, to)| rpc::SwitchChoice { from, to }).collect()
 }

@@ -31,6 +31,7 @@ pub fn job_type(job_type: rpc::JobType) -> &'static str {
         rpc::JobType::InstantRecovery => "instant_recovery",
         rpc::JobType::TestRestore => "test_restore",
         rpc::JobType::FileRestore => "file_restore",
+        rpc::JobType::DiskRestore => "disk_restore",
     }
 }
 

@@ -202,6 +202,8 @@ backup_options! {
         no_change_tracking,
         /// Leave out page and swap files where they are certain: they are restored as zeros
         skip_page_files,
+        /// Keep the private keys that open virtual TPMs in the recovery points; whoever can restore a point can read them
+        keep_guardians,
     }
     values {
         /// Free space that each volume must have before a checkpoint is created; 0 for what the VM changes during a backup, as

@@ -100,6 +100,21 @@ pub struct Guardian {
     pub private_keys: bool,
 }
 
+/// The certificates of a guardian with their private keys. Only the manifest's seal protects them.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GuardianKeys {
+    /// As in [`Guardian::signing`].
+    pub signing: String,
+    /// Both certificates and their keys, as PKCS #12.
+    pub pfx: Vec<u8>,
+}
+
+impl std::fmt::Debug for GuardianKeys {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("GuardianKeys").field("signing", &self.signing).finish_non_exhaustive()
+    }
+}
+
 /// Settings of a cluster group that an administrator can change.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClusterGroup {

@@ -18,6 +18,8 @@ const OMITTED_DISKS: u16 = 6;
 const DISKS_ONLY: u16 = 7;
 const TRACKING: u16 = 8;
 const HARDWARE: u16 = 9;
+const EXCLUDED_DISKS: u16 = 10;
+const GUARDIAN_KEYS: u16 = 11;
 
 /// Why the sections of a manifest cannot be read.
 #[derive(Debug, thiserror::Error)]
@@ -74,6 +76,12 @@ pub(super) fn of(manifest: &Manifest) -> Result<Vec<(u16, Vec<u8>)>, postcard::E
     if manifest.machine.hardware != Hardware::default() {
         sections.push((HARDWARE, postcard::to_stdvec(&manifest.machine.hardware)?));
     }
+    if !manifest.excluded_disks.is_empty() {
+        sections.push((EXCLUDED_DISKS, postcard::to_stdvec(&manifest.excluded_disks)?));
+    }
+    if !manifest.guardian_keys.is_empty() {
+        sections.push((GUARDIAN_KEYS, postcard::to_stdvec(&manifest.guardian_keys)?));
+    }
     Ok(sections)
 }
 
@@ -124,6 +132,10 @@ fn read_one(manifest: &mut Manifest, number: u16, content: &[u8]) -> Result<(), 
         DISKS_ONLY => manifest.disks_only = postcard::from_bytes(content).map_err(failed)?,
         TRACKING => manifest.tracking = postcard::from_bytes(content).map_err(failed)?,
         HARDWARE => manifest.machine.hardware = postcard::from_bytes(content).map_err(failed)?,
+        EXCLUDED_DISKS => {
+            manifest.excluded_disks = postcard::from_bytes(content).map_err(failed)?
+        }
+        GUARDIAN_KEYS => manifest.guardian_keys = postcard::from_bytes(content).map_err(failed)?,
         // Written by a later release and not needed by this one.
         _ => {}
     }

@@ -14,6 +14,9 @@ pub struct Capabilities {
     /// The hypervisors whose recovery points the host restores: its own first, then those that it
     /// converts.
     pub restores: Vec<String>,
+    /// Whether a disk's id belongs to the disk and not to its slot. Only then can it be excluded.
+    #[serde(default)]
+    pub stable_disk_ids: bool,
 }
 
 impl Capabilities {
@@ -24,6 +27,7 @@ impl Capabilities {
             lists_stopped_vms: hypervisor != "qemu",
             shared_storage: hypervisor == "hyperv",
             restores: vec![hypervisor.to_owned()],
+            stable_disk_ids: false,
         }
     }
 
@@ -37,14 +41,16 @@ impl Capabilities {
 
 impl From<rpc::Capabilities> for Capabilities {
     fn from(
-        rpc::Capabilities { lists_stopped_vms, shared_storage, restores }: rpc::Capabilities,
+        rpc::Capabilities { lists_stopped_vms, shared_storage, restores, stable_disk_ids }: rpc::Capabilities,
     ) -> Self {
-        Self { lists_stopped_vms, shared_storage, restores }
+        Self { lists_stopped_vms, shared_storage, restores, stable_disk_ids }
     }
 }
 
 impl From<Capabilities> for rpc::Capabilities {
-    fn from(Capabilities { lists_stopped_vms, shared_storage, restores }: Capabilities) -> Self {
-        Self { lists_stopped_vms, shared_storage, restores }
+    fn from(
+        Capabilities { lists_stopped_vms, shared_storage, restores, stable_disk_ids }: Capabilities,
+    ) -> Self {
+        Self { lists_stopped_vms, shared_storage, restores, stable_disk_ids }
     }
 }

@@ -12,6 +12,7 @@ use outrider_node::pipeline::{Pool, Stats};
 use outrider_node::restore::{self, ImageKind, Reader};
 use outrider_proto::error_code;
 use outrider_proto::manifest::DiskManifest;
+use outrider_proto::model::find_disk;
 use outrider_proto::rpc;
 use outrider_repository::OpenPoint;
 use outrider_terminal::{CommandError, output};
@@ -27,10 +28,8 @@ const REDRAW_INTERVAL: Duration = Duration::from_millis(200);
 /// The part of a recovery point to export.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ExportScope<'a> {
-    /// The disks at the point.
-    Point(ImageKind),
-    /// The disks at a checkpoint of the point, by its name or GUID.
-    Checkpoint(&'a str, ImageKind),
+    /// All disks or the named one, at the point or at a checkpoint of it (by its name or GUID).
+    Flat { checkpoint: Option<&'a str>, disk: Option<&'a str>, kind: ImageKind },
     /// The disks at the point and at each checkpoint, as differencing disks.
     Tree,
 }
@@ -78,15 +77,22 @@ pub(crate) async fn export_from(
     let work = async {
         let manifest = restore::fetch_manifest(&reader, reading.manifest_id).await?;
         Ok(match scope {
-            ExportScope::Point(kind) => {
+            ExportScope::Flat { checkpoint, disk, kind } => {
+                let mut manifest = match checkpoint {
+                    Some(wanted) => {
+                        manifest.at(wanted).map_err(|e| CommandError::usage(e.to_string()))?
+                    }
+                    None => manifest,
+                };
+                if let Some(wanted) = disk {
+                    let disks =
+                        manifest.disks.iter().map(|d| (d.disk_id.to_string(), d.slot.as_str()));
+                    let at =
+                        find_disk(disks, wanted).map_err(|e| CommandError::usage(e.to_string()))?;
+                    manifest.disks = vec![manifest.disks.swap_remove(at)];
+                }
                 check_sectors(&manifest.disks, kind)?;
                 restore::export_disks(&reader, &manifest, kind, outrider_backends::create_image, to)
-                    .await?
-            }
-            ExportScope::Checkpoint(wanted, kind) => {
-                let then = manifest.at(wanted).map_err(|e| CommandError::usage(e.to_string()))?;
-                check_sectors(&then.disks, kind)?;
-                restore::export_disks(&reader, &then, kind, outrider_backends::create_image, to)
                     .await?
             }
             ExportScope::Tree => {

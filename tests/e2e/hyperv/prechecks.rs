@@ -276,6 +276,11 @@ async fn disks_that_cannot_be_captured_are_named_and_left_out_or_refused() {
         assert!(end.warnings.iter().any(|w| w.contains(kind)), "{kind}: {:?}", end.warnings);
     }
     world.lab.add_disk(&world.name(), DiskSource::VhdSet { size: MIB }).await.expect("added");
+    // No source says whether Hyper-V makes a checkpoint of a VM with a VHD set, so both answers are tried.
+    let (commit, _) = world.done(work()).await;
+    assert!(commit.omitted.iter().any(|d| d.path.ends_with(".vhds")), "{:?}", commit.omitted);
+    let refusal = FaultKind::MethodReturns { method: "CreateSnapshot".into(), code: 32770 };
+    world.lab.set_fault(Fault::new(refusal)).await.expect("set");
     world.refused(work(), "OUT-N-0007", "VHD set").await;
 }
 

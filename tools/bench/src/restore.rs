@@ -340,6 +340,8 @@ fn of_one(disk: DiskManifest) -> Manifest {
         reasons: vec![],
         omitted: Vec::new(),
         disks_only: String::new(),
+        excluded_disks: Vec::new(),
+        guardian_keys: Vec::new(),
         tracking_unproven: false,
         config: vec![],
         disks: vec![disk],

@@ -156,6 +156,8 @@ pub struct HostSetup {
     pub versions: Option<Vec<String>>,
     /// Hosts whose guardian certificates are imported with their private keys.
     pub guardians_of: Vec<String>,
+    /// Whether the private keys of guardians can be exported.
+    pub exportable_keys: Option<bool>,
 }
 
 /// Kinds of migration inside the cluster.

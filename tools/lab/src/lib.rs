@@ -16,6 +16,7 @@
 //! | `shape` | further properties that WMI reports for guests, replication and the cluster |
 //! | `faults`, `gate` | interference by tests |
 
+mod certificates;
 mod client;
 mod cluster;
 mod commands;

@@ -336,6 +336,9 @@ impl Session {
                 })?;
                 methods::grant(&self.cluster, &vm, &folder).map(|()| Answer::Done)
             }
+            Ask::Certificates { thumbprints, action } => {
+                self.cluster.change(|s| crate::certificates::answer(s, host, &thumbprints, &action))
+            }
             Ask::Attach { path } => virtdisk::attach(&self.cluster, host, host_path(&path)).await,
             Ask::Changes { path, id } => {
                 virtdisk::changes(&self.cluster, host, &host_path(&path), &id).await

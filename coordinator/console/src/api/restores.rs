@@ -4,7 +4,8 @@ pub(super) mod files;
 
 use outrider_api::jobs::JobAnswer;
 use outrider_api::restores::{
-    BulkRestorePlanAnswer, BulkRestoreRequest, RestorePlanAnswer, RestoreRequest, StartedRestores,
+    BulkRestorePlanAnswer, BulkRestoreRequest, DiskRestoreRequest, RestorePlanAnswer,
+    RestoreRequest, StartedRestores,
 };
 use outrider_proto::rpc;
 use outrider_proto::rpc::operator_server::Operator;
@@ -25,6 +26,14 @@ pub(super) fn routes() -> Vec<Route> {
             .role(RestoreOperator)
             .grpc(&["Operator.Restore"])
             .example(r#"{"vm": "web", "name": "web-copy", "disconnect": true}"#),
+        Route::post(
+            "/restores/disk",
+            "restore one disk onto a host, and attach it to a VM",
+            start_disk,
+        )
+        .role(RestoreOperator)
+        .grpc(&["Restores.RestoreDisk"])
+        .example(r#"{"vm": "web", "disk": "2", "attach_to": "web"}"#),
         Route::post(
             "/restores/bulk/plan",
             "what restores of many VMs would do; changes nothing",
@@ -53,6 +62,18 @@ async fn plan(call: Call, request: RestoreRequest) -> ApiResult<RestorePlanAnswe
 async fn start(call: Call, request: RestoreRequest) -> ApiResult<JobAnswer> {
     let request = call.request(resolve(&call, request).await?);
     Ok(call.operator().restore(request).await?.get_ref().into())
+}
+
+async fn start_disk(call: Call, request: DiskRestoreRequest) -> ApiResult<JobAnswer> {
+    let DiskRestoreRequest { point, vm, disk, mut attach_to, to_host: host, folder } = request;
+    let visible = call.visible().await?;
+    let point_id = visible.point(&point, &vm)?.id.to_string();
+    if !attach_to.is_empty() {
+        attach_to = visible.vm(&attach_to)?.to_string();
+    }
+    let request =
+        rpc::RestoreDiskRequest { point_id, vm: String::new(), disk, attach_to, host, folder };
+    Ok(call.operator().restore_disk(call.request(request)).await?.get_ref().into())
 }
 
 async fn plan_bulk(call: Call, request: BulkRestoreRequest) -> ApiResult<BulkRestorePlanAnswer> {

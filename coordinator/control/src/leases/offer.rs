@@ -1,8 +1,11 @@
 //! Describes a job to the agent that gets its lease.
 
+use outrider_proto::ids::VmKey;
 use outrider_proto::rpc;
 use outrider_proto::rpc::job_lease::Work as WireWork;
+use outrider_state::State;
 use outrider_state::groups::BackupPolicy;
+use outrider_state::inventory::guardians::KeyCustody;
 use outrider_state::jobs::{Job, Lease, Restore, RestoreKind, Work};
 
 use crate::context::Context;
@@ -31,6 +34,7 @@ pub(super) fn describe(
         let next_run_ms = group.and_then(|(_, group)| group.next_run_ms).unwrap_or(0);
         backup.next_run_in_ms = next_run_ms.saturating_sub(cx.now.unix_ms);
     }
+    let work = with_vm_settings(work, job, state);
     rpc::JobLease {
         job_id: job.id.to_string(),
         attempt: job.attempts.last().map_or(0, |a| a.number),
@@ -55,6 +59,37 @@ pub(super) fn describe(
     }
 }
 
+/// Adds the VM's excluded disks and the state of its guardians. Work that an older agent would do
+/// differently gets a case that such an agent refuses.
+fn with_vm_settings(work: WireWork, job: &Job, state: &State) -> WireWork {
+    let excluded = |vm: &VmKey| state.excluded_disks(vm).iter().map(|disk| disk.id.clone());
+    match (work, &job.work) {
+        (WireWork::Backup(mut backup), _) => {
+            backup.excluded_disks = excluded(&job.vm).collect();
+            backup.guardians_confirmed =
+                state.guardians.custody(&job.vm) == Some(KeyCustody::Confirmed);
+            match backup.keep_guardians || !backup.excluded_disks.is_empty() {
+                true => WireWork::ExtendedBackup(backup),
+                false => WireWork::Backup(backup),
+            }
+        }
+        (WireWork::Restore(mut work), Work::Restore(restore)) if work.overwrite => {
+            let is_replaced = |vm: &&VmKey| **vm == job.vm || vm.guid.to_string() == work.replace;
+            let ids: Vec<String> =
+                state.exclusions.keys().filter(is_replaced).flat_map(excluded).collect();
+            // An older agent deletes the file of each disk that the point holds.
+            let would_delete = !work.keep_replaced
+                && state
+                    .points
+                    .get(&restore.point)
+                    .is_some_and(|point| point.disks.iter().any(|disk| ids.contains(&disk.id)));
+            work.excluded_disks = ids;
+            if would_delete { WireWork::ExtendedRestore(work) } else { WireWork::Restore(work) }
+        }
+        (work, _) => work,
+    }
+}
+
 fn work(work: &Work, policy: &BackupPolicy) -> WireWork {
     match work {
         Work::Backup { kind, why, point } => WireWork::Backup(rpc::BackupWork {
@@ -76,6 +111,18 @@ fn work(work: &Work, policy: &BackupPolicy) -> WireWork {
                 }),
                 folder: r.folder.clone(),
                 into_vm: files.into_vm,
+                undo,
+            }),
+            (RestoreKind::Disk(disk), undo) => WireWork::RestoreDisk(rpc::DiskWork {
+                manifest_id: r.manifest.to_string(),
+                disk_id: disk.disk_id.clone(),
+                slot: disk.slot.clone(),
+                folder: r.folder.clone(),
+                attach_to: disk
+                    .attach_to
+                    .as_ref()
+                    .map(|vm| vm.guid.to_string())
+                    .unwrap_or_default(),
                 undo,
             }),
             (RestoreKind::Test(_), _) => WireWork::TestRestore(restore(r)),
@@ -119,5 +166,46 @@ fn restore(r: &Restore) -> rpc::RestoreWork {
         discard: matches!(r.kind, RestoreKind::Test(_)),
         discard_only: r.only_discards(),
         volume: r.options.volume.clone(),
+        excluded_disks: Vec::new(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use outrider_state::facts::DiskInfo;
+    use outrider_state::testing::{World, backed_up};
+    use outrider_state::{Change, levels};
+
+    use super::*;
+
+    #[test]
+    fn only_work_that_an_older_agent_would_do_differently_gets_a_case_that_it_refuses() {
+        let mut w = World::new();
+        w.apply(Change::RaiseLevel { level: levels::LEVEL });
+        let (vm, point) = backed_up(&mut w, 1, "hv1");
+        let mut point = w.state.points.get(&point).expect("committed").clone();
+        let disk = |id: &str| DiskInfo { id: id.into(), size_bytes: 1, slot: "0".into() };
+        point.disks = [disk("held")].into();
+        w.state.points.remove(&point.id);
+        w.state.points.insert(point.id, point.clone());
+        let backup = w.backup(&vm).expect("created");
+        let backup = w.state.jobs.get(backup).expect("there").clone();
+        let mut restore = Restore::copy(point.id, point.manifest, "hv1".into(), "vm1".into());
+        restore.options.overwrite = true;
+        let restore = Job { work: Work::Restore(Box::new(restore)), ..backup.clone() };
+        let extended = |state: &State, policy: &BackupPolicy| {
+            [&backup, &restore].map(|job| {
+                let work = with_vm_settings(work(&job.work, policy), job, state);
+                matches!(work, WireWork::ExtendedBackup(_) | WireWork::ExtendedRestore(_))
+            })
+        };
+        let mut policy = BackupPolicy::default();
+        assert_eq!(extended(&w.state, &policy), [false, false]);
+        policy.options.keep_guardians = true;
+        assert_eq!(extended(&w.state, &policy), [true, false]);
+        for (id, expected) in [("other", [true, false]), ("held", [true, true])] {
+            w.apply(Change::ExcludeDisk { vm: vm.clone(), disk: disk(id), excluded: true });
+            assert_eq!(extended(&w.state, &BackupPolicy::default()), expected, "{id}");
+        }
     }
 }

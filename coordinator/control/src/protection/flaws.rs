@@ -42,7 +42,13 @@ pub fn warnings(state: &State, point: &Point) -> Vec<String> {
     let failed = failed_check(state, point).map(|(level, check)| {
         format!("The point failed its last verification ({}): {}", level.name(), check.failure)
     });
-    state.suspicion(point).into_iter().chain(missing).chain(failed).collect()
+    let excluded = point.excluded_disks.iter().map(|disk| {
+        format!(
+            "Disk {} at {} is excluded from backups: the point does not hold it",
+            disk.id, disk.slot
+        )
+    });
+    state.suspicion(point).into_iter().chain(missing).chain(excluded).chain(failed).collect()
 }
 
 /// Whether a restore of the point gives a VM with all its disks.

@@ -13,6 +13,7 @@ use outrider_proto::error_code as error;
 use outrider_proto::ids::VmKey;
 use outrider_state::Change;
 use outrider_state::groups::change::PauseRecord;
+use outrider_state::inventory::guardians::GuardianReport;
 use outrider_state::inventory::vms::VmReport;
 use outrider_state::jobs::{AttemptReport, Work};
 use outrider_state::testing::{attempt, sighting};
@@ -124,6 +125,10 @@ const OF_THE_FABRIC: &[(&str, AlarmCode, Harm)] = &[
     ("a merge does not end", MergeStuck, |s| { s.survey(1, None, true); s.w.now += 5 * HOUR; }),
     ("the chain of a disk grows", ChainGrows, |s| { s.survey(1, None, false); s.survey(3, None, false); }),
     ("child files stay without a checkpoint", ChainGrows, |s| { s.survey(2, None, false); s.w.now += 5 * HOUR; }),
+    ("only its host has the keys of a virtual TPM", GuardiansUnsaved, |s| {
+        let report = GuardianReport { has_tpm: true, ..GuardianReport::default() };
+        s.w.state.guardians.vms.insert(s.vm.clone(), report);
+    }),
     ("a host is down", HostDown, |s| { s.w.apply(Change::HostDown { host: "hv2".into() }); }),
     ("an agent is unreachable", HostSilent, |s| { s.live.attached.remove("hv1"); }),
     ("a host's clock is ahead", ClockOff, |s| s.host_clock_ms = 9_000),

@@ -2,3 +2,4 @@
 
 mod hosts;
 pub(super) mod orphans;
+pub(super) mod vm_settings;

@@ -1,6 +1,7 @@
 //! Parses an operator's request for a restore.
 
 mod bulk;
+mod disk;
 mod files;
 pub(super) mod plan;
 

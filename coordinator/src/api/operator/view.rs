@@ -108,6 +108,12 @@ pub(super) fn vms(state: &State, overview: &ProtectionOverview, keys: Vec<VmKey>
                 notes: vm.traits.notes.clone(),
                 folders: vm.traits.folders.clone(),
                 cluster_group: vm.traits.cluster_group.clone(),
+                excluded_disks: state.excluded_disks(&key).iter().map(wire::disk).collect(),
+                guardian_keys: state
+                    .guardians
+                    .custody(&key)
+                    .map_or("", |custody| custody.as_str())
+                    .to_owned(),
                 compared_unix_ms: state.compared_in_full_ms(&key).unwrap_or_default(),
             })
         })
@@ -272,7 +278,7 @@ pub fn job(state: &State, outlook: &JobOutlook, job: &Job) -> rpc::Job {
     let target_name = match &job.work {
         Work::Restore(restore) => match restore.kind {
             RestoreKind::Vm | RestoreKind::Instant | RestoreKind::Test(_) => restore.name.clone(),
-            RestoreKind::Files(_) => restore.folder.clone(),
+            RestoreKind::Files(_) | RestoreKind::Disk(_) => restore.folder.clone(),
         },
         Work::Backup { .. } | Work::Cleanup { .. } => String::new(),
     };
@@ -289,6 +295,7 @@ pub fn job(state: &State, outlook: &JobOutlook, job: &Job) -> rpc::Job {
             }
             (RestoreKind::Test(_), true) => "test restore: its VM is being removed".to_owned(),
             (RestoreKind::Files(files), _) => restore.describe_files(files),
+            (RestoreKind::Disk(disk), _) => restore.describe_disk(disk),
         },
     };
     rpc::Job {
@@ -341,6 +348,7 @@ fn job_type(kind: JobKind) -> rpc::JobType {
         JobKind::InstantRecovery => rpc::JobType::InstantRecovery,
         JobKind::TestRestore => rpc::JobType::TestRestore,
         JobKind::FileRestore => rpc::JobType::FileRestore,
+        JobKind::DiskRestore => rpc::JobType::DiskRestore,
     }
 }
 
@@ -400,6 +408,7 @@ pub(super) fn point(state: &State, point: &Point) -> rpc::Point {
         checkpoint_id: point.checkpoint.clone(),
         tracking_unproven: point.tracking_unproven,
         disks: point.disks.iter().map(wire::disk).collect(),
+        excluded_disks: point.excluded_disks.iter().map(wire::disk).collect(),
         hosts: point.hosts.to_vec(),
         parent_point_id: point.parent.map(|p| p.to_string()).unwrap_or_default(),
     }

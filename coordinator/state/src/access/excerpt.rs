@@ -43,8 +43,14 @@ impl State {
             ..Self::default()
         };
         excerpt.comparisons.marked = self.comparisons.marked.clone();
+        excerpt.guardians.confirmed.clone_from(&self.guardians.confirmed);
         for (key, vm) in members {
             excerpt.vms.insert(key.clone(), vm.clone());
+            excerpt
+                .exclusions
+                .extend(self.exclusions.get(key).map(|disks| (key.clone(), disks.clone())));
+            let guardians = self.guardians.vms.get(key);
+            excerpt.guardians.vms.extend(guardians.map(|report| (key.clone(), report.clone())));
             let compared = self.comparisons.in_full.get(key);
             excerpt.comparisons.in_full.extend(compared.map(|ms| (key.clone(), *ms)));
             excerpt.bases.extend(self.bases.get(key).map(|base| (key.clone(), base.clone())));

@@ -58,6 +58,7 @@ impl State {
     /// Protects a restored VM as the one whose place it takes, unless a group lists it already. The
     /// other one stays in its group, too: if it returns, it is protected as before.
     pub(crate) fn stand_in(&mut self, key: &VmKey, restored: &VmKey) {
+        self.pass_exclusions(key, restored);
         if !self.is_listed(restored) {
             for group in self.groups.values_mut().filter(|group| group.vms.contains(key)) {
                 group.vms.insert(restored.clone());
@@ -108,6 +109,8 @@ impl State {
     /// Removes everything recorded about a VM except its points.
     pub(crate) fn remove_vm(&mut self, key: &VmKey) {
         self.vms.remove(key);
+        self.exclusions.remove(key);
+        self.guardians.vms.remove(key);
         self.bases.remove(key);
         self.missing_base_reasons.remove(key);
         self.unread_since_recovery.remove(key);

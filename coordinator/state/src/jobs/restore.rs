@@ -2,7 +2,7 @@
 
 mod stored;
 
-use outrider_proto::ids::{ChunkId, JobId, PointId};
+use outrider_proto::ids::{ChunkId, JobId, PointId, VmKey};
 use serde::{Deserialize, Serialize};
 
 use super::JobEnd;
@@ -41,6 +41,8 @@ pub enum RestoreKind {
     Test(TestRestore),
     /// Files of the guest, in [`Restore::folder`].
     Files(FileSelection),
+    /// One disk, in [`Restore::folder`].
+    Disk(DiskRestore),
 }
 
 /// How a restored VM is set up. The default is a copy beside the original, which is not started.
@@ -97,6 +99,16 @@ pub struct FileSelection {
     pub into_vm: bool,
 }
 
+/// One disk of a recovery point.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DiskRestore {
+    pub disk_id: String,
+    /// Its slot in the recovery point: copies of a file share their id.
+    pub slot: String,
+    /// The VM that gets the disk; [`Restore::name`] is its name.
+    pub attach_to: Option<VmKey>,
+}
+
 impl Restore {
     /// A copy of the VM with default options.
     pub fn copy(point: PointId, manifest: ChunkId, host: String, name: String) -> Self {
@@ -120,7 +132,10 @@ impl Restore {
         self.rollback.is_some()
             || match &self.kind {
                 RestoreKind::Test(test) => test.ends.is_some(),
-                RestoreKind::Vm | RestoreKind::Instant | RestoreKind::Files(_) => false,
+                RestoreKind::Vm
+                | RestoreKind::Instant
+                | RestoreKind::Files(_)
+                | RestoreKind::Disk(_) => false,
             }
     }
 
@@ -128,8 +143,20 @@ impl Restore {
     pub fn leaves_vm(&self) -> bool {
         match self.kind {
             RestoreKind::Vm | RestoreKind::Instant => self.rollback.is_none(),
-            RestoreKind::Test(_) | RestoreKind::Files(_) => false,
+            RestoreKind::Test(_) | RestoreKind::Files(_) | RestoreKind::Disk(_) => false,
         }
+    }
+
+    /// Which disk goes where.
+    pub fn describe_disk(&self, disk: &DiskRestore) -> String {
+        let vm = disk.attach_to.as_ref().map(|_| format!(", attached to VM {:?}", self.name));
+        format!(
+            "disk {} to {} on host {}{}",
+            disk.disk_id,
+            self.folder,
+            self.host,
+            vm.unwrap_or_default()
+        )
     }
 
     /// Which files go where.

@@ -45,6 +45,7 @@ impl State {
             };
             job.warnings.push(match &restore.kind {
                 RestoreKind::Files(files) => format!("the restore of {} may be incomplete; look into that folder", restore.describe_files(files)),
+                RestoreKind::Disk(disk) => format!("the restore of {} may be incomplete; look into that folder", restore.describe_disk(disk)),
                 RestoreKind::Vm | RestoreKind::Instant | RestoreKind::Test(_) => format!(
                 "what the restore wrote on host {} may still be there: look for a folder with a file `outrider-restore.json`, \
                  and remove it if no VM uses it{replaced}",

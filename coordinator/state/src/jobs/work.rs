@@ -29,6 +29,7 @@ pub enum JobKind {
     InstantRecovery,
     TestRestore,
     FileRestore,
+    DiskRestore,
 }
 
 impl Work {
@@ -41,6 +42,7 @@ impl Work {
                 RestoreKind::Instant => JobKind::InstantRecovery,
                 RestoreKind::Test(_) => JobKind::TestRestore,
                 RestoreKind::Files(_) => JobKind::FileRestore,
+                RestoreKind::Disk(_) => JobKind::DiskRestore,
             },
         }
     }
@@ -80,7 +82,8 @@ impl JobKind {
             | Self::Cleanup
             | Self::Restore
             | Self::TestRestore
-            | Self::FileRestore => true,
+            | Self::FileRestore
+            | Self::DiskRestore => true,
             Self::InstantRecovery => false,
         }
     }
@@ -89,14 +92,14 @@ impl JobKind {
     pub fn writes_disks(self) -> bool {
         match self {
             Self::Restore | Self::InstantRecovery | Self::TestRestore => true,
-            Self::Backup | Self::Cleanup | Self::FileRestore => false,
+            Self::Backup | Self::Cleanup | Self::FileRestore | Self::DiskRestore => false,
         }
     }
 
     /// Whether the job is a restore whose result an operator waits for.
     pub fn is_recovery(self) -> bool {
         match self {
-            Self::Restore | Self::InstantRecovery | Self::FileRestore => true,
+            Self::Restore | Self::InstantRecovery | Self::FileRestore | Self::DiskRestore => true,
             Self::Backup | Self::Cleanup | Self::TestRestore => false,
         }
     }

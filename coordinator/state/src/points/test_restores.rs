@@ -190,7 +190,10 @@ impl State {
         let end_of = |job: &Job| match &job.work {
             Work::Restore(restore) if restore.host == host => match &restore.kind {
                 RestoreKind::Test(test) => Some(test.ends.unwrap_or(JobEnd::Cancelled)),
-                RestoreKind::Vm | RestoreKind::Instant | RestoreKind::Files(_) => restore.rollback,
+                RestoreKind::Vm
+                | RestoreKind::Instant
+                | RestoreKind::Files(_)
+                | RestoreKind::Disk(_) => restore.rollback,
             },
             _ => None,
         };

@@ -106,7 +106,7 @@ impl State {
             RestoreKind::Vm | RestoreKind::Test(_) => {
                 restore.options.overwrite || !restore.options.checkpoint.is_empty()
             }
-            RestoreKind::Instant | RestoreKind::Files(_) => true,
+            RestoreKind::Instant | RestoreKind::Files(_) | RestoreKind::Disk(_) => true,
         };
         if partial || restore.only_discards() || !report.data_safe {
             return;

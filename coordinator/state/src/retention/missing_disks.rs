@@ -69,7 +69,7 @@ impl State {
     }
 }
 
-/// Names the disks of `earlier` that `later` lacks. `None` if it has them all.
+/// Names the disks of `earlier` that `later` lacks. `None` if it has or excludes them all.
 fn describe_missing(earlier: &Point, later: &Point) -> Option<String> {
     let describe = |disk: &DiskInfo| {
         let swapped =
@@ -77,7 +77,10 @@ fn describe_missing(earlier: &Point, later: &Point) -> Option<String> {
         let fate = if swapped { "was replaced or shrunk" } else { "has disappeared" };
         format!("the disk at {} {fate}", disk.slot)
     };
-    let missing: Vec<_> = missing(&earlier.disks, &later.disks).into_iter().map(describe).collect();
+    let is_backed_up =
+        |disk: &&DiskInfo| later.excluded_disks.iter().all(|other| other.id != disk.id);
+    let missing = missing(&earlier.disks, &later.disks).into_iter().filter(is_backed_up);
+    let missing: Vec<_> = missing.map(describe).collect();
     (!missing.is_empty()).then(|| missing.join(" and "))
 }
 

@@ -87,6 +87,8 @@ fn manifest(layer: Layer) -> Manifest {
         reasons: Vec::new(),
         omitted: Vec::new(),
         disks_only: String::new(),
+        excluded_disks: Vec::new(),
+        guardian_keys: Vec::new(),
         tracking_unproven: false,
         config: Vec::new(),
         disks: vec![DiskManifest {

@@ -1,22 +1,25 @@
-//! Exchanges the disks of a VM that is off. Each step looks at the VM first, so it can be repeated.
+//! Adds and exchanges the disks of a VM. Each step looks at the VM first, so it can be repeated.
 
 use crate::provider::is_same_path;
 use std::path::{Path, PathBuf};
 
-use outrider_hypervisor::HypervisorError;
+use async_trait::async_trait;
 use outrider_hypervisor::lease::Lease;
+use outrider_hypervisor::{DiskAttachment, HostInventory, HypervisorError, PowerState};
 use outrider_proto::ids::VmGuid;
 use outrider_wmi::{Object, Value};
 use serde::{Deserialize, Serialize};
 
 use crate::HyperV;
 use crate::instant_recovery::export_error;
-use crate::inventory::disks::PASS_THROUGH;
+use crate::inventory::disks::{PASS_THROUGH, SCSI};
 use crate::wql::{self, RESOURCE, SETTINGS, STORAGE};
 
 const START_ACTION: &str = "AutomaticStartupAction";
 const DRIVE: &str = "Microsoft:Hyper-V:Synthetic Disk Drive";
 const DISK: &str = "Microsoft:Hyper-V:Virtual Hard Disk";
+/// Locations at one SCSI controller.
+const SCSI_LOCATIONS: u8 = 64;
 
 /// A location at a controller.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -67,6 +70,46 @@ impl VmDevices {
         self.all.iter().find(|o| {
             is_child(o, Some(&place.controller))
                 && o.str("AddressOnParent") == Some(&place.location)
+        })
+    }
+
+    /// Whether the VM uses the file, or a checkpoint's child of it (`NAME_GUID.avhdx` beside it).
+    fn uses(&self, file: &Path) -> bool {
+        let prefix = format!("{}_", file.with_extension("").display()).to_lowercase();
+        let is_child = |path: String| path.starts_with(&prefix) && path.contains(".avhd");
+        self.all.iter().any(|disk| holds(disk, file) || is_child(resource_of(disk).to_lowercase()))
+    }
+
+    /// A disk drive without a disk, as a restore leaves it where its recovery point lacks one.
+    fn empty_drive(&self) -> Option<&Object> {
+        let is_empty = |drive: &&Object| {
+            drive.str("ResourceSubType") == Some(DRIVE)
+                && !self.all.iter().any(|disk| is_child(disk, drive.str("InstanceID")))
+        };
+        self.all.iter().filter(is_empty).min_by_key(|drive| {
+            (
+                parent_of(drive),
+                drive.str("AddressOnParent").and_then(|text| text.parse::<u8>().ok()),
+            )
+        })
+    }
+
+    /// The first SCSI controller with a free location, and that location.
+    fn free_location(&self, vm: VmGuid) -> Result<(&Object, String), HypervisorError> {
+        let mut controllers = self.all.iter().filter(|o| o.str("ResourceSubType") == Some(SCSI));
+        let found = controllers.find_map(|controller| {
+            let id = controller.str("InstanceID")?;
+            let place =
+                |n: u8| DriveLocation { controller: id.to_owned(), location: n.to_string() };
+            let free =
+                (0..SCSI_LOCATIONS).map(place).find(|place| self.drive_at(place).is_none())?;
+            Some((controller, free.location))
+        });
+        found.ok_or_else(|| HypervisorError::Unsupported {
+            doing: format!(
+                "attach a disk to VM {vm}, which has no free location at a SCSI controller"
+            ),
+            remedy: "add a SCSI controller to the VM",
         })
     }
 
@@ -166,12 +209,57 @@ impl HyperV {
             DriveMedium::File(image) => {
                 let drive =
                     self.provider.add_device(lease, settings, (RESOURCE, DRIVE), &drive).await?;
-                let disk = [
-                    ("Parent", Value::Ref(drive.path)),
-                    ("HostResource", vec![image.display().to_string()].into()),
-                ];
-                self.provider.add_device(lease, settings, (STORAGE, DISK), &disk).await.map(drop)
+                self.insert_disk(lease, settings, drive.path, image).await
             }
         }
+    }
+
+    /// Puts a file into the drive with this object path. Hyper-V grants the VM access to the file.
+    async fn insert_disk(
+        &self,
+        lease: &Lease,
+        settings: &str,
+        drive: String,
+        file: &Path,
+    ) -> Result<(), HypervisorError> {
+        let disk = [
+            ("Parent", Value::Ref(drive)),
+            ("HostResource", vec![file.display().to_string()].into()),
+        ];
+        self.provider.add_device(lease, settings, (STORAGE, DISK), &disk).await.map(drop)
+    }
+}
+
+#[async_trait]
+impl DiskAttachment for HyperV {
+    async fn check_attachment(&self, vm: VmGuid) -> Result<(), HypervisorError> {
+        self.parts_of(vm).await?.free_location(vm).map(drop)
+    }
+
+    async fn attach_disk(
+        &self,
+        lease: &Lease,
+        vm: VmGuid,
+        file: &Path,
+    ) -> Result<(), HypervisorError> {
+        let parts = self.parts_of(vm).await?;
+        if parts.uses(file) {
+            return Ok(());
+        }
+        let settings = &parts.settings.path;
+        // An empty drive may be at an IDE controller, which takes no disk while the VM runs.
+        let is_off = self.vm(vm).await?.vm.power == PowerState::Off;
+        let drive = match parts.empty_drive().filter(|_| is_off) {
+            Some(drive) => drive.path.clone(),
+            None => {
+                let (controller, location) = parts.free_location(vm)?;
+                let drive = [
+                    ("Parent", Value::Ref(controller.path.clone())),
+                    ("AddressOnParent", location.as_str().into()),
+                ];
+                self.provider.add_device(lease, settings, (RESOURCE, DRIVE), &drive).await?.path
+            }
+        };
+        self.insert_disk(lease, settings, drive, file).await
     }
 }

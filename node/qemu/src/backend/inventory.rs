@@ -31,6 +31,7 @@ impl HostInventory for Qemu {
             lists_stopped_vms: false,
             shared_storage: false,
             restores: vec![self.name().into()],
+            stable_disk_ids: false,
         }
     }
 

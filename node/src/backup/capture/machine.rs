@@ -1,7 +1,8 @@
 //! The properties of the VM besides its disks, as the recovery point stores them.
 
 use outrider_hypervisor::HypervisorError;
-use outrider_proto::manifest::Machine;
+use outrider_proto::ids::VmGuid;
+use outrider_proto::manifest::{Machine, Security};
 
 use crate::backup::OpenCheckpoint;
 use crate::job::{JobContext, JobError};
@@ -10,13 +11,13 @@ use crate::job::{JobContext, JobError};
 /// then lacks data for planning restores, and its report mentions it.
 pub(super) async fn machine(
     context: &JobContext,
+    vm: VmGuid,
     open: &OpenCheckpoint,
     warnings: &mut Vec<String>,
 ) -> Result<Machine, JobError> {
     match context.hypervisor.machine(&open.checkpoint).await {
         Ok(mut machine) => {
             machine.host.clone_from(&context.host);
-            warnings.extend(exportable(&machine));
             Ok(machine)
         }
         Err(HypervisorError::Lease(lost)) => Err(lost.into()),
@@ -26,23 +27,10 @@ pub(super) async fn machine(
                 "what the VM has besides disks could not be read ({e}): a restore cannot check switches, images and \
                  guardian certificates before it writes"
             ));
-            Ok(Machine::default())
+            // A virtual TPM must not be forgotten: its alarm would end.
+            let tpm = context.hypervisor.vm(vm).await.is_ok_and(|state| state.facts.vtpm);
+            let security = tpm.then(|| Security { tpm, ..Security::default() });
+            Ok(Machine { security, ..Machine::default() })
         }
     }
-}
-
-/// A virtual TPM starts only on hosts with a guardian's private keys; this host can still export
-/// them.
-fn exportable(machine: &Machine) -> Option<String> {
-    let security = machine.security.as_ref().filter(|s| s.tpm)?;
-    let here: Vec<&str> =
-        security.guardians.iter().filter(|g| g.private_keys).map(|g| g.name.as_str()).collect();
-    (!here.is_empty()).then(|| {
-        format!(
-            "the VM has a virtual TPM whose keys are guarded by {} on host {}: without these certificates no other host \
-             can start it. Export them from \"Shielded VM Local Certificates\" with their private keys, and keep them apart",
-            here.join(", "),
-            machine.host
-        )
-    })
 }

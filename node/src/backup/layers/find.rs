@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use outrider_hypervisor::UserCheckpoints;
 use outrider_proto::journal::FileStamp;
-use outrider_proto::manifest::{CheckpointFacts, DiskManifest, SavedCheckpoint};
+use outrider_proto::manifest::{CheckpointFacts, DiskManifest, ExcludedDisk, SavedCheckpoint};
 
 use super::source::LayerDisk;
 use crate::backup::capture::{self, SourceFacts};
@@ -46,6 +46,7 @@ pub(super) async fn disks(
     context: &JobContext,
     tree: &mut UserCheckpoints,
     disks: &[SourceFacts],
+    excluded: &[ExcludedDisk],
 ) -> Result<Vec<TreeDisk>, JobError> {
     let mut found = Vec::with_capacity(disks.len());
     for (now, disk) in disks.iter().enumerate() {
@@ -56,7 +57,8 @@ pub(super) async fn disks(
     let mut later = Vec::new();
     for user in &tree.all {
         let frozen = context.hypervisor.checkpoint_disks(&user.checkpoint).await?;
-        let opened = capture::open_disks(context, frozen).await?;
+        let mut opened = capture::open_disks(context, frozen).await?;
+        opened.retain(|disk| excluded.iter().all(|other| other.disk_id != disk.facts.disk));
         let mut of_it = Vec::with_capacity(opened.len());
         for disk in opened {
             let (like, chain) = (disk.described(), real(context, disk.disk.files()).await?);

@@ -91,13 +91,14 @@ fn a_disk_that_cannot_be_captured_is_a_warning_unless_the_group_insists() {
     assert!(warnings[0].contains("pass-through") && warnings[1].contains("FC0"), "{warnings:?}");
 }
 
-/// A VHD set belongs to several VMs, so it is refused under every policy.
 #[test]
-fn a_vhd_set_is_refused_whatever_the_policy() {
+fn a_vhd_set_is_no_obstacle_but_explains_a_refused_checkpoint() {
     let mut vm = vm();
+    assert_eq!(vhd_set_refusal(&vm, "refused"), None);
     vm.vm.disks =
         vec![disk(r"C:\q.vhds", DiskFileFormat::VhdSet, Some("it is shared between VMs"))];
-    let found = obstacle(&vm).expect("an obstacle");
+    assert_eq!(obstacle(&vm), None);
+    let found = vhd_set_refusal(&vm, "refused").expect("an obstacle");
     assert!(!found.passes && found.sentence.contains("VHD set"), "{}", found.sentence);
 }
 

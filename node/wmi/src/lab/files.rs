@@ -11,7 +11,9 @@ use std::time::Duration;
 use parking_lot::Mutex;
 
 use super::wire::{self, Answer, Ask, Refusal, Reply, Request, Role};
-use crate::files::{Attached, DiskFacts, HostFile, HostFiles, PlainFile, positional_read};
+use crate::files::{
+    Attached, CertificateAction, DiskFacts, HostFile, HostFiles, PlainFile, positional_read,
+};
 
 /// How long closing a file waits for the lab's confirmation.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -67,6 +69,14 @@ impl HostFiles for LabFiles {
 
     fn changes(&self, path: &Path, id: &str, _size: u64) -> io::Result<Option<Vec<(u64, u64)>>> {
         self.value(Ask::Changes { path: unicode(path)?.to_owned(), id: id.to_owned() }).map(Some)
+    }
+
+    fn certificates(
+        &self,
+        thumbprints: &[String],
+        action: &CertificateAction,
+    ) -> io::Result<Option<Vec<u8>>> {
+        self.value(Ask::Certificates { thumbprints: thumbprints.to_vec(), action: action.clone() })
     }
 
     fn grant(&self, vm: uuid::Uuid, folder: &Path) -> io::Result<()> {

@@ -82,6 +82,14 @@ pub enum Ask {
         /// The folder.
         folder: String,
     },
+    /// Acts on guardian certificates. The answer is that of
+    /// [`HostFiles::certificates`](crate::files::HostFiles::certificates).
+    Certificates {
+        /// SHA-1 thumbprints.
+        thumbprints: Vec<String>,
+        /// What to do with them.
+        action: crate::files::CertificateAction,
+    },
     /// Attaches a virtual disk. The answer is the path of a raw copy, which the client removes, and
     /// the disk's [`DiskFacts`](crate::files::DiskFacts).
     Attach {

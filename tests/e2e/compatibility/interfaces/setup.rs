@@ -5,7 +5,7 @@ use std::io::{Cursor, Write};
 use std::path::Path;
 
 use outrider_disk::vhdx::{CreateOptions, VhdxWriter};
-use outrider_lab::{CreateVm, DiskSource, MigrationKind};
+use outrider_lab::{CreateVm, DiskSource, MigrationKind, VmSetup};
 use outrider_proto::role::Role;
 use outrider_tests::fabric::{MIB, free_address};
 use outrider_tests::https::Client;
@@ -86,6 +86,12 @@ impl Setup {
                 let disks = vec![DiskSource::CopyOf(self.fabric.dir().join("guest.vhdx"))];
                 let vm = CreateVm::new(name, host, "Volume1", disks);
                 self.fabric.lab.create_vm(vm).await.expect("created");
+            }
+            ["add-disk-and-tpm", vm] => {
+                let disk = DiskSource::Empty { size: 2 * MIB, block_size: 1 << 20 };
+                self.fabric.lab.add_disk(vm, disk).await.expect("added");
+                let tpm = VmSetup { tpm: true, ..VmSetup::default() };
+                self.fabric.lab.set_up_vm(vm, tpm).await.expect("set up");
             }
             ["add-pass-through-disk", vm] => {
                 self.fabric.lab.add_disk(vm, DiskSource::PassThrough).await.expect("added");

@@ -56,6 +56,10 @@ pub(crate) struct HostResources {
     pub(crate) switches: Vec<Switch>,
     pub(crate) versions: Vec<String>,
     pub(crate) guardians: Vec<Guardian>,
+    /// Guardians whose certificates an agent has imported. They open TPMs, and WMI does not list them.
+    pub(crate) imported: Vec<Guardian>,
+    /// Whether private keys can be exported.
+    pub(crate) exportable: bool,
 }
 
 impl HostResources {
@@ -65,11 +69,18 @@ impl HostResources {
         Self {
             switches: vec![switch(host, "External")],
             versions: VERSIONS.map(str::to_owned).to_vec(),
+            imported: Vec::new(),
+            exportable: true,
             guardians: vec![Guardian {
                 name: "UntrustedGuardian".into(),
                 made_on: host.to_owned(),
             }],
         }
+    }
+
+    /// The guardians whose private keys the host has.
+    pub(crate) fn private_keys(&self) -> impl Iterator<Item = &Guardian> {
+        self.guardians.iter().chain(&self.imported)
     }
 
     pub(crate) fn switch(&self, name: &str) -> Option<&Switch> {
@@ -248,7 +259,7 @@ impl Vm {
             ));
         }
         let tpm = hardware.security.as_ref().filter(|s| s.tpm)?;
-        let opens = |g: &Guardian| host.resources.guardians.contains(g);
+        let opens = |g: &Guardian| host.resources.private_keys().any(|held| held == g);
         (!tpm.guardians.iter().any(opens)).then(|| {
             format!(
                 "'{}' failed to start: The key protector for the virtual machine could not be unwrapped. Details are \
@@ -380,6 +391,7 @@ pub(crate) fn set_up_host(s: &mut State, name: &str, setup: &HostSetup) -> Resul
     if let Some(versions) = &setup.versions {
         host.resources.versions.clone_from(versions);
     }
+    host.resources.exportable = setup.exportable_keys.unwrap_or(host.resources.exportable);
     for guardian in guardians {
         if !host.resources.guardians.contains(&guardian) {
             host.resources.guardians.push(guardian);

@@ -21,6 +21,9 @@ use crate::control::Quirk;
 use crate::model::State;
 use crate::wmi::wql::{ObjectPath, Query};
 
+/// The GUID in the InstanceID of a VM's SCSI controller.
+pub(crate) const SCSI_CONTROLLER: &str = "83F8638B-8DCA-4152-9EDA-2CA8B33039B4";
+
 /// All instances of a class that the providers of `host` return.
 fn instances(
     state: &State,

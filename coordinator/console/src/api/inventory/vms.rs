@@ -2,8 +2,8 @@
 
 use outrider_api::general::Empty;
 use outrider_api::inventory::{
-    ForgottenVm, InheritRequest, InheritedHistory, Migration, MigrationList, StartedVm, VmAnswer,
-    VmDetails, VmPage, VmQuery,
+    DiskChoice, ForgottenVm, InheritRequest, InheritedHistory, Migration, MigrationList, StartedVm,
+    VmAnswer, VmDetails, VmPage, VmQuery,
 };
 use outrider_proto::rpc;
 use outrider_proto::rpc::groups_server::Groups;
@@ -51,6 +51,23 @@ pub(crate) fn routes() -> Vec<Route> {
             inherit,
         )
         .grpc(&["Groups.InheritVm"]),
+        Route::post("/vms/{vm}/exclude-disk", "leave a disk out of a VM's backups", exclude_disk)
+            .grpc(&["Operator.ExcludeDisk"])
+            .example(r#"{"disk": "2"}"#),
+        Route::post("/vms/{vm}/include-disk", "back up an excluded disk again", include_disk)
+            .grpc(&["Operator.ExcludeDisk"]),
+        Route::post(
+            "/vms/{vm}/guardians/confirmation",
+            "confirm that the guardian certificates of a VM's virtual TPM are stored elsewhere",
+            confirm_guardians,
+        )
+        .grpc(&["Operator.ConfirmGuardians"]),
+        Route::delete(
+            "/vms/{vm}/guardians/confirmation",
+            "withdraw that confirmation",
+            withdraw_guardians,
+        )
+        .grpc(&["Operator.ConfirmGuardians"]),
         Route::delete(
             "/vms/{vm}",
             "take a VM that is gone off the list; its recovery points are kept",
@@ -128,6 +145,38 @@ async fn release(call: Call, _: Empty) -> ApiResult<VmAnswer> {
 async fn settle(call: Call, _: Empty) -> ApiResult<VmAnswer> {
     let request = rpc::SettleVmRequest { vm: call.parameter("vm") };
     Ok(VmAnswer { vm: call.operator().settle_vm(call.request(request)).await?.get_ref().into() })
+}
+
+async fn exclude_disk(call: Call, choice: DiskChoice) -> ApiResult<VmAnswer> {
+    set_exclusion(&call, choice, false).await
+}
+
+async fn include_disk(call: Call, choice: DiskChoice) -> ApiResult<VmAnswer> {
+    set_exclusion(&call, choice, true).await
+}
+
+async fn set_exclusion(
+    call: &Call,
+    DiskChoice { disk }: DiskChoice,
+    include: bool,
+) -> ApiResult<VmAnswer> {
+    let request = rpc::ExcludeDiskRequest { vm: call.parameter("vm"), disk, include };
+    Ok(VmAnswer { vm: call.operator().exclude_disk(call.request(request)).await?.get_ref().into() })
+}
+
+async fn confirm_guardians(call: Call, _: Empty) -> ApiResult<VmAnswer> {
+    set_confirmation(&call, false).await
+}
+
+async fn withdraw_guardians(call: Call) -> ApiResult<VmAnswer> {
+    set_confirmation(&call, true).await
+}
+
+async fn set_confirmation(call: &Call, withdraw: bool) -> ApiResult<VmAnswer> {
+    let request = rpc::ConfirmGuardiansRequest { vm: call.parameter("vm"), withdraw };
+    Ok(VmAnswer {
+        vm: call.operator().confirm_guardians(call.request(request)).await?.get_ref().into(),
+    })
 }
 
 async fn inherit(

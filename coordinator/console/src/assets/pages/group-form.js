@@ -20,7 +20,7 @@ const PATTERNS = [
   { name: "except_label_patterns", placeholder: "backup=none", more: true },
 ];
 const LEVELS = ["crash", "file system", "application", "saved state"];
-const SWITCHES = ["skip_page_files", "require_all_disks", "accept_incomplete", "truncate_logs", "no_quiesce", "allow_offline", "no_change_tracking"];
+const SWITCHES = ["skip_page_files", "require_all_disks", "accept_incomplete", "truncate_logs", "no_quiesce", "allow_offline", "no_change_tracking", "keep_guardians"];
 const EXAMPLES = ["daily at 22:00", "weekdays at 12:00,20:00", "every 4h", "monthly on last fri at 23:00", "full sun at 02:00"];
 
 const NEW = {

@@ -21,7 +21,7 @@ function cancelButton(job) {
 
 /** Does again what failed: a backup at once, a restore after a look at its plan. */
 function again(job) {
-  if (isOpen(job) || !["failed", "cancelled"].includes(job.state)) return null;
+  if (isOpen(job) || !["failed", "cancelled"].includes(job.state) || job.type === "disk_restore") return null;
   if (job.kind === "restore") return (job.type === "file_restore" ? filesLink : restoreLink)(job.vm, job.point_id);
   return job.kind === "backup" && may("operator") ? action(t("tryAgain"), () => ask("POST", "/backups", { vm: job.vm }), { done: t("backUpStarted") }) : null;
 }

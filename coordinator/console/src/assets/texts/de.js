@@ -345,6 +345,7 @@ export default {
   "field.prove": "Wiederherstellung alle so viele Tage beweisen",
   "hint.prove": "Eine Testwiederherstellung, die danach entfernt wird. Leer: nie.",
   "field.skip_page_files": "Auslagerungsdateien auslassen",
+  "field.keep_guardians": "Schlüssel virtueller TPMs in Wiederherstellungspunkten aufbewahren",
   "field.require_all_disks": "Fehlschlagen, wenn ein Datenträger nicht gesichert werden kann",
   "field.accept_incomplete": "Kein Alarm, wenn ein Datenträger fehlt oder nur Datenträger wiederherstellbar sind",
   "field.truncate_logs": "Anwendungen in Gästen dürfen ihre Protokolle kürzen",

@@ -345,6 +345,7 @@ export default {
   "field.prove": "Days between test restores",
   "hint.prove": "A test restore that is removed afterwards. Empty: never.",
   "field.skip_page_files": "Leave out page and swap files",
+  "field.keep_guardians": "Keep the keys of virtual TPMs in recovery points",
   "field.require_all_disks": "Fail if a disk cannot be backed up",
   "field.accept_incomplete": "No alarm if a disk is left out, or only disks can be restored",
   "field.truncate_logs": "Let applications in guests truncate their logs",

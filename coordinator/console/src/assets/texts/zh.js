@@ -342,6 +342,7 @@ export default {
   "field.prove": "每隔多少天验证可恢复",
   "hint.prove": "执行测试恢复，之后自动移除。留空：从不。",
   "field.skip_page_files": "略过页面文件和交换文件",
+  "field.keep_guardians": "在恢复点中保存虚拟 TPM 的密钥",
   "field.require_all_disks": "任一磁盘无法备份即失败",
   "field.accept_incomplete": "缺少磁盘或只能恢复磁盘时不告警",
   "field.truncate_logs": "允许客户机应用截断日志",

@@ -96,6 +96,7 @@ fn outline(id: PointId, vm: VmKey, point: &rpc::Point) -> Point {
         domain: None,
         omitted: Vec::new(),
         disks_only: String::new(),
+        excluded_disks: Vec::new(),
         group: None,
     }
 }

@@ -99,6 +99,15 @@ impl Restores for OperatorService {
         self.create(job).await.map(Response::new)
     }
 
+    async fn restore_disk(
+        &self,
+        request: Request<rpc::RestoreDiskRequest>,
+    ) -> Result<Response<rpc::Job>, Status> {
+        self.enter(&request).await?;
+        let job = self.read(|state| super::disk::job(state, request.into_inner()))?;
+        self.create(job).await.map(Response::new)
+    }
+
     async fn plan_restores(
         &self,
         request: Request<rpc::RestoresRequest>,

@@ -50,7 +50,7 @@ fn host_of(state: &State, point: &Point) -> Result<String, Status> {
 
 /// A folder for one job. The files are written with the rights of the system, so they must neither
 /// replace others nor land where the system would run them.
-fn own_folder(parent: &str, job: JobId) -> Result<String, Status> {
+pub(super) fn own_folder(parent: &str, job: JobId) -> Result<String, Status> {
     let separator = match parent.as_bytes() {
         [b'/', ..] => '/',
         [b'\\', b'\\', ..] | [_, b':', b'/' | b'\\', ..] => '\\',

@@ -4,12 +4,14 @@
 use outrider_proto::ids::{ChunkId, PointId};
 use serde::{Deserialize, Serialize};
 
-use super::{BootCheck, FileSelection, Restore, RestoreKind, RestoreOptions, RestoreOrder};
+use super::{
+    BootCheck, DiskRestore, FileSelection, Restore, RestoreKind, RestoreOptions, RestoreOrder,
+};
 use crate::jobs::JobEnd;
 use crate::jobs::takeover::TakeoverOffer;
 use crate::points::test_restores::TestRestore;
 
-/// At most one of `instant`, `test` and `files` is set.
+/// At most one of `instant`, `test`, `files` and `disk` is set.
 #[derive(Serialize, Deserialize)]
 pub(super) struct StoredRestore {
     point: PointId,
@@ -50,16 +52,19 @@ pub(super) struct StoredRestore {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     files: Option<FileSelection>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    disk: Option<DiskRestore>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
     offer: Option<TakeoverOffer>,
 }
 
 impl From<StoredRestore> for Restore {
     fn from(stored: StoredRestore) -> Self {
-        let kind = match (stored.files, stored.test, stored.instant) {
+        let kind = match (stored.files, stored.disk, stored.test, stored.instant) {
             (Some(files), ..) => RestoreKind::Files(files),
-            (None, Some(test), _) => RestoreKind::Test(test),
-            (None, None, true) => RestoreKind::Instant,
-            (None, None, false) => RestoreKind::Vm,
+            (None, Some(disk), ..) => RestoreKind::Disk(disk),
+            (None, None, Some(test), _) => RestoreKind::Test(test),
+            (None, None, None, true) => RestoreKind::Instant,
+            (None, None, None, false) => RestoreKind::Vm,
         };
         let options = RestoreOptions {
             keep_guid: stored.keep_guid,
@@ -95,11 +100,12 @@ impl From<Restore> for StoredRestore {
     fn from(restore: Restore) -> Self {
         let Restore { kind, options, rollback, point, manifest, host, name, folder, turn, offer } =
             restore;
-        let (files, test, instant) = match kind {
-            RestoreKind::Files(files) => (Some(files), None, false),
-            RestoreKind::Test(test) => (None, Some(test), false),
-            RestoreKind::Instant => (None, None, true),
-            RestoreKind::Vm => (None, None, false),
+        let (files, disk, test, instant) = match kind {
+            RestoreKind::Files(files) => (Some(files), None, None, false),
+            RestoreKind::Disk(disk) => (None, Some(disk), None, false),
+            RestoreKind::Test(test) => (None, None, Some(test), false),
+            RestoreKind::Instant => (None, None, None, true),
+            RestoreKind::Vm => (None, None, None, false),
         };
         Self {
             point,
@@ -110,6 +116,7 @@ impl From<Restore> for StoredRestore {
             turn,
             offer,
             files,
+            disk,
             test,
             instant,
             undo: rollback,
@@ -145,6 +152,15 @@ mod tests {
         let test = TestRestore { ends: Some(JobEnd::Failed) };
         for (kind, field, value) in [
             (RestoreKind::Vm, "instant", json!(false)),
+            (
+                RestoreKind::Disk(DiskRestore {
+                    disk_id: "d".into(),
+                    slot: "0".into(),
+                    attach_to: None,
+                }),
+                "disk",
+                json!({"disk_id": "d", "slot": "0", "attach_to": null}),
+            ),
             (RestoreKind::Instant, "instant", json!(true)),
             (RestoreKind::Test(test), "test", json!({"ends": "Failed"})),
             (

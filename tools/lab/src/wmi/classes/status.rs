@@ -158,7 +158,7 @@ fn controller_id(config: Uuid, kind: &str) -> String {
     // Well-known ids of the controllers, which are the same for every VM.
     let id = match kind {
         PMEM => "7D3C0F2E-4F0C-4D3B-9A51-6B1D0E5C7A10",
-        SCSI => "83F8638B-8DCA-4152-9EDA-2CA8B33039B4",
+        SCSI => super::SCSI_CONTROLLER,
         _ => "5681CCB4-21C5-4D7D-A1A4-1E3C0F5A3C30",
     };
     format!("Microsoft:{}\\{id}\\0", guid(config))

@@ -1,4 +1,4 @@
-//! Adds and removes the drives, disks and adapters of a VM that is off.
+//! Adds and removes the drives, disks and adapters of a VM. Only SCSI disks can be added while it runs.
 
 use std::sync::Arc;
 
@@ -14,8 +14,8 @@ use crate::model::guid;
 use crate::model::{Busy, Disk, Power, State};
 use crate::shape::Device;
 use crate::vm::definition;
-use crate::vm::hardware::{Nic, Port};
 use crate::vm::disks;
+use crate::vm::hardware::{Nic, Port};
 use crate::wmi::classes;
 use crate::wmi::jobs::JobError;
 use crate::wmi::wql::ObjectPath;
@@ -24,14 +24,21 @@ pub(super) fn add(cluster: &Arc<Cluster>, call: &Call) -> Result<Outcome, Refusa
     let parts = call.args.embedded_array("ResourceSettings")?;
     let host = call.host.clone();
     let vm = cluster.read(|s| super::args::vm_of(s, call));
-    Ok(change(cluster, call, vm, move |s, vm| {
+    let is_scsi = |part: &Object| match part.str("ResourceSubType").unwrap_or_default() {
+        "Microsoft:Hyper-V:Synthetic Disk Drive" => {
+            part.str("Parent").is_some_and(|p| p.contains(classes::SCSI_CONTROLLER))
+        }
+        kind => kind == "Microsoft:Hyper-V:Virtual Hard Disk",
+    };
+    let is_hot_pluggable = parts.iter().all(is_scsi);
+    Ok(change(cluster, call, vm, is_hot_pluggable, move |s, vm| {
         parts.iter().try_for_each(|p| add_part(s, &host, vm, p))
     }))
 }
 
 /// A disk leaves its drive empty. Removing a drive frees its location.
 pub(super) fn remove(cluster: &Arc<Cluster>, call: &Call, vm: Uuid, ids: Vec<String>) -> Outcome {
-    change(cluster, call, Some(vm), move |s, vm| {
+    change(cluster, call, Some(vm), false, move |s, vm| {
         let disks = &mut s.vm_mut(vm)?.disks;
         for id in &ids {
             let at = disks
@@ -145,6 +152,7 @@ fn change(
     cluster: &Arc<Cluster>,
     call: &Call,
     vm: Option<Uuid>,
+    is_hot_pluggable: bool,
     change: impl FnOnce(&mut State, Uuid) -> Result<(), JobError> + Send + 'static,
 ) -> Outcome {
     let begun = cluster.change(|s| {
@@ -153,7 +161,8 @@ fn change(
         if let Some((code, _)) = s.obstacle(vm) {
             return Err(code);
         }
-        let id = (vm.power == Power::Off && vm.checkpoints.is_empty()).then_some(vm.id);
+        let id = ((vm.power == Power::Off || is_hot_pluggable) && vm.checkpoints.is_empty())
+            .then_some(vm.id);
         let id = id.ok_or(WRONG_STATE)?;
         Ok((id, s.begin_job(&call.host, Some(id), &call.method, 20, Some(Busy::Modifying))))
     });

@@ -305,8 +305,12 @@ fn outside_its_realm_a_point_goes_to_its_own_hypervisor_before_one_that_converts
     {
         let restores: Vec<String> = restores.iter().map(|&name| name.into()).collect();
         let hypervisor = restores[0].clone();
-        let capabilities =
-            Some(Capabilities { lists_stopped_vms: true, shared_storage: false, restores });
+        let capabilities = Some(Capabilities {
+            lists_stopped_vms: true,
+            shared_storage: false,
+            restores,
+            stable_disk_ids: false,
+        });
         let host =
             Host { realm: name.into(), hypervisor, capabilities, ..w.state.hosts["hv1"].clone() };
         w.state.hosts.insert(name.into(), host);

@@ -1,0 +1,34 @@
+//! Disks that operators leave out of the backups of their VMs.
+
+use outrider_proto::ids::VmKey;
+
+use crate::facts::DiskInfo;
+use crate::{Outcome, Refusal, State};
+
+impl State {
+    /// The disks that backups of the VM leave out, as they were when they were excluded. Only their
+    /// ids count.
+    pub fn excluded_disks(&self, vm: &VmKey) -> &[DiskInfo] {
+        self.exclusions.get(vm).map_or(&[], Vec::as_slice)
+    }
+
+    pub(crate) fn exclude_disk(&mut self, vm: VmKey, disk: DiskInfo, excluded: bool) -> Outcome {
+        if !self.vms.contains_key(&vm) {
+            return Refusal::UnknownVm(vm).into();
+        }
+        let mut disks = self.exclusions.remove(&vm).unwrap_or_default();
+        disks.retain(|other| other.id != disk.id);
+        disks.extend(excluded.then_some(disk));
+        if !disks.is_empty() {
+            self.exclusions.insert(vm, disks);
+        }
+        Outcome::Done
+    }
+
+    /// A VM that takes the place of another one may have that one's excluded disks attached.
+    pub(crate) fn pass_exclusions(&mut self, from: &VmKey, to: &VmKey) {
+        if let Some(disks) = self.exclusions.get(from).cloned() {
+            self.exclusions.entry(to.clone()).or_insert(disks);
+        }
+    }
+}

@@ -1,0 +1,94 @@
+//! Sees that this host can open the virtual TPM of a restored VM, before anything is written.
+
+use outrider_hypervisor::{HostFacts, HypervisorError};
+use outrider_proto::manifest::{Guardian, Manifest};
+use outrider_proto::rpc::RestoreWork;
+
+use crate::job::{JobContext, JobError};
+
+/// Imports the guardian certificates from the recovery point if this host lacks them. Returns what
+/// the operator has to know.
+///
+/// # Errors
+/// If the restore would delete a VM in favour of one that cannot start.
+pub(super) async fn provide(
+    context: &JobContext,
+    manifest: &Manifest,
+    work: &RestoreWork,
+    facts: &HostFacts,
+    replaces: bool,
+) -> Result<Option<String>, JobError> {
+    let Some(security) = manifest.machine.security.as_ref().filter(|s| s.tpm) else {
+        return Ok(None);
+    };
+    let host = &context.host;
+    if security.guardians.is_empty() {
+        return Ok(Some(format!(
+            "the VM has a virtual TPM whose guardians the backup could not read: it starts on {host} only if that host has the \
+             guardian certificates of host {:?}",
+            manifest.machine.host
+        )));
+    }
+    let is_listed = |g: &Guardian| {
+        facts.guardians.iter().flatten().any(|h| h.private_keys && h.signing == g.signing)
+    };
+    if security.guardians.iter().any(is_listed) {
+        return Ok(None);
+    }
+    let mut remark = String::new();
+    let mut is_certain = facts.guardians.is_some();
+    if let Some(store) = context.hypervisor.guardian_store() {
+        // No source says whether Windows lists imported certificates as a guardian.
+        for guardian in &security.guardians {
+            match store.has_guardian(guardian).await {
+                Ok(true) => return Ok(None),
+                Ok(false) => is_certain = true,
+                Err(error) => {
+                    tracing::warn!(%error, "cannot read this host's guardian certificates")
+                }
+            }
+        }
+        for guardian in &security.guardians {
+            let kept = manifest.guardian_keys.iter().find(|k| k.signing == guardian.signing);
+            let Some(keys) = kept else { continue };
+            if work.discard {
+                " (the recovery point holds them, but a test restore leaves no keys on a host)"
+                    .clone_into(&mut remark);
+                continue;
+            }
+            context.lease.wait_to_mutate().await?;
+            match store.import_guardian(&context.lease, guardian, &keys.pfx).await {
+                Ok(()) => {
+                    return Ok(Some(format!(
+                        "the certificates of {} were imported from the recovery point into host {host}; other hosts need them, too, \
+                         before the VM can move there",
+                        named(guardian)
+                    )));
+                }
+                Err(HypervisorError::Lease(lost)) => return Err(lost.into()),
+                Err(e) => remark = format!(" ({e})"),
+            }
+        }
+    }
+    let names: Vec<String> = security.guardians.iter().map(named).collect();
+    let problem = format!(
+        "the VM has a virtual TPM that host {host} {}{remark}: import the certificates of {} with their private keys into \
+         \"Shielded VM Local Certificates\" there before the VM is started (exported from host {:?})",
+        if is_certain { "cannot open" } else { "may be unable to open" },
+        names.join(" or "),
+        manifest.machine.host
+    );
+    // The hosts of a guarded fabric have no private keys, and start the VM nevertheless.
+    let needs_local_keys =
+        security.guardians.iter().any(|g| g.private_keys) || !manifest.guardian_keys.is_empty();
+    if replaces && needs_local_keys && !work.keep_replaced {
+        return Err(JobError::HostUnsuitable(format!(
+            "{problem}. Nothing was changed; to replace the existing VM without them, add --keep-replaced"
+        )));
+    }
+    Ok(Some(problem))
+}
+
+fn named(g: &Guardian) -> String {
+    format!("guardian {:?} (signing {}, encryption {})", g.name, g.signing, g.encryption)
+}
