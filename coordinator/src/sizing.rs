@@ -75,6 +75,8 @@ impl MadeUp {
                 duplicate: false,
                 gone_since_ms: None,
                 first_seen_ms: 1,
+                paused: None,
+                relocated_to: None,
                 traits: VmTraits::default(),
             };
             state.vms.insert(key, vm);

@@ -66,7 +66,11 @@ pub(crate) struct Agent {
     pub(crate) layout: watch::Sender<Layout>,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) pool: Pool,
+    /// Backups that wait for a limit keep their memory, so restores have a budget of their own while
+    /// there is one.
     pub(crate) restore_pool: Pool,
+    /// For backups that their group limits, so that they do not slow down those of other groups.
+    pub(crate) share_pool: Pool,
     pub(crate) bandwidth: Arc<Bandwidth>,
     pub(crate) metrics: NodeMetrics,
     pub(crate) network: Network,
@@ -131,9 +135,6 @@ pub async fn run(
     let bandwidth = Arc::new(Bandwidth::new(&config.bandwidth, clock.clone(), &metrics));
     tasks.spawn("bandwidth", bandwidth.clone().watch(tasks.token()));
     let pool = Pool::new(config.limits.worker_count(), config.limits.in_flight.as_usize());
-    // Backups that wait for their limit keep memory, and must not slow restores down with it.
-    let restore_pool =
-        if config.bandwidth.is_limited() { pool.with_own_budget() } else { pool.clone() };
     let agent = Arc::new(Agent {
         fabric,
         generation: Generation::open(&config.identity_dir)?,
@@ -143,8 +144,9 @@ pub async fn run(
         storage,
         layout,
         clock,
+        restore_pool: pool.with_own_budget(),
+        share_pool: pool.with_own_budget(),
         pool,
-        restore_pool,
         bandwidth,
         metrics,
         network,

@@ -25,6 +25,8 @@
 //! | `hooks` | the pre- and post-backup hooks |
 //! | [`precheck`], [`consistency`] | what prevents a checkpoint, and how it is taken (pure) |
 //! | `checkpoint` | prechecks, the cleanup task, the checkpoint and its name |
+//! | `space_budget` | waits until the volumes have space for this checkpoint and those of other backups |
+//! | `drain` | gives way to a drain of the host that the checkpoint may block |
 //! | `base` | the base rule: which recovery point an incremental may build on (pure) |
 //! | `capture` | disks, changes and configuration: the input of the pipeline |
 //! | `config` | configuration sets of checkpoints, saved states included |
@@ -42,12 +44,14 @@ pub(crate) mod cleanup;
 mod commit;
 mod config;
 pub mod consistency;
+mod drain;
 mod exclude;
 mod handover;
 mod hooks;
 mod layers;
 pub mod precheck;
 mod reuse_after_loss;
+mod space_budget;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -189,7 +193,7 @@ async fn steps(
         }
         // If the VM moved, this lease ends soon. A VM that is still missing after this wait has
         // moved.
-        checkpoint::wait_for_vm(context, vm.guid).await?;
+        let state = checkpoint::wait_for_vm(context, vm.guid).await?;
         let open = match adoptable(context, vm, &known, &journal).await? {
             Some(open) => open,
             None => {
@@ -205,14 +209,20 @@ async fn steps(
                     spare,
                 )
                 .await?;
-                // A checkpoint grows while data waits, so none is made during a pause. Much may have
-                // changed by its end.
-                let resumed = tokio::select! {
+                // A checkpoint grows while data waits, so none is made during a pause, or without
+                // space for it. Much may have changed by the end of the wait.
+                let waited = async {
+                    Ok::<_, JobError>(
+                        context.store.resumed().await
+                            || space_budget::wait(attempt, &known).await?,
+                    )
+                };
+                let waited = tokio::select! {
                     biased;
                     over = attempt.window_closed() => return Err(over),
-                    resumed = context.store.resumed() => resumed,
+                    waited = waited => waited?,
                 };
-                if resumed {
+                if waited {
                     continue;
                 }
                 let late = known.duties.iter().any(|d| d.state() == DutyState::Recorded);
@@ -231,7 +241,12 @@ async fn steps(
         let read = tokio::select! {
             biased;
             over = attempt.window_closed() => return Err(over),
-            read = capture::run(attempt, &open, binding.as_ref(), &journal, warnings) => read,
+            read = capture::run(attempt, &open, binding.as_ref(), &journal, warnings) => Some(read),
+            () = drain::until_blocked(context, vm.guid, state.as_ref()) => None,
+        };
+        let Some(read) = read else {
+            drain::give_way(attempt, warnings).await?;
+            continue;
         };
         match read {
             Ok(captured) => {
@@ -275,11 +290,11 @@ async fn steps(
                 // The checkpoint may have disappeared together with its VM. If the VM moved, this
                 // lease ends soon.
                 match checkpoint::wait_for_vm(context, vm.guid).await {
-                    Ok(()) if ended => warnings.push(format!(
+                    Ok(_) if ended => warnings.push(format!(
                         "VM {name:?} ended while it was read (shut down, killed, or its host's power): the run waited until it was \
                          here again and resumed, reusing the data that change tracking reports as unchanged"
                     )),
-                    Ok(()) => {}
+                    Ok(_) => {}
                     Err(JobError::Hypervisor(e)) if e.is_absent() => {
                         return Err(JobError::VmEnded { vm: name.clone() });
                     }
@@ -309,7 +324,7 @@ async fn handed_over(
         Err(JobError::Hypervisor(HypervisorError::NoSuchVm { .. })) => {
             tracing::info!("the VM left this host during the hand-over");
             match checkpoint::wait_for_vm(context, vm.guid).await {
-                Ok(()) => Ok(HandOverResult::Again),
+                Ok(_) => Ok(HandOverResult::Again),
                 Err(e) if e.is_superseded() => Err(e),
                 Err(e) => Ok(HandOverResult::Ended(Some(e))),
             }

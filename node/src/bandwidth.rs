@@ -1,27 +1,34 @@
-//! Keeps transfers between this host and the storage nodes within the limits of `[bandwidth]`.
+//! Keeps transfers between this host and the storage nodes within the limits of `[bandwidth]`, and
+//! those that the leader sends.
 //!
 //! | file | job |
 //! | --- | --- |
 //! | `calendar` | the limit at a time, and when it changes (pure) |
 //! | `bucket` | how long a transfer has to wait for its bytes (pure) |
+//! | `central` | the limits that operators set at the coordinators |
 //!
-//! All jobs of the host share two `Link`s: what backups send, and what restores fetch. Only the
+//! All jobs of the host share two `Link`s: what backups send, and what restores fetch. Each job
+//! has a third one for its share of its group's limit. Only the
 //! data of disks waits. Everything else is counted, but never waits, because it is small and lets a
 //! job finish: questions, barriers, pages, journals, manifests
 //! ([`LimitedStore`](crate::store::LimitedStore)).
 
 mod bucket;
 mod calendar;
+mod central;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use bucket::TokenBucket;
 use calendar::{LimitPeriod, LimitSchedule};
+use central::{CentralLimits, Traffic};
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use outrider_hypervisor::lease::Lease;
 use outrider_process::runtime::clock::Clock;
+use outrider_proto::ids::JobId;
+use outrider_proto::rpc;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
@@ -39,6 +46,9 @@ pub struct Bandwidth {
     pub(crate) backups: LimitedLink,
     /// Data that restores fetch.
     pub(crate) restores: LimitedLink,
+    central: CentralLimits,
+    /// Whether the host's own configuration ever limits a transfer.
+    has_own_limits: bool,
 }
 
 impl Bandwidth {
@@ -60,17 +70,52 @@ impl Bandwidth {
             usual: config.restore_limit.unwrap_or(config.limit),
             windows: windows(&|limit, own| own.or(config.restore_limit).unwrap_or(limit)),
         };
+        let central = CentralLimits::default();
+        let link = |traffic, calendar, metrics: &LinkMetrics| {
+            LimitedLink::new(traffic, calendar, central.clone(), clock.clone(), metrics.clone())
+        };
         Self {
-            backups: LimitedLink::new("backups", backups, clock.clone(), metrics.backups.clone()),
-            restores: LimitedLink::new("restores", restores, clock, metrics.restores.clone()),
+            backups: link(Traffic::Backups, backups, &metrics.backups),
+            restores: link(Traffic::Restores, restores, &metrics.restores),
+            central,
+            has_own_limits: config.is_limited(),
         }
+    }
+
+    /// Replaces the leader's limits. Waiting transfers follow within a second.
+    pub(crate) fn set_central(&self, limits: &rpc::BandwidthLimits) {
+        self.central.set(limits);
+    }
+
+    /// Whether any transfer of the host may have to wait.
+    pub(crate) fn is_limited(&self) -> bool {
+        self.has_own_limits || !self.central.is_empty()
+    }
+
+    /// Whether the job has a share of its group's limit now.
+    pub(crate) fn has_share(&self, job: JobId) -> bool {
+        self.central.limit(Traffic::Job(job)).is_some()
+    }
+
+    /// The link for a job's share of its group's limit.
+    pub(crate) fn share_of(&self, job: JobId) -> LimitedLink {
+        let calendar =
+            LimitSchedule { zone: TimeZone::UTC, usual: Rate::Unlimited, windows: Vec::new() };
+        let LimitedLink { clock, metrics, .. } = &self.backups;
+        LimitedLink::new(
+            Traffic::Job(job),
+            calendar,
+            self.central.clone(),
+            clock.clone(),
+            metrics.clone(),
+        )
     }
 
     /// Keeps the metrics of the limits up to date, and logs changes, until cancelled.
     pub(crate) async fn watch(self: Arc<Self>, token: CancellationToken) {
         let mut shown = None;
         loop {
-            let now = (self.backups.period().rate, self.restores.period().rate);
+            let now = (self.backups.rate(), self.restores.rate());
             if shown.replace(now) != Some(now) {
                 tracing::info!(backups = %now.0, restores = %now.1, "bandwidth limits");
                 self.backups.metrics.show(now.0);
@@ -86,9 +131,9 @@ impl Bandwidth {
 
 /// One direction, with its limit.
 pub(crate) struct LimitedLink {
-    /// The jobs that use it, for texts.
-    jobs: &'static str,
+    traffic: Traffic,
     calendar: LimitSchedule,
+    central: CentralLimits,
     clock: Arc<dyn Clock>,
     state: Mutex<LinkState>,
     /// Its holder is the next to transfer. The others wait in their order.
@@ -105,12 +150,21 @@ struct LinkState {
 
 impl LimitedLink {
     fn new(
-        jobs: &'static str,
+        traffic: Traffic,
         calendar: LimitSchedule,
+        central: CentralLimits,
         clock: Arc<dyn Clock>,
         metrics: LinkMetrics,
     ) -> Self {
-        Self { jobs, calendar, clock, state: Mutex::default(), turn: Semaphore::new(1), metrics }
+        Self {
+            traffic,
+            calendar,
+            central,
+            clock,
+            state: Mutex::default(),
+            turn: Semaphore::new(1),
+            metrics,
+        }
     }
 
     /// Waits until `bytes` may be transferred, and counts them. During a pause, the lease's job shows
@@ -159,12 +213,12 @@ impl LimitedLink {
 
     /// Counts bytes that were transferred without waiting. A negative number corrects an estimate.
     pub(crate) fn count(&self, bytes: f64) {
-        let rate = self.period().rate;
+        let rate = self.rate();
         self.state().bucket.count(self.clock.monotonic(), rate, bytes);
     }
 
     fn take(&self, bytes: u64) -> Result<(), Duration> {
-        let rate = self.period().rate;
+        let rate = self.rate();
         self.state().bucket.take(self.clock.monotonic(), rate, bytes)
     }
 
@@ -181,9 +235,18 @@ impl LimitedLink {
         lease.report_wait(&format!(
             "the bandwidth window of this host pauses {} {until}; to resume earlier, change [bandwidth] in its node.toml and restart \
              the agent",
-            self.jobs
+            if self.traffic == Traffic::Restores { "restores" } else { "backups" }
         ));
         true
+    }
+
+    /// The lower of the host's own limit and the leader's.
+    fn rate(&self) -> Rate {
+        match (self.period().rate, self.central.limit(self.traffic)) {
+            (Rate::Unlimited, Some(central)) => Rate::BytesPerSecond(central),
+            (Rate::BytesPerSecond(own), Some(central)) => Rate::BytesPerSecond(own.min(central)),
+            (own, _) => own,
+        }
     }
 
     fn period(&self) -> LimitPeriod {
@@ -206,5 +269,37 @@ impl LimitedLink {
     fn state(&self) -> MutexGuard<'_, LinkState> {
         // Code that holds the lock only calculates.
         self.state.lock()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use outrider_process::runtime::clock::ManualClock;
+
+    use super::*;
+
+    #[test]
+    fn the_lower_of_the_hosts_own_limit_and_the_leaders_applies_and_a_pause_stays() {
+        const MIB: u64 = 1 << 20;
+        let limited = |mib| Rate::BytesPerSecond(mib * MIB);
+        let (job, other) = (JobId::random(), JobId::random());
+        let share = rpc::JobBandwidth { job_id: job.to_string(), limit: MIB };
+        let central = rpc::BandwidthLimits { backups: 4 * MIB, restores: 0, jobs: vec![share] };
+        for (own, expected) in [
+            (Rate::Unlimited, limited(4)),
+            (limited(8), limited(4)),
+            (limited(2), limited(2)),
+            (Rate::Paused, Rate::Paused),
+        ] {
+            let config = BandwidthConfig { limit: own, ..BandwidthConfig::default() };
+            let host =
+                Bandwidth::new(&config, Arc::new(ManualClock::at(0)), &NodeMetrics::default());
+            let (share, unlimited) = (host.share_of(job), host.share_of(other));
+            host.set_central(&central);
+            assert_eq!((host.backups.rate(), host.restores.rate()), (expected, own));
+            assert_eq!((share.rate(), unlimited.rate()), (limited(1), Rate::Unlimited));
+            host.set_central(&rpc::BandwidthLimits::default());
+            assert_eq!((host.backups.rate(), share.rate()), (own, Rate::Unlimited));
+        }
     }
 }

@@ -380,6 +380,7 @@ impl Coordinator for MemoryCoordinator {
             duties: d.duties.iter().filter(|k| k.state() != DutyState::Done).cloned().collect(),
             incarnation: d.incarnation,
             current_lease_epoch: d.lease_epoch,
+            reservations: Vec::new(),
         })
     }
 

@@ -4,8 +4,9 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use outrider_api::inventory::{ForgottenHost, HostList, HostRetirement, OrphanList};
+use outrider_api::inventory::{ForgottenHost, HostAnswer, HostList, HostRetirement, OrphanList};
 use outrider_proto::rpc;
+use outrider_settings::value::bytes;
 use outrider_terminal::{CommandError, CommandResult, duration, output};
 use tokio::time::Instant;
 
@@ -21,6 +22,9 @@ pub(super) enum Command {
     /// List orphaned checkpoints, differencing disks and reference points on hosts, other products' included. Changes nothing.
     /// Exits with 1 if a host could not be scanned
     Orphans(Orphans),
+    /// Limit the bandwidth between a host and the storage nodes. Applies at once, also to running jobs; a lower limit in the
+    /// host's node.toml still holds
+    Limit(Limit),
     /// Drain a host: schedule no new jobs and remove Outrider's checkpoints
     Retire(Retire),
     /// Remove a host that has left: frees its name, revokes its certificate
@@ -31,6 +35,20 @@ pub(super) enum Command {
 pub(super) struct Orphans {
     /// Scan this host only
     host: Option<String>,
+    #[command(flatten)]
+    connection: Connection,
+}
+
+#[derive(Debug, Args)]
+pub(super) struct Limit {
+    /// The host
+    host: String,
+    /// Bytes a second for all its backups together; 0 for no limit
+    #[arg(long, value_parser = bytes, value_name = "SIZE", required_unless_present = "restores")]
+    backups: Option<u64>,
+    /// Bytes a second for all its restores together; 0 for no limit
+    #[arg(long, value_parser = bytes, value_name = "SIZE")]
+    restores: Option<u64>,
     #[command(flatten)]
     connection: Connection,
 }
@@ -64,6 +82,7 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
     match command {
         Command::List(connection) => list(&connection, json).await,
         Command::Orphans(args) => orphans(args, json).await,
+        Command::Limit(args) => limit(args, json).await,
         Command::Retire(args) => retire(args, json).await,
         Command::Forget(args) => forget(args, json).await,
     }
@@ -76,6 +95,7 @@ async fn list(connection: &Connection, json: bool) -> CommandResult {
         return Ok(ExitCode::SUCCESS);
     }
     let rows = hosts.into_iter().map(|h| {
+        let limits = output::or_dash(&limits(&h));
         let heard = match h.last_heard_unix_ms {
             0 => "not by this leader".to_owned(),
             heard => output::ago(heard),
@@ -89,11 +109,36 @@ async fn list(connection: &Connection, json: bool) -> CommandResult {
             h.jobs.to_string(),
             heard,
             h.version,
+            limits,
         ]
     });
-    let headers = ["host", "realm", "state", "hypervisor", "vms", "jobs", "heard", "version"];
+    let headers =
+        ["host", "realm", "state", "hypervisor", "vms", "jobs", "heard", "version", "limits"];
     println!("{}", output::right(output::table(headers, rows.collect()), &[4, 5]));
     Ok(ExitCode::SUCCESS)
+}
+
+async fn limit(args: Limit, json: bool) -> CommandResult {
+    let Limit { host, backups: backup_limit, restores: restore_limit, connection } = args;
+    let request = rpc::LimitHostRequest { host, backup_limit, restore_limit };
+    let host = connection.open()?.limit_host(request).await?;
+    if json {
+        output::result(true, &HostAnswer { host: (&host).into() });
+    } else {
+        match limits(&host).as_str() {
+            "" => eprintln!("host {} has no limits but those in its node.toml", host.name),
+            limits => eprintln!("host {} is limited: {limits}", host.name),
+        }
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Empty if the coordinators set no limits for the host.
+fn limits(host: &rpc::Host) -> String {
+    let limits = [("backups", host.backup_limit), ("restores", host.restore_limit)];
+    let set = limits.into_iter().filter(|(_, limit)| *limit > 0);
+    let texts = set.map(|(jobs, limit)| format!("{jobs} {}/s", output::bytes(limit)));
+    texts.collect::<Vec<_>>().join(", ")
 }
 
 async fn orphans(args: Orphans, json: bool) -> CommandResult {

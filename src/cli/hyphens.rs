@@ -103,6 +103,7 @@ mod tests {
             "group edit prod --remove-vm NAME",
             "vm inherit NAME --from NAME",
             "vm settle NAME",
+            "vm resume NAME",
             "vm forget NAME --patience 5s",
         ] {
             let plain = parsed(&hint.replace("NAME", "plain-name")).expect(hint);

@@ -56,6 +56,20 @@ pub(super) enum Command {
         #[command(flatten)]
         connection: Connection,
     },
+    /// Leave a VM out of its group's scheduled runs. A running backup finishes, and `outrider backup run` still backs it up
+    Pause {
+        /// Name or id
+        vm: String,
+        #[command(flatten)]
+        connection: Connection,
+    },
+    /// Let a paused VM take part in its group's runs again
+    Resume {
+        /// Name or id
+        vm: String,
+        #[command(flatten)]
+        connection: Connection,
+    },
     /// Take a VM that is gone off the list; its recovery points are kept
     Forget {
         /// Name or id
@@ -120,6 +134,8 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
             Ok(ExitCode::SUCCESS)
         }
         Command::Moves { connection } => super::history::moves(&connection, json).await,
+        Command::Pause { vm, connection } => pause(&vm, true, &connection, json).await,
+        Command::Resume { vm, connection } => pause(&vm, false, &connection, json).await,
         Command::Forget { vm, connection } => {
             let forgotten = connection.open()?.forget_vm(&vm).await?;
             let (name, points) = (&forgotten.name, forgotten.points);
@@ -173,6 +189,22 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
             Ok(ExitCode::SUCCESS)
         }
     }
+}
+
+async fn pause(name: &str, paused: bool, connection: &Connection, json: bool) -> CommandResult {
+    let vm = connection.open()?.pause_vm(name, paused).await?;
+    if json {
+        output::result(true, &VmAnswer { vm: (&vm).into() });
+    } else if paused {
+        eprintln!(
+            "VM {:?} is paused: it has no scheduled backups until `outrider vm resume {}`",
+            vm.name,
+            quote(name)
+        );
+    } else {
+        eprintln!("VM {:?} is resumed: it takes part in the next run of its group", vm.name);
+    }
+    Ok(ExitCode::SUCCESS)
 }
 
 async fn release(name: &str, connection: &Connection, json: bool) -> CommandResult {

@@ -1,6 +1,7 @@
 //! Backup jobs, protection groups and what they leave on hosts.
 
 pub(crate) mod bandwidth;
+pub(crate) mod cluster_life;
 pub(crate) mod deleted_vm;
 pub(crate) mod group_settings;
 pub(crate) mod groups;

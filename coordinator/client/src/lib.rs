@@ -144,6 +144,11 @@ impl Operator {
         ask!(self, list_orphans, rpc::ListOrphansRequest { host: host.to_owned() })
     }
 
+    /// Sets the bandwidth limits of a host.
+    pub async fn limit_host(&self, request: rpc::LimitHostRequest) -> Result<rpc::Host, Status> {
+        ask!(self, limit_host, request)
+    }
+
     /// Starts or cancels the retirement of a host.
     pub async fn retire_host(
         &self,
@@ -218,6 +223,11 @@ impl Operator {
         request: rpc::ConfirmGuardiansRequest,
     ) -> Result<rpc::Vm, Status> {
         ask!(self, confirm_guardians, request)
+    }
+
+    /// Pauses or resumes the scheduled backups of one VM.
+    pub async fn pause_vm(&self, vm: &str, paused: bool) -> Result<rpc::Vm, Status> {
+        ask!(self, pause_vm, rpc::PauseVmRequest { vm: vm.to_owned(), paused })
     }
 
     /// Removes a deleted VM from the list.

@@ -80,7 +80,7 @@ codes! {
     BackupLate = "backup-late",
     /// A run was due, but the VM has no recovery point. Or the VM left its group by itself.
     BackupMissing = "backup-missing",
-    /// A VM has missed several runs because its group is paused, or it is off or gone.
+    /// A VM has missed several runs because it or its group is paused, or it is off or gone.
     BackupStopped = "backup-stopped",
     /// The newest recovery point of a VM lacks a disk, or no VM can be created from it.
     BackupIncomplete = "backup-incomplete",
@@ -96,6 +96,8 @@ codes! {
     GuardiansUnsaved = "guardians-unsaved",
     /// Two hosts run a VM of one identity.
     VmTwice = "vm-twice",
+    /// A VM has moved to another cluster, and no operator has confirmed that it is the same.
+    VmMoved = "vm-moved",
     /// A VM was deleted during a backup.
     VmDeleted = "vm-deleted",
     /// A backup's checkpoint is too old.

@@ -164,7 +164,9 @@ impl PlacementTracker {
             let clustered = state.vms.get(&vm).is_some_and(|known| known.clustered);
             if self.absence.proven(&vm, clustered, self.grace, state) {
                 tracing::warn!(%vm, "no host and no cluster database of its realm knows this VM any more");
-                changes.push(Change::VmAbsent { vm });
+                let target = state.relocation_target(&vm);
+                changes.push(Change::VmAbsent { vm: vm.clone() });
+                changes.extend(target.map(|target| Change::VmRelocated { vm: target, from: vm }));
             }
         }
     }

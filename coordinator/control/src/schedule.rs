@@ -9,6 +9,7 @@ mod futile;
 mod load;
 mod queue;
 mod runs;
+pub mod space_budget;
 mod takeovers;
 pub mod timing;
 mod turns;

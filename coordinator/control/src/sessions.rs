@@ -2,6 +2,7 @@
 //! the fabric. The other controllers read them, and keep their own memory in a [`PerSession`].
 
 mod announcements;
+mod bandwidth;
 mod certificates;
 mod identity;
 mod per_session;
@@ -61,6 +62,7 @@ pub(crate) struct AgentSession {
     pub(crate) is_welcomed: bool,
     last_seen: Duration,
     sent_layout: Option<rpc::Layout>,
+    sent_limits: rpc::BandwidthLimits,
 }
 
 #[derive(Debug)]
@@ -102,8 +104,15 @@ impl SessionController {
     pub(crate) fn attach_agent(&mut self, id: SessionId, hello: AgentHello, now: Now) {
         self.last_seen_ms.insert(id.name.clone(), now.unix_ms);
         let last_seen = now.monotonic;
-        let agent =
-            AgentSession { id, hello, beat: 0, is_welcomed: false, last_seen, sent_layout: None };
+        let agent = AgentSession {
+            id,
+            hello,
+            beat: 0,
+            is_welcomed: false,
+            last_seen,
+            sent_layout: None,
+            sent_limits: rpc::BandwidthLimits::default(),
+        };
         self.agents.insert(agent.id.name.clone(), agent);
     }
 

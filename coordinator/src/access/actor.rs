@@ -102,6 +102,10 @@ pub fn describe(state: &State, change: &Change) -> (String, String) {
             GroupChange::Edit { id, .. } => ("change group", group(id)),
             GroupChange::Delete { id } => ("delete group", group(id)),
         },
+        Change::PauseVm { vm: key, by } => {
+            (if by.is_some() { "pause VM" } else { "resume VM" }, vm(key))
+        }
+        Change::LimitHost { host, .. } => ("limit bandwidth", host.clone()),
         Change::ForgetVm { vm: key } => ("forget VM", vm(key)),
         Change::InheritVm { vm: key, from } => {
             ("continue history", format!("{} from {from}", vm(key)))

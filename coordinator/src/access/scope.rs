@@ -67,6 +67,7 @@ impl Scope {
                         && replaced.all(|(vm, _)| self.holds(state, vm))
                 }
             },
+            Change::PauseVm { vm, .. } => self.holds(state, vm),
             Change::Cancel { job, .. } => {
                 state.jobs.get(*job).is_some_and(|job| self.holds(state, &job.vm))
             }

@@ -417,6 +417,9 @@ fn answer(
         duties: state.open_cleanup_tasks(key).map(wire::cleanup_task).collect(),
         incarnation: vm.map_or(0, |vm| vm.incarnation.0),
         current_lease_epoch: job.filter(|job| !job.has_ended()).map_or(0, |job| job.lease_epoch.0),
+        reservations: job
+            .map(|job| schedule::space_budget::reservations(state, job))
+            .unwrap_or_default(),
     })
 }
 

@@ -211,6 +211,26 @@ impl Operator for OperatorService {
         shown.map(Response::new).ok_or_else(|| named(NameError::UnknownVm(wanted)))
     }
 
+    async fn pause_vm(
+        &self,
+        request: Request<rpc::PauseVmRequest>,
+    ) -> Result<Response<rpc::Vm>, Status> {
+        let peer = self.enter(&request).await?;
+        let rpc::PauseVmRequest { vm: wanted, paused } = request.into_inner();
+        let vm = self.read(|state| names::vm(state, &wanted)).map_err(named)?;
+        self.propose(Change::PauseVm { vm: vm.clone(), by: paused.then_some(peer.name) }).await?;
+        let overview = self.leader.protection();
+        let shown = self.read(|state| view::vms(state, &overview, vec![vm])).pop();
+        shown.map(Response::new).ok_or_else(|| named(NameError::UnknownVm(wanted)))
+    }
+
+    async fn limit_host(
+        &self,
+        request: Request<rpc::LimitHostRequest>,
+    ) -> Result<Response<rpc::Host>, Status> {
+        self.set_host_limits(request).await
+    }
+
     async fn start_vm(
         &self,
         request: Request<rpc::StartVmRequest>,

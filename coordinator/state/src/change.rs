@@ -115,6 +115,12 @@ pub enum Change {
     ForgetVm { vm: VmKey },
     /// An operator says that a VM continues the history of one that is gone.
     InheritVm { vm: VmKey, from: VmKey },
+    /// A VM has moved to another realm, and takes the place of the absent one in its group.
+    VmRelocated { vm: VmKey, from: VmKey },
+    /// An operator pauses the scheduled backups of a VM. Without `by`, resumes them.
+    PauseVm { vm: VmKey, by: Option<String> },
+    /// Sets the bandwidth limits of a host, in bytes a second; 0: none. An absent one stays.
+    LimitHost { host: String, backups: Option<u64>, restores: Option<u64> },
     /// Starts a scheduled run of a group.
     RunGroup { group: GroupId, jobs: Vec<NewJob>, skipped: u64, next_run_ms: u64 },
     /// Creates one job.

@@ -125,6 +125,9 @@ pub struct BackupPolicy {
     /// Whether recovery points that lack a disk, or restore as disks only, raise no alarm.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub accept_incomplete: bool,
+    /// Bytes a second that the group's running backups share; 0: no limit.
+    #[serde(default)]
+    pub bandwidth_limit: u64,
     #[serde(flatten)]
     pub options: BackupOptions,
     /// After a host crash, all data is read and compared within this time, milliseconds; 0: at the
@@ -149,6 +152,7 @@ impl Default for BackupPolicy {
             minimum: Consistency::Crash,
             chunk_size: 0,
             accept_incomplete: false,
+            bandwidth_limit: 0,
             options: BackupOptions { require_all_disks: true, ..BackupOptions::default() },
             check_within_ms: week(),
             proof: None,

@@ -9,5 +9,6 @@ pub mod hosts;
 pub mod images;
 mod inheritance;
 pub mod moves;
+mod relocation;
 pub mod stuck;
 pub mod vms;

@@ -75,6 +75,12 @@ pub const COMPARISONS: u32 = 8;
 pub const IMAGES: u32 = 8;
 /// Since this level, the state records the capabilities that agents report.
 pub const CAPABILITIES: u32 = 9;
+/// Since this level, a VM that moves to another realm stays in its group.
+pub const RELOCATIONS: u32 = 9;
+/// Since this level, single VMs can be paused.
+const VM_PAUSES: u32 = 9;
+/// Since this level, hosts and groups have bandwidth limits.
+pub const BANDWIDTH: u32 = 9;
 /// Since this level, state backups are numbered, and a leader takes over a newer one.
 pub const STATE_BACKUPS: u32 = 8;
 /// Since this level, locks are read back from storage nodes and end only when these confirm it, points
@@ -187,6 +193,9 @@ pub fn level_of(change: &Change) -> u32 {
         Change::ExcludeDisk { .. } => SINGLE_DISKS,
         Change::ConfirmGuardians { .. } => GUARDIANS,
         Change::InheritVm { .. } => INHERITING,
+        Change::VmRelocated { .. } => RELOCATIONS,
+        Change::PauseVm { .. } => VM_PAUSES,
+        Change::LimitHost { .. } => BANDWIDTH,
         Change::VmCopied { .. } => CLONES,
         Change::OfferRestore { .. } | Change::TakeOverRestore { .. } => TAKEOVERS,
     }
@@ -207,7 +216,9 @@ fn of_restore(restore: &Restore) -> u32 {
 
 /// The level of a command that sets this policy.
 fn of_policy(policy: &BackupPolicy) -> u32 {
-    if policy.options.keep_guardians {
+    if policy.bandwidth_limit > 0 {
+        BANDWIDTH
+    } else if policy.options.keep_guardians {
         GUARDIANS
     } else if policy.options.compare_within_ms.is_some() {
         COMPARISONS

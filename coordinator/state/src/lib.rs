@@ -238,6 +238,11 @@ impl State {
             }
             Change::ForgetVm { vm } => self.forget_vm(&vm),
             Change::InheritVm { vm, from } => self.inherit(&vm, &from),
+            Change::VmRelocated { vm, from } => self.relocate(&vm, &from),
+            Change::PauseVm { vm, by } => self.pause_vm(&vm, by, now),
+            Change::LimitHost { host, backups, restores } => {
+                self.limit_host(host, backups, restores)
+            }
             Change::RunGroup { group, jobs, skipped, next_run_ms } => {
                 self.run_group(group, jobs, skipped, next_run_ms, now)
             }

@@ -182,6 +182,8 @@ pub enum PointProtection {
     Restored(JobId),
     /// An operator's machine may be reading the point.
     Read,
+    /// The point's VM has moved to another realm, and no operator has confirmed that.
+    Relocated,
     /// The point is the base of the next incremental backup.
     Base,
 }
@@ -202,6 +204,7 @@ impl std::fmt::Display for PointProtection {
             Self::Held { by, why } => write!(f, "it is held by {by}: {why}"),
             Self::Restored(job) => write!(f, "restore {job} reads it"),
             Self::Read => f.write_str("it was opened for reading a short time ago"),
+            Self::Relocated => f.write_str("its VM has moved to another cluster, which `outrider vm inherit` has not confirmed yet"),
             Self::Base => f.write_str("the next incremental backup starts from it"),
         }
     }
@@ -312,6 +315,9 @@ impl State {
         }
         if self.retention.readers.get(id).is_some_and(|until| *until > now) {
             return Some(PointProtection::Read);
+        }
+        if self.vms.get(&point.vm).is_some_and(|vm| vm.relocated_to.is_some()) {
+            return Some(PointProtection::Relocated);
         }
         self.is_base(point).then_some(PointProtection::Base)
     }
@@ -465,7 +471,8 @@ impl State {
         match self.protection(point, now) {
             // An operator may delete these. A point that is being read is removed later; after the
             // loss of a base, the next backup reads everything.
-            Some(PointProtection::Read | PointProtection::Base) if mode != DeleteMode::Expired => {}
+            Some(PointProtection::Read | PointProtection::Relocated | PointProtection::Base)
+                if mode != DeleteMode::Expired => {}
             Some(protection) => return Err(kept(protection.to_string())),
             None => {}
         }

@@ -325,6 +325,13 @@ fn context(
             Some(Work::TestRestore(_) | Work::RestoreFiles(_) | Work::RestoreDisk(_))
         ),
     };
+    let pool = if restores && agent.bandwidth.is_limited() {
+        &agent.restore_pool
+    } else if agent.bandwidth.has_share(lease.job()) {
+        &agent.share_pool
+    } else {
+        &agent.pool
+    };
     let bandwidth = agent.bandwidth.clone();
     let store = LimitedStore::new(Arc::new(store), bandwidth, lease.clone(), restores);
     Ok(JobContext {
@@ -334,7 +341,7 @@ fn context(
         sealer,
         lease: lease.clone(),
         sources: sources.clone(),
-        pool: if restores { agent.restore_pool.clone() } else { agent.pool.clone() },
+        pool: pool.clone(),
         limits: agent.config.limits.clone(),
         times: agent.config.jobs.clone(),
         clock: agent.clock.clone(),

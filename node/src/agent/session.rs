@@ -173,6 +173,7 @@ async fn attach(
                     renew = Duration::from_millis(welcome.renew_ms.max(100));
                     jobs.welcome(Duration::from_millis(welcome.cutoff_ms));
                     accept_layout(agent, welcome.layout.as_ref(), &mut newest_layout);
+                    agent.bandwidth.set_central(&welcome.bandwidth.unwrap_or_default());
                     agent.metrics.attached.set(1);
                     readiness.send_replace(Readiness::Ready);
                     if !welcomed {
@@ -211,6 +212,7 @@ async fn attach(
                 Some(agent_down::What::Layout(layout)) => {
                     accept_layout(agent, Some(&layout), &mut newest_layout);
                 }
+                Some(agent_down::What::Bandwidth(limits)) => agent.bandwidth.set_central(&limits),
                 Some(agent_down::What::Survey(request)) => surveys.submit(request),
                 Some(agent_down::What::Room(question)) => rooms.submit(question),
                 Some(agent_down::What::Original(original)) => {

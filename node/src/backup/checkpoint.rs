@@ -183,8 +183,11 @@ async fn settle(
     Ok(())
 }
 
-/// Waits until a VM is on this host (again).
-pub(super) async fn wait_for_vm(context: &JobContext, vm: VmGuid) -> Result<(), JobError> {
+/// Waits until a VM is on this host (again). Returns its state, unless the query fails.
+pub(super) async fn wait_for_vm(
+    context: &JobContext,
+    vm: VmGuid,
+) -> Result<Option<VmState>, JobError> {
     let started = Instant::now();
     let mut backoff =
         Backoff::new(context.times.busy_first, context.times.busy_ceiling, Backoff::any_seed());
@@ -199,7 +202,7 @@ pub(super) async fn wait_for_vm(context: &JobContext, vm: VmGuid) -> Result<(), 
                 context.lease.report_wait(&e.to_string());
                 tokio::time::sleep(pause).await;
             }
-            _ => return Ok(()),
+            answer => return Ok(answer.ok()),
         }
     }
 }

@@ -70,7 +70,7 @@ impl Space {
     }
 
     /// Bytes that a volume with so much data of the VM must have free.
-    fn on(self, disk_bytes: u64) -> u64 {
+    pub(super) fn on(self, disk_bytes: u64) -> u64 {
         match self {
             Self::Set(bytes) => bytes,
             // A guest can overwrite its disks, and no more.

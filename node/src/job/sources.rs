@@ -131,6 +131,11 @@ impl Sources {
         self.open.close();
         self.open.wait().await;
     }
+
+    /// Undoes [`Self::close`], for an attempt that starts over: reads are retried again.
+    pub(crate) fn reopen(&self) {
+        self.open.reopen();
+    }
 }
 
 impl ReadDisk for SourceDisk {

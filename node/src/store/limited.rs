@@ -13,7 +13,7 @@ use outrider_proto::rpc;
 use outrider_repository::{BackendError, BarrierError, ReadBackend, WriteBackend};
 
 use super::{ChunkStore, Named};
-use crate::bandwidth::Bandwidth;
+use crate::bandwidth::{Bandwidth, LimitedLink};
 
 /// Bytes of an id in a question to storage.
 const ID_BYTES: usize = size_of::<ChunkId>();
@@ -28,6 +28,8 @@ const INITIAL_RECORD_ESTIMATE: u64 = 64 << 10;
 pub struct LimitedStore {
     inner: Arc<dyn ChunkStore>,
     bandwidth: Arc<Bandwidth>,
+    /// The job's share of its group's limit.
+    share: LimitedLink,
     lease: Lease,
     /// Whether the job is a restore. Others fetch only pages and manifests.
     restores: bool,
@@ -46,6 +48,7 @@ impl LimitedStore {
     ) -> Self {
         Self {
             inner,
+            share: bandwidth.share_of(lease.job()),
             bandwidth,
             lease,
             restores,
@@ -89,8 +92,10 @@ impl WriteBackend for LimitedStore {
     async fn put(&self, record: Record) -> Result<(), BackendError> {
         let bytes = record.bytes().len() as u64;
         if record.header().kind == Kind::Data {
+            self.share.pass(bytes, &self.lease).await;
             self.bandwidth.backups.pass(bytes, &self.lease).await;
         } else {
+            self.share.count(bytes as f64);
             self.bandwidth.backups.count(bytes as f64);
         }
         self.inner.put(record).await

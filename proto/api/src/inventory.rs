@@ -54,6 +54,9 @@ view! {
         /// Where the keys for its virtual TPM are: `kept` in its newest recovery point, `confirmed` to be elsewhere, or
         /// `unsaved`. Empty without a virtual TPM.
         guardian_keys: String,
+        /// Who paused the VM itself; empty otherwise, also in a paused group.
+        paused_by: String,
+        paused_unix_ms: u64,
     }
 }
 
@@ -175,12 +178,28 @@ view! {
         vms: u32,
         jobs: u32,
         last_heard_unix_ms: u64,
+        /// Set at the coordinators, bytes a second; 0: none. The host's own configuration may have a lower one.
+        backup_limit: u64,
+        restore_limit: u64,
     }
 }
 
 #[derive(Debug, Clone, Serialize, ToSchema)]
 pub struct HostList {
     pub hosts: Vec<Host>,
+}
+
+#[derive(Debug, Clone, Serialize, ToSchema)]
+pub struct HostAnswer {
+    pub host: Host,
+}
+
+/// Bytes a second; 0: no limit. An omitted limit keeps its value.
+#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct LimitHostRequest {
+    pub backup_limit: Option<u64>,
+    pub restore_limit: Option<u64>,
 }
 
 #[derive(Debug, Default, Serialize, Deserialize, ToSchema)]

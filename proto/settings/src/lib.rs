@@ -9,4 +9,4 @@ pub mod policy;
 pub mod retention;
 pub mod role;
 pub mod schedule;
-mod value;
+pub mod value;

@@ -55,6 +55,8 @@ macro_rules! backup_options {
             pub before_must_succeed: bool,
             /// Whether incomplete recovery points raise no alarm.
             pub accept_incomplete: bool,
+            /// Bytes a second that the group's running backups share; 0: no limit.
+            pub bandwidth_limit: u64,
             /// Time within which everything is read once after a host crash.
             pub check_within_ms: Option<u64>,
             /// Period of the rolling comparison; 0: off.
@@ -78,6 +80,7 @@ macro_rules! backup_options {
                     $($value: policy.$value.clone(),)*
                     before_must_succeed: policy.command_failure_fails,
                     accept_incomplete: policy.accept_incomplete,
+                    bandwidth_limit: policy.bandwidth_limit,
                     check_within_ms: policy.check_within_ms,
                     compare_within_ms: policy.compare_within_ms.unwrap_or(DEFAULT_COMPARE_WITHIN_MS),
                     chunk_size: policy.chunk_size,
@@ -109,6 +112,9 @@ macro_rules! backup_options {
             /// Raise no alarm for VMs whose recovery points lack a disk or restore as disks only; they still do not count as protected
             #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOL")]
             pub accept_incomplete: Option<bool>,
+            /// Bytes a second that the group's running backups share, on all hosts together; applies at once. 0 for no limit
+            #[arg(long, value_parser = bytes, value_name = "SIZE")]
+            pub bandwidth_limit: Option<u64>,
             /// After a host crash, run one full verification read within this time [default: 7days]; 0 for the next run
             #[arg(long = "check-within", value_parser = millis, value_name = "TIME")]
             pub check_within_ms: Option<u64>,
@@ -139,6 +145,7 @@ macro_rules! backup_options {
                 $(set(&mut policy.$value, self.$value);)*
                 set(&mut policy.command_failure_fails, self.before_must_succeed);
                 set(&mut policy.accept_incomplete, self.accept_incomplete);
+                set(&mut policy.bandwidth_limit, self.bandwidth_limit);
                 set(&mut policy.check_within_ms, self.check_within_ms.map(Some));
                 set(&mut policy.compare_within_ms, self.compare_within_ms.map(unless_default_period));
                 set(&mut policy.chunk_size, self.chunk_size);

@@ -6,9 +6,11 @@ use serde::{Deserialize, Deserializer};
 
 /// A value of a flag that cannot be read.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum ValueError {
+pub enum ValueError {
+    /// The text is not a duration.
     #[error("{0}; write for example 15m or 4h")]
     Duration(#[from] humantime::DurationError),
+    /// The text is not a size.
     #[error("{0:?} is not a size; write for example 512KiB or 20GiB")]
     Size(String),
 }
@@ -19,7 +21,10 @@ pub(crate) fn millis(text: &str) -> Result<u64, ValueError> {
 }
 
 /// Parses `20GiB` into bytes.
-pub(crate) fn bytes(text: &str) -> Result<u64, ValueError> {
+///
+/// # Errors
+/// [`ValueError::Size`].
+pub fn bytes(text: &str) -> Result<u64, ValueError> {
     text.parse().map(|size: ByteSize| size.as_u64()).map_err(|_| ValueError::Size(text.to_owned()))
 }
 

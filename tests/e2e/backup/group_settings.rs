@@ -57,6 +57,7 @@ const SETTINGS: &[Setting] = &[
     (&["--compare-within", "1h"], r#"{"policy": {"compare_within_ms": 3600000}}"#, &["policy.compare_within_ms"]),
     (&["--chunk-size", "64 KiB"], r#"{"policy": {"chunk_size": 65536}}"#, &["policy.chunk_size"]),
     (&["--checkpoint-space", "1 KiB"], r#"{"policy": {"checkpoint_space": 1024}}"#, &["policy.checkpoint_space"]),
+    (&["--bandwidth-limit", "1 MiB"], r#"{"policy": {"bandwidth_limit": 1048576}}"#, &["policy.bandwidth_limit"]),
     (&["--checkpoints", "flat"], r#"{"policy": {"checkpoints": "flat"}}"#, &["policy.checkpoints"]),
     (&["--prove-every", "1h"], r#"{"policy": {"prove": {"every_ms": 3600000}}}"#, &["policy.prove"]),
     (&["--prove-on", "beta"], r#"{"policy": {"prove": {"host": "beta"}}}"#, &["policy.prove.host"]),

@@ -52,6 +52,7 @@ impl Cluster {
             let host = Host {
                 up: true,
                 paused: false,
+                drain_status: 0,
                 // Early enough that any later start of the host differs clearly.
                 started: now().saturating_sub(3600),
                 connections: 0,

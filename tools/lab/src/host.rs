@@ -213,7 +213,8 @@ pub(crate) async fn drain(
     name: &str,
 ) -> Result<Vec<(String, String)>, LabError> {
     let vms = cluster.change(|s| {
-        s.host_mut(name)?.paused = true;
+        let host = s.host_mut(name)?;
+        (host.paused, host.drain_status) = (true, 1);
         s.announce_node(name, 0);
         Ok::<_, LabError>(
             s.vms.values().filter(|v| v.host == name).map(|v| v.id).collect::<Vec<_>>(),
@@ -233,5 +234,7 @@ pub(crate) async fn drain(
             stayed.push((vm, e.to_string()));
         }
     }
+    let status = if stayed.is_empty() { 2 } else { 3 };
+    cluster.change(|s| s.host_mut(name).map(|host| host.drain_status = status))?;
     Ok(stayed)
 }

@@ -65,6 +65,8 @@ pub(crate) const DELETED: &str = "__InstanceDeletionEvent";
 pub(crate) struct Host {
     pub(crate) up: bool,
     pub(crate) paused: bool,
+    /// NodeDrainStatus while it is paused: 1 in progress, 2 completed, 3 failed.
+    pub(crate) drain_status: u32,
     /// Start time in Unix seconds.
     pub(crate) started: u64,
     pub(crate) connections: usize,

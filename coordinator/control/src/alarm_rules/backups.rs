@@ -24,8 +24,13 @@ pub fn alarms(state: &State, overview: &ProtectionOverview) -> Vec<Alarm> {
     for (key, vm) in &overview.vms {
         for (code, why, next) in vm.alarms() {
             let name = state.vms.get(key).map_or("", |vm| vm.name.as_str());
-            // A pause has one cause and one remedy for all members.
-            let is_pause = code == AlarmCode::BackupStopped && vm.condition == Condition::Paused;
+            // A group's pause has one cause and one remedy for all members.
+            let is_pause = code == AlarmCode::BackupStopped
+                && vm.condition == Condition::Paused
+                && vm
+                    .group
+                    .and_then(|id| state.groups.get(&id))
+                    .is_some_and(|group| group.paused.is_some());
             if is_pause || counts[&code] > MAX_SEPARATE_ALARMS {
                 groups.entry((code, vm.group)).or_default().push(name);
             } else {
@@ -62,7 +67,8 @@ fn of_group(state: &State, code: AlarmCode, id: Option<GroupId>, names: &[&str])
     let what = match code {
         AlarmCode::BackupFailing => "failed to be backed up",
         AlarmCode::BackupLate => "have recovery points that are older than their schedule allows",
-        AlarmCode::BackupStopped => "are off or gone, and long overdue for a backup",
+        AlarmCode::BackupStopped => "are paused, off or gone, and long overdue for a backup",
+        AlarmCode::VmMoved => "have moved to another cluster, and wait for `outrider vm inherit`",
         AlarmCode::BackupIncomplete => {
             "have recovery points that lack a disk or restore as disks only"
         }

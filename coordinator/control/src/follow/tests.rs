@@ -8,6 +8,7 @@ use crate::events::CloneHints;
 
 mod absence;
 mod clones;
+mod relocation;
 mod replicas;
 mod standalone;
 

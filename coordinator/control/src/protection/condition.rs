@@ -23,7 +23,7 @@ pub enum Condition {
     Gone,
     /// The VM is off, and its hypervisor can read only running VMs.
     Off,
-    /// The VM's group is paused.
+    /// The VM or its group is paused.
     Paused,
     /// The VM is not in a protection group.
     Ungrouped,

@@ -188,6 +188,13 @@ impl<'s> Judge<'s> {
             return Finding::new(Condition::Paused, why, next)
                 .alarm_if(self.has_skipped_too_many(subject), AlarmCode::BackupStopped);
         }
+        if let Some(paused) = &vm.paused {
+            let (by, since) = (&paused.by, self.ago(paused.since_ms));
+            let why = format!("is not backed up: {by} paused it {since}; {}", self.newest(subject));
+            let next = format!("resume it: `outrider vm resume {}`", subject.argument());
+            return Finding::new(Condition::Paused, why, next)
+                .alarm_if(self.has_skipped_too_many(subject), AlarmCode::BackupStopped);
+        }
         if let Some((failed, ended_ms)) = self.failure(key) {
             let why = format!(
                 "failed to be backed up {}, and {}: {}",
@@ -210,6 +217,15 @@ impl<'s> Judge<'s> {
                 quote(&heir)
             )
         });
+        if let Some(realm) = &subject.vm.relocated_to {
+            let why = format!(
+                "has moved to {realm:?}, where a VM with its id and its disks has taken its place in the group; its earlier recovery points do not expire until you confirm that it is the same VM"
+            );
+            let forget =
+                format!("if it is another VM or was deleted, run `outrider vm forget {id}`");
+            let next = moved.map_or_else(|| forget.clone(), |moved| format!("{moved}; {forget}"));
+            return Finding::new(Condition::Gone, why, next).alarm(AlarmCode::VmMoved);
+        }
         let (passed, newest) = (span(self.now_ms.saturating_sub(since_ms)), self.newest(subject));
         let is_missed = self.has_skipped_too_many(subject) && !self.is_replaced(subject);
         if self.state.is_off(subject.vm) {
@@ -271,8 +287,14 @@ impl<'s> Judge<'s> {
             "is in no protection group, so it is not backed up; the VM with its id in {:?}, which does not run any more, is in the group {group:?}; {newest}",
             former.realm
         );
+        let joins = self.state.relocation_target(&former).is_some_and(|vm| vm == *subject.key);
         let next = format!(
-            "if it moved, `outrider vm inherit {} --from {}` gives it those recovery points and its place in the group",
+            "{}if it moved, `outrider vm inherit {} --from {}` gives it those recovery points and its place in the group",
+            if joins {
+                "it joins the group once all hosts there have confirmed that the other one is gone; "
+            } else {
+                ""
+            },
             quote(subject.key),
             quote(&former)
         );

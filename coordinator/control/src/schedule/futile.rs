@@ -51,6 +51,9 @@ impl<'s> SkipRules<'s> {
             None => "the fabric: its group was deleted",
             Some(_) if self.gates.holds(job, self.now_ms).is_none() => return None,
             Some((_, group)) if group.paused.is_some() => "the fabric: its group is paused",
+            Some(_) if self.state.vms.get(&job.vm).is_some_and(|vm| vm.paused.is_some()) => {
+                "the fabric: its VM is paused"
+            }
             Some((id, _)) if self.has_left(id, &job.vm) => "the fabric: its VM has left the group",
             Some(_) => return None,
         };

@@ -115,7 +115,7 @@ impl<'s> Load<'s> {
 }
 
 /// The volumes that a backup reads from.
-fn volumes<'s>(state: &'s State, job: &Job) -> impl Iterator<Item = Volume<'s>> {
+pub(super) fn volumes<'s>(state: &'s State, job: &Job) -> impl Iterator<Item = Volume<'s>> {
     let reads = matches!(job.work, Work::Backup { .. });
     let found = state.vms.get_key_value(&job.vm).filter(|_| reads);
     found.into_iter().flat_map(|(key, vm)| {

@@ -82,7 +82,10 @@ impl Runs {
             state.hosts.keys().filter(|host| state.is_draining(host)).collect();
         let stays = |vm: &Vm| !vm.host.as_ref().is_some_and(|host| leaving.contains(&host));
         let workable_in = |key: &VmKey| {
-            let vm = state.vms.get(key).filter(|vm| vm.is_workable() && stays(vm))?;
+            let vm = state
+                .vms
+                .get(key)
+                .filter(|vm| vm.is_workable() && vm.paused.is_none() && stays(vm))?;
             roster.group_of(key, vm).map(|(group, _)| group)
         };
         // A job that waits for its backup window would keep a cleanup from its VM.
@@ -176,5 +179,25 @@ mod tests {
         w.state.groups.get_mut(&groups[2]).expect("there").vms.pop_first();
         assert_eq!(tick(&mut w), [(groups[2], 1)], "what has changed since the pass counts");
         assert_eq!([tick(&mut w), tick(&mut w)], [vec![(groups[3], 2)], vec![]]);
+    }
+
+    #[test]
+    fn a_paused_vm_is_left_out_of_the_runs_of_its_group_until_it_is_resumed() {
+        let mut w = World::new();
+        let (web, db) = (w.vm(1, "hv1"), w.vm(2, "hv1"));
+        let id = w.group_with("nightly", &web);
+        let group = w.state.groups.get_mut(&id).expect("created");
+        group.vms.insert(db.clone());
+        (group.policy.every_ms, group.next_run_ms) = (3_600_000, Some(w.now));
+        for (by, expected) in
+            [(Some("ann".to_owned()), vec![db.clone()]), (None, vec![web.clone(), db])]
+        {
+            w.apply(Change::PauseVm { vm: web.clone(), by });
+            let runs = Runs::default().tick(&w.state, w.now);
+            assert!(
+                matches!(&runs[..], [ScheduleDecision::RunGroup { vms, .. }] if *vms == expected),
+                "{runs:?}"
+            );
+        }
     }
 }

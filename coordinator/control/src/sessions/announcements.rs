@@ -5,13 +5,13 @@ use outrider_proto::layout::Layout;
 use outrider_proto::rpc::{self, agent_down, storage_down};
 use outrider_state::State;
 
-use super::SessionController;
+use super::{SessionController, bandwidth};
 use crate::action::Action;
 use crate::context::Context;
 use crate::time::millis;
 
 impl SessionController {
-    /// Welcomes new agents, and sends the others a changed layout.
+    /// Welcomes new agents, and sends the others a changed layout or changed bandwidth limits.
     pub(crate) fn announce_to_agents(
         &mut self,
         layout: Option<&rpc::Layout>,
@@ -21,7 +21,13 @@ impl SessionController {
         let Some(keys) = cx.keys else { return Vec::new() };
         let lease = &cx.settings.lease;
         let mut actions = Vec::new();
+        let mut all_limits = bandwidth::limits(cx.state);
         for (host, agent) in &mut self.agents {
+            let limits = all_limits.remove(host.as_str()).unwrap_or_default();
+            if agent.is_welcomed && agent.sent_limits != limits {
+                actions.push(Action::to_agent(host, agent_down::What::Bandwidth(limits.clone())));
+            }
+            agent.sent_limits = limits;
             if agent.is_welcomed && agent.sent_layout.as_ref() == layout {
                 continue;
             }
@@ -37,7 +43,7 @@ impl SessionController {
                     ticket_key: keys.ticket_key(),
                     leader_term: term,
                     generation: cx.state.generation,
-                    ..rpc::Welcome::default()
+                    bandwidth: Some(agent.sent_limits.clone()),
                 }))
             };
             actions.extend(message.map(|message| Action::to_agent(host, message)));

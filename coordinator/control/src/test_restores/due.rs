@@ -80,7 +80,7 @@ pub fn candidates<'s>(
         let group = found.group.filter(|_| found.condition != Condition::Copy)?;
         let rule = *rules.get(&group)?;
         found.newest_ms?;
-        let vm = state.vms.get(key).filter(|vm| vm.is_workable())?;
+        let vm = state.vms.get(key).filter(|vm| vm.is_workable() && vm.paused.is_none())?;
         Some(TestCandidate { key, vm, group, rule, last: state.test_restores.get(key) })
     })
 }

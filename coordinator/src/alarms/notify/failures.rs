@@ -90,6 +90,14 @@ const OF_PROTECTION: &[(&str, AlarmCode, Harm)] = &[
         s.w.state.groups.values_mut().for_each(|g| g.paused = Some(PauseRecord { by: "ann".into(), since_ms: 1 }));
         s.w.now += 4 * DAY;
     }),
+    ("the pause of one VM is forgotten", BackupStopped, |s| {
+        s.w.apply(Change::PauseVm { vm: s.vm.clone(), by: Some("ann".into()) });
+        s.w.now += 4 * DAY;
+    }),
+    ("a move to another cluster is not confirmed", VmMoved, |s| {
+        s.w.apply(Change::VmGone { vm: s.vm.clone() });
+        s.w.state.vms.get_mut(&s.vm).expect("known").relocated_to = Some("other".into());
+    }),
     ("the VM stays away", BackupStopped, |s| {
         s.w.apply(Change::VmGone { vm: s.vm.clone() });
         s.w.now += 4 * DAY;
@@ -173,7 +181,10 @@ fn fifty_kinds_of_failure_are_each_reported_within_five_minutes() {
 
 #[test]
 fn what_people_do_on_purpose_ends_the_protection_without_an_alarm() {
-    let cases: [(&str, Harm); 3] = [
+    let cases: [(&str, Harm); 4] = [
+        ("the VM is paused", |s| {
+            drop(s.w.apply(Change::PauseVm { vm: s.vm.clone(), by: Some("ann".into()) }))
+        }),
         ("the VM is deleted", |s| drop(s.w.apply(Change::VmGone { vm: s.vm.clone() }))),
         ("the group is deleted", |s| s.w.state.groups.clear()),
         ("the group is paused", |s| {

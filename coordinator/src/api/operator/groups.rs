@@ -26,7 +26,7 @@ use tonic::{Request, Response, Status};
 
 use super::groups::schedules::Wishes;
 use super::names::{self, NameError};
-use super::refusals::{named, refuse_replica};
+use super::refusals::{check_bandwidth_limit, named, refuse_replica};
 use super::retention::{LONGEST_LOCK_MS, effects};
 use super::{OperatorService, no_keys, view};
 use crate::api::refused;
@@ -474,9 +474,11 @@ pub(super) fn policy(
         minimum: wire::to_consistency(p.minimum()).unwrap_or(default.minimum),
         chunk_size,
         accept_incomplete: p.accept_incomplete,
+        bandwidth_limit: p.bandwidth_limit,
         check_within_ms: p.check_within_ms.unwrap_or(default.check_within_ms),
         proof: proof(state, p.proof, rule, now_ms)?,
     };
+    check_bandwidth_limit(state, policy.bandwidth_limit)?;
     if policy.accept_incomplete && state.members.level < levels::PROTECTION {
         return Err(Status::failed_precondition(
             "--accept-incomplete can be set when all coordinators run this release",

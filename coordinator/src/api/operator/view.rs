@@ -56,6 +56,8 @@ pub(super) fn hosts(
             vms: vms.get(name.as_str()).copied().unwrap_or_default(),
             jobs: jobs.get(name.as_str()).copied().unwrap_or_default(),
             last_heard_unix_ms: heard.get(name).copied().unwrap_or_default(),
+            backup_limit: host.backup_limit,
+            restore_limit: host.restore_limit,
         })
         .collect()
 }
@@ -79,6 +81,8 @@ pub(super) fn vms(state: &State, overview: &ProtectionOverview, keys: Vec<VmKey>
                 host: vm.host.clone().unwrap_or_default(),
                 placement_epoch: vm.placement.0,
                 incarnation: vm.incarnation.0,
+                paused_by: vm.paused.as_ref().map(|paused| paused.by.clone()).unwrap_or_default(),
+                paused_unix_ms: vm.paused.as_ref().map_or(0, |paused| paused.since_ms),
                 state: match (vm.gone_since_ms, condition) {
                     (Some(_), Some(Condition::Off)) => "off".to_owned(),
                     (Some(_), _) => "gone".to_owned(),
@@ -198,6 +202,7 @@ fn policy(policy: &BackupPolicy) -> rpc::Policy {
         minimum: wire::consistency(policy.minimum).into(),
         chunk_size: policy.chunk_size,
         accept_incomplete: policy.accept_incomplete,
+        bandwidth_limit: policy.bandwidth_limit,
         check_within_ms: Some(policy.check_within_ms),
         proof: policy.proof.as_ref().map(|rule| rpc::ProofRule {
             every_ms: rule.every_ms,

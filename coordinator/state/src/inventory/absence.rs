@@ -59,11 +59,14 @@ impl State {
     }
 
     /// VMs worth searching for: they have open cleanup tasks or a waiting job, or another VM was
-    /// restored in their place; and no job is working on them.
+    /// restored in their place, or they seem to have moved to another realm; and no job is working on them.
     pub fn vms_to_locate(&self) -> Vec<VmKey> {
         let duties = self.cleanup_tasks.values().filter(|duty| duty.is_open()).map(|duty| &duty.vm);
         let waiting = self.jobs.unfinished().filter(|job| job.work.follows_vm());
-        let named = duties.chain(waiting.map(|job| &job.vm)).chain(self.succeeded());
+        let named = duties
+            .chain(waiting.map(|job| &job.vm))
+            .chain(self.succeeded())
+            .chain(self.relocation_candidates());
         let mut vms: Vec<VmKey> = named.cloned().collect();
         vms.sort();
         vms.dedup();

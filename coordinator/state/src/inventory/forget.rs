@@ -77,7 +77,7 @@ impl State {
     }
 
     /// Whether a group lists the VM by its id.
-    fn is_listed(&self, key: &VmKey) -> bool {
+    pub(super) fn is_listed(&self, key: &VmKey) -> bool {
         self.groups.values().any(|group| group.vms.contains(key))
     }
 

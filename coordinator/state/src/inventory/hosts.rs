@@ -7,7 +7,7 @@ use outrider_proto::model::Capabilities;
 use serde::{Deserialize, Serialize};
 
 use super::host_removal::DrainRecord;
-use crate::{Outcome, State};
+use crate::{Outcome, Refusal, State};
 
 /// Two readings of the same host start differ by less than this.
 const START_TOLERANCE_MS: u64 = 10_000;
@@ -41,6 +41,12 @@ pub struct Host {
     #[serde(default)]
     #[serde(rename = "leaving")]
     pub draining: Option<DrainRecord>,
+    /// Bytes a second for all its backups together; 0: no limit.
+    #[serde(default)]
+    pub backup_limit: u64,
+    /// Bytes a second for all its restores together; 0: no limit.
+    #[serde(default)]
+    pub restore_limit: u64,
 }
 
 impl Host {
@@ -81,6 +87,8 @@ impl State {
         let before = self.hosts.get(&a.host);
         let since_ms = before.filter(|h| h.up).map_or(now, |h| h.since_ms);
         let known_ms = before.map_or(0, |h| h.started_ms);
+        let (backup_limit, restore_limit) =
+            before.map_or((0, 0), |h| (h.backup_limit, h.restore_limit));
         if restarted(known_ms, a.started_ms) {
             self.host_lost_tracking(&a.host, now);
         }
@@ -99,9 +107,25 @@ impl State {
                 attached_ms: now,
                 started_ms,
                 key: a.key,
+                backup_limit,
+                restore_limit,
                 draining: leaving,
             },
         );
+        Outcome::Done
+    }
+
+    pub(crate) fn limit_host(
+        &mut self,
+        name: String,
+        backups: Option<u64>,
+        restores: Option<u64>,
+    ) -> Outcome {
+        let Some(host) = self.hosts.get_mut(&name) else {
+            return Refusal::UnknownHost(name).into();
+        };
+        host.backup_limit = backups.unwrap_or(host.backup_limit);
+        host.restore_limit = restores.unwrap_or(host.restore_limit);
         Outcome::Done
     }
 

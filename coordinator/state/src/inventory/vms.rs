@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::images::VmImages;
 use super::moves::VmMove;
 use crate::facts::DiskInfo;
+use crate::groups::change::PauseRecord;
 use crate::{Outcome, Refusal, State, levels};
 
 /// A VM, as last reported.
@@ -45,6 +46,13 @@ pub struct Vm {
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     #[serde(rename = "copies")]
     pub clones: BTreeSet<String>,
+    /// While set, scheduled runs leave the VM out.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub paused: Option<PauseRecord>,
+    /// The realm in which another VM has taken the place of this absent one. Its points do not expire
+    /// until an operator has confirmed that both are the same.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub relocated_to: Option<String>,
 }
 
 /// What administrators wrote about a VM, and where its disks are. Groups choose VMs by it.
@@ -176,6 +184,8 @@ impl State {
             held_back: String::new(),
             is_clone: false,
             clones: BTreeSet::new(),
+            paused: None,
+            relocated_to: None,
         });
         vm.name = s.name;
         vm.state = s.state;
@@ -196,6 +206,7 @@ impl State {
             return Refusal::UnknownVm(key.clone()).into();
         };
         vm.gone_since_ms = None;
+        vm.relocated_to = None;
         vm.duplicate = false;
         vm.clones.remove(host);
         // Cleanup tasks that were suspended while the VM was absent are open again.
@@ -231,6 +242,15 @@ impl State {
         } else if vm.host.as_ref().is_some_and(|holder| *holder != host) {
             vm.clones.insert(host);
         }
+        Outcome::Done
+    }
+
+    /// Pausing a paused VM keeps the first record.
+    pub(crate) fn pause_vm(&mut self, key: &VmKey, by: Option<String>, now: u64) -> Outcome {
+        let Some(vm) = self.vms.get_mut(key) else {
+            return Refusal::UnknownVm(key.clone()).into();
+        };
+        vm.paused = by.map(|by| vm.paused.take().unwrap_or(PauseRecord { by, since_ms: now }));
         Outcome::Done
     }
 

@@ -34,8 +34,11 @@ const MISMATCH: u64 = 2;
 const ISOLATED: u64 = 1;
 const QUARANTINED: u64 = 2;
 const DRAINING: u64 = 4;
+const DRAIN_FAILED: u64 = 16;
 /// NodeDrainStatus: in progress.
 const DRAIN_IN_PROGRESS: u64 = 1;
+/// NodeDrainStatus: failed.
+const DRAIN_STATUS_FAILED: u64 = 3;
 /// State of a node: paused.
 const PAUSED: u64 = 2;
 /// StatusInformation of groups and resources.
@@ -289,6 +292,8 @@ fn node(object: &Object) -> ClusterNodeState {
     ClusterNodeState {
         paused: object.u64("State") == Some(PAUSED),
         draining: bits & DRAINING != 0 || object.u64("NodeDrainStatus") == Some(DRAIN_IN_PROGRESS),
+        drain_failed: bits & DRAIN_FAILED != 0
+            || object.u64("NodeDrainStatus") == Some(DRAIN_STATUS_FAILED),
         isolated: bits & ISOLATED != 0,
         quarantined: bits & QUARANTINED != 0,
     }
@@ -401,6 +406,7 @@ mod tests {
             "drained is not draining"
         );
         assert!(of(4, 0, 2).draining && of(0, 1, 2).draining);
+        assert!(of(16, 0, 0).drain_failed && of(0, 3, 2).drain_failed);
         assert!(of(1, 0, 0).isolated && of(2, 0, 1).quarantined);
         let resource = |bits: u32, action: u32| {
             Object::new("MSCluster_Resource", "p").with("StatusInformation", bits).with(

@@ -72,6 +72,8 @@ pub struct ClusterNodeState {
     pub paused: bool,
     /// Whether the node is being drained.
     pub draining: bool,
+    /// Whether the node's last drain left roles behind.
+    pub drain_failed: bool,
     /// Whether the node recently lost contact with the cluster; its VMs keep running unmonitored.
     pub isolated: bool,
     /// Whether the node lost contact with the cluster too often.

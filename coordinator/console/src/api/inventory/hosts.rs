@@ -1,8 +1,8 @@
 //! Hypervisor hosts.
 
 use outrider_api::inventory::{
-    DistrustRequest, DistrustResult, ForgetHostRequest, ForgottenHost, HostList, HostRetirement,
-    OrphanList, OrphanQuery, RetireHostRequest,
+    DistrustRequest, DistrustResult, ForgetHostRequest, ForgottenHost, HostAnswer, HostList,
+    HostRetirement, LimitHostRequest, OrphanList, OrphanQuery, RetireHostRequest,
 };
 use outrider_proto::rpc;
 use outrider_proto::rpc::operator_server::Operator;
@@ -28,6 +28,9 @@ pub(crate) fn routes() -> Vec<Route> {
         .unscoped()
         .leader_only()
         .grpc(&["Operator.ListOrphans"]),
+        Route::post("/hosts/{host}/limit", "set the bandwidth limits of a host", limit)
+            .grpc(&["Operator.LimitHost"])
+            .example(r#"{"backup_limit": 52428800}"#),
         Route::post(
             "/hosts/{host}/retire",
             "drain a host, or cancel that; repeat it until the host is clean",
@@ -63,6 +66,17 @@ async fn orphans(call: Call, OrphanQuery { host }: OrphanQuery) -> ApiResult<Orp
         .await?
         .get_ref()
         .into())
+}
+
+async fn limit(
+    call: Call,
+    LimitHostRequest { backup_limit, restore_limit }: LimitHostRequest,
+) -> ApiResult<HostAnswer> {
+    let request =
+        rpc::LimitHostRequest { host: call.parameter("host"), backup_limit, restore_limit };
+    Ok(HostAnswer {
+        host: call.operator().limit_host(call.request(request)).await?.get_ref().into(),
+    })
 }
 
 async fn retire(

@@ -1,6 +1,7 @@
 //! VMs: lists, migrations, and actions on one VM.
 
 use outrider_api::general::Empty;
+use outrider_api::groups::PauseRequest;
 use outrider_api::inventory::{
     DiskChoice, ForgottenVm, InheritRequest, InheritedHistory, Migration, MigrationList, StartedVm,
     VmAnswer, VmDetails, VmPage, VmQuery,
@@ -8,7 +9,7 @@ use outrider_api::inventory::{
 use outrider_proto::rpc;
 use outrider_proto::rpc::groups_server::Groups;
 use outrider_proto::rpc::operator_server::Operator;
-use outrider_settings::role::UserRole::{RestoreOperator, Viewer};
+use outrider_settings::role::UserRole::{self, RestoreOperator, Viewer};
 use outrider_state::State;
 
 use crate::api::jobs;
@@ -33,6 +34,9 @@ pub(crate) fn routes() -> Vec<Route> {
         Route::post("/vms/{vm}/start", "start a VM that is off", start)
             .role(RestoreOperator)
             .grpc(&["Operator.StartVm"]),
+        Route::post("/vms/{vm}/pause", "pause or resume the scheduled backups of one VM", pause)
+            .role(UserRole::Operator)
+            .grpc(&["Operator.PauseVm"]),
         Route::post(
             "/vms/{vm}/release",
             "remove Outrider's change tracking from a VM until its next backup",
@@ -135,6 +139,12 @@ async fn start(call: Call, _: Empty) -> ApiResult<StartedVm> {
     // Starting a VM does not change the state, so only this lookup applies the caller's scope.
     let vm = call.visible().await?.vm(&call.parameter("vm"))?.to_string();
     Ok(call.operator().start_vm(call.request(rpc::StartVmRequest { vm })).await?.get_ref().into())
+}
+
+async fn pause(call: Call, PauseRequest { paused }: PauseRequest) -> ApiResult<VmAnswer> {
+    let vm = call.visible().await?.vm(&call.parameter("vm"))?.to_string();
+    let request = rpc::PauseVmRequest { vm, paused };
+    Ok(VmAnswer { vm: call.operator().pause_vm(call.request(request)).await?.get_ref().into() })
 }
 
 async fn release(call: Call, _: Empty) -> ApiResult<VmAnswer> {

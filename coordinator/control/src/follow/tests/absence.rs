@@ -24,7 +24,7 @@ fn deleted() -> (Lead, VmKey) {
 
 impl Lead {
     /// Lets hosts answer a search for the VM at this second, with the same result on each.
-    fn searched(&mut self, second: u64, hosts: &[&str], vm: &VmKey, found: bool) {
+    pub(super) fn searched(&mut self, second: u64, hosts: &[&str], vm: &VmKey, found: bool) {
         for host in hosts {
             self.hear(FollowEvent::Searched(SearchResult {
                 host: (*host).to_owned(),

@@ -6,7 +6,7 @@ use tonic::{Request, Response, Status};
 
 use crate::api::departures;
 use crate::api::operator::names::NameError;
-use crate::api::operator::refusals::named;
+use crate::api::operator::refusals::{check_bandwidth_limit, named};
 use crate::api::operator::{OperatorService, names, view};
 
 impl OperatorService {
@@ -32,6 +32,23 @@ impl OperatorService {
         };
         started.map_err(failed)?;
         Ok(Response::new(rpc::StartVmReply { name, host }))
+    }
+
+    /// Sets a host's bandwidth limits. Its agent gets them with the leader's next announcements.
+    pub(crate) async fn set_host_limits(
+        &self,
+        request: Request<rpc::LimitHostRequest>,
+    ) -> Result<Response<rpc::Host>, Status> {
+        self.enter(&request).await?;
+        let rpc::LimitHostRequest { host, backup_limit: backups, restore_limit: restores } =
+            request.into_inner();
+        for limit in [backups, restores].into_iter().flatten() {
+            self.read(|state| check_bandwidth_limit(state, limit))?;
+        }
+        self.propose(Change::LimitHost { host: host.clone(), backups, restores }).await?;
+        let (live, heard) = (self.leader.live(), self.leader.ask(|c, _| c.sessions.last_seen_ms()));
+        let hosts = self.read(|state| view::hosts(state, &live, &heard));
+        Ok(Response::new(hosts.into_iter().find(|h| h.name == host).unwrap_or_default()))
     }
 
     /// Begins or cancels the removal of a host, and reports what the removal waits for.

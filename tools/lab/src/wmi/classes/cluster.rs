@@ -23,7 +23,11 @@ pub(crate) fn nodes(state: &State) -> Vec<Object> {
             .with("StatusInformation", state.shape.node_status(name))
             .with(
                 "NodeDrainStatus",
-                state.shape.drain_status(name).unwrap_or(if host.paused { 2 } else { 0 }),
+                state.shape.drain_status(name).unwrap_or(if host.paused {
+                    host.drain_status
+                } else {
+                    0
+                }),
             )
             .with("BuildNumber", state.shape.build(name))
     };

@@ -1,0 +1,89 @@
+//! VMs that move to another realm (rule F17 of `docs/follow.md`).
+//!
+//! A wrong guess must cost no data. So the VM in the new realm only takes the old one's place in its
+//! group. The earlier recovery points stay with the old VM, and do not expire, until an operator joins
+//! the two histories.
+
+use std::collections::BTreeSet;
+
+use outrider_proto::ids::VmKey;
+
+use super::vms::{Vm, is_primary};
+use crate::facts::DiskInfo;
+use crate::{Outcome, Refusal, State, levels};
+
+/// The two hosts of a migration report independently, so the new one may show the VM this much earlier
+/// than the old one reports it gone. Milliseconds.
+const MAX_REPORT_OVERLAP_MS: u64 = 5_000;
+
+impl State {
+    /// The VM in another realm that takes the place of this one in its group, once this one is proven
+    /// absent: it has the same GUID and disks, and the two never existed together.
+    pub fn relocation_target(&self, key: &VmKey) -> Option<VmKey> {
+        let old = self.vms.get(key)?;
+        let gone_ms = old.gone_since_ms?;
+        let is_eligible = self.members.level >= levels::RELOCATIONS
+            && is_primary(key)
+            && old.relocated_to.is_none()
+            && old.host.is_some()
+            && !self.is_off(old);
+        if !is_eligible {
+            return None;
+        }
+        let continues = |new: &Vm| {
+            new.is_workable()
+                && new.first_seen_ms.saturating_add(MAX_REPORT_OVERLAP_MS) >= gone_ms
+                && self.had_disks_of(key, old, new)
+        };
+        let (target, _) = self.elsewhere(key).find(|(_, new)| continues(new))?;
+        self.group_of(key).map(|_| target)
+    }
+
+    /// A host that loses a VM's files before the VM reports its disks without identifiers. The newest
+    /// recovery point still has them.
+    fn had_disks_of(&self, key: &VmKey, old: &Vm, new: &Vm) -> bool {
+        let mut ids = disk_ids(&old.disks);
+        if ids.len() < old.disks.len()
+            && let Some(point) = self.history(key).pop()
+        {
+            ids.extend(disk_ids(&point.disks));
+        }
+        !ids.is_empty()
+            && old.disks.len() == new.disks.len()
+            && ids.is_subset(&disk_ids(&new.disks))
+    }
+
+    /// The VMs that have a [`Self::relocation_target`].
+    pub(super) fn relocation_candidates(&self) -> impl Iterator<Item = &VmKey> {
+        let gone = self.vms.iter().filter(|(_, vm)| vm.gone_since_ms.is_some());
+        gone.map(|(key, _)| key).filter(|key| self.relocation_target(key).is_some())
+    }
+
+    /// A group that lists the new VM already keeps it, because an operator chose that.
+    pub(crate) fn relocate(&mut self, key: &VmKey, from: &VmKey) -> Outcome {
+        if self.relocation_target(from).as_ref() != Some(key) {
+            let why = "it has changed since it seemed to have moved".to_owned();
+            return Refusal::NotHeir { vm: key.clone(), why }.into();
+        }
+        let group_id = |vm: &VmKey| self.group_of(vm).map(|(id, _)| id);
+        let former = group_id(from).filter(|id| group_id(key) != Some(*id) && !self.is_listed(key));
+        if let Some(group) = former.and_then(|id| self.groups.get_mut(&id)) {
+            group.vms.insert(key.clone());
+        }
+        self.stand_in(from, key);
+        let paused = self.vms.get_mut(from).and_then(|old| {
+            old.relocated_to = Some(key.realm.clone());
+            old.paused.clone()
+        });
+        if let Some(new) = self.vms.get_mut(key) {
+            new.paused = new.paused.take().or(paused);
+        }
+        Outcome::Done
+    }
+}
+
+/// Pass-through disks have no identifier.
+fn disk_ids(disks: &[DiskInfo]) -> BTreeSet<&str> {
+    let ids = disks.iter().map(|disk| disk.id.as_str());
+    ids.filter(|id| id.contains(|c| c != '0' && c != '-')).collect()
+}
