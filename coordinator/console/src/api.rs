@@ -58,7 +58,11 @@ static ROUTE_GROUPS: LazyLock<Vec<RouteGroup>> = LazyLock::new(|| {
 });
 
 static OPENAPI_JSON: LazyLock<String> = LazyLock::new(|| {
-    openapi::document(&ROUTE_GROUPS).to_pretty_json().expect("its keys are text") + "\n"
+    // A `Value` sorts its keys; utoipa writes extensions in an order that varies between runs.
+    let document =
+        serde_json::to_value(openapi::document(&ROUTE_GROUPS)).expect("its keys are text");
+    // utoipa misspells the registered formats `uint32` and `uint64`.
+    format!("{document:#}\n").replace(r#""format": "u-int"#, r#""format": "uint"#)
 });
 
 pub(crate) fn routes() -> impl Iterator<Item = &'static Route> {

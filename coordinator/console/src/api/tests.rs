@@ -65,7 +65,7 @@ fn user(role: UserRole) -> Caller {
 fn each_role_below_admin_may_make_these_changes_and_no_others() {
     let own = "DELETE /second-factor, DELETE /session, POST /failures/seen, POST /password, POST /retention/preview, POST /second-factor";
     let restores = "POST /files/restore, POST /jobs/{job}/discard, POST /restores, POST /restores/bulk, POST /restores/bulk/plan, \
-                    POST /restores/plan, POST /vms/{vm}/start";
+                    POST /restores/disk, POST /restores/plan, POST /vms/{vm}/start";
     let mut before = BTreeSet::new();
     for (role, added) in [
         (None, "POST /openid, POST /openid/session, POST /session"),
