@@ -123,10 +123,11 @@ pub(crate) async fn node(args: RoleArgs, service: ServiceHandle) -> CommandResul
         log: config.log.clone(),
     };
     let run = |ready, token| outrider_node::run(config, &outrider_backends::BuiltIn, ready, token);
-    let announce = |ready: Ready, bound: outrider_node::error::Bound| match bound.observability {
-        Some(address) => ready.with("metrics", address),
-        None => ready,
-    };
+    let announce =
+        |ready: Ready, bound: outrider_node::error::BoundAddresses| match bound.observability {
+            Some(address) => ready.with("metrics", address),
+            None => ready,
+        };
     Box::pin(serve(args, process, service, run, announce)).await
 }
 

@@ -26,7 +26,8 @@ const STREAM_QUEUE: usize = 64;
 
 /// Confirms that this member leads, and waits until it is ready to answer as the leader.
 async fn leading(leader: &Leader) -> Result<(), Status> {
-    let term = leader.member().prove().await.map_err(|error| proposal(leader, error))?;
+    let term =
+        leader.member().confirm_leadership().await.map_err(|error| proposal(leader, error))?;
     leader.introduce(term).await;
     Ok(())
 }

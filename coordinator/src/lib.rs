@@ -37,11 +37,11 @@ pub mod recovery;
 pub mod sizing;
 mod state_backups;
 
-pub use api::operator::points::index::{Ambiguous, PointIndex, latest_point};
+pub use api::operator::points::index::{AmbiguousPoint, PointIndex, latest_point};
 pub use config::Config;
 pub use identity::keys::KeysError;
 pub use outrider_raft::space::SpaceError;
-pub use outrider_raft::{Damage, RaftStoreError, StartError};
+pub use outrider_raft::{LogCorruption, RaftStoreError, StartError};
 pub use process::data_folder::{FolderError, Owner};
 pub use process::{CoordinatorError, run};
 

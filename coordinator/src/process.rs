@@ -21,8 +21,8 @@ use outrider_process::runtime::tasks::{TaskGroup, TaskSpawner};
 use outrider_process::secret::kek::load_kek;
 use outrider_process::telemetry::metrics::Metrics as ProcessMetrics;
 use outrider_process::telemetry::observability::{self, Readiness};
-use outrider_raft::space::Space;
-use outrider_raft::{Member, RaftTimes, Setup, StartError, Store, settle};
+use outrider_raft::space::DiskReserve;
+use outrider_raft::{Member, MemberSetup, RaftStore, RaftTimes, StartError, settle};
 use outrider_state::access::enrolment::EnrolmentCa;
 use outrider_storage_client::quic::QuicTransport;
 use outrider_storage_client::{ClientRole, Limits as ClientLimits};
@@ -95,11 +95,11 @@ async fn run_once(
     }
     fs::create_dir_durable(&config.data_dir)?;
     let _lock = DirLock::acquire(&config.data_dir)?;
-    let space = Space::keep(&config.data_dir, &config.space)?;
+    let space = DiskReserve::keep(&config.data_dir, &config.space)?;
     let owner =
         Owner { fabric: config.fabric.to_string(), id: config.id, name: config.name.clone() };
     data_folder::claim(&config.data_dir, &owner)?;
-    let store = Store::open(&config.data_dir, config.members.len())?;
+    let store = RaftStore::open(&config.data_dir, config.members.len())?;
     let opened = store.replica.read(|state| {
         state.keys.as_ref().map(|keys| KeyRing::open(keys, config.fabric, &kek)).transpose()
     })?;
@@ -127,7 +127,7 @@ async fn run_once(
         election_min: config.raft.election_min,
         election_max: config.raft.election_max,
     };
-    let setup = Setup {
+    let setup = MemberSetup {
         id: config.id,
         identity: Arc::clone(&identity),
         times,

@@ -7,8 +7,8 @@ mod rebuild;
 mod search;
 mod unlisted_points;
 
-pub use rebuild::{Forced, RebuildError, Rebuilt, check, force_new, rebuild};
-pub use search::{Found, RecoveryError, Search};
+pub use rebuild::{ForceNewReport, RebuildError, RebuildReport, check, force_new, rebuild};
+pub use search::{DiscoveredFabric, RecoveryError, Search};
 pub(crate) use unlisted_points::UnlistedPointFinder;
 
 pub use crate::identity::keys::open_keys;

@@ -102,7 +102,7 @@ impl MadeUp {
         let mut copy = std::hint::black_box(self.0.clone());
         let copied = began.elapsed();
         let began = Instant::now();
-        let mut counted = Counted(0);
+        let mut counted = ByteCounter(0);
         serde_json::to_writer(&mut counted, &copy)
             .expect("the state has text keys, and counting never fails");
         let encode = began.elapsed();
@@ -158,9 +158,9 @@ pub fn collection_interval(waited: Duration, garbage: u64, stored: u64) -> Durat
     interval(waited, garbage, stored).max(RetentionConfig::default().collect_every)
 }
 
-struct Counted(u64);
+struct ByteCounter(u64);
 
-impl std::io::Write for Counted {
+impl std::io::Write for ByteCounter {
     fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
         self.0 += bytes.len() as u64;
         Ok(bytes.len())

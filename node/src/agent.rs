@@ -45,10 +45,10 @@ use crate::backend::Backends;
 use crate::bandwidth::Bandwidth;
 use crate::config::Config;
 use crate::coordinator_client::GrpcCoordinator;
-use crate::error::{Bound, NodeError};
+use crate::error::{BoundAddresses, NodeError};
 use crate::hooks;
 use crate::metrics::NodeMetrics;
-use crate::pipeline::Pool;
+use crate::pipeline::WorkerPool;
 
 /// How long running jobs may take to close their files when the process shuts down.
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(10);
@@ -65,10 +65,10 @@ pub(crate) struct Agent {
     pub(crate) storage: StoreClient,
     pub(crate) layout: watch::Sender<Layout>,
     pub(crate) clock: Arc<dyn Clock>,
-    pub(crate) pool: Pool,
+    pub(crate) pool: WorkerPool,
     /// Backups that wait for a limit keep their memory, so restores have a budget of their own while
     /// there is one.
-    pub(crate) restore_pool: Pool,
+    pub(crate) restore_pool: WorkerPool,
     /// For backups that their group limits, so that they do not slow down those of other groups.
     pub(crate) share_pool: Pool,
     pub(crate) bandwidth: Arc<Bandwidth>,
@@ -87,7 +87,7 @@ pub(crate) struct Agent {
 pub async fn run(
     config: Config,
     backends: &dyn Backends,
-    ready: oneshot::Sender<Bound>,
+    ready: oneshot::Sender<BoundAddresses>,
     token: CancellationToken,
 ) -> Result<(), NodeError> {
     let identity = Arc::new(Identity::load(&config.identity_dir)?);
@@ -111,7 +111,7 @@ pub async fn run(
         let (seen, token) = (ready_now.clone(), tasks.token());
         tasks.spawn("status", status::maintain(path, name, seen, metrics.clone(), token));
     }
-    let mut bound = Bound::default();
+    let mut bound = BoundAddresses::default();
     if let Some(address) = config.observability {
         bound.observability =
             Some(observability::serve(address, registry, ready_now, &tasks).await?);
@@ -134,7 +134,7 @@ pub async fn run(
     let clock: Arc<dyn Clock> = Arc::new(SystemClock::new());
     let bandwidth = Arc::new(Bandwidth::new(&config.bandwidth, clock.clone(), &metrics));
     tasks.spawn("bandwidth", bandwidth.clone().watch(tasks.token()));
-    let pool = Pool::new(config.limits.worker_count(), config.limits.in_flight.as_usize());
+    let pool = WorkerPool::new(config.limits.worker_count(), config.limits.in_flight.as_usize());
     let agent = Arc::new(Agent {
         fabric,
         generation: Generation::open(&config.identity_dir)?,
@@ -174,16 +174,19 @@ pub async fn run(
 ///
 /// # Errors
 /// [`NodeError`]: the hypervisor does not answer.
-pub async fn look(config: &Config, backends: &dyn Backends) -> Result<Vec<VmArtifacts>, NodeError> {
+pub async fn scan_orphans(
+    config: &Config,
+    backends: &dyn Backends,
+) -> Result<Vec<VmArtifacts>, NodeError> {
     let fabric = fabric_of(config)?;
     let tasks = TaskGroup::new("look");
     let looked = async {
         let hypervisor = backends.connect(config, fabric, &tasks).await?;
-        hypervisor.artifacts().await.map_err(|e| NodeError::Leftovers(e.to_string()))
+        hypervisor.artifacts().await.map_err(|e| NodeError::OrphanScan(e.to_string()))
     };
     let found = match tokio::time::timeout(ORPHAN_SCAN_TIMEOUT, looked).await {
         Ok(found) => found,
-        Err(_) => Err(NodeError::Leftovers("it did not answer within a minute".into())),
+        Err(_) => Err(NodeError::OrphanScan("it did not answer within a minute".into())),
     };
     tasks.shutdown(SHUTDOWN_GRACE).await;
     found

@@ -56,21 +56,18 @@ mod space_budget;
 use std::sync::Arc;
 use std::time::Duration;
 
+pub use base::{BaseDecision, BasePlan, DiskFacts, plan_base};
+pub(crate) use hooks::after_cancelling;
+use outrider_hypervisor::{Checkpoint, HypervisorError};
 use outrider_proto::ids::VmKey;
 use outrider_proto::model::Binding;
 use outrider_proto::rpc::{self, DutyState};
 use tokio::time::Instant;
 
-pub use base::{BaseDecision, BasePlan, DiskFacts, plan_base};
-pub(crate) use hooks::after_cancelling;
-
-use outrider_hypervisor::{Checkpoint, HypervisorError};
-
 use self::cleanup::OnMissingCheckpoint;
 use crate::job::{JobContext, JobError, JobOutcome};
-use crate::pipeline::Stats;
-use crate::pipeline::journal::Journal;
-use crate::pipeline::journal::JournalledCheckpoint;
+use crate::pipeline::JobCounters;
+use crate::pipeline::journal::{Journal, JournalledCheckpoint};
 
 /// How many checkpoints may be lost during an attempt before it gives up.
 const MAX_RESTARTS: u32 = 3;
@@ -82,7 +79,7 @@ struct BackupAttempt<'a> {
     message: &'a rpc::JobLease,
     vm: &'a VmKey,
     work: &'a rpc::BackupWork,
-    stats: &'a Arc<Stats>,
+    stats: &'a Arc<JobCounters>,
     /// When the backup window closes.
     ends: Option<Instant>,
 }
@@ -119,7 +116,7 @@ pub(crate) async fn run(
     message: &rpc::JobLease,
     vm: VmKey,
     work: &rpc::BackupWork,
-    stats: &Arc<Stats>,
+    stats: &Arc<JobCounters>,
 ) -> JobOutcome {
     let mut warnings = Vec::new();
     let ends = message.stop_after_ms.and_then(|left| {

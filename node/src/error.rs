@@ -55,7 +55,7 @@ pub enum NodeError {
     Qemu(String),
     /// Backup artifacts cannot be listed.
     #[error("cannot scan this host for orphaned checkpoints: {0}")]
-    Leftovers(String),
+    OrphanScan(String),
     /// The client of the storage tier cannot be started.
     #[error("the client of the storage tier cannot be started: {0}")]
     Storage(String),
@@ -63,7 +63,7 @@ pub enum NodeError {
 
 /// Addresses of a started agent.
 #[derive(Debug, Clone, Default)]
-pub struct Bound {
+pub struct BoundAddresses {
     /// Address of the metrics and health endpoint.
     pub observability: Option<SocketAddr>,
 }

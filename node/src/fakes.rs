@@ -7,7 +7,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use bytes::Bytes;
 use outrider_proto::frame::{Presence, Space};
-use outrider_proto::ids::{ChunkId, DomainId, DutyId, KeyEpoch, PgId, WriterId};
+use outrider_proto::ids::{ChunkId, CleanupTaskId, DomainId, KeyEpoch, PgId, WriterId};
 use outrider_proto::layout::pg_of;
 use outrider_proto::record::{Kind, Record};
 use outrider_proto::rpc::{
@@ -21,7 +21,7 @@ use outrider_repository::{BackendError, BarrierError, ReadBackend, WriteBackend}
 use parking_lot::Mutex;
 
 use crate::coordinator_client::{Coordinator, CoordinatorError};
-use crate::store::{ChunkStore, Named};
+use crate::store::{ChunkStore, NamedRecord};
 
 const PGS: usize = 16;
 
@@ -215,12 +215,16 @@ impl ChunkStore for MemoryStore {
         Ok(vec![Bytes::from_static(b"receipt")])
     }
 
-    async fn list_named(&self, space: Space, prefix: &[u8]) -> Result<Vec<Named>, BackendError> {
+    async fn list_named(
+        &self,
+        space: Space,
+        prefix: &[u8],
+    ) -> Result<Vec<NamedRecord>, BackendError> {
         let kept = self.inner.lock();
         let found =
             kept.named.iter().filter(|((s, key), _)| *s == space as u8 && key.starts_with(prefix));
         Ok(found
-            .map(|((_, key), (fence, record))| Named {
+            .map(|((_, key), (fence, record))| NamedRecord {
                 key: key.clone(),
                 fence: *fence,
                 record: record.clone(),
@@ -300,7 +304,7 @@ impl Coordinator for MemoryCoordinator {
                 return known.clone();
             }
             let duty = Duty {
-                duty_id: DutyId::random().to_string(),
+                duty_id: CleanupTaskId::random().to_string(),
                 vm: None,
                 job_id: request.job_id,
                 attempt: request.attempt,

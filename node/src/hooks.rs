@@ -20,11 +20,10 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::FusedFuture;
+pub use reports::HookReports;
 use serde::Deserialize;
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::process::{Child, Command};
-
-pub use reports::CommandReports;
 
 /// How many bytes of a command's output are kept. Its end is kept, because it usually has the
 /// reason of a failure.

@@ -7,24 +7,21 @@ pub mod sources;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+pub use error::JobError;
+use outrider_hypervisor::Hypervisor;
+use outrider_hypervisor::config::JobTimes;
+use outrider_hypervisor::lease::Lease;
 use outrider_process::runtime::clock::Clock;
 use outrider_proto::ids::VmKey;
 use outrider_proto::seal::Sealer;
 use tokio::sync::watch;
 
-pub use error::JobError;
-
-use outrider_hypervisor::Hypervisor;
-use outrider_hypervisor::config::JobTimes;
-use outrider_hypervisor::lease::Lease;
-
 use crate::config::Limits;
 use crate::coordinator_client::Coordinator;
-use crate::hooks::CommandReports;
-use crate::hooks::HookTable;
-use crate::job::sources::Sources;
+use crate::hooks::{HookReports, HookTable};
+use crate::job::sources::SourceSet;
 use crate::metrics::NodeMetrics;
-use crate::pipeline::{Bounds, Pool, StatsSnapshot};
+use crate::pipeline::{PipelineLimits, StatsSnapshot, WorkerPool};
 use crate::store::ChunkStore;
 
 /// Everything that a job works with.
@@ -41,9 +38,9 @@ pub struct JobContext {
     /// The lease that permits this attempt.
     pub lease: Lease,
     /// Open source files.
-    pub sources: Sources,
+    pub sources: SourceSet,
     /// Worker threads and the budget of bytes in flight.
-    pub pool: Pool,
+    pub pool: WorkerPool,
     /// Upper bounds on memory and concurrency.
     pub limits: Limits,
     /// Timeouts and intervals of the job's steps.
@@ -55,18 +52,18 @@ pub struct JobContext {
     /// Folder for temporary files.
     pub scratch: PathBuf,
     /// Where progress is reported.
-    pub progress: watch::Sender<Progress>,
+    pub progress: watch::Sender<AttemptProgress>,
     /// The process's metrics.
     pub metrics: NodeMetrics,
     /// Commands that this host permits.
     pub commands: Arc<HookTable>,
     /// What the commands of this attempt did.
-    pub command_reports: CommandReports,
+    pub command_reports: HookReports,
 }
 
 /// Progress of a job.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Progress {
+pub struct AttemptProgress {
     /// The current phase.
     pub phase: &'static str,
     /// Counters of bytes and chunks so far.
@@ -83,8 +80,8 @@ impl JobContext {
         self.progress.send_modify(|p| p.phase = phase);
     }
 
-    pub(crate) fn bounds(&self) -> Bounds {
-        Bounds {
+    pub(crate) fn bounds(&self) -> PipelineLimits {
+        PipelineLimits {
             read_size: self.limits.read_size.as_usize(),
             barrier_bytes: self.times.barrier_bytes.0,
             barrier_interval: self.times.barrier_interval,

@@ -44,28 +44,25 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+pub(crate) use downloads::SharedDownloads;
 use outrider_disk::{DiskError, ReadDisk};
+use outrider_hypervisor::lease::{Lease, LeaseLost};
 use outrider_proto::frame::Presence;
 use outrider_proto::ids::ChunkId;
 use outrider_proto::record::{Kind, Record};
 use outrider_proto::seal::{SealError, Sealer};
 use outrider_proto::tree::PageError;
+use outrider_repository::BackendError;
 use parking_lot::{Mutex, MutexGuard};
-
-pub(crate) use downloads::SharedDownloads;
 pub use plan::DiskPlan;
-pub use pool::{Pool, PoolError, ReadSlots};
-pub use stats::{Stats, StatsSnapshot};
+pub use pool::{PoolError, ReadSlots, WorkerPool};
+pub use stats::{JobCounters, StatsSnapshot};
 pub use tree::TreeRoot;
 pub use tree_reader::TreeReader;
 pub(crate) use tree_reader::fetch_page;
 
-use outrider_hypervisor::lease::{Lease, LeaseLost};
-
-use crate::pipeline::journal::JournalError;
-use crate::pipeline::journal::JournalWriter;
+use crate::pipeline::journal::{JournalError, JournalWriter};
 use crate::store::ChunkStore;
-use outrider_repository::BackendError;
 
 /// An error that stopped a pipeline.
 #[derive(Debug, thiserror::Error)]
@@ -103,7 +100,7 @@ pub enum PipelineError {
 
 /// Bounds of a pipeline.
 #[derive(Debug, Clone)]
-pub struct Bounds {
+pub struct PipelineLimits {
     /// Size of one read in bytes; rounded down to whole chunks, but at least one.
     pub read_size: usize,
     /// Encrypted bytes between two barriers.
@@ -139,13 +136,13 @@ pub type SharedJournal = Arc<tokio::sync::Mutex<JournalWriter>>;
 pub struct Pipeline {
     store: Arc<dyn ChunkStore>,
     sealer: Sealer,
-    pool: Pool,
+    pool: WorkerPool,
     turns: ReadSlots,
     buffers: Arc<buffers::BufferPool>,
     uploads: Arc<uploads::SharedUploads>,
     lease: Lease,
-    stats: Arc<Stats>,
-    bounds: Bounds,
+    stats: Arc<JobCounters>,
+    bounds: PipelineLimits,
     chunk_size: u32,
     disks: Vec<DiskJob>,
     parents: Vec<tokio::sync::Mutex<TreeReader>>,
@@ -193,10 +190,10 @@ impl Pipeline {
     pub fn new(
         store: Arc<dyn ChunkStore>,
         sealer: Sealer,
-        pool: Pool,
+        pool: WorkerPool,
         lease: Lease,
-        stats: Arc<Stats>,
-        bounds: Bounds,
+        stats: Arc<JobCounters>,
+        bounds: PipelineLimits,
         chunk_size: u32,
         disks: Vec<DiskJob>,
     ) -> Self {
@@ -267,7 +264,7 @@ impl Pipeline {
 
     /// The counters so far.
     #[must_use]
-    pub fn stats(&self) -> &Arc<Stats> {
+    pub fn stats(&self) -> &Arc<JobCounters> {
         &self.stats
     }
 

@@ -49,6 +49,9 @@ mod undo;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+pub use error::RestoreError;
+pub use export::{TreeFile, export_disk, export_disks, export_tree};
+pub use outrider_hypervisor::ImageKind;
 use outrider_hypervisor::{CheckpointTrees, Hypervisor, Inventory, paths};
 use outrider_proto::ids::{ChunkId, VmGuid, VmKey, VmRole};
 use outrider_proto::manifest::Manifest;
@@ -57,13 +60,8 @@ use outrider_proto::rpc;
 use outrider_proto::seal::Sealer;
 use outrider_repository::{ReadBackend, get_one};
 
-pub use error::RestoreError;
-pub use export::{TreeFile, export_disk, export_disks, export_tree};
-
-pub use outrider_hypervisor::ImageKind;
-
 use crate::job::{JobContext, JobError, JobOutcome};
-use crate::pipeline::{Pool, PoolError, Stats};
+use crate::pipeline::{JobCounters, PoolError, WorkerPool};
 
 /// Folders of a restored VM.
 const DISKS_FOLDER: &str = "Virtual Hard Disks";
@@ -72,19 +70,19 @@ const CHECKPOINTS_FOLDER: &str = "Snapshots";
 
 /// Reads and decrypts chunks from storage.
 #[derive(Clone)]
-pub struct Reader {
+pub struct RestoreReader {
     /// Client of the storage tier, with a ticket that permits reading data.
     pub store: Arc<dyn ReadBackend>,
     /// Decrypts records with the keys of the dedup domain.
     pub sealer: Sealer,
     /// Worker threads and the budget of bytes in flight.
-    pub pool: Pool,
+    pub pool: WorkerPool,
     /// How much of the disks is to be read (`changed_bytes`) and was read (`read_bytes`).
-    pub stats: Arc<Stats>,
+    pub stats: Arc<JobCounters>,
 }
 
-impl Reader {
-    fn of(context: &JobContext, stats: &Arc<Stats>) -> Self {
+impl RestoreReader {
+    fn of(context: &JobContext, stats: &Arc<JobCounters>) -> Self {
         Self {
             store: context.store.clone(),
             sealer: context.sealer.clone(),
@@ -98,7 +96,7 @@ impl Reader {
 ///
 /// # Errors
 /// [`RestoreError`].
-pub async fn fetch_manifest(reader: &Reader, id: ChunkId) -> Result<Manifest, RestoreError> {
+pub async fn fetch_manifest(reader: &RestoreReader, id: ChunkId) -> Result<Manifest, RestoreError> {
     let record = get_one(&*reader.store, id).await?;
     Ok(Manifest::open(&reader.sealer, &record)?)
 }
@@ -108,7 +106,7 @@ pub(crate) async fn run(
     message: &rpc::JobLease,
     vm: VmKey,
     work: &rpc::RestoreWork,
-    stats: &Arc<Stats>,
+    stats: &Arc<JobCounters>,
 ) -> JobOutcome {
     match work.discard {
         true => test_restore::run(context, message, vm, work, stats).await,
@@ -126,10 +124,10 @@ async fn restore(
     message: &rpc::JobLease,
     vm: VmKey,
     work: &rpc::RestoreWork,
-    stats: &Arc<Stats>,
+    stats: &Arc<JobCounters>,
 ) -> JobOutcome {
     let mut warnings = Vec::new();
-    let reader = Reader::of(context, stats);
+    let reader = RestoreReader::of(context, stats);
     let result = restore_vm(context, message, &vm, work, &reader, &mut warnings).await;
     let restored = |guid| Some(VmKey { realm: vm.realm.clone(), guid, role: VmRole::Primary });
     match result {
@@ -181,7 +179,7 @@ async fn restore_vm(
     message: &rpc::JobLease,
     vm: &VmKey,
     work: &rpc::RestoreWork,
-    reader: &Reader,
+    reader: &RestoreReader,
     warnings: &mut Vec<String>,
 ) -> Result<RestoreResult, RestoreFailure> {
     context.phase("reading the manifest");

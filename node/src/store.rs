@@ -6,20 +6,19 @@ mod retrying;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+pub use folding::LeaderFolds;
+pub use limited::LimitedStore;
 use outrider_proto::frame::Space;
 use outrider_proto::ids::{ChunkId, PgId};
 use outrider_proto::record::Record;
 use outrider_proto::rpc;
 use outrider_repository::{BackendError, WriteBackend};
 use outrider_storage_client as client;
-
-pub use folding::LeaderFolds;
-pub use limited::LimitedStore;
 pub use retrying::RetryingStore;
 
 /// A record that is stored under a name.
 #[derive(Debug, Clone)]
-pub struct Named {
+pub struct NamedRecord {
     /// The name.
     pub key: Vec<u8>,
     /// Lease epoch under which it was written.
@@ -59,7 +58,11 @@ pub trait ChunkStore: WriteBackend {
     ) -> Result<Vec<Bytes>, BackendError>;
 
     /// The records of a space whose key starts with `prefix`, in key order.
-    async fn list_named(&self, space: Space, prefix: &[u8]) -> Result<Vec<Named>, BackendError>;
+    async fn list_named(
+        &self,
+        space: Space,
+        prefix: &[u8],
+    ) -> Result<Vec<NamedRecord>, BackendError>;
 }
 
 #[async_trait]
@@ -90,11 +93,15 @@ impl ChunkStore for client::JobStore {
         Ok(Self::put_named(self, space, key, fence, record).await?)
     }
 
-    async fn list_named(&self, space: Space, prefix: &[u8]) -> Result<Vec<Named>, BackendError> {
+    async fn list_named(
+        &self,
+        space: Space,
+        prefix: &[u8],
+    ) -> Result<Vec<NamedRecord>, BackendError> {
         let found = Self::list_named(self, space, prefix).await?;
         Ok(found
             .into_iter()
-            .map(|n| Named { key: n.key, fence: n.fence, record: n.record })
+            .map(|n| NamedRecord { key: n.key, fence: n.fence, record: n.record })
             .collect())
     }
 }

@@ -94,7 +94,7 @@ uuid_id!(
     CheckpointId, "checkpoint GUID");
 uuid_id!(
     /// A recorded promise to remove a checkpoint from a host.
-    DutyId, "duty id");
+    CleanupTaskId, "cleanup task id");
 uuid_id!(
     /// VirtualDiskId (SCSI page 83) of a disk: the same for all files of a chain.
     DiskId, "disk id");

@@ -18,7 +18,7 @@ pub(super) enum Command {
 #[derive(Debug, Args)]
 pub(super) struct Run {
     #[command(flatten)]
-    what: What,
+    what: BackupSubject,
     /// What to read
     #[arg(long, value_enum, default_value = "incremental")]
     kind: Kind,
@@ -37,7 +37,7 @@ pub(super) struct Run {
 
 #[derive(Debug, Args)]
 #[group(required = true, multiple = false)]
-struct What {
+struct BackupSubject {
     /// A VM by name or id
     #[arg(long)]
     vm: Option<String>,
@@ -91,6 +91,6 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
     for skipped in &reply.skipped {
         eprintln!("{} is skipped: {}", output::plain(&skipped.name), skipped.reason);
     }
-    let began = job::Began { jobs: reply.jobs, skipped: reply.skipped };
+    let began = job::StartedJobs { jobs: reply.jobs, skipped: reply.skipped };
     if wait { job::wait(&operator, began, timeout, json).await } else { job::started(&began, json) }
 }

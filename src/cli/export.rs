@@ -11,7 +11,7 @@ use outrider_terminal::{CommandResult, output};
 use serde::Serialize;
 
 use super::connect::Connection;
-use super::without_coordinators::Offline;
+use super::without_coordinators::OfflineAccess;
 use crate::cli::export::local::{ExportScope, export_disks, export_from};
 
 #[derive(Debug, ClapArgs)]
@@ -35,7 +35,7 @@ pub(super) struct Args {
     #[arg(long, value_enum, value_name = "FORMAT", conflicts_with = "with_checkpoints")]
     format: Option<Format>,
     #[command(flatten)]
-    offline: Offline,
+    offline: OfflineAccess,
     #[command(flatten)]
     connection: Connection,
 }

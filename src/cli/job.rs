@@ -10,15 +10,14 @@ use std::time::Duration;
 use clap::Subcommand;
 use outrider_api::jobs::{Job, JobAnswer, JobList, PrunedJobs};
 use outrider_api::text;
+use outrider_client::has_ended;
 use outrider_proto::rpc;
+use outrider_terminal::output::{self, bytes};
+use outrider_terminal::{CommandError, CommandResult};
 use serde::Serialize;
 pub(super) use wait::{Watched, follow, wait, watch};
 
 use super::connect::Connection;
-use outrider_client::has_ended;
-use outrider_terminal::CommandError;
-use outrider_terminal::CommandResult;
-use outrider_terminal::output::{self, bytes};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Command {
@@ -147,14 +146,14 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
 
 /// The jobs that a request for a backup or restore has created.
 #[derive(Debug, Default)]
-pub(super) struct Began {
+pub(super) struct StartedJobs {
     pub(super) jobs: Vec<rpc::Job>,
     /// VMs that were skipped.
     pub(super) skipped: Vec<rpc::SkippedVm>,
 }
 
 /// Prints the created jobs.
-pub(super) fn started(began: &Began, json: bool) -> CommandResult {
+pub(super) fn started(began: &StartedJobs, json: bool) -> CommandResult {
     if json {
         output::result(true, &JobList::with_skipped(&began.jobs, &began.skipped));
         return Ok(ExitCode::SUCCESS);

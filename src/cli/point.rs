@@ -21,7 +21,7 @@ use outrider_terminal::{CommandError, CommandResult};
 use serde::Serialize;
 
 use super::connect::Connection;
-use super::without_coordinators::Offline;
+use super::without_coordinators::OfflineAccess;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Command {
@@ -34,7 +34,7 @@ pub(super) enum Command {
         #[arg(long)]
         deleted: bool,
         #[command(flatten)]
-        offline: Offline,
+        offline: OfflineAccess,
         #[command(flatten)]
         connection: Connection,
     },
@@ -56,7 +56,7 @@ pub(super) enum Command {
     #[command(hide = true)]
     IscsiDaemon(iscsi::Args),
     #[command(flatten)]
-    Keeping(keeping::Keeping),
+    Keeping(keeping::RetentionCommand),
 }
 
 #[derive(Serialize)]

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use clap::Args;
 use outrider_coordinator::Config;
-use outrider_coordinator::recovery::{self, Found, RebuildError, Search};
+use outrider_coordinator::recovery::{self, DiscoveredFabric, RebuildError, Search};
 use outrider_process::identity::Identity;
 use outrider_process::secret::kit::RecoveryKit;
 use outrider_proto::role::Role;
@@ -86,7 +86,7 @@ pub(super) async fn search(
     kit: &RecoveryKit,
     storage: &[String],
     identity: &Identity,
-) -> Result<Found, CommandError> {
+) -> Result<DiscoveredFabric, CommandError> {
     let at = if storage.is_empty() { &kit.storage } else { storage };
     eprintln!("reading the storage nodes at {}", at.join(", "));
     Ok(Search { kit, storage, identity }.run().await?)

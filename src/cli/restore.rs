@@ -19,8 +19,8 @@ use outrider_terminal::{CommandError, CommandResult, output};
 
 use super::connect::Connection;
 use super::job;
-use super::which::Which;
-use super::without_coordinators::Offline;
+use super::which::PointArgs;
+use super::without_coordinators::OfflineAccess;
 use crate::cli::export::local::{ExportScope, export_from};
 use crate::report::announce;
 
@@ -28,7 +28,7 @@ use crate::report::announce;
 #[derive(Debug, ClapArgs)]
 pub(super) struct Args {
     #[command(flatten)]
-    which: Which,
+    which: PointArgs,
     /// The VMs that a file names (CSV or TOML), with the host, folder, name, switch and order of each
     #[arg(long, value_name = "FILE", group = "which")]
     map: Option<PathBuf>,
@@ -106,7 +106,7 @@ pub(super) struct Args {
     #[arg(long)]
     wait: bool,
     #[command(flatten)]
-    offline: Offline,
+    offline: OfflineAccess,
     /// With --offline: write the disks into this folder as VHDX files; no VM is made
     #[arg(long, value_name = "DIR", requires = "offline")]
     to_dir: Option<PathBuf>,
@@ -261,7 +261,8 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
         return Ok(ExitCode::SUCCESS);
     }
     let request = choose_point(&operator, request).await?;
-    let began = job::Began { jobs: vec![operator.restore(request).await?], skipped: Vec::new() };
+    let began =
+        job::StartedJobs { jobs: vec![operator.restore(request).await?], skipped: Vec::new() };
     if wait { job::wait(&operator, began, None, json).await } else { job::started(&began, json) }
 }
 

@@ -16,14 +16,14 @@ const LOCK: &str = "lock";
 
 /// The place of an incomplete file. Dropping it removes the file.
 #[derive(Debug)]
-pub(super) struct Unfinished {
+pub(super) struct PartialFile {
     // Declared first, so that it is closed before its folder is removed.
     _lock: File,
     folder: TempDir,
     target: PathBuf,
 }
 
-impl Unfinished {
+impl PartialFile {
     /// Also removes what killed runs have left in the target's folder.
     pub(super) fn beside(target: &Path) -> io::Result<Self> {
         let parent = target.parent().filter(|parent| !parent.as_os_str().is_empty());
@@ -58,7 +58,7 @@ impl Unfinished {
     }
 }
 
-/// Fails if the folder is in use. Never removes more than the two files of an [`Unfinished`].
+/// Fails if the folder is in use. Never removes more than the two files of an [`PartialFile`].
 fn remove_abandoned(folder: &Path) -> io::Result<()> {
     // A run takes its lock before it creates the data; without data it may be just starting.
     folder.join(DATA).symlink_metadata()?;
@@ -81,8 +81,8 @@ mod tests {
         names
     }
 
-    fn written(target: &Path, text: &str) -> Unfinished {
-        let file = Unfinished::beside(target).expect("begun");
+    fn written(target: &Path, text: &str) -> PartialFile {
+        let file = PartialFile::beside(target).expect("begun");
         fs::write(file.path(), text).expect("written");
         file
     }

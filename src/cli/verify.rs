@@ -15,7 +15,7 @@ use outrider_terminal::{CommandError, CommandResult, output};
 use serde::Serialize;
 
 use super::connect::Connection;
-use super::which::Which;
+use super::which::PointArgs;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Command {
@@ -38,7 +38,7 @@ pub(super) enum Command {
 #[derive(Debug, Args)]
 pub(super) struct Points {
     #[command(flatten)]
-    which: Which,
+    which: PointArgs,
     /// The latest points of all VMs that have one
     #[arg(long, group = "which")]
     all: bool,
@@ -47,7 +47,7 @@ pub(super) struct Points {
 }
 
 impl Points {
-    async fn open(mut self) -> Result<(Operator, Which), CommandError> {
+    async fn open(mut self) -> Result<(Operator, PointArgs), CommandError> {
         let operator = self.connection.open()?;
         if self.all {
             let mut vms = BTreeSet::new();

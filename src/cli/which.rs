@@ -8,7 +8,7 @@ use outrider_terminal::CommandError;
 // A command adds further ways to choose with `group = "which"`.
 #[derive(Debug, Args)]
 #[group(id = "which", required = true, multiple = false)]
-pub(super) struct Which {
+pub(super) struct PointArgs {
     /// A recovery point; may be given several times
     #[arg(long)]
     pub(super) point: Vec<String>,
@@ -20,7 +20,7 @@ pub(super) struct Which {
     pub(super) group: Option<String>,
 }
 
-impl Which {
+impl PointArgs {
     pub(super) fn is_several(&self) -> bool {
         self.point.len() + self.vm.len() > 1 || self.group.is_some()
     }

@@ -4,7 +4,7 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use outrider_coordinator::recovery::Found;
+use outrider_coordinator::recovery::DiscoveredFabric;
 use outrider_folder::OpenMode;
 use outrider_process::secret::kit::RecoveryKit;
 use outrider_proto::role::Role;
@@ -23,7 +23,7 @@ const NAME: &str = "offline";
 /// Options of a command that can do without coordinators.
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Without coordinators")]
-pub(super) struct Offline {
+pub(super) struct OfflineAccess {
     /// Work without coordinators: read the storage nodes with the recovery kit
     #[arg(long, requires = "kit")]
     pub(super) offline: bool,
@@ -42,12 +42,12 @@ pub(super) struct Offline {
 #[expect(clippy::large_enum_variant, reason = "a command has one")]
 pub(super) enum Fabric {
     /// On the storage nodes, which also hold a copy of the fabric's state.
-    Nodes { found: Box<Found>, guest: Guest },
+    Nodes { found: Box<DiscoveredFabric>, guest: Guest },
     /// In a folder.
     Folder { folder: IndexedFolder, kit: RecoveryKit },
 }
 
-impl Offline {
+impl OfflineAccess {
     /// Reads the fabric from its storage nodes, or from a folder. Returns `None` without `--offline`.
     pub(super) async fn open(&self) -> Result<Option<Fabric>, CommandError> {
         let Some(kit) = self.kit.as_ref().filter(|_| self.offline) else { return Ok(None) };

@@ -108,6 +108,6 @@ fn unconfirmed_alarm(state: &State) -> Option<Alarm> {
 fn objections<'a>(cx: &Context<'a>) -> impl Iterator<Item = (&'a String, &'a Objection)> {
     let storage = &cx.state.storage;
     cx.backups.objections().iter().filter(|(node, _)| {
-        storage.nodes.contains_key(*node) || !storage.wishes.removed.contains_key(*node)
+        storage.nodes.contains_key(*node) || !storage.desired.removed.contains_key(*node)
     })
 }

@@ -38,7 +38,7 @@ pub enum FollowEvent {
     Host { realm: String, host: String, up: bool },
     /// This leader has had no message from the host's agent for longer than any lease lives, or has one
     /// again.
-    Silent { host: String, silent: bool },
+    Unreachable { host: String, silent: bool },
     /// The host was removed from the fabric.
     Forgotten { host: String },
     /// A host's answer to a search for VMs that no host reports.

@@ -28,9 +28,9 @@ use crate::events::{FollowEvent, SearchResult, VmInstance};
 pub struct PlacementTracker {
     vms: BTreeMap<VmKey, VmReports>,
     /// Hosts whose full inventory this leader has. Only for them does a missing VM mean anything.
-    heard: BTreeSet<String>,
+    inventoried: BTreeSet<String>,
     /// Hosts that are unreachable for so long that none of them holds a lease.
-    silent: BTreeSet<String>,
+    unreachable: BTreeSet<String>,
     /// Realms with a cluster database, which reports dead hosts.
     clusters: BTreeSet<String>,
     /// Answers of hosts to searches for VMs that no host reports.
@@ -84,13 +84,13 @@ impl PlacementTracker {
 
     /// Records an event and returns the changes that follow from it.
     pub fn apply(&mut self, event: FollowEvent, state: &State) -> Vec<Change> {
-        let events = self.clones.filter(event, state, &self.silent);
+        let events = self.clones.filter(event, state, &self.unreachable);
         events.into_iter().flat_map(|event| self.apply_filtered(event, state)).collect()
     }
 
     /// Whether [`FollowEvent::Review`] would change anything.
     pub fn needs_review(&self, state: &State) -> bool {
-        self.clones.needs_review(state, &self.silent)
+        self.clones.needs_review(state, &self.unreachable)
     }
 
     /// Calls `send` with each host that runs a clone and does not know the original's images yet.
@@ -112,8 +112,8 @@ impl PlacementTracker {
             FollowEvent::Inventory { host, .. } | FollowEvent::Seen { host, .. }
                 if !state.hosts.contains_key(&host) => {}
             FollowEvent::Forgotten { host } => {
-                self.heard.remove(&host);
-                self.silent.remove(&host);
+                self.inventoried.remove(&host);
+                self.unreachable.remove(&host);
                 self.absence.forget(&host);
                 for reports in self.vms.values_mut() {
                     reports.by.remove(&host);
@@ -121,7 +121,7 @@ impl PlacementTracker {
             }
             FollowEvent::Searched(answer) => self.searched(&answer, state, &mut changes),
             FollowEvent::Inventory { host, realm, vms, up, down } => {
-                self.silent.remove(&host);
+                self.unreachable.remove(&host);
                 if !up.is_empty() || !down.is_empty() {
                     self.clusters.insert(realm.clone());
                 }
@@ -141,8 +141,12 @@ impl PlacementTracker {
                 self.clusters.insert(realm.clone());
                 self.host(&realm, &host, up, state, &mut changes);
             }
-            FollowEvent::Silent { host, silent: false } => drop(self.silent.remove(&host)),
-            FollowEvent::Silent { host, silent: true } => self.silent(host, state, &mut changes),
+            FollowEvent::Unreachable { host, silent: false } => {
+                drop(self.unreachable.remove(&host))
+            }
+            FollowEvent::Unreachable { host, silent: true } => {
+                self.silent(host, state, &mut changes)
+            }
         }
         changes
     }
@@ -179,7 +183,7 @@ impl PlacementTracker {
         state: &State,
         changes: &mut Vec<Change>,
     ) {
-        self.heard.insert(host.to_owned());
+        self.inventoried.insert(host.to_owned());
         let named: BTreeSet<VmKey> = vms.iter().map(|i| i.facts.vm.clone()).collect();
         for instance in vms {
             self.seen(host, instance, true, state, changes);
@@ -396,7 +400,7 @@ impl PlacementTracker {
         if known.up {
             changes.push(Change::HostDown { host: host.to_owned() });
         }
-        self.heard.remove(host);
+        self.inventoried.remove(host);
         let had: Vec<VmKey> = self
             .vms
             .iter()
@@ -430,7 +434,7 @@ impl PlacementTracker {
     fn silent(&mut self, host: String, state: &State, changes: &mut Vec<Change>) {
         let placed = state.vms.iter().filter(|(_, vm)| vm.host.as_deref() == Some(host.as_str()));
         let placed: Vec<VmKey> = placed.map(|(key, _)| key.clone()).collect();
-        self.silent.insert(host);
+        self.unreachable.insert(host);
         for key in placed {
             self.decide(&key, state, changes);
         }

@@ -1,6 +1,6 @@
 //! Identifiers of sessions, and the source of new identifiers.
 
-use outrider_proto::ids::{DutyId, GroupId, JobId, PointId, VmKey};
+use outrider_proto::ids::{CleanupTaskId, GroupId, JobId, PointId, VmKey};
 use outrider_state::facts::BackupKind;
 use outrider_state::jobs::{NewJob, Work};
 
@@ -17,7 +17,7 @@ pub struct SessionId {
 pub trait IdSource {
     fn job(&self) -> JobId;
     fn point(&self) -> PointId;
-    fn cleanup_task(&self) -> DutyId;
+    fn cleanup_task(&self) -> CleanupTaskId;
     /// Starts the trace of a job, and returns its W3C `traceparent`. Empty without tracing.
     fn start_trace(&self, job: JobId, vm: &VmKey, work: &Work) -> String;
 }

@@ -72,7 +72,7 @@ impl DiskChain {
 /// What the state records about a VM that may explain what its host reports.
 #[derive(Debug, Clone, Default)]
 pub struct RecordedArtifacts {
-    pub duties: Vec<RecordedCleanup>,
+    pub cleanup_tasks: Vec<RecordedCleanup>,
     /// Id of the bound reference point.
     pub bound: Option<String>,
 }
@@ -100,13 +100,13 @@ impl RecordedArtifacts {
             converting: duty.converting.is_some() && duty.reference_point.is_empty(),
         };
         Self {
-            duties: state.open_cleanup_tasks(vm).map(duty).collect(),
+            cleanup_tasks: state.open_cleanup_tasks(vm).map(duty).collect(),
             bound: state.bases.get(vm).map(|base| base.binding.reference_point.clone()),
         }
     }
 
     fn explains_checkpoint(&self, c: &Checkpoint) -> bool {
-        self.duties.iter().any(|d| {
+        self.cleanup_tasks.iter().any(|d| {
             (!d.checkpoint.is_empty() && same(&d.checkpoint, &c.id))
                 || (!d.checkpoint_name.is_empty() && d.checkpoint_name == c.name)
         })
@@ -115,7 +115,7 @@ impl RecordedArtifacts {
     fn explains_point(&self, p: &ReferencePoint) -> bool {
         self.bound.as_deref().is_some_and(|bound| same(bound, &p.id))
             || self
-                .duties
+                .cleanup_tasks
                 .iter()
                 .any(|d| !d.reference_point.is_empty() && same(&d.reference_point, &p.id))
     }
@@ -124,7 +124,7 @@ impl RecordedArtifacts {
 /// The likely owner of an orphan.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum OrphanOwner {
-    Ours,
+    Outrider,
     AnotherProduct,
     User,
     Replica,
@@ -134,7 +134,7 @@ pub enum OrphanOwner {
 impl OrphanOwner {
     pub fn as_str(self) -> &'static str {
         match self {
-            Self::Ours => "ours",
+            Self::Outrider => "ours",
             Self::AnotherProduct => "another product",
             Self::User => "user",
             Self::Replica => "replica",
@@ -204,12 +204,12 @@ pub fn orphans(found: &VmSurvey, known: &RecordedArtifacts) -> (Vec<Orphan>, u32
                 "nothing: Hyper-V Replica removes it by its own rules",
             ),
             CheckpointKind::Recovery if checkpoint.ours => (
-                OrphanOwner::Ours,
+                OrphanOwner::Outrider,
                 "it has one of Outrider's names, and no open duty refers to it".to_owned(),
                 "run a backup of the VM (`outrider backup run --vm`): it removes what earlier ones left before it begins",
             ),
             CheckpointKind::Recovery
-                if nameless.len() == 1 && known.duties.iter().any(|d| d.unnamed) =>
+                if nameless.len() == 1 && known.cleanup_tasks.iter().any(|d| d.unnamed) =>
             {
                 // A checkpoint of Outrider that was created but not named yet.
                 explained += 1;
@@ -240,7 +240,7 @@ pub fn orphans(found: &VmSurvey, known: &RecordedArtifacts) -> (Vec<Orphan>, u32
         }
         let (owner, why, next) = match point.ours {
             Some(true) => (
-                OrphanOwner::Ours,
+                OrphanOwner::Outrider,
                 "made by this fabric, and neither bound nor named by a duty",
                 "run a backup of the VM (`outrider backup run --vm`): it removes those that are not bound",
             ),
@@ -249,7 +249,7 @@ pub fn orphans(found: &VmSurvey, known: &RecordedArtifacts) -> (Vec<Orphan>, u32
                 "another program's",
                 "leave it to the program that made it; changed blocks are recorded for it as long as it exists",
             ),
-            None if known.duties.iter().any(|d| d.converting) => (
+            None if known.cleanup_tasks.iter().any(|d| d.converting) => (
                 OrphanOwner::Unknown,
                 "a conversion by Outrider was not reported; this may be its result",
                 "nothing: the next job of the VM finds out. If it stays, its duty says `outrider vm list --json`",

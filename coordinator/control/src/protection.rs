@@ -16,7 +16,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 pub use condition::{Condition, Severity};
-use judge::Judge;
+use judge::ProtectionEvaluator;
 use outrider_proto::ids::{GroupId, VmKey};
 use outrider_state::State;
 
@@ -121,7 +121,7 @@ impl ProtectionOverview {
 
     /// Determines the protection of all VMs. `outage`: see [`flaws::storage_outage`].
     pub fn new(state: &State, outage: &[String], now_ms: u64) -> Self {
-        let judge = Judge::new(state, outage, now_ms);
+        let judge = ProtectionEvaluator::new(state, outage, now_ms);
         let vms = state.vms.iter().map(|(key, vm)| (key.clone(), judge.protection(key, vm)));
         let vms: BTreeMap<_, _> = vms.collect();
         let mut by_name: Vec<_> = state.vms.values().zip(&vms).collect();

@@ -36,13 +36,13 @@ pub struct LeaderFacts {
     pub attached: BTreeMap<String, u64>,
     /// VMs on hosts that are being drained with Outrider orphans that no recorded cleanup task
     /// explains, and when they were seen.
-    pub litter: BTreeMap<VmKey, u64>,
+    pub orphans: BTreeMap<VmKey, u64>,
     /// Number of storage nodes of the layout that are connected.
     pub storage_nodes: usize,
     /// Offline storage nodes without which nothing can be restored.
     pub storage_outage: Vec<String>,
     /// Restores whose VMs run from their recovery points, and since when; Unix milliseconds.
-    pub lent: BTreeMap<JobId, u64>,
+    pub instant_recoveries: BTreeMap<JobId, u64>,
 }
 
 /// An action that is due.
@@ -88,7 +88,7 @@ pub enum WaitReason {
     #[error(
         "the agent on {0} is not connected: start it, and check the network between it and the coordinators"
     )]
-    HostSilent(String),
+    HostUnreachable(String),
     #[error("the cluster calls host {0} down")]
     HostDown(String),
     #[error("host {0} has reached its job limit: the job starts when another one there has ended")]
@@ -108,7 +108,7 @@ pub enum WaitReason {
     )]
     StorageBusy,
     #[error("waits for {0}; `outrider backup run` starts it now")]
-    Hours(ClosedWindow),
+    BackupWindow(ClosedWindow),
     #[error("a test restore runs on host {0}: the next one starts when it has ended")]
     TestRuns(String),
     #[error("VM {0} is restored first")]
@@ -232,7 +232,7 @@ fn due_cleanups(
 ) -> Vec<ScheduleDecision> {
     let owed = state.cleanup_tasks.values().filter(|duty| duty.is_open()).map(|duty| &duty.vm);
     let owed = owed.map(|vm| (vm, "an earlier job left something on the host"));
-    let shown = live.litter.iter().filter(|(vm, at)| !state.worked_on_since(vm, **at));
+    let shown = live.orphans.iter().filter(|(vm, at)| !state.worked_on_since(vm, **at));
     let shown = shown
         .map(|(vm, _)| (vm, "Outrider's checkpoints are on a host that is leaving the fabric"));
     // One VM may have both; it gets one job.
@@ -283,7 +283,7 @@ fn ready(
         return Err(waits);
     }
     if let Some(closed) = gates.holds(job, now_ms) {
-        return Err(WaitReason::Hours(closed));
+        return Err(WaitReason::BackupWindow(closed));
     }
     let vm = state.vms.get(&job.vm);
     let host = match &job.work {
@@ -309,7 +309,7 @@ fn ready(
         return Err(WaitReason::HostDown(host));
     }
     let Some(boot_id) = live.attached.get(&host).copied() else {
-        return Err(WaitReason::HostSilent(host));
+        return Err(WaitReason::HostUnreachable(host));
     };
     load.admits(job, &host, live, limits)?;
     Ok((host, boot_id, vm.map_or(PlacementEpoch(0), |vm| vm.placement)))

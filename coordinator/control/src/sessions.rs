@@ -203,7 +203,7 @@ impl SessionController {
             }
             let silent = cx.now.since(liveness.last_seen) > cx.settings.lease.duration;
             if silent != liveness.reported_unreachable {
-                let event = FollowEvent::Silent { host: host.clone(), silent };
+                let event = FollowEvent::Unreachable { host: host.clone(), silent };
                 actions.push(Action::TryReport(Box::new(event)));
             }
         }

@@ -33,7 +33,7 @@ impl TestRestoreController {
         }
         self.last_check = Some(cx.now.monotonic);
         let is_enabled = cx.state.members.level >= levels::TEST_RESTORES
-            && cx.state.groups.values().any(|group| group.policy.proof.is_some());
+            && cx.state.groups.values().any(|group| group.policy.test_restore.is_some());
         Vec::from_iter(is_enabled.then_some(Action::JudgeProtection))
     }
 }

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use outrider_proto::ids::{DomainId, DutyId, FabricId, GroupId, JobId, PointId, VmKey};
+use outrider_proto::ids::{CleanupTaskId, DomainId, FabricId, GroupId, JobId, PointId, VmKey};
 use outrider_proto::removal::Removal;
 use outrider_proto::rpc::{self, agent_down, agent_up, storage_down, storage_up};
 use outrider_proto::ticket::Ticket;
@@ -271,8 +271,8 @@ impl IdSource for Fakes {
         PointId::random()
     }
 
-    fn cleanup_task(&self) -> DutyId {
-        DutyId::random()
+    fn cleanup_task(&self) -> CleanupTaskId {
+        CleanupTaskId::random()
     }
 
     fn start_trace(&self, _: JobId, _: &VmKey, _: &Work) -> String {

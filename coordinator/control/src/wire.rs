@@ -1,6 +1,6 @@
 //! Converts between the state and gRPC messages.
 
-use outrider_proto::ids::{DutyId, JobId, LeaseEpoch};
+use outrider_proto::ids::{CleanupTaskId, JobId, LeaseEpoch};
 use outrider_proto::model::{FieldError, parse, parse_optional};
 use outrider_proto::rpc;
 use outrider_state::facts::{BackupKind, Consistency, DiskInfo, RunStats};
@@ -42,7 +42,7 @@ pub fn cleanup_task(duty: &CleanupTask) -> rpc::Duty {
 }
 
 /// A fulfilled cleanup task.
-pub fn done_cleanup_task(id: DutyId, job: JobId) -> rpc::Duty {
+pub fn done_cleanup_task(id: CleanupTaskId, job: JobId) -> rpc::Duty {
     rpc::Duty {
         duty_id: id.to_string(),
         job_id: job.to_string(),
@@ -152,7 +152,7 @@ pub fn to_instance(facts: rpc::VmFacts) -> Result<VmInstance, FieldError> {
                 images,
             },
             held_back: facts.held_back,
-            is_copy: facts.is_copy,
+            is_clone: facts.is_copy,
         },
     })
 }

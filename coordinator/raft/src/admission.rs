@@ -478,7 +478,7 @@ async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::store::Store;
+    use crate::store::RaftStore;
 
     fn known(term: u64, last_log: Option<u64>, remembers: bool) -> MemberKnowledge {
         MemberKnowledge { term, last_log, remembers, settled: true, others: BTreeMap::new() }
@@ -551,7 +551,7 @@ mod tests {
     #[tokio::test]
     async fn what_was_lost_is_not_promised_again_and_a_restart_does_not_change_that() {
         let dir = tempfile::tempdir().expect("a directory");
-        let open = || Store::open(dir.path(), 3).expect("opens").admission;
+        let open = || RaftStore::open(dir.path(), 3).expect("opens").admission;
         let member = open();
         assert_eq!(
             (member.takes(9), member.votes()),
@@ -581,7 +581,7 @@ mod tests {
         assert_eq!(open().participation(), Participation::SetBack);
 
         let new = tempfile::tempdir().expect("a directory");
-        let new = Store::open(new.path(), 3).expect("opens").admission;
+        let new = RaftStore::open(new.path(), 3).expect("opens").admission;
         new.begin(ReturnBounds { term: 0, last_log: None }).await.expect("kept");
         assert_eq!((new.votes(), new.takes(1)), (Ok(()), Ok(())));
         assert!(new.applied(1).await.expect("begun"));

@@ -10,7 +10,7 @@ use tonic::{Request, Status};
 /// A caller from inside this process, in the extensions of a request: a user of the console, which
 /// has already checked the user's role. A request from the network cannot contain it.
 #[derive(Debug, Clone)]
-pub struct Inside {
+pub struct InProcessCaller {
     pub peer: PeerName,
     /// Answer from this member's state, even if no quorum confirms that it is current.
     pub stale: bool,
@@ -21,7 +21,7 @@ pub struct Inside {
 /// # Errors
 /// `DENIED`. The handshake has proven the fabric, because each fabric has its own CA.
 pub fn require<T>(request: &Request<T>, role: Role) -> Result<PeerName, Status> {
-    let peer = match request.extensions().get::<Inside>() {
+    let peer = match request.extensions().get::<InProcessCaller>() {
         Some(inside) => inside.peer.clone(),
         None => peer_of_request(request)?,
     };

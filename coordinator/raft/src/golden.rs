@@ -8,7 +8,7 @@ use crate::log::Record;
 
 #[test]
 fn snapshots_keep_every_field() {
-    check::<crate::replica::Applied>("snapshot");
+    check::<crate::replica::AppliedState>("snapshot");
 }
 
 #[test]

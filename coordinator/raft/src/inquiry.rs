@@ -69,7 +69,7 @@ pub(crate) async fn settle(
 async fn alone(member: &Member, address: Option<&String>) -> Result<(), StartError> {
     match address {
         Some(address) if member.has_clone(address).await => {
-            Err(StartError::Twin { id: member.id(), address: address.clone() })
+            Err(StartError::DuplicateMember { id: member.id(), address: address.clone() })
         }
         _ => Ok(()),
     }

@@ -18,7 +18,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::admission::AdmissionRefusal;
 use crate::member::{Member, StartError};
-use crate::peers::{Facts, Roll};
+use crate::peers::{MemberFacts, MembershipView};
 use crate::{inquiry, peers};
 
 /// Interval between two rounds of questions.
@@ -81,9 +81,9 @@ enum DiscoveryResult {
 fn find(
     id: u64,
     listed: &BTreeMap<u64, String>,
-    answers: &BTreeMap<u64, Option<Facts>>,
+    answers: &BTreeMap<u64, Option<MemberFacts>>,
 ) -> DiscoveryResult {
-    let rolls = answers.values().flatten().map(|facts| &facts.roll);
+    let rolls = answers.values().flatten().map(|facts| &facts.membership);
     let latest = rolls.filter(|roll| !roll.members.is_empty()).max_by_key(|roll| roll.at);
     let Some(roll) = latest else {
         let others = listed.keys().filter(|other| **other != id);
@@ -139,7 +139,7 @@ impl Member {
         listed: &BTreeMap<u64, String>,
         stop: &CancellationToken,
     ) -> Result<BTreeMap<u64, String>, StartError> {
-        let own = self.roll();
+        let own = self.membership();
         if !own.members.is_empty() {
             return Ok(own.members);
         }
@@ -160,7 +160,7 @@ impl Member {
             let asked = others.map(async |(id, address)| {
                 Some((*id, peers::ask(self.network(), address).await.ok()?))
             });
-            let answers: BTreeMap<u64, Option<Facts>> = tokio::select! {
+            let answers: BTreeMap<u64, Option<MemberFacts>> = tokio::select! {
                 () = stop.cancelled() => return Ok(known),
                 answers = futures::future::join_all(asked) => answers.into_iter().flatten().collect(),
             };
@@ -192,7 +192,7 @@ impl Member {
                 DiscoveryResult::NotYet => {}
             }
             for facts in answers.into_values().flatten() {
-                known.extend(facts.roll.members);
+                known.extend(facts.membership.members);
             }
             tokio::select! {
                 () = stop.cancelled() => return Ok(known),
@@ -218,8 +218,8 @@ impl Member {
     }
 
     /// Checks whether another member knows of a membership change that removed this one.
-    pub(super) fn await_membership(&self, latest: &Roll) {
-        let own = self.roll();
+    pub(super) fn await_membership(&self, latest: &MembershipView) {
+        let own = self.membership();
         if own.members.is_empty() || latest.members.is_empty() {
             return;
         }
@@ -266,12 +266,12 @@ mod tests {
         ids.iter().map(|id| (*id, format!("a:{id}"))).collect()
     }
 
-    fn says(voters: &[u64], listens: &[u64], index: u64) -> Option<Facts> {
+    fn says(voters: &[u64], listens: &[u64], index: u64) -> Option<MemberFacts> {
         let leader = openraft::CommittedLeaderId::new(1, 1);
         let members: Vec<u64> = voters.iter().chain(listens).copied().collect();
         let at = (!members.is_empty()).then(|| openraft::LogId::new(leader, index));
-        let roll = Roll { at, voters: voters.to_vec(), members: listed(&members) };
-        Some(Facts { roll, ..Facts::default() })
+        let roll = MembershipView { at, voters: voters.to_vec(), members: listed(&members) };
+        Some(MemberFacts { membership: roll, ..MemberFacts::default() })
     }
 
     #[test]

@@ -38,14 +38,14 @@ mod golden;
 mod tests;
 
 pub use joining::settle;
-pub use log::replay::Damage;
-pub use member::{Member, ProposeError, RaftTimes, Setup, StartError};
+pub use log::replay::LogCorruption;
+pub use member::{Member, MemberSetup, ProposeError, RaftTimes, StartError};
 pub use membership::MembershipError;
 use outrider_state::{Command, Outcome};
 pub use peers::PeerView;
-pub use replica::{Applied, Replica, assert_not_reading};
+pub use replica::{AppliedState, Replica, assert_not_reading};
 pub use service::RaftService;
-pub use store::{RaftStoreError, Store};
+pub use store::{RaftStore, RaftStoreError};
 
 openraft::declare_raft_types!(
     /// The type parameters of openraft.

@@ -20,8 +20,8 @@ use crate::network::RaftNetworkPool;
 use crate::peers::Peers;
 use crate::replica::Replica;
 use crate::snapshots::Snapshots;
-use crate::space::Space;
-use crate::store::Store;
+use crate::space::DiskReserve;
+use crate::store::RaftStore;
 use crate::upgrade::UpgradePending;
 use crate::{Raft, upgrade};
 
@@ -49,7 +49,7 @@ pub struct RaftTimes {
 }
 
 /// What a member needs to start besides its database.
-pub struct Setup {
+pub struct MemberSetup {
     pub id: u64,
     pub identity: Arc<Identity>,
     pub times: RaftTimes,
@@ -57,7 +57,7 @@ pub struct Setup {
     /// The coordinators in the configuration file: addresses by number.
     pub listed: BTreeMap<u64, String>,
     /// The file system with the member's database.
-    pub space: Space,
+    pub space: DiskReserve,
 }
 
 /// A member of the Raft group.
@@ -74,7 +74,7 @@ pub struct Member {
     snapshots: Snapshots,
     peers: Peers,
     listed: Arc<BTreeMap<u64, String>>,
-    space: Space,
+    space: DiskReserve,
     shown: Arc<SharedStatus>,
     /// Held while the membership or the leader changes.
     changing: Arc<Mutex<()>>,
@@ -167,7 +167,7 @@ pub enum StartError {
         "another process runs as coordinator {id}, at {address}, where the other coordinators reach it: stop this one, which is a copy \
          of it or has its `id`. A new coordinator needs an identity and an `id` of its own (`outrider fabric issue`) and an empty data_dir"
     )]
-    Twin {
+    DuplicateMember {
         /// This member's number.
         id: u64,
         /// The address of the other process.
@@ -185,8 +185,8 @@ impl Member {
     ///
     /// # Errors
     /// [`StartError`].
-    pub async fn start(store: Store, setup: Setup) -> Result<Self, StartError> {
-        let Setup { id, identity, times, clock, listed, space } = setup;
+    pub async fn start(store: RaftStore, setup: MemberSetup) -> Result<Self, StartError> {
+        let MemberSetup { id, identity, times, clock, listed, space } = setup;
         let millis = |d: Duration| u64::try_from(d.as_millis()).unwrap_or(u64::MAX);
         let config = Config {
             cluster_name: "outrider".to_owned(),
@@ -279,7 +279,7 @@ impl Member {
     }
 
     /// The file system with the member's data.
-    pub fn space(&self) -> &Space {
+    pub fn space(&self) -> &DiskReserve {
         &self.space
     }
 
@@ -355,7 +355,7 @@ impl Member {
     }
 
     /// The term in which this member believes that it leads. That is enough to try something, but
-    /// never to promise it: see [`Self::prove`].
+    /// never to promise it: see [`Self::confirm_leadership`].
     pub fn leads(&self) -> Option<u64> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow();
@@ -415,7 +415,7 @@ impl Member {
     ///
     /// # Errors
     /// [`ProposeError`].
-    pub async fn prove(&self) -> Result<u64, ProposeError> {
+    pub async fn confirm_leadership(&self) -> Result<u64, ProposeError> {
         self.may_lead()?;
         let asked = self.clock.monotonic();
         // Deliberately held during the round, so that waiting callers share its result.

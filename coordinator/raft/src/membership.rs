@@ -16,7 +16,7 @@ use tokio::sync::MutexGuard;
 use crate::member::{Member, ProposeError};
 use crate::network::VERSION;
 use crate::peers;
-use crate::peers::{Facts, Roll};
+use crate::peers::{MemberFacts, MembershipView};
 
 /// How long one call waits for a new member to catch up, or for a target to lead.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -90,7 +90,7 @@ pub enum MembershipError {
 
 /// Checks that the id and the address of a new member are free. Pure.
 fn check_new(
-    roll: &Roll,
+    roll: &MembershipView,
     used: &BTreeSet<u64>,
     id: u64,
     address: &str,
@@ -115,7 +115,11 @@ fn check_new(
 
 /// Checks that the remaining members still have a quorum without this one. `reachable` lists
 /// those that answer now. Pure.
-fn check_removal(roll: &Roll, reachable: &BTreeSet<u64>, id: u64) -> Result<(), MembershipError> {
+fn check_removal(
+    roll: &MembershipView,
+    reachable: &BTreeSet<u64>,
+    id: u64,
+) -> Result<(), MembershipError> {
     let left: Vec<u64> = roll.voters.iter().copied().filter(|voter| *voter != id).collect();
     if left.is_empty() {
         return Err(MembershipError::Last { id });
@@ -129,8 +133,8 @@ fn check_removal(roll: &Roll, reachable: &BTreeSet<u64>, id: u64) -> Result<(), 
 
 impl Member {
     /// The membership, as far as this member knows.
-    pub fn roll(&self) -> Roll {
-        Roll::of(&self.raft().metrics().borrow())
+    pub fn membership(&self) -> MembershipView {
+        MembershipView::of(&self.raft().metrics().borrow())
     }
 
     /// Adds a running coordinator that waits to join. Returns what is still missing before it
@@ -139,10 +143,10 @@ impl Member {
     /// # Errors
     /// [`MembershipError`].
     pub async fn add(&self, id: u64, address: &str) -> Result<Vec<String>, MembershipError> {
-        self.prove().await?;
+        self.confirm_leadership().await?;
         let _changing = self.begin_change().await?;
         self.end_change().await?;
-        let roll = self.roll();
+        let roll = self.membership();
         let (level, used) =
             self.replica().read(|state| (state.members.level, state.members.known.clone()));
         check_new(&roll, &used, id, address)?;
@@ -158,7 +162,7 @@ impl Member {
                 .await?;
             tracing::info!(id, address, "a coordinator was added; it votes once it has the state");
         }
-        self.know(&self.roll()).await?;
+        self.know(&self.membership()).await?;
         let deadline = tokio::time::Instant::now() + CHANGE_TIMEOUT;
         loop {
             if let Some(waits) = self.lacks(id, address).await {
@@ -174,7 +178,12 @@ impl Member {
         }
     }
 
-    async fn ask_new(&self, id: u64, address: &str, level: u32) -> Result<Facts, MembershipError> {
+    async fn ask_new(
+        &self,
+        id: u64,
+        address: &str,
+        level: u32,
+    ) -> Result<MemberFacts, MembershipError> {
         let address = address.to_owned();
         let facts = match peers::ask(self.network(), &address).await {
             Ok(Some(facts)) => facts,
@@ -185,7 +194,7 @@ impl Member {
             }
         };
         if facts.id != id {
-            let Facts { name, id: found, .. } = facts;
+            let MemberFacts { name, id: found, .. } = facts;
             return Err(MembershipError::Another { address, name, id, found });
         }
         if facts.level < level {
@@ -222,11 +231,11 @@ impl Member {
     /// [`MembershipError`]. If this member was to be removed and another one leads now,
     /// [`ProposeError::NotLeader`]: retry there.
     pub async fn remove(&self, id: u64) -> Result<(), MembershipError> {
-        self.prove().await?;
+        self.confirm_leadership().await?;
         let roll = {
             let _changing = self.begin_change().await?;
             self.end_change().await?;
-            self.roll()
+            self.membership()
         };
         if !roll.members.contains_key(&id) {
             let known = self.replica().read(|state| state.members.known.contains(&id));
@@ -272,7 +281,7 @@ impl Member {
     /// # Errors
     /// [`MembershipError`].
     pub async fn transfer(&self, to: Option<u64>) -> Result<u64, MembershipError> {
-        let term = self.prove().await?;
+        let term = self.confirm_leadership().await?;
         if to == Some(self.id()) {
             return Ok(self.id());
         }
@@ -287,7 +296,7 @@ impl Member {
         if let (Some(id), None) = (to, fit.iter().find(|view| view.member)) {
             return Err(MembershipError::Unknown { id });
         }
-        let takes_part = |facts: &Facts| facts.takes_part;
+        let takes_part = |facts: &MemberFacts| facts.takes_part;
         let can = |view: &&peers::PeerView| {
             view.votes && view.reachable && view.facts.as_ref().is_some_and(takes_part)
         };
@@ -353,12 +362,12 @@ impl Member {
     }
 
     async fn finish(&self, ready: Vec<u64>) -> Result<(), MembershipError> {
-        self.prove().await?;
+        self.confirm_leadership().await?;
         // If another change is running, it completes the work itself.
         let _changing = self.changing().try_lock().map_err(|_| MembershipError::Busy)?;
         self.end_change().await?;
         for id in ready {
-            let roll = self.roll();
+            let roll = self.membership();
             if roll.members.contains_key(&id) && !roll.voters.contains(&id) {
                 self.change(ChangeMembers::AddVoterIds(BTreeSet::from([id]))).await?;
                 tracing::info!(id, "the new coordinator votes");
@@ -390,7 +399,7 @@ impl Member {
     }
 
     /// Records these ids, so that they are never given to other members.
-    async fn know(&self, roll: &Roll) -> Result<(), MembershipError> {
+    async fn know(&self, roll: &MembershipView) -> Result<(), MembershipError> {
         let known = self.replica().read(|state| state.members.known.clone());
         let new: Vec<u64> = roll.members.keys().copied().filter(|id| !known.contains(id)).collect();
         if !new.is_empty() {
@@ -425,10 +434,10 @@ impl Member {
 mod tests {
     use super::*;
 
-    fn roll(voters: &[u64], others: &[u64]) -> Roll {
+    fn roll(voters: &[u64], others: &[u64]) -> MembershipView {
         let all = voters.iter().chain(others);
         let members = all.map(|id| (*id, format!("a:{id}"))).collect();
-        Roll { at: None, voters: voters.to_vec(), members }
+        MembershipView { at: None, voters: voters.to_vec(), members }
     }
 
     #[test]

@@ -29,7 +29,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// older release omits have their defaults.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Facts {
+pub struct MemberFacts {
     /// The member's number.
     pub id: u64,
     /// The name in its certificate.
@@ -63,10 +63,11 @@ pub struct Facts {
     /// A random number of the process. 0 in releases that do not report it.
     pub process: u64,
     /// The membership, as far as the member knows.
-    pub roll: Roll,
+    #[serde(rename = "roll")]
+    pub membership: MembershipView,
 }
 
-impl Facts {
+impl MemberFacts {
     /// Whether another process reports itself as the same member.
     fn is_clone(&self, other: &Self) -> bool {
         self.id == other.id
@@ -79,7 +80,7 @@ impl Facts {
 /// The membership of the fabric, as recorded in the log.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Roll {
+pub struct MembershipView {
     /// The log entry that set this membership. The latest one is valid.
     pub at: Option<LogId>,
     /// Members that vote. During a change, both the old and the new ones.
@@ -109,7 +110,7 @@ pub struct PeerView {
     pub clock_offset_ms: i64,
     /// The last answer. `None` if the member never answered, or its release does not support the
     /// question.
-    pub facts: Option<Facts>,
+    pub facts: Option<MemberFacts>,
 }
 
 /// The last answers of all members. Clones share them.
@@ -126,10 +127,10 @@ struct PeerObservation {
     reachable: bool,
     round_trip: Duration,
     clock_offset_ms: i64,
-    facts: Option<Facts>,
+    facts: Option<MemberFacts>,
 }
 
-impl Roll {
+impl MembershipView {
     pub(super) fn of(metrics: &RaftMetrics<u64, openraft::BasicNode>) -> Self {
         let stored = &metrics.membership_config;
         Self {
@@ -147,9 +148,10 @@ impl Peers {
     }
 
     /// The latest membership that any other member reported.
-    pub(super) fn latest_membership(&self) -> Roll {
+    pub(super) fn latest_membership(&self) -> MembershipView {
         let seen = self.lock();
-        let rolls = seen.values().filter_map(|seen| seen.facts.as_ref()).map(|facts| &facts.roll);
+        let rolls =
+            seen.values().filter_map(|seen| seen.facts.as_ref()).map(|facts| &facts.membership);
         rolls.max_by_key(|roll| roll.at).cloned().unwrap_or_default()
     }
 
@@ -172,12 +174,12 @@ impl Peers {
 
 impl Member {
     /// What this member reports about itself.
-    pub fn facts(&self) -> Facts {
+    pub fn facts(&self) -> MemberFacts {
         let metrics = self.raft().metrics();
         let metrics = metrics.borrow();
         let identity = self.network().identity();
         let ends = u64::try_from(identity.not_after_unix()).unwrap_or_default();
-        Facts {
+        MemberFacts {
             id: self.id(),
             name: identity.peer().name.clone(),
             role: match metrics.state {
@@ -201,7 +203,7 @@ impl Member {
             free_bytes: self.space().free(),
             takes_part: *self.takes_part().borrow(),
             process: self.process(),
-            roll: Roll::of(&metrics),
+            membership: MembershipView::of(&metrics),
         }
     }
 
@@ -217,7 +219,7 @@ impl Member {
     pub fn views(&self) -> Vec<PeerView> {
         let now = self.clock().monotonic();
         let own = self.facts();
-        let roll = &own.roll;
+        let roll = &own.membership;
         self.to_ask()
             .iter()
             .map(|(id, address)| {
@@ -242,7 +244,7 @@ impl Member {
     /// The members in the log, and the coordinators that only the file lists.
     fn to_ask(&self) -> BTreeMap<u64, String> {
         let mut all = self.listed().clone();
-        all.extend(Roll::of(&self.raft().metrics().borrow()).members);
+        all.extend(MembershipView::of(&self.raft().metrics().borrow()).members);
         all
     }
 
@@ -309,12 +311,12 @@ impl Member {
     }
 }
 
-/// Asks the coordinator at this address for its [`Facts`]. `None` if its release does not support
+/// Asks the coordinator at this address for its [`MemberFacts`]. `None` if its release does not support
 /// the question.
 pub(super) async fn ask(
     network: &RaftNetworkPool,
     address: &str,
-) -> Result<Option<Facts>, tonic::Status> {
+) -> Result<Option<MemberFacts>, tonic::Status> {
     let unusable = |e: tonic::transport::Error| {
         tonic::Status::invalid_argument(format!("{address:?} cannot be an address: {e}"))
     };
@@ -335,13 +337,13 @@ mod tests {
 
     #[test]
     fn a_twin_is_another_process_with_the_same_id() {
-        let own = Facts { id: 2, process: 7, ..Facts::default() };
-        let other = |id, process| Facts { id, process, ..Facts::default() };
+        let own = MemberFacts { id: 2, process: 7, ..MemberFacts::default() };
+        let other = |id, process| MemberFacts { id, process, ..MemberFacts::default() };
         assert!(own.is_clone(&other(2, 8)));
         assert!(!own.is_clone(&other(2, 7)), "itself");
         assert!(!own.is_clone(&other(3, 8)));
         assert!(!own.is_clone(&other(2, 0)), "an older release");
-        let ending = Facts { role: "stopped".into(), ..other(2, 8) };
+        let ending = MemberFacts { role: "stopped".into(), ..other(2, 8) };
         assert!(!own.is_clone(&ending), "the process before this one");
     }
 }

@@ -13,7 +13,7 @@ use crate::{Entry, LogId};
 /// This member's copy of the replicated state. Cheap to clone; reading never waits for I/O.
 #[derive(Clone)]
 pub struct Replica {
-    applied: Arc<RwLock<Applied>>,
+    applied: Arc<RwLock<AppliedState>>,
     changed: watch::Sender<u64>,
 }
 
@@ -47,7 +47,7 @@ pub fn assert_not_reading() {
 
 /// The state with its position in the log. This is the content of a snapshot.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
-pub struct Applied {
+pub struct AppliedState {
     /// The last entry that the state includes.
     pub last: Option<LogId>,
     /// The membership as of that entry.
@@ -62,7 +62,7 @@ pub struct Applied {
 /// Maximum number of recorded leaders. A fabric changes its leader with each maintenance.
 const MAX_LEADERS: usize = 1_000;
 
-impl Applied {
+impl AppliedState {
     /// Applies the next entry.
     pub(super) fn apply(&mut self, entry: Entry) -> Outcome {
         self.last = Some(entry.log_id);
@@ -82,7 +82,7 @@ impl Applied {
     }
 }
 
-impl Applied {
+impl AppliedState {
     /// Whether this state includes the entry `earlier`. Also true if that is unknown.
     pub(super) fn follows(&self, earlier: Option<LogId>) -> bool {
         let Some(earlier) = earlier else { return true };
@@ -92,7 +92,7 @@ impl Applied {
 }
 
 impl Replica {
-    pub(super) fn new(applied: Applied) -> Self {
+    pub(super) fn new(applied: AppliedState) -> Self {
         let changed = watch::Sender::new(applied.last.map_or(0, |id| id.index));
         Self { applied: Arc::new(RwLock::new(applied)), changed }
     }
@@ -108,11 +108,11 @@ impl Replica {
         self.changed.subscribe()
     }
 
-    pub(super) fn with_applied<T>(&self, look: impl FnOnce(&Applied) -> T) -> T {
+    pub(super) fn with_applied<T>(&self, look: impl FnOnce(&AppliedState) -> T) -> T {
         look(&self.applied.read().unwrap_or_else(PoisonError::into_inner))
     }
 
-    pub(super) fn update<T>(&self, change: impl FnOnce(&mut Applied) -> T) -> T {
+    pub(super) fn update<T>(&self, change: impl FnOnce(&mut AppliedState) -> T) -> T {
         let (result, index) = {
             let mut applied = self.applied.write().unwrap_or_else(PoisonError::into_inner);
             (change(&mut applied), applied.last.map_or(0, |id| id.index))

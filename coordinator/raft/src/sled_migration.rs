@@ -11,7 +11,7 @@ use outrider_state::parsing::parse_state;
 use serde::de::DeserializeOwned;
 
 use crate::admission::ReturnBounds;
-use crate::replica::Applied;
+use crate::replica::AppliedState;
 use crate::store::{FORMAT, encode};
 use crate::{Entry, LogId};
 
@@ -52,7 +52,7 @@ pub(super) struct SledDatabase {
 
 /// The contents besides entries.
 pub(super) struct SledContents {
-    pub(super) snapshot: Option<(SnapshotMeta<u64, BasicNode>, Applied)>,
+    pub(super) snapshot: Option<(SnapshotMeta<u64, BasicNode>, AppliedState)>,
     pub(super) vote: Option<Vote<u64>>,
     pub(super) purged: Option<LogId>,
     pub(super) committed: Option<LogId>,

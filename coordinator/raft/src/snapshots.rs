@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
 use crate::admission::StoredParticipation;
-use crate::replica::Applied;
+use crate::replica::AppliedState;
 use crate::{LogId, frame};
 
 const POINTER_FILE: &str = "snapshot";
@@ -93,7 +93,7 @@ impl Snapshots {
     pub(super) fn open(
         disk: &Arc<dyn Disk>,
         dir: &Path,
-    ) -> Result<(Self, Option<Applied>), SnapshotError> {
+    ) -> Result<(Self, Option<AppliedState>), SnapshotError> {
         let path = dir.join(POINTER_FILE);
         let current =
             frame::load::<SnapshotPointer>(&path).map_err(|error| match error.kind() {
@@ -164,7 +164,7 @@ impl Snapshots {
     ///
     /// # Errors
     /// [`SnapshotError`].
-    pub(super) fn write(&self, meta: &Meta, applied: &Applied) -> Result<File, SnapshotError> {
+    pub(super) fn write(&self, meta: &Meta, applied: &AppliedState) -> Result<File, SnapshotError> {
         self.store(meta, |content| {
             Ok(serde_json::to_writer(content, applied).map_err(io::Error::from)?)
         })
@@ -181,15 +181,16 @@ impl Snapshots {
         meta: &Meta,
         mut sent: File,
         applied: Option<LogId>,
-    ) -> Result<Applied, SnapshotError> {
+    ) -> Result<AppliedState, SnapshotError> {
         sent.rewind()?;
         let mut received = None;
         self.store(meta, |content| {
             let mut copy = TeeReader { from: sent, to: content };
-            let state: Applied = parse_state(&mut copy).map_err(|error| match error.is_io() {
-                true => SnapshotError::Io(error.into()),
-                false => SnapshotError::Received(error),
-            })?;
+            let state: AppliedState =
+                parse_state(&mut copy).map_err(|error| match error.is_io() {
+                    true => SnapshotError::Io(error.into()),
+                    false => SnapshotError::Received(error),
+                })?;
             if !state.follows(applied) {
                 StoredParticipation::Contradicted.save(&self.dir)?;
                 return Err(SnapshotError::Contradicts);
@@ -254,7 +255,7 @@ impl Snapshots {
     }
 }
 
-fn read(dir: &Path, current: &SnapshotPointer) -> Result<Applied, SnapshotError> {
+fn read(dir: &Path, current: &SnapshotPointer) -> Result<AppliedState, SnapshotError> {
     let path = path(dir, current.number);
     let damaged = || SnapshotError::Damaged(path.clone());
     let file = match File::open(&path) {

@@ -65,13 +65,13 @@ pub enum SpaceError {
 
 /// The file system of a data folder. Clones share the measured free space.
 #[derive(Debug, Clone)]
-pub struct Space {
+pub struct DiskReserve {
     dir: PathBuf,
     alarm_below: u64,
     free: Arc<AtomicU64>,
 }
 
-impl Space {
+impl DiskReserve {
     /// Creates the reserve file unless it exists.
     ///
     /// # Errors
@@ -169,13 +169,13 @@ mod tests {
         let mut config = SpaceConfig { reserve: ByteSize::mib(3), alarm_below: ByteSize(0) };
         let size =
             || std::fs::metadata(dir.path().join(RESERVE_FILE)).map(|found| found.len()).ok();
-        let space = Space::keep(dir.path(), &config).expect("there is space");
+        let space = DiskReserve::keep(dir.path(), &config).expect("there is space");
         assert_eq!(size(), Some(3 << 20));
         assert!(space.free().is_some() && space.alarm().is_none());
         space.give_up();
         assert_eq!(size(), None);
         config.alarm_below = ByteSize(u64::MAX);
-        let space = Space::keep(dir.path(), &config).expect("there is space again");
+        let space = DiskReserve::keep(dir.path(), &config).expect("there is space again");
         assert_eq!(size(), Some(3 << 20));
         assert!(space.alarm().expect("little is free").1.contains("free some space"));
     }

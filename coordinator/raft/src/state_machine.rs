@@ -9,7 +9,7 @@ use openraft::{
 use outrider_state::Outcome;
 use tokio::fs::File;
 
-use crate::replica::{Applied, Replica};
+use crate::replica::{AppliedState, Replica};
 use crate::snapshots::Snapshots;
 use crate::{Entry, LogId, StorageError, Types};
 
@@ -95,7 +95,7 @@ impl RaftSnapshotBuilder<Types> for StateMachine {
     async fn build_snapshot(&mut self) -> Result<Snapshot<Types>, StorageError> {
         // Encoding a large state takes long, so it works on a clone and does not block the state or
         // this thread.
-        let applied = self.replica.with_applied(Applied::clone);
+        let applied = self.replica.with_applied(AppliedState::clone);
         let snapshot_id = applied.last.map_or_else(
             || "empty".to_owned(),
             |id| format!("{}-{}-{}", id.leader_id.term, id.leader_id.node_id, id.index),

@@ -11,11 +11,11 @@ use outrider_process::io::fs::{self, FsError};
 use serde::Serialize;
 
 use crate::admission::{Admission, StoredParticipation};
-use crate::log::replay::{Damage, ReplayError, ReplayedLog, replay};
+use crate::log::replay::{LogCorruption, ReplayError, ReplayedLog, replay};
 use crate::log::writer::LogWriter;
 use crate::log::{HardState, Record};
 use crate::log_store::LogStore;
-use crate::replica::{Applied, Replica};
+use crate::replica::{AppliedState, Replica};
 use crate::sled_migration::{SledDatabase, SledError};
 use crate::snapshots::{SnapshotError, Snapshots};
 use crate::state_machine::StateMachine;
@@ -56,7 +56,7 @@ pub enum RaftStoreError {
          changed. `outrider coordinator recover --kit FILE` rebuilds it from the storage nodes; `outrider coordinator \
          force-new` continues with what can still be read here"
     )]
-    Damaged(#[source] Damage),
+    Damaged(#[source] LogCorruption),
     /// The database was written by a later release.
     #[error(
         "the database in {path} has format {found}, this program reads up to {FORMAT}; use the release that wrote it"
@@ -76,7 +76,7 @@ pub enum RaftStoreError {
 }
 
 /// The two storage halves that openraft needs, and the state to read from.
-pub struct Store {
+pub struct RaftStore {
     pub log: LogStore,
     pub machine: StateMachine,
     pub replica: Replica,
@@ -88,14 +88,14 @@ pub struct Store {
 pub struct FolderState {
     /// The state with all entries of the log applied, including those at the end that a quorum
     /// may not have confirmed.
-    pub applied: Applied,
+    pub applied: AppliedState,
     /// The latest vote.
     pub vote: Option<Vote<u64>>,
     /// The first unreadable part. Everything after it is missing as well.
-    pub damage: Option<Damage>,
+    pub damage: Option<LogCorruption>,
 }
 
-impl Store {
+impl RaftStore {
     /// Opens or creates the database of a data folder. The database of an older release is migrated
     /// first.
     ///
@@ -115,7 +115,7 @@ impl Store {
     ) -> Result<Self, RaftStoreError> {
         let dir = data_dir.join(DIR);
         remove_unfinished(data_dir)?;
-        let begin_anew = |damage: Damage, what: &str| {
+        let begin_anew = |damage: LogCorruption, what: &str| {
             if members < 2 {
                 return Err(RaftStoreError::Damaged(damage));
             }
@@ -172,7 +172,7 @@ impl Store {
     ///
     /// # Errors
     /// [`RaftStoreError::Exists`] unless the folder has no database; [`RaftStoreError::Fs`].
-    pub fn create(data_dir: &Path, applied: Applied) -> Result<(), RaftStoreError> {
+    pub fn create(data_dir: &Path, applied: AppliedState) -> Result<(), RaftStoreError> {
         for name in [DIR, sled_migration::DIR] {
             let path = data_dir.join(name);
             if exists(&path)? {
@@ -219,7 +219,7 @@ impl Store {
                 Ok(entry) => drop(applied.apply(entry)),
                 Err(error) if error.kind() == io::ErrorKind::InvalidData => {
                     let what = "an entry cannot be read";
-                    damage.get_or_insert(Damage { path: dir.clone(), offset: 0, what });
+                    damage.get_or_insert(LogCorruption { path: dir.clone(), offset: 0, what });
                     break;
                 }
                 Err(error) => return Err(FsError::io("read", &dir)(error).into()),
@@ -248,12 +248,15 @@ impl Store {
 struct OpenedFolder {
     replay: ReplayedLog,
     snapshots: Snapshots,
-    applied: Applied,
+    applied: AppliedState,
     kept: Option<StoredParticipation>,
 }
 
 impl OpenedFolder {
-    fn read(disk: &Arc<dyn Disk>, dir: &Path) -> Result<Result<Self, Damage>, RaftStoreError> {
+    fn read(
+        disk: &Arc<dyn Disk>,
+        dir: &Path,
+    ) -> Result<Result<Self, LogCorruption>, RaftStoreError> {
         let mut replay = read_log(dir)?;
         if let Some(damage) = replay.damage.take() {
             return Ok(Err(damage));
@@ -270,13 +273,13 @@ impl OpenedFolder {
             Ok(kept) => Ok(Ok(Self { replay, snapshots, applied, kept })),
             Err(error) if error.kind() == io::ErrorKind::InvalidData => {
                 let what = "it does not read back as it was written";
-                Ok(Err(Damage { path: StoredParticipation::path(dir), offset: 0, what }))
+                Ok(Err(LogCorruption { path: StoredParticipation::path(dir), offset: 0, what }))
             }
             Err(error) => Err(FsError::io("read", dir)(error).into()),
         }
     }
 
-    fn resume(self, disk: &Arc<dyn Disk>, dir: &Path) -> io::Result<Store> {
+    fn resume(self, disk: &Arc<dyn Disk>, dir: &Path) -> io::Result<RaftStore> {
         let Self { replay, snapshots, applied, kept } = self;
         snapshots.tidy()?;
         let new = replay.index.is_new() && applied.last.is_none();
@@ -285,7 +288,7 @@ impl OpenedFolder {
         let replica = Replica::new(applied);
         let admission = Admission::new(dir.to_owned(), log.clone(), replica.clone(), kept, new);
         let machine = StateMachine::new(snapshots, replica.clone());
-        Ok(Store { log, machine, replica, admission })
+        Ok(RaftStore { log, machine, replica, admission })
     }
 }
 
@@ -296,16 +299,16 @@ fn read_log(dir: &Path) -> Result<ReplayedLog, RaftStoreError> {
     })
 }
 
-fn no_snapshot(dir: &Path) -> Damage {
+fn no_snapshot(dir: &Path) -> LogCorruption {
     let what = "the snapshot is missing that older entries went into";
-    Damage { path: dir.join("snapshot"), offset: 0, what }
+    LogCorruption { path: dir.join("snapshot"), offset: 0, what }
 }
 
 /// Converts a snapshot error into damage, or into an error that does not mean damage.
-fn snapshot_error(dir: &Path, error: SnapshotError) -> Result<Damage, RaftStoreError> {
+fn snapshot_error(dir: &Path, error: SnapshotError) -> Result<LogCorruption, RaftStoreError> {
     match error {
         SnapshotError::Damaged(path) => {
-            Ok(Damage { path, offset: 0, what: "it does not read back as it was written" })
+            Ok(LogCorruption { path, offset: 0, what: "it does not read back as it was written" })
         }
         SnapshotError::Newer { path, .. } => Err(RaftStoreError::Newer { path, found: FORMAT + 1 }),
         SnapshotError::Fs(error) => Err(error.into()),
@@ -316,8 +319,8 @@ fn snapshot_error(dir: &Path, error: SnapshotError) -> Result<Damage, RaftStoreE
     }
 }
 
-impl From<Damage> for RaftStoreError {
-    fn from(damage: Damage) -> Self {
+impl From<LogCorruption> for RaftStoreError {
+    fn from(damage: LogCorruption) -> Self {
         Self::Damaged(damage)
     }
 }
@@ -327,7 +330,7 @@ impl From<Damage> for RaftStoreError {
 struct InitialContent<'a> {
     heard: HardState,
     committed: Option<LogId>,
-    snapshot: Option<(SnapshotMeta<u64, openraft::BasicNode>, Applied)>,
+    snapshot: Option<(SnapshotMeta<u64, openraft::BasicNode>, AppliedState)>,
     entries: Option<Box<dyn Iterator<Item = Result<Entry, SledError>> + 'a>>,
     kept: Option<StoredParticipation>,
 }
@@ -370,7 +373,7 @@ fn create(
     let written = OpenedFolder::read(disk, &dir)??;
     if written.replay.index.last() != last || written.applied.last != applied {
         let what = "it does not hold what was written";
-        return Err(Damage { path: dir, offset: 0, what }.into());
+        return Err(LogCorruption { path: dir, offset: 0, what }.into());
     }
     // Windows cannot rename a folder with open files.
     drop(written);
@@ -384,7 +387,7 @@ fn create(
 fn migrate_from_sled(
     disk: &Arc<dyn Disk>,
     data_dir: &Path,
-) -> Result<Result<Option<SledDatabase>, Damage>, RaftStoreError> {
+) -> Result<Result<Option<SledDatabase>, LogCorruption>, RaftStoreError> {
     let path = data_dir.join(sled_migration::DIR);
     if !exists(&path)? {
         return create(disk, data_dir, InitialContent::default()).map(|()| Ok(None));
@@ -401,9 +404,9 @@ fn migrate_from_sled(
         Ok(Some(read)) => read,
         Ok(None) => {
             let what = "the folder is missing, and this data folder had one";
-            return Ok(Err(Damage { path: data_dir.join(DIR), offset: 0, what }));
+            return Ok(Err(LogCorruption { path: data_dir.join(DIR), offset: 0, what }));
         }
-        Err(SledError::Damaged(what)) => return Ok(Err(Damage { path, offset: 0, what })),
+        Err(SledError::Damaged(what)) => return Ok(Err(LogCorruption { path, offset: 0, what })),
         Err(error) => return Err(sled_error(data_dir, error)),
     };
     // Refuse older programs from here on. They would continue with a state that this release has
@@ -452,7 +455,7 @@ fn inspect_sled(data_dir: &Path) -> Result<FolderState, RaftStoreError> {
     let path = data_dir.join(sled_migration::DIR);
     let missing = || {
         let what = "there is no database of a coordinator";
-        RaftStoreError::Damaged(Damage { path: data_dir.to_owned(), offset: 0, what })
+        RaftStoreError::Damaged(LogCorruption { path: data_dir.to_owned(), offset: 0, what })
     };
     if !exists(&path)? {
         return Err(missing());
@@ -480,7 +483,7 @@ fn sled_error(data_dir: &Path, error: SledError) -> RaftStoreError {
     match error {
         SledError::Fs(error) => error.into(),
         SledError::Sled(source) => RaftStoreError::Old { path, source },
-        SledError::Damaged(what) => Damage { path, offset: 0, what }.into(),
+        SledError::Damaged(what) => LogCorruption { path, offset: 0, what }.into(),
         SledError::Newer(found) => RaftStoreError::Newer { path, found },
     }
 }

@@ -15,9 +15,9 @@ use outrider_state::inventory::hosts::HostAttachment;
 use outrider_state::{Change, Command};
 
 use crate::log_store::LogStore;
-use crate::replica::Applied;
+use crate::replica::AppliedState;
 use crate::state_machine::StateMachine;
-use crate::store::{RaftStoreError, Store};
+use crate::store::{RaftStore, RaftStoreError};
 use crate::{Entry, LogId, StorageError, Types};
 
 struct Builder;
@@ -54,8 +54,8 @@ fn log_id(index: u64) -> LogId {
     LogId::new(CommittedLeaderId::new(1, 1), index)
 }
 
-fn open(dir: &std::path::Path) -> Store {
-    Store::open(dir, 3).expect("the database opens")
+fn open(dir: &std::path::Path) -> RaftStore {
+    RaftStore::open(dir, 3).expect("the database opens")
 }
 
 #[tokio::test]
@@ -148,13 +148,13 @@ async fn a_database_that_was_made_from_a_state_continues_behind_it() {
         store.machine.apply((0..=4).map(entry)).await.expect("applied");
         store.machine.build_snapshot().await.expect("built");
     }
-    let found = Store::look(from.path()).expect("read");
+    let found = RaftStore::look(from.path()).expect("read");
     assert_eq!((found.applied.last, found.damage), (Some(log_id(9)), None), "with all entries");
     assert_eq!(found.applied.state.hosts.len(), 10);
 
     let last = Some(LogId::new(CommittedLeaderId::new(1000, 2), 10));
-    Store::create(to.path(), Applied { last, ..found.applied.clone() }).expect("created");
-    let again = Store::create(to.path(), found.applied.clone()).expect_err("one is there");
+    RaftStore::create(to.path(), AppliedState { last, ..found.applied.clone() }).expect("created");
+    let again = RaftStore::create(to.path(), found.applied.clone()).expect_err("one is there");
     assert!(matches!(again, RaftStoreError::Exists { .. }), "{again}");
     let mut store = open(to.path());
     let state = store.log.get_log_state().await.expect("read");
@@ -163,6 +163,6 @@ async fn a_database_that_was_made_from_a_state_continues_behind_it() {
     assert_eq!(store.replica.read(Clone::clone), found.applied.state);
     drop(store);
 
-    assert_eq!(Store::set_aside(to.path(), "replaced").expect("renamed").len(), 2);
-    Store::create(to.path(), found.applied).expect("created again");
+    assert_eq!(RaftStore::set_aside(to.path(), "replaced").expect("renamed").len(), 2);
+    RaftStore::create(to.path(), found.applied).expect("created again");
 }

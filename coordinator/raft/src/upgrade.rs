@@ -37,14 +37,14 @@ mod tests {
     use outrider_state::levels::level_of;
 
     use super::*;
-    use crate::peers::Facts;
+    use crate::peers::MemberFacts;
 
     fn view(id: u64, level: Option<u32>) -> PeerView {
-        let facts = level.map(|level| Facts {
+        let facts = level.map(|level| MemberFacts {
             name: format!("c{id}"),
             release: "0.1.0".into(),
             level,
-            ..Facts::default()
+            ..MemberFacts::default()
         });
         PeerView { id, member: true, reachable: true, facts, ..PeerView::default() }
     }

@@ -196,12 +196,12 @@ fn person(change: &UserChange) -> (String, String) {
         UserChange::SetSecondFactor { user, sealed: None, .. } => {
             ("remove second factor", user.clone())
         }
-        UserChange::Confine { user, groups } if groups.is_empty() => {
+        UserChange::SetScope { user, groups } if groups.is_empty() => {
             ("allow all groups", user.clone())
         }
-        UserChange::Confine { user, .. } => ("confine to groups", user.clone()),
+        UserChange::SetScope { user, .. } => ("confine to groups", user.clone()),
         UserChange::UseCode { user, .. } => ("use code", user.clone()),
-        UserChange::Arrive { name, role, .. } => {
+        UserChange::ProviderLogin { name, role, .. } => {
             ("log in by identity provider", format!("{name} ({role})"))
         }
     };

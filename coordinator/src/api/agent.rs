@@ -11,7 +11,7 @@ use outrider_control::{schedule, wire};
 use outrider_process::identity::PeerName;
 use outrider_process::runtime::tasks::TaskSpawner;
 use outrider_process::telemetry::propagate;
-use outrider_proto::ids::{ChunkId, DutyId, JobId, VmKey};
+use outrider_proto::ids::{ChunkId, CleanupTaskId, JobId, VmKey};
 use outrider_proto::model::{self, parse, required};
 use outrider_proto::role::Role;
 use outrider_proto::rpc::agent_server::{Agent, AgentServer};
@@ -88,7 +88,7 @@ impl AgentService {
     }
 
     async fn prove(&self) -> Result<(), Status> {
-        match self.leader.member().prove().await {
+        match self.leader.member().confirm_leadership().await {
             Ok(_) => Ok(()),
             Err(error) => Err(super::proposal(&self.leader, error)),
         }
@@ -118,7 +118,7 @@ impl Agent for AgentService {
                 return Err(Status::invalid_argument("checkpoint_name is empty"));
             }
             let duty = NewCleanupTask {
-                id: DutyId::random(),
+                id: CleanupTaskId::random(),
                 job,
                 epoch,
                 attempt: r.attempt,
@@ -388,7 +388,7 @@ impl AgentService {
         })
     }
 
-    fn duty(&self, id: DutyId, job: JobId) -> rpc::DutyReply {
+    fn duty(&self, id: CleanupTaskId, job: JobId) -> rpc::DutyReply {
         let duty = self.read(|state| state.cleanup_tasks.get(&id).map(wire::cleanup_task));
         rpc::DutyReply { duty: Some(duty.unwrap_or_else(|| wire::done_cleanup_task(id, job))) }
     }

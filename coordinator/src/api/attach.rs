@@ -37,7 +37,7 @@ pub(super) async fn check(
             ),
         ));
     }
-    leader.member().prove().await.map_err(|error| super::proposal(leader, error))
+    leader.member().confirm_leadership().await.map_err(|error| super::proposal(leader, error))
 }
 
 /// The answer when the term has ended, or has not begun, by the time that the session would start.

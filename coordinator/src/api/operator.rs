@@ -22,7 +22,7 @@ use names::NameError;
 use outrider_control::wire;
 use outrider_process::identity::PeerName;
 use outrider_process::runtime::tasks::TaskSpawner;
-use outrider_proto::ids::{DutyId, GroupId, VmKey};
+use outrider_proto::ids::{CleanupTaskId, GroupId, VmKey};
 use outrider_proto::model::required;
 use outrider_proto::role::Role;
 use outrider_proto::rpc::operator_server::{Operator, OperatorServer};
@@ -38,8 +38,7 @@ use tonic::{Request, Response, Status};
 pub use view::job as job_view;
 
 use super::{departures, guard, members};
-use crate::access::actor::noted;
-use crate::access::actor::scope;
+use crate::access::actor::{noted, scope};
 use crate::leader::Leader;
 
 /// The group of this name or id.
@@ -83,7 +82,8 @@ impl OperatorService {
     /// current.
     async fn enter<T>(&self, request: &Request<T>) -> Result<PeerName, Status> {
         let peer = caller::require(request, Role::Operator)?;
-        if request.extensions().get::<caller::Inside>().is_some_and(|inside| inside.stale) {
+        if request.extensions().get::<caller::InProcessCaller>().is_some_and(|inside| inside.stale)
+        {
             return Ok(peer);
         }
         super::leading(&self.leader).await?;
@@ -156,7 +156,7 @@ impl Operator for OperatorService {
         caller::require(&request, Role::Operator)?;
         // Any member answers. A member that cannot confirm that it leads marks the answer as
         // possibly stale.
-        let stale = match self.leader.member().prove().await {
+        let stale = match self.leader.member().confirm_leadership().await {
             Ok(_) => false,
             // Its state is empty or outdated.
             Err(error @ ProposeError::Outside(_)) => {
@@ -245,7 +245,7 @@ impl Operator for OperatorService {
         self.enter(&request).await?;
         let wanted = request.into_inner().vm;
         let vm = self.read(|state| names::vm(state, &wanted)).map_err(named)?;
-        let duty = DutyId::random();
+        let duty = CleanupTaskId::random();
         self.change_vm(vm.clone(), Change::ReleaseTracking { vm, duty }).await
     }
 
@@ -300,7 +300,7 @@ impl Operator for OperatorService {
         let wanted = required("EditGroupRequest", "policy", r.policy)?;
         let now_ms = self.leader.member().clock().unix_millis();
         let policy = self.read(|state| {
-            let rule = state.groups.get(&id).and_then(|group| group.policy.proof.as_ref());
+            let rule = state.groups.get(&id).and_then(|group| group.policy.test_restore.as_ref());
             groups::policy(state, wanted, rule, now_ms)
         })?;
         self.change_one_group(Change::EditGroup { group: id, policy: Box::new(policy) }).await

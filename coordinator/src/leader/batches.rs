@@ -72,7 +72,7 @@ mod tests {
     async fn reports_about_different_vms_go_together_and_keep_their_order() {
         let (sender, queue) = mpsc::channel(16);
         let owner = |vm: u8, owner: &str| FollowEvent::Owner { vm: key(vm), owner: owner.into() };
-        let silent = || FollowEvent::Silent { host: "hv1".into(), silent: true };
+        let silent = || FollowEvent::Unreachable { host: "hv1".into(), silent: true };
         let all = [
             (1, owner(1, "a")),
             (1, owner(2, "a")),

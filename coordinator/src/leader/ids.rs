@@ -4,7 +4,7 @@ use outrider_control::ids::IdSource;
 use outrider_control::leases::tickets;
 use outrider_control::test_restores::TestRestoreRequest;
 use outrider_process::telemetry::current_traceparent;
-use outrider_proto::ids::{DutyId, FabricId, GroupId, JobId, PointId, VmKey};
+use outrider_proto::ids::{CleanupTaskId, FabricId, GroupId, JobId, PointId, VmKey};
 use outrider_state::facts::BackupKind;
 use outrider_state::jobs::{NewJob, Work};
 use outrider_state::points::Point;
@@ -22,8 +22,8 @@ impl IdSource for RandomIds {
         PointId::random()
     }
 
-    fn cleanup_task(&self) -> DutyId {
-        DutyId::random()
+    fn cleanup_task(&self) -> CleanupTaskId {
+        CleanupTaskId::random()
     }
 
     fn start_trace(&self, job: JobId, vm: &VmKey, work: &Work) -> String {

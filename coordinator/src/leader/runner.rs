@@ -102,7 +102,7 @@ async fn follow_raft_term(leader: &Leader) -> bool {
     leader.step_down();
     let Some(term) = leads else { return false };
     // This also waits until everything that earlier leaders committed is applied here.
-    if leader.member.prove().await.ok() != leads {
+    if leader.member.confirm_leadership().await.ok() != leads {
         return false;
     }
     leader.introduce(term).await;
@@ -120,7 +120,7 @@ async fn check_quorum(leader: &Leader) {
     loop {
         tokio::time::sleep(QUORUM_CHECK_INTERVAL).await;
         let began = leader.now().monotonic;
-        let check = || tokio::time::timeout(QUORUM_TIMEOUT, leader.member.prove());
+        let check = || tokio::time::timeout(QUORUM_TIMEOUT, leader.member.confirm_leadership());
         if !leader.has_term() || matches!(check().await, Ok(Ok(_))) {
             confirmed = began;
         } else if leader.now().since(confirmed) > QUORUM_TIMEOUT {
@@ -268,7 +268,7 @@ impl Leader {
                 Ok(_) | Err(ProposeError::Behind(_)) => None,
                 Err(error) => return (None, Err(error)),
             },
-            Action::CheckLeadership(follow_up) => match self.member.prove().await {
+            Action::CheckLeadership(follow_up) => match self.member.confirm_leadership().await {
                 Ok(term) => {
                     (term == raft_term).then_some(Feedback::Succeeded(follow_up, Outcome::Done))
                 }

@@ -8,7 +8,7 @@ use outrider_process::identity::enrolment::EnrolmentError;
 use outrider_process::io::fs::{self, FsError};
 use outrider_process::net::ports::BindError;
 use outrider_process::secret::kek::KekError;
-use outrider_raft::space::{Space, SpaceError};
+use outrider_raft::space::{DiskReserve, SpaceError};
 use outrider_raft::{RaftStoreError, StartError};
 use outrider_storage_client::TransportError;
 
@@ -97,7 +97,7 @@ pub enum CoordinatorError {
 
 /// Releases the disk reserve, so that the last writes find space.
 pub(super) fn cannot_write(
-    space: &Space,
+    space: &DiskReserve,
     dir: &Path,
     fatal: openraft::error::Fatal<u64>,
 ) -> CoordinatorError {

@@ -36,7 +36,8 @@ pub(super) async fn hold_keys(
             }
             break;
         }
-        if leader.ask(|c, cx| c.may_create_keys(look, cx)) && leader.member().prove().await.is_ok()
+        if leader.ask(|c, cx| c.may_create_keys(look, cx))
+            && leader.member().confirm_leadership().await.is_ok()
         {
             let keys = keys::create(fabric, kek)?;
             if let Err(error) = leader.propose(Change::CreateKeys(Box::new(keys))).await {

@@ -13,11 +13,11 @@ use outrider_process::secret::kek::{KekError, load_kek};
 use outrider_process::secret::kit::RecoveryKit;
 use outrider_proto::ids::FabricId;
 use outrider_proto::role::Role;
-use outrider_raft::{Applied, LogId, RaftStoreError, Store};
+use outrider_raft::{AppliedState, LogId, RaftStore, RaftStoreError};
 use outrider_state::State;
 use tonic::transport::Endpoint;
 
-use super::search::Found;
+use super::search::DiscoveredFabric;
 use crate::config::{Config, ConfigConflict};
 
 /// Validity of an identity that is issued here. The same as for `outrider fabric issue`.
@@ -111,7 +111,7 @@ pub enum RebuildError {
 
 /// What a rebuild created.
 #[derive(Debug, Default)]
-pub struct Rebuilt {
+pub struct RebuildReport {
     /// The identity folder, if it was created.
     pub identity: Option<PathBuf>,
     /// The key file, if it was created.
@@ -120,7 +120,7 @@ pub struct Rebuilt {
 
 /// The result of a forced new start.
 #[derive(Debug)]
-pub struct Forced {
+pub struct ForceNewReport {
     /// Number of recovery points in the state.
     pub points: usize,
     /// Description of the first unreadable part of the database. Everything after it is missing as
@@ -170,15 +170,15 @@ pub async fn check(
 pub fn rebuild(
     config: &Config,
     kit: &RecoveryKit,
-    mut found: Found,
-) -> Result<Rebuilt, RebuildError> {
+    mut found: DiscoveredFabric,
+) -> Result<RebuildReport, RebuildError> {
     if !found.has_backup {
         if !found.all_answered {
             return Err(RebuildError::NoBackup { nodes: found.nodes.join(", ") });
         }
         super::bare::lay_out(&mut found.state, &config.storage);
     }
-    let mut made = Rebuilt::default();
+    let mut made = RebuildReport::default();
     if !config.kek_file.exists() {
         if let Some(dir) = config.kek_file.parent() {
             fs::create_dir_durable(dir)?;
@@ -206,8 +206,8 @@ pub fn rebuild(
     fs::create_dir_durable(&config.data_dir)?;
     let _lock = DirLock::acquire(&config.data_dir)?;
     // `check` has verified that existing data is empty.
-    Store::set_aside(&config.data_dir, "empty")?;
-    Store::create(&config.data_dir, alone(config, found.state, found.copy_index))?;
+    RaftStore::set_aside(&config.data_dir, "empty")?;
+    RaftStore::create(&config.data_dir, alone(config, found.state, found.copy_index))?;
     Ok(made)
 }
 
@@ -215,14 +215,14 @@ pub fn rebuild(
 ///
 /// # Errors
 /// [`RebuildError`].
-pub async fn force_new(config: &Config) -> Result<Forced, RebuildError> {
+pub async fn force_new(config: &Config) -> Result<ForceNewReport, RebuildError> {
     config.validate()?;
     let identity = own_identity(config)?;
     if !config.data_dir.exists() {
         return Err(RebuildError::Empty { path: config.data_dir.clone() });
     }
     let _lock = DirLock::acquire(&config.data_dir)?;
-    let found = Store::look(&config.data_dir)?;
+    let found = RaftStore::look(&config.data_dir)?;
     let (last, mut state) = (found.applied.last, found.applied.state);
     if state.keys.is_none() {
         return Err(RebuildError::Empty { path: config.data_dir.clone() });
@@ -242,21 +242,21 @@ pub async fn force_new(config: &Config) -> Result<Forced, RebuildError> {
     let generation = now.as_secs().max(state.generation + 1).max(voted + 1);
     state.recover(generation, now_ms, now_ms);
     let points = state.points.len();
-    let former = Store::set_aside(&config.data_dir, "before-force-new")?;
-    Store::create(&config.data_dir, alone(config, state, last.map_or(0, |id| id.index)))?;
-    Ok(Forced { points, damaged: found.damage.map(|damage| with_causes(&damage)), former })
+    let former = RaftStore::set_aside(&config.data_dir, "before-force-new")?;
+    RaftStore::create(&config.data_dir, alone(config, state, last.map_or(0, |id| id.index)))?;
+    Ok(ForceNewReport { points, damaged: found.damage.map(|damage| with_causes(&damage)), former })
 }
 
 /// The state with this coordinator as the only member. The generation is a time in seconds, while
 /// terms grow only by elections. So as a term, the generation is above every term that a member has
 /// seen.
-fn alone(config: &Config, state: State, index: u64) -> Applied {
+fn alone(config: &Config, state: State, index: u64) -> AppliedState {
     let address = config.member_addresses().remove(&config.id).unwrap_or_default();
     let last = LogId::new(CommittedLeaderId::new(state.generation, config.id), index + 1);
     let voters = vec![BTreeSet::from([config.id])];
     let nodes = BTreeMap::from([(config.id, BasicNode::new(address))]);
     let membership = StoredMembership::new(Some(last), Membership::new(voters, nodes));
-    Applied { last: Some(last), membership, state, leaders: vec![last] }
+    AppliedState { last: Some(last), membership, state, leaders: vec![last] }
 }
 
 fn own_identity(config: &Config) -> Result<Identity, RebuildError> {
@@ -297,7 +297,7 @@ fn is_empty(dir: &Path) -> Result<bool, RebuildError> {
     if !dir.exists() || is_new_volume {
         return Ok(true);
     }
-    match Store::look(dir) {
+    match RaftStore::look(dir) {
         Ok(found) => Ok(found.damage.is_none() && has_nothing(&found.applied.state)),
         // An unreadable folder may still be needed.
         Err(_) => Ok(false),

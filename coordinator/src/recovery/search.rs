@@ -87,7 +87,7 @@ pub struct Search<'a> {
 }
 
 /// A fabric that was found on its storage nodes.
-pub struct Found {
+pub struct DiscoveredFabric {
     pub(crate) fabric: FabricId,
     pub(crate) state: State,
     /// How to read recovery points.
@@ -114,7 +114,7 @@ pub struct Found {
     pub remarks: Vec<String>,
 }
 
-impl std::fmt::Debug for Found {
+impl std::fmt::Debug for DiscoveredFabric {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Found").field("copy_ms", &self.copy_ms).finish_non_exhaustive()
     }
@@ -142,7 +142,7 @@ impl Search<'_> {
     ///
     /// # Errors
     /// [`RecoveryError`].
-    pub async fn run(&self) -> Result<Found, RecoveryError> {
+    pub async fn run(&self) -> Result<DiscoveredFabric, RecoveryError> {
         let addresses = if self.storage.is_empty() { &self.kit.storage } else { self.storage };
         if addresses.is_empty() {
             return Err(RecoveryError::NoAddress);
@@ -159,7 +159,7 @@ impl Search<'_> {
             return Err(RecoveryError::NoNode {
                 addresses: addresses.join(", "),
                 fabric: fabric.to_string(),
-                last: nodes.silent.pop(),
+                last: nodes.failures.pop(),
             });
         }
         // The kit may list only some of the nodes, and another one may hold a newer backup, which
@@ -191,7 +191,7 @@ impl Search<'_> {
         holdings: &Holdings,
         mut histories: Vec<History>,
         mut remarks: Vec<String>,
-    ) -> Result<Found, RecoveryError> {
+    ) -> Result<DiscoveredFabric, RecoveryError> {
         let has_backup = !histories.is_empty();
         if !has_backup {
             let Some(state) = bare::state(nodes, holdings) else {
@@ -206,7 +206,7 @@ impl Search<'_> {
             let (ca_pem, followers) = (String::new(), BTreeSet::new());
             histories.push(History { name, ca_pem, state, followers });
         }
-        remarks.extend(nodes.silent.iter().map(|error| with_causes(error)));
+        remarks.extend(nodes.failures.iter().map(|error| with_causes(error)));
         let fabric = self.kit.fabric;
         let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
         let now_ms = u64::try_from(now.as_millis()).unwrap_or(0);
@@ -272,7 +272,7 @@ impl Search<'_> {
             state.merge(other.state);
             others.push((only, access));
         }
-        Ok(Found {
+        Ok(DiscoveredFabric {
             fabric,
             points: state.points.len(),
             state,
@@ -280,7 +280,7 @@ impl Search<'_> {
             others,
             ca_pem,
             has_backup,
-            all_answered: nodes.silent.is_empty(),
+            all_answered: nodes.failures.is_empty(),
             copy_index: name.index,
             copy_ms: name.at_unix_ms,
             nodes: nodes.names().into_iter().collect(),
@@ -290,7 +290,7 @@ impl Search<'_> {
     }
 }
 
-impl Found {
+impl DiscoveredFabric {
     /// How to read a recovery point.
     pub(crate) fn access(&self, point: &PointId) -> &RecoveryAccess {
         let other = self.others.iter().find(|(points, _)| points.contains(point));

@@ -109,7 +109,7 @@ impl UnlistedPointFinder {
         let nodes: Vec<StorageNode> =
             replica.read(|state| state.storage.nodes.values().cloned().collect());
         let mut nodes = StorageConnections::connect(&*self.leader.transport, &nodes).await;
-        let mut whole = nodes.silent.is_empty();
+        let mut whole = nodes.failures.is_empty();
         let listed = |id: &PointId| replica.read(|state| state.points.contains_key(id));
         let known = |id: &PointId| {
             rejected.contains(id)
@@ -117,7 +117,7 @@ impl UnlistedPointFinder {
                 || replica.read(|state| state.retention.has_ended(id))
         };
         let roots = nodes.unknown_roots(known).await;
-        whole &= nodes.silent.is_empty();
+        whole &= nodes.failures.is_empty();
         nodes.close();
         let roots = match roots {
             Ok(RootDifferences { mut unknown, partly_removed, mut removed }) => {

@@ -43,7 +43,7 @@ async fn inspect(
         StorageConnections::connect(&*leader.transport, std::slice::from_ref(node)).await;
     let holdings = nodes.holdings(sealer).await;
     nodes.close();
-    if let Some(error) = nodes.silent.last() {
+    if let Some(error) = nodes.failures.last() {
         return Some(Objection::Unreachable(with_causes(error)));
     }
     if let Some((_, why)) = holdings.sealed_otherwise().next() {

@@ -26,7 +26,7 @@ pub(crate) struct StorageConnections {
     /// only.
     found_at: BTreeMap<String, String>,
     /// Errors of the nodes that do not answer.
-    pub(crate) silent: Vec<TransportError>,
+    pub(crate) failures: Vec<TransportError>,
 }
 
 /// Why a state backup cannot be read.
@@ -116,13 +116,13 @@ impl StorageConnections {
                 Err(error) => silent.push(error),
             }
         }
-        Self { sessions, found_at, silent }
+        Self { sessions, found_at, failures: silent }
     }
 
     /// Adds the sessions of `others`.
     pub(crate) fn add(&mut self, mut others: Self) {
         self.sessions.append(&mut others.sessions);
-        self.silent.append(&mut others.silent);
+        self.failures.append(&mut others.failures);
     }
 
     /// The layout, with the addresses under which nodes answered listed first, because nodes may
@@ -169,7 +169,7 @@ impl StorageConnections {
             let (heads, key_records) = match list {
                 Ok(list) => list,
                 Err(error) => {
-                    self.silent.push(error);
+                    self.failures.push(error);
                     failed.insert(node.clone());
                     continue;
                 }
@@ -248,10 +248,10 @@ impl StorageConnections {
         for session in &self.sessions {
             match roots_of(&**session, &known, &mut roots).await {
                 Ok(()) => listed += 1,
-                Err(error) => self.silent.push(error),
+                Err(error) => self.failures.push(error),
             }
         }
-        match self.silent.last() {
+        match self.failures.last() {
             Some(error) if listed == 0 => Err(error.clone()),
             _ => Ok(roots.judged(known)),
         }

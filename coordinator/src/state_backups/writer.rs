@@ -103,7 +103,7 @@ impl StateBackupWriter {
         let round =
             leader.state_backups(|backups, state| backups.begin_round(leads, draw, state, now));
         let Some(round) = round else { return true };
-        if member.prove().await.ok() != leads {
+        if member.confirm_leadership().await.ok() != leads {
             return true;
         }
         leader.introduce(round.term).await;
@@ -237,7 +237,7 @@ fn check_enough(
 ) -> Result<(), BackupError> {
     let (got, needed) = (nodes.sessions().len(), required.min_durable);
     if got < needed {
-        return Err(BackupError::TooFewNodes { got, needed, last: nodes.silent.last().cloned() });
+        return Err(BackupError::TooFewNodes { got, needed, last: nodes.failures.last().cloned() });
     }
     Ok(())
 }
@@ -248,7 +248,7 @@ fn drop_failed<T>(nodes: &mut StorageConnections, answers: Vec<Result<T, Transpo
     let mut failed = BTreeSet::new();
     for (name, answer) in names.into_iter().zip(answers) {
         if let Err(error) = answer {
-            nodes.silent.push(error);
+            nodes.failures.push(error);
             failed.insert(name);
         }
     }

@@ -4,7 +4,7 @@
 
 use outrider_proto::error_code::{self, ErrorCode};
 use outrider_proto::ids::{
-    DutyId, GroupId, JobId, LeaseEpoch, PlacementEpoch, PointId, VmIncarnation, VmKey,
+    CleanupTaskId, GroupId, JobId, LeaseEpoch, PlacementEpoch, PointId, VmIncarnation, VmKey,
 };
 use outrider_proto::layout::StorageNode;
 use outrider_proto::model::Binding;
@@ -73,9 +73,9 @@ pub enum Change {
     KeepHost { host: String },
     /// Gives up the base of a VM on a host that is being drained. Its reference point becomes a
     /// cleanup task.
-    ReleaseBase { vm: VmKey, duty: DutyId },
+    ReleaseBase { vm: VmKey, duty: CleanupTaskId },
     /// An operator wants no change tracking of Outrider on the VM's disks until its next backup.
-    ReleaseTracking { vm: VmKey, duty: DutyId },
+    ReleaseTracking { vm: VmKey, duty: CleanupTaskId },
     /// Removes a host from the fabric. `force` allows it although something of Outrider's may be
     /// left there.
     ForgetHost { host: String, by: String, force: bool },
@@ -142,7 +142,7 @@ pub enum Change {
     #[serde(rename = "RecordDuty")]
     RecordCleanupTask(Box<NewCleanupTask>),
     /// Updates a cleanup task.
-    UpdateCleanupTask { job: JobId, epoch: LeaseEpoch, duty: DutyId, step: CleanupStep },
+    UpdateCleanupTask { job: JobId, epoch: LeaseEpoch, duty: CleanupTaskId, step: CleanupStep },
     /// Commits a recovery point whose receipts were verified.
     Commit(Box<CommitProposal>),
     /// Binds a reference point to a committed recovery point, as the base of the next incremental
@@ -214,7 +214,7 @@ pub enum Outcome {
     ReceiptsVoid,
     /// The cleanup task is recorded.
     #[serde(rename = "Duty")]
-    CleanupTask(DutyId),
+    CleanupTask(CleanupTaskId),
     /// The binding is recorded.
     Bound,
     /// The VM's current incarnation.
@@ -236,7 +236,7 @@ pub enum Refusal {
     UnknownHost(String),
     #[error("no duty {0} is known for this VM")]
     #[serde(rename = "UnknownDuty")]
-    UnknownCleanupTask(DutyId),
+    UnknownCleanupTask(CleanupTaskId),
     #[error("a protection group named {0:?} exists already; choose another name")]
     NameTaken(String),
     #[error("VM {vm} is in the protection group {group:?} already; a VM has one policy only")]

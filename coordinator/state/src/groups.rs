@@ -136,7 +136,8 @@ pub struct BackupPolicy {
     pub check_within_ms: u64,
     /// The test restore policy. `None`: no test restores.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub proof: Option<TestRestorePolicy>,
+    #[serde(rename = "proof")]
+    pub test_restore: Option<TestRestorePolicy>,
 }
 
 fn week() -> u64 {
@@ -155,7 +156,7 @@ impl Default for BackupPolicy {
             bandwidth_limit: 0,
             options: BackupOptions { require_all_disks: true, ..BackupOptions::default() },
             check_within_ms: week(),
-            proof: None,
+            test_restore: None,
         }
     }
 }

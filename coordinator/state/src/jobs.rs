@@ -328,7 +328,7 @@ impl Jobs {
     }
 
     pub fn queue(&self) -> &JobQueue {
-        &self.all.lineup
+        &self.all.queue
     }
 
     /// The jobs that have a lease. Waiting ones cost nothing here, however many there are.

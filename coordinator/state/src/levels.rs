@@ -159,11 +159,11 @@ pub fn level_of(change: &Change) -> u32 {
             UserChange::SeeFailures { .. } => MOVES,
             UserChange::SetSecondFactor { .. }
             | UserChange::UseCode { .. }
-            | UserChange::Arrive { .. }
+            | UserChange::ProviderLogin { .. }
             | UserChange::AddUser { role: UserRole::Auditor, .. }
             | UserChange::ChangeUser { role: Some(UserRole::Auditor), .. }
             | UserChange::AddToken { role: UserRole::Auditor, .. }
-            | UserChange::Confine { .. } => LOGINS,
+            | UserChange::SetScope { .. } => LOGINS,
             UserChange::AddToken { ref groups, .. } if !groups.is_empty() => LOGINS,
             _ => 2,
         },
@@ -224,7 +224,7 @@ fn of_policy(policy: &BackupPolicy) -> u32 {
         COMPARISONS
     } else if policy.options.checkpoint_space > 0 {
         GROUPS
-    } else if policy.proof.is_some() {
+    } else if policy.test_restore.is_some() {
         TEST_RESTORES
     } else {
         0

@@ -46,7 +46,7 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 
 use imbl::OrdMap;
-use outrider_proto::ids::{DomainId, DutyId, GroupId, PointId, VmKey};
+use outrider_proto::ids::{CleanupTaskId, DomainId, GroupId, PointId, VmKey};
 use serde::{Deserialize, Serialize};
 
 use crate::access::audit::{AuditEntry, AuditLog, AuditedChange};
@@ -131,7 +131,7 @@ pub struct State {
     #[serde(rename = "tallies")]
     pub statistics: OrdMap<VmKey, VmStatistics>,
     /// Cleanup tasks that are not fulfilled yet.
-    pub cleanup_tasks: BTreeMap<DutyId, CleanupTask>,
+    pub cleanup_tasks: BTreeMap<CleanupTaskId, CleanupTask>,
     /// Failed cleanups, per VM with open cleanup tasks.
     #[serde(with = "crate::pairs")]
     pub failed_cleanups: BTreeMap<VmKey, FailedCleanups>,

@@ -14,7 +14,7 @@ pub mod policy;
 use std::collections::BTreeMap;
 
 use imbl::OrdMap;
-use outrider_proto::ids::{DutyId, GroupId, JobId, PointId, VmKey};
+use outrider_proto::ids::{CleanupTaskId, GroupId, JobId, PointId, VmKey};
 use outrider_settings::retention::RetentionRule;
 use serde::{Deserialize, Serialize};
 
@@ -86,7 +86,7 @@ pub enum RetentionChange {
     /// Deletes points. Each comes with an id for the cleanup task to remove its reference point, if
     /// it has one.
     Delete {
-        points: Vec<(PointId, DutyId)>,
+        points: Vec<(PointId, CleanupTaskId)>,
         by: String,
         why: String,
         mode: DeleteMode,
@@ -428,7 +428,7 @@ impl State {
 
     fn delete_points(
         &mut self,
-        points: Vec<(PointId, DutyId)>,
+        points: Vec<(PointId, CleanupTaskId)>,
         by: &str,
         why: &str,
         mode: DeleteMode,
@@ -437,7 +437,7 @@ impl State {
         if self.is_unconfirmed() {
             return Refusal::Unconfirmed.into();
         }
-        let mut going: BTreeMap<PointId, DutyId> = BTreeMap::new();
+        let mut going: BTreeMap<PointId, CleanupTaskId> = BTreeMap::new();
         for (id, duty) in points {
             // The point is deleted already: the request was repeated.
             if self.retention.has_ended(&id) || going.contains_key(&id) {
@@ -462,7 +462,7 @@ impl State {
     fn may_delete(
         &self,
         id: &PointId,
-        going: &BTreeMap<PointId, DutyId>,
+        going: &BTreeMap<PointId, CleanupTaskId>,
         mode: DeleteMode,
         now: u64,
     ) -> Result<(), Refusal> {
@@ -502,7 +502,7 @@ impl State {
         self.vms.get(vm).is_some_and(|vm| vm.gone_since_ms.is_none())
     }
 
-    fn lose_base(&mut self, point: &Point, duty: Option<DutyId>) {
+    fn lose_base(&mut self, point: &Point, duty: Option<CleanupTaskId>) {
         if self.is_base(point) {
             let why = "the recovery point that it would start from was deleted";
             self.give_up_base(&point.vm, duty, why);

@@ -20,7 +20,8 @@ pub struct StorageState {
     /// The current layout: which nodes keep which data.
     pub layout: StoredLayout,
     /// The desired layout.
-    pub wishes: DesiredLayout,
+    #[serde(rename = "wishes")]
+    pub desired: DesiredLayout,
 }
 
 /// The layout, by node names. Facts about nodes can change without a new epoch.
@@ -64,7 +65,7 @@ impl StorageState {
     /// The nodes that were drained and have left the layout, but are not removed.
     pub fn drained(&self) -> Vec<StorageNode> {
         let is_drained = |name: &&String| {
-            let wish = self.wishes.of(name);
+            let wish = self.desired.of(name);
             wish.leaving && !wish.removing && self.layout.place(name).is_none()
         };
         self.nodes.keys().filter(is_drained).filter_map(|name| self.facts(name)).collect()
@@ -107,7 +108,7 @@ impl State {
                 .into();
             }
         }
-        if self.storage.wishes.was_removed(&node) {
+        if self.storage.desired.was_removed(&node) {
             return Refusal::StorageRemoved(node.name).into();
         }
         self.storage.nodes.insert(node.name.clone(), node);

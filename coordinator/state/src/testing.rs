@@ -1,7 +1,7 @@
 //! A populated state and shortcuts through the life of a job, for tests of this crate and others.
 
 use outrider_proto::ids::{
-    ChunkId, DomainId, DutyId, FabricId, GroupId, JobId, KeyEpoch, LayoutEpoch, LeaseEpoch,
+    ChunkId, CleanupTaskId, DomainId, FabricId, GroupId, JobId, KeyEpoch, LayoutEpoch, LeaseEpoch,
     NodeIncarnation, PlacementEpoch, PointId, VmGuid, VmKey, VmRole,
 };
 use outrider_proto::layout::StorageNode;
@@ -41,7 +41,7 @@ pub fn sighting(vm: &VmKey, name: &str) -> VmReport {
         clustered: true,
         traits: crate::inventory::vms::VmTraits::default(),
         held_back: String::new(),
-        is_copy: false,
+        is_clone: false,
     }
 }
 
@@ -210,7 +210,7 @@ impl World {
 
     pub fn cleanup_task(&mut self, job: JobId, epoch: LeaseEpoch, name: &str) -> Outcome {
         self.apply(Change::RecordCleanupTask(Box::new(NewCleanupTask {
-            id: DutyId::random(),
+            id: CleanupTaskId::random(),
             job,
             epoch,
             attempt: 1,
@@ -221,7 +221,7 @@ impl World {
     pub fn step(
         &mut self,
         (job, epoch): (JobId, LeaseEpoch),
-        duty: DutyId,
+        duty: CleanupTaskId,
         state: CleanupState,
     ) -> Outcome {
         let step = CleanupStep {

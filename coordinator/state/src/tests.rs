@@ -12,7 +12,7 @@ mod pruning;
 mod retention;
 
 use outrider_proto::ids::{
-    ChunkId, DutyId, GroupId, JobId, LayoutEpoch, LeaseEpoch, PlacementEpoch, PointId,
+    ChunkId, CleanupTaskId, GroupId, JobId, LayoutEpoch, LeaseEpoch, PlacementEpoch, PointId,
     VmIncarnation, VmKey,
 };
 

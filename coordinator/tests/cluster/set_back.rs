@@ -98,7 +98,7 @@ async fn a_copy_of_a_members_machine_ends_and_names_the_address_of_the_other_one
     fabric.copy_disk(1);
     fabric.start_again(1).await;
     match fabric.run_copy(1).await {
-        CoordinatorError::Raft(StartError::Twin { id: 1, address }) => {
+        CoordinatorError::Raft(StartError::DuplicateMember { id: 1, address }) => {
             assert_eq!(address, fabric.address(1));
         }
         other => panic!("{other:?}"),

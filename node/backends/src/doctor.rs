@@ -9,12 +9,10 @@ use outrider_hyperv::HyperV;
 use outrider_hypervisor::facts::HyperVRelease;
 use outrider_hypervisor::{BackupSource, HostInventory, VmState};
 #[cfg(unix)]
-use outrider_node::agent::status::Status;
-use outrider_node::backup::consistency;
-use outrider_node::backup::consistency::Wanted;
-use outrider_node::backup::precheck;
-use outrider_node::backup::precheck::Situation;
-use outrider_node::backup::precheck::Space;
+use outrider_node::agent::status::AgentStatus;
+use outrider_node::backup::consistency::ConsistencyPolicy;
+use outrider_node::backup::precheck::{PrecheckContext, SpaceRequirement};
+use outrider_node::backup::{consistency, precheck};
 use outrider_node::config::{Config, HypervisorKind};
 use outrider_process::doctor::{Finding, Verdict};
 use outrider_proto::rpc::Consistency;
@@ -50,7 +48,7 @@ async fn hypervisor(config: &Config, out: &mut Vec<Finding>) {
     if config.hypervisor == HypervisorKind::Libvirt {
         return out.extend(outrider_libvirt::examine(&config.qemu).await);
     }
-    let status = config.status_file.as_deref().and_then(Status::read).filter(|s| !s.ended);
+    let status = config.status_file.as_deref().and_then(AgentStatus::read).filter(|s| !s.ended);
     // A killed agent could not record its end in the file, so check its process.
     let agent = status.map(|s| s.pid).filter(|pid| Path::new(&format!("/proc/{pid}")).exists());
     out.extend(outrider_qemu::doctor::examine(&config.qemu, &config.scratch_dir, agent).await);
@@ -161,18 +159,18 @@ fn sample(
 ) -> Finding {
     let foreign: Vec<_> =
         checkpoints.iter().filter(|c| !c.name.starts_with("Outrider ")).cloned().collect();
-    let situation = Situation {
+    let situation = PrecheckContext {
         foreign: &foreign,
         require_all_disks: false,
         redirected_waited: false,
-        space: Space::Unknown,
+        space: SpaceRequirement::Unknown,
     };
     let (obstacle, warnings) = precheck::check(state, situation);
     if let Some(obstacle) = obstacle {
-        let verdict = if obstacle.passes { Verdict::Differs } else { Verdict::Stops };
-        return Finding::new("VMs", what, verdict, obstacle.sentence);
+        let verdict = if obstacle.temporary { Verdict::Differs } else { Verdict::Stops };
+        return Finding::new("VMs", what, verdict, obstacle.message);
     }
-    let wanted = Wanted {
+    let wanted = ConsistencyPolicy {
         wanted: Consistency::Application,
         minimum: Consistency::Crash,
         quiesce: true,

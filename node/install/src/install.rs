@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use outrider_node::agent::status::Status;
+use outrider_node::agent::status::AgentStatus;
 use outrider_process::identity::join::{JoinError, join};
 use outrider_process::identity::token::JoinToken;
 use outrider_process::identity::{Identity, IdentityError};
@@ -306,7 +306,7 @@ async fn wait_until_connected(
 ) -> Result<(), InstallError> {
     let until = tokio::time::Instant::now() + timeout;
     loop {
-        let status = Status::read(file).filter(|s| !s.ended);
+        let status = AgentStatus::read(file).filter(|s| !s.ended);
         if status.as_ref().is_some_and(|s| s.connected) {
             return Ok(());
         }

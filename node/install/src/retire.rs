@@ -132,7 +132,7 @@ pub(crate) async fn left_behind(config: &Path) -> Vec<String> {
         Err(e) => return vec![format!("cannot determine what is left: {}", with_causes(&e))],
     };
     let name = config.name.clone();
-    match outrider_node::agent::look(&config, &outrider_backends::BuiltIn).await {
+    match outrider_node::agent::scan_orphans(&config, &outrider_backends::BuiltIn).await {
         Ok(found) => {
             for vm in found {
                 for checkpoint in vm.checkpoints.iter().filter(|c| c.ours) {

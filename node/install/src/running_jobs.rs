@@ -4,7 +4,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use outrider_node::agent::status::Status;
+use outrider_node::agent::status::AgentStatus;
 use tokio::time::Instant;
 
 use crate::InstallError;
@@ -20,7 +20,7 @@ pub(crate) async fn wait_for_jobs(
     let until = Instant::now() + timeout;
     let mut reported = false;
     loop {
-        let jobs = Status::read(file).filter(|s| !s.ended).map_or(0, |s| s.jobs);
+        let jobs = AgentStatus::read(file).filter(|s| !s.ended).map_or(0, |s| s.jobs);
         if jobs == 0 {
             return Ok(());
         }
@@ -40,7 +40,7 @@ mod tests {
     use super::*;
 
     fn write(file: &Path, jobs: i64, ended: bool) {
-        let status = Status {
+        let status = AgentStatus {
             pid: 1,
             version: "0.1.0".into(),
             name: "hv1".into(),

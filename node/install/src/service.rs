@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use outrider_node::agent::status::Status;
+use outrider_node::agent::status::AgentStatus;
 use outrider_process::identity::{Identity, IdentityError};
 use tokio::time::Instant;
 
@@ -21,7 +21,7 @@ pub struct InstalledAgent {
     /// What the service manager reports.
     pub service: ServiceStatus,
     /// What the agent last wrote into its status file, even if it has stopped since.
-    pub last_status: Option<Status>,
+    pub last_status: Option<AgentStatus>,
     /// Its certificate and keys.
     pub identity: Result<Identity, IdentityError>,
     /// Its configuration file.
@@ -30,7 +30,7 @@ pub struct InstalledAgent {
 
 impl InstalledAgent {
     /// The status of an agent that runs.
-    pub fn live_status(&self) -> Option<&Status> {
+    pub fn live_status(&self) -> Option<&AgentStatus> {
         self.last_status
             .as_ref()
             .filter(|status| self.service != ServiceStatus::Stopped && !status.ended)
@@ -43,7 +43,7 @@ pub fn inspect(root: Option<PathBuf>) -> Result<InstalledAgent, InstallError> {
     let paths = machine.paths();
     Ok(InstalledAgent {
         service: machine.service()?,
-        last_status: Status::read(&paths.status),
+        last_status: AgentStatus::read(&paths.status),
         identity: Identity::load(&paths.identity),
         config: paths.config.clone(),
     })

@@ -6,10 +6,11 @@ use std::time::Duration;
 use futures::FutureExt;
 use outrider_process::telemetry::host_events;
 use outrider_proto::model;
-use outrider_proto::rpc::{self, job_lease::Work};
+use outrider_proto::rpc::job_lease::Work;
+use outrider_proto::rpc::{self};
 
 use crate::job::{JobContext, JobError, JobOutcome};
-use crate::pipeline::Stats;
+use crate::pipeline::JobCounters;
 use crate::{backup, restore};
 
 /// How often the counters of a running job are sampled.
@@ -18,7 +19,7 @@ const SAMPLE_INTERVAL: Duration = Duration::from_millis(250);
 /// Does the work of a lease and reports the outcome. Returns whether both results are good.
 pub async fn run(context: JobContext, message: rpc::JobLease) -> bool {
     let started = context.clock.monotonic();
-    let stats = Arc::new(Stats::default());
+    let stats = Arc::new(JobCounters::default());
     let outcome = {
         let ticking = async {
             let mut tick = tokio::time::interval(SAMPLE_INTERVAL);
@@ -40,7 +41,7 @@ pub async fn run(context: JobContext, message: rpc::JobLease) -> bool {
         }
     };
     let passed = context.clock.monotonic().saturating_sub(started);
-    Stats::set(&stats.duration_ms, u64::try_from(passed.as_millis()).unwrap_or(u64::MAX));
+    JobCounters::set(&stats.duration_ms, u64::try_from(passed.as_millis()).unwrap_or(u64::MAX));
     let figures = stats.snapshot();
     if matches!(message.work, Some(Work::Backup(_))) {
         // What restores write has a counter of its own.
@@ -86,7 +87,11 @@ pub async fn run(context: JobContext, message: rpc::JobLease) -> bool {
     good
 }
 
-async fn dispatch(context: &JobContext, message: &rpc::JobLease, stats: &Arc<Stats>) -> JobOutcome {
+async fn dispatch(
+    context: &JobContext,
+    message: &rpc::JobLease,
+    stats: &Arc<JobCounters>,
+) -> JobOutcome {
     let vm = match model::vm_key("JobLease", message.vm.as_ref()) {
         Ok(vm) => vm,
         Err(e) => return JobOutcome::failed(JobError::Message(e), true),

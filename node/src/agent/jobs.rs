@@ -10,20 +10,19 @@ use outrider_hypervisor::lease::Lease;
 use outrider_process::runtime::tasks::{TaskGroup, panic_text};
 use outrider_process::telemetry::propagate;
 use outrider_proto::ids::{JobId, LeaseEpoch, WriterId};
-use outrider_proto::model::RUNS_FROM_POINT;
-use outrider_proto::model::parse;
-use outrider_proto::rpc::{self, job_lease::Work};
+use outrider_proto::model::{RUNS_FROM_POINT, parse};
+use outrider_proto::rpc::job_lease::Work;
+use outrider_proto::rpc::{self};
 use outrider_proto::seal::{DomainKeys, Sealer};
 use outrider_storage_client::{JobAccess, JobTicket};
 use tokio::sync::{mpsc, watch};
 use tracing::Instrument;
 
-use super::Agent;
-use super::attempt;
+use super::{Agent, attempt};
 use crate::backup;
-use crate::hooks::CommandReports;
-use crate::job::sources::Sources;
-use crate::job::{JobContext, Progress};
+use crate::hooks::HookReports;
+use crate::job::sources::SourceSet;
+use crate::job::{AttemptProgress, JobContext};
 use crate::store::{LeaderFolds, LimitedStore, RetryingStore};
 
 /// Number of closed leases that are remembered, to be reported again to the next leader.
@@ -45,7 +44,7 @@ pub(super) struct JobTable {
 struct RunningJob {
     lease: Lease,
     ticket: JobTicket,
-    progress: watch::Receiver<Progress>,
+    progress: watch::Receiver<AttemptProgress>,
     /// What the job currently waits for.
     waits: watch::Receiver<String>,
     /// Turns true when the task has closed all its files.
@@ -182,7 +181,7 @@ impl JobTable {
             message.predecessor_open,
             self.agent.clock.clone(),
         );
-        let (progress, progress_seen) = watch::channel(Progress::default());
+        let (progress, progress_seen) = watch::channel(AttemptProgress::default());
         let (done, done_seen) = watch::channel(false);
         let (cancelled, cancelled_seen) = watch::channel(false);
         let ticket = JobTicket::from(message.ticket.clone());
@@ -227,10 +226,10 @@ async fn work(
     message: rpc::JobLease,
     lease: Lease,
     access: JobAccess,
-    progress: watch::Sender<Progress>,
+    progress: watch::Sender<AttemptProgress>,
     cancelled: watch::Receiver<bool>,
 ) {
-    let sources = Sources::new(agent.hypervisor.clone(), agent.config.jobs.volume_patience)
+    let sources = SourceSet::new(agent.hypervisor.clone(), agent.config.jobs.volume_patience)
         .with_slow_read(agent.config.limits.slow_read);
     match context(&agent, &message, &lease, access, &sources, progress) {
         Err(e) => tracing::error!(error = %e, "cannot start the job of a malformed lease"),
@@ -267,7 +266,7 @@ async fn run_attempt(
     context: JobContext,
     message: rpc::JobLease,
     lease: &Lease,
-    sources: &Sources,
+    sources: &SourceSet,
     cancelled: watch::Receiver<bool>,
 ) {
     let hooks = (context.clone(), message.clone());
@@ -306,8 +305,8 @@ fn context(
     message: &rpc::JobLease,
     lease: &Lease,
     access: JobAccess,
-    sources: &Sources,
-    progress: watch::Sender<Progress>,
+    sources: &SourceSet,
+    progress: watch::Sender<AttemptProgress>,
 ) -> Result<JobContext, outrider_proto::model::FieldError> {
     let keys = outrider_proto::model::required("JobLease", "keys", message.keys.as_ref())?;
     let keys = DomainKeys::try_from(keys)?;
@@ -350,7 +349,7 @@ fn context(
         progress,
         metrics: agent.metrics.clone(),
         commands: agent.commands.clone(),
-        command_reports: CommandReports::default(),
+        command_reports: HookReports::default(),
     })
 }
 

@@ -21,7 +21,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The content of the file.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Status {
+pub struct AgentStatus {
     /// Process id of the agent.
     pub pid: u32,
     /// Version of the agent.
@@ -40,7 +40,7 @@ pub struct Status {
     pub since_unix_ms: u64,
 }
 
-impl Status {
+impl AgentStatus {
     /// Reads the file; `None` if it is missing or unreadable.
     #[must_use]
     pub fn read(path: &Path) -> Option<Self> {
@@ -61,14 +61,14 @@ pub(crate) async fn maintain(
     token: CancellationToken,
 ) {
     let clock = SystemClock::new();
-    let mut written: Option<Status> = None;
+    let mut written: Option<AgentStatus> = None;
     loop {
         let ended = token.is_cancelled();
         let (connected, reason) = match &*readiness.borrow_and_update() {
             Readiness::Ready => (true, String::new()),
             Readiness::NotReady(reason) => (false, reason.clone()),
         };
-        let now = Status {
+        let now = AgentStatus {
             pid: std::process::id(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
             name: name.clone(),
@@ -98,13 +98,14 @@ pub(crate) async fn maintain(
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use outrider_process::runtime::tasks::TaskGroup;
 
-    async fn until(path: &Path, what: impl Fn(&Status) -> bool) -> Status {
+    use super::*;
+
+    async fn until(path: &Path, what: impl Fn(&AgentStatus) -> bool) -> AgentStatus {
         let poll = async {
             loop {
-                if let Some(status) = Status::read(path).filter(&what) {
+                if let Some(status) = AgentStatus::read(path).filter(&what) {
                     return status;
                 }
                 tokio::time::sleep(Duration::from_millis(5)).await;
@@ -130,7 +131,7 @@ mod tests {
         metrics.jobs_running.inc();
         until(&path, |s| s.jobs == 1).await;
         assert!(tasks.shutdown(Duration::from_secs(10)).await.is_clean());
-        let last = Status::read(&path).expect("written");
+        let last = AgentStatus::read(&path).expect("written");
         assert!(last.ended && !last.connected, "{last:?}");
     }
 }

@@ -13,7 +13,9 @@ use std::path::Path;
 use std::sync::Arc;
 
 use disks::same_disks;
+pub(super) use disks::{SourceFacts, open_disks};
 use futures::FutureExt;
+use machine::machine;
 use outrider_disk::{ByteRange, RangeSet};
 use outrider_hypervisor::HypervisorError;
 use outrider_proto::ids::{ChunkId, PointId};
@@ -23,19 +25,15 @@ use outrider_proto::model::{Binding, parse};
 use outrider_proto::record::Record;
 use outrider_proto::rpc;
 use outrider_repository::get_one;
-
-use super::config::ConfigSets;
-use super::exclude;
-use super::layers::{self, StoredLayers};
-use super::{BackupAttempt, CheckpointOrigin, OpenCheckpoint};
-use crate::job::{JobContext, JobError};
-use crate::pipeline::journal::Journal;
-use crate::pipeline::journal::JournalWriter;
-use crate::pipeline::{DiskJob, DiskPlan, Pipeline, SharedJournal, Stats};
-pub(super) use disks::{SourceFacts, open_disks};
-use machine::machine;
 use read_plan::{parent_root, plan_reads, reuse};
 use tracking::{TrackingCheck, TrackingResult, mismatch_warning};
+
+use super::config::ConfigSets;
+use super::layers::{self, StoredLayers};
+use super::{BackupAttempt, CheckpointOrigin, OpenCheckpoint, exclude};
+use crate::job::{JobContext, JobError};
+use crate::pipeline::journal::{Journal, JournalWriter};
+use crate::pipeline::{DiskJob, DiskPlan, JobCounters, Pipeline, SharedJournal};
 
 /// The result after everything was read and sent: the input of the manifest.
 pub(super) struct CaptureResult {
@@ -129,7 +127,10 @@ pub(super) async fn run(
         Some((_, manifest)) => Some(fetch_manifest(context, *manifest).await?),
         None => None,
     };
-    Stats::set(&stats.excluded_bytes, start.excluded.iter().flatten().map(|(_, len)| len).sum());
+    JobCounters::set(
+        &stats.excluded_bytes,
+        start.excluded.iter().flatten().map(|(_, len)| len).sum(),
+    );
     let jobs = disk_jobs(&start, &disks, parent.as_ref())?;
     let pipeline = Pipeline::new(
         context.store.clone(),

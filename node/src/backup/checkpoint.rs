@@ -10,14 +10,11 @@ use outrider_proto::model::OmittedDisk;
 use outrider_proto::rpc;
 use tokio::time::Instant;
 
-use crate::backup::consistency;
-use crate::backup::consistency::CheckpointStrategy;
-use crate::backup::consistency::Plan;
-use crate::backup::consistency::PreparationMethod;
-use crate::backup::consistency::Wanted;
-use crate::backup::precheck;
-use crate::backup::precheck::Situation;
-use crate::backup::precheck::Space;
+use crate::backup::consistency::{
+    CheckpointStrategy, ConsistencyPlan, ConsistencyPolicy, PreparationMethod,
+};
+use crate::backup::precheck::{PrecheckContext, SpaceRequirement};
+use crate::backup::{consistency, precheck};
 use crate::job::{JobContext, JobError};
 
 /// How often a checkpoint of another product may come first before the attempt fails.
@@ -50,7 +47,7 @@ pub(super) fn is_own(checkpoint: &Checkpoint) -> bool {
 const SAVED_STATE_SUFFIX: &str = " saves";
 
 /// The name of this attempt's checkpoint.
-fn name(context: &JobContext, attempt: u32, plan: &Plan) -> String {
+fn name(context: &JobContext, attempt: u32, plan: &ConsistencyPlan) -> String {
     let saves = plan.ways.iter().any(|w| w.method == PreparationMethod::SaveFirst);
     let end = if saves { SAVED_STATE_SUFFIX } else { "" };
     format!("{CHECKPOINT_PREFIX}{} {attempt} {}{end}", context.lease.job(), context.lease.epoch())
@@ -83,7 +80,7 @@ pub(super) async fn make(
 ) -> Result<NewCheckpoint, JobError> {
     context.phase("preparing");
     context.lease.wait_to_mutate().await?;
-    let wanted = Wanted {
+    let wanted = ConsistencyPolicy {
         wanted: work.wanted(),
         minimum: work.minimum(),
         quiesce: !work.no_quiesce,
@@ -96,7 +93,7 @@ pub(super) async fn make(
     let (state, mut warnings, plan, duty, (checkpoint, way)) = loop {
         // Checked again in each round: the VM may have been started, stopped or changed during the
         // wait.
-        let space = Space::of(work.checkpoint_space, message.expected_change);
+        let space = SpaceRequirement::of(work.checkpoint_space, message.expected_change);
         let (state, warnings) =
             wait_for_prechecks(context, vm, work.require_all_disks, space, late).await?;
         let plan = consistency::plan(&state, wanted)?;
@@ -126,8 +123,8 @@ pub(super) async fn make(
             if started.elapsed() + pause >= context.times.busy_patience {
                 return Err(JobError::Precheck(collision));
             }
-            tracing::info!(reason = collision.sentence, ?pause, "checkpoint postponed");
-            context.lease.report_wait(&collision.sentence);
+            tracing::info!(reason = collision.message, ?pause, "checkpoint postponed");
+            context.lease.report_wait(&collision.message);
             tokio::time::sleep(pause).await;
         } else {
             let is_final = matches!(e, HypervisorError::Refused { .. }) && !error.retry();
@@ -212,7 +209,7 @@ async fn wait_for_prechecks(
     context: &JobContext,
     key: &VmKey,
     require_all_disks: bool,
-    space: Space,
+    space: SpaceRequirement,
     late: bool,
 ) -> Result<(VmState, Vec<String>), JobError> {
     let vm = key.guid;
@@ -242,12 +239,18 @@ async fn wait_for_prechecks(
                     continue;
                 }
                 let redirected_waited = started.elapsed() >= context.times.redirected_patience;
-                let situation =
-                    Situation { foreign: &foreign, require_all_disks, redirected_waited, space };
+                let situation = PrecheckContext {
+                    foreign: &foreign,
+                    require_all_disks,
+                    redirected_waited,
+                    space,
+                };
                 let (obstacle, warnings) = precheck::check(&state, situation);
                 match obstacle {
                     None => return Ok((state, warnings)),
-                    Some(obstacle) if !obstacle.passes => return Err(JobError::Precheck(obstacle)),
+                    Some(obstacle) if !obstacle.temporary => {
+                        return Err(JobError::Precheck(obstacle));
+                    }
                     Some(obstacle) => (JobError::Precheck(obstacle), context.times.busy_patience),
                 }
             }

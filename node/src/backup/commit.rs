@@ -14,7 +14,7 @@ use super::layers::Roots;
 use super::{BackupAttempt, OpenCheckpoint};
 use crate::backup::consistency;
 use crate::job::{JobContext, JobError};
-use crate::pipeline::{Stats, TreeRoot};
+use crate::pipeline::{JobCounters, TreeRoot};
 
 /// Maximum number of rounds of sending again.
 const MAX_RESEND_ROUNDS: u32 = 20;
@@ -58,7 +58,7 @@ pub(super) async fn run(
             .append(&JournalEntry::Committing { manifest: manifest_id })
             .await?;
         context.lease.check()?;
-        Stats::set(&stats.stored_bytes, context.store.stored_bytes());
+        JobCounters::set(&stats.stored_bytes, context.store.stored_bytes());
         let request = rpc::CommitRequest {
             job_id: context.lease.job().to_string(),
             lease_epoch: context.lease.epoch().0,

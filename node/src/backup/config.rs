@@ -11,9 +11,9 @@ use outrider_proto::ids::{ChunkId, PgId};
 use outrider_proto::manifest::ConfigFile;
 use outrider_proto::page::FANOUT;
 
-use crate::job::sources::Sources;
+use crate::job::sources::SourceSet;
 use crate::job::{JobContext, JobError};
-use crate::pipeline::{DiskJob, DiskPlan, Pipeline, Stats, TreeReader};
+use crate::pipeline::{DiskJob, DiskPlan, JobCounters, Pipeline, TreeReader};
 
 /// Files up to this many bytes are read at once.
 const MAX_SMALL_FILE_BYTES: u64 = 8 << 20;
@@ -24,7 +24,7 @@ const MAX_CHUNKS: usize = 60_000;
 /// Writes the configuration sets of one job, and keeps what may have to be sent again.
 pub(super) struct ConfigSets {
     chunk_size: u32,
-    figures: Arc<Stats>,
+    figures: Arc<JobCounters>,
     chunks: usize,
     large: Vec<Pipeline>,
 }
@@ -134,21 +134,21 @@ impl ConfigSets {
     }
 
     /// Adds the counters of large files to `stats`.
-    pub(super) fn add_to(&self, stats: &Stats) {
-        stats.absorb(&self.figures.snapshot(), &Stats::default().snapshot());
+    pub(super) fn add_to(&self, stats: &JobCounters) {
+        stats.absorb(&self.figures.snapshot(), &JobCounters::default().snapshot());
     }
 }
 
 /// A file that is read like a disk. It is opened for each read: reads are large, and no handle
 /// stays open.
 struct FileDisk {
-    sources: Sources,
+    sources: SourceSet,
     path: PathBuf,
     info: DiskInfo,
 }
 
 impl FileDisk {
-    fn new(sources: Sources, path: PathBuf, size: u64) -> Self {
+    fn new(sources: SourceSet, path: PathBuf, size: u64) -> Self {
         let info = DiskInfo::raw(size);
         Self { sources, path, info }
     }

@@ -18,7 +18,7 @@ const QUIESCE_ATTEMPTS: u32 = 2;
 
 /// The policy of the protection group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Wanted {
+pub struct ConsistencyPolicy {
     /// The preferred consistency.
     pub wanted: Consistency,
     /// The minimum consistency; the backup fails below it.
@@ -66,7 +66,7 @@ pub struct UnmetCondition {
 
 /// The ways to try, best first.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Plan {
+pub struct ConsistencyPlan {
     /// Contains at least one way.
     pub ways: Vec<CheckpointStrategy>,
     /// Why the plan contains nothing better.
@@ -137,8 +137,8 @@ pub fn from_text(text_form: &str) -> Consistency {
 ///
 /// # Errors
 /// [`ConsistencyError`] when no way reaches the minimum.
-pub fn plan(state: &VmState, want: Wanted) -> Result<Plan, ConsistencyError> {
-    let Plan { ways, mut unmet } = all_strategies(state, want);
+pub fn plan(state: &VmState, want: ConsistencyPolicy) -> Result<ConsistencyPlan, ConsistencyError> {
+    let ConsistencyPlan { ways, mut unmet } = all_strategies(state, want);
     let (enough, too_little): (Vec<CheckpointStrategy>, Vec<CheckpointStrategy>) =
         ways.into_iter().partition(|w| rank(w.gives) >= rank(want.minimum));
     if enough.is_empty() {
@@ -155,17 +155,17 @@ pub fn plan(state: &VmState, want: Wanted) -> Result<Plan, ConsistencyError> {
             conditions: unmet,
         });
     }
-    Ok(Plan { ways: enough, unmet })
+    Ok(ConsistencyPlan { ways: enough, unmet })
 }
 
-fn all_strategies(state: &VmState, want: Wanted) -> Plan {
+fn all_strategies(state: &VmState, want: ConsistencyPolicy) -> ConsistencyPlan {
     let way = |method, gives, reason: &str| CheckpointStrategy {
         method,
         gives,
         attempts: if method == PreparationMethod::Quiesce { QUIESCE_ATTEMPTS } else { 1 },
         reason: reason.to_owned(),
     };
-    let only = |way, condition: &str, remedy| Plan {
+    let only = |way, condition: &str, remedy| ConsistencyPlan {
         ways: vec![way],
         unmet: vec![UnmetCondition { condition: condition.to_owned(), remedy }],
     };
@@ -182,7 +182,7 @@ fn all_strategies(state: &VmState, want: Wanted) -> Plan {
     }
     match state.vm.power {
         PowerState::Off => {
-            return Plan {
+            return ConsistencyPlan {
                 ways: vec![way(PreparationMethod::AsItIs, Consistency::Off, "the VM was off")],
                 unmet: vec![],
             };
@@ -235,7 +235,7 @@ fn all_strategies(state: &VmState, want: Wanted) -> Plan {
     if want.wanted == Consistency::SavedState {
         // The policy requires this way, so no lesser one replaces it.
         return if may_save {
-            Plan {
+            ConsistencyPlan {
                 ways: vec![way(
                     PreparationMethod::SaveFirst,
                     Consistency::SavedState,
@@ -246,7 +246,7 @@ fn all_strategies(state: &VmState, want: Wanted) -> Plan {
         } else if want.offline {
             only_unmet("it is paused: it can be saved only while it runs", "resume it")
         } else {
-            Plan { ways: vec![], unmet: vec![not_allowed] }
+            ConsistencyPlan { ways: vec![], unmet: vec![not_allowed] }
         };
     }
     if release == HyperVRelease::Server2012 {
@@ -256,7 +256,7 @@ fn all_strategies(state: &VmState, want: Wanted) -> Plan {
         } else if ways.is_empty() {
             unmet.push(not_allowed);
         }
-        return Plan { ways, unmet };
+        return ConsistencyPlan { ways, unmet };
     }
     if may_save && rank(want.minimum) == rank(Consistency::SavedState) {
         ways.push(save());
@@ -267,11 +267,14 @@ fn all_strategies(state: &VmState, want: Wanted) -> Plan {
         because("the disks as they were in that moment", &unmet)
     };
     ways.push(way(PreparationMethod::Plain, Consistency::Crash, &reason));
-    Plan { ways, unmet }
+    ConsistencyPlan { ways, unmet }
 }
 
-fn only_unmet(condition: &str, remedy: &'static str) -> Plan {
-    Plan { ways: vec![], unmet: vec![UnmetCondition { condition: condition.to_owned(), remedy }] }
+fn only_unmet(condition: &str, remedy: &'static str) -> ConsistencyPlan {
+    ConsistencyPlan {
+        ways: vec![],
+        unmet: vec![UnmetCondition { condition: condition.to_owned(), remedy }],
+    }
 }
 
 fn because(what: &str, unmet: &[UnmetCondition]) -> String {
@@ -305,7 +308,7 @@ fn quiesced_consistency(facts: &VmFacts) -> (Consistency, &'static str) {
 /// (dynamic disks, FAT, failing writers) appear as a failure of the guest.
 fn unmet_for_quiescing(
     state: &VmState,
-    want: Wanted,
+    want: ConsistencyPolicy,
     release: HyperVRelease,
 ) -> Vec<UnmetCondition> {
     let mut unmet = Vec::new();

@@ -33,7 +33,9 @@ use super::capture::{self, SourceFacts};
 use super::config::ConfigSets;
 use crate::job::{JobContext, JobError};
 use crate::pipeline::journal::JournalledCheckpoint;
-use crate::pipeline::{DiskJob, DiskPlan, Pipeline, PipelineError, SharedJournal, Stats, TreeRoot};
+use crate::pipeline::{
+    DiskJob, DiskPlan, JobCounters, Pipeline, PipelineError, SharedJournal, TreeRoot,
+};
 
 /// The results of the job before it captures the layers.
 pub(super) struct LayerInputs<'a> {
@@ -51,7 +53,7 @@ pub(super) struct LayerInputs<'a> {
     pub(super) adopted: Option<&'a JournalledCheckpoint>,
     pub(super) pipeline: &'a Pipeline,
     pub(super) journal: &'a SharedJournal,
-    pub(super) stats: &'a Arc<Stats>,
+    pub(super) stats: &'a Arc<JobCounters>,
 }
 
 /// The stored layers of a job.
@@ -194,7 +196,7 @@ impl StoredLayers {
         steps: &Steps,
         numbers: &[Vec<u32>],
     ) -> Result<(), JobError> {
-        let figures = Arc::new(Stats::default());
+        let figures = Arc::new(JobCounters::default());
         let mut roots = Roots::new();
         let last = steps.iter().flatten().map(|s| s.stage).max().unwrap_or(0);
         for stage in 0..=last {

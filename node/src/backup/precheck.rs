@@ -6,10 +6,9 @@
 
 pub(crate) mod replica;
 
-use outrider_hypervisor::VmOperation;
 use outrider_hypervisor::facts::{DiskFileFormat, HyperVRelease, UserCheckpointType, VolumeAccess};
 use outrider_hypervisor::paths::server_of;
-use outrider_hypervisor::{Checkpoint, VmDisk, VmState};
+use outrider_hypervisor::{Checkpoint, VmDisk, VmOperation, VmState};
 use outrider_proto::error_code::{self, ErrorCode};
 use outrider_proto::model::OmittedDisk;
 
@@ -28,14 +27,14 @@ pub struct Obstacle {
     /// The stable error code.
     pub code: ErrorCode,
     /// The problem, its cause and the remedy.
-    pub sentence: String,
+    pub message: String,
     /// Whether it is temporary.
-    pub passes: bool,
+    pub temporary: bool,
 }
 
 /// Conditions besides the VM's own state.
 #[derive(Debug, Clone, Copy)]
-pub struct Situation<'a> {
+pub struct PrecheckContext<'a> {
     /// Existing recovery checkpoints of other products.
     pub foreign: &'a [Checkpoint],
     /// Whether to fail when a disk cannot be captured. Otherwise the disk is omitted with a
@@ -45,12 +44,12 @@ pub struct Situation<'a> {
     /// warning.
     pub redirected_waited: bool,
     /// The free space that a checkpoint needs.
-    pub space: Space,
+    pub space: SpaceRequirement,
 }
 
 /// How much space a checkpoint needs on each volume.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Space {
+pub enum SpaceRequirement {
     /// What the group demands, bytes.
     Set(u64),
     /// What the guest is expected to write while the backup runs, bytes.
@@ -59,7 +58,7 @@ pub enum Space {
     Unknown,
 }
 
-impl Space {
+impl SpaceRequirement {
     /// From the messages of the coordinator, where 0 stands for nothing.
     pub(crate) fn of(set: u64, measured: u64) -> Self {
         match (set, measured) {
@@ -82,7 +81,7 @@ impl Space {
 
 /// Returns the first obstacle, and the warnings for a run that continues.
 #[must_use]
-pub fn check(state: &VmState, situation: Situation<'_>) -> (Option<Obstacle>, Vec<String>) {
+pub fn check(state: &VmState, situation: PrecheckContext<'_>) -> (Option<Obstacle>, Vec<String>) {
     let mut warnings = Vec::new();
     let obstacle = host(state)
         .or_else(|| movement(state))
@@ -130,11 +129,11 @@ pub fn untracked(state: &VmState) -> Option<String> {
 }
 
 fn waits(code: ErrorCode, sentence: String) -> Option<Obstacle> {
-    Some(Obstacle { code, sentence, passes: true })
+    Some(Obstacle { code, message: sentence, temporary: true })
 }
 
 fn refused(code: ErrorCode, sentence: String) -> Option<Obstacle> {
-    Some(Obstacle { code, sentence, passes: false })
+    Some(Obstacle { code, message: sentence, temporary: false })
 }
 
 fn host(state: &VmState) -> Option<Obstacle> {
@@ -262,7 +261,7 @@ fn busy(state: &VmState) -> Option<Obstacle> {
 
 fn volumes(
     state: &VmState,
-    situation: Situation<'_>,
+    situation: PrecheckContext<'_>,
     warnings: &mut Vec<String>,
 ) -> Option<Obstacle> {
     let vm = &state.vm.name;

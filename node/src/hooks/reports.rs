@@ -7,9 +7,9 @@ use parking_lot::Mutex;
 
 /// Results of the commands of an attempt. Clones share them.
 #[derive(Debug, Clone, Default)]
-pub struct CommandReports(Arc<Mutex<Vec<rpc::CommandReport>>>);
+pub struct HookReports(Arc<Mutex<Vec<rpc::CommandReport>>>);
 
-impl CommandReports {
+impl HookReports {
     /// The results in the order in which the commands ran.
     #[must_use]
     pub fn reports(&self) -> Vec<rpc::CommandReport> {

@@ -8,6 +8,7 @@ use outrider_proto::ids::VmGuid;
 use outrider_proto::manifest::ManifestError;
 use outrider_proto::model::FieldError;
 use outrider_proto::seal::SealError;
+use outrider_repository::BackendError;
 
 use crate::backup::consistency::ConsistencyError;
 use crate::backup::precheck::Obstacle;
@@ -15,7 +16,6 @@ use crate::coordinator_client::CoordinatorError;
 use crate::pipeline::journal::JournalError;
 use crate::pipeline::{PipelineError, PoolError};
 use crate::restore::RestoreError;
-use outrider_repository::BackendError;
 
 /// Why an attempt failed.
 #[derive(Debug, thiserror::Error)]
@@ -272,7 +272,7 @@ impl JobError {
     #[must_use]
     pub fn retry(&self) -> bool {
         match self {
-            Self::Precheck(obstacle) => obstacle.passes,
+            Self::Precheck(obstacle) => obstacle.temporary,
             Self::Hypervisor(
                 HypervisorError::NoSuchVm { .. } | HypervisorError::CheckpointGone { .. },
             ) => true,

@@ -3,7 +3,7 @@
 //!
 //! The hypervisor cannot merge a file that is still open, and a host that lost its
 //! lease must confirm that it has closed everything. Open disks are therefore counted:
-//! [`Sources::close`] returns when the last handle is closed, including handles of reads in
+//! [`SourceSet::close`] returns when the last handle is closed, including handles of reads in
 //! progress on other threads.
 
 mod latency;
@@ -26,7 +26,7 @@ use self::retry::{NextAttempt, ReadRetry};
 
 /// Opens disks for one job, and detects when all are closed.
 #[derive(Clone)]
-pub struct Sources {
+pub struct SourceSet {
     hypervisor: Arc<dyn Hypervisor>,
     open: TaskTracker,
     timeout: ReadRetry,
@@ -46,7 +46,7 @@ pub struct SourceDisk {
     _open: TaskTrackerToken,
 }
 
-impl Sources {
+impl SourceSet {
     /// Starts without open disks. `retry` is how long reads wait for a volume whose I/O is
     /// paused, or for a file that another process holds open.
     #[must_use]

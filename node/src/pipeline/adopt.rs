@@ -6,11 +6,11 @@ use std::collections::{HashMap, HashSet};
 use outrider_proto::frame::Presence;
 use outrider_proto::ids::ChunkId;
 use outrider_proto::tree::open_page;
+use outrider_repository::BackendError;
 
-use super::stats::Stats;
+use super::stats::JobCounters;
 use super::tree_reader::fetch_page;
 use super::{LeafKey, Pipeline, PipelineError};
-use outrider_repository::BackendError;
 
 /// Leaf pages per request.
 const LEAVES_PER_REQUEST: usize = 64;
@@ -85,7 +85,7 @@ impl Pipeline {
     }
 
     fn accept(&self, leaves: Vec<(LeafKey, ChunkId)>) {
-        Stats::add(&self.stats.adopted_pages, leaves.len() as u64);
+        JobCounters::add(&self.stats.adopted_pages, leaves.len() as u64);
         let mut state = self.state();
         for ((disk, leaf), page) in leaves {
             state.leaves[disk].insert(leaf, page);

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use super::leaf::{id_of, pace, read_and_hash};
 use super::tree::readable;
-use super::{DiskPlan, PipelineError, Pool, Stats, TreeReader};
+use super::{DiskPlan, JobCounters, PipelineError, TreeReader, WorkerPool};
 
 /// Bytes of one read, unless a chunk is larger.
 const READ_SIZE: usize = 2 << 20;
@@ -30,11 +30,11 @@ pub struct Comparer<'a> {
     /// Computes chunk ids.
     pub sealer: &'a Sealer,
     /// Reads the disk.
-    pub pool: &'a Pool,
+    pub pool: &'a WorkerPool,
     /// The comparison ends with it.
     pub lease: &'a Lease,
     /// Counts the reads.
-    pub stats: &'a Stats,
+    pub stats: &'a JobCounters,
     /// Maximum bytes per second; 0: no limit.
     pub rate: u64,
 }
@@ -121,8 +121,8 @@ impl Comparer<'_> {
                 })
             };
             found.mismatch = self.pool.read(bytes, first_difference).await?.0?;
-            Stats::add(&self.stats.sampled_chunks, batch.len() as u64);
-            Stats::add(&self.stats.read_bytes, bytes as u64);
+            JobCounters::add(&self.stats.sampled_chunks, batch.len() as u64);
+            JobCounters::add(&self.stats.read_bytes, bytes as u64);
             if found.mismatch.is_some() {
                 break;
             }

@@ -17,7 +17,7 @@ use outrider_proto::seal::{SealError, Sealer, is_zero};
 
 use super::buffers::BufferPool;
 use super::plan::batches;
-use super::stats::Stats;
+use super::stats::JobCounters;
 use super::tree::readable;
 use super::{LeafDone, LeafKey, Pipeline, PipelineError};
 
@@ -104,12 +104,12 @@ impl Pipeline {
         let (read, _budget) = self.pool.read(total, read).await?;
         drop(turn);
         let read = read?;
-        Stats::add(&self.stats.read_bytes, total as u64);
+        JobCounters::add(&self.stats.read_bytes, total as u64);
         if earlier.is_some() {
-            Stats::add(&self.stats.reread_bytes, total as u64);
+            JobCounters::add(&self.stats.reread_bytes, total as u64);
         }
         let data: usize = read.iter().flatten().map(|(_, bytes)| bytes.len()).sum();
-        Stats::add(&self.stats.zero_bytes, (total - data) as u64);
+        JobCounters::add(&self.stats.zero_bytes, (total - data) as u64);
         let ids = children.into_iter().zip(read.iter().map(id_of)).collect();
         self.send_unknown(read, earlier).await?;
         Ok(ids)
@@ -146,7 +146,7 @@ impl Pipeline {
                 self.count_known(bytes.len());
                 // Leaves that are captured again as a whole are counted where they are read.
                 if self.resumed && earlier.is_none() {
-                    Stats::add(&self.stats.reread_bytes, bytes.len() as u64);
+                    JobCounters::add(&self.stats.reread_bytes, bytes.len() as u64);
                 }
             } else {
                 missing.push((id, bytes));
@@ -162,9 +162,9 @@ impl Pipeline {
         for record in records {
             let (id, length) = (record.id(), record.bytes().len() as u64);
             self.put(record).await?;
-            Stats::add(&self.stats.chunks_new, 1);
+            JobCounters::add(&self.stats.chunks_new, 1);
             if earlier.is_some_and(|e| e.is_empty() || e.contains(&id)) {
-                Stats::add(&self.stats.resent_bytes, length);
+                JobCounters::add(&self.stats.resent_bytes, length);
             }
         }
         let mut state = self.state();
@@ -191,8 +191,8 @@ impl Pipeline {
     }
 
     pub(super) fn count_known(&self, plain: usize) {
-        Stats::add(&self.stats.known_bytes, plain as u64);
-        Stats::add(&self.stats.chunks_known, 1);
+        JobCounters::add(&self.stats.known_bytes, plain as u64);
+        JobCounters::add(&self.stats.chunks_known, 1);
     }
 
     async fn put_leaf_page(&self, children: &[ChunkId]) -> Result<ChunkId, PipelineError> {

@@ -23,7 +23,7 @@ pub struct PoolError;
 /// Bounds how many threads read, hash, compress and encrypt at the same time, and how many
 /// unencrypted bytes are in memory. Cheap to clone.
 #[derive(Debug, Clone)]
-pub struct Pool {
+pub struct WorkerPool {
     workers: Arc<Semaphore>,
     budget: Arc<Semaphore>,
     capacity: u32,
@@ -76,7 +76,7 @@ const STALL_THRESHOLD: Duration = Duration::from_secs(1);
 /// The budget is counted in KiB, so that it fits the range of a semaphore.
 const BUDGET_UNIT_BYTES: usize = 1 << 10;
 
-impl Pool {
+impl WorkerPool {
     /// A pool with `workers` threads and a budget of `bytes` in flight.
     #[must_use]
     pub fn new(workers: usize, bytes: usize) -> Self {
@@ -161,7 +161,7 @@ impl Pool {
         tokio::task::spawn_blocking(self.as_worker(work).await).await.map_err(|_| PoolError)
     }
 
-    /// Like [`Pool::run`], but the work gives way to other processes.
+    /// Like [`WorkerPool::run`], but the work gives way to other processes.
     pub(super) async fn run_in_background<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,
@@ -192,7 +192,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_stalled_read_holds_neither_a_thread_nor_memory() {
-        let pool = Pool { stands: Duration::from_millis(10), ..Pool::new(1, ALL) };
+        let pool = WorkerPool { stands: Duration::from_millis(10), ..WorkerPool::new(1, ALL) };
         let (goes_on, volume) = std::sync::mpsc::sync_channel::<u32>(1);
         let standing = pool.clone();
         let standing =
@@ -217,7 +217,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_read_that_does_not_stand_holds_its_worker_and_a_job_has_so_many_turns() {
-        let pool = Pool { stands: LONG, ..Pool::new(1, ALL) };
+        let pool = WorkerPool { stands: LONG, ..WorkerPool::new(1, ALL) };
         let (goes_on, volume) = std::sync::mpsc::sync_channel::<()>(1);
         let reading = pool.clone();
         let reading = tokio::spawn(async move { reading.read(1, move || volume.recv()).await });

@@ -8,13 +8,13 @@ use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use outrider_proto::ids::ChunkId;
+use outrider_repository::BarrierError;
 use tokio::time::Instant;
 
-use super::stats::Stats;
+use super::stats::JobCounters;
 use super::tree::TreeRoot;
 use super::uploads::Upload;
 use super::{LeafDone, LeafKey, Pipeline, PipelineError};
-use outrider_repository::BarrierError;
 
 /// Minimum number of leaf pages in progress: one is read while the other is sent. More are begun
 /// only until they fill the budget of bytes in flight, because after a move the next host reads
@@ -62,8 +62,8 @@ impl Pipeline {
     pub async fn capture(&self) -> Result<Vec<TreeRoot>, PipelineError> {
         let total: u64 = self.disks.iter().map(|d| d.plan.size()).sum();
         let changed: u64 = self.disks.iter().map(|d| d.plan.bytes_to_read()).sum();
-        Stats::set(&self.stats.disk_bytes, total);
-        Stats::set(&self.stats.changed_bytes, changed);
+        JobCounters::set(&self.stats.disk_bytes, total);
+        JobCounters::set(&self.stats.changed_bytes, changed);
         self.adopt().await?;
         self.drive(Vec::new(), true).await?;
         for _ in 0..MAX_RESEND_ROUNDS {

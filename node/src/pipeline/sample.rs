@@ -10,7 +10,7 @@ use outrider_proto::seal::Sealer;
 
 use super::leaf::{id_of, pace, read_and_hash};
 use super::tree::readable;
-use super::{DiskPlan, PipelineError, Pool, TreeReader};
+use super::{DiskPlan, PipelineError, TreeReader, WorkerPool};
 
 /// Fraction of the unchanged chunks that is sampled.
 pub const FRACTION: f64 = 0.005;
@@ -46,7 +46,7 @@ pub async fn compare(
     allocated: &RangeSet,
     parent: &mut TreeReader,
     sealer: &Sealer,
-    pool: &Pool,
+    pool: &WorkerPool,
 ) -> Result<SampleResult, PipelineError> {
     let (parent, turns, buffers) =
         (&tokio::sync::Mutex::new(parent), &pool.turns(), &pool.buffers.get());

@@ -8,13 +8,13 @@ macro_rules! stats {
     ($($(#[$doc:meta])* $name:ident),* $(,)?) => {
         /// Counters; shared by everything that works on the job.
         #[derive(Debug, Default)]
-        pub struct Stats { $($(#[$doc])* pub $name: AtomicU64,)* }
+        pub struct JobCounters { $($(#[$doc])* pub $name: AtomicU64,)* }
 
         /// The counters at one moment.
         #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
         pub struct StatsSnapshot { $($(#[$doc])* pub $name: u64,)* }
 
-        impl Stats {
+        impl JobCounters {
             /// The counters now.
             #[must_use]
             pub fn snapshot(&self) -> StatsSnapshot {
@@ -65,7 +65,7 @@ stats! {
     excluded_bytes,
 }
 
-impl Stats {
+impl JobCounters {
     pub(crate) fn add(counter: &AtomicU64, n: u64) {
         counter.fetch_add(n, Ordering::Relaxed);
     }

@@ -14,7 +14,7 @@ use uuid::Uuid;
 use super::*;
 use crate::fakes::{MemoryStore, sealer};
 use crate::pipeline::journal::Journal;
-use crate::restore::{Reader, export_disk};
+use crate::restore::{RestoreReader, export_disk};
 
 /// Longer than any test.
 const LONG: Duration = Duration::from_secs(3600);
@@ -71,8 +71,8 @@ fn lease() -> Lease {
     lease
 }
 
-fn bounds() -> Bounds {
-    Bounds {
+fn bounds() -> PipelineLimits {
+    PipelineLimits {
         read_size: 256 << 10,
         barrier_bytes: 1 << 20,
         barrier_interval: Duration::from_secs(5),
@@ -91,14 +91,14 @@ fn bounded(
     store: &MemoryStore,
     source: Arc<dyn ReadDisk>,
     plan: DiskPlan,
-    bounds: Bounds,
+    bounds: PipelineLimits,
 ) -> Pipeline {
     Pipeline::new(
         Arc::new(store.clone()),
         sealer(),
-        Pool::new(2, 4 << 20),
+        WorkerPool::new(2, 4 << 20),
         lease(),
-        Arc::new(Stats::default()),
+        Arc::new(JobCounters::default()),
         bounds,
         CHUNK,
         vec![DiskJob { source, plan }],
@@ -114,10 +114,10 @@ pub(crate) async fn full(store: &MemoryStore, bytes: &[u8]) -> TreeRoot {
 async fn restored(store: &MemoryStore, root: TreeRoot, size: u64) -> Vec<u8> {
     let dir = tempfile::tempdir().expect("a directory");
     let path = dir.path().join("restored.vhdx");
-    let reader = Reader {
+    let reader = RestoreReader {
         store: Arc::new(store.clone()),
         sealer: sealer(),
-        pool: Pool::new(2, 4 << 20),
+        pool: WorkerPool::new(2, 4 << 20),
         stats: Arc::default(),
     };
     let disk = DiskManifest {
@@ -233,7 +233,7 @@ proptest! {
                     TreeReader::new(Arc::new(store.clone()), sealer(), root.id, plan.root_level());
                 let allocated = RangeSet::single(0, size);
                 let sampled =
-                    sample::compare(&disk, &plan, &allocated, &mut tree, &sealer(), &Pool::new(1, 1 << 20))
+                    sample::compare(&disk, &plan, &allocated, &mut tree, &sealer(), &WorkerPool::new(1, 1 << 20))
                         .await
                         .expect("compares");
                 prop_assert_eq!(sampled.mismatch, None, "tracking is right, whatever is left out");
@@ -396,7 +396,7 @@ async fn a_lost_chunk_that_nothing_changed_is_found_by_its_pages_and_sent_again(
 async fn void_receipts_lead_to_the_same_tree() {
     let bytes = noise(6, 300 * CHUNK as usize);
     // With few barriers, most chunks still count as recently sent when their receipts become void.
-    let few = Bounds { barrier_bytes: u64::MAX, barrier_interval: LONG, ..bounds() };
+    let few = PipelineLimits { barrier_bytes: u64::MAX, barrier_interval: LONG, ..bounds() };
     for bounds in [bounds(), few] {
         let store = MemoryStore::new();
         let disk = MemoryDisk::new(bytes.clone());
@@ -429,9 +429,15 @@ async fn a_change_that_tracking_missed_is_found_by_the_sample() {
     let mut tree = TreeReader::new(Arc::new(store.clone()), sealer(), root.id, plan.root_level());
     let allocated = disk.allocated().expect("in memory");
     let source: Arc<dyn ReadDisk> = disk;
-    let found =
-        sample::compare(&source, &plan, &allocated, &mut tree, &sealer(), &Pool::new(1, 1 << 20))
-            .await
-            .expect("compares");
+    let found = sample::compare(
+        &source,
+        &plan,
+        &allocated,
+        &mut tree,
+        &sealer(),
+        &WorkerPool::new(1, 1 << 20),
+    )
+    .await
+    .expect("compares");
     assert_eq!(found.mismatch, Some(5 * u64::from(CHUNK)));
 }

@@ -6,11 +6,11 @@ use futures::future::BoxFuture;
 use outrider_proto::frame::Presence;
 use outrider_proto::ids::ChunkId;
 use outrider_proto::page::FANOUT;
+use outrider_repository::BackendError;
 
-use super::stats::Stats;
+use super::stats::JobCounters;
 use super::tree_reader::fetch_page;
 use super::{LeafKey, Pipeline, PipelineError};
-use outrider_repository::BackendError;
 
 /// Ids per request.
 const IDS_PER_REQUEST: usize = 4096;
@@ -33,7 +33,7 @@ impl Pipeline {
             let id = self.assemble(disk, level, 0).await?;
             roots.push(TreeRoot { level, id });
         }
-        Stats::set(&self.stats.reused_pages, self.state().reused.len() as u64);
+        JobCounters::set(&self.stats.reused_pages, self.state().reused.len() as u64);
         Ok(roots)
     }
 

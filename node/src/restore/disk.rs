@@ -23,8 +23,10 @@ use writer::{DiskExtent, write_all};
 
 use super::old_disk::ChunkRequest;
 use super::old_disk::OldDisk;
-use super::{Reader, RestoreError, remove_file};
-use crate::pipeline::{DiskPlan, PipelineError, PoolError, SharedDownloads, Stats, TreeReader};
+use super::{RestoreError, RestoreReader, remove_file};
+use crate::pipeline::{
+    DiskPlan, JobCounters, PipelineError, PoolError, SharedDownloads, TreeReader,
+};
 
 /// Leaf pages in flight.
 const LEAVES_IN_FLIGHT: usize = 3;
@@ -34,7 +36,10 @@ const CHUNKS_PER_REQUEST: usize = 16;
 const WRITE_QUEUE_CAPACITY: usize = 1;
 
 /// Fetches and decrypts one chunk.
-pub(super) async fn open_chunk(reader: &Reader, id: ChunkId) -> Result<Vec<u8>, RestoreError> {
+pub(super) async fn open_chunk(
+    reader: &RestoreReader,
+    id: ChunkId,
+) -> Result<Vec<u8>, RestoreError> {
     let record = get_one(&*reader.store, id).await?;
     if record.id() != id {
         return Err(SealError::WrongContent { id }.into());
@@ -69,7 +74,7 @@ pub(super) struct DurabilityMarks {
 /// differencing disk, only chunks that differ from the tree `below` are written. Returns the number
 /// of bytes written.
 pub(super) async fn write(
-    reader: &Reader,
+    reader: &RestoreReader,
     disk: &DiskManifest,
     below: Option<ChunkId>,
     chunk_size: u32,
@@ -83,7 +88,7 @@ pub(super) async fn write(
 /// Like [`write`], but `begin` may also open a file that an earlier process has written up to a leaf
 /// page, whose number it returns.
 pub(super) async fn write_rest(
-    reader: &Reader,
+    reader: &RestoreReader,
     disk: &DiskManifest,
     below: Option<ChunkId>,
     chunk_size: u32,
@@ -121,13 +126,13 @@ pub(super) async fn write_rest(
 /// Works, and finds out meanwhile how much of these disks there is to read, each with the tree of its
 /// parent.
 pub(super) async fn counted<T>(
-    reader: &Reader,
+    reader: &RestoreReader,
     disks: Vec<(DiskManifest, Option<ChunkId>)>,
     chunk_size: u32,
     work: impl Future<Output = T>,
 ) -> T {
     let counting = async {
-        Stats::set(&reader.stats.changed_bytes, data_bytes(reader, &disks, chunk_size).await);
+        JobCounters::set(&reader.stats.changed_bytes, data_bytes(reader, &disks, chunk_size).await);
         std::future::pending::<Infallible>().await
     };
     tokio::select! {
@@ -138,7 +143,7 @@ pub(super) async fn counted<T>(
 
 /// How much of these disks there is to read, each with the tree of its parent.
 pub(super) async fn data_bytes(
-    reader: &Reader,
+    reader: &RestoreReader,
     disks: &[(DiskManifest, Option<ChunkId>)],
     chunk_size: u32,
 ) -> u64 {
@@ -164,7 +169,7 @@ struct LeafCursor {
 
 impl LeafCursor {
     fn new(
-        reader: &Reader,
+        reader: &RestoreReader,
         size: u64,
         chunk_size: u32,
         root: ChunkId,
@@ -203,7 +208,7 @@ impl LeafCursor {
 }
 
 async fn fetch_all(
-    reader: &Reader,
+    reader: &RestoreReader,
     leaves: &mut LeafCursor,
     nearby: &LocalSources,
     from: u64,
@@ -217,7 +222,7 @@ async fn fetch_all(
             && let Some((leaf, pages)) = leaves.next().await?
         {
             match leaf < from {
-                true => Stats::add(&reader.stats.read_bytes, leaves.bytes_of(leaf)),
+                true => JobCounters::add(&reader.stats.read_bytes, leaves.bytes_of(leaf)),
                 false => wanted.push((leaf, pages)),
             }
         }
@@ -232,7 +237,7 @@ async fn fetch_all(
                     let present =
                         fetch_leaf(reader, &leaves.plan, nearby, leaf, pages, sender).await?;
                     let holes = leaves.bytes_of(leaf).saturating_sub(present);
-                    Stats::add(&reader.stats.read_bytes, holes);
+                    JobCounters::add(&reader.stats.read_bytes, holes);
                     let up_to = {
                         let mut open = open.lock();
                         open.remove(&leaf);
@@ -250,7 +255,7 @@ async fn fetch_all(
 
 /// The children of a leaf page, exactly as many as the leaf has.
 async fn children(
-    reader: &Reader,
+    reader: &RestoreReader,
     page: ChunkId,
     len: usize,
 ) -> Result<Vec<ChunkId>, PipelineError> {
@@ -264,7 +269,7 @@ async fn children(
 
 /// Returns the number of bytes that are not holes.
 async fn fetch_leaf(
-    reader: &Reader,
+    reader: &RestoreReader,
     plan: &DiskPlan,
     nearby: &LocalSources,
     leaf: u64,
@@ -298,7 +303,7 @@ async fn fetch_leaf(
 }
 
 async fn fetch_part(
-    reader: &Reader,
+    reader: &RestoreReader,
     nearby: &LocalSources,
     part: &[ChunkRequest],
     sender: &mpsc::Sender<DiskExtent>,
@@ -316,7 +321,7 @@ async fn fetch_part(
     for (chunk, bytes) in part.iter().zip(at_hand) {
         match bytes {
             Some(bytes) => {
-                Stats::add(&reader.stats.known_bytes, bytes.len() as u64);
+                JobCounters::add(&reader.stats.known_bytes, bytes.len() as u64);
                 chunks.push((chunk.offset, Bytes::from(bytes)));
             }
             None => missing.push(*chunk),
@@ -335,12 +340,12 @@ async fn fetch_part(
         // The writer has failed and returns the error.
         return Ok(());
     }
-    Stats::add(&reader.stats.read_bytes, total as u64);
+    JobCounters::add(&reader.stats.read_bytes, total as u64);
     Ok(())
 }
 
 /// Fetches chunks from storage, and decrypts them.
-async fn fetch(reader: &Reader, ids: Vec<ChunkId>) -> Result<Vec<Bytes>, RestoreError> {
+async fn fetch(reader: &RestoreReader, ids: Vec<ChunkId>) -> Result<Vec<Bytes>, RestoreError> {
     if ids.is_empty() {
         return Ok(Vec::new());
     }
@@ -386,7 +391,7 @@ mod tests {
 
     use super::*;
     use crate::fakes::{MemoryStore, sealer};
-    use crate::pipeline::Pool;
+    use crate::pipeline::WorkerPool;
     use crate::pipeline::tests::{CHUNK, full, noise};
 
     /// A disk whose process dies when it writes more after it has reported progress.
@@ -422,8 +427,8 @@ mod tests {
         // Four leaf pages and a part of a fifth.
         let bytes = noise(7, 4 * 128 * CHUNK as usize + 12_800);
         let root = full(&store, &bytes).await;
-        let pool = Pool::new(2, 4 << 20);
-        let reader = Reader {
+        let pool = WorkerPool::new(2, 4 << 20);
+        let reader = RestoreReader {
             store: Arc::new(store.clone()),
             sealer: sealer(),
             pool,

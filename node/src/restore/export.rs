@@ -8,14 +8,9 @@ use outrider_hypervisor::{CreateImage, ImageKind, NewDisk, image_extension, new_
 use outrider_proto::ids::CheckpointId;
 use outrider_proto::manifest::{ConfigFile, DiskManifest, Manifest};
 
-use super::DISKS_FOLDER;
-use super::Reader;
-use super::RestoreError;
-use super::blocking;
-use super::disk;
-use super::disk_files;
-use super::remove_file;
-use super::safe_name;
+use super::{
+    DISKS_FOLDER, RestoreError, RestoreReader, blocking, disk, disk_files, remove_file, safe_name,
+};
 
 /// Writes the disks of a recovery point into a folder, in manifest order, and then the files that define
 /// a libvirt domain. Fails if a file exists. Removes what it has written when it fails.
@@ -23,7 +18,7 @@ use super::safe_name;
 /// # Errors
 /// [`RestoreError`].
 pub async fn export_disks(
-    reader: &Reader,
+    reader: &RestoreReader,
     manifest: &Manifest,
     kind: ImageKind,
     foreign: CreateImage,
@@ -35,7 +30,7 @@ pub async fn export_disks(
 }
 
 async fn write_disks(
-    reader: &Reader,
+    reader: &RestoreReader,
     manifest: &Manifest,
     kind: ImageKind,
     foreign: CreateImage,
@@ -68,7 +63,7 @@ async fn write_disks(
 
 /// Writes a small configuration file. Only its owner may read it, because it may hold keys.
 async fn write_config(
-    reader: &Reader,
+    reader: &RestoreReader,
     file: &ConfigFile,
     chunk_size: u32,
     path: PathBuf,
@@ -115,7 +110,7 @@ pub struct TreeFile {
 /// # Errors
 /// [`RestoreError`].
 pub async fn export_tree(
-    reader: &Reader,
+    reader: &RestoreReader,
     manifest: &Manifest,
     dir: &Path,
 ) -> Result<Vec<TreeFile>, RestoreError> {
@@ -154,7 +149,7 @@ pub async fn export_tree(
 /// # Errors
 /// [`RestoreError`].
 pub async fn export_disk(
-    reader: &Reader,
+    reader: &RestoreReader,
     disk: &DiskManifest,
     chunk_size: u32,
     path: &Path,
@@ -163,7 +158,7 @@ pub async fn export_disk(
 }
 
 async fn write(
-    reader: &Reader,
+    reader: &RestoreReader,
     disk: &DiskManifest,
     chunk_size: u32,
     create: impl FnOnce(&Path, &DiskManifest) -> Result<Box<dyn NewDisk>, DiskError> + Send + 'static,

@@ -21,9 +21,9 @@ use parking_lot::Mutex;
 use tokio::runtime::Handle;
 
 use super::private_folder::make_private;
-use super::{Reader, blocking, fetch_manifest};
+use super::{RestoreReader, blocking, fetch_manifest};
 use crate::job::{JobContext, JobError, JobOutcome};
-use crate::pipeline::Stats;
+use crate::pipeline::JobCounters;
 
 /// Memory for chunks that were read lately, in bytes.
 const CACHE_BYTES: usize = 64 << 20;
@@ -35,7 +35,7 @@ pub(crate) async fn run(
     message: &JobLease,
     vm: VmGuid,
     work: &FilesWork,
-    stats: &Arc<Stats>,
+    stats: &Arc<JobCounters>,
 ) -> JobOutcome {
     let mut warnings = Vec::new();
     let error = if work.undo {
@@ -89,7 +89,7 @@ struct FileRestore {
     vm: VmGuid,
     work: FilesWork,
     resumes: bool,
-    stats: Arc<Stats>,
+    stats: Arc<JobCounters>,
     runtime: Handle,
     /// Set when storage has failed as a whole, so that not every further file waits for it.
     failure: Mutex<Option<BackendError>>,
@@ -105,7 +105,7 @@ impl FileRestore {
             return Err(JobError::Files(format!("no file can be copied into the VM: {why}")));
         }
         let id = parse("FilesWork", "manifest_id", &self.work.manifest_id)?;
-        let manifest = fetch_manifest(&Reader::of(context, &self.stats), id).await?;
+        let manifest = fetch_manifest(&RestoreReader::of(context, &self.stats), id).await?;
         context.lease.wait_to_mutate().await?;
         let disks =
             outrider_files::sources(self.clone(), context.sealer.clone(), &manifest, CACHE_BYTES);
@@ -154,7 +154,7 @@ impl FileRestore {
         let mut doubts: Vec<String> = doubts.collect();
         doubts.dedup();
         let progress =
-            &mut |so_far: &TransferReport| Stats::set(&self.stats.read_bytes, so_far.bytes);
+            &mut |so_far: &TransferReport| JobCounters::set(&self.stats.read_bytes, so_far.bytes);
         let report = transfer(&places, &mut *self.target()?, progress).map_err(JobError::Files)?;
         Ok((report, doubts))
     }

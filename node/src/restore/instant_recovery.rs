@@ -15,12 +15,10 @@ use outrider_proto::record::Record;
 use outrider_proto::rpc::RestoreWork;
 use outrider_repository::{BackendError, ReadBackend};
 
-use super::blocking;
-use super::disk_files;
-use super::remove_file;
 use super::steps::VmRestore;
+use super::{blocking, disk_files, remove_file};
 use crate::job::JobError;
-use crate::pipeline::Stats;
+use crate::pipeline::JobCounters;
 
 /// Memory for chunks that were read lately, in bytes.
 const CACHE_BYTES: usize = 64 << 20;
@@ -156,8 +154,8 @@ impl VmRestore<'_> {
         let (hypervisor, lease) = (supported(&*self.context.hypervisor)?, &self.context.lease);
         let images = self.images();
         let (stats, total) = (&self.reader.stats, self.manifest.disks.iter().map(|d| d.size).sum());
-        Stats::set(&stats.changed_bytes, total);
-        let left = |left: u64| Stats::set(&stats.read_bytes, total.saturating_sub(left));
+        JobCounters::set(&stats.changed_bytes, total);
+        let left = |left: u64| JobCounters::set(&stats.read_bytes, total.saturating_sub(left));
         loop {
             match hypervisor.hydrate(lease, vm, &images, &left).await {
                 Ok(()) => break,

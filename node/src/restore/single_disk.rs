@@ -15,9 +15,9 @@ use tokio::time::Instant;
 
 use super::export::named_as;
 use super::private_folder::make_private;
-use super::{Reader, blocking, disk, fetch_manifest, safe_name};
+use super::{RestoreReader, blocking, disk, fetch_manifest, safe_name};
 use crate::job::{JobContext, JobError, JobOutcome};
-use crate::pipeline::Stats;
+use crate::pipeline::JobCounters;
 
 /// The subfolder for the file until it is complete. Nothing uses a file there, so it may be removed.
 const INCOMPLETE: &str = "incomplete";
@@ -26,7 +26,7 @@ pub(crate) async fn run(
     context: &JobContext,
     message: &JobLease,
     work: &DiskWork,
-    stats: &Arc<Stats>,
+    stats: &Arc<JobCounters>,
 ) -> JobOutcome {
     let mut warnings = Vec::new();
     let result = match work.undo {
@@ -52,12 +52,12 @@ async fn restore(
     context: &JobContext,
     work: &DiskWork,
     resumes: bool,
-    stats: &Arc<Stats>,
+    stats: &Arc<JobCounters>,
     warnings: &mut Vec<String>,
 ) -> Result<String, JobError> {
     context.phase("planning");
     let hypervisor = &context.hypervisor;
-    let reader = Reader::of(context, stats);
+    let reader = RestoreReader::of(context, stats);
     let manifest =
         fetch_manifest(&reader, parse("DiskWork", "manifest_id", &work.manifest_id)?).await?;
     let id: DiskId = parse("DiskWork", "disk_id", &work.disk_id)?;
@@ -121,7 +121,7 @@ async fn attachment(context: &JobContext, vm: VmGuid) -> Result<&dyn DiskAttachm
 /// The disk gets a new id, so that it is never taken for the original.
 async fn write(
     context: &JobContext,
-    reader: &Reader,
+    reader: &RestoreReader,
     (disk, chunk_size): (&DiskManifest, u32),
     folder: &Path,
     file: &Path,

@@ -14,20 +14,13 @@ use outrider_proto::ids::{CheckpointId, VmGuid};
 use outrider_proto::manifest::{ConfigFile, DiskManifest, Manifest};
 use outrider_proto::rpc::RestoreWork;
 
-use super::CHECKPOINTS_FOLDER;
-use super::DEFINITION_FOLDER;
-use super::DISKS_FOLDER;
-use super::Reader;
-use super::RestoreError;
-use super::blocking;
-use super::cleanup;
-use super::disk;
-use super::disk_files;
 use super::disk_files::DiskFile;
-use super::planned_vms;
 use super::progress_file::ProgressFile;
-use super::safe_name;
 use super::target::RestoreLocation;
+use super::{
+    CHECKPOINTS_FOLDER, DEFINITION_FOLDER, DISKS_FOLDER, RestoreError, RestoreReader, blocking,
+    cleanup, disk, disk_files, planned_vms, safe_name,
+};
 use crate::job::{JobContext, JobError};
 
 /// Extension of the file that this restore writes a disk to.
@@ -45,7 +38,7 @@ pub(super) fn extension(
 /// A running restore.
 pub(super) struct VmRestore<'a> {
     pub(super) context: &'a JobContext,
-    pub(super) reader: &'a Reader,
+    pub(super) reader: &'a RestoreReader,
     pub(super) manifest: &'a Manifest,
     pub(super) target: RestoreLocation,
     pub(super) work: &'a RestoreWork,
@@ -68,7 +61,7 @@ pub(super) struct VmRestore<'a> {
 impl<'a> VmRestore<'a> {
     pub(super) fn new(
         context: &'a JobContext,
-        reader: &'a Reader,
+        reader: &'a RestoreReader,
         manifest: &'a Manifest,
         target: RestoreLocation,
         work: &'a RestoreWork,
@@ -390,7 +383,7 @@ fn config_path(file: &ConfigFile, folder: &str) -> PathBuf {
 /// Writes a configuration file chunk by chunk: with a saved state, it is as large as the VM's
 /// memory.
 async fn write_config_file(
-    reader: &Reader,
+    reader: &RestoreReader,
     file: &ConfigFile,
     chunk_size: u32,
     path: &Path,

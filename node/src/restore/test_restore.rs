@@ -14,7 +14,7 @@ use outrider_proto::rpc;
 use super::progress_file::{PROGRESS_FILE, ProgressFile};
 use super::{blocking, planned_vms, target};
 use crate::job::{JobContext, JobError, JobOutcome};
-use crate::pipeline::Stats;
+use crate::pipeline::JobCounters;
 
 /// Restores and checks a VM, then removes it. With `discard_only`, it only removes what earlier
 /// attempts left.
@@ -23,7 +23,7 @@ pub(super) async fn run(
     message: &rpc::JobLease,
     vm: VmKey,
     work: &rpc::RestoreWork,
-    stats: &Arc<Stats>,
+    stats: &Arc<JobCounters>,
 ) -> JobOutcome {
     if !work.discard_only
         && let Err(error) = check_folders(context, work).await

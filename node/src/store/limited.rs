@@ -12,7 +12,7 @@ use outrider_proto::record::{Kind, Record};
 use outrider_proto::rpc;
 use outrider_repository::{BackendError, BarrierError, ReadBackend, WriteBackend};
 
-use super::{ChunkStore, Named};
+use super::{ChunkStore, NamedRecord};
 use crate::bandwidth::{Bandwidth, LimitedLink};
 
 /// Bytes of an id in a question to storage.
@@ -142,7 +142,11 @@ impl ChunkStore for LimitedStore {
         Ok(receipts)
     }
 
-    async fn list_named(&self, space: Space, prefix: &[u8]) -> Result<Vec<Named>, BackendError> {
+    async fn list_named(
+        &self,
+        space: Space,
+        prefix: &[u8],
+    ) -> Result<Vec<NamedRecord>, BackendError> {
         let found = self.inner.list_named(space, prefix).await?;
         self.bandwidth.restores.count(size(found.iter().map(|named| &named.record)) as f64);
         Ok(found)

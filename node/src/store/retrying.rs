@@ -15,7 +15,7 @@ use outrider_repository::{BackendError, BarrierError, ReadBackend, WriteBackend}
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
-use super::{ChunkStore, Named};
+use super::{ChunkStore, NamedRecord};
 
 /// First and longest pause.
 const MIN_BACKOFF: Duration = Duration::from_millis(100);
@@ -176,7 +176,11 @@ impl ChunkStore for RetryingStore {
         self.again(|| self.inner.put_named(space, key.clone(), fence, record.clone())).await
     }
 
-    async fn list_named(&self, space: Space, prefix: &[u8]) -> Result<Vec<Named>, BackendError> {
+    async fn list_named(
+        &self,
+        space: Space,
+        prefix: &[u8],
+    ) -> Result<Vec<NamedRecord>, BackendError> {
         self.again(|| self.inner.list_named(space, prefix)).await
     }
 }

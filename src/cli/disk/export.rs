@@ -12,7 +12,7 @@ use outrider_terminal::{CommandError, CommandResult};
 use serde::Serialize;
 
 use super::file::DiskFile;
-use crate::cli::unfinished::Unfinished;
+use crate::cli::unfinished::PartialFile;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -48,7 +48,7 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
         notes.push(note);
     }
     let size = opened.disk().info().size;
-    let partial = Unfinished::beside(&out)
+    let partial = PartialFile::beside(&out)
         .map_err(|e| CommandError::from(e).during(format!("cannot make {}", out.display())))?;
 
     let stop = Arc::new(AtomicBool::new(false));

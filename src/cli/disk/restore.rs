@@ -44,7 +44,7 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
         folder: args.folder.unwrap_or_default(),
     };
     let began =
-        job::Began { jobs: vec![operator.restore_disk(request).await?], skipped: Vec::new() };
+        job::StartedJobs { jobs: vec![operator.restore_disk(request).await?], skipped: Vec::new() };
     if args.wait {
         job::wait(&operator, began, None, json).await
     } else {

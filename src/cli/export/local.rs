@@ -8,12 +8,11 @@ use std::time::Duration;
 
 use indicatif::ProgressBar;
 use outrider_client::Operator;
-use outrider_node::pipeline::{Pool, Stats};
-use outrider_node::restore::{self, ImageKind, Reader};
-use outrider_proto::error_code;
+use outrider_node::pipeline::{JobCounters, WorkerPool};
+use outrider_node::restore::{self, ImageKind, RestoreReader};
 use outrider_proto::manifest::DiskManifest;
 use outrider_proto::model::find_disk;
-use outrider_proto::rpc;
+use outrider_proto::{error_code, rpc};
 use outrider_repository::OpenPoint;
 use outrider_terminal::{CommandError, output};
 use uuid::Uuid;
@@ -68,10 +67,10 @@ pub(crate) async fn export_from(
     std::fs::create_dir_all(to)
         .map_err(|e| CommandError::from(e).during(format!("cannot make {}", to.display())))?;
     let workers = std::thread::available_parallelism().map_or(2, std::num::NonZero::get);
-    let reader = Reader {
+    let reader = RestoreReader {
         store: reading.backend(),
         sealer: reading.sealer.clone(),
-        pool: Pool::new(workers, MAX_IN_FLIGHT),
+        pool: WorkerPool::new(workers, MAX_IN_FLIGHT),
         stats: Arc::default(),
     };
     let work = async {
@@ -132,7 +131,7 @@ fn check_sectors(disks: &[DiskManifest], kind: ImageKind) -> Result<(), CommandE
 }
 
 /// Works, and shows the progress on a terminal.
-async fn with_progress<T>(stats: &Stats, work: impl Future<Output = T>) -> T {
+async fn with_progress<T>(stats: &JobCounters, work: impl Future<Output = T>) -> T {
     let bar = output::bar();
     let done = tokio::select! {
         done = work => done,
@@ -142,7 +141,7 @@ async fn with_progress<T>(stats: &Stats, work: impl Future<Output = T>) -> T {
     done
 }
 
-async fn draw(stats: &Stats, bar: &ProgressBar) -> Infallible {
+async fn draw(stats: &JobCounters, bar: &ProgressBar) -> Infallible {
     loop {
         let now = stats.snapshot();
         bar.set_length(now.changed_bytes);

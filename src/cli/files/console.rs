@@ -98,7 +98,7 @@ fn list(volumes: &Volumes, wanted: GuestPlace, limit: usize) -> Result<FileResul
 }
 
 /// The search ended before it had seen everything.
-struct Ended;
+struct SearchStopped;
 
 fn find(
     volumes: &Volumes,
@@ -119,7 +119,7 @@ fn find(
     for place in &places {
         let mut each = |_: &[Name], step: WalkStep<'_>| {
             if found.len() >= limit || Instant::now() > until {
-                return Err(Ended);
+                return Err(SearchStopped);
             }
             match step {
                 WalkStep::Entry { volume, fs, on_volume, entry } if pattern.fits(&entry.name) => {

@@ -14,7 +14,7 @@ use outrider_terminal::output::bytes;
 use outrider_terminal::{CommandError, CommandResult};
 use serde::Serialize;
 
-use super::source::{Opened, Source, failure, warn};
+use super::source::{OpenVolumes, Source, failure, warn};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -45,12 +45,12 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
         .hint("Name a file with --to."));
     }
     let Args { path, to, overwrite, source } = args;
-    let get = move |opened: &Opened| get(opened, &path, to.as_deref(), overwrite, json);
+    let get = move |opened: &OpenVolumes| get(opened, &path, to.as_deref(), overwrite, json);
     Box::pin(source.with(get)).await
 }
 
 fn get(
-    opened: &Opened,
+    opened: &OpenVolumes,
     path: &OsStr,
     to: Option<&Path>,
     overwrite: bool,

@@ -10,7 +10,7 @@ use outrider_terminal::{CommandError, CommandResult};
 use serde::Serialize;
 
 use super::shown::{entries_json, volume_json};
-use super::source::{Opened, Source, warn};
+use super::source::{OpenVolumes, Source, warn};
 use crate::cli::disk::guest::shown::{row, stat_json};
 
 #[derive(Debug, clap::Args)]
@@ -49,7 +49,7 @@ struct Directory {
 
 pub(super) async fn run(args: Args, json: bool) -> CommandResult {
     let path = args.path;
-    let list = move |opened: &Opened| {
+    let list = move |opened: &OpenVolumes| {
         let chosen = opened.choice.disk.is_some() || opened.choice.volume.is_some();
         match path {
             None if !chosen && opened.volumes.volumes.len() != 1 => volumes(opened, json),
@@ -59,7 +59,7 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
     Box::pin(args.source.with(list)).await
 }
 
-fn volumes(opened: &Opened, json: bool) -> CommandResult {
+fn volumes(opened: &OpenVolumes, json: bool) -> CommandResult {
     for doubt in &opened.volumes.doubts {
         eprintln!("note: {doubt}");
     }
@@ -94,7 +94,7 @@ fn volumes(opened: &Opened, json: bool) -> CommandResult {
     Ok(ExitCode::SUCCESS)
 }
 
-fn directory(opened: &Opened, path: &OsStr, json: bool) -> CommandResult {
+fn directory(opened: &OpenVolumes, path: &OsStr, json: bool) -> CommandResult {
     let place = opened.locate(path.as_encoded_bytes(), true)?;
     warn(&place);
 

@@ -53,7 +53,8 @@ impl Remote {
         if !json {
             println!("job {} restores {}", job.job_id, output::plain(&job.why));
         }
-        job::wait(&operator, job::Began { jobs: vec![job], skipped: Vec::new() }, None, json).await
+        job::wait(&operator, job::StartedJobs { jobs: vec![job], skipped: Vec::new() }, None, json)
+            .await
     }
 }
 

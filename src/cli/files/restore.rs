@@ -16,8 +16,8 @@ use outrider_terminal::{CommandError, CommandResult};
 use serde::Serialize;
 
 use super::remote::Remote;
-use super::source::{Opened, Source, warn};
-use crate::cli::unfinished::Unfinished;
+use super::source::{OpenVolumes, Source, warn};
+use crate::cli::unfinished::PartialFile;
 
 /// Maximum number of notes and problems that are printed; JSON has all.
 const SHOWN: usize = 20;
@@ -28,7 +28,7 @@ pub(crate) struct Args {
     #[arg(required = true, value_name = "PATH")]
     paths: Vec<OsString>,
     #[command(flatten)]
-    to: To,
+    to: RestoreDestination,
     /// Replace files that exist; without it they are kept, and those of the same size and time count as restored
     #[arg(long)]
     overwrite: bool,
@@ -46,7 +46,7 @@ pub(crate) struct Args {
 
 #[derive(Debug, clap::Args)]
 #[group(required = true, multiple = false)]
-struct To {
+struct RestoreDestination {
     /// The folder to restore into; it is made if it is missing
     #[arg(long = "to", value_name = "DIR")]
     dir: Option<PathBuf>,
@@ -99,7 +99,7 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
         )
         .hint("Name a file instead of -."));
     }
-    let work = move |opened: &Opened| {
+    let work = move |opened: &OpenVolumes| {
         let mut places = Vec::new();
         for path in &paths {
             let place = opened.locate(path.as_encoded_bytes(), false)?;
@@ -112,24 +112,24 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
             places.push(place);
         }
         let (to, report) = match to {
-            To { dir: Some(dir), .. } => {
+            RestoreDestination { dir: Some(dir), .. } => {
                 let during = || format!("cannot restore into {}", dir.display());
                 let folder = Folder::open(&dir, Options { overwrite, owners, no_acls });
                 let mut folder = folder.map_err(|e| CommandError::from(e).during(during()))?;
                 let report = run_transfer(&places, &mut folder).map_err(|f| f.during(during()))?;
                 (dir, report)
             }
-            To { zip: Some(file), .. } => {
+            RestoreDestination { zip: Some(file), .. } => {
                 let report =
                     archive(&file, overwrite, |out| run_transfer(&places, &mut Zip::new(out)))?;
                 (file, report)
             }
-            To { tar: Some(file), .. } => {
+            RestoreDestination { tar: Some(file), .. } => {
                 let report =
                     archive(&file, overwrite, |out| run_transfer(&places, &mut Tar::new(out)))?;
                 (file, report)
             }
-            To { .. } => {
+            RestoreDestination { .. } => {
                 return Err(CommandError::usage("nowhere to restore to").hint("Add --to DIR."));
             }
         };
@@ -176,7 +176,7 @@ fn archive(
     }
     let during = || format!("cannot make {}", file.display());
     let failed = |e: std::io::Error| CommandError::from(e).during(during());
-    let part = Unfinished::beside(file).map_err(failed)?;
+    let part = PartialFile::beside(file).map_err(failed)?;
     let mut out = BufWriter::new(File::create_new(part.path()).map_err(failed)?);
     let report = write(&mut out).map_err(|f| f.during(during()))?;
     out.flush().and_then(|()| out.get_ref().sync_all()).map_err(failed)?;
@@ -185,7 +185,12 @@ fn archive(
     Ok(report)
 }
 
-fn summarize(opened: &Opened, to: &Path, report: &TransferReport, json: bool) -> CommandResult {
+fn summarize(
+    opened: &OpenVolumes,
+    to: &Path,
+    report: &TransferReport,
+    json: bool,
+) -> CommandResult {
     let whole = report.problem_count == 0;
     if json {
         let restored = RestoreOutput {

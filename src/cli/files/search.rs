@@ -14,7 +14,7 @@ use outrider_terminal::CommandResult;
 use serde::Serialize;
 
 use super::shown::found_json;
-use super::source::{Opened, Source, failure, warn};
+use super::source::{OpenVolumes, Source, failure, warn};
 use crate::cli::disk::guest::shown::row;
 
 #[derive(Debug, clap::Args)]
@@ -37,11 +37,16 @@ struct SearchOutput {
 
 pub(super) async fn run(args: Args, json: bool) -> CommandResult {
     let (pattern, under) = (Pattern::new(&args.pattern), args.under);
-    let search = move |opened: &Opened| search(opened, &pattern, under.as_deref(), json);
+    let search = move |opened: &OpenVolumes| search(opened, &pattern, under.as_deref(), json);
     Box::pin(args.source.with(search)).await
 }
 
-fn search(opened: &Opened, pattern: &Pattern, under: Option<&OsStr>, json: bool) -> CommandResult {
+fn search(
+    opened: &OpenVolumes,
+    pattern: &Pattern,
+    under: Option<&OsStr>,
+    json: bool,
+) -> CommandResult {
     let (mut found, mut troubles) = (Vec::new(), 0_u64);
     let places = match under {
         Some(path) => vec![opened.locate(path.as_encoded_bytes(), true)?],

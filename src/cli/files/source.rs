@@ -8,7 +8,7 @@ use outrider_repository::OpenPoint;
 use outrider_terminal::CommandError;
 
 use crate::cli::connect::Connection;
-use crate::cli::without_coordinators::Offline;
+use crate::cli::without_coordinators::OfflineAccess;
 use crate::report::announce;
 
 /// Cache size for disk content, in bytes.
@@ -17,7 +17,7 @@ const MEMORY: usize = 128 << 20;
 #[derive(Debug, Args)]
 pub(super) struct Source {
     #[command(flatten)]
-    pub(super) which: Which,
+    pub(super) which: PointSelector,
     /// Only this disk of the VM: its number from 1
     #[arg(long, value_name = "N")]
     pub(super) disk: Option<usize>,
@@ -25,14 +25,14 @@ pub(super) struct Source {
     #[arg(long, value_name = "NAME")]
     pub(super) volume: Option<String>,
     #[command(flatten)]
-    offline: Offline,
+    offline: OfflineAccess,
     #[command(flatten)]
     pub(super) connection: Connection,
 }
 
 #[derive(Debug, Args)]
 #[group(required = true, multiple = false)]
-pub(super) struct Which {
+pub(super) struct PointSelector {
     /// A recovery point
     #[arg(long)]
     pub(super) point: Option<String>,
@@ -42,7 +42,7 @@ pub(super) struct Which {
 }
 
 /// An open recovery point.
-pub(super) struct Opened {
+pub(super) struct OpenVolumes {
     pub(super) volumes: Volumes,
     pub(super) choice: VolumeSelector,
     reading: OpenPoint,
@@ -52,12 +52,12 @@ impl Source {
     /// Runs `work` on the open recovery point, in a thread that may block on storage.
     pub(super) async fn with<T: Send + 'static>(
         self,
-        work: impl FnOnce(&Opened) -> Result<T, CommandError> + Send + 'static,
+        work: impl FnOnce(&OpenVolumes) -> Result<T, CommandError> + Send + 'static,
     ) -> Result<T, CommandError> {
         let reading = Box::pin(self.reading()).await?;
         let choice = VolumeSelector { disk: self.disk, volume: self.volume };
         let worked = with_volumes(reading, MEMORY, move |volumes, reading| {
-            let opened = Opened { volumes, choice, reading };
+            let opened = OpenVolumes { volumes, choice, reading };
             let result = work(&opened);
             (result, opened.reading)
         });
@@ -92,7 +92,7 @@ impl Source {
     }
 }
 
-impl Opened {
+impl OpenVolumes {
     /// Prints the result of a command, with the recovery point and the bytes that were fetched for it.
     pub(super) fn print_json(&self, ok: bool, result: &impl serde::Serialize) {
         #[derive(serde::Serialize)]

@@ -10,12 +10,12 @@ use outrider_proto::rpc;
 use outrider_terminal::{CommandError, CommandResult, Exit, INTERRUPTED, output};
 
 use super::progress::Progress;
-use super::{Began, details};
+use super::{StartedJobs, details};
 
 /// Waits for the created jobs.
 pub(in crate::cli) async fn wait(
     operator: &Operator,
-    began: Began,
+    began: StartedJobs,
     timeout: Option<Duration>,
     json: bool,
 ) -> CommandResult {

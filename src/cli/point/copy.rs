@@ -14,13 +14,13 @@ use serde::Serialize;
 
 use crate::cli::connect::Connection;
 use crate::cli::folder::IndexedFolder;
-use crate::cli::which::Which;
+use crate::cli::which::PointArgs;
 use crate::report::warn_of;
 
 #[derive(Debug, ClapArgs)]
 pub(crate) struct Args {
     #[command(flatten)]
-    which: Which,
+    which: PointArgs,
     /// The folder; what it has already is not copied again
     #[arg(long, value_name = "DIR")]
     to: PathBuf,

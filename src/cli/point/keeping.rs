@@ -24,7 +24,7 @@ pub(crate) struct Points {
 }
 
 #[derive(Debug, Subcommand)]
-pub(crate) enum Keeping {
+pub(crate) enum RetentionCommand {
     /// Delete recovery points. They can be brought back until the fabric's delete_delay is over (72 hours by default)
     Delete {
         #[command(flatten)]
@@ -71,35 +71,35 @@ struct ExplanationOutput {
     point: RetainedPoint,
 }
 
-pub(crate) async fn run(command: Keeping, json: bool) -> CommandResult {
+pub(crate) async fn run(command: RetentionCommand, json: bool) -> CommandResult {
     let request = |points: &Points| rpc::PointsRequest {
         point_ids: points.points.clone(),
         ..rpc::PointsRequest::default()
     };
     let (answer, hint) = match command {
-        Keeping::Delete { points, last, why } => {
+        RetentionCommand::Delete { points, last, why } => {
             let request = rpc::PointsRequest { last, why, ..request(&points) };
             let answer = points.connection.open()?.delete_points(request).await?;
             (answer, "bring them back with `outrider point undelete`")
         }
-        Keeping::Undelete(points) => {
+        RetentionCommand::Undelete(points) => {
             let answer = points.connection.open()?.undelete_points(request(&points)).await?;
             let held = answer.points.iter().any(|point| !point.held_by.is_empty());
             (answer, if held { "held; end the hold with `outrider point release`" } else { "" })
         }
-        Keeping::Hold { points, why } => {
+        RetentionCommand::Hold { points, why } => {
             let request = rpc::PointsRequest { why, ..request(&points) };
             let answer = points.connection.open()?.hold_points(request).await?;
             (answer, "end the hold with `outrider point release`")
         }
-        Keeping::Release(points) => {
+        RetentionCommand::Release(points) => {
             (points.connection.open()?.release_points(request(&points)).await?, "")
         }
-        Keeping::Lock { points, until } => {
+        RetentionCommand::Lock { points, until } => {
             let request = rpc::PointsRequest { until_unix_ms: until, ..request(&points) };
             return locked(points.connection.open()?.lock_points(request).await?, json);
         }
-        Keeping::Why { point, connection } => {
+        RetentionCommand::Why { point, connection } => {
             let request = rpc::ExplainRetentionRequest { point_id: point, ..Default::default() };
             let answer = connection.open()?.explain_retention(request).await?;
             return explained(&answer, json);

@@ -19,7 +19,7 @@ use serde::Serialize;
 
 use super::iscsi::offer;
 use crate::cli::connect::Connection;
-use crate::cli::without_coordinators::Offline;
+use crate::cli::without_coordinators::OfflineAccess;
 use crate::report::announce;
 
 /// Cache size for disk content, bytes.
@@ -39,7 +39,7 @@ pub(crate) struct Args {
     #[arg(long, value_name = "IP:PORT")]
     iscsi: Option<SocketAddr>,
     #[command(flatten)]
-    offline: Offline,
+    offline: OfflineAccess,
     #[command(flatten)]
     connection: Connection,
 }

@@ -26,7 +26,7 @@ pub(crate) struct Args {
 
 /// Space used by one group.
 #[derive(Debug, Default)]
-struct Used {
+struct GroupUsage {
     vms: u64,
     points: u64,
     damaged: u64,
@@ -173,8 +173,8 @@ fn groups(
     vms: &[rpc::Vm],
     points: &[rpc::Point],
     space: &[rpc::GroupSpace],
-) -> BTreeMap<String, Used> {
-    let mut groups: BTreeMap<String, Used> = BTreeMap::new();
+) -> BTreeMap<String, GroupUsage> {
+    let mut groups: BTreeMap<String, GroupUsage> = BTreeMap::new();
     let group_of = |key: &Option<rpc::VmKey>| {
         let vm = vms.iter().find(|vm| vm.key == *key);
         vm.map(|vm| output::or_dash(&vm.group_name)).unwrap_or_else(|| NO_GROUP.to_owned())

@@ -9,7 +9,7 @@ use outrider_terminal::CommandError;
 use super::{Finding, Points, stored};
 use crate::cli::connect::Connection;
 use crate::cli::job;
-use crate::cli::which::Which;
+use crate::cli::which::PointArgs;
 
 #[derive(Debug, Args)]
 #[command(group(ArgGroup::new("vms").required(true)))]
@@ -64,7 +64,7 @@ pub(super) async fn test(args: Test, boot: bool, json: bool) -> Result<Vec<Findi
         test: true,
         disks_only: !boot,
         options: Some(rpc::RestoreRequest { target_folder, ..rpc::RestoreRequest::default() }),
-        ..Which { point, vm: Vec::new(), group: None }.request()
+        ..PointArgs { point, vm: Vec::new(), group: None }.request()
     };
     let mut jobs = Vec::new();
     for planned in operator.start_restores(request).await?.restores {

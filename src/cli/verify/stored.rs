@@ -10,7 +10,7 @@ use outrider_terminal::CommandError;
 
 use super::{Finding, Points, millis_since};
 use crate::cli::storage::verify::read_all;
-use crate::cli::which::Which;
+use crate::cli::which::PointArgs;
 
 pub(super) async fn run(
     points: Points,
@@ -34,7 +34,7 @@ pub(super) async fn run(
 /// verification must not hide them.
 pub(super) async fn newest(
     operator: &Operator,
-    which: &Which,
+    which: &PointArgs,
 ) -> Result<(Vec<String>, Vec<Finding>), CommandError> {
     let (mut ids, mut without) = (which.point.clone(), Vec::new());
     if ids.is_empty() {

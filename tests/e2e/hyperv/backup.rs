@@ -5,7 +5,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::hyperv::fixture::{self, DEADLINE, Job, MIB, World, times};
 use outrider_disk::{DiskFormat, DiskKind, DiskWriter, NewDisk, ReadDisk, open_disk};
 use outrider_hypervisor::lease::Lease;
 use outrider_hypervisor::{
@@ -18,15 +17,18 @@ use outrider_lab::{
 use outrider_node::agent::attempt;
 use outrider_node::config::Limits;
 use outrider_node::fakes::sealer;
-use outrider_node::hooks::CommandReports;
-use outrider_node::job::sources::Sources;
-use outrider_node::job::{JobContext, Progress};
+use outrider_node::hooks::HookReports;
+use outrider_node::job::sources::SourceSet;
+use outrider_node::job::{AttemptProgress, JobContext};
 use outrider_node::metrics::NodeMetrics;
-use outrider_node::pipeline::Pool;
+use outrider_node::pipeline::WorkerPool;
 use outrider_process::runtime::clock::{Clock, SystemClock};
 use outrider_proto::ids::{JobId, LeaseEpoch, VmGuid};
-use outrider_proto::rpc::{self, BackupKind, Consistency, JobLease, job_lease::Work};
+use outrider_proto::rpc::job_lease::Work;
+use outrider_proto::rpc::{self, BackupKind, Consistency, JobLease};
 use tokio::sync::watch;
+
+use crate::hyperv::fixture::{self, DEADLINE, Job, MIB, World, times};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn full_then_two_incrementals_restore_to_the_exact_bytes_and_leave_one_reference_point() {
@@ -282,7 +284,7 @@ async fn a_restore_under_another_name_defines_and_starts_a_vm_with_the_exact_dis
         clock.clone(),
     );
     lease.renew(clock.monotonic());
-    let sources = Sources::new(hypervisor.clone(), times().volume_patience);
+    let sources = SourceSet::new(hypervisor.clone(), times().volume_patience);
     let context = JobContext {
         hypervisor: hypervisor.clone(),
         coordinator: Arc::new(world.coordinator.clone()),
@@ -290,16 +292,16 @@ async fn a_restore_under_another_name_defines_and_starts_a_vm_with_the_exact_dis
         sealer: sealer(),
         lease,
         sources,
-        pool: Pool::new(2, 8 << 20),
+        pool: WorkerPool::new(2, 8 << 20),
         limits: Limits::default(),
         times: times(),
         clock,
         host: "beta".into(),
         scratch: world.folder.path().to_owned(),
-        progress: watch::Sender::new(Progress::default()),
+        progress: watch::Sender::new(AttemptProgress::default()),
         metrics: NodeMetrics::default(),
         commands: Arc::default(),
-        command_reports: CommandReports::default(),
+        command_reports: HookReports::default(),
     };
     let message = JobLease {
         job_id: restoring.id.to_string(),

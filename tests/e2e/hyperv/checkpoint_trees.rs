@@ -4,20 +4,20 @@
 
 use std::path::PathBuf;
 
-use crate::hyperv::fixture::{self, DEADLINE, Job, MIB, World, work};
-use outrider_disk::{
-    DiskChain, DiskFormat, DiskKind, DiskWriter, NewDisk, ReadLayer, compare, vhdx::VhdxLayer,
-};
+use outrider_disk::vhdx::VhdxLayer;
+use outrider_disk::{DiskChain, DiskFormat, DiskKind, DiskWriter, NewDisk, ReadLayer, compare};
 use outrider_lab::{
     CheckpointOnMigration, CheckpointState, Comparison, DiskSource, GateSpec, MigrationKind,
     VmState, WaitFor,
 };
 use outrider_node::fakes::sealer;
-use outrider_node::pipeline::Pool;
-use outrider_node::restore::{self, ImageKind, Reader};
+use outrider_node::pipeline::WorkerPool;
+use outrider_node::restore::{self, ImageKind, RestoreReader};
 use outrider_proto::manifest::Manifest;
 use outrider_proto::rpc::{BackupKind, BackupWork};
 use uuid::Uuid;
+
+use crate::hyperv::fixture::{self, DEADLINE, Job, MIB, World, work};
 
 async fn vm(world: &World) -> VmState {
     world.lab.vm(&world.name()).await.expect("it is there")
@@ -46,11 +46,11 @@ async fn branched(world: &World) -> [Uuid; 3] {
     [first, left, right]
 }
 
-fn reader(world: &World) -> Reader {
-    Reader {
+fn reader(world: &World) -> RestoreReader {
+    RestoreReader {
         store: std::sync::Arc::new(world.store.clone()),
         sealer: sealer(),
-        pool: Pool::new(2, 8 << 20),
+        pool: WorkerPool::new(2, 8 << 20),
         stats: Default::default(),
     }
 }
@@ -332,7 +332,11 @@ async fn a_frozen_file_that_is_written_to_is_read_again_and_never_half_of_each()
     let kept = manifest(&world, job).await;
     match kept.tree.checkpoints.as_slice() {
         [] => {
-            assert!(warnings(&world).contains("modified during the backup"), "{}", warnings(&world));
+            assert!(
+                warnings(&world).contains("modified during the backup"),
+                "{}",
+                warnings(&world)
+            );
             let reasons = world.commit(job).reasons.join("; ");
             assert!(reasons.contains("not kept with this point"), "{reasons}");
         }

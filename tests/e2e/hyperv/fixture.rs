@@ -16,17 +16,16 @@ use outrider_lab::{
 use outrider_node::agent::attempt;
 use outrider_node::config::Limits;
 use outrider_node::fakes::{MemoryCoordinator, MemoryStore, sealer};
-use outrider_node::hooks::CommandReports;
-use outrider_node::job::sources::Sources;
-use outrider_node::job::{JobContext, Progress};
+use outrider_node::hooks::HookReports;
+use outrider_node::job::sources::SourceSet;
+use outrider_node::job::{AttemptProgress, JobContext};
 use outrider_node::metrics::NodeMetrics;
-use outrider_node::pipeline::Pool;
-use outrider_node::restore::{self, ImageKind, Reader};
+use outrider_node::pipeline::WorkerPool;
+use outrider_node::restore::{self, ImageKind, RestoreReader};
 use outrider_process::runtime::clock::{Clock, SystemClock};
 use outrider_proto::ids::{JobId, LeaseEpoch, PointId, VmGuid, VmKey, VmRole};
-use outrider_proto::rpc::{
-    self, BackupKind, BackupWork, Consistency, DutyState, JobLease, job_lease::Work,
-};
+use outrider_proto::rpc::job_lease::Work;
+use outrider_proto::rpc::{self, BackupKind, BackupWork, Consistency, DutyState, JobLease};
 use outrider_wmi::lab::{LabFiles, LabWmi};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -46,7 +45,7 @@ pub(crate) struct World {
     /// The role of the VM in its realm.
     pub(crate) role: VmRole,
     /// Workers and memory of the agents, shared by all jobs. Both are small.
-    pub(crate) pool: Pool,
+    pub(crate) pool: WorkerPool,
     /// When the backup windows of the next attempts close, after their start.
     pub(crate) stop_after_ms: Option<u64>,
 }
@@ -68,8 +67,8 @@ impl Job {
 /// One attempt at a job. For the hypervisor and storage, aborting it looks like a killed agent.
 pub(crate) struct Attempt {
     pub(crate) task: JoinHandle<bool>,
-    pub(crate) progress: watch::Receiver<Progress>,
-    pub(crate) sources: Sources,
+    pub(crate) progress: watch::Receiver<AttemptProgress>,
+    pub(crate) sources: SourceSet,
 }
 
 impl Attempt {
@@ -125,7 +124,7 @@ impl World {
             store: MemoryStore::new(),
             vm,
             role: VmRole::Primary,
-            pool: Pool::new(2, 8 << 20),
+            pool: WorkerPool::new(2, 8 << 20),
             stop_after_ms: None,
         }
     }
@@ -233,8 +232,8 @@ impl World {
         );
         lease.renew(clock.monotonic());
         self.coordinator.with(|d| d.lease_epoch = epoch);
-        let progress = watch::Sender::new(Progress::default());
-        let sources = Sources::new(hypervisor.clone(), times.volume_patience);
+        let progress = watch::Sender::new(AttemptProgress::default());
+        let sources = SourceSet::new(hypervisor.clone(), times.volume_patience);
         let context = JobContext {
             hypervisor,
             coordinator: Arc::new(self.coordinator.clone()),
@@ -254,7 +253,7 @@ impl World {
             progress: progress.clone(),
             metrics: NodeMetrics::default(),
             commands: Arc::default(),
-            command_reports: CommandReports::default(),
+            command_reports: HookReports::default(),
         };
         let message = JobLease {
             job_id: job.id.to_string(),
@@ -310,10 +309,10 @@ impl World {
     /// The same for a VM that has fewer disks than at first.
     pub(crate) async fn judge_disks(&self, job: Job, disks: usize) -> Vec<PathBuf> {
         let commit = self.commit(job);
-        let reader = Reader {
+        let reader = RestoreReader {
             store: Arc::new(self.store.clone()),
             sealer: sealer(),
-            pool: Pool::new(2, 8 << 20),
+            pool: WorkerPool::new(2, 8 << 20),
             stats: Arc::default(),
         };
         let id = commit.manifest_id.parse().expect("an id");

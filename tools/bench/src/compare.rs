@@ -11,13 +11,15 @@ use std::time::{Duration, Instant};
 
 use futures::future::try_join_all;
 use outrider_disk::{RangeSet, ReadDisk, compare, open_disk};
-use outrider_node::pipeline::{DiskPlan, Pool, TreeRoot};
-use outrider_node::restore::{Reader, export_disk};
+use outrider_node::pipeline::{DiskPlan, TreeRoot, WorkerPool};
+use outrider_node::restore::{RestoreReader, export_disk};
 use outrider_process::identity::Identity;
 use outrider_proto::manifest::DiskManifest;
 use outrider_proto::page::Link;
 use outrider_proto::seal::Sealer;
 use outrider_proto::ticket::Operations;
+use outrider_terminal::output::{self, bytes};
+use outrider_terminal::{CommandError, CommandResult};
 
 use self::disks::CloneDisks;
 use self::limits::StageCosts;
@@ -25,9 +27,6 @@ use super::peers::{Peer, Repository};
 use super::sample::CHUNK;
 use super::tier::{BenchIdentities, IN_FLIGHT, StorageTier};
 use super::{end_to_end, files, restore, stages};
-use outrider_terminal::CommandError;
-use outrider_terminal::CommandResult;
-use outrider_terminal::output::{self, bytes};
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
@@ -94,7 +93,7 @@ struct SimulatedHost {
     disks: CloneDisks,
     agent: Identity,
     sealer: Sealer,
-    pool: Pool,
+    pool: WorkerPool,
     limits: StageCosts,
 }
 
@@ -112,7 +111,7 @@ async fn measure(args: &Args, dir: &Path) -> Result<ComparisonReport, CommandErr
     let (source, sealer) = (dir.join("disks"), stages::sealer(id, "bench"));
     let disks = CloneDisks::create(&source, args.size.as_u64(), &args.from)?;
     let limits = StageCosts::measure(&disks, &sealer, (&nodes[0], &agent), workers, dir).await?;
-    let pool = Pool::new(workers, IN_FLIGHT);
+    let pool = WorkerPool::new(workers, IN_FLIGHT);
     let host = SimulatedHost { disks, agent, sealer, pool, limits };
     let back_up = |peer: &mut Repository| peer.back_up(&source);
 
@@ -230,7 +229,8 @@ impl SimulatedHost {
     ) -> Result<ComparisonRow, CommandError> {
         let opened = tier.open(&self.agent, self.sealer.domain(), Operations::RESTORE)?;
         let (store, sealer) = (Arc::new(opened.store.clone()), self.sealer.clone());
-        let reader = Reader { store, sealer, pool: self.pool.clone(), stats: Arc::default() };
+        let reader =
+            RestoreReader { store, sealer, pool: self.pool.clone(), stats: Arc::default() };
         let target = |n: usize| dir.join(format!("restored-{n}.vhdx"));
         let watch = Stopwatch::start();
         let jobs = self.disks.paths.iter().enumerate().map(async |(n, path)| {

@@ -8,17 +8,17 @@ use std::time::{Duration, Instant};
 use outrider_disk::{ReadDisk, open_disk};
 use outrider_hypervisor::lease::Lease;
 use outrider_node::pipeline::{
-    Bounds, DiskJob, DiskPlan, Pipeline, Pool, Stats, StatsSnapshot, TreeRoot,
+    DiskJob, DiskPlan, JobCounters, Pipeline, PipelineLimits, StatsSnapshot, TreeRoot, WorkerPool,
 };
 use outrider_process::identity::Identity;
 use outrider_process::runtime::clock::SystemClock;
 use outrider_proto::ids::{FabricId, LeaseEpoch};
 use outrider_proto::seal::Sealer;
 use outrider_proto::ticket::Operations;
+use outrider_terminal::CommandError;
 
 use super::sample::CHUNK;
 use super::tier::{IN_FLIGHT, StorageTier};
-use outrider_terminal::CommandError;
 
 /// Size of one read; the agent's default.
 const READ_BYTES: usize = 4 << 20;
@@ -46,7 +46,7 @@ impl EndToEndRun<'_> {
             StorageTier::start(self.dir, self.fabric, std::slice::from_ref(&self.storage)).await?;
         let source: Arc<dyn ReadDisk> = Arc::from(open_disk(self.disk)?);
         let plan = DiskPlan::full(source.info().size, CHUNK as u32, &source.allocated()?);
-        let pool = Pool::new(self.workers, IN_FLIGHT);
+        let pool = WorkerPool::new(self.workers, IN_FLIGHT);
         let captured = capture(&tier, self.agent, self.sealer, pool, source, plan).await;
         tier.stop().await?;
         captured.map(|captured| (captured.stats.read_bytes, captured.took))
@@ -66,15 +66,15 @@ pub(super) async fn capture(
     tier: &StorageTier,
     agent: &Identity,
     sealer: Sealer,
-    pool: Pool,
+    pool: WorkerPool,
     source: Arc<dyn ReadDisk>,
     plan: DiskPlan,
 ) -> Result<CaptureResult, CommandError> {
     let opened = tier.open(agent, sealer.domain(), Operations::BACKUP)?;
     let clock = Arc::new(SystemClock::new());
     let lease = Lease::granted(opened.job, LeaseEpoch(1), DAY, false, clock);
-    let stats = Arc::new(Stats::default());
-    let bounds = Bounds {
+    let stats = Arc::new(JobCounters::default());
+    let bounds = PipelineLimits {
         read_size: READ_BYTES,
         barrier_bytes: BARRIER_BYTES,
         barrier_interval: BARRIER_INTERVAL,

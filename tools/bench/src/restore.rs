@@ -6,13 +6,12 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use crate::facts::Facts;
 use futures::future::try_join_all;
 use outrider_disk::vhdx::VhdxWriter;
 use outrider_disk::{DiskInfo, RangeSet, ReadDisk, compare, open_disk};
 use outrider_files::PointDisk;
-use outrider_node::pipeline::{DiskPlan, Pool, TreeRoot};
-use outrider_node::restore::{Reader, export_disk};
+use outrider_node::pipeline::{DiskPlan, TreeRoot, WorkerPool};
+use outrider_node::restore::{RestoreReader, export_disk};
 use outrider_process::identity::Identity;
 use outrider_proto::ids::{
     CheckpointId, DiskId, JobId, PointId, VmGuid, VmIncarnation, VmKey, VmRole,
@@ -22,14 +21,14 @@ use outrider_proto::manifest::{
 };
 use outrider_proto::seal::Sealer;
 use outrider_proto::ticket::Operations;
+use outrider_terminal::output::bytes;
+use outrider_terminal::{CommandError, CommandResult};
 
 use super::measure::{self, Measurement};
 use super::sample::{CHUNK, fill, synthesize};
 use super::tier::{BenchIdentities, IN_FLIGHT, StorageTier};
 use super::{end_to_end, peers, stages};
-use outrider_terminal::CommandError;
-use outrider_terminal::CommandResult;
-use outrider_terminal::output::bytes;
+use crate::facts::Facts;
 
 /// Goals: data per second of a restore on two cores, and what must be left of the rate.
 const RATE_GOAL: f64 = 1000.0 * MIB;
@@ -189,7 +188,7 @@ impl RestoreBench {
             Some((root, changed)) => DiskPlan::incremental(size, chunk, changed, root.id),
             None => DiskPlan::full(size, chunk, &source.allocated()?),
         };
-        let (sealer, pool) = (self.sealer.clone(), Pool::new(self.workers, IN_FLIGHT));
+        let (sealer, pool) = (self.sealer.clone(), WorkerPool::new(self.workers, IN_FLIGHT));
         let captured = end_to_end::capture(&self.tier, &self.agent, sealer, pool, source, plan);
         Ok(captured.await?.root)
     }
@@ -221,10 +220,10 @@ impl RestoreBench {
         times: u32,
     ) -> Result<(u64, Duration), CommandError> {
         let opened = self.tier.open(&self.agent, self.sealer.domain(), Operations::RESTORE)?;
-        let reader = Reader {
+        let reader = RestoreReader {
             store: Arc::new(opened.store.clone()),
             sealer: self.sealer.clone(),
-            pool: Pool::new(self.workers, IN_FLIGHT),
+            pool: WorkerPool::new(self.workers, IN_FLIGHT),
             stats: Arc::default(),
         };
         let files: Vec<PathBuf> =
@@ -236,7 +235,7 @@ impl RestoreBench {
         let began = Instant::now();
         // Different disks have no chunks to share, so these restores must not share any.
         let restores = files.iter().map(async |file| {
-            let reader = Reader { pool: reader.pool.with_own_budget(), ..reader.clone() };
+            let reader = RestoreReader { pool: reader.pool.with_own_budget(), ..reader.clone() };
             export_disk(&reader, disk, CHUNK as u32, file).await
         });
         let written = try_join_all(restores).await;

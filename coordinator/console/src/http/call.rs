@@ -8,7 +8,7 @@ use axum::http::{HeaderMap, Method, Uri};
 use outrider_coordinator::api::operator::{OperatorService, VisibleState};
 use outrider_process::identity::PeerName;
 use outrider_proto::role::Role;
-use outrider_raft::caller::Inside;
+use outrider_raft::caller::InProcessCaller;
 use serde::de::DeserializeOwned;
 
 use crate::auth::caller::Caller;
@@ -45,7 +45,7 @@ impl Call {
         let fabric = self.console.leader.settings().fabric.to_string();
         let peer = PeerName { fabric, role: Role::Operator, name: self.caller_name() };
         let mut request = tonic::Request::new(message);
-        request.extensions_mut().insert(Inside { peer, stale: self.stale });
+        request.extensions_mut().insert(InProcessCaller { peer, stale: self.stale });
         request
     }
 

@@ -35,7 +35,7 @@ pub fn alarms(
         let object = || format!("storage/{name}");
         let status = storage.get(name);
         let is_drained =
-            state.storage.wishes.of(name).leaving && state.storage.layout.place(name).is_none();
+            state.storage.desired.of(name).leaving && state.storage.layout.place(name).is_none();
         if status.is_none() && settled && !is_drained {
             alarms.push(Alarm::new(
                 AlarmCode::StorageOffline,

@@ -85,7 +85,7 @@ mod tests {
             name: "nightly".into(),
             vms: BTreeSet::from([vm.clone()]),
             patterns: Vec::new(),
-            policy: BackupPolicy { proof: Some(proof), ..BackupPolicy::default() },
+            policy: BackupPolicy { test_restore: Some(proof), ..BackupPolicy::default() },
             created_ms: 1,
         })));
         let alarms = |w: &World, now: u64| {

@@ -83,7 +83,7 @@ impl Controllers {
 
     /// Records that the event of an [`Action::TryReport`] was queued.
     pub fn event_queued(&mut self, event: &FollowEvent) {
-        if let FollowEvent::Silent { host, silent } = event {
+        if let FollowEvent::Unreachable { host, silent } = event {
             self.sessions.liveness_reported(host, *silent);
         }
     }

@@ -50,10 +50,10 @@ impl Controllers {
                 .agents()
                 .map(|a| (a.id.name.clone(), a.hello.boot_id))
                 .collect(),
-            litter: self.orphans.surveys.own_orphans(cx.state),
+            orphans: self.orphans.surveys.own_orphans(cx.state),
             storage_nodes: nodes.filter(|node| self.sessions.is_online(node)).count(),
             storage_outage: self.storage_outage(cx),
-            lent: self.progress.instant_recoveries(),
+            instant_recoveries: self.progress.instant_recoveries(),
         }
     }
 

@@ -59,7 +59,7 @@ fn a_group_with_test_restores_gets_one_for_a_vm_with_a_recovery_point() {
     let (host, folder, since_ms) = Default::default();
     let proof =
         Some(TestRestorePolicy { every_ms: millis(HOUR), host, folder, boot: true, since_ms });
-    group(&mut leader, BackupPolicy { proof, ..BackupPolicy::default() });
+    group(&mut leader, BackupPolicy { test_restore: proof, ..BackupPolicy::default() });
     leader.pass(2 * SECOND);
     leader.dispatch();
     assert_eq!(

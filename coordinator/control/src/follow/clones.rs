@@ -298,7 +298,7 @@ fn as_clone(host: &str, instance: &VmInstance, original: &Vm) -> VmInstance {
     let (key, paths) = (&instance.facts.vm, instance.facts.traits.images.paths());
     let mut clone = instance.clone();
     clone.facts.vm = stand_in(host, instance);
-    clone.facts.is_copy = true;
+    clone.facts.is_clone = true;
     clone.facts.traits.images.clone_of = Some(key.guid);
     clone.facts.held_back = format!(
         "it has the UUID of VM {:?} and other disks ({} instead of {} on {}); start it with a -uuid of its own. If it takes \

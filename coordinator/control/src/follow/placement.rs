@@ -14,7 +14,8 @@ impl PlacementTracker {
         let twice = all.filter_map(|(key, _)| {
             let claims =
                 self.claims(key).filter(|(_, report)| !report.clustered && !report.stopped);
-            let mut heard = claims.map(|(host, _)| host).filter(|host| self.heard.contains(*host));
+            let mut heard =
+                claims.map(|(host, _)| host).filter(|host| self.inventoried.contains(*host));
             let (first, second) = (heard.next()?, heard.next()?);
             let hosts = [first, second].into_iter().chain(heard).map(str::to_owned);
             Some((key.clone(), hosts.collect()))
@@ -82,7 +83,7 @@ impl PlacementTracker {
         };
         let holds = self.claims(key).any(|(host, _)| host == current);
         let current_is_silent =
-            self.silent.contains(current) && !self.clusters.contains(&key.realm);
+            self.unreachable.contains(current) && !self.clusters.contains(&key.realm);
         if newest == current || !report.clustered && holds && !current_is_silent {
             if known.is_some_and(|vm| vm.gone_since_ms.is_some()) {
                 changes.push(place(current));
@@ -92,7 +93,7 @@ impl PlacementTracker {
         let current_is_down =
             dead == Some(current) || state.hosts.get(current).is_some_and(|h| !h.up);
         let current_said_gone = known.is_some_and(|vm| vm.gone_since_ms.is_some())
-            || self.heard.contains(current) && !self.instance_at(key, current);
+            || self.inventoried.contains(current) && !self.instance_at(key, current);
         // In a cluster the database has agreed already. Elsewhere the old host must have released
         // the VM.
         if report.clustered || current_is_down || current_said_gone {

@@ -55,7 +55,7 @@ impl Lead {
     }
 
     fn silent(&mut self, host: &str, silent: bool) {
-        self.hear(FollowEvent::Silent { host: host.into(), silent });
+        self.hear(FollowEvent::Unreachable { host: host.into(), silent });
     }
 
     fn at(&self, vm: &VmKey) -> Option<(&str, u64)> {

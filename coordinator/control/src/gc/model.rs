@@ -170,7 +170,7 @@ impl Backup {
 
 /// A [`GcStage`] that fits into a small world. Backups that it waits for are a bit set.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-enum Led {
+enum ModelStage {
     Idle,
     Marking,
     Condemning,
@@ -189,7 +189,7 @@ struct World {
     deleted: u8,
     /// The copy of both from which the coordinators would be recovered.
     copy: Option<(u8, u8)>,
-    led: Led,
+    led: ModelStage,
     /// Number of the last GC run, and the layout epoch in which it began.
     number: u8,
     begun: u8,
@@ -197,12 +197,12 @@ struct World {
     /// The nodes that keep the data, as a bit set, and the epoch since when.
     keeps: u8,
     since: u8,
-    moving: Option<Moving>,
+    moving: Option<ModelMove>,
 }
 
 /// A move of the data, as `coordinator/control/src/layout/steps.rs` takes its steps.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-struct Moving {
+struct ModelMove {
     from: u8,
     to: u8,
     /// Whether the new node keeps the data already. It compares itself with the old one once more.
@@ -225,7 +225,7 @@ impl World {
             catalogue: OLD,
             deleted: 0,
             copy: None,
-            led: Led::Idle,
+            led: ModelStage::Idle,
             number: 0,
             begun: 0,
             epoch: 1,
@@ -354,7 +354,7 @@ impl World {
                 next.push(world);
             }
         }
-        if self.deleted != 0 && (self.led == Led::Idle || !rules.roots_stay) {
+        if self.deleted != 0 && (self.led == ModelStage::Idle || !rules.roots_stay) {
             let mut world = *self;
             for node in &mut world.nodes {
                 node.removed |= self.deleted;
@@ -370,22 +370,22 @@ impl World {
         let mut world = *self;
         if self.moving.is_some() && rules.layout_ends_it {
             // Data is on its way.
-            world.led = Led::Idle;
+            world.led = ModelStage::Idle;
             return (world != *self).then_some(world);
         }
-        if self.led == Led::Idle && self.left.collections == 0 {
+        if self.led == ModelStage::Idle && self.left.collections == 0 {
             return None;
         }
         let attempt = |at: u8| (JobId::from_bytes([at; 16]), LeaseEpoch(1));
         let mut gc = GcController {
             stage: match self.led {
-                Led::Idle => GcStage::Idle,
-                Led::Marking => GcStage::Marking,
-                Led::Condemning => GcStage::Condemning,
-                Led::Waiting(jobs) => {
+                ModelStage::Idle => GcStage::Idle,
+                ModelStage::Marking => GcStage::Marking,
+                ModelStage::Condemning => GcStage::Condemning,
+                ModelStage::Waiting(jobs) => {
                     GcStage::Waiting((0..2).filter(|at| jobs & 1 << at != 0).map(attempt).collect())
                 }
-                Led::Sweeping => GcStage::Sweeping,
+                ModelStage::Sweeping => GcStage::Sweeping,
             },
             number: self.number.into(),
             layout: LayoutEpoch(self.begun.into()),
@@ -394,7 +394,7 @@ impl World {
         };
         let view = |node: &Store| {
             let (mut collection, mut reached) = (node.collection, node.reached);
-            let on_the_way = self.led != Led::Marking && collection != self.number;
+            let on_the_way = self.led != ModelStage::Marking && collection != self.number;
             if on_the_way && !rules.restart_ends_it {
                 (collection, reached) = (self.number, CONDEMN);
             }
@@ -424,17 +424,17 @@ impl World {
                 world.number += 1;
                 world.begun = self.epoch;
                 world.left.collections -= 1;
-                Led::Marking
+                ModelStage::Marking
             }
-            (Transition::Wait, _) => {
-                Led::Waiting((0..2).filter(|at| running(*at)).fold(0, |jobs, at| jobs | 1 << at))
-            }
-            (Transition::Sweep, _) => Led::Sweeping,
-            (Transition::None, GcStage::Idle) => Led::Idle,
-            (Transition::None, GcStage::Marking) => Led::Marking,
-            (Transition::None, GcStage::Condemning) => Led::Condemning,
+            (Transition::Wait, _) => ModelStage::Waiting(
+                (0..2).filter(|at| running(*at)).fold(0, |jobs, at| jobs | 1 << at),
+            ),
+            (Transition::Sweep, _) => ModelStage::Sweeping,
+            (Transition::None, GcStage::Idle) => ModelStage::Idle,
+            (Transition::None, GcStage::Marking) => ModelStage::Marking,
+            (Transition::None, GcStage::Condemning) => ModelStage::Condemning,
             (Transition::None, GcStage::Waiting(_)) => self.led,
-            (Transition::None, GcStage::Sweeping) => Led::Sweeping,
+            (Transition::None, GcStage::Sweeping) => ModelStage::Sweeping,
             (Transition::None, GcStage::Confirming(..)) => unreachable!("nothing is unusual here"),
         };
         (world != *self).then_some(world)

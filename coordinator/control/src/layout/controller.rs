@@ -59,7 +59,7 @@ impl LayoutController {
             }
         }
         let is_reachable = |name: &String| !self.unreachable.contains_key(name);
-        let mut down = storage.wishes.nodes.iter().filter(|(_, wish)| wish.away).map(|(n, _)| n);
+        let mut down = storage.desired.nodes.iter().filter(|(_, wish)| wish.away).map(|(n, _)| n);
         if let Some(node) = down.find(|n| storage.nodes.contains_key(*n) && is_reachable(n)) {
             tracing::warn!(storage = node, "storage node rejoined");
             return change(LayoutChange::Away { node: node.clone(), away: false });
@@ -169,7 +169,7 @@ fn reports(sessions: &SessionController) -> ProgressByNode {
             });
         let report = LayoutProgress {
             epoch: LayoutEpoch(seen.epoch),
-            looked: looked.collect(),
+            compared: looked.collect(),
             names: LayoutEpoch(seen.names_epoch),
             staying_names: LayoutEpoch(seen.staying_names_epoch),
         };

@@ -96,7 +96,7 @@ pub fn check_locks(
         _ if locked == 0 => Ok(()),
         LayoutChange::Apply { copies: Some((copies, _)) } => {
             // A fabric that has lost a machine may shrink to the nodes that are left.
-            let left = alive.iter().filter(|name| !storage.wishes.of(name).removing).count();
+            let left = alive.iter().filter(|name| !storage.desired.of(name).removing).count();
             let least = storage.replicas().0.min(u8::try_from(left).unwrap_or(u8::MAX));
             if *copies < least {
                 Err(UnsafeLayoutChange::FewerLockedCopies { locked, least })
@@ -127,7 +127,7 @@ pub fn check_copies(
     let place = layout.place(node);
     // A state from before a layout change calls a node new although it holds data.
     let holds_data = statuses.get(node).and_then(Option::as_ref).is_some_and(|s| s.chunks > 0);
-    let DesiredNode { joined, leaving, away, .. } = storage.wishes.of(node);
+    let DesiredNode { joined, leaving, away, .. } = storage.desired.of(node);
     if place.is_none() && !(joined || leaving || away || holds_data) {
         return Ok(());
     }

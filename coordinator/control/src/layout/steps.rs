@@ -28,7 +28,7 @@ pub struct LayoutProgress {
     /// The epoch that the node works under.
     pub epoch: LayoutEpoch,
     /// For each PG, the epoch in which the last complete comparison with its sources began.
-    pub looked: BTreeMap<PgId, LayoutEpoch>,
+    pub compared: BTreeMap<PgId, LayoutEpoch>,
     /// The same for named records.
     pub names: LayoutEpoch,
     /// The same for the named records of all nodes that stay.
@@ -40,7 +40,7 @@ pub fn next(storage: &StorageState, reports: &ProgressByNode, due: bool) -> Opti
     if storage.layout.pgs.is_empty() {
         return None;
     }
-    if storage.wishes.revision != storage.layout.planned {
+    if storage.desired.revision != storage.layout.planned {
         return Some(plan(storage));
     }
     advance(storage, reports, due).or_else(|| let_go(storage, reports))
@@ -51,7 +51,7 @@ pub fn plan(storage: &StorageState) -> StoredLayout {
     let mut next = storage.layout.clone();
     next.since.resize(next.pgs.len(), next.epoch);
     next.epoch = next.epoch.next();
-    next.planned = storage.wishes.revision;
+    next.planned = storage.desired.revision;
     next.planned_at = next.epoch;
     let members = storage.members();
     for name in &members {
@@ -79,7 +79,7 @@ pub fn plan(storage: &StorageState) -> StoredLayout {
     let site = |node: &u16| places.iter().position(|place| place == node);
     let today: Vec<Vec<usize>> =
         next.pgs.iter().map(|row| row.iter().filter_map(site).collect()).collect();
-    let lost = |node: &u16| storage.wishes.of(&next.nodes[usize::from(*node)]).removing;
+    let lost = |node: &u16| storage.desired.of(&next.nodes[usize::from(*node)]).removing;
     let mut moves = Vec::new();
     for (pg, row) in place(&sites, &today, usize::from(copies)).into_iter().enumerate() {
         let to: Vec<u16> = row.into_iter().map(|site| places[site]).collect();
@@ -144,7 +144,7 @@ fn advance(storage: &StorageState, reports: &ProgressByNode, due: bool) -> Optio
         let waits_for = |node: &&u16| m.switched || !now.pgs[usize::from(m.pg.0)].contains(node);
         m.to.iter().filter(waits_for).all(|node| {
             let report = reports.get(&now.nodes[usize::from(*node)]);
-            report.and_then(|r| r.looked.get(&m.pg)).is_some_and(|epoch| *epoch >= m.since)
+            report.and_then(|r| r.compared.get(&m.pg)).is_some_and(|epoch| *epoch >= m.since)
         })
     };
     let ready = now.moves.iter().filter(|m| is_ready(m)).count();
@@ -215,7 +215,7 @@ fn let_go(storage: &StorageState, reports: &ProgressByNode) -> Option<StoredLayo
     let goes = |node: u16| {
         let name = &now.nodes[usize::from(node)];
         // There may never be a quorum without machines that are gone for good.
-        let copied = with_quorum || with_staying && storage.wishes.of(name).removing;
+        let copied = with_quorum || with_staying && storage.desired.of(name).removing;
         !stays(name) && !kept(&node) && copied
     };
     let mut next = now.clone();

@@ -56,7 +56,8 @@ fn what_duties_and_bases_explain_is_no_orphan_and_the_rest_has_an_owner() {
     );
     let checkpoints = |list: Vec<Checkpoint>| VmSurvey { checkpoints: list, ..found() };
     let points = |list: Vec<ReferencePoint>| VmSurvey { points: list, ..found() };
-    let duties = |list: Vec<RecordedCleanup>| RecordedArtifacts { duties: list, bound: None };
+    let duties =
+        |list: Vec<RecordedCleanup>| RecordedArtifacts { cleanup_tasks: list, bound: None };
     let table: Vec<Case> = vec![
         ("nothing", found(), RecordedArtifacts::default(), vec![], 0),
         (
@@ -77,7 +78,7 @@ fn what_duties_and_bases_explain_is_no_orphan_and_the_rest_has_an_owner() {
             "ours without a duty",
             checkpoints(vec![checkpoint("ab", Recovery, true)]),
             duties(vec![duty("cd", "Outrider cd", "")]),
-            vec![(OrphanKind::Checkpoint, "ab", OrphanOwner::Ours)],
+            vec![(OrphanKind::Checkpoint, "ab", OrphanOwner::Outrider)],
             0,
         ),
         (
@@ -115,16 +116,16 @@ fn what_duties_and_bases_explain_is_no_orphan_and_the_rest_has_an_owner() {
         (
             "bound, named by a duty, and neither",
             points(vec![point("rp1", None), point("rp2", None), point("rp3", None)]),
-            RecordedArtifacts { duties: vec![duty("", "", "RP2")], bound: bound.clone() },
+            RecordedArtifacts { cleanup_tasks: vec![duty("", "", "RP2")], bound: bound.clone() },
             vec![(OrphanKind::ReferencePoint, "rp3", OrphanOwner::Unknown)],
             2,
         ),
         (
             "recognised by its name",
             points(vec![point("x", Some(true)), point("libvirt-1", Some(false))]),
-            RecordedArtifacts { duties: vec![converting], bound },
+            RecordedArtifacts { cleanup_tasks: vec![converting], bound },
             vec![
-                (OrphanKind::ReferencePoint, "x", OrphanOwner::Ours),
+                (OrphanKind::ReferencePoint, "x", OrphanOwner::Outrider),
                 (OrphanKind::ReferencePoint, "libvirt-1", OrphanOwner::AnotherProduct),
             ],
             0,

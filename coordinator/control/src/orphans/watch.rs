@@ -66,7 +66,7 @@ impl SurveyLog {
         let leaving = self.vms.iter().filter(|(_, seen)| state.is_draining(&seen.host));
         let littered = leaving.filter(|(vm, seen)| {
             let (unexplained, _) = orphans(&seen.found, &RecordedArtifacts::of(state, vm));
-            unexplained.iter().any(|orphan| orphan.owner == OrphanOwner::Ours)
+            unexplained.iter().any(|orphan| orphan.owner == OrphanOwner::Outrider)
         });
         littered.map(|(vm, seen)| (vm.clone(), seen.at_ms)).collect()
     }

@@ -155,7 +155,7 @@ fn failed_test_restore<'s>(
     let proof = state.test_restores.get(key)?;
     let all = || state.points.of(key).flat_map(|point| checks(state, point));
     let (level, at_ms, failure) = match &proof.result {
-        TestRestoreResult::Proven => return None,
+        TestRestoreResult::Passed => return None,
         TestRestoreResult::Failed(why) => (
             if proof.boot { VerificationLevel::Boot } else { VerificationLevel::Restore },
             proof.ended_ms,
@@ -165,7 +165,7 @@ fn failed_test_restore<'s>(
         TestRestoreResult::Cancelled(_) => {
             let failed = all()
                 .filter(|(level, c)| *level >= VerificationLevel::Restore && !c.failure.is_empty());
-            let failed = failed.filter(|(_, check)| Some(check.at_ms) > proof.proven_ms);
+            let failed = failed.filter(|(_, check)| Some(check.at_ms) > proof.passed_ms);
             let (level, check) = failed.max_by_key(|(_, check)| check.at_ms)?;
             (level, check.at_ms, check.failure.as_str())
         }

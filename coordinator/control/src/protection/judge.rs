@@ -27,7 +27,7 @@ const MAX_SKIPPED_RUNS: u64 = 3;
 const MAX_SKIPPED_MS: u64 = 3 * 24 * 3_600_000;
 
 /// What is needed to judge one VM after another.
-pub(super) struct Judge<'s> {
+pub(super) struct ProtectionEvaluator<'s> {
     state: &'s State,
     outage: &'s [String],
     now_ms: u64,
@@ -74,7 +74,7 @@ impl Subject<'_> {
     }
 }
 
-impl<'s> Judge<'s> {
+impl<'s> ProtectionEvaluator<'s> {
     pub(super) fn new(state: &'s State, outage: &'s [String], now_ms: u64) -> Self {
         let dropouts = state.dropouts().into_iter();
         Self {

@@ -367,7 +367,7 @@ fn a_vm_with_the_identity_of_another_one_is_an_alarm_and_gets_no_work() {
     w.apply(Change::RaiseLevel { level: outrider_state::levels::PLACES });
     let vm = w.vm(1, "hv1");
     let held_back = "it was started with the UUID of another VM; start it with its own".to_owned();
-    let seen_now = VmReport { held_back, is_copy: true, ..sighting(&vm, "copy") };
+    let seen_now = VmReport { held_back, is_clone: true, ..sighting(&vm, "copy") };
     w.apply(Change::VmSeen(Box::new(seen_now)));
     let found = seen(&w, &vm);
     assert_eq!(

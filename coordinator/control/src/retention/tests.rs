@@ -1,4 +1,4 @@
-use outrider_proto::ids::DutyId;
+use outrider_proto::ids::CleanupTaskId;
 use outrider_proto::rpc::storage_up;
 use outrider_state::testing::backed_up;
 
@@ -10,7 +10,7 @@ use crate::testing::{HOUR, NODES, SECOND, TestLeader, proposals, to_storage};
 /// A point whose `delete_delay` has passed.
 fn deleted(leader: &mut TestLeader) -> PointId {
     let (_, point) = backed_up(&mut leader.w, 1, "hv1");
-    let (points, by, why) = (vec![(point, DutyId::random())], "ann".into(), String::new());
+    let (points, by, why) = (vec![(point, CleanupTaskId::random())], "ann".into(), String::new());
     leader.w.apply(keep(RetentionChange::Delete { points, by, why, mode: DeleteMode::EvenLast }));
     leader.pass(leader.settings.retention.delete_delay);
     point

@@ -178,7 +178,7 @@ mod tests {
         let (group, vm, job) = scheduled(&mut w, first);
         let saturday = MONDAY + 5 * 24 * HOUR;
         let closed = ClosedWindow { first: true, opens_ms: saturday };
-        assert_eq!(waits_for(&w, job, w.now), Some(WaitReason::Hours(closed)));
+        assert_eq!(waits_for(&w, job, w.now), Some(WaitReason::BackupWindow(closed)));
         assert_eq!(waits_for(&w, job, saturday), None);
         // The runs until then leave the VM out, and do not count it as skipped.
         let run =
@@ -237,7 +237,7 @@ mod tests {
         let found = w.state.jobs.get(job).expect("there");
         assert!(matches!(found.stage, JobStage::Pending { .. }) && found.failures == 0);
         let closed = ClosedWindow { first: false, opens_ms: evening };
-        assert_eq!(waits_for(&w, job, w.now), Some(WaitReason::Hours(closed)));
+        assert_eq!(waits_for(&w, job, w.now), Some(WaitReason::BackupWindow(closed)));
         assert_eq!(waits_for(&w, job, evening), None);
     }
 }

@@ -221,7 +221,7 @@ fn a_job_waits_for_its_host_its_layout_and_its_back_off_and_says_so() {
         waits(&w.state, live, &limits, w.state.jobs.get(job).expect("there"), now)
     };
     assert_eq!(why(&w, &all(), w.now), None);
-    assert_eq!(why(&w, &live(&["hv2"]), w.now), Some(WaitReason::HostSilent("hv1".into())));
+    assert_eq!(why(&w, &live(&["hv2"]), w.now), Some(WaitReason::HostUnreachable("hv1".into())));
     let slots = std::mem::take(&mut w.state.storage.layout);
     assert_eq!(why(&w, &all(), w.now), Some(WaitReason::NoLayout));
     w.state.storage.layout = slots;
@@ -277,7 +277,7 @@ fn what_a_host_that_leaves_shows_of_ours_is_cleaned_up_once_for_each_look() {
     let mut w = World::new();
     let vm = w.vm(1, "hv1");
     let cleanups = |w: &World, seen: u64| {
-        let live = LeaderFacts { litter: [(vm.clone(), seen)].into(), ..all() };
+        let live = LeaderFacts { orphans: [(vm.clone(), seen)].into(), ..all() };
         let decisions = decide(&w.state, &live, &JobLimits::default(), w.now);
         decisions.iter().filter(|d| matches!(d, ScheduleDecision::Cleanup { .. })).count()
     };

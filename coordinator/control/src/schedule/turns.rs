@@ -23,7 +23,7 @@ pub(super) fn waits(
     let mut unfinished = state
         .jobs
         .restores()
-        .filter(|other| !is_given_up(other) && !live.lent.contains_key(&other.id));
+        .filter(|other| !is_given_up(other) && !live.instant_recoveries.contains_key(&other.id));
     if let Some(first) = unfinished.find(is_before) {
         return Some(WaitReason::Turn(first.vm_name.clone()));
     }
@@ -32,7 +32,9 @@ pub(super) fn waits(
     }
     let ended = state.jobs.iter().filter(is_before).filter_map(|job| match job.stage {
         JobStage::Ended { at_ms, .. } => Some(at_ms),
-        JobStage::Pending { .. } | JobStage::Leased(_) => live.lent.get(&job.id).copied(),
+        JobStage::Pending { .. } | JobStage::Leased(_) => {
+            live.instant_recoveries.get(&job.id).copied()
+        }
     });
     let last = ended.max()?;
     // A leader whose clock was ahead may have written the time.
@@ -85,7 +87,8 @@ mod tests {
             |w: &mut World, job| w.apply(outrider_state::Change::Cancel { job, by: "a".into() });
         cancel(&mut w, also_first);
         assert!(why(&w, second, u64::MAX).is_some());
-        let runs = LeaderFacts { lent: [(first, w.now)].into(), ..LeaderFacts::default() };
+        let runs =
+            LeaderFacts { instant_recoveries: [(first, w.now)].into(), ..LeaderFacts::default() };
         let beside = |now| waits(&w.state, &runs, w.state.jobs.get(second).expect("there"), now);
         assert_eq!([beside(w.now + 499), beside(w.now + 500)], [Some(WaitReason::Pause), None]);
         cancel(&mut w, first);

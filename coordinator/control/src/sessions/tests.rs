@@ -57,7 +57,7 @@ fn an_agent_is_reported_once_when_it_times_out_and_once_when_it_is_back() {
     let reports = |leader: &mut TestLeader| -> Vec<bool> {
         let events = leader.round(Round::Dispatch).into_iter().filter_map(|action| match action {
             Action::TryReport(event) => match *event {
-                FollowEvent::Silent { host, silent } if host == "hv1" => Some(silent),
+                FollowEvent::Unreachable { host, silent } if host == "hv1" => Some(silent),
                 _ => None,
             },
             _ => None,

@@ -47,14 +47,14 @@ impl TestCandidate<'_> {
     /// When the VM last passed a test restore. Before the first test restore, the time since which one is
     /// wanted.
     pub fn proven_ms(&self) -> u64 {
-        let proven = self.last.and_then(|last| last.proven_ms);
+        let proven = self.last.and_then(|last| last.passed_ms);
         proven.unwrap_or_else(|| self.rule.since_ms.max(self.vm.first_seen_ms))
     }
 
     fn is_due(&self, now_ms: u64) -> bool {
         let Some(last) = self.last else { return true };
         let pause = match last.result {
-            TestRestoreResult::Proven => self.rule.every_ms,
+            TestRestoreResult::Passed => self.rule.every_ms,
             TestRestoreResult::Failed(_) | TestRestoreResult::Cancelled(_) => {
                 self.rule.every_ms.min(RETRY_INTERVAL_MS)
             }
@@ -73,7 +73,7 @@ pub fn candidates<'s>(
         .groups
         .iter()
         .filter(|(_, group)| group.paused.is_none())
-        .filter_map(|(id, group): (_, &Group)| Some((*id, group.policy.proof.as_ref()?)))
+        .filter_map(|(id, group): (_, &Group)| Some((*id, group.policy.test_restore.as_ref()?)))
         .collect();
     let vms = if rules.is_empty() { None } else { Some(&overview.vms) };
     vms.into_iter().flatten().filter_map(move |(key, found): (_, &Protection)| {
@@ -108,7 +108,7 @@ pub fn due(
         .collect();
     vms.sort_by_key(|wanted| {
         let last = wanted.last;
-        (last.and_then(|last| last.proven_ms), last.map(|last| last.ended_ms), wanted.key)
+        (last.and_then(|last| last.passed_ms), last.map(|last| last.ended_ms), wanted.key)
     });
     let mut due = Vec::new();
     for TestCandidate { key, vm, group, rule, .. } in vms {
@@ -199,7 +199,7 @@ mod tests {
             name: "nightly".into(),
             vms: BTreeSet::new(),
             patterns: vec!["*".into()],
-            policy: BackupPolicy { proof: Some(rule), ..BackupPolicy::default() },
+            policy: BackupPolicy { test_restore: Some(rule), ..BackupPolicy::default() },
             created_ms: 1,
         })));
         id
@@ -281,7 +281,7 @@ mod tests {
         let id = group(&mut w, rule(""));
         let without_one = live(&["hv1", "hv2", "spare"]);
         assert_eq!(starts(&w, &without_one, DAY), [], "hv3 is unreachable");
-        let policy = BackupPolicy { proof: Some(rule("spare")), ..BackupPolicy::default() };
+        let policy = BackupPolicy { test_restore: Some(rule("spare")), ..BackupPolicy::default() };
         w.apply(Change::EditGroup { group: id, policy: Box::new(policy) });
         assert_eq!(starts(&w, &without_one, DAY), [(vm.clone(), "spare".to_owned())]);
         let full =

@@ -13,7 +13,7 @@ use crate::store::FORMAT;
 /// Data that was durable and is now missing or changed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{path}, byte {offset}: {what}")]
-pub struct Damage {
+pub struct LogCorruption {
     /// The damaged file.
     pub path: PathBuf,
     /// Offset of the damage in the file, bytes.
@@ -37,7 +37,7 @@ pub(crate) enum ReplayError {
 pub(crate) struct ReplayedLog {
     /// Everything up to the first damage.
     pub(crate) index: LogIndex,
-    pub(crate) damage: Option<Damage>,
+    pub(crate) damage: Option<LogCorruption>,
     pub(super) mark: DurableMark,
     /// Per file, starting with the mark's: number, valid length, and length on disk.
     pub(super) ends: Vec<(u64, u64, u64)>,
@@ -52,7 +52,7 @@ pub(crate) struct ReplayedLog {
 pub(crate) fn replay(dir: &Path) -> Result<ReplayedLog, ReplayError> {
     let numbers = numbers(dir)?;
     let mark = DurableMark::read(dir)?;
-    let damage = mark.is_none().then(|| Damage {
+    let damage = mark.is_none().then(|| LogCorruption {
         path: dir.join("mark"),
         offset: 0,
         what: "nothing says how far the log must reach",
@@ -90,7 +90,7 @@ pub(crate) fn replay(dir: &Path) -> Result<ReplayedLog, ReplayError> {
 impl ReplayedLog {
     fn damaged(&mut self, path: PathBuf, offset: u64, what: &'static str) {
         // Keep only the first damage, because it explains the others.
-        self.damage.get_or_insert(Damage { path, offset, what });
+        self.damage.get_or_insert(LogCorruption { path, offset, what });
     }
 
     /// Reads one file. Returns its valid length, or `None` if the log ends before it.

@@ -9,7 +9,7 @@ use rand::{Rng, SeedableRng};
 
 use super::{entry, log_id, open};
 use crate::admission::Participation;
-use crate::store::{RaftStoreError, Store};
+use crate::store::{RaftStore, RaftStoreError};
 
 /// A closed folder with a vote, a snapshot of 30 entries, and 40 entries after the 20 that were
 /// purged.
@@ -26,7 +26,7 @@ async fn fill(dir: &Path) {
     }
 }
 
-async fn is_intact(store: &mut Store) -> bool {
+async fn is_intact(store: &mut RaftStore) -> bool {
     let entries = store.log.try_get_log_entries(..).await.expect("read");
     entries == (20..60).map(entry).collect::<Vec<_>>()
         && store.log.read_vote().await.expect("read") == Some(Vote::new(3, 1))
@@ -51,7 +51,7 @@ fn copy(from: &Path, to: &Path) {
 /// Opens a folder after it was changed. Returns true if it opens as intact. Otherwise the damage
 /// must be reported, and the member must not vote.
 async fn judge(dir: &Path, what: &str) -> bool {
-    if let Err(error) = Store::open(dir, 1) {
+    if let Err(error) = RaftStore::open(dir, 1) {
         assert!(matches!(error, RaftStoreError::Damaged(_)), "{what}: {error}");
         assert!(error.to_string().contains("coordinator force-new"), "{error}");
         // If there are other members, they refill this one, and the damaged files are kept.
@@ -122,7 +122,7 @@ async fn what_can_be_read_of_a_damaged_folder_is_shown_and_nothing_is_changed() 
     let last = last.expect("a log");
     let bytes = std::fs::read(&last).expect("read");
     std::fs::write(&last, &bytes[..bytes.len() - 1]).expect("written");
-    let found = Store::look(dir.path()).expect("read");
+    let found = RaftStore::look(dir.path()).expect("read");
     assert_eq!((found.applied.last, found.applied.state.hosts.len()), (Some(log_id(58)), 59));
     assert_eq!(found.vote, Some(Vote::new(3, 1)));
     assert_eq!(found.damage.expect("noticed").path, last);

@@ -7,7 +7,7 @@ use rand::{Rng, SeedableRng};
 
 use super::entry;
 use super::lossy::LossyDisk;
-use crate::store::Store;
+use crate::store::RaftStore;
 use crate::{Entry, LogId};
 
 /// What openraft was promised to be on disk.
@@ -26,7 +26,12 @@ fn of_term(term: u64, index: u64) -> Entry {
 impl AcknowledgedWrites {
     /// Takes one random step. Returns the state that it would have led to if the power failed
     /// during it.
-    async fn step(&mut self, store: &mut Store, term: u64, random: &mut StdRng) -> Option<Self> {
+    async fn step(
+        &mut self,
+        store: &mut RaftStore,
+        term: u64,
+        random: &mut StdRng,
+    ) -> Option<Self> {
         let mut after = self.clone();
         let next = self.entries.last().map(|e| e.log_id).or(self.purged);
         let next = next.map_or(0, |id| id.index + 1);
@@ -71,7 +76,7 @@ impl AcknowledgedWrites {
         }
     }
 
-    async fn read(store: &mut Store) -> Self {
+    async fn read(store: &mut RaftStore) -> Self {
         let vote = store.log.read_vote().await.expect("read");
         let purged = store.log.get_log_state().await.expect("read").last_purged_log_id;
         Self { vote, purged, entries: store.log.try_get_log_entries(..).await.expect("read") }
@@ -89,7 +94,7 @@ async fn a_power_cut_takes_nothing_that_was_acknowledged_and_no_log_for_a_damage
             let disk = LossyDisk::until(random.random_range(5..60), seed);
             // The power may also fail during the start.
             let mut after = None;
-            if let Ok(mut store) = Store::open_on(&disk.shared(), dir.path(), 1) {
+            if let Ok(mut store) = RaftStore::open_on(&disk.shared(), dir.path(), 1) {
                 assert_eq!(
                     AcknowledgedWrites::read(&mut store).await,
                     promised,
@@ -101,9 +106,13 @@ async fn a_power_cut_takes_nothing_that_was_acknowledged_and_no_log_for_a_damage
             }
             disk.cut();
             let disk = LossyDisk::until(u32::MAX, seed);
-            let mut store = Store::open_on(&disk.shared(), dir.path(), 1).unwrap_or_else(|error| {
-                panic!("seed {seed}, term {term}: {error}: {:?}", std::error::Error::source(&error))
-            });
+            let mut store =
+                RaftStore::open_on(&disk.shared(), dir.path(), 1).unwrap_or_else(|error| {
+                    panic!(
+                        "seed {seed}, term {term}: {error}: {:?}",
+                        std::error::Error::source(&error)
+                    )
+                });
             let found = AcknowledgedWrites::read(&mut store).await;
             // Any part of the unacknowledged entries may be there, counted from their start.
             let after = after.unwrap_or_else(|| promised.clone());

@@ -7,10 +7,10 @@ use openraft::storage::{RaftLogStorage, RaftLogStorageExt, RaftStateMachine, Sna
 
 use super::{entry, log_id, open};
 use crate::Types;
-use crate::store::Store;
+use crate::store::RaftStore;
 
 /// A member with five entries that has received, but not installed, a snapshot of fifty.
-async fn receiving(dir: &std::path::Path) -> (Store, Snapshot<Types>) {
+async fn receiving(dir: &std::path::Path) -> (RaftStore, Snapshot<Types>) {
     let other = tempfile::tempdir().expect("a directory");
     let mut leader = open(other.path());
     leader.machine.apply((1..=50).map(entry)).await.expect("applied");
@@ -23,7 +23,7 @@ async fn receiving(dir: &std::path::Path) -> (Store, Snapshot<Types>) {
 
 /// Opens the database as the only member, for which damage is an error.
 async fn reopened(dir: &std::path::Path) -> (Option<u64>, Option<u64>) {
-    let mut store = Store::open(dir, 1).expect("not damaged");
+    let mut store = RaftStore::open(dir, 1).expect("not damaged");
     let state = store.log.get_log_state().await.expect("read");
     (state.last_purged_log_id.map(|id| id.index), state.last_log_id.map(|id| id.index))
 }

@@ -10,7 +10,7 @@ use super::log_id;
 use super::lossy::LossyDisk;
 use crate::admission::{Participation, ReturnBounds};
 use crate::sled_migration::SledDatabase;
-use crate::store::{RaftStoreError, Store};
+use crate::store::{RaftStore, RaftStoreError};
 
 const HOSTS: u64 = 1500;
 
@@ -77,7 +77,7 @@ fn released<T>(mut open: impl FnMut() -> Result<T, RaftStoreError>) -> Result<T,
 }
 
 async fn assert_moved(dir: &Path, when: &str) {
-    let mut store = released(|| Store::open(dir, 3)).expect(when);
+    let mut store = released(|| RaftStore::open(dir, 3)).expect(when);
     let state = store.log.get_log_state().await.expect("read");
     let ends = (state.last_purged_log_id, state.last_log_id);
     assert_eq!(ends, (Some(log_id(HOSTS - 100)), Some(log_id(HOSTS + 10))), "{when}");
@@ -131,7 +131,7 @@ async fn a_power_cut_while_an_old_folder_is_moved_over_loses_nothing() {
         let dir = tempfile::tempdir().expect("a directory");
         copy(&old.path().join("db"), &dir.path().join("db"));
         let disk = LossyDisk::until(syncs, u64::from(syncs));
-        let moved = released(|| Store::open_on(&disk.shared(), dir.path(), 3)).map(drop);
+        let moved = released(|| RaftStore::open_on(&disk.shared(), dir.path(), 3)).map(drop);
         disk.cut();
         assert_moved(dir.path(), &format!("after a power cut at sync {syncs}")).await;
         if moved.is_ok() {
@@ -166,11 +166,11 @@ fn sizes(dir: &Path) -> u64 {
 #[tokio::test]
 async fn a_new_folder_is_refused_by_the_release_before_and_missed_when_it_is_gone() {
     let dir = tempfile::tempdir().expect("a directory");
-    drop(Store::open(dir.path(), 1).expect("a new one"));
+    drop(RaftStore::open(dir.path(), 1).expect("a new one"));
     std::fs::remove_dir_all(dir.path().join("raft")).expect("removed");
-    let error = released(|| Store::open(dir.path(), 1)).map(drop).expect_err("it had one");
+    let error = released(|| RaftStore::open(dir.path(), 1)).map(drop).expect_err("it had one");
     assert!(matches!(error, RaftStoreError::Damaged(_)), "{error}");
-    let store = released(|| Store::open(dir.path(), 3)).expect("the others fill it");
+    let store = released(|| RaftStore::open(dir.path(), 3)).expect("the others fill it");
     assert_eq!(store.admission.participation(), Participation::Empty);
 }
 
@@ -180,7 +180,7 @@ fn a_database_of_a_later_release_is_refused_and_stays_as_it_is() {
     let db = sled::open(dir.path().join("db")).expect("a database");
     db.open_tree("meta").expect("a tree").insert("format", "999").expect("written");
     drop(db);
-    let error = released(|| Store::open(dir.path(), 3)).map(drop).expect_err("refused");
+    let error = released(|| RaftStore::open(dir.path(), 3)).map(drop).expect_err("refused");
     assert!(matches!(error, RaftStoreError::Newer { found: 999, .. }), "{error}");
     assert!(!dir.path().join("raft").exists());
 }

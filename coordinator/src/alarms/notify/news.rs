@@ -24,7 +24,7 @@ pub(super) struct AlarmHistory {
     after: Duration,
     now: Duration,
     began: Duration,
-    standing: BTreeMap<String, (Alarm, Duration)>,
+    active: BTreeMap<String, (Alarm, Duration)>,
     ended: BTreeMap<String, Duration>,
 }
 
@@ -41,19 +41,19 @@ impl AlarmHistory {
     /// long.
     pub(super) fn new(after: Duration) -> Self {
         let (now, began) = (Duration::ZERO, Duration::MAX);
-        Self { after, now, began, standing: BTreeMap::new(), ended: BTreeMap::new() }
+        Self { after, now, began, active: BTreeMap::new(), ended: BTreeMap::new() }
     }
 
     /// Records the current alarms.
     pub(super) fn update(&mut self, alarms: Vec<Alarm>, now: Duration) {
         self.now = now;
         self.began = self.began.min(now);
-        let mut before = std::mem::take(&mut self.standing);
+        let mut before = std::mem::take(&mut self.active);
         for alarm in alarms {
             let key = key(&alarm);
             let since = before.remove(&key).map_or(now, |(_, since)| since);
             self.ended.remove(&key);
-            self.standing.insert(key, (alarm, since));
+            self.active.insert(key, (alarm, since));
         }
         self.ended.extend(before.into_keys().map(|key| (key, now)));
         let after = self.after;
@@ -65,7 +65,7 @@ impl AlarmHistory {
     fn is_over(&self, key: &str) -> bool {
         // A new leader does not know when an alarm ended, so it waits once for the full time.
         let looked = self.now.saturating_sub(self.began) >= self.after;
-        looked && !self.standing.contains_key(key) && !self.ended.contains_key(key)
+        looked && !self.active.contains_key(key) && !self.ended.contains_key(key)
     }
 
     /// The differences between the current alarms that a receiver wants and those that it knows.
@@ -77,7 +77,7 @@ impl AlarmHistory {
     ) -> Option<AlarmChanges> {
         let lasts = |since: &Duration| self.now.saturating_sub(*since) >= self.after;
         let began = self
-            .standing
+            .active
             .iter()
             .filter(|(key, (_, since))| lasts(since) && !known.contains_key(*key))
             .map(|(_, (alarm, _))| alarm.clone())

@@ -118,17 +118,17 @@ pub(crate) fn alarms(
 mod tests {
     use std::time::Duration;
 
-    use outrider_raft::peers::Facts;
+    use outrider_raft::peers::MemberFacts;
 
     use super::*;
 
     fn view(id: u64) -> PeerView {
-        let facts = Facts {
+        let facts = MemberFacts {
             id,
             takes_part: true,
             applied: Some(10_000),
             free_bytes: Some(100),
-            ..Facts::default()
+            ..MemberFacts::default()
         };
         PeerView {
             id,
@@ -145,7 +145,7 @@ mod tests {
     #[test]
     fn each_member_that_is_not_well_is_named_with_its_reason() {
         type Harm = fn(&mut PeerView);
-        fn facts(view: &mut PeerView) -> &mut Facts {
+        fn facts(view: &mut PeerView) -> &mut MemberFacts {
             view.facts.as_mut().expect("it answered")
         }
         let cases: [(Harm, Option<AlarmCode>); 11] = [

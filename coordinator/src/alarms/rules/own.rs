@@ -6,8 +6,8 @@ use outrider_control::alarm::{Alarm, AlarmCode};
 use outrider_control::sessions::expiry_alarm;
 use outrider_control::time::Now;
 use outrider_process::identity::Validity;
-use outrider_raft::peers::Facts;
-use outrider_raft::space::Space;
+use outrider_raft::peers::MemberFacts;
+use outrider_raft::space::DiskReserve;
 use outrider_state::State;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
@@ -18,7 +18,7 @@ const MAX_LEADERLESS_TIME: Duration = Duration::from_secs(3);
 const RENEW_REMEDY: &str = "run `outrider fabric renew --dir DIR`, which lets it renew by itself: see docs/operations/certificates.md";
 
 /// Alarms about this coordinator's certificate and the enrolment CA.
-pub(crate) fn certificates(own: &Facts, state: &State, now: Now) -> Vec<Alarm> {
+pub(crate) fn certificates(own: &MemberFacts, state: &State, now: Now) -> Vec<Alarm> {
     let now = Duration::from_millis(now.unix_ms);
     let mut alarms = Vec::new();
     if own.certificate_ends_soon {
@@ -37,7 +37,7 @@ pub(crate) fn certificates(own: &Facts, state: &State, now: Now) -> Vec<Alarm> {
     alarms
 }
 
-pub(crate) fn disk_space(space: &Space, id: u64) -> Option<Alarm> {
+pub(crate) fn disk_space(space: &DiskReserve, id: u64) -> Option<Alarm> {
     let (what, next) = space.alarm()?;
     Some(Alarm::new(AlarmCode::DiskSpace, format!("coordinator/{id}"), what, next))
 }

@@ -24,10 +24,10 @@ use outrider_state::points::test_restores::TestRestorePolicy;
 use outrider_state::{Change, Command, Outcome, State, levels};
 use tonic::{Request, Response, Status};
 
-use super::groups::schedules::Wishes;
+use super::groups::schedules::ScheduleChanges;
 use super::names::{self, NameError};
 use super::refusals::{check_bandwidth_limit, named, refuse_replica};
-use super::retention::{LONGEST_LOCK_MS, effects};
+use super::retention::{MAX_LOCK_MS, effects};
 use super::{OperatorService, no_keys, view};
 use crate::api::refused;
 use crate::leader::Leader;
@@ -357,7 +357,7 @@ fn wishes(
         except_labels: texts(changes.except_label_patterns, &group.only.except_labels)?,
     };
     let patterns = texts(changes.name_patterns, &group.patterns)?;
-    let rule = group.policy.proof.as_ref();
+    let rule = group.policy.test_restore.as_ref();
     let policy = changes.policy.map(|wish| policy(state, wish, rule, now_ms)).transpose()?;
     let (policy, own_policy) = match changes.policy_of_vm.as_str() {
         "" => (policy, None),
@@ -373,7 +373,7 @@ fn wishes(
             (None, Some((key, policy)))
         }
     };
-    if changes.lock_for_ms.is_some_and(|time| time > LONGEST_LOCK_MS) {
+    if changes.lock_for_ms.is_some_and(|time| time > MAX_LOCK_MS) {
         return Err(Status::invalid_argument(
             "a lock cannot be lifted, so it lasts for ten years at most: choose a shorter --lock-for",
         ));
@@ -383,7 +383,7 @@ fn wishes(
     let (policy, timing) = schedules::timing(
         group,
         policy,
-        Wishes {
+        ScheduleChanges {
             rules: changes.rules.map(|texts| texts.texts),
             zone: changes.zone,
             hours: changes.hours.map(|texts| texts.texts),
@@ -476,7 +476,7 @@ pub(super) fn policy(
         accept_incomplete: p.accept_incomplete,
         bandwidth_limit: p.bandwidth_limit,
         check_within_ms: p.check_within_ms.unwrap_or(default.check_within_ms),
-        proof: proof(state, p.proof, rule, now_ms)?,
+        test_restore: proof(state, p.proof, rule, now_ms)?,
     };
     check_bandwidth_limit(state, policy.bandwidth_limit)?;
     if policy.accept_incomplete && state.members.level < levels::PROTECTION {

@@ -19,7 +19,7 @@ use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
-use super::jobs::backups::Chosen;
+use super::jobs::backups::BackupSelection;
 use super::refusals::{named, unknown_job};
 use super::{OperatorService, names, view};
 use crate::api::guard::CallerCertificate;
@@ -43,7 +43,7 @@ impl OperatorService {
         let r = request.into_inner();
         let kind = wire::to_backup_kind(r.kind());
         let now = self.leader.member().clock().unix_millis();
-        let Chosen { vms, mut skipped } =
+        let BackupSelection { vms, mut skipped } =
             self.read_copy(|state| backups::choose(state, &r, now))?;
         let why = format!("asked for by {}", peer.name);
         let create = vms.into_iter().map(async |vm| {

@@ -3,6 +3,7 @@
 
 use std::time::SystemTime;
 
+use outrider_control::sessions::wire_layout;
 use outrider_proto::rpc;
 use tonic::Status;
 
@@ -10,10 +11,9 @@ use super::refusals::named;
 use super::{list_points, names, view};
 use crate::identity::keys::wrapped;
 use crate::leader::operator_ticket;
-use crate::recovery::Found;
-use outrider_control::sessions::wire_layout;
+use crate::recovery::DiscoveredFabric;
 
-impl Found {
+impl DiscoveredFabric {
     /// Recovery points, the newest last. Of one VM if `vm` is not empty.
     ///
     /// # Errors

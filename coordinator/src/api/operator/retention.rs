@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use outrider_process::runtime::tasks::TaskSpawner;
-use outrider_proto::ids::{DutyId, GroupId, PointId, VmKey};
+use outrider_proto::ids::{CleanupTaskId, GroupId, PointId, VmKey};
 use outrider_proto::rpc::retention_server::{Retention, RetentionServer};
 use outrider_proto::status::status;
 use outrider_proto::{error_code, rpc};
@@ -24,10 +24,10 @@ use super::{OperatorService, view};
 use crate::leader::Leader;
 
 /// Longest duration of a lock, which cannot be undone.
-pub(super) const LONGEST_LOCK_MS: u64 = 10 * 366 * 24 * 3_600_000;
+pub(super) const MAX_LOCK_MS: u64 = 10 * 366 * 24 * 3_600_000;
 /// How long a request waits for storage nodes to confirm a lock.
 const CONFIRMED: Duration = Duration::from_secs(10);
-const LOOK: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const MAX_WHY: usize = 1000;
 const MAX_ID: usize = 64;
 
@@ -61,7 +61,7 @@ impl OperatorService {
 
     /// The current state of these points.
     fn shown(&self, points: &[PointId]) -> rpc::KeptPoints {
-        let seen = Seen::new(self);
+        let seen = RetentionContext::new(self);
         let points = self
             .read(|state| points.iter().filter_map(|id| seen.one(state, id)).collect::<Vec<_>>());
         rpc::KeptPoints { points, ..rpc::KeptPoints::default() }
@@ -98,7 +98,7 @@ impl OperatorService {
 }
 
 /// What a view of kept points needs besides the state.
-struct Seen {
+struct RetentionContext {
     now: u64,
     delay_ms: u64,
     kept_by_storage: std::collections::BTreeMap<PointId, String>,
@@ -106,7 +106,7 @@ struct Seen {
     overdue_locks: std::collections::BTreeMap<PointId, u64>,
 }
 
-impl Seen {
+impl RetentionContext {
     fn new(service: &OperatorService) -> Self {
         let delay = service.leader.settings().retention.delete_delay;
         Self {
@@ -242,7 +242,7 @@ impl Retention for OperatorService {
         self.leader.wait_for_locks().await;
         let points = self.read(|state| ids(state, &r))?;
         let change = RetentionChange::Delete {
-            points: points.iter().map(|point| (*point, DutyId::random())).collect(),
+            points: points.iter().map(|point| (*point, CleanupTaskId::random())).collect(),
             by: peer.name.clone(),
             why: why(&r)?,
             mode: if r.last { DeleteMode::EvenLast } else { DeleteMode::Asked },
@@ -334,7 +334,7 @@ impl Retention for OperatorService {
                 moment(until_ms)
             )));
         }
-        if until_ms - now > LONGEST_LOCK_MS {
+        if until_ms - now > MAX_LOCK_MS {
             return Err(Status::invalid_argument(format!(
                 "a lock cannot be lifted, so it lasts for ten years at most; {} is later",
                 moment(until_ms)
@@ -369,7 +369,7 @@ impl Retention for OperatorService {
             if lack.is_empty() || tokio::time::Instant::now() >= until {
                 break (enforce, lack);
             }
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         };
         Ok(Response::new(rpc::KeptPoints { storage_nodes, lacking_nodes, ..shown }))
     }
@@ -380,7 +380,7 @@ impl Retention for OperatorService {
     ) -> Result<Response<rpc::KeptPoints>, Status> {
         self.enter(&request).await?;
         let vm = request.into_inner().vm;
-        let seen = Seen::new(self);
+        let seen = RetentionContext::new(self);
         let points = self.read_copy(|state| {
             let keeping = &state.retention;
             let ids = keeping.deleted.keys().chain(keeping.removing.keys());
@@ -407,7 +407,7 @@ impl Retention for OperatorService {
         self.enter(&request).await?;
         let r = request.into_inner();
         self.leader.wait_for_locks().await;
-        let seen = Seen::new(self);
+        let seen = RetentionContext::new(self);
         let points = self.read_copy(|state| {
             let mut wanted = None;
             let vms: Vec<VmKey> = if !r.point_id.is_empty() {

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use outrider_control::protection::{Condition, ProtectionOverview};
 use outrider_control::schedule;
 use outrider_control::schedule::{LeaderFacts, WaitReason};
+use outrider_control::sessions::wire_layout;
 use outrider_proto::ids::{GroupId, VmKey};
 use outrider_proto::model::legacy;
 use outrider_proto::{error_code, rpc};
@@ -16,9 +17,7 @@ use outrider_state::points::Point;
 use outrider_state::points::test_restores::{TestRestoreRecord, TestRestoreResult};
 
 use super::wire;
-use crate::leader::JobOutlook;
-use crate::leader::Leader;
-use outrider_control::sessions::wire_layout;
+use crate::leader::{JobOutlook, Leader};
 
 /// Default number of jobs in a list.
 const JOBS: usize = 100;
@@ -126,7 +125,7 @@ pub(super) fn vms(state: &State, overview: &ProtectionOverview, keys: Vec<VmKey>
 
 fn proof(proof: &TestRestoreRecord) -> rpc::Proof {
     let (result, why) = match &proof.result {
-        TestRestoreResult::Proven => ("proven", ""),
+        TestRestoreResult::Passed => ("proven", ""),
         TestRestoreResult::Failed(why) => ("failed", why.as_str()),
         TestRestoreResult::Cancelled(by) => ("cancelled", by.as_str()),
     };
@@ -138,7 +137,7 @@ fn proof(proof: &TestRestoreRecord) -> rpc::Proof {
         began_unix_ms: proof.began_ms,
         ended_unix_ms: proof.ended_ms,
         disks_only: !proof.boot,
-        proven_unix_ms: proof.proven_ms.unwrap_or_default(),
+        proven_unix_ms: proof.passed_ms.unwrap_or_default(),
     }
 }
 
@@ -204,7 +203,7 @@ fn policy(policy: &BackupPolicy) -> rpc::Policy {
         accept_incomplete: policy.accept_incomplete,
         bandwidth_limit: policy.bandwidth_limit,
         check_within_ms: Some(policy.check_within_ms),
-        proof: policy.proof.as_ref().map(|rule| rpc::ProofRule {
+        proof: policy.test_restore.as_ref().map(|rule| rpc::ProofRule {
             every_ms: rule.every_ms,
             host: rule.host.clone(),
             folder: rule.folder.clone(),

@@ -144,7 +144,8 @@ pub enum UserChange {
         used: u64,
     },
     /// Confines a user to the VMs of these groups. Empty: all.
-    Confine {
+    #[serde(rename = "Confine")]
+    SetScope {
         user: String,
         groups: BTreeSet<GroupId>,
     },
@@ -154,7 +155,8 @@ pub enum UserChange {
         step: u64,
     },
     /// The identity provider vouches for a person, who becomes a user at the first login.
-    Arrive {
+    #[serde(rename = "Arrive")]
+    ProviderLogin {
         name: String,
         subject: OpenIdSubject,
         role: UserRole,
@@ -333,7 +335,7 @@ impl UserDirectory {
                 self.known(&user)?.second_factor =
                     sealed.map(|sealed| SecondFactor { sealed, used });
             }
-            UserChange::Confine { user, groups } => self.known(&user)?.groups = groups,
+            UserChange::SetScope { user, groups } => self.known(&user)?.groups = groups,
             UserChange::UseCode { user, step } => {
                 let factor = self.known(&user)?.second_factor.as_mut();
                 match factor.filter(|factor| factor.used < step) {
@@ -341,7 +343,7 @@ impl UserDirectory {
                     None => return Err(UserRefusal::UsedCode),
                 }
             }
-            UserChange::Arrive { name, subject, role } => {
+            UserChange::ProviderLogin { name, subject, role } => {
                 self.provider_login(name, subject, role, now)?;
             }
             UserChange::RemoveToken { name } => {
@@ -447,7 +449,7 @@ mod tests {
     #[test]
     fn a_provider_cannot_vouch_for_the_name_of_somebody_else() {
         let mut people = with_user("ann");
-        let arrive = |name: &str, id: &str, role| UserChange::Arrive {
+        let arrive = |name: &str, id: &str, role| UserChange::ProviderLogin {
             name: name.into(),
             subject: OpenIdSubject { issuer: "https://login".into(), id: id.into() },
             role,

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 
-use outrider_proto::ids::{DutyId, JobId, PointId, VmKey};
+use outrider_proto::ids::{CleanupTaskId, JobId, PointId, VmKey};
 use outrider_proto::model::legacy::NO_BASE_AFTER_RECOVERY;
 use serde::{Deserialize, Serialize};
 
@@ -64,7 +64,7 @@ impl State {
             self.jobs.close(job, epoch);
         }
         for (vm, base) in std::mem::take(&mut self.bases) {
-            let duty = CleanupTask::to_remove_base(DutyId::random(), &vm, base);
+            let duty = CleanupTask::to_remove_base(CleanupTaskId::random(), &vm, base);
             self.cleanup_tasks.insert(duty.id, duty);
         }
         let known = self.vms.keys().chain(self.points.values().map(|point| &point.vm));

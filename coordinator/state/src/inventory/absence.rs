@@ -6,7 +6,7 @@
 //! its cleanup tasks are open again. So even a wrong proof costs only a base.
 
 use outrider_proto::error_code;
-use outrider_proto::ids::{DutyId, JobId, VmKey};
+use outrider_proto::ids::{CleanupTaskId, JobId, VmKey};
 use outrider_proto::shell::quote;
 
 use crate::jobs::JobEnd;
@@ -23,7 +23,7 @@ pub struct OrphanedCheckpoint<'a> {
     pub name: &'a str,
     /// The last host of the VM.
     pub host: Option<&'a str>,
-    pub duty: &'a CleanupTask,
+    pub task: &'a CleanupTask,
 }
 
 impl OrphanedCheckpoint<'_> {
@@ -31,7 +31,7 @@ impl OrphanedCheckpoint<'_> {
     pub fn why(&self) -> String {
         format!(
             "the VM went while the checkpoint {:?} of job {} was there, and no host of {:?} and no cluster database knows it any more; what it wrote since lies in .avhdx files beside its disks",
-            self.duty.checkpoint_name, self.duty.job, self.vm.realm
+            self.task.checkpoint_name, self.task.job, self.vm.realm
         )
     }
 
@@ -53,7 +53,7 @@ impl State {
         let left = left.filter_map(|duty| {
             let vm = self.vms.get(&duty.vm)?;
             let (name, host) = (vm.name.as_str(), vm.host.as_deref());
-            Some(OrphanedCheckpoint { vm: &duty.vm, name, host, duty })
+            Some(OrphanedCheckpoint { vm: &duty.vm, name, host, task: duty })
         });
         left.collect()
     }
@@ -103,11 +103,11 @@ impl State {
             // Reference points have no name. If the VM returns, only this cleanup task identifies
             // the reference point as Outrider's. A job binds one base, so its number is free for
             // one cleanup task.
-            let duty = CleanupTask::to_remove_base(DutyId(base.job.0), key, base);
+            let duty = CleanupTask::to_remove_base(CleanupTaskId(base.job.0), key, base);
             self.cleanup_tasks.insert(duty.id, duty);
         }
         for duty in self.cleanup_tasks.values_mut().filter(|duty| duty.vm == *key) {
-            duty.resting_since_ms.get_or_insert(now);
+            duty.suspended_since_ms.get_or_insert(now);
         }
         self.failed_cleanups.remove(key);
         if let Some(successor) = self.successor(key).filter(|_| self.keeps_places()) {

@@ -6,7 +6,7 @@
 //! always. A VM that moves away before this step keeps its base; one that moves away after it takes
 //! its cleanup task along.
 
-use outrider_proto::ids::{DutyId, JobId, VmKey};
+use outrider_proto::ids::{CleanupTaskId, JobId, VmKey};
 use outrider_proto::role::Role;
 use serde::{Deserialize, Serialize};
 
@@ -34,7 +34,7 @@ pub struct DrainStatus {
     /// VMs on the host whose reference point is still bound.
     pub bases: Vec<VmKey>,
     /// VMs on the host with open cleanup tasks, and the number of failed cleanups of each.
-    pub duties: Vec<(VmKey, u32)>,
+    pub cleanup_tasks: Vec<(VmKey, u32)>,
     /// Jobs that wait for the host. It no longer gets them.
     pub pending: Vec<JobId>,
 }
@@ -58,7 +58,7 @@ impl DrainStatus {
         waits.extend(
             self.bases.iter().map(|vm| format!("VM {vm}: its reference point is to be removed")),
         );
-        waits.extend(self.duties.iter().map(|(vm, failed)| match failed {
+        waits.extend(self.cleanup_tasks.iter().map(|(vm, failed)| match failed {
             0 => format!("VM {vm}: cleaning up"),
             n => format!("VM {vm}: cleaning up failed {n} times; look for a stuck merge there, and at `outrider job list --vm`"),
         }));
@@ -101,7 +101,7 @@ impl State {
                 .map(|job| job.id)
                 .collect(),
             bases: self.bases.keys().filter(|vm| here(vm)).cloned().collect(),
-            duties: duties.into_iter().map(|vm| (vm.clone(), failed(vm))).collect(),
+            cleanup_tasks: duties.into_iter().map(|vm| (vm.clone(), failed(vm))).collect(),
             pending: self
                 .jobs
                 .unfinished()
@@ -147,7 +147,7 @@ impl State {
 
     /// Turns the binding of a VM on a draining host into a cleanup task to remove its reference
     /// point.
-    pub(crate) fn release_base(&mut self, vm: &VmKey, duty: DutyId) -> Outcome {
+    pub(crate) fn release_base(&mut self, vm: &VmKey, duty: CleanupTaskId) -> Outcome {
         let host = self.vms.get(vm).filter(|v| v.is_workable()).and_then(|v| v.host.clone());
         let Some(host) = host.filter(|host| self.is_draining(host)) else {
             return Refusal::UnknownVm(vm.clone()).into();

@@ -1,6 +1,6 @@
 //! The image files by which a QEMU VM is distinguished from a clone with its UUID (rule F18).
 
-use outrider_proto::ids::{DutyId, VmGuid, VmKey};
+use outrider_proto::ids::{CleanupTaskId, VmGuid, VmKey};
 use serde::{Deserialize, Serialize};
 
 use crate::{Outcome, Refusal, State};
@@ -73,7 +73,7 @@ impl State {
         vm.traits.images = VmImages { clone_of: None, ..images };
         vm.incarnation = vm.incarnation.next();
         // A job binds one base, so its number is free for one cleanup task.
-        let duty = self.bases.get(original).map(|base| DutyId(base.job.0));
+        let duty = self.bases.get(original).map(|base| CleanupTaskId(base.job.0));
         self.give_up_base(original, duty, "a clone has taken the VM's place");
         Outcome::Done
     }

@@ -2,7 +2,7 @@
 //! was restored or rebuilt under a new id, is another VM until an operator says that it is the same:
 //! retention must never count the recovery points of one VM for another.
 
-use outrider_proto::ids::{DutyId, VmKey};
+use outrider_proto::ids::{CleanupTaskId, VmKey};
 
 use super::forget::{ORPHANS_REASON, kept};
 use crate::jobs::cleanup::CleanupTask;
@@ -34,12 +34,12 @@ impl State {
         // The reference points may have come along with the disks. A job binds one base, so its number
         // is free for one cleanup task.
         if let Some(base) = self.bases.remove(from) {
-            let duty = CleanupTask::to_remove_base(DutyId(base.job.0), heir, base);
+            let duty = CleanupTask::to_remove_base(CleanupTaskId(base.job.0), heir, base);
             self.cleanup_tasks.insert(duty.id, duty);
         }
         for duty in self.cleanup_tasks.values_mut().filter(|duty| duty.vm == *from) {
             duty.vm = heir.clone();
-            duty.resting_since_ms = None;
+            duty.suspended_since_ms = None;
         }
         self.stand_in(from, heir);
         self.take_off_the_list(from);

@@ -92,7 +92,8 @@ pub struct VmReport {
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub held_back: String,
     #[serde(default)]
-    pub is_copy: bool,
+    #[serde(rename = "is_copy")]
+    pub is_clone: bool,
 }
 
 impl Vm {
@@ -117,7 +118,7 @@ impl Vm {
             s.clustered,
             &s.traits,
             &s.held_back,
-            s.is_copy,
+            s.is_clone,
         )
     }
 
@@ -195,7 +196,7 @@ impl State {
         vm.clustered = s.clustered;
         vm.traits = s.traits;
         vm.held_back = s.held_back;
-        vm.is_clone = s.is_copy;
+        vm.is_clone = s.is_clone;
         Outcome::Done
     }
 
@@ -211,7 +212,7 @@ impl State {
         vm.clones.remove(host);
         // Cleanup tasks that were suspended while the VM was absent are open again.
         for duty in self.cleanup_tasks.values_mut().filter(|duty| duty.vm == *key) {
-            duty.resting_since_ms = None;
+            duty.suspended_since_ms = None;
         }
         if vm.host.as_deref() == Some(host) {
             return Outcome::Done;

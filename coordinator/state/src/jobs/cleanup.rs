@@ -5,7 +5,7 @@
 //! The cleanup task of a VM that is proven absent is *suspended*, because no host can fulfil it. It
 //! is reported to operators, and opens again as soon as the VM is placed on a host.
 
-use outrider_proto::ids::{DutyId, JobId, LeaseEpoch, VmKey};
+use outrider_proto::ids::{CleanupTaskId, JobId, LeaseEpoch, VmKey};
 use serde::{Deserialize, Serialize};
 
 use crate::points::bindings::IncrementalBase;
@@ -14,7 +14,7 @@ use crate::{Outcome, Refusal, State};
 /// An open or suspended cleanup task.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct CleanupTask {
-    pub id: DutyId,
+    pub id: CleanupTaskId,
     pub vm: VmKey,
     pub job: JobId,
     pub attempt: u32,
@@ -28,12 +28,13 @@ pub struct CleanupTask {
     /// Since when the VM has been proven absent, Unix milliseconds. `None` if the cleanup task is
     /// open.
     #[serde(default)]
-    pub resting_since_ms: Option<u64>,
+    #[serde(rename = "resting_since_ms")]
+    pub suspended_since_ms: Option<u64>,
 }
 
 impl CleanupTask {
     /// Creates the cleanup task to remove the reference point of a base that was given up.
-    pub(crate) fn to_remove_base(id: DutyId, vm: &VmKey, base: IncrementalBase) -> Self {
+    pub(crate) fn to_remove_base(id: CleanupTaskId, vm: &VmKey, base: IncrementalBase) -> Self {
         Self {
             id,
             vm: vm.clone(),
@@ -44,7 +45,7 @@ impl CleanupTask {
             checkpoint: String::new(),
             reference_point: base.binding.reference_point,
             converting: None,
-            resting_since_ms: None,
+            suspended_since_ms: None,
         }
     }
 
@@ -55,7 +56,7 @@ impl CleanupTask {
 
     /// Whether a host has to fulfil the cleanup task.
     pub fn is_open(&self) -> bool {
-        self.resting_since_ms.is_none()
+        self.suspended_since_ms.is_none()
     }
 }
 
@@ -70,7 +71,7 @@ pub enum CleanupState {
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct NewCleanupTask {
-    pub id: DutyId,
+    pub id: CleanupTaskId,
     pub job: JobId,
     pub epoch: LeaseEpoch,
     pub attempt: u32,
@@ -144,7 +145,7 @@ impl State {
             checkpoint: String::new(),
             reference_point: String::new(),
             converting: None,
-            resting_since_ms: None,
+            suspended_since_ms: None,
         };
         self.cleanup_tasks.insert(new.id, duty);
         Outcome::CleanupTask(new.id)
@@ -155,7 +156,7 @@ impl State {
         &mut self,
         id: JobId,
         epoch: LeaseEpoch,
-        duty: DutyId,
+        duty: CleanupTaskId,
         step: &CleanupStep,
     ) -> Outcome {
         let Some(job) = self.jobs.get(id) else { return Refusal::UnknownJob(id).into() };

@@ -16,7 +16,7 @@ pub(super) struct JobRegister {
     by_id: OrdMap<JobId, Arc<Job>>,
     /// The last backup of each VM that completed or failed. Not stored, but rebuilt from the jobs.
     last: OrdMap<VmKey, JobId>,
-    pub(super) lineup: JobQueue,
+    pub(super) queue: JobQueue,
 }
 
 impl JobRegister {
@@ -34,7 +34,7 @@ impl JobRegister {
     }
 
     pub(super) fn insert(&mut self, job: Job) {
-        self.lineup.update(&job);
+        self.queue.update(&job);
         self.by_id.insert(job.id, Arc::new(job));
     }
 
@@ -71,7 +71,7 @@ impl JobRegister {
         let by_id = self.by_id.values().filter(|job| wanted(&job.vm));
         let last = self.last.iter().filter(|(vm, _)| wanted(vm));
         Self {
-            lineup: JobQueue::of(self.values().filter(|job| !job.has_ended() && wanted(&job.vm))),
+            queue: JobQueue::of(self.values().filter(|job| !job.has_ended() && wanted(&job.vm))),
             by_id: by_id.map(|job| (job.id, Arc::clone(job))).collect(),
             last: last.map(|(vm, id)| (vm.clone(), *id)).collect(),
         }
@@ -80,7 +80,7 @@ impl JobRegister {
     /// Records that a job was leased or has ended.
     pub(super) fn advanced(&mut self, id: JobId) {
         let Some(job) = self.by_id.get(&id) else { return };
-        self.lineup.update(job);
+        self.queue.update(job);
         if backup_end(job).is_some() {
             self.last.insert(job.vm.clone(), id);
         }
@@ -121,6 +121,6 @@ impl<'de> Deserialize<'de> for JobRegister {
             .collect();
         ended.sort_unstable();
         let last = ended.into_iter().map(|(_, _, id, vm)| (vm.clone(), id)).collect();
-        Ok(Self { lineup: JobQueue::of(by_id.values().map(Arc::as_ref)), by_id, last })
+        Ok(Self { queue: JobQueue::of(by_id.values().map(Arc::as_ref)), by_id, last })
     }
 }

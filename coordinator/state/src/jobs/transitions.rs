@@ -1,6 +1,6 @@
 //! State transitions of jobs: created, leased, lost, ended.
 
-use outrider_proto::ids::{DutyId, JobId, LeaseEpoch, PlacementEpoch, VmIncarnation, VmKey};
+use outrider_proto::ids::{CleanupTaskId, JobId, LeaseEpoch, PlacementEpoch, VmIncarnation, VmKey};
 
 use super::{AttemptReport, Job, JobEnd, JobStage, Lease, NewJob, Work};
 use crate::jobs::cleanup::CleanupTask;
@@ -295,7 +295,7 @@ impl State {
         if let Some(base) = self.bases.remove(key).filter(|_| restores) {
             // If the restore fails, the VM stays, and its reference point with it. A job binds one
             // base, so its number is free for one cleanup task.
-            let duty = CleanupTask::to_remove_base(DutyId(base.job.0), key, base);
+            let duty = CleanupTask::to_remove_base(CleanupTaskId(base.job.0), key, base);
             self.cleanup_tasks.insert(duty.id, duty);
         }
         if let Some(job) = self.jobs.get_mut(id) {

@@ -1,6 +1,6 @@
 //! Records which reference point each committed recovery point is bound to.
 
-use outrider_proto::ids::{DomainId, DutyId, JobId, LeaseEpoch, VmIncarnation, VmKey};
+use outrider_proto::ids::{CleanupTaskId, DomainId, JobId, LeaseEpoch, VmIncarnation, VmKey};
 use outrider_proto::model::Binding;
 use serde::{Deserialize, Serialize};
 
@@ -85,7 +85,7 @@ impl State {
     }
 
     /// Gives up the base at an operator's request. The next backup reads everything.
-    pub(crate) fn release_tracking(&mut self, vm: &VmKey, duty: DutyId) -> Outcome {
+    pub(crate) fn release_tracking(&mut self, vm: &VmKey, duty: CleanupTaskId) -> Outcome {
         let works = |job: &&Job| !matches!(job.work, Work::Cleanup { .. });
         if let Some(job) = self.jobs.active(vm).filter(works) {
             // The running job may bind a base again.
@@ -99,14 +99,14 @@ impl State {
     pub(crate) fn leave_domain(&mut self, vm: &VmKey, domain: Option<DomainId>) {
         if let Some(base) = self.bases.get(vm).filter(|base| base.domain != domain) {
             // A job binds one base, so its number is free for one cleanup task.
-            let duty = DutyId(base.job.0);
+            let duty = CleanupTaskId(base.job.0);
             self.give_up_base(vm, Some(duty), "its protection group has other encryption keys now");
         }
     }
 
     /// Gives up the base, so that the next backup reads everything. The reference point on the host
     /// becomes a cleanup task.
-    pub(crate) fn give_up_base(&mut self, vm: &VmKey, duty: Option<DutyId>, why: &str) {
+    pub(crate) fn give_up_base(&mut self, vm: &VmKey, duty: Option<CleanupTaskId>, why: &str) {
         let Some(base) = self.bases.remove(vm) else { return };
         self.missing_base_reasons.insert(vm.clone(), why.to_owned());
         if let Some(duty) = duty {

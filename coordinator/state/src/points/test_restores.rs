@@ -46,12 +46,14 @@ pub struct TestRestoreRecord {
     pub boot: bool,
     pub result: TestRestoreResult,
     /// End of the last test restore that succeeded, Unix milliseconds.
-    pub proven_ms: Option<u64>,
+    #[serde(rename = "proven_ms")]
+    pub passed_ms: Option<u64>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TestRestoreResult {
-    Proven,
+    #[serde(rename = "Proven")]
+    Passed,
     /// Why the VM could not be restored, or did not boot.
     Failed(String),
     /// The operator who cancelled it.
@@ -144,7 +146,7 @@ impl State {
                     self.note_job_check(id, point, level, failure, now);
                 }
                 let result =
-                    if good { TestRestoreResult::Proven } else { TestRestoreResult::Failed(why) };
+                    if good { TestRestoreResult::Passed } else { TestRestoreResult::Failed(why) };
                 self.record_test_restore(id, result, now);
                 ends
             }
@@ -211,8 +213,8 @@ impl State {
             return;
         }
         let proven_ms = match result {
-            TestRestoreResult::Proven => Some(now),
-            _ => self.test_restores.get(&job.vm).and_then(|last| last.proven_ms),
+            TestRestoreResult::Passed => Some(now),
+            _ => self.test_restores.get(&job.vm).and_then(|last| last.passed_ms),
         };
         let proof = TestRestoreRecord {
             job: id,
@@ -221,7 +223,7 @@ impl State {
             ended_ms: now,
             boot: restore.options.boot_check.is_some(),
             result,
-            proven_ms,
+            passed_ms: proven_ms,
         };
         self.test_restores.insert(job.vm.clone(), proof);
     }

@@ -18,7 +18,8 @@ pub struct DesiredLayout {
     /// Grows with each change that needs a new plan.
     pub revision: u64,
     /// Number of replicas, and how many make a chunk durable. `None`: as in the current layout.
-    pub copies: Option<(u8, u8)>,
+    #[serde(rename = "copies")]
+    pub replicas: Option<(u8, u8)>,
     /// Settings of individual nodes.
     pub nodes: BTreeMap<String, DesiredNode>,
     /// Nodes that were removed for good, with their receipt keys. A process with such a key is not
@@ -169,7 +170,7 @@ impl StorageState {
     /// The facts of a node: its configuration, with an operator's overrides.
     pub fn facts(&self, name: &str) -> Option<StorageNode> {
         let mut node = self.nodes.get(name)?.clone();
-        if let Some(wish) = self.wishes.nodes.get(name) {
+        if let Some(wish) = self.desired.nodes.get(name) {
             node.zone = wish.zone.clone().unwrap_or(node.zone);
             node.capacity_bytes = wish.capacity_bytes.unwrap_or(node.capacity_bytes);
         }
@@ -178,7 +179,7 @@ impl StorageState {
 
     /// Whether a node should keep replicas.
     pub fn takes_part(&self, name: &str) -> bool {
-        let wish = self.wishes.of(name);
+        let wish = self.desired.of(name);
         let stays = !wish.leaving && !wish.away && !wish.removing;
         let belongs = wish.joined || self.layout.nodes.iter().any(|node| node == name);
         stays && belongs && self.nodes.contains_key(name)
@@ -186,7 +187,7 @@ impl StorageState {
 
     /// Whether a node has joined and an operator has not decided about it yet.
     pub fn waits_for_layout(&self, name: &str) -> bool {
-        let wish = self.wishes.of(name);
+        let wish = self.desired.of(name);
         let decided = wish.joined || wish.leaving || wish.away || wish.removing;
         !self.layout.pgs.is_empty() && !decided && !self.takes_part(name)
     }
@@ -197,7 +198,7 @@ impl StorageState {
 
     /// Desired number of replicas, and how many make a chunk durable.
     pub fn replicas(&self) -> (u8, u8) {
-        self.wishes.copies.unwrap_or((self.layout.replicas, self.layout.min_durable))
+        self.desired.replicas.unwrap_or((self.layout.replicas, self.layout.min_durable))
     }
 
     /// Number of PGs of which the node is, or will be, a replica.
@@ -224,18 +225,18 @@ impl StorageState {
         match change {
             LayoutChange::Apply { copies } => {
                 let idle = |name: &&String| {
-                    let wish = self.wishes.of(name);
+                    let wish = self.desired.of(name);
                     !wish.leaving && !wish.removing && !wish.away
                 };
                 let all: Vec<String> = self.nodes.keys().filter(idle).cloned().collect();
                 for name in all {
-                    self.wishes.nodes.entry(name).or_default().joined = true;
+                    self.desired.nodes.entry(name).or_default().joined = true;
                 }
                 if let Some((copies, durable)) = copies {
                     if durable == 0 || durable > copies {
                         return Err(LayoutRefusal::TooManyDurable { durable, copies });
                     }
-                    self.wishes.copies = Some((copies, durable));
+                    self.desired.replicas = Some((copies, durable));
                 }
                 self.has_enough()?;
             }
@@ -244,7 +245,7 @@ impl StorageState {
                 if leaving && self.groups_of(&node) == 0 && !self.takes_part(&node) {
                     return Err(LayoutRefusal::KeepsNothing(node));
                 }
-                let wish = self.wishes.nodes.entry(node).or_default();
+                let wish = self.desired.nodes.entry(node).or_default();
                 wish.leaving = leaving;
                 wish.joined = !leaving;
                 wish.removing &= leaving;
@@ -259,9 +260,9 @@ impl StorageState {
                 if node == by || self.takes_part(&by) {
                     return Err(LayoutRefusal::KeepsAlready(by));
                 }
-                let old = self.wishes.nodes.entry(node).or_default();
+                let old = self.desired.nodes.entry(node).or_default();
                 (old.leaving, old.joined) = (true, false);
-                let new = self.wishes.nodes.entry(by).or_default();
+                let new = self.desired.nodes.entry(by).or_default();
                 (new.leaving, new.joined, new.removing) = (false, true, false);
                 self.has_enough()?;
             }
@@ -270,31 +271,31 @@ impl StorageState {
             }
             LayoutChange::SetCapacity { node, bytes } => {
                 self.known(&node)?;
-                self.wishes.nodes.entry(node).or_default().capacity_bytes = Some(bytes);
+                self.desired.nodes.entry(node).or_default().capacity_bytes = Some(bytes);
                 return Ok(());
             }
             LayoutChange::SetZone { node, zone } => {
                 self.known(&node)?;
-                self.wishes.nodes.entry(node).or_default().zone = Some(zone);
+                self.desired.nodes.entry(node).or_default().zone = Some(zone);
                 return Ok(());
             }
             LayoutChange::Away { node, away } => {
                 self.known(&node)?;
                 let belongs = self.takes_part(&node);
-                let wish = self.wishes.nodes.entry(node).or_default();
+                let wish = self.desired.nodes.entry(node).or_default();
                 wish.joined |= belongs;
                 wish.away = away;
             }
             LayoutChange::Set(_) | LayoutChange::Overtake { .. } => return Ok(()),
         }
-        self.wishes.revision += 1;
+        self.desired.revision += 1;
         Ok(())
     }
 
     fn known(&self, node: &str) -> Result<(), LayoutRefusal> {
         if self.nodes.contains_key(node) {
             Ok(())
-        } else if self.wishes.removed.contains_key(node) {
+        } else if self.desired.removed.contains_key(node) {
             Err(LayoutRefusal::RemovedAlready(node.to_owned()))
         } else {
             Err(LayoutRefusal::Unknown(node.to_owned()))
@@ -321,7 +322,7 @@ impl StorageState {
         }
         let gone = |other: u16| {
             let name = &self.layout.nodes[usize::from(other)];
-            let wish = self.wishes.of(name);
+            let wish = self.desired.of(name);
             other == place || wish.away || wish.removing
         };
         // Durable data may be only on the missing replicas if fewer than `enough` nodes remain.
@@ -342,21 +343,21 @@ impl StorageState {
         if only > 0 && !lose_data {
             return Err(LayoutRefusal::OnlyCopy { node: node.to_owned(), groups: only });
         }
-        let wish = self.wishes.nodes.entry(node.to_owned()).or_default();
+        let wish = self.desired.nodes.entry(node.to_owned()).or_default();
         (wish.removing, wish.joined) = (true, false);
         if groups > 0 {
             self.has_enough()?;
         }
-        self.wishes.revision += 1;
+        self.desired.revision += 1;
         Ok(())
     }
 
     /// Removes a node that keeps no data from the fabric.
     fn forget(&mut self, node: &str) {
         if let Some(known) = self.nodes.remove(node) {
-            self.wishes.removed.insert(node.to_owned(), known.receipt_key);
+            self.desired.removed.insert(node.to_owned(), known.receipt_key);
         }
-        self.wishes.nodes.remove(node);
+        self.desired.nodes.remove(node);
     }
 }
 
@@ -387,7 +388,7 @@ impl State {
         }
         let gone: Vec<String> = {
             let storage = &self.storage;
-            let wishes = storage.wishes.nodes.iter().filter(|(_, wish)| wish.removing);
+            let wishes = storage.desired.nodes.iter().filter(|(_, wish)| wish.removing);
             let absent = |name: &&String| storage.layout.place(name).is_none();
             wishes.map(|(name, _)| name).filter(absent).cloned().collect()
         };

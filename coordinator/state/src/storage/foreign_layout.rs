@@ -21,7 +21,7 @@ impl State {
             return;
         }
         for node in theirs.nodes.iter().filter_map(|name| other.nodes.get(name)) {
-            if !self.storage.wishes.was_removed(node) {
+            if !self.storage.desired.was_removed(node) {
                 self.storage.nodes.entry(node.name.clone()).or_insert_with(|| node.clone());
             }
         }
@@ -49,7 +49,7 @@ impl State {
     fn gather(&mut self, epoch: LayoutEpoch, holders: impl Fn(usize) -> Vec<Holders>) {
         let epoch = epoch.max(self.storage.layout.epoch);
         self.change_layout(LayoutChange::Overtake { epoch });
-        let StorageState { nodes, layout, wishes } = &mut self.storage;
+        let StorageState { nodes, layout, desired: wishes } = &mut self.storage;
         for (pg, id) in (0..layout.pgs.len()).zip((0..=u16::MAX).map(PgId)) {
             for (mut names, enough) in holders(pg) {
                 names.retain(|name| nodes.contains_key(name) && !wishes.of(name).removing);

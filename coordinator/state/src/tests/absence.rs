@@ -3,7 +3,7 @@
 use super::*;
 
 /// A VM with a point, a base, and a job that was interrupted after it made its checkpoint.
-fn interrupted(w: &mut World) -> (VmKey, JobId, LeaseEpoch, DutyId) {
+fn interrupted(w: &mut World) -> (VmKey, JobId, LeaseEpoch, CleanupTaskId) {
     let vm = w.vm(1, "hv1");
     let (first, epoch) = w.leased(&vm, "hv1");
     let Outcome::Committed(point) = w.commit(first, epoch) else { panic!("not committed") };
@@ -39,7 +39,7 @@ fn the_duty_of_a_vm_that_is_nowhere_rests_its_job_ends_and_its_history_stays() {
         "its checkpoint, and the bound reference point"
     );
     let left = w.state.left_by_deleted();
-    assert_eq!(left.iter().map(|l| l.duty.id).collect::<Vec<_>>(), [duty]);
+    assert_eq!(left.iter().map(|l| l.task.id).collect::<Vec<_>>(), [duty]);
     let alarm = format!("{}: {}; {}", left[0].name, left[0].why(), left[0].next());
     assert!(
         alarm.contains("vm1") && alarm.contains("cp a1") && alarm.contains("vm settle"),

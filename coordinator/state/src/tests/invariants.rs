@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use outrider_proto::ids::{
-    DutyId, JobId, LeaseEpoch, PlacementEpoch, PointId, VmIncarnation, VmKey,
+    CleanupTaskId, JobId, LeaseEpoch, PlacementEpoch, PointId, VmIncarnation, VmKey,
 };
 use proptest::prelude::*;
 
@@ -78,10 +78,15 @@ struct Seen {
     incarnations: BTreeMap<VmKey, VmIncarnation>,
     leases: BTreeMap<JobId, LeaseEpoch>,
     committed: BTreeMap<JobId, PointId>,
-    duties: Vec<DutyId>,
+    duties: Vec<CleanupTaskId>,
 }
 
-fn check(before: &Seen, state: &State, done: Option<DutyId>, committing: Option<&Committing>) {
+fn check(
+    before: &Seen,
+    state: &State,
+    done: Option<CleanupTaskId>,
+    committing: Option<&Committing>,
+) {
     for (vm, epoch) in &before.placements {
         assert!(state.vms[vm].placement >= *epoch, "a placement epoch went back");
     }

@@ -24,7 +24,7 @@ pub(super) fn keep(w: &mut World, change: RetentionChange) -> Outcome {
 }
 
 pub(super) fn delete(w: &mut World, point: PointId) -> Outcome {
-    let (points, by) = (vec![(point, DutyId::random())], "ann".to_owned());
+    let (points, by) = (vec![(point, CleanupTaskId::random())], "ann".to_owned());
     keep(w, RetentionChange::Delete { points, by, why: String::new(), mode: DeleteMode::EvenLast })
 }
 

@@ -19,9 +19,9 @@ use super::{IscsiTarget, name};
 const COMMAND_WINDOW: u32 = 32;
 
 /// A command with the bytes that it has read, or the reason why it failed.
-type Completion = (Pdu, Result<Transferred, Sense>);
+type Completion = (Pdu, Result<TransferResult, Sense>);
 
-enum Transferred {
+enum TransferResult {
     In(Vec<u8>),
     Out(usize),
 }
@@ -159,7 +159,7 @@ impl Session<'_> {
                 let unit = self.target.units[index].clone();
                 self.running.spawn_blocking(move || {
                     let mut bytes = vec![0; len];
-                    let read = unit.read(offset, &mut bytes).map(|()| Transferred::In(bytes));
+                    let read = unit.read(offset, &mut bytes).map(|()| TransferResult::In(bytes));
                     (command, read.map_err(|error| failed(&error, scsi::READ_FAILED)))
                 });
                 return Ok(());
@@ -171,7 +171,7 @@ impl Session<'_> {
                     .await;
             }
             Ok(ScsiRequest::Write { .. }) => Err(scsi::INVALID_FIELD),
-            Ok(ScsiRequest::Answer(bytes)) => Ok(Transferred::In(bytes)),
+            Ok(ScsiRequest::Answer(bytes)) => Ok(TransferResult::In(bytes)),
             Err(sense) => Err(sense),
         };
         self.complete((command, result)).await
@@ -198,7 +198,7 @@ impl Session<'_> {
             self.running.spawn_blocking(move || {
                 let written = unit.write(write.offset, &write.command.data);
                 let written = written.map_err(|error| failed(&error, scsi::WRITE_FAILED));
-                (write.command, written.map(|()| Transferred::Out(have)))
+                (write.command, written.map(|()| TransferResult::Out(have)))
             });
             return Ok(());
         }
@@ -227,7 +227,7 @@ impl Session<'_> {
         let mut status = command.reply(op::COMMAND + op::RESPONSE, FINAL);
         status.header[8..16].fill(0);
         let moved = match result {
-            Ok(Transferred::In(bytes)) => {
+            Ok(TransferResult::In(bytes)) => {
                 let room = if command.header[1] & READS != 0 { expected } else { 0 };
                 let size = self.agreed.segment.min(self.agreed.burst);
                 for (number, part) in (0..).zip(bytes[..room.min(bytes.len())].chunks(size)) {
@@ -240,7 +240,7 @@ impl Session<'_> {
                 }
                 bytes.len()
             }
-            Ok(Transferred::Out(len)) => len,
+            Ok(TransferResult::Out(len)) => len,
             Err(sense) => {
                 status.header[3] = CHECK_CONDITION;
                 status.data = [&[0, 18][..], &sense.bytes()].concat();

@@ -11,27 +11,22 @@ use outrider_hypervisor::{BackupSource, RestoreTarget};
 use outrider_node::agent::attempt;
 use outrider_node::config::Limits;
 use outrider_node::fakes::{MemoryCoordinator, MemoryStore, sealer};
-use outrider_node::hooks::CommandReports;
-use outrider_node::job::sources::Sources;
-use outrider_node::job::{JobContext, Progress};
+use outrider_node::hooks::HookReports;
+use outrider_node::job::sources::SourceSet;
+use outrider_node::job::{AttemptProgress, JobContext};
 use outrider_node::metrics::NodeMetrics;
-use outrider_node::pipeline::Pool;
-use outrider_node::restore::{self, Reader};
+use outrider_node::pipeline::WorkerPool;
+use outrider_node::restore::{self, RestoreReader};
 use outrider_process::runtime::clock::{Clock, SystemClock};
 use outrider_proto::ids::{FabricId, JobId, LeaseEpoch, PointId, VmGuid, VmKey, VmRole};
 use outrider_proto::manifest::Manifest;
-use outrider_proto::rpc::{
-    BackupKind, BackupWork, CommitRequest, Consistency, JobLease, job_lease::Work,
-};
+use outrider_proto::rpc::job_lease::Work;
+use outrider_proto::rpc::{BackupKind, BackupWork, CommitRequest, Consistency, JobLease};
 use serde_json::json;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-use super::harness::Host;
-use super::harness::MIB;
-use super::harness::Vm;
-use super::harness::qemu_is_missing;
-use super::harness::until;
+use super::harness::{Host, MIB, Vm, qemu_is_missing, until};
 use crate::Qemu;
 
 const CHUNK: u32 = 64 << 10;
@@ -52,7 +47,7 @@ pub(super) struct World {
 pub(super) struct Attempt {
     pub(super) task: JoinHandle<bool>,
     lease: Lease,
-    sources: Sources,
+    sources: SourceSet,
 }
 
 impl Attempt {
@@ -130,9 +125,9 @@ impl World {
         self.coordinator.with(|d| d.commits[&job.to_string()].clone())
     }
 
-    fn reader(&self) -> Reader {
-        let pool = Pool::new(2, 8 << 20);
-        Reader {
+    fn reader(&self) -> RestoreReader {
+        let pool = WorkerPool::new(2, 8 << 20);
+        RestoreReader {
             store: Arc::new(self.store.clone()),
             sealer: sealer(),
             pool,
@@ -174,7 +169,7 @@ impl World {
         let lease = Lease::granted(job, LeaseEpoch(epoch), self.cutoff, false, clock.clone());
         lease.renew(clock.monotonic());
         self.coordinator.with(|d| d.lease_epoch = epoch);
-        let sources = Sources::new(agent.clone(), Duration::from_secs(1));
+        let sources = SourceSet::new(agent.clone(), Duration::from_secs(1));
         let brief = Duration::from_millis(20);
         let context = JobContext {
             hypervisor: agent.clone(),
@@ -183,7 +178,7 @@ impl World {
             sealer: sealer(),
             lease: lease.clone(),
             sources: sources.clone(),
-            pool: Pool::new(2, 8 << 20),
+            pool: WorkerPool::new(2, 8 << 20),
             limits: Limits { read_size: ByteCount(1 << 20), ..Limits::default() },
             times: JobTimes {
                 busy_first: brief,
@@ -195,10 +190,10 @@ impl World {
             clock,
             host: "h".into(),
             scratch: self.folder.path().join("scratch"),
-            progress: watch::Sender::new(Progress::default()),
+            progress: watch::Sender::new(AttemptProgress::default()),
             metrics: NodeMetrics::default(),
             commands: Arc::default(),
-            command_reports: CommandReports::default(),
+            command_reports: HookReports::default(),
         };
         let key = VmKey { realm: "kvm".into(), guid: self.guid, role: VmRole::Primary };
         let message = JobLease {

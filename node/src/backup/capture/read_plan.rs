@@ -18,14 +18,12 @@ use super::pairs;
 use super::tracking::{DiskBase, TrackingCheck, allocated, tree};
 use crate::backup::base::{BaseDecision, BaseInputs, DiskFacts, plan_base};
 use crate::backup::checkpoint::CheckpointDetails;
-use crate::backup::consistency;
 use crate::backup::exclude::{self, Exclusion};
-use crate::backup::reuse_after_loss;
-use crate::backup::{BackupAttempt, OpenCheckpoint};
+use crate::backup::{BackupAttempt, OpenCheckpoint, consistency, reuse_after_loss};
 use crate::job::{JobContext, JobError};
 use crate::pipeline::compare::Comparer;
 use crate::pipeline::coverage::CoverageTiming;
-use crate::pipeline::{DiskPlan, Stats, sample};
+use crate::pipeline::{DiskPlan, JobCounters, sample};
 
 /// The data of a lost checkpoint that this one reuses. `None` when there is none; the reason is
 /// logged.
@@ -216,8 +214,8 @@ async fn checked_changes(
     let parent = &mut comparer.parent;
     let sampled =
         sample::compare(&source, &plan, &allocated, parent, &context.sealer, &context.pool).await?;
-    Stats::add(&stats.sampled_chunks, sampled.chunks);
-    Stats::add(&stats.read_bytes, sampled.bytes);
+    JobCounters::add(&stats.sampled_chunks, sampled.chunks);
+    JobCounters::add(&stats.read_bytes, sampled.bytes);
     base.mismatch = sampled.mismatch;
     let slice = base.coverage.slice(&allocated, chunk_size, timing);
     if base.mismatch.is_none() && !slice.is_empty() {

@@ -42,8 +42,9 @@ pub(crate) fn state(power: PowerState, guest_answers: bool) -> VmState {
 }
 
 /// Application consistency is preferred, any is accepted, and no interruption is allowed.
-const ASKED: Wanted = Wanted { wanted: Application, minimum: Crash, quiesce: true, offline: false };
-const OFFLINE: Wanted = Wanted { offline: true, ..ASKED };
+const ASKED: ConsistencyPolicy =
+    ConsistencyPolicy { wanted: Application, minimum: Crash, quiesce: true, offline: false };
+const OFFLINE: ConsistencyPolicy = ConsistencyPolicy { offline: true, ..ASKED };
 
 fn on(build: u32) -> impl Fn(&mut VmState) {
     move |s| s.facts.host.build = Some(build)
@@ -72,7 +73,7 @@ struct Row {
     /// Requirement or line of the facts.
     id: &'static str,
     vm: VmState,
-    want: Wanted,
+    want: ConsistencyPolicy,
     /// Expected methods and results, best first; empty when refused.
     expect: Vec<(PreparationMethod, Consistency)>,
     /// Words in the reason of the last way, or in the refusal.
@@ -82,7 +83,7 @@ struct Row {
 fn row(
     id: &'static str,
     changes: &[&dyn Fn(&mut VmState)],
-    want: Wanted,
+    want: ConsistencyPolicy,
     expect: &[(PreparationMethod, Consistency)],
     says: &'static str,
 ) -> Row {
@@ -98,8 +99,8 @@ fn table() -> Vec<Row> {
     let no_scsi = |s: &mut VmState| s.facts.scsi = Some(false);
     let elsewhere = |s: &mut VmState| s.facts.checkpoints_beside_disks = Some(false);
     let silent = backup(ServiceState::NoContact);
-    let asked = |wanted| Wanted { wanted, ..ASKED };
-    let least = |minimum| Wanted { minimum, ..ASKED };
+    let asked = |wanted| ConsistencyPolicy { wanted, ..ASKED };
+    let least = |minimum| ConsistencyPolicy { minimum, ..ASKED };
     let app = (Quiesce, Application);
     let crash = (Plain, Crash);
     vec![
@@ -240,7 +241,7 @@ fn table() -> Vec<Row> {
         row(
             "saved when asked for",
             &[],
-            Wanted { wanted: SavedState, ..OFFLINE },
+            ConsistencyPolicy { wanted: SavedState, ..OFFLINE },
             &[(SaveFirst, SavedState)],
             "asks for",
         ),
@@ -248,7 +249,7 @@ fn table() -> Vec<Row> {
         row(
             "a paused VM is not saved",
             &[&power(PowerState::Paused)],
-            Wanted { wanted: SavedState, ..OFFLINE },
+            ConsistencyPolicy { wanted: SavedState, ..OFFLINE },
             &[],
             "resume",
         ),
@@ -262,21 +263,21 @@ fn table() -> Vec<Row> {
         row(
             "allowed, and crash is too little",
             &[&silent],
-            Wanted { minimum: SavedState, ..OFFLINE },
+            ConsistencyPolicy { minimum: SavedState, ..OFFLINE },
             &[(SaveFirst, SavedState)],
             "does not answer",
         ),
         row(
             "quiescing off",
             &[],
-            Wanted { quiesce: false, ..ASKED },
+            ConsistencyPolicy { quiesce: false, ..ASKED },
             &[crash],
             "switched off for its group",
         ),
         row(
             "quiescing off and more insisted on",
             &[],
-            Wanted { quiesce: false, ..least(FileSystem) },
+            ConsistencyPolicy { quiesce: false, ..least(FileSystem) },
             &[],
             "--no-quiesce=false",
         ),
@@ -384,7 +385,7 @@ fn no_plan_breaks_the_policy() {
                             for (quiesce, offline) in
                                 [(true, true), (true, false), (false, true), (false, false)]
                             {
-                                let want = Wanted { wanted, minimum, quiesce, offline };
+                                let want = ConsistencyPolicy { wanted, minimum, quiesce, offline };
                                 plans += 1;
                                 let Ok(plan) = plan(&vm, want) else { continue };
                                 let what = format!("{vm:?} {want:?} {plan:?}");

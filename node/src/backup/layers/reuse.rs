@@ -7,12 +7,12 @@ use outrider_disk::{RangeSet, ReadDisk};
 use outrider_proto::ids::ChunkId;
 use outrider_proto::journal::JournalLayer;
 use outrider_proto::manifest::Manifest;
+use outrider_repository::BackendError;
 
 use super::find::{TreeDisk, TreeLayer};
 use super::{LayerInputs, StoredLayers};
 use crate::job::{JobContext, JobError};
-use crate::pipeline::{DiskPlan, PipelineError, Stats, TreeReader, sample};
-use outrider_repository::BackendError;
+use crate::pipeline::{DiskPlan, JobCounters, PipelineError, TreeReader, sample};
 
 impl StoredLayers {
     pub(super) fn journalled(&self, disk: &TreeDisk, layer: &TreeLayer) -> JournalLayer {
@@ -56,8 +56,8 @@ impl StoredLayers {
             Err(e) => return Err(e.into()),
         };
         layer.source.close();
-        Stats::add(&begun.stats.sampled_chunks, found.chunks);
-        Stats::add(&begun.stats.read_bytes, found.bytes);
+        JobCounters::add(&begun.stats.sampled_chunks, found.chunks);
+        JobCounters::add(&begun.stats.read_bytes, found.bytes);
         if let Some(offset) = found.mismatch {
             tracing::error!(
                 file = %layer.source.leaf().display(),

@@ -9,13 +9,12 @@ use outrider_disk::{DiskError, DiskInfo, RangeSet, ReadDisk};
 use outrider_proto::journal::FileStamp;
 use parking_lot::Mutex;
 
-use crate::job::sources::SourceDisk;
-use crate::job::sources::Sources;
+use crate::job::sources::{SourceDisk, SourceSet};
 
 /// A disk as a checkpoint froze it. When it is opened again, its files must be unchanged; otherwise
 /// reads fail.
 pub(super) struct LayerDisk {
-    sources: Sources,
+    sources: SourceSet,
     leaf: PathBuf,
     info: DiskInfo,
     stamps: Vec<FileStamp>,
@@ -24,7 +23,7 @@ pub(super) struct LayerDisk {
 
 impl LayerDisk {
     /// Creates the layer for the disk `opened`, without keeping it open.
-    pub(super) fn of(sources: Sources, leaf: PathBuf, opened: &SourceDisk) -> Self {
+    pub(super) fn of(sources: SourceSet, leaf: PathBuf, opened: &SourceDisk) -> Self {
         let (info, stamps) = (opened.info().clone(), opened.stamps());
         Self { sources, leaf, info, stamps, open: Mutex::new(None) }
     }
@@ -63,7 +62,9 @@ impl LayerDisk {
             return Err(DiskError::Io {
                 path: self.leaf.clone(),
                 op: "read",
-                source: io::Error::other("a file of the frozen chain was modified during the backup"),
+                source: io::Error::other(
+                    "a file of the frozen chain was modified during the backup",
+                ),
             });
         }
         *open = Some(disk.clone());

@@ -16,7 +16,7 @@ pub(super) fn obstacle(state: &VmState) -> Option<Obstacle> {
         let (what, remedy) = if r.side.receives() { receiving(r)? } else { sending(r)? };
         let vm = &state.vm.name;
         let sentence = format!("VM {vm:?} cannot be backed up now: {what}; {remedy}");
-        Some(Obstacle { code: error_code::REPLICA_STATE, sentence, passes: true })
+        Some(Obstacle { code: error_code::REPLICA_STATE, message: sentence, temporary: true })
     };
     state.facts.replication.iter().find_map(of)
 }
@@ -38,8 +38,8 @@ pub(crate) fn other_role(state: &VmState, wanted: VmRole) -> Option<Obstacle> {
     };
     (found != wanted).then(|| Obstacle {
         code: error_code::REPLICA_STATE,
-        passes: false,
-        sentence: format!(
+        temporary: false,
+        message: format!(
             "VM {:?} is {} now, this run is for {}: the two have recovery points of their own; back up the one that is meant \
              (a replica is named \"NAME@replica\")",
             state.vm.name,
@@ -135,8 +135,8 @@ pub(super) fn warning(state: &VmState) -> Option<String> {
 pub(crate) fn collision(state: &VmState, reported: &str) -> Option<Obstacle> {
     state.facts.replication.iter().any(|r| r.side.receives()).then(|| Obstacle {
         code: error_code::REPLICA_STATE,
-        passes: true,
-        sentence: format!(
+        temporary: true,
+        message: format!(
             "VM {:?} cannot be backed up now: its host is applying the replication log, or an earlier apply was cancelled or \
              failed; the run is repeated; if that does not help, look at the replication's health ({reported})",
             state.vm.name

@@ -14,8 +14,13 @@ fn vm() -> VmState {
     state(PowerState::Running, true)
 }
 
-fn situation(require_all_disks: bool) -> Situation<'static> {
-    Situation { foreign: &[], require_all_disks, redirected_waited: false, space: Space::Unknown }
+fn situation(require_all_disks: bool) -> PrecheckContext<'static> {
+    PrecheckContext {
+        foreign: &[],
+        require_all_disks,
+        redirected_waited: false,
+        space: SpaceRequirement::Unknown,
+    }
 }
 
 fn obstacle(state: &VmState) -> Option<Obstacle> {
@@ -52,9 +57,9 @@ fn too_little_space_names_the_volume_and_the_need() {
         let mut vm = vm();
         vm.volumes = vec![volume(100 * GIB, 100 * GIB), volume(free, disk_bytes)];
         let found = obstacle(&vm).expect("too little");
-        assert_eq!((found.code, found.passes), (error_code::LOW_SPACE, false));
-        let says = found.sentence.contains("/csv/v1") && found.sentence.contains(needs_mib);
-        assert!(says, "{}", found.sentence);
+        assert_eq!((found.code, found.temporary), (error_code::LOW_SPACE, false));
+        let says = found.message.contains("/csv/v1") && found.message.contains(needs_mib);
+        assert!(says, "{}", found.message);
     }
     let mut vm = vm();
     // Disks on another volume need no space on this one.
@@ -73,7 +78,7 @@ fn space_follows_from_what_was_measured_unless_the_group_sets_it() {
         (0, 9 * TIB, 2 * GIB, 2 * GIB),
         (5 << 20, 3 * GIB, TIB, 5 << 20),
     ] {
-        assert_eq!(Space::of(set, measured).on(disk_bytes), needed);
+        assert_eq!(SpaceRequirement::of(set, measured).on(disk_bytes), needed);
     }
 }
 
@@ -85,7 +90,7 @@ fn a_disk_that_cannot_be_captured_is_a_warning_unless_the_group_insists() {
         disk("FC0", DiskFileFormat::Device, Some("it is a virtual Fibre Channel adapter")),
     ];
     let insisted = check(&vm, situation(true)).0.expect("an obstacle");
-    assert_eq!((insisted.code, insisted.passes), (error_code::DISK_UNSUPPORTED, false));
+    assert_eq!((insisted.code, insisted.temporary), (error_code::DISK_UNSUPPORTED, false));
     let (none, warnings) = check(&vm, situation(false));
     assert_eq!(none, None);
     assert!(warnings[0].contains("pass-through") && warnings[1].contains("FC0"), "{warnings:?}");
@@ -99,16 +104,16 @@ fn a_vhd_set_is_no_obstacle_but_explains_a_refused_checkpoint() {
         vec![disk(r"C:\q.vhds", DiskFileFormat::VhdSet, Some("it is shared between VMs"))];
     assert_eq!(obstacle(&vm), None);
     let found = vhd_set_refusal(&vm, "refused").expect("an obstacle");
-    assert!(!found.passes && found.sentence.contains("VHD set"), "{}", found.sentence);
+    assert!(!found.temporary && found.message.contains("VHD set"), "{}", found.message);
 }
 
 #[test]
 fn another_products_checkpoint_is_waited_for_and_never_touched() {
     let foreign =
         [Checkpoint { id: CheckpointId::random(), name: "Other 7".into(), path: String::new() }];
-    let found = check(&vm(), Situation { foreign: &foreign, ..situation(false) }).0;
+    let found = check(&vm(), PrecheckContext { foreign: &foreign, ..situation(false) }).0;
     let found = found.expect("an obstacle");
-    assert!(found.passes && found.sentence.contains("Other 7"));
+    assert!(found.temporary && found.message.contains("Other 7"));
 }
 
 type Change = fn(&mut VmState);
@@ -203,9 +208,9 @@ fn conflicting_operations_and_unusable_hosts_have_a_sentence_each() {
         let mut vm = vm();
         change(&mut vm);
         let found = obstacle(&vm).unwrap_or_else(|| panic!("{name}: no obstacle"));
-        assert_eq!(found.passes, passes, "{name}: {}", found.sentence);
-        assert!(found.sentence.contains(says), "{name}: {}", found.sentence);
-        sentences.push(found.sentence);
+        assert_eq!(found.temporary, passes, "{name}: {}", found.message);
+        assert!(found.message.contains(says), "{name}: {}", found.message);
+        sentences.push(found.message);
     }
     // The operation matters only while the VM is busy.
     let mut idle = vm();
@@ -242,14 +247,14 @@ fn a_replica_is_refused_with_the_exact_reason() {
     for side in [ReplicaSide::Replica, ReplicaSide::Extended] {
         for (state, says) in table {
             let found = obstacle(&with(side, state, ReplicationHealth::Ok)).expect("refused");
-            assert!(found.passes, "retried with back-off: {}", found.sentence);
+            assert!(found.temporary, "retried with back-off: {}", found.message);
             assert_eq!(found.code, error_code::REPLICA_STATE);
-            assert!(found.sentence.contains(says), "{state:?}: {}", found.sentence);
+            assert!(found.message.contains(says), "{state:?}: {}", found.message);
         }
         for good in [S::Replicating, S::Synced, S::Committed, S::Suspended, S::Other(17)] {
             assert_eq!(obstacle(&with(side, good, ReplicationHealth::Warning)), None, "{good:?}");
             let ill = obstacle(&with(side, good, ReplicationHealth::Critical)).expect("refused");
-            assert!(ill.sentence.contains("health of its replication is critical"));
+            assert!(ill.message.contains("health of its replication is critical"));
         }
     }
     let primary = |state, health| with(ReplicaSide::Primary, state, health);
@@ -264,7 +269,7 @@ fn a_replica_is_refused_with_the_exact_reason() {
         &with(ReplicaSide::Replica, S::Replicating, ReplicationHealth::Ok),
         "32775",
     );
-    assert!(hit.is_some_and(|o| o.passes && o.sentence.contains("replication log")));
+    assert!(hit.is_some_and(|o| o.temporary && o.message.contains("replication log")));
     assert_eq!(replica::collision(&vm(), "32775"), None);
 }
 
@@ -275,8 +280,8 @@ fn a_redirected_volume_is_waited_for_only_when_that_is_not_its_normal_mode() {
     let mut vm = vm();
     vm.volumes = vec![StorageVolume { access: VolumeAccess::Redirected, ..volume(GIB, 0) }];
     let found = obstacle(&vm).expect("usually direct");
-    assert!(found.passes && found.sentence.contains("redirected"), "{}", found.sentence);
-    let later = Situation { redirected_waited: true, ..situation(false) };
+    assert!(found.temporary && found.message.contains("redirected"), "{}", found.message);
+    let later = PrecheckContext { redirected_waited: true, ..situation(false) };
     let (none, warnings) = check(&vm, later);
     assert_eq!(none, None);
     assert!(warnings[0].contains("redirected"));
@@ -330,9 +335,9 @@ fn a_run_for_one_side_of_a_replication_does_not_take_the_other() {
     assert_eq!(replica::other_role(&state, VmRole::Replica), None);
     let reported = replica::other_role(&state, VmRole::Primary).expect("the other one");
     assert!(
-        reported.sentence.contains("NAME@replica") && !reported.passes,
+        reported.message.contains("NAME@replica") && !reported.temporary,
         "{}",
-        reported.sentence
+        reported.message
     );
     assert!(untracked(&state).is_some_and(|t| t.contains("replication writes")));
     state.vm.replica = ReplicaRole::TestReplica;

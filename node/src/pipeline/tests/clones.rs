@@ -4,17 +4,22 @@ use super::*;
 
 const CHUNKS: usize = 140;
 
-fn on_host(host: &Pool, store: &MemoryStore, bytes: &[u8], barrier_interval: Duration) -> Pipeline {
+fn on_host(
+    host: &WorkerPool,
+    store: &MemoryStore,
+    bytes: &[u8],
+    barrier_interval: Duration,
+) -> Pipeline {
     let size = bytes.len() as u64;
     let plan = DiskPlan::full(size, CHUNK, &RangeSet::single(0, size));
-    let bounds = Bounds { barrier_bytes: u64::MAX, barrier_interval, ..bounds() };
+    let bounds = PipelineLimits { barrier_bytes: u64::MAX, barrier_interval, ..bounds() };
     let pipeline = bounded(store, MemoryDisk::new(bytes.to_vec()), plan, bounds);
     Pipeline { uploads: host.uploads.get(), ..pipeline }
 }
 
 #[tokio::test]
 async fn clones_that_are_backed_up_together_send_each_chunk_once() {
-    let (host, store) = (Pool::new(2, 4 << 20), MemoryStore::new());
+    let (host, store) = (WorkerPool::new(2, 4 << 20), MemoryStore::new());
     let bytes = noise(1, CHUNKS * CHUNK as usize);
     let jobs = [(); 3].map(|()| on_host(&host, &store, &bytes, LONG));
     let roots = futures::future::try_join_all(jobs.iter().map(Pipeline::capture)).await;
@@ -28,7 +33,7 @@ async fn clones_that_are_backed_up_together_send_each_chunk_once() {
 #[tokio::test]
 async fn a_job_sends_what_another_job_announced_and_never_stored() {
     for other_fails in [true, false] {
-        let (host, store) = (Pool::new(2, 4 << 20), MemoryStore::new());
+        let (host, store) = (WorkerPool::new(2, 4 << 20), MemoryStore::new());
         let bytes = noise(2, CHUNKS * CHUNK as usize);
         let chunks = bytes.chunks(CHUNK as usize).step_by(3);
         let mut chunks = chunks.map(|c| (sealer().chunk_id(c), bytes::Bytes::new())).collect();

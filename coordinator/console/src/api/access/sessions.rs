@@ -300,7 +300,7 @@ async fn provision(call: &Call, user: ProviderUser) -> ApiResult<String> {
         None => users::valid_name(&name)?,
     };
     let actor = Actor { name: name.clone(), from: call.from.clone(), ..Actor::default() };
-    let arrive = UserChange::Arrive { name: name.clone(), subject, role };
+    let arrive = UserChange::ProviderLogin { name: name.clone(), subject, role };
     acting(actor, users::propose(&call.console.leader, arrive)).await?;
     Ok(name)
 }

@@ -190,7 +190,7 @@ fn record(
         had_gap,
         throughout: (every > 0).then_some(is_unbroken && first_ms.is_none()),
         since_ms: first_ms.filter(|_| is_unbroken),
-        proven_ms: proof.and_then(|proof| proof.proven_ms).filter(|at| period.contains(at)),
+        proven_ms: proof.and_then(|proof| proof.passed_ms).filter(|at| period.contains(at)),
         proof_failed,
     }
 }

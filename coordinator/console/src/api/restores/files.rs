@@ -10,7 +10,7 @@ use outrider_api::restores::FileRestoreRequest;
 use outrider_proto::rpc;
 use outrider_proto::rpc::operator_server::Operator;
 use outrider_proto::rpc::restores_server::Restores;
-use outrider_raft::caller::Inside;
+use outrider_raft::caller::InProcessCaller;
 use outrider_settings::role::UserRole::RestoreOperator;
 use tokio::sync::oneshot;
 
@@ -160,7 +160,7 @@ async fn access(call: &Call, query: &FileQuery) -> ApiResult<PointAccess> {
         return Ok(PointAccess { reply, identity });
     }
     let mut request = call.request(rpc::ReadAccessRequest { point_id });
-    if let Some(inside) = request.extensions_mut().get_mut::<Inside>() {
+    if let Some(inside) = request.extensions_mut().get_mut::<InProcessCaller>() {
         // The ticket is for this coordinator, which reads on behalf of the user.
         inside.peer.name.clone_from(&identity.peer().name);
     }

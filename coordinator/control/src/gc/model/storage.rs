@@ -6,10 +6,10 @@ impl World {
     /// A node does what the leader has ordered.
     pub(super) fn collect(&self, at: usize, rules: Rules, next: &mut Vec<Self>) {
         let ordered = match self.led {
-            Led::Idle => 0,
-            Led::Marking => MARK,
-            Led::Condemning | Led::Waiting(_) => CONDEMN,
-            Led::Sweeping => SWEEP,
+            ModelStage::Idle => 0,
+            ModelStage::Marking => MARK,
+            ModelStage::Condemning | ModelStage::Waiting(_) => CONDEMN,
+            ModelStage::Sweeping => SWEEP,
         };
         let mut world = *self;
         let node = &mut world.nodes[at];
@@ -80,21 +80,21 @@ impl World {
     /// collects garbage.
     pub(super) fn move_data(&self, rules: Rules, next: &mut Vec<Self>) {
         let hides = |node: &Store| [MARK, CONDEMN].contains(&node.reached);
-        let waits =
-            self.led != Led::Idle || rules.moves_wait_for_nodes && self.nodes.iter().any(hides);
+        let waits = self.led != ModelStage::Idle
+            || rules.moves_wait_for_nodes && self.nodes.iter().any(hides);
         let mut world = *self;
         world.epoch += 1;
         match self.moving {
             None if self.left.moves > 0 => {
                 world.left.moves -= 1;
                 let (from, to) = (self.keeps, 3 & !self.keeps);
-                world.moving = Some(Moving { from, to, switched: false, copied: false });
+                world.moving = Some(ModelMove { from, to, switched: false, copied: false });
             }
             Some(moving) if moving.copied && !(waits && rules.layout_ends_it) => {
                 if moving.switched {
                     world.moving = None;
                 } else {
-                    world.moving = Some(Moving { switched: true, copied: false, ..moving });
+                    world.moving = Some(ModelMove { switched: true, copied: false, ..moving });
                     (world.keeps, world.since) = (moving.to, world.epoch);
                     if rules.layout_voids_receipts {
                         world.backups.iter_mut().for_each(|backup| backup.ask_again(world.since));
@@ -125,7 +125,7 @@ impl World {
         let roots = self.nodes[0].roots | self.nodes[1].roots;
         world.deleted = deleted & !gone;
         world.catalogue = (catalogue | roots) & !gone & !deleted;
-        world.led = Led::Idle;
+        world.led = ModelStage::Idle;
         for backup in &mut world.backups {
             if let Backup::Running { known, .. } = backup {
                 *known = false;

@@ -11,7 +11,7 @@ fn changes(leader: &mut TestLeader) -> Vec<Change> {
 }
 
 fn is_down(leader: &TestLeader, node: &str) -> bool {
-    leader.w.state.storage.wishes.of(node).away
+    leader.w.state.storage.desired.of(node).away
 }
 
 /// A leader with a fourth storage node, which an operator has just added to the desired layout.

@@ -14,7 +14,7 @@ fn storage(copies: u8, durable: u8) -> StorageState {
     };
     let mut storage = StorageState { layout, ..StorageState::default() };
     storage
-        .wishes
+        .desired
         .nodes
         .insert("old".into(), DesiredNode { leaving: true, ..DesiredNode::default() });
     storage

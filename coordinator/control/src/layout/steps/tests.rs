@@ -140,7 +140,7 @@ impl World {
             .iter()
             .all(|s| s.nodes.iter().filter(|n| asked.contains(n)).count() >= usize::from(s.enough));
         if whole {
-            self.reports.get_mut(name).expect("there").looked.insert(m.pg, slots.epoch);
+            self.reports.get_mut(name).expect("there").compared.insert(m.pg, slots.epoch);
         }
     }
 

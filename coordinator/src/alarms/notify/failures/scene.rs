@@ -13,7 +13,7 @@ use outrider_control::settings::OrphanLimits;
 use outrider_proto::error_code::ErrorCode;
 use outrider_proto::ids::{GroupId, PointId, VmKey};
 use outrider_proto::rpc::StorageStatus;
-use outrider_raft::peers::{Facts, PeerView};
+use outrider_raft::peers::{MemberFacts, PeerView};
 use outrider_state::groups::{BackupPolicy, NewGroup};
 use outrider_state::jobs::AttemptReport;
 use outrider_state::levels::LEVEL;
@@ -57,7 +57,11 @@ impl Scene {
             name: "daily".into(),
             vms: [].into(),
             patterns: vec!["vm*".into()],
-            policy: BackupPolicy { every_ms: DAY, proof: Some(proof), ..BackupPolicy::default() },
+            policy: BackupPolicy {
+                every_ms: DAY,
+                test_restore: Some(proof),
+                ..BackupPolicy::default()
+            },
             created_ms: w.now,
         })));
         let (vm, point) = backed_up(&mut w, 1, "hv1");
@@ -68,12 +72,12 @@ impl Scene {
             member: true,
             reachable: true,
             heard: Some(Duration::ZERO),
-            facts: Some(Facts {
+            facts: Some(MemberFacts {
                 id,
                 level: LEVEL,
                 takes_part: true,
                 applied: Some(10_000),
-                ..Facts::default()
+                ..MemberFacts::default()
             }),
             ..PeerView::default()
         });
@@ -181,7 +185,7 @@ impl Scene {
     }
 
     /// What another coordinator reports about itself.
-    pub(super) fn member(&mut self) -> &mut Facts {
+    pub(super) fn member(&mut self) -> &mut MemberFacts {
         self.members[1].facts.as_mut().expect("it answered")
     }
 }

@@ -11,7 +11,7 @@ use outrider_state::access::enrolment::{MAX_USES, NewToken, StoredJoinToken};
 use tonic::Status;
 
 /// Longest validity of a token. Tokens are for machines that are being set up now.
-const LONGEST_MS: u64 = 366 * 24 * 3_600_000;
+const MAX_VALIDITY_MS: u64 = 366 * 24 * 3_600_000;
 
 /// Validates a request for a token.
 pub(crate) fn parse(r: rpc::CreateJoinTokenRequest, by: String) -> Result<NewToken, Status> {
@@ -48,7 +48,7 @@ pub(crate) fn parse(r: rpc::CreateJoinTokenRequest, by: String) -> Result<NewTok
             r.uses
         )));
     }
-    if r.valid_ms == 0 || r.valid_ms > LONGEST_MS {
+    if r.valid_ms == 0 || r.valid_ms > MAX_VALIDITY_MS {
         return Err(Status::invalid_argument("a token is valid for a year at most"));
     }
     Ok(NewToken {

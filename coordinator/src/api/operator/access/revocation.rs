@@ -203,7 +203,7 @@ fn view((entry, revoked): (&String, &RevocationRecord)) -> rpc::RevokedCertifica
 
 #[cfg(test)]
 mod tests {
-    use outrider_raft::peers::Facts;
+    use outrider_raft::peers::MemberFacts;
 
     use super::*;
 
@@ -238,7 +238,7 @@ mod tests {
         assert!(not_own(&of("operator/bob"), Some(&shown)).is_ok());
         assert!(not_own(&of("operator/ann"), None).is_ok(), "a user of the console");
 
-        let facts = |name: &str| Some(Facts { name: name.into(), ..Facts::default() });
+        let facts = |name: &str| Some(MemberFacts { name: name.into(), ..MemberFacts::default() });
         let mut views =
             [PeerView { id: 3, member: true, facts: facts("c3"), ..PeerView::default() }];
         let refused = no_member("c3", &views).expect_err("it votes");

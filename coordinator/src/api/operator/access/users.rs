@@ -165,7 +165,7 @@ pub async fn change(
         propose(leader, UserChange::ChangeUser { name, role: new_role, password, keep }).await?;
     }
     if sets_scope {
-        propose(leader, UserChange::Confine { user: r.name.clone(), groups }).await?;
+        propose(leader, UserChange::SetScope { user: r.name.clone(), groups }).await?;
     }
     if r.remove_second_factor {
         let remove = UserChange::SetSecondFactor { user: r.name.clone(), sealed: None, used: 0 };

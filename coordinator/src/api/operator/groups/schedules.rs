@@ -19,7 +19,7 @@ const SHORTEST_MS: u64 = 60_000;
 
 /// Requested changes. Omitted fields keep their values.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct Wishes {
+pub(crate) struct ScheduleChanges {
     pub(crate) rules: Option<Vec<String>>,
     pub(crate) zone: Option<String>,
     pub(crate) hours: Option<Vec<String>>,
@@ -28,7 +28,7 @@ pub(crate) struct Wishes {
     pub(crate) stops: Option<bool>,
 }
 
-impl Wishes {
+impl ScheduleChanges {
     fn are_none(&self) -> bool {
         *self == Self::default()
     }
@@ -39,7 +39,7 @@ impl Wishes {
 pub(crate) fn timing(
     group: &Group,
     policy: Option<BackupPolicy>,
-    wishes: Wishes,
+    wishes: ScheduleChanges,
     now_ms: u64,
 ) -> Result<(Option<BackupPolicy>, Option<GroupTiming>), Status> {
     let every = policy.as_ref().map_or(group.policy.every_ms, |policy| policy.every_ms);
@@ -51,7 +51,7 @@ pub(crate) fn timing(
         });
         return Ok((policy, timing));
     }
-    let Wishes { rules, zone, hours, blackouts, first_full_hours, stops } = wishes;
+    let ScheduleChanges { rules, zone, hours, blackouts, first_full_hours, stops } = wishes;
     let was = current(group, every, now_ms);
     let given = |wish: Option<Vec<String>>, was: &[String]| -> Vec<String> {
         match wish {

@@ -16,7 +16,7 @@ use crate::api::operator::refusals::{named, refuse_replica, unworkable};
 
 /// The result of a request.
 #[derive(Debug, Default)]
-pub(crate) struct Chosen {
+pub(crate) struct BackupSelection {
     pub(crate) vms: Vec<VmKey>,
     /// Members of the group that cannot be backed up, each with the reason.
     pub(crate) skipped: Vec<(VmKey, Status)>,
@@ -30,13 +30,13 @@ pub(crate) fn choose(
     state: &State,
     request: &rpc::RunBackupRequest,
     now_ms: u64,
-) -> Result<Chosen, Status> {
+) -> Result<BackupSelection, Status> {
     match (request.vm.as_str(), request.group.as_str()) {
         (vm, "") if !vm.is_empty() => {
             let key = names::vm_at_work(state, vm).map_err(named)?;
             match refuse_replica(state, &key, vm).or_else(|| hindrance(state, &key, now_ms)) {
                 Some(error) => Err(error),
-                None => Ok(Chosen { vms: vec![key], skipped: Vec::new() }),
+                None => Ok(BackupSelection { vms: vec![key], skipped: Vec::new() }),
             }
         }
         ("", group) if !group.is_empty() => {
@@ -51,7 +51,7 @@ pub(crate) fn choose(
                 ));
             }
             let wanted = members.into_iter().filter(|vm| !request.failed_only || failed(state, vm));
-            let mut chosen = Chosen::default();
+            let mut chosen = BackupSelection::default();
             for vm in wanted {
                 match hindrance(state, &vm, now_ms) {
                     Some(error) => chosen.skipped.push((vm, error)),

@@ -14,7 +14,7 @@ use crate::api::operator::view;
 use crate::leader::Leader;
 
 /// Interval between two updates. Smooth for users, and cheap for the leader.
-const LOOK: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Sends jobs whenever they change. With ids: those jobs, until all have ended. Without ids: all
 /// jobs that are unfinished or change. Also ends when the reader is gone, the certificate of
@@ -58,9 +58,9 @@ pub(crate) async fn watch(
             _ = applied.changed() => {}
             _ = progressed.changed() => {}
             // Leadership can end without a change of the state.
-            () = tokio::time::sleep(LOOK * 5) => continue,
+            () = tokio::time::sleep(POLL_INTERVAL * 5) => continue,
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 

@@ -23,7 +23,7 @@ pub struct PointIndex {
 /// A name or the beginning of an id fits several VMs or points. The text names them.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
-pub struct Ambiguous(String);
+pub struct AmbiguousPoint(String);
 
 impl PointIndex {
     /// Indexes the points that have a valid id and VM.
@@ -50,8 +50,8 @@ impl PointIndex {
     /// A point by the beginning of its id, or the latest one of a VM if `id` is empty.
     ///
     /// # Errors
-    /// [`Ambiguous`].
-    pub fn find(&self, id: &str, vm: &str) -> Result<Option<&rpc::Point>, Ambiguous> {
+    /// [`AmbiguousPoint`].
+    pub fn find(&self, id: &str, vm: &str) -> Result<Option<&rpc::Point>, AmbiguousPoint> {
         let found = match id {
             "" => names::point(&self.state, id, vm).map(|point| Some(point.id)),
             // A folder holds few points, so any unique beginning will do.
@@ -59,7 +59,7 @@ impl PointIndex {
         };
         match found {
             Ok(id) => Ok(id.and_then(|id| self.points.get(&id))),
-            Err(error @ NameError::Ambiguous { .. }) => Err(Ambiguous(error.to_string())),
+            Err(error @ NameError::Ambiguous { .. }) => Err(AmbiguousPoint(error.to_string())),
             Err(_) => Ok(None),
         }
     }

@@ -7,6 +7,7 @@ mod plan;
 
 use std::sync::Arc;
 
+use outrider_control::test_restores::TestRestoreRequest;
 use outrider_process::runtime::tasks::TaskSpawner;
 use outrider_proto::error_code::{NO_LEADER, NOT_LEADER};
 use outrider_proto::ids::JobId;
@@ -14,14 +15,12 @@ use outrider_proto::rpc::restores_server::{Restores, RestoresServer};
 use outrider_proto::{rpc, status};
 use outrider_state::State;
 use outrider_state::jobs::{NewJob, RestoreOrder, Work};
-use plan::{Plan, Planned, Step};
+use plan::{Plan, PlannedVm, Step};
 use tokio::task::spawn_blocking;
 use tonic::{Request, Response, Status};
 
 use crate::api::operator::OperatorService;
-use crate::leader::Leader;
-use crate::leader::test_job;
-use outrider_control::test_restores::TestRestoreRequest;
+use crate::leader::{Leader, test_job};
 
 impl OperatorService {
     pub(crate) fn restores(leader: Arc<Leader>, tasks: TaskSpawner) -> RestoresServer<Self> {
@@ -45,7 +44,7 @@ impl OperatorService {
     /// Starts what the plan restores. A VM whose job is refused does not keep the others from being
     /// restored.
     async fn start(&self, request: &rpc::RestoresRequest, plan: &mut Plan) -> Result<(), Status> {
-        let mut turns = self.read(|state| Turns::of(state, plan));
+        let mut turns = self.read(|state| JobOrdering::of(state, plan));
         for planned in &mut plan.vms {
             if planned.step != Step::Restore {
                 continue;
@@ -75,7 +74,7 @@ impl OperatorService {
     }
 
     fn with_jobs(&self, plan: Plan) -> rpc::RestoresPlan {
-        let with_job = |mut planned: Planned| {
+        let with_job = |mut planned: PlannedVm| {
             if let Step::UnderWay(job) | Step::There(Some(job)) = planned.step {
                 planned.shown.job = self.job(job).ok();
             }
@@ -135,7 +134,11 @@ fn leads_no_more(error: &Status) -> bool {
 }
 
 /// The job that restores or tests a planned VM.
-fn job(state: &State, request: &rpc::RestoresRequest, planned: &Planned) -> Result<NewJob, Status> {
+fn job(
+    state: &State,
+    request: &rpc::RestoresRequest,
+    planned: &PlannedVm,
+) -> Result<NewJob, Status> {
     let mut job = super::job(state, planned.request.clone())?;
     let Work::Restore(restore) = &mut job.work else { return Ok(job) };
     if request.test {
@@ -155,14 +158,14 @@ fn job(state: &State, request: &rpc::RestoresRequest, planned: &Planned) -> Resu
 }
 
 /// Puts the jobs of a plan into their order.
-struct Turns {
+struct JobOrdering {
     /// Whether any restore waits for another one.
     ordered: bool,
     /// The id that all jobs share, once it is known.
     run: Option<JobId>,
 }
 
-impl Turns {
+impl JobOrdering {
     /// If an earlier call has created some of the jobs, the new ones join them.
     fn of(state: &State, plan: &Plan) -> Self {
         let earlier = plan.vms.iter().find_map(|planned| match planned.step {

@@ -24,7 +24,7 @@ use crate::points::replica_count;
 
 /// How long an answer waits for the new plan, which the leader makes right after the request.
 const PLANNED: Duration = Duration::from_secs(5);
-const LOOK: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 impl OperatorService {
     pub(crate) fn layout(leader: Arc<Leader>, tasks: TaskSpawner) -> StorageLayoutServer<Self> {
@@ -35,7 +35,7 @@ impl OperatorService {
         let statuses = self.leader.storage_statuses();
         let (storage, old) =
             self.read(|state| (state.storage.clone(), state.members.level < levels::LAYOUT));
-        let mut reply = Shown { storage: &storage, statuses: &statuses, begun: true }.all();
+        let mut reply = LayoutView { storage: &storage, statuses: &statuses, begun: true }.all();
         if old {
             reply.waits.push("some coordinators run an older release: upgrade them".to_owned());
         }
@@ -67,7 +67,7 @@ impl StorageLayout for OperatorService {
             let mut storage = self.read(|state| state.storage.clone());
             storage.desire(change).map_err(|why| crate::api::refused(&Refusal::Layout(why)))?;
             storage.layout = plan(&storage);
-            let shown = Shown { storage: &storage, statuses: &statuses, begun: false };
+            let shown = LayoutView { storage: &storage, statuses: &statuses, begun: false };
             return Ok(Response::new(shown.all()));
         }
         tracing::info!(operator = peer.name, ?change, "the layout is to change");
@@ -82,9 +82,9 @@ impl StorageLayout for OperatorService {
         self.leader.signals.dispatch.notify_one();
         let until = tokio::time::Instant::now() + PLANNED;
         let planned =
-            || self.read(|state| state.storage.layout.planned == state.storage.wishes.revision);
+            || self.read(|state| state.storage.layout.planned == state.storage.desired.revision);
         while !planned() && tokio::time::Instant::now() < until {
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         Ok(Response::new(self.layout_now()))
     }
@@ -133,14 +133,14 @@ fn read(r: rpc::ChangeLayoutRequest, storage: &StorageState) -> Result<LayoutCha
     })
 }
 
-struct Shown<'a> {
+struct LayoutView<'a> {
     storage: &'a StorageState,
     statuses: &'a BTreeMap<String, Option<rpc::StorageStatus>>,
     /// Whether the moves are running. Otherwise they are only planned.
     begun: bool,
 }
 
-impl Shown<'_> {
+impl LayoutView<'_> {
     fn all(&self) -> rpc::LayoutReply {
         let layout = &self.storage.layout;
         let nodes: Vec<rpc::StoragePlace> =
@@ -164,7 +164,7 @@ impl Shown<'_> {
         });
         let shortfall = shortfall(self.storage, self.statuses);
         rpc::LayoutReply {
-            unplanned: layout.planned != self.storage.wishes.revision,
+            unplanned: layout.planned != self.storage.desired.revision,
             unconfirmed_pgs: count(shortfall.unconfirmed),
             lost_pgs: count(shortfall.lost),
             epoch: layout.epoch.0,
@@ -180,7 +180,7 @@ impl Shown<'_> {
 
     fn node(&self, name: &str) -> Option<rpc::StoragePlace> {
         let storage = self.storage;
-        let (facts, wish) = (storage.facts(name)?, storage.wishes.of(name));
+        let (facts, wish) = (storage.facts(name)?, storage.desired.of(name));
         let groups = storage.groups_of(name);
         let (standing, next) = match () {
             () if wish.removing => ("leaving for good", String::new()),

@@ -1,4 +1,4 @@
-use outrider_proto::ids::{DutyId, LeaseEpoch};
+use outrider_proto::ids::{CleanupTaskId, LeaseEpoch};
 
 use super::*;
 use crate::access::enrolment::{JoinRequest, NewToken};
@@ -32,7 +32,7 @@ fn forget(w: &mut World, host: &str, force: bool) -> Outcome {
 }
 
 fn release(w: &mut World, vm: &VmKey) -> Outcome {
-    w.apply(Change::ReleaseBase { vm: vm.clone(), duty: DutyId::random() })
+    w.apply(Change::ReleaseBase { vm: vm.clone(), duty: CleanupTaskId::random() })
 }
 
 #[test]
@@ -50,7 +50,7 @@ fn a_base_is_given_up_before_its_reference_point_goes_and_the_host_is_clean_afte
     let duty = w.state.open_cleanup_tasks(&vm).next().cloned().expect("a duty");
     assert_eq!((duty.state, &duty.reference_point), (CleanupState::Converted, &reference_point));
     let departure = w.state.drain_status("hv1");
-    assert_eq!((departure.duties.len(), departure.is_clean()), (1, false));
+    assert_eq!((departure.cleanup_tasks.len(), departure.is_clean()), (1, false));
     // The cleanup job removes it.
     let job = w.create(&vm, Work::Cleanup { why: String::new() }).expect("created");
     let Outcome::Leased(epoch) = w.lease(job, "hv1") else { panic!("not leased") };

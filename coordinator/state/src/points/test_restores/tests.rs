@@ -42,8 +42,8 @@ fn the_result_is_kept_by_vm_and_a_failure_does_not_hide_the_last_success() {
     attempt(&mut w, good, report(true, true, ""), None);
     assert_eq!(end_of(&w, good), Some(JobEnd::Completed));
     let proof = w.state.test_restores[&vm].clone();
-    assert_eq!((proof.job, proof.point, &proof.result), (good, point, &TestRestoreResult::Proven));
-    assert_eq!(proof.proven_ms, Some(proof.ended_ms));
+    assert_eq!((proof.job, proof.point, &proof.result), (good, point, &TestRestoreResult::Passed));
+    assert_eq!(proof.passed_ms, Some(proof.ended_ms));
     assert!(proof.began_ms < proof.ended_ms && proof.boot);
 
     let bad = w.create(&vm, test_restore(point, "hv1")).expect("created");
@@ -52,7 +52,7 @@ fn the_result_is_kept_by_vm_and_a_failure_does_not_hide_the_last_success() {
     attempt(&mut w, bad, report(true, true, "no heartbeat"), None);
     let last = &w.state.test_restores[&vm];
     assert_eq!(last.result, TestRestoreResult::Failed("no heartbeat".into()));
-    assert_eq!((last.job, last.proven_ms), (bad, proof.proven_ms));
+    assert_eq!((last.job, last.passed_ms), (bad, proof.passed_ms));
 }
 
 #[test]

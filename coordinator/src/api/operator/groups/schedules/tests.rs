@@ -11,15 +11,15 @@ fn list(texts: &[&str]) -> Option<Vec<String>> {
     Some(texts.iter().map(|text| (*text).to_owned()).collect())
 }
 
-fn rules(texts: &[&str]) -> Wishes {
-    Wishes { rules: list(texts), ..Wishes::default() }
+fn rules(texts: &[&str]) -> ScheduleChanges {
+    ScheduleChanges { rules: list(texts), ..ScheduleChanges::default() }
 }
 
-fn blackout(days: &str) -> Wishes {
-    Wishes { blackouts: list(&[days]), ..Wishes::default() }
+fn blackout(days: &str) -> ScheduleChanges {
+    ScheduleChanges { blackouts: list(&[days]), ..ScheduleChanges::default() }
 }
 
-fn edited(group: &Group, wishes: Wishes, now_ms: u64) -> Group {
+fn edited(group: &Group, wishes: ScheduleChanges, now_ms: u64) -> Group {
     let (policy, changed) = timing(group, None, wishes, now_ms).expect("valid");
     let mut group = Group { policy: policy.expect("a policy"), ..group.clone() };
     if let Some(GroupTiming { schedule, next_run_ms }) = changed {
@@ -28,19 +28,23 @@ fn edited(group: &Group, wishes: Wishes, now_ms: u64) -> Group {
     group
 }
 
-fn created(wishes: Wishes) -> Group {
+fn created(wishes: ScheduleChanges) -> Group {
     edited(&Group::new("g".into(), BackupPolicy::default(), START), wishes, START)
 }
 
 #[test]
 fn the_same_schedule_again_changes_nothing() {
-    let schedules: [fn() -> Wishes; 7] = [
+    let schedules: [fn() -> ScheduleChanges; 7] = [
         || rules(&["every 4h"]),
         || rules(&[""]),
-        || Wishes { zone: Some("Asia/Tokyo".into()), ..rules(&["every 4h"]) },
-        || Wishes { zone: Some(String::new()), ..rules(&["every 3 days at 22:00"]) },
-        || Wishes { rules: list(&["every 4h"]), ..blackout("07-04") },
-        || Wishes { hours: list(&["20:00-06:00"]), stops: Some(true), ..rules(&["every 5h"]) },
+        || ScheduleChanges { zone: Some("Asia/Tokyo".into()), ..rules(&["every 4h"]) },
+        || ScheduleChanges { zone: Some(String::new()), ..rules(&["every 3 days at 22:00"]) },
+        || ScheduleChanges { rules: list(&["every 4h"]), ..blackout("07-04") },
+        || ScheduleChanges {
+            hours: list(&["20:00-06:00"]),
+            stops: Some(true),
+            ..rules(&["every 5h"])
+        },
         || rules(&["once on 2026-03-02 at 01:00", "daily at 22:00"]),
     ];
     for wishes in schedules {
@@ -56,7 +60,7 @@ fn an_interval_keeps_its_run_times_until_it_is_changed() {
     let mut group = created(rules(&["every 4h"]));
     let edits = [
         rules(&["every 240m"]),
-        Wishes { zone: Some("Asia/Tokyo".into()), ..Wishes::default() },
+        ScheduleChanges { zone: Some("Asia/Tokyo".into()), ..ScheduleChanges::default() },
         blackout("07-04"),
         rules(&["full sun at 02:00", "every 4h"]),
         rules(&["every 4h", "full sun at 02:00"]),
@@ -75,11 +79,12 @@ fn an_interval_keeps_its_run_times_until_it_is_changed() {
 
 #[test]
 fn a_run_that_waits_for_the_backup_window_survives_an_edit() {
-    let group = created(Wishes { hours: list(&["20:00-06:00"]), ..rules(&["daily at 12:00"]) });
+    let group =
+        created(ScheduleChanges { hours: list(&["20:00-06:00"]), ..rules(&["daily at 12:00"]) });
     assert_eq!(group.next_run_ms, Some(START + 20 * HOUR));
     let afternoon = START + 15 * HOUR;
     assert_eq!(edited(&group, blackout("07-04"), afternoon).next_run_ms, group.next_run_ms);
-    let earlier = Wishes { hours: list(&["18:00-06:00"]), ..Wishes::default() };
+    let earlier = ScheduleChanges { hours: list(&["18:00-06:00"]), ..ScheduleChanges::default() };
     assert_eq!(edited(&group, earlier, afternoon).next_run_ms, Some(START + 18 * HOUR));
 }
 

@@ -24,7 +24,7 @@ const OWN_NAME: char = '*';
 
 /// A VM of the request.
 #[derive(Debug)]
-pub(super) struct Chosen<'s> {
+pub(super) struct SelectedVm<'s> {
     pub(super) wanted: rpc::WantedVm,
     /// The VM's name, or what was typed if there is no such VM.
     pub(super) vm_name: String,
@@ -47,7 +47,7 @@ pub(super) struct Chosen<'s> {
 pub(super) fn choose<'s>(
     state: &'s State,
     request: &rpc::RestoresRequest,
-) -> Result<Vec<Chosen<'s>>, Status> {
+) -> Result<Vec<SelectedVm<'s>>, Status> {
     if request.vms.len() > MAX_RESTORES {
         return Err(Status::invalid_argument(format!(
             "a request names at most {MAX_RESTORES} VMs, not {}: split it",
@@ -73,7 +73,7 @@ pub(super) fn choose<'s>(
         0 => u64::MAX,
         before => before,
     };
-    let mut chosen: Vec<Chosen<'s>> =
+    let mut chosen: Vec<SelectedVm<'s>> =
         wanted.into_iter().map(|wanted| one(state, wanted, &options, before_ms)).collect();
     if request.test {
         // Each test VM gets a name of its own, and a folder in the one that was named.
@@ -107,7 +107,7 @@ fn members(state: &State, group: &str) -> Result<Vec<rpc::WantedVm>, Status> {
 
 /// Removes members without recovery points that have the name of another one: they were restored
 /// from it, and a pattern of the group takes them in.
-fn drop_successors(state: &State, chosen: &mut Vec<Chosen<'_>>) {
+fn drop_successors(state: &State, chosen: &mut Vec<SelectedVm<'_>>) {
     let restorable: BTreeSet<String> = chosen
         .iter()
         .filter(|chosen| chosen.point.is_ok())
@@ -124,7 +124,7 @@ fn one<'s>(
     wanted: rpc::WantedVm,
     options: &rpc::RestoreRequest,
     before_ms: u64,
-) -> Chosen<'s> {
+) -> SelectedVm<'s> {
     let (vm, point) = point(state, &wanted, before_ms);
     let known = vm.as_ref().and_then(|vm| state.vms.get(vm));
     let vm_name = match (known, &point) {
@@ -148,7 +148,7 @@ fn one<'s>(
         Err(_) => Vec::new(),
     };
     let bytes = point.as_ref().map_or(0, |point| content_bytes(state, point));
-    Chosen { vm_name, vm, point, name, folder, bytes, remarks, wanted }
+    SelectedVm { vm_name, vm, point, name, folder, bytes, remarks, wanted }
 }
 
 /// The VM, and its recovery point or the reason why there is none.

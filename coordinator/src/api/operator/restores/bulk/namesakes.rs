@@ -11,12 +11,12 @@ use outrider_state::State;
 use outrider_state::inventory::vms::is_primary;
 use outrider_state::points::order;
 
-use super::chosen::Chosen;
+use super::chosen::SelectedVm;
 use crate::api::operator::names::with_latest_point;
 
 /// Leaves out the members of a group that another member has replaced, and blocks those that a VM
 /// outside the group has replaced.
-pub(super) fn drop_predecessors(state: &State, chosen: &mut Vec<Chosen<'_>>, before_ms: u64) {
+pub(super) fn drop_predecessors(state: &State, chosen: &mut Vec<SelectedVm<'_>>, before_ms: u64) {
     let mut by_name: BTreeMap<&str, Vec<&VmKey>> = BTreeMap::new();
     for (key, vm) in
         state.vms.iter().filter(|(key, vm)| is_primary(key) && !vm.duplicate && !vm.is_clone)
@@ -69,7 +69,7 @@ fn replaces(state: &State, new: &VmKey, old: &VmKey) -> bool {
 
 /// For each VM, why it cannot have its name: another VM of the request, with a later recovery
 /// point, is to have it.
-pub(super) fn name_conflicts(state: &State, all: &[Chosen<'_>]) -> Vec<Option<String>> {
+pub(super) fn name_conflicts(state: &State, all: &[SelectedVm<'_>]) -> Vec<Option<String>> {
     let mut owners = BTreeMap::new();
     for (at, chosen) in all.iter().enumerate() {
         let Ok(point) = chosen.point else { continue };
@@ -78,7 +78,7 @@ pub(super) fn name_conflicts(state: &State, all: &[Chosen<'_>]) -> Vec<Option<St
             *owner = (at, point);
         }
     }
-    let conflict = |(at, chosen): (usize, &Chosen<'_>)| {
+    let conflict = |(at, chosen): (usize, &SelectedVm<'_>)| {
         let (_, other) = owners.get(&chosen.name).filter(|(owner, _)| *owner != at)?;
         Some(format!(
             "another VM of this request is restored as {:?}, too: {}; give this one, {}, another name in a map",

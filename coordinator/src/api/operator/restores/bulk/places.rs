@@ -22,7 +22,7 @@ struct Volume {
 
 /// Hosts and volumes, with what is planned for them.
 #[derive(Debug, Default)]
-pub(super) struct Places<'a> {
+pub(super) struct TargetInventory<'a> {
     rooms: Option<&'a Rooms>,
     volumes: Vec<Volume>,
     /// Restores that run on each host or are planned for it.
@@ -31,7 +31,7 @@ pub(super) struct Places<'a> {
 
 /// What a restore needs.
 #[derive(Debug)]
-pub(super) struct Need<'a> {
+pub(super) struct SpaceNeed<'a> {
     pub(super) hosts: &'a [String],
     /// Empty: the host makes a folder on one of its volumes.
     pub(super) folder: &'a str,
@@ -44,12 +44,12 @@ pub(super) struct Place {
     pub(super) host: String,
     /// `None`: the host did not answer, or has none.
     volume: Option<usize>,
-    pub(super) room: Room,
+    pub(super) room: SpaceVerdict,
 }
 
 /// Whether a place has the space that a restore needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Room {
+pub(super) enum SpaceVerdict {
     /// The host has no volume on which it makes folders by itself.
     NoVolume,
     Lacks {
@@ -60,7 +60,7 @@ pub(super) enum Room {
     Fits,
 }
 
-impl<'a> Places<'a> {
+impl<'a> TargetInventory<'a> {
     pub(super) fn new(state: &State, rooms: &'a Rooms) -> Self {
         let mut places = Self { rooms: Some(rooms), ..Self::default() };
         for job in state.jobs.restores() {
@@ -104,12 +104,12 @@ impl<'a> Places<'a> {
 
     /// Chooses a host and a volume. Among the hosts where the restore fits, the one with the most
     /// free space for each of its restores is chosen. `None` without hosts.
-    pub(super) fn choose(&self, state: &State, need: &Need<'_>) -> Option<Place> {
+    pub(super) fn choose(&self, state: &State, need: &SpaceNeed<'_>) -> Option<Place> {
         let ranked = need.hosts.iter().enumerate().map(|(position, host)| {
             let found = self.volume_for(state, host, need);
             let restores = self.restores.get(host).copied().unwrap_or_default();
             let free = found.1.map_or(0, |volume| self.volumes[volume].left());
-            let fits = found.0 >= Room::Unknown;
+            let fits = found.0 >= SpaceVerdict::Unknown;
             let rank = (fits, free / (restores + 1), std::cmp::Reverse((restores, position)));
             (rank, host, found)
         });
@@ -133,9 +133,14 @@ impl<'a> Places<'a> {
     }
 
     /// The volume of the folder, or the one with the most space that is free and not planned for.
-    fn volume_for(&self, state: &State, host: &str, need: &Need<'_>) -> (Room, Option<usize>) {
+    fn volume_for(
+        &self,
+        state: &State,
+        host: &str,
+        need: &SpaceNeed<'_>,
+    ) -> (SpaceVerdict, Option<usize>) {
         let Some(answer) = self.rooms.and_then(|rooms| rooms.get(host)) else {
-            return (Room::Unknown, None);
+            return (SpaceVerdict::Unknown, None);
         };
         let realm = state.hosts.get(host).map(|host| host.realm.as_str()).unwrap_or_default();
         let find = |path: &str| {
@@ -146,17 +151,18 @@ impl<'a> Places<'a> {
             let volumes = answer.volumes.iter().filter_map(|room| find(&room.path));
             match volumes.max_by_key(|volume| self.volumes[*volume].left()) {
                 Some(volume) => volume,
-                None => return (Room::NoVolume, None),
+                None => return (SpaceVerdict::NoVolume, None),
             }
         } else {
             let folder = answer.folders.iter().find(|room| room.path == need.folder);
             match folder.and_then(|room| find(&room.volume)) {
                 Some(volume) => volume,
-                None => return (Room::Unknown, None),
+                None => return (SpaceVerdict::Unknown, None),
             }
         };
         let free = self.volumes[found].left();
-        let room = if free >= need.bytes { Room::Fits } else { Room::Lacks { free } };
+        let room =
+            if free >= need.bytes { SpaceVerdict::Fits } else { SpaceVerdict::Lacks { free } };
         (room, Some(found))
     }
 
@@ -212,20 +218,21 @@ mod tests {
             ("big".to_owned(), answer(&[("D", 60), ("E", 300)])),
             ("small".to_owned(), answer(&[("D", 100)])),
         ]);
-        let mut places = Places::new(&w.state, &rooms);
+        let mut places = TargetInventory::new(&w.state, &rooms);
         let all = hosts(&["mute", "small", "big"]);
         let mut choose = |gib: u64| {
-            let need = Need { hosts: &all, folder: "", bytes: gib * GIB };
+            let need = SpaceNeed { hosts: &all, folder: "", bytes: gib * GIB };
             let place = places.choose(&w.state, &need).expect("there are hosts");
             places.take(&place, need.bytes);
             (place.host.clone(), places.volume(&place), place.room)
         };
-        let on = |host: &str, volume: &str| (host.to_owned(), volume.to_owned(), Room::Fits);
+        let on =
+            |host: &str, volume: &str| (host.to_owned(), volume.to_owned(), SpaceVerdict::Fits);
         assert_eq!(choose(100), on("big", "E"), "300 GiB for one restore");
         assert_eq!(choose(90), on("small", "D"), "100 for each restore, and the first one there");
         assert_eq!(choose(80), on("big", "E"));
         assert_eq!(choose(70), on("big", "E"), "it does not fit elsewhere");
-        let unknown = ("mute".to_owned(), String::new(), Room::Unknown);
+        let unknown = ("mute".to_owned(), String::new(), SpaceVerdict::Unknown);
         assert_eq!(choose(500), unknown, "a host of which nothing is known may have room");
         let shown = places.planned();
         let shown: Vec<_> =
@@ -238,18 +245,21 @@ mod tests {
         let w = World::new();
         let both = ["hv1", "hv2"].map(|host| (host.to_owned(), answer(&[("V1", 100)])));
         let rooms = BTreeMap::from(both);
-        let mut places = Places::new(&w.state, &rooms);
+        let mut places = TargetInventory::new(&w.state, &rooms);
         let all = hosts(&["hv1", "hv2"]);
-        let need = |gib| Need { hosts: &all, folder: "", bytes: gib * GIB };
+        let need = |gib| SpaceNeed { hosts: &all, folder: "", bytes: gib * GIB };
         let first = places.choose(&w.state, &need(60)).expect("a place");
-        assert_eq!((first.host.as_str(), first.room), ("hv1", Room::Fits));
+        assert_eq!((first.host.as_str(), first.room), ("hv1", SpaceVerdict::Fits));
         places.take(&first, 60 * GIB);
         let second = places.choose(&w.state, &need(60)).expect("a place");
-        assert_eq!((second.host.as_str(), second.room), ("hv2", Room::Lacks { free: 40 * GIB }));
+        assert_eq!(
+            (second.host.as_str(), second.room),
+            ("hv2", SpaceVerdict::Lacks { free: 40 * GIB })
+        );
         let bare = BTreeMap::from([("hv1".to_owned(), answer(&[]))]);
-        let places = Places::new(&w.state, &bare);
+        let places = TargetInventory::new(&w.state, &bare);
         let only = hosts(&["hv1"]);
-        let need = Need { hosts: &only, folder: "", bytes: 1 };
-        assert_eq!(places.choose(&w.state, &need).expect("a host").room, Room::NoVolume);
+        let need = SpaceNeed { hosts: &only, folder: "", bytes: 1 };
+        assert_eq!(places.choose(&w.state, &need).expect("a host").room, SpaceVerdict::NoVolume);
     }
 }

@@ -14,9 +14,9 @@ use outrider_state::inventory::vms::is_primary;
 use outrider_state::jobs::{Job, JobEnd, JobStage, Restore, Work};
 use tonic::Status;
 
-use super::chosen::{self, Chosen};
+use super::chosen::{self, SelectedVm};
 use super::namesakes::name_conflicts;
-use super::places::{Need, Place, Places, Room, Rooms};
+use super::places::{Place, Rooms, SpaceNeed, SpaceVerdict, TargetInventory};
 use crate::api::operator::restores::plan;
 use crate::api::operator::view;
 
@@ -39,7 +39,7 @@ pub(super) enum Step {
 
 /// One VM of the plan.
 #[derive(Debug)]
-pub(super) struct Planned {
+pub(super) struct PlannedVm {
     pub(super) step: Step,
     /// The request for its restore. Its volume is in `shown`.
     pub(super) request: rpc::RestoreRequest,
@@ -50,7 +50,7 @@ pub(super) struct Planned {
 #[derive(Debug)]
 pub(super) struct Plan {
     /// In the order in which they are restored.
-    pub(super) vms: Vec<Planned>,
+    pub(super) vms: Vec<PlannedVm>,
     pub(super) volumes: Vec<rpc::PlannedVolume>,
 }
 
@@ -87,10 +87,10 @@ pub(super) fn plan(
     let mut all = chosen::choose(state, request)?;
     // Large VMs first: small ones fit into what is left.
     all.sort_by_key(|chosen| (turn(&chosen.wanted), std::cmp::Reverse(chosen.bytes)));
-    let mut places = Places::new(state, rooms);
+    let mut places = TargetInventory::new(state, rooms);
     let conflicts = name_conflicts(state, &all);
     let mut folders = BTreeSet::new();
-    let mut vms: Vec<Planned> = Vec::new();
+    let mut vms: Vec<PlannedVm> = Vec::new();
     for (chosen, conflict) in all.into_iter().zip(conflicts) {
         let bytes = chosen.bytes;
         let (mut planned, place) = one(state, live, rooms, request, &places, chosen, now_ms);
@@ -143,10 +143,10 @@ fn one(
     live: &LeaderFacts,
     rooms: &Rooms,
     request: &rpc::RestoresRequest,
-    places: &Places<'_>,
-    chosen: Chosen<'_>,
+    places: &TargetInventory<'_>,
+    chosen: SelectedVm<'_>,
     now_ms: u64,
-) -> (Planned, Option<Place>) {
+) -> (PlannedVm, Option<Place>) {
     let options = request.options.clone().unwrap_or_default();
     let hosts = hosts(state, live, request, &chosen);
     let mut shown = rpc::PlannedRestore {
@@ -160,7 +160,8 @@ fn one(
         remarks: chosen.remarks.clone(),
         ..rpc::PlannedRestore::default()
     };
-    let blocked = |shown| (Planned { step: Step::Blocked, request: options.clone(), shown }, None);
+    let blocked =
+        |shown| (PlannedVm { step: Step::Blocked, request: options.clone(), shown }, None);
     let only_here = !request.hosts.is_empty() || !chosen.wanted.host.is_empty();
     let done = match request.test {
         true => being_tested(state, &chosen),
@@ -171,7 +172,7 @@ fn one(
         shown.point = point.map(|point| view::point(state, point));
         shown.host = host;
         shown.remarks = vec![why];
-        return (Planned { step, request: options, shown }, None);
+        return (PlannedVm { step, request: options, shown }, None);
     }
     let point = match &chosen.point {
         Ok(point) => *point,
@@ -181,7 +182,7 @@ fn one(
         }
     };
     shown.point = Some(view::point(state, point));
-    let need = Need { hosts: &hosts, folder: &chosen.folder, bytes: chosen.bytes };
+    let need = SpaceNeed { hosts: &hosts, folder: &chosen.folder, bytes: chosen.bytes };
     let Some(place) = places.choose(state, &need) else {
         shown.obstacles.push(
             "no host that could run it is there: start one with its agent, or name another one"
@@ -192,14 +193,14 @@ fn one(
     let host = place.host.clone();
     let free = |bytes: u64| format!("{:.1} GiB", bytes as f64 / f64::from(1 << 30));
     match place.room {
-        Room::Fits => {}
-        Room::Unknown => {
+        SpaceVerdict::Fits => {}
+        SpaceVerdict::Unknown => {
             shown.remarks.push(format!("the free space of host {host} is not known"));
         }
-        Room::NoVolume => shown.obstacles.push(format!(
+        SpaceVerdict::NoVolume => shown.obstacles.push(format!(
             "host {host} has no shared volume: name a folder with --folder, or in a map"
         )),
-        Room::Lacks { free: left } => {
+        SpaceVerdict::Lacks { free: left } => {
             let text = format!(
                 "its disks hold up to {}, and {} are free on host {host} beside the other VMs",
                 free(chosen.bytes),
@@ -256,7 +257,7 @@ fn one(
     }
     shown.host = host;
     shown.volume = places.volume(&place);
-    (Planned { step: Step::Restore, request: single, shown }, Some(place))
+    (PlannedVm { step: Step::Restore, request: single, shown }, Some(place))
 }
 
 /// A warning if the VM may still run on a host that does not answer.
@@ -272,7 +273,7 @@ fn may_run(state: &State, live: &LeaderFacts, vm: Option<&VmKey>, target: &str) 
 }
 
 /// Whether a test restore of the VM runs: the step, the host, and the reason.
-fn being_tested(state: &State, chosen: &Chosen<'_>) -> Option<(Step, String, String)> {
+fn being_tested(state: &State, chosen: &SelectedVm<'_>) -> Option<(Step, String, String)> {
     let of_vm = |job: &&Job| Some(&job.vm) == chosen.vm.as_ref();
     let tests = state.jobs.restores().filter(of_vm);
     let mut tests = tests.filter_map(|job| Some((job.id, job.test_restore()?)));
@@ -285,7 +286,7 @@ fn being_tested(state: &State, chosen: &Chosen<'_>) -> Option<(Step, String, Str
 fn done(
     state: &State,
     live: &LeaderFacts,
-    chosen: &Chosen<'_>,
+    chosen: &SelectedVm<'_>,
     overwrite: bool,
     only: Option<&Vec<String>>,
     now_ms: u64,
@@ -365,7 +366,7 @@ fn hosts(
     state: &State,
     live: &LeaderFacts,
     request: &rpc::RestoresRequest,
-    chosen: &Chosen<'_>,
+    chosen: &SelectedVm<'_>,
 ) -> Vec<String> {
     if !chosen.wanted.host.is_empty() {
         return vec![chosen.wanted.host.clone()];
