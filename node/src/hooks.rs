@@ -208,7 +208,7 @@ fn limited(command: &HookConfig) -> std::io::Result<Command> {
 }
 
 #[cfg(not(unix))]
-fn limited(command: &Permitted) -> std::io::Result<Command> {
+fn limited(command: &HookConfig) -> std::io::Result<Command> {
     Ok(Command::new(&command.program))
 }
 

@@ -142,7 +142,7 @@ impl PlacementTracker {
                 self.host(&realm, &host, up, state, &mut changes);
             }
             FollowEvent::Unreachable { host, silent: false } => {
-                drop(self.unreachable.remove(&host))
+                self.unreachable.remove(&host);
             }
             FollowEvent::Unreachable { host, silent: true } => {
                 self.silent(host, state, &mut changes)

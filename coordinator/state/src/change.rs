@@ -142,6 +142,7 @@ pub enum Change {
     #[serde(rename = "RecordDuty")]
     RecordCleanupTask(Box<NewCleanupTask>),
     /// Updates a cleanup task.
+    #[serde(rename = "UpdateDuty")]
     UpdateCleanupTask { job: JobId, epoch: LeaseEpoch, duty: CleanupTaskId, step: CleanupStep },
     /// Commits a recovery point whose receipts were verified.
     Commit(Box<CommitProposal>),
@@ -182,8 +183,10 @@ pub enum Change {
     #[serde(rename = "Keep")]
     Retention(Box<RetentionChange>),
     /// Changes users, sessions or API tokens.
+    #[serde(rename = "People")]
     Users(Box<UserChange>),
     /// A change that an operator asked for, with its entry in the audit log.
+    #[serde(rename = "Act")]
     Audited(Box<AuditedChange>),
     /// A storage node reports which recovery points lack data, and at how many places.
     Damage { node: String, points: Vec<(PointId, u64)> },

@@ -131,9 +131,11 @@ pub struct State {
     #[serde(rename = "tallies")]
     pub statistics: OrdMap<VmKey, VmStatistics>,
     /// Cleanup tasks that are not fulfilled yet.
+    #[serde(rename = "duties")]
     pub cleanup_tasks: BTreeMap<CleanupTaskId, CleanupTask>,
     /// Failed cleanups, per VM with open cleanup tasks.
     #[serde(with = "crate::pairs")]
+    #[serde(rename = "cleanups")]
     pub failed_cleanups: BTreeMap<VmKey, FailedCleanups>,
     /// Bases of the next incremental backups.
     #[serde(with = "crate::pairs")]
@@ -162,6 +164,7 @@ pub struct State {
     pub test_restores: OrdMap<VmKey, TestRestoreRecord>,
     /// Results of verifications, and measured restore times.
     #[serde(skip_serializing_if = "Verifications::is_empty")]
+    #[serde(rename = "verified")]
     pub verifications: Verifications,
     /// Open imports, by the id that the point has in its folder.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
