@@ -97,7 +97,7 @@ enum Command {
     Instant(instant::Command),
     /// Write the disks of a recovery point as files on this machine: VHDX, VHD, raw, qcow2 or VMDK
     Export(export::Args),
-    /// Prove that recovery points can be restored, and report the results
+    /// Verify that recovery points can be restored, and report the results
     #[command(subcommand)]
     Verify(verify::Command),
     /// Files in a recovery point, without restoring its disks
@@ -108,7 +108,7 @@ enum Command {
     User(user::Command),
     /// Show who did what
     Audit(audit::AuditArgs),
-    /// Show which VMs were protected throughout a period, and proven restorable
+    /// Show which VMs were protected throughout a period, and passed a test restore
     Report(audit::ReportArgs),
     /// Count completed and failed backups and their bytes, by day or by month
     Statistics(history::StatisticsArgs),

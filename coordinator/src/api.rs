@@ -1,7 +1,7 @@
 //! The gRPC services of a coordinator. All share one port and require mutual TLS.
 //!
-//! Each call declares who may make it ([`peer`]). A member that does not lead returns the leader's
-//! address.
+//! Each call declares who may make it ([`outrider_raft::caller`]). A member that does not lead
+//! returns the leader's address.
 
 pub(crate) mod agent;
 mod attach;

@@ -105,10 +105,10 @@ impl Metrics {
         registry.register("jobs_pending", "Jobs that wait for a host", m.jobs_pending.clone());
         registry.register("vms", "VMs known", m.vms.clone());
         registry.register("points", "Recovery points", m.points.clone());
-        registry.register("open_duties", "Open cleanup duties", m.open_cleanup_tasks.clone());
+        registry.register("open_duties", "Open cleanup tasks", m.open_cleanup_tasks.clone());
         registry.register(
             "resting_duties",
-            "Duties of VMs that no longer exist",
+            "Suspended cleanup tasks of VMs that no longer exist",
             m.suspended_cleanup_tasks.clone(),
         );
         registry.register(

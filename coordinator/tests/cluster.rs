@@ -71,7 +71,7 @@ async fn a_member_that_lost_its_disk_outvotes_nobody_who_knows_more() {
     let (lost, behind) = (fabric.others(leader)[0], fabric.others(leader)[1]);
     fabric.stop(behind).await;
     let request = named_group("confirmed");
-    fabric.operator_at(leader).await.create_group(request).await.expect("a majority has it");
+    fabric.operator_at(leader).await.create_group(request).await.expect("a quorum has it");
     fabric.stop(lost).await;
     fabric.stop(leader).await;
     fabric.lose_disk(lost);
@@ -79,7 +79,7 @@ async fn a_member_that_lost_its_disk_outvotes_nobody_who_knows_more() {
     fabric.start_again(lost).await;
     fabric.start_again(behind).await;
     let (before, _) = fabric.standing(behind).await;
-    eventually("the one that is behind asks for votes in vain", async || {
+    eventually("the one that is behind asks for votes without success", async || {
         (fabric.standing(behind).await.0 >= before + 3).then_some(())
     })
     .await;
@@ -88,7 +88,7 @@ async fn a_member_that_lost_its_disk_outvotes_nobody_who_knows_more() {
     fabric.start_again(leader).await;
     let groups = fabric.operator().await.list_groups(rpc::ListGroupsRequest {}).await;
     let groups = groups.expect("there is a leader").into_inner().groups;
-    assert_eq!(groups[0].name, "confirmed", "what a majority confirmed is there");
+    assert_eq!(groups[0].name, "confirmed", "what a quorum confirmed is there");
     fabric.shutdown().await;
 }
 
@@ -274,7 +274,7 @@ async fn after_a_move_the_old_host_is_superseded_and_the_new_one_continues_with_
     assert!(second.lease_epoch > first.lease_epoch && second.attempt == 2);
     assert!(second.placement_epoch > first.placement_epoch);
     assert!(second.predecessor_open, "the old host has not said closed");
-    assert_eq!(second.duties.len(), 1, "duties travel");
+    assert_eq!(second.duties.len(), 1, "cleanup tasks move with the VM");
     let ended = hv1.wait(|what| match what {
         What::Ended(ended) => Some(ended),
         _ => None,
@@ -338,7 +338,7 @@ async fn a_restarted_storage_node_voids_its_receipts() {
     request.windows.clear();
     request.root_receipts.clear();
     let now = nodes[1].layout().await;
-    assert_eq!(now.epoch, layout.epoch, "a restart is no change of the layout");
+    assert_eq!(now.epoch, layout.epoch, "a restart is not a change of the layout");
     fake::claim(&mut request, &fabric, &now, &nodes[1..], manifest);
     let reply = hv1.commit(request).await.expect("answers");
     assert_eq!(reply.outcome(), rpc::CommitOutcome::Committed, "{reply:?}");

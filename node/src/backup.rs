@@ -18,7 +18,7 @@
 //! | the checkpoint is lost | starts over with a new checkpoint and a new cleanup task; the old journal is void |
 //!
 //! While the host's bandwidth window pauses backups, no checkpoint is made. When the backup window of the
-//! group closes, the attempt removes its checkpoint and fails with [`JobError::HoursOver`].
+//! group closes, the attempt removes its checkpoint and fails with [`JobError::WindowClosed`].
 //!
 //! | file | job |
 //! | --- | --- |

@@ -131,22 +131,22 @@ fn classify(doing: &'static str, failure: &Status) -> CoordinatorError {
 #[async_trait]
 impl Coordinator for GrpcCoordinator {
     async fn record_duty(&self, request: RecordDutyRequest) -> Result<Duty, CoordinatorError> {
-        const DOING: &str = "record the duty to remove a checkpoint";
+        const DOING: &str = "record the cleanup task to remove a checkpoint";
         let reply =
             self.call(DOING, request, |mut c, q| async move { c.record_duty(q).await }).await?;
         reply.duty.ok_or(CoordinatorError::Refused {
             doing: DOING,
-            reason: "no duty in its answer".into(),
+            reason: "no cleanup task in its answer".into(),
         })
     }
 
     async fn update_duty(&self, request: UpdateDutyRequest) -> Result<Duty, CoordinatorError> {
-        const DOING: &str = "update a duty";
+        const DOING: &str = "update a cleanup task";
         let reply =
             self.call(DOING, request, |mut c, q| async move { c.update_duty(q).await }).await?;
         reply.duty.ok_or(CoordinatorError::Refused {
             doing: DOING,
-            reason: "no duty in its answer".into(),
+            reason: "no cleanup task in its answer".into(),
         })
     }
 

@@ -331,7 +331,8 @@ impl Coordinator for MemoryCoordinator {
             DutyState::Converted => "update_duty converted",
             _ => "update_duty done",
         };
-        let missing = CoordinatorError::Refused { doing: name, reason: "no such duty".into() };
+        let missing =
+            CoordinatorError::Refused { doing: name, reason: "no such cleanup task".into() };
         self.call(name, request.lease_epoch, |d| {
             let duty = d.duties.iter_mut().find(|k| k.duty_id == request.duty_id)?;
             duty.state = request.state;

@@ -35,9 +35,9 @@ pub struct StorageNode {
 pub struct Layout {
     /// Increases with every change of `pgs`. Zero: no layout yet.
     pub epoch: LayoutEpoch,
-    /// Number of copies of each chunk.
+    /// Number of replicas of each chunk.
     pub replicas: u8,
-    /// Number of copies that make a chunk durable.
+    /// Number of replicas that make a chunk durable.
     pub min_durable: u8,
     /// The nodes.
     pub nodes: Vec<StorageNode>,
@@ -62,7 +62,7 @@ pub struct Layout {
 }
 
 /// A PG that moves to other replicas. The new replicas first copy it while `pgs` still lists the
-/// old ones. Then `pgs` lists the new ones, and the old ones keep their copies until all new ones
+/// old ones. Then `pgs` lists the new ones, and the old ones keep their replicas until all new ones
 /// have checked the sources once more.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Move {
@@ -140,8 +140,8 @@ impl Layout {
         since <= epoch && epoch <= self.epoch
     }
 
-    /// Whether a node still holds copies after all PGs have moved. Other nodes can then be removed
-    /// at any time.
+    /// Whether a node still holds replicas after all PGs have moved. Other nodes can then be
+    /// removed at any time.
     #[must_use]
     pub fn stays(&self, node: u16) -> bool {
         let moving = |pg: usize| self.moves.iter().find(|m| usize::from(m.pg.0) == pg);

@@ -15,7 +15,8 @@
 
 use crate::ids::DomainId;
 
-/// Number of copies that a storage node keeps. Older ones are removed once a newer one is complete.
+/// Number of state backups that a storage node keeps. Older ones are removed once a newer one is
+/// complete.
 pub const RETAINED_BACKUPS: usize = 2;
 /// Prefix of the keys of all heads.
 pub const HEAD_PREFIX: &[u8] = b"h";

@@ -109,10 +109,10 @@ pub(super) async fn report(args: ReportArgs, json: bool) -> CommandResult {
         [vm.name, throughout, proven, vm.succeeded.to_string(), vm.failed.to_string(), vm.group]
     };
     let rows = report.vms.into_iter().map(row).collect();
-    let headers = ["vm", "protected", "proven restorable", "completed", "failed", "group"];
+    let headers = ["vm", "protected", "test restore passed", "completed", "failed", "group"];
     println!("{}", output::right(output::table(headers, rows), &[3, 4]));
     println!(
-        "{} of {} VMs on a schedule were protected throughout; {} were proven restorable",
+        "{} of {} VMs on a schedule were protected throughout; {} passed a test restore",
         report.throughout, report.scheduled, report.proven
     );
     Ok(ExitCode::SUCCESS)

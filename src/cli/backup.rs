@@ -51,7 +51,7 @@ struct BackupSubject {
 pub(crate) enum Kind {
     /// All that is allocated
     Full,
-    /// What changed since the last point; full where there is no proven base
+    /// What changed since the last point; full where there is no valid base
     Incremental,
     /// All that is allocated, compared with what is stored
     Check,
@@ -77,7 +77,7 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
             "there are no differential backups, because each recovery point is complete",
         )
         .hint(
-            "Say --kind incremental to read only what changed, or --kind full to read everything.",
+            "Use --kind incremental to read only what changed, or --kind full to read everything.",
         ));
     }
     let operator = connection.open()?;

@@ -25,11 +25,11 @@ pub(crate) enum CoordinatorCommand {
     Add(Add),
     /// Remove a coordinator, dead or alive; the others go on without it
     Remove(Remove),
-    /// Let another coordinator lead, before this one is stopped for maintenance
+    /// Transfer leadership to another coordinator, before this one is stopped for maintenance
     TransferLeader(TransferLeader),
     /// Rebuild a coordinator from the storage nodes and the recovery kit, when all are lost
     Recover(Recover),
-    /// Go on from this coordinator alone, when the quorum is lost for good
+    /// Continue from this coordinator alone, when the quorum is permanently lost
     ForceNew(ForceNew),
     /// Send a test message to each receiver of `[alerts]`. Exits with 1 if one does not take it
     TestAlerts(TestAlerts),

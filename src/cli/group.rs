@@ -83,7 +83,7 @@ pub(super) enum Command {
         #[command(flatten)]
         connection: Connection,
     },
-    /// Let a paused group run by its schedule again
+    /// Resume the schedule of a paused group
     Resume {
         /// Its name or id
         group: String,
@@ -202,7 +202,7 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
                 return Err(CommandError::refused(format!(
                     "there are recovery points ({points}) of the VMs of protection group {group:?}"
                 ))
-                .hint("Say --keep-points to delete the group and keep them, or --delete-points to delete them, too."));
+                .hint("Use --keep-points to delete the group and keep them, or --delete-points to delete them, too."));
             }
             if delete_points {
                 delete_points_of(&operator, known(&operator, &group).await?).await?;

@@ -213,7 +213,7 @@ async fn show(id: &str, connection: Connection, json: bool) -> CommandResult {
     println!("taken       {}", output::time(p.taken_unix_ms));
     println!("committed   {}", output::time(p.committed_unix_ms));
     println!("kind        {}", remarks(text::backup_kind(p.kind()), p));
-    println!("copies      {}", reachable::text(&copies));
+    println!("replicas    {}", reachable::text(&copies));
     if !p.damage.is_empty() {
         println!("damaged     {}", p.damage);
         println!("to do       {}", p.remedy);
@@ -222,7 +222,7 @@ async fn show(id: &str, connection: Connection, json: bool) -> CommandResult {
         println!("suspect     {}", p.suspicion);
     }
     if let Some(proof) = &p.proof {
-        println!("proven      {}", proven(proof));
+        println!("tested      {}", proven(proof));
     }
     for v in &p.verified {
         let (age, result) = (output::ago(v.unix_ms), super::verify::verdict(&v.failure));

@@ -68,7 +68,7 @@ fn alarms(operator: &Operator, status: &rpc::StatusReply) -> Vec<rpc::Alarm> {
                 object: "fabric".to_owned(),
                 what: "the coordinator that leads does not answer here, and another one shows what it knew last"
                     .to_owned(),
-                next: "check that a majority of the coordinators is running and reachable from here"
+                next: "check that a quorum of the coordinators is running and reachable from here"
                     .to_owned(),
             },
         );
@@ -78,7 +78,7 @@ fn alarms(operator: &Operator, status: &rpc::StatusReply) -> Vec<rpc::Alarm> {
         let object = identity.peer().to_string();
         alarms.push(rpc::Alarm {
             code: "certificate-ends".to_owned(),
-            what: format!("the certificate of {object}, which this command uses, ends soon and was not renewed"),
+            what: format!("the certificate of {object}, which this command uses, expires soon and was not renewed"),
             next: "run `outrider fabric renew --dir DIR`: see docs/operations/certificates.md".to_owned(),
             object,
         });
@@ -122,14 +122,14 @@ fn show(s: &rpc::StatusReply, alarms: &[rpc::Alarm]) {
     }
     if let Some(l) = s.layout.as_ref().filter(|l| l.epoch > 0) {
         println!(
-            "layout      epoch {}: {} PGs, {} copies, durable on {}",
+            "layout      epoch {}: {} PGs, {} replicas, durable on {}",
             l.epoch, l.pg_count, l.replicas, l.min_durable
         );
     } else {
         println!("layout      none yet: waiting for storage nodes");
     }
     if let Some(end) = &s.next_certificate_end {
-        println!("certificate next to end: {}, {}", end.object, output::time(end.unix_ms));
+        println!("certificate next to expire: {}, {}", end.object, output::time(end.unix_ms));
     }
     println!();
     let members = s.members.iter().map(|m| {

@@ -21,7 +21,7 @@ use super::doctor::{self, Doctor};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum StorageCommand {
-    /// Which records a segment file holds, and whether each is whole
+    /// Which records a segment file holds, and whether each is intact
     Inspect {
         /// The file
         segment: PathBuf,
@@ -31,25 +31,25 @@ pub(crate) enum StorageCommand {
     /// Which storage node keeps what, and how that changes
     #[command(subcommand)]
     Layout(layout::Layout),
-    /// Move all copies of a storage node to the others, so that it can leave
+    /// Move all replicas of a storage node to the others, so that it can leave
     Drain(layout::Drain),
     /// Remove a storage node that keeps nothing any more, or whose machine is gone
     Remove(layout::Remove),
-    /// Let a new storage node take the place of another one, dead or alive
+    /// Replace a storage node, running or not, with a new one
     Replace(layout::Replace),
-    /// Say how much a storage node may keep, instead of its configuration
+    /// Set a storage node's capacity, overriding its configuration
     SetCapacity(layout::SetCapacity),
-    /// Say where a storage node stands, instead of its configuration: no zone gets two copies while there are zones enough
+    /// Set a storage node's zone (failure domain), overriding its configuration; replicas go to different zones where possible
     SetZone(layout::SetZone),
     /// Fit the layout to a numbered set of storage nodes; the Helm chart runs this
     #[command(subcommand)]
     Scale(scale::Scale),
     /// Remove a compromised host, replace the encryption keys, and mark the recovery points that it could have forged
     Distrust(distrust::Args),
-    /// The space of removed recovery points
+    /// Garbage collection: reclaim the space of removed recovery points
     #[command(subcommand)]
     Gc(gc::Gc),
-    /// Read everything again now, or what one recovery point needs; good copies replace damaged ones. Exits with 1 when something is
+    /// Scrub all data now, or that of one recovery point, and repair damaged replicas. Exits with 1 when something is
     /// lost, or not all storage nodes took part
     Verify(verify::Verify),
     /// Where the space goes, by protection group; when storage will be full, and what new VMs will need

@@ -21,7 +21,7 @@ use super::which::PointArgs;
 pub(super) enum Command {
     /// Check that enough storage nodes list every page and chunk; reads no disk data
     Presence(Points),
-    /// Let the storage nodes read all copies, and repair damaged ones from good ones
+    /// Let the storage nodes read all replicas, and repair damaged ones from good ones
     Content(Points),
     /// Read the VM's disks in full and compare them with storage; makes a new recovery point
     Source(on_hosts::Source),

@@ -267,7 +267,7 @@ async fn list(name: Option<String>, connection: &Connection, json: bool) -> Comm
         "group",
         "points",
         "last point",
-        "proven",
+        "tested",
         "compared",
         "note",
         "id",
@@ -276,7 +276,7 @@ async fn list(name: Option<String>, connection: &Connection, json: bool) -> Comm
     Ok(ExitCode::SUCCESS)
 }
 
-/// How long ago a test restore proved that the VM can be restored, or that the last one failed.
+/// How long ago the VM passed a test restore, or that the last one failed.
 fn proof(v: &rpc::Vm) -> String {
     match &v.proof {
         Some(proof) if proof.result == "failed" => {
@@ -298,7 +298,7 @@ fn note(v: &rpc::Vm) -> String {
     } else if v.duplicate {
         "seen on two hosts".to_owned()
     } else if !v.duties.is_empty() {
-        format!("{} open duties", v.duties.len())
+        format!("{} open cleanup tasks", v.duties.len())
     } else {
         output::or_dash(&v.condition_why)
     }

@@ -13,7 +13,7 @@ pub enum OpenError {
     Fs(#[from] FsError),
     /// A segment cannot be read or repaired.
     #[error(
-        "segment {path} cannot be opened: {source}; check the disk, and start this node with an empty data_dir if it is lost (the others hold copies)"
+        "segment {path} cannot be opened: {source}; check the disk, and start this node with an empty data_dir if it is lost (the others hold replicas)"
     )]
     Segment {
         /// The file.

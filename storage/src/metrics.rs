@@ -110,11 +110,7 @@ impl StorageMetrics {
             "Bytes that no recovery point refers to, as the running GC run counted them",
             m.reclaimable.clone(),
         );
-        r.register(
-            "freed_bytes",
-            "Bytes that the last collection gave back to the disk",
-            m.freed.clone(),
-        );
+        r.register("freed_bytes", "Bytes that the last garbage collection freed", m.freed.clone());
         r.register("free_bytes", "Free space on the disk of the data folder", m.free_bytes.clone());
         r.register(
             "growth_bytes_per_day",

@@ -277,7 +277,7 @@ mod tests {
             copy(&copies, name(0, index)).await.expect("kept");
             assert_eq!(copies.count(), index.min(2));
         }
-        assert_eq!(files(dir.path()), 6, "two copies of three records");
+        assert_eq!(files(dir.path()), 6, "two state backups of three records");
         let unfinished = name(0, 6).key(StateBackupPiece::Part(0));
         copies.put(unfinished.clone(), Bytes::from_static(b"sealed")).await.expect("kept");
         let older = copy(&copies, name(0, 3)).await.expect_err("two are newer");

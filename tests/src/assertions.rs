@@ -86,11 +86,11 @@ impl Fabric {
         let bound = known.bound_reference_point.to_lowercase();
         let there = seen.reference_points[0].id.to_string();
         assert!(bound.contains(&there), "bound is {bound:?}, the host has {there}");
-        eventually("no duty is open", async || {
+        eventually("no cleanup task is open", async || {
             let status = self.operator.status().await.map_err(|e| e.to_string())?;
             match status.open_duties {
                 0 => Ok(()),
-                n => Err(format!("{n} open duties")),
+                n => Err(format!("{n} open cleanup tasks")),
             }
         })
         .await;

@@ -282,11 +282,11 @@ impl QemuFabric {
             let id = line.split(' ').nth(1).and_then(|n| n.rsplit('-').next()).unwrap_or_default();
             assert!(bound.contains(id), "bound is {bound:?}, QEMU has {left:?}");
         }
-        eventually("no duty is open", async || {
+        eventually("no cleanup task is open", async || {
             let status = self.operator.status().await.map_err(|e| e.to_string())?;
             match status.open_duties {
                 0 => Ok(()),
-                n => Err(format!("{n} open duties")),
+                n => Err(format!("{n} open cleanup tasks")),
             }
         })
         .await;

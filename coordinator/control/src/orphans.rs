@@ -205,7 +205,7 @@ pub fn orphans(found: &VmSurvey, known: &RecordedArtifacts) -> (Vec<Orphan>, u32
             ),
             CheckpointKind::Recovery if checkpoint.ours => (
                 OrphanOwner::Outrider,
-                "it has one of Outrider's names, and no open duty refers to it".to_owned(),
+                "it has one of Outrider's names, and no open cleanup task refers to it".to_owned(),
                 "run a backup of the VM (`outrider backup run --vm`): it removes what earlier ones left before it begins",
             ),
             CheckpointKind::Recovery
@@ -241,7 +241,7 @@ pub fn orphans(found: &VmSurvey, known: &RecordedArtifacts) -> (Vec<Orphan>, u32
         let (owner, why, next) = match point.ours {
             Some(true) => (
                 OrphanOwner::Outrider,
-                "made by this fabric, and neither bound nor named by a duty",
+                "made by this fabric, and neither bound nor named by a cleanup task",
                 "run a backup of the VM (`outrider backup run --vm`): it removes those that are not bound",
             ),
             Some(false) => (
@@ -252,11 +252,11 @@ pub fn orphans(found: &VmSurvey, known: &RecordedArtifacts) -> (Vec<Orphan>, u32
             None if known.cleanup_tasks.iter().any(|d| d.converting) => (
                 OrphanOwner::Unknown,
                 "a conversion by Outrider was not reported; this may be its result",
-                "nothing: the next job of the VM finds out. If it stays, its duty says `outrider vm list --json`",
+                "nothing: the next job of the VM finds out. If it stays, `outrider vm list --json` shows its cleanup task",
             ),
             None => (
                 OrphanOwner::Unknown,
-                "not bound and not named by a duty; reference points have no name, so it is another product's or of a fabric \
+                "not bound and not named by a cleanup task; reference points have no name, so it is another product's or of a fabric \
                  that was removed without --clean",
                 "if no other backup product protects the VM, remove it with the method DestroyReferencePoint of \
                  Msvm_VirtualSystemReferencePointService; Outrider never touches it",

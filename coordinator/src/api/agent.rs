@@ -111,7 +111,7 @@ impl Agent for AgentService {
         request: Request<rpc::RecordDutyRequest>,
     ) -> Result<Response<rpc::DutyReply>, Status> {
         let peer = caller::require(&request, Role::Node)?;
-        traced(request, "record duty", async |r: rpc::RecordDutyRequest| {
+        traced(request, "record cleanup task", async |r: rpc::RecordDutyRequest| {
             let (job, epoch) = wire::held("RecordDutyRequest", &r.job_id, r.lease_epoch)?;
             self.lease_holder(&peer, job, epoch.0)?;
             if r.checkpoint_name.is_empty() {
@@ -137,7 +137,7 @@ impl Agent for AgentService {
         request: Request<rpc::UpdateDutyRequest>,
     ) -> Result<Response<rpc::DutyReply>, Status> {
         let peer = caller::require(&request, Role::Node)?;
-        traced(request, "update duty", async |r: rpc::UpdateDutyRequest| {
+        traced(request, "update cleanup task", async |r: rpc::UpdateDutyRequest| {
             let (job, epoch) = wire::held("UpdateDutyRequest", &r.job_id, r.lease_epoch)?;
             self.lease_holder(&peer, job, epoch.0)?;
             let state = wire::cleanup_state(r.state())

@@ -89,7 +89,7 @@ impl OpenIdConfig {
         }
         if self.roles.values().all(Vec::is_empty) {
             return Some(format!(
-                "`roles` is empty; say which {} have which role",
+                "`roles` is empty; set which {} have which role",
                 self.role_claim
             ));
         }

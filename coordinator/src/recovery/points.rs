@@ -40,7 +40,7 @@ pub(crate) enum NotAPoint {
     #[error("its manifest is of recovery point {0}")]
     Other(PointId),
     /// The storage nodes could not answer. Retry later.
-    #[error("storage could not say whether it is complete")]
+    #[error("storage could not report whether it is complete")]
     Storage(#[source] ClientError),
 }
 

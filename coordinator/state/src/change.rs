@@ -225,6 +225,9 @@ pub enum Outcome {
 }
 
 /// Why a change was refused.
+///
+/// Do not reword these texts, nor those of the errors inside them: each member writes them into the
+/// hash chain of the audit log, so members of different releases would compute different chains.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, thiserror::Error)]
 pub enum Refusal {
     #[error("no VM {0} is known; list the VMs with `outrider vm list`")]

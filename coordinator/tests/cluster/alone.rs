@@ -37,6 +37,6 @@ async fn a_member_that_lists_itself_alone_gives_way_to_its_fabric_and_waits_to_b
     let other = fabric.others(1).into_iter().find(|id| *id != leader).expect("three");
     fabric.stop(other).await;
     let groups = fabric.operator().await.list_groups(rpc::ListGroupsRequest {}).await;
-    assert_eq!(groups.expect("a majority").into_inner().groups[0].name, "kept");
+    assert_eq!(groups.expect("a quorum").into_inner().groups[0].name, "kept");
     fabric.shutdown().await;
 }

@@ -38,7 +38,7 @@ async fn a_connection_that_carries_nothing_any_more_is_replaced_without_an_elect
     let follower = fabric.others(leader)[0];
     let (term, _) = fabric.standing(leader).await;
     fabric.relay(follower).freeze();
-    fabric.operator().await.create_group(named_group("later")).await.expect("a majority has it");
+    fabric.operator().await.create_group(named_group("later")).await.expect("a quorum has it");
     let (_, last) = fabric.standing(leader).await;
     eventually("the member hears of it again", async || {
         (fabric.standing(follower).await.1 >= last).then_some(())

@@ -70,7 +70,7 @@ impl Fabric {
     pub(crate) async fn start_apart(count: u64, distance: Option<Duration>) -> Self {
         let room = ROOM.acquire().await.expect("never closed");
         let id = FabricId::random();
-        let ca = FabricCa::create(&id.to_string()).expect("an authority");
+        let ca = FabricCa::create(&id.to_string()).expect("a CA");
         let dir = tempfile::tempdir().expect("a directory");
         let kek = KeyEncryptionKey::generate();
         std::fs::write(dir.path().join("kek"), kek.to_text().expose()).expect("written");

@@ -35,7 +35,7 @@ pub(crate) async fn eventually<T>(what: &str, mut attempt: impl AsyncFnMut() -> 
     };
     match tokio::time::timeout(DEADLINE, tries).await {
         Ok(result) => result,
-        Err(_) => panic!("waited in vain: {what}"),
+        Err(_) => panic!("timed out: {what}"),
     }
 }
 
@@ -158,8 +158,8 @@ impl Agent {
     pub(crate) async fn wait<T>(&mut self, mut pick: impl FnMut(What) -> Option<T>) -> T {
         let wait = async {
             loop {
-                let message = self.down.message().await.expect("the stream stands");
-                let what = message.expect("the stream stands").what;
+                let message = self.down.message().await.expect("the stream is open");
+                let what = message.expect("the stream is open").what;
                 if let Some(found) = what.and_then(&mut pick) {
                     return found;
                 }
@@ -189,7 +189,7 @@ impl Agent {
             attempt: lease.attempt,
             checkpoint_name: format!("outrider {} {}", lease.job_id, lease.attempt),
         };
-        Ok(self.client.record_duty(request).await?.into_inner().duty.expect("a duty"))
+        Ok(self.client.record_duty(request).await?.into_inner().duty.expect("a cleanup task"))
     }
 
     pub(crate) async fn duty(
@@ -205,7 +205,7 @@ impl Agent {
             state: state.into(),
             ..Default::default()
         };
-        Ok(self.client.update_duty(request).await?.into_inner().duty.expect("a duty"))
+        Ok(self.client.update_duty(request).await?.into_inner().duty.expect("a cleanup task"))
     }
 
     pub(crate) async fn commit(
@@ -358,15 +358,15 @@ impl StorageNode {
         let wait = async {
             let mut down = self.down.lock().await;
             loop {
-                let message = down.message().await.expect("the stream stands");
-                let message = message.expect("the stream stands").what;
+                let message = down.message().await.expect("the stream is open");
+                let message = message.expect("the stream is open").what;
                 if let Some(found) = message.and_then(&find) {
                     return found;
                 }
             }
         };
         let Ok(found) = tokio::time::timeout(DEADLINE, wait).await else {
-            panic!("in vain: {what}")
+            panic!("timed out: {what}")
         };
         found
     }

@@ -66,7 +66,7 @@ async fn one_coordinator_grows_to_three_and_a_dead_one_is_replaced() {
     assert_eq!(fabric.groups().await, ["first"]);
 
     fabric.stop(3).await;
-    let refused = fabric.remove(1).await.expect_err("2 alone is no majority of 2 and 3");
+    let refused = fabric.remove(1).await.expect_err("2 alone is not a quorum of 2 and 3");
     assert_eq!(code(&refused), error_code::MEMBERSHIP.code, "{refused:?}");
     fabric.remove(3).await.expect("a dead one goes");
     fabric.remove(3).await.expect("and is gone");

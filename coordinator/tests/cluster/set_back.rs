@@ -10,7 +10,7 @@ use crate::named_group;
 
 /// Creates a group. An attempt without an answer may have created it too.
 async fn create_group(fabric: &Fabric, name: &str) {
-    eventually("a majority takes the group", async || {
+    eventually("a quorum takes the group", async || {
         let _ = fabric.operator().await.create_group(named_group(name)).await;
         let groups = fabric.operator().await.list_groups(rpc::ListGroupsRequest {}).await.ok()?;
         groups.into_inner().groups.iter().any(|group| group.name == name).then_some(())

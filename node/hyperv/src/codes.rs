@@ -46,7 +46,7 @@ pub enum Reaction {
 }
 
 impl Reaction {
-    /// The corresponding [`Retry`] for the caller of one method.
+    /// The corresponding [`RetryHint`] for the caller of one method.
     #[must_use]
     pub fn retry(self) -> RetryHint {
         match self {

@@ -96,7 +96,7 @@ impl MessageEncoder {
         }
     }
 
-    /// Returns `None` for [`Change::Lost`], which requires a full inventory.
+    /// Returns `None` for [`InventoryEvent::EventsLost`], which requires a full inventory.
     pub(super) fn change(&self, change: &InventoryEvent) -> Option<rpc::VmChange> {
         use rpc::vm_change::What;
         let what = match change {

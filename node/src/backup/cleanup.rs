@@ -179,7 +179,7 @@ async fn wait_until_idle(context: &JobContext, vm: VmGuid) -> Result<(), JobErro
 /// taken the merge along.
 ///
 /// # Errors
-/// [`HypervisorError::TooLong`] when the merge exceeds the timeout; its cleanup task stays open.
+/// [`HypervisorError::Timeout`] when the merge exceeds the timeout; its cleanup task stays open.
 pub(super) async fn wait_for_merge(context: &JobContext, vm: VmGuid) -> Result<(), JobError> {
     let until = Instant::now() + context.times.merge_wait;
     let mut backoff =

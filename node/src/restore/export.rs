@@ -199,7 +199,7 @@ mod tests {
     async fn a_file_that_cannot_be_removed_keeps_no_other_one() {
         let dir = tempfile::tempdir().expect("a folder");
         let [stays, goes] = ["stays.vhdx", "goes.vhdx"].map(|name| dir.path().join(name));
-        std::fs::create_dir(&stays).expect("a folder is no file");
+        std::fs::create_dir(&stays).expect("a folder is not a file");
         std::fs::write(&goes, b"half").expect("written");
         remove_files(vec![stays.clone(), goes.clone()]).await;
         assert!(stays.exists() && !goes.exists());

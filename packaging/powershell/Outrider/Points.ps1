@@ -22,7 +22,7 @@ function Get-OutriderPoint {
 function Lock-OutriderPoint {
     <#
     .SYNOPSIS
-    Makes recovery points immutable until a time. Nobody can shorten the lock.
+    Makes recovery points immutable until a time. The lock cannot be shortened.
     #>
     [CmdletBinding(SupportsShouldProcess, ConfirmImpact = 'High')]
     param([Parameter(Mandatory, Position = 0, ValueFromPipeline)] $Point, [Parameter(Mandatory)] [datetime] $Until)

@@ -107,7 +107,7 @@ pub fn identity(
     } else {
         found(
             Verdict::Good,
-            format!("{peer}; its certificate ends on {end}, and is renewed before"),
+            format!("{peer}; its certificate expires on {end}, and is renewed before"),
         )
     };
     (finding, Some(Arc::new(identity)))

@@ -1,9 +1,9 @@
 //! Identity of a process within its fabric, and the proof of that identity.
 //!
 //! Each fabric has its own certificate authority ([`ca`]). A certificate contains a fabric, a
-//! [`Role`] and a name ([`PeerName`], in a URI SAN). Its DNS SAN depends on the role, so that a
-//! storage node cannot answer a client that wants a coordinator. Every connection uses TLS 1.3 with
-//! mutual authentication; there is no alternative.
+//! [`Role`](outrider_proto::role::Role) and a name ([`PeerName`], in a URI SAN). Its DNS SAN
+//! depends on the role, so that a storage node cannot answer a client that wants a coordinator.
+//! Every connection uses TLS 1.3 with mutual authentication; there is no alternative.
 //!
 //! An identity directory holds `ca.pem`, `cert.pem`, `key.pem` and `sign.pk8` ([`sign`]). There are
 //! two ways to create it. An operator issues it on the machine that has the CA ([`ca`]). Or

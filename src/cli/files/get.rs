@@ -71,7 +71,7 @@ fn get(
     warn(&place);
     let stat = place.stat().map_err(failure)?;
     let content = place.content(&stat).map_err(failure)?;
-    let during = || format!("{} could not be read whole", place.path());
+    let during = || format!("{} could not be read completely", place.path());
     let Some(to) = to else {
         let mut out = std::io::stdout().lock();
         let written = content.write_to(&mut out).and_then(|()| Ok(out.flush()?));

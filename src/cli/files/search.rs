@@ -82,7 +82,7 @@ fn search(
                 WalkStep::Trouble(why) => {
                     troubles += 1;
                     eprintln!(
-                        "error: {}: {} was not searched whole: {why}",
+                        "error: {}: {} was not searched completely: {why}",
                         place.volume,
                         path_of(path)
                     );

@@ -36,7 +36,7 @@ pub(crate) enum RetentionCommand {
         #[arg(long, default_value = "", hide_default_value = true, value_name = "TEXT")]
         why: String,
     },
-    /// Bring deleted recovery points back, and hold them so that retention does not delete them again
+    /// Undelete recovery points, and hold them so that retention does not delete them again
     Undelete(Points),
     /// Keep recovery points until they are released, whatever the retention policy says
     Hold {

@@ -218,7 +218,7 @@ async fn change(
         now = wait_for_copies(&operator, now, json).await?;
         if now.nodes.iter().any(|place| place.name == node && place.pgs > 0) {
             return Err(CommandError::new(format!(
-                "storage node {node} still keeps copies: its drain was cancelled"
+                "storage node {node} still holds replicas: its drain was cancelled"
             ))
             .hint("`outrider audit` shows by whom."));
         }
@@ -311,12 +311,12 @@ fn nodes(now: &rpc::LayoutReply) {
         "storage", "zone", "standing", "state", "groups", "capacity", "stored", "free", "to fetch",
     ];
     println!("{}", output::right(output::table(headers, rows.collect()), &[4, 5, 6, 7, 8]));
-    println!("\n{} copies, durable on {}", now.copies, now.min_durable);
+    println!("\n{} replicas, durable on {}", now.copies, now.min_durable);
 }
 
 fn groups(now: &rpc::LayoutReply) {
     println!(
-        "layout {}: {} copies, durable on {}, {} of {} placement groups on their way, about {} left\n",
+        "layout {}: {} replicas, durable on {}, {} of {} placement groups on their way, about {} left\n",
         now.epoch,
         now.copies,
         now.min_durable,

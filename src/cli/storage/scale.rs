@@ -12,7 +12,7 @@ use crate::cli::connect::Connection;
 pub(crate) enum Scale {
     /// Drain the nodes beyond the new size, and return when they can be stopped
     In(Set),
-    /// Wait until the added nodes are connected, and give them their share
+    /// Wait until the added nodes are connected, and rebalance
     Out {
         #[command(flatten)]
         set: Set,
@@ -66,7 +66,7 @@ async fn shrink(set: &Set, json: bool) -> Result<LayoutReply, CommandError> {
         now.nodes.iter().filter(|node| node.in_layout).partition(leaves);
     if !leaving.is_empty() && staying.len() < now.copies as usize {
         return Err(CommandError::refused(format!(
-            "{} storage nodes would remain for {} copies; nothing was drained",
+            "{} storage nodes would remain for {} replicas; nothing was drained",
             staying.len(),
             now.copies
         ))

@@ -110,9 +110,9 @@ fn show(reply: &rpc::VerifyStorageReply, all_read: bool) {
     let end = match (all_read, reply.damaged.is_empty()) {
         (false, _) => "not all storage nodes took part: start them, and verify again",
         (true, true) if healed > 0 => {
-            "all is whole again: good copies took the places of damaged ones"
+            "all data is intact again: damaged replicas were repaired from good ones"
         }
-        (true, true) => "all is whole",
+        (true, true) => "all data is intact",
         (true, false) => return,
     };
     println!("\n{end}");

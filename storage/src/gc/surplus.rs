@@ -52,7 +52,7 @@ impl GarbageCollector {
             }
             let kept = records.len() - (confirmed.len() - before);
             if kept > 0 {
-                tracing::warn!(%pg, records = kept, "surplus records are kept: not all replicas confirmed their copies");
+                tracing::warn!(%pg, records = kept, "surplus records are kept: not all replicas confirmed them");
             }
         }
         condemned.release(confirmed);
@@ -69,7 +69,7 @@ impl GarbageCollector {
             self.peers.session(node).await?.verify_local(layout.epoch, ids.to_vec()).await
         };
         answer.await.unwrap_or_else(|error| {
-            tracing::debug!(%error, peer = %node.name, "a replica did not confirm its copies");
+            tracing::debug!(%error, peer = %node.name, "a replica did not confirm its records");
             Vec::new()
         })
     }

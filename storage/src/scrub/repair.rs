@@ -148,7 +148,7 @@ impl Repairer {
             self.metrics.repaired.inc_by(repaired as u64);
             tracing::info!(
                 records = repaired,
-                "damaged records were replaced by the copies of other storage nodes"
+                "damaged records were repaired from the replicas on other storage nodes"
             );
         }
         *waits_since = (waits > 0).then(|| waits_since.unwrap_or_else(Instant::now));

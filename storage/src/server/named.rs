@@ -93,7 +93,7 @@ fn may_put(
         return if access.is_coordinator() || access.is_storage() {
             Ok(())
         } else {
-            refuse(Refusal::Denied, "only coordinators keep copies of their state")
+            refuse(Refusal::Denied, "only coordinators store state backups")
         };
     }
     let operation = if space == Space::Root { Operations::ROOT } else { Operations::PUT };
@@ -131,7 +131,7 @@ pub(super) async fn list(
 ) -> Result<(), RequestError> {
     if space == Space::State || access.is_coordinator() {
         if !access.is_coordinator() && !access.is_storage() {
-            return refuse(Refusal::Denied, "only coordinators read copies of their state");
+            return refuse(Refusal::Denied, "only coordinators read state backups");
         }
     } else {
         access.permit(context, Operations::GET_PAGES)?;

@@ -44,7 +44,7 @@ async fn deleted_in_mid_backup(fabric: &Fabric, vm: &str) -> String {
 }
 
 async fn open_duties(fabric: &Fabric, wanted: u32) {
-    eventually(&format!("{wanted} duties are open"), async || {
+    eventually(&format!("{wanted} cleanup tasks are open"), async || {
         let status = fabric.operator.status().await.map_err(|e| e.to_string())?;
         let found = status.open_duties;
         if found == wanted { Ok(()) } else { Err(format!("{found}; {:?}", status.alarms)) }
@@ -116,7 +116,8 @@ async fn cleanup_of_a_vm_deleted_in_mid_backup_is_suspended_until_it_returns() {
     assert_eq!(describe(&fabric, "doomed").await, (0, 0), "it is not deleted");
     open_duties(&fabric, 0).await;
     let jobs = fabric.operator.jobs("doomed").await;
-    let cleanup = jobs.iter().find(|job| job.kind == "cleanup").expect("a job fulfils the duty");
+    let cleanup =
+        jobs.iter().find(|job| job.kind == "cleanup").expect("a job fulfils the cleanup task");
     let cleanup = fabric.operator.ended(&cleanup.job_id).await;
     assert!(cleanup.host_clean, "{cleanup:?}");
     let next = fabric.operator.backed_up("doomed", BackupKind::Incremental).await;

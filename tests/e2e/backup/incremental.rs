@@ -190,7 +190,7 @@ async fn a_stuck_merge_gives_the_job_two_results_and_is_cleaned_up_later() {
     assert!(job.data_safe && !job.host_clean, "two results: {job:?}");
     assert_ne!(job.state, "completed", "not green: {job:?}");
     let status = fabric.operator.status().await.expect("a status");
-    assert!(status.open_duties > 0, "the duty stays: {status:?}");
+    assert!(status.open_duties > 0, "the cleanup task stays: {status:?}");
     let point = fabric.operator.point(vm, &job.point_id).await;
     fabric.assert_restores_exactly(&point, "beta").await;
 

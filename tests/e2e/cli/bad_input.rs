@@ -22,7 +22,7 @@ fn assert_refused(outcome: &Outcome, code: Option<&str>, words: &[&str]) {
     assert!(outcome.code.is_some_and(|c| c != 0), "{outcome:?}");
     assert!(!outcome.stderr.contains("panicked"), "{outcome:?}");
     for word in words {
-        assert!(outcome.stderr.contains(word), "{word:?} is not told: {outcome:?}");
+        assert!(outcome.stderr.contains(word), "{word:?} is not reported: {outcome:?}");
     }
     if let Some(code) = code {
         assert!(outcome.stderr.contains(code), "{outcome:?}");
@@ -59,7 +59,7 @@ async fn what_an_operator_gets_wrong_is_reported_and_changes_nothing() {
         let twin = CreateVm { seed, ..CreateVm::new("twin", "beta", "Volume1", vec![disk]) };
         fabric.lab.create_vm(twin).await.expect("made");
     }
-    eventually("both twins are known", async || {
+    eventually("both VMs with this name are known", async || {
         let vms = fabric.operator.cli(&["vm", "list", "--json"]).json();
         let twins =
             vms["vms"].as_array().map_or(0, |v| v.iter().filter(|v| v["name"] == "twin").count());

@@ -110,7 +110,7 @@ async fn a_coordinator_that_cannot_write_reports_why_and_exits() {
 
     let pid = Pid::from_raw(process.0.id().cast_signed());
     let limit = Rlimit { current: Some(1), maximum: Some(1) };
-    prlimit(pid, Resource::Fsize, limit).expect("a child of ours");
+    prlimit(pid, Resource::Fsize, limit).expect("a child process");
     let made = ["group", "create", "late", "--match", "*", "--patience", "2s"];
     assert_ne!(
         fabric.operator.cli(&made).code,
@@ -118,7 +118,7 @@ async fn a_coordinator_that_cannot_write_reports_why_and_exits() {
         "nothing is confirmed that is not on disk"
     );
     let ended = eventually("the process ends", async || {
-        process.0.try_wait().expect("a child of ours").ok_or_else(|| "it still runs".to_owned())
+        process.0.try_wait().expect("a child process").ok_or_else(|| "it still runs".to_owned())
     })
     .await;
     let said = said.join().expect("read").expect("text");

@@ -106,7 +106,7 @@ async fn all_coordinators_are_lost_minutes_after_a_commit_and_everything_comes_b
     let other = RecoveryKit {
         fabric: other,
         kek: KeyEncryptionKey::generate(),
-        ca: FabricCa::create(&other.to_string()).expect("an authority"),
+        ca: FabricCa::create(&other.to_string()).expect("a CA"),
         storage: vec!["127.0.0.1:9".to_owned()],
         made: today(),
     };

@@ -34,7 +34,7 @@ fn all_tests_exist(name: &str, least: usize) {
         // `proptest!` creates it).
         let above: Vec<&str> = text[..at].lines().rev().take(6).collect();
         let is_test = above.iter().any(|line| line.contains("test"));
-        assert!(is_test, "{name} in {file}.rs is no test");
+        assert!(is_test, "{name} in {file}.rs is not a test");
     }
     assert!(checked > least, "{page_name} lost its tests");
 }

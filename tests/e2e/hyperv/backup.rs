@@ -195,7 +195,7 @@ async fn after_a_migration_in_the_middle_the_new_host_reads_only_what_is_missing
         let stats = world.commit(job).stats.expect("figures");
         assert!(stats.resent_bytes <= fixture::IN_HAND, "{switch:?}: {stats:?}");
         if switch == CheckpointOnMigration::Lost {
-            assert_eq!(stats.reread_bytes, 0, "another checkpoint is no second reading: {stats:?}");
+            assert_eq!(stats.reread_bytes, 0, "another checkpoint is not a second read: {stats:?}");
         } else {
             // Only the leaf page that was in progress at the migration is read again. The old host
             // had read at most 48 MiB.

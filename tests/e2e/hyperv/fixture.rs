@@ -361,7 +361,7 @@ impl World {
         let open = self
             .coordinator
             .with(|d| d.duties.iter().filter(|k| k.state() != DutyState::Done).count());
-        assert_eq!(open, 0, "a duty is open");
+        assert_eq!(open, 0, "a cleanup task is open");
     }
 }
 

@@ -48,7 +48,7 @@ impl Standing {
         let paused = world.lab.set_fault(Fault::new(paused)).await.expect("in force");
         world.lab.release_gate(gate).await.expect("open");
         let stands = WaitFor::ReadsPaused { csv: CSV.into() };
-        world.lab.wait(stands, DEADLINE).await.expect("its reads stand still");
+        world.lab.wait(stands, DEADLINE).await.expect("its reads are stalled");
         Self { job, attempt, paused }
     }
 
@@ -65,7 +65,7 @@ impl Standing {
 async fn a_paused_volume_is_waited_for_in_the_middle_of_reading() {
     let world = World::small().await;
     let standing = Standing::in_mid_read(&world).await;
-    assert!(world.coordinator.with(|d| d.finished.is_empty()), "that is no failure");
+    assert!(world.coordinator.with(|d| d.finished.is_empty()), "that is not a failure");
     standing.goes_on(&world).await;
 }
 

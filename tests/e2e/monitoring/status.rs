@@ -16,7 +16,7 @@ const ALARMS: Option<i32> = Some(5);
 
 /// Waits until `outrider status --check` reports no alarms.
 async fn quiet(fabric: &Fabric) {
-    eventually("no alarm stands", async || {
+    eventually("no alarm is active", async || {
         let outcome = fabric.operator.cli(&["status", "--check"]);
         if outcome.code == Some(0) && outcome.stdout.is_empty() {
             return Ok(());
@@ -115,7 +115,7 @@ async fn certificates_of_coordinators_and_operators_are_renewed_before_they_end(
     };
 
     fabric.coordinators[0].stop().await;
-    fabric.ca.renewal(&kek).expect("an authority").save_renewal(&place).expect("saved");
+    fabric.ca.renewal(&kek).expect("a CA").save_renewal(&place).expect("saved");
     fabric.ca.issue(Role::Coordinator, "c1", LIFE).expect("issued").save(&place).expect("saved");
     let first = end(&place).expect("valid");
     fabric.coordinators[0].restart();

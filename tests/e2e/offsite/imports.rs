@@ -51,7 +51,7 @@ async fn a_folder_repairs_a_damaged_point_and_brings_a_removed_one_back() {
     }
     assert_eq!(cli(&fabric, &["verify", "content", "--vm", VM]).code, Some(1));
     assert_eq!(done(&fabric, &import)["points"][0]["point_id"], point.point_id.as_str());
-    eventually("the point is whole again", async || {
+    eventually("the point is intact again", async || {
         let now = fabric.operator.point(VM, &point.point_id).await;
         if now.damage.is_empty() { Ok(()) } else { Err(now.damage) }
     })

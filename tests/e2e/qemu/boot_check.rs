@@ -111,7 +111,7 @@ async fn a_test_restore_by_the_groups_rule_leaves_no_process_and_no_file() {
     let created =
         fabric.operator.cli(&[&["group", "create", "nightly", "--match", "*"], &args[..]].concat());
     assert_eq!(created.code, Some(0), "{created:?}");
-    let proof = eventually("the VM is proven restorable", async || {
+    let proof = eventually("the VM has passed a test restore", async || {
         let vm = fabric.operator.vm("web").await.map_err(|e| e.to_string())?;
         vm.proof.ok_or_else(|| "not yet".to_owned())
     })

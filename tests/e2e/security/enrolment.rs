@@ -35,7 +35,7 @@ fn join(fabric: &Fabric, token: &str, role: Role, name: &str) -> Outcome {
 fn refused(outcome: &Outcome, code: Option<&str>, words: &[&str]) {
     assert!(outcome.code.is_some_and(|c| c != 0), "{outcome:?}");
     for word in words {
-        assert!(outcome.stderr.contains(word), "{word:?} is not told: {outcome:?}");
+        assert!(outcome.stderr.contains(word), "{word:?} is not reported: {outcome:?}");
     }
     if let Some(code) = code {
         assert_eq!(outcome.json()["error"]["code"], code, "{outcome:?}");

@@ -124,7 +124,7 @@ async fn a_repair_does_not_take_an_emptied_node_for_a_copy_even_after_its_restar
     moves_wait_for(&fabric, off).await;
     restart(&mut fabric, emptied).await;
     moves_wait_for(&fabric, off).await;
-    refused(&fabric, &["storage", "remove", off, "--force"], "may hold the last copies");
+    refused(&fabric, &["storage", "remove", off, "--force"], "may hold the last replicas");
     assert_eq!(copies(&fabric, &point)["reachable"], 0);
     heals_with(&mut fabric, off, &point).await;
 }
@@ -186,7 +186,7 @@ async fn a_drained_node_is_not_removed_while_it_has_the_only_copy() {
     let point = fabric.operator.backed_up(VM, BackupKind::Full).await;
     drain_s1_and_reset_both(&mut fabric, &point).await;
     refused(&fabric, &["storage", "remove", "s1"], "outrider storage drain s1 --cancel");
-    refused(&fabric, &["storage", "remove", "s1", "--force"], "may hold the last copies");
+    refused(&fabric, &["storage", "remove", "s1", "--force"], "may hold the last replicas");
     done(&fabric, &["storage", "drain", "s1", "--cancel"]);
     heals_with(&mut fabric, "s1", &point).await;
 }
@@ -203,7 +203,7 @@ async fn a_surplus_copy_is_removed_only_after_the_replicas_have_read_theirs() {
     fabric.assert_stored(&point, 1);
     fabric.assert_exports_exactly(&point).await;
     settled(&fabric).await;
-    eventually("the surplus copies are gone once s2 is repaired", async || {
+    eventually("the surplus replicas are gone once s2 is repaired", async || {
         done(&fabric, &["storage", "gc", "run", "--wait"]);
         let found = fabric.on_disks_of(&point, &["s1"]);
         if found.missing > 0 { Ok(()) } else { Err(format!("{found:?}")) }
@@ -223,7 +223,7 @@ async fn layout_commands_leave_a_locked_point_its_replicas_and_a_lost_machine_ca
     issued.expect("issued").save(&second).expect("saved");
     let point = fabric.operator.backed_up(VM, BackupKind::Full).await;
     done(&fabric, &["point", "lock", &point.point_id, "--until", "90days"]);
-    refused(&fabric, &["storage", "layout", "apply", "--copies", "2"], "at least 3 copies");
+    refused(&fabric, &["storage", "layout", "apply", "--copies", "2"], "at least 3 replicas");
     refused(&fabric, &["storage", "remove", "s1", "--force", "--lose-data"], "s1 is running");
     eventually("all replicas have the point", async || {
         let found = fabric.on_disk(&point);
@@ -232,7 +232,7 @@ async fn layout_commands_leave_a_locked_point_its_replicas_and_a_lost_machine_ca
     .await;
 
     kill(&mut fabric, "s3").await;
-    refused(&fabric, &["storage", "layout", "apply", "--copies", "1"], "at least 2 copies");
+    refused(&fabric, &["storage", "layout", "apply", "--copies", "1"], "at least 2 replicas");
     let shrink = ["storage", "layout", "apply", "--copies", "2"];
     for command in [&shrink[..], &["storage", "remove", "s3", "--force"]] {
         refused(&fabric, command, "a second operator runs the same command");
@@ -250,7 +250,7 @@ async fn one_copy_restores_a_point_that_is_newer_than_the_state_backup() {
     let mut fabric = start(plan(3, 3, 2)).await;
     let kit = fabric.recovery_kit().await;
     let point = fabric.operator.backed_up(VM, BackupKind::Full).await;
-    eventually("all copies are reachable", async || {
+    eventually("all replicas are reachable", async || {
         let found = copies(&fabric, &point);
         if found["reachable"] == 3 { Ok(()) } else { Err(found.to_string()) }
     })
@@ -305,7 +305,7 @@ async fn a_disk_that_is_emptied_under_a_running_node_does_not_count() {
     assert_eq!(copies(&fabric, &point)["reachable"], 1);
     layout(&fabric, "the node reports it", |now| now["unconfirmed_groups"] != 0).await;
     kill(&mut fabric, off).await;
-    refused(&fabric, &["storage", "remove", off, "--force"], "may hold the last copies");
+    refused(&fabric, &["storage", "remove", off, "--force"], "may hold the last replicas");
     restart(&mut fabric, emptied).await;
     heals_with(&mut fabric, off, &point).await;
 }
@@ -387,7 +387,7 @@ async fn restores_and_exports_fall_back_to_a_drained_node() {
     fabric.assert_exports_exactly(&point).await;
     fabric.assert_restores_exactly(&point, "alpha").await;
     assert!(fabric.on_disks_of(&point, &["s2"]).missing > 0, "only s1 has these records");
-    refused(&fabric, &["storage", "remove", "s1"], "may hold the last copies");
+    refused(&fabric, &["storage", "remove", "s1"], "may hold the last replicas");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -136,13 +136,16 @@ async fn replicas_of_a_dead_node_are_rebuilt_elsewhere_and_it_gets_its_share_aga
                 on.len() == 2 && !on.contains(&Value::from("s2"))
             })
     };
-    layout(&fabric, "its copies are made elsewhere", is_gone).await;
+    layout(&fabric, "its replicas are rebuilt elsewhere", is_gone).await;
     copies_are_right(&fabric, &["s2"]).await;
     let second = fabric.assert_next_incremental_is_exact(VM, 5).await;
-    eventually("the dead node is struck off, so that space is collected without it", async || {
-        let now = done(&fabric, &["storage", "gc", "status"]);
-        if now["state"] == "blocked" { Err(now.to_string()) } else { Ok(()) }
-    })
+    eventually(
+        "the dead node is struck off, so that garbage is collected without it",
+        async || {
+            let now = done(&fabric, &["storage", "gc", "status"]);
+            if now["state"] == "blocked" { Err(now.to_string()) } else { Ok(()) }
+        },
+    )
     .await;
 
     // The node returns with its data, and a new leader continues where the old one stopped.

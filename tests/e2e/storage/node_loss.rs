@@ -136,7 +136,7 @@ async fn lost_storage_nodes_and_corrupt_replicas_do_not_affect_a_restore() {
     // All data chunks on another node are corrupted, so each copy that it returns is bad.
     fabric.storage[1].kill();
     let ruined = corruption::corrupt_data(&fabric.storage_dir(1));
-    assert!(ruined > 0, "the node kept copies");
+    assert!(ruined > 0, "the node kept replicas");
     fabric.storage[1].restart();
     fabric.storage[1].ready().await;
     fabric.assert_restores_exactly(&second, "alpha").await;

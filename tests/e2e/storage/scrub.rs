@@ -30,7 +30,7 @@ async fn damaged(fabric: &Fabric, point: &Point) {
 }
 
 async fn whole(fabric: &Fabric, point: &Point) {
-    eventually("the recovery point is whole again", async || {
+    eventually("the recovery point is intact again", async || {
         let now = fabric.operator.point(VM, &point.point_id).await;
         if now.damage.is_empty() { Ok(()) } else { Err(format!("{now:?}")) }
     })
@@ -47,8 +47,8 @@ async fn corruption_on_one_node_is_found_and_repaired_without_client_reads() {
     assert!(!expected.is_empty());
 
     let ruined = corrupt_data(&one) + corrupt(&one, SegmentKind::Pages, 0);
-    assert!(ruined > 0, "the node kept copies");
-    eventually("the node has good copies again", async || {
+    assert!(ruined > 0, "the node kept replicas");
+    eventually("the node has good replicas again", async || {
         let missing = expected.difference(&intact_records(&one)).count();
         if missing == 0 { Ok(()) } else { Err(format!("{missing} of {} are bad", expected.len())) }
     })
@@ -80,7 +80,7 @@ async fn data_corrupt_on_all_nodes_is_reported_and_the_next_backup_stores_it_aga
     let list = fabric.operator.cli(&["point", "list"]).stdout;
     assert!(list.contains("DAMAGED"), "{list}");
     let vm = fabric.operator.vm(VM).await.expect("known");
-    assert_eq!(vm.last_point_unix_ms, 0, "a damaged point is no last point: {vm:?}");
+    assert_eq!(vm.last_point_unix_ms, 0, "a damaged point is not the last point: {vm:?}");
     let status = fabric.operator.status().await.expect("a status");
     assert!(status.alarm_list.iter().any(|a| a.code == "point-damaged"), "{status:?}");
 

@@ -24,7 +24,7 @@ use crate::wait::until;
 
 /// Timeout for QEMU to exit after a request.
 pub(crate) const EXIT_TIMEOUT: Duration = Duration::from_secs(30);
-/// A guest without disks starts and stops within this time under KVM_PROBE_TIMEOUT. If it does not, KVM_PROBE_TIMEOUT cannot
+/// A guest without disks starts and stops within this time under KVM. If it does not, KVM cannot
 /// run guests here.
 const KVM_PROBE_TIMEOUT: Duration = Duration::from_secs(6);
 
@@ -368,7 +368,7 @@ fn make(folder: &Path) -> Result<(), Error> {
     std::fs::create_dir_all(folder).map_err(Error::file("making", folder))
 }
 
-/// KVM_PROBE_TIMEOUT if it can run guests, otherwise software emulation. This is tested once per process, because
+/// KVM if it can run guests, otherwise software emulation. This is tested once per process, because
 /// the device file alone is not enough: on some machines a guest under KVM never starts.
 /// `OUTRIDER_QEMU_ACCEL` overrides the test.
 async fn accelerator(boot: &BootFiles, dir: &Path) -> &'static str {

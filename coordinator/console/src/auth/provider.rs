@@ -158,7 +158,7 @@ impl IdentityProvider {
 
     async fn limited<T>(&self, half: impl Future<Output = ApiResult<T>>) -> ApiResult<T> {
         let _place = self.permits.try_acquire().map_err(|_| {
-            ApiError::new(&BUSY, "too many people log in right now")
+            ApiError::new(&BUSY, "too many logins are in progress")
                 .hint("Try again in a moment.")
                 .retry_after(2)
         })?;

@@ -83,5 +83,5 @@ fn of_group(state: &State, code: AlarmCode, id: Option<GroupId>, names: &[&str])
         Some(_) => format!("of protection group {name:?}"),
     };
     let what = format!("{} VMs {of} {what}: {listed}", names.len());
-    Alarm::new(code, object, what, "`outrider vm list` says why for each")
+    Alarm::new(code, object, what, "`outrider vm list` shows why for each")
 }

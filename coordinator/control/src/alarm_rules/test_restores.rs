@@ -29,8 +29,7 @@ pub fn alarms(state: &State, overview: &ProtectionOverview, now_ms: u64) -> Vec<
     }
     let alarm = groups.into_iter().map(|((code, group), vms)| {
         let group = state.groups.get(&group).map_or("", |group| group.name.as_str());
-        let what =
-            "have not been proven restorable for more than twice as long as the group allows";
+        let what = "have not passed a test restore for more than twice as long as the group allows";
         let what = format!("{vms} VMs of protection group {group:?} {what}");
         Alarm::new(code, format!("group/{group}"), what, "`outrider vm list` shows each")
     });
@@ -47,7 +46,7 @@ fn alarm(wanted: &TestCandidate<'_>, now_ms: u64) -> Option<Alarm> {
         return None;
     }
     let what = format!(
-        "VM {name:?} has not been proven restorable for {}, and its group wants that every {}",
+        "VM {name:?} has not passed a test restore for {}, and its group requires one every {}",
         span(age),
         span(wanted.rule.every_ms)
     );

@@ -476,7 +476,7 @@ fn no_order_of_steps_loses_what_a_recovery_point_refers_to() {
         match explore(ALL, scope) {
             Ok(worlds) => {
                 println!("{worlds} worlds: {scope:?}");
-                assert!(worlds > 1_000, "the model stands still");
+                assert!(worlds > 1_000, "the model makes no progress");
             }
             Err(path) => panic!("lost after {} steps: {path:#?}", path.len() - 1),
         }

@@ -18,17 +18,17 @@ pub type StorageStatuses = BTreeMap<String, Option<StorageStatus>>;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum UnsafeLayoutChange {
     #[error(
-        "{locked} recovery points are locked, and keep their copies until their locks expire: ask for at least {least} copies"
+        "{locked} recovery points are locked, and keep their replicas until their locks expire: ask for at least {least} replicas"
     )]
     FewerLockedCopies { locked: usize, least: u8 },
     #[error(
-        "storage node {node} is running and may hold copies of {locked} locked recovery points: move them with `outrider storage drain {} --wait`, \
+        "storage node {node} is running and may hold replicas of {locked} locked recovery points: move them with `outrider storage drain {} --wait`, \
          then remove it without --force",
         quote(.node)
     )]
     RunningWithLocks { node: String, locked: usize },
     #[error(
-        "storage node {node} may hold the last copies of {groups} placement groups: {} did not confirm a complete replica. Start the storage nodes \
+        "storage node {node} may hold the last replicas of {groups} placement groups: {} did not confirm a complete replica. Start the storage nodes \
          that are down, wait until `outrider storage list` shows no waits, and try again. {}If {node} is lost for good, --force --lose-data gives up \
          what only it had; back up all VMs afterwards",
         .replicas.join(", "),

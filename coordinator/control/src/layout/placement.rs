@@ -369,12 +369,16 @@ mod tests {
             let mut distinct = row.clone();
             distinct.sort_unstable();
             distinct.dedup();
-            assert_eq!(distinct.len(), copies.min(sites.len()), "copies on distinct nodes");
+            assert_eq!(distinct.len(), copies.min(sites.len()), "replicas on distinct nodes");
             let mut used: Vec<&str> = row.iter().map(|&s| sites[s].zone.as_str()).collect();
             used.sort_unstable();
             used.dedup();
             if zones.len() >= copies {
-                assert_eq!(used.len(), copies, "two copies in a zone while zones suffice: {row:?}");
+                assert_eq!(
+                    used.len(),
+                    copies,
+                    "two replicas in a zone while zones suffice: {row:?}"
+                );
             }
         }
     }
@@ -430,7 +434,7 @@ mod tests {
         let few = |count: usize| count < copies + 3;
         let tight = few(sites.len()) || copies > 1 && zones.len() > 1 && few(zones.len());
         let (moved, factor) = (moved(before, after), if tight { 17 } else { 11 });
-        assert!(moved * 10 <= least * factor + 20, "{moved} copies moved, {least} had to");
+        assert!(moved * 10 <= least * factor + 20, "{moved} replicas moved, {least} had to");
     }
 
     #[test]

@@ -61,28 +61,28 @@ fn what_duties_and_bases_explain_is_no_orphan_and_the_rest_has_an_owner() {
     let table: Vec<Case> = vec![
         ("nothing", found(), RecordedArtifacts::default(), vec![], 0),
         (
-            "named by a duty's id, whatever the case",
+            "named by a cleanup task's id, whatever the case",
             checkpoints(vec![checkpoint("ab", Recovery, true)]),
             duties(vec![duty("AB", "", "")]),
             vec![],
             1,
         ),
         (
-            "named by a duty's name",
+            "named by a cleanup task's name",
             checkpoints(vec![checkpoint("ab", Recovery, true)]),
             duties(vec![duty("", "Outrider ab", "")]),
             vec![],
             1,
         ),
         (
-            "ours without a duty",
+            "Outrider's without a cleanup task",
             checkpoints(vec![checkpoint("ab", Recovery, true)]),
             duties(vec![duty("cd", "Outrider cd", "")]),
             vec![(OrphanKind::Checkpoint, "ab", OrphanOwner::Outrider)],
             0,
         ),
         (
-            "one nameless beside a duty that was just recorded",
+            "one nameless beside a cleanup task that was just recorded",
             checkpoints(vec![checkpoint("ab", Recovery, false)]),
             duties(vec![unnamed.clone()]),
             vec![],
@@ -114,7 +114,7 @@ fn what_duties_and_bases_explain_is_no_orphan_and_the_rest_has_an_owner() {
             0,
         ),
         (
-            "bound, named by a duty, and neither",
+            "bound, named by a cleanup task, and neither",
             points(vec![point("rp1", None), point("rp2", None), point("rp3", None)]),
             RecordedArtifacts { cleanup_tasks: vec![duty("", "", "RP2")], bound: bound.clone() },
             vec![(OrphanKind::ReferencePoint, "rp3", OrphanOwner::Unknown)],

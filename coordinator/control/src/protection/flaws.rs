@@ -95,7 +95,7 @@ pub(super) fn incomplete(point: &Point, accept: Option<impl Fn() -> String>) -> 
         None if missing.is_empty() => return None,
         None => {
             let next = format!(
-                "`outrider point show {}` says which and why; back them up from inside the guest",
+                "`outrider point show {}` shows which and why; back them up from inside the guest",
                 point.id
             );
             (Condition::Incomplete, lacks, next)

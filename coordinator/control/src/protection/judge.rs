@@ -460,7 +460,7 @@ impl<'s> ProtectionEvaluator<'s> {
     /// Tells the operator where to see why nothing happens.
     fn look_at(&self, subject: &Subject<'_>) -> String {
         match self.state.jobs.active(subject.key) {
-            Some(job) => format!("`outrider job show {}` says what it waits for", job.id),
+            Some(job) => format!("`outrider job show {}` shows what it waits for", job.id),
             None => subject.back_up(),
         }
     }

@@ -315,7 +315,11 @@ fn a_vm_whose_last_run_failed_is_failing_until_one_succeeds_also_after_a_restart
     let (job, epoch) = w.leased(&vm, "hv1");
     assert_eq!(seen(&w, &vm).condition, Condition::Failing);
     w.apply(Change::Cancel { job, by: "op".into() });
-    assert_eq!(seen(&w, &vm).condition, Condition::Failing, "a cancelled run mends nothing");
+    assert_eq!(
+        seen(&w, &vm).condition,
+        Condition::Failing,
+        "a cancelled run does not clear the failure"
+    );
     w.apply(Change::SourcesClosed { job, epoch });
     let json = serde_json::to_vec(&w.state).expect("serialises");
     w.state = serde_json::from_slice(&json).expect("reads back");

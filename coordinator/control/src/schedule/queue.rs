@@ -2,7 +2,7 @@
 //!
 //! Jobs that have begun come first, because they hold a growing checkpoint. Then each start goes to
 //! the group with the fewest running jobs, so that a large group does not keep others waiting.
-//! Within a group, jobs start in the order of their [`Place`]s.
+//! Within a group, jobs start in the order of their [`QueuePosition`]s.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

@@ -242,7 +242,7 @@ fn open_duties_bring_cleanups_that_back_off_until_the_host_is_clean() {
     let vm = w.vm(1, "hv1");
     let (job, epoch) = w.leased(&vm, "hv1");
     let outrider_state::Outcome::CleanupTask(duty) = w.cleanup_task(job, epoch, "cp") else {
-        panic!("no duty")
+        panic!("no cleanup task")
     };
     let limits = JobLimits { back_off_ms: 1_000, back_off_max_ms: 3_000, ..JobLimits::default() };
     let cleanup = |w: &World, now: u64| {

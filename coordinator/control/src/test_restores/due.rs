@@ -244,7 +244,7 @@ mod tests {
         tested(&mut w, &vms[2], DAY, "");
         tested(&mut w, &vms[3], 3 * DAY, "");
         let at = |n: usize, host: &str| (vms[n].0.clone(), host.to_owned());
-        assert_eq!(starts(&w, &all, 4 * DAY), [at(1, "hv1")], "the others are proven");
+        assert_eq!(starts(&w, &all, 4 * DAY), [at(1, "hv1")], "the others have passed");
         assert_eq!(starts(&w, &all, 40 * DAY), [at(1, "hv1"), at(2, "hv2")]);
         let (vm, point) = &vms[1];
         let job = w.create(vm, test_restore(*point, "hv1")).expect("created");
@@ -301,7 +301,7 @@ mod tests {
         let id = group(&mut w, TestRestorePolicy { since_ms: 5 * DAY, ..rule("") });
         let oldest =
             |w: &World| oldest_by_group(&w.state, &ProtectionOverview::of(&w.state, 9 * DAY))[&id];
-        assert_eq!(oldest(&w), 5 * DAY, "nothing is proven since the group wants it");
+        assert_eq!(oldest(&w), 5 * DAY, "no test restore has passed since the group requires it");
         tested(&mut w, &vms[0], 7 * DAY, "");
         tested(&mut w, &vms[1], 6 * DAY, "");
         assert_eq!(oldest(&w), 6 * DAY);

@@ -170,7 +170,7 @@ async fn a_new_folder_is_refused_by_the_release_before_and_missed_when_it_is_gon
     std::fs::remove_dir_all(dir.path().join("raft")).expect("removed");
     let error = released(|| RaftStore::open(dir.path(), 1)).map(drop).expect_err("it had one");
     assert!(matches!(error, RaftStoreError::Damaged(_)), "{error}");
-    let store = released(|| RaftStore::open(dir.path(), 3)).expect("the others fill it");
+    let store = released(|| RaftStore::open(dir.path(), 3)).expect("the others rebuild it");
     assert_eq!(store.admission.participation(), Participation::Empty);
 }
 

@@ -82,7 +82,7 @@ pub(crate) fn alarms(
                 format!(
                     "coordinator {id} started with an empty or damaged database and does not vote"
                 ),
-                "it is filled by the others; all of them must run until it has caught up",
+                "it receives the state from the others; all of them must run until it has caught up",
             );
         } else if applied(view).unwrap_or_default().saturating_add(MAX_LAG) < newest {
             alarm(

@@ -52,7 +52,7 @@ pub(super) fn host_folder(folder: String) -> Result<String, tonic::Status> {
     match folder.as_bytes() {
         [] | [b'/' | b'\\', ..] | [_, b':', b'/' | b'\\', ..] => Ok(folder),
         _ => Err(tonic::Status::invalid_argument(format!(
-            "folder {folder:?} is relative, but it is on the host that restores the VM; write its whole path there"
+            "folder {folder:?} is relative, but it is on the host that restores the VM; write its absolute path there"
         ))),
     }
 }

@@ -73,20 +73,20 @@ pub enum ScheduleError {
     Zone(String),
     #[error("{text:?} is not a schedule: {why}")]
     Rule { text: String, why: String },
-    #[error("{text:?} are not hours in which runs may start: {why}")]
+    #[error("{text:?} is not a backup window: {why}")]
     Window { text: String, why: TimeWindowError },
-    #[error("{text:?} is not a day without runs: {why}")]
+    #[error("{text:?} is not a blackout day: {why}")]
     Blackout { text: String, why: String },
     #[error("a schedule has at most {MAX_RULES} {0}, each of at most {MAX_RULE_LEN} characters")]
     TooLong(&'static str),
     #[error(
-        "{0:?} never runs: each of its days is a day without runs; change the rule or the blackout days"
+        "{0:?} never runs: each of its days is a blackout day; change the rule or the blackout days"
     )]
     RuleNever(String),
     #[error("{0:?} is in the past; choose a later time, or back up now with `outrider backup run`")]
     Past(String),
     #[error(
-        "the schedule never runs: the hours in which runs may start and the days without runs leave no time; change one of them"
+        "the schedule never runs: the backup windows and the blackout days leave no time; change one of them"
     )]
     Never,
 }
@@ -128,8 +128,8 @@ impl Calendar {
         } = schedule;
         let lists = [
             ("rules", rules),
-            ("hours", hours),
-            ("hours for first full backups", first),
+            ("backup windows", hours),
+            ("backup windows for first full backups", first),
             ("blackout days", blackouts),
         ];
         for (what, texts) in lists {

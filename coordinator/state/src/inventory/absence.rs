@@ -38,7 +38,7 @@ impl OrphanedCheckpoint<'_> {
     /// What the operator should do.
     pub fn next(&self) -> String {
         format!(
-            "if it was deleted on purpose, remove its files from the volume; to keep its disks, merge the .avhdx into its parent first (Edit Disk). Then say so: `outrider vm settle {}`. If it was exported, its duty is open again when it is imported",
+            "if it was deleted on purpose, remove its files from the volume; to keep its disks, merge the .avhdx into its parent first (Edit Disk). Then confirm with `outrider vm settle {}`. If it was exported, its cleanup task is open again when it is imported",
             quote(self.vm)
         )
     }

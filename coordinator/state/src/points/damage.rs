@@ -79,7 +79,7 @@ impl State {
             return None;
         }
         let what = format!(
-            "it cannot be restored whole: at {missing} places its data is lost on all storage nodes"
+            "it cannot be restored completely: at {missing} places its data is lost on all storage nodes"
         );
         Some((what, self.remedy(&point.vm, Some(point))))
     }
@@ -94,7 +94,7 @@ impl State {
             (Some(_), Some(whole)) if newest_is_whole => {
                 let which = point.map_or_else(|| "ID".to_owned(), |point| point.id.to_string());
                 format!(
-                    "later backups are whole, and what is lost is not on the VM's disks any more: restore recovery point {}, and delete \
+                    "later backups are intact, and what is lost is not on the VM's disks any more: restore recovery point {}, and delete \
                      the damaged one with `outrider point delete {which}`",
                     whole.id
                 )
@@ -104,9 +104,9 @@ impl State {
                 quote(&vm.name)
             ),
             (None, Some(whole)) => {
-                format!("the VM is gone: restore recovery point {}, which is whole", whole.id)
+                format!("the VM is gone: restore recovery point {}, which is intact", whole.id)
             }
-            (None, None) => "the VM is gone: bring back a storage node that had the data, or take what is whole out of the point \
+            (None, None) => "the VM is gone: bring back a storage node that had the data, or take what is intact out of the point \
                              with `outrider export` and `outrider files`"
                 .to_owned(),
         }

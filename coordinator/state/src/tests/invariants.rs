@@ -104,11 +104,11 @@ fn check(
     }
     for duty in &before.duties {
         let gone = !state.cleanup_tasks.contains_key(duty);
-        assert!(!gone || done == Some(*duty), "a duty disappeared without DONE");
+        assert!(!gone || done == Some(*duty), "a cleanup task disappeared without DONE");
     }
     for duty in state.cleanup_tasks.values().filter(|duty| !duty.is_open()) {
         let vm = &state.vms[&duty.vm];
-        assert!(vm.gone_since_ms.is_some(), "a duty rests while its VM is there");
+        assert!(vm.gone_since_ms.is_some(), "a cleanup task is suspended while its VM is there");
         assert!(
             !state.bases.contains_key(&duty.vm),
             "a base outlived the proof that its VM is gone"

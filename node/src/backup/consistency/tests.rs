@@ -197,7 +197,7 @@ fn table() -> Vec<Row> {
         ),
         row("saved", &[&power(PowerState::Saved)], ASKED, &[(AsItIs, SavedState)], "memory"),
         row(
-            "saved is no application",
+            "saved state is not application-consistent",
             &[&power(PowerState::Saved)],
             least(Application),
             &[],

@@ -396,7 +396,7 @@ mod tests {
         assert_eq!(
             write(Value::Array(vec![]), 0x2000 | 8),
             Ok(Variant::Array(Element::Text, vec![])),
-            "an empty array is no null"
+            "an empty array is not null"
         );
         assert_eq!(
             write(Value::Str("one".into()), 0x2000 | 8),

@@ -234,7 +234,7 @@ mod tests {
         let dir = tempfile::tempdir().expect("a folder");
         let path = dir.path().join("no disk.vhdx");
         std::fs::write(&path, vec![0; 1 << 20]).expect("written");
-        let refused = VirtualDisk::open(&path).expect_err("it is no disk").to_string();
+        let refused = VirtualDisk::open(&path).expect_err("it is not a disk").to_string();
         assert!(refused.contains("no disk.vhdx"), "{refused}");
     }
 }

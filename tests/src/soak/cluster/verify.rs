@@ -53,7 +53,7 @@ impl LabSoak {
     }
 
     async fn nothing_runs(&self) {
-        eventually("all jobs and duties are done", async || {
+        eventually("all jobs and cleanup tasks are done", async || {
             let status = self.fabric.operator.status().await.map_err(|e| e.to_string())?;
             match status.open_duties + status.jobs_running {
                 0 => Ok(()),

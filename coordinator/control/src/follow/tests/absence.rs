@@ -136,5 +136,5 @@ fn f15_a_vm_in_another_role_or_with_nothing_owed_is_not_looked_for() {
     let idle = key(2);
     l.seen("hv1", clustered(&idle, "hv1"));
     l.gone("hv1", &idle);
-    assert_eq!(l.follow.sought("cluster", &l.w.state), vec![], "nothing is owed to it");
+    assert_eq!(l.follow.sought("cluster", &l.w.state), vec![], "nothing refers to it");
 }

@@ -79,7 +79,7 @@ fn accountable(state: &State, caller: &str) -> Result<String, Status> {
     };
     let person = person.ok_or_else(|| {
         let message = format!(
-            "this needs two operators, and {caller} was created by another API token, so it stands for no operator; use a \
+            "this needs two operators, and {caller} was created by another API token, so it does not represent an operator; use a \
              token that a user or an operator has created"
         );
         status(&error_code::SECOND_OPERATOR, message)

@@ -71,7 +71,7 @@ pub(crate) fn find(state: &State, id: &str) -> Result<[u8; 32], Status> {
         (Some(key), None, true) => key,
         (Some(_), Some(_), true) => {
             return Err(refuse(format!(
-                "several join tokens begin with {id:?}; write the whole id"
+                "several join tokens begin with {id:?}; write the full id"
             )));
         }
         _ => {

@@ -245,7 +245,7 @@ mod tests {
         assert!(refused.message().contains("coordinator remove 3"), "{refused:?}");
         assert!(no_member("c4", &views).is_ok());
         views[0].facts = None;
-        assert!(no_member("c4", &views).is_err(), "the silent member may be c4");
+        assert!(no_member("c4", &views).is_err(), "the unreachable member may be c4");
         views[0].member = false;
         assert!(no_member("c3", &views).is_ok(), "it was removed");
     }

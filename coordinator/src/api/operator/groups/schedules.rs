@@ -85,7 +85,7 @@ pub(crate) fn timing(
     let no_hours = schedule.window.is_empty() && schedule.first_full_window.is_empty();
     if schedule.stops && no_hours {
         return Err(Status::invalid_argument(
-            "backups can stop at the end of their hours only if the group has hours: add for example --hours 20:00-06:00, or turn this off \
+            "backups can stop when the backup window closes only if the group has one: add for example --hours 20:00-06:00, or turn this off \
              with --stop-at-end=false",
         ));
     }
@@ -93,7 +93,7 @@ pub(crate) fn timing(
     let plain = match schedule.rules.as_slice() {
         [] if bounded => {
             return Err(Status::invalid_argument(
-                "the group runs only when asked, so that hours and blackout days have no meaning: give it a schedule, for example `daily at 22:00`",
+                "the group runs only when asked, so a backup window and blackout days have no meaning: give it a schedule, for example `daily at 22:00`",
             ));
         }
         [] => Some(0),
@@ -111,7 +111,7 @@ pub(crate) fn timing(
     }
     if schedule.rules.iter().filter_map(|rule| interval(rule)).any(|every| every < SHORTEST_MS) {
         return Err(Status::invalid_argument(
-            "together with hours, blackout days or other rules the shortest interval is one minute",
+            "together with a backup window, blackout days or other rules the shortest interval is one minute",
         ));
     }
     if !added.is_empty() {

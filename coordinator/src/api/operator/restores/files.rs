@@ -56,7 +56,7 @@ pub(super) fn own_folder(parent: &str, job: JobId) -> Result<String, Status> {
         [b'\\', b'\\', ..] | [_, b':', b'/' | b'\\', ..] => '\\',
         _ => {
             return Err(Status::invalid_argument(format!(
-                "folder {parent:?} is relative; write its whole path, such as C:\\Restored or /root"
+                "folder {parent:?} is relative; write its absolute path, such as C:\\Restored or /root"
             )));
         }
     };

@@ -159,8 +159,9 @@ fn obstacles(
         Some(known) if !known.up => {
             obstacles.push(format!("host {host} is down: start it, or choose another one"));
         }
-        _ if !live.attached.contains_key(host) => obstacles
-            .push(format!("the agent on host {host} is silent: start it, or choose another host")),
+        _ if !live.attached.contains_key(host) => obstacles.push(format!(
+            "the agent on host {host} is unreachable: start it, or choose another host"
+        )),
         _ => {}
     }
     obstacles

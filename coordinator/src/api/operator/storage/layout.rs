@@ -186,7 +186,8 @@ impl LayoutView<'_> {
             () if wish.removing => ("leaving for good", String::new()),
             () if wish.away => (
                 "away",
-                "its copies are made elsewhere; start it, and it gets its share again".to_owned(),
+                "its replicas are rebuilt elsewhere; start it, and it gets its share again"
+                    .to_owned(),
             ),
             () if wish.leaving && groups > 0 => ("draining", String::new()),
             () if wish.leaving
@@ -195,7 +196,7 @@ impl LayoutView<'_> {
             {
                 (
                     "drained",
-                    "keep it until the other storage nodes run and have confirmed their copies"
+                    "keep it until the other storage nodes run and have confirmed their replicas"
                         .to_owned(),
                 )
             }
@@ -288,7 +289,7 @@ impl LayoutView<'_> {
             match status {
                 None if takes => waits.push(format!("storage node {name} is not connected: start it")),
                 Some(Some(status)) if takes && status.layout.is_none() => waits.push(format!(
-                    "storage node {name} runs an older release that cannot take over copies: upgrade it"
+                    "storage node {name} runs an older release that cannot take over replicas: upgrade it"
                 )),
                 Some(Some(status)) if takes && status.state == "full" => waits.push(format!(
                     "storage node {name} is full: give its data folder more space, or set its capacity lower with `outrider storage set-capacity`"

@@ -212,7 +212,7 @@ fn what_never_runs_or_cannot_be_read_is_refused_with_the_reason() {
         assert!(found.contains(reason), "{rule:?}: {found}");
     }
     let christmas = refused("yearly on 12-25 at 10:00", &[], &["12-24..01-02"]);
-    assert!(christmas.contains("each of its days is a day without runs"), "{christmas}");
+    assert!(christmas.contains("each of its days is a blackout day"), "{christmas}");
     let sundays = refused("daily at 10:00", &["sun"], &["2026-01-01..2099-12-31"]);
     assert!(sundays.contains("never runs"), "{sundays}");
     let zone = Schedule { zone: "Europe/Atlantis".to_owned(), ..Schedule::default() };

@@ -47,7 +47,7 @@ fn a_base_is_given_up_before_its_reference_point_goes_and_the_host_is_clean_afte
     let reference_point = w.state.bases[&vm].binding.reference_point.clone();
     assert_eq!(release(&mut w, &vm), Outcome::Done);
     assert!(w.state.bases.is_empty() && w.state.missing_base_reasons[&vm].contains("hv1"));
-    let duty = w.state.open_cleanup_tasks(&vm).next().cloned().expect("a duty");
+    let duty = w.state.open_cleanup_tasks(&vm).next().cloned().expect("a cleanup task");
     assert_eq!((duty.state, &duty.reference_point), (CleanupState::Converted, &reference_point));
     let departure = w.state.drain_status("hv1");
     assert_eq!((departure.cleanup_tasks.len(), departure.is_clean()), (1, false));

@@ -188,7 +188,7 @@ fn remarks(state: &State, point: &Point, vm: Option<&Vm>, before_ms: Option<u64>
     });
     if damaged > 0 {
         remarks.push(format!(
-            "{damaged} newer recovery points are damaged: the newest one that is whole is used"
+            "{damaged} newer recovery points are damaged: the newest intact one is used"
         ));
     }
     if let Some(vm) = vm.filter(|vm| state.is_off(vm)) {

@@ -267,7 +267,7 @@ fn may_run(state: &State, live: &LeaderFacts, vm: Option<&VmKey>, target: &str) 
     let silent = state.hosts.get(host).is_some_and(|known| known.up) && !answers(state, live, host);
     silent.then(|| {
         format!(
-            "the agent on host {host} is silent: make sure that the VM does not run there any more"
+            "the agent on host {host} is unreachable: make sure that the VM does not run there any more"
         )
     })
 }

@@ -91,7 +91,7 @@ fn what_is_lost_is_restored_once_and_what_is_there_is_left_alone() {
     let (vm2, vm3) = (&first.vms[1], &first.vms[2]);
     assert_eq!((vm2.shown.volume.as_str(), vm2.shown.needed_bytes), ("V1", 20 * GIB));
     assert_ne!(vm2.shown.host, vm3.shown.host, "one for each host");
-    assert!(vm3.shown.remarks.iter().any(|r| r.contains("hv3 is silent")), "{vm3:?}");
+    assert!(vm3.shown.remarks.iter().any(|r| r.contains("hv3 is unreachable")), "{vm3:?}");
     assert_eq!((first.volumes[0].needed_bytes, first.volumes[0].vms), (30 * GIB, 2));
 
     let job = restores::job(&w.state, vm2.request.clone()).expect("it can start");
