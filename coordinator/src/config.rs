@@ -68,12 +68,12 @@ pub struct Config {
     /// Limits on concurrent jobs and retries.
     #[serde(default)]
     pub limits: LimitsConfig,
-    /// Detection of what backups left on hosts. `[traces]` is the older name of this section.
-    #[serde(default, alias = "traces")]
-    pub leftovers: LeftoversConfig,
-    /// State backups on the storage nodes.
-    #[serde(default)]
-    pub copies: CopiesConfig,
+    /// Detection of what backups left on hosts. `[leftovers]` and `[traces]` are older names.
+    #[serde(default, alias = "leftovers", alias = "traces")]
+    pub orphans: LeftoversConfig,
+    /// State backups on the storage nodes. `[copies]` is the older name.
+    #[serde(default, alias = "copies")]
+    pub state_backups: CopiesConfig,
     /// Deletion of recovery points and garbage collection.
     #[serde(default)]
     pub retention: RetentionConfig,
@@ -131,7 +131,7 @@ impl Default for RaftConfig {
     }
 }
 
-/// `[leftovers]`: how often hosts are checked for what backups left there, and when that becomes an
+/// `[orphans]`: how often hosts are checked for what backups left there, and when that becomes an
 /// alarm.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields, default)]
@@ -178,7 +178,7 @@ impl Default for EnrolmentConfig {
     }
 }
 
-/// `[copies]`: state backups on the storage nodes, in case all coordinators are
+/// `[state_backups]`: state backups on the storage nodes, in case all coordinators are
 /// lost.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields, default)]

@@ -191,7 +191,7 @@ async fn run_once(
         group.spawn_critical("state backups", async move {
             stop.run_until_cancelled(writer.run()).await;
         });
-        if !config.copies.every.is_zero() {
+        if !config.state_backups.every.is_zero() {
             let returning = UnlistedPointFinder { leader: Arc::clone(&leader) };
             group.spawn_critical("returning points", returning.run(group.token()));
         }
@@ -208,7 +208,7 @@ async fn run_once(
     let (key_error, mut keys_failed) = oneshot::channel();
     {
         let (leader, stop, fabric) = (Arc::clone(&leader), group.token(), config.fabric);
-        let look = config.copies.look;
+        let look = config.state_backups.look;
         group.spawn_critical("keys", async move {
             tokio::select! {
                 () = stop.cancelled() => {}
@@ -299,13 +299,13 @@ fn settings(config: &Config, identity: &Identity, enrolment: Option<SealedEnrolm
             keep_jobs_ms: u64::from(config.limits.keep_jobs_days) * DAY_MS,
         },
         retention: config.retention.clone(),
-        state_backup_interval: config.copies.every,
-        survey_interval: config.leftovers.every,
+        state_backup_interval: config.state_backups.every,
+        survey_interval: config.orphans.every,
         orphan_bounds: outrider_control::settings::OrphanLimits {
-            checkpoint_ms: millis(config.leftovers.checkpoint_age),
-            merge_ms: millis(config.leftovers.merge),
+            checkpoint_ms: millis(config.orphans.checkpoint_age),
+            merge_ms: millis(config.orphans.merge),
         },
-        absent_after: config.leftovers.absent_after,
+        absent_after: config.orphans.absent_after,
         ca_pem: String::from_utf8_lossy(identity.ca_pem()).into_owned(),
         enrolment: enrolment.map(|e| EnrolmentCa { cert_pem: e.cert_pem, key: e.key }),
     }

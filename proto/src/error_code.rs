@@ -57,7 +57,7 @@ codes! {
     BAD_NAME = "OUT-C-0010", Refused, "A name is empty, longer than 100 characters, or holds control characters.", "Choose a name of 1 to 100 characters without control characters.";
     VM_TAKEN = "OUT-C-0011", Refused, "The VM is in a protection group already.", "Take it out of its group with `outrider group edit GROUP --vm NAME --move`, or leave it out.";
     HOST_UNREACHABLE = "OUT-C-0012", Retry, "The host's agent is unreachable.", "Start the agent on the host named, and check the network between it and the coordinators.";
-    NO_LAYOUT = "OUT-C-0013", Retry, "Too few storage nodes have joined for the configured number of replicas.", "Start more storage nodes, or lower the number of replicas (`--copies`).";
+    NO_LAYOUT = "OUT-C-0013", Retry, "Too few storage nodes have joined for the configured number of replicas.", "Start more storage nodes, or lower the number of replicas (`--replicas`).";
     UNKNOWN_HOST = "OUT-C-0014", Refused, "No host of that name is known.", "List the hosts with `outrider host list`.";
     BUSY = "OUT-C-0015", Retry, "The request cannot be carried out now, usually because another job works on this VM.", "Try again later. A job that is in the way can be cancelled with `outrider job cancel`.";
     KEK_WRONG = "OUT-C-0016", Refused, "The key-encryption key does not open this fabric's keys.", "Start the coordinator with the key file made by `outrider fabric init`, or with the recovery kit.";

@@ -30,9 +30,9 @@ pub(crate) struct Connection {
     /// A file with `coordinators` and `identity`
     #[arg(long, env = "OUTRIDER_CONFIG", global = true, value_name = "FILE")]
     operator_config: Option<PathBuf>,
-    /// How long to look for a coordinator that leads
-    #[arg(long, default_value = "15s", value_parser = outrider_terminal::duration, global = true, value_name = "TIME")]
-    patience: Duration,
+    /// Timeout for reaching the leading coordinator
+    #[arg(long, alias = "patience", default_value = "15s", value_parser = outrider_terminal::duration, global = true, value_name = "TIME")]
+    connect_timeout: Duration,
 }
 
 /// Reads the operator's file. Its relative paths begin in its folder, or where the command runs.
@@ -55,7 +55,8 @@ struct OperatorFile {
 }
 
 /// Options of [`Connection`].
-const SHARED: [&str; 4] = ["--coordinators", "--identity", "--operator-config", "--patience"];
+const SHARED: [&str; 5] =
+    ["--coordinators", "--identity", "--operator-config", "--connect-timeout", "--patience"];
 
 /// Moves the shared options behind the command, so that they may also come before it, as `--identity`
 /// does in `--identity DIR vm list`.
@@ -104,7 +105,7 @@ impl Connection {
             ));
         };
         let identity = Identity::load(&identity)?;
-        Ok(Operator::new(members, Arc::new(identity), self.patience))
+        Ok(Operator::new(members, Arc::new(identity), self.connect_timeout))
     }
 
     fn file(&self) -> Result<OperatorFile, CommandError> {
@@ -139,6 +140,7 @@ mod tests {
             moved("outrider --json --identity me --coordinators=a:1 vm list --name x -- --y"),
             "outrider --json vm list --name x --identity me --coordinators=a:1 -- --y"
         );
+        assert_eq!(moved("outrider --patience 3s vm list"), "outrider vm list --patience 3s");
         for same in ["outrider vm list --identity me", "outrider --version", "outrider"] {
             assert_eq!(moved(same), same);
         }

@@ -12,7 +12,7 @@ use super::Cli;
 /// Long names of options, and ids of positional arguments, that refer to a VM or group.
 const NAMING: [&str; 6] = ["vm", "group", "from", "only-for", "like-group", "remove-vm"];
 
-/// Parses a command line. One that is valid as it stands keeps its meaning.
+/// Parses a command line. One that is valid as written keeps its meaning.
 pub(crate) fn parse(line: &[OsString]) -> Result<Cli, clap::Error> {
     Cli::try_parse_from(line).or_else(|_| Cli::try_parse_from(explicit(line)))
 }
@@ -72,7 +72,10 @@ fn is_hyphenated(word: &str) -> bool {
 fn option<'c>(command: &'c Command, word: &str) -> Option<&'c Arg> {
     let long = word.strip_prefix("--").and_then(|rest| rest.split('=').next());
     command.get_arguments().find(|arg| match long {
-        Some(long) => arg.get_long() == Some(long),
+        Some(long) => {
+            arg.get_long() == Some(long)
+                || arg.get_all_aliases().is_some_and(|aliases| aliases.contains(&long))
+        }
         None => arg.get_short().is_some_and(|short| word == format!("-{short}")),
     })
 }
@@ -104,6 +107,7 @@ mod tests {
             "vm inherit NAME --from NAME",
             "vm settle NAME",
             "vm resume NAME",
+            "vm forget NAME --connect-timeout 5s",
             "vm forget NAME --patience 5s",
         ] {
             let plain = parsed(&hint.replace("NAME", "plain-name")).expect(hint);
@@ -113,6 +117,24 @@ mod tests {
             }
         }
         assert_eq!(Ok(parsed("restore --vm=--x").expect("valid")), parsed("restore --vm --x"));
+    }
+
+    #[test]
+    fn older_names_of_options_mean_the_same() {
+        for (line, new, old) in [
+            ("vm list --OPTION 3s", "connect-timeout", "patience"),
+            ("fabric join token --dir id --OPTION 3s", "connect-timeout", "patience"),
+            ("storage layout apply --OPTION 2", "replicas", "copies"),
+            ("group edit g --OPTION sat", "backup-window", "hours"),
+            ("group edit g --OPTION sat", "first-full-window", "first-full-hours"),
+            ("group edit g --OPTION 1h", "test-restore-every", "prove-every"),
+            ("group edit g --OPTION hv1", "test-restore-host", "prove-on"),
+            ("group edit g --OPTION /tests", "test-restore-folder", "prove-folder"),
+            ("group edit g --OPTION disks", "test-restore-check", "prove"),
+        ] {
+            let expected = parsed(&line.replace("OPTION", new)).expect(new);
+            assert_eq!(parsed(&line.replace("OPTION", old)), Ok(expected), "{old}");
+        }
     }
 
     #[test]

@@ -158,8 +158,8 @@ impl Args {
 
     /// The options without the VM and its host.
     fn options(self) -> rpc::RestoreRequest {
-        let boot_check = self.boot_check.map(|patience| rpc::BootCheck {
-            patience_ms: u64::try_from(patience.as_millis()).unwrap_or(u64::MAX).max(1),
+        let boot_check = self.boot_check.map(|timeout| rpc::BootCheck {
+            patience_ms: u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX).max(1),
             text: self.boot_text.unwrap_or_default(),
             screen: self.boot_screen,
             port: self.boot_port.unwrap_or_default(),

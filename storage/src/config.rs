@@ -96,8 +96,8 @@ pub struct Limits {
     pub windows: usize,
     /// Maximum wait for a full queue to a slow replica. After that, the replica is skipped and has
     /// to catch up later.
-    #[serde(with = "time")]
-    pub forward_patience: Duration,
+    #[serde(with = "time", alias = "forward_patience")]
+    pub forward_timeout: Duration,
     /// Maximum time that a barrier waits for other replicas.
     #[serde(with = "time")]
     pub barrier: Duration,
@@ -129,7 +129,7 @@ impl Default for Limits {
             compact_rate: ByteSize::mib(100),
             scrub_rate: ByteSize::mib(100),
             windows: 4096,
-            forward_patience: Duration::from_secs(2),
+            forward_timeout: Duration::from_secs(2),
             barrier: Duration::from_secs(15),
             peer_request: Duration::from_secs(5),
             catch_up_rate: ByteSize::mib(200),

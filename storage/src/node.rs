@@ -228,7 +228,7 @@ impl StorageServer {
         let transport = QuicTransport::new(&identity, config.fabric, ClientRole::Storage, &client)?;
         let peer_limits = PeerLimits {
             queue_bytes: bytes(limits.forward_queue),
-            queue_timeout: limits.forward_patience,
+            queue_timeout: limits.forward_timeout,
             pauses: (client.first_pause, client.max_pause),
         };
         let peers = Arc::new(Peers::new(

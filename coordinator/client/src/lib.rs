@@ -65,16 +65,16 @@ pub struct Operator {
     members: Vec<String>,
     identity: Arc<Identity>,
     /// How long a call searches for a leader before it fails.
-    patience: Duration,
+    timeout: Duration,
     /// Whether a renewal of the certificate was already attempted.
     renewed: AtomicBool,
 }
 
 impl Operator {
     /// Connects lazily: nothing is sent before the first call.
-    pub fn new(members: Vec<String>, identity: Arc<Identity>, patience: Duration) -> Self {
+    pub fn new(members: Vec<String>, identity: Arc<Identity>, timeout: Duration) -> Self {
         let leader = LeaderClient::new(members.clone(), Arc::clone(&identity));
-        Self { leader, members, identity, patience, renewed: AtomicBool::new(false) }
+        Self { leader, members, identity, timeout, renewed: AtomicBool::new(false) }
     }
 
     /// The operator's identity.
@@ -92,7 +92,7 @@ impl Operator {
         F: Fn(Channel) -> Fut,
         Fut: Future<Output = Result<Response<R>, Status>>,
     {
-        let answer = self.leader.call(self.patience, f).await.map_err(|failure| {
+        let answer = self.leader.call(self.timeout, f).await.map_err(|failure| {
             // Only failures of the connection have a source. They do not name the address.
             let Some(cause) = std::error::Error::source(&failure) else { return failure };
             let message = format!("{} (tried {})", failure.message(), self.members.join(", "));
@@ -119,7 +119,7 @@ impl Operator {
     /// leader. It returns another member's view (`stale`) only when that member reports that there
     /// is no quorum, or when the wait times out.
     pub async fn status(&self) -> Result<rpc::StatusReply, Status> {
-        let until = tokio::time::Instant::now() + self.patience.min(ELECTION);
+        let until = tokio::time::Instant::now() + self.timeout.min(ELECTION);
         loop {
             let answer = ask!(self, status, rpc::StatusRequest {})?;
             let hopeless = answer.alarm_list.iter().any(|alarm| alarm.code == NO_MAJORITY);
@@ -439,7 +439,7 @@ impl Operator {
             let request = request.clone();
             async move { PlansClient::new(channel).plan_restore(request).await }
         };
-        Ok(self.leader.call(self.patience, call).await?.into_inner())
+        Ok(self.leader.call(self.timeout, call).await?.into_inner())
     }
 
     /// Starts the restore of a VM.
@@ -601,7 +601,7 @@ impl Operator {
                 }
                 Err(status) => status,
             };
-            if !self.leader.learn(&failure) || silent_since.elapsed() > self.patience {
+            if !self.leader.learn(&failure) || silent_since.elapsed() > self.timeout {
                 return Err(failure);
             }
             tokio::time::sleep(backoff.next_wait()).await;

@@ -13,7 +13,7 @@ impl Operator {
         let call = |channel| async move {
             PeopleClient::new(channel).list_users(rpc::ListUsersRequest {}).await
         };
-        Ok(self.leader.call(self.patience, call).await?.into_inner().users)
+        Ok(self.leader.call(self.timeout, call).await?.into_inner().users)
     }
 
     /// Creates a user.
@@ -22,7 +22,7 @@ impl Operator {
             let request = request.clone();
             async move { PeopleClient::new(channel).add_user(request).await }
         };
-        Ok(self.leader.call(self.patience, call).await?.into_inner())
+        Ok(self.leader.call(self.timeout, call).await?.into_inner())
     }
 
     /// Changes a user's role or password; empty fields keep their values.
@@ -31,7 +31,7 @@ impl Operator {
             let request = request.clone();
             async move { PeopleClient::new(channel).change_user(request).await }
         };
-        Ok(self.leader.call(self.patience, call).await?.into_inner())
+        Ok(self.leader.call(self.timeout, call).await?.into_inner())
     }
 
     /// Deletes a user.
@@ -40,7 +40,7 @@ impl Operator {
             let request = rpc::RemoveUserRequest { name: name.to_owned() };
             async move { PeopleClient::new(channel).remove_user(request).await }
         };
-        self.leader.call(self.patience, call).await.map(drop)
+        self.leader.call(self.timeout, call).await.map(drop)
     }
 }
 

@@ -46,9 +46,9 @@ fn everything_in_the_contract_is_understood() {
 
 #[test]
 fn the_older_name_of_a_section_is_understood() {
-    for name in ["leftovers", "traces"] {
+    for name in ["orphans", "leftovers", "traces"] {
         let config = parse(&format!("{GOOD}\n[{name}]\nevery = \"7s\"\n"));
-        assert_eq!(config.leftovers.every, Duration::from_secs(7), "{name}");
+        assert_eq!(config.orphans.every, Duration::from_secs(7), "{name}");
     }
 }
 

@@ -32,7 +32,7 @@ pub struct JobOutlook {
 /// Why no state backup holds the latest changes yet.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum NotBackedUp {
-    #[error("state backups are switched off by `[copies] every`")]
+    #[error("state backups are switched off by `[state_backups] every`")]
     Disabled,
     #[error("the state backup is still being written")]
     InProgress,

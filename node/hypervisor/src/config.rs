@@ -33,18 +33,22 @@ pub struct JobTimes {
     #[serde(with = "humantime_serde")]
     pub busy_ceiling: Duration,
     /// How long a job retries calls to a busy hypervisor.
-    #[serde(with = "humantime_serde")]
+    #[serde(with = "humantime_serde", rename = "busy_timeout", alias = "busy_patience")]
     pub busy_patience: Duration,
     /// How long a job waits for a volume that is in redirected mode, when that is not its usual
     /// mode, before it continues.
-    #[serde(with = "humantime_serde")]
+    #[serde(
+        with = "humantime_serde",
+        rename = "redirected_timeout",
+        alias = "redirected_patience"
+    )]
     pub redirected_patience: Duration,
     /// How often the agent takes a full inventory, in case the hypervisor lost events silently.
     #[serde(with = "humantime_serde")]
     pub inventory_interval: Duration,
     /// How long a job waits for a volume whose I/O is paused, or for a disk that another process
     /// holds open.
-    #[serde(with = "humantime_serde")]
+    #[serde(with = "humantime_serde", rename = "volume_timeout", alias = "volume_patience")]
     pub volume_patience: Duration,
     /// Timeout of one WMI job.
     #[serde(with = "humantime_serde")]
@@ -60,7 +64,7 @@ pub struct JobTimes {
     #[serde(with = "humantime_serde")]
     pub coordinator_wait: Duration,
     /// How long a job retries calls to storage that is full or does not answer.
-    #[serde(with = "humantime_serde")]
+    #[serde(with = "humantime_serde", rename = "storage_timeout", alias = "storage_patience")]
     pub storage_patience: Duration,
 }
 

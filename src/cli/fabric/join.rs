@@ -24,8 +24,8 @@ pub(crate) struct Join {
     #[arg(long, value_name = "NAME")]
     name: Option<String>,
     /// Timeout for reaching a coordinator
-    #[arg(long, default_value = "30s", value_parser = duration, value_name = "TIME")]
-    patience: Duration,
+    #[arg(long, alias = "patience", default_value = "30s", value_parser = duration, value_name = "TIME")]
+    connect_timeout: Duration,
 }
 
 #[derive(Serialize)]
@@ -45,7 +45,7 @@ pub(crate) async fn run(options: Join, json: bool) -> CommandResult {
         (Some(name), _) | (None, Some(name)) => name.clone(),
         (None, None) => host_name()?,
     };
-    let joined = join(&token, &name, &options.dir, options.patience).await?;
+    let joined = join(&token, &name, &options.dir, options.connect_timeout).await?;
     let peer = joined.identity.peer();
     if json {
         output::result(

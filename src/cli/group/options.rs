@@ -58,8 +58,9 @@ impl GroupOptions {
             changes.host.is_some() || changes.folder.is_some() || changes.how.is_some();
         let every_ms = changes.every_ms.or_else(|| Some(policy?.proof.as_ref()?.every_ms));
         if has_details && every_ms.unwrap_or(0) == 0 {
-            return Err(CommandError::usage("the group makes no test restores")
-                .hint("Set how often with --prove-every, for example --prove-every 30d."));
+            return Err(CommandError::usage("the group makes no test restores").hint(
+                "Set how often with --test-restore-every, for example --test-restore-every 30d.",
+            ));
         }
         Ok(())
     }

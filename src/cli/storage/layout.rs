@@ -35,8 +35,8 @@ pub(crate) enum Layout {
 #[derive(Debug, Args)]
 pub(crate) struct ReplicaOptions {
     /// Replicas of each chunk, each on another storage node
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..))]
-    copies: Option<u8>,
+    #[arg(long, alias = "copies", value_name = "N", value_parser = clap::value_parser!(u8).range(1..))]
+    replicas: Option<u8>,
     /// Replicas that must be on disk before a recovery point counts as complete; a quorum of the replicas by default
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..))]
     min_durable: Option<u8>,
@@ -142,7 +142,7 @@ pub(crate) async fn layout(command: Layout, json: bool) -> CommandResult {
 fn request(wanted: &ReplicaOptions) -> rpc::ChangeLayoutRequest {
     rpc::ChangeLayoutRequest {
         action: LayoutAction::Apply.into(),
-        copies: wanted.copies.unwrap_or(0).into(),
+        copies: wanted.replicas.unwrap_or(0).into(),
         min_durable: wanted.min_durable.unwrap_or(0).into(),
         ..rpc::ChangeLayoutRequest::default()
     }

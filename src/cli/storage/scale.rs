@@ -70,7 +70,7 @@ async fn shrink(set: &Set, json: bool) -> Result<LayoutReply, CommandError> {
             staying.len(),
             now.copies
         ))
-        .hint("Keep more nodes, or first run `outrider storage layout apply --copies N`."));
+        .hint("Keep more nodes, or first run `outrider storage layout apply --replicas N`."));
     }
     let drains = !leaving.is_empty();
     for node in leaving {

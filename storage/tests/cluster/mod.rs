@@ -118,7 +118,7 @@ impl Cluster {
             scrub_interval: Duration::from_secs(3600),
             limits: Limits {
                 barrier: Duration::from_secs(3),
-                forward_patience: Duration::from_millis(300),
+                forward_timeout: Duration::from_millis(300),
                 catch_up_every: Duration::from_millis(200),
                 min_free: ByteSize::mib(1),
                 ..Default::default()

@@ -75,16 +75,19 @@ async fn what_an_operator_gets_wrong_is_reported_and_changes_nothing() {
     let expired = fabric.dir().join("expired");
     let issued = fabric.ca.issue_between(Role::Operator, "op", now - 48 * hour, now - 24 * hour);
     issued.expect("issued").save(&expired).expect("saved");
-    let outcome = fabric.operator.cli_as(&expired, &["status", "--json", "--patience", "3s"]);
+    let outcome =
+        fabric.operator.cli_as(&expired, &["status", "--json", "--connect-timeout", "3s"]);
     assert_refused(&outcome, None, &["expired"]);
     let stranger = fabric.dir().join("stranger");
     let other = FabricCa::create(&uuid::Uuid::new_v4().to_string()).expect("another fabric");
     other.issue(Role::Operator, "op", DAY).expect("issued").save(&stranger).expect("saved");
-    let outcome = fabric.operator.cli_as(&stranger, &["status", "--json", "--patience", "3s"]);
+    let outcome =
+        fabric.operator.cli_as(&stranger, &["status", "--json", "--connect-timeout", "3s"]);
     assert_refused(&outcome, None, &["certificate"]);
     // A certificate of the right CA for the wrong role.
     let identity = fabric.identity(Role::Node, "alpha");
-    let outcome = fabric.operator.cli_as(&identity, &["status", "--json", "--patience", "3s"]);
+    let outcome =
+        fabric.operator.cli_as(&identity, &["status", "--json", "--connect-timeout", "3s"]);
     assert_refused(&outcome, Some(error_code::DENIED.code), &["operator"]);
 
     assert_eq!(jobs(&fabric), before, "no job was made, none was lost");

@@ -111,7 +111,7 @@ async fn a_coordinator_that_cannot_write_reports_why_and_exits() {
     let pid = Pid::from_raw(process.0.id().cast_signed());
     let limit = Rlimit { current: Some(1), maximum: Some(1) };
     prlimit(pid, Resource::Fsize, limit).expect("a child process");
-    let made = ["group", "create", "late", "--match", "*", "--patience", "2s"];
+    let made = ["group", "create", "late", "--match", "*", "--connect-timeout", "2s"];
     assert_ne!(
         fabric.operator.cli(&made).code,
         Some(0),

@@ -15,7 +15,7 @@ const VM: &str = "erp";
 fn plan(coordinators: usize, copies_every: &str) -> Plan {
     Plan {
         coordinators,
-        coordinator_settings: format!("[copies]\nevery = \"{copies_every}\"\n"),
+        coordinator_settings: format!("[state_backups]\nevery = \"{copies_every}\"\n"),
         ..Plan::default()
     }
 }

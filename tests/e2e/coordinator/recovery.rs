@@ -23,7 +23,7 @@ fn plan(coordinators: usize) -> Plan {
         storage: 3,
         replicas: 3,
         min_durable: 2,
-        coordinator_settings: "[copies]\nevery = \"1h\"\n".to_owned(),
+        coordinator_settings: "[state_backups]\nevery = \"1h\"\n".to_owned(),
         ..Plan::default()
     }
 }

@@ -191,7 +191,10 @@ async fn recover(fabric: &mut Fabric, points: &[&rpc::Point]) {
 async fn a_machine_that_lost_coordinator_and_storage_node_loses_neither_old_nor_new_points() {
     let mut fabric = Fabric::start(plan(1, 1, 1)).await;
     fabric.add_storage().await;
-    done(&fabric, &["storage", "layout", "apply", "--copies", "2", "--min-durable", "2", "--wait"]);
+    done(
+        &fabric,
+        &["storage", "layout", "apply", "--replicas", "2", "--min-durable", "2", "--wait"],
+    );
     let old = [shared_point(&fabric, "erp").await, own_keys_point(&fabric, "payroll").await];
     fabric.storage.iter_mut().for_each(Process::kill);
     fabric.lose_coordinator(0);

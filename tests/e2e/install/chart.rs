@@ -325,7 +325,7 @@ fn a_chart_without_values_makes_a_fabric_whose_pods_become_ready_and_scale() {
         code == Some(3) && answer.to_string().contains("would remain for 3 replicas"),
         "{answer}"
     );
-    operate(&["storage", "layout", "apply", "--copies", "2", "--wait"]);
+    operate(&["storage", "layout", "apply", "--replicas", "2", "--wait"]);
     let (code, answer) = scale("in", "2");
     assert!(code == Some(0) && answer["nodes"][2]["standing"] == "drained", "{answer}");
     processes.pop();

@@ -71,7 +71,7 @@ async fn a_folder_repairs_a_damaged_point_and_brings_a_removed_one_back() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn another_fabric_imports_points_with_the_kit_and_continues_after_garbage_collection() {
-    let copies = "[copies]\nevery = \"1h\"\n".to_owned();
+    let copies = "[state_backups]\nevery = \"1h\"\n".to_owned();
     let mut home =
         Fabric::start(Plan { coordinator_settings: copies.clone(), ..Plan::default() }).await;
     let mut other = Fabric::start(Plan { coordinator_settings: copies, ..Plan::default() }).await;

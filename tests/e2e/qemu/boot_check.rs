@@ -107,7 +107,8 @@ async fn a_test_restore_by_the_groups_rule_leaves_no_process_and_no_file() {
     let (restored, before) = (fabric.cluster.shared().join("restored"), files(&sockets));
     // Without a guest agent, nothing shows that this guest has booted.
     let how = if has_agent { "boot" } else { "disks" };
-    let args = ["--prove-every", "30d", "--prove-on", "beta", "--prove", how];
+    let args =
+        ["--test-restore-every", "30d", "--test-restore-host", "beta", "--test-restore-check", how];
     let created =
         fabric.operator.cli(&[&["group", "create", "nightly", "--match", "*"], &args[..]].concat());
     assert_eq!(created.code, Some(0), "{created:?}");

@@ -63,7 +63,7 @@ async fn a_group_test_restores_its_vms_and_a_test_vm_is_never_taken_for_one_of_t
         "nightly",
         "--match",
         "*",
-        "--prove-every",
+        "--test-restore-every",
         "30d",
         "--json",
     ]);
@@ -113,20 +113,20 @@ async fn a_group_test_restores_its_vms_and_a_test_vm_is_never_taken_for_one_of_t
     edit(
         &fabric,
         &[
-            "--prove-every",
+            "--test-restore-every",
             "1s",
-            "--prove-on",
+            "--test-restore-host",
             "beta",
-            "--prove-folder",
+            "--test-restore-folder",
             &place,
-            "--prove",
+            "--test-restore-check",
             "disks",
         ],
     );
     let second = proof_after(&fabric, &proof.job_id).await;
     assert!(second.disks_only && second.result == "proven", "{second:?}");
     assert_eq!(fabric.operator.ended(&second.job_id).await.host, "beta");
-    edit(&fabric, &["--prove-folder", &format!("{place}/nowhere")]);
+    edit(&fabric, &["--test-restore-folder", &format!("{place}/nowhere")]);
     let failed = eventually("it fails", async || {
         let vm = fabric.operator.vm(VM).await.map_err(|e| e.to_string())?;
         vm.proof.filter(|proof| proof.result == "failed").ok_or_else(|| "none yet".to_owned())
@@ -137,11 +137,11 @@ async fn a_group_test_restores_its_vms_and_a_test_vm_is_never_taken_for_one_of_t
     let alarms: Vec<&Value> =
         status["status"]["alarm_list"].as_array().into_iter().flatten().collect();
     assert!(alarms.iter().any(|alarm| alarm["code"] == "proof-failed"), "{alarms:?}");
-    edit(&fabric, &["--prove-every", "0s"]);
+    edit(&fabric, &["--test-restore-every", "0s"]);
     assert_nothing_stays(&fabric, &before, "on another host").await;
     assert_eq!(std::fs::read_dir(&folder).expect("it stays").count(), 0);
-    let wrong = fabric.operator.cli(&["group", "edit", "nightly", "--prove", "disks"]);
-    assert!(wrong.code == Some(2) && wrong.stderr.contains("--prove-every"), "{wrong:?}");
+    let wrong = fabric.operator.cli(&["group", "edit", "nightly", "--test-restore-check", "disks"]);
+    assert!(wrong.code == Some(2) && wrong.stderr.contains("--test-restore-every"), "{wrong:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -164,9 +164,9 @@ async fn nothing_stays_when_the_agent_dies_the_job_is_cancelled_or_the_removal_f
         let last = fabric.operator.vm(VM).await.expect("known").proof.unwrap_or_default().job_id;
         let spec = HoldSpec { method: method.into(), vm: None, host: Some("alpha".into()), when };
         let hold = fabric.lab.hold(spec).await.expect("a hold");
-        edit(&fabric, &["--prove-every", "1s"]);
+        edit(&fabric, &["--test-restore-every", "1s"]);
         fabric.lab.wait(WaitFor::MethodHeld { hold }, DEADLINE).await.expect("it gets there");
-        edit(&fabric, &["--prove-every", "0s"]);
+        edit(&fabric, &["--test-restore-every", "0s"]);
         if how == "killed" {
             fabric.agent("alpha").kill();
             let _ = fabric.lab.release(hold).await;
@@ -192,9 +192,9 @@ async fn nothing_stays_when_the_agent_dies_the_job_is_cancelled_or_the_removal_f
         description: "out of order".into(),
     };
     fabric.lab.set_fault(Fault::new(refused).times(1)).await.expect("in force");
-    edit(&fabric, &["--prove-every", "1s"]);
+    edit(&fabric, &["--test-restore-every", "1s"]);
     let proof = proof_after(&fabric, &last).await;
-    edit(&fabric, &["--prove-every", "0s"]);
+    edit(&fabric, &["--test-restore-every", "0s"]);
     assert_eq!(proof.result, "proven", "the VM booted: {proof:?}");
     let job = fabric.operator.ended(&proof.job_id).await;
     assert!(job.host_clean && job.attempts.len() == 2, "{job:?}");

@@ -136,7 +136,7 @@ async fn locks_holds_undeletes_and_retention_of_the_last_seconds_survive_a_recov
 async fn an_old_state_gets_locks_and_their_deleted_points_back_from_storage() {
     // Without state backups, only the storage node knows the locks.
     let mut plan = quick("1h");
-    plan.coordinator_settings += "[copies]\nevery = \"0s\"\n";
+    plan.coordinator_settings += "[state_backups]\nevery = \"0s\"\n";
     let mut fabric = started(plan).await;
     let (listed, deleted) = (back_up(&fabric).await, back_up(&fabric).await);
     done(&fabric, &["point", "delete", &deleted.point_id]);

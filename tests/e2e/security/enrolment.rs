@@ -27,7 +27,18 @@ fn join(fabric: &Fabric, token: &str, role: Role, name: &str) -> Outcome {
     let dir = fabric.identity(role, name);
     let dir = dir.to_str().expect("Unicode");
     run(
-        &["fabric", "join", token, "--dir", dir, "--name", name, "--json", "--patience", "20s"],
+        &[
+            "fabric",
+            "join",
+            token,
+            "--dir",
+            dir,
+            "--name",
+            name,
+            "--json",
+            "--connect-timeout",
+            "20s",
+        ],
         &[],
     )
 }

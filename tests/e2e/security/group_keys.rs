@@ -9,7 +9,7 @@ const VM: &str = "payroll";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_group_with_keys_of_its_own_stores_everything_again_and_all_its_points_open() {
-    let settings = "[copies]\nevery = \"1h\"\n".to_owned();
+    let settings = "[state_backups]\nevery = \"1h\"\n".to_owned();
     let plan = Plan { coordinator_settings: settings, ..Plan::default() };
     let mut fabric = Fabric::start(plan).await;
     let kit = fabric.recovery_kit().await;

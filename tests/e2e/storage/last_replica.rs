@@ -198,7 +198,7 @@ async fn a_surplus_copy_is_removed_only_after_the_replicas_have_read_theirs() {
     settled(&fabric).await;
     // The index of s2 still lists these records.
     assert!(corruption::corrupt_data(&fabric.storage_dir(1)) > 100);
-    done(&fabric, &["storage", "layout", "apply", "--copies", "1", "--wait"]);
+    done(&fabric, &["storage", "layout", "apply", "--replicas", "1", "--wait"]);
     done(&fabric, &["storage", "gc", "run", "--wait"]);
     fabric.assert_stored(&point, 1);
     fabric.assert_exports_exactly(&point).await;
@@ -223,7 +223,7 @@ async fn layout_commands_leave_a_locked_point_its_replicas_and_a_lost_machine_ca
     issued.expect("issued").save(&second).expect("saved");
     let point = fabric.operator.backed_up(VM, BackupKind::Full).await;
     done(&fabric, &["point", "lock", &point.point_id, "--until", "90days"]);
-    refused(&fabric, &["storage", "layout", "apply", "--copies", "2"], "at least 3 replicas");
+    refused(&fabric, &["storage", "layout", "apply", "--replicas", "2"], "at least 3 replicas");
     refused(&fabric, &["storage", "remove", "s1", "--force", "--lose-data"], "s1 is running");
     eventually("all replicas have the point", async || {
         let found = fabric.on_disk(&point);
@@ -232,8 +232,8 @@ async fn layout_commands_leave_a_locked_point_its_replicas_and_a_lost_machine_ca
     .await;
 
     kill(&mut fabric, "s3").await;
-    refused(&fabric, &["storage", "layout", "apply", "--copies", "1"], "at least 2 replicas");
-    let shrink = ["storage", "layout", "apply", "--copies", "2"];
+    refused(&fabric, &["storage", "layout", "apply", "--replicas", "1"], "at least 2 replicas");
+    let shrink = ["storage", "layout", "apply", "--replicas", "2"];
     for command in [&shrink[..], &["storage", "remove", "s3", "--force"]] {
         refused(&fabric, command, "a second operator runs the same command");
         let agreed = tokio::task::block_in_place(|| fabric.operator.cli_as(&second, command));

@@ -165,12 +165,12 @@ async fn a_fabric_of_one_storage_node_grows_to_three_replicas_by_one_command() {
     let first = fabric.operator.backed_up(VM, BackupKind::Full).await;
     refused(
         &fabric,
-        &["storage", "layout", "apply", "--copies", "3"],
+        &["storage", "layout", "apply", "--replicas", "3"],
         "3 copies need 3 storage nodes",
     );
     fabric.add_storage().await;
     fabric.add_storage().await;
-    let now = done(&fabric, &["storage", "layout", "apply", "--copies", "3", "--wait"]);
+    let now = done(&fabric, &["storage", "layout", "apply", "--replicas", "3", "--wait"]);
     assert_eq!((&now["copies"], &now["min_durable"]), (&Value::from(3), &Value::from(2)), "{now}");
     copies_are_right(&fabric, &[]).await;
     // The first node is no longer needed.

@@ -75,8 +75,8 @@ impl Coordinators {
 const LEADER_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The leader's view of the fabric. Waits until there is a leader.
-async fn led(leader: &LeaderClient, patience: Duration) -> Result<rpc::StatusReply, Status> {
-    let until = Instant::now() + patience;
+async fn led(leader: &LeaderClient, timeout: Duration) -> Result<rpc::StatusReply, Status> {
+    let until = Instant::now() + timeout;
     // Every member answers this call, so the client has to pass over those that do not lead.
     let ask = async |channel| {
         let reply = OperatorClient::new(channel).status(rpc::StatusRequest {}).await?.into_inner();

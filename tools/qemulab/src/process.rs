@@ -96,8 +96,8 @@ impl Process {
     ///
     /// # Errors
     /// [`Error::Late`].
-    pub async fn ended(&mut self, vm: &str, patience: Duration) -> Result<(), Error> {
-        until(&format!("the end of {vm}'s process"), patience, async || {
+    pub async fn ended(&mut self, vm: &str, timeout: Duration) -> Result<(), Error> {
+        until(&format!("the end of {vm}'s process"), timeout, async || {
             Ok(if self.runs() { Err("it runs".to_owned()) } else { Ok(()) })
         })
         .await

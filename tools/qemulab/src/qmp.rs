@@ -104,9 +104,9 @@ impl Qmp {
     ///
     /// # Errors
     /// [`Error::Late`], [`Error::Gone`].
-    pub async fn reaches(&mut self, status: &str, patience: Duration) -> Result<(), Error> {
+    pub async fn reaches(&mut self, status: &str, timeout: Duration) -> Result<(), Error> {
         let what = format!("{} {status}", self.vm);
-        until(&what, patience, async || {
+        until(&what, timeout, async || {
             let now = self.status().await?;
             Ok(if now == status { Ok(()) } else { Err(now) })
         })

@@ -51,7 +51,7 @@ fn alarm(wanted: &TestCandidate<'_>, now_ms: u64) -> Option<Alarm> {
         span(wanted.rule.every_ms)
     );
     let next = "test restores wait while a host of the cluster is missing: see `outrider host list`, and `outrider job list` for those \
-                that run; if there are too many VMs, choose a longer `--prove-every`";
+                that run; if there are too many VMs, choose a longer `--test-restore-every`";
     Some(Alarm::new(AlarmCode::ProofLate, object, what, next))
 }
 

@@ -34,16 +34,16 @@ impl From<&rpc::ProofRule> for TestRestorePolicy {
 pub struct TestRestoreChanges {
     /// Run a test restore of each VM at least this often; 0 for never. The restored VM has no network and is removed after
     /// the check
-    #[arg(long = "prove-every", value_parser = millis, value_name = "TIME")]
+    #[arg(long = "test-restore-every", alias = "prove-every", value_parser = millis, value_name = "TIME")]
     pub every_ms: Option<u64>,
     /// Host for the test restores; '' for the one that each VM runs on
-    #[arg(long = "prove-on", value_name = "HOST")]
+    #[arg(long = "test-restore-host", alias = "prove-on", value_name = "HOST")]
     pub host: Option<String>,
     /// Folder on that host for the test restores; '' to let the host choose the volume
-    #[arg(long = "prove-folder", value_name = "FOLDER")]
+    #[arg(long = "test-restore-folder", alias = "prove-folder", value_name = "FOLDER")]
     pub folder: Option<String>,
     /// What a test restore checks: that the VM boots (the default), or only that its disks and its definition can be restored
-    #[arg(long = "prove", value_name = "WHAT")]
+    #[arg(long = "test-restore-check", alias = "prove", value_name = "WHAT")]
     pub how: Option<TestRestoreMode>,
 }
 

@@ -64,7 +64,7 @@ pub(super) fn storage_step(set: &str, pods: PodCounts, layout: &LayoutReply) -> 
     let (leaving, staying): (Vec<_>, Vec<_>) = in_layout().partition(leaves);
     if !leaving.is_empty() && staying.len() < layout.copies as usize {
         return ScalingStep::Refuse(format!(
-            "{} storage nodes would remain for {} replicas. Keep more pods, or first run `outrider storage layout apply --copies N`",
+            "{} storage nodes would remain for {} replicas. Keep more pods, or first run `outrider storage layout apply --replicas N`",
             staying.len(),
             layout.copies
         ));

@@ -85,7 +85,7 @@ pub(crate) fn timing(
     let no_hours = schedule.window.is_empty() && schedule.first_full_window.is_empty();
     if schedule.stops && no_hours {
         return Err(Status::invalid_argument(
-            "backups can stop when the backup window closes only if the group has one: add for example --hours 20:00-06:00, or turn this off \
+            "backups can stop when the backup window closes only if the group has one: add for example --backup-window 20:00-06:00, or turn this off \
              with --stop-at-end=false",
         ));
     }
