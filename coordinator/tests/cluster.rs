@@ -65,7 +65,7 @@ fn named_group(name: &str) -> rpc::CreateGroupRequest {
 /// Two of three members have a change. One loses its disk, the other is away, and the third never
 /// had it. The first and the third are a quorum, but must not continue without the change.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_that_lost_its_disk_outvotes_nobody_who_knows_more() {
+async fn a_member_that_lost_its_disk_does_not_outvote_one_with_a_longer_log() {
     let mut fabric = Fabric::start(3).await;
     let leader = fabric.leader().await;
     let (lost, behind) = (fabric.others(leader)[0], fabric.others(leader)[1]);
@@ -346,7 +346,7 @@ async fn a_restarted_storage_node_voids_its_receipts() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_silent_holder_loses_its_lease_and_a_beating_one_keeps_it() {
+async fn a_holder_keeps_its_lease_only_while_it_sends_heartbeats() {
     let fabric = Fabric::start(1).await;
     let _nodes = StorageNode::attach_three(&fabric).await;
     let mut hv1 = Agent::attach(&fabric, "hv1", 1).await;
@@ -480,7 +480,7 @@ async fn watching_shows_progress_and_ends_with_the_job() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_without_a_majority_lets_its_agents_go_and_calls_itself_stale() {
+async fn a_leader_without_a_quorum_disconnects_its_agents_and_marks_its_answers_stale() {
     let mut fabric = Fabric::start(3).await;
     let mut hv1 = Agent::attach(&fabric, "hv1", 1).await;
     let leader = fabric.leader().await;

@@ -128,7 +128,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn shared_options_may_stand_before_the_command() {
+    fn shared_options_may_precede_the_command() {
         let moved = |line: &str| {
             let line = shared_last(line.split(' ').map(OsString::from));
             line.iter()

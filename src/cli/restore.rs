@@ -339,7 +339,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_time_in_the_past_is_read_as_people_write_it() {
+    fn a_time_in_the_past_is_read_as_users_write_it() {
         assert_eq!(past("1970-01-02T00:00:00Z"), Ok(86_400_000));
         let noon = past("2026-12-24T12:00").expect("a time");
         let day = past("2026-12-24").expect("a date");

@@ -336,7 +336,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_twin_is_another_process_with_the_same_id() {
+    fn a_duplicate_member_is_another_process_with_the_same_id() {
         let own = MemberFacts { id: 2, process: 7, ..MemberFacts::default() };
         let other = |id, process| MemberFacts { id, process, ..MemberFacts::default() };
         assert!(own.is_clone(&other(2, 8)));

@@ -117,7 +117,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn too_few_coordinators_are_no_majority() {
+    fn too_few_coordinators_are_not_a_quorum() {
         assert_eq!(majority(1, 0), None);
         let verdict = |members, silent| majority(members, silent).expect("several").verdict;
         assert_eq!((verdict(3, 0), verdict(3, 1)), (Verdict::Good, Verdict::Good));

@@ -39,7 +39,7 @@ impl ReadDisk for Counted {
 
 proptest! {
     #[test]
-    fn masked_bytes_are_zeros_that_nobody_reads(
+    fn masked_bytes_are_zeros_and_are_not_read(
         ranges in prop::collection::vec((0..400_u64, 0..60_u64), 0..6),
         reads in prop::collection::vec((0..SIZE, 0..SIZE), 1..5),
     ) {

@@ -382,7 +382,7 @@ mod tests {
     }
 
     #[test]
-    fn paths_are_whole_and_addresses_have_ports() {
+    fn paths_are_absolute_and_addresses_have_ports() {
         #[derive(Debug, Deserialize)]
         struct Node {
             #[serde(deserialize_with = "addresses")]

@@ -290,7 +290,7 @@ fn an_enrolment_ca_opens_with_its_own_key_and_in_its_own_fabric_only() {
 }
 
 #[test]
-fn what_is_no_request_is_refused() {
+fn invalid_requests_are_refused() {
     for bytes in [&b""[..], b"hello", &[0x30; 9000]] {
         SigningRequest::parse(bytes).expect_err("no request");
     }

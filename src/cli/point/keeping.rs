@@ -189,7 +189,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn moments_are_read_as_people_write_them() {
+    fn moments_are_read_as_users_write_them() {
         assert_eq!(moment("1970-01-02T00:00:00Z"), Ok(86_400_000));
         let date = moment("2027-01-31").expect("a date");
         let next = moment("2027-02-01").expect("a date");

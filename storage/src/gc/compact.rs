@@ -241,7 +241,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_backups_store_during_a_collection_is_not_taken_for_garbage() {
+    fn what_backups_store_during_gc_is_not_taken_for_garbage() {
         let boundary = Boundary { next: SegmentNumber(2), open: [(SegmentNumber(1), 600)].into() };
         let mut live = LiveSpace::new(&boundary);
         let at = |offset| Location { segment: SegmentNumber(1), offset, len: 100 };

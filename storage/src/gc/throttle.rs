@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_busy_node_with_room_pauses() {
+    fn only_a_busy_node_with_free_space_pauses() {
         assert_eq!(takes(0, 1000, 50), 11);
         assert_eq!(takes(200, 1000, 50), 251, "it works for 4% of the time");
         assert_eq!(takes(200, 26, 50), 35, "full speed when the backups have ended");

@@ -180,7 +180,7 @@ fn disk(path: &Path) {
 }
 
 #[test]
-fn files_that_are_no_good_disks_are_reported_and_nothing_is_left_behind() {
+fn invalid_disks_are_reported_and_nothing_is_left_behind() {
     let dir = tempfile::tempdir().expect("a folder");
     let file = |name: &str| dir.path().join(name);
     std::fs::write(file("text.vhdx"), "this is a letter, not a disk\n".repeat(9000))

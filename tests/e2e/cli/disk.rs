@@ -112,7 +112,7 @@ fn a_copy_that_stopped_early_is_not_exported_without_a_note() {
 }
 
 #[test]
-fn what_is_no_disk_is_refused_with_what_to_do() {
+fn a_file_that_is_not_a_disk_is_refused_with_what_to_do() {
     let dir = tempfile::tempdir().expect("a folder");
     std::fs::write(dir.path().join("empty.vhdx"), b"").expect("written");
     std::fs::write(dir.path().join("notes.vhd"), vec![b'x'; 4096]).expect("written");

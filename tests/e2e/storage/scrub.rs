@@ -118,7 +118,7 @@ async fn a_consistency_check_finds_undetected_corruption() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_full_backup_does_not_build_on_unnoticed_rot() {
+async fn a_full_backup_does_not_build_on_unnoticed_corruption() {
     heals_unnoticed_rot(BackupKind::Full).await;
 }
 

@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_disk_is_refused_by_name() {
+    fn a_file_that_is_not_a_disk_is_refused_by_name() {
         let dir = tempfile::tempdir().expect("a folder");
         let text = dir.path().join("notes.vhdx");
         std::fs::write(&text, "these are my notes, not a disk").expect("written");

@@ -321,7 +321,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_highest_role_counts_and_nobody_gets_in_without_one() {
+    fn the_highest_role_counts_and_a_user_without_one_is_refused() {
         let roles = BTreeMap::from([
             ("viewer".to_owned(), vec!["staff".to_owned()]),
             ("admin".to_owned(), vec!["backup".to_owned(), "root".to_owned()]),

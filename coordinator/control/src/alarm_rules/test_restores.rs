@@ -68,7 +68,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_failed_proof_and_one_twice_as_old_as_wanted_are_alarms() {
+    fn a_failed_test_restore_and_one_twice_as_old_as_required_are_alarms() {
         const HOUR: u64 = 3_600_000;
         let mut w = World::new();
         let (vm, point) = backed_up(&mut w, 1, "hv1");

@@ -105,7 +105,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_of_an_earlier_release_is_not_told_to_erase_surplus_copies() {
+    fn a_node_of_an_earlier_release_gets_no_order_to_erase_surplus_replicas() {
         let epoch = |version| {
             GcPayload::default()
                 .order(1, CollectionStep::Mark, LayoutEpoch(7), version)

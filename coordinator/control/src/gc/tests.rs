@@ -56,7 +56,7 @@ impl GcFixture {
 }
 
 #[test]
-fn a_collection_begins_when_something_was_removed_and_it_is_time() {
+fn gc_starts_when_something_was_removed_and_it_is_due() {
     let mut play = GcFixture::new();
     assert!((0..10).all(|_| play.look(&[]) == Transition::None), "nothing was removed");
     play.gc.has_garbage = true;
@@ -164,7 +164,7 @@ fn an_unusual_share_waits_for_an_operator() {
 }
 
 #[test]
-fn a_collection_that_keeps_failing_lets_removals_pass_and_starts_over() {
+fn gc_that_keeps_failing_lets_removals_pass_and_starts_over() {
     let mut play = GcFixture::new();
     play.begin(7);
     assert!(!play.gc.yield_to_removals(3600 * SECOND), "it is merely slow");

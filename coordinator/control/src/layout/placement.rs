@@ -384,7 +384,7 @@ mod tests {
     }
 
     #[test]
-    fn copies_are_apart_and_balanced_and_few_of_them_move() {
+    fn replicas_are_apart_and_balanced_and_few_of_them_move() {
         const PGS: usize = 128;
         for seed in 0..300 {
             let mut rng = StdRng::seed_from_u64(seed);

@@ -42,7 +42,7 @@ fn duty(checkpoint: &str, name: &str, point: &str) -> RecordedCleanup {
 }
 
 #[test]
-fn what_duties_and_bases_explain_is_no_orphan_and_the_rest_has_an_owner() {
+fn what_cleanup_tasks_and_bases_explain_is_not_an_orphan_and_the_rest_has_an_owner() {
     use CheckpointKind::{Recovery, Replica, User};
     let unnamed = RecordedCleanup { unnamed: true, ..RecordedCleanup::default() };
     let converting = RecordedCleanup { converting: true, ..RecordedCleanup::default() };

@@ -250,7 +250,7 @@ fn a_schedule_that_starts_anew_all_the_time_does_not_hide_an_old_point() {
 }
 
 #[test]
-fn a_vm_whose_first_backup_is_under_way_is_not_told_to_start_one() {
+fn no_backup_is_advised_for_a_vm_whose_first_backup_is_running() {
     let (mut w, ..) = protected();
     let new = w.vm(2, "hv1");
     assert_eq!(seen(&w, &new).severity(), Severity::Warning, "no run was due yet");

@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn a_first_full_backup_waits_for_its_hours_and_later_ones_do_not() {
+    fn a_first_full_backup_waits_for_its_window_and_later_ones_do_not() {
         let mut w = World::new();
         let first = Schedule { first_full_window: vec!["sat,sun".into()], ..Schedule::default() };
         let (group, vm, job) = scheduled(&mut w, first);
@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn a_backup_that_waits_for_its_hours_ends_when_its_group_is_paused_deleted_or_without_it() {
+    fn a_backup_that_waits_for_its_window_ends_when_its_group_is_paused_deleted_or_without_it() {
         let mut w = World::new();
         let first = Schedule { first_full_window: vec!["sat,sun".into()], ..Schedule::default() };
         let (group, vm, job) = scheduled(&mut w, first);
@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn a_backup_that_is_to_stop_has_the_time_to_the_end_of_its_hours_and_then_waits_for_the_next() {
+    fn a_backup_that_is_to_stop_runs_until_its_window_closes_and_then_waits_for_the_next() {
         let mut w = World::new();
         let (_, _, job) = scheduled(&mut w, Schedule { stops: true, ..Schedule::default() });
         let Outcome::Leased(epoch) = w.lease(job, "hv1") else { panic!("not leased") };

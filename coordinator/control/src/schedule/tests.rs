@@ -141,7 +141,7 @@ fn a_vm_whose_last_run_still_runs_is_skipped_and_counted() {
 }
 
 #[test]
-fn vms_that_nobody_can_reach_for_good_are_left_out() {
+fn permanently_unreachable_vms_are_left_out() {
     let mut w = World::new();
     let (a, b) = (w.vm(1, "hv1"), w.vm(2, "hv1"));
     group(&mut w, &[&a, &b], 1_000);
@@ -237,7 +237,7 @@ fn a_job_waits_for_its_host_its_layout_and_its_back_off_and_says_so() {
 }
 
 #[test]
-fn open_duties_bring_cleanups_that_back_off_until_the_host_is_clean() {
+fn open_cleanup_tasks_start_jobs_that_back_off_until_the_host_is_clean() {
     let mut w = World::new();
     let vm = w.vm(1, "hv1");
     let (job, epoch) = w.leased(&vm, "hv1");
@@ -372,7 +372,7 @@ fn vms_that_run_from_their_recovery_points_neither_wait_for_a_place_nor_take_one
 const MONDAY: u64 = 1_767_571_200_000;
 
 #[test]
-fn a_calendar_runs_at_its_times_within_its_hours_and_not_while_the_group_is_paused() {
+fn a_calendar_runs_at_its_times_within_its_window_and_not_while_the_group_is_paused() {
     const HOUR: u64 = 3_600_000;
     const DAY: u64 = 24 * HOUR;
     let mut w = World::new();

@@ -10,7 +10,7 @@ fn heartbeat(leader: &mut TestLeader, id: &SessionId, beat: u64) {
 }
 
 #[test]
-fn each_session_is_told_everything_once_and_then_only_changes() {
+fn each_session_receives_everything_once_and_then_only_changes() {
     use storage_down::What::{Facts, Layout, Refused};
     let mut leader = TestLeader::new();
     leader.attach_agent("hv1");

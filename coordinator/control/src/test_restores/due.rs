@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_proof_comes_first_and_few_run_at_once_on_different_hosts() {
+    fn the_oldest_test_restore_comes_first_and_few_run_at_once_on_different_hosts() {
         let mut w = World::new();
         let all = live(&["hv1", "hv2", "hv3"]);
         let vms: Vec<_> = [(1, "hv1"), (2, "hv1"), (3, "hv2"), (4, "hv3")]
@@ -295,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn the_age_of_a_groups_proof_is_that_of_its_worst_vm() {
+    fn the_test_restore_age_of_a_group_is_that_of_its_worst_vm() {
         let mut w = World::new();
         let vms = [backed_up(&mut w, 1, "hv1"), backed_up(&mut w, 2, "hv1")];
         let id = group(&mut w, TestRestorePolicy { since_ms: 5 * DAY, ..rule("") });

@@ -180,7 +180,7 @@ fn fifty_kinds_of_failure_are_each_reported_within_five_minutes() {
 }
 
 #[test]
-fn what_people_do_on_purpose_ends_the_protection_without_an_alarm() {
+fn what_operators_do_on_purpose_ends_the_protection_without_an_alarm() {
     let cases: [(&str, Harm); 4] = [
         ("the VM is paused", |s| {
             drop(s.w.apply(Change::PauseVm { vm: s.vm.clone(), by: Some("ann".into()) }))

@@ -294,7 +294,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_is_good_for_its_uses_and_a_repeated_answer_is_no_second_use() {
+    fn a_token_is_good_for_its_uses_and_a_repeated_answer_is_not_a_second_use() {
         let mut world = World::new();
         world.apply(Change::CreateToken(Box::new(new_token(1, 2))));
         assert_eq!(enrol(&mut world, 1, "new1", "k1"), Outcome::Done);

@@ -181,7 +181,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn name_patterns_match_as_people_expect() {
+    fn name_patterns_match_as_users_expect() {
         let table = [
             ("*", "", true),
             ("*", "anything", true),

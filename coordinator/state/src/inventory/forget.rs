@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn the_vm_restored_for_one_that_is_proven_to_be_nowhere_takes_its_place_in_the_group() {
+    fn the_vm_restored_for_one_that_is_proven_absent_takes_its_place_in_the_group() {
         let mut w = World::new();
         w.apply(Change::RaiseLevel { level: levels::PLACES });
         let (lost, back) = (w.vm(1, "hv1"), w.vm(3, "hv1"));

@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn only_an_attempt_from_after_the_last_collection_commits() {
+    fn only_an_attempt_from_after_the_last_gc_commits() {
         let mut w = World::new();
         let (source, point) = begun(&mut w);
         let current = w.state.storage.layout.epoch;

@@ -271,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_point_does_not_displace_the_whole_one_of_its_month() {
+    fn a_damaged_point_does_not_displace_the_intact_one_of_its_month() {
         let mut points = twice_a_day(40, &TimeZone::UTC);
         // Both points of 31 January.
         (points[60].good, points[61].good) = (false, false);

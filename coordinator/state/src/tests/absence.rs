@@ -22,7 +22,7 @@ fn absent(w: &mut World, vm: &VmKey) -> Outcome {
 }
 
 #[test]
-fn the_duty_of_a_vm_that_is_nowhere_rests_its_job_ends_and_its_history_stays() {
+fn the_cleanup_task_of_an_absent_vm_is_suspended_its_job_ends_and_its_history_stays() {
     let mut w = World::new();
     let (vm, job, epoch, duty) = interrupted(&mut w);
     w.finish(job, epoch, false, Some(0));
@@ -87,7 +87,7 @@ fn nothing_ends_while_somebody_may_be_at_work() {
 }
 
 #[test]
-fn an_operator_settles_what_rests_and_nothing_that_a_host_can_clean() {
+fn an_operator_settles_suspended_tasks_and_nothing_that_a_host_can_clean() {
     let mut w = World::new();
     let (vm, job, epoch, _) = interrupted(&mut w);
     w.finish(job, epoch, false, None);

@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn a_duty_is_recorded_once_and_travels_with_the_vm() {
+fn a_cleanup_task_is_recorded_once_and_moves_with_the_vm() {
     let mut w = World::new();
     let vm = w.vm(1, "hv1");
     let (job, epoch) = w.leased(&vm, "hv1");
@@ -29,7 +29,7 @@ fn a_duty_is_recorded_once_and_travels_with_the_vm() {
 }
 
 #[test]
-fn a_duty_of_another_vm_is_not_ours_to_end() {
+fn a_lease_cannot_end_the_cleanup_task_of_another_vm() {
     let mut w = World::new();
     let (a, b) = (w.vm(1, "hv1"), w.vm(2, "hv1"));
     let held_a = w.leased(&a, "hv1");
@@ -43,7 +43,7 @@ fn a_duty_of_another_vm_is_not_ours_to_end() {
 }
 
 #[test]
-fn a_job_with_an_open_duty_is_never_green() {
+fn a_job_with_an_open_cleanup_task_is_never_green() {
     let mut w = World::new();
     let vm = w.vm(1, "hv1");
     let (job, epoch) = w.leased(&vm, "hv1");

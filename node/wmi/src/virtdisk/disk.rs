@@ -230,7 +230,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_no_virtual_disk_is_refused_with_its_path() {
+    fn a_file_that_is_not_a_virtual_disk_is_refused_with_its_path() {
         let dir = tempfile::tempdir().expect("a folder");
         let path = dir.path().join("no disk.vhdx");
         std::fs::write(&path, vec![0; 1 << 20]).expect("written");

@@ -386,7 +386,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_subnet_is_refused() {
+    fn invalid_subnets_are_refused() {
         for text in ["", "10.0.0.0/33", "ten", "10.0.0.0/8/8", "host:1"] {
             assert!(text.parse::<Subnet>().is_err(), "{text}");
         }

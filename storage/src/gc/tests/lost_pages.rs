@@ -119,7 +119,7 @@ async fn nothing_goes_while_the_vm_of_a_damaged_point_is_unknown() {
 }
 
 #[tokio::test]
-async fn a_page_that_is_lost_during_a_collection_keeps_its_chunks() {
+async fn a_page_that_is_lost_during_gc_keeps_its_chunks() {
     let mut world = world();
     let removed = world.point_of(1, 0..10).await;
     world.remove_point(&removed).await;

@@ -142,7 +142,7 @@ fn f17_a_vm_in_another_realm_is_a_new_one_until_an_operator_joins_the_histories(
 }
 
 #[test]
-fn f8_a_replica_elsewhere_is_no_duplicate() {
+fn f8_a_replica_elsewhere_is_not_a_duplicate() {
     let mut l = Lead::new();
     l.w.attach("far", "other");
     let vm = key(1);

@@ -69,7 +69,7 @@ fn a_backup_that_waits_for_space_is_interrupted_while_a_node_is_full() {
 }
 
 #[test]
-fn an_offline_node_blocks_the_collection_and_becomes_an_alarm() {
+fn an_offline_node_blocks_gc_and_raises_an_alarm() {
     let mut leader = TestLeader::with_storage();
     leader.detach_storage("s3");
     leader.controllers.request_gc(true, false);

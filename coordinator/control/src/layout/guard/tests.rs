@@ -69,7 +69,7 @@ fn a_node_is_removed_only_when_enough_other_replicas_are_complete() {
 }
 
 #[test]
-fn locked_points_keep_their_copies_on_nodes_that_are_alive() {
+fn locked_points_keep_their_replicas_on_nodes_that_are_alive() {
     for (nodes, locked, change, expected) in [
         ("ccc", 1, apply(2, 2), false),
         ("ccc", 0, apply(1, 1), true),
@@ -92,7 +92,7 @@ fn locked_points_keep_their_copies_on_nodes_that_are_alive() {
 }
 
 #[test]
-fn only_changes_that_give_up_copies_need_a_second_operator() {
+fn only_changes_that_give_up_replicas_need_a_second_operator() {
     for (change, expected) in [
         (apply(2, 2), true),
         (apply(3, 1), true),

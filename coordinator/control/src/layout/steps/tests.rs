@@ -254,7 +254,7 @@ fn nothing_committed_is_lost_on_any_way_of_the_layout() {
 }
 
 #[test]
-fn one_node_grows_to_three_with_more_copies() {
+fn one_node_grows_to_three_with_more_replicas() {
     let mut rng = StdRng::seed_from_u64(7);
     let mut world = World::new(1, 1, 1);
     (0..40).for_each(|_| world.commit(&mut rng));

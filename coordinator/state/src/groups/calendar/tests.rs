@@ -145,7 +145,7 @@ fn a_cycle_reads_everything_on_sunday_and_what_changed_on_other_days() {
 }
 
 #[test]
-fn runs_wait_for_their_hours_and_leave_out_blackout_days() {
+fn runs_wait_for_their_window_and_leave_out_blackout_days() {
     let nights = &["mon-fri 20:00-06:00", "sat,sun"];
     let hourly = calendar_with(&["every 4h"], "UTC", nights, &["12-24..12-26", "2026-12-30"]);
     // Wednesday 23 December 2026: due at 08:00, 12:00 and 16:00, merged into one run at 20:00.
@@ -164,7 +164,7 @@ fn runs_wait_for_their_hours_and_leave_out_blackout_days() {
 }
 
 #[test]
-fn hours_end_at_their_last_minute_or_when_a_blackout_day_begins() {
+fn a_window_closes_at_its_last_minute_or_when_a_blackout_day_begins() {
     let hours = ["mon-fri 20:00-06:00", "sat 05:00-08:00"];
     let nightly = calendar_with(&["every 1h"], "Europe/Berlin", &hours, &["12-24"]);
     let table = [

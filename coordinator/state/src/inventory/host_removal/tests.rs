@@ -76,7 +76,7 @@ fn a_base_is_given_up_before_its_reference_point_goes_and_the_host_is_clean_afte
 }
 
 #[test]
-fn a_vm_that_moves_away_keeps_its_base_or_takes_its_duty_along() {
+fn a_vm_that_moves_away_keeps_its_base_or_takes_its_cleanup_task_along() {
     let mut w = World::new();
     let (early, late) = (based(&mut w, 1), based(&mut w, 2));
     w.place(&early, "hv2");
