@@ -58,7 +58,7 @@ pub(crate) struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Show the main job on this machine: protect, follow a migration, survive kills, restore
+    /// Run a demonstration on this machine: protect, follow a migration, survive kills, restore
     #[cfg(feature = "demo")]
     Demo(Box<outrider_demo::Options>),
     /// Run everything on this machine in one process: coordinator, storage and node agent
@@ -92,7 +92,7 @@ enum Command {
     Point(point::Command),
     /// Restore a VM on a host
     Restore(restore::Args),
-    /// VMs that run from their recovery point while their disks are written
+    /// Instant recovery: VMs that run from their recovery point while their disks are written
     #[command(subcommand)]
     Instant(instant::Command),
     /// Write the disks of a recovery point as files on this machine: VHDX, VHD, raw, qcow2 or VMDK
@@ -106,7 +106,7 @@ enum Command {
     /// Users of the console
     #[command(subcommand)]
     User(user::Command),
-    /// Show who did what
+    /// Show the audit log
     Audit(audit::AuditArgs),
     /// Show which VMs were protected throughout a period, and passed a test restore
     Report(audit::ReportArgs),
@@ -118,7 +118,7 @@ enum Command {
     /// Virtual disk files
     #[command(subcommand)]
     Disk(disk::Command),
-    /// Run a coordinator, change who the coordinators are, or rebuild them
+    /// Run a coordinator, change the membership, or recover the coordinators
     Coordinator(CoordinatorArgs),
     /// Run a storage node, or look into its files
     Storage(StorageArgs),

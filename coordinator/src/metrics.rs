@@ -98,7 +98,7 @@ impl Metrics {
         );
         registry.register(
             "moving_placement_groups",
-            "Placement groups on their way to other storage nodes, on the leader",
+            "Placement groups that are moving to other storage nodes, on the leader",
             m.moving_groups.clone(),
         );
         registry.register("jobs_running", "Jobs leased to a host", m.jobs_running.clone());

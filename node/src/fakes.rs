@@ -207,7 +207,7 @@ impl ChunkStore for MemoryStore {
         let fenced = kept.fences.entry(key[..key.len().min(16)].to_vec()).or_default();
         if *fenced > fence {
             return Err(BackendError::Fenced {
-                reason: format!("fence {fenced} stands before {fence}"),
+                reason: format!("fence {fenced} precedes {fence}"),
             });
         }
         *fenced = fence;
@@ -281,7 +281,8 @@ impl MemoryCoordinator {
         effect: impl FnOnce(&mut CoordinatorState) -> T,
     ) -> Result<T, CoordinatorError> {
         let mut decided = self.inner.lock();
-        let gone = || CoordinatorError::Unavailable { doing: name, reason: "told to".into() };
+        let gone =
+            || CoordinatorError::Unavailable { doing: name, reason: "injected failure".into() };
         if decided.die_before.contains(name) {
             return Err(gone());
         }
@@ -354,7 +355,7 @@ impl Coordinator for MemoryCoordinator {
                 return CommitReply {
                     outcome,
                     lacking_pgs,
-                    reason: "told to".into(),
+                    reason: "injected failure".into(),
                     ..CommitReply::default()
                 };
             }

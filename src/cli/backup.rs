@@ -28,7 +28,7 @@ pub(super) struct Run {
     /// Wait for the end, and exit with 1 unless every VM was backed up
     #[arg(long)]
     wait: bool,
-    /// Wait no longer than this: the jobs go on, and the exit code is 4
+    /// Wait no longer than this: the jobs continue, and the exit code is 4
     #[arg(long, value_parser = outrider_terminal::duration, value_name = "TIME", requires = "wait")]
     timeout: Option<Duration>,
     #[command(flatten)]

@@ -23,7 +23,7 @@ pub(crate) enum CoordinatorCommand {
     List(Connection),
     /// Add a coordinator that was started with an empty data folder and waits; it votes once it has the state
     Add(Add),
-    /// Remove a coordinator, dead or alive; the others go on without it
+    /// Remove a coordinator, running or not; the others continue without it
     Remove(Remove),
     /// Transfer leadership to another coordinator, before this one is stopped for maintenance
     TransferLeader(TransferLeader),
@@ -33,7 +33,7 @@ pub(crate) enum CoordinatorCommand {
     ForceNew(ForceNew),
     /// Send a test message to each receiver of `[alerts]`. Exits with 1 if one does not take it
     TestAlerts(TestAlerts),
-    /// Look for what would keep the coordinator of this machine from running; changes nothing. Exits with 1 if there is something
+    /// Diagnose problems of this machine's coordinator; changes nothing. Exits with 1 if one would stop it
     Doctor(Doctor),
 }
 

@@ -76,7 +76,7 @@ pub(super) enum Command {
     /// Retention policies: how many recovery points groups keep
     #[command(subcommand)]
     Retention(retention::Command),
-    /// Stop the runs of a group until it is resumed; jobs that have been created go on
+    /// Stop the runs of a group until it is resumed; jobs that have been created continue
     Pause {
         /// Its name or id
         group: String,
@@ -97,7 +97,7 @@ pub(super) enum Command {
         /// Keep the recovery points of its VMs
         #[arg(long)]
         keep_points: bool,
-        /// Delete the recovery points of its VMs, too, even the last ones. They can be brought back like other deleted points
+        /// Delete the recovery points of its VMs, too, even the last ones. They can be undeleted like other deleted points
         #[arg(long, conflicts_with = "keep_points")]
         delete_points: bool,
         #[command(flatten)]

@@ -41,7 +41,7 @@ pub(super) enum Command {
     Watch {
         /// Job ids
         jobs: Vec<String>,
-        /// Follow them no longer than this: they go on, and the exit code is 4
+        /// Follow them no longer than this: they continue, and the exit code is 4
         #[arg(long, value_parser = outrider_terminal::duration, value_name = "TIME")]
         timeout: Option<Duration>,
         #[command(flatten)]

@@ -30,7 +30,7 @@ pub(super) enum Command {
         /// Only points of this VM (name or id)
         #[arg(long)]
         vm: Option<String>,
-        /// Points that are deleted and can still be brought back, or are being removed
+        /// Points that are deleted and can still be undeleted, or are being removed
         #[arg(long)]
         deleted: bool,
         #[command(flatten)]
@@ -45,10 +45,10 @@ pub(super) enum Command {
         #[command(flatten)]
         connection: Connection,
     },
-    /// Copy recovery points into a folder, for example on a removable disk, or go on with a copy. They stay encrypted, and
+    /// Copy recovery points into a folder, for example on a removable disk, or continue a copy. They stay encrypted, and
     /// are read with `--offline --kit FILE --from DIR`
     Copy(copy::Args),
-    /// Take recovery points from such a folder into this fabric, or continue an import
+    /// Import recovery points from such a folder into this fabric, or continue an import
     Import(import::Args),
     /// Serve the disks of a recovery point to NBD or iSCSI clients; what they write goes into a folder (Linux)
     Serve(serve::Args),

@@ -83,7 +83,7 @@ pub(super) struct Args {
     #[arg(long)]
     power_on: bool,
     /// Start the VM and see whether it boots: within TIME its guest agent (Hyper-V: its heartbeat
-    /// service) must answer, or a login prompt stand on its serial console
+    /// service) must answer, or a login prompt must appear on its serial console
     #[arg(long, value_name = "TIME", num_args = 0..=1, default_missing_value = "5m", value_parser = outrider_terminal::duration)]
     boot_check: Option<Duration>,
     /// With --boot-check: only this text on the serial console counts (QEMU)

@@ -26,14 +26,14 @@ pub(crate) enum StorageCommand {
         /// The file
         segment: PathBuf,
     },
-    /// All storage nodes: what they keep, what is on its way, and what to do next
+    /// List the storage nodes: their replicas, pending moves, and what to do next
     List(Connection),
-    /// Which storage node keeps what, and how that changes
+    /// Show or change the layout: which storage nodes hold which replicas
     #[command(subcommand)]
     Layout(layout::Layout),
     /// Move all replicas of a storage node to the others, so that it can leave
     Drain(layout::Drain),
-    /// Remove a storage node that keeps nothing any more, or whose machine is gone
+    /// Remove a storage node that is drained, or whose machine is gone
     Remove(layout::Remove),
     /// Replace a storage node, running or not, with a new one
     Replace(layout::Replace),
@@ -59,7 +59,7 @@ pub(crate) enum StorageCommand {
     /// Whether this machine reaches the storage nodes over UDP, how fast, and how large packets may be. Exits with 1 when one
     /// cannot be reached
     Probe(Connection),
-    /// Look for what would keep the storage node of this machine from running; changes nothing. Exits with 1 if there is something
+    /// Diagnose problems of this machine's storage node; changes nothing. Exits with 1 if one would stop it
     Doctor(Doctor),
 }
 

@@ -56,7 +56,7 @@ pub(super) enum Command {
         #[command(flatten)]
         connection: Connection,
     },
-    /// Let a user see and change only the VMs of some groups
+    /// Scope a user to some groups: only their VMs can be seen and changed
     Groups {
         /// Name
         name: String,
@@ -69,7 +69,7 @@ pub(super) enum Command {
     /// API tokens for scripts
     #[command(subcommand)]
     Token(super::token::Command),
-    /// Give a user another role
+    /// Change a user's role
     Role {
         /// Name
         name: String,

@@ -114,7 +114,7 @@ enum GcObstacle {
     /// A GC run must not miss a replica in transit and remove the old one. The wait ends by itself,
     /// or the alarm about a stalled repair explains why it does not.
     #[error(
-        "data is on its way to other storage nodes, see `outrider storage layout show`: garbage is collected afterwards"
+        "data is moving to other storage nodes, see `outrider storage layout show`: garbage is collected afterwards"
     )]
     DataMoving,
     #[error("all storage nodes are needed, and {0} cannot be reached: start it")]

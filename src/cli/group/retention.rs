@@ -77,7 +77,7 @@ impl KeepArgs {
     ) -> Result<Option<rpc::RetentionRule>, CommandError> {
         let rule = self.changes.applied_to(now.unwrap_or_default().into());
         if rule.keeps_all() && !self.changes.is_empty() {
-            return Err(CommandError::usage("this retention rule would keep nothing")
+            return Err(CommandError::usage("this retention policy would keep nothing")
                 .hint("Give at least one number above 0, or --keep-all to keep every point."));
         }
         Ok(self.is_given().then(|| rule.into()))

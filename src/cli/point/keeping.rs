@@ -25,7 +25,7 @@ pub(crate) struct Points {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum RetentionCommand {
-    /// Delete recovery points. They can be brought back until the fabric's delete_delay is over (72 hours by default)
+    /// Delete recovery points. They can be undeleted until the fabric's delete_delay is over (72 hours by default)
     Delete {
         #[command(flatten)]
         points: Points,

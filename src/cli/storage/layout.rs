@@ -18,7 +18,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Layout {
-    /// Which storage nodes keep each placement group, and what is on its way
+    /// Show the storage nodes of each placement group, and the pending moves
     Show(Connection),
     /// What `apply` would change, and how much data would move
     Plan(ReplicaOptions),
@@ -51,7 +51,7 @@ pub(crate) struct Drain {
     /// Cancel the drain; the storage node keeps its replicas
     #[arg(long, conflicts_with = "wait")]
     cancel: bool,
-    /// Return when it keeps nothing any more
+    /// Return when it is drained
     #[arg(long)]
     wait: bool,
     #[command(flatten)]
@@ -74,9 +74,9 @@ pub(crate) struct Remove {
 
 #[derive(Debug, Args)]
 pub(crate) struct Replace {
-    /// The storage node that is to keep nothing any more
+    /// The storage node to drain
     old: String,
-    /// The one that takes its place; it has joined and keeps nothing yet
+    /// The one that takes its place; it has joined and holds no replicas yet
     new: String,
     /// Return when all data has arrived
     #[arg(long)]
@@ -278,7 +278,7 @@ pub(super) fn show(now: &rpc::LayoutReply, json: bool) {
     nodes(now);
     if now.moving_pgs > 0 {
         println!(
-            "\n{} placement groups are on their way, about {} left: `outrider storage layout show`",
+            "\n{} placement groups are moving, about {} left: `outrider storage layout show`",
             now.moving_pgs,
             bytes(now.left_bytes)
         );
@@ -316,7 +316,7 @@ fn nodes(now: &rpc::LayoutReply) {
 
 fn groups(now: &rpc::LayoutReply) {
     println!(
-        "layout {}: {} replicas, durable on {}, {} of {} placement groups on their way, about {} left\n",
+        "layout {}: {} replicas, durable on {}, {} of {} placement groups moving, about {} left\n",
         now.epoch,
         now.copies,
         now.min_durable,

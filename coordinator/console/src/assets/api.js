@@ -1,6 +1,6 @@
-// Calls to the coordinator, and its events. The API is documented in docs/console.md.
+// Calls to the coordinator, and its events. The API is documented in docs/api.md.
 
-let proof = "";
+let csrfToken = "";
 let reading = {};
 
 /** A call that was refused or got no answer; `message` and `hint` are for the person. */
@@ -15,8 +15,8 @@ export class Failure extends Error {
 export const watchers = { stale: () => {}, loggedOut: () => {}, looked: () => {} };
 
 /** Keeps the session's CSRF token, which every change must carry. */
-export function prove(session) {
-  proof = session?.proof ?? "";
+export function setCsrfToken(session) {
+  csrfToken = session?.proof ?? "";
 }
 
 /** Runs `load` after an event. The calls that it starts at once may share their answers with other open pages. */
@@ -31,7 +31,7 @@ export function refreshing(load) {
 
 /** Makes a call and gives its JSON. */
 export async function ask(method, path, body) {
-  const headers = method === "GET" ? reading : { "content-type": "application/json", "x-outrider-proof": proof };
+  const headers = method === "GET" ? reading : { "content-type": "application/json", "x-outrider-proof": csrfToken };
   const content = method === "GET" ? undefined : JSON.stringify(body ?? {});
   let answer;
   try {

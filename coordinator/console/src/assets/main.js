@@ -1,6 +1,6 @@
 // The frame around the pages: who is logged in, which page is shown, and live changes.
 
-import { ask, follow, prove, refreshing, watchers } from "./api.js";
+import { ask, follow, refreshing, setCsrfToken, watchers } from "./api.js";
 import { h, morph } from "./dom.js";
 import { relative } from "./format.js";
 import { alarms } from "./pages/alarms.js";
@@ -199,7 +199,7 @@ function begin(session, error) {
   stopEvents?.();
   stopEvents = null;
   current = null;
-  prove(session);
+  setCsrfToken(session);
   if (!session) {
     app.replaceChildren(login(begin, provider, error));
     app.querySelector("input")?.focus();

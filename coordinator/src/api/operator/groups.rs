@@ -492,7 +492,7 @@ pub(super) fn policy(
     let needs_guest = matches!(policy.minimum, Consistency::Application | Consistency::FileSystem);
     if policy.options.no_quiesce && needs_guest {
         return Err(Status::invalid_argument(
-            "guests that are not brought to rest give no application or file-system consistency: leave out --no-quiesce, \
+            "guests that are not quiesced give no application or file-system consistency: leave out --no-quiesce, \
              or accept crash consistency as the minimum",
         ));
     }

@@ -186,7 +186,7 @@ impl LayoutView<'_> {
             () if wish.removing => ("leaving for good", String::new()),
             () if wish.away => (
                 "away",
-                "its replicas are rebuilt elsewhere; start it, and it gets its share again"
+                "its replicas are rebuilt elsewhere; start it, and data is rebalanced onto it again"
                     .to_owned(),
             ),
             () if wish.leaving && groups > 0 => ("draining", String::new()),
@@ -204,7 +204,7 @@ impl LayoutView<'_> {
                 ("drained", format!("stop it and run `outrider storage remove {}`", quote(name)))
             }
             () if storage.takes_part(name) => ("keeps copies", String::new()),
-            () => ("new", "run `outrider storage layout apply` to give it its share".to_owned()),
+            () => ("new", "run `outrider storage layout apply` to rebalance data onto it".to_owned()),
         };
         let session = self.statuses.get(name);
         let said = session.cloned().flatten().unwrap_or_default();
