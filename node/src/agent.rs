@@ -70,7 +70,7 @@ pub(crate) struct Agent {
     /// there is one.
     pub(crate) restore_pool: WorkerPool,
     /// For backups that their group limits, so that they do not slow down those of other groups.
-    pub(crate) share_pool: Pool,
+    pub(crate) share_pool: WorkerPool,
     pub(crate) bandwidth: Arc<Bandwidth>,
     pub(crate) metrics: NodeMetrics,
     pub(crate) network: Network,

@@ -9,7 +9,7 @@ use outrider_hypervisor::paths::is_within;
 use outrider_process::runtime::backoff::Backoff;
 use outrider_proto::rpc;
 
-use super::precheck::Space;
+use super::precheck::SpaceRequirement;
 use super::{BackupAttempt, ask};
 use crate::job::JobError;
 
@@ -22,7 +22,7 @@ pub(super) async fn wait(
     known: &rpc::AskReply,
 ) -> Result<bool, JobError> {
     let BackupAttempt { context, message, vm, work, .. } = attempt;
-    let own = Space::of(work.checkpoint_space, message.expected_change);
+    let own = SpaceRequirement::of(work.checkpoint_space, message.expected_change);
     let mut backoff =
         Backoff::new(context.times.busy_first, MAX_POLL_INTERVAL, Backoff::any_seed());
     let mut others = known.reservations.clone();
@@ -52,7 +52,7 @@ pub(super) async fn wait(
 /// refuses it.
 fn shortage(
     volume: &StorageVolume,
-    own: Space,
+    own: SpaceRequirement,
     others: &[rpc::SpaceReservation],
 ) -> Option<String> {
     let is_here = |other: &&rpc::SpaceReservation| {
@@ -61,7 +61,9 @@ fn shortage(
     let reserved = others
         .iter()
         .filter(is_here)
-        .map(|other| Space::of(other.checkpoint_space, other.expected_change).on(other.disk_bytes))
+        .map(|other| {
+            SpaceRequirement::of(other.checkpoint_space, other.expected_change).on(other.disk_bytes)
+        })
         .fold(0, u64::saturating_add);
     let needed = own.on(volume.disk_bytes);
     let spare = volume.free.checked_sub(needed)?;
@@ -100,7 +102,7 @@ mod tests {
                 access: VolumeAccess::Direct,
                 usual: VolumeAccess::Direct,
             };
-            shortage(&volume, Space::Set(40 * GIB), others).is_some()
+            shortage(&volume, SpaceRequirement::Set(40 * GIB), others).is_some()
         };
         let here = r"c:\clusterstorage\volume1";
         assert!(waits(54, &[other(here, 40)]) && !waits(80, &[other(here, 40)]));

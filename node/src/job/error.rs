@@ -57,7 +57,7 @@ pub enum JobError {
     #[error(transparent)]
     Consistency(#[from] ConsistencyError),
     /// A precheck refused the job before it changed anything.
-    #[error("{}", .0.sentence)]
+    #[error("{}", .0.message)]
     Precheck(Obstacle),
     /// The backup window has closed.
     #[error("the backup window of VM {vm:?} has closed: the backup continues in the next window")]

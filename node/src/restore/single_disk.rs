@@ -130,7 +130,7 @@ async fn write(
     remove_folder(&staging).await.map_err(JobError::file("remove", &staging))?;
     tokio::fs::create_dir(&staging).await.map_err(JobError::file("make the folder", &staging))?;
     let data = disk::data_bytes(reader, &[(disk.clone(), None)], chunk_size).await;
-    Stats::set(&reader.stats.changed_bytes, data);
+    JobCounters::set(&reader.stats.changed_bytes, data);
     // A full volume pauses the VMs that run from it.
     let (needed, volume) = (if disk.fixed { disk.size } else { data }, folder.to_owned());
     if blocking(move || free_space(&volume).is_ok_and(|free| free < needed)).await? {
