@@ -10,6 +10,7 @@ pub mod points;
 mod refusals;
 mod restores;
 mod retention;
+mod status;
 mod storage;
 mod visible;
 pub use visible::VisibleState;
@@ -164,7 +165,7 @@ impl Operator for OperatorService {
             }
             Err(_) => true,
         };
-        Ok(Response::new(view::status(&self.leader, stale)))
+        Ok(Response::new(status::status(&self.leader, stale)))
     }
 
     async fn list_hosts(
@@ -283,7 +284,7 @@ impl Operator for OperatorService {
             ..rpc::GroupChanges::default()
         };
         let now_ms = self.leader.member().clock().unix_millis();
-        let change = self.read(|state| groups::create(state, changes, None, now_ms))?;
+        let change = self.read(|state| groups::changes::create(state, changes, None, now_ms))?;
         let group = self.change_one_group(change).await?;
         // This reply has no place for a warning, so the state backup is only requested.
         let _ = self.leader.back_up_state(std::time::Duration::ZERO).await;
@@ -301,7 +302,7 @@ impl Operator for OperatorService {
         let now_ms = self.leader.member().clock().unix_millis();
         let policy = self.read(|state| {
             let rule = state.groups.get(&id).and_then(|group| group.policy.test_restore.as_ref());
-            groups::policy(state, wanted, rule, now_ms)
+            groups::changes::policy(state, wanted, rule, now_ms)
         })?;
         self.change_one_group(Change::EditGroup { group: id, policy: Box::new(policy) }).await
     }

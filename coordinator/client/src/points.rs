@@ -1,0 +1,104 @@
+//! Recovery points: lists, restores, imports and verifications.
+
+use outrider_proto::rpc;
+use outrider_proto::rpc::imports_client::ImportsClient;
+use outrider_proto::rpc::operator_client::OperatorClient;
+use outrider_proto::rpc::plans_client::PlansClient;
+use outrider_proto::rpc::restores_client::RestoresClient;
+use outrider_proto::rpc::verifications_client::VerificationsClient;
+use tonic::Status;
+
+use super::Operator;
+use crate::call::ask;
+
+impl Operator {
+    /// Recovery points of one VM, or of all if `vm` is empty.
+    pub async fn points(&self, vm: &str) -> Result<Vec<rpc::Point>, Status> {
+        let request = rpc::ListPointsRequest { vm: vm.to_owned() };
+        Ok(ask!(self, list_points, request)?.points)
+    }
+
+    /// Returns what a restore would do, without starting it.
+    pub async fn plan_restore(
+        &self,
+        request: rpc::RestoreRequest,
+    ) -> Result<rpc::RestorePlan, Status> {
+        let call = |channel| {
+            let request = request.clone();
+            async move { PlansClient::new(channel).plan_restore(request).await }
+        };
+        Ok(self.leader.call(self.timeout, call).await?.into_inner())
+    }
+
+    /// Starts the restore of a VM.
+    pub async fn restore(&self, request: rpc::RestoreRequest) -> Result<rpc::Job, Status> {
+        ask!(self, restore, request)
+    }
+
+    /// Starts a restore of files by a host.
+    pub async fn restore_files(
+        &self,
+        request: rpc::RestoreFilesRequest,
+    ) -> Result<rpc::Job, Status> {
+        ask!(self, RestoresClient, restore_files, request)
+    }
+
+    /// Starts the restore of one disk.
+    pub async fn restore_disk(&self, request: rpc::RestoreDiskRequest) -> Result<rpc::Job, Status> {
+        ask!(self, RestoresClient, restore_disk, request)
+    }
+
+    /// Returns what a restore of many VMs would do, without starting it.
+    pub async fn plan_restores(
+        &self,
+        request: rpc::RestoresRequest,
+    ) -> Result<rpc::RestoresPlan, Status> {
+        ask!(self, RestoresClient, plan_restores, request)
+    }
+
+    /// Starts the restores of many VMs. Repeating the call restores nothing twice.
+    pub async fn start_restores(
+        &self,
+        request: rpc::RestoresRequest,
+    ) -> Result<rpc::RestoresPlan, Status> {
+        ask!(self, RestoresClient, start_restores, request)
+    }
+
+    /// Returns the ticket and keys for an import.
+    pub async fn begin_import(
+        &self,
+        request: rpc::BeginImportRequest,
+    ) -> Result<rpc::ImportAccess, Status> {
+        ask!(self, ImportsClient, begin_import, request)
+    }
+
+    /// Commits an imported recovery point.
+    pub async fn commit_import(
+        &self,
+        request: rpc::CommitImportRequest,
+    ) -> Result<rpc::CommitReply, Status> {
+        ask!(self, ImportsClient, commit_import, request)
+    }
+
+    /// Stores the result of a verification with its recovery point.
+    pub async fn record_verification(
+        &self,
+        request: rpc::RecordVerificationRequest,
+    ) -> Result<rpc::RecordVerificationReply, Status> {
+        ask!(self, VerificationsClient, record_verification, request)
+    }
+
+    /// The signed report of verifications.
+    pub async fn verification_report(
+        &self,
+        request: rpc::VerificationReportRequest,
+    ) -> Result<rpc::SignedReport, Status> {
+        ask!(self, VerificationsClient, verification_report, request)
+    }
+
+    /// The ticket, keys and layout for reading a recovery point.
+    pub async fn read_access(&self, point_id: &str) -> Result<rpc::ReadAccessReply, Status> {
+        let request = rpc::ReadAccessRequest { point_id: point_id.to_owned() };
+        ask!(self, read_access, request)
+    }
+}

@@ -1,0 +1,115 @@
+//! Describes why recovery points are kept, and when they are removed.
+
+use outrider_proto::ids::{PointId, VmKey};
+use outrider_proto::rpc;
+use outrider_state::State;
+use outrider_state::points::Point;
+use outrider_state::retention::DeletedPoint;
+use outrider_state::retention::assignment::RetentionPolicy;
+use outrider_state::retention::policy::RetentionVerdict;
+
+use crate::api::operator::{OperatorService, view};
+
+/// What a view of kept points needs besides the state.
+pub(crate) struct RetentionContext {
+    now: u64,
+    delay_ms: u64,
+    kept_by_storage: std::collections::BTreeMap<PointId, String>,
+    /// Remaining time of locks that the storage nodes enforce beyond their expiry time.
+    overdue_locks: std::collections::BTreeMap<PointId, u64>,
+}
+
+impl RetentionContext {
+    pub(super) fn new(service: &OperatorService) -> Self {
+        let delay = service.leader.settings().retention.delete_delay;
+        Self {
+            now: service.now(),
+            delay_ms: u64::try_from(delay.as_millis()).unwrap_or(u64::MAX),
+            kept_by_storage: service.leader.ask(|c, _| c.kept_by_storage()),
+            overdue_locks: service.leader.ask(|c, cx| c.overdue_locks(cx)),
+        }
+    }
+
+    pub(super) fn one(&self, state: &State, id: &PointId) -> Option<rpc::KeptPoint> {
+        if let Some(point) = state.points.get(id) {
+            return Some(self.listed(state, point));
+        }
+        if let Some(deleted) = state.retention.deleted.get(id) {
+            return Some(self.deleted(state, deleted));
+        }
+        let removing = state.retention.removing.get(id)?;
+        let waits = self.kept_by_storage.get(id).cloned();
+        Some(rpc::KeptPoint {
+            point: Some(rpc::Point {
+                point_id: id.to_string(),
+                vm: Some((&removing.vm).into()),
+                vm_name: removing.vm_name.clone(),
+                ..rpc::Point::default()
+            }),
+            state: "being removed".to_owned(),
+            reasons: waits.into_iter().collect(),
+            removed_after_unix_ms: removing.at_ms,
+            ..rpc::KeptPoint::default()
+        })
+    }
+
+    fn listed(&self, state: &State, point: &Point) -> rpc::KeptPoint {
+        let hold = state.retention.holds.get(&point.id);
+        let until_ms = state.lock_of(&point.id, self.now).map_or(0, |lock| lock.until_ms);
+        let overdue = self.overdue_locks.get(&point.id).map(|left| self.now.saturating_add(*left));
+        rpc::KeptPoint {
+            point: Some(view::point(state, point)),
+            state: "kept".to_owned(),
+            held_by: hold.map(|hold| hold.by.clone()).unwrap_or_default(),
+            held_why: hold.map(|hold| hold.why.clone()).unwrap_or_default(),
+            locked_until_unix_ms: until_ms.max(overdue.unwrap_or(0)),
+            ..rpc::KeptPoint::default()
+        }
+    }
+
+    fn deleted(&self, state: &State, deleted: &DeletedPoint) -> rpc::KeptPoint {
+        let point = &deleted.point;
+        let mut reasons = vec![format!("deleted by {}", deleted.by)];
+        if !deleted.why.is_empty() {
+            reasons.push(deleted.why.clone());
+        }
+        if !state.may_remove(&point.id, self.now) {
+            reasons.push("it is still locked or being read, and removed afterwards".to_owned());
+        }
+        rpc::KeptPoint {
+            state: "deleted".to_owned(),
+            reasons,
+            deleted_by: deleted.by.clone(),
+            deleted_unix_ms: deleted.at_ms,
+            removed_after_unix_ms: deleted.at_ms.saturating_add(self.delay_ms),
+            ..self.listed(state, point)
+        }
+    }
+
+    /// All points of a VM with the retention verdict on each, oldest first.
+    pub(super) fn judged(
+        &self,
+        state: &State,
+        vm: &VmKey,
+        policy: &RetentionPolicy,
+        failed: bool,
+    ) -> Vec<rpc::KeptPoint> {
+        let verdicts = state.verdicts(vm, policy, failed, self.now).into_iter();
+        verdicts
+            .filter_map(|(id, verdict)| Some((state.points.get(&id)?, verdict)))
+            .map(|(point, verdict)| {
+                let (state_word, reasons) = match verdict {
+                    RetentionVerdict::Keep(why) => {
+                        ("kept", why.iter().map(ToString::to_string).collect())
+                    }
+                    RetentionVerdict::Expire => ("expires", vec!["no rule keeps it".to_owned()]),
+                };
+                rpc::KeptPoint {
+                    state: state_word.to_owned(),
+                    reasons,
+                    ..self.listed(state, point)
+                }
+            })
+            .collect()
+    }
+}
