@@ -11,7 +11,7 @@ macro_rules! ask {
         $operator
             .call(|channel| {
                 let mut client =
-                    $client::new(channel).max_decoding_message_size($crate::MAX_ANSWER);
+                    $client::new(channel).max_decoding_message_size($crate::MAX_REPLY_BYTES);
                 let request = request.clone();
                 async move { client.$method(request).await }
             })

@@ -6,7 +6,7 @@ use outrider_proto::rpc::passing_client::PassingClient;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::{MAX_ANSWER, Operator};
+use super::{MAX_REPLY_BYTES, Operator};
 
 /// Why a call of the HTTP API failed.
 #[derive(Debug, thiserror::Error)]
@@ -78,7 +78,7 @@ impl Operator {
         };
         let call = |channel| {
             let request = request.clone();
-            let mut client = PassingClient::new(channel).max_decoding_message_size(MAX_ANSWER);
+            let mut client = PassingClient::new(channel).max_decoding_message_size(MAX_REPLY_BYTES);
             async move { client.pass(request).await }
         };
         let mut parts = self.call(call).await?;

@@ -27,15 +27,15 @@ use tonic::{Response, Status};
 pub use users::new_password;
 
 /// Maximum size of a reply. A list of thousands of VMs exceeds gRPC's default of 4 MiB.
-const MAX_ANSWER: usize = 64 << 20;
+const MAX_REPLY_BYTES: usize = 64 << 20;
 
 /// Longest wait for a leader before `status` shows another member's view. Within a few seconds a
 /// member knows whether there is a quorum.
-const ELECTION: Duration = Duration::from_secs(8);
+const ELECTION_TIMEOUT: Duration = Duration::from_secs(8);
 /// Polling interval during that wait.
-const STEP: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Longest time that renewing the certificate may add to a command.
-const RENEWAL: Duration = Duration::from_secs(5);
+const RENEWAL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Code of the alarm that a coordinator without a quorum raises.
 pub const NO_MAJORITY: &str = "no-majority";
 
@@ -93,14 +93,14 @@ impl Operator {
             return;
         }
         // Best effort: `outrider status` warns before the certificate expires.
-        let _ = tokio::time::timeout(RENEWAL, renew(&self.identity, &self.leader)).await;
+        let _ = tokio::time::timeout(RENEWAL_TIMEOUT, renew(&self.identity, &self.leader)).await;
     }
 
     /// The state of the fabric as the leader sees it. During an election this waits for a new
     /// leader. It returns another member's view (`stale`) only when that member reports that there
     /// is no quorum, or when the wait times out.
     pub async fn status(&self) -> Result<rpc::StatusReply, Status> {
-        let until = tokio::time::Instant::now() + self.timeout.min(ELECTION);
+        let until = tokio::time::Instant::now() + self.timeout.min(ELECTION_TIMEOUT);
         loop {
             let answer = ask!(self, status, rpc::StatusRequest {})?;
             let hopeless = answer.alarm_list.iter().any(|alarm| alarm.code == NO_MAJORITY);
@@ -110,7 +110,7 @@ impl Operator {
             // Any member answers this call, but only the leader knows which agents are connected.
             let leader = answer.members.iter().find(|m| m.id == answer.leader_id);
             self.leader.learn(&status::not_leader(leader.map_or("", |l| &l.address)));
-            tokio::time::sleep(STEP).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -207,18 +207,18 @@ impl Operator {
         let mut jobs: Vec<rpc::Job> = Vec::new();
         let mut backoff =
             Backoff::new(Duration::from_millis(100), Duration::from_secs(2), Backoff::any_seed());
-        let mut silent_since = tokio::time::Instant::now();
+        let mut last_message = tokio::time::Instant::now();
         loop {
             let request = rpc::WatchJobsRequest { job_ids: job_ids.to_vec() };
             let client = OperatorClient::new(self.leader.channel().await?);
-            let mut client = client.max_decoding_message_size(MAX_ANSWER);
+            let mut client = client.max_decoding_message_size(MAX_REPLY_BYTES);
             let failure = match client.watch_jobs(request).await {
                 Ok(stream) => {
                     let mut stream = stream.into_inner();
                     loop {
                         match stream.message().await {
                             Ok(Some(job)) => {
-                                silent_since = tokio::time::Instant::now();
+                                last_message = tokio::time::Instant::now();
                                 backoff.reset();
                                 let follow = seen(&job);
                                 match jobs.iter_mut().find(|j| j.job_id == job.job_id) {
@@ -239,7 +239,7 @@ impl Operator {
                 }
                 Err(status) => status,
             };
-            if !self.leader.learn(&failure) || silent_since.elapsed() > self.timeout {
+            if !self.leader.learn(&failure) || last_message.elapsed() > self.timeout {
                 return Err(failure);
             }
             tokio::time::sleep(backoff.next_wait()).await;

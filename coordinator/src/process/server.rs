@@ -17,7 +17,7 @@ use crate::api::agent::AgentService;
 use crate::api::enrolment::{CertificatesService, EnrolmentService};
 use crate::api::guard::guard;
 use crate::api::operator::OperatorService;
-use crate::api::operator::access::users::PeopleService;
+use crate::api::operator::access::users::UserService;
 use crate::api::storage::StorageService;
 use crate::identity::enrolment::Enroller;
 use crate::leader::Leader;
@@ -57,7 +57,7 @@ pub(super) fn serve(
         .add_service(RaftService::server(leader.member().clone()))
         .add_service(AgentService::server(Arc::clone(leader), tasks.clone()))
         .add_service(StorageService::server(Arc::clone(leader), sealer.clone(), tasks.clone()))
-        .add_service(ByCertificate(PeopleService::server(Arc::clone(leader))))
+        .add_service(ByCertificate(UserService::server(Arc::clone(leader))))
         .add_service(ByCertificate(OperatorService::groups(Arc::clone(leader), tasks.clone())))
         .add_service(OperatorService::plans(Arc::clone(leader), tasks.clone()))
         .add_service(ByCertificate(OperatorService::restores(Arc::clone(leader), tasks.clone())))

@@ -29,7 +29,7 @@ use crate::api::refused;
 use crate::leader::Leader;
 
 /// Maximum number of runs in a preview.
-const RUNS: usize = 1_000;
+const MAX_PREVIEWED_RUNS: usize = 1_000;
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 
 impl OperatorService {
@@ -94,9 +94,10 @@ impl Groups for OperatorService {
         }
         let until_ms = now_ms.saturating_add(u64::from(days).saturating_mul(DAY_MS));
         let (shown, runs) = match after.groups.get(&id) {
-            Some(group) => {
-                (view::group(&after, id), timing::planned(group, now_ms, until_ms, RUNS))
-            }
+            Some(group) => (
+                view::group(&after, id),
+                timing::planned(group, now_ms, until_ms, MAX_PREVIEWED_RUNS),
+            ),
             None => (view::group(&before, id), Vec::new()),
         };
         let holder = if after.groups.contains_key(&id) { &after } else { &before };

@@ -27,11 +27,11 @@ use crate::api::{STREAM_QUEUE, proposal, refused};
 use crate::leader::backup;
 
 /// How long a new job waits for a cleanup, and the pause between two looks at it.
-const CLEANUP: Duration = Duration::from_secs(15);
-const CLEANUP_LOOK: Duration = Duration::from_millis(50);
+const CLEANUP_TIMEOUT: Duration = Duration::from_secs(15);
+const CLEANUP_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Number of a group's jobs that are created at the same time. Each waits for the disks of a quorum,
 /// so one after the other would take minutes for a large group.
-const CREATED_AT_ONCE: usize = 64;
+const MAX_JOBS_PER_COMMAND: usize = 64;
 
 impl OperatorService {
     /// Creates a backup job for a VM, or one for each member of a group.
@@ -64,7 +64,7 @@ impl OperatorService {
             let created = self.create(backup(vm.clone(), group, kind, &why)).await;
             (vm, created)
         });
-        let mut created = futures::stream::iter(create).buffered(CREATED_AT_ONCE);
+        let mut created = futures::stream::iter(create).buffered(MAX_JOBS_PER_COMMAND);
         let mut jobs = Vec::new();
         while let Some((vm, result)) = created.next().await {
             match result {
@@ -133,7 +133,7 @@ impl OperatorService {
             })
         };
         while cleans() == Some(false) {
-            tokio::time::sleep(CLEANUP_LOOK).await;
+            tokio::time::sleep(CLEANUP_POLL_INTERVAL).await;
         }
         cleans().is_some()
     }
@@ -144,7 +144,7 @@ impl OperatorService {
         if restores_in_place {
             self.make_way(&job.vm, "another job that an operator asked for".to_owned()).await?;
         }
-        let until = Instant::now() + CLEANUP;
+        let until = Instant::now() + CLEANUP_TIMEOUT;
         loop {
             let created = self.leader.propose(Change::CreateJob(Box::new(job.clone()))).await;
             match created.map_err(|error| proposal(&self.leader, error))? {

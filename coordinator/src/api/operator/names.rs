@@ -243,7 +243,7 @@ pub(super) fn group(state: &State, text: &str) -> Result<GroupId, NameError> {
 }
 
 /// Number of characters of an id that suffice, as terminals show them.
-const SHORT: usize = 8;
+const MIN_ID_PREFIX: usize = 8;
 
 /// The id that a text begins. A complete id need not be among the known ones.
 fn begun<T: FromStr + ToString>(
@@ -251,7 +251,7 @@ fn begun<T: FromStr + ToString>(
     text: &str,
     known: impl Iterator<Item = T>,
 ) -> Result<Option<T>, NameError> {
-    begun_with(what, text, SHORT, known)
+    begun_with(what, text, MIN_ID_PREFIX, known)
 }
 
 /// Like [`begun`], for a text of at least `shortest` characters.

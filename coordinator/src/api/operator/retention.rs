@@ -25,10 +25,10 @@ use crate::leader::Leader;
 /// Longest duration of a lock, which cannot be undone.
 pub(super) const MAX_LOCK_MS: u64 = 10 * 366 * 24 * 3_600_000;
 /// How long a request waits for storage nodes to confirm a lock.
-const CONFIRMED: Duration = Duration::from_secs(10);
+const LOCK_CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-const MAX_WHY: usize = 1000;
-const MAX_ID: usize = 64;
+const MAX_REASON_CHARS: usize = 1000;
+const MAX_VERIFICATION_ID_BYTES: usize = 64;
 
 impl OperatorService {
     pub(crate) fn retention(leader: Arc<Leader>, tasks: TaskSpawner) -> RetentionServer<Self> {
@@ -108,9 +108,10 @@ fn ids(state: &State, request: &rpc::PointsRequest) -> Result<Vec<PointId>, Stat
 
 fn why(request: &rpc::PointsRequest) -> Result<String, Status> {
     let text = request.why.trim();
-    if text.chars().count() > MAX_WHY || text.chars().any(|c| c.is_control() && c != '\n') {
+    if text.chars().count() > MAX_REASON_CHARS || text.chars().any(|c| c.is_control() && c != '\n')
+    {
         return Err(Status::invalid_argument(format!(
-            "a reason has at most {MAX_WHY} characters and no control characters"
+            "a reason has at most {MAX_REASON_CHARS} characters and no control characters"
         )));
     }
     Ok(text.to_owned())
@@ -257,7 +258,7 @@ impl Retention for OperatorService {
             "recovery points are locked"
         );
         let revision = self.read(|state| state.retention.locks_revision);
-        let until = tokio::time::Instant::now() + CONFIRMED;
+        let until = tokio::time::Instant::now() + LOCK_CONFIRMATION_TIMEOUT;
         let shown = self.shown_durably(&points, rpc::RetentionEffect::default()).await;
         let (storage_nodes, lacking_nodes) = loop {
             let (enforce, lack) = self.leader.ask(|c, cx| c.lock_enforcement(revision, cx));
@@ -406,7 +407,7 @@ impl Retention for OperatorService {
     ) -> Result<Response<rpc::VerifyStorageReply>, Status> {
         self.enter(&request).await?;
         let r = request.into_inner();
-        if r.id.is_empty() || r.id.len() > MAX_ID {
+        if r.id.is_empty() || r.id.len() > MAX_VERIFICATION_ID_BYTES {
             return Err(Status::invalid_argument("a verification needs an id of its own"));
         }
         let point = match r.point_id.as_str() {

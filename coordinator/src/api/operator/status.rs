@@ -9,7 +9,7 @@ use super::view::{count, vms};
 use crate::leader::Leader;
 
 /// Maximum number of unprotected VMs in a status reply.
-const UNPROTECTED: usize = 100;
+const MAX_UNPROTECTED_VMS: usize = 100;
 
 pub(super) fn status(leader: &Leader, stale: bool) -> rpc::StatusReply {
     // A member that does not lead knows only its own alarms.
@@ -90,7 +90,7 @@ pub(super) fn status(leader: &Leader, stale: bool) -> rpc::StatusReply {
             unprotected: vms(
                 state,
                 &overview,
-                overview.worst(Condition::is_at_risk).take(UNPROTECTED).cloned().collect(),
+                overview.worst(Condition::is_at_risk).take(MAX_UNPROTECTED_VMS).cloned().collect(),
             ),
         }
     })

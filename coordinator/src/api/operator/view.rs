@@ -18,7 +18,7 @@ use super::wire;
 use crate::leader::JobOutlook;
 
 /// Default number of jobs in a list.
-const JOBS: usize = 100;
+const DEFAULT_LISTED_JOBS: usize = 100;
 
 pub(super) fn hosts(
     state: &State,
@@ -220,7 +220,7 @@ pub(super) fn jobs(
     let mut jobs: Vec<&Job> =
         state.jobs.iter().filter(|job| vm.is_none_or(|vm| job.vm == *vm)).collect();
     jobs.sort_by_key(|job| std::cmp::Reverse((job.number, job.created_ms, job.id)));
-    let limit = if limit == 0 { JOBS } else { limit as usize };
+    let limit = if limit == 0 { DEFAULT_LISTED_JOBS } else { limit as usize };
     jobs.into_iter()
         .map(|found| (found, job(state, outlook, found)))
         .filter(|(found, shown)| match wanted {

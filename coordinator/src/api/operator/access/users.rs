@@ -19,11 +19,11 @@ use crate::api::guard;
 use crate::api::operator::group_named;
 use crate::leader::Leader;
 
-pub(crate) struct PeopleService {
+pub(crate) struct UserService {
     leader: Arc<Leader>,
 }
 
-impl PeopleService {
+impl UserService {
     pub(crate) fn server(leader: Arc<Leader>) -> PeopleServer<Self> {
         PeopleServer::new(Self { leader })
     }
@@ -38,7 +38,7 @@ impl PeopleService {
 }
 
 #[tonic::async_trait]
-impl People for PeopleService {
+impl People for UserService {
     async fn list_users(
         &self,
         request: Request<rpc::ListUsersRequest>,

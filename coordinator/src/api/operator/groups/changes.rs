@@ -20,7 +20,7 @@ use crate::api::operator::refusals::{check_bandwidth_limit, named, refuse_replic
 use crate::api::operator::retention::MAX_LOCK_MS;
 
 /// Maximum length of a group's remarks, characters.
-const REMARKS: usize = 1_000;
+const MAX_REMARKS_CHARS: usize = 1_000;
 
 /// Maximum number of patterns of one kind in a group.
 const MAX_PATTERNS: usize = 1_000;
@@ -62,7 +62,7 @@ pub(crate) fn create(
     let wanted = policy(state, changes.policy.clone().unwrap_or_default(), None, now_ms)?;
     let empty = Group::new(String::new(), wanted, now_ms);
     let take = changes.take;
-    let edit = wishes(state, &empty, changes, now_ms)?;
+    let edit = validated_edit(state, &empty, changes, now_ms)?;
     let mut group = Group {
         name: edit.name.unwrap_or_default(),
         vms: edit.add,
@@ -115,7 +115,7 @@ fn edit(
     now_ms: u64,
 ) -> Result<Change, Status> {
     let paused = changes.paused;
-    let mut edit = GroupEdit { keys, ..wishes(state, group, changes, now_ms)? };
+    let mut edit = GroupEdit { keys, ..validated_edit(state, group, changes, now_ms)? };
     let mut after = group.clone();
     after.vms.retain(|vm| !edit.remove.contains(vm));
     after.vms.extend(edit.add.iter().cloned());
@@ -166,7 +166,7 @@ fn protects_something(group: &Group) -> Result<(), Status> {
 }
 
 /// Validates the requested changes, and omits those that have no effect.
-fn wishes(
+fn validated_edit(
     state: &State,
     group: &Group,
     changes: rpc::GroupChanges,
@@ -180,8 +180,10 @@ fn wishes(
     if let Some(name) = &changes.name {
         names::check_name("group", name).map_err(named)?;
     }
-    if changes.remarks.as_ref().is_some_and(|text| text.chars().count() > REMARKS) {
-        return Err(Status::invalid_argument(format!("remarks have at most {REMARKS} characters")));
+    if changes.remarks.as_ref().is_some_and(|text| text.chars().count() > MAX_REMARKS_CHARS) {
+        return Err(Status::invalid_argument(format!(
+            "remarks have at most {MAX_REMARKS_CHARS} characters"
+        )));
     }
     let only = MemberFilters {
         hosts: texts(changes.host_patterns, &group.only.hosts)?,
@@ -194,7 +196,8 @@ fn wishes(
     };
     let patterns = texts(changes.name_patterns, &group.patterns)?;
     let rule = group.policy.test_restore.as_ref();
-    let policy = changes.policy.map(|wish| policy(state, wish, rule, now_ms)).transpose()?;
+    let policy =
+        changes.policy.map(|requested| policy(state, requested, rule, now_ms)).transpose()?;
     let (policy, own_policy) = match changes.policy_of_vm.as_str() {
         "" => (policy, None),
         vm => {
@@ -249,9 +252,9 @@ fn wishes(
 }
 
 /// The new patterns. Empty texts are dropped.
-fn texts(wish: Option<rpc::Texts>, now: &[String]) -> Result<Vec<String>, Status> {
-    let Some(wish) = wish else { return Ok(now.to_vec()) };
-    let texts: Vec<String> = wish.texts.into_iter().filter(|text| !text.is_empty()).collect();
+fn texts(requested: Option<rpc::Texts>, now: &[String]) -> Result<Vec<String>, Status> {
+    let Some(requested) = requested else { return Ok(now.to_vec()) };
+    let texts: Vec<String> = requested.texts.into_iter().filter(|text| !text.is_empty()).collect();
     if texts.len() > MAX_PATTERNS && texts != now {
         return Err(Status::invalid_argument(format!(
             "a group has at most {MAX_PATTERNS} patterns of each kind, not {}: use wildcards or labels, or add VMs with --vm",
@@ -266,13 +269,13 @@ fn texts(wish: Option<rpc::Texts>, now: &[String]) -> Result<Vec<String>, Status
 
 /// The test restore policy. `now` is the group's rule, which stays if the request
 /// has none: older clients do not know it.
-fn proof(
+fn test_restore_rule(
     state: &State,
-    wish: Option<rpc::ProofRule>,
+    requested: Option<rpc::ProofRule>,
     now: Option<&TestRestorePolicy>,
     now_ms: u64,
 ) -> Result<Option<TestRestorePolicy>, Status> {
-    let Some(rpc::ProofRule { every_ms, host, folder, disks_only }) = wish else {
+    let Some(rpc::ProofRule { every_ms, host, folder, disks_only }) = requested else {
         return Ok(now.cloned());
     };
     if every_ms == 0 {
@@ -312,7 +315,7 @@ pub(crate) fn policy(
         accept_incomplete: p.accept_incomplete,
         bandwidth_limit: p.bandwidth_limit,
         check_within_ms: p.check_within_ms.unwrap_or(default.check_within_ms),
-        test_restore: proof(state, p.proof, rule, now_ms)?,
+        test_restore: test_restore_rule(state, p.proof, rule, now_ms)?,
     };
     check_bandwidth_limit(state, policy.bandwidth_limit)?;
     if policy.accept_incomplete && state.members.level < levels::PROTECTION {

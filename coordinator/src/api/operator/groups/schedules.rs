@@ -15,7 +15,7 @@ use tonic::Status;
 
 /// Shortest interval in a schedule with a backup window or blackout days, because each of its
 /// runs is computed separately.
-const SHORTEST_MS: u64 = 60_000;
+const MIN_INTERVAL_MS: u64 = 60_000;
 
 /// Requested changes. Omitted fields keep their values.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -109,7 +109,8 @@ pub(crate) fn timing(
         let next_run_ms = (every > 0).then(next);
         return Ok((Some(policy), Some(GroupTiming { schedule: None, next_run_ms })));
     }
-    if schedule.rules.iter().filter_map(|rule| interval(rule)).any(|every| every < SHORTEST_MS) {
+    if schedule.rules.iter().filter_map(|rule| interval(rule)).any(|every| every < MIN_INTERVAL_MS)
+    {
         return Err(Status::invalid_argument(
             "together with a backup window, blackout days or other rules the shortest interval is one minute",
         ));

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use outrider_control::receipts::{CommitEvidence, MissingReceipts, verify};
+use outrider_control::sessions::wire_layout;
 use outrider_control::wire;
 use outrider_process::causes::with_causes;
 use outrider_process::runtime::tasks::TaskSpawner;
@@ -21,13 +22,8 @@ use tonic::{Request, Response, Status};
 use crate::api::operator::{OperatorService, no_keys, view};
 use crate::api::{MAX_MESSAGE, refused};
 use crate::leader::Leader;
-use crate::points::commit::claims;
-use crate::points::commit::committed;
-use crate::points::commit::judge;
-use crate::points::commit::receipts_lacking;
-use crate::points::commit::superseded;
+use crate::points::commit::{claims, committed, judge, receipts_lacking, superseded};
 use crate::recovery::points::{RootKeys, from_records};
-use outrider_control::sessions::wire_layout;
 
 impl OperatorService {
     pub(crate) fn imports(leader: Arc<Leader>, tasks: TaskSpawner) -> ImportsServer<Self> {
@@ -45,7 +41,11 @@ impl OperatorService {
     }
 
     /// The point that the sealed records of a request describe.
-    fn imported(&self, r: &rpc::CommitImportRequest, source: &Source) -> Result<Point, Status> {
+    fn imported(
+        &self,
+        r: &rpc::CommitImportRequest,
+        source: &ImportSource,
+    ) -> Result<Point, Status> {
         let ring = self.leader.keys().ok_or_else(no_keys)?;
         let writer = WriterId::of(self.leader.settings().fabric, "import");
         let keys = RootKeys::new(ring, self.read(|state| state.keys.clone()), writer);
@@ -67,7 +67,7 @@ impl Imports for OperatorService {
     ) -> Result<Response<rpc::ImportAccess>, Status> {
         let peer = self.enter(&request).await?;
         let r = request.into_inner();
-        let source = Source::parse(r.source.as_ref()).map_err(invalid)?;
+        let source = ImportSource::parse(r.source.as_ref()).map_err(invalid)?;
         let from: DomainId = parse("BeginImportRequest", "domain", &r.domain).map_err(invalid)?;
         let ring = self.leader.keys().ok_or_else(no_keys)?;
         let state = self.read(State::clone);
@@ -128,7 +128,7 @@ impl Imports for OperatorService {
     ) -> Result<Response<rpc::CommitReply>, Status> {
         self.enter(&request).await?;
         let r = request.into_inner();
-        let source = Source::parse(r.source.as_ref()).map_err(invalid)?;
+        let source = ImportSource::parse(r.source.as_ref()).map_err(invalid)?;
         let id = parse("CommitImportRequest", "point_id", &r.point_id).map_err(invalid)?;
         let epoch = LeaseEpoch(r.lease_epoch);
         if let Some(outcome) = self.read(|state| state.import_settled(source.id, id, epoch)) {
@@ -154,14 +154,14 @@ impl Imports for OperatorService {
 }
 
 /// A recovery point as its folder lists it.
-struct Source {
+struct ImportSource {
     id: PointId,
     vm: VmKey,
     taken_ms: u64,
     kind: rpc::BackupKind,
 }
 
-impl Source {
+impl ImportSource {
     fn parse(point: Option<&rpc::Point>) -> Result<Self, FieldError> {
         let point = required("import", "source", point)?;
         Ok(Self {

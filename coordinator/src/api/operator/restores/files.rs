@@ -13,12 +13,12 @@ use crate::api::operator::refusals::named;
 use crate::leader::new_job;
 
 /// Limit for all paths of a request together, bytes. They are stored with the job and in the audit log.
-const PATHS: usize = 16 << 10;
+const MAX_PATHS_BYTES: usize = 16 << 10;
 
 pub(crate) fn job(state: &State, r: rpc::RestoreFilesRequest) -> Result<NewJob, Status> {
     let rpc::WantedFiles { paths, disk, volume } = r.files.unwrap_or_default();
     let size: usize = paths.iter().chain([&r.folder, &volume]).map(|text| text.len() + 1).sum();
-    if paths.is_empty() || size > PATHS {
+    if paths.is_empty() || size > MAX_PATHS_BYTES {
         return Err(Status::invalid_argument(
             "a restore needs at least one path, and at most 16 KiB of them; for many files, name their folder",
         ));

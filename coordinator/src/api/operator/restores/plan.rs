@@ -21,7 +21,7 @@ use crate::api::operator::{OperatorService, view};
 use crate::leader::Leader;
 
 /// Number of earlier restores that are used to estimate the duration.
-const LATEST: usize = 20;
+const RATE_SAMPLE_JOBS: usize = 20;
 
 impl OperatorService {
     pub(crate) fn plans(leader: Arc<Leader>, tasks: TaskSpawner) -> PlansServer<Self> {
@@ -198,7 +198,7 @@ fn rate(state: &State) -> Option<u64> {
     let mut restores: Vec<_> = restores.collect();
     restores.sort_by_key(|(at, _)| std::cmp::Reverse(*at));
     let (mut bytes, mut millis) = (0_u64, 0_u64);
-    for (at, job) in restores.into_iter().take(LATEST) {
+    for (at, job) in restores.into_iter().take(RATE_SAMPLE_JOBS) {
         let Work::Restore(restore) = &job.work else { continue };
         let Some(point) = state.points.get(&restore.point) else { continue };
         bytes += size(point);

@@ -23,7 +23,7 @@ use crate::leader::Leader;
 use crate::points::replica_count;
 
 /// How long an answer waits for the new plan, which the leader makes right after the request.
-const PLANNED: Duration = Duration::from_secs(5);
+const PLANNING_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 impl OperatorService {
@@ -80,7 +80,7 @@ impl StorageLayout for OperatorService {
             self.settled(what).await?;
         }
         self.leader.signals.dispatch.notify_one();
-        let until = tokio::time::Instant::now() + PLANNED;
+        let until = tokio::time::Instant::now() + PLANNING_TIMEOUT;
         let planned =
             || self.read(|state| state.storage.layout.planned == state.storage.desired.revision);
         while !planned() && tokio::time::Instant::now() < until {

@@ -40,7 +40,7 @@ pub(super) struct SpaceNeed<'a> {
 
 /// The place of a restore.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Place {
+pub(super) struct RestoreTarget {
     pub(super) host: String,
     /// `None`: the host did not answer, or has none.
     volume: Option<usize>,
@@ -104,7 +104,7 @@ impl<'a> TargetInventory<'a> {
 
     /// Chooses a host and a volume. Among the hosts where the restore fits, the one with the most
     /// free space for each of its restores is chosen. `None` without hosts.
-    pub(super) fn choose(&self, state: &State, need: &SpaceNeed<'_>) -> Option<Place> {
+    pub(super) fn choose(&self, state: &State, need: &SpaceNeed<'_>) -> Option<RestoreTarget> {
         let ranked = need.hosts.iter().enumerate().map(|(position, host)| {
             let found = self.volume_for(state, host, need);
             let restores = self.restores.get(host).copied().unwrap_or_default();
@@ -114,17 +114,17 @@ impl<'a> TargetInventory<'a> {
             (rank, host, found)
         });
         let (_, host, (room, volume)) = ranked.max_by_key(|(rank, ..)| *rank)?;
-        Some(Place { host: host.clone(), volume, room })
+        Some(RestoreTarget { host: host.clone(), volume, room })
     }
 
     /// The path of the volume. Empty: the host chooses one.
-    pub(super) fn volume(&self, place: &Place) -> String {
+    pub(super) fn volume(&self, place: &RestoreTarget) -> String {
         let volume = place.volume.and_then(|volume| self.volumes.get(volume));
         volume.map(|volume| volume.path.clone()).unwrap_or_default()
     }
 
     /// Plans a restore at a place, so that later ones see what it leaves.
-    pub(super) fn take(&mut self, place: &Place, bytes: u64) {
+    pub(super) fn take(&mut self, place: &RestoreTarget, bytes: u64) {
         if let Some(volume) = place.volume.and_then(|volume| self.volumes.get_mut(volume)) {
             volume.needed = volume.needed.saturating_add(bytes);
             volume.vms += 1;

@@ -16,13 +16,13 @@ use tonic::Status;
 
 use super::chosen::{self, SelectedVm};
 use super::namesakes::name_conflicts;
-use super::places::{Place, Rooms, SpaceNeed, SpaceVerdict, TargetInventory};
+use super::places::{RestoreTarget, Rooms, SpaceNeed, SpaceVerdict, TargetInventory};
 use crate::api::operator::restores::plan;
 use crate::api::operator::view;
 
 /// A VM that was restored in place from the same point less than this ago is not restored again: the
 /// command was repeated.
-const REPEATED_MS: u64 = 12 * 3_600_000;
+const REPEAT_WINDOW_MS: u64 = 12 * 3_600_000;
 
 /// What happens to a VM.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -146,7 +146,7 @@ fn one(
     places: &TargetInventory<'_>,
     chosen: SelectedVm<'_>,
     now_ms: u64,
-) -> (PlannedVm, Option<Place>) {
+) -> (PlannedVm, Option<RestoreTarget>) {
     let options = request.options.clone().unwrap_or_default();
     let hosts = hosts(state, live, request, &chosen);
     let mut shown = rpc::PlannedRestore {
@@ -308,7 +308,7 @@ fn done(
     // In place, the same point may be wanted again some days later.
     let counts = |job: &&Job| match job.stage {
         JobStage::Ended { at_ms, end: JobEnd::Completed } => {
-            !overwrite || now_ms.saturating_sub(at_ms) < REPEATED_MS
+            !overwrite || now_ms.saturating_sub(at_ms) < REPEAT_WINDOW_MS
         }
         _ => false,
     };

@@ -1,3 +1,4 @@
+use outrider_control::test_restores::TestRestoreRequest;
 use outrider_proto::ids::{GroupId, PointId, VmKey};
 use outrider_proto::model::Capabilities;
 use outrider_state::facts::DiskInfo;
@@ -9,7 +10,6 @@ use outrider_state::{Change, Outcome};
 use super::*;
 use crate::api::operator::restores;
 use crate::leader::test_job;
-use outrider_control::test_restores::TestRestoreRequest;
 
 const GIB: u64 = 1 << 30;
 
@@ -157,9 +157,9 @@ fn in_place_the_newest_good_point_comes_back_once_on_the_vms_own_host() {
     };
     w.apply(Change::Finish { job: id, epoch, report: Box::new(report), retry_at_ms: None });
     assert_eq!(planned(&w, &request).vms[0].step, Step::There(Some(id)));
-    w.now += REPEATED_MS;
+    w.now += REPEAT_WINDOW_MS;
     assert_eq!(planned(&w, &request).vms[0].step, Step::Restore, "it is wanted again");
-    w.now -= REPEATED_MS;
+    w.now -= REPEAT_WINDOW_MS;
     request.before_unix_ms = before;
     assert_eq!(planned(&w, &request).vms[0].step, Step::Restore);
 }
