@@ -140,7 +140,7 @@ fn a_file_that_is_not_a_disk_is_refused_with_what_to_do() {
         (vec!["create", "x.vhd", "--size", "3TiB"], "2040 GiB"),
         (vec!["create", "x.vhd", "--size", "1GiB", "--sector", "4096"], "512 in a VHD"),
         (vec!["create", "x.vhd", "--size", "1GiB", "--format", "vhdx"], "not a name for a VHDX"),
-        (vec!["create", "x.disk", "--size", "1GiB"], "says no format"),
+        (vec!["create", "x.disk", "--size", "1GiB"], "no extension of a format"),
         (vec!["create", "x.avhdx", "--parent", "base.vhd"], "one format"),
         (vec!["create", "base.vhd", "--size", "1GiB"], "exists"),
         (vec!["create", "x.vhdx", "--size", "1GiB", "--kind", "differencing"], "--parent"),
