@@ -33,8 +33,8 @@ pub(crate) enum NodeCommand {
     },
     /// Check this host against the requirements of backups; changes nothing. Exits with 1 when something would stop backups
     Doctor(Doctor),
-/// Test what the agent assumes of Hyper-V, with small VMs that it creates and removes. Exits with 1 when backups or restores cannot be relied on
-Qualify(QualifyArgs),
+    /// Test what the agent assumes of Hyper-V, with small VMs that it creates and removes. Exits with 1 when backups or restores cannot be relied on
+    Qualify(QualifyArgs),
     /// The entry point for the Windows service manager
     #[cfg(windows)]
     #[command(hide = true)]
@@ -113,7 +113,7 @@ pub(crate) async fn run(command: NodeCommand, json: bool) -> CommandResult {
         NodeCommand::Stop => Ok(print_service(outrider_install::stop().await?, json)),
         NodeCommand::Status { root } => status(root, json),
         NodeCommand::Qualify(args) => qualify::run(args, json).await,
-NodeCommand::Doctor(options) => doctor::run(ProcessRole::Node, options, json).await,
+        NodeCommand::Doctor(options) => doctor::run(ProcessRole::Node, options, json).await,
         #[cfg(windows)]
         NodeCommand::Service { config } => {
             use crate::roles::service::{Launch, dispatch};

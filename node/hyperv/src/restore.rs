@@ -14,8 +14,8 @@ use async_trait::async_trait;
 use outrider_disk::{DiskError, DiskWriter, ReadDisk};
 use outrider_hypervisor::lease::Lease;
 use outrider_hypervisor::{
-    DefinedVm, HypervisorError, NewDisk, NewVm, PlannedVms, RestoreTarget, VmDisk,
-    VmToReplace, image_extension, new_image,
+    DefinedVm, HypervisorError, NewDisk, NewVm, PlannedVms, RestoreTarget, VmDisk, VmToReplace,
+    image_extension, new_image,
 };
 use outrider_proto::ids::VmGuid;
 use outrider_proto::manifest::DiskManifest;

@@ -46,7 +46,11 @@ async fn interrupted(fabric: &mut Fabric, request: rpc::RestoreRequest) {
     assert!(job.state.starts_with("completed") && job.host_clean, "{job:?}");
     assert_eq!(job.warnings[0], "host alpha went down, so host beta continued the restore");
     let log = fabric.agent("beta").logged();
-    assert_eq!(log.matches("skipping a disk that an earlier attempt completed").count(), 1, "{log}");
+    assert_eq!(
+        log.matches("skipping a disk that an earlier attempt completed").count(),
+        1,
+        "{log}"
+    );
 }
 
 fn disk_files(fabric: &Fabric) -> usize {

@@ -263,9 +263,9 @@ impl Host {
                     })
                 }),
                 Err(error) if matches!(error.code(), Some(NO_DOMAIN | OPERATION_INVALID)) => {
- open.mark_lost();
- false
- }
+                    open.mark_lost();
+                    false
+                }
                 Err(error) => return Err(error),
             }
         } else {

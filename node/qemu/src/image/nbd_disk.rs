@@ -253,7 +253,9 @@ fn explained(e: io::Error) -> io::Error {
         BrokenPipe | ConnectionAborted | ConnectionRefused | ConnectionReset | NotFound
         | UnexpectedEof => io::Error::new(
             e.kind(),
-            format!("its QEMU closed the export: the VM ended, or the checkpoint was removed ({e})"),
+            format!(
+                "its QEMU closed the export: the VM ended, or the checkpoint was removed ({e})"
+            ),
         ),
         _ => e,
     }

@@ -112,6 +112,9 @@ fn answer(stream: &TcpStream, objects: &Objects) -> std::io::Result<()> {
         _ => ("403 Forbidden", problem("this account may only read and create")),
     };
     let content = content.to_string();
-    let head = format!("HTTP/1.1 {status}\r\nConnection: close\r\nContent-Length: {}\r\n\r\n", content.len());
+    let head = format!(
+        "HTTP/1.1 {status}\r\nConnection: close\r\nContent-Length: {}\r\n\r\n",
+        content.len()
+    );
     (&mut &*stream).write_all(format!("{head}{content}").as_bytes())
 }
