@@ -3,8 +3,8 @@
 mod copy;
 mod import;
 mod iscsi;
-mod keeping;
 mod reachable;
+mod retention;
 mod serve;
 
 use std::process::ExitCode;
@@ -56,7 +56,7 @@ pub(super) enum Command {
     #[command(hide = true)]
     IscsiDaemon(iscsi::Args),
     #[command(flatten)]
-    Keeping(keeping::RetentionCommand),
+    Keeping(retention::RetentionCommand),
 }
 
 #[derive(Serialize)]
@@ -85,7 +85,7 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
         Command::Import(args) => return Box::pin(import::run(args, json)).await,
         Command::Serve(args) => return Box::pin(serve::run(args, json)).await,
         Command::IscsiDaemon(args) => return iscsi::run(args).await,
-        Command::Keeping(command) => return keeping::run(command, json).await,
+        Command::Keeping(command) => return retention::run(command, json).await,
     };
     let vm = vm.unwrap_or_default();
     if deleted {

@@ -348,7 +348,7 @@ async fn answer(
             let _ = finish_with(&mut send, &Frame::Refused { refusal, message }).await;
         }
         Err(RequestError::Broken(error)) => {
-            tracing::debug!(%error, peer = %access, "request broken off")
+            tracing::debug!(%error, peer = %access, "request broken off");
         }
     }
 }

@@ -109,7 +109,6 @@ impl Client {
     }
 
     /// Sends a JSON request that must succeed, and returns the JSON of the response.
-    #[must_use]
     pub fn call(&self, method: &str, path: &str, body: &Value) -> Value {
         let client = self.with("content-type: application/json");
         let text = body.to_string();

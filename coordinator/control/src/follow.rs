@@ -145,7 +145,7 @@ impl PlacementTracker {
                 self.unreachable.remove(&host);
             }
             FollowEvent::Unreachable { host, silent: true } => {
-                self.silent(host, state, &mut changes)
+                self.silent(host, state, &mut changes);
             }
         }
         changes

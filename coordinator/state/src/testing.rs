@@ -45,7 +45,14 @@ pub fn sighting(vm: &VmKey, name: &str) -> VmReport {
     }
 }
 
+impl Default for World {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
 impl World {
+    #[allow(clippy::new_without_default, reason = "a populated world is not a default")]
     pub fn new() -> Self {
         let mut world = Self { state: State::default(), now: 1_000 };
         for host in ["hv1", "hv2", "hv3"] {

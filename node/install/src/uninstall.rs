@@ -57,7 +57,7 @@ pub async fn uninstall(
         match retire::clean(&paths, options.wait, &progress).await {
             Ok(begun) => retirement = Some(begun),
             Err(failure) if options.force => {
-                progress(&format!("not cleaned: {}", with_causes(&failure)))
+                progress(&format!("not cleaned: {}", with_causes(&failure)));
             }
             Err(failure) => return Err(failure),
         }

@@ -110,7 +110,7 @@ impl Host {
             (LIFECYCLE_EVENT, Ok(2), Ok(1)) => drop(self.domains.arrived.lock().insert(vm)),
             // Suspended or stopped by a migration. The domain may be gone before it can be read.
             (LIFECYCLE_EVENT, Ok(3), Ok(1)) | (LIFECYCLE_EVENT, Ok(5), Ok(3)) => {
-                self.report_departure(vm).await
+                self.report_departure(vm).await;
             }
             _ => {}
         }

@@ -251,7 +251,7 @@ impl RestoreTarget for Libvirt {
         lease.may_mutate()?;
         match state {
             DomainState::Off | DomainState::MigratedAway => {
-                self.host.client.start(vm, false).await?
+                self.host.client.start(vm, false).await?;
             }
             DomainState::Paused | DomainState::IoError => self.host.client.resume(vm).await?,
             DomainState::Running

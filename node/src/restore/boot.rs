@@ -26,7 +26,7 @@ pub(super) fn requested(work: &RestoreWork) -> Option<BootCheck> {
         ms => Duration::from_millis(ms).min(MAX_TIMEOUT),
     };
     let text = Some(check.text.trim().to_owned()).filter(|t| !t.is_empty());
-    Some(BootCheck { timeout: timeout, text, screen: check.screen, port: check.port.parse().ok() })
+    Some(BootCheck { timeout, text, screen: check.screen, port: check.port.parse().ok() })
 }
 
 /// Rejects a check that this hypervisor does not support, before anything is written.

@@ -44,7 +44,7 @@ pub(super) async fn provide(
                 Ok(true) => return Ok(None),
                 Ok(false) => is_certain = true,
                 Err(error) => {
-                    tracing::warn!(%error, "cannot read this host's guardian certificates")
+                    tracing::warn!(%error, "cannot read this host's guardian certificates");
                 }
             }
         }

@@ -137,6 +137,10 @@ impl TelemetryGuard {
         let _ = tokio::task::spawn_blocking(move || drop(self)).await;
     }
 
+    #[expect(
+        clippy::redundant_closure_for_method_calls,
+        reason = "the path of `build` is ambiguous"
+    )]
     fn start(config: &TelemetryConfig) -> Result<Self, OtlpError> {
         let configured = config.otlp_endpoint.as_deref();
         let target = |signal| OtlpTarget::resolve(signal, configured, |v| std::env::var(v).ok());

@@ -133,7 +133,7 @@ fn read_one(manifest: &mut Manifest, number: u16, content: &[u8]) -> Result<(), 
         TRACKING => manifest.tracking = postcard::from_bytes(content).map_err(failed)?,
         HARDWARE => manifest.machine.hardware = postcard::from_bytes(content).map_err(failed)?,
         EXCLUDED_DISKS => {
-            manifest.excluded_disks = postcard::from_bytes(content).map_err(failed)?
+            manifest.excluded_disks = postcard::from_bytes(content).map_err(failed)?;
         }
         GUARDIAN_KEYS => manifest.guardian_keys = postcard::from_bytes(content).map_err(failed)?,
         // Written by a later release and not needed by this one.

@@ -141,7 +141,7 @@ async fn import(
             ));
         }
         ImportEvent::Retrying(error) => {
-            spinner.suspend(|| eprintln!("note: trying again: {error}"))
+            spinner.suspend(|| eprintln!("note: trying again: {error}"));
         }
     };
     let imported = importer.import(point, keys.as_ref(), &show).await;

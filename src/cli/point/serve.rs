@@ -101,7 +101,7 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
             user: CHAP_USER,
             secret_file: target.secret_file().into(),
         });
-        output::result(true, &ServeOutput { point_id: &point, sockets: &sockets, iscsi });
+        output::result(true, &ServeOutput { point_id: point, sockets: &sockets, iscsi });
     } else {
         for socket in sockets {
             println!("{}", socket.display());

@@ -352,7 +352,7 @@ async fn a_vm_that_is_made_is_seen_with_its_cluster_owner() {
         while let Some(change) = changes.recv().await {
             match change {
                 InventoryEvent::VmChanged(vm) if vm.guid == guid => {
-                    seen = vm.realized && vm.disks.len() == 1
+                    seen = vm.realized && vm.disks.len() == 1;
                 }
                 InventoryEvent::OwnerChanged(vm, host) if vm == guid => owner = host == "beta",
                 _ => {}

@@ -42,7 +42,9 @@ impl TrackedVm<'_> {
         match operation {
             Nothing => {}
             ExternalSnapshot => {
-                drop(self.virsh(&format!("snapshot-create-as VM s{tag} --disk-only --no-metadata")))
+                drop(
+                    self.virsh(&format!("snapshot-create-as VM s{tag} --disk-only --no-metadata")),
+                );
             }
             Commit if self.virsh("dumpxml VM").contains("<backingStore type") => {
                 self.virsh("blockcommit VM vda --active --shallow --pivot");
@@ -78,7 +80,7 @@ impl TrackedVm<'_> {
                 self.virsh("start VM");
             }
             TogglePower => {
-                drop(self.virsh(if self.is_running() { "destroy VM" } else { "start VM" }))
+                drop(self.virsh(if self.is_running() { "destroy VM" } else { "start VM" }));
             }
             KillQemu => {
                 daemon.run(&[

@@ -31,7 +31,7 @@ pub fn alarms(state: &State) -> Vec<Alarm> {
         let next = format!(
             "let backups keep them with `outrider group edit GROUP --keep-guardians` (if that is set, the last backup's warning says \
              why it failed); or export them, store them elsewhere, and run `outrider vm confirm-guardians {}`",
-            quote(&first.to_string())
+            quote(first.to_string())
         );
         Some(Alarm::new(AlarmCode::GuardiansUnsaved, format!("guardian/{subject}"), what, next))
     };

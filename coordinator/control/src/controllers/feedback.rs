@@ -170,7 +170,7 @@ impl Controllers {
             }
             Findings::ExpiredPoints(points) => return retention::delete_expired(&points, cx),
             Findings::GcMark(payload, layout) => {
-                self.gc.begin_marking(*payload, layout, cx.now.unix_ms)
+                self.gc.begin_marking(*payload, layout, cx.now.unix_ms);
             }
             Findings::GcSweep(payload) => self.gc.begin_sweeping(*payload),
             Findings::Outdated(batch) => return pruning::remove(batch),

@@ -69,7 +69,7 @@ fn released<T>(mut open: impl FnMut() -> Result<T, RaftStoreError>) -> Result<T,
     loop {
         match open() {
             Err(RaftStoreError::Old { .. }) if Instant::now() < deadline => {
-                std::thread::yield_now()
+                std::thread::yield_now();
             }
             opened => return opened,
         }

@@ -183,7 +183,7 @@ fn fifty_kinds_of_failure_are_each_reported_within_five_minutes() {
 fn what_operators_do_on_purpose_ends_the_protection_without_an_alarm() {
     let cases: [(&str, Harm); 4] = [
         ("the VM is paused", |s| {
-            drop(s.w.apply(Change::PauseVm { vm: s.vm.clone(), by: Some("ann".into()) }))
+            drop(s.w.apply(Change::PauseVm { vm: s.vm.clone(), by: Some("ann".into()) }));
         }),
         ("the VM is deleted", |s| drop(s.w.apply(Change::VmGone { vm: s.vm.clone() }))),
         ("the group is deleted", |s| s.w.state.groups.clear()),

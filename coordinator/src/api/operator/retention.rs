@@ -41,7 +41,7 @@ impl OperatorService {
 
     /// Whether all storage nodes enforce locks.
     pub(super) fn can_lock(&self) -> Result<(), Status> {
-        let old = self.leader.ask(|c, cx| c.outdated_storage(cx));
+        let old = self.leader.ask(outrider_control::Controllers::outdated_storage);
         if old.is_empty() {
             return Ok(());
         }

@@ -80,7 +80,7 @@ impl State {
                 let text = std::mem::take(&mut self.state_backups.staged).concat();
                 match crate::parsing::parse_state(&mut text.as_bytes()) {
                     Ok(backup) if matches!(step, TakeoverStep::Replace { .. }) => {
-                        self.replace(backup)
+                        self.replace(backup);
                     }
                     Ok(backup) => self.merge(backup),
                     Err(_) => return Outcome::Superseded("parts are missing".to_owned()),

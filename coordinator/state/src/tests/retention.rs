@@ -92,7 +92,7 @@ fn points_keep_their_policy_however_their_vm_changes_its_group() {
             edit(w, id, GroupEdit { patterns: Some(vec!["db*".into()]), ..GroupEdit::default() });
         }),
         ("rank changed", |w, _, [id, _]| {
-            edit(w, id, GroupEdit { rank: Some(9), ..GroupEdit::default() })
+            edit(w, id, GroupEdit { rank: Some(9), ..GroupEdit::default() });
         }),
         ("named by another group", |w, vm, [_, id]| {
             edit(w, id, GroupEdit { add: [vm.clone()].into(), ..GroupEdit::default() });

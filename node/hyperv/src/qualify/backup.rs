@@ -77,7 +77,7 @@ impl Qualification {
     /// The disks of a checkpoint of the test VM, the boot disk first.
     pub(super) async fn disks(&self, checkpoint: &Checkpoint) -> Answer<Vec<FrozenDisk>> {
         let mut disks = self.hyperv.checkpoint_disks(checkpoint).await?;
-        disks.sort_by_key(|disk| disk.path.file_name().map(|name| name.to_ascii_lowercase()));
+        disks.sort_by_key(|disk| disk.path.file_name().map(std::ffi::OsStr::to_ascii_lowercase));
         Ok(disks)
     }
 

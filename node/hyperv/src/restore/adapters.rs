@@ -48,7 +48,7 @@ fn connection_for<'a>(
         let found = find(switches, to).ok_or_else(|| {
             unexpected(
                 "connect the adapters",
-                &format!("no switch {to:?} here to take {from:?}'s place"),
+                format!("no switch {to:?} here to take {from:?}'s place"),
             )
         })?;
         return Ok(Connection::To(found));

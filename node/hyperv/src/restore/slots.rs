@@ -63,7 +63,7 @@ pub(crate) fn assign<'a>(
         let files: Vec<String> = left.iter().map(|(_, f)| f.display().to_string()).collect();
         return Err(unexpected(
             "set the disks of the planned VM",
-            &format!(
+            format!(
                 "no place of the definition is surely that of the restored {}; restore with the VM's own GUID, or export \
                  the disks",
                 files.join(", ")

@@ -46,7 +46,7 @@ pub(crate) fn warning(folder: &Path) -> Option<String> {
 mod tests {
     use super::*;
 
-    /// J9: paths that Windows' own tools cannot handle. The length is counted as Windows does.
+    /// Paths that Windows' own tools cannot handle. The length is counted as Windows does.
     #[test]
     fn a_target_is_shorter_than_260() {
         let of = |folder: &str, times: usize| format!(r"C:\vms\{}", folder.repeat(times));

@@ -126,7 +126,7 @@ impl Host {
                 // The record stays for the next agent.
                 _ if self.tasks.token().is_cancelled() => return 0,
                 _ if !std::mem::replace(&mut reported, true) => {
-                    tracing::error!(%vm, %error, "the guest may be frozen; thawing is repeated")
+                    tracing::error!(%vm, %error, "the guest may be frozen; thawing is repeated");
                 }
                 _ => {}
             }

@@ -144,7 +144,7 @@ fn conflicting_operations_and_unusable_hosts_have_a_sentence_each() {
             "queued",
             |s| {
                 s.facts.group =
-                    Some(ClusterGroupState { queued: true, ..ClusterGroupState::default() })
+                    Some(ClusterGroupState { queued: true, ..ClusterGroupState::default() });
             },
             true,
             "queue",
@@ -153,7 +153,7 @@ fn conflicting_operations_and_unusable_hosts_have_a_sentence_each() {
             "locked",
             |s| {
                 s.facts.group =
-                    Some(ClusterGroupState { locked: true, ..ClusterGroupState::default() })
+                    Some(ClusterGroupState { locked: true, ..ClusterGroupState::default() });
             },
             true,
             "locked",
@@ -162,7 +162,7 @@ fn conflicting_operations_and_unusable_hosts_have_a_sentence_each() {
             "unmonitored",
             |s| {
                 s.facts.group =
-                    Some(ClusterGroupState { unmonitored: true, ..ClusterGroupState::default() })
+                    Some(ClusterGroupState { unmonitored: true, ..ClusterGroupState::default() });
             },
             true,
             "isolated",

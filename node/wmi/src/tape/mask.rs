@@ -63,7 +63,7 @@ pub(super) fn mask(entries: &mut [Entry], folder: &str, names: &[&str]) {
             match kind {
                 TextKind::Request => drop(public.insert(word)),
                 TextKind::Answer => {
-                    drop(pseudonyms.insert(word, format!("name{}", pseudonyms.len())))
+                    drop(pseudonyms.insert(word, format!("name{}", pseudonyms.len())));
                 }
                 TextKind::Vocabulary | TextKind::Message => {}
             }
@@ -109,11 +109,11 @@ fn remove_secret(name: &str, value: &mut Value) {
         // The serial number of a disk that the caller exports is how it finds that disk.
         Value::Str(text) if is_secret && name != "serialnumber" => text.clear(),
         Value::Str(text) if text.parse::<IpAddr>().is_ok_and(|ip| !ip.is_loopback()) => {
-            *text = "192.0.2.0".into()
+            *text = "192.0.2.0".into();
         }
         // A MAC address. All zeros means that none is assigned.
         Value::Str(text) if name == "address" && text.len() == 12 && text != "000000000000" => {
-            *text = "020000000000".into()
+            *text = "020000000000".into();
         }
         _ => {}
     }
@@ -132,7 +132,7 @@ fn visit(
                 visitor.request(request);
                 match answer {
                     Ok(objects) => {
-                        objects.iter_mut().for_each(|o| visitor.object(o, TextKind::Answer))
+                        objects.iter_mut().for_each(|o| visitor.object(o, TextKind::Answer));
                     }
                     Err(error) => visitor.error(error),
                 }
@@ -215,7 +215,7 @@ impl Visitor<'_> {
             serde_json::Value::String(text) => (self.on_text)(text, TextKind::Message),
             serde_json::Value::Array(items) => items.iter_mut().for_each(|item| self.json(item)),
             serde_json::Value::Object(fields) => {
-                fields.values_mut().for_each(|item| self.json(item))
+                fields.values_mut().for_each(|item| self.json(item));
             }
             _ => {}
         }

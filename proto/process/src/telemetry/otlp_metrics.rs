@@ -23,6 +23,7 @@ const DISCOVERY_INTERVAL: Duration = Duration::from_secs(5);
 pub(super) static TARGET: OnceLock<OtlpTarget> = OnceLock::new();
 
 /// Exports the metrics until the group stops, if the process has a receiver for them.
+#[expect(clippy::redundant_closure_for_method_calls, reason = "the path of `build` is ambiguous")]
 pub(super) fn export(metrics: &Arc<Metrics>, role: &str, name: &str, tasks: &TaskGroup) {
     let Some(target) = TARGET.get() else { return };
     let exporter = match target.exporter(MetricExporter::builder().with_tonic(), |b| b.build()) {

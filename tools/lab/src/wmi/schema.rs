@@ -91,13 +91,13 @@ fn parse(text: &'static str) -> HashMap<String, Class> {
             ([], _) => {}
             (["namespace", name], _) => namespace = name,
             (["class", name, bases @ ..], _) => {
-                classes.push(Class { name, namespace, bases: bases.to_vec(), ..Class::default() })
+                classes.push(Class { name, namespace, bases: bases.to_vec(), ..Class::default() });
             }
             (["association", name, a, b], _) => {
-                classes.push(Class { name, namespace, ends: Some([a, b]), ..Class::default() })
+                classes.push(Class { name, namespace, ends: Some([a, b]), ..Class::default() });
             }
             (["has", members @ ..], Some(class)) => {
-                class.properties.extend(members.iter().map(member))
+                class.properties.extend(members.iter().map(member));
             }
             ([keyword @ ("method" | "static"), name, returns, rest @ ..], Some(class)) => {
                 let mut sides =

@@ -95,7 +95,7 @@ impl Query {
                 Condition::Any(parts) | Condition::All(parts) => open.extend(parts),
                 Condition::Not(part) => open.push(part),
                 Condition::Isa(path, _) | Condition::Compare(path, ..) => {
-                    names.extend(path.first().map(String::as_str))
+                    names.extend(path.first().map(String::as_str));
                 }
             }
         }

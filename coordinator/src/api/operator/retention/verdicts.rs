@@ -26,7 +26,7 @@ impl RetentionContext {
             now: service.now(),
             delay_ms: u64::try_from(delay.as_millis()).unwrap_or(u64::MAX),
             kept_by_storage: service.leader.ask(|c, _| c.kept_by_storage()),
-            overdue_locks: service.leader.ask(|c, cx| c.overdue_locks(cx)),
+            overdue_locks: service.leader.ask(outrider_control::Controllers::overdue_locks),
         }
     }
 

@@ -123,7 +123,7 @@ impl ReportedState {
                             // It appeared and disappeared between two reads, but the reader's
                             // inventory may contain it.
                             None if deleted => {
-                                changes.push(InventoryEvent::VmRemoved(guid, ReplicaRole::None))
+                                changes.push(InventoryEvent::VmRemoved(guid, ReplicaRole::None));
                             }
                             None => {}
                         }

@@ -77,7 +77,7 @@ fn modify(cluster: &Cluster, call: &Call) -> Result<Outcome, Refusal> {
         };
         match (guardians, &mut vm.hardware.security) {
             (Some(guardians), security) => {
-                *security = Some(Security { tpm: false, shielded: false, guardians })
+                *security = Some(Security { tpm: false, shielded: false, guardians });
             }
             (None, Some(security)) => security.tpm = settings.bool("TpmEnabled") == Some(true),
             (None, None) => return INVALID,
