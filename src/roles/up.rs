@@ -57,6 +57,9 @@ pub(crate) struct SiteArgs {
     /// Name of this host, as its hypervisor knows it; the host name by default
     #[arg(long, value_name = "NAME")]
     name: Option<String>,
+    /// Back up VMs of plain QEMU, even if this machine has libvirt
+    #[arg(long)]
+    no_libvirt: bool,
 }
 
 impl SiteArgs {
@@ -84,7 +87,7 @@ impl SiteArgs {
             storage: &self.storage,
             host: &host,
             address: &address,
-            libvirt: outrider_backends::has_libvirt(),
+            libvirt: !self.no_libvirt && outrider_backends::has_libvirt(),
         };
         Ok(prepare(&site_options)?)
     }

@@ -66,7 +66,8 @@ async fn one_command_protects_a_machine_and_continues_after_a_restart() {
     let start = |name: &str| {
         let folder = site.to_str().expect("Unicode");
         // A separate loopback address, so that other tests cannot use these ports.
-        let line = ["up", "--dir", folder, "--address", "127.0.90.1", "--name", "kvm1"];
+        let line =
+            ["up", "--dir", folder, "--address", "127.0.90.1", "--name", "kvm1", "--no-libvirt"];
         Process::with_arguments(dir.path(), name, &line)
     };
     let shell = Shell(site.join("fabric/operators/admin/operator.toml"));
@@ -188,7 +189,7 @@ fn a_failed_init_or_first_start_leaves_nothing_behind() {
 
     let _taken = std::net::TcpListener::bind("127.0.90.3:9801").expect("a port");
     let up = ["up", "--dir", &at("site"), "--storage-dir", &at("disk"), "--name", "kvm1"];
-    fails(&[&up[..], &["--address", "127.0.90.3"]].concat(), "127.0.90.3:9801");
+    fails(&[&up[..], &["--address", "127.0.90.3", "--no-libvirt"]].concat(), "127.0.90.3:9801");
 }
 
 #[test]
