@@ -124,7 +124,10 @@ pub(crate) async fn run(
         Instant::now().checked_add(Duration::from_millis(left))
     });
     let attempt = BackupAttempt { context, message, vm: &vm, work, stats, ends };
-    let result = steps(attempt, &mut warnings).await;
+    // The checkpoint is removed and the post-backup hook runs after a panic, too.
+    let result = JobError::catch_panic(Box::pin(steps(attempt, &mut warnings)))
+        .await
+        .and_then(|result| result);
     let mut outcome = match result {
         Ok(host_clean) => JobOutcome {
             data_safe: true,

@@ -260,6 +260,8 @@ pub struct CoordinatorState {
     pub die_after: HashSet<&'static str>,
     /// Calls, by name, that return "unavailable" without taking effect.
     pub die_before: HashSet<&'static str>,
+    /// The call, by name, that panics in the caller's task.
+    pub panic_in: Option<&'static str>,
 }
 
 impl MemoryCoordinator {
@@ -281,6 +283,7 @@ impl MemoryCoordinator {
         effect: impl FnOnce(&mut CoordinatorState) -> T,
     ) -> Result<T, CoordinatorError> {
         let mut decided = self.inner.lock();
+        assert!(decided.panic_in != Some(name), "a defect in {name}");
         let gone =
             || CoordinatorError::Unavailable { doing: name, reason: "injected failure".into() };
         if decided.die_before.contains(name) {

@@ -36,8 +36,16 @@ pub async fn run(context: JobContext, message: rpc::JobLease) -> bool {
         };
         tokio::select! {
             // Boxed, because the phases together make a large future.
-            outcome = dispatch(&context, &message, &stats).boxed() => outcome,
+            outcome = JobError::catch_panic(dispatch(&context, &message, &stats).boxed()) => outcome,
             () = ticking => return false,
+        }
+    };
+    let outcome = match outcome {
+        Ok(outcome) => outcome,
+        Err(panic) => {
+            // The report tells the coordinator that the files are closed.
+            context.sources.close().await;
+            JobOutcome::failed(panic, false)
         }
     };
     let passed = context.clock.monotonic().saturating_sub(started);

@@ -1,13 +1,12 @@
 //! The leases that this host holds, and the task of each.
 
 use std::collections::{HashMap, VecDeque};
-use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
 use outrider_hypervisor::lease::Lease;
-use outrider_process::runtime::tasks::{TaskGroup, panic_text};
+use outrider_process::runtime::tasks::TaskGroup;
 use outrider_process::telemetry::propagate;
 use outrider_proto::ids::{JobId, LeaseEpoch, WriterId};
 use outrider_proto::model::{RUNS_FROM_POINT, parse};
@@ -22,7 +21,7 @@ use super::{Agent, attempt};
 use crate::backup;
 use crate::hooks::HookReports;
 use crate::job::sources::SourceSet;
-use crate::job::{AttemptProgress, JobContext};
+use crate::job::{AttemptProgress, JobContext, JobError};
 use crate::store::{LeaderFolds, LimitedStore, RetryingStore};
 
 /// Number of closed leases that are remembered, to be reported again to the next leader.
@@ -244,17 +243,14 @@ async fn work(
     sources.close().await;
 }
 
-/// Runs an attempt; returns whether it ended without a panic. A panic ends the lease: otherwise the
-/// leader would renew it forever and never reassign the VM.
+/// Runs an attempt; returns whether it ended without a panic. An attempt reports a panic of its
+/// work as a failure. One that prevents the report ends the lease: otherwise the leader would renew
+/// it forever and never reassign the VM.
 async fn survived(lease: &Lease, attempt: impl Future<Output = ()>) -> bool {
-    match AssertUnwindSafe(attempt).catch_unwind().await {
+    match JobError::catch_panic(attempt).await {
         Ok(()) => true,
-        Err(panic) => {
-            let panic = panic_text(&*panic);
-            tracing::error!(
-                panic,
-                "the job panicked: this is a defect of Outrider, please report it with this log"
-            );
+        Err(error) => {
+            tracing::error!(%error, "cannot report the result of the attempt");
             lease.end("the job panicked");
             false
         }

@@ -1,8 +1,12 @@
 //! Errors that end an attempt.
 
+use std::panic::AssertUnwindSafe;
+
+use futures::FutureExt;
 use outrider_disk::DiskError;
 use outrider_hypervisor::lease::LeaseLost;
 use outrider_hypervisor::{HypervisorError, RetryHint};
+use outrider_process::runtime::tasks::panic_text;
 use outrider_proto::error_code::{self, ErrorClass, ErrorCode};
 use outrider_proto::ids::VmGuid;
 use outrider_proto::manifest::ManifestError;
@@ -161,6 +165,11 @@ pub enum JobError {
     /// The recovery point lacks data that a restore needs.
     #[error("{0}")]
     Unrestorable(String),
+    /// The attempt panicked with this text.
+    #[error(
+        "the job panicked ({0}): this is a defect of Outrider, please report it with the agent's log"
+    )]
+    Panicked(String),
 }
 
 /// Whether a file of a disk is not where it was.
@@ -264,6 +273,7 @@ impl JobError {
             | Self::Journal(_)
             | Self::Seal(_)
             | Self::Pool(_)
+            | Self::Panicked(_)
             | Self::Message(_) => error_code::INTERNAL,
         }
     }
@@ -273,6 +283,7 @@ impl JobError {
     pub fn retry(&self) -> bool {
         match self {
             Self::Precheck(obstacle) => obstacle.temporary,
+            Self::Panicked(_) => true,
             Self::Hypervisor(
                 HypervisorError::NoSuchVm { .. } | HypervisorError::CheckpointGone { .. },
             ) => true,
@@ -283,6 +294,12 @@ impl JobError {
             Self::Coordinator(e) => matches!(e, CoordinatorError::Unavailable { .. }),
             _ => self.code().class == ErrorClass::Retry,
         }
+    }
+
+    /// Turns a panic of `work` into an error, so that it counts as a failed attempt.
+    pub(crate) async fn catch_panic<T>(work: impl Future<Output = T>) -> Result<T, Self> {
+        let result = AssertUnwindSafe(work).catch_unwind().await;
+        result.map_err(|panic| Self::Panicked(panic_text(&*panic).to_owned()))
     }
 
     /// An I/O failure.

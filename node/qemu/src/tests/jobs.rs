@@ -302,6 +302,29 @@ async fn a_backup_that_a_migration_interrupts_continues_from_what_is_stored_and_
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_panic_is_reported_as_a_failed_attempt() {
+    if qemu_is_missing() {
+        return;
+    }
+    let world = World::new();
+    let host = world.host("h1");
+    let agent = host.agent().await;
+    let vm = world.start(&host, &agent, &world.image(MIB)).await;
+    // The cleanup after a failure calls `ask`, too.
+    for (epoch, call, host_clean) in [(1, "commit", true), (2, "ask", false)] {
+        world.coordinator.with(|d| d.panic_in = Some(call));
+        let attempt = world.attempt(&agent, JobId::random(), PointId::random(), epoch);
+        assert!(!attempt.task.await.expect("the panic is caught"));
+        let report = world.coordinator.with(|d| d.finished.pop()).expect("a report");
+        assert!(report.message.contains(&format!("a defect in {call}")), "{report:?}");
+        assert_eq!(report.error_code, outrider_proto::error_code::INTERNAL.code);
+        assert_eq!((report.retry, report.data_safe, report.host_clean), (true, false, host_clean));
+        assert!(agent.checkpoints(world.guid).await.expect("listed").is_empty());
+    }
+    vm.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_vm_that_is_restarted_in_a_backup_continues_and_one_that_is_killed_starts_over() {
     if qemu_is_missing() {
         return;
