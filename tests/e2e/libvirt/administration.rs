@@ -209,7 +209,42 @@ async fn a_backup_yields_to_the_administrator_and_continues() {
         let job = fabric.operator().done(&job.job_id).await;
         assert!(vm.disk_of(&job.point_id) == vm.content, "{operation:?}: {job:?}");
     }
+
+    // libvirt refuses these during a backup job, so the administrator aborts it: one command follows at
+    // once, the other after the agent has noticed.
+    for (operation, is_late) in [(Resize, false), (Commit, true)] {
+        vm.write();
+        let job = fabric.in_mid_backup("web").await;
+        vm.virsh("domjobabort VM");
+        if is_late {
+            eventually("the backup waits", async || {
+                let now = fabric.operator().job(&job.job_id).await.map_err(|e| e.to_string())?;
+                if now.reason.contains("has to wait") { Ok(()) } else { Err(format!("{now:?}")) }
+            })
+            .await;
+        }
+        vm.perform(operation).await;
+        let job = fabric.operator().done(&job.job_id).await;
+        assert!(vm.disk_of(&job.point_id) == vm.content, "{operation:?}: {job:?}");
+    }
+    assert!(vm.daemon().disk("web", "vda").ends_with("/web.qcow2"), "the snapshot is merged");
+    vm.write();
+    vm.back_up_incrementally("an aborted job").await;
     assert!(vm.virsh("domjobinfo VM").contains("None"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_migrated_vm_can_be_saved_and_migrated_again_after_a_backup() {
+    let Some(fabric) = LibvirtFabric::start(2, "").await else { return };
+    let mut vm = TrackedVm::install(&fabric, "web", 8, 5).await;
+    // Only its owner can open an image that libvirt has made.
+    vm.perform(ExternalSnapshot).await;
+    vm.back_up().await;
+    for operation in [Migrate, Migrate, ManagedSave] {
+        vm.write();
+        vm.perform(operation).await;
+        vm.back_up_incrementally(&format!("{operation:?}")).await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

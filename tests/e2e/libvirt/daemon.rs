@@ -9,6 +9,8 @@ use outrider_tests::eventually;
 
 /// The folder of all hosts' images, as the hosts see it.
 pub(super) const IMAGES: &str = "/var/lib/libvirt/images";
+/// The user and group of QEMU, as set in `daemon.sh`.
+pub(super) const QEMU_OWNER: &str = "65534:65534";
 /// A bridge without DHCP and firewall rules, which would need more programs.
 const NETWORK: &str = "<network><name>default</name><bridge name='virbr0'/></network>";
 

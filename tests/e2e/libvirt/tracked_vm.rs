@@ -8,7 +8,7 @@ use outrider_tests::fabric::MIB;
 use rand::rngs::StdRng;
 use rand::{Rng, RngCore, SeedableRng};
 
-use super::daemon::{Daemon, IMAGES};
+use super::daemon::{Daemon, IMAGES, QEMU_OWNER};
 use super::fixture::LibvirtFabric;
 
 pub(super) struct TrackedVm<'a> {
@@ -116,5 +116,9 @@ impl<'a> TrackedVm<'a> {
             "migrate VM {to} --live --unsafe --persistent --migrateuri unix://{socket} {options}"
         ));
         self.host = 1 - self.host;
+        // libvirt does not take the hosts' local folder for shared storage, so the source gives the image
+        // back to root, unless both daemons computed the same boot time. QEMU must reopen the image for
+        // a save or another migration.
+        self.daemon().run(&["chown", QEMU_OWNER, &self.daemon().disk(self.name, "vda")]);
     }
 }
