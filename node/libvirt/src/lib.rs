@@ -99,7 +99,7 @@ impl Libvirt {
         });
         tasks.spawn("events", host.clone().follow_events());
         tasks.spawn("backup jobs", host.clone().supervise_jobs());
-        tasks.spawn("snapshots", host.clone().guard_snapshots());
+        tasks.spawn("bitmaps", host.clone().guard_bitmaps());
         tasks.spawn("orphans", host.clone().remove_orphans());
         Self { host, runtime: tokio::runtime::Handle::current(), _tasks: tasks }
     }

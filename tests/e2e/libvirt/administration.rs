@@ -92,6 +92,12 @@ impl TrackedVm<'_> {
                     daemon.try_virsh(&format!("start {name}"))
                 })
                 .await;
+                eventually("inconsistent bitmaps are removed", async || {
+                    let disks =
+                        self.virsh(r#"qemu-monitor-command VM '{"execute":"query-block"}'"#);
+                    if disks.contains(r#""inconsistent":true"#) { Err(disks) } else { Ok(()) }
+                })
+                .await;
             }
             Clone => {
                 self.turn_off();
@@ -159,7 +165,8 @@ async fn each_point_after_an_operation_equals_the_disk() {
         (&[TogglePower], true),
         (&[ExternalSnapshot, Pull], false),
         (&[Resize], false),
-        (&[KillQemu], false),
+        // The save stores the bitmap, so the crash leaves it inconsistent.
+        (&[ManagedSave, KillQemu, Resize], false),
         (&[Nothing], true),
     ] {
         for operation in operations {

@@ -2,7 +2,8 @@
 //!
 //! They are not libvirt checkpoints: while libvirt knows one, it refuses to undefine the domain, and
 //! its metadata does not follow a migration. QEMU cannot revert an image with a bitmap to an
-//! internal snapshot, so an image with such snapshots has none of Outrider's.
+//! internal snapshot, so an image with such snapshots has none of Outrider's. Nor can it resize an
+//! image with a bitmap that a crash left inconsistent, so those are removed when the domain starts.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -39,6 +40,13 @@ enum ExtentQuery {
     Dirty(String),
     /// What the first so many images of the chain hold.
     Overlays(usize),
+}
+
+/// The facts about a domain whose change can turn its bitmaps into obstacles.
+#[derive(PartialEq)]
+struct GuardedState {
+    run_id: Option<u32>,
+    images_with_snapshots: Vec<String>,
 }
 
 impl Host {
@@ -246,21 +254,21 @@ impl Host {
         read.map_err(failed)
     }
 
-    /// Removes the bitmaps from images that have got internal snapshots.
-    pub(crate) async fn guard_snapshots(self: Arc<Self>) {
-        // By domain: the images with snapshots when its bitmaps were last removed.
-        let mut released: BTreeMap<VmGuid, Vec<String>> = BTreeMap::new();
+    /// Removes the bitmaps that would make a revert or a resize fail.
+    pub(crate) async fn guard_bitmaps(self: Arc<Self>) {
+        // By domain: its state when such bitmaps were last removed.
+        let mut released: BTreeMap<VmGuid, GuardedState> = BTreeMap::new();
         self.until_stopped(async {
             loop {
                 let host = self.clone();
-                let found = blocking(move || host.tracked_images_with_snapshots()).await;
-                released.retain(|vm, images| found.get(vm) == Some(images));
-                for (vm, images) in found {
+                let found = blocking(move || host.guarded_states()).await;
+                released.retain(|vm, state| found.get(vm) == Some(state));
+                for (vm, state) in found {
                     if released.contains_key(&vm) {
                         continue;
                     }
-                    match self.release_for_snapshots(vm).await {
-                        Ok(true) => drop(released.insert(vm, images)),
+                    match self.remove_obstacles(vm, &state).await {
+                        Ok(true) => drop(released.insert(vm, state)),
                         Ok(false) => {}
                         Err(error) => tracing::debug!(%vm, %error, "cannot remove bitmaps yet"),
                     }
@@ -281,7 +289,7 @@ impl Host {
             loop {
                 let state = self.client.state(vm).await;
                 let Ok(chains) = self.chains(&domain).await else { return };
-                // After an error, `guard_snapshots` tries again.
+                // After an error, `guard_bitmaps` tries again.
                 let removed =
                     self.remove_from(vm, chains, |top, _| top.has_internal_snapshots()).await;
                 if removed.is_err() || !matches!(state, Ok(DomainState::Saving)) {
@@ -293,27 +301,48 @@ impl Host {
         .await;
     }
 
-    /// Blocks.
-    fn tracked_images_with_snapshots(&self) -> BTreeMap<VmGuid, Vec<String>> {
-        let mut found: BTreeMap<VmGuid, Vec<String>> = BTreeMap::new();
+    /// The tracked domains that run or have internal snapshots. Blocks.
+    fn guarded_states(&self) -> BTreeMap<VmGuid, GuardedState> {
+        let mut found = BTreeMap::new();
         for status in self.domains.all().into_iter().filter(|status| self.may_be_tracked(status)) {
-            for disk in status.domain.captured_disks().filter(|disk| disk.top.format == "qcow2") {
-                if ImageHeader::read(&disk.top).has_internal_snapshots {
-                    found.entry(status.domain.vm).or_default().push(disk.top.path.clone());
-                }
+            let images_with_snapshots: Vec<String> = status
+                .domain
+                .captured_disks()
+                .filter(|disk| disk.top.format == "qcow2")
+                .filter(|disk| ImageHeader::read(&disk.top).has_internal_snapshots)
+                .map(|disk| disk.top.path.clone())
+                .collect();
+            let run_id = status.domain.run_id;
+            if run_id.is_some() || !images_with_snapshots.is_empty() {
+                found.insert(status.domain.vm, GuardedState { run_id, images_with_snapshots });
             }
         }
         found
     }
 
     /// Returns false if the domain is busy.
-    async fn release_for_snapshots(&self, vm: VmGuid) -> Result<bool, LibvirtError> {
+    async fn remove_obstacles(
+        &self,
+        vm: VmGuid,
+        state: &GuardedState,
+    ) -> Result<bool, LibvirtError> {
         let Ok(_lock) = self.checkpoints.lock_of(vm).try_lock_owned() else { return Ok(false) };
         if !self.may_change_images(vm).await? {
             return Ok(false);
         }
-        self.remove_bitmaps(vm, |top, _| top.has_internal_snapshots()).await?;
-        tracing::info!(%vm, "change tracking is off while the VM has internal snapshots");
+        // Only QEMU can tell: in a file, a bitmap that another host is using looks the same.
+        let is_inconsistent = |top: &Layer, ours: OwnBitmap| {
+            let mut broken = top.bitmaps.iter().filter(|bitmap| bitmap.inconsistent);
+            top.node.is_some()
+                && broken.any(|bitmap| self.bitmaps.parse(&bitmap.name) == Some(ours))
+        };
+        self.remove_bitmaps(vm, |top, ours| {
+            top.has_internal_snapshots() || is_inconsistent(top, ours)
+        })
+        .await?;
+        if !state.images_with_snapshots.is_empty() {
+            tracing::info!(%vm, "change tracking is off while the VM has internal snapshots");
+        }
         Ok(true)
     }
 }
