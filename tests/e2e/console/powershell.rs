@@ -22,7 +22,7 @@ async fn an_administrator_protects_and_restores_vms_with_pipelines() {
     let [admin, viewer] = ["admin", "viewer"].map(|role| {
         let made =
             fabric.operator.cli(&["--json", "user", "token", "create", role, "--role", role]);
-        made.json()["token"].as_str().unwrap_or_else(|| panic!("{made:?}")).to_owned()
+        made.json()["token"]["token"].as_str().unwrap_or_else(|| panic!("{made:?}")).to_owned()
     });
     let other_ca = fabric.dir().join("other.pem");
     let other = rcgen::generate_simple_self_signed(["other".to_owned()]).expect("a certificate");

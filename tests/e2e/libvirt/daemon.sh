@@ -40,7 +40,8 @@ echo started
 cat >/dev/null
 kill "$supervisor"
 own=$(readlink /proc/self/ns/net)
-for link in $(find /proc/[0-9]*/ns/net -lname "$(echo "$own" | sed 's/\[/\\[/')" 2>/dev/null); do
+for link in /proc/[0-9]*/ns/net; do
+    [ "$(readlink "$link" 2>/dev/null)" = "$own" ] || continue
     pid=${link#/proc/}
     [ "${pid%%/*}" = $$ ] || kill -KILL "${pid%%/*}" 2>/dev/null || :
 done

@@ -10,7 +10,7 @@ use outrider_lab::{CsvConfig, Delays, LabConfig, TruthConfig};
 use outrider_process::io::fs;
 use outrider_proto::role::Role;
 use serde::Serialize;
-use toml::{Table, Value, toml};
+use toml::{Table, toml};
 
 use super::processes::{LAB, MemberProcess};
 use outrider_setup::fabric::FabricDir;
@@ -102,7 +102,7 @@ impl Hosts {
                 let of = hosts.get(host).map(|h| {
                     table([
                         ("sockets", text(h.sockets.display())),
-                        ("images", Value::Array(vec![text(h.images.display())])),
+                        ("images", toml::Value::Array(vec![text(h.images.display())])),
                         ("max_read_rate", text(h.max_read_rate)),
                     ])
                 });
