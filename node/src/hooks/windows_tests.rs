@@ -10,7 +10,7 @@ const HELD: &str = "COMMAND_TEST_FILE";
 const LONG: Duration = Duration::from_secs(60);
 
 fn part(name: &str, timeout: Duration) -> HookConfig {
-    let name = format!("commands::windows_tests::{name}");
+    let name = format!("hooks::windows_tests::{name}");
     let arguments = ["--ignored", "--exact", "--nocapture"].map(str::to_owned);
     HookConfig {
         program: std::env::current_exe().expect("this program"),

@@ -16,6 +16,8 @@ use outrider_tests::{Fabric, Plan, eventually};
 
 use super::first_hour::{Shell, assert_restored, content};
 
+const WINE: &str = "/usr/lib/wine/wine64";
+
 /// A separate Windows machine. Its Wine prefix is a copy, so that tests do not see each other's
 /// services.
 struct Machine {
@@ -33,19 +35,18 @@ impl Machine {
             .args([tools.join("wine-prefix").as_os_str(), prefix.as_os_str()])
             .status();
         assert!(copied.expect("cp runs").success(), "the prefix of .ci/tools windows is copied");
+        // Wine ends its services with the last other program unless its server persists. They are
+        // started here, so that they do not hold the pipes of a later command open.
+        for line in [&["/usr/lib/wine/wineserver64", "-p"][..], &[WINE, "cmd", "/c", "exit"]] {
+            let mut start = in_prefix(&prefix, line[0]);
+            start.args(&line[1..]).stdout(Stdio::null()).stderr(Stdio::null());
+            assert!(start.status().expect("Wine runs").success(), "{line:?}");
+        }
         Self { prefix, program }
     }
 
     fn wine(&self, program: &Path, args: &[&str]) -> Output {
-        Command::new("/usr/lib/wine/wine64")
-            .arg(program)
-            .args(args)
-            .env("WINEPREFIX", &self.prefix)
-            .env("WINEDEBUG", "-all")
-            .env("WINEDLLOVERRIDES", "mscoree=;mshtml=")
-            .stdin(Stdio::null())
-            .output()
-            .expect("Wine runs")
+        in_prefix(&self.prefix, WINE).arg(program).args(args).output().expect("Wine runs")
     }
 
     fn node(&self, args: &[&str]) -> Outcome {
@@ -95,6 +96,16 @@ impl Drop for Machine {
             }
         }
     }
+}
+
+fn in_prefix(prefix: &Path, program: &str) -> Command {
+    let mut command = Command::new(program);
+    command
+        .env("WINEPREFIX", prefix)
+        .env("WINEDEBUG", "-all")
+        .env("WINEDLLOVERRIDES", "mscoree=;mshtml=")
+        .stdin(Stdio::null());
+    command
 }
 
 /// The path under which Windows programs see a path of this machine.
