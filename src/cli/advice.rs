@@ -59,8 +59,12 @@ fn flaw(root: &Command, line: &str) -> Option<String> {
         option.split(|c: char| !c.is_ascii_lowercase() && c != '-' && !c.is_ascii_digit()).next()
     });
     let mut unknown = names.flatten().filter(|name| {
-        !name.is_empty()
-            && command.get_arguments().all(|argument| argument.get_long() != Some(*name))
+        // Texts of the replicated state keep older names, which are aliases now.
+        let is_named = |argument: &clap::Arg| {
+            argument.get_long() == Some(*name)
+                || argument.get_all_aliases().is_some_and(|all| all.contains(name))
+        };
+        !name.is_empty() && !command.get_arguments().any(is_named)
     });
     unknown.next().map(|name| format!("{:?} has no option --{name}", command.get_name()))
 }

@@ -1,7 +1,7 @@
 //! The checks of `outrider node doctor` that need WMI: classes, services, and one call of each kind
 //! that changes nothing.
 
-use outrider_hypervisor::{HostInventory, HypervisorError, VmSummary};
+use outrider_hypervisor::{HostInventory, HypervisorError, RetryHint, VmSummary};
 use outrider_process::doctor::{Finding, Verdict};
 use outrider_proto::ids::VmGuid;
 use outrider_wmi::{NS_CIM, NS_CLUSTER, NS_VIRTUALIZATION, Object, Value, WmiError};
@@ -115,9 +115,14 @@ impl HyperV {
         };
         let (all, with_firmware, clustered) =
             (those(|_| true), those(|vm| vm.generation == 2), those(|vm| vm.clustered));
-        let disks =
-            first_success(files, |file| async move { self.disk_settings(&file).await.map(drop) })
-                .await;
+        let disks = first_success(files, |file| async move {
+            match self.disk_settings(&file).await {
+                // A host that does not describe the disk of a running VM has still accepted the call.
+                Err(error) if error.retry() == RetryHint::Later => Ok(()),
+                settings => settings.map(drop),
+            }
+        })
+        .await;
         findings.push(called("GetVirtualHardDiskSettingData", Verdict::Stops, disks));
         let opened = first_success(all, |vm| self.open_definition(vm)).await;
         findings.push(called("open a VM's definition", Verdict::Stops, opened));

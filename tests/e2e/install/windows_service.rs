@@ -233,7 +233,10 @@ async fn a_coordinator_and_a_storage_node_keep_backups_as_services() {
     let dir = tempfile::tempdir().expect("a folder");
     let (fabric, sockets) = (dir.path().join("fabric"), dir.path().join("vms"));
     let Some(vm) = IdleVm::start(dir.path(), &sockets, "web", &content()) else { return };
-    let members = "--coordinator c1=127.0.93.1 --storage s1=127.0.93.1 --node kvm1 --operator me";
+    // Wine answers UDP from 127.0.0.1, whichever loopback address a socket is bound to.
+    let storage = outrider_process::net::ports::unused([127, 0, 0, 1].into()).expect("a port");
+    let members =
+        format!("--coordinator c1=127.0.93.1 --storage s1={storage} --node kvm1 --operator me");
     let init = ["fabric", "init", "--dir", fabric.to_str().expect("Unicode")];
     let made = run(&init.into_iter().chain(members.split(' ')).collect::<Vec<_>>(), &[]);
     assert_eq!(made.code, Some(0), "{made:?}");

@@ -180,6 +180,6 @@ mod tests {
         assert_eq!(compare::first_difference(&a, &b).expect("read"), None);
         std::fs::remove_file(&base).expect("removed");
         let failure = check(&[child], |_| {}).expect_err("no parent");
-        assert_eq!(failure.code(), Some("OUT-D-0002"));
+        assert!(failure.to_string().contains("parent"), "{failure}");
     }
 }

@@ -73,7 +73,8 @@ fn each_role_below_admin_may_make_these_changes_and_no_others() {
         (Some(UserRole::Auditor), ""),
         (
             Some(UserRole::Operator),
-            "POST /backups, POST /groups/{group}/pause, POST /jobs/{job}/cancel, POST /storage/verify",
+            "POST /backups, POST /groups/{group}/pause, POST /jobs/{job}/cancel, POST /storage/verify, \
+             POST /vms/{vm}/pause",
         ),
         (Some(UserRole::RestoreOperator), restores),
     ] {

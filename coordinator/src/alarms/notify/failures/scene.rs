@@ -117,9 +117,7 @@ impl Scene {
         [
             alarms::rules::members::alarms(&self.members, 1, LEVEL, true, |free| free == 0),
             alarm_rules::fabric::alarms(state, &self.live, &self.storage, true),
-            alarm_rules::backups::alarms(state, &overview),
-            alarm_rules::test_restores::alarms(state, &overview, now),
-            alarm_rules::damage::alarms(state),
+            alarm_rules::of_vms(state, &overview, now),
             self.watch.alarms(state, &OrphanLimits { checkpoint_ms: DAY, merge_ms: 4 * HOUR }, now),
             Vec::from_iter(ClockOffset { ms: self.host_clock_ms, error_ms: 1 }.alarm("host/hv1")),
         ]
