@@ -72,12 +72,13 @@ impl Sampler<'_> {
         (1 << (bits / 2)) + u64::from(self.bytes::<1>()[0] % 100)
     }
 
-    /// `Policy` flattens its options, so serde does not announce its fields. `Debug` names them.
+    /// `BackupPolicy` flattens its options, so serde does not announce its fields. `Debug` names them.
     fn policy_fields(self) -> Result<Vec<(String, Option<Value>)>, Error> {
         let debug = format!("{:#?}", BackupPolicy::default());
         let names = debug.lines().filter_map(|line| line.strip_prefix("    ")?.split_once(':'));
         let own = names.map(|(name, _)| name).filter(|n| !n.starts_with(' ') && *n != "options");
-        let mut fields: Vec<_> = own.map(|name| (name.to_owned(), None)).collect();
+        let stored = |name| if name == "test_restore" { "proof" } else { name };
+        let mut fields: Vec<_> = own.map(|name| (stored(name).to_owned(), None)).collect();
         let options: BackupOptions = de::Deserialize::deserialize(self)?;
         let options: BTreeMap<String, Value> =
             serde_json::from_value(serde_json::to_value(options)?)?;
@@ -164,7 +165,7 @@ impl<'de> de::Deserializer<'de> for Sampler<'_> {
     }
 
     fn deserialize_map<V: Visitor<'de>>(mut self, visitor: V) -> Result<V::Value, Error> {
-        if (&visitor as &dyn de::Expected).to_string() == "struct Policy" {
+        if (&visitor as &dyn de::Expected).to_string() == "struct BackupPolicy" {
             let left = self.child("options").policy_fields()?;
             return visitor.visit_map(Fields { sampler: self, left });
         }
