@@ -1,7 +1,7 @@
 //! Collects the alarms of this member, and reports them.
 //!
-//! `outrider_control` derives the alarms about the fabric, [`rules`] those about coordinators, and
-//! other tasks post theirs on the leader's board. `outrider status` shows all of them; [`monitor`]
+//! `outrider_control` derives the alarms about the fabric, `rules` those about coordinators, and
+//! other tasks post theirs on the leader's board. `outrider status` shows all of them; `monitor`
 //! logs and counts them, and [`notify`] sends them.
 
 pub(crate) mod monitor;

@@ -1,5 +1,5 @@
 //! Sessions: which agents and storage nodes are attached to this leader, and what each was sent about
-//! the fabric. The other controllers read them, and keep their own memory in a [`PerSession`].
+//! the fabric. The other controllers read them, and keep their own memory in a `PerSession`.
 
 mod announcements;
 mod bandwidth;

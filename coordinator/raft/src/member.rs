@@ -410,7 +410,7 @@ impl Member {
     /// Confirms with a round to a quorum that this member leads and that its state is current.
     /// Returns the term.
     ///
-    /// Callers within [`LEADERSHIP_CHECK_TTL`] of a check's start share it, and so do callers that asked
+    /// Callers within `LEADERSHIP_CHECK_TTL` of a check's start share it, and so do callers that asked
     /// before it started. So even with distant members, no caller waits for more than two rounds.
     ///
     /// # Errors

@@ -32,7 +32,7 @@ tokio::task_local! {
 /// The person or program that makes a call, and its address.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Actor {
-    /// Name as in [`outrider_state::access::audit::Entry::by`].
+    /// Name as in [`outrider_state::access::audit::AuditEntry::by`].
     pub name: String,
     /// Address of the client. Empty if unknown.
     pub from: String,

@@ -8,7 +8,7 @@
 //!
 //! To add a command, add its variant to [`Change`] and declare its level in [`level_of`]. If a new
 //! field would change how [`State`](crate::State) applies an existing command, add a new
-//! command instead, or give the command a higher level when the field is set, as [`of_policy`] does:
+//! command instead, or give the command a higher level when the field is set, as `of_policy` does:
 //! members of the old release would ignore the field and diverge.
 
 use outrider_settings::role::UserRole;

@@ -1,6 +1,6 @@
 //! Records the calls to a host and their answers, and replays them without the host.
 //!
-//! A recording has one JSON [`Entry`] in each line. It is written with names and secrets masked, and
+//! A recording has one JSON `Entry` in each line. It is written with names and secrets masked, and
 //! with one folder replaced by a placeholder, so that it replays in any other folder.
 
 mod mask;

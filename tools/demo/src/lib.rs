@@ -3,12 +3,12 @@
 //!
 //! | module | idea |
 //! | --- | --- |
-//! | [`setup`], [`disks`], [`user_disks`] | disks and VMs that exist before the first step |
-//! | [`configs`], [`processes`] | starts, kills and watches the processes of the fabric |
-//! | [`fabric`] | the calls that steps make to the fabric and the lab |
-//! | [`steps`] | one file per step; each step checks its result |
-//! | [`qemu`] | the same steps on real VMs (`--hypervisor qemu`) |
-//! | [`progress`], [`report`] | progress lines, the table, the JSON |
+//! | `setup`, `disks`, `user_disks` | disks and VMs that exist before the first step |
+//! | `configs`, `processes` | starts, kills and watches the processes of the fabric |
+//! | `fabric` | the calls that steps make to the fabric and the lab |
+//! | `steps` | one file per step; each step checks its result |
+//! | `qemu` | the same steps on real VMs (`--hypervisor qemu`) |
+//! | `progress`, `report` | progress lines, the table, the JSON |
 
 #[macro_use]
 extern crate outrider_terminal;

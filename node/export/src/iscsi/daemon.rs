@@ -9,7 +9,7 @@
 //! takes the daemon over, and none stays behind unused.
 //!
 //! On the control socket the daemon sends its portal address in a line. When the command has closed
-//! its side, the daemon either exits, or sends [`IN_USE`] and continues.
+//! its side, the daemon either exits, or sends `IN_USE` and continues.
 
 use std::fs::File;
 use std::io;
