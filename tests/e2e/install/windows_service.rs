@@ -269,7 +269,9 @@ async fn a_coordinator_and_a_storage_node_keep_backups_as_services() {
         assert_eq!(machine.service(&["install", role], 0), "running");
     }
     shell.knows("web").await;
-    shell.good(&["restore", "--vm", "web", "--name", "copy", "--wait"]);
+    let folder = dir.path().join("restored");
+    let folder = folder.to_str().expect("Unicode");
+    shell.good(&["restore", "--vm", "web", "--name", "copy", "--folder", folder, "--wait"]);
     assert_restored(&sockets, "copy", &vm.disk);
 
     assert_eq!(machine.service(&["stop", "storage"], 0), "stopped");

@@ -11,6 +11,11 @@ for pair in run:/run lib:/var/lib/libvirt etc:/etc/libvirt log:/var/log cache:/v
     mount --bind "${pair%%:*}" "${pair#*:}"
 done
 mount --bind "$2" /var/lib/libvirt/images
+# Debian's libvirtd looks this account up before it reads qemu.conf. Only the package with the services creates it.
+printf 'libvirt-qemu:x:65534:65534::/:/bin/false\n' | cat /etc/passwd - >passwd
+printf 'libvirt-qemu:x:65534:\n' | cat /etc/group - >group
+mount --bind passwd /etc/passwd
+mount --bind group /etc/group
 mount -t sysfs sysfs /sys
 hostname "$3"
 ip link set lo up
