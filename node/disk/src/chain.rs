@@ -23,7 +23,7 @@ const MAX_DEPTH: usize = 256;
 /// # Examples
 /// ```
 /// use outrider_disk::{DiskChain, DiskKind, ReadDisk, vhdx::{CreateOptions, VhdxWriter}};
-/// # fn main() -> Result<(), crate::DiskError> {
+/// # fn main() -> Result<(), outrider_disk::DiskError> {
 /// # let dir = tempfile::tempdir().unwrap();
 /// # let (base, child) = (dir.path().join("disk.vhdx"), dir.path().join("checkpoint.avhdx"));
 /// VhdxWriter::create(&base, &CreateOptions::dynamic(1 << 30))?.close()?;

@@ -21,7 +21,7 @@
 //! Export the guest's view of a checkpoint chain to a raw file:
 //! ```
 //! use outrider_disk::{DiskFormat, DiskKind, DiskWriter, NewDisk, export, open_disk};
-//! # fn main() -> Result<(), crate::DiskError> {
+//! # fn main() -> Result<(), outrider_disk::DiskError> {
 //! # let dir = tempfile::tempdir().unwrap();
 //! # let [base, child, raw] = ["disk.vhdx", "child.avhdx", "disk.raw"].map(|n| dir.path().join(n));
 //! let new = NewDisk::of(DiskFormat::Vhdx, DiskKind::Dynamic, 64 << 20);

@@ -34,7 +34,7 @@ pub struct NewDisk {
 /// # Examples
 /// ```
 /// use outrider_disk::{DiskFormat, DiskKind, DiskWriter, NewDisk, ReadDisk, open_disk};
-/// # fn main() -> Result<(), crate::DiskError> {
+/// # fn main() -> Result<(), outrider_disk::DiskError> {
 /// # let dir = tempfile::tempdir().unwrap();
 /// # let path = dir.path().join("disk.vhd");
 /// let new = NewDisk::of(DiskFormat::Vhd, DiskKind::Dynamic, 10 << 30);

@@ -136,7 +136,7 @@ async fn an_edit_changes_only_what_it_names_and_the_same_edit_again_changes_noth
         assert_eq!(read(), before, "a short pause");
 
         for (options, body, fields) in SETTINGS.iter().filter(|s| !is_http || !s.1.is_empty()) {
-            let command: &[&str] = match options[0].starts_with("--keep") {
+            let command: &[&str] = match body.starts_with(r#"{"keep""#) {
                 true => &["group", "retention", "set", id],
                 false => &["group", "edit", id],
             };

@@ -54,9 +54,7 @@ impl TrackedVm<'_> {
             InternalSnapshotAndRevert => {
                 let then = self.content.clone();
                 self.virsh("snapshot-create-as VM internal");
-                if !self.is_running() {
-                    self.until_untracked().await;
-                }
+                self.until_untracked().await;
                 self.write();
                 self.virsh("snapshot-revert VM internal");
                 self.content = then;
@@ -134,11 +132,19 @@ impl TrackedVm<'_> {
         }
     }
 
-    /// Waits until the agent has noticed an internal snapshot of a domain that is off.
+    /// Waits until the agent has noticed an internal snapshot. A revert before that fails.
     async fn until_untracked(&self) {
         eventually("the bitmaps are removed", async || {
             let daemon = self.daemon();
-            let state = daemon.run(&["qemu-img", "info", "-U", &daemon.disk(self.name, "vda")]);
+            let state = if self.is_running() {
+                // Bitmaps in backing files do not matter.
+                let blocks = self.virsh(r#"qemu-monitor-command VM '{"execute":"query-block"}'"#);
+                let blocks: serde_json::Value = serde_json::from_str(&blocks).expect("JSON");
+                let disks = blocks["return"].as_array().expect("disks").iter();
+                disks.map(|disk| disk["inserted"]["dirty-bitmaps"].to_string()).collect()
+            } else {
+                daemon.run(&["qemu-img", "info", "-U", &daemon.disk(self.name, "vda")])
+            };
             if state.contains("outrider-") { Err(state) } else { Ok(()) }
         })
         .await;
