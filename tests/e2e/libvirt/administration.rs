@@ -200,6 +200,7 @@ async fn each_point_after_an_operation_equals_the_disk() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "takes minutes; .ci/full runs it"]
 async fn a_backup_yields_to_the_administrator_and_continues() {
     let Some(fabric) = LibvirtFabric::start(1, SLOW).await else { return };
     let mut vm = TrackedVm::install(&fabric, "web", 14, 2).await;
