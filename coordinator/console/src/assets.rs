@@ -1,132 +1,166 @@
 //! The console's files, embedded in the program.
 
 use std::collections::BTreeMap;
-use std::sync::OnceLock;
+use std::io::Read;
+use std::sync::LazyLock;
 
 use axum::body::Body;
 use axum::http::{HeaderValue, Method, Request, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 
-const HTML: &str = "text/html; charset=utf-8";
-const CSS: &str = "text/css; charset=utf-8";
-const SCRIPT: &str = "text/javascript; charset=utf-8";
-const SVG: &str = "image/svg+xml";
+/// The path below `assets/` and the gzip-compressed content of each file, from `build.rs`.
+const EMBEDDED: &[(&str, &[u8])] = include!(concat!(env!("OUT_DIR"), "/assets.rs"));
 
-macro_rules! files {
-    ($($place:literal, $kind:ident, $file:literal;)*) => {
-        const FILES: &[(&str, &str, &[u8])] =
-            &[$(($place, $kind, include_bytes!(concat!("assets/", $file))),)*];
-    };
-}
-
-files! {
-    "/", HTML, "index.html";
-    "/assets/console.css", CSS, "console.css";
-    "/assets/icon.svg", SVG, "icon.svg";
-    "/assets/api.js", SCRIPT, "api.js";
-    "/assets/charts.js", SCRIPT, "charts.js";
-    "/assets/dom.js", SCRIPT, "dom.js";
-    "/assets/filters.js", SCRIPT, "filters.js";
-    "/assets/form.js", SCRIPT, "form.js";
-    "/assets/format.js", SCRIPT, "format.js";
-    "/assets/main.js", SCRIPT, "main.js";
-    "/assets/parts.js", SCRIPT, "parts.js";
-    "/assets/texts.js", SCRIPT, "texts.js";
-    "/assets/texts/de.js", SCRIPT, "texts/de.js";
-    "/assets/texts/en.js", SCRIPT, "texts/en.js";
-    "/assets/texts/zh.js", SCRIPT, "texts/zh.js";
-    "/assets/pages/alarms.js", SCRIPT, "pages/alarms.js";
-    "/assets/pages/files.js", SCRIPT, "pages/files.js";
-    "/assets/pages/group-form.js", SCRIPT, "pages/group-form.js";
-    "/assets/pages/groups.js", SCRIPT, "pages/groups.js";
-    "/assets/pages/jobs.js", SCRIPT, "pages/jobs.js";
-    "/assets/pages/login.js", SCRIPT, "pages/login.js";
-    "/assets/pages/overview.js", SCRIPT, "pages/overview.js";
-    "/assets/pages/people.js", SCRIPT, "pages/people.js";
-    "/assets/pages/report.js", SCRIPT, "pages/report.js";
-    "/assets/pages/restore.js", SCRIPT, "pages/restore.js";
-    "/assets/pages/storage.js", SCRIPT, "pages/storage.js";
-    "/assets/pages/vms.js", SCRIPT, "pages/vms.js";
-}
-
-/// An embedded file, with the tag that identifies its version.
-struct File {
-    kind: &'static str,
-    content: &'static [u8],
-    tag: String,
-}
-
-fn files() -> &'static BTreeMap<&'static str, File> {
-    static ALL: OnceLock<BTreeMap<&'static str, File>> = OnceLock::new();
-    ALL.get_or_init(|| {
-        let with_tag = |&(place, kind, content): &(&'static str, &'static str, &'static [u8])| {
-            let tag = format!("\"{}\"", &blake3::hash(content).to_hex()[..16]);
-            (place, File { kind, content, tag })
+/// The files by their URL paths.
+static ASSETS: LazyLock<BTreeMap<String, Asset>> = LazyLock::new(|| {
+    let entry = |&(name, gzip): &(&str, &'static [u8])| {
+        let path = if name == "index.html" { "/".to_owned() } else { format!("/assets/{name}") };
+        let media_type = match name.rsplit('.').next() {
+            Some("html") => "text/html; charset=utf-8",
+            Some("css") => "text/css; charset=utf-8",
+            Some("js") => "text/javascript; charset=utf-8",
+            Some("svg") => "image/svg+xml",
+            _ => "application/octet-stream",
         };
-        FILES.iter().map(with_tag).collect()
-    })
+        // Weak, because both encodings share it.
+        let etag = format!("W/\"{}\"", &blake3::hash(gzip).to_hex()[..16]);
+        (path, Asset { media_type, gzip, etag })
+    };
+    EMBEDDED.iter().map(entry).collect()
+});
+
+struct Asset {
+    media_type: &'static str,
+    gzip: &'static [u8],
+    etag: String,
+}
+
+impl Asset {
+    fn text(&self) -> String {
+        let mut text = String::new();
+        let read = flate2::read::GzDecoder::new(self.gzip).read_to_string(&mut text);
+        read.expect("the build compressed text");
+        text
+    }
 }
 
 /// Serves a file of the console.
 pub(crate) fn get(request: &Request<Body>) -> Response {
     if request.method() != Method::GET && request.method() != Method::HEAD {
-        return (StatusCode::METHOD_NOT_ALLOWED, "pages are only read\n").into_response();
+        return (StatusCode::METHOD_NOT_ALLOWED, "pages are read-only\n").into_response();
     }
-    let Some(file) = files().get(request.uri().path()) else {
+    let Some(asset) = ASSETS.get(request.uri().path()) else {
         return (StatusCode::NOT_FOUND, "there is no such page; the console begins at /\n")
             .into_response();
     };
-    let known = request.headers().get(header::IF_NONE_MATCH);
-    let mut response = if known.is_some_and(|known| known.as_bytes() == file.tag.as_bytes()) {
+    let sent = |name| request.headers().get(name).and_then(|value| value.to_str().ok());
+    let accepted = sent(header::ACCEPT_ENCODING).unwrap_or_default();
+    let media_type = [(header::CONTENT_TYPE, asset.media_type)];
+    let mut response = if sent(header::IF_NONE_MATCH) == Some(&asset.etag) {
         StatusCode::NOT_MODIFIED.into_response()
+    } else if accepted.split(',').any(|encoding| encoding.trim() == "gzip") {
+        (media_type, [(header::CONTENT_ENCODING, "gzip")], asset.gzip).into_response()
     } else {
-        ([(header::CONTENT_TYPE, file.kind)], file.content).into_response()
+        (media_type, asset.text()).into_response()
     };
     // Browsers check the file each time, but download it again only after an upgrade.
     let headers = response.headers_mut();
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-cache"));
-    if let Ok(tag) = HeaderValue::from_str(&file.tag) {
-        headers.insert(header::ETAG, tag);
+    headers.insert(header::VARY, HeaderValue::from_static("accept-encoding"));
+    if let Ok(etag) = HeaderValue::from_str(&asset.etag) {
+        headers.insert(header::ETAG, etag);
     }
     response
 }
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
     use super::*;
 
-    #[test]
-    fn each_language_has_the_same_texts() {
-        let names = |language: &str| {
-            let place = format!("/assets/texts/{language}.js");
-            let text = std::str::from_utf8(files()[place.as_str()].content).expect("text");
-            let entries = text.lines().filter_map(|line| line.strip_prefix("  ")?.split_once(": "));
-            let names = entries.map(|(name, _)| name).filter(|name| !name.starts_with([' ', '/']));
-            let names: Vec<String> = names.map(str::to_owned).collect();
-            let different: std::collections::BTreeSet<String> = names.iter().cloned().collect();
-            assert_eq!(different.len(), names.len(), "{language}: the later of two texts wins");
-            different
-        };
-        assert!(names("en").len() > 100);
-        for language in ["de", "zh"] {
-            assert_eq!(names(language), names("en"), "{language}");
+    /// The string literals that directly follow `opening` in a script.
+    fn literals<'a>(script: &'a str, opening: &'a str) -> impl Iterator<Item = &'a str> {
+        script.match_indices(opening).filter_map(move |(at, _)| {
+            let in_word = script[..at].ends_with(|c: char| c.is_alphanumeric() || c == '_');
+            script[at + opening.len()..].split('"').next().filter(|_| !in_word)
+        })
+    }
+
+    fn resolve(importer: &str, relative: &str) -> String {
+        let base = url::Url::parse("https://console.example").expect("a URL");
+        base.join(importer).and_then(|url| url.join(relative)).expect("a URL").path().to_owned()
+    }
+
+    /// A script and all that it imports statically.
+    fn with_imports(path: &str) -> BTreeSet<String> {
+        let (mut found, mut queue) = (BTreeSet::new(), vec![path.to_owned()]);
+        while let Some(next) = queue.pop() {
+            let script = ASSETS.get(&next).unwrap_or_else(|| panic!("{path} needs {next}")).text();
+            let imports = literals(&script, "from \".").chain(literals(&script, "import \"."));
+            let imports: Vec<_> = imports.map(|rest| resolve(&next, &format!(".{rest}"))).collect();
+            if found.insert(next) {
+                queue.extend(imports);
+            }
         }
+        found
+    }
+
+    /// The names and translations in a file of `texts/`.
+    fn texts(path: &str) -> Vec<(String, [String; 3])> {
+        let script =
+            if path.starts_with("/assets/texts/") { ASSETS[path].text() } else { String::new() };
+        let entries = script.lines().filter_map(|line| line.strip_prefix("  "));
+        let parse = |entry: &str| {
+            let (name, translations) = entry.split_once(": ")?;
+            let translations = serde_json::from_str(translations.strip_suffix(',')?).ok()?;
+            Some((name.trim_matches('"').to_owned(), translations))
+        };
+        let entries = entries.filter(|entry| !entry.starts_with("//"));
+        entries.map(|entry| parse(entry).unwrap_or_else(|| panic!("{path}: {entry}"))).collect()
     }
 
     #[test]
-    fn the_first_load_is_small_and_each_file_that_a_script_names_is_there() {
-        let size: usize = FILES.iter().map(|(_, _, content)| content.len()).sum();
-        assert!(size < 200_000, "{size} bytes");
-        for (place, _, content) in FILES.iter().filter(|(_, kind, _)| *kind == SCRIPT) {
-            let text = std::str::from_utf8(content).expect("text");
-            let folder = place.rsplit_once('/').map_or("", |(folder, _)| folder);
-            for named in text.split("from \"").skip(1).filter_map(|rest| rest.split('"').next()) {
-                let path = match named.strip_prefix("../") {
-                    Some(above) => format!("/assets/{above}"),
-                    None => format!("{folder}/{}", named.trim_start_matches("./")),
-                };
-                assert!(files().contains_key(path.as_str()), "{place} imports {named}");
-            }
+    fn each_text_is_defined_once_in_three_languages_with_the_same_values() {
+        let values = |text: &str| -> BTreeSet<String> {
+            let names = text.split('{').skip(1).filter_map(|rest| rest.split(['}', '|']).next());
+            names.map(str::to_owned).collect()
+        };
+        let mut names = BTreeSet::new();
+        for (name, [english, german, chinese]) in ASSETS.keys().flat_map(|path| texts(path)) {
+            assert_eq!(values(&german), values(&english), "{name}");
+            assert_eq!(values(&chinese), values(&english), "{name}");
+            assert!(names.insert(name.clone()), "{name} is defined twice");
+        }
+        assert!(names.len() > 100);
+    }
+
+    #[test]
+    fn each_script_imports_the_texts_that_it_shows() {
+        let mut missing = Vec::new();
+        for (path, asset) in ASSETS.iter().filter(|(_, asset)| asset.media_type.contains("script"))
+        {
+            let loaded = with_imports(path).into_iter().chain(with_imports("/assets/main.js"));
+            let known: BTreeSet<_> =
+                loaded.flat_map(|path| texts(&path)).map(|text| text.0).collect();
+            let script = asset.text();
+            let unknown = literals(&script, "t(\"").filter(|name| !known.contains(*name));
+            missing.extend(unknown.map(|name| format!("{path}: {name}")));
+        }
+        assert_eq!(missing, Vec::<String>::new());
+    }
+
+    #[test]
+    fn the_first_load_of_each_page_is_below_300_kb_even_uncompressed() {
+        let routes = ASSETS["/assets/routes.js"].text();
+        let pages: Vec<_> = literals(&routes, "from: \"").collect();
+        assert!(pages.len() > 10);
+        for page in pages {
+            let mut loaded = with_imports(&format!("/assets/pages/{page}.js"));
+            loaded.extend(with_imports("/assets/main.js"));
+            loaded.extend(ASSETS.keys().filter(|path| !path.contains(".js")).cloned());
+            let size: usize = loaded.iter().map(|path| ASSETS[path].text().len()).sum();
+            assert!(size < 300_000, "{page}: {size} bytes");
         }
     }
 }

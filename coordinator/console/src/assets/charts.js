@@ -3,7 +3,8 @@
 import { ask, query as toQuery } from "./api.js";
 import { h, svg } from "./dom.js";
 import { bytes } from "./format.js";
-import { badge, isOpen, ratesOf, table } from "./parts.js";
+import { badge, isOpen, ratesOf } from "./parts.js";
+import { table } from "./table.js";
 import { t } from "./texts.js";
 
 const HEIGHT = 60;

@@ -38,7 +38,7 @@ function flat(children) {
 const HANDLERS = ["onclick", "onsubmit", "oninput", "onchange", "onkeydown"];
 
 /**
- * Makes `old` look like `fresh` and keeps what a person is doing there: focus, selection, what was typed. A form stays as it is:
+ * Makes `old` look like `fresh` and keeps what a person is doing there: focus, selection, what was typed or unfolded. A form stays as it is:
  * its handlers read its own fields.
  */
 export function morph(old, fresh) {
@@ -51,10 +51,11 @@ export function morph(old, fresh) {
     if (old.nodeValue !== fresh.nodeValue) old.nodeValue = fresh.nodeValue;
     return;
   }
-  for (const { name } of [...old.attributes]) if (!fresh.hasAttribute(name)) old.removeAttribute(name);
+  for (const { name } of [...old.attributes]) if (!fresh.hasAttribute(name) && name !== "open") old.removeAttribute(name);
   for (const { name, value } of fresh.attributes) if (old.getAttribute(name) !== value) old.setAttribute(name, value);
   for (const handler of HANDLERS) old[handler] = fresh[handler];
   if (old.disabled !== undefined && old.disabled !== fresh.disabled) old.disabled = fresh.disabled;
+  if (old.type === "checkbox") old.checked = fresh.checked;
   if (old.nodeName === "PROGRESS" && old.value !== fresh.value) old.value = fresh.value;
   const before = [...old.childNodes];
   const after = [...fresh.childNodes];

@@ -1,43 +1,15 @@
 // The frame around the pages: who is logged in, which page is shown, and live changes.
 
 import { ask, follow, refreshing, setCsrfToken, watchers } from "./api.js";
-import { h, morph } from "./dom.js";
+import { fill, h, morph } from "./dom.js";
 import { relative } from "./format.js";
-import { alarms } from "./pages/alarms.js";
-import { files } from "./pages/files.js";
-import { groupForm } from "./pages/group-form.js";
-import { group, groups } from "./pages/groups.js";
-import { job, jobs } from "./pages/jobs.js";
-import { account, comeBack, login } from "./pages/login.js";
-import { overview } from "./pages/overview.js";
-import { audit, people } from "./pages/people.js";
-import { report } from "./pages/report.js";
-import { restore } from "./pages/restore.js";
-import { storage } from "./pages/storage.js";
-import { vm, vms } from "./pages/vms.js";
+import { comeBack, login } from "./pages/login.js";
 import { failure, may, me, tick } from "./parts.js";
+import { ROUTES, currentRoute, frame, pageOf } from "./routes.js";
+import { resetTables } from "./table.js";
 import { language, t } from "./texts.js";
+import "./texts/common.js";
 
-// A page: load(parameters, query) gives data, render(data, ...) gives elements; topics are the changes that concern it.
-const PAGES = [
-  { path: "", title: "overview", page: overview, nav: "viewer" },
-  { path: "vms", title: "vms", page: vms, nav: "viewer" },
-  { path: "vms/:vm", title: "vms", page: vm },
-  { path: "jobs", title: "jobs", page: jobs, nav: "viewer" },
-  { path: "jobs/:job", title: "jobs", page: job },
-  { path: "groups", title: "groups", page: groups, nav: "viewer" },
-  { path: "groups/new", title: "newGroup", page: groupForm },
-  { path: "groups/:group", title: "groups", page: group },
-  { path: "groups/:group/edit", title: "groups", page: groupForm },
-  { path: "storage", title: "storage", page: storage, nav: "viewer" },
-  { path: "alarms", title: "alarms", page: alarms, nav: "viewer" },
-  { path: "report", title: "report", page: report, nav: "viewer" },
-  { path: "audit", title: "audit", page: audit, nav: "auditor" },
-  { path: "people", title: "people", page: people, nav: "admin" },
-  { path: "password", title: "account", page: account },
-  { path: "restore/:vm", title: "restore", page: restore },
-  { path: "files/:vm", title: "files", page: files },
-];
 /** Between two loads of a page that changes all the time. */
 const PAUSE = 3000;
 
@@ -49,35 +21,34 @@ let loadedAt = 0;
 /** The name of the identity provider, if users can log in by one. */
 let provider = null;
 
-function place() {
-  const [path, search] = location.hash.replace(/^#\/?/, "").split("?");
-  const parts = path.split("/").filter(Boolean).map(decodeURIComponent);
-  for (const entry of PAGES) {
-    const wanted = entry.path.split("/").filter(Boolean);
-    if (wanted.length !== parts.length) continue;
-    const parameters = {};
-    const fits = wanted.every((part, n) => (part.startsWith(":") ? (parameters[part.slice(1)] = parts[n]) : part === parts[n]));
-    if (fits) return { entry, parameters, query: new URLSearchParams(search) };
-  }
-  return { entry: PAGES[0], parameters: {}, query: new URLSearchParams() };
+function navigation() {
+  const listed = ROUTES.filter(({ section, role = "viewer" }) => section !== undefined && may(role));
+  const link = ({ path, title }) => h("a", { href: `#/${path}`, "data-path": path, onclick: () => openMenu(false) }, t(title), h("span", { class: "count", "data-count": path }));
+  const section = (name) => [name && h("span", { class: "section" }, t(`section.${name}`)), listed.filter((route) => route.section === name).map(link)];
+  return h("nav", { "aria-label": "Outrider" }, [...new Set(listed.map((route) => route.section))].map(section));
 }
 
-function frame() {
-  const links = PAGES.filter(({ nav }) => nav && may(nav)).map(({ path, title }) =>
-    h("a", { href: `#/${path}`, "data-path": path }, t(title), ["alarms", "jobs"].includes(title) && h("span", { id: `count-${title}`, class: "count" })),
-  );
+/** On a narrow screen the navigation is behind a button. */
+function openMenu(open) {
+  document.getElementById("menu").setAttribute("aria-expanded", open);
+}
+
+function showFrame() {
   app.replaceChildren(
     h("a", { class: "skip", href: "#content", onclick: skip }, t("skip")),
     h(
       "header",
       null,
-      h("a", { class: "brand", href: "#/" }, "Outrider"),
-      h("nav", { "aria-label": "Outrider" }, links),
+      h("a", { class: "brand", href: "#/" }, h("img", { src: "/assets/icon.svg", alt: "" }), "Outrider"),
+      h("a", { class: "phone", href: "#/alarms" }, t("alarms"), h("span", { class: "count", "data-count": "alarms" })),
+      h("button", { type: "button", id: "menu", class: "phone", "aria-expanded": "false", onclick: (event) => openMenu(event.target.ariaExpanded !== "true") }, t("menu")),
+      navigation(),
       h(
-        "span",
+        "div",
         { class: "me" },
-        h("a", { href: "#/password", title: `${t("account")} (${me.role})` }, me.name),
+        h("a", { href: "#/password", title: `${t("account")} (${me.role})`, onclick: () => openMenu(false) }, me.name),
         h("button", { type: "button", class: "flat", onclick: logOut }, t("logOut")),
+        h("small", { class: "quiet" }, t("timesIn", { zone: Intl.DateTimeFormat().resolvedOptions().timeZone })),
       ),
     ),
     h("div", { id: "state", role: "status" }),
@@ -101,21 +72,21 @@ async function go() {
   // A reload that the previous page asked for would reset the forms of this one.
   clearTimeout(due);
   due = null;
-  const { entry, parameters, query } = place();
+  const { route, parameters, query } = currentRoute();
   const moved = current?.hash !== location.hash;
   // A change of the filters keeps the form, so that typing in it is not interrupted.
-  const filtering = current?.entry === entry && document.activeElement.closest("form.filters");
-  current = { hash: location.hash, entry, parameters, query, data: null };
+  const filtering = current?.route === route && document.activeElement.closest("form.filters");
+  current = { hash: location.hash, route, parameters, query, data: null };
   for (const link of document.querySelectorAll("nav a")) {
-    const open = link.dataset.path === entry.path.split("/")[0];
+    const open = link.dataset.path === route.path.split("/")[0];
     if (open) link.setAttribute("aria-current", "page");
     else link.removeAttribute("aria-current");
-    if (open) link.scrollIntoView({ block: "nearest", inline: "center" });
   }
-  document.title = `${t(entry.title)} - Outrider`;
+  document.title = `${t(route.title)} - Outrider`;
   if (moved) {
     for (const dialog of document.querySelectorAll("dialog")) dialog.dispatchEvent(new Event("cancel"));
     document.getElementById("said").replaceChildren();
+    if (!filtering) resetTables();
     scrollTo(0, 0);
   }
   await load(!filtering);
@@ -126,14 +97,15 @@ async function load(anew = false) {
   loadedAt = Date.now();
   let content;
   try {
-    shown.data = await shown.entry.page.load(shown.parameters, shown.query);
+    shown.page ??= await pageOf(shown.route);
+    shown.data = await shown.page.load(shown.parameters, shown.query);
     if (shown !== current) return;
-    content = shown.entry.page.render(shown.data, shown.parameters, shown.query);
+    content = shown.page.render(shown.data, shown.parameters, shown.query);
   } catch (error) {
     if (shown !== current || error.status === 401) return;
     // A page that was shown stays: old data with a notice is worth more than a notice alone.
     if (shown.data && !anew) return;
-    content = [h("h1", null, t(shown.entry.title)), failure(error), h("p", null, h("button", { type: "button", onclick: () => load(true) }, t("tryAgain")))];
+    content = [h("h1", null, t(shown.route.title)), failure(error), h("p", null, h("button", { type: "button", onclick: () => load(true) }, t("tryAgain")))];
   }
   draw(content, anew);
 }
@@ -157,16 +129,20 @@ function again() {
 }
 
 function changed(topics) {
-  const wanted = current?.entry.page.topics;
+  const wanted = current?.page?.topics;
   if (wanted && (topics.includes("everything") || topics.some((topic) => wanted.includes(topic)))) again();
   if (topics.includes("everything") || topics.includes("alarms")) refreshing(countAlarms);
   if (topics.includes("everything") || topics.includes("failures")) countFailures();
 }
 
 function jobChanged(news) {
-  const page = current?.entry.page;
+  const page = current?.page;
   if (!page?.job || !current.data) return;
-  if (page.job(current.data, news)) draw(page.render(current.data, current.parameters, current.query), false);
+  if (page.job(current.data, news)) redraw();
+}
+
+function redraw() {
+  if (current?.data) draw(current.page.render(current.data, current.parameters, current.query), false);
 }
 
 async function countAlarms() {
@@ -181,10 +157,7 @@ async function countFailures() {
 }
 
 function showCount(name, count, title) {
-  const place = document.getElementById(`count-${name}`);
-  if (!place) return;
-  place.replaceChildren(count ? String(count) : "");
-  place.title = title;
+  for (const place of document.querySelectorAll(`[data-count=${name}]`)) Object.assign(place, { textContent: count || "", title });
 }
 
 const states = { stale: null, connected: true };
@@ -195,18 +168,24 @@ function showState() {
 }
 
 /** Begins anew with this session, or without one. */
-function begin(session, error) {
+async function begin(session, error) {
   stopEvents?.();
   stopEvents = null;
   current = null;
   setCsrfToken(session);
+  const { route, parameters, query } = currentRoute();
+  if (!session && route.anonymous) {
+    const page = await pageOf(route);
+    fill(app, h("main", { class: "login" }, page.render(await page.load?.(parameters, query), parameters, query)));
+    return;
+  }
   if (!session) {
     app.replaceChildren(login(begin, provider, error));
     app.querySelector("input")?.focus();
     return;
   }
   Object.assign(me, { name: session.name, role: session.role });
-  frame();
+  showFrame();
   stopEvents = follow({
     changed,
     job: jobChanged,
@@ -220,6 +199,7 @@ function begin(session, error) {
   go();
 }
 
+Object.assign(frame, { begin, redraw, reload: (anew = false) => current && load(anew) });
 watchers.stale = (since) => {
   if (states.stale === since) return;
   states.stale = since;

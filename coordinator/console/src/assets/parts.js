@@ -49,29 +49,18 @@ export function tick() {
   for (const time of document.querySelectorAll("time[data-at]")) time.textContent = relative(Number(time.dataset.at));
 }
 
-/** A short id that a click copies whole. */
-export function id(text) {
-  const copy = async (event) => {
+function copier(text) {
+  return async (event) => {
     const button = event.currentTarget;
     await navigator.clipboard.writeText(text);
     button.dataset.copied = t("copied");
     setTimeout(() => delete button.dataset.copied, 1500);
   };
-  return h("button", { type: "button", class: "id", title: `${t("copyId")}: ${text}`, onclick: copy }, text.split("/").pop().slice(0, 8));
 }
 
-/** A table. Columns: { title, cell(row), number, main, text }; rows become blocks on a narrow screen. */
-export function table(columns, rows, { label, row = () => ({}) } = {}) {
-  const shown = columns.filter((column) => column);
-  const kind = (column) =>
-    column.number ? "number" : column.main ? "main" : column.text ? "text" : column.title === "" ? "act" : null;
-  const head = shown.map((column) =>
-    column.title === "" ? h("td") : h("th", { scope: "col", class: kind(column) }, column.title),
-  );
-  const body = rows.map((item) =>
-    h("tr", row(item), shown.map((column) => h("td", { class: kind(column), "data-title": column.title }, column.cell(item)))),
-  );
-  return h("table", { "aria-label": label }, h("thead", null, h("tr", null, head)), h("tbody", null, body));
+/** A short id that a click copies whole. */
+export function id(text) {
+  return h("button", { type: "button", class: "id", title: `${t("copyId")}: ${text}`, onclick: copier(text) }, text.split("/").pop().slice(0, 8));
 }
 
 export function vmPage(vm) {
@@ -102,14 +91,14 @@ export function filesLink(vm, point) {
   return h("a", { class: "button", href: `#/files/${encodeURIComponent(vm)}${query}` }, t("files"));
 }
 
-/** A button that makes a call, and says what came of it. */
+/** A button that makes a call, and says what came of it, unless `run` gives false. */
 export function action(text, run, { kind = "", done } = {}) {
   const click = async (event) => {
     const button = event.currentTarget;
     button.disabled = true;
     try {
       const answer = await run();
-      if (done) say(typeof done === "function" ? done(answer) : done);
+      if (done && answer !== false) say(typeof done === "function" ? done(answer) : done);
     } catch (failure) {
       say(failure);
     } finally {
@@ -132,47 +121,51 @@ export function say(what) {
   box.replaceChildren(h("div", { class: what instanceof Error ? "notice bad" : "notice" }, text, close));
 }
 
-/** What happened, and what to do. */
-export function failure(error) {
-  const message = error.message === "unreachable" ? t("unreachable") : error.message;
-  return h("div", { role: "alert" }, h("p", null, h("strong", null, prose(message))), error.hint && h("p", null, prose(error.hint)));
+/** What is wrong, in one line. The whole of it, and what to do (`next`), fold out; `actions` are buttons beside it. */
+export function problem({ level = null, what, next = "", actions = null, open = false }) {
+  const line = h("summary", null, level ? badge(level, prose(what)) : prose(what));
+  return h("div", { class: "problem" }, h("details", { open }, line, next && h("p", { class: "quiet" }, prose(next))), h("span", { class: "buttons" }, actions));
+}
+
+/** A call that failed. */
+export function failure(error, { open = true } = {}) {
+  const what = error.message === "unreachable" ? t("unreachable") : error.message;
+  return h("div", { role: "alert" }, problem({ level: "bad", what, next: error.hint, open }));
+}
+
+/** The heading of a page, with its buttons. */
+export function pageTitle(title, ...buttons) {
+  return h("div", { class: "title" }, h("h1", null, title), h("span", { class: "buttons" }, buttons));
+}
+
+/** A framed part of a page. */
+export function card(title, ...content) {
+  return h("section", { class: "card" }, title && h("h2", null, title), content);
+}
+
+/** Pairs of a title and a value; false leaves one out. */
+export function facts(pairs) {
+  return h("dl", null, pairs.filter(Boolean).map(([title, value]) => h("div", null, h("dt", null, title), h("dd", null, value))));
+}
+
+/** A line to paste elsewhere, with a button that copies it. */
+export function copyable(text) {
+  return h("div", { class: "copyable" }, h("pre", null, text), h("button", { type: "button", onclick: copier(text) }, t("copy")));
+}
+
+/** A check box or radio button with its text, and a line that explains it. */
+export function option(input, text, hint = null) {
+  return h("label", { class: "option" }, input, h("span", null, text, hint && h("small", { class: "quiet next" }, hint)));
+}
+
+/** Options that are rarely needed. */
+export function folded(title, ...content) {
+  return h("details", { class: "folded" }, h("summary", null, title), h("div", { class: "more" }, content));
 }
 
 /** A page or a part without content: what that means and what to do first. */
-export function empty(title, text, ...commands) {
-  return h("div", { class: "empty" }, h("h2", null, title), text && h("p", null, text), commands.map((line) => h("pre", null, line)));
-}
-
-/** Asks before something is lost. Resolves with whether it is to be done. */
-export function confirm({ title, text, content = null, yes, no = t("close"), name = null, kind = "danger" }) {
-  return new Promise((resolve) => {
-    const end = (answer) => () => {
-      dialog.remove();
-      resolve(answer);
-    };
-    const go = h("button", { type: "submit", class: kind, disabled: name !== null }, yes);
-    const typed = name !== null && h("input", { name: "confirm", autocomplete: "off", "aria-label": t("typeName"), oninput: (event) => (go.disabled = event.target.value.trim() !== name.trim()) });
-    const submit = (event) => {
-      event.preventDefault();
-      end(true)();
-    };
-    const dialog = h(
-      "dialog",
-      { "aria-labelledby": "question" },
-      h("h2", { id: "question" }, title),
-      h("p", null, text),
-      h(
-        "form",
-        { onsubmit: submit },
-        content,
-        typed && field(t("typeName"), typed),
-        h("p", { class: "buttons" }, go, h("button", { type: "button", autofocus: true, onclick: end(false) }, no)),
-      ),
-    );
-    dialog.addEventListener("cancel", end(false));
-    document.body.append(dialog);
-    dialog.showModal();
-  });
+export function empty(title, text, ...content) {
+  return h("div", { class: "empty" }, h("h2", null, title), text && h("p", null, text), content);
 }
 
 /** The periods of which a group keeps recovery points, the shortest first. */

@@ -1,31 +1,35 @@
-// The texts of the console. One file a language in texts/, with the same names; a text is a string with {values}, or a function of them.
+// The texts of the console. Each file in texts/ adds those of some pages, which import it.
 
-import de from "./texts/de.js";
-import en from "./texts/en.js";
-import zh from "./texts/zh.js";
+/** In the order of the translations of a text. */
+const LANGUAGES = ["en", "de", "zh"];
 
-const all = { en, de, zh };
+/** The first of the browser's languages that the console speaks. */
+export const language = (navigator.languages ?? []).map(supported).find(Boolean) ?? "en";
 
-/** The language of the texts: the first one of the browser's that there is. */
-export const language =
-  (navigator.languages ?? ["en"]).map((wanted) => find(wanted)).find((found) => found) ?? "en";
+const texts = new Map();
 
-function find(wanted) {
+function supported(wanted) {
   // The Chinese texts are in simplified characters.
   if (/^zh-(hant|hk|mo|tw)/i.test(wanted)) return undefined;
-  return Object.keys(all).find((known) => wanted === known || wanted.startsWith(`${known}-`));
+  return LANGUAGES.find((known) => wanted === known || wanted.startsWith(`${known}-`));
 }
 
-/** The text of this name with its values. */
+/** Adds texts, one a line: `name: [English, German, Chinese]`. */
+export function addTexts(added) {
+  for (const [name, translations] of Object.entries(added)) texts.set(name, translations[LANGUAGES.indexOf(language)]);
+}
+
+/** The text of this name. In it, `{n}` is a value, and `{n|day|days}` the singular or plural that fits the value. */
 export function t(name, values = {}) {
-  const text = all[language][name] ?? en[name];
-  if (text === undefined) return name;
-  if (typeof text === "function") return text(values);
-  return text.replace(/\{(\w+)\}/g, (whole, value) => (value in values ? String(values[value]) : whole));
+  return (texts.get(name) ?? name).replace(/\{(\w+)(?:\|([^|}]*)\|([^}]*))?\}/g, (whole, key, one, many) => {
+    if (!(key in values)) return whole;
+    if (one !== undefined) return values[key] === 1 ? one : many;
+    return typeof values[key] === "number" ? values[key].toLocaleString(language) : String(values[key]);
+  });
 }
 
-/** The text of this name, or else the word itself: for words that the coordinator sends. */
+/** The translation of a word that the coordinator sends, or else the word itself. */
 export function word(prefix, value) {
   const name = `${prefix}.${value}`;
-  return name in en ? t(name) : value;
+  return texts.has(name) ? t(name) : value;
 }

@@ -2,7 +2,8 @@
 
 import { ask } from "../api.js";
 import { h } from "../dom.js";
-import { action, badge, may, prose, table } from "../parts.js";
+import { action, badge, may, prose } from "../parts.js";
+import { table } from "../table.js";
 import { t } from "../texts.js";
 
 /** Who receives alerts, and a button that tests them. */
@@ -30,7 +31,7 @@ export const alarms = {
             { title: t("kind"), cell: (alarm) => h("code", null, alarm.code) },
           ],
           listed,
-          { label: t("alarms"), row: (alarm) => ({ "data-key": `${alarm.code} ${alarm.object}` }) },
+          { label: t("alarms"), key: (alarm) => `${alarm.code} ${alarm.object}` },
         ),
       receivers && receiverList(receivers),
     ];

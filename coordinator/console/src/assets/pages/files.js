@@ -1,9 +1,11 @@
 // Files of a recovery point: browse, search, download, restore into the VM.
 
 import { ask, query as toQuery } from "../api.js";
+import { confirm } from "../dialog.js";
 import { h } from "../dom.js";
 import { bytes, moment } from "../format.js";
-import { action, badge, confirm, empty, field, may, pointOption, table } from "../parts.js";
+import { action, badge, empty, field, may, pointOption } from "../parts.js";
+import { table } from "../table.js";
 import { t } from "../texts.js";
 
 /** Points in the list to choose from; older ones are on the page of the virtual machine. */

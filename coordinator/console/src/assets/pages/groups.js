@@ -2,9 +2,11 @@
 
 import { ask } from "../api.js";
 import { statistics, withStatistics } from "../charts.js";
+import { confirm } from "../dialog.js";
 import { h } from "../dom.js";
 import { duration, zoned } from "../format.js";
-import { PERIODS, action, badge, confirm, empty, may, prose, restoreLink, table, vmName, when } from "../parts.js";
+import { PERIODS, action, badge, empty, may, prose, restoreLink, vmName, when } from "../parts.js";
+import { table } from "../table.js";
 import { t, word } from "../texts.js";
 
 /** Runs and members that the page of a group lists. */
@@ -78,7 +80,7 @@ export const groups = {
             { title: "", cell: runNow },
           ],
           listed,
-          { label: t("groups"), row: (group) => ({ "data-key": group.group_id }) },
+          { label: t("groups"), key: (group) => group.group_id },
         ),
     ];
   },
@@ -155,7 +157,7 @@ export const group = {
                 { title: "", cell: (vm) => (vm.points ? restoreLink(vm.vm) : null) },
               ],
               members.slice(0, MEMBERS),
-              { label: t("members"), row: (vm) => ({ "data-key": vm.vm }) },
+              { label: t("members"), key: (vm) => vm.vm },
             ),
           more,
         ),

@@ -2,10 +2,12 @@
 
 import { ask, query as toQuery, watchers } from "../api.js";
 import { throughput } from "../charts.js";
+import { confirm } from "../dialog.js";
 import { h } from "../dom.js";
 import { choice, filterForm } from "../filters.js";
 import { bytes, duration } from "../format.js";
-import { action, badge, confirm, empty, filesLink, id, isOpen, jobProgress, jobState, may, prose, restoreLink, table, vmName, vmPage, when } from "../parts.js";
+import { action, badge, empty, filesLink, id, isOpen, jobProgress, jobState, may, prose, restoreLink, vmName, vmPage, when } from "../parts.js";
+import { table } from "../table.js";
 import { t, word } from "../texts.js";
 
 async function cancel(job) {
@@ -75,7 +77,7 @@ export const jobs = {
             { title: "", cell: (job) => cancelButton(job) ?? again(job) },
           ],
           listed,
-          { label: t("jobs"), row: (job) => ({ "data-key": job.job_id }) },
+          { label: t("jobs"), key: (job) => job.job_id },
         ),
     ];
   },

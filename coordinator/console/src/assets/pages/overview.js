@@ -3,7 +3,8 @@
 import { ask } from "../api.js";
 import { h } from "../dom.js";
 import { bytes } from "../format.js";
-import { backUp, badge, condition, empty, isOpen, jobProgress, jobState, prose, restoreLink, severity, table, vmName, vmPage, when } from "../parts.js";
+import { backUp, badge, condition, empty, isOpen, jobProgress, jobState, prose, restoreLink, severity, vmName, vmPage, when } from "../parts.js";
+import { table } from "../table.js";
 import { t, word } from "../texts.js";
 
 function answer({ counts, at_risk: open, severity: worst, without_point: bare, newest_point_unix_ms: newest, storage_unreadable: unreadable }) {
@@ -64,15 +65,15 @@ function protectedList({ protected: vms = [], counts }) {
   ];
   const more = counts.protected > vms.length && h("p", null, h("a", { href: "#/vms?condition=protected" }, t("showAll", { n: counts.protected })));
   const label = t("condition.protected");
-  return vms.length > 0 && [h("h2", null, label), table(columns, vms, { label, row: (vm) => ({ "data-key": vm.vm }) }), more];
+  return vms.length > 0 && [h("h2", null, label), table(columns, vms, { label, key: (vm) => vm.vm }), more];
 }
 
 function first() {
   return empty(
     t("noVms"),
     t("noVmsNext"),
-    "outrider fabric token create --role node",
-    "outrider node install --join TOKEN",
+    h("pre", null, "outrider fabric token create --role node"),
+    h("pre", null, "outrider node install --join TOKEN"),
   );
 }
 

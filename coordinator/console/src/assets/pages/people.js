@@ -1,8 +1,10 @@
 // Users, API tokens, and who did what.
 
 import { ask, query as toQuery } from "../api.js";
+import { confirm } from "../dialog.js";
 import { h } from "../dom.js";
-import { LADDER, action, badge, confirm, field, me, say, table, when } from "../parts.js";
+import { LADDER, action, badge, field, me, say, when } from "../parts.js";
+import { table } from "../table.js";
 import { t, word } from "../texts.js";
 
 function roles(chosen, onchange) {
@@ -111,7 +113,7 @@ export const people = {
           },
         ],
         users,
-        { label: t("users"), row: (user) => ({ "data-key": user.name }) },
+        { label: t("users"), key: (user) => user.name },
       ),
       form(t("addUser"), [field(t("name"), name), field(t("password"), password), field(t("role"), role)], () =>
         ask("POST", "/users", { name: name.value, password: password.value, role: role.value }),
@@ -128,7 +130,7 @@ export const people = {
             { title: "", cell: (one) => action(t("remove"), () => remove(`/tokens/${encodeURIComponent(one.name)}`, t("removeUser", { name: one.name }), t("removeTokenNote", { name: one.name }))) },
           ],
           tokens,
-          { label: t("tokens"), row: (one) => ({ "data-key": one.name }) },
+          { label: t("tokens"), key: (one) => one.name },
         ),
       form(t("addToken"), [field(t("name"), token), field(t("role"), tokenRole), field(t("validDays"), days)], show),
     ];
@@ -167,7 +169,7 @@ export const audit = {
             { title: t("from"), cell: (entry) => entry.from },
           ],
           entries,
-          { label: t("audit"), row: (entry) => ({ "data-key": entry.number }) },
+          { label: t("audit"), key: (entry) => entry.number },
         ),
       last > 0 && entries.length >= 100 && h("p", null, h("a", { href: `#/audit?before=${last}` }, t("older"))),
     ];

@@ -4,7 +4,8 @@ import { ask, query as toQuery } from "../api.js";
 import { bars } from "../charts.js";
 import { h } from "../dom.js";
 import { day, duration, moment } from "../format.js";
-import { badge, condition, table, vmName } from "../parts.js";
+import { badge, condition, vmName } from "../parts.js";
+import { table } from "../table.js";
 import { t } from "../texts.js";
 
 const PERIODS = [7, 30, 90];
@@ -68,7 +69,7 @@ export const report = {
             { title: t("today"), cell: condition },
           ],
           data.vms,
-          { label: t("report"), row: (vm) => ({ "data-key": vm.vm }) },
+          { label: t("report"), key: (vm) => vm.vm },
         ),
       data.total > data.vms.length && h("p", { class: "quiet" }, t("restInCsv", { shown: data.vms.length, n: data.total })),
     ];

@@ -3,7 +3,8 @@
 import { ask } from "../api.js";
 import { h } from "../dom.js";
 import { bytes } from "../format.js";
-import { badge, empty, table, vmName, when } from "../parts.js";
+import { badge, empty, vmName, when } from "../parts.js";
+import { table } from "../table.js";
 import { t } from "../texts.js";
 import { moveList, roomLevel, roomLine } from "./overview.js";
 
@@ -33,7 +34,7 @@ export const storage = {
     const { storage: nodes, layout, largest = [], hosts, coordinators, moves } = data;
     return [
       h("h1", null, t("storage")),
-      nodes.length === 0 ? empty(t("noStorage"), null, "outrider fabric token create --role storage") : roomLine(data),
+      nodes.length === 0 ? empty(t("noStorage"), null, h("pre", null, "outrider fabric token create --role storage")) : roomLine(data),
       nodes.length > 0 &&
         table(
           [
@@ -48,7 +49,7 @@ export const storage = {
             { title: t("damaged"), number: true, cell: (node) => (node.damaged_records ? badge("bad", node.damaged_records) : 0) },
           ],
           nodes,
-          { label: t("storage"), row: (node) => ({ "data-key": node.name }) },
+          { label: t("storage"), key: (node) => node.name },
         ),
       layout?.epoch > 0 && h("p", { class: "quiet" }, t("copies", { n: layout.replicas, m: layout.min_durable })),
       largest.length > 0 && [
@@ -60,7 +61,7 @@ export const storage = {
             { title: t("points"), number: true, cell: (vm) => vm.points },
           ],
           largest,
-          { label: t("largest"), row: (vm) => ({ "data-key": vm.vm }) },
+          { label: t("largest"), key: (vm) => vm.vm },
         ),
       ],
       h("h2", null, t("hosts")),
@@ -76,7 +77,7 @@ export const storage = {
             { title: t("lastHeard"), cell: (host) => (host.last_heard_unix_ms ? when(host.last_heard_unix_ms) : t("notHeard")) },
           ],
           hosts,
-          { label: t("hosts"), row: (host) => ({ "data-key": host.name }) },
+          { label: t("hosts"), key: (host) => host.name },
         ),
       moves.length > 0 && [h("h2", null, t("moves")), moveList(moves.slice(0, MOVES))],
       h("h2", null, t("coordinator")),

@@ -5,7 +5,8 @@ import { statistics, throughput, withStatistics } from "../charts.js";
 import { h } from "../dom.js";
 import { choice, filter, filterForm } from "../filters.js";
 import { bytes, day, duration, moment, relative } from "../format.js";
-import { backUp, badge, condition, empty, filesLink, id, isOpen, jobProgress, jobState, prose, restoreLink, table, vmName, vmPage, when } from "../parts.js";
+import { backUp, badge, condition, empty, filesLink, id, isOpen, jobProgress, jobState, prose, restoreLink, vmName, vmPage, when } from "../parts.js";
+import { table } from "../table.js";
 import { language, t, word } from "../texts.js";
 
 const ROWS = 100;
@@ -34,7 +35,7 @@ export const vms = {
         h("input", { type: "search", name: "search", placeholder: t("search"), "aria-label": t("search"), value: query.get("search") ?? "", oninput: search }),
         choice(query, "condition", t("anyCondition"), CONDITIONS, { text: (name) => word("condition", name) }),
       ),
-      rows.length === 0 && (filtered ? h("p", null, t("noMatch")) : empty(t("noVms"), t("noVmsNext"), "outrider fabric token create --role node", "outrider node install --join TOKEN")),
+      rows.length === 0 && (filtered ? h("p", null, t("noMatch")) : empty(t("noVms"), t("noVmsNext"), h("pre", null, "outrider fabric token create --role node"), h("pre", null, "outrider node install --join TOKEN"))),
       rows.length > 0 &&
         table(
           [
@@ -48,7 +49,7 @@ export const vms = {
             { title: "", cell: (vm) => (vm.points ? restoreLink(vm.vm) : null) },
           ],
           rows,
-          { label: t("vms"), row: (vm) => ({ "data-key": vm.vm }) },
+          { label: t("vms"), key: (vm) => vm.vm },
         ),
       total > ROWS &&
         h("p", { class: "buttons" }, turn(offset - ROWS, t("previous")), t("rows", { from: offset + 1, to: offset + rows.length, n: total }), turn(offset + ROWS, t("next"))),
@@ -178,7 +179,7 @@ export const vm = {
               { title: "", cell: (point) => h("span", { class: "buttons" }, filesLink(wanted, point.point_id), restoreLink(wanted, point.point_id)) },
             ],
             listed.slice(0, 200),
-            { label: t("points"), row: (point) => ({ "data-key": point.point_id }) },
+            { label: t("points"), key: (point) => point.point_id },
           ),
         ),
       statistics(data),
@@ -196,7 +197,7 @@ export const vm = {
               { title: "", text: true, cell: jobProgress },
             ],
             jobs,
-            { label: t("latestJobs"), row: (job) => ({ "data-key": job.job_id }) },
+            { label: t("latestJobs"), key: (job) => job.job_id },
           ),
         ),
     ];

@@ -1,0 +1,50 @@
+// Questions and small forms in front of the page.
+
+import { fill, h } from "./dom.js";
+import { failure, field } from "./parts.js";
+import { t } from "./texts.js";
+
+/**
+ * Opens a dialog. `yes` is the text of its button; without it the dialog only shows `text` and `content`.
+ * `submit()` makes the call: if that fails, the dialog stays open and shows why. With `name`, a person must type that name first.
+ * Resolves with the answer of `submit`, or true; with false if the dialog was closed.
+ */
+export function dialog({ title, text, content, yes, no = t(yes ? "cancel" : "close"), name = null, kind = "primary", wide = false, submit = () => true }) {
+  return new Promise((resolve) => {
+    const end = (answer) => {
+      element.close();
+      element.remove();
+      resolve(answer);
+    };
+    const confirmed = () => name === null || typed.value.trim() === name.trim();
+    const typed = h("input", { name: "confirm", autocomplete: "off", oninput: () => (go.disabled = !confirmed()) });
+    const go = h("button", { type: "submit", class: kind, disabled: name !== null }, yes);
+    const refused = h("div", { class: "refused" });
+    const send = async (event) => {
+      event.preventDefault();
+      if (!yes) return;
+      go.disabled = true;
+      try {
+        end((await submit()) ?? true);
+      } catch (error) {
+        fill(refused, failure(error, { open: true }));
+        go.disabled = !confirmed();
+      }
+    };
+    const close = h("button", { type: "button", autofocus: kind === "danger" && name === null, onclick: () => end(false) }, no);
+    const element = h(
+      "dialog",
+      { class: wide && "wide", "aria-label": title, oncancel: () => end(false) },
+      h("h2", null, title),
+      text && h("p", null, text),
+      h("form", { onsubmit: send }, content, name !== null && field(t("typeName", { name }), typed), refused, h("p", { class: "buttons" }, yes && go, close)),
+    );
+    document.body.append(element);
+    element.showModal();
+  });
+}
+
+/** Asks before something is lost. Takes the options of `dialog`. */
+export function confirm(options) {
+  return dialog({ kind: "danger", ...options });
+}

@@ -1,0 +1,54 @@
+// The pages and their addresses. A page is loaded when it is first opened: the export `page` of pages/`from`.js.
+//
+// A page has `load(parameters, query)`, which gives its data, and `render(data, parameters, query)`, which gives its elements.
+// It is loaded again when one of its `topics` changes. `job(data, job)` takes in the news of a job, and says whether it matters.
+// With `section` it is in the navigation, for users with at least the `role`. With `anonymous` it is shown without a login.
+
+export const ROUTES = [
+  { path: "", title: "overview", from: "overview", page: "overview", section: "" },
+
+  { path: "vms", title: "vms", from: "vms", page: "vms", section: "protection" },
+  { path: "vms/:vm", title: "vms", from: "vms", page: "vm" },
+  { path: "groups", title: "groups", from: "groups", page: "groups", section: "protection" },
+  { path: "groups/new", title: "newGroup", from: "group-form", page: "groupForm" },
+  { path: "groups/:group", title: "groups", from: "groups", page: "group" },
+  { path: "groups/:group/edit", title: "groups", from: "group-form", page: "groupForm" },
+  { path: "jobs", title: "jobs", from: "jobs", page: "jobs", section: "protection" },
+  { path: "jobs/:job", title: "jobs", from: "jobs", page: "job" },
+  { path: "restore/:vm", title: "restore", from: "restore", page: "restore" },
+  { path: "files/:vm", title: "files", from: "files", page: "files" },
+
+  // Infrastructure
+  { path: "storage", title: "storage", from: "storage", page: "storage", section: "infrastructure" },
+
+  // Monitoring
+  { path: "alarms", title: "alarms", from: "alarms", page: "alarms", section: "monitoring" },
+  { path: "report", title: "report", from: "report", page: "report", section: "monitoring" },
+
+  // Access
+  { path: "people", title: "people", from: "people", page: "people", section: "access", role: "admin" },
+  { path: "audit", title: "audit", from: "people", page: "audit", section: "access", role: "auditor" },
+  { path: "password", title: "account", from: "login", page: "account" },
+];
+
+/** The route that the address names, with its parameters and query. */
+export function currentRoute() {
+  const [path, search] = location.hash.replace(/^#\/?/, "").split("?");
+  const parts = path.split("/").filter(Boolean).map(decodeURIComponent);
+  for (const route of ROUTES) {
+    const pattern = route.path.split("/").filter(Boolean);
+    if (pattern.length !== parts.length) continue;
+    const parameters = {};
+    const fits = pattern.every((part, n) => (part.startsWith(":") ? (parameters[part.slice(1)] = parts[n]) : part === parts[n]));
+    if (fits) return { route, parameters, query: new URLSearchParams(search) };
+  }
+  return { route: ROUTES[0], parameters: {}, query: new URLSearchParams() };
+}
+
+/** Fetches the page of a route. */
+export async function pageOf(route) {
+  return (await import(`./pages/${route.from}.js`))[route.page];
+}
+
+/** What a page may ask of the frame: to `reload` its data, to `redraw` it from the data that it has, to `begin` a session. */
+export const frame = { reload: () => {}, redraw: () => {}, begin: () => {} };

@@ -1,0 +1,76 @@
+// Tables that sort, filter and select. Their rows become blocks on a narrow screen.
+
+import { h } from "./dom.js";
+import { frame } from "./routes.js";
+import { language, t } from "./texts.js";
+
+const collator = new Intl.Collator(language, { numeric: true });
+/** The order, filter and selection of the open page's tables, by label. They outlast each redraw. */
+const views = new Map();
+
+export function resetTables() {
+  views.clear();
+}
+
+/**
+ * Columns: { title, cell(row), sort(row), main, number, text }. `main` names the row, `text` may wrap, and a title "" holds buttons.
+ * Options: `label`, unique on the page; `key(row)`; `search(row)`, the text that a filter box looks at;
+ * `actions(rows)`, the buttons for the selected rows, with `name(row)` for their check boxes;
+ * `order: { by, descending, change(by, descending) }` if the coordinator sorts, and then a column's `sort` is its name there.
+ */
+export function table(columns, rows, { label, key, search, actions, name = key, order } = {}) {
+  if (!views.has(label)) views.set(label, { by: null, descending: false, filter: "", selected: new Map() });
+  const view = views.get(label);
+  const shown = columns.filter(Boolean);
+  const listed = arrange(rows, view, search, !order && shown.find((column) => column.title === view.by)?.sort);
+
+  const select = (items) => (event) => {
+    for (const item of items) event.target.checked ? view.selected.set(key(item), item) : view.selected.delete(key(item));
+    frame.redraw();
+  };
+  const box = (items, text) => h("td", { class: "select" }, h("input", { type: "checkbox", "aria-label": text, checked: items.length > 0 && items.every((item) => view.selected.has(key(item))), onchange: select(items) }));
+  const head = shown.map((column) => heading(column, view, order));
+  const body = listed.map((item) =>
+    h("tr", { "data-key": key?.(item) }, actions && box([item], t("selectRow", { name: name(item) })), shown.map((column) => h("td", { class: kind(column), "data-title": column.title }, column.cell(item)))),
+  );
+  // What is not listed any more is not acted on.
+  const selected = actions ? listed.filter((item) => view.selected.has(key(item))) : [];
+  const filter = (event) => {
+    view.filter = event.target.value;
+    frame.redraw();
+  };
+  return h(
+    "div",
+    { class: "table", "data-key": label },
+    search && h("input", { type: "search", class: "row-filter", placeholder: t("filterRows"), "aria-label": `${t("filterRows")}: ${label}`, value: view.filter, oninput: filter }),
+    h("table", { "aria-label": label }, h("thead", null, h("tr", null, actions && box(listed, t("selectAll")), head)), h("tbody", null, body)),
+    listed.length === 0 && view.filter && h("p", { class: "quiet" }, t("noRows")),
+    selected.length > 0 && h("div", { class: "selection" }, h("strong", null, t("selected", { n: selected.length })), actions(selected)),
+  );
+}
+
+function arrange(rows, { filter, descending }, search, value) {
+  const wanted = filter.trim().toLowerCase();
+  const listed = rows.filter((row) => !wanted || search(row).toLowerCase().includes(wanted));
+  const compare = (a, b) => (typeof a === "string" ? collator.compare(a, b) : a - b);
+  return value ? listed.sort((a, b) => compare(value(a), value(b)) * (descending ? -1 : 1)) : listed;
+}
+
+function kind(column) {
+  return column.number ? "number" : column.main ? "main" : column.text ? "text" : column.title === "" ? "act" : null;
+}
+
+function heading(column, view, order) {
+  if (column.title === "") return h("td");
+  if (!column.sort) return h("th", { scope: "col", class: kind(column) }, column.title);
+  const by = order ? column.sort : column.title;
+  const now = order ?? view;
+  const sort = () => {
+    const descending = now.by === by && !now.descending;
+    if (order) return order.change(by, descending);
+    Object.assign(view, { by, descending });
+    frame.redraw();
+  };
+  const direction = now.by === by && (now.descending ? "descending" : "ascending");
+  return h("th", { scope: "col", class: kind(column), "aria-sort": direction }, h("button", { type: "button", onclick: sort }, column.title));
+}
