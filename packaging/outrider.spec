@@ -13,7 +13,7 @@ AutoReqProv: yes
 %description
 Outrider backs up virtual machines and follows them wherever they move. This package has the coordinator, the storage node and
 the node agent in one program, with a systemd unit for each. No service starts by itself: see
-/usr/share/doc/outrider/docs/start.md.
+/usr/share/doc/outrider/docs/guides/start.md.
 
 %install
 cp -a %{staged}/. %{buildroot}/

@@ -1,6 +1,6 @@
 //! Stable error codes, which operators can look up and scripts can match.
 //!
-//! Codes travel in gRPC status details and JSON; `docs/errors.md` lists them. Each has a class (may the caller retry?), a
+//! Codes travel in gRPC status details and JSON; `docs/reference/errors.md` lists them. Each has a class (may the caller retry?), a
 //! meaning and a remedy.
 
 /// What a caller may do.
@@ -74,7 +74,7 @@ codes! {
     NOT_LOGGED_IN = "OUT-C-0062", Refused, "The request to the console or the HTTP API is not authenticated.", "Log in, or send an API token that has not expired.";
     ROLE_TOO_LOW = "OUT-C-0063", Refused, "The user's role does not allow this.", "Ask an administrator of the fabric to do it, or to give you the role that the error names.";
     LOGIN_RATE_LIMITED = "OUT-C-0064", Retry, "Too many logins failed.", "Wait for the time that the error names; an operator can set a new password with `outrider user passwd`.";
-    BAD_REQUEST = "OUT-C-0065", Refused, "A request of the HTTP API cannot be understood.", "Correct what the error names; docs/api.md lists the calls.";
+    BAD_REQUEST = "OUT-C-0065", Refused, "A request of the HTTP API cannot be understood.", "Correct what the error names; docs/reference/api.md lists the calls.";
     CODE_NEEDED = "OUT-C-0066", Refused, "The user has a second factor, and the login lacks its code.", "Send the code that the authenticator app shows; `outrider user reset-code` removes the factor of a lost phone.";
     PROVIDER_FAILED = "OUT-C-0067", Retry, "A login by the identity provider did not work.", "Try again. If it persists, an administrator compares [console.openid] in coordinator.toml with the provider's settings; users with a password log in as before.";
     VM_UNAVAILABLE = "OUT-C-0071", Refused, "The VM is off or gone: no host shows it now.", "Start it or restore it; `outrider vm list` shows its last host.";

@@ -3,7 +3,7 @@
 //! A frame is `length u32 (of what follows) · type u8 · body`. The first bidirectional stream of a connection carries
 //! [`Frame::Hello`] both ways (frozen forever), then [`Frame::Open`] and [`Frame::Opened`]. After that each request has a
 //! bidirectional stream of its own: the client sends its request frames and finishes the stream; the server answers and
-//! finishes. Many requests may be in flight. See `docs/protocol.md` for the order of frames of each request.
+//! finishes. Many requests may be in flight. See `docs/internals/protocol.md` for the order of frames of each request.
 //!
 //! | request | frames up | frames down |
 //! | --- | --- | --- |

@@ -2,7 +2,7 @@
 //! receipts, tickets, the layout and the gRPC services.
 //!
 //! This crate contains only encodings and rules. It opens no files or sockets, starts no tasks and
-//! reads no clock. `docs/formats.md` and `docs/protocol.md` describe the encodings byte by byte;
+//! reads no clock. `docs/internals/formats/records.md` and `docs/internals/protocol.md` describe the encodings byte by byte;
 //! `tests/golden/` pins them.
 
 pub mod digest;

@@ -3,7 +3,7 @@
 //! A manifest is a record of kind page. Its clear bytes are [`Links::Manifest`], so that trees can
 //! be walked without a key. Its sealed bytes are a version (16 bits), the [`Manifest`] in postcard
 //! encoding and, from version 2 on, numbered sections. Readers skip sections that they do not know
-//! (docs/formats.md lists them).
+//! (docs/internals/formats/records.md lists them).
 
 mod at_checkpoint;
 mod checkpoints;

@@ -1,4 +1,4 @@
-//! `docs/cli.md`, generated from the definition of the command line. After a change to the
+//! `docs/reference/cli.md`, generated from the definition of the command line. After a change to the
 //! commands, run `OUTRIDER_DOCS=write cargo test -p outrider`.
 
 use clap::{Args, CommandFactory};
@@ -56,14 +56,14 @@ fn describe(command: &clap::Command, page: &mut String) {
 
 #[test]
 fn the_page_of_commands_is_up_to_date() {
-    let path = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/cli.md");
+    let path = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/reference/cli.md");
     let page = page();
     if std::env::var("OUTRIDER_DOCS").as_deref() == Ok("write") {
         std::fs::write(&path, &page).expect("docs folder is writable");
     }
-    let found = std::fs::read_to_string(&path).expect("docs/cli.md is in the repository");
+    let found = std::fs::read_to_string(&path).expect("docs/reference/cli.md is in the repository");
     assert_eq!(
         found, page,
-        "docs/cli.md is out of date: OUTRIDER_DOCS=write cargo test -p outrider"
+        "docs/reference/cli.md is out of date: OUTRIDER_DOCS=write cargo test -p outrider"
     );
 }

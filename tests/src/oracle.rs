@@ -1,6 +1,6 @@
 //! Counts the replicas of a recovery point in the storage nodes' segment files.
 //!
-//! It follows `docs/formats.md` and uses no code of the product, so it does not share its mistakes.
+//! It follows `docs/internals/formats/records.md` and uses no code of the product, so it does not share its mistakes.
 //! The nodes may be running.
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -21,7 +21,7 @@ pub enum ApiError {
         message: String,
         /// What to do about it.
         hint: Option<String>,
-        /// A code of `docs/errors.md`.
+        /// A code of `docs/reference/errors.md`.
         code: Option<String>,
     },
     /// The answer is not the expected JSON.
@@ -33,7 +33,7 @@ pub enum ApiError {
 }
 
 impl Operator {
-    /// Makes a `GET` of `docs/api.md`. `path` is the part after `/api/v1`.
+    /// Makes a `GET` of `docs/reference/api.md`. `path` is the part after `/api/v1`.
     ///
     /// # Errors
     /// The coordinators do not answer, or refuse.

@@ -1,6 +1,6 @@
 //! The calls of the HTTP API, by feature. `CONTRIBUTING.md` explains how to add one.
 //!
-//! The router, the OpenAPI document and `docs/api.md` all come from [`ROUTE_GROUPS`].
+//! The router, the OpenAPI document and `docs/reference/api.md` all come from [`ROUTE_GROUPS`].
 
 mod access;
 mod coordinators;

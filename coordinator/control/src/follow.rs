@@ -1,4 +1,4 @@
-//! Follow decides where each VM runs, from what agents report. `docs/follow.md` lists the rules;
+//! Follow decides where each VM runs, from what agents report. `docs/internals/follow.md` lists the rules;
 //! each has a test.
 //!
 //! [`PlacementTracker`] holds what the agents reported to *this* leader. The state holds what was decided.

@@ -7,7 +7,7 @@
 //! | [`replay`] | reads the files into an [`LogIndex`], and finds torn or damaged parts; changes nothing |
 //! | [`writer`] | the only module that writes; a change is on disk when it answers |
 //!
-//! `docs/formats/coordinator.md` describes every byte and the rules.
+//! `docs/internals/formats/coordinator.md` describes every byte and the rules.
 
 pub(super) mod mark;
 pub(super) mod replay;

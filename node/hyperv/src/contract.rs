@@ -1,5 +1,5 @@
 //! The parts of WMI that this backend uses: classes and the properties that it reads, methods and
-//! how it calls them. `node doctor` compares a host with this contract, `docs/hyperv-contract.md` is
+//! how it calls them. `node doctor` compares a host with this contract, `docs/internals/hyperv-contract.md` is
 //! generated from it, and a test keeps it consistent with the code.
 
 mod assumptions;
@@ -266,16 +266,16 @@ mod tests {
         out
     }
 
-    /// `docs/hyperv-contract.md` contains the tables between two marks: run this test with
+    /// `docs/internals/hyperv-contract.md` contains the tables between two marks: run this test with
     /// `OUTRIDER_DOCS=write` after a change.
     #[test]
     fn the_document_holds_the_contract() {
         const BEGIN: &str = "<!-- contract -->\n";
         const END: &str = "<!-- end of contract -->";
-        let path =
-            std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/hyperv-contract.md");
-        let text =
-            std::fs::read_to_string(&path).expect("docs/hyperv-contract.md is in the repository");
+        let path = std::path::Path::new(env!("CARGO_MANIFEST_DIR"))
+            .join("../../docs/internals/hyperv-contract.md");
+        let text = std::fs::read_to_string(&path)
+            .expect("docs/internals/hyperv-contract.md is in the repository");
         let (before, rest) = text.split_once(BEGIN).expect("the mark of the contract");
         let (found, after) = rest.split_once(END).expect("the mark of its end");
         if std::env::var("OUTRIDER_DOCS").as_deref() == Ok("write") {
@@ -286,11 +286,11 @@ mod tests {
         assert_eq!(
             found.trim(),
             tables().trim(),
-            "docs/hyperv-contract.md is out of date: OUTRIDER_DOCS=write"
+            "docs/internals/hyperv-contract.md is out of date: OUTRIDER_DOCS=write"
         );
     }
 
-    /// `docs/hyperv-errors.md`, in the same way.
+    /// `docs/reference/hyperv-errors.md`, in the same way.
     #[test]
     fn the_document_of_codes_is_up_to_date() {
         use crate::codes::{ALL, CodeOrigin};
@@ -323,13 +323,16 @@ mod tests {
                 );
             }
         }
-        let path =
-            std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/hyperv-errors.md");
+        let path = std::path::Path::new(env!("CARGO_MANIFEST_DIR"))
+            .join("../../docs/reference/hyperv-errors.md");
         if std::env::var("OUTRIDER_DOCS").as_deref() == Ok("write") {
             std::fs::write(&path, &page).expect("docs folder is writable");
         }
-        let found =
-            std::fs::read_to_string(&path).expect("docs/hyperv-errors.md is in the repository");
-        assert_eq!(found, page, "docs/hyperv-errors.md is out of date: OUTRIDER_DOCS=write");
+        let found = std::fs::read_to_string(&path)
+            .expect("docs/reference/hyperv-errors.md is in the repository");
+        assert_eq!(
+            found, page,
+            "docs/reference/hyperv-errors.md is out of date: OUTRIDER_DOCS=write"
+        );
     }
 }

@@ -1,7 +1,7 @@
 //! The history of a disk: the facts that show whether change tracking has seen everything that
 //! happened to the disk between two checkpoints. Each recovery point records them. Pure.
 //!
-//! The field names are part of the manifest format (docs/formats.md).
+//! The field names are part of the manifest format (docs/internals/formats/records.md).
 
 mod checkpoints;
 mod images;

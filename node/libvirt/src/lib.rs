@@ -1,4 +1,4 @@
-//! QEMU and KVM under libvirt (docs/libvirt.md). Unix only.
+//! QEMU and KVM under libvirt (docs/operations/libvirt.md). Unix only.
 //!
 //! | module | job |
 //! | --- | --- |

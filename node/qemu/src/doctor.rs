@@ -141,7 +141,7 @@ impl QemuProcess {
         let name = self.name().unwrap_or_else(|| "VM".to_owned());
         let socket = sockets.join(format!("{name}.qmp"));
         let detail = format!(
-            "is not backed up: it has no monitor for Outrider. Start it with -qmp unix:{},server=on,wait=off (docs/qemu.md)",
+            "is not backed up: it has no monitor for Outrider. Start it with -qmp unix:{},server=on,wait=off (docs/operations/qemu.md)",
             socket.display()
         );
         let what = format!("{name} (process {})", self.pid);

@@ -1,4 +1,4 @@
-//! QEMU and KVM, over QMP (docs/qemu.md). Unix only.
+//! QEMU and KVM, over QMP (docs/operations/qemu.md). Unix only.
 //!
 //! | module | job |
 //! | --- | --- |

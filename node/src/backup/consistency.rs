@@ -395,7 +395,7 @@ fn service_obstacle(
 fn of_qemu(service: ServiceState) -> Option<(&'static str, &'static str)> {
     (!service.answers()).then_some((
         "its QEMU guest agent is not connected",
-        "install qemu-guest-agent in the guest and give the VM its channel (docs/libvirt.md, docs/qemu.md), or accept crash consistency",
+        "install qemu-guest-agent in the guest and give the VM its channel (docs/operations/libvirt.md, docs/operations/qemu.md), or accept crash consistency",
     ))
 }
 

@@ -5,7 +5,7 @@
 //! holes, partly excluded chunks have zeros there, and every comparison sees the same data
 //! ([`MaskedDisk`]). The excluded ranges may differ between points;
 //! [`to_look_at`](crate::pipeline::plan::to_look_at) is the rule that keeps incrementals exact in
-//! that case (docs/decisions.md, 0008).
+//! that case (docs/internals/decisions.md, 0008).
 
 use std::io;
 use std::sync::Arc;

@@ -5,7 +5,7 @@
 //! checkpoint and the new one. A finished leaf page without such a change is, byte for byte, also
 //! the page of the new checkpoint, by the same proof as in any incremental. Changed ranges are
 //! added to those still to be read. Every byte of the point is a byte of the new checkpoint, so two
-//! checkpoints are still never mixed (docs/decisions.md, 0009).
+//! checkpoints are still never mixed (docs/internals/decisions.md, 0009).
 //!
 //! Any doubt (tracking gone or inconsistent, other disks, another base) means starting over.
 

@@ -1,7 +1,7 @@
 //! The rolling comparison's record of one disk: when each range was last read from the source, and
 //! which slice is due next. Pure.
 //!
-//! The field names are part of the manifest format (docs/formats.md).
+//! The field names are part of the manifest format (docs/internals/formats/records.md).
 
 use outrider_disk::RangeSet;
 use serde::{Deserialize, Serialize};

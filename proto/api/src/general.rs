@@ -15,7 +15,7 @@ pub struct ErrorDetails {
     pub message: String,
     /// What to do. Empty if the message says it.
     pub hint: String,
-    /// A stable code such as `OUT-C-0005`; `docs/errors.md` lists them.
+    /// A stable code such as `OUT-C-0005`; `docs/reference/errors.md` lists them.
     pub code: String,
 }
 

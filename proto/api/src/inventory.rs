@@ -36,7 +36,7 @@ view! {
         duplicate: bool,
         /// `ok`, `info`, `warning` or `critical`.
         condition_severity: String,
-        /// Whether it is protected; `docs/operations/groups.md` lists the conditions.
+        /// Whether it is protected; `docs/guides/groups.md` lists the conditions.
         condition: String,
         condition_why: String,
         /// What to do.

@@ -6,7 +6,7 @@
 //! | `config/reference/*.toml` | the description: each key with its meaning, and its default or an example |
 //! | `reference` | reads the description, and fills in values |
 //! | `problems` | finds all problems of a file in one pass |
-//! | `page` | `docs/configuration.md`, and the test that every key has a description |
+//! | `page` | `docs/reference/configuration.md`, and the test that every key has a description |
 //!
 //! To add a key, add it to the configuration struct and to the description, then run `OUTRIDER_DOCS=write cargo test -p outrider-setup config`.
 

@@ -1,4 +1,4 @@
-//! Binary encoding of frames. `docs/protocol.md` has the layout of each; golden files pin it.
+//! Binary encoding of frames. `docs/internals/protocol.md` has the layout of each; golden files pin it.
 
 use bytes::Bytes;
 

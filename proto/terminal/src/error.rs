@@ -33,7 +33,7 @@ pub enum Exit {
 }
 
 impl Exit {
-    /// What each number means, for the help and `docs/cli.md`.
+    /// What each number means, for the help and `docs/reference/cli.md`.
     pub const MEANINGS: [(u8, &str); 7] = [
         (0, "success"),
         (Self::Failed as u8, "the command failed"),

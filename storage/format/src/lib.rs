@@ -1,7 +1,7 @@
 //! The file format of segments, shared by storage nodes and the offline tools.
 //!
 //! This crate does not use tokio or sled. It contains only encodings, rules, and reads over
-//! [`ReadAt`]. `docs/formats/segments.md` describes every byte; `tests/golden/` pins them.
+//! [`ReadAt`]. `docs/internals/formats/segments.md` describes every byte; `tests/golden/` pins them.
 //!
 //! | module | purpose |
 //! | --- | --- |

@@ -1,5 +1,5 @@
 //! What scripts, dashboards and other releases rely on stays as every release had it: JSON answers,
-//! the HTTP API, the protobuf schema and the metrics. `docs/formats/golden.md` explains the files.
+//! the HTTP API, the protobuf schema and the metrics. `docs/internals/formats/golden.md` explains the files.
 
 mod pins;
 mod script;
@@ -100,7 +100,7 @@ fn the_protobuf_schema_keeps_its_names_numbers_and_types() {
 #[test]
 fn no_json_key_of_an_earlier_version_disappears_from_the_source() {
     let mut keys = BTreeSet::new();
-    let places = "src tools/demo tools/bench node/install proto/api proto/setup proto/terminal coordinator/src coordinator/console/src docs/openapi.json";
+    let places = "src tools/demo tools/bench node/install proto/api proto/setup proto/terminal coordinator/src coordinator/console/src docs/reference/openapi.json";
     for place in places.split(' ') {
         collect_keys(&Path::new(env!("CARGO_MANIFEST_DIR")).join(place), &mut keys);
     }

@@ -44,7 +44,7 @@ pub(crate) fn logged_in(client: &Client, name: &str, password: &str) -> Client {
 
 /// The API calls listed in the manual: method, path and role.
 pub(crate) fn documented() -> Vec<(String, String, String)> {
-    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/api.md");
+    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/reference/api.md");
     let page = std::fs::read_to_string(page).expect("the manual");
     let rows = page.lines().filter_map(|line| line.strip_prefix("| `")?.split_once("` | "));
     let calls = rows.filter_map(|(call, rest)| {

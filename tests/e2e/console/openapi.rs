@@ -41,11 +41,12 @@ async fn generated_requests_get_the_answers_that_the_openapi_document_describes(
         format!("authorization: Bearer {}", token["token"].as_str().expect("a token"));
 
     let repository = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let in_git = std::fs::read(repository.join("docs/openapi.json")).expect("the document");
+    let in_git =
+        std::fs::read(repository.join("docs/reference/openapi.json")).expect("the document");
     let in_git: Value = serde_json::from_slice(&in_git).expect("JSON");
     assert!(
         stranger.call("GET", "/api/v1/openapi.json", &Value::Null) == in_git,
-        "docs/openapi.json is served"
+        "docs/reference/openapi.json is served"
     );
 
     let mut command = Command::new(schemathesis);

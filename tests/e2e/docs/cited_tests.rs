@@ -4,17 +4,17 @@ use std::path::{Path, PathBuf};
 
 #[test]
 fn every_test_that_the_promises_name_exists() {
-    all_tests_exist("docs/promises.md", 30);
+    all_tests_exist("docs/internals/promises.md", 30);
 }
 
 #[test]
 fn every_test_that_the_security_page_names_exists() {
-    all_tests_exist("docs/security.md", 15);
+    all_tests_exist("docs/concepts/security.md", 15);
 }
 
 #[test]
 fn every_test_that_the_deletion_safety_page_names_exists() {
-    all_tests_exist("docs/operations/deletion-safety.md", 50);
+    all_tests_exist("docs/internals/deletion-safety.md", 50);
 }
 
 fn all_tests_exist(name: &str, least: usize) {

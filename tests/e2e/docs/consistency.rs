@@ -9,7 +9,7 @@ fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).to_owned()
 }
 
-/// `docs/errors.md` is generated. After a change to the codes, run this test with
+/// `docs/reference/errors.md` is generated. After a change to the codes, run this test with
 /// `OUTRIDER_DOCS=write`.
 #[test]
 fn every_error_code_is_documented() {
@@ -24,12 +24,16 @@ fn every_error_code_is_documented() {
             code.code, code.class, code.meaning, code.remedy
         );
     }
-    let path = root().join("docs/errors.md");
+    let path = root().join("docs/reference/errors.md");
     if std::env::var("OUTRIDER_DOCS").as_deref() == Ok("write") {
         std::fs::write(&path, &page).expect("docs folder is writable");
     }
-    let found = std::fs::read_to_string(&path).expect("docs/errors.md is in the repository");
-    assert_eq!(found, page, "docs/errors.md is out of date: OUTRIDER_DOCS=write cargo test");
+    let found =
+        std::fs::read_to_string(&path).expect("docs/reference/errors.md is in the repository");
+    assert_eq!(
+        found, page,
+        "docs/reference/errors.md is out of date: OUTRIDER_DOCS=write cargo test"
+    );
 }
 
 /// Every path in backquotes on the architecture page must exist.

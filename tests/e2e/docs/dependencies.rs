@@ -244,7 +244,7 @@ fn nothing_brings_a_second_tls_stack_or_a_c_plus_plus_library() {
     {
         assert!(
             metadata.packages.iter().all(|p| p.name.as_str() != banned),
-            "{banned} came in: see docs/decisions.md, 0002"
+            "{banned} came in: see docs/internals/decisions.md, 0002"
         );
     }
 }

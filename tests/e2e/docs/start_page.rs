@@ -1,4 +1,4 @@
-//! Runs the commands of `docs/start.md`, with loopback addresses, and with folders as machines.
+//! Runs the commands of `docs/guides/start.md`, with loopback addresses, and with folders as machines.
 #![cfg(target_os = "linux")]
 
 use std::fs::OpenOptions;
@@ -51,7 +51,7 @@ fn the_commands_of_the_start_page_work() {
 
     // All of 127/8 is loopback, so each machine of the page gets its own address and the usual
     // ports.
-    let page = std::fs::read_to_string(root.join("docs/start.md")).expect("the page");
+    let page = std::fs::read_to_string(root.join("docs/guides/start.md")).expect("the page");
     let script = commands(&page).replace("10.0.0.", "127.0.92.");
     assert!(script.contains("outrider restore"), "the page ends with a restore: {script}");
     let host = machines.join("127.0.92.21");

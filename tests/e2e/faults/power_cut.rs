@@ -43,7 +43,7 @@ async fn a_coordinator_knows_every_change_that_it_acknowledged() {
 
 /// All three coordinators lose power at the same time, while they commit.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "three members in one emulated processor need a quiet machine; see docs/testing.md"]
+#[ignore = "three members in one emulated processor need a quiet machine; see docs/internals/testing.md"]
 async fn three_coordinators_know_every_point_that_they_committed() {
     let Some(tools) = Tools::find() else { return };
     run(&Coordinators::new(&[Ext4, Xfs, Xfs], 40, 6), &tools, short(4)).await;
@@ -64,14 +64,14 @@ async fn a_coordinator_ends_when_its_disk_is_full_and_has_lost_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long; see docs/testing.md"]
+#[ignore = "long; see docs/internals/testing.md"]
 async fn storage_nodes_survive_many_power_cuts() {
     let Some(tools) = Tools::find() else { return };
     run(&StorageNodes::new(&[Ext4, Xfs], 400), &tools, long()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long; see docs/testing.md"]
+#[ignore = "long; see docs/internals/testing.md"]
 async fn a_coordinator_survives_many_power_cuts() {
     let Some(tools) = Tools::find() else { return };
     let plan = long();
@@ -81,7 +81,7 @@ async fn a_coordinator_survives_many_power_cuts() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long; see docs/testing.md"]
+#[ignore = "long; see docs/internals/testing.md"]
 async fn three_coordinators_survive_many_simultaneous_power_cuts() {
     let Some(tools) = Tools::find() else { return };
     let plan = long();

@@ -11,7 +11,7 @@ use outrider_tests::soak::cluster;
 use outrider_tests::soak::plan::{SoakPlan, SoakTarget};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "minutes; see docs/testing.md"]
+#[ignore = "minutes; see docs/internals/testing.md"]
 async fn random_operation_of_a_cluster_costs_no_byte_and_leaves_nothing() {
     if !SmallDisk::is_supported() || libfaketime().is_none() {
         return;
@@ -21,7 +21,7 @@ async fn random_operation_of_a_cluster_costs_no_byte_and_leaves_nothing() {
 
 #[cfg(target_os = "linux")]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "minutes; see docs/testing.md"]
+#[ignore = "minutes; see docs/internals/testing.md"]
 async fn random_operation_of_real_vms_costs_no_byte_and_leaves_nothing() {
     use outrider_tests::soak::machines;
 

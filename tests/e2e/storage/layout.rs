@@ -265,7 +265,7 @@ async fn a_read_only_node_stores_nothing_and_is_ready_again_only_when_it_has_cau
 
 /// Nodes are added and drained. In each round one of them fails meanwhile, in a random way.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "minutes; see docs/testing.md"]
+#[ignore = "minutes; see docs/internals/testing.md"]
 async fn random_faults_while_the_layout_changes_cost_no_point_and_no_copy() {
     let seed =
         std::env::var("OUTRIDER_SOAK_SEED").map_or(1, |seed| seed.parse().expect("a number"));

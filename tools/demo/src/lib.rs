@@ -97,7 +97,7 @@ impl Options {
             (
                 "--keep",
                 self.keep,
-                "its VMs end with it; docs/qemu.md says how hosts of your own are protected",
+                "its VMs end with it; docs/operations/qemu.md says how hosts of your own are protected",
             ),
         ];
         match (self.hypervisor, given.iter().find(|(_, given, _)| *given)) {

@@ -1,4 +1,4 @@
-//! Writes the reference part of `docs/api.md`.
+//! Writes the reference part of `docs/reference/api.md`.
 
 use std::fmt::Write;
 

@@ -137,7 +137,7 @@ fn no_two_types_of_the_api_have_the_same_name() {
 
 #[test]
 fn the_openapi_document_and_the_docs_are_current() {
-    let docs = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs");
+    let docs = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference");
     let read = |name| std::fs::read_to_string(docs.join(name)).unwrap_or_default();
     let page = read("api.md");
     let (introduction, _) =
@@ -149,7 +149,7 @@ fn the_openapi_document_and_the_docs_are_current() {
         }
         assert!(
             read(name) == *current,
-            "docs/{name} is out of date: OUTRIDER_DOCS=write cargo test -p outrider-console docs"
+            "docs/reference/{name} is out of date: OUTRIDER_DOCS=write cargo test -p outrider-console docs"
         );
     }
 }

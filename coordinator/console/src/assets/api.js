@@ -1,4 +1,4 @@
-// Calls to the coordinator, and its events. The API is documented in docs/api.md.
+// Calls to the coordinator, and its events. The API is documented in docs/reference/api.md.
 
 let csrfToken = "";
 let reading = {};

@@ -45,13 +45,13 @@ pub(crate) fn router(
     let no_path = async || {
         ApiError::with_status(
             StatusCode::NOT_FOUND,
-            "there is no such call; docs/api.md lists them",
+            "there is no such call; docs/reference/api.md lists them",
         )
     };
     let no_method = async || {
         ApiError::with_status(
             StatusCode::METHOD_NOT_ALLOWED,
-            "this call has another method; docs/api.md lists them",
+            "this call has another method; docs/reference/api.md lists them",
         )
     };
     router.fallback(no_path).method_not_allowed_fallback(no_method).with_state(console)

@@ -1,4 +1,4 @@
-//! One test per rule of `docs/follow.md`. The F numbers are those of that page.
+//! One test per rule of `docs/internals/follow.md`. The F numbers are those of that page.
 
 use outrider_proto::ids::VmRole;
 use outrider_state::testing::{World, key, sighting};

@@ -1,4 +1,4 @@
-//! VMs that are proven absent from their realm (rule F15 of `docs/follow.md`): deleted, or
+//! VMs that are proven absent from their realm (rule F15 of `docs/internals/follow.md`): deleted, or
 //! moved to another realm.
 //!
 //! The VM's recovery points and history stay. Jobs stop waiting for it, and its cleanup tasks are

@@ -1,4 +1,4 @@
-//! VMs that move to another realm (rule F17 of `docs/follow.md`).
+//! VMs that move to another realm (rule F17 of `docs/internals/follow.md`).
 //!
 //! A wrong guess must cost no data. So the VM in the new realm only takes the old one's place in its
 //! group. The earlier recovery points stay with the old VM, and do not expire, until an operator joins

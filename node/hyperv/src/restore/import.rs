@@ -266,7 +266,7 @@ fn has_wanted_guid(planned: &PlannedVm<'_>, new: &NewVm) -> Result<(), Hyperviso
                     "restore the VM with its GUID {}: the definition in this recovery point gives it {}",
                     original.guid, planned.guid
                 ),
-                remedy: "restore without --keep-guid; for later backups, see `export_definition` in docs/hyperv.md",
+                remedy: "restore without --keep-guid; for later backups, see `export_definition` in docs/operations/hyperv.md",
             })
         }
         Some(original) if !new.keep_guid && planned.guid == original.guid => Err(unexpected(

@@ -130,7 +130,7 @@ impl GuestFreezer {
     async fn prepare(&self, machine: &Machine) -> Result<GuestAgent, String> {
         let socket = machine
             .agent_socket()
-            .ok_or("has no socket NAME.qga beside the monitor: see docs/qemu.md")?;
+            .ok_or("has no socket NAME.qga beside the monitor: see docs/operations/qemu.md")?;
         let mut agent = GuestAgent::connect(&socket, self.agent_timeout).await?;
         let status = agent.execute("guest-fsfreeze-status", self.agent_timeout).await?;
         if status.as_str() != Some("thawed") {

@@ -59,7 +59,7 @@ impl MissedScans {
                     other.name
                 ),
                 None if !process.has_monitor => format!(
-                    "libvirt started it without a monitor for Outrider; add one with the socket {socket} to the domain (docs/qemu.md), \
+                    "libvirt started it without a monitor for Outrider; add one with the socket {socket} to the domain (docs/operations/qemu.md), \
                      then shut the VM down and start it"
                 ),
                 None => format!(

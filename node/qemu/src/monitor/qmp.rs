@@ -48,7 +48,7 @@ pub enum QmpError {
     /// The socket accepts connections, but sends no greeting.
     #[error(
         "the monitor at {} sent no greeting: another program holds it (a QMP socket has one client at a time), or QEMU hangs; \
-         give Outrider a monitor of its own, see docs/qemu.md",
+         give Outrider a monitor of its own, see docs/operations/qemu.md",
         socket.display()
     )]
     NoGreeting {

@@ -1,4 +1,4 @@
-//! `docs/configuration.md`, and the tests that keep the description of the keys complete and true.
+//! `docs/reference/configuration.md`, and the tests that keep the description of the keys complete and true.
 
 use std::fmt::Write as _;
 use std::path::Path;
@@ -58,15 +58,16 @@ fn meaning(key: &KeyDescription) -> String {
 
 #[test]
 fn the_page_of_keys_is_up_to_date() {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/configuration.md");
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/configuration.md");
     let page = page();
     if std::env::var("OUTRIDER_DOCS").as_deref() == Ok("write") {
         std::fs::write(&path, &page).expect("docs folder is writable");
     }
-    let found = std::fs::read_to_string(&path).expect("docs/configuration.md is in the repository");
+    let found = std::fs::read_to_string(&path)
+        .expect("docs/reference/configuration.md is in the repository");
     assert_eq!(
         found, page,
-        "docs/configuration.md is out of date: OUTRIDER_DOCS=write cargo test -p outrider-setup config"
+        "docs/reference/configuration.md is out of date: OUTRIDER_DOCS=write cargo test -p outrider-setup config"
     );
 }
 

@@ -1,5 +1,5 @@
 //! Runs a script of `scripts/` against a fabric, and compares the answers with the golden files.
-//! `docs/formats/golden.md` lists the steps and their options.
+//! `docs/internals/formats/golden.md` lists the steps and their options.
 
 use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader};
