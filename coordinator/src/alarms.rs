@@ -31,7 +31,7 @@ pub(crate) fn own(leader: &Leader) -> Vec<Alarm> {
     let mut alarms = leader.board.active();
     let (facts, now) = (member.facts(), leader.now());
     alarms.extend(member.replica().read(|state| rules::own::certificates(&facts, state, now)));
-    alarms.extend(rules::own::disk_space(member.space(), facts.id));
+    alarms.extend(member.space().and_then(|space| rules::own::disk_space(space, facts.id)));
     if !leader.has_leader() {
         // Without a leader, unreachable members are what must be fixed first.
         alarms.extend(of_members(leader, true));
@@ -42,6 +42,6 @@ pub(crate) fn own(leader: &Leader) -> Vec<Alarm> {
 fn of_members(leader: &Leader, settled: bool) -> Vec<Alarm> {
     let member = leader.member();
     let level = member.replica().read(|state| state.members.level);
-    let is_low = |free| member.space().is_low(free);
+    let is_low = |free| member.space().is_some_and(|space| space.is_low(free));
     rules::members::alarms(&member.views(), leader.settings().id, level, settled, is_low)
 }

@@ -22,7 +22,7 @@ use outrider_control::settings::Settings;
 use outrider_control::state_backups::StateBackupController;
 use outrider_control::time::Now;
 use outrider_control::{Context, Controllers, FabricKeys};
-use outrider_raft::{Member, ProposeError, assert_not_reading};
+use outrider_raft::{Consensus, ProposeError, assert_not_reading};
 use outrider_state::{Change, Outcome, Refusal, State, levels};
 use outrider_storage_client::transport::ChunkTransport;
 use parking_lot::{Mutex, MutexGuard};
@@ -43,7 +43,7 @@ const MAX_QUEUED_EVENTS: usize = 256;
 
 /// Exists also while the member does not lead, and all services share it.
 pub struct Leader {
-    member: Member,
+    member: Arc<dyn Consensus>,
     settings: Settings,
     keys: OnceLock<Arc<KeyRing>>,
     /// Connects to storage nodes.
@@ -86,7 +86,7 @@ pub(crate) struct Signals {
 impl Leader {
     /// Creates the handle, and the runner that has to be spawned for it.
     pub(crate) fn new(
-        member: Member,
+        member: Arc<dyn Consensus>,
         settings: Settings,
         metrics: Metrics,
         transport: Arc<dyn ChunkTransport>,
@@ -111,8 +111,8 @@ impl Leader {
     }
 
     /// The Raft member that this leader runs on.
-    pub fn member(&self) -> &Member {
-        &self.member
+    pub fn member(&self) -> &dyn Consensus {
+        &*self.member
     }
 
     pub fn settings(&self) -> &Settings {

@@ -1,5 +1,6 @@
 //! Runs a coordinator process from startup to shutdown.
 
+mod components;
 pub(crate) mod data_folder;
 pub mod doctor;
 mod error;
@@ -10,7 +11,6 @@ mod server;
 use std::sync::Arc;
 use std::time::Duration;
 
-use outrider_control::settings::{JobLimits, Settings};
 use outrider_process::identity::Identity;
 use outrider_process::identity::enrolment::SealedEnrolment;
 use outrider_process::identity::renewal::keep_fresh_by;
@@ -22,17 +22,16 @@ use outrider_process::secret::kek::load_kek;
 use outrider_process::telemetry::metrics::Metrics as ProcessMetrics;
 use outrider_process::telemetry::observability::{self, Readiness};
 use outrider_raft::space::DiskReserve;
-use outrider_raft::{Member, MemberSetup, RaftStore, RaftTimes, StartError, settle};
-use outrider_state::access::enrolment::EnrolmentCa;
+use outrider_raft::{Member, MemberSetup, RaftService, RaftStore, RaftTimes, StartError, settle};
 use outrider_storage_client::quic::QuicTransport;
 use outrider_storage_client::{ClientRole, Limits as ClientLimits};
 use tokio::sync::{oneshot, watch};
 use tokio_util::sync::CancellationToken;
 
+pub use self::components::{Components, Environment};
 use self::data_folder::Owner;
 pub use self::error::CoordinatorError;
 use self::error::cannot_write;
-use self::first_keys::hold_keys;
 use self::server::serve;
 use crate::alarms::monitor;
 use crate::alarms::notify::Notifier;
@@ -40,18 +39,12 @@ use crate::config::Config;
 use crate::frontend::{Frontend, FrontendContext, RunningFrontend};
 use crate::identity::enrolment::Enroller;
 use crate::identity::keys::KeyRing;
-use crate::leader::Leader;
-use crate::metrics::Metrics;
-use crate::recovery::UnlistedPointFinder;
-use crate::state_backups::seal::StateBackupSealer;
-use crate::state_backups::writer::StateBackupWriter;
 
 /// Folder in the data directory for a renewed certificate. Used when the identity folder is
 /// read-only.
 pub(crate) const RENEWED_CERTIFICATE_DIR: &str = "certificate";
 /// How long tasks may take to shut down.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
-const DAY_MS: u64 = 24 * 3_600_000;
 
 /// Runs a coordinator until the token is cancelled. Sends the bound addresses (`api`, `metrics`)
 /// through `ready` as soon as it serves. Without a `frontend` it serves gRPC only.
@@ -118,7 +111,6 @@ async fn run_once(
 
     let limits = ClientLimits::default();
     let transport = QuicTransport::new(&identity, config.fabric, ClientRole::Coordinator, &limits)?;
-    let sealer = StateBackupSealer::new(config.fabric, &kek, &config.name);
 
     let group = TaskGroup::new(format!("coordinator {}", config.name));
     let clock: Arc<dyn Clock> = Arc::new(SystemClock::new());
@@ -137,14 +129,16 @@ async fn run_once(
     };
     let member = Member::start(store, setup).await?;
     let mut process_metrics = ProcessMetrics::new("coordinator", &config.name);
-    let metrics = Metrics::register(process_metrics.of("coordinator"));
+    let environment = Environment {
+        member: Arc::new(member.clone()),
+        transport: Arc::new(transport),
+        kek: kek.clone(),
+        ca_pem: String::from_utf8_lossy(identity.ca_pem()).into_owned(),
+        enrolment,
+    };
+    let components = Components::start(config, environment, &mut process_metrics, &group);
+    let leader = Arc::clone(&components.leader);
     let process_metrics = process_metrics.publish(config.fabric, &group);
-    let (leader, runner) = Leader::new(
-        member.clone(),
-        settings(config, &identity, enrolment),
-        metrics,
-        Arc::new(transport),
-    );
     if let Some(keys) = opened {
         leader.set_keys(keys);
     }
@@ -154,8 +148,10 @@ async fn run_once(
         FrontendContext { config, leader: &leader, identity: &identity, kek: &kek, tasks: &group };
     let RunningFrontend { routes, address: console } =
         frontend.map(|frontend| frontend.start(context)).transpose()?.unwrap_or_default();
-    let served =
-        serve(&leader, (&enroller, &sealer), &identity, routes, listener, &group, failed.clone())?;
+    let routes = components.add_services(routes, &group.spawner());
+    let routes = routes.add_service(RaftService::server(member.clone()));
+    let served = serve(&leader, &enroller, &identity, routes, listener, &group, failed.clone())?;
+    let mut keys_failed = components.keys_failed;
     let (start_error, mut start_failed) = oneshot::channel();
     {
         let (member, identity, stop) = (member.clone(), Arc::clone(&identity), group.token());
@@ -172,7 +168,6 @@ async fn run_once(
         let (space, stop) = (space.clone(), group.token());
         group.spawn_critical("space", async move { space.watch(stop).await });
     }
-    runner.spawn(&group);
     {
         let (leader, stop) = (Arc::clone(&leader), group.token());
         group.spawn_critical("alarms", async move {
@@ -186,17 +181,6 @@ async fn run_once(
         group.spawn("renewal", keep_fresh_by(identity, renew, group.token()));
     }
     {
-        let (writer, stop) =
-            (StateBackupWriter { leader: Arc::clone(&leader), sealer }, group.token());
-        group.spawn_critical("state backups", async move {
-            stop.run_until_cancelled(writer.run()).await;
-        });
-        if !config.state_backups.every.is_zero() {
-            let returning = UnlistedPointFinder { leader: Arc::clone(&leader) };
-            group.spawn_critical("returning points", returning.run(group.token()));
-        }
-    }
-    {
         let alerts = Notifier {
             leader: Arc::clone(&leader),
             config: config.alerts.clone(),
@@ -205,25 +189,12 @@ async fn run_once(
         };
         group.spawn_critical("alerts", alerts.run(group.token()));
     }
-    let (key_error, mut keys_failed) = oneshot::channel();
-    {
-        let (leader, stop, fabric) = (Arc::clone(&leader), group.token(), config.fabric);
-        let look = config.state_backups.look;
-        group.spawn_critical("keys", async move {
-            tokio::select! {
-                () = stop.cancelled() => {}
-                result = hold_keys(&leader, fabric, &kek, look) => if let Err(error) = result {
-                    let _ = key_error.send(error);
-                },
-            }
-        });
-    }
     let mut announced = Ready::this_process("coordinator", &config.name).with("api", bound);
     if let Some(address) = console {
         announced = announced.with("console", address);
     }
     if let Some(address) = config.observability {
-        let readiness = watch_readiness(&leader, &group.spawner());
+        let readiness = watch_readiness(&member, &group.spawner());
         let bound = observability::serve(address, process_metrics, readiness, &group).await;
         match bound {
             Ok(bound) => announced = announced.with("metrics", bound),
@@ -280,43 +251,12 @@ fn identity(config: &Config, enroller: &Enroller) -> Result<Identity, Coordinato
     })
 }
 
-fn settings(config: &Config, identity: &Identity, enrolment: Option<SealedEnrolment>) -> Settings {
-    let millis = |d: Duration| u64::try_from(d.as_millis()).unwrap_or(u64::MAX);
-    Settings {
-        fabric: config.fabric,
-        id: config.id,
-        address: config.advertised(),
-        lease: config.lease.clone(),
-        storage: config.storage.clone(),
-        limits: JobLimits {
-            per_host: config.limits.jobs_per_host,
-            fabric: config.limits.jobs,
-            per_volume: config.limits.jobs_per_volume,
-            per_storage_node: config.limits.jobs_per_storage_node,
-            runs: config.limits.runs,
-            back_off_ms: millis(config.limits.back_off),
-            back_off_max_ms: millis(config.limits.back_off_max),
-            keep_jobs_ms: u64::from(config.limits.keep_jobs_days) * DAY_MS,
-        },
-        retention: config.retention.clone(),
-        state_backup_interval: config.state_backups.every,
-        survey_interval: config.orphans.every,
-        orphan_bounds: outrider_control::settings::OrphanLimits {
-            checkpoint_ms: millis(config.orphans.checkpoint_age),
-            merge_ms: millis(config.orphans.merge),
-        },
-        absent_after: config.orphans.absent_after,
-        ca_pem: String::from_utf8_lossy(identity.ca_pem()).into_owned(),
-        enrolment: enrolment.map(|e| EnrolmentCa { cert_pem: e.cert_pem, key: e.key }),
-    }
-}
-
 /// Watches whether this member can serve.
-fn watch_readiness(leader: &Arc<Leader>, tasks: &TaskSpawner) -> watch::Receiver<Readiness> {
+fn watch_readiness(member: &Member, tasks: &TaskSpawner) -> watch::Receiver<Readiness> {
     let (sender, receiver) = watch::channel(Readiness::starting());
-    let (leader, stop) = (Arc::clone(leader), tasks.token());
+    let (member, stop) = (member.clone(), tasks.token());
     tasks.spawn("readiness", async move {
-        leader.member().watch_readiness(sender, stop).await;
+        member.watch_readiness(sender, stop).await;
     });
     receiver
 }

@@ -7,7 +7,10 @@ mod rebuild;
 mod search;
 mod unlisted_points;
 
-pub use rebuild::{ForceNewReport, RebuildError, RebuildReport, check, force_new, rebuild};
+pub use rebuild::{
+    ForceNewReport, RebuildError, RebuildReport, check, force_new, forced_state, rebuild,
+    rebuilt_state,
+};
 pub use search::{DiscoveredFabric, RecoveryError, Search};
 pub(crate) use unlisted_points::UnlistedPointFinder;
 

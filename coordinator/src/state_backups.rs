@@ -16,7 +16,7 @@ use crate::leader::Leader;
 
 /// The position of the state in its log.
 fn position(leader: &Leader) -> BackupPosition {
-    let last = leader.member().raft().metrics().borrow().last_applied;
+    let last = leader.member().metrics().borrow().last_applied;
     BackupPosition {
         generation: leader.member().replica().read(|state| state.generation),
         term: last.map_or(0, |id| id.leader_id.term),

@@ -8,6 +8,7 @@
 mod admission;
 mod cadence;
 pub mod caller;
+mod consensus;
 mod forwarding;
 mod frame;
 mod generation;
@@ -37,6 +38,7 @@ mod golden;
 #[cfg(test)]
 mod tests;
 
+pub use consensus::{Consensus, MemberMetrics};
 pub use joining::settle;
 pub use log::replay::LogCorruption;
 pub use member::{Member, MemberSetup, ProposeError, RaftTimes, StartError};

@@ -64,7 +64,7 @@ const MAX_LEADERS: usize = 1_000;
 
 impl AppliedState {
     /// Applies the next entry.
-    pub(super) fn apply(&mut self, entry: Entry) -> Outcome {
+    pub fn apply(&mut self, entry: Entry) -> Outcome {
         self.last = Some(entry.log_id);
         if self.leaders.last().is_none_or(|last| last.leader_id != entry.log_id.leader_id) {
             self.leaders.push(entry.log_id);
@@ -92,7 +92,7 @@ impl AppliedState {
 }
 
 impl Replica {
-    pub(super) fn new(applied: AppliedState) -> Self {
+    pub fn new(applied: AppliedState) -> Self {
         let changed = watch::Sender::new(applied.last.map_or(0, |id| id.index));
         Self { applied: Arc::new(RwLock::new(applied)), changed }
     }
@@ -108,11 +108,11 @@ impl Replica {
         self.changed.subscribe()
     }
 
-    pub(super) fn with_applied<T>(&self, look: impl FnOnce(&AppliedState) -> T) -> T {
+    pub fn with_applied<T>(&self, look: impl FnOnce(&AppliedState) -> T) -> T {
         look(&self.applied.read().unwrap_or_else(PoisonError::into_inner))
     }
 
-    pub(super) fn update<T>(&self, change: impl FnOnce(&mut AppliedState) -> T) -> T {
+    pub fn update<T>(&self, change: impl FnOnce(&mut AppliedState) -> T) -> T {
         let (result, index) = {
             let mut applied = self.applied.write().unwrap_or_else(PoisonError::into_inner);
             (change(&mut applied), applied.last.map_or(0, |id| id.index))

@@ -7,6 +7,7 @@ use outrider_control::progress::JobProgress;
 use outrider_control::schedule::LeaderFacts;
 use outrider_control::settings::JobLimits;
 use outrider_control::{Controllers, LOCK_READ_BACK_TIMEOUT, gc};
+use outrider_process::runtime::blocking;
 use outrider_proto::ids::JobId;
 use outrider_proto::layout::Layout;
 use outrider_proto::rpc;
@@ -43,7 +44,7 @@ pub(crate) enum NotBackedUp {
 impl Leader {
     /// Whether this member is confirmed as the leader, or follows another one.
     pub fn has_leader(&self) -> bool {
-        let leader = self.member.raft().metrics().borrow().current_leader;
+        let leader = self.member.metrics().borrow().current_leader;
         leader.is_some_and(|leader| leader != self.settings.id || self.has_term())
     }
 
@@ -96,8 +97,7 @@ impl Leader {
         let mut status = status.unwrap_or_else(|| gc::point_counts(&state, now_ms));
         if with_groups {
             let own_bytes = self.ask(|controllers, _| controllers.own_bytes_by_group());
-            let groups =
-                tokio::task::spawn_blocking(move || gc::group_space(&state, &own_bytes, now_ms));
+            let groups = blocking::spawn(move || gc::group_space(&state, &own_bytes, now_ms));
             status.groups = groups.await.unwrap_or_default();
         }
         status

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use outrider_control::events::FollowEvent;
 use outrider_control::{Action, Context, Controllers, Counter, Feedback, Round, scan};
+use outrider_process::runtime::blocking;
 use outrider_process::runtime::tasks::TaskGroup;
 use outrider_raft::ProposeError;
 use outrider_state::{Outcome, State};
@@ -70,7 +71,7 @@ impl Runner {
 /// Begins and ends terms, and runs a dispatch round after any event.
 async fn lead(leader: &Leader) {
     let mut applied = leader.member.replica().changes();
-    let mut raft = leader.member.raft().metrics();
+    let mut raft = leader.member.metrics();
     loop {
         tokio::select! {
             _ = applied.changed() => {}
@@ -277,7 +278,7 @@ impl Leader {
             Action::Scan(request) => {
                 // Cloning the state is cheap.
                 let state = self.member.replica().read(State::clone);
-                let found = tokio::task::spawn_blocking(move || scan(request, &state)).await;
+                let found = blocking::spawn(move || scan(request, &state)).await;
                 found.ok().map(Feedback::Scanned)
             }
             Action::JudgeProtection => Some(Feedback::Protection(self.protection())),
@@ -299,7 +300,7 @@ impl Leader {
 fn update_gauges(leader: &Leader) {
     let (m, member) = (&leader.metrics, &leader.member);
     m.leader.set(i64::from(member.leads().is_some()));
-    m.term.set(member.raft().metrics().borrow().current_term);
+    m.term.set(member.metrics().borrow().current_term);
     m.applied.set(*member.replica().changes().borrow());
     member.replica().read(|state| {
         m.jobs_running.set(gauge(state.jobs.running().count()));

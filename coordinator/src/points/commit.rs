@@ -8,6 +8,7 @@ use outrider_control::receipts::{
     CommitEvidence, JobClaims, MissingReceipts, WindowClaim, fold as fold_claims, verify,
 };
 use outrider_control::wire;
+use outrider_process::runtime::blocking;
 use outrider_proto::ids::{JobId, LeaseEpoch, PgId, PlacementEpoch, PointId, Window};
 use outrider_proto::model::{FieldError, parse, parse_optional};
 use outrider_proto::rpc;
@@ -148,7 +149,7 @@ pub(crate) async fn fold(
 /// Checks signatures outside of the runtime's threads.
 pub(crate) async fn judge<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
     let _turn = VERIFY_PERMITS.acquire().await.expect("this semaphore is never closed");
-    match tokio::task::spawn_blocking(work).await {
+    match blocking::spawn(work).await {
         Ok(judged) => judged,
         Err(error) => match error.try_into_panic() {
             Ok(panic) => std::panic::resume_unwind(panic),

@@ -22,7 +22,7 @@ pub(super) async fn hold_keys(
 ) -> Result<(), KeysError> {
     let replica = leader.member().replica();
     let mut applied = replica.changes();
-    let mut raft = leader.member().raft().metrics();
+    let mut raft = leader.member().metrics();
     while leader.keys().is_none() {
         applied.mark_unchanged();
         raft.mark_unchanged();

@@ -5,24 +5,17 @@ use std::time::Duration;
 
 use outrider_process::identity::Identity;
 use outrider_process::runtime::tasks::TaskGroup;
-use outrider_raft::RaftService;
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
 use tonic::transport::Server;
 
 use super::CoordinatorError;
-use crate::access::actor::ByCertificate;
-use crate::api::agent::AgentService;
 use crate::api::enrolment::{CertificatesService, EnrolmentService};
 use crate::api::guard::guard;
-use crate::api::operator::OperatorService;
-use crate::api::operator::access::users::UserService;
-use crate::api::storage::StorageService;
 use crate::identity::enrolment::Enroller;
 use crate::leader::Leader;
 use crate::process::listeners;
-use crate::state_backups::seal::StateBackupSealer;
 
 /// Interval of HTTP/2 pings. They detect an agent that hangs although its connection does not fail.
 const PING_INTERVAL: Duration = Duration::from_secs(5);
@@ -33,15 +26,14 @@ type Served = oneshot::Receiver<Result<(), tonic::transport::Error>>;
 
 pub(super) fn serve(
     leader: &Arc<Leader>,
-    (enroller, sealer): (&Arc<Enroller>, &StateBackupSealer),
+    enroller: &Arc<Enroller>,
     identity: &Identity,
-    frontend: Routes,
+    routes: Routes,
     listener: tokio::net::TcpListener,
     group: &TaskGroup,
     failed: CancellationToken,
 ) -> Result<Served, CoordinatorError> {
-    let tasks = group.spawner();
-    let (listeners, passing) = listeners::open(listener, identity, tasks.clone())?;
+    let (listeners, passing) = listeners::open(listener, identity, group.spawner())?;
     let server = || {
         Server::builder()
             .http2_keepalive_interval(Some(PING_INTERVAL))
@@ -52,24 +44,8 @@ pub(super) fn serve(
         .add_service(EnrolmentService::server(Arc::clone(leader), Arc::clone(enroller)));
     let router = server()
         .layer(guard(leader.member().replica().clone()))
-        .add_routes(frontend)
-        .add_service(CertificatesService::server(Arc::clone(leader), Arc::clone(enroller)))
-        .add_service(RaftService::server(leader.member().clone()))
-        .add_service(AgentService::server(Arc::clone(leader), tasks.clone()))
-        .add_service(StorageService::server(Arc::clone(leader), sealer.clone(), tasks.clone()))
-        .add_service(ByCertificate(UserService::server(Arc::clone(leader))))
-        .add_service(ByCertificate(OperatorService::groups(Arc::clone(leader), tasks.clone())))
-        .add_service(OperatorService::plans(Arc::clone(leader), tasks.clone()))
-        .add_service(ByCertificate(OperatorService::restores(Arc::clone(leader), tasks.clone())))
-        .add_service(ByCertificate(OperatorService::imports(Arc::clone(leader), tasks.clone())))
-        .add_service(ByCertificate(OperatorService::verifications(
-            Arc::clone(leader),
-            tasks.clone(),
-        )))
-        .add_service(ByCertificate(OperatorService::retention(Arc::clone(leader), tasks.clone())))
-        .add_service(ByCertificate(OperatorService::layout(Arc::clone(leader), tasks.clone())))
-        .add_service(ByCertificate(OperatorService::revocations(Arc::clone(leader), tasks.clone())))
-        .add_service(ByCertificate(OperatorService::server(Arc::clone(leader), tasks)));
+        .add_routes(routes)
+        .add_service(CertificatesService::server(Arc::clone(leader), Arc::clone(enroller)));
     let (done, served) = oneshot::channel();
     let stop = group.token();
     group.spawn_critical("gRPC", async move {

@@ -2,13 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use openraft::{BasicNode, CommittedLeaderId, Membership, StoredMembership};
 use outrider_process::causes::with_causes;
 use outrider_process::identity::enrolment::SealedEnrolment;
 use outrider_process::identity::{Identity, IdentityError};
 use outrider_process::io::fs::{self, DirLock, FsError};
+use outrider_process::runtime::clock::{Clock, SystemClock};
 use outrider_process::secret::kek::{KekError, load_kek};
 use outrider_process::secret::kit::RecoveryKit;
 use outrider_proto::ids::FabricId;
@@ -172,12 +173,8 @@ pub fn rebuild(
     kit: &RecoveryKit,
     mut found: DiscoveredFabric,
 ) -> Result<RebuildReport, RebuildError> {
-    if !found.has_backup {
-        if !found.all_answered {
-            return Err(RebuildError::NoBackup { nodes: found.nodes.join(", ") });
-        }
-        super::bare::lay_out(&mut found.state, &config.storage);
-    }
+    let ca_pem = std::mem::take(&mut found.ca_pem);
+    let applied = rebuilt_state(config, found)?;
     let mut made = RebuildReport::default();
     if !config.kek_file.exists() {
         if let Some(dir) = config.kek_file.parent() {
@@ -188,11 +185,11 @@ pub fn rebuild(
     }
     if !holds_identity(&config.identity_dir) {
         let mut identity = kit.ca.issue(Role::Coordinator, &config.name, CERTIFICATE_VALIDITY)?;
-        if !found.ca_pem.is_empty() {
+        if !ca_pem.is_empty() {
             // Hosts compare the certificate itself when they renew their own.
-            identity.ca_pem.clone_from(&found.ca_pem);
+            identity.ca_pem = ca_pem;
         }
-        let enrolment = match &found.state.enrolment.authority {
+        let enrolment = match &applied.state.enrolment.authority {
             Some(known) => {
                 SealedEnrolment { cert_pem: known.cert_pem.clone(), key: known.key.clone() }
             }
@@ -207,8 +204,25 @@ pub fn rebuild(
     let _lock = DirLock::acquire(&config.data_dir)?;
     // `check` has verified that existing data is empty.
     RaftStore::set_aside(&config.data_dir, "empty")?;
-    RaftStore::create(&config.data_dir, alone(config, found.state, found.copy_index))?;
+    RaftStore::create(&config.data_dir, applied)?;
     Ok(made)
+}
+
+/// The content of the database that [`rebuild`] creates.
+///
+/// # Errors
+/// [`RebuildError::NoBackup`].
+pub fn rebuilt_state(
+    config: &Config,
+    mut found: DiscoveredFabric,
+) -> Result<AppliedState, RebuildError> {
+    if !found.has_backup {
+        if !found.all_answered {
+            return Err(RebuildError::NoBackup { nodes: found.nodes.join(", ") });
+        }
+        super::bare::lay_out(&mut found.state, &config.storage);
+    }
+    Ok(alone(config, found.state, found.copy_index))
 }
 
 /// Continues from this member's folder alone, after the quorum was lost for good.
@@ -223,8 +237,7 @@ pub async fn force_new(config: &Config) -> Result<ForceNewReport, RebuildError> 
     }
     let _lock = DirLock::acquire(&config.data_dir)?;
     let found = RaftStore::look(&config.data_dir)?;
-    let (last, mut state) = (found.applied.last, found.applied.state);
-    if state.keys.is_none() {
+    if found.applied.state.keys.is_none() {
         return Err(RebuildError::Empty { path: config.data_dir.clone() });
     }
     let mut others = config.member_addresses();
@@ -236,15 +249,25 @@ pub async fn force_new(config: &Config) -> Result<ForceNewReport, RebuildError> 
             remedy: "together with this one they are a quorum; start this coordinator, and they elect a leader",
         });
     }
-    let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-    let now_ms = u64::try_from(now.as_millis()).unwrap_or(0);
     let voted = found.vote.map_or(0, |vote| vote.leader_id.term);
-    let generation = now.as_secs().max(state.generation + 1).max(voted + 1);
-    state.recover(generation, now_ms, now_ms);
-    let points = state.points.len();
+    let applied = forced_state(config, found.applied, voted, SystemClock::new().unix_millis());
+    let points = applied.state.points.len();
     let former = RaftStore::set_aside(&config.data_dir, "before-force-new")?;
-    RaftStore::create(&config.data_dir, alone(config, state, last.map_or(0, |id| id.index)))?;
+    RaftStore::create(&config.data_dir, applied)?;
     Ok(ForceNewReport { points, damaged: found.damage.map(|damage| with_causes(&damage)), former })
+}
+
+/// The content of the database that [`force_new`] creates, for a member that has voted in term `voted`.
+pub fn forced_state(
+    config: &Config,
+    applied: AppliedState,
+    voted: u64,
+    now_ms: u64,
+) -> AppliedState {
+    let AppliedState { last, mut state, .. } = applied;
+    let generation = (now_ms / 1000).max(state.generation + 1).max(voted + 1);
+    state.recover(generation, now_ms, now_ms);
+    alone(config, state, last.map_or(0, |id| id.index))
 }
 
 /// The state with this coordinator as the only member. The generation is a time in seconds, while

@@ -9,6 +9,7 @@ use outrider_control::state_backups::history::{BackupRelation, includes, judge, 
 use outrider_control::state_backups::holdings::Holdings;
 use outrider_process::causes::with_causes;
 use outrider_process::identity::Identity;
+use outrider_process::runtime::clock::{Clock, SystemClock};
 use outrider_process::secret::kit::RecoveryKit;
 use outrider_proto::ids::{FabricId, JobId, LeaseEpoch, PointId, WriterId};
 use outrider_proto::layout::{Layout, StorageNode};
@@ -143,15 +144,26 @@ impl Search<'_> {
     /// # Errors
     /// [`RecoveryError`].
     pub async fn run(&self) -> Result<DiscoveredFabric, RecoveryError> {
+        let (role, limits) = (ClientRole::Coordinator, Limits::default());
+        let transport = QuicTransport::new(self.identity, self.kit.fabric, role, &limits)
+            .map_err(RecoveryError::Transport)?;
+        self.run_over(Arc::new(transport), &SystemClock::new()).await
+    }
+
+    /// Like [`Self::run`], with any transport and clock.
+    ///
+    /// # Errors
+    /// [`RecoveryError`].
+    pub async fn run_over(
+        &self,
+        transport: Arc<dyn ChunkTransport>,
+        clock: &dyn Clock,
+    ) -> Result<DiscoveredFabric, RecoveryError> {
         let addresses = if self.storage.is_empty() { &self.kit.storage } else { self.storage };
         if addresses.is_empty() {
             return Err(RecoveryError::NoAddress);
         }
         let (fabric, name) = (self.kit.fabric, &self.identity.peer().name);
-        let transport: Arc<dyn ChunkTransport> = Arc::new(
-            QuicTransport::new(self.identity, fabric, ClientRole::Coordinator, &Limits::default())
-                .map_err(RecoveryError::Transport)?,
-        );
         let sealer = StateBackupSealer::new(fabric, &self.kit.kek, name);
         let named: Vec<StorageNode> = addresses.iter().map(|address| nameless(address)).collect();
         let mut nodes = StorageConnections::connect(&*transport, &named).await;
@@ -175,7 +187,9 @@ impl Search<'_> {
             let answered = nodes.sessions().len();
             nodes.add(StorageConnections::connect(&*transport, &others).await);
             if nodes.sessions().len() == answered {
-                let found = self.combine(&mut nodes, transport, &holdings, histories, remarks);
+                let now_ms = clock.unix_millis();
+                let found =
+                    self.combine(&mut nodes, transport, &holdings, histories, remarks, now_ms);
                 let found = Box::pin(found).await;
                 nodes.close();
                 return found;
@@ -191,6 +205,7 @@ impl Search<'_> {
         holdings: &Holdings,
         mut histories: Vec<History>,
         mut remarks: Vec<String>,
+        now_ms: u64,
     ) -> Result<DiscoveredFabric, RecoveryError> {
         let has_backup = !histories.is_empty();
         if !has_backup {
@@ -208,11 +223,9 @@ impl Search<'_> {
         }
         remarks.extend(nodes.failures.iter().map(|error| with_causes(error)));
         let fabric = self.kit.fabric;
-        let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-        let now_ms = u64::try_from(now.as_millis()).unwrap_or(0);
         // Includes the clock, so that the generation differs from that of an abandoned recovery.
         let above = holdings.backups.keys().map(|name| name.generation.max(name.term) + 1);
-        let generation = above.fold(now.as_secs(), u64::max);
+        let generation = above.fold(now_ms / 1000, u64::max);
         let layouts: Vec<Layout> =
             histories.iter().map(|one| nodes.reached(readable(one, &histories))).collect();
         let mut accesses = Vec::new();

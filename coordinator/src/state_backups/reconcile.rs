@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use outrider_control::state_backups::history::{BackupRelation, judge};
 use outrider_control::state_backups::holdings::Holdings;
 use outrider_control::state_backups::{Objection, StateBackupController};
+use outrider_process::runtime::blocking;
 use outrider_proto::state_backup::StateBackupName;
 use outrider_state::coordinators::state_backups::BackupPosition;
 use outrider_state::coordinators::takeover::TakeoverStep;
@@ -104,7 +105,7 @@ async fn take_over(
     } else {
         TakeoverStep::Merge { position: BackupPosition::of(name) }
     };
-    let parts = tokio::task::spawn_blocking(move || TakeoverStep::parts(&backup)).await?;
+    let parts = blocking::spawn(move || TakeoverStep::parts(&backup)).await?;
     for part in parts {
         propose(leader, part).await?;
     }

@@ -11,6 +11,7 @@ use outrider_control::state_backups::{
 };
 use outrider_process::causes::with_causes;
 use outrider_process::runtime::backoff::Backoff;
+use outrider_process::runtime::blocking;
 use outrider_process::secret::Secret;
 use outrider_proto::frame::{Refusal, Space};
 use outrider_proto::layout::StorageNode;
@@ -199,9 +200,9 @@ impl StateBackupWriter {
         let name = next_name(position, holdings, &state, began.unix_ms);
         let (parts, mut sealed) = mpsc::channel(MAX_QUEUED_PARTS);
         let (sealer, ca_pem) = (self.sealer.clone(), self.leader.settings().ca_pem.clone());
-        let cutting = tokio::task::spawn_blocking(move || {
+        let cutting = blocking::spawn(move || {
             sealer.cut(&name, &state, &ca_pem, |key, record| {
-                parts.blocking_send((key, record)).is_ok()
+                futures::executor::block_on(parts.send((key, record))).is_ok()
             })
         });
         while let Some((key, record)) = sealed.recv().await {

@@ -3,6 +3,7 @@
 
 pub mod background;
 pub mod backoff;
+pub mod blocking;
 pub mod clock;
 pub mod signals;
 pub mod tasks;

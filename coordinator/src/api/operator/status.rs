@@ -19,7 +19,7 @@ pub(super) fn status(leader: &Leader, stale: bool) -> rpc::StatusReply {
         rpc::StateCopy { unix_ms: copy.at_ms, nodes: u32::try_from(copy.nodes).unwrap_or(u32::MAX) }
     });
     let layout = leader.layout();
-    let metrics = leader.member().raft().metrics().borrow().clone();
+    let metrics = leader.member().metrics().borrow().clone();
     let members = members(leader, metrics.current_leader);
     let overview = leader.protection();
     let counts = overview.counts();

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use outrider_api::verification::{PointVerification, RestoreTimes, VerificationReport, VerifiedVm};
+use outrider_process::runtime::blocking;
 use outrider_process::runtime::tasks::TaskSpawner;
 use outrider_proto::ids::{GroupId, VmKey};
 use outrider_proto::rpc;
@@ -67,9 +68,8 @@ impl Verifications for OperatorService {
         };
         let (fabric, now_ms) = (self.leader.settings().fabric.to_string(), self.now());
         // This takes long in a large fabric.
-        let made = tokio::task::spawn_blocking(move || {
-            serde_json::to_value(report(&state, group, fabric, now_ms))
-        });
+        let made =
+            blocking::spawn(move || serde_json::to_value(report(&state, group, fabric, now_ms)));
         let report = made.await.map_err(|error| Status::internal(error.to_string()))?;
         let (report, signature) =
             keys.sign_report(&report.map_err(|error| Status::internal(error.to_string()))?);

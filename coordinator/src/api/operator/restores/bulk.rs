@@ -8,6 +8,7 @@ mod plan;
 use std::sync::Arc;
 
 use outrider_control::test_restores::TestRestoreRequest;
+use outrider_process::runtime::blocking;
 use outrider_process::runtime::tasks::TaskSpawner;
 use outrider_proto::error_code::{NO_LEADER, NOT_LEADER};
 use outrider_proto::ids::JobId;
@@ -16,7 +17,6 @@ use outrider_proto::{rpc, status};
 use outrider_state::State;
 use outrider_state::jobs::{NewJob, RestoreOrder, Work};
 use plan::{Plan, PlannedVm, Step};
-use tokio::task::spawn_blocking;
 use tonic::{Request, Response, Status};
 
 use crate::api::operator::OperatorService;
@@ -33,11 +33,11 @@ impl OperatorService {
         let input = || (self.read(State::clone), self.leader.live(), request.clone());
         let failed = |error| Status::internal(format!("planning the restores failed: {error}"));
         let (state, live, wanted) = input();
-        let questions = spawn_blocking(move || plan::questions(&state, &live, &wanted));
+        let questions = blocking::spawn(move || plan::questions(&state, &live, &wanted));
         let rooms = self.leader.free_space(questions.await.map_err(failed)??).await;
         let now_ms = self.leader.member().clock().unix_millis();
         let (state, live, wanted) = input();
-        let plan = spawn_blocking(move || plan::plan(&state, &live, &rooms, &wanted, now_ms));
+        let plan = blocking::spawn(move || plan::plan(&state, &live, &rooms, &wanted, now_ms));
         plan.await.map_err(failed)?
     }
 
