@@ -25,6 +25,7 @@ pub mod seal;
 pub mod shell;
 pub mod state_backup;
 pub mod status;
+pub mod target;
 pub mod ticket;
 pub mod time_window;
 pub mod tree;
