@@ -252,6 +252,11 @@ impl<'a> VmRestore<'a> {
     fn new_vm(&self, definition: PathBuf) -> NewVm {
         let host = &self.manifest.machine.host;
         let checkpoints = self.manifest.tree.checkpoints.iter().filter(|_| self.with_tree);
+        // A VM that comes back as itself gets its cluster role back. One that is replaced passes on
+        // the role that it has now.
+        let is_lost_role = self.work.keep_guid
+            && self.target.replaces.is_none()
+            && self.manifest.machine.group.is_some();
         NewVm {
             definition,
             disks_with_4k_sectors: {
@@ -269,7 +274,7 @@ impl<'a> VmRestore<'a> {
             replaces: self.target.replaces,
             disks: self.disks_of(None),
             from_own_files: false,
-            clustered: self.work.highly_available,
+            clustered: self.work.highly_available || is_lost_role,
             exported: self.work.instant && !self.progress.hydrated,
             group: self.manifest.machine.group.clone(),
             networks: NetworkMapping {
