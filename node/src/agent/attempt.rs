@@ -29,7 +29,7 @@ pub async fn run(context: JobContext, message: rpc::JobLease) -> bool {
                 context.progress.send_if_modified(|p| {
                     let changed = p.stats != now;
                     p.stats = now;
-                    p.total_bytes = now.changed_bytes;
+                    p.total_bytes = stats.total_bytes();
                     changed
                 });
             }

@@ -88,7 +88,10 @@ impl Pipeline {
         JobCounters::add(&self.stats.adopted_pages, leaves.len() as u64);
         let mut state = self.state();
         for ((disk, leaf), page) in leaves {
-            state.leaves[disk].insert(leaf, page);
+            if state.leaves[disk].insert(leaf, page).is_none() {
+                let bytes = self.disks[disk].plan.bytes_in_leaf(leaf);
+                JobCounters::add(&self.stats.adopted_bytes, bytes as u64);
+            }
         }
     }
 

@@ -8,7 +8,11 @@ macro_rules! stats {
     ($($(#[$doc:meta])* $name:ident),* $(,)?) => {
         /// Counters; shared by everything that works on the job.
         #[derive(Debug, Default)]
-        pub struct JobCounters { $($(#[$doc])* pub $name: AtomicU64,)* }
+        pub struct JobCounters {
+            $($(#[$doc])* pub $name: AtomicU64,)*
+            /// Of `changed_bytes`, those that an earlier attempt has stored. They are not read.
+            pub adopted_bytes: AtomicU64,
+        }
 
         /// The counters at one moment.
         #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -68,6 +72,13 @@ stats! {
 impl JobCounters {
     pub(crate) fn add(counter: &AtomicU64, n: u64) {
         counter.fetch_add(n, Ordering::Relaxed);
+    }
+
+    /// Bytes that this attempt has to read, as far as known.
+    pub(crate) fn total_bytes(&self) -> u64 {
+        let [changed, adopted] =
+            [&self.changed_bytes, &self.adopted_bytes].map(|bytes| bytes.load(Ordering::Relaxed));
+        changed.saturating_sub(adopted)
     }
 
     pub(crate) fn set(counter: &AtomicU64, n: u64) {
