@@ -1,10 +1,14 @@
 //! The progress of running jobs. It is not replicated: agents report it to each new leader.
 
+mod timeline;
+
 use std::collections::BTreeMap;
 
 use outrider_proto::ids::{JobId, LeaseEpoch};
 use outrider_state::State;
 use outrider_state::facts::RunStats;
+use timeline::Timelines;
+pub use timeline::{Timeline, TimelineStep, TransferSample};
 
 use crate::action::Action;
 use crate::context::Context;
@@ -26,6 +30,8 @@ pub struct JobProgress {
 #[derive(Debug, Default)]
 pub(crate) struct ProgressTracker {
     pub(crate) jobs: BTreeMap<JobId, JobProgress>,
+    /// They outlast their jobs.
+    pub(crate) timelines: Timelines,
 }
 
 impl ProgressTracker {
@@ -43,6 +49,7 @@ impl ProgressTracker {
         }
         let earlier = self.jobs.get(&job).and_then(|earlier| earlier.runs_since_ms);
         progress.runs_since_ms = earlier.or(progress.runs_from_point.then_some(cx.now.unix_ms));
+        self.timelines.record(job, epoch, cx.now.unix_ms, &progress);
         self.jobs.insert(job, progress);
         vec![Action::ProgressChanged]
     }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use outrider_control::progress::JobProgress;
+use outrider_control::progress::{JobProgress, Timeline};
 use outrider_control::schedule::LeaderFacts;
 use outrider_control::settings::JobLimits;
 use outrider_control::{Controllers, LOCK_READ_BACK_TIMEOUT, gc};
@@ -62,6 +62,11 @@ impl Leader {
     pub fn outlook(&self) -> JobOutlook {
         let (live, progress) = self.ask(|c, cx| (c.live(cx), c.progress().clone()));
         JobOutlook { live, progress, limits: self.settings.limits, now_ms: self.now().unix_ms }
+    }
+
+    /// The steps and transfers that a job has reported to this leader.
+    pub fn timeline(&self, job: JobId) -> Timeline {
+        self.ask(|c, _| c.timeline(job))
     }
 
     /// Notifies when the progress of any job changes.

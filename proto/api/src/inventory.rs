@@ -83,6 +83,23 @@ pub struct VmQuery {
     /// 100 unless given; at most 1000.
     pub limit: usize,
     pub offset: usize,
+    pub sort: VmOrder,
+    pub descending: bool,
+}
+
+/// VMs that are equal in it are sorted by name.
+#[derive(Debug, Clone, Copy, Default, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum VmOrder {
+    #[default]
+    Name,
+    /// The worst first.
+    Condition,
+    /// The time of the newest recovery point.
+    Newest,
+    Size,
+    Host,
+    Group,
 }
 
 #[derive(Debug, Clone, Serialize, ToSchema)]
@@ -164,6 +181,32 @@ pub struct Migration {
 pub struct MigrationList {
     /// Newest first.
     pub moves: Vec<Migration>,
+}
+
+/// Which VM runs on which host.
+#[derive(Debug, Clone, Serialize, ToSchema)]
+pub struct ClusterMap {
+    pub hosts: Vec<MappedHost>,
+    /// Those that have begun and not ended.
+    pub jobs: Vec<Job>,
+    /// Newest first.
+    pub moves: Vec<Migration>,
+}
+
+#[derive(Debug, Clone, Serialize, ToSchema)]
+pub struct MappedHost {
+    pub host: Host,
+    /// In a large fabric only the first ones: those with a job, then the worst.
+    pub vms: Vec<MappedVm>,
+    pub total: usize,
+}
+
+#[derive(Debug, Clone, Serialize, ToSchema)]
+pub struct MappedVm {
+    pub vm: String,
+    pub name: String,
+    pub condition: &'static str,
+    pub condition_severity: &'static str,
 }
 
 view! {

@@ -31,6 +31,8 @@ view! {
         attempts: Vec<JobAttempt>,
         stats: Option<BackupStats>,
         total_bytes: u64,
+        /// What earlier attempts had stored, so that the last one neither read nor sent it. A lower bound once it has ended.
+        adopted_bytes: u64 = adopted_bytes(job),
         created_unix_ms: u64,
         /// 0 until it has ended.
         ended_unix_ms: u64,
@@ -58,6 +60,45 @@ view! {
         runs_from_point: bool = job.is_running_from_point(),
         omitted_disks: Vec<OmittedDisk> = list(&job.omitted_disks()),
     }
+}
+
+fn adopted_bytes(job: &rpc::Job) -> u64 {
+    let stats = job.stats.unwrap_or_default();
+    match (stats.adopted_pages, job.ended_unix_ms) {
+        (1.., 0) if job.phase.is_empty() => 0,
+        (1.., 0) => stats.changed_bytes.saturating_sub(job.total_bytes),
+        (1.., _) if job.data_safe => stats.changed_bytes.saturating_sub(stats.read_bytes),
+        _ => 0,
+    }
+}
+
+/// The course of a job. The leader keeps it in memory for recent jobs, so it is empty for others.
+#[derive(Debug, Clone, Serialize, ToSchema)]
+pub struct JobTimeline {
+    /// Oldest first. A step that began and ended between two reports of the agent is missing.
+    pub steps: Vec<JobStep>,
+    /// Oldest first.
+    pub samples: Vec<JobSample>,
+}
+
+/// It lasts until the next step, or until its attempt ends.
+#[derive(Debug, Clone, Serialize, ToSchema)]
+pub struct JobStep {
+    /// Of its attempt.
+    pub lease_epoch: u64,
+    pub started_unix_ms: u64,
+    pub phase: String,
+    /// What it waits for, and what to do.
+    pub waits: String,
+}
+
+/// What an attempt had transferred by one time.
+#[derive(Debug, Clone, Serialize, ToSchema)]
+pub struct JobSample {
+    pub lease_epoch: u64,
+    pub unix_ms: u64,
+    pub read_bytes: u64,
+    pub sent_bytes: u64,
 }
 
 view! {

@@ -130,3 +130,22 @@ view! {
         unreachable_nodes: Vec<String> = count.unreachable.clone(),
     }
 }
+
+#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct VerifyPointRequest {
+    /// 0 to start. To continue, repeat the call with that of its answer.
+    pub started_unix_ms: u64,
+}
+
+#[derive(Debug, Clone, Serialize, ToSchema)]
+pub struct PointVerificationProgress {
+    pub started_unix_ms: u64,
+    /// On all replicas together.
+    pub read_bytes: u64,
+    pub total_bytes: u64,
+    /// The result is recorded with the recovery point, at the level `content`.
+    pub ended: bool,
+    /// Empty unless it has ended and the recovery point has not passed.
+    pub failure: String,
+}

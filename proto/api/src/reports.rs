@@ -104,3 +104,31 @@ pub struct BackupTotals {
     pub read_bytes: u64,
     pub sent_bytes: u64,
 }
+
+/// Protection over time, and the recovery point objective (RPO) that is reached now.
+#[derive(Debug, Clone, Serialize, ToSchema)]
+pub struct ProtectionTrends {
+    /// Evenly spaced over at most 30 days; the last one is of now.
+    pub protection: Vec<ProtectionSample>,
+    /// VMs by the age of their newest recovery point, the youngest first.
+    pub point_ages: Vec<PointAgeClass>,
+    pub without_point: usize,
+}
+
+/// Numbers of VMs at one time. The past is judged by today's schedules.
+#[derive(Debug, Clone, Default, Serialize, ToSchema)]
+pub struct ProtectionSample {
+    pub unix_ms: u64,
+    pub protected: usize,
+    /// On a schedule, but without a complete and recent enough recovery point.
+    pub at_risk: usize,
+    pub unscheduled: usize,
+}
+
+#[derive(Debug, Clone, Serialize, ToSchema)]
+pub struct PointAgeClass {
+    /// Null for the oldest class.
+    pub below_ms: Option<u64>,
+    pub protected: usize,
+    pub at_risk: usize,
+}

@@ -1,4 +1,5 @@
 //! Hosts and their VMs.
 
 pub(super) mod hosts;
+mod map;
 pub(super) mod vms;

@@ -4,7 +4,8 @@ use std::collections::{BTreeSet, BinaryHeap};
 
 use outrider_api::general::{Empty, ListFilters, ListFormat};
 use outrider_api::jobs::{
-    BackupRequest, JobAnswer, JobList, JobPage, JobQuery, PrunedJobs, UnseenFailures,
+    BackupRequest, JobAnswer, JobList, JobPage, JobQuery, JobSample, JobStep, JobTimeline,
+    PrunedJobs, UnseenFailures,
 };
 use outrider_coordinator::api::operator::access::users;
 use outrider_coordinator::api::operator::job_view;
@@ -39,6 +40,12 @@ pub(super) fn routes() -> Vec<Route> {
         Route::get("/jobs/{job}", "one job with its attempts", show)
             .role(UserRole::Viewer)
             .cached(),
+        Route::get(
+            "/jobs/{job}/timeline",
+            "the steps of a recent job, and its transfers over time",
+            timeline,
+        )
+        .role(UserRole::Viewer),
         Route::post("/jobs/{job}/cancel", "cancel a job", cancel)
             .role(UserRole::Operator)
             .grpc(&["Operator.CancelJob"]),
@@ -107,6 +114,24 @@ async fn show(call: Call) -> ApiResult<JobAnswer> {
     let job = visible.job(&call.parameter("job"))?;
     let job = newest_first(&call.console, std::iter::once(job)).next();
     Ok(JobAnswer { job: job.as_ref().map(Into::into) })
+}
+
+async fn timeline(call: Call) -> ApiResult<JobTimeline> {
+    let id = call.visible().await?.job(&call.parameter("job"))?.id;
+    let timeline = call.console.leader.timeline(id);
+    let steps = timeline.steps.into_iter().map(|step| JobStep {
+        lease_epoch: step.epoch.0,
+        started_unix_ms: step.started_ms,
+        phase: step.phase,
+        waits: step.waits,
+    });
+    let samples = timeline.samples.into_iter().map(|sample| JobSample {
+        lease_epoch: sample.epoch.0,
+        unix_ms: sample.at_ms,
+        read_bytes: sample.read_bytes,
+        sent_bytes: sample.sent_bytes,
+    });
+    Ok(JobTimeline { steps: steps.collect(), samples: samples.collect() })
 }
 
 async fn cancel(call: Call) -> ApiResult<JobAnswer> {

@@ -1,5 +1,7 @@
 //! Recovery points: lists, deletion, holds and locks.
 
+mod verification;
+
 use outrider_api::points::{PointPage, PointQuery, ReplicaCount};
 use outrider_api::retention::{
     DeletePointsRequest, DeletedPointQuery, HoldRequest, LockRequest, LockedPoints, PointIds,
@@ -9,7 +11,7 @@ use outrider_proto::rpc;
 use outrider_proto::rpc::operator_server::Operator;
 use outrider_proto::rpc::retention_server::Retention;
 use outrider_proto::rpc::storage_layout_server::StorageLayout;
-use outrider_settings::role::UserRole::Viewer;
+use outrider_settings::role::UserRole::{self, Viewer};
 
 use crate::error::ApiResult;
 use crate::http::call::{Call, page_size};
@@ -29,6 +31,15 @@ pub(super) fn routes() -> Vec<Route> {
         .role(Viewer)
         .leader_only()
         .grpc(&["StorageLayout.CountCopies"]),
+        Route::post(
+            "/points/{point}/verify",
+            "read back all replicas of a recovery point and record the result; repeat it until it has ended",
+            verification::advance,
+        )
+        .role(UserRole::Operator)
+        .unscoped()
+        .grpc(&["Verifications.RecordVerification"])
+        .example("{}"),
         Route::get(
             "/points/deleted",
             "recovery points that are deleted and not removed yet",

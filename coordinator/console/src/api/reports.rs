@@ -2,6 +2,7 @@
 
 mod history;
 mod statistics;
+mod trends;
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
@@ -35,6 +36,13 @@ pub(super) fn routes() -> Vec<Route> {
         .role(Viewer)
         .cached()
         .example("days=90&format=csv"),
+        Route::get(
+            "/trends",
+            "how many VMs were protected over time, and the ages of their newest recovery points",
+            trends::show,
+        )
+        .role(Viewer)
+        .cached(),
         Route::get(
             "/statistics",
             "backups of a VM, a group or all VMs: by day, by month, and in total",

@@ -17,7 +17,7 @@ const INTERNAL_SERVICES: [&str; 6] =
     ["Agent", "StorageRegistry", "Raft", "Enrolment", "Certificates", "Passing"];
 
 /// The operator's gRPC calls that have no route, with the reason.
-const GRPC_ONLY: [(&str, &str); 4] = [
+const GRPC_ONLY: [(&str, &str); 3] = [
     (
         "Operator.ReadAccess",
         "hands out encryption keys, and a ticket that is bound to a certificate",
@@ -27,10 +27,6 @@ const GRPC_ONLY: [(&str, &str); 4] = [
         "hands out encryption keys, and a ticket that is bound to a certificate",
     ),
     ("Imports.CommitImport", "takes the receipts for data that was sent with such a ticket"),
-    (
-        "Verifications.RecordVerification",
-        "records a check that only the holder of such a ticket can have run",
-    ),
 ];
 
 #[test]
@@ -73,8 +69,8 @@ fn each_role_below_admin_may_make_these_changes_and_no_others() {
         (Some(UserRole::Auditor), ""),
         (
             Some(UserRole::Operator),
-            "POST /backups, POST /groups/{group}/pause, POST /jobs/{job}/cancel, POST /storage/verify, \
-             POST /vms/{vm}/pause",
+            "POST /backups, POST /groups/{group}/pause, POST /jobs/{job}/cancel, \
+             POST /points/{point}/verify, POST /storage/verify, POST /vms/{vm}/pause",
         ),
         (Some(UserRole::RestoreOperator), restores),
     ] {
@@ -98,6 +94,7 @@ fn a_scoped_user_may_not_use_operations_that_look_at_all_vms() {
     assert_eq!(
         refused,
         [
+            "POST /points/{point}/verify",
             "POST /restores/bulk",
             "POST /restores/bulk/plan",
             "POST /retention/preview",

@@ -12,7 +12,7 @@ use crate::alarm::Alarm;
 use crate::clocks::ClockComparison;
 use crate::context::Context;
 use crate::layout::repair;
-use crate::progress::JobProgress;
+use crate::progress::{JobProgress, Timeline};
 use crate::protection::flaws;
 use crate::schedule::LeaderFacts;
 use crate::{admission, alarm_rules};
@@ -64,6 +64,11 @@ impl Controllers {
 
     pub fn progress(&self) -> &BTreeMap<JobId, JobProgress> {
         &self.progress.jobs
+    }
+
+    /// Empty if the job has not reported to this leader, or too long ago.
+    pub fn timeline(&self, job: JobId) -> Timeline {
+        self.progress.timelines.get(job).cloned().unwrap_or_default()
     }
 
     /// The layout, with the online state of each storage node.

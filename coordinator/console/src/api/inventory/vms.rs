@@ -4,7 +4,7 @@ use outrider_api::general::Empty;
 use outrider_api::groups::PauseRequest;
 use outrider_api::inventory::{
     DiskChoice, ForgottenVm, InheritRequest, InheritedHistory, Migration, MigrationList, StartedVm,
-    VmAnswer, VmDetails, VmPage, VmQuery,
+    VmAnswer, VmDetails, VmOrder, VmPage, VmQuery,
 };
 use outrider_proto::rpc;
 use outrider_proto::rpc::groups_server::Groups;
@@ -28,6 +28,9 @@ pub(crate) fn routes() -> Vec<Route> {
             .grpc(&["Operator.ListVms"])
             .example("condition=overdue&limit=20"),
         Route::get("/vms/{vm}", "one VM with its recovery points and its latest jobs", show)
+            .role(Viewer)
+            .cached(),
+        Route::get("/map", "hosts with their VMs and running jobs", super::map::show)
             .role(Viewer)
             .cached(),
         Route::get("/moves", "the latest migrations of VMs between hosts", migrations).role(Viewer),
@@ -91,10 +94,24 @@ async fn list(call: Call, query: VmQuery) -> ApiResult<VmPage> {
             && (query.group.is_empty()
                 || group.is_some() && group == protection.and_then(|found| found.group))
     });
-    let found = found.map(|(key, vm, _)| (vm.name.to_lowercase(), key));
-    let mut found: Vec<_> = found.filter(|(name, _)| name.contains(&search)).collect();
+    let found = found.map(|(key, vm, protection)| {
+        let group = || visible.state.groups.get(&protection?.group?);
+        let (number, text) = match query.sort {
+            VmOrder::Name => (None, None),
+            VmOrder::Condition => (protection.map(|found| found.condition as u64), None),
+            VmOrder::Newest => (protection.and_then(|found| found.newest_ms), None),
+            VmOrder::Size => (Some(vm.disks.iter().map(|disk| disk.size_bytes).sum()), None),
+            VmOrder::Host => (None, vm.host.as_deref()),
+            VmOrder::Group => (None, group().map(|group| group.name.as_str())),
+        };
+        ((number, text), vm.name.to_lowercase(), key)
+    });
+    let mut found: Vec<_> = found.filter(|(_, name, _)| name.contains(&search)).collect();
     found.sort_unstable();
-    let page = found.iter().skip(query.offset).take(page_size(query.limit)).map(|(_, key)| *key);
+    if query.descending {
+        found.reverse();
+    }
+    let page = found.iter().skip(query.offset).take(page_size(query.limit)).map(|(.., key)| *key);
     Ok(VmPage {
         vms: outrider_api::list(&visible.show_vms(page)),
         total: found.len(),

@@ -62,13 +62,21 @@ pub(super) struct DayTotals {
 
 /// Backups of one VM.
 #[derive(Debug, Default)]
-struct BackupRuns {
+pub(super) struct BackupRuns {
     succeeded: u32,
     failed: u32,
     /// When recovery points were made. Not sorted.
     made: Vec<u64>,
     /// When the last one before the period was made, if its job is still known.
-    before: Option<u64>,
+    pub(super) before: Option<u64>,
+}
+
+impl BackupRuns {
+    /// When complete recovery points were made: in the period, and those that still exist. Not sorted.
+    pub(super) fn complete_points(&self, state: &State, vm: &VmKey) -> Vec<u64> {
+        let existing = state.points.of(vm).filter(|point| flaws::is_complete(point));
+        self.made.iter().copied().chain(existing.map(|point| point.committed_ms)).collect()
+    }
 }
 
 impl ProtectionHistory {
@@ -82,7 +90,7 @@ impl ProtectionHistory {
         let (mut runs, days) = backups(state, from_ms, to_ms);
         let mut records = Vec::new();
         for (key, vm, protection) in vms {
-            if protection.condition == Condition::Copy || is_test_vm(&vm.name) {
+            if !is_reported(vm, protection) {
                 continue;
             }
             let runs = runs.remove(key).unwrap_or_default();
@@ -91,6 +99,11 @@ impl ProtectionHistory {
         records.sort_by_cached_key(|r| (urgency(r), r.name.to_lowercase(), r.vm.clone()));
         Self { from_ms, records, days }
     }
+}
+
+/// Replicas, clones and the VMs of test restores need no backups.
+pub(super) fn is_reported(vm: &Vm, protection: &Protection) -> bool {
+    protection.condition != Condition::Copy && !is_test_vm(&vm.name)
 }
 
 /// Gaps come first, then VMs without a schedule, then those that passed no test restore.
@@ -104,7 +117,7 @@ fn urgency(record: &VmHistory) -> u8 {
 }
 
 /// The backups that ended in the period, by VM and by day.
-fn backups(
+pub(super) fn backups(
     state: &State,
     from_ms: u64,
     to_ms: u64,
@@ -157,9 +170,7 @@ fn record(
     period: Range<u64>,
 ) -> VmHistory {
     let group = protection.group.and_then(|id| state.groups.get(&id));
-    let mut made = runs.made;
-    let complete = state.points.of(key).filter(|point| flaws::is_complete(point));
-    made.extend(complete.map(|point| point.committed_ms));
+    let made = runs.complete_points(state, key);
     // The sums represent backups whose jobs were removed, which all lie before the period.
     let is_older = runs.before.is_some() || state.statistics.contains_key(key);
     let first_ms = made.iter().min().copied().filter(|first| !is_older && *first > period.start);

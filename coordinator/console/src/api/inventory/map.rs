@@ -1,0 +1,57 @@
+//! Which VM runs on which host, with the jobs that run there.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+use outrider_api::inventory::{ClusterMap, MappedHost, MappedVm};
+use outrider_control::protection::Protection;
+use outrider_proto::rpc;
+use outrider_proto::rpc::operator_server::Operator;
+
+use super::vms::latest_migrations;
+use crate::api::jobs;
+use crate::error::ApiResult;
+use crate::http::call::Call;
+
+/// All hosts share this many VMs, so that the map of a large fabric stays small.
+const MAX_VMS: usize = 1_000;
+const MIN_VMS_PER_HOST: usize = 8;
+const MAX_JOBS: usize = 500;
+const MAX_MIGRATIONS: usize = 20;
+
+pub(super) async fn show(call: Call) -> ApiResult<ClusterMap> {
+    let visible = call.visible().await?;
+    let hosts = call.operator().list_hosts(call.request(rpc::ListHostsRequest {})).await?;
+    let (hosts, state) = (hosts.into_inner().hosts, &visible.state);
+    let unfinished = state.jobs.unfinished().filter(|job| !job.attempts.is_empty());
+    let jobs: Vec<_> = unfinished.take(MAX_JOBS).collect();
+    let busy: BTreeSet<_> = jobs.iter().map(|job| &job.vm).collect();
+    let mut placed: BTreeMap<&str, Vec<_>> = BTreeMap::new();
+    for (key, vm, protection) in visible.vms().filter(|(_, vm, _)| vm.gone_since_ms.is_none()) {
+        placed
+            .entry(vm.host.as_deref().unwrap_or_default())
+            .or_default()
+            .push((key, vm, protection));
+    }
+    let limit = (MAX_VMS / hosts.len().max(1)).max(MIN_VMS_PER_HOST);
+    let hosts = hosts.iter().map(|host| {
+        let mut vms = placed.remove(host.name.as_str()).unwrap_or_default();
+        vms.sort_by_key(|&(key, vm, protection)| {
+            (!busy.contains(key), Reverse(protection.map(Protection::severity)), &vm.name)
+        });
+        let listed = vms.iter().take(limit).map(|&(key, vm, protection)| MappedVm {
+            vm: key.to_string(),
+            name: vm.name.clone(),
+            condition: protection.map_or("", |found| found.condition.as_str()),
+            condition_severity: protection.map_or("", |found| found.severity().as_str()),
+        });
+        MappedHost { host: host.into(), vms: listed.collect(), total: vms.len() }
+    });
+    Ok(ClusterMap {
+        hosts: hosts.collect(),
+        jobs: jobs::newest_first(&call.console, jobs.into_iter())
+            .map(|job| (&job).into())
+            .collect(),
+        moves: latest_migrations(state, MAX_MIGRATIONS),
+    })
+}
