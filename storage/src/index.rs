@@ -64,9 +64,13 @@ pub struct ChunkIndex {
 impl ChunkIndex {
     /// The index in a table.
     pub fn open(table: impl Table) -> Result<Self, IndexError> {
+        Self::in_table(Box::new(table))
+    }
+
+    pub(crate) fn in_table(table: Box<dyn Table>) -> Result<Self, IndexError> {
         let count = table.get(COUNT_KEY)?.map_or(Ok(0), |value| read_number(&value))?;
         Ok(Self {
-            table: Box::new(table),
+            table,
             count: count.into(),
             summaries: (0..256).map(|_| RwLock::default()).collect(),
             memory: u64::MAX,
@@ -203,9 +207,9 @@ impl ChunkIndex {
             self.summarise(byte)?;
             let from = if byte == first { from.into() } else { 0 };
             let to = if byte == last { to.into() } else { 255 };
-            let summary = self.summary(byte);
-            let digests = summary.as_ref().and_then(|summary| summary.digests.get(from..=to));
-            sum = digests.unwrap_or_default().iter().fold(sum, Digest::union);
+            if let Some(summary) = &*self.summary(byte) {
+                sum = sum.union(&summary.digest(from, to));
+            }
         }
         Ok(sum)
     }

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use outrider_process::io::fs::{self, FsError};
+use outrider_process::runtime::blocking;
 use outrider_process::runtime::clock::Clock;
 use outrider_proto::ids::PointId;
 use outrider_proto::rpc;
@@ -158,7 +159,7 @@ impl PointLocks {
                 () = token.cancelled() => true,
             };
             let this = Arc::clone(&self);
-            let kept = tokio::task::spawn_blocking(move || this.keep()).await;
+            let kept = blocking::spawn(move || this.keep()).await;
             if let Ok(Err(error)) = kept {
                 tracing::warn!(%error, "cannot save the running time: locks of recovery points last longer");
             }

@@ -7,7 +7,7 @@ use outrider_proto::frame::MAX_KEY_LEN;
 use outrider_proto::ids::ChunkId;
 use outrider_proto::wire::{DecodeError, Put, Reader};
 
-use crate::index::{IndexError, Location, MemoryTable, Row, SledTable, Table};
+use crate::index::{IndexError, Location, Row, SledTable, Table};
 
 /// Number of leading key bytes that a fence covers: the id of a job or point.
 pub const FENCED_LEN: usize = 16;
@@ -53,10 +53,9 @@ impl NamedTable {
         Ok(Self { names: table("names")?, fences: table("fences")?, scanned: table("scanned")? })
     }
 
-    /// An empty table that writes nothing to the disk.
-    pub(crate) fn in_memory() -> Self {
-        let table = Box::<MemoryTable>::default;
-        Self { names: table(), fences: table(), scanned: table() }
+    /// Opens the table in those that `table` returns for their names.
+    pub(crate) fn in_tables(table: &dyn Fn(&'static str) -> Box<dyn Table>) -> Self {
+        Self { names: table("names"), fences: table("fences"), scanned: table("scanned") }
     }
 
     /// Whether all names of a sealed segment were added. The chunk index cannot say that, because

@@ -1,5 +1,7 @@
 //! Assembles, starts and stops a storage node.
 
+mod attachment;
+mod environment;
 mod process;
 
 use std::net::SocketAddr;
@@ -10,6 +12,7 @@ use outrider_process::identity::generation::{Generation, GenerationError};
 use outrider_process::identity::{Identity, IdentityError};
 use outrider_process::io::disk::{Disk, SystemDisk};
 use outrider_process::net::ports::{self, BindError};
+use outrider_process::runtime::blocking;
 use outrider_process::runtime::clock::SystemClock;
 use outrider_process::runtime::tasks::TaskGroup;
 use outrider_process::telemetry::metrics::Metrics;
@@ -40,6 +43,7 @@ use crate::server::{self, RequestContext};
 use crate::state_backups::{StateBackupError, StateBackups};
 use crate::store::{Store, StoreConfig};
 
+pub use self::environment::{Environment, ReceiptSigner};
 pub use self::process::run;
 
 /// Subfolder of the data folder for a renewed certificate.
@@ -136,6 +140,9 @@ pub struct StorageServer {
     pub incomplete: watch::Receiver<bool>,
     /// Progress of this node in following the layout.
     pub followed: watch::Receiver<LayoutProgress>,
+    /// What requests use.
+    pub context: Arc<RequestContext>,
+    disk: Arc<dyn Disk>,
     metrics: StorageMetrics,
     tasks: TaskGroup,
 }
@@ -187,6 +194,49 @@ impl StorageServer {
         }
         let limits = &config.limits;
         let socket = ports::bind_udp(config.listen, "listen")?;
+        let failed = |source| StorageError::Endpoint {
+            name: config.name.clone(),
+            address: config.listen,
+            source,
+        };
+        let window = u32::try_from(limits.connection_window.as_u64()).unwrap_or(u32::MAX);
+        let client = ClientLimits {
+            connection_window: window,
+            barrier: limits.barrier,
+            ..ClientLimits::default()
+        };
+        let transport = QuicTransport::new(&identity, config.fabric, ClientRole::Storage, &client)?;
+        let listener = server::listener(&identity, window)?;
+        let environment = Environment {
+            disk,
+            tables: None,
+            clock: Arc::new(SystemClock::new()),
+            transport: Arc::new(transport),
+            address: socket.local_addr().map_err(failed)?,
+            signer: identity,
+            registered_incarnation,
+        };
+        let node = Self::assemble(environment, config, metrics, tasks).await?;
+        let listener = endpoint(Some(socket), Some(listener)).map_err(failed)?;
+        let budget = limits.receive_budget.as_u64();
+        server::serve(Arc::clone(&node.context), listener, budget, window, &node.tasks);
+        Ok(node)
+    }
+
+    /// Opens the store and starts the node's tasks. It does not listen: requests arrive through
+    /// [`server::LocalSession`].
+    ///
+    /// # Errors
+    /// [`StorageError`].
+    pub async fn assemble(
+        environment: Environment,
+        config: &Config,
+        metrics: &mut Metrics,
+        tasks: TaskGroup,
+    ) -> Result<Self, StorageError> {
+        let Environment { disk, tables, clock, transport, address, signer, registered_incarnation } =
+            environment;
+        let limits = &config.limits;
         let bytes = |size: outrider_process::config::ByteSize| {
             usize::try_from(size.as_u64()).unwrap_or(usize::MAX)
         };
@@ -201,17 +251,19 @@ impl StorageServer {
             index_memory: limits.index_memory.as_u64(),
             table_cache: limits.table_cache.as_u64(),
             registered_incarnation,
+            tables,
+            clock: Arc::clone(&clock),
             ..StoreConfig::new(config.fabric, config.name.clone())
         };
-        let dir = config.data_dir.clone();
-        let store = tokio::task::spawn_blocking(move || Store::open_on(&dir, store_config, disk))
+        let (dir, opened_on) = (config.data_dir.clone(), Arc::clone(&disk));
+        let store = blocking::spawn(move || Store::open_on(&dir, store_config, opened_on))
             .await
             .map_err(|_| StorageError::Ended { name: config.name.clone() })??;
         let store = Arc::new(store);
         tasks.spawn("load-index", Arc::clone(&store).load_index(tasks.token()));
         let generation = Arc::new(Generation::open(&config.data_dir)?);
         let state_backups = Arc::new(StateBackups::open(&config.data_dir, generation)?);
-        let locks = Arc::new(PointLocks::open(&config.data_dir, Arc::new(SystemClock::new()))?);
+        let locks = Arc::new(PointLocks::open(&config.data_dir, Arc::clone(&clock))?);
         tasks.spawn("locks", Arc::clone(&locks).count(tasks.token()));
         let facts = FabricFacts::load(&config.data_dir);
         let (layout, layout_view) = watch::channel(facts.layout);
@@ -219,29 +271,19 @@ impl StorageServer {
         let (refused, refused_view) = watch::channel(facts.refused);
         let (incomplete_sender, incomplete) = watch::channel(true);
         let (followed_sender, followed) = watch::channel(LayoutProgress::default());
-        let window = u32::try_from(limits.connection_window.as_u64()).unwrap_or(u32::MAX);
-        let client = ClientLimits {
-            connection_window: window,
-            barrier: limits.barrier,
-            ..ClientLimits::default()
-        };
-        let transport = QuicTransport::new(&identity, config.fabric, ClientRole::Storage, &client)?;
+        let client = ClientLimits::default();
         let peer_limits = PeerLimits {
             queue_bytes: bytes(limits.forward_queue),
             queue_timeout: limits.forward_timeout,
             pauses: (client.first_pause, client.max_pause),
         };
-        let peers = Arc::new(Peers::new(
-            Arc::new(transport),
-            layout_view.clone(),
-            peer_limits,
-            tasks.child("peers"),
-        ));
+        let peers =
+            Arc::new(Peers::new(transport, layout_view.clone(), peer_limits, tasks.child("peers")));
         let storage_metrics = StorageMetrics::register(metrics);
         let context = Arc::new(RequestContext {
             fabric: config.fabric,
             name: config.name.clone(),
-            identity: Arc::clone(&identity),
+            signer: Arc::clone(&signer),
             store: Arc::clone(&store),
             state_backups: Arc::clone(&state_backups),
             locks: Arc::clone(&locks),
@@ -251,21 +293,11 @@ impl StorageServer {
             ticket_key: ticket_view,
             refused: refused_view,
             catching_up: incomplete.clone(),
-            clock: Arc::new(SystemClock::new()),
+            clock: Arc::clone(&clock),
             metrics: storage_metrics.clone(),
             barrier: limits.barrier,
             peer_request: limits.peer_request,
         });
-        let failed = |source| StorageError::Endpoint {
-            name: config.name.clone(),
-            address: config.listen,
-            source,
-        };
-        let listener =
-            endpoint(Some(socket), Some(server::listener(&identity, window)?)).map_err(failed)?;
-        let address = listener.local_addr().map_err(failed)?;
-        let budget = limits.receive_budget.as_u64();
-        server::serve(context, listener, budget, window, &tasks);
         let (orders, ordered) = watch::channel(GcOrder::default());
         let (progress_sender, progress) = watch::channel(GcProgress::default());
         let collector = GarbageCollector {
@@ -311,7 +343,7 @@ impl StorageServer {
             incomplete: incomplete.clone(),
             requests: requests_view,
             progress: scrubbed_sender,
-            clock: Arc::new(SystemClock::new()),
+            clock,
             dir: config.data_dir.clone(),
             metrics: storage_metrics.clone(),
             interval: config.scrub_interval,
@@ -354,7 +386,7 @@ impl StorageServer {
             addresses: advertised,
             zone: zone.clone(),
             capacity_bytes: config.capacity.as_u64(),
-            receipt_key: identity.signing_key().public_key().to_vec(),
+            receipt_key: signer.signing_key().public_key().to_vec(),
             incarnation: store.incarnation(),
             online: true,
         };
@@ -375,6 +407,8 @@ impl StorageServer {
             refused,
             incomplete,
             followed,
+            context,
+            disk,
             metrics: storage_metrics,
             tasks,
         })
@@ -384,7 +418,8 @@ impl StorageServer {
     pub async fn shutdown(self) {
         let report = self.tasks.shutdown(SHUTDOWN_TIMEOUT).await;
         tracing::info!(%report, "storage node stopped");
-        let closing = tokio::task::spawn_blocking(move || drop(self.store)).await;
+        drop(self.context);
+        let closing = blocking::spawn(move || drop(self.store)).await;
         if closing.is_err() {
             tracing::error!("closing the store panicked");
         }

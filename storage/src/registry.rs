@@ -2,21 +2,22 @@
 //! layout and the ticket key.
 
 mod facts;
+mod link;
 mod wire;
 
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use outrider_process::io::fs;
-use outrider_process::net::leader::LeaderClient;
+use futures::TryStreamExt;
+use outrider_process::io::disk::Disk;
 use outrider_process::runtime::backoff::Backoff;
-use outrider_process::runtime::clock::{Clock, SystemClock};
+use outrider_process::runtime::blocking;
+use outrider_process::runtime::clock::Clock;
 use outrider_proto::ids::{ChunkId, FabricId, JobId, LayoutEpoch, NodeIncarnation};
 use outrider_proto::layout::{Layout, StorageNode};
 use outrider_proto::model::parse;
 use outrider_proto::rpc;
-use outrider_proto::rpc::storage_registry_client::StorageRegistryClient;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
@@ -35,17 +36,19 @@ use crate::store::Store;
 use crate::usage::UsageHistory;
 
 pub use self::facts::FabricFacts;
+pub use self::link::{LeaderLink, LeaderMessages};
 
-/// Maximum size of a coordinator's message, bytes: enough for the manifests and groups of two
-/// million recovery points.
-const MAX_MESSAGE: usize = 72 << 20;
 /// Number of locks in one message, which keeps it far below gRPC's limit of 4 MiB.
 const LOCKS_PER_REPORT: usize = 10_000;
 
 /// The task that maintains the stream.
 pub struct Registry {
     /// Finds the leader.
-    pub leader: Arc<LeaderClient>,
+    pub leader: Arc<dyn LeaderLink>,
+    /// The machine's clocks.
+    pub clock: Arc<dyn Clock>,
+    /// The disk of the data folder.
+    pub disk: Arc<dyn Disk>,
     /// Id of the fabric.
     pub fabric: FabricId,
     /// Description of this node.
@@ -140,7 +143,6 @@ impl Registry {
     }
 
     async fn attach(&self, pauses: &mut Backoff, was_accepted: &mut bool) -> Result<(), Status> {
-        let channel = self.leader.channel().await?;
         let (up, outgoing) = mpsc::channel(4);
         let hello = rpc::StorageHello {
             node: Some((&self.node).into()),
@@ -152,11 +154,7 @@ impl Registry {
         };
         self.gc.remover.locks.reset_revision();
         self.send(&up, rpc::storage_up::What::Hello(hello)).await?;
-        let outgoing = futures::stream::unfold(outgoing, |mut outgoing| async move {
-            outgoing.recv().await.map(|message| (message, outgoing))
-        });
-        let mut client = StorageRegistryClient::new(channel).max_decoding_message_size(MAX_MESSAGE);
-        let mut down = client.attach(outgoing).await?.into_inner();
+        let mut down = self.leader.attach(outgoing).await?;
         *was_accepted = true;
         tracing::info!(leader = self.leader.target(), "attached to the leader");
         let mut reports = tokio::time::interval(self.every);
@@ -166,11 +164,11 @@ impl Registry {
         let mut damage = self.scrubbing.damage.clone();
         loop {
             tokio::select! {
-                message = down.message() => {
+                message = down.try_next() => {
                     let Some(message) = message? else { return Ok(()) };
                     pauses.reset();
                     if let Some(rpc::storage_down::What::Clock(question)) = &message.what {
-                        let unix_ms = SystemClock::new().unix_millis();
+                        let unix_ms = self.clock.unix_millis();
                         let answer = rpc::ClockAnswer { number: question.number, unix_ms };
                         self.send(&up, rpc::storage_up::What::Clock(answer)).await?;
                         continue;
@@ -308,7 +306,7 @@ impl Registry {
         }
         let points: Vec<_> = locks.iter().map(|lock| lock.point).collect();
         let (known, revision) = (Arc::clone(&self.gc.remover.locks), message.revision);
-        let kept = tokio::task::spawn_blocking(move || known.take(revision, &locks)).await;
+        let kept = blocking::spawn(move || known.take(revision, &locks)).await;
         if let Ok(Err(error)) = kept {
             tracing::error!(%error, "cannot save the locks of recovery points; they are not confirmed to the coordinators");
         }
@@ -338,8 +336,8 @@ impl Registry {
     fn status(&self) -> rpc::StorageStatus {
         let status = self.metrics.observe(&self.store);
         // Unlike the store's figure, this one does not depend on the quota.
-        let free = fs::free_space(&self.dir).ok();
-        let now_ms = SystemClock::new().unix_millis();
+        let free = self.disk.free_space(&self.dir).ok().filter(|free| *free < u64::MAX);
+        let now_ms = self.clock.unix_millis();
         let trend = free.and_then(|free| self.usage.note(now_ms, free));
         let trend = trend.map(|trend| trend.within(self.store.quota_left()));
         self.metrics.filling(free, trend);

@@ -23,6 +23,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use outrider_process::runtime::blocking;
 use outrider_process::runtime::clock::Clock;
 use outrider_proto::ids::ChunkId;
 use outrider_proto::layout::Layout;
@@ -108,7 +109,7 @@ impl Scrubber {
 
     async fn keep(&self, place: &ScrubPosition) {
         let (place, dir) = (place.clone(), self.dir.clone());
-        let kept = tokio::task::spawn_blocking(move || place.save(&dir)).await;
+        let kept = blocking::spawn(move || place.save(&dir)).await;
         if let Ok(Err(error)) = kept {
             tracing::warn!(%error, "cannot save the position of the scrub; it repeats some work after a restart");
         }

@@ -2,9 +2,11 @@
 //! task per request.
 
 mod access;
+mod local;
 mod named;
 mod read;
 mod receive_budget;
+mod streams;
 mod write;
 
 use std::sync::Arc;
@@ -30,6 +32,7 @@ use tracing::Instrument;
 use crate::error::StoreError;
 use crate::locks::PointLocks;
 use crate::metrics::StorageMetrics;
+use crate::node::ReceiptSigner;
 use crate::peers::Peers;
 use crate::put_windows::PutWindows;
 use crate::revoked::RevokedCertificates;
@@ -37,7 +40,9 @@ use crate::state_backups::{StateBackupError, StateBackups};
 use crate::store::Store;
 
 use self::access::SessionAccess;
+pub use self::local::LocalSession;
 use self::receive_budget::{MIN_SHARE, ReceiveBudget};
+use self::streams::{FrameSink, FrameSource};
 
 /// Time limit for a handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -48,8 +53,8 @@ pub struct RequestContext {
     pub fabric: FabricId,
     /// Name of this node.
     pub name: String,
-    /// Identity of this node. Its signing key signs receipts.
-    pub identity: Arc<Identity>,
+    /// Signs receipts.
+    pub signer: Arc<dyn ReceiptSigner>,
     /// The node's segments and tables.
     pub store: Arc<Store>,
     /// Backups of the coordinators' state.
@@ -85,6 +90,15 @@ pub(crate) enum RequestError {
     Refused(Refusal, String),
     /// The stream or connection is lost.
     Broken(FrameIoError),
+}
+
+impl RequestError {
+    fn into_refusal(self) -> (Refusal, String) {
+        match self {
+            Self::Refused(refusal, message) => (refusal, message),
+            Self::Broken(error) => (Refusal::Unavailable, error.to_string()),
+        }
+    }
 }
 
 impl From<FrameIoError> for RequestError {
@@ -295,49 +309,7 @@ async fn answer(
     mut send: SendStream,
     mut recv: FrameReader,
 ) {
-    let outcome = async {
-        let request = recv.expect("a request").await?;
-        access.is_accepted(context)?;
-        match request {
-            Frame::Put { job, session, window, layout_epoch } => {
-                let head = access.head(job, session, window, layout_epoch)?;
-                write::put(context, access, head, &mut recv, &mut send).await
-            }
-            Frame::Have { job, session, window, layout_epoch, ids } => {
-                let head = access.head(job, session, window, layout_epoch)?;
-                read::have(context, access, head, ids, &mut send).await
-            }
-            Frame::HaveLocal { ids } => read::have_local(context, access, &ids, &mut send).await,
-            Frame::VerifyLocal { layout_epoch, ids } => {
-                read::verify_local(context, access, layout_epoch, &ids, &mut send).await
-            }
-            Frame::Get { ids } => read::get(context, access, ids, &mut send).await,
-            Frame::AskDigests { ranges } => read::digests(context, access, ranges, &mut send).await,
-            Frame::ListIds { after, last } => {
-                read::list_ids(context, access, after, last, &mut send).await
-            }
-            Frame::ListPg { pg, after } => {
-                read::list_pg(context, access, pg, after, &mut send).await
-            }
-            Frame::Barrier { job, session, window, layout_epoch, pgs, traceparent } => {
-                let head = access.head(job, session, window, layout_epoch)?;
-                let span = tracing::info_span!("barrier", job_id = %job, window = window.0);
-                set_parent(&span, &traceparent);
-                write::barrier(context, access, head, pgs, &mut send).instrument(span).await
-            }
-            Frame::PutNamed { space, key, fence, record } => {
-                named::put(context, access, space, key, fence, record, &mut send).await
-            }
-            Frame::ListNamed { space, prefix } => {
-                named::list(context, access, space, &prefix, &mut send).await
-            }
-            Frame::ListNames { space, after } => {
-                named::list_names(context, access, space, &after, &mut send).await
-            }
-            other => refuse(Refusal::Protocol, format!("{} is not a request", other.name())),
-        }
-    }
-    .await;
+    let outcome = dispatch(context, access, &mut recv, &mut send).await;
     match outcome {
         Ok(()) => {}
         Err(RequestError::Refused(refusal, message)) => {
@@ -350,5 +322,50 @@ async fn answer(
         Err(RequestError::Broken(error)) => {
             tracing::debug!(%error, peer = %access, "request broken off");
         }
+    }
+}
+
+/// Reads a request and writes its answer.
+async fn dispatch(
+    context: &RequestContext,
+    access: &SessionAccess,
+    recv: &mut impl FrameSource,
+    send: &mut impl FrameSink,
+) -> Result<(), RequestError> {
+    let request = recv.next().await?.ok_or(FrameIoError::Ended { expected: "a request" })?;
+    access.is_accepted(context)?;
+    match request {
+        Frame::Put { job, session, window, layout_epoch } => {
+            let head = access.head(job, session, window, layout_epoch)?;
+            write::put(context, access, head, recv, send).await
+        }
+        Frame::Have { job, session, window, layout_epoch, ids } => {
+            let head = access.head(job, session, window, layout_epoch)?;
+            read::have(context, access, head, ids, send).await
+        }
+        Frame::HaveLocal { ids } => read::have_local(context, access, &ids, send).await,
+        Frame::VerifyLocal { layout_epoch, ids } => {
+            read::verify_local(context, access, layout_epoch, &ids, send).await
+        }
+        Frame::Get { ids } => read::get(context, access, ids, send).await,
+        Frame::AskDigests { ranges } => read::digests(context, access, ranges, send).await,
+        Frame::ListIds { after, last } => read::list_ids(context, access, after, last, send).await,
+        Frame::ListPg { pg, after } => read::list_pg(context, access, pg, after, send).await,
+        Frame::Barrier { job, session, window, layout_epoch, pgs, traceparent } => {
+            let head = access.head(job, session, window, layout_epoch)?;
+            let span = tracing::info_span!("barrier", job_id = %job, window = window.0);
+            set_parent(&span, &traceparent);
+            write::barrier(context, access, head, pgs, send).instrument(span).await
+        }
+        Frame::PutNamed { space, key, fence, record } => {
+            named::put(context, access, space, key, fence, record, send).await
+        }
+        Frame::ListNamed { space, prefix } => {
+            named::list(context, access, space, &prefix, send).await
+        }
+        Frame::ListNames { space, after } => {
+            named::list_names(context, access, space, &after, send).await
+        }
+        other => refuse(Refusal::Protocol, format!("{} is not a request", other.name())),
     }
 }

@@ -13,6 +13,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use outrider_process::identity::generation::{Generation, GenerationError};
 use outrider_process::io::fs::{self, FsError};
+use outrider_process::runtime::blocking;
 use outrider_proto::record::Record;
 use outrider_proto::state_backup::{
     RETAINED_BACKUPS, StateBackupName, StateBackupPiece, is_key_record,
@@ -121,7 +122,7 @@ impl StateBackups {
     /// Reads a record; `None` if it is missing or damaged.
     pub async fn get(&self, key: Vec<u8>) -> Option<Bytes> {
         let path = self.path(&key);
-        let read = tokio::task::spawn_blocking(move || std::fs::read(path)).await.ok()?;
+        let read = blocking::spawn(move || std::fs::read(path)).await.ok()?;
         let bytes = Bytes::from(read.ok()?);
         // Decoding checks the hash of the payload.
         Record::decode(bytes.clone()).ok().map(|_| bytes)
@@ -138,7 +139,7 @@ impl StateBackups {
         record: Bytes,
     ) -> Result<(), StateBackupError> {
         let this = Arc::clone(self);
-        let written = tokio::task::spawn_blocking(move || this.write(key, &record)).await;
+        let written = blocking::spawn(move || this.write(key, &record)).await;
         written.map_err(|_| StateBackupError::Closed)?
     }
 

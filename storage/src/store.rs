@@ -23,6 +23,7 @@ use std::thread::JoinHandle;
 
 use outrider_format::entry::{Name, Provenance};
 use outrider_process::io::fs::{self, DirLock};
+use outrider_process::runtime::blocking;
 use outrider_proto::digest::{Digest, IdRange};
 use outrider_proto::frame::Space;
 use outrider_proto::ids::{ChunkId, NodeIncarnation};
@@ -39,7 +40,7 @@ use crate::segment::disk::{Disk, SystemDisk};
 use crate::segment::reader::SegmentReader;
 
 use self::committer::{Command, Committer};
-pub use self::config::{IndexKind, StoreConfig};
+pub use self::config::{IndexKind, StoreConfig, TableSource};
 use self::gc::CondemnedSet;
 use self::opening::StoreParts;
 use self::reserve::{Reserve, has_room};
@@ -182,17 +183,16 @@ impl Store {
         });
         let (commands, receiver) = mpsc::channel(1024);
         let committer = Committer::new(set, reserve, Arc::clone(&shared), receiver);
-        let thread = std::thread::Builder::new()
-            .name("store-commit".to_owned())
-            .spawn(move || committer.run())
-            .map_err(|source| OpenError::Segment { path: segments.clone(), source })?;
+        let thread = committer.start();
+        let thread =
+            thread.map_err(|source| OpenError::Segment { path: segments.clone(), source })?;
         Ok(Self {
             queue: Arc::new(Semaphore::new(shared.config.queue_bytes.max(1))),
             shared,
             reader: Arc::new(SegmentReader::new(segments)),
             incarnation,
             commands: Some(commands),
-            thread: Mutex::new(Some(thread)),
+            thread: Mutex::new(thread),
             db,
             dir: dir.to_owned(),
             _lock: lock,
@@ -303,9 +303,8 @@ impl Store {
             let shared = shared.upgrade()?;
             Some(shared.index.digest(range).map_err(|e| shared.tables(&e)))
         };
-        let all = tokio::task::spawn_blocking(move || {
-            ranges.into_iter().map(of).collect::<Option<Result<_, _>>>()
-        });
+        let all =
+            blocking::spawn(move || ranges.into_iter().map(of).collect::<Option<Result<_, _>>>());
         all.await.ok().flatten().unwrap_or_else(|| Err(self.closed()))
     }
 

@@ -15,6 +15,7 @@ use outrider_format::entry::padded;
 use outrider_format::footer::{Footer, FooterLine};
 use outrider_format::scan::{Extent, scan};
 use outrider_format::segment::{self, HEADER_LEN, SegmentHeader, SegmentKind, SegmentNumber};
+use outrider_process::runtime::blocking;
 use outrider_proto::frame::Space;
 
 use super::mark::ProgressObserver;
@@ -182,7 +183,7 @@ async fn one(
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
-    tokio::task::spawn_blocking(work).await.map_err(io::Error::other)?
+    blocking::spawn(work).await.map_err(io::Error::other)?
 }
 
 /// The entries of a segment that the tables still refer to, and everything that the segment ever

@@ -22,6 +22,7 @@ use std::sync::Arc;
 use outrider_format::ReadAt;
 use outrider_format::scan::{Extent, scan};
 use outrider_format::segment::{self, HEADER_LEN, SegmentHeader, SegmentKind};
+use outrider_process::runtime::blocking;
 use outrider_proto::frame::Space;
 use outrider_proto::ids::{ChunkId, JobId};
 use outrider_proto::removal::REMOVAL_FENCE;
@@ -77,7 +78,7 @@ impl RootHistory {
             }
             Ok(history)
         };
-        tokio::task::spawn_blocking(read).await.map_err(io::Error::other)?
+        blocking::spawn(read).await.map_err(io::Error::other)?
     }
 
     /// The jobs that ran after the last damaged point of their VM. A host's clock may have been wrong,

@@ -13,14 +13,11 @@ use outrider_process::telemetry::metrics::Metrics;
 use outrider_process::telemetry::observability::{self, Readiness};
 use outrider_proto::ids::NodeIncarnation;
 use outrider_proto::layout::Layout;
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{oneshot, watch};
 use tokio_util::sync::CancellationToken;
 
 use super::{RENEWED_CERTIFICATE_DIR, SHUTDOWN_TIMEOUT, StorageError, StorageServer};
 use crate::config::Config;
-use crate::gc::removal::RootRemover;
-use crate::registry::{GcChannels, Registry, ScrubChannels};
-use crate::usage::UsageHistory;
 
 /// Pause between two attempts to reopen the node. Its port and its files may still be closing.
 const REOPEN_PAUSE: Duration = Duration::from_millis(500);
@@ -112,41 +109,7 @@ async fn serve(
     let leader = Arc::new(LeaderClient::new(config.coordinators.clone(), Arc::clone(&identity)));
     let renewal = keep_fresh(identity, Arc::clone(&leader), tasks.token());
     tasks.spawn("renewal", renewal);
-    let (outranked, mut outranked_by) = mpsc::channel(1);
-    let registry = Registry {
-        outranked,
-        leader,
-        fabric: config.fabric,
-        node: server.described.clone(),
-        store: Arc::clone(&server.store),
-        state_backups: Arc::clone(&server.state_backups),
-        gc: GcChannels {
-            orders: server.orders.clone(),
-            progress: server.progress.clone(),
-            remover: RootRemover {
-                store: Arc::clone(&server.store),
-                locks: Arc::clone(&server.locks),
-                orders: server.orders.subscribe(),
-                progress: server.progress.clone(),
-            },
-        },
-        scrubbing: ScrubChannels {
-            requests: server.requests.clone(),
-            progress: server.scrubbed.clone(),
-            damage: server.damage.clone(),
-            early: server.early.clone(),
-        },
-        metrics: server.metrics.clone(),
-        layout: server.layout.clone(),
-        ticket_key: server.ticket_key.clone(),
-        refused: server.refused.clone(),
-        incomplete: server.incomplete.clone(),
-        followed: server.followed.clone(),
-        dir: config.data_dir.clone(),
-        usage: UsageHistory::open(&config.data_dir, config.limits.min_free.as_u64()),
-        every: config.limits.status_every,
-    };
-    tasks.spawn_critical("registry", registry.run(tasks.token()));
+    let mut outranked_by = server.attach(leader, config, &tasks);
     let catching_up =
         (config.ready_after_catch_up && !config.read_only).then(|| server.incomplete.clone());
     let report =

@@ -11,6 +11,7 @@ use outrider_format::scan::{Extent, ScanReport, scan_part};
 use outrider_format::segment::{self, SegmentNumber};
 use outrider_format::watermark::{self, Watermarks};
 use outrider_process::io::fs::forget_cached;
+use outrider_process::runtime::blocking;
 
 use crate::store::Store;
 use crate::store::gc::SegmentFile;
@@ -39,7 +40,7 @@ pub(super) async fn read(
     from: u64,
 ) -> Result<PartResult, ScrubError> {
     let dir = store.segments_dir();
-    let scanned = tokio::task::spawn_blocking(move || scan_from(&dir, file.number, from)).await;
+    let scanned = blocking::spawn(move || scan_from(&dir, file.number, from)).await;
     let (report, len) = match scanned.map_err(io::Error::other)? {
         Ok(Some(scanned)) => scanned,
         // A GC run has removed the segment.

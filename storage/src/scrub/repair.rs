@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use outrider_format::entry::Provenance;
+use outrider_process::runtime::blocking;
 use outrider_proto::ids::{ChunkId, JobId, PgId, PointId};
 use outrider_proto::layout::Layout;
 use tokio::sync::watch;
@@ -154,7 +155,7 @@ impl Repairer {
         *waits_since = (waits > 0).then(|| waits_since.unwrap_or_else(Instant::now));
         let next = self.report_damage(&layout, waits, revision).await?;
         let store = Arc::clone(&self.store);
-        let saved = tokio::task::spawn_blocking(move || store.losses().save()).await;
+        let saved = blocking::spawn(move || store.losses().save()).await;
         if let Ok(Err(error)) = saved {
             tracing::warn!(%error, "cannot save the list of lost records; a restart forgets it");
         }

@@ -8,12 +8,11 @@ use outrider_proto::receipt::NamedReceipt;
 use outrider_proto::record::{Kind, Record};
 use outrider_proto::root::Root;
 use outrider_proto::ticket::Operations;
-use outrider_storage_client::frame_io::{finish_with, write_frame};
-use quinn::SendStream;
 
 use crate::gc::removal::permit;
 
 use super::access::SessionAccess;
+use super::streams::FrameSink;
 use super::{RequestContext, RequestError, refuse};
 
 /// Stores a record under a name.
@@ -24,7 +23,7 @@ pub(super) async fn put(
     key: Vec<u8>,
     fence: u64,
     record: Bytes,
-    send: &mut SendStream,
+    send: &mut impl FrameSink,
 ) -> Result<(), RequestError> {
     let record = match Record::decode(record) {
         Ok(record) => record,
@@ -56,7 +55,7 @@ async fn acknowledge(
     space: Space,
     key: Vec<u8>,
     id: ChunkId,
-    send: &mut SendStream,
+    send: &mut impl FrameSink,
 ) -> Result<(), RequestError> {
     let receipt = NamedReceipt {
         fabric: context.fabric,
@@ -66,8 +65,8 @@ async fn acknowledge(
         key,
         id,
     };
-    let receipt = receipt.sign(context.identity.signing_key().pair()).into();
-    Ok(finish_with(send, &Frame::Named { receipt }).await?)
+    let receipt = receipt.sign(context.signer.signing_key().pair()).into();
+    Ok(send.end_with(Frame::Named { receipt }).await?)
 }
 
 fn may_put(
@@ -127,7 +126,7 @@ pub(super) async fn list(
     access: &SessionAccess,
     space: Space,
     prefix: &[u8],
-    send: &mut SendStream,
+    send: &mut impl FrameSink,
 ) -> Result<(), RequestError> {
     if space == Space::State || access.is_coordinator() {
         if !access.is_coordinator() && !access.is_storage() {
@@ -149,9 +148,9 @@ pub(super) async fn list(
         for key in context.state_backups.keys(prefix) {
             // Damaged or replaced records are skipped, because another node has a copy.
             let Some(record) = context.state_backups.get(key.clone()).await else { continue };
-            write_frame(send, &Frame::NamedRecord { key, fence: 0, record }).await?;
+            send.write(Frame::NamedRecord { key, fence: 0, record }).await?;
         }
-        return Ok(finish_with(send, &Frame::End).await?);
+        return Ok(send.end_with(Frame::End).await?);
     }
     for entry in context.store.list_named(space, prefix)? {
         // Damaged records are skipped, because another node has a copy.
@@ -161,9 +160,9 @@ pub(super) async fn list(
         }
         let record = record.bytes().clone();
         let (key, fence) = (entry.key, entry.fence);
-        write_frame(send, &Frame::NamedRecord { key, fence, record }).await?;
+        send.write(Frame::NamedRecord { key, fence, record }).await?;
     }
-    Ok(finish_with(send, &Frame::End).await?)
+    Ok(send.end_with(Frame::End).await?)
 }
 
 /// Sends the next names of a space, without their records.
@@ -172,12 +171,12 @@ pub(super) async fn list_names(
     access: &SessionAccess,
     space: Space,
     after: &[u8],
-    send: &mut SendStream,
+    send: &mut impl FrameSink,
 ) -> Result<(), RequestError> {
     if !access.is_coordinator() {
         access.storage_only()?;
     }
     let entries = context.store.list_names(space, after, MAX_NAMES)?;
     let names = entries.into_iter().map(|entry| (entry.key, entry.fence)).collect();
-    Ok(finish_with(send, &Frame::Names { names }).await?)
+    Ok(send.end_with(Frame::Names { names }).await?)
 }

@@ -9,13 +9,12 @@ use outrider_proto::frame::{Frame, MAX_IDS, Presence, Refusal};
 use outrider_proto::ids::{ChunkId, LayoutEpoch, PgId};
 use outrider_proto::record::{Kind, Record};
 use outrider_proto::ticket::Operations;
-use outrider_storage_client::frame_io::{finish, finish_with, write_frame};
 use outrider_storage_client::transport::WindowHead;
-use quinn::SendStream;
 
 use crate::error::StoreError;
 
 use super::access::{SessionAccess, keeps, layout_of};
+use super::streams::FrameSink;
 use super::write::others;
 use super::{RequestContext, RequestError, refuse};
 
@@ -31,7 +30,7 @@ pub(super) async fn have(
     access: &SessionAccess,
     head: WindowHead,
     ids: Vec<ChunkId>,
-    send: &mut SendStream,
+    send: &mut impl FrameSink,
 ) -> Result<(), RequestError> {
     access.permit(context, Operations::HAVE)?;
     let layout = layout_of(context, head.layout_epoch)?;
@@ -95,7 +94,7 @@ pub(super) async fn have(
         })
         .collect();
     context.metrics.asked_ids.inc_by(ids.len() as u64);
-    Ok(finish_with(send, &Frame::HaveAnswer { answers }).await?)
+    Ok(send.end_with(Frame::HaveAnswer { answers }).await?)
 }
 
 /// Whether this node has the ids. For jobs that compare contents, the records are read, and damaged
@@ -125,7 +124,7 @@ pub(super) async fn have_local(
     context: &RequestContext,
     access: &SessionAccess,
     ids: &[ChunkId],
-    send: &mut SendStream,
+    send: &mut impl FrameSink,
 ) -> Result<(), RequestError> {
     if access.is_coordinator() {
         require_disk(context)?;
@@ -137,7 +136,7 @@ pub(super) async fn have_local(
         let doubted = !access.is_coordinator() && context.store.losses().doubts(id);
         answers.push(presence(context.store.contains(id)? && !doubted));
     }
-    Ok(finish_with(send, &Frame::HaveAnswer { answers }).await?)
+    Ok(send.end_with(Frame::HaveAnswer { answers }).await?)
 }
 
 /// Confirms copies to a node that is about to remove its own. Only a replica confirms, so two nodes
@@ -147,7 +146,7 @@ pub(super) async fn verify_local(
     access: &SessionAccess,
     layout_epoch: LayoutEpoch,
     ids: &[ChunkId],
-    send: &mut SendStream,
+    send: &mut impl FrameSink,
 ) -> Result<(), RequestError> {
     access.storage_only()?;
     require_disk(context)?;
@@ -156,7 +155,7 @@ pub(super) async fn verify_local(
         keeps(context, &layout, pg)?;
     }
     let answers = intact(context, ids).await?.into_iter().map(presence).collect();
-    Ok(finish_with(send, &Frame::HaveAnswer { answers }).await?)
+    Ok(send.end_with(Frame::HaveAnswer { answers }).await?)
 }
 
 /// Deleted segments can still be read while their files are open, but they are not copies.
@@ -176,7 +175,7 @@ pub(super) async fn get(
     context: &RequestContext,
     access: &SessionAccess,
     ids: Vec<ChunkId>,
-    send: &mut SendStream,
+    send: &mut impl FrameSink,
 ) -> Result<(), RequestError> {
     access.permit(context, Operations::GET_PAGES)?;
     let read = |ids: Vec<ChunkId>| async move {
@@ -186,10 +185,10 @@ pub(super) async fn get(
     let mut groups = futures::stream::iter(groups).map(read).buffered(READ_AHEAD_GROUPS);
     while let Some(group) = groups.try_next().await? {
         for (id, found) in group {
-            write_frame(send, &answer(context, access, id, found).await?).await?;
+            send.write(answer(context, access, id, found).await?).await?;
         }
     }
-    finish(send);
+    send.end();
     Ok(())
 }
 
@@ -249,7 +248,7 @@ pub(super) async fn list_pg(
     access: &SessionAccess,
     pg: PgId,
     after: ChunkId,
-    send: &mut SendStream,
+    send: &mut impl FrameSink,
 ) -> Result<(), RequestError> {
     access.storage_only()?;
     let count = context.layout.borrow().pgs.len();
@@ -265,14 +264,14 @@ pub(super) async fn list_ids(
     access: &SessionAccess,
     after: ChunkId,
     last: ChunkId,
-    send: &mut SendStream,
+    send: &mut impl FrameSink,
 ) -> Result<(), RequestError> {
     access.storage_only()?;
     let ids = context.store.list(after, last, MAX_IDS)?;
     if !ids.is_empty() {
-        write_frame(send, &Frame::PgIds { ids }).await?;
+        send.write(Frame::PgIds { ids }).await?;
     }
-    Ok(finish_with(send, &Frame::End).await?)
+    Ok(send.end_with(Frame::End).await?)
 }
 
 /// Sends the digests of ranges of ids.
@@ -280,9 +279,9 @@ pub(super) async fn digests(
     context: &RequestContext,
     access: &SessionAccess,
     ranges: Vec<IdRange>,
-    send: &mut SendStream,
+    send: &mut impl FrameSink,
 ) -> Result<(), RequestError> {
     access.storage_only()?;
     let digests = context.store.digests(ranges).await?;
-    Ok(finish_with(send, &Frame::Digests { digests }).await?)
+    Ok(send.end_with(Frame::Digests { digests }).await?)
 }

@@ -12,15 +12,14 @@ use outrider_proto::layout::{Layout, StorageNode};
 use outrider_proto::receipt::Receipt;
 use outrider_proto::record::{Kind, Record};
 use outrider_proto::ticket::Operations;
-use outrider_storage_client::frame_io::{FrameReader, finish_with};
 use outrider_storage_client::transport::{NumberedRecord, WindowHead};
-use quinn::SendStream;
 use tokio::time::{Instant, timeout_at};
 use tracing::Instrument as _;
 
 use crate::store::Append;
 
 use super::access::{SessionAccess, keeps, layout_of};
+use super::streams::{FrameSink, FrameSource};
 use super::{RequestContext, RequestError, refuse};
 
 /// Size of the batches that are passed to the store, bytes.
@@ -32,8 +31,8 @@ pub(super) async fn put(
     context: &RequestContext,
     access: &SessionAccess,
     head: WindowHead,
-    recv: &mut FrameReader,
-    send: &mut SendStream,
+    recv: &mut impl FrameSource,
+    send: &mut impl FrameSink,
 ) -> Result<(), RequestError> {
     access.permit(context, Operations::PUT)?;
     let layout = layout_of(context, head.layout_epoch)?;
@@ -85,7 +84,7 @@ pub(super) async fn put(
     let counter =
         if forwards { &context.metrics.put_records } else { &context.metrics.forwarded_records };
     counter.inc_by(u64::from(taken));
-    Ok(finish_with(send, &Frame::PutDone { taken }).await?)
+    Ok(send.end_with(Frame::PutDone { taken }).await?)
 }
 
 async fn append(
@@ -148,7 +147,7 @@ pub(super) async fn barrier(
     access: &SessionAccess,
     head: WindowHead,
     pgs: Vec<(PgId, u32)>,
-    send: &mut SendStream,
+    send: &mut impl FrameSink,
 ) -> Result<(), RequestError> {
     access.permit(context, Operations::HAVE)?;
     let layout = layout_of(context, head.layout_epoch)?;
@@ -204,7 +203,7 @@ pub(super) async fn barrier(
         }
     }
     context.metrics.barriers.inc();
-    Ok(finish_with(send, &Frame::Receipts { receipts }).await?)
+    Ok(send.end_with(Frame::Receipts { receipts }).await?)
 }
 
 fn cover(lacking: &mut BTreeMap<PgId, (u32, usize)>, receipt: &Receipt) {
@@ -229,12 +228,7 @@ async fn own_receipt(
     let reported = context.windows.receipt(head, &pgs);
     let synced =
         context.store.sync().instrument(tracing::info_span!("fsync", job_id = %head.job)).await;
-    if let Err(error) = synced {
-        return Err(match RequestError::from(error) {
-            RequestError::Refused(refusal, message) => (refusal, message),
-            RequestError::Broken(error) => (Refusal::Unavailable, error.to_string()),
-        });
-    }
+    synced.map_err(|error| RequestError::from(error).into_refusal())?;
     let receipt = Receipt {
         fabric: context.fabric,
         job: head.job,
@@ -245,7 +239,7 @@ async fn own_receipt(
         layout_epoch: head.layout_epoch,
         pgs: reported,
     };
-    Ok((receipt.sign(context.identity.signing_key().pair()).into(), receipt))
+    Ok((receipt.sign(context.signer.signing_key().pair()).into(), receipt))
 }
 
 /// Requests the receipt of another replica, after all records being forwarded to it have arrived or

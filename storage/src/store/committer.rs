@@ -7,10 +7,12 @@ mod gc;
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::thread::JoinHandle;
 
 use outrider_format::entry::Name;
 use outrider_format::segment::SegmentNumber;
 use outrider_process::io::fs::is_out_of_space;
+use outrider_process::runtime::blocking;
 use outrider_proto::ids::ChunkId;
 use outrider_proto::record::{self, Record};
 use outrider_proto::removal::REMOVAL_FENCE;
@@ -91,21 +93,39 @@ impl Committer {
         committer
     }
 
-    /// Runs until the store is dropped. All accepted records are durable when it returns.
-    pub(super) fn run(mut self) {
-        while let Some(first) = self.commands.blocking_recv() {
-            self.handle(first);
-            while self.unsynced < self.shared.config.sync_bytes {
-                match self.commands.try_recv() {
-                    Ok(next) => self.handle(next),
-                    Err(_) => break,
+    /// Runs until the store is dropped. All accepted records are durable when the thread ends. A
+    /// simulation gets a task instead of a thread.
+    pub(super) fn start(mut self) -> std::io::Result<Option<JoinHandle<()>>> {
+        if blocking::is_single_threaded() {
+            tokio::spawn(async move {
+                while let Some(first) = self.commands.recv().await {
+                    self.handle_group(first);
                 }
-            }
-            if !self.waiters.is_empty() || self.unsynced >= self.shared.config.sync_bytes {
                 self.commit();
+            });
+            return Ok(None);
+        }
+        let run = move || {
+            while let Some(first) = self.commands.blocking_recv() {
+                self.handle_group(first);
+            }
+            self.commit();
+        };
+        std::thread::Builder::new().name("store-commit".to_owned()).spawn(run).map(Some)
+    }
+
+    /// Handles the commands that are waiting, and syncs once for all of them.
+    fn handle_group(&mut self, first: Command) {
+        self.handle(first);
+        while self.unsynced < self.shared.config.sync_bytes {
+            match self.commands.try_recv() {
+                Ok(next) => self.handle(next),
+                Err(_) => break,
             }
         }
-        self.commit();
+        if !self.waiters.is_empty() || self.unsynced >= self.shared.config.sync_bytes {
+            self.commit();
+        }
     }
 
     fn handle(&mut self, command: Command) {

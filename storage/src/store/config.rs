@@ -1,6 +1,14 @@
 //! The settings of a store.
 
+use std::sync::Arc;
+
+use outrider_process::runtime::clock::{Clock, SystemClock};
 use outrider_proto::ids::{FabricId, NodeIncarnation};
+
+use crate::index::Table;
+
+/// Opens the tables "chunks", "names", "fences" and "scanned".
+pub type TableSource = Arc<dyn Fn(&'static str) -> Box<dyn Table> + Send + Sync>;
 
 /// Type of the chunk index.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -12,7 +20,7 @@ pub enum IndexKind {
 }
 
 /// Settings of a store.
-#[derive(Debug, Clone)]
+#[derive(Clone)]
 pub struct StoreConfig {
     /// Id of the fabric.
     pub fabric: FabricId,
@@ -32,6 +40,10 @@ pub struct StoreConfig {
     pub quota: u64,
     /// Type of the chunk index.
     pub index: IndexKind,
+    /// Replaces the databases in the data folder.
+    pub tables: Option<TableSource>,
+    /// Its time is the lowest incarnation of a start.
+    pub clock: Arc<dyn Clock>,
     /// Cache size of the tables, bytes.
     pub table_cache: u64,
     /// Memory for the ids of the chunk index, bytes.
@@ -57,6 +69,8 @@ impl StoreConfig {
             reserve: 0,
             quota: u64::MAX,
             index: IndexKind::Disk,
+            tables: None,
+            clock: Arc::new(SystemClock::new()),
             table_cache: 32 << 20,
             index_memory: 256 << 20,
             read_only: false,

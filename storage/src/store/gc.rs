@@ -12,6 +12,7 @@ use std::time::SystemTime;
 
 use outrider_format::entry::{EntryHead, Name};
 use outrider_format::segment::{self, SegmentNumber};
+use outrider_process::runtime::blocking;
 use outrider_proto::frame::Space;
 use outrider_proto::ids::{ChunkId, JobId};
 use outrider_proto::layout::pg_of;
@@ -261,7 +262,7 @@ impl Store {
         mut records: Vec<(ChunkId, Location)>,
     ) -> Vec<(ChunkId, JobId)> {
         let reader = Arc::clone(&self.reader);
-        let read = tokio::task::spawn_blocking(move || {
+        let read = blocking::spawn(move || {
             // In the order of the disk.
             records.sort_unstable_by_key(|(_, at)| (at.segment, at.offset));
             let sender = |(id, at)| Some((id, reader.head(at).ok()?.provenance.job));

@@ -8,9 +8,9 @@ use std::hash::{BuildHasher, RandomState};
 use std::path::Path;
 
 use outrider_process::io::fs::{self, FsError};
-use outrider_process::runtime::clock::{Clock, SystemClock};
 use outrider_proto::ids::NodeIncarnation;
 
+use super::StoreConfig;
 use crate::error::OpenError;
 
 /// File in the data folder.
@@ -18,16 +18,16 @@ const FILE: &str = "incarnation";
 /// Number of different random steps.
 const STEPS: u64 = 1 << 24;
 
-/// Returns an incarnation above the folder's last one and above `registered`. It is durable before
+/// Returns an incarnation above the folder's last one and above the registered one. It is durable before
 /// it is used.
 pub(super) fn next(
     dir: &Path,
-    registered: NodeIncarnation,
+    config: &StoreConfig,
     frozen: bool,
 ) -> Result<NodeIncarnation, OpenError> {
     let path = dir.join(FILE);
-    let last = read(&path)?.max(registered.0);
-    let now = SystemClock::new().unix_millis();
+    let last = read(&path)?.max(config.registered_incarnation.0);
+    let now = config.clock.unix_millis();
     let least = last.saturating_add(1).max(now);
     // A frozen store accepts no records, so there are none that a repeated number could cover.
     if frozen {

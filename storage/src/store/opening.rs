@@ -34,9 +34,14 @@ impl StoreParts {
     ) -> Result<Self, OpenError> {
         let segments = dir.join("segments");
         fs::create_dir_durable(&segments)?;
-        let incarnation = incarnation::next(dir, config.registered_incarnation, frozen)?;
+        let incarnation = incarnation::next(dir, config, frozen)?;
         let (index, named, db) = if frozen {
             tables::open_frozen(dir, config).map(|(index, named)| (index, named, None))?
+        } else if let Some(source) = &config.tables {
+            let index = ChunkIndex::in_table(source("chunks"));
+            let index =
+                index.map_err(|source| OpenError::Tables { path: dir.to_owned(), source })?;
+            (index, NamedTable::in_tables(&**source), None)
         } else {
             tables::open(dir, config).map(|(index, named, db)| (index, named, Some(db)))?
         };

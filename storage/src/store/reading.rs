@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use futures::future::join_all;
 use outrider_format::segment;
+use outrider_process::runtime::blocking;
 use outrider_proto::frame::Space;
 use outrider_proto::ids::ChunkId;
 use outrider_proto::record::Record;
@@ -45,7 +46,7 @@ impl Store {
         places.sort_unstable_by_key(|at| (at.segment, at.offset));
         let reads = places.chunk_by(are_close).map(|run| {
             let (reader, run) = (Arc::clone(&self.reader), run.to_vec());
-            tokio::task::spawn_blocking(move || reader.read_run(&run))
+            blocking::spawn(move || reader.read_run(&run))
         });
         let good = join_all(reads).await.into_iter().flatten().flatten().flatten();
         let good: HashMap<_, _> = good.map(|(_, record)| (record.id(), record)).collect();
@@ -87,7 +88,7 @@ impl Store {
     ) -> Option<Record> {
         use std::io::ErrorKind::{InvalidData, UnexpectedEof};
         let reader = Arc::clone(&self.reader);
-        let read = tokio::task::spawn_blocking(move || reader.read(at)).await;
+        let read = blocking::spawn(move || reader.read(at)).await;
         let why = match read {
             Ok(Ok((_, record))) if record.id() == id => return Some(record),
             Ok(Ok((_, other))) => format!("record {:?} is in its place", other.id()),

@@ -4,6 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use outrider_process::runtime::blocking;
+
 use super::Store;
 use super::committer::Command;
 use super::reserve::{Reserve, has_room};
@@ -37,7 +39,7 @@ impl Store {
     }
 
     /// Keeps [`Store::status`] current. Returns when the store awaits space and there is some.
-    pub(crate) async fn watch_space(self: &Arc<Self>) {
+    pub async fn watch_space(self: &Arc<Self>) {
         loop {
             tokio::time::sleep(POLL_INTERVAL).await;
             // An error means that the store is closing.
@@ -45,7 +47,7 @@ impl Store {
             if self.awaits_space() {
                 let dir = self.dir.clone();
                 let ready = move || has_room(&dir) || Reserve::open(&dir, 0).held() > 0;
-                if tokio::task::spawn_blocking(ready).await.unwrap_or(false) {
+                if blocking::spawn(ready).await.unwrap_or(false) {
                     return;
                 }
             }

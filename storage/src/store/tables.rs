@@ -51,7 +51,10 @@ pub(super) fn open_frozen(
         None => ChunkIndex::open(MemoryTable::default()),
     };
     let index = index.map_err(|source| OpenError::Tables { path, source })?;
-    Ok((index.with_memory(config.index_memory), NamedTable::in_memory()))
+    Ok((
+        index.with_memory(config.index_memory),
+        NamedTable::in_tables(&|_| Box::<MemoryTable>::default()),
+    ))
 }
 
 fn open_or_replace<T>(
