@@ -133,6 +133,16 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("outrider-qemulab", &["outrider-prerequisites"]),
     ("outrider-prerequisites", &[]),
     (
+        "outrider-sim",
+        &[
+            "outrider-proto",
+            "outrider-process",
+            "outrider-format",
+            "outrider-storage",
+            "outrider-storage-client",
+        ],
+    ),
+    (
         "outrider-bench",
         &[
             "outrider-api",

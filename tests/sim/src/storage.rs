@@ -1,0 +1,266 @@
+//! The storage nodes of a simulation: the product's node on simulated machines.
+//!
+//! | module | replaces |
+//! | --- | --- |
+//! | `disk` | the disk: files in memory, of which a power cut loses what was not synced |
+//! | `tables` | the databases of the index and the names |
+//! | `transport` | QUIC and TLS |
+//! | `process` | the process around a node, and gRPC |
+//! | [`backup`] | the agent's pipeline |
+
+pub mod backup;
+mod disk;
+mod process;
+mod tables;
+#[cfg(test)]
+mod tests;
+mod transport;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use outrider_process::identity::sign::SigningKey;
+use outrider_process::runtime::clock::Clock;
+use outrider_proto::ids::FabricId;
+use outrider_proto::role::Role;
+use outrider_proto::rpc;
+use outrider_storage::node::ReceiptSigner;
+use outrider_storage_client::transport::ChunkTransport;
+use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
+use serde::{Deserialize, Serialize};
+use tokio::sync::{mpsc, oneshot};
+use tonic::Status;
+
+use self::disk::DiskImage;
+use self::process::Process;
+use self::transport::Transport;
+use crate::oracle::{Item, Ledger, Oracle};
+
+/// The network between the machines.
+pub trait Links: Send + Sync {
+    /// What happens to a message that is sent now.
+    fn delivery(&self, from: &str, to: &str) -> Delivery;
+}
+
+/// The fate of a message.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Delivery {
+    /// It arrives after this time.
+    After(Duration),
+    /// It arrives after each of these times.
+    Twice(Duration, Duration),
+    /// It never arrives.
+    Lost,
+}
+
+/// What happens to the disk of a storage node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum DiskFault {
+    /// It is replaced by an empty one. A running node restarts.
+    Empty,
+    /// Its content is saved for [`DiskFault::SetBack`].
+    Snapshot,
+    /// It returns to the last snapshot, if there is one. A running node restarts.
+    SetBack,
+    /// Another program takes the space that is free now.
+    Fill,
+    /// That program frees it.
+    Free,
+    /// A byte changes in the record that this number selects.
+    Corrupt(u64),
+}
+
+/// A node's call of `StorageRegistry.Attach`. Dropping it means that no leader was reached.
+pub struct Attachment {
+    /// Name of the node.
+    pub node: String,
+    /// Its messages, which begin with `Hello`.
+    pub up: mpsc::Receiver<rpc::StorageUp>,
+    /// Takes the leader's messages, or its refusal.
+    pub accept: oneshot::Sender<Result<DownStream, Status>>,
+}
+
+/// The leader's messages to a node.
+pub type DownStream = mpsc::UnboundedReceiver<Result<rpc::StorageDown, Status>>;
+
+/// All storage machines. Cheap to clone.
+#[derive(Clone)]
+pub struct StorageTier {
+    fabric: FabricId,
+    links: Arc<dyn Links>,
+    oracle: Oracle,
+    attachments: mpsc::UnboundedSender<Attachment>,
+    machines: Arc<Mutex<BTreeMap<String, Machine>>>,
+}
+
+struct Machine {
+    hardware: Hardware,
+    /// Content of the disk while there is no process.
+    image: DiskImage,
+    snapshot: Option<(DiskImage, Ledger)>,
+    process: Option<Process>,
+}
+
+/// What stays when a machine's disk is replaced.
+#[derive(Clone)]
+struct Hardware {
+    name: String,
+    zone: String,
+    clock: Arc<dyn Clock>,
+    key: Arc<ReceiptKey>,
+    /// Bytes that the segments and the free space have together.
+    capacity: Arc<AtomicU64>,
+}
+
+struct ReceiptKey(SigningKey);
+
+impl ReceiptSigner for ReceiptKey {
+    fn signing_key(&self) -> &SigningKey {
+        &self.0
+    }
+}
+
+impl StorageTier {
+    /// A tier without machines, and the calls of its nodes to the leader.
+    #[must_use]
+    pub fn new(
+        fabric: FabricId,
+        links: Arc<dyn Links>,
+        oracle: Oracle,
+    ) -> (Self, mpsc::UnboundedReceiver<Attachment>) {
+        let (attachments, calls) = mpsc::unbounded_channel();
+        (Self { fabric, links, oracle, attachments, machines: Arc::default() }, calls)
+    }
+
+    /// Adds a machine with an empty disk, switched off.
+    pub fn add(&self, name: &str, zone: &str, clock: Arc<dyn Clock>) {
+        let key = SigningKey::from_pkcs8(SigningKey::generate_pkcs8().expose());
+        let hardware = Hardware {
+            name: name.to_owned(),
+            zone: zone.to_owned(),
+            clock,
+            key: Arc::new(ReceiptKey(key.expect("a new key"))),
+            capacity: Arc::new(disk::CAPACITY.into()),
+        };
+        let machine =
+            Machine { hardware, image: DiskImage::default(), snapshot: None, process: None };
+        self.machines.lock().insert(name.to_owned(), machine);
+    }
+
+    /// The address that a node advertises.
+    #[must_use]
+    pub fn address(&self, name: &str) -> String {
+        format!("{name}:9700")
+    }
+
+    /// Names of all machines.
+    #[must_use]
+    pub fn names(&self) -> Vec<String> {
+        self.machines.lock().keys().cloned().collect()
+    }
+
+    /// Whether a machine is switched on.
+    #[must_use]
+    pub fn is_running(&self, name: &str) -> bool {
+        self.machine(name).process.is_some()
+    }
+
+    /// Starts a node, unless it runs.
+    pub async fn start(&self, name: &str) {
+        if !self.is_running(name) {
+            let mut machine = self.machine(name);
+            let image = std::mem::take(&mut machine.image);
+            machine.process = Some(Process::start(self, machine.hardware.clone(), &image));
+        }
+        tokio::time::sleep(Duration::from_millis(1)).await;
+    }
+
+    /// Shuts a node down.
+    pub async fn stop(&self, name: &str) {
+        let Some(process) = self.machine(name).process.take() else { return };
+        let image = process.stop().await;
+        self.machine(name).image = image;
+    }
+
+    /// Cuts the power: any part of what was not synced is lost.
+    pub async fn crash(&self, name: &str) {
+        let Some(process) = self.machine(name).process.take() else { return };
+        self.machine(name).image = process.cut_power();
+        process.stop().await;
+    }
+
+    /// Applies a fault to a node's disk.
+    pub async fn disk_fault(&self, name: &str, fault: DiskFault) {
+        match fault {
+            DiskFault::Empty => self.replace_disk(name, Default::default()).await,
+            DiskFault::Snapshot => {
+                let mut machine = self.machine(name);
+                let running = machine.process.as_ref().map(Process::image);
+                let image = running.unwrap_or_else(|| machine.image.clone());
+                machine.snapshot = Some((image, self.oracle.ledger(name)));
+            }
+            DiskFault::SetBack => {
+                let snapshot = self.machine(name).snapshot.clone();
+                if let Some(snapshot) = snapshot {
+                    self.replace_disk(name, snapshot).await;
+                }
+            }
+            DiskFault::Fill => {
+                let machine = self.machine(name);
+                let running = machine.process.as_ref().map(Process::image);
+                let capacity = running.as_ref().unwrap_or(&machine.image).capacity_when_full();
+                machine.hardware.capacity.store(capacity, Ordering::Relaxed);
+            }
+            DiskFault::Free => {
+                self.machine(name).hardware.capacity.store(disk::CAPACITY, Ordering::Relaxed);
+            }
+            DiskFault::Corrupt(selector) => {
+                if let Some(item) = select(&self.oracle.ledger(name).records(), selector) {
+                    self.corrupt(name, item);
+                }
+            }
+        }
+    }
+
+    /// Corrupts all copies of one page or manifest, which this number selects.
+    pub fn lose_page(&self, selector: u64) {
+        if let Some(item) = select(&self.oracle.pages(), selector) {
+            self.names().iter().for_each(|name| self.corrupt(name, item));
+        }
+    }
+
+    /// Connects a member of the fabric to the storage nodes.
+    #[must_use]
+    pub fn transport(&self, from: &str, role: Role) -> Arc<dyn ChunkTransport> {
+        Arc::new(Transport::new(self.clone(), from, role))
+    }
+
+    async fn replace_disk(&self, name: &str, (image, ledger): (DiskImage, Ledger)) {
+        let was_running = self.is_running(name);
+        self.crash(name).await;
+        self.machine(name).image = image;
+        self.oracle.disk_replaced(name, ledger);
+        if was_running {
+            self.start(name).await;
+        }
+    }
+
+    fn corrupt(&self, name: &str, item: Item) {
+        let Some(place) = self.oracle.corrupted(name, item) else { return };
+        let machine = &mut *self.machine(name);
+        match &machine.process {
+            Some(process) => disk::corrupt(process.folder(), place),
+            None => machine.image.corrupt(place),
+        }
+    }
+
+    fn machine(&self, name: &str) -> MappedMutexGuard<'_, Machine> {
+        MutexGuard::map(self.machines.lock(), |all| all.get_mut(name).expect("a storage machine"))
+    }
+}
+
+fn select(items: &[Item], selector: u64) -> Option<Item> {
+    Some(items[selector.checked_rem(items.len() as u64)? as usize])
+}

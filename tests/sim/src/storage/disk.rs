@@ -1,0 +1,171 @@
+//! The disk of a storage machine. A process works on real files in a folder of its own; between
+//! processes, the content is an image.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use outrider_format::segment::{self, SegmentNumber};
+use outrider_process::io::disk::{Disk, DiskFile, SystemDisk};
+use parking_lot::Mutex;
+
+use super::tables::TableRows;
+use crate::oracle::Place;
+
+/// Size of a disk, bytes.
+pub(super) const CAPACITY: u64 = 1 << 40;
+/// Space that a node keeps free for each row of its index, bytes.
+const INDEX_BYTES_PER_RECORD: u64 = 128;
+/// The node's `min_free`, bytes.
+pub(super) const MIN_FREE: u64 = 4 << 20;
+/// The node's reserve file holds no data. An image leaves it out, and gets one that takes no memory.
+const RESERVE_FILE: &str = "reserve";
+
+/// Everything on a disk.
+#[derive(Clone, Default)]
+pub(super) struct DiskImage {
+    /// By their paths within the data folder.
+    files: BTreeMap<PathBuf, Vec<u8>>,
+    pub(super) tables: TableRows,
+}
+
+impl DiskImage {
+    pub(super) fn read(folder: &Path, tables: TableRows) -> Self {
+        let (mut files, mut folders) = (BTreeMap::new(), vec![PathBuf::new()]);
+        while let Some(below) = folders.pop() {
+            for entry in std::fs::read_dir(folder.join(&below)).expect("a folder") {
+                let entry = entry.expect("an entry");
+                let name = below.join(entry.file_name());
+                if entry.path().is_dir() {
+                    folders.push(name);
+                } else if name != Path::new(RESERVE_FILE) {
+                    files.insert(name, std::fs::read(entry.path()).expect("a file"));
+                }
+            }
+        }
+        Self { files, tables }
+    }
+
+    pub(super) fn write(&self, folder: &Path) {
+        std::fs::create_dir_all(folder).expect("a folder");
+        let reserve = std::fs::File::create(folder.join(RESERVE_FILE));
+        reserve.and_then(|file| file.set_len(1)).expect("a file");
+        for (name, bytes) in &self.files {
+            let path = folder.join(name);
+            std::fs::create_dir_all(path.parent().expect("within it")).expect("a folder");
+            std::fs::write(path, bytes).expect("a file");
+        }
+    }
+
+    /// The capacity at which the node takes no new data until it has removed some.
+    pub(super) fn capacity_when_full(&self) -> u64 {
+        let segments = self.files.iter().filter(|(name, _)| name.starts_with("segments"));
+        let used: usize = segments.map(|(_, bytes)| bytes.len()).sum();
+        let rows = self.tables.get("chunks").into_iter().flat_map(BTreeMap::keys);
+        let records = rows.filter(|key| key.starts_with(b"i")).count() as u64;
+        used as u64 + MIN_FREE + records * INDEX_BYTES_PER_RECORD
+    }
+
+    pub(super) fn corrupt(&mut self, place: Place) {
+        for name in segment_paths(Path::new(""), place) {
+            if let Some(bytes) = self.files.get_mut(&name) {
+                bytes[place.last_byte() as usize] ^= 0xff;
+            }
+        }
+    }
+}
+
+/// Changes the last byte of a record in the folder of a running node.
+pub(super) fn corrupt(folder: &Path, place: Place) {
+    let open = |path| std::fs::File::options().read(true).write(true).open(path).ok();
+    let file = segment_paths(folder, place).into_iter().find_map(open).expect("its segment");
+    let mut byte = [0];
+    file.read_exact_at(&mut byte, place.last_byte()).expect("within the segment");
+    file.write_all_at(&[!byte[0]], place.last_byte()).expect("written");
+}
+
+fn segment_paths(folder: &Path, place: Place) -> [PathBuf; 2] {
+    let (segments, number) = (folder.join("segments"), SegmentNumber(place.segment));
+    [true, false].map(|is_sealed| segment::path(&segments, number, is_sealed))
+}
+
+/// Remembers which part of each segment is synced.
+#[derive(Clone)]
+pub(super) struct VolatileDisk {
+    capacity: Arc<AtomicU64>,
+    /// Offset of the first write since the last sync. Segments only grow.
+    unsynced: Arc<Mutex<BTreeMap<PathBuf, u64>>>,
+}
+
+impl VolatileDisk {
+    pub(super) fn new(capacity: Arc<AtomicU64>) -> Self {
+        Self { capacity, unsynced: Arc::default() }
+    }
+
+    /// Cuts each file somewhere within its unsynced bytes. Returns whether there were any.
+    pub(super) fn lose_unsynced(&self, folder: &Path, image: &mut DiskImage) -> bool {
+        let unsynced = self.unsynced.lock();
+        for (path, from) in &*unsynced {
+            let name = path.strip_prefix(folder).expect("in the data folder");
+            if let Some(bytes) = image.files.get_mut(name) {
+                let from = bytes.len().min(*from as usize);
+                bytes.truncate(rand::random_range(from..=bytes.len()));
+            }
+        }
+        !unsynced.is_empty()
+    }
+}
+
+impl Disk for VolatileDisk {
+    fn open(&self, path: &Path) -> io::Result<Box<dyn DiskFile>> {
+        let file = SystemDisk.open(path)?;
+        Ok(Box::new(VolatileFile { disk: self.clone(), path: path.to_owned(), file }))
+    }
+
+    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
+        let mut unsynced = self.unsynced.lock();
+        if let Some(offset) = unsynced.remove(from) {
+            unsynced.insert(to.to_owned(), offset);
+        }
+        std::fs::rename(from, to)
+    }
+
+    fn sync_dir(&self, _dir: &Path) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn free_space(&self, dir: &Path) -> io::Result<u64> {
+        let capacity = self.capacity.load(Ordering::Relaxed);
+        if capacity == CAPACITY {
+            return Ok(capacity);
+        }
+        let segments = if dir.ends_with("segments") { dir } else { &dir.join("segments") };
+        let sizes = std::fs::read_dir(segments)?.map(|file| Ok(file?.metadata()?.len()));
+        Ok(capacity.saturating_sub(sizes.sum::<io::Result<u64>>()?))
+    }
+}
+
+struct VolatileFile {
+    disk: VolatileDisk,
+    path: PathBuf,
+    file: Box<dyn DiskFile>,
+}
+
+impl DiskFile for VolatileFile {
+    fn write_at(&mut self, offset: u64, parts: &[&[u8]]) -> io::Result<()> {
+        self.disk.unsynced.lock().entry(self.path.clone()).or_insert(offset);
+        self.file.write_at(offset, parts)
+    }
+
+    fn sync(&mut self) -> io::Result<()> {
+        self.disk.unsynced.lock().remove(&self.path);
+        Ok(())
+    }
+
+    fn set_len(&mut self, len: u64) -> io::Result<()> {
+        self.file.set_len(len)
+    }
+}

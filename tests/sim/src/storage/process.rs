@@ -1,0 +1,210 @@
+//! The process of a storage node, from the start of its machine to its end.
+
+use std::net::{Ipv4Addr, SocketAddr};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use futures::{FutureExt, StreamExt};
+use outrider_process::runtime::tasks::TaskGroup;
+use outrider_process::telemetry::metrics::Metrics;
+use outrider_proto::ids::{NodeIncarnation, PointId};
+use outrider_proto::role::Role;
+use outrider_proto::rpc;
+use outrider_storage::node::Environment;
+use outrider_storage::registry::{LeaderLink, LeaderMessages};
+use outrider_storage::server::RequestContext;
+use outrider_storage::{Config, StorageServer};
+use parking_lot::Mutex;
+use tokio::sync::{mpsc, oneshot};
+use tokio::task::JoinHandle;
+use tokio_util::sync::CancellationToken;
+use tonic::Status;
+
+use super::disk::{DiskImage, MIN_FREE, VolatileDisk};
+use super::tables::Tables;
+use super::{Attachment, Hardware, StorageTier};
+use crate::runtime;
+
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// A running process.
+pub(super) struct Process {
+    parts: Arc<ProcessParts>,
+    task: JoinHandle<()>,
+}
+
+struct ProcessParts {
+    tier: StorageTier,
+    hardware: Hardware,
+    folder: PathBuf,
+    disk: VolatileDisk,
+    tables: Tables,
+    stop: CancellationToken,
+    listener: Mutex<Option<Listener>>,
+}
+
+/// Where requests reach an open node.
+#[derive(Clone)]
+pub(super) struct Listener {
+    pub(super) context: Weak<RequestContext>,
+    /// Cancelled when the node closes.
+    pub(super) closed: CancellationToken,
+}
+
+impl Process {
+    pub(super) fn start(tier: &StorageTier, hardware: Hardware, image: &DiskImage) -> Self {
+        let folder = runtime::folder().join(format!("{}-{}", hardware.name, rand::random::<u64>()));
+        image.write(&folder);
+        let parts = Arc::new(ProcessParts {
+            tier: tier.clone(),
+            folder,
+            disk: VolatileDisk::new(Arc::clone(&hardware.capacity)),
+            tables: Tables::new(&hardware.name, tier.oracle.clone(), image.tables.clone()),
+            hardware,
+            stop: CancellationToken::new(),
+            listener: Mutex::default(),
+        });
+        Self { task: tokio::spawn(Arc::clone(&parts).run()), parts }
+    }
+
+    pub(super) fn folder(&self) -> &Path {
+        &self.parts.folder
+    }
+
+    pub(super) fn listener(&self) -> Option<Listener> {
+        self.parts.listener.lock().clone().filter(|listener| !listener.closed.is_cancelled())
+    }
+
+    pub(super) fn image(&self) -> DiskImage {
+        DiskImage::read(self.folder(), self.parts.tables.rows())
+    }
+
+    /// What a power cut would leave on the disk. The process has to be stopped next.
+    pub(super) fn cut_power(&self) -> DiskImage {
+        let ProcessParts { tier, folder, disk, tables, .. } = &*self.parts;
+        let mut image = DiskImage::read(folder, tables.cut_power());
+        if disk.lose_unsynced(folder, &mut image) {
+            tier.oracle.reach("a power cut lost unsynced records");
+        }
+        image
+    }
+
+    /// Ends the process, and returns its disk.
+    pub(super) async fn stop(mut self) -> DiskImage {
+        self.parts.stop.cancel();
+        (&mut self.task).await.expect("a panic ends the simulation");
+        let image = self.image();
+        std::fs::remove_dir_all(self.folder()).expect("removed");
+        image
+    }
+}
+
+impl ProcessParts {
+    /// Opens the node again whenever the product's process would.
+    async fn run(self: Arc<Self>) {
+        let (config, mut registered) = (self.config(), NodeIncarnation(0));
+        while !self.stop.is_cancelled() {
+            let tasks = TaskGroup::new(&config.name);
+            let mut metrics = Metrics::new("storage", &config.name);
+            let environment = self.environment(registered);
+            let node =
+                StorageServer::assemble(environment, &config, &mut metrics, tasks.child("node"));
+            let node = node.await.expect("the storage node starts");
+            self.tables.opened();
+            let (context, closed) = (Arc::downgrade(&node.context), self.stop.child_token());
+            *self.listener.lock() = Some(Listener { context, closed: closed.clone() });
+            let mut outranked = node.attach(Arc::clone(&self) as _, &config, &tasks);
+            tokio::select! {
+                () = closed.cancelled() => {}
+                Some(known) = outranked.recv() => {
+                    self.tier.oracle.reach("a storage node reopened with a higher incarnation");
+                    registered = known;
+                }
+                () = node.store.watch_space() => {}
+            }
+            closed.cancel();
+            tasks.shutdown(SHUTDOWN_TIMEOUT).await;
+            node.shutdown().await;
+            // Open requests and the store's writer end.
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+    }
+
+    fn environment(&self, registered_incarnation: NodeIncarnation) -> Environment {
+        Environment {
+            disk: Arc::new(self.disk.clone()),
+            tables: Some(self.tables.source()),
+            clock: Arc::clone(&self.hardware.clock),
+            transport: self.tier.transport(&self.hardware.name, Role::Storage),
+            address: SocketAddr::from((Ipv4Addr::LOCALHOST, 9700)),
+            signer: Arc::clone(&self.hardware.key) as _,
+            registered_incarnation,
+        }
+    }
+
+    /// Segments are small, so that they are sealed and compacted.
+    fn config(&self) -> Config {
+        let Hardware { name, zone, .. } = &self.hardware;
+        let (fabric, folder) = (self.tier.fabric, self.folder.display());
+        let address = self.tier.address(name);
+        let text = format!(
+            r#"
+            name = "{name}"
+            zone = "{zone}"
+            fabric = "{fabric}"
+            identity_dir = ""
+            data_dir = "{folder}"
+            listen = "127.0.0.1:9700"
+            advertise = ["{address}"]
+            coordinators = ["leader:9600"]
+            segment_size = "4 KiB"
+            scrub_interval = "5m"
+            [limits]
+            min_free = "{MIN_FREE} B"
+            barrier = "3s"
+            peer_request = "2s"
+            catch_up_every = "10s"
+            status_every = "2s"
+            "#
+        );
+        toml::from_str(&text).expect("a valid configuration")
+    }
+}
+
+impl LeaderLink for ProcessParts {
+    fn attach(
+        &self,
+        up: mpsc::Receiver<rpc::StorageUp>,
+    ) -> BoxFuture<'_, Result<LeaderMessages, Status>> {
+        let (node, oracle) = (self.hardware.name.clone(), self.tier.oracle.clone());
+        let (accept, accepted) = oneshot::channel();
+        // A call that nobody takes fails below.
+        self.tier.attachments.send(Attachment { node: node.clone(), up, accept }).ok();
+        let observe = move |message: &Result<rpc::StorageDown, Status>| {
+            let Ok(rpc::StorageDown { what: Some(rpc::storage_down::What::Locks(locks)) }) =
+                message
+            else {
+                return;
+            };
+            for lock in &locks.locks {
+                let point: PointId = lock.point_id.parse().expect("the id of a point");
+                oracle.lock_delivered(&node, point.to_bytes(), lock.duration_ms);
+            }
+        };
+        async {
+            let mut down = accepted.await.map_err(|_| Status::unavailable("no leader"))??;
+            Ok(futures::stream::poll_fn(move |task| down.poll_recv(task)).inspect(observe).boxed())
+        }
+        .boxed()
+    }
+
+    fn learn_from_stream(&self, failure: &Status) -> bool {
+        failure.code() == tonic::Code::Unavailable
+    }
+
+    fn target(&self) -> String {
+        "the simulated leader".to_owned()
+    }
+}
