@@ -26,6 +26,7 @@ pub mod shell;
 pub mod state_backup;
 pub mod status;
 pub mod target;
+mod target_url;
 pub mod ticket;
 pub mod time_window;
 pub mod tree;

@@ -1,18 +1,16 @@
 //! What coordinators and the off-site repository share: a target's address, its lock policy, the
 //! count of requests, and the sealed description of a recovery point.
 
-mod url;
-
 use std::ops::{Add, Sub};
 use std::time::Duration;
 
 use prost::Message;
 use serde::{Deserialize, Serialize};
 
-pub use self::url::{BucketUrl, TargetUrl};
 use crate::record::{Kind, Record};
 use crate::rpc;
 use crate::seal::{SealError, Sealer};
+pub use crate::target_url::{BucketUrl, TargetUrl};
 
 const DAY: Duration = Duration::from_secs(86_400);
 /// Longest lock period. A lock cannot be shortened, so a mistake costs storage for this long.
