@@ -208,7 +208,7 @@ async fn test_alerts(args: &TestAlerts, json: bool) -> CommandResult {
     if results.is_empty() {
         return Err(CommandError::refused(format!("{} has no receivers", args.config.display()))
             .hint(
-                "Add `mail` or `webhooks` to [alerts]; docs/operations/alarms.md has examples.",
+                "Add `mail` or `webhooks` to [alerts]; docs/operations/notifications.md has examples.",
             ));
     }
     let failed = results.iter().filter(|(_, result)| result.is_err()).count();

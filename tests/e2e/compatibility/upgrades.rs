@@ -82,7 +82,7 @@ fn plan() -> Plan {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs a program of an earlier release; see docs/operations/upgrades.md"]
+#[ignore = "needs a program of an earlier release; see docs/internals/testing.md"]
 async fn members_are_upgraded_in_any_order_while_backups_run() {
     let seed = std::env::var("OUTRIDER_UPGRADE_SEED").ok().and_then(|s| s.parse().ok());
     let seed = seed.unwrap_or_else(rand::random);
@@ -111,7 +111,7 @@ async fn members_are_upgraded_in_any_order_while_backups_run() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs a program of an earlier release; see docs/operations/upgrades.md"]
+#[ignore = "needs a program of an earlier release; see docs/internals/testing.md"]
 async fn an_upgrade_can_be_taken_back_until_the_last_coordinator_has_it() {
     let mut fabric = Fabric::start(plan()).await;
     fabric.vm(VM, "alpha", 16 * MIB).await;
@@ -150,7 +150,7 @@ async fn an_upgrade_can_be_taken_back_until_the_last_coordinator_has_it() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs a program of an earlier release; see docs/operations/upgrades.md"]
+#[ignore = "needs a program of an earlier release; see docs/internals/testing.md"]
 async fn an_older_coordinator_does_no_harm_once_new_features_were_used() {
     let mut fabric = Fabric::start(plan()).await;
     fabric.vm(VM, "alpha", 16 * MIB).await;

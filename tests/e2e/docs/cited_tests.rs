@@ -1,15 +1,10 @@
-//! The tests that the pages about promises, security and deletion safety name must exist.
+//! The tests that the pages about promises and deletion safety name must exist.
 
 use std::path::{Path, PathBuf};
 
 #[test]
 fn every_test_that_the_promises_name_exists() {
-    all_tests_exist("docs/internals/promises.md", 30);
-}
-
-#[test]
-fn every_test_that_the_security_page_names_exists() {
-    all_tests_exist("docs/concepts/security.md", 15);
+    all_tests_exist("docs/internals/promises.md", 45);
 }
 
 #[test]

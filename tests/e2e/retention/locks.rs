@@ -238,7 +238,7 @@ async fn an_emptied_node_gets_the_remaining_time_and_a_lock_ends_when_all_nodes_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs the program of release 3a40f23; see docs/operations/upgrades.md"]
+#[ignore = "needs the program of release 3a40f23; see docs/internals/testing.md"]
 async fn a_lock_that_an_earlier_release_forgot_comes_back_with_its_half_removed_point() {
     let mut fabric = started(Plan { earlier: true, ..quick("1s") }).await;
     let point = back_up(&fabric).await;

@@ -182,7 +182,7 @@ async fn a_fabric_of_one_storage_node_grows_to_three_replicas_by_one_command() {
 /// Older agents know only the current replicas. Older storage nodes that cannot take part in a
 /// change keep their data.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs a program of an earlier release; see docs/operations/upgrades.md"]
+#[ignore = "needs a program of an earlier release; see docs/internals/testing.md"]
 async fn members_of_an_earlier_release_work_on_while_the_layout_changes() {
     let plan = Plan { storage: 3, replicas: 2, min_durable: 2, earlier: true, ..Plan::default() };
     let mut fabric = Fabric::start(plan).await;
