@@ -70,6 +70,8 @@ pub(crate) fn unit(program: &Path, config: &Path) -> String {
          OOMScoreAdjust=200\n\
          NoNewPrivileges=yes\n\
          ProtectSystem=full\n\
+         # For the hook that keeps reverts to snapshots working.\n\
+         ReadWritePaths=-/etc/libvirt\n\
          ProtectKernelTunables=yes\n\
          ProtectKernelModules=yes\n\
          ProtectKernelLogs=yes\n\

@@ -5,6 +5,7 @@ pub(crate) mod chain;
 mod checkpoint;
 pub(crate) mod contention;
 mod freeze;
+pub(crate) mod hook;
 mod reader;
 mod supervision;
 

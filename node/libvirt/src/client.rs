@@ -41,6 +41,11 @@ pub(crate) fn find_socket() -> Option<&'static Path> {
     SOCKETS.into_iter().map(Path::new).find(|socket| socket.exists())
 }
 
+/// The name of the daemon behind that socket.
+pub(crate) fn daemon_name() -> &'static str {
+    if find_socket() == Some(Path::new(SOCKETS[0])) { "virtqemud" } else { "libvirtd" }
+}
+
 /// `virDomainState` with its reason, as far as the agent tells them apart.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum DomainState {

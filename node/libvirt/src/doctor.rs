@@ -4,6 +4,7 @@ use outrider_hypervisor::config::QemuConfig;
 use outrider_process::doctor::{Finding, Verdict, folder};
 
 use crate::backup::contention::AdminClient;
+use crate::backup::hook;
 use crate::client::Client;
 use crate::domain::Domain;
 use crate::error::LibvirtError;
@@ -52,6 +53,13 @@ async fn examine_daemon(findings: &mut Vec<Finding>) -> Result<(), LibvirtError>
         Err(error) => {
             let detail = format!("migrations and snapshots fail during a backup; enable libvirtd-admin.socket or virtqemud-admin.socket ({error})");
             Finding::new(AREA, "admin socket", Verdict::Differs, detail)
+        }
+    });
+    findings.push(match hook::is_installed() {
+        true => Finding::new(AREA, "hook", Verdict::Good, hook::PATH),
+        false => {
+            let detail = format!("a revert right after an internal snapshot fails; start the agent, which writes {} unless that file is empty", hook::PATH);
+            Finding::new(AREA, "hook", Verdict::Differs, detail)
         }
     });
     let vms = client.domains().await?;

@@ -24,6 +24,7 @@ use outrider_wmi::files::{HostFiles, PlainFiles};
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
+use crate::backup::hook;
 use crate::client::{Client, DomainState, read_domain};
 use crate::domain::Domain;
 use crate::error::LibvirtError;
@@ -92,6 +93,9 @@ impl Host {
     async fn follow_connection(self: &Arc<Self>) -> Result<std::convert::Infallible, LibvirtError> {
         let failed = || LibvirtError::host("follow the events");
         let mut events = Client::subscribe().await.map_err(failed())?;
+        if let Err(error) = blocking(hook::install).await {
+            tracing::warn!(%error, path = hook::PATH, "cannot install the libvirt hook; wait a few seconds between an internal snapshot and a revert");
+        }
         let mut refresh = tokio::time::interval(REFRESH_INTERVAL);
         refresh.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {

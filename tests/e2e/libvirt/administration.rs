@@ -54,7 +54,9 @@ impl TrackedVm<'_> {
             InternalSnapshotAndRevert => {
                 let then = self.content.clone();
                 self.virsh("snapshot-create-as VM internal");
-                self.until_untracked().await;
+                if !self.is_running() {
+                    self.until_untracked().await;
+                }
                 self.write();
                 self.virsh("snapshot-revert VM internal");
                 self.content = then;
@@ -132,23 +134,46 @@ impl TrackedVm<'_> {
         }
     }
 
-    /// Waits until the agent has noticed an internal snapshot. A revert before that fails.
+    /// Waits until the agent has noticed an internal snapshot of a domain that is off. libvirt runs no
+    /// hook when it reverts such a domain.
     async fn until_untracked(&self) {
         eventually("the bitmaps are removed", async || {
             let daemon = self.daemon();
-            let state = if self.is_running() {
-                // Bitmaps in backing files do not matter.
-                let blocks = self.virsh(r#"qemu-monitor-command VM '{"execute":"query-block"}'"#);
-                let blocks: serde_json::Value = serde_json::from_str(&blocks).expect("JSON");
-                let disks = blocks["return"].as_array().expect("disks").iter();
-                disks.map(|disk| disk["inserted"]["dirty-bitmaps"].to_string()).collect()
-            } else {
-                daemon.run(&["qemu-img", "info", "-U", &daemon.disk(self.name, "vda")])
-            };
-            if state.contains("outrider-") { Err(state) } else { Ok(()) }
+            let info = daemon.run(&["qemu-img", "info", "-U", &daemon.disk(self.name, "vda")]);
+            if info.contains("outrider-") { Err(info) } else { Ok(()) }
         })
         .await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_revert_works_without_the_agent() {
+    let Some(mut fabric) = LibvirtFabric::start(1, "").await else { return };
+    let mut vm = TrackedVm::install(&fabric, "web", 8, 6).await;
+    // The XML escapes this name.
+    vm.virsh(&format!(
+        r#"snapshot-create-as VM odd --disk-only --no-metadata --diskspec "vda,file={IMAGES}/it's a&b.qcow2""#
+    ));
+    // A snapshot of the running VM, and one that was taken while it was off.
+    for (commands, state) in [
+        ("snapshot-create-as VM s; snapshot-revert VM s", "running"),
+        ("destroy VM; snapshot-create-as VM s; start VM; snapshot-revert VM s", "shut off"),
+    ] {
+        vm.write();
+        vm.back_up().await;
+        vm.write();
+        vm.back_up_incrementally("nothing").await;
+        let TrackedVm { content, random, .. } = vm;
+        fabric.agents[0].kill();
+        fabric.hosts[0].virsh(&commands.replace("VM", "web"));
+        assert_eq!(fabric.hosts[0].virsh("domstate web"), state);
+        fabric.hosts[0].virsh("snapshot-delete web s");
+        fabric.agents[0].restart();
+        fabric.agents[0].ready().await;
+        fabric.known("web", 0, state.trim_start_matches("shut ")).await;
+        vm = TrackedVm { fabric: &fabric, name: "web", host: 0, content, random };
+    }
+    vm.back_up().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

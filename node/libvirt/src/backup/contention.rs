@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::client::find_socket;
+use crate::client::daemon_name;
 use crate::rpc::{Connection, Procedure, RpcError, XdrWriter};
 
 /// How long a worker has to be occupied to count as waiting. Ordinary calls are shorter.
@@ -27,10 +27,10 @@ pub(crate) struct AdminClient {
 
 impl AdminClient {
     pub(crate) async fn connect() -> Result<Self, RpcError> {
-        let is_modular = find_socket().is_some_and(|socket| socket.ends_with("virtqemud-sock"));
-        let (socket, server) = match is_modular {
-            true => ("/run/libvirt/virtqemud-admin-sock", "virtqemud"),
-            false => ("/run/libvirt/libvirt-admin-sock", "libvirtd"),
+        let server = daemon_name();
+        let socket = match server {
+            "virtqemud" => "/run/libvirt/virtqemud-admin-sock",
+            _ => "/run/libvirt/libvirt-admin-sock",
         };
         let mut connection = Connection::connect(Path::new(socket)).await?;
         connection
