@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 use std::process::ExitCode;
+use std::time::Duration;
 
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Args, Subcommand};
@@ -10,6 +11,9 @@ use outrider_setup::config::{ProcessRole, load};
 use outrider_terminal::{CommandError, CommandResult, output};
 
 use crate::roles::up::SiteArgs;
+
+/// How long an upgrade of `up` waits for running jobs.
+const JOBS_TIMEOUT: Duration = Duration::from_secs(600);
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ServiceCommand {
@@ -122,5 +126,5 @@ async fn install(command: InstallCommand) -> Result<ServerReport, CommandError> 
             server
         }
     };
-    Ok(server.install().await?)
+    Ok(server.install(JOBS_TIMEOUT, |line| eprintln!("{line}")).await?)
 }

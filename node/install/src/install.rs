@@ -17,8 +17,8 @@ use serde::Serialize;
 
 use crate::machine::{self, Machine, ServiceStatus, StepOutcome};
 use crate::plan::{self, InstallStep, Installation};
-use crate::service::{POLL_INTERVAL, stop_service};
-use crate::{InstallError, config_file, running_jobs};
+use crate::service::{POLL_INTERVAL, upgrade};
+use crate::{InstallError, config_file};
 
 /// Timeout for reaching a coordinator that accepts the join token.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(60);
@@ -86,14 +86,6 @@ pub async fn install(
     let source = identity_source(options, &paths.identity)?;
     let program = std::env::current_exe()
         .map_err(InstallError::system("determine the path of this program"))?;
-    let before = machine.service()?;
-    let newer = machine::differs(&program, &paths.program)?;
-    let was_stopped = newer && matches!(before, ServiceStatus::Running | ServiceStatus::Changing);
-    if was_stopped {
-        running_jobs::wait_for_jobs(&paths.status, options.wait, &progress).await?;
-        stop_service(&*machine).await?;
-        progress("the old agent has stopped");
-    }
     let installing = async {
         let mut changed = Vec::new();
         let mut made = Vec::new();
@@ -119,7 +111,7 @@ pub async fn install(
         let config =
             configuration(&*machine, options, (&peer.name, &peer.fabric), &coordinators, &more);
         let installation = Installation {
-            program,
+            program: program.clone(),
             config,
             metrics: options.metrics,
             windows: machine.is_windows(),
@@ -145,13 +137,7 @@ pub async fn install(
             not_after_unix: identity.not_after_unix(),
         })
     };
-    let installed = Box::pin(installing).await;
-    if installed.is_err() && was_stopped && machine.service()? == ServiceStatus::Stopped {
-        // The program on disk is intact, be it the old or the new one.
-        machine.start()?;
-        progress("the agent runs again");
-    }
-    installed
+    upgrade(&*machine, &program, options.wait, &progress, Box::pin(installing)).await
 }
 
 /// The text of a new `node.toml`.

@@ -79,6 +79,7 @@ impl InstallPaths {
                 ServerRole::Up => state.clone(),
             },
             log: Some(state.join(format!("{name}.log"))),
+            status: state.join("status.json"),
             state,
             ..self
         }

@@ -5,13 +5,14 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use serde::Serialize;
 
 use crate::InstallError;
 use crate::machine::{self, Machine, ServiceStatus};
 use crate::plan::{self, InstallStep};
-use crate::service::{stop_service, wait_until};
+use crate::service::{stop_service, upgrade, wait_until};
 
 /// A process other than the agent that can run as a service.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -98,19 +99,22 @@ impl Server {
     }
 
     /// Installs the running program as the service, or upgrades the service to it, and starts it.
-    pub async fn install(&self) -> Result<ServerReport, InstallError> {
+    /// An upgrade of `up` waits at most `timeout` for the jobs of its agent.
+    pub async fn install(
+        &self,
+        timeout: Duration,
+        progress: impl Fn(&str),
+    ) -> Result<ServerReport, InstallError> {
         let program = std::env::current_exe()
             .map_err(InstallError::system("determine the path of this program"))?;
-        if machine::differs(&program, &self.machine.paths().program)?
-            && self.machine.service()? != ServiceStatus::Absent
-        {
-            stop_service(&*self.machine).await?;
-        }
-        let mut changed = Vec::new();
-        for step in plan::server_steps(self.machine.paths(), program) {
-            changed.extend(self.machine.apply(&step)?.describe(&step));
-        }
-        Ok(ServerReport { changed, ..self.start().await? })
+        let installing = async {
+            let mut changed = Vec::new();
+            for step in plan::server_steps(self.machine.paths(), program.clone()) {
+                changed.extend(self.machine.apply(&step)?.describe(&step));
+            }
+            Ok(ServerReport { changed, ..self.start().await? })
+        };
+        upgrade(&*self.machine, &program, timeout, progress, installing).await
     }
 
     /// Removes the service and its program. Keys, configuration and data stay.

@@ -1,14 +1,14 @@
 //! Starts, stops and inspects the installed agent.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use outrider_node::agent::status::AgentStatus;
 use outrider_process::identity::{Identity, IdentityError};
 use tokio::time::Instant;
 
-use crate::InstallError;
 use crate::machine::{self, Machine, ServiceStatus};
+use crate::{InstallError, running_jobs};
 
 /// How long the service may take to start or stop.
 const TRANSITION_TIMEOUT: Duration = Duration::from_secs(120);
@@ -77,6 +77,32 @@ fn installed(root: Option<PathBuf>) -> Result<Box<dyn Machine>, InstallError> {
         ServiceStatus::Absent => Err(InstallError::NotInstalled),
         _ => Ok(machine),
     }
+}
+
+/// Runs `install`. If that replaces the program of a running service, the service is stopped first,
+/// once its jobs have ended, and is started again if `install` fails.
+pub(crate) async fn upgrade<T>(
+    machine: &dyn Machine,
+    program: &Path,
+    timeout: Duration,
+    progress: impl Fn(&str),
+    install: impl Future<Output = Result<T, InstallError>>,
+) -> Result<T, InstallError> {
+    let paths = machine.paths();
+    let must_stop = matches!(machine.service()?, ServiceStatus::Running | ServiceStatus::Changing)
+        && machine::differs(program, &paths.program)?;
+    if must_stop {
+        running_jobs::wait_for_jobs(&paths.status, timeout, &progress).await?;
+        stop_service(machine).await?;
+        progress("the old service has stopped");
+    }
+    let installed = install.await;
+    if installed.is_err() && must_stop && machine.service()? == ServiceStatus::Stopped {
+        // The program on disk is intact, be it the old or the new one.
+        machine.start()?;
+        progress("the service runs again");
+    }
+    installed
 }
 
 pub(crate) async fn stop_service(machine: &dyn Machine) -> Result<ServiceStatus, InstallError> {
