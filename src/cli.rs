@@ -6,6 +6,8 @@ mod audit;
 pub(crate) mod backup;
 mod config;
 pub(crate) mod connect;
+#[cfg(test)]
+mod conventions;
 pub(crate) mod coordinator;
 mod disk;
 #[cfg(test)]
@@ -16,6 +18,7 @@ mod fabric;
 pub(crate) mod files;
 mod folder;
 mod group;
+mod help;
 mod history;
 mod host;
 pub(crate) mod hyphens;
@@ -28,6 +31,7 @@ mod recover;
 mod restore;
 mod service;
 mod shell;
+mod show;
 mod status;
 mod storage;
 mod token;
@@ -35,11 +39,13 @@ mod unfinished;
 mod user;
 mod verify;
 mod vm;
+mod wait;
 mod which;
 mod without_coordinators;
 
 use clap::{Parser, Subcommand};
 
+use self::help::GroupedHelp;
 pub(crate) use self::storage::StorageCommand;
 use crate::roles::{CoordinatorArgs, NodeArgs, ServiceHandle, StorageArgs, up};
 use outrider_terminal::{CommandError, CommandResult};
@@ -47,7 +53,7 @@ use outrider_terminal::{CommandError, CommandResult};
 /// Protects virtual machines of Hyper-V failover clusters and follows them wherever they move.
 #[derive(Debug, Parser)]
 #[command(name = "outrider", version = env!("OUTRIDER_VERSION"), propagate_version = true, arg_required_else_help = true)]
-#[command(after_help = crate::report::help())]
+#[command(after_help = crate::report::help(), commands_by_task())]
 pub(crate) struct Cli {
     #[command(subcommand)]
     command: Command,
@@ -58,10 +64,10 @@ pub(crate) struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Run a demonstration on this machine: protect, follow a migration, survive kills, restore
+    /// Demonstrate backups, a migration and restores on this machine
     #[cfg(feature = "demo")]
     Demo(Box<outrider_demo::Options>),
-    /// Run everything on this machine in one process: coordinator, storage and node agent
+    /// Run coordinator, storage and agent on this machine
     Up(up::UpArgs),
     /// Print, explain and check configuration files
     #[command(subcommand)]
@@ -78,13 +84,13 @@ enum Command {
     /// Virtual machines
     #[command(subcommand)]
     Vm(vm::Command),
-    /// Protection groups
+    /// Protection groups: which VMs, when, and how long to keep
     #[command(subcommand)]
     Group(group::Command),
-    /// Backups
+    /// Back up now
     #[command(subcommand)]
     Backup(backup::Command),
-    /// Jobs
+    /// Running and past backups and restores
     #[command(subcommand)]
     Job(job::Command),
     /// Recovery points
@@ -92,39 +98,39 @@ enum Command {
     Point(point::Command),
     /// Restore a VM on a host
     Restore(restore::Args),
-    /// Instant recovery: VMs that run from their recovery point while their disks are written
+    /// Instant recovery: run VMs from their recovery points
     #[command(subcommand)]
     Instant(instant::Command),
-    /// Write the disks of a recovery point as files on this machine: VHDX, VHD, raw, qcow2 or VMDK
+    /// Write the disks of a point as VHDX, VHD, raw, qcow2 or VMDK
     Export(export::Args),
-    /// Verify that recovery points can be restored, and report the results
+    /// Verify that recovery points can be restored
     #[command(subcommand)]
     Verify(verify::Command),
-    /// Files in a recovery point, without restoring its disks
+    /// Find and restore single files of a recovery point
     #[command(subcommand)]
     Files(files::Command),
-    /// Users of the console
+    /// Users, roles and API tokens
     #[command(subcommand)]
     User(user::Command),
     /// Show the audit log
     Audit(audit::AuditArgs),
-    /// Show which VMs were protected throughout a period, and passed a test restore
+    /// Report which VMs met their RPO and passed a test restore
     Report(audit::ReportArgs),
-    /// Count completed and failed backups and their bytes, by day or by month
+    /// Count backups and their bytes, by day or by month
     Statistics(history::StatisticsArgs),
-    /// Create a fabric and its identities
+    /// Create a fabric; its join tokens, certificates and keys
     #[command(subcommand)]
     Fabric(fabric::Command),
-    /// Virtual disk files
+    /// Restore one disk; inspect and create virtual disk files
     #[command(subcommand)]
     Disk(disk::Command),
-    /// Run a coordinator, change the membership, or recover the coordinators
+    /// Run, add, remove or recover coordinators
     Coordinator(CoordinatorArgs),
-    /// Run a storage node, or look into its files
+    /// Run, add, drain or check storage nodes
     Storage(StorageArgs),
     /// Run a node agent, or install it as a service
     Node(NodeArgs),
-    /// Run a coordinator, a storage node or `outrider up` as a Windows service
+    /// Run a server or `outrider up` as a Windows service
     #[command(subcommand)]
     Service(service::ServiceCommand),
     /// Run a simulated failover cluster

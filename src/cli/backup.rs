@@ -1,13 +1,12 @@
 //! `outrider backup`
 
-use std::time::Duration;
-
 use clap::{Args, Subcommand, ValueEnum};
 use outrider_proto::rpc;
 use outrider_terminal::{CommandError, CommandResult, output};
 
 use super::connect::Connection;
 use super::job;
+use super::wait::WaitArgs;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Command {
@@ -25,12 +24,8 @@ pub(super) struct Run {
     /// Of a group: only VMs whose last run failed
     #[arg(long, requires = "group")]
     failed: bool,
-    /// Wait for the end, and exit with 1 unless every VM was backed up
-    #[arg(long)]
-    wait: bool,
-    /// Wait no longer than this: the jobs continue, and the exit code is 4
-    #[arg(long, value_parser = outrider_terminal::duration, value_name = "TIME", requires = "wait")]
-    timeout: Option<Duration>,
+    #[command(flatten)]
+    wait: WaitArgs,
     #[command(flatten)]
     connection: Connection,
 }
@@ -71,7 +66,7 @@ impl From<Kind> for rpc::BackupKind {
 }
 
 pub(super) async fn run(command: Command, json: bool) -> CommandResult {
-    let Command::Run(Run { what, kind, failed, wait, timeout, connection }) = command;
+    let Command::Run(Run { what, kind, failed, wait, connection }) = command;
     if kind == Kind::Differential {
         return Err(CommandError::usage(
             "there are no differential backups, because each recovery point is complete",
@@ -92,5 +87,5 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
         eprintln!("{} is skipped: {}", output::plain(&skipped.name), skipped.reason);
     }
     let began = job::StartedJobs { jobs: reply.jobs, skipped: reply.skipped };
-    if wait { job::wait(&operator, began, timeout, json).await } else { job::started(&began, json) }
+    job::report(&operator, began, wait, json).await
 }

@@ -5,7 +5,8 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use clap::{Args, Subcommand};
-use outrider_api::coordinators::{NewLeader, RaftMembership};
+use outrider_api::coordinators::{NewLeader, RaftMember, RaftMembership};
+use outrider_proto::rpc;
 use outrider_setup::config::ProcessRole;
 use outrider_terminal::{CommandError, CommandResult, output};
 use serde::Serialize;
@@ -13,6 +14,7 @@ use serde::Serialize;
 use super::connect::Connection;
 use super::doctor::{self, Doctor};
 use super::recover::{self, ForceNew, Recover};
+use super::show;
 
 /// Polling interval while a new coordinator catches up.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -21,6 +23,13 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 pub(crate) enum CoordinatorCommand {
     /// List the coordinators and what each one does
     List(Connection),
+    /// Show a coordinator
+    Show {
+        /// Its number or name
+        coordinator: String,
+        #[command(flatten)]
+        connection: Connection,
+    },
     /// Add a coordinator that was started with an empty data folder and waits; it votes once it has the state
     Add(Add),
     /// Remove a coordinator, running or not; the others continue without it
@@ -51,8 +60,8 @@ pub(crate) struct Add {
     /// host:port under which the other coordinators reach it
     address: String,
     /// How long to wait until it votes; afterwards it continues by itself and the command can be repeated
-    #[arg(long, default_value = "10m", value_parser = outrider_terminal::duration, value_name = "TIME")]
-    wait: Duration,
+    #[arg(long, alias = "wait", default_value = "10m", value_parser = outrider_terminal::duration, value_name = "TIME")]
+    timeout: Duration,
     #[command(flatten)]
     connection: Connection,
 }
@@ -98,6 +107,15 @@ struct AlertTestResult {
 pub(super) async fn run(command: CoordinatorCommand, json: bool) -> CommandResult {
     match command {
         CoordinatorCommand::List(connection) => list(&connection, json).await,
+        CoordinatorCommand::Show { coordinator: wanted, connection } => {
+            let all = connection.open()?.coordinators().await?.into_iter();
+            let found =
+                all.filter(|member| member.id.to_string() == wanted || member.name == wanted);
+            let member = show::one("coordinator", &wanted, found)?;
+            let view = RaftMember::from(&member);
+            show::print(json, ("coordinator", view), HEADERS.into_iter().zip(row(member)));
+            Ok(ExitCode::SUCCESS)
+        }
         CoordinatorCommand::Add(args) => add(args, json).await,
         CoordinatorCommand::TestAlerts(args) => test_alerts(&args, json).await,
         CoordinatorCommand::Doctor(options) => {
@@ -138,24 +156,8 @@ async fn list(connection: &Connection, json: bool) -> CommandResult {
         return Ok(ExitCode::SUCCESS);
     }
     let voters = all.iter().filter(|c| c.votes).count();
-    let rows = all.into_iter().map(|c| {
-        let away = match c.round_trip_us {
-            0 => "-".to_owned(),
-            us => output::millis(us.div_ceil(1000)),
-        };
-        [
-            c.id.to_string(),
-            output::or_dash(&c.name),
-            c.address,
-            c.role,
-            if c.votes { "yes" } else { "no" }.to_owned(),
-            c.applied.to_string(),
-            away,
-            output::or_dash(&c.release),
-        ]
-    });
-    let headers = ["id", "name", "address", "role", "votes", "entry", "away", "release"];
-    println!("{}", output::right(output::table(headers, rows.collect()), &[0, 5, 6]));
+    let rows = all.into_iter().map(row);
+    println!("{}", output::right(output::table(HEADERS, rows.collect()), &[0, 5, 6]));
     if voters > 0 && voters.is_multiple_of(2) {
         eprintln!(
             "{voters} coordinators vote, which survives no more losses than {}: add one or remove one",
@@ -167,7 +169,7 @@ async fn list(connection: &Connection, json: bool) -> CommandResult {
 
 async fn add(args: Add, json: bool) -> CommandResult {
     let operator = args.connection.open()?;
-    let until = Instant::now() + args.wait;
+    let until = Instant::now() + args.timeout;
     let mut shown = Vec::new();
     loop {
         let waits = operator.add_coordinator(args.id, &args.address).await?;
@@ -228,4 +230,23 @@ async fn test_alerts(args: &TestAlerts, json: bool) -> CommandResult {
         }
     }
     Ok(if failed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+const HEADERS: [&str; 8] = ["id", "name", "address", "role", "votes", "entry", "away", "release"];
+
+fn row(c: rpc::Coordinator) -> [String; 8] {
+    let away = match c.round_trip_us {
+        0 => "-".to_owned(),
+        us => output::millis(us.div_ceil(1000)),
+    };
+    [
+        c.id.to_string(),
+        output::or_dash(&c.name),
+        c.address,
+        c.role,
+        if c.votes { "yes" } else { "no" }.to_owned(),
+        c.applied.to_string(),
+        away,
+        output::or_dash(&c.release),
+    ]
 }

@@ -53,7 +53,7 @@ pub(crate) enum Command {
         #[command(flatten)]
         which: guest::Which,
         /// A new file to write to instead
-        #[arg(long, value_name = "FILE")]
+        #[arg(long = "to", alias = "out", value_name = "FILE")]
         out: Option<PathBuf>,
     },
 }

@@ -11,14 +11,14 @@ use outrider_terminal::{CommandResult, output};
 use serde::Serialize;
 
 use super::connect::Connection;
+use super::which::PointSelector;
 use super::without_coordinators::OfflineAccess;
-use crate::cli::export::local::{ExportScope, export_disks, export_from};
+use crate::cli::export::local::{ExportScope, export_and_report_loss};
 
 #[derive(Debug, ClapArgs)]
 pub(super) struct Args {
-    /// The recovery point
-    #[arg(long)]
-    point: String,
+    #[command(flatten)]
+    which: PointSelector,
     /// A folder for the disk files; nothing in it is overwritten
     #[arg(long)]
     to: PathBuf,
@@ -80,17 +80,11 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
             kind,
         },
     };
-    let files = match args.offline.open().await? {
-        Some(fabric) => {
-            Box::pin(export_from(fabric.read(&args.point, "")?, what, &args.to)).await?
-        }
-        None => {
-            let operator = args.connection.open()?;
-            Box::pin(export_disks(&operator, &args.point, what, &args.to)).await?
-        }
-    };
+    let (point, operator) = Box::pin(args.which.open(&args.offline, &args.connection)).await?;
+    let point_id = point.id.to_string();
+    let files = Box::pin(export_and_report_loss(operator.as_ref(), point, what, &args.to)).await?;
     if json {
-        output::result(true, &ExportOutput { point_id: args.point, files });
+        output::result(true, &ExportOutput { point_id, files });
     } else {
         for file in files {
             println!("{}", file.display());

@@ -20,6 +20,8 @@ use super::connect::Connection;
 use options::GroupOptions;
 use shown::changed;
 
+const PREVIEW_DAYS: u32 = 30;
+
 #[derive(Debug, Subcommand)]
 pub(super) enum Command {
     /// Create a protection group
@@ -28,7 +30,11 @@ pub(super) enum Command {
         name: String,
         #[command(flatten)]
         options: Box<GroupOptions>,
-
+        #[command(flatten)]
+        keep: retention::KeepArgs,
+        /// Show the members and runs that this would give, and change nothing
+        #[arg(long)]
+        dry_run: bool,
         #[command(flatten)]
         connection: Connection,
     },
@@ -52,16 +58,29 @@ pub(super) enum Command {
         like_group: Option<String>,
         #[command(flatten)]
         options: Box<GroupOptions>,
-
+        /// Show the members and runs that this would give, and change nothing
+        #[arg(long)]
+        dry_run: bool,
         #[command(flatten)]
         connection: Connection,
     },
-    /// Show the members and runs of a group; with options, what they would change. Changes nothing
+    /// Show the members, retention policy and next runs of a group
+    Show {
+        /// Its name or id
+        group: String,
+        /// How many days of runs to list
+        #[arg(long, default_value_t = PREVIEW_DAYS)]
+        days: u32,
+        #[command(flatten)]
+        connection: Connection,
+    },
+    /// An older name of `show`, and of `create` and `edit` with --dry-run
+    #[command(hide = true)]
     Preview {
         /// Its name or id; none: a new group with these options
         group: Option<String>,
         /// How many days of runs to list
-        #[arg(long, default_value_t = 30)]
+        #[arg(long, default_value_t = PREVIEW_DAYS)]
         days: u32,
 
         /// Remove a VM that was added by name
@@ -114,7 +133,7 @@ struct GroupListOutput {
 
 pub(super) async fn run(command: Command, json: bool) -> CommandResult {
     match command {
-        Command::Create { name, mut options, connection } => {
+        Command::Create { name, mut options, keep, dry_run, connection } => {
             if !options.settings.selects_vms() {
                 return Err(CommandError::usage(format!(
                     "the group {name:?} would protect nothing"
@@ -123,11 +142,32 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
             }
             options.settings.name = Some(name);
             let changes = options.into_changes(None, None)?;
+            let rule = keep.rule(None)?;
             let request = rpc::ChangeGroupRequest { changes: Some(changes), ..Default::default() };
-            let reply = connection.open()?.change_group(request).await?;
+            let operator = connection.open()?;
+            if dry_run {
+                return preview(&operator, request, PREVIEW_DAYS, rule, json).await;
+            }
+            let reply = operator.change_group(request).await?;
             let group = reply.group.clone().unwrap_or_default();
             let name = &group.name;
+            if rule.is_some() {
+                let request = rpc::SetRetentionRequest { group: group.group_id.clone(), rule };
+                operator.set_retention(request).await.map_err(|error| {
+                    CommandError::from(error)
+                        .during(format!(
+                            "the group {name:?} is created, but keeps all its recovery points"
+                        ))
+                        .hint(format!(
+                            "Set its retention policy with `outrider group retention set {}`.",
+                            quote(name)
+                        ))
+                })?;
+            }
             changed(&reply, json);
+            if !json {
+                eprintln!("it keeps {}", retention::describe(rule));
+            }
             if !json && group.vms.is_empty() {
                 eprintln!(
                     "created, but no VM matches now: VMs that match later are backed up. See `outrider vm list`"
@@ -136,7 +176,16 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
                 eprintln!("created; run it now with `outrider backup run --group {}`", quote(name));
             }
         }
-        Command::Edit { group, name, removed, only_for, like_group, mut options, connection } => {
+        Command::Edit {
+            group,
+            name,
+            removed,
+            only_for,
+            like_group,
+            mut options,
+            dry_run,
+            connection,
+        } => {
             let operator = connection.open()?;
             let known = known(&operator, &group).await?;
             let mut policy = known.policy.clone();
@@ -156,6 +205,9 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
             let changes = options.into_changes(Some(&known), policy)?;
             let request =
                 rpc::ChangeGroupRequest { group, changes: Some(changes), ..Default::default() };
+            if dry_run {
+                return preview(&operator, request, PREVIEW_DAYS, None, json).await;
+            }
             let reply = operator.change_group(request).await?;
             changed(&reply, json);
             if !json && reply.unchanged {
@@ -175,16 +227,14 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
             let policy = known.as_ref().and_then(|known| known.policy.clone());
             let changes = options.into_changes(known.as_ref(), policy)?;
             let group = group.unwrap_or_default();
-            let request = rpc::ChangeGroupRequest {
-                group,
-                changes: Some(changes),
-                preview: true,
-                days,
-                ..Default::default()
-            };
-            let reply = operator.change_group(request).await?;
-            let vms = operator.vms("").await?;
-            shown::preview(&reply, &vms, json);
+            let request =
+                rpc::ChangeGroupRequest { group, changes: Some(changes), ..Default::default() };
+            return preview(&operator, request, days, None, json).await;
+        }
+        Command::Show { group, days, connection } => {
+            let changes = Some(rpc::GroupChanges::default());
+            let request = rpc::ChangeGroupRequest { group, changes, ..Default::default() };
+            return preview(&connection.open()?, request, days, None, json).await;
         }
         Command::Retention(command) => return retention::run(command, json).await,
         Command::Pause { group, connection } => pause(&connection, group, true, json).await?,
@@ -225,6 +275,26 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
                 shown::list(&groups);
             }
         }
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Shows a group as it would be after `request`. `rule`: its retention policy, if that is to change.
+async fn preview(
+    operator: &Operator,
+    request: rpc::ChangeGroupRequest,
+    days: u32,
+    rule: Option<rpc::RetentionRule>,
+    json: bool,
+) -> CommandResult {
+    let reply =
+        operator.change_group(rpc::ChangeGroupRequest { preview: true, days, ..request }).await?;
+    shown::preview(&reply, &operator.vms("").await?, json);
+    if !json {
+        let id = reply.group.unwrap_or_default().group_id;
+        let stored =
+            operator.retention_rules().await?.into_iter().find(|group| group.group_id == id);
+        println!("\nkeeps {}", retention::describe(rule.or_else(|| stored?.rule)));
     }
     Ok(ExitCode::SUCCESS)
 }

@@ -4,13 +4,16 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use outrider_api::inventory::{ForgottenHost, HostAnswer, HostList, HostRetirement, OrphanList};
+use outrider_api::inventory::{
+    ForgottenHost, Host, HostAnswer, HostList, HostRetirement, OrphanList,
+};
 use outrider_proto::rpc;
 use outrider_settings::value::bytes;
 use outrider_terminal::{CommandError, CommandResult, duration, output};
 use tokio::time::Instant;
 
 use super::connect::Connection;
+use super::show;
 
 /// Polling interval while a host is being cleaned.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -19,6 +22,13 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 pub(super) enum Command {
     /// List hosts with an agent
     List(Connection),
+    /// Show a host and its VMs
+    Show {
+        /// Its name
+        host: String,
+        #[command(flatten)]
+        connection: Connection,
+    },
     /// List orphaned checkpoints, differencing disks and reference points on hosts, other products' included. Changes nothing.
     /// Exits with 1 if a host could not be scanned
     Orphans(Orphans),
@@ -61,8 +71,8 @@ pub(super) struct Retire {
     #[arg(long)]
     cancel: bool,
     /// How long to wait until it is clean; 0s only begins
-    #[arg(long, default_value = "10m", value_parser = duration, value_name = "TIME", conflicts_with = "cancel")]
-    wait: Duration,
+    #[arg(long, alias = "wait", default_value = "10m", value_parser = duration, value_name = "TIME", conflicts_with = "cancel")]
+    timeout: Duration,
     #[command(flatten)]
     connection: Connection,
 }
@@ -81,6 +91,7 @@ pub(super) struct Forget {
 pub(super) async fn run(command: Command, json: bool) -> CommandResult {
     match command {
         Command::List(connection) => list(&connection, json).await,
+        Command::Show { host, connection } => show_host(&host, &connection, json).await,
         Command::Orphans(args) => orphans(args, json).await,
         Command::Limit(args) => limit(args, json).await,
         Command::Retire(args) => retire(args, json).await,
@@ -94,27 +105,23 @@ async fn list(connection: &Connection, json: bool) -> CommandResult {
         output::result(true, &HostList { hosts: outrider_api::list(&hosts) });
         return Ok(ExitCode::SUCCESS);
     }
-    let rows = hosts.into_iter().map(|h| {
-        let limits = output::or_dash(&limits(&h));
-        let heard = match h.last_heard_unix_ms {
-            0 => "not by this leader".to_owned(),
-            heard => output::ago(heard),
-        };
-        [
-            h.name,
-            h.realm,
-            h.state,
-            h.hypervisor,
-            h.vms.to_string(),
-            h.jobs.to_string(),
-            heard,
-            h.version,
-            limits,
-        ]
-    });
-    let headers =
-        ["host", "realm", "state", "hypervisor", "vms", "jobs", "heard", "version", "limits"];
-    println!("{}", output::right(output::table(headers, rows.collect()), &[4, 5]));
+    let rows = hosts.into_iter().map(row);
+    println!("{}", output::right(output::table(HEADERS, rows.collect()), &[4, 5]));
+    Ok(ExitCode::SUCCESS)
+}
+
+async fn show_host(name: &str, connection: &Connection, json: bool) -> CommandResult {
+    let operator = connection.open()?;
+    let hosts = operator.hosts().await?.into_iter();
+    let host = show::one("host", name, hosts.filter(|host| host.name.eq_ignore_ascii_case(name)))?;
+    let vms = operator.vms("").await?.into_iter().filter(|vm| vm.host == host.name);
+    let names: Vec<String> = vms.map(|vm| vm.name).collect();
+    let view = Host::from(&host);
+    show::print(
+        json,
+        ("host", view),
+        HEADERS.into_iter().zip(row(host)).chain([("runs", names.join(", "))]),
+    );
     Ok(ExitCode::SUCCESS)
 }
 
@@ -195,7 +202,7 @@ async fn retire(args: Retire, json: bool) -> CommandResult {
     if args.cancel {
         return describe(&reply, json, "stays");
     }
-    let until = Instant::now() + args.wait;
+    let until = Instant::now() + args.timeout;
     let mut shown_waits = Vec::new();
     while !reply.waits.is_empty() {
         if reply.waits != shown_waits {
@@ -205,7 +212,7 @@ async fn retire(args: Retire, json: bool) -> CommandResult {
             shown_waits.clone_from(&reply.waits);
         }
         if Instant::now() >= until {
-            if args.wait.is_zero() {
+            if args.timeout.is_zero() {
                 return describe(&reply, json, "is leaving");
             }
             return Err(not_clean(&args.host, &reply.waits));
@@ -243,4 +250,26 @@ async fn forget(args: Forget, json: bool) -> CommandResult {
     }
     eprintln!("host {} is forgotten; its name is free, its certificate is refused", args.host);
     Ok(ExitCode::SUCCESS)
+}
+
+const HEADERS: [&str; 9] =
+    ["host", "realm", "state", "hypervisor", "vms", "jobs", "heard", "version", "limits"];
+
+fn row(h: rpc::Host) -> [String; 9] {
+    let limits = output::or_dash(&limits(&h));
+    let heard = match h.last_heard_unix_ms {
+        0 => "not by this leader".to_owned(),
+        heard => output::ago(heard),
+    };
+    [
+        h.name,
+        h.realm,
+        h.state,
+        h.hypervisor,
+        h.vms.to_string(),
+        h.jobs.to_string(),
+        heard,
+        h.version,
+        limits,
+    ]
 }

@@ -26,12 +26,18 @@ pub(super) enum Command {
         mut_arg("kit", |arg| arg.hide(true)),
         mut_arg("storage", |arg| arg.hide(true)),
         mut_arg("from", |arg| arg.hide(true)),
-        mut_arg("to_dir", |arg| arg.hide(true)),
         mut_arg("wait", |arg| arg.help("Wait until its disks are complete, not only until it runs"))
     )]
     Start(Box<restore::Args>),
     /// List the VMs that still need their recovery point, with the copying of their disks
     List(Connection),
+    /// Show the job of such a VM
+    Show {
+        /// Name of the VM, or job id
+        vm: String,
+        #[command(flatten)]
+        connection: Connection,
+    },
     /// Wait until VMs no longer need their recovery point; without names, all of them. On Hyper-V, shut each VM down once when it is copied
     Finish {
         /// Names of VMs, or job ids
@@ -62,6 +68,10 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
                 show(&jobs);
             }
             Ok(ExitCode::SUCCESS)
+        }
+        Command::Show { vm, connection } => {
+            let operator = connection.open()?;
+            job::show_one(&operator, chosen(&running(&operator).await?, &vm)?, json).await
         }
         Command::Finish { vms, timeout, connection } => {
             let operator = connection.open()?;

@@ -15,7 +15,7 @@ use outrider_proto::rpc;
 use outrider_terminal::output::{self, bytes};
 use outrider_terminal::{CommandError, CommandResult};
 use serde::Serialize;
-pub(super) use wait::{Watched, follow, wait, watch};
+pub(super) use wait::{Watched, follow, report, wait, watch};
 
 use super::connect::Connection;
 
@@ -120,18 +120,7 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
         Command::Watch { jobs, timeout, connection } => {
             follow(&connection.open()?, &jobs, &[], timeout, json).await
         }
-        Command::Show { job, connection } => {
-            let request = rpc::ListJobsRequest { job_id: job, ..Default::default() };
-            let jobs = connection.open()?.jobs(request).await?;
-            if json {
-                output::result(true, &JobAnswer { job: jobs.first().map(Into::into) });
-                return Ok(ExitCode::SUCCESS);
-            }
-            for line in jobs.iter().flat_map(details::all) {
-                println!("{line}");
-            }
-            Ok(ExitCode::SUCCESS)
-        }
+        Command::Show { job, connection } => show_one(&connection.open()?, job, json).await,
         Command::Cancel { job, connection } => {
             let job = connection.open()?.cancel_job(&job).await?;
             if json {
@@ -142,6 +131,22 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
             Ok(ExitCode::SUCCESS)
         }
     }
+}
+
+pub(super) async fn show_one(
+    operator: &outrider_client::Operator,
+    job_id: String,
+    json: bool,
+) -> CommandResult {
+    let jobs = operator.jobs(rpc::ListJobsRequest { job_id, ..Default::default() }).await?;
+    if json {
+        output::result(true, &JobAnswer { job: jobs.first().map(Into::into) });
+        return Ok(ExitCode::SUCCESS);
+    }
+    for line in jobs.iter().flat_map(details::all) {
+        println!("{line}");
+    }
+    Ok(ExitCode::SUCCESS)
 }
 
 /// The jobs that a request for a backup or restore has created.
@@ -185,7 +190,7 @@ fn show(jobs: &[rpc::Job]) {
             bytes(stats.sent_bytes),
             results(j),
             output::time(j.created_unix_ms),
-            output::or_dash(&reason(j)),
+            output::or_dash(&output::summary(&reason(j))),
         ]
     });
     let headers = [

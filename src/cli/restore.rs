@@ -3,7 +3,7 @@
 mod many;
 mod map;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -19,6 +19,7 @@ use outrider_terminal::{CommandError, CommandResult, output};
 
 use super::connect::Connection;
 use super::job;
+use super::wait::WaitArgs;
 use super::which::PointArgs;
 use super::without_coordinators::OfflineAccess;
 use crate::cli::export::local::{ExportScope, export_from};
@@ -42,8 +43,9 @@ pub(super) struct Args {
     /// The name of the restored VM; without it the old one. For several VMs, * stands for the own name of each: '*-copy'
     #[arg(long)]
     name: Option<String>,
-    /// The folder on that host; without it beside the original. Several VMs get a folder each in it
-    #[arg(long)]
+    /// The folder on that host; without it beside the original. Several VMs get a folder each in it. With --offline, a
+    /// folder on this machine for the disks as VHDX files; no VM is made
+    #[arg(long = "to", alias = "folder", value_name = "DIR")]
     folder: Option<String>,
     /// Replace the VM itself, if it still exists
     #[arg(long)]
@@ -100,15 +102,14 @@ pub(super) struct Args {
     #[arg(long, value_enum, value_name = "CHECK", num_args = 0..=1, default_missing_value = "boot")]
     test: Option<Check>,
     /// Show what would be done, and do nothing
-    #[arg(long, conflicts_with_all = ["wait", "offline"])]
-    plan: bool,
-    /// Wait for the end
-    #[arg(long)]
-    wait: bool,
+    #[arg(long, alias = "plan", conflicts_with_all = ["wait", "offline"])]
+    dry_run: bool,
+    #[command(flatten)]
+    wait: WaitArgs,
     #[command(flatten)]
     offline: OfflineAccess,
-    /// With --offline: write the disks into this folder as VHDX files; no VM is made
-    #[arg(long, value_name = "DIR", requires = "offline")]
+    /// An older name of --to, which also takes paths that are not Unicode
+    #[arg(long, hide = true, requires = "offline", conflicts_with = "folder")]
     to_dir: Option<PathBuf>,
     #[command(flatten)]
     connection: Connection,
@@ -198,13 +199,12 @@ fn switch(text: &str) -> Result<rpc::SwitchChoice, String> {
 /// Writes the VM's disks to a folder on this machine. Without coordinators, no host can be asked to
 /// create a VM.
 async fn to_dir(args: Args, json: bool) -> CommandResult {
-    let Some(to) = &args.to_dir else {
-        return Err(CommandError::usage("--offline needs --to-dir DIR")
+    let Some(to) = args.to_dir.as_deref().or(args.folder.as_deref().map(Path::new)) else {
+        return Err(CommandError::usage("--offline needs --to DIR")
             .hint("Without coordinators no VM is made: its disks are written into a folder of this machine."));
     };
     let for_hosts = !args.to_host.is_empty()
         || args.name.is_some()
-        || args.folder.is_some()
         || args.overwrite
         || args.replace.is_some()
         || args.power_on
@@ -213,9 +213,7 @@ async fn to_dir(args: Args, json: bool) -> CommandResult {
         return Err(CommandError::usage(
             "--offline makes no VM, so options about hosts and VMs cannot be met",
         )
-        .hint(
-            "Leave out all but --point or --vm, --checkpoint, --with-checkpoints and --to-dir.",
-        ));
+        .hint("Leave out all but --point or --vm, --checkpoint, --with-checkpoints and --to."));
     }
     let what = match args.with_checkpoints {
         true => ExportScope::Tree,
@@ -254,22 +252,22 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
         return Box::pin(to_dir(args, json)).await;
     }
     let operator = args.connection.open()?;
-    let (plan, wait) = (args.plan, args.wait);
+    let (dry_run, wait) = (args.dry_run, args.wait);
     let request = args.request();
-    if plan {
+    if dry_run {
         show(&operator.plan_restore(request).await?, json);
         return Ok(ExitCode::SUCCESS);
     }
     let request = choose_point(&operator, request).await?;
     let began =
         job::StartedJobs { jobs: vec![operator.restore(request).await?], skipped: Vec::new() };
-    if wait { job::wait(&operator, began, None, json).await } else { job::started(&began, json) }
+    job::report(&operator, began, wait, json).await
 }
 
 /// Starts VMs from their recovery points. For one VM, waits until it runs.
 pub(super) async fn start_at_once(args: Args, json: bool) -> CommandResult {
     let args = Args { instant: true, ..args };
-    if args.plan || args.wait || args.is_for_many() {
+    if args.dry_run || args.wait.wait || args.is_for_many() {
         return Box::pin(run(args, json)).await;
     }
     let operator = args.connection.open()?;

@@ -28,6 +28,13 @@ pub(crate) enum StorageCommand {
     },
     /// List the storage nodes: their replicas, pending moves, and what to do next
     List(Connection),
+    /// Show a storage node
+    Show {
+        /// Its name
+        node: String,
+        #[command(flatten)]
+        connection: Connection,
+    },
     /// Show or change the layout: which storage nodes hold which replicas
     #[command(subcommand)]
     Layout(layout::Layout),
@@ -67,6 +74,9 @@ pub(super) async fn run(command: StorageCommand, json: bool) -> CommandResult {
     match command {
         StorageCommand::Inspect { segment } => inspect::run(&segment, json),
         StorageCommand::List(connection) => layout::list(&connection, json).await,
+        StorageCommand::Show { node, connection } => {
+            layout::show_node(&node, &connection, json).await
+        }
         StorageCommand::Layout(command) => layout::layout(command, json).await,
         StorageCommand::Drain(args) => layout::drain(args, json).await,
         StorageCommand::Remove(args) => layout::remove(args, json).await,

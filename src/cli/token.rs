@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use clap::Subcommand;
-use outrider_api::access::{ApiTokenList, CreatedApiToken, NewApiToken};
+use outrider_api::access::{ApiToken, ApiTokenList, CreatedApiToken, NewApiToken};
 use outrider_api::general::Empty;
 use outrider_process::io::text::url_encoded;
 use outrider_settings::role::UserRole;
@@ -11,6 +11,7 @@ use outrider_terminal::{CommandResult, output};
 use serde::Serialize;
 
 use super::connect::Connection;
+use super::show;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Command {
@@ -32,6 +33,13 @@ pub(super) enum Command {
     },
     /// List tokens that have not expired
     List(Connection),
+    /// Show a token, without its secret
+    Show {
+        /// Name
+        name: String,
+        #[command(flatten)]
+        connection: Connection,
+    },
     /// Remove a token; scripts that use it are refused from now on
     Remove {
         /// Name
@@ -65,13 +73,14 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
                 output::result(true, &list);
                 return Ok(ExitCode::SUCCESS);
             }
-            let rows = list.tokens.into_iter().map(|token| {
-                let (expires, created) =
-                    (output::time(token.expires_unix_ms), output::time(token.created_unix_ms));
-                [token.name, token.role.to_string(), expires, created, token.created_by]
-            });
-            let headers = ["token", "role", "expires", "created", "by"];
-            println!("{}", output::table(headers, rows.collect()));
+            let rows = list.tokens.iter().map(row);
+            println!("{}", output::table(HEADERS, rows.collect()));
+        }
+        Command::Show { name, connection } => {
+            let list: ApiTokenList = connection.open()?.get("/tokens", &Empty {}).await?;
+            let token =
+                show::one("user token", &name, list.tokens.iter().filter(|t| t.name == name))?;
+            show::print(json, ("token", token), HEADERS.into_iter().zip(row(token)));
         }
         Command::Remove { name, connection } => {
             let path = format!("/tokens/{}", url_encoded(&name));
@@ -84,4 +93,12 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
         }
     }
     Ok(ExitCode::SUCCESS)
+}
+
+const HEADERS: [&str; 5] = ["token", "role", "expires", "created", "by"];
+
+fn row(token: &ApiToken) -> [String; 5] {
+    let (expires, created) =
+        (output::time(token.expires_unix_ms), output::time(token.created_unix_ms));
+    [token.name.clone(), token.role.to_string(), expires, created, token.created_by.clone()]
 }

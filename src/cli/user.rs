@@ -14,6 +14,7 @@ use outrider_terminal::{CommandError, CommandResult, output};
 use serde::Serialize;
 
 use super::connect::Connection;
+use super::show;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Command {
@@ -32,6 +33,13 @@ pub(super) enum Command {
     },
     /// List users
     List(Connection),
+    /// Show a user
+    Show {
+        /// Name
+        name: String,
+        #[command(flatten)]
+        connection: Connection,
+    },
     /// Remove a user and end its sessions
     Remove {
         /// Name
@@ -176,30 +184,42 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
                 eprintln!("{name:?} is removed");
             }
         }
+        Command::Show { name, connection } => {
+            let users = connection.open()?.users().await?.into_iter();
+            let user = show::one(
+                "user",
+                &name,
+                users.filter(|user| user.name.eq_ignore_ascii_case(&name)),
+            )?;
+            let view = User::from(&user);
+            show::print(json, ("user", view), HEADERS.into_iter().zip(row(user)));
+        }
         Command::List(connection) => {
             let users = connection.open()?.users().await?;
             if json {
                 output::result(true, &UserList { users: list(&users) });
                 return Ok(ExitCode::SUCCESS);
             }
-            let rows = users.into_iter().map(|u| {
-                let (created, password) =
-                    (output::time(u.created_unix_ms), output::time(u.password_unix_ms));
-                let login = match (u.provider.is_empty(), u.second_factor) {
-                    (false, _) => u.provider,
-                    (true, true) => "password and code".to_owned(),
-                    (true, false) => "password".to_owned(),
-                };
-                let role = match u.groups.is_empty() {
-                    true => u.role,
-                    false => format!("{} for {}", u.role, u.groups.join(", ")),
-                };
-                [u.name, role, login, u.sessions.to_string(), created, u.created_by, password]
-            });
-            let headers =
-                ["user", "role", "logs in by", "sessions", "created", "by", "password set"];
-            println!("{}", output::right(output::table(headers, rows.collect()), &[3]));
+            let rows = users.into_iter().map(row);
+            println!("{}", output::right(output::table(HEADERS, rows.collect()), &[3]));
         }
     }
     Ok(ExitCode::SUCCESS)
+}
+
+const HEADERS: [&str; 7] =
+    ["user", "role", "logs in by", "sessions", "created", "by", "password set"];
+
+fn row(u: rpc::User) -> [String; 7] {
+    let (created, password) = (output::time(u.created_unix_ms), output::time(u.password_unix_ms));
+    let login = match (u.provider.is_empty(), u.second_factor) {
+        (false, _) => u.provider,
+        (true, true) => "password and code".to_owned(),
+        (true, false) => "password".to_owned(),
+    };
+    let role = match u.groups.is_empty() {
+        true => u.role,
+        false => format!("{} for {}", u.role, u.groups.join(", ")),
+    };
+    [u.name, role, login, u.sessions.to_string(), created, u.created_by, password]
 }

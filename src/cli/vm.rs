@@ -14,6 +14,7 @@ use outrider_terminal::{CommandError, CommandResult, output};
 use serde::Serialize;
 
 use super::connect::Connection;
+use super::show;
 
 /// How long a host has to remove change tracking, and how often the command looks.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -26,6 +27,13 @@ pub(super) enum Command {
         /// Only VMs of this name
         #[arg(long)]
         name: Option<String>,
+        #[command(flatten)]
+        connection: Connection,
+    },
+    /// Show a VM: its protection, what to do about it, and its disks
+    Show {
+        /// Name or id
+        vm: String,
         #[command(flatten)]
         connection: Connection,
     },
@@ -120,6 +128,7 @@ struct VmListOutput {
 pub(super) async fn run(command: Command, json: bool) -> CommandResult {
     match command {
         Command::List { name, connection } => list(name, &connection, json).await,
+        Command::Show { vm, connection } => show_vm(&vm, &connection, json).await,
         Command::Disks { vm, connection } => disks::list(&vm, &connection, json).await,
         Command::ExcludeDisk(args) => disks::set(args, false, json).await,
         Command::IncludeDisk(args) => disks::set(args, true, json).await,
@@ -191,6 +200,24 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
     }
 }
 
+async fn show_vm(name: &str, connection: &Connection, json: bool) -> CommandResult {
+    let vm = show::one("vm", name, connection.open()?.vms(name).await?)?;
+    let fields = HEADERS.into_iter().zip(row(&vm)).filter(|(name, _)| *name != "note").chain([
+        ("cluster role", vm.cluster_group.clone()),
+        ("paused by", vm.paused_by.clone()),
+        ("labels", vm.notes.clone()),
+        ("guardian keys", vm.guardian_keys.clone()),
+        ("note", note(&vm)),
+        ("next", vm.condition_next.clone()),
+    ]);
+    show::print(json, ("vm", Vm::from(&vm)), fields);
+    if !json {
+        println!();
+        disks::show(&vm, false);
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
 async fn pause(name: &str, paused: bool, connection: &Connection, json: bool) -> CommandResult {
     let vm = connection.open()?.pause_vm(name, paused).await?;
     if json {
@@ -241,38 +268,8 @@ async fn list(name: Option<String>, connection: &Connection, json: bool) -> Comm
         output::result(true, &VmListOutput { vms: outrider_api::list(&vms) });
         return Ok(ExitCode::SUCCESS);
     }
-    let rows = vms.iter().map(|v| {
-        let size: u64 = v.disks.iter().map(|d| d.size_bytes).sum();
-        [
-            v.name.clone(),
-            output::or_dash(&v.host),
-            v.state.clone(),
-            text::condition(&v.condition).to_owned(),
-            output::bytes(size),
-            output::or_dash(&v.group_name),
-            v.points.to_string(),
-            output::time(v.last_point_unix_ms),
-            proof(v),
-            if v.compared_unix_ms == 0 { "-".to_owned() } else { output::ago(v.compared_unix_ms) },
-            note(v),
-            text::vm_key(v.key.as_ref()),
-        ]
-    });
-    let headers = [
-        "vm",
-        "host",
-        "state",
-        "protection",
-        "disks",
-        "group",
-        "points",
-        "last point",
-        "tested",
-        "compared",
-        "note",
-        "id",
-    ];
-    println!("{}", output::right(output::table(headers, rows.collect()), &[4, 6]));
+    let rows = vms.iter().map(row);
+    println!("{}", output::right(output::table(HEADERS, rows.collect()), &[4, 6]));
     Ok(ExitCode::SUCCESS)
 }
 
@@ -302,4 +299,37 @@ fn note(v: &rpc::Vm) -> String {
     } else {
         output::or_dash(&v.condition_why)
     }
+}
+
+const HEADERS: [&str; 12] = [
+    "vm",
+    "host",
+    "state",
+    "protection",
+    "disks",
+    "group",
+    "points",
+    "last point",
+    "tested",
+    "compared",
+    "note",
+    "id",
+];
+
+fn row(v: &rpc::Vm) -> [String; 12] {
+    let size: u64 = v.disks.iter().map(|d| d.size_bytes).sum();
+    [
+        v.name.clone(),
+        output::or_dash(&v.host),
+        v.state.clone(),
+        text::condition(&v.condition).to_owned(),
+        output::bytes(size),
+        output::or_dash(&v.group_name),
+        v.points.to_string(),
+        output::time(v.last_point_unix_ms),
+        proof(v),
+        if v.compared_unix_ms == 0 { "-".to_owned() } else { output::ago(v.compared_unix_ms) },
+        output::summary(&note(v)),
+        text::vm_key(v.key.as_ref()),
+    ]
 }

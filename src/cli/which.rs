@@ -2,8 +2,65 @@
 
 use clap::Args;
 use outrider_client::Operator;
+use outrider_coordinator::latest_point;
 use outrider_proto::rpc;
+use outrider_proto::shell::quote;
+use outrider_repository::OpenPoint;
 use outrider_terminal::CommandError;
+
+use super::connect::Connection;
+use super::without_coordinators::OfflineAccess;
+use crate::report::announce;
+
+#[derive(Debug, Args)]
+#[group(required = true, multiple = false)]
+pub(super) struct PointSelector {
+    /// A recovery point
+    #[arg(long)]
+    pub(super) point: Option<String>,
+    /// The newest recovery point of a VM (name or id)
+    #[arg(long)]
+    pub(super) vm: Option<String>,
+}
+
+impl PointSelector {
+    /// Opens the point for reading on this machine. Also returns the coordinators, if they were asked.
+    pub(super) async fn open(
+        &self,
+        offline: &OfflineAccess,
+        connection: &Connection,
+    ) -> Result<(OpenPoint, Option<Operator>), CommandError> {
+        let point = self.point.as_deref().unwrap_or_default();
+        let vm = self.vm.as_deref().unwrap_or_default();
+        if let Some(fabric) = offline.open().await? {
+            return Ok((fabric.read(point, vm)?, None));
+        }
+        let operator = connection.open()?;
+        let point = match &self.vm {
+            Some(vm) => newest_point(&operator, vm).await?,
+            None => point.to_owned(),
+        };
+        let access = operator.read_access(&point).await?;
+        announce(access.point.as_ref());
+        Ok((OpenPoint::in_cluster(&access, operator.identity())?, Some(operator)))
+    }
+}
+
+/// The id of a VM's newest recovery point that is neither damaged nor suspect.
+pub(super) async fn newest_point(operator: &Operator, vm: &str) -> Result<String, CommandError> {
+    let history = operator.points(vm).await?;
+    let Some(newest) = latest_point(&history) else {
+        return Err(CommandError::new(format!("VM {vm:?} has no recovery point yet"))
+            .hint(format!("Make one with `outrider backup run --vm {}`.", quote(vm))));
+    };
+    if let Some(last) = history.last().filter(|last| last.point_id != newest.point_id) {
+        eprintln!(
+            "note: the later recovery point {} is damaged or suspect; --point reads it all the same",
+            last.point_id
+        );
+    }
+    Ok(newest.point_id.clone())
+}
 
 // A command adds further ways to choose with `group = "which"`.
 #[derive(Debug, Args)]

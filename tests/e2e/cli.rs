@@ -1,5 +1,6 @@
-//! Commands that need no fabric, and bad input.
+//! The command line: what all commands share, those that need no fabric, and bad input.
 
 pub(crate) mod bad_input;
+pub(crate) mod conventions;
 pub(crate) mod demo;
 pub(crate) mod disk;

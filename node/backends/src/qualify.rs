@@ -32,7 +32,7 @@ pub enum QualifyError {
     Unreachable(String),
     /// There is no default folder.
     #[error(
-        "this host reports no Cluster Shared Volume; name a folder for the test VMs with --folder"
+        "this host reports no Cluster Shared Volume; name a folder for the test VMs with --dir"
     )]
     NoFolder,
     /// The recording cannot be saved.

@@ -150,7 +150,7 @@ impl InstallError {
                 "Start it with `outrider node start`, or remove it without cleaning by --force."
             }
             Self::JobsRunning(_) => {
-                "Wait for them (`outrider job list`), cancel them, or give more time with --wait."
+                "Wait for them (`outrider job list`), cancel them, or give more time with --timeout."
             }
             Self::WrongTokenRole(_) => "Make one with `outrider fabric token create --role node`.",
             Self::NoIdentity(_) => {
@@ -164,7 +164,7 @@ impl InstallError {
                  hypervisor behind."
             }
             Self::CleanupTimeout { .. } => {
-                "Resolve what is listed, or give more time with --wait. --force removes the agent and leaves the rest behind."
+                "Resolve what is listed, or give more time with --timeout. --force removes the agent and leaves the rest behind."
             }
             Self::NotForgotten(_) => {
                 "Run the same command again, or `outrider host forget` as an operator."

@@ -204,7 +204,7 @@ fn root_for(
     let widest = || roots.iter().max_by_key(|(_, free)| *free).map(|(root, _)| root);
     of_original.or_else(widest).cloned().ok_or_else(|| {
         JobError::TargetTaken(
-            "this host has no shared volume to restore to; name a folder with --folder".into(),
+            "this host has no shared volume to restore to; name a folder with --to".into(),
         )
     })
 }

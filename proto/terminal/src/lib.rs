@@ -5,6 +5,7 @@
 
 mod error;
 pub mod output;
+mod table;
 
 use std::process::ExitCode;
 use std::time::Duration;

@@ -5,10 +5,11 @@ use std::fmt;
 use std::io::{ErrorKind, IsTerminal, Write};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use comfy_table::{CellAlignment, ContentArrangement, Table, presets};
 use indicatif::{ProgressBar, ProgressStyle};
 use serde::Serialize;
 use serde_json::Value;
+
+pub use crate::table::{fields, right, summary, table};
 
 /// Like the standard macro, but tolerates a reader that closes early:
 /// `outrider job list | head -1`.
@@ -93,41 +94,6 @@ pub fn json_with_list(
         text.push_str(&to_json(&item));
     }
     write(&(text + "]}"));
-}
-
-/// A table without borders: readable on a terminal, and easy to `cut` in a pipe.
-pub fn table<const N: usize>(headers: [&str; N], rows: Vec<[String; N]>) -> Table {
-    let mut table = Table::new();
-    table.load_preset(presets::NOTHING);
-    if std::io::stdout().is_terminal() {
-        table.set_content_arrangement(ContentArrangement::Dynamic);
-    }
-    table.set_header(headers.map(str::to_uppercase));
-    let short = std::io::stdout().is_terminal();
-    for row in rows {
-        table.add_row(row.map(|cell| cell_text(&cell, short)));
-    }
-    for column in table.column_iter_mut() {
-        column.set_padding((0, 2));
-    }
-    table
-}
-
-/// On a terminal, where a table has little room, ids have their first 8 characters, which all
-/// commands accept.
-fn cell_text(cell: &str, short: bool) -> String {
-    let is_id = short && cell.len() == 36 && uuid::Uuid::try_parse(cell).is_ok();
-    if is_id { cell[..8].to_owned() } else { plain(cell).into_owned() }
-}
-
-/// Right-aligns the given columns, for numbers.
-pub fn right(mut table: Table, columns: &[usize]) -> Table {
-    for &index in columns {
-        if let Some(column) = table.column_mut(index) {
-            column.set_cell_alignment(CellAlignment::Right);
-        }
-    }
-    table
 }
 
 /// Formats a size, such as "1.5 GiB"; exact below 1 KiB.
@@ -223,10 +189,8 @@ mod tests {
     }
 
     #[test]
-    fn a_name_steers_no_terminal_and_ids_are_short_there() {
+    fn a_name_steers_no_terminal() {
         assert_eq!(plain("büro\t1 서울"), "büro\t1 서울");
         assert_eq!(plain("a\u{1b}[2J\nb\u{202e}"), "a\\u{1b}[2J\\nb\\u{202e}");
-        let id = "0fd33065-bc3c-4199-96fa-0952de8e5fb8";
-        assert_eq!((&*cell_text(id, true), &*cell_text(id, false)), ("0fd33065", id));
     }
 }

@@ -71,7 +71,7 @@ pub(super) fn cat(
         return Err(CommandError::usage(
             "the content goes to standard output, where JSON would go, too",
         )
-        .hint("Name a file with --out."));
+        .hint("Name a file with --to."));
     }
     let disk = open(file)?;
     let open = choose(&disk, which)?;

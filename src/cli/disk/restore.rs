@@ -5,6 +5,7 @@ use outrider_terminal::CommandResult;
 
 use crate::cli::connect::Connection;
 use crate::cli::job;
+use crate::cli::wait::WaitArgs;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -24,11 +25,15 @@ pub(crate) struct Args {
     #[arg(long, value_name = "HOST", conflicts_with = "attach_to")]
     to_host: Option<String>,
     /// The folder on the host that gets a new folder with the disk; without it beside the disks of --attach-to
-    #[arg(long, required_unless_present = "attach_to")]
+    #[arg(
+        long = "to",
+        alias = "folder",
+        value_name = "DIR",
+        required_unless_present = "attach_to"
+    )]
     folder: Option<String>,
-    /// Wait for the end
-    #[arg(long)]
-    wait: bool,
+    #[command(flatten)]
+    wait: WaitArgs,
     #[command(flatten)]
     connection: Connection,
 }
@@ -45,9 +50,5 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
     };
     let began =
         job::StartedJobs { jobs: vec![operator.restore_disk(request).await?], skipped: Vec::new() };
-    if args.wait {
-        job::wait(&operator, began, None, json).await
-    } else {
-        job::started(&began, json)
-    }
+    job::report(&operator, began, args.wait, json).await
 }

@@ -17,8 +17,6 @@ use outrider_repository::OpenPoint;
 use outrider_terminal::{CommandError, output};
 use uuid::Uuid;
 
-use crate::report::announce;
-
 /// Maximum number of decrypted bytes in memory.
 const MAX_IN_FLIGHT: usize = 32 << 20;
 /// How often the progress is drawn.
@@ -33,24 +31,23 @@ pub(crate) enum ExportScope<'a> {
     Tree,
 }
 
-/// Writes the disks of a recovery point into a folder, which is created if it is missing. Returns
-/// the files in the order of the VM's slots.
-pub(crate) async fn export_disks(
-    operator: &Operator,
-    point: &str,
+/// Like [`export_from`]. If data is lost, the coordinators learn of it.
+pub(crate) async fn export_and_report_loss(
+    operator: Option<&Operator>,
+    point: OpenPoint,
     scope: ExportScope<'_>,
     to: &Path,
 ) -> Result<Vec<PathBuf>, CommandError> {
-    let access = operator.read_access(point).await?;
-    announce(access.point.as_ref());
-    let exported =
-        export_from(OpenPoint::in_cluster(&access, operator.identity())?, scope, to).await;
-    if exported.as_ref().is_err_and(|e| e.code() == Some(error_code::CHUNK_LOST.code)) {
+    let point_id = point.id.to_string();
+    let exported = export_from(point, scope, to).await;
+    if let Some(operator) = operator
+        && exported.as_ref().is_err_and(|e| e.code() == Some(error_code::CHUNK_LOST.code))
+    {
         // The storage nodes look for all that the point lacks, so that lists and alarms show it. The
         // export has failed whether they are asked or not.
         let request = rpc::VerifyStorageRequest {
             id: Uuid::new_v4().to_string(),
-            point_id: point.to_owned(),
+            point_id,
             node: String::new(),
         };
         let _ = operator.verify_storage(request).await;
@@ -58,7 +55,8 @@ pub(crate) async fn export_disks(
     exported
 }
 
-/// Like [`export_disks`], for a recovery point that was opened already.
+/// Writes the disks of a recovery point into a folder, which is created if it is missing. Returns
+/// the files in the order of the VM's slots.
 pub(crate) async fn export_from(
     reading: OpenPoint,
     scope: ExportScope<'_>,

@@ -11,6 +11,7 @@ use outrider_proto::rpc;
 use outrider_terminal::{CommandResult, duration, output};
 
 use crate::cli::connect::Connection;
+use crate::cli::show;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
@@ -18,6 +19,13 @@ pub(crate) enum Command {
     Create(Create),
     /// List join tokens and the machines that used them
     List(Connection),
+    /// Show a join token, without its secret
+    Show {
+        /// The token's id, or its beginning
+        id: String,
+        #[command(flatten)]
+        connection: Connection,
+    },
     /// Revoke a token; machines that joined by it stay
     Revoke {
         /// The token's id, or its beginning
@@ -67,33 +75,16 @@ pub(crate) async fn run(command: Command, json: bool) -> CommandResult {
                 output::result(true, &JoinTokenList { tokens: outrider_api::list(&tokens) });
                 return Ok(ExitCode::SUCCESS);
             }
-            let rows = tokens.into_iter().map(|t| {
-                let joined = t.used.iter().map(|u| u.name.clone()).collect::<Vec<_>>().join(", ");
-                let name = match (t.name.as_str(), t.replace) {
-                    ("", _) => "any".to_owned(),
-                    (name, false) => name.to_owned(),
-                    (name, true) => format!("{name} (replaces)"),
-                };
-                let uses = format!("{} of {}", t.used.len(), t.uses);
-                let state = if t.revoked_by.is_empty() {
-                    t.state
-                } else {
-                    format!("revoked by {}", t.revoked_by)
-                };
-                let ends = output::time(t.expires_unix_ms);
-                [
-                    t.token_id,
-                    t.role,
-                    name,
-                    state,
-                    uses,
-                    output::or_dash(&joined),
-                    ends,
-                    t.created_by,
-                ]
-            });
-            let headers = ["token", "role", "for", "state", "used", "joined", "ends", "made by"];
-            println!("{}", output::table(headers, rows.collect()));
+            let rows = tokens.into_iter().map(row);
+            println!("{}", output::table(HEADERS, rows.collect()));
+            Ok(ExitCode::SUCCESS)
+        }
+        Command::Show { id, connection } => {
+            let tokens = connection.open()?.join_tokens().await?.into_iter();
+            let found = tokens.filter(|token| outrider_client::begins(&token.token_id, &id));
+            let token = show::one("fabric token", &id, found)?;
+            let view = JoinTokenAnswer::from(&token).token;
+            show::print(json, ("token", view), HEADERS.into_iter().zip(row(token)));
             Ok(ExitCode::SUCCESS)
         }
         Command::Revoke { id, connection } => {
@@ -155,4 +146,20 @@ async fn create(options: Create, json: bool) -> CommandResult {
         addresses.join(", ")
     );
     Ok(ExitCode::SUCCESS)
+}
+
+const HEADERS: [&str; 8] = ["token", "role", "for", "state", "used", "joined", "ends", "made by"];
+
+fn row(t: rpc::JoinToken) -> [String; 8] {
+    let joined = t.used.iter().map(|u| u.name.clone()).collect::<Vec<_>>().join(", ");
+    let name = match (t.name.as_str(), t.replace) {
+        ("", _) => "any".to_owned(),
+        (name, false) => name.to_owned(),
+        (name, true) => format!("{name} (replaces)"),
+    };
+    let uses = format!("{} of {}", t.used.len(), t.uses);
+    let state =
+        if t.revoked_by.is_empty() { t.state } else { format!("revoked by {}", t.revoked_by) };
+    let ends = output::time(t.expires_unix_ms);
+    [t.token_id, t.role, name, state, uses, output::or_dash(&joined), ends, t.created_by]
 }

@@ -20,7 +20,7 @@ use super::source::{OpenVolumes, Source, failure, warn};
 pub(crate) struct Args {
     /// The file; on NTFS also FILE:STREAM
     path: OsString,
-    /// The file to make, or the folder to make it in; without it the content goes to standard output
+    /// The file to make, or the folder to make it in; without it, and with -, the content goes to standard output
     #[arg(long, value_name = "PATH")]
     to: Option<PathBuf>,
     /// Replace the file if it exists
@@ -37,7 +37,8 @@ struct GetOutput {
     unchanged: bool,
 }
 
-pub(super) async fn run(args: Args, json: bool) -> CommandResult {
+pub(super) async fn run(mut args: Args, json: bool) -> CommandResult {
+    args.to.take_if(|to| to.as_os_str() == "-");
     if json && args.to.is_none() {
         return Err(CommandError::usage(
             "the content goes to standard output, where JSON would go, too",

@@ -1,4 +1,4 @@
-//! `outrider files restore --into-vm | --on-host`: a host restores the files, as a job.
+//! `outrider files restore --into-vm | --to-host`: a host restores the files, as a job.
 
 use std::ffi::{OsStr, OsString};
 use std::path::Path;
@@ -17,13 +17,13 @@ pub(super) struct Remote {
     #[arg(long)]
     into_vm: bool,
     /// DIR is on this host, or a share that it reaches; the files go into a new folder below it
-    #[arg(long, value_name = "HOST", value_parser = clap::builder::NonEmptyStringValueParser::new())]
-    on_host: Option<String>,
+    #[arg(long, alias = "on-host", value_name = "HOST", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    to_host: Option<String>,
 }
 
 impl Remote {
     pub(super) fn is_wanted(&self) -> bool {
-        self.into_vm || self.on_host.is_some()
+        self.into_vm || self.to_host.is_some()
     }
 
     pub(super) async fn restore(
@@ -42,7 +42,7 @@ impl Remote {
             point_id: source.which.point.unwrap_or_default(),
             vm: source.which.vm.unwrap_or_default(),
             files: Some(files),
-            host: self.on_host.unwrap_or_default(),
+            host: self.to_host.unwrap_or_default(),
             folder: text(dir.as_os_str())?,
         };
         let operator = source.connection.open()?;

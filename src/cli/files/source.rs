@@ -1,15 +1,13 @@
 //! Finds and opens the recovery point, disk and volume that a command works on.
 
 use clap::Args;
-use outrider_coordinator::latest_point;
 use outrider_files::{FilesError, GuestFile, VolumeSelector, Volumes};
-use outrider_proto::shell::quote;
 use outrider_repository::OpenPoint;
 use outrider_terminal::CommandError;
 
 use crate::cli::connect::Connection;
+use crate::cli::which::PointSelector;
 use crate::cli::without_coordinators::OfflineAccess;
-use crate::report::announce;
 
 /// Cache size for disk content, in bytes.
 const MEMORY: usize = 128 << 20;
@@ -30,17 +28,6 @@ pub(super) struct Source {
     pub(super) connection: Connection,
 }
 
-#[derive(Debug, Args)]
-#[group(required = true, multiple = false)]
-pub(super) struct PointSelector {
-    /// A recovery point
-    #[arg(long)]
-    pub(super) point: Option<String>,
-    /// The newest recovery point of a VM (name or id)
-    #[arg(long)]
-    pub(super) vm: Option<String>,
-}
-
 /// An open recovery point.
 pub(super) struct OpenVolumes {
     pub(super) volumes: Volumes,
@@ -54,7 +41,7 @@ impl Source {
         self,
         work: impl FnOnce(&OpenVolumes) -> Result<T, CommandError> + Send + 'static,
     ) -> Result<T, CommandError> {
-        let reading = Box::pin(self.reading()).await?;
+        let reading = Box::pin(self.which.open(&self.offline, &self.connection)).await?.0;
         let choice = VolumeSelector { disk: self.disk, volume: self.volume };
         let worked = with_volumes(reading, MEMORY, move |volumes, reading| {
             let opened = OpenVolumes { volumes, choice, reading };
@@ -62,33 +49,6 @@ impl Source {
             (result, opened.reading)
         });
         Box::pin(worked).await
-    }
-
-    async fn reading(&self) -> Result<OpenPoint, CommandError> {
-        let point = self.which.point.as_deref().unwrap_or_default();
-        let vm = self.which.vm.as_deref().unwrap_or_default();
-        if let Some(fabric) = self.offline.open().await? {
-            return fabric.read(point, vm);
-        }
-        let operator = self.connection.open()?;
-        let history = if point.is_empty() { operator.points(vm).await? } else { Vec::new() };
-        let point = match latest_point(&history) {
-            Some(latest) => &latest.point_id,
-            None if point.is_empty() => {
-                return Err(CommandError::new(format!("VM {vm:?} has no recovery point yet"))
-                    .hint(format!("Make one with `outrider backup run --vm {}`.", quote(vm))));
-            }
-            None => point,
-        };
-        if let Some(last) = history.last().filter(|last| last.point_id != point) {
-            eprintln!(
-                "note: the later recovery point {} is damaged or suspect; --point reads it all the same",
-                last.point_id
-            );
-        }
-        let access = operator.read_access(point).await?;
-        announce(access.point.as_ref());
-        Ok(OpenPoint::in_cluster(&access, operator.identity())?)
     }
 }
 

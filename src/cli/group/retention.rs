@@ -17,7 +17,8 @@ use crate::cli::connect::Connection;
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
     /// Show which recovery points are kept, which expire, and why; changes nothing. Options count as they do for `set`
-    Preview {
+    #[command(alias = "preview")]
+    Show {
         /// Only points of this VM (name or id)
         #[arg(long, conflicts_with = "group")]
         vm: Option<String>,
@@ -38,6 +39,9 @@ pub(crate) enum Command {
         group: String,
         #[command(flatten)]
         keep: KeepArgs,
+        /// Show which recovery points would expire, and change nothing
+        #[arg(long)]
+        dry_run: bool,
         #[command(flatten)]
         connection: Connection,
     },
@@ -71,7 +75,7 @@ impl KeepArgs {
     }
 
     /// Applies the options to the rule `now`. `None` if no option was given.
-    fn rule(
+    pub(super) fn rule(
         &self,
         now: Option<rpc::RetentionRule>,
     ) -> Result<Option<rpc::RetentionRule>, CommandError> {
@@ -86,7 +90,12 @@ impl KeepArgs {
 
 pub(crate) async fn run(command: Command, json: bool) -> CommandResult {
     match command {
-        Command::Preview { vm, group, expiring, keep, connection } => {
+        Command::Set { group, keep, dry_run: true, connection } => {
+            let show =
+                Command::Show { vm: None, group: Some(group), expiring: false, keep, connection };
+            return Box::pin(run(show, json)).await;
+        }
+        Command::Show { vm, group, expiring, keep, connection } => {
             let request = rpc::ExplainRetentionRequest {
                 point_id: String::new(),
                 vm: vm.unwrap_or_default(),
@@ -104,7 +113,7 @@ pub(crate) async fn run(command: Command, json: bool) -> CommandResult {
             print(&points);
             eprintln!("{gone} of {all} recovery points expire");
         }
-        Command::Set { group, keep, connection } => {
+        Command::Set { group, keep, connection, .. } => {
             let operator = connection.open()?;
             let group = set(&operator, &group, &keep).await?.ok_or_else(|| {
                 CommandError::usage("no number is given")
@@ -123,7 +132,7 @@ pub(crate) async fn run(command: Command, json: bool) -> CommandResult {
                 return Ok(ExitCode::SUCCESS);
             }
             let rows = groups.into_iter().map(|g| {
-                let keeps = describe(&g);
+                let keeps = describe(g.rule);
                 [g.group_name, keeps, g.group_id]
             });
             println!("{}", output::table(["group", "keeps", "id"], rows.collect()));
@@ -174,7 +183,7 @@ fn changed(group: &rpc::GroupRetention, json: bool) {
         output::result(true, &RetentionChange::from(group));
         return;
     }
-    println!("{}  keeps {}", group.group_name, describe(group));
+    println!("{}  keeps {}", group.group_name, describe(group.rule));
     if effect.is_some_and(|effect| effect.expiring == 0) {
         eprintln!("0 recovery points expire now");
     }
@@ -194,8 +203,8 @@ async fn set(
     Ok(Some(operator.set_retention(request).await?))
 }
 
-fn describe(group: &rpc::GroupRetention) -> String {
-    RetentionRule::from(group.rule.unwrap_or_default()).to_string()
+pub(super) fn describe(rule: Option<rpc::RetentionRule>) -> String {
+    RetentionRule::from(rule.unwrap_or_default()).to_string()
 }
 
 /// A table of points with their states.

@@ -10,7 +10,18 @@ use outrider_proto::rpc;
 use outrider_terminal::{CommandError, CommandResult, Exit, INTERRUPTED, output};
 
 use super::progress::Progress;
-use super::{StartedJobs, details};
+use super::{StartedJobs, details, started};
+use crate::cli::wait::{WaitArgs, elapsed};
+
+/// Prints the created jobs, or waits for them.
+pub(in crate::cli) async fn report(
+    operator: &Operator,
+    began: StartedJobs,
+    args: WaitArgs,
+    json: bool,
+) -> CommandResult {
+    if args.wait { wait(operator, began, args.timeout, json).await } else { started(&began, json) }
+}
 
 /// Waits for the created jobs.
 pub(in crate::cli) async fn wait(
@@ -111,18 +122,11 @@ pub(in crate::cli) async fn watch(
             jobs?;
             None
         }
-        () = over(timeout) => Some(Exit::Unfinished as u8),
+        () = elapsed(timeout) => Some(Exit::Unfinished as u8),
         Ok(()) = tokio::signal::ctrl_c() => Some(INTERRUPTED),
     };
     progress.finish();
     Ok(Watched { seen, stopped })
-}
-
-async fn over(timeout: Option<Duration>) {
-    match timeout {
-        Some(timeout) => tokio::time::sleep(timeout).await,
-        None => std::future::pending().await,
-    }
 }
 
 /// Describes a job that continues after the command has stopped waiting.

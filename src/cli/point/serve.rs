@@ -13,14 +13,13 @@ use outrider_client::Operator;
 use outrider_disk::ReadDisk;
 use outrider_export::iscsi::{self, CHAP_USER};
 use outrider_process::runtime::signals;
-use outrider_repository::OpenPoint;
 use outrider_terminal::{CommandError, CommandResult, output};
 use serde::Serialize;
 
 use super::iscsi::offer;
 use crate::cli::connect::Connection;
+use crate::cli::which::PointSelector;
 use crate::cli::without_coordinators::OfflineAccess;
-use crate::report::announce;
 
 /// Cache size for disk content, bytes.
 const MEMORY: usize = 256 << 20;
@@ -29,9 +28,8 @@ const RENEW: Duration = Duration::from_secs(3600);
 
 #[derive(Debug, ClapArgs)]
 pub(crate) struct Args {
-    /// The recovery point
-    #[arg(long)]
-    point: String,
+    #[command(flatten)]
+    which: PointSelector,
     /// A folder for the sockets and for what clients write; give it again to continue with these writes
     #[arg(long, value_name = "DIR")]
     overlay: PathBuf,
@@ -60,15 +58,7 @@ struct IscsiLogin {
 }
 
 pub(super) async fn run(args: Args, json: bool) -> CommandResult {
-    let (reading, operator) = match args.offline.open().await? {
-        Some(fabric) => (fabric.read(&args.point, "")?, None),
-        None => {
-            let operator = args.connection.open()?;
-            let access = operator.read_access(&args.point).await?;
-            announce(access.point.as_ref());
-            (OpenPoint::in_cluster(&access, operator.identity())?, Some(operator))
-        }
-    };
+    let (reading, operator) = Box::pin(args.which.open(&args.offline, &args.connection)).await?;
     let point = &reading.id.to_string();
     let manifest = reading.manifest().await?;
     let disks = outrider_files::disks(reading.backend(), reading.sealer.clone(), &manifest, MEMORY);

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::process::ExitCode;
+use std::time::Duration;
 
 use outrider_api::restores::{BulkRestorePlanAnswer, StartedRestores};
 use outrider_client::{Operator, has_succeeded};
@@ -10,6 +11,7 @@ use outrider_terminal::{CommandError, CommandResult, Exit, output};
 
 use super::{Args, map};
 use crate::cli::job;
+use crate::cli::wait::WaitArgs;
 use crate::report::using;
 
 /// Number of VMs that are named in a remark about several.
@@ -25,7 +27,7 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
         }
         vms = map.vms;
     }
-    let (plan, wait) = (args.plan, args.wait);
+    let (dry_run, WaitArgs { wait, timeout }) = (args.dry_run, args.wait);
     let operator = args.connection.open()?;
     let request = rpc::RestoresRequest {
         group,
@@ -36,7 +38,7 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
         disks_only: args.test == Some(super::Check::Disks),
         options: Some(args.options()),
     };
-    if plan {
+    if dry_run {
         let plan = operator.plan_restores(request).await?;
         show(&plan, json);
         return Ok(ExitCode::SUCCESS);
@@ -46,7 +48,7 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
     for point in taken.filter_map(|restore| restore.point.as_ref()) {
         eprintln!("{}", using(point));
     }
-    if wait { follow(&operator, started, json).await } else { Ok(begun(&started, json)) }
+    if wait { follow(&operator, started, timeout, json).await } else { Ok(begun(&started, json)) }
 }
 
 fn is_blocked(restore: &rpc::PlannedRestore) -> bool {
@@ -151,7 +153,12 @@ fn begun(plan: &rpc::RestoresPlan, json: bool) -> ExitCode {
 }
 
 /// Waits for all jobs, and prints how each VM ended.
-async fn follow(operator: &Operator, mut plan: rpc::RestoresPlan, json: bool) -> CommandResult {
+async fn follow(
+    operator: &Operator,
+    mut plan: rpc::RestoresPlan,
+    timeout: Option<Duration>,
+    json: bool,
+) -> CommandResult {
     if !json {
         remarks(&plan);
     }
@@ -160,7 +167,7 @@ async fn follow(operator: &Operator, mut plan: rpc::RestoresPlan, json: bool) ->
     // Without ids, all jobs of the fabric would be followed.
     let watched = match ids.is_empty() {
         true => job::Watched::default(),
-        false => job::watch(operator, &ids, None, json).await?,
+        false => job::watch(operator, &ids, timeout, json).await?,
     };
     for restore in &mut plan.restores {
         let Some(job) = &mut restore.job else { continue };
@@ -242,7 +249,7 @@ pub(super) fn check(args: &Args) -> Result<(), CommandError> {
         || args.boot_check.is_some();
     if args.test.is_some() && makes_no_sense {
         return Err(CommandError::usage("a test restore makes a VM of its own and removes it").hint(
-            "Leave out all but --point, --vm, --group or --map, --before, --to-host, --folder, --plan and --wait.",
+            "Leave out all but --point, --vm, --group or --map, --before, --to-host, --to, --dry-run and --wait.",
         ));
     }
     Ok(())

@@ -20,7 +20,7 @@ pub(crate) struct Args {
     #[arg(long, value_name = "TIME", value_parser = past)]
     since: u64,
     /// Show the consequences; changes nothing
-    #[arg(long)]
+    #[arg(long = "dry-run", alias = "plan")]
     plan: bool,
     #[command(flatten)]
     connection: Connection,

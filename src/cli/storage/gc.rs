@@ -10,6 +10,7 @@ use outrider_terminal::output::{self, bytes};
 use outrider_terminal::{CommandError, CommandResult};
 
 use crate::cli::connect::Connection;
+use crate::cli::wait::WaitArgs;
 
 /// Polling interval during a GC run.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -20,9 +21,8 @@ pub(crate) enum Gc {
     Status(Connection),
     /// Start garbage collection now instead of at the next interval
     Run {
-        /// Return when it has ended
-        #[arg(long)]
-        wait: bool,
+        #[command(flatten)]
+        wait: WaitArgs,
         #[command(flatten)]
         connection: Connection,
     },
@@ -32,9 +32,9 @@ pub(crate) enum Gc {
 
 pub(crate) async fn run(command: Gc, json: bool) -> CommandResult {
     let (connection, run, confirm, wait) = match &command {
-        Gc::Status(connection) => (connection, false, false, false),
+        Gc::Status(connection) => (connection, false, false, WaitArgs::default()),
         Gc::Run { wait, connection } => (connection, true, false, *wait),
-        Gc::Confirm(connection) => (connection, false, true, false),
+        Gc::Confirm(connection) => (connection, false, true, WaitArgs::default()),
     };
     let operator = connection.open()?;
     let ask =
@@ -45,16 +45,19 @@ pub(crate) async fn run(command: Gc, json: bool) -> CommandResult {
             .hint("See `outrider storage gc status`."));
     }
     let mut now = ask(run, confirm).await?;
-    while wait && now.last_unix_ms == before.last_unix_ms {
-        if ["blocked", "needs confirmation"].contains(&now.state.as_str()) {
-            show(&now, json);
-            return Ok(ExitCode::FAILURE);
+    let ended = async {
+        while wait.wait && now.last_unix_ms == before.last_unix_ms {
+            if ["blocked", "needs confirmation"].contains(&now.state.as_str()) {
+                return Ok(ExitCode::FAILURE);
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+            now = ask(false, false).await?;
         }
-        tokio::time::sleep(POLL_INTERVAL).await;
-        now = ask(false, false).await?;
-    }
+        Ok(ExitCode::SUCCESS)
+    };
+    let exit = wait.until("the garbage collection", "outrider storage gc status", ended).await?;
     show(&now, json);
-    Ok(ExitCode::SUCCESS)
+    Ok(exit)
 }
 
 fn show(now: &rpc::CollectionReply, json: bool) {

@@ -1,10 +1,10 @@
-//! `outrider storage list`, `layout`, `drain`, `remove`, `replace`, `set-capacity`, `set-zone`
+//! `outrider storage list`, `show`, `layout`, `drain`, `remove`, `replace`, `set-capacity`, `set-zone`
 
 use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use outrider_api::layout::StorageLayout;
+use outrider_api::layout::{LayoutNode, StorageLayout};
 use outrider_client::Operator;
 use outrider_process::config::ByteSize;
 use outrider_proto::rpc::{self, LayoutAction};
@@ -12,6 +12,8 @@ use outrider_terminal::output::{self, bytes};
 use outrider_terminal::{CommandError, CommandResult};
 
 use crate::cli::connect::Connection;
+use crate::cli::show;
+use crate::cli::wait::WaitArgs;
 
 /// Polling interval while data moves.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -20,15 +22,18 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 pub(crate) enum Layout {
     /// Show the storage nodes of each placement group, and the pending moves
     Show(Connection),
-    /// What `apply` would change, and how much data would move
+    /// An older name of `apply --dry-run`
+    #[command(hide = true)]
     Plan(ReplicaOptions),
     /// Rebalance data across all storage nodes, new ones included, by their capacities and zones
     Apply {
         #[command(flatten)]
         wanted: ReplicaOptions,
-        /// Return when all data has arrived
-        #[arg(long)]
-        wait: bool,
+        /// Show what would change and how much data would move, and do nothing
+        #[arg(long, conflicts_with = "wait")]
+        dry_run: bool,
+        #[command(flatten)]
+        wait: WaitArgs,
     },
 }
 
@@ -51,9 +56,8 @@ pub(crate) struct Drain {
     /// Cancel the drain; the storage node keeps its replicas
     #[arg(long, conflicts_with = "wait")]
     cancel: bool,
-    /// Return when it is drained
-    #[arg(long)]
-    wait: bool,
+    #[command(flatten)]
+    wait: WaitArgs,
     #[command(flatten)]
     connection: Connection,
 }
@@ -78,9 +82,8 @@ pub(crate) struct Replace {
     old: String,
     /// The one that takes its place; it has joined and holds no replicas yet
     new: String,
-    /// Return when all data has arrived
-    #[arg(long)]
-    wait: bool,
+    #[command(flatten)]
+    wait: WaitArgs,
     #[command(flatten)]
     connection: Connection,
 }
@@ -116,7 +119,7 @@ pub(crate) async fn layout(command: Layout, json: bool) -> CommandResult {
             }
             Ok(ExitCode::SUCCESS)
         }
-        Layout::Plan(wanted) => {
+        Layout::Plan(wanted) | Layout::Apply { wanted, dry_run: true, .. } => {
             let request = rpc::ChangeLayoutRequest { dry_run: true, ..request(&wanted) };
             let planned = wanted.connection.open()?.change_layout(request).await?;
             if json {
@@ -133,7 +136,7 @@ pub(crate) async fn layout(command: Layout, json: bool) -> CommandResult {
             }
             Ok(ExitCode::SUCCESS)
         }
-        Layout::Apply { wanted, wait } => {
+        Layout::Apply { wanted, wait, .. } => {
             change(&wanted.connection, request(&wanted), wait, json).await
         }
     }
@@ -153,6 +156,14 @@ pub(crate) async fn list(connection: &Connection, json: bool) -> CommandResult {
     Ok(ExitCode::SUCCESS)
 }
 
+pub(crate) async fn show_node(name: &str, connection: &Connection, json: bool) -> CommandResult {
+    let layout = connection.open()?.show_layout().await?;
+    let node = show::one("storage", name, layout.nodes.iter().filter(|node| node.name == name))?;
+    let fields = HEADERS.into_iter().zip(row(node)).chain([("next", node.next.clone())]);
+    show::print(json, ("node", LayoutNode::from(node)), fields);
+    Ok(ExitCode::SUCCESS)
+}
+
 pub(crate) async fn drain(args: Drain, json: bool) -> CommandResult {
     let action = if args.cancel { LayoutAction::Keep } else { LayoutAction::Drain };
     let request = of(action, args.node);
@@ -165,7 +176,7 @@ pub(crate) async fn remove(args: Remove, json: bool) -> CommandResult {
         lose_data: args.lose_data,
         ..of(LayoutAction::Remove, args.node)
     };
-    change(&args.connection, request, false, json).await
+    change(&args.connection, request, WaitArgs::default(), json).await
 }
 
 pub(crate) async fn replace(args: Replace, json: bool) -> CommandResult {
@@ -199,7 +210,9 @@ async fn stage(
 ) -> CommandResult {
     show(&connection.open()?.change_layout(request).await?, json);
     if !json {
-        println!("\nit counts from the next change on: see `outrider storage layout plan`");
+        println!(
+            "\nit counts from the next change on: see `outrider storage layout apply --dry-run`"
+        );
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -207,23 +220,24 @@ async fn stage(
 async fn change(
     connection: &Connection,
     request: rpc::ChangeLayoutRequest,
-    wait: bool,
+    wait: WaitArgs,
     json: bool,
 ) -> CommandResult {
     let operator = connection.open()?;
     let drains = matches!(request.action(), LayoutAction::Drain | LayoutAction::Replace);
     let node = request.node.clone();
     let mut now = operator.change_layout(request).await?;
-    if wait && drains {
-        now = wait_for_copies(&operator, now, json).await?;
+    let (work, status) = ("the move of the data", "outrider storage list");
+    if wait.wait && drains {
+        now = wait.until(work, status, wait_for_copies(&operator, now, json)).await?;
         if now.nodes.iter().any(|place| place.name == node && place.pgs > 0) {
             return Err(CommandError::new(format!(
                 "storage node {node} still holds replicas: its drain was cancelled"
             ))
             .hint("`outrider audit` shows by whom."));
         }
-    } else if wait {
-        now = wait_until(&operator, now, json, has_moved).await?;
+    } else if wait.wait {
+        now = wait.until(work, status, wait_until(&operator, now, json, has_moved)).await?;
     }
     show(&now, json);
     Ok(ExitCode::SUCCESS)
@@ -290,27 +304,8 @@ pub(super) fn show(now: &rpc::LayoutReply, json: bool) {
 }
 
 fn nodes(now: &rpc::LayoutReply) {
-    let rows = now.nodes.iter().map(|n| {
-        let groups = match n.pgs == n.pgs_to_be {
-            true => n.pgs.to_string(),
-            false => format!("{} -> {}", n.pgs, n.pgs_to_be),
-        };
-        [
-            n.name.clone(),
-            n.zone.clone(),
-            n.standing.clone(),
-            n.state.clone(),
-            groups,
-            bytes(n.capacity_bytes),
-            bytes(n.stored_bytes),
-            bytes(n.free_bytes),
-            if n.left_bytes == 0 { "-".to_owned() } else { bytes(n.left_bytes) },
-        ]
-    });
-    let headers = [
-        "storage", "zone", "standing", "state", "groups", "capacity", "stored", "free", "to fetch",
-    ];
-    println!("{}", output::right(output::table(headers, rows.collect()), &[4, 5, 6, 7, 8]));
+    let rows = now.nodes.iter().map(row);
+    println!("{}", output::right(output::table(HEADERS, rows.collect()), &[4, 5, 6, 7, 8]));
     println!("\n{} replicas, durable on {}", now.copies, now.min_durable);
 }
 
@@ -329,4 +324,25 @@ fn groups(now: &rpc::LayoutReply) {
     });
     println!("{}", output::table(["group", "on", "phase", "to"], rows.collect()));
     now.waits.iter().for_each(|why| println!("waits: {why}"));
+}
+
+const HEADERS: [&str; 9] =
+    ["storage", "zone", "standing", "state", "groups", "capacity", "stored", "free", "to fetch"];
+
+fn row(n: &rpc::StoragePlace) -> [String; 9] {
+    let groups = match n.pgs == n.pgs_to_be {
+        true => n.pgs.to_string(),
+        false => format!("{} -> {}", n.pgs, n.pgs_to_be),
+    };
+    [
+        n.name.clone(),
+        n.zone.clone(),
+        n.standing.clone(),
+        n.state.clone(),
+        groups,
+        bytes(n.capacity_bytes),
+        bytes(n.stored_bytes),
+        bytes(n.free_bytes),
+        if n.left_bytes == 0 { "-".to_owned() } else { bytes(n.left_bytes) },
+    ]
 }

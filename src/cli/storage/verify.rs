@@ -13,6 +13,7 @@ use outrider_terminal::{CommandError, CommandResult};
 use uuid::Uuid;
 
 use crate::cli::connect::Connection;
+use crate::cli::which::newest_point;
 
 /// Polling interval while the verification runs.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -22,6 +23,9 @@ pub(crate) struct Verify {
     /// Read only what this recovery point needs
     #[arg(long, value_name = "ID")]
     point: Option<String>,
+    /// Read only what the newest recovery point of this VM needs (name or id)
+    #[arg(long, conflicts_with = "point")]
+    vm: Option<String>,
     /// Only what this storage node keeps
     #[arg(long, value_name = "NAME")]
     node: Option<String>,
@@ -31,7 +35,11 @@ pub(crate) struct Verify {
 
 pub(crate) async fn run(args: Verify, json: bool) -> CommandResult {
     let operator = args.connection.open()?;
-    let (point, node) = (args.point.unwrap_or_default(), args.node.unwrap_or_default());
+    let point = match &args.vm {
+        Some(vm) => newest_point(&operator, vm).await?,
+        None => args.point.unwrap_or_default(),
+    };
+    let node = args.node.unwrap_or_default();
     let reply = read_all(&operator, point, node, json).await?;
     let all_read = !reply.nodes.is_empty() && reply.nodes.iter().all(|node| node.state == "done");
     let whole = all_read && reply.damaged.is_empty();

@@ -4,7 +4,7 @@ use std::process::ExitCode;
 
 use outrider_api::inventory::VmAnswer;
 use outrider_proto::rpc;
-use outrider_terminal::{CommandError, CommandResult, output};
+use outrider_terminal::{CommandResult, output};
 
 use crate::cli::connect::Connection;
 
@@ -19,13 +19,7 @@ pub(crate) struct Args {
 }
 
 pub(super) async fn list(name: &str, connection: &Connection, json: bool) -> CommandResult {
-    match connection.open()?.vms(name).await?.as_slice() {
-        [vm] => show(vm, json),
-        found => {
-            return Err(CommandError::usage(format!("{name:?} names {} VMs", found.len()))
-                .hint("Give the id of one, as `outrider vm list` shows it."));
-        }
-    }
+    show(&crate::cli::show::one("vm", name, connection.open()?.vms(name).await?)?, json);
     Ok(ExitCode::SUCCESS)
 }
 
@@ -42,7 +36,7 @@ pub(super) async fn set(
     Ok(ExitCode::SUCCESS)
 }
 
-fn show(vm: &rpc::Vm, json: bool) {
+pub(super) fn show(vm: &rpc::Vm, json: bool) {
     if json {
         return output::result(true, &VmAnswer { vm: vm.into() });
     }

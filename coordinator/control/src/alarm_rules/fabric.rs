@@ -51,7 +51,7 @@ pub fn alarms(
                 AlarmCode::StorageUnused,
                 object(),
                 format!("storage node {name} has joined and keeps no data yet"),
-                "run `outrider storage layout apply` to rebalance data onto it; `outrider storage layout plan` shows what would move",
+                "run `outrider storage layout apply` to rebalance data onto it; --dry-run shows what would move",
             ));
         }
         match status.and_then(Option::as_ref).map(|status| status.state.as_str()) {

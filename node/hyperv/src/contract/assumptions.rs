@@ -41,7 +41,7 @@ pub const ASSUMPTIONS: &[Assumption] = &[
     optional("storage-move", "change tracking outlasts a storage migration", FULL),
     optional("checkpoints-disabled", "a VM whose checkpoints are disabled still gets backup checkpoints", "backups of such VMs fail"),
     optional("cluster-role", "a VM can be made highly available, with the settings of its group", "a restore reports what it could not set"),
-    optional("shared-volume", "the free space of a Cluster Shared Volume can be read", "restores need `--folder`, and free space is not checked"),
+    optional("shared-volume", "the free space of a Cluster Shared Volume can be read", "restores need `--to`, and free space is not checked"),
     optional("save", "a VM can be saved and resumed, in a cluster through its resource", "offline backups fail"),
     optional("live-migration", "change tracking outlasts a live migration", FULL),
     optional("checkpoint-migration", "a backup checkpoint moves with its VM", "a backup begins again, or the migration waits for it"),

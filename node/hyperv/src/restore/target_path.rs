@@ -24,7 +24,7 @@ pub(crate) fn obstacle(path: &Path) -> Option<String> {
     (length > MAX_PATH).then(|| {
         format!(
             "{text:?} has {length} characters, Hyper-V's tools handle {MAX_PATH}: restore to a shorter folder \
-             (--folder)"
+             (--to)"
         )
     })
 }
@@ -52,7 +52,7 @@ mod tests {
         let of = |folder: &str, times: usize| format!(r"C:\vms\{}", folder.repeat(times));
         assert_eq!(obstacle(Path::new(&of("x", 252))), None);
         let reported = obstacle(Path::new(&of("x", 253))).expect("too long");
-        assert!(reported.contains("260 characters") && reported.contains("--folder"), "{reported}");
+        assert!(reported.contains("260 characters") && reported.contains("--to"), "{reported}");
         assert!(obstacle(Path::new(&of("🐘", 127))).is_some(), "two units each");
         assert_eq!(obstacle(Path::new(&of("장", 252))), None);
     }

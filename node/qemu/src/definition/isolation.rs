@@ -105,7 +105,7 @@ pub(crate) fn separate(
             };
             if found.how == PathUsage::Binds && own.as_os_str().len() > MAX_SOCKET_PATH {
                 return Err(format!(
-                    "its socket {} would have a path of more than {MAX_SOCKET_PATH} bytes: restore to a shorter folder (--folder)",
+                    "its socket {} would have a path of more than {MAX_SOCKET_PATH} bytes: restore to a shorter folder (--to)",
                     own.display()
                 ));
             }
@@ -309,6 +309,6 @@ mod tests {
             assert!(refused.contains("serves the original") && refused.contains("--keep-guid"));
         }
         let long = format!("-qmp unix:/{},server=on", "x".repeat(103));
-        assert!(copy(&long).expect_err("too long").contains("--folder"));
+        assert!(copy(&long).expect_err("too long").contains("--to"));
     }
 }

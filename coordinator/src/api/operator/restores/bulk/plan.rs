@@ -198,7 +198,7 @@ fn one(
             shown.remarks.push(format!("the free space of host {host} is not known"));
         }
         SpaceVerdict::NoVolume => shown.obstacles.push(format!(
-            "host {host} has no shared volume: name a folder with --folder, or in a map"
+            "host {host} has no shared volume: name a folder with --to, or in a map"
         )),
         SpaceVerdict::Lacks { free: left } => {
             let text = format!(
