@@ -57,6 +57,10 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "outrider-repository",
         ],
     ),
+    (
+        "outrider-offsite",
+        &["outrider-proto", "outrider-process", "outrider-format", "outrider-repository"],
+    ),
     ("outrider-disk", &[]),
     ("outrider-files", &["outrider-proto", "outrider-repository", "outrider-disk"]),
     ("outrider-wmi", &[]),

@@ -62,6 +62,14 @@ pub fn trusting(roots: RootCertStore) -> ClientConfig {
         .with_no_client_auth()
 }
 
+/// The CAs of the system, and the public ones: container images may have no trust store. Blocks.
+#[must_use]
+pub fn system_roots() -> RootCertStore {
+    let mut roots = RootCertStore { roots: webpki_roots::TLS_SERVER_ROOTS.to_vec() };
+    roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+    roots
+}
+
 /// Reads the body of a response, and stops as soon as it exceeds `max_bytes`.
 ///
 /// # Errors

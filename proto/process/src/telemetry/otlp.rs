@@ -13,7 +13,6 @@ use opentelemetry_otlp::{ExporterBuildError, WithExportConfig, WithTonicConfig};
 use opentelemetry_sdk::Resource;
 use opentelemetry_sdk::error::OTelSdkResult;
 use opentelemetry_sdk::logs::{LogProcessor, SdkLogRecord};
-use rustls::RootCertStore;
 use tonic::transport::{Certificate, ClientTlsConfig, Identity};
 
 /// Settings with which nothing can be exported.
@@ -121,10 +120,7 @@ fn tls(option: impl Fn(&str) -> Option<String>) -> Result<ClientTlsConfig, OtlpE
     let tls = if let Some(ca) = file("CERTIFICATE")? {
         ClientTlsConfig::new().ca_certificate(Certificate::from_pem(ca))
     } else {
-        // Container images may have no trust store.
-        let mut roots = RootCertStore { roots: webpki_roots::TLS_SERVER_ROOTS.to_vec() };
-        roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-        ClientTlsConfig::new().trust_anchors(roots.roots)
+        ClientTlsConfig::new().trust_anchors(crate::net::http::system_roots().roots)
     };
     match (file("CLIENT_CERTIFICATE")?, file("CLIENT_KEY")?) {
         (Some(certificate), Some(key)) => Ok(tls.identity(Identity::from_pem(certificate, key))),

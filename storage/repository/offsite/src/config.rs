@@ -1,0 +1,159 @@
+//! The description of a target.
+
+use std::fmt;
+use std::path::{Path, PathBuf};
+use std::str::FromStr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use outrider_process::io::fs::FsError;
+use outrider_process::io::text;
+use outrider_process::runtime::clock::{Clock, SystemClock};
+use outrider_proto::ids::FabricId;
+use outrider_proto::target::{Immutability, PACK_BYTES, TargetUrl};
+use serde::{Deserialize, Serialize};
+use uuid::Uuid;
+
+use crate::{Bandwidth, OffsiteError};
+
+/// All that is needed to open a target.
+#[derive(Debug, Clone)]
+pub struct TargetConfig {
+    /// Where it is.
+    pub url: TargetUrl,
+    /// Objects lie below the fabric's id, so that fabrics can share a bucket.
+    pub fabric: FabricId,
+    /// Required for buckets; there is no other source of credentials.
+    pub credentials: Option<Credentials>,
+    /// CAs to trust instead of the system's.
+    pub ca_pem: Option<String>,
+    /// URL of an HTTP proxy.
+    pub proxy: Option<String>,
+    /// How objects are locked; `None`: not at all.
+    pub immutability: Option<Immutability>,
+    /// Younger packs are neither deleted nor repacked, because the provider bills them anyway.
+    pub min_billed_age: Duration,
+    /// The folders or disks that may be used; empty: any of this fabric.
+    pub identities: Vec<RepositoryId>,
+    /// Keeps pack indexes and lock dates between runs. Losing it costs requests, never data.
+    pub cache_dir: Option<PathBuf>,
+    /// Makes the repository read-only, and ignores versions that were written after this time.
+    pub as_of_unix_ms: Option<u64>,
+    /// Limit of uploads and downloads together.
+    pub bandwidth: Bandwidth,
+    /// Sizes and timeouts.
+    pub tuning: Tuning,
+}
+
+impl TargetConfig {
+    /// A target without credentials, locks and limits.
+    #[must_use]
+    pub fn new(url: TargetUrl, fabric: FabricId) -> Self {
+        Self {
+            url,
+            fabric,
+            credentials: None,
+            ca_pem: None,
+            proxy: None,
+            immutability: None,
+            min_billed_age: Duration::ZERO,
+            identities: Vec::new(),
+            cache_dir: None,
+            as_of_unix_ms: None,
+            bandwidth: Bandwidth::default(),
+            tuning: Tuning::default(),
+        }
+    }
+}
+
+/// Sizes and timeouts that operators do not set.
+#[derive(Clone)]
+pub struct Tuning {
+    /// Size at which a pack is closed; at most 59 MiB, so that no pack exceeds 64 MiB.
+    pub pack_bytes: usize,
+    /// Packs that one copy uploads at once. It holds one more in memory.
+    pub parallel_uploads: usize,
+    /// Number of versions that one listing request asks for.
+    pub list_page_len: u32,
+    /// A request fails when no byte has moved for this long.
+    pub stall_timeout: Duration,
+    /// Number of attempts of one request.
+    pub max_attempts: u32,
+    /// Wait before the second attempt; it doubles with each further one.
+    pub first_retry_delay: Duration,
+    /// How long packs that no point ever named are kept, so that an interrupted copy can continue.
+    pub orphan_grace: Duration,
+    /// This machine's clocks.
+    pub clock: Arc<dyn Clock>,
+}
+
+impl Default for Tuning {
+    fn default() -> Self {
+        Self {
+            pack_bytes: PACK_BYTES as usize,
+            parallel_uploads: 4,
+            list_page_len: 1000,
+            stall_timeout: Duration::from_secs(60),
+            max_attempts: 8,
+            first_retry_delay: Duration::from_millis(200),
+            orphan_grace: Duration::from_secs(30 * 86_400),
+            clock: Arc::new(SystemClock::new()),
+        }
+    }
+}
+
+impl fmt::Debug for Tuning {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Tuning").field("pack_bytes", &self.pack_bytes).finish_non_exhaustive()
+    }
+}
+
+/// The access key of a bucket.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Credentials {
+    /// S3: the access key id. Azure: the name of the storage account.
+    pub key_id: String,
+    /// S3: the secret access key. Azure: an account key or a shared access signature.
+    pub secret: String,
+    /// S3: the token of temporary credentials.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub session_token: Option<String>,
+}
+
+impl Credentials {
+    /// Reads a TOML file with the names of the fields as keys.
+    ///
+    /// # Errors
+    /// [`OffsiteError::File`], [`OffsiteError::CredentialsFile`].
+    pub fn from_file(path: &Path) -> Result<Self, OffsiteError> {
+        let content = text::read(path).map_err(FsError::io("read", path))?;
+        // The parser's message would quote the secret.
+        toml::from_str(&content).map_err(|_| OffsiteError::CredentialsFile { path: path.into() })
+    }
+}
+
+impl fmt::Debug for Credentials {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Credentials").field("key_id", &self.key_id).finish_non_exhaustive()
+    }
+}
+
+/// Identifies a folder or removable disk, wherever it is mounted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct RepositoryId(pub Uuid);
+
+impl fmt::Display for RepositoryId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
+impl FromStr for RepositoryId {
+    type Err = uuid::Error;
+
+    fn from_str(text: &str) -> Result<Self, uuid::Error> {
+        Uuid::try_parse(text).map(Self)
+    }
+}

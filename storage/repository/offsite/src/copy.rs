@@ -1,0 +1,291 @@
+//! Copies a recovery point into the target: first the packs, then their locks, last the root.
+
+use std::collections::{BTreeSet, HashMap, HashSet};
+
+use futures::StreamExt;
+use outrider_proto::ids::ChunkId;
+use outrider_proto::record::{HEADER_LEN, MAX_PAYLOAD, Record};
+use outrider_proto::tree::TreeWalk;
+use outrider_repository::{BackendError, ReadBackend};
+use tokio::task::JoinSet;
+
+use crate::format::pack::{PackBuilder, PackIndex};
+use crate::format::root::Root;
+use crate::format::{self, Digest, ObjectKind};
+use crate::leases::{Lease, LeaseKind};
+use crate::objects::StoredObject;
+use crate::repository::in_parallel;
+use crate::store::PARALLEL_REQUESTS;
+use crate::{OffsiteError, PointSource, Repository, StoredPoint, joined};
+
+/// Number of pages that are read together.
+pub(crate) const PAGE_BATCH: usize = 64;
+/// Number of chunks in one request to the source, and number of such requests in flight.
+const FETCH_BATCH: usize = 16;
+const PARALLEL_FETCHES: usize = 4;
+/// A further pass sends again what garbage collection has taken during the one before.
+const MAX_PASSES: usize = 4;
+
+/// What a copy has done so far.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct CopyProgress {
+    /// Size of the packs that the target has acknowledged.
+    pub sent_bytes: u64,
+    /// Number of the records in them.
+    pub sent_records: u64,
+    /// Number of records that the target had already.
+    pub known_records: u64,
+}
+
+/// The result of a copy.
+#[derive(Debug, Clone)]
+pub struct CopyReport {
+    /// The final figures.
+    pub progress: CopyProgress,
+    /// The point in the target.
+    pub point: StoredPoint,
+}
+
+/// The result of an attempt to write a root.
+pub(crate) enum Publication {
+    Done(StoredObject),
+    /// These packs are gone or are being deleted. Empty if the attempt has outlasted its lease.
+    Conflict(Vec<Digest>),
+}
+
+impl Repository {
+    /// Copies a point. It sends only what the target lacks, or has in a damaged pack, so calling it
+    /// again continues an interrupted copy or repairs a complete one.
+    ///
+    /// # Errors
+    /// [`OffsiteError`]. The point is listed only after all its records are stored and locked.
+    pub async fn copy_point(
+        &self,
+        point: &PointSource,
+        source: &dyn ReadBackend,
+        progress: &(dyn Fn(CopyProgress) + Sync),
+    ) -> Result<CopyReport, OffsiteError> {
+        self.copy_from(point, RecordSource { preferred: None, fallback: source }, progress).await
+    }
+
+    pub(crate) async fn copy_from(
+        &self,
+        point: &PointSource,
+        source: RecordSource<'_>,
+        progress: &(dyn Fn(CopyProgress) + Sync),
+    ) -> Result<CopyReport, OffsiteError> {
+        self.load_packs_once().await?;
+        let (mut avoided, mut totals) = (BTreeSet::new(), CopyProgress::default());
+        for _ in 0..MAX_PASSES {
+            let mut pass =
+                CopyPass::new(self, CopyProgress { known_records: 0, ..totals }, progress);
+            Box::pin(pass.run(point.manifest, source, &avoided)).await?;
+            totals = pass.totals;
+            let root = Root::new(point, &pass.packs, pass.stored_bytes, format::salt());
+            match Box::pin(self.publish(&root)).await? {
+                Publication::Done(object) => {
+                    let immutable_until = self.immutable_until(&object).await?;
+                    if self.config.immutability.is_some() && immutable_until.is_none() {
+                        let finding = format!("it reports no lock of {}", object.name);
+                        return Err(OffsiteError::LocksNotEnforced {
+                            target: self.target(),
+                            finding,
+                        });
+                    }
+                    let point = StoredPoint::new(&object, root.header, immutable_until);
+                    return Ok(CopyReport { progress: totals, point });
+                }
+                Publication::Conflict(packs) => avoided.extend(packs),
+            }
+        }
+        Err(OffsiteError::Contended { target: self.target(), point: point.id })
+    }
+
+    /// Writes a root, once all its packs are confirmed and locked.
+    pub(crate) async fn publish(&self, root: &Root) -> Result<Publication, OffsiteError> {
+        self.checked_now()?;
+        let lease = self.take_lease(LeaseKind::Copy, &root.packs).await?;
+        let outcome = self.publish_under(&lease, root).await;
+        self.cache.save_facts().await;
+        // After an error the root may still arrive, so its packs stay leased.
+        if outcome.is_ok() {
+            self.release(lease).await;
+        }
+        outcome
+    }
+
+    async fn publish_under(&self, lease: &Lease, root: &Root) -> Result<Publication, OffsiteError> {
+        // In this order: garbage collection releases its lease after its last deletion.
+        let condemned = self.leased_packs(LeaseKind::Delete).await?;
+        let listed = self.load_packs(None).await?;
+        let mut lost = root.packs.clone();
+        lost.retain(|pack| condemned.contains(pack) || listed.get(pack).is_none());
+        if !lost.is_empty() {
+            return Ok(Publication::Conflict(lost));
+        }
+        let lock_date = self.lock_date()?;
+        if let Some(until) = lock_date {
+            let packs: Vec<_> = root.packs.iter().filter_map(|pack| listed.get(pack)).collect();
+            in_parallel(PARALLEL_REQUESTS, packs, |pack| self.lock(pack, until)).await?;
+        }
+
+        let earlier = self.list(ObjectKind::Root, &root.name.label).await?.objects;
+        if let [only] = self.current_roots(&earlier)[..]
+            && let Some(existing) = self.read_root(only).await?
+            && existing.header.is_equivalent(&root.header)
+        {
+            if let Some(until) = lock_date {
+                self.lock(only, until).await?;
+            }
+            return Ok(Publication::Done(only.clone()));
+        }
+        if !self.is_valid(lease) {
+            return Ok(Publication::Conflict(Vec::new()));
+        }
+        let object = self.write(root.name.clone(), root.bytes.clone(), lock_date).await?;
+        self.cache.put(root.name.digest, root.bytes.clone()).await;
+        let older = earlier.iter().filter(|older| older.name != root.name);
+        self.cache.facts().superseded.extend(older.map(|it| (it.name.digest, root.name.digest)));
+        Ok(Publication::Done(object))
+    }
+}
+
+/// One walk of a point's tree, which packs and uploads the missing records.
+struct CopyPass<'a> {
+    repository: &'a Repository,
+    progress: &'a (dyn Fn(CopyProgress) + Sync),
+    totals: CopyProgress,
+    open: PackBuilder,
+    uploads: JoinSet<Result<(Digest, PackIndex), OffsiteError>>,
+    /// Records that are being fetched, packed or uploaded.
+    pending: HashSet<ChunkId>,
+    /// The packs that the root has to name.
+    packs: BTreeSet<Digest>,
+    stored_bytes: u64,
+}
+
+impl<'a> CopyPass<'a> {
+    fn new(
+        repository: &'a Repository,
+        totals: CopyProgress,
+        progress: &'a (dyn Fn(CopyProgress) + Sync),
+    ) -> Self {
+        let (open, uploads, pending, packs, stored_bytes) = Default::default();
+        Self { repository, progress, totals, open, uploads, pending, packs, stored_bytes }
+    }
+
+    async fn run(
+        &mut self,
+        manifest: ChunkId,
+        source: RecordSource<'_>,
+        avoided: &BTreeSet<Digest>,
+    ) -> Result<(), OffsiteError> {
+        let mut walk = TreeWalk::new([manifest]);
+        while let Some(ids) = walk.next_pages(PAGE_BATCH) {
+            let (mut pages, mut chunks) = (HashMap::new(), Vec::new());
+            for page in source.fetch(ids.clone()).await? {
+                chunks.extend(walk.visit(&page)?);
+                pages.insert(page.id(), page);
+            }
+            for id in self.missing(ids, avoided).await? {
+                self.add(&pages[&id]).await?;
+            }
+            let missing = self.missing(chunks, avoided).await?;
+            let batches: Vec<_> = missing.chunks(FETCH_BATCH).map(<[_]>::to_vec).collect();
+            let fetches = futures::stream::iter(batches).map(|batch| source.fetch(batch));
+            let mut fetches = fetches.buffered(PARALLEL_FETCHES).boxed();
+            while let Some(records) = fetches.next().await {
+                for record in records? {
+                    self.add(&record).await?;
+                }
+            }
+            (self.progress)(self.totals);
+        }
+        if self.open.len() > 0 {
+            self.close_pack().await?;
+        }
+        self.await_uploads(0).await
+    }
+
+    /// Notes the packs of the records that the target has, and returns the others, each once.
+    async fn missing(
+        &mut self,
+        mut ids: Vec<ChunkId>,
+        avoided: &BTreeSet<Digest>,
+    ) -> Result<Vec<ChunkId>, OffsiteError> {
+        let mut seen = HashSet::new();
+        ids.retain(|id| !self.pending.contains(id) && seen.insert(*id));
+        let mut missing = Vec::new();
+        for (id, place) in ids.iter().zip(self.repository.locate_usable(&ids, avoided).await?) {
+            let Some(place) = place else {
+                missing.push(*id);
+                continue;
+            };
+            self.packs.insert(place.digest());
+            self.stored_bytes += u64::from(place.location.len);
+            self.totals.known_records += 1;
+        }
+        self.pending.extend(&missing);
+        Ok(missing)
+    }
+
+    async fn add(&mut self, record: &Record) -> Result<(), OffsiteError> {
+        let pack_bytes = self.repository.config.tuning.pack_bytes;
+        self.open.push(record, pack_bytes + HEADER_LEN + MAX_PAYLOAD);
+        self.stored_bytes += record.bytes().len() as u64;
+        if self.open.len() >= pack_bytes { self.close_pack().await } else { Ok(()) }
+    }
+
+    async fn close_pack(&mut self) -> Result<(), OffsiteError> {
+        self.await_uploads(self.repository.config.tuning.parallel_uploads.saturating_sub(1))
+            .await?;
+        let (digest, content) = std::mem::take(&mut self.open).finish(format::salt());
+        let repository = self.repository.clone();
+        self.uploads
+            .spawn(async move { Ok((digest, repository.upload_pack(digest, content).await?)) });
+        Ok(())
+    }
+
+    /// Waits until at most `remaining` uploads are in flight.
+    async fn await_uploads(&mut self, remaining: usize) -> Result<(), OffsiteError> {
+        while self.uploads.len() > remaining
+            && let Some(upload) = self.uploads.join_next().await
+        {
+            let (digest, index) = joined(upload).await?;
+            for entry in &index.entries {
+                self.pending.remove(&entry.id);
+            }
+            self.packs.insert(digest);
+            self.totals.sent_bytes += index.pack_bytes;
+            self.totals.sent_records += index.entries.len() as u64;
+            (self.progress)(self.totals);
+        }
+        Ok(())
+    }
+}
+
+/// Where a copy gets its records.
+#[derive(Clone, Copy)]
+pub(crate) struct RecordSource<'a> {
+    /// Costs no egress, but may lack records.
+    pub(crate) preferred: Option<&'a dyn ReadBackend>,
+    pub(crate) fallback: &'a dyn ReadBackend,
+}
+
+impl RecordSource<'_> {
+    /// Reads exactly these records.
+    pub(crate) async fn fetch(self, ids: Vec<ChunkId>) -> Result<Vec<Record>, OffsiteError> {
+        if let Some(preferred) = self.preferred
+            && let Ok(records) = get_exactly(preferred, &ids).await
+        {
+            return Ok(records);
+        }
+        Ok(get_exactly(self.fallback, &ids).await?)
+    }
+}
+
+async fn get_exactly(from: &dyn ReadBackend, ids: &[ChunkId]) -> Result<Vec<Record>, BackendError> {
+    let mut records = from.get(ids).await?.into_iter();
+    let next = |&id| records.next().filter(|it| it.id() == id).ok_or(BackendError::Missing { id });
+    ids.iter().map(next).collect()
+}

@@ -1,0 +1,108 @@
+//! Errors of an off-site repository.
+
+use std::io;
+use std::path::PathBuf;
+
+use outrider_process::causes::with_causes;
+use outrider_process::io::fs::FsError;
+use outrider_proto::ids::{FabricId, PointId};
+use outrider_proto::tree::PageError;
+use outrider_repository::BackendError;
+
+/// Why an operation on a target failed. `target` is its address, `reason` the server's answer.
+#[derive(Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "each message documents its variant")]
+pub enum OffsiteError {
+    #[error(
+        "{target} cannot be reached or is overloaded ({reason}); check the network, and try again"
+    )]
+    Unavailable { target: String, reason: String },
+    #[error(
+        "{target} denied access ({reason}); check that the key is valid, has not expired, and may list, read, write, lock and delete versions"
+    )]
+    Denied { target: String, reason: String },
+    #[error(
+        "{target} is full ({reason}); add space, raise its quota, or keep fewer recovery points"
+    )]
+    Full { target: String, reason: String },
+    #[error(
+        "{target} refused a request ({reason}); check its address and region, and that the bucket exists"
+    )]
+    Refused { target: String, reason: String },
+    #[error("{target} sent an invalid {what}; check its address, and any proxy on the way")]
+    InvalidResponse { target: String, what: &'static str },
+    #[error(
+        "{target} has no folder or disk that is enrolled for fabric {fabric}; connect and mount it"
+    )]
+    NotConnected { target: String, fabric: FabricId },
+    #[error(
+        "the TLS connection to {target} failed ({reason}); if a private CA has signed its certificate, name that in --ca-file"
+    )]
+    Tls { target: String, reason: String },
+    #[error("{target} cannot be used: {problem}")]
+    Settings { target: String, problem: &'static str },
+    #[error(
+        "{} holds no credentials: write `key_id = \"...\"` and `secret = \"...\"` on two lines",
+        path.display()
+    )]
+    CredentialsFile { path: PathBuf },
+    #[error(
+        "{target} does not enforce locks: {finding}; use a bucket with versioning and Object Lock (Azure: version-level immutability), or a target without immutability"
+    )]
+    LocksNotEnforced { target: String, finding: String },
+    #[error(
+        "the clocks of {target} and of this machine differ by {hours} hours, so nothing is locked or deleted; correct the wrong one"
+    )]
+    ClockSkew { target: String, hours: u64 },
+    #[error(
+        "{target} has no readable copy of recovery point {point}; copy it again, or use another point"
+    )]
+    NoSuchPoint { target: String, point: PointId },
+    #[error(
+        "{object} in {target} is missing or damaged; copy the recovery point again, or use another copy"
+    )]
+    Damaged { target: String, object: String },
+    #[error(
+        "{target} keeps losing packs of recovery point {point} during its copy; check its lifecycle rules, and try again"
+    )]
+    Contended { target: String, point: PointId },
+    #[error("the stream {problem}; read it again from its start, or use another copy")]
+    InvalidStream { problem: String },
+    #[error("the stream cannot be transferred")]
+    Stream(#[source] io::Error),
+    #[error("the index of packs cannot be kept in {}; free some space there", dir.display())]
+    Index { dir: PathBuf, source: io::Error },
+    #[error(transparent)]
+    File(#[from] FsError),
+    #[error(transparent)]
+    Source(#[from] BackendError),
+    #[error(transparent)]
+    Page(#[from] PageError),
+}
+
+impl OffsiteError {
+    /// Whether a later attempt may succeed without a change of settings.
+    #[must_use]
+    pub fn is_transient(&self) -> bool {
+        matches!(
+            self,
+            Self::Unavailable { .. }
+                | Self::NotConnected { .. }
+                | Self::Contended { .. }
+                | Self::Source(BackendError::Unavailable { .. } | BackendError::Unsure { .. })
+        )
+    }
+
+    /// Whether the target has no space left.
+    #[must_use]
+    pub fn is_full(&self) -> bool {
+        matches!(self, Self::Full { .. })
+    }
+}
+
+impl From<OffsiteError> for BackendError {
+    fn from(error: OffsiteError) -> Self {
+        let reason = with_causes(&error);
+        if error.is_transient() { Self::Unavailable { reason } } else { Self::Refused { reason } }
+    }
+}

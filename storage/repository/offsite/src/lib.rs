@@ -1,0 +1,62 @@
+//! An off-site repository: recovery points in packs, in a bucket, a folder or on rotated disks.
+//! Nothing here needs a key. `docs/internals/formats/offsite.md` describes the objects and the
+//! protocol between copies and garbage collection.
+//!
+//! | module | purpose |
+//! | --- | --- |
+//! | `format` | names and bytes of the objects; pure |
+//! | `store` | S3, Azure Blob Storage and folders behind one trait |
+//! | `repository`, `objects` | [`Repository`]; listing, reading, locking and deleting objects by version |
+//! | `packs`, [`locations`], `cache` | which pack has a record; what this machine remembers |
+//! | `copy`, `leases` | copies a point, beside garbage collection |
+//! | `points`, `reader` | lists points and reads their records |
+//! | `maintenance`, `repack` | lock renewal, retention, garbage collection |
+//! | `probe`, `verify` | tests a target, and what it holds |
+//! | `stream` | the same objects as one tar stream |
+
+mod bandwidth;
+mod cache;
+mod config;
+mod copy;
+mod error;
+mod format;
+mod leases;
+pub mod locations;
+mod maintenance;
+mod objects;
+mod packs;
+mod points;
+mod probe;
+mod reader;
+mod repack;
+mod repository;
+mod store;
+mod stream;
+mod verify;
+
+pub use bandwidth::Bandwidth;
+pub use config::{Credentials, RepositoryId, TargetConfig, Tuning};
+pub use copy::{CopyProgress, CopyReport};
+pub use error::OffsiteError;
+pub use format::root::PointSource;
+pub use maintenance::MaintenanceReport;
+pub use points::{PointList, StoredPoint};
+pub use probe::{ProbeReport, initialize};
+pub use reader::PackReader;
+pub use repository::Repository;
+pub use stream::StreamReport;
+pub use verify::VerifyReport;
+
+/// Runs file I/O or hashing outside the runtime's workers.
+async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+    joined(outrider_process::runtime::blocking::spawn(work).await).await
+}
+
+/// The result of a task that is cancelled only when the runtime shuts down.
+async fn joined<T>(result: Result<T, tokio::task::JoinError>) -> T {
+    match result.map_err(tokio::task::JoinError::try_into_panic) {
+        Ok(value) => value,
+        Err(Ok(panic)) => std::panic::resume_unwind(panic),
+        Err(Err(_)) => std::future::pending().await,
+    }
+}

@@ -1,0 +1,208 @@
+//! The packs that this process knows, and the records in them.
+
+use std::collections::{BTreeSet, HashMap, HashSet};
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use outrider_proto::ids::ChunkId;
+
+use crate::format::pack::PackIndex;
+use crate::format::{Digest, ObjectKind, ObjectName};
+use crate::locations::{Location, LocationTable};
+use crate::objects::StoredObject;
+use crate::repository::in_parallel;
+use crate::store::PARALLEL_REQUESTS;
+use crate::{OffsiteError, Repository, blocking};
+
+/// The end of a pack that is read first. It holds the index of 450 records.
+const TAIL_BYTES: u64 = 16 << 10;
+
+/// A record in a pack that the target had at the last listing.
+#[derive(Debug, Clone)]
+pub(crate) struct PackedRecord {
+    pub(crate) pack: Arc<StoredObject>,
+    pub(crate) location: Location,
+}
+
+impl PackedRecord {
+    pub(crate) fn digest(&self) -> Digest {
+        self.pack.name.digest
+    }
+}
+
+pub(crate) struct PackCatalogue {
+    /// By their numbers in `locations`; `None` once they are gone.
+    packs: Vec<Option<Arc<StoredObject>>>,
+    numbers: HashMap<Digest, u32>,
+    locations: LocationTable,
+}
+
+impl PackCatalogue {
+    pub(crate) fn new(scratch_dir: PathBuf) -> Self {
+        let locations = LocationTable::new(scratch_dir);
+        Self { packs: Vec::new(), numbers: HashMap::new(), locations }
+    }
+
+    fn add(&mut self, pack: Arc<StoredObject>, index: &PackIndex) -> io::Result<()> {
+        if let Some(number) = self.numbers.get(&pack.name.digest) {
+            self.packs[*number as usize] = Some(pack);
+            return Ok(());
+        }
+        // The number is used up even if only some of the records can be added.
+        let number = self.packs.len() as u32;
+        self.packs.push(None);
+        for (entry, ordinal) in index.entries.iter().zip(0..) {
+            let location = Location { pack: number, ordinal, offset: entry.offset, len: entry.len };
+            self.locations.insert(entry.id, location)?;
+        }
+        self.numbers.insert(pack.name.digest, number);
+        self.packs[number as usize] = Some(pack);
+        Ok(())
+    }
+
+    /// Takes over a listing that began when there were `known_before` packs. Returns the listed
+    /// packs that are new.
+    fn update(&mut self, listed: &PackListing, known_before: usize) -> Vec<Arc<StoredObject>> {
+        self.packs[..known_before].fill(None);
+        let mut new = Vec::new();
+        for pack in &listed.0 {
+            match self.numbers.get(&pack.name.digest) {
+                Some(number) => self.packs[*number as usize] = Some(pack.clone()),
+                None => new.push(pack.clone()),
+            }
+        }
+        new
+    }
+
+    /// The oldest come first: whoever has stolen the target's key can only add newer ones.
+    fn find(&self, id: ChunkId) -> io::Result<Vec<PackedRecord>> {
+        let packed = |location: Location| {
+            Some(PackedRecord { pack: self.packs[location.pack as usize].clone()?, location })
+        };
+        let mut found: Vec<_> = self.locations.get(id)?.into_iter().filter_map(packed).collect();
+        found.sort_by_key(|record| (record.pack.original().written_unix_ms, record.digest()));
+        Ok(found)
+    }
+}
+
+/// All packs of the target, in the order of their digests.
+#[derive(Clone)]
+pub(crate) struct PackListing(pub(crate) Vec<Arc<StoredObject>>);
+
+impl PackListing {
+    pub(crate) fn get(&self, digest: &Digest) -> Option<&Arc<StoredObject>> {
+        let at = self.0.binary_search_by_key(digest, |pack| pack.name.digest).ok()?;
+        Some(&self.0[at])
+    }
+
+    pub(crate) fn has_all<'a>(&self, digests: impl IntoIterator<Item = &'a Digest>) -> bool {
+        digests.into_iter().all(|digest| self.get(digest).is_some())
+    }
+}
+
+impl Repository {
+    /// Lists the packs, and adds the indexes of the `wanted` ones (`None`: all) to the catalogue.
+    pub(crate) async fn load_packs(
+        &self,
+        wanted: Option<&HashSet<Digest>>,
+    ) -> Result<PackListing, OffsiteError> {
+        let known_before = self.with_catalogue(|catalogue| Ok(catalogue.packs.len())).await?;
+        let mut objects = self.list(ObjectKind::Pack, "").await?.objects;
+        objects.retain(|pack| pack.candidates().next().is_some());
+        let listed = PackListing(objects.into_iter().map(Arc::new).collect());
+        let copy = listed.clone();
+        let mut new = self.with_catalogue(move |it| Ok(it.update(&copy, known_before))).await?;
+        new.retain(|pack| wanted.is_none_or(|wanted| wanted.contains(&pack.name.digest)));
+        in_parallel(PARALLEL_REQUESTS, new, |pack| self.load_pack(pack)).await?;
+        Ok(listed)
+    }
+
+    /// Loads all packs, unless that has been done.
+    pub(crate) async fn load_packs_once(&self) -> Result<(), OffsiteError> {
+        let load = || async { self.load_packs(None).await.map(drop) };
+        self.catalogue_loaded.get_or_try_init(load).await.copied()
+    }
+
+    /// Uploads a pack with its lock.
+    pub(crate) async fn upload_pack(
+        &self,
+        digest: Digest,
+        content: Bytes,
+    ) -> Result<PackIndex, OffsiteError> {
+        let name = ObjectName::pack(digest);
+        let index = PackIndex::decode(digest, &content).ok_or_else(|| self.damaged(&name))?;
+        let pack = self.write(name, content, self.lock_date()?).await?;
+        self.cache.put(digest, index.bytes.clone()).await;
+        self.with_catalogue(move |catalogue| catalogue.add(Arc::new(pack), &index).map(|()| index))
+            .await
+    }
+
+    /// All known places of each record.
+    pub(crate) async fn locate(
+        &self,
+        ids: &[ChunkId],
+    ) -> Result<Vec<Vec<PackedRecord>>, OffsiteError> {
+        let ids = ids.to_vec();
+        self.with_catalogue(move |it| ids.into_iter().map(|id| it.find(id)).collect()).await
+    }
+
+    /// The place of each record that a new root would name.
+    pub(crate) async fn locate_usable(
+        &self,
+        ids: &[ChunkId],
+        avoided: &BTreeSet<Digest>,
+    ) -> Result<Vec<Option<PackedRecord>>, OffsiteError> {
+        let located = self.locate(ids).await?;
+        let facts = self.cache.facts();
+        let is_usable =
+            |it: &PackedRecord| facts.is_usable(&it.digest()) && !avoided.contains(&it.digest());
+        Ok(located.into_iter().map(|places| places.into_iter().find(is_usable)).collect())
+    }
+
+    pub(crate) fn damaged(&self, name: &ObjectName) -> OffsiteError {
+        OffsiteError::Damaged { target: self.target(), object: name.to_string() }
+    }
+
+    async fn load_pack(&self, pack: Arc<StoredObject>) -> Result<(), OffsiteError> {
+        match self.index_of(&pack).await? {
+            Some(index) => self.with_catalogue(move |catalogue| catalogue.add(pack, &index)).await,
+            None => {
+                tracing::warn!(pack = %pack.name, "the index of an off-site pack is damaged");
+                Ok(())
+            }
+        }
+    }
+
+    async fn index_of(&self, pack: &StoredObject) -> Result<Option<PackIndex>, OffsiteError> {
+        let digest = pack.name.digest;
+        let cached = self.cache.get(digest).await.and_then(|it| PackIndex::decode(digest, &it));
+        if cached.as_ref().is_some_and(|index| index.pack_bytes == pack.original().size) {
+            return Ok(cached);
+        }
+        for version in pack.candidates() {
+            let (key, size) = (pack.key(version), version.size);
+            let read_tail = |len| self.store.get(&key, size.saturating_sub(len)..size);
+            let Some(mut tail) = read_tail(TAIL_BYTES).await? else { continue };
+            if let Some(len) = PackIndex::len_from_tail(&tail).filter(|len| *len > tail.len()) {
+                tail = read_tail(len as u64).await?.unwrap_or_default();
+            }
+            if let Some(index) = PackIndex::decode(digest, &tail).filter(|it| it.pack_bytes == size)
+            {
+                self.cache.put(digest, index.bytes.clone()).await;
+                return Ok(Some(index));
+            }
+        }
+        Ok(None)
+    }
+
+    async fn with_catalogue<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&mut PackCatalogue) -> io::Result<T> + Send + 'static,
+    ) -> Result<T, OffsiteError> {
+        let catalogue = self.catalogue.clone();
+        let result = blocking(move || work(&mut catalogue.lock())).await;
+        result.map_err(|source| OffsiteError::Index { dir: self.cache.scratch_dir(), source })
+    }
+}

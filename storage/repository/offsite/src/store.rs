@@ -1,0 +1,118 @@
+//! The few requests that every kind of target has to answer. Keys are relative to the fabric's
+//! folder in the target.
+
+mod azure;
+pub(crate) mod folder;
+mod http;
+mod s3;
+mod xml;
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use outrider_proto::target::{TargetUrl, Usage};
+use parking_lot::Mutex;
+
+use self::azure::AzureStore;
+use self::folder::FolderStore;
+use self::s3::S3Store;
+use crate::{OffsiteError, RepositoryId, TargetConfig, blocking};
+
+/// Number of small requests that one operation has in flight.
+pub(crate) const PARALLEL_REQUESTS: usize = 32;
+
+/// Counts requests and bytes, including those of failed attempts.
+pub(crate) type Meter = Arc<Mutex<Usage>>;
+
+/// One version of an object.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Version {
+    /// `None` where the target has no versions.
+    pub(crate) id: Option<String>,
+    pub(crate) size: u64,
+    /// By the target's clock.
+    pub(crate) written_unix_ms: u64,
+    /// A delete marker hides the earlier versions from ordinary clients.
+    pub(crate) is_delete_marker: bool,
+}
+
+impl Version {
+    /// Whether the target keeps this version when its key is written again.
+    pub(crate) fn is_versioned(&self) -> bool {
+        self.id.as_ref().is_some_and(|id| id != "null")
+    }
+}
+
+/// The address of a version in requests.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct VersionKey {
+    pub(crate) key: String,
+    pub(crate) version: Option<String>,
+}
+
+/// A page of a listing. The versions of a key come newest first.
+#[derive(Debug, Default)]
+pub(crate) struct ListPage {
+    pub(crate) versions: Vec<(String, Version)>,
+    /// Query parameters for the next page; empty after the last one.
+    pub(crate) next: Cursor,
+}
+
+pub(crate) type Cursor = Vec<(&'static str, String)>;
+
+/// The lock of a version.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Lock {
+    pub(crate) until_unix_ms: u64,
+    /// Whether not even an administrator can lift it.
+    pub(crate) is_compliance: bool,
+}
+
+/// A bucket or folder. Each call retries what may be retried.
+#[async_trait]
+pub(crate) trait ObjectStore: Send + Sync {
+    /// Writes an object durably, and returns the id of its version.
+    async fn put(
+        &self,
+        key: &str,
+        content: Bytes,
+        lock_until_unix_ms: Option<u64>,
+    ) -> Result<Option<String>, OffsiteError>;
+
+    /// Reads a range that is not empty; `None` if the version does not have all of it.
+    async fn get(&self, at: &VersionKey, range: Range<u64>) -> Result<Option<Bytes>, OffsiteError>;
+
+    /// Lists versions and delete markers. `prefix` contains a slash.
+    async fn list(&self, prefix: &str, cursor: Cursor) -> Result<ListPage, OffsiteError>;
+
+    /// Deletes up to 1,000 versions, and returns those that remain.
+    async fn delete(&self, versions: &[VersionKey]) -> Result<Vec<VersionKey>, OffsiteError>;
+
+    async fn lock_of(&self, at: &VersionKey) -> Result<Option<Lock>, OffsiteError>;
+
+    /// Sets a lock in compliance mode.
+    async fn set_lock(&self, at: &VersionKey, until_unix_ms: u64) -> Result<(), OffsiteError>;
+
+    /// The target's time, as of its last response.
+    fn now_unix_ms(&self) -> u64;
+}
+
+/// Opens the store of a target. Sends no request.
+pub(crate) async fn open(
+    config: &TargetConfig,
+    meter: &Meter,
+) -> Result<(Box<dyn ObjectStore>, Option<RepositoryId>), OffsiteError> {
+    let (config, meter) = (config.clone(), meter.clone());
+    blocking(move || match &config.url {
+        TargetUrl::S3(url) => Ok((Box::new(S3Store::new(&config, url, meter)?) as _, None)),
+        TargetUrl::Azure(url) => Ok((Box::new(AzureStore::new(&config, url, meter)?) as _, None)),
+        TargetUrl::Folder(_) | TargetUrl::Disks(_) => {
+            let store = FolderStore::find(&config, meter)?;
+            let identity = store.identity();
+            Ok((Box::new(store) as _, identity))
+        }
+    })
+    .await
+}

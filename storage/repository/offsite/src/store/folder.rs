@@ -1,0 +1,232 @@
+//! A folder or a removable disk: a file for each object, without versions or locks.
+
+use std::fs::File;
+use std::io;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::UNIX_EPOCH;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use outrider_format::ReadAt;
+use outrider_process::causes::with_causes;
+use outrider_process::io::fs::{self, FsError};
+use outrider_proto::target::TargetUrl;
+use uuid::Uuid;
+
+use super::{Cursor, ListPage, Lock, Meter, ObjectStore, Version, VersionKey};
+use crate::{OffsiteError, RepositoryId, TargetConfig, blocking};
+
+/// File with the id of the repository, in the fabric's folder.
+const IDENTITY_FILE: &str = "identity";
+/// Ending of a file that is being written.
+pub(crate) const TEMPORARY_SUFFIX: &str = ".tmp";
+
+#[derive(Clone)]
+pub(super) struct FolderStore {
+    /// The fabric's folder.
+    dir: PathBuf,
+    /// `None` in an unpacked stream.
+    identity: Option<RepositoryId>,
+    config: Arc<TargetConfig>,
+    meter: Meter,
+}
+
+/// Creates the fabric's folder with a new identity, unless it has one. Blocks.
+pub(crate) fn enroll(dir: &Path) -> Result<(), FsError> {
+    let path = dir.join(IDENTITY_FILE);
+    fs::create_dir_durable(dir)?;
+    if path.try_exists().map_err(FsError::io("look for", &path))? {
+        return Ok(());
+    }
+    fs::write_atomic(&path, format!("{}\n", Uuid::new_v4()).as_bytes())
+}
+
+fn identity_of(dir: &Path) -> Option<RepositoryId> {
+    std::fs::read_to_string(dir.join(IDENTITY_FILE)).ok()?.trim().parse().ok()
+}
+
+pub(crate) fn no_locks(config: &TargetConfig) -> OffsiteError {
+    let problem = "a folder or disk has no locks; disconnect it to protect its copies";
+    OffsiteError::Settings { target: config.url.to_string(), problem }
+}
+
+fn not_connected(config: &TargetConfig) -> OffsiteError {
+    OffsiteError::NotConnected { target: config.url.to_string(), fabric: config.fabric }
+}
+
+impl FolderStore {
+    /// Finds the folder, or the first connected disk of the set. Blocks.
+    pub(super) fn find(config: &TargetConfig, meter: Meter) -> Result<Self, OffsiteError> {
+        let mut places = Vec::new();
+        match &config.url {
+            TargetUrl::Disks(parents) => {
+                for parent in parents {
+                    let below = std::fs::read_dir(parent).into_iter().flatten().flatten();
+                    places.extend(below.map(|entry| entry.path()).chain([parent.into()]));
+                }
+                places.sort();
+            }
+            folder => places.push(PathBuf::from(folder.to_string())),
+        }
+        let dirs = places.into_iter().map(|place| place.join(config.fabric.to_string()));
+        let is_accepted = |identity: Option<RepositoryId>| {
+            config.identities.is_empty()
+                || identity.is_some_and(|id| config.identities.contains(&id))
+        };
+        let (identity, dir) = dirs
+            .filter(|dir| dir.is_dir())
+            .map(|dir| (identity_of(&dir), dir))
+            .find(|(identity, _)| is_accepted(*identity))
+            .ok_or_else(|| not_connected(config))?;
+        Ok(Self { dir, identity, config: Arc::new(config.clone()), meter })
+    }
+
+    pub(super) fn identity(&self) -> Option<RepositoryId> {
+        self.identity
+    }
+
+    /// Runs `work` on the path of a key. The identity is checked before and after, so that neither
+    /// an empty mount point nor the next disk passes for this one.
+    async fn on_disk<T: Send + 'static>(
+        &self,
+        key: &str,
+        work: impl FnOnce(&Path) -> Result<T, FsError> + Send + 'static,
+    ) -> Result<T, OffsiteError> {
+        self.config.bandwidth.unpaused().await;
+        let (store, path) = (self.clone(), self.dir.join(key));
+        blocking(move || {
+            let check = || match store.dir.is_dir() && identity_of(&store.dir) == store.identity {
+                true => Ok(()),
+                false => Err(not_connected(&store.config)),
+            };
+            check()?;
+            let result = work(&path);
+            check()?;
+            result.map_err(|error| match &error {
+                FsError::Io { source, .. } if fs::is_out_of_space(source) => OffsiteError::Full {
+                    target: store.config.url.to_string(),
+                    reason: with_causes(&error),
+                },
+                _ => error.into(),
+            })
+        })
+        .await
+    }
+}
+
+#[async_trait]
+impl ObjectStore for FolderStore {
+    async fn put(
+        &self,
+        key: &str,
+        content: Bytes,
+        lock_until_unix_ms: Option<u64>,
+    ) -> Result<Option<String>, OffsiteError> {
+        if lock_until_unix_ms.is_some() {
+            return Err(no_locks(&self.config));
+        }
+        let bytes = content.len();
+        self.config.bandwidth.take(bytes).await;
+        let write = move |path: &Path| {
+            path.parent().map_or(Ok(()), fs::create_dir_durable)?;
+            fs::write_atomic(path, &content).inspect_err(|_| {
+                // Gives the space back. Garbage collection removes what remains.
+                let _ = std::fs::remove_file(format!("{}{TEMPORARY_SUFFIX}", path.display()));
+            })
+        };
+        self.on_disk(key, write).await?;
+        let mut usage = self.meter.lock();
+        usage.writes += 1;
+        usage.sent_bytes += bytes as u64;
+        Ok(None)
+    }
+
+    async fn get(&self, at: &VersionKey, range: Range<u64>) -> Result<Option<Bytes>, OffsiteError> {
+        let len = (range.end - range.start) as usize;
+        self.config.bandwidth.take(len).await;
+        let read = move |path: &Path| {
+            let mut content = vec![0; len];
+            let result =
+                File::open(path).and_then(|file| file.read_exact_at(&mut content, range.start));
+            match result.as_ref().map_err(io::Error::kind) {
+                Err(io::ErrorKind::NotFound | io::ErrorKind::UnexpectedEof) => Ok(None),
+                _ => result.map(|()| Some(content.into())).map_err(FsError::io("read", path)),
+            }
+        };
+        let content = self.on_disk(&at.key, read).await?;
+        let mut usage = self.meter.lock();
+        usage.reads += 1;
+        usage.received_bytes += content.as_ref().map_or(0, Bytes::len) as u64;
+        Ok(content)
+    }
+
+    async fn list(&self, prefix: &str, _: Cursor) -> Result<ListPage, OffsiteError> {
+        let (folder, start) = prefix.split_once('/').unwrap_or((prefix, ""));
+        let start = start.to_owned();
+        let list = move |dir: &Path| files(dir, &start).map_err(FsError::io("list", dir));
+        let files = self.on_disk(folder, list).await?;
+        self.meter.lock().lists += 1;
+        let versions = files.into_iter().map(|(name, file)| (format!("{folder}/{name}"), file));
+        Ok(ListPage { versions: versions.collect(), next: Cursor::new() })
+    }
+
+    async fn delete(&self, versions: &[VersionKey]) -> Result<Vec<VersionKey>, OffsiteError> {
+        let mut versions = versions.to_vec();
+        self.meter.lock().deletes += 1;
+        self.on_disk("", move |dir| {
+            let mut folders: Vec<_> = versions
+                .iter()
+                .filter_map(|at| Some(dir.join(&at.key).parent()?.to_owned()))
+                .collect();
+            folders.dedup();
+            versions.retain(|at| {
+                let removed = std::fs::remove_file(dir.join(&at.key));
+                removed.is_err_and(|error| error.kind() != io::ErrorKind::NotFound)
+            });
+            // A root must not come back after a crash, when its packs are gone.
+            folders.iter().try_for_each(|folder| fs::sync_dir(folder))?;
+            Ok(versions)
+        })
+        .await
+    }
+
+    async fn lock_of(&self, _: &VersionKey) -> Result<Option<Lock>, OffsiteError> {
+        Ok(None)
+    }
+
+    async fn set_lock(&self, _: &VersionKey, _: u64) -> Result<(), OffsiteError> {
+        Err(no_locks(&self.config))
+    }
+
+    fn now_unix_ms(&self) -> u64 {
+        self.config.tuning.clock.unix_millis()
+    }
+}
+
+/// The files of `dir` whose names begin with `start`.
+fn files(dir: &Path, start: &str) -> io::Result<Vec<(String, Version)>> {
+    let mut files = Vec::new();
+    if !dir.try_exists()? {
+        return Ok(files);
+    }
+    for entry in std::fs::read_dir(dir)? {
+        let entry = entry?;
+        let Some(name) = entry.file_name().into_string().ok().filter(|it| it.starts_with(start))
+        else {
+            continue;
+        };
+        let metadata = match entry.metadata() {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
+            metadata => metadata?,
+        };
+        if metadata.is_file() {
+            let written = metadata.modified()?.duration_since(UNIX_EPOCH).unwrap_or_default();
+            let (size, written_unix_ms) = (metadata.len(), written.as_millis() as u64);
+            files
+                .push((name, Version { id: None, size, written_unix_ms, is_delete_marker: false }));
+        }
+    }
+    Ok(files)
+}
