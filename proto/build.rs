@@ -21,6 +21,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         "layout",
         "restores",
         "imports",
+        "keys",
         "verification",
     ]
     .map(|f| format!("proto/{f}.proto"));

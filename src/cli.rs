@@ -24,6 +24,7 @@ mod host;
 pub(crate) mod hyphens;
 mod instant;
 pub(crate) mod job;
+mod key;
 pub(crate) mod node;
 mod point;
 mod qualify;
@@ -121,6 +122,9 @@ enum Command {
     /// Create a fabric; its join tokens, certificates and keys
     #[command(subcommand)]
     Fabric(fabric::Command),
+    /// Rotate the key-encryption key, and issue a new recovery kit
+    #[command(subcommand)]
+    Key(key::Command),
     /// Restore one disk; inspect and create virtual disk files
     #[command(subcommand)]
     Disk(disk::Command),
@@ -179,6 +183,7 @@ impl Cli {
             Command::Statistics(args) => history::statistics(args, json).await,
             Command::Report(args) => audit::report(args, json).await,
             Command::Fabric(command) => fabric::run(command, json).await,
+            Command::Key(command) => key::run(command, json).await,
             Command::Disk(command) => disk::run(command, json).await,
             Command::Coordinator(CoordinatorArgs { command: Some(command), .. }) => {
                 coordinator::run(command, json).await

@@ -43,5 +43,8 @@ fn of_members(leader: &Leader, settled: bool) -> Vec<Alarm> {
     let member = leader.member();
     let level = member.replica().read(|state| state.members.level);
     let is_low = |free| member.space().is_some_and(|space| space.is_low(free));
-    rules::members::alarms(&member.views(), leader.settings().id, level, settled, is_low)
+    let views = member.views();
+    let mut alarms = rules::members::alarms(&views, leader.settings().id, level, settled, is_low);
+    alarms.extend(member.replica().read(|state| rules::members::key_files(&views, state)));
+    alarms
 }

@@ -9,7 +9,6 @@ use async_trait::async_trait;
 use outrider_process::identity::{Identity, IdentityError};
 use outrider_process::net::ports::BindError;
 use outrider_process::runtime::tasks::TaskGroup;
-use outrider_process::secret::kek::KeyEncryptionKey;
 use tonic::service::Routes;
 
 use crate::config::Config;
@@ -43,7 +42,6 @@ pub struct FrontendContext<'a> {
     pub config: &'a Config,
     pub leader: &'a Arc<Leader>,
     pub identity: &'a Arc<Identity>,
-    pub kek: &'a KeyEncryptionKey,
     pub tasks: &'a TaskGroup,
 }
 

@@ -22,6 +22,7 @@ use outrider_control::settings::Settings;
 use outrider_control::state_backups::StateBackupController;
 use outrider_control::time::Now;
 use outrider_control::{Context, Controllers, FabricKeys};
+use outrider_process::secret::kek::KeyEncryptionKey;
 use outrider_raft::{Consensus, ProposeError, assert_not_reading};
 use outrider_state::{Change, Outcome, Refusal, State, levels};
 use outrider_storage_client::transport::ChunkTransport;
@@ -35,6 +36,7 @@ pub(crate) use self::runner::Runner;
 pub(crate) use self::term::Downlink;
 use self::term::Term;
 use crate::access::actor::{describe, out_of_scope, with_audit_entry};
+use crate::identity::kek::{self, ActiveKek};
 use crate::identity::keys::KeyRing;
 use crate::metrics::Metrics;
 
@@ -46,6 +48,8 @@ pub struct Leader {
     member: Arc<dyn Consensus>,
     settings: Settings,
     keys: OnceLock<Arc<KeyRing>>,
+    /// All keys that the key file has held since the start.
+    kek: KeyEncryptionKey,
     /// Connects to storage nodes.
     pub(crate) transport: Arc<dyn ChunkTransport>,
     pub(crate) metrics: Metrics,
@@ -88,6 +92,7 @@ impl Leader {
     pub(crate) fn new(
         member: Arc<dyn Consensus>,
         settings: Settings,
+        kek: KeyEncryptionKey,
         metrics: Metrics,
         transport: Arc<dyn ChunkTransport>,
     ) -> (Arc<Self>, Runner) {
@@ -97,6 +102,7 @@ impl Leader {
             member,
             settings,
             keys: OnceLock::new(),
+            kek,
             transport,
             metrics,
             board: AlarmBoard::default(),
@@ -122,6 +128,14 @@ impl Leader {
     /// The opened keys. `None` until the keys are replicated to this member and opened.
     pub(crate) fn keys(&self) -> Option<&Arc<KeyRing>> {
         self.keys.get()
+    }
+
+    /// Seals and opens the secrets in the state. Reads the state, so do not call it during a read.
+    pub fn kek(&self) -> ActiveKek {
+        let active =
+            self.member.replica().read(|state| kek::active(&self.kek, state.keys.as_ref()));
+        // A member that lacks the active key is about to stop.
+        active.unwrap_or_else(|_| self.kek.clone()).into()
     }
 
     pub(crate) fn set_keys(&self, keys: KeyRing) {

@@ -39,6 +39,7 @@ mod state_backups;
 
 pub use api::operator::points::index::{AmbiguousPoint, PointIndex, latest_point};
 pub use config::Config;
+pub use identity::kek::ActiveKek;
 pub use identity::keys::KeysError;
 pub use outrider_raft::space::SpaceError;
 pub use outrider_raft::{LogCorruption, RaftStoreError, StartError};

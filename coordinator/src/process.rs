@@ -5,6 +5,7 @@ pub(crate) mod data_folder;
 pub mod doctor;
 mod error;
 mod first_keys;
+mod key_file;
 mod listeners;
 mod server;
 
@@ -128,6 +129,7 @@ async fn run_once(
         space: space.clone(),
     };
     let member = Member::start(store, setup).await?;
+    member.report_key_ids(kek.ids());
     let mut process_metrics = ProcessMetrics::new("coordinator", &config.name);
     let environment = Environment {
         member: Arc::new(member.clone()),
@@ -145,7 +147,7 @@ async fn run_once(
 
     let failed: CancellationToken = CancellationToken::new();
     let context =
-        FrontendContext { config, leader: &leader, identity: &identity, kek: &kek, tasks: &group };
+        FrontendContext { config, leader: &leader, identity: &identity, tasks: &group };
     let RunningFrontend { routes, address: console } =
         frontend.map(|frontend| frontend.start(context)).transpose()?.unwrap_or_default();
     let routes = components.add_services(routes, &group.spawner());
@@ -189,6 +191,15 @@ async fn run_once(
         };
         group.spawn_critical("alerts", alerts.run(group.token()));
     }
+    let (key_missing, mut key_file_failed) = oneshot::channel();
+    {
+        let (member, path, stop) = (member.clone(), config.kek_file.clone(), group.token());
+        group.spawn_critical("key file", async move {
+            if let Some(error) = stop.run_until_cancelled(key_file::watch(&member, &path, &kek)).await {
+                let _ = key_missing.send(error);
+            }
+        });
+    }
     let mut announced = Ready::this_process("coordinator", &config.name).with("api", bound);
     if let Some(address) = console {
         announced = announced.with("console", address);
@@ -213,6 +224,7 @@ async fn run_once(
         () = token.cancelled() => Ok(()),
         fatal = member.ended() => Err(cannot_write(&space, &config.data_dir, fatal)),
         Ok(error) = &mut keys_failed => Err(CoordinatorError::Keys(error)),
+        Ok(error) = &mut key_file_failed => Err(CoordinatorError::Keys(error)),
         Ok(error) = &mut start_failed => Err(CoordinatorError::Raft(error)),
         () = failed.cancelled() => Err(CoordinatorError::Stopped),
         () = group_stopped.cancelled() => Err(CoordinatorError::Stopped),

@@ -55,7 +55,9 @@ pub struct DomainKeys {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SealError {
     /// There is no data key for the record's epoch.
-    #[error("record {id:?} was sealed under key epoch {epoch}, which this job was not given")]
+    #[error(
+        "record {id:?} was sealed under key epoch {epoch}, which is missing here; after a key rotation, use the newest recovery kit"
+    )]
     NoKey {
         /// Id of the record.
         id: ChunkId,

@@ -9,7 +9,7 @@ const TASKS: [(&str, &[&str]); 7] = [
     ("Protect", &["vm", "group", "backup", "target"]),
     ("Restore", &["point", "restore", "instant", "files", "export", "disk", "verify"]),
     ("Monitor", &["status", "alarm", "notification", "job", "report", "statistics", "audit"]),
-    ("Administer", &["host", "storage", "coordinator", "user", "fabric"]),
+    ("Administer", &["host", "storage", "coordinator", "user", "fabric", "key"]),
     ("Install", &["node", "service", "config", "completions", "manual"]),
     ("Develop", &["lab", "bench"]),
 ];

@@ -1,6 +1,7 @@
 //! `outrider vm`
 
 mod disks;
+mod unusual_change;
 
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
@@ -59,6 +60,8 @@ pub(super) enum Command {
         #[command(flatten)]
         connection: Connection,
     },
+    /// End the alarm about a VM's unusual change, and the hold on the last recovery point before it
+    ClearChange(unusual_change::Args),
     /// List the latest migrations of VMs between hosts
     Moves {
         #[command(flatten)]
@@ -132,6 +135,7 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
         Command::Disks { vm, connection } => disks::list(&vm, &connection, json).await,
         Command::ExcludeDisk(args) => disks::set(args, false, json).await,
         Command::IncludeDisk(args) => disks::set(args, true, json).await,
+        Command::ClearChange(args) => unusual_change::clear(args, json).await,
         Command::ConfirmGuardians { vm, withdraw, connection } => {
             let request = rpc::ConfirmGuardiansRequest { vm, withdraw };
             let vm = connection.open()?.confirm_guardians(request).await?;

@@ -5,3 +5,4 @@ pub(crate) mod lifecycle;
 pub(crate) mod locks;
 pub(crate) mod lost_pages;
 pub(crate) mod policy;
+pub(crate) mod unusual_change;

@@ -3,3 +3,4 @@
 pub(crate) mod distrust;
 pub(crate) mod enrolment;
 pub(crate) mod group_keys;
+pub(crate) mod key_rotation;

@@ -1,6 +1,7 @@
 //! The coordinators, and who may join the fabric.
 
 use outrider_proto::rpc;
+use outrider_proto::rpc::keys_client::KeysClient;
 use outrider_proto::rpc::operator_client::OperatorClient;
 use outrider_proto::rpc::revocations_client::RevocationsClient;
 use tonic::Status;
@@ -34,6 +35,19 @@ impl Operator {
     /// Confirms a recovery. Returns whether one was waiting for confirmation.
     pub async fn confirm_recovery(&self) -> Result<bool, Status> {
         Ok(ask!(self, confirm_recovery, rpc::ConfirmRecoveryRequest {})?.confirmed)
+    }
+
+    /// The key-encryption keys by id, and which coordinator has which.
+    pub async fn keys(&self) -> Result<rpc::KeyStatus, Status> {
+        ask!(self, KeysClient, show_keys, rpc::ShowKeysRequest {})
+    }
+
+    /// Activates the newest key of a recovery kit.
+    pub async fn rotate_key(
+        &self,
+        request: rpc::RotateKeyRequest,
+    ) -> Result<rpc::KeyStatus, Status> {
+        ask!(self, KeysClient, rotate_key, request)
     }
 
     /// Creates a join token.

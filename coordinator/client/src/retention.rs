@@ -75,6 +75,14 @@ impl Operator {
         ask!(self, RetentionClient, set_retention, request)
     }
 
+    /// Ends the alarm about a VM's unusual change, and the hold on the point before it.
+    pub async fn clear_unusual_change(
+        &self,
+        request: rpc::ClearUnusualChangeRequest,
+    ) -> Result<rpc::KeptPoints, Status> {
+        ask!(self, RetentionClient, clear_unusual_change, request)
+    }
+
     /// Accepts a pending expiry of recovery points.
     pub async fn accept_retention(
         &self,

@@ -16,7 +16,6 @@ use outrider_coordinator::frontend::FrontendContext;
 use outrider_coordinator::leader::Leader;
 use outrider_process::identity::Identity;
 use outrider_process::runtime::tasks::TaskSpawner;
-use outrider_process::secret::kek::KeyEncryptionKey;
 use outrider_state::State;
 use parking_lot::Mutex;
 use readers::FileReaders;
@@ -34,8 +33,6 @@ pub(crate) struct Console {
     pub(crate) tasks: TaskSpawner,
     pub(crate) alerts: AlertsConfig,
     pub(crate) proxy: ProxyConfig,
-    /// Encrypts the secrets of second factors.
-    pub(crate) kek: KeyEncryptionKey,
     pub(crate) provider: Option<IdentityProvider>,
     pub(crate) logins: Mutex<LoginRateLimit>,
     pub(crate) feed: ChangeFeed,
@@ -49,7 +46,7 @@ pub(crate) struct Console {
 
 impl Console {
     pub(crate) fn new(context: &FrontendContext<'_>, files: Arc<dyn GuestFiles>) -> Self {
-        let FrontendContext { config, leader, identity, kek, tasks } = *context;
+        let FrontendContext { config, leader, identity, tasks } = *context;
         let provider = config.console.openid.clone();
         Self {
             leader: Arc::clone(leader),
@@ -58,7 +55,6 @@ impl Console {
             tasks: tasks.spawner(),
             alerts: config.alerts.clone(),
             proxy: config.proxy.clone(),
-            kek: kek.clone(),
             provider: provider.map(|openid| IdentityProvider::new(openid, config.proxy.clone())),
             logins: Mutex::default(),
             feed: ChangeFeed::default(),

@@ -36,6 +36,8 @@ codes! {
     MemberBehind = "member-behind",
     /// The coordinator's release cannot read what the others write.
     MemberOutdated = "member-outdated",
+    /// The coordinator's key file lacks a key that the fabric has activated.
+    KeyFileOutdated = "key-file-outdated",
     /// A coordinator's data folder is running out of space.
     DiskSpace = "disk-space",
     CertificateEnds = "certificate-ends",
@@ -92,6 +94,8 @@ codes! {
     PointDamaged = "point-damaged",
     /// A comparison with the source found a change that change tracking missed.
     TrackingMismatch = "tracking-mismatch",
+    /// A VM has written far more incompressible data than its history explains.
+    UnusualChange = "unusual-change",
     /// The keys that open a virtual TPM exist only on its hosts.
     GuardiansUnsaved = "guardians-unsaved",
     /// Two hosts run a VM of one identity.
@@ -129,6 +133,7 @@ impl AlarmCode {
                 | Self::BackupLate
                 | Self::BackupMissing
                 | Self::TrackingMismatch
+                | Self::UnusualChange
         )
     }
 }

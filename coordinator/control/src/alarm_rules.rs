@@ -7,6 +7,7 @@ pub mod fabric;
 pub mod guardians;
 pub mod retention;
 pub mod test_restores;
+pub mod unusual_change;
 
 use outrider_state::State;
 
@@ -19,6 +20,7 @@ pub fn of_vms(state: &State, overview: &ProtectionOverview, now_ms: u64) -> Vec<
     alarms.extend(test_restores::alarms(state, overview, now_ms));
     alarms.extend(damage::alarms(state));
     alarms.extend(comparisons::alarms(state));
+    alarms.extend(unusual_change::alarms(state));
     alarms.extend(guardians::alarms(state));
     alarms
 }

@@ -37,6 +37,7 @@ pub mod test_restores;
 #[cfg(test)]
 mod testing;
 pub mod time;
+pub mod unusual_change;
 pub mod verification;
 pub mod wire;
 

@@ -62,6 +62,8 @@ pub struct MemberFacts {
     pub takes_part: bool,
     /// A random number of the process. 0 in releases that do not report it.
     pub process: u64,
+    /// Ids of the keys in the member's key file, oldest first.
+    pub key_ids: Vec<String>,
     /// The membership, as far as the member knows.
     #[serde(rename = "roll")]
     pub membership: MembershipView,
@@ -117,6 +119,8 @@ pub struct PeerView {
 #[derive(Clone, Default)]
 pub(super) struct Peers {
     seen: Arc<Mutex<BTreeMap<u64, PeerObservation>>>,
+    /// What this member answers as [`MemberFacts::key_ids`].
+    own_key_ids: Arc<Mutex<Vec<String>>>,
 }
 
 #[derive(Debug, Clone)]
@@ -145,6 +149,10 @@ impl Peers {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, PeerObservation>> {
         // Ignore poisoning: only plain assignments happen while the lock is held.
         self.seen.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn own_key_ids(&self) -> MutexGuard<'_, Vec<String>> {
+        self.own_key_ids.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The latest membership that any other member reported.
@@ -203,8 +211,14 @@ impl Member {
             free_bytes: self.space().free(),
             takes_part: *self.takes_part().borrow(),
             process: self.process(),
+            key_ids: self.peers().own_key_ids().clone(),
             membership: MembershipView::of(&metrics),
         }
+    }
+
+    /// Sets the key ids that this member reports.
+    pub fn report_key_ids(&self, ids: Vec<String>) {
+        *self.peers().own_key_ids() = ids;
     }
 
     /// Whether another process runs as this member at `address`, where the others reach this member.

@@ -134,6 +134,10 @@ pub fn describe(state: &State, change: &Change) -> (String, String) {
         }
         Change::Users(change) => return person(change),
         Change::Distrust(new) => ("distrust host", new.host.clone()),
+        Change::RotateKey { key_id, .. } => ("rotate key-encryption key", key_id.clone()),
+        Change::ClearUnusualChange { vm: key, expected } => {
+            (if *expected { "accept unusual change" } else { "clear unusual change" }, vm(key))
+        }
         Change::Import(change) => change.describe(),
         Change::Verified { point, level, .. } => {
             ("verify recovery point", format!("{point} ({})", level.name()))

@@ -18,6 +18,8 @@ use outrider_state::State;
 use outrider_state::access::keys::{DedupDomain, WrappedKeys};
 use ring::signature::{Ed25519KeyPair, KeyPair};
 
+use super::kek::active;
+
 /// Default chunk size, bytes. The knee of the measured curve (design 4.5).
 const CHUNK_SIZE: u32 = 256 << 10;
 
@@ -26,7 +28,7 @@ const CHUNK_SIZE: u32 = 256 << 10;
 pub enum KeysError {
     /// The keys are wrapped by another key-encryption key, or damaged.
     #[error(
-        "the key-encryption key does not open this fabric's keys; start this coordinator with the key file made by `outrider fabric init`, or with the recovery kit"
+        "the key-encryption key does not open this fabric's keys; start this coordinator with the key file of the others, or write one with `outrider key install` from the newest recovery kit"
     )]
     Kek(#[source] KekError),
     /// The database belongs to another fabric.
@@ -82,6 +84,7 @@ pub(crate) fn create(fabric: FabricId, kek: &KeyEncryptionKey) -> Result<Wrapped
         ticket_public: pair.public_key().as_ref().to_vec(),
         domains: BTreeMap::from([(id, domain)]),
         default_domain: id,
+        rotations: Vec::new(),
     })
 }
 
@@ -104,8 +107,9 @@ pub(crate) fn wrapped(keys: Option<&WrappedKeys>, domain: Option<DomainId>) -> V
     let Some(keys) = keys else { return Vec::new() };
     let id = domain.unwrap_or(keys.default_domain);
     let domains = keys.domains.get(&id).map(|domain| (id, domain.clone()));
-    let alone =
-        WrappedKeys { domains: domains.into_iter().collect(), default_domain: id, ..keys.clone() };
+    // Without the rotations, the bytes never change, and an older kit still opens older points.
+    let (domains, rotations) = (domains.into_iter().collect(), Vec::new());
+    let alone = WrappedKeys { domains, default_domain: id, rotations, ..keys.clone() };
     serde_json::to_vec(&alone).expect("keys have text keys only")
 }
 
@@ -148,12 +152,18 @@ impl KeyRing {
         Ok(Self { fabric, kek: kek.clone(), ticket, first })
     }
 
-    /// Creates the keys of a domain.
-    pub(crate) fn new_domain(&self) -> (DomainId, DedupDomain) {
-        new_domain(self.fabric, &self.kek)
+    /// Creates the keys of a domain, wrapped by the active key-encryption key.
+    ///
+    /// # Errors
+    /// [`KeysError::Kek`].
+    pub(crate) fn new_domain(
+        &self,
+        keys: Option<&WrappedKeys>,
+    ) -> Result<(DomainId, DedupDomain), KeysError> {
+        Ok(new_domain(self.fabric, &active(&self.kek, keys).map_err(KeysError::Kek)?))
     }
 
-    /// The keys of jobs and points that name no domain.
+    /// The keys of the first domain, as they were when the ring was opened.
     pub(crate) fn first(&self) -> &OpenDomain {
         &self.first
     }
@@ -167,12 +177,8 @@ impl KeyRing {
         keys: Option<&WrappedKeys>,
         id: Option<DomainId>,
     ) -> Result<OpenDomain, KeysError> {
-        match (id, keys) {
-            (None, _) => Ok(self.first.clone()),
-            (Some(id), _) if id == self.first.keys.domain => Ok(self.first.clone()),
-            (Some(id), Some(keys)) => open_domain(keys, id, &self.kek),
-            (Some(_), None) => Err(KeysError::NoKey { what: "dedup domain" }),
-        }
+        let keys = keys.ok_or(KeysError::NoKey { what: "dedup domain" })?;
+        open_domain(keys, id.unwrap_or(self.first.keys.domain), &self.kek)
     }
 
     /// Public half of the key that signs tickets.
@@ -244,8 +250,9 @@ fn open_domain(
         data_keys.insert(*epoch, open("data key", &data_aad(fabric, id, *epoch), wrapped)?);
     }
     let id_key = open("id key", &id_aad(fabric, id), &domain.id_key)?;
-    let keys = DomainKeys { domain: id, id_key, data_keys, current: domain.current };
-    Ok(OpenDomain { keys: Arc::new(keys), chunk_size: domain.chunk_size })
+    let mut open = DomainKeys { domain: id, id_key, data_keys, current: domain.current };
+    active(kek, Some(keys)).map_err(KeysError::Kek)?.add_data_keys(&mut open);
+    Ok(OpenDomain { keys: Arc::new(open), chunk_size: domain.chunk_size })
 }
 
 fn ticket_aad(fabric: FabricId) -> Vec<u8> {
@@ -262,6 +269,9 @@ fn data_aad(fabric: FabricId, domain: DomainId, epoch: KeyEpoch) -> Vec<u8> {
 
 #[cfg(test)]
 mod tests {
+    use outrider_proto::record::Kind;
+    use outrider_state::access::keys::KeyRotation;
+
     use super::*;
 
     #[test]
@@ -269,7 +279,7 @@ mod tests {
         let (fabric, kek) = (FabricId::random(), KeyEncryptionKey::generate());
         let mut keys = create(fabric, &kek).expect("made");
         let ring = KeyRing::open(&keys, fabric, &kek).expect("opens");
-        let (id, domain) = ring.new_domain();
+        let (id, domain) = ring.new_domain(Some(&keys)).expect("made");
         assert!(ring.domain(Some(&keys), Some(id)).is_err());
         keys.domains.insert(id, domain);
         assert!(ring.domain(Some(&keys), Some(id)).is_ok());
@@ -287,6 +297,30 @@ mod tests {
         assert!(matches!(error, KeysError::Kek(_)), "{error}");
         let error = KeyRing::open(&keys, FabricId::random(), &kek).expect_err("another fabric");
         assert!(matches!(error, KeysError::OtherFabric { .. }), "{error}");
+    }
+
+    #[test]
+    fn after_a_rotation_chunk_ids_stay_and_only_the_new_kit_opens_new_records() {
+        let (fabric, old) = (FabricId::random(), KeyEncryptionKey::generate());
+        let new = old.with_new_key();
+        let mut keys = create(fabric, &old).expect("made");
+        let ring = KeyRing::open(&keys, fabric, &new).expect("opens");
+        let writer = WriterId::of(fabric, "hv1");
+        let seal = |keys: &WrappedKeys| {
+            let sealer = Sealer::new(ring.domain(Some(keys), None).expect("opens").keys, writer);
+            sealer.seal(Kind::Data, sealer.chunk_id(b"data"), &[], b"data").expect("sealed")
+        };
+        let (before, copied) = (seal(&keys), wrapped(Some(&keys), None));
+        keys.rotate(KeyRotation { key_id: new.id().to_string(), by: "ann".into(), at_ms: 1 });
+        let after = seal(&keys);
+        assert_eq!((before.id(), &copied), (after.id(), &wrapped(Some(&keys), None)));
+
+        let opens = |kek| {
+            let sealer = Sealer::new(open_keys(&copied, fabric, kek).expect("opens"), writer);
+            [&before, &after].map(|record| sealer.open(record).is_ok())
+        };
+        assert_eq!((opens(&old), opens(&new)), ([true, false], [true, true]));
+        KeyRing::open(&keys, fabric, &old).expect_err("a coordinator needs the active key");
     }
 
     #[test]

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use outrider_control::receipts::{
     CommitEvidence, JobClaims, MissingReceipts, WindowClaim, fold as fold_claims, verify,
 };
+use outrider_control::unusual_change::{self, BackupFigures};
 use outrider_control::wire;
 use outrider_process::runtime::blocking;
 use outrider_proto::ids::{JobId, LeaseEpoch, PgId, PlacementEpoch, PointId, Window};
@@ -16,6 +17,7 @@ use outrider_raft::ProposeError;
 use outrider_state::inventory::guardians::GuardianReport;
 use outrider_state::points::CommitProposal;
 use outrider_state::points::comparisons::{Comparison, Mismatch};
+use outrider_state::points::unusual_change::ChangeAssessment;
 use outrider_state::{Change, Outcome, Refusal, State, levels};
 use tokio::sync::Semaphore;
 
@@ -87,6 +89,8 @@ async fn decide(
     if replica.read(|state| state.members.level < levels::GUARDIANS) {
         proposal.guardians = None;
     }
+    proposal.change = replica.read(|state| assess_change(state, &proposal));
+    let is_unusual = proposal.change.as_ref().is_some_and(|c| c.passed_limit_bytes.is_some());
     let evidence = Arc::new(CommitEvidence {
         claims: claims(leader, job, &request.windows)?,
         point: proposal.point,
@@ -104,7 +108,13 @@ async fn decide(
         Err(lacking) => return Ok(receipts_lacking(&lacking)),
     }
     match leader.propose(Change::Commit(Box::new(proposal))).await? {
-        Outcome::Committed(point) => Ok(committed(point)),
+        Outcome::Committed(point) => {
+            if is_unusual {
+                // The hold must survive the loss of the coordinators.
+                leader.request_state_backup();
+            }
+            Ok(committed(point))
+        }
         Outcome::Superseded(why) => Ok(superseded(why)),
         // A storage node restarted or the layout changed between the check and the log entry. Check
         // again.
@@ -116,6 +126,15 @@ async fn decide(
         Outcome::Refused(refusal) => Err(CommitError::Refused(refusal)),
         other => Err(CommitError::Unexpected(other)),
     }
+}
+
+/// Compares a backup with its VM's history. `None` while members of older releases would ignore it.
+fn assess_change(state: &State, proposal: &CommitProposal) -> Option<ChangeAssessment> {
+    let job =
+        state.jobs.get(proposal.job).filter(|_| state.members.level >= levels::UNUSUAL_CHANGE)?;
+    let CommitProposal { stats, taken_ms, parent, .. } = *proposal;
+    let backup = BackupFigures { stats, taken_ms, is_full: parent.is_none() };
+    Some(unusual_change::assess(state, &job.vm, &backup, job.domain))
 }
 
 /// Folds windows of a running job into one claim, which replaces them in the commit.
@@ -233,6 +252,7 @@ fn proposal(
         parent: parse_optional("CommitRequest", "parent_point_id", &r.parent_point_id)?,
         layout: outrider_proto::ids::LayoutEpoch(0),
         witnesses: Vec::new(),
+        change: None,
         comparison: r.comparison.as_ref().map(|found| Comparison {
             in_full_ms: found.in_full_unix_ms,
             mismatch: found.mismatch.as_ref().map(|m| Mismatch {

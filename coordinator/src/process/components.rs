@@ -61,7 +61,7 @@ impl Components {
         let Environment { member, transport, kek, ca_pem, enrolment } = environment;
         let metrics = Metrics::register(metrics.of("coordinator"));
         let (leader, runner) =
-            Leader::new(member, settings(config, ca_pem, enrolment), metrics, transport);
+            Leader::new(member, settings(config, ca_pem, enrolment), kek.clone(), metrics, transport);
         runner.spawn(group);
 
         let sealer = StateBackupSealer::new(config.fabric, &kek, &config.name);
@@ -118,6 +118,7 @@ impl Components {
                 Arc::clone(leader),
                 tasks.clone(),
             )))
+            .add_service(ByCertificate(OperatorService::keys(Arc::clone(leader), tasks.clone())))
             .add_service(ByCertificate(OperatorService::server(Arc::clone(leader), tasks.clone())))
     }
 }

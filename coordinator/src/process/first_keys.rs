@@ -39,7 +39,7 @@ pub(super) async fn hold_keys(
         if leader.ask(|c, cx| c.may_create_keys(look, cx))
             && leader.member().confirm_leadership().await.is_ok()
         {
-            let keys = keys::create(fabric, kek)?;
+            let keys = keys::create(fabric, &kek.activate(None).map_err(KeysError::Kek)?)?;
             if let Err(error) = leader.propose(Change::CreateKeys(Box::new(keys))).await {
                 tracing::debug!(%error, "another leader makes the keys");
             }

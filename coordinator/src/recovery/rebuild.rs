@@ -16,6 +16,7 @@ use outrider_proto::ids::FabricId;
 use outrider_proto::role::Role;
 use outrider_raft::{AppliedState, LogId, RaftStore, RaftStoreError};
 use outrider_state::State;
+use outrider_state::access::keys::KeyRotation;
 use tonic::transport::Endpoint;
 
 use super::search::DiscoveredFabric;
@@ -90,12 +91,18 @@ pub enum RebuildError {
     },
     /// The existing key file holds another key.
     #[error(
-        "{path} holds another key-encryption key than the recovery kit: move it away, and it is written from the kit"
+        "{path} holds another key-encryption key than the recovery kit, or lacks its newest one: move it away, and it is written from the kit"
     )]
     OtherKey {
         /// The key file.
         path: PathBuf,
     },
+    /// The storage nodes hold state backups under a key that the kit lacks.
+    #[error(
+        "the recovery kit is from before the fabric's last key rotation: use the newest kit. This one still reads older recovery \
+         points, with `outrider export --offline`"
+    )]
+    OutdatedKit,
     /// The existing key file cannot be used.
     #[error("the key-encryption key cannot be loaded")]
     Kek(#[from] KekError),
@@ -150,8 +157,11 @@ pub async fn check(
     if holds_identity(&config.identity_dir) {
         own_identity(config)?;
     }
-    if config.kek_file.exists() && load_kek(&config.kek_file)?.id() != kit.kek.id() {
-        return Err(RebuildError::OtherKey { path: config.kek_file.clone() });
+    if config.kek_file.exists() {
+        let installed = load_kek(&config.kek_file)?.ids();
+        if !kit.kek.ids().iter().all(|id| installed.contains(id)) {
+            return Err(RebuildError::OtherKey { path: config.kek_file.clone() });
+        }
     }
     let alive = alive(&config.member_addresses(), identity).await;
     if alive.is_empty() {
@@ -174,6 +184,11 @@ pub fn rebuild(
     mut found: DiscoveredFabric,
 ) -> Result<RebuildReport, RebuildError> {
     let ca_pem = std::mem::take(&mut found.ca_pem);
+    // The state may have missed the rotation to the kit's key, or have come from key records alone.
+    if let Some(keys) = found.state.keys.as_mut().filter(|_| kit.kek.ids().len() > 1) {
+        let at_ms = found.state.recovery.as_ref().map_or(0, |recovery| recovery.at_ms);
+        keys.rotate(KeyRotation { key_id: kit.kek.id().to_string(), by: "recovery".into(), at_ms });
+    }
     let applied = rebuilt_state(config, found)?;
     let mut made = RebuildReport::default();
     if !config.kek_file.exists() {
@@ -216,6 +231,9 @@ pub fn rebuilt_state(
     config: &Config,
     mut found: DiscoveredFabric,
 ) -> Result<AppliedState, RebuildError> {
+    if found.is_kit_outdated {
+        return Err(RebuildError::OutdatedKit);
+    }
     if !found.has_backup {
         if !found.all_answered {
             return Err(RebuildError::NoBackup { nodes: found.nodes.join(", ") });

@@ -101,6 +101,8 @@ pub struct DiscoveredFabric {
     pub(super) copy_index: u64,
     /// Whether every storage node that was asked has answered.
     pub(super) all_answered: bool,
+    /// Whether the fabric has rotated its key since the kit was made.
+    pub(super) is_kit_outdated: bool,
     /// Whether a state backup could be read. If not, there are only keys and recovery points.
     pub has_backup: bool,
     /// When the state backup was made, Unix milliseconds; 0 without one.
@@ -294,6 +296,7 @@ impl Search<'_> {
             ca_pem,
             has_backup,
             all_answered: nodes.failures.is_empty(),
+            is_kit_outdated: holdings.has_newer_key,
             copy_index: name.index,
             copy_ms: name.at_unix_ms,
             nodes: nodes.names().into_iter().collect(),

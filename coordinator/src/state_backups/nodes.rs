@@ -17,7 +17,7 @@ use outrider_state::State;
 use outrider_storage_client::TransportError;
 use outrider_storage_client::transport::{ChunkSession, ChunkTransport, SessionRequest};
 
-use super::seal::StateBackupSealer;
+use super::seal::{OpenError, StateBackupSealer};
 
 /// Open sessions with storage nodes.
 pub(crate) struct StorageConnections {
@@ -184,7 +184,10 @@ impl StorageConnections {
                         let known = found.backups.entry(name);
                         known.or_insert_with(|| (head, BTreeSet::new())).1.insert(node.clone());
                     }
-                    Err(error) => found.unreadable.push((name, node.clone(), with_causes(&error))),
+                    Err(error) => {
+                        found.has_newer_key |= matches!(error, OpenError::NewerKey);
+                        found.unreadable.push((name, node.clone(), with_causes(&error)));
+                    }
                 }
             }
             for named in key_records {

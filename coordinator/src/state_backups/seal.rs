@@ -14,6 +14,8 @@ use outrider_proto::state_backup::{StateBackupName, StateBackupPiece, key_record
 use outrider_state::State;
 use outrider_state::access::keys::{DedupDomain, WrappedKeys};
 
+use crate::identity::kek::active;
+
 /// Plain bytes of a part: small compared to the largest record, large compared to the cost of an
 /// fsync.
 const PART_BYTES: usize = 2 << 20;
@@ -25,6 +27,8 @@ const HEAD_FORMAT: u32 = 1;
 pub(crate) enum OpenError {
     #[error("its seal does not open")]
     Seal(#[from] SealError),
+    #[error("it was written after a key rotation, with a key that only a newer recovery kit has")]
+    NewerKey,
     #[error("it was written under another name")]
     Name,
     #[error("it is not a state backup")]
@@ -39,32 +43,42 @@ pub(crate) enum OpenError {
 #[derive(Debug, Clone)]
 pub(crate) struct StateBackupSealer {
     fabric: FabricId,
-    sealer: Sealer,
+    kek: KeyEncryptionKey,
+    writer: WriterId,
 }
 
 impl StateBackupSealer {
     pub(crate) fn new(fabric: FabricId, kek: &KeyEncryptionKey, writer: &str) -> Self {
-        let key = |purpose: &str| Key32(*kek.derive(purpose).expose());
+        Self { fabric, kek: kek.clone(), writer: WriterId::of(fabric, writer) }
+    }
+
+    /// Opens records of all keys, and seals with the active one of `kek`.
+    fn sealer(&self, kek: &KeyEncryptionKey) -> Sealer {
+        let key = |purpose: &str| Key32(*kek.derive_from_first(purpose).expose());
         let epoch = KeyEpoch(1);
-        let keys = DomainKeys {
-            domain: DomainId::from_bytes(fabric.to_bytes()),
+        let mut keys = DomainKeys {
+            domain: DomainId::from_bytes(self.fabric.to_bytes()),
             id_key: key("ids of state copies"),
             data_keys: BTreeMap::from([(epoch, key("state copies"))]),
             current: epoch,
         };
-        Self { fabric, sealer: Sealer::new(Arc::new(keys), WriterId::of(fabric, writer)) }
+        kek.add_data_keys(&mut keys);
+        Sealer::new(Arc::new(keys), self.writer)
     }
 
-    fn seal(&self, key: &[u8], plain: &[u8]) -> Result<Record, SealError> {
-        let id = self.sealer.id_of(Kind::State, key, plain);
-        self.sealer.seal(Kind::State, id, key, plain)
+    /// Seals with the key that is active in the state with these keys.
+    fn sealer_for(&self, keys: Option<&WrappedKeys>) -> io::Result<Sealer> {
+        active(&self.kek, keys).map(|kek| self.sealer(&kek)).map_err(io::Error::other)
     }
 
     fn open(&self, key: &[u8], record: &Record) -> Result<Vec<u8>, OpenError> {
         if record.clear() != key {
             return Err(OpenError::Name);
         }
-        Ok(self.sealer.open(record)?)
+        self.sealer(&self.kek).open(record).map_err(|error| match error {
+            SealError::NoKey { .. } => OpenError::NewerKey,
+            error => error.into(),
+        })
     }
 
     /// Opens the head of a state backup.
@@ -99,10 +113,8 @@ impl StateBackupSealer {
     }
 
     /// Seals one key record for each dedup domain, and returns the records by name.
-    pub(crate) fn key_records(
-        &self,
-        keys: &WrappedKeys,
-    ) -> Result<BTreeMap<Vec<u8>, Record>, SealError> {
+    pub(crate) fn key_records(&self, keys: &WrappedKeys) -> io::Result<BTreeMap<Vec<u8>, Record>> {
+        let sealer = self.sealer_for(Some(keys))?;
         let record = |(id, domain): (&DomainId, &DedupDomain)| {
             let alone = WrappedKeys {
                 fabric: keys.fabric,
@@ -110,10 +122,11 @@ impl StateBackupSealer {
                 ticket_public: keys.ticket_public.clone(),
                 domains: BTreeMap::from([(*id, domain.clone())]),
                 default_domain: keys.default_domain,
+                rotations: Vec::new(),
             };
             let plain = serde_json::to_vec(&alone).expect("keys have text keys only");
             let name = key_record_name(*id, &plain);
-            self.seal(&name, &plain).map(|record| (name, record))
+            seal(&sealer, &name, &plain).map(|record| (name, record))
         };
         keys.domains.iter().map(record).collect()
     }
@@ -136,8 +149,9 @@ impl StateBackupSealer {
         ca_pem: &str,
         take: impl FnMut(Vec<u8>, Record) -> bool,
     ) -> io::Result<()> {
+        let sealer = self.sealer_for(state.keys.as_ref())?;
         let mut cutter = Cutter {
-            sealer: self,
+            sealer: &sealer,
             name,
             buffer: Vec::with_capacity(PART_BYTES),
             parts: vec![],
@@ -160,14 +174,14 @@ impl StateBackupSealer {
             stamp: state.state_backups.latest,
         };
         let (key, plain) = (name.key(StateBackupPiece::Head), serde_json::to_vec(&head)?);
-        let record = self.seal(&key, &plain).map_err(io::Error::other)?;
+        let record = seal(&sealer, &key, &plain)?;
         if (cutter.take)(key, record) { Ok(()) } else { Err(given_up()) }
     }
 }
 
 /// Seals the text of the state while it is written.
 struct Cutter<'a, F> {
-    sealer: &'a StateBackupSealer,
+    sealer: &'a Sealer,
     name: &'a StateBackupName,
     buffer: Vec<u8>,
     parts: Vec<ChunkId>,
@@ -181,7 +195,7 @@ impl<F: FnMut(Vec<u8>, Record) -> bool> Cutter<'_, F> {
         }
         let number = u32::try_from(self.parts.len()).map_err(io::Error::other)?;
         let key = self.name.key(StateBackupPiece::Part(number));
-        let record = self.sealer.seal(&key, &self.buffer).map_err(io::Error::other)?;
+        let record = seal(self.sealer, &key, &self.buffer)?;
         self.buffer.clear();
         self.parts.push(record.id());
         if (self.take)(key, record) { Ok(()) } else { Err(given_up()) }
@@ -201,6 +215,11 @@ impl<F: FnMut(Vec<u8>, Record) -> bool> io::Write for Cutter<'_, F> {
     fn flush(&mut self) -> io::Result<()> {
         Ok(())
     }
+}
+
+fn seal(sealer: &Sealer, key: &[u8], plain: &[u8]) -> io::Result<Record> {
+    let id = sealer.id_of(Kind::State, key, plain);
+    sealer.seal(Kind::State, id, key, plain).map_err(io::Error::other)
 }
 
 fn given_up() -> io::Error {

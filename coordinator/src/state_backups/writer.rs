@@ -15,7 +15,6 @@ use outrider_process::runtime::blocking;
 use outrider_process::secret::Secret;
 use outrider_proto::frame::{Refusal, Space};
 use outrider_proto::layout::StorageNode;
-use outrider_proto::seal::SealError;
 use outrider_raft::ProposeError;
 use outrider_state::access::keys::WrappedKeys;
 use outrider_state::{Change, State};
@@ -53,8 +52,6 @@ pub(super) enum BackupError {
     Interrupted,
     #[error(transparent)]
     Propose(#[from] ProposeError),
-    #[error("a key record cannot be sealed")]
-    Seal(#[from] SealError),
     #[error("the state cannot be sealed")]
     Io(#[from] std::io::Error),
     #[error(transparent)]

@@ -6,4 +6,5 @@ pub mod enrolment;
 mod excerpt;
 pub mod keys;
 pub mod revocation;
+pub mod secrets;
 pub mod users;

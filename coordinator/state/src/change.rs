@@ -173,6 +173,12 @@ pub enum Change {
     Import(Box<ImportChange>),
     /// Removes a compromised host, and replaces the encryption keys.
     Distrust(Box<DistrustRequest>),
+    /// Activates a key-encryption key that all coordinators have. Its recovery kit was checked
+    /// `after` this many rotations.
+    RotateKey { key_id: String, by: String, after: usize },
+    /// An operator has looked into an unusual change. If it was `expected`, it stays in the VM's
+    /// history.
+    ClearUnusualChange { vm: VmKey, expected: bool },
     /// Records a verification that an operator's machine has run.
     Verified { point: PointId, level: VerificationLevel, check: VerificationResult },
     /// All members understand commands up to this level (`raft::levels`).

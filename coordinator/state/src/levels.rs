@@ -77,6 +77,10 @@ pub const IMAGES: u32 = 8;
 pub const CAPABILITIES: u32 = 9;
 /// Since this level, a VM that moves to another realm stays in its group.
 pub const RELOCATIONS: u32 = 9;
+/// Since this level, the key-encryption key can be rotated.
+const KEY_ROTATION: u32 = 9;
+/// Since this level, backups are compared with the history of their VMs.
+pub const UNUSUAL_CHANGE: u32 = 9;
 /// Since this level, single VMs can be paused.
 const VM_PAUSES: u32 = 9;
 /// Since this level, hosts and groups have bandwidth limits.
@@ -105,6 +109,7 @@ const PORTS: u32 = 7;
 pub fn level_of(change: &Change) -> u32 {
     match change {
         Change::Many(all) => all.iter().map(level_of).max().unwrap_or(0),
+        Change::Commit(proposal) if proposal.change.is_some() => UNUSUAL_CHANGE,
         Change::Commit(proposal) if !proposal.excluded_disks.is_empty() => SINGLE_DISKS,
         Change::Commit(proposal) if proposal.guardians.is_some() => GUARDIANS,
         Change::Commit(proposal) if proposal.comparison.is_some() => COMPARISONS,
@@ -192,6 +197,8 @@ pub fn level_of(change: &Change) -> u32 {
         Change::ReleaseTracking { .. } => PLACES,
         Change::ExcludeDisk { .. } => SINGLE_DISKS,
         Change::ConfirmGuardians { .. } => GUARDIANS,
+        Change::RotateKey { .. } => KEY_ROTATION,
+        Change::ClearUnusualChange { .. } => UNUSUAL_CHANGE,
         Change::InheritVm { .. } => INHERITING,
         Change::VmRelocated { .. } => RELOCATIONS,
         Change::PauseVm { .. } => VM_PAUSES,

@@ -52,7 +52,7 @@ use serde::{Deserialize, Serialize};
 use crate::access::audit::{AuditEntry, AuditLog, AuditedChange};
 use crate::access::distrust::SecurityIncident;
 use crate::access::enrolment::Enrolment;
-use crate::access::keys::WrappedKeys;
+use crate::access::keys::{KeyRotation, WrappedKeys};
 use crate::access::users::UserDirectory;
 pub use crate::change::{Change, Command, Outcome, Refusal};
 use crate::coordinators::members::Members;
@@ -75,6 +75,7 @@ use crate::points::comparisons::Comparisons;
 use crate::points::damage::DamageReports;
 use crate::points::imports::OpenImport;
 use crate::points::test_restores::TestRestoreRecord;
+use crate::points::unusual_change::VmChanges;
 use crate::points::verification::Verifications;
 use crate::retention::RetentionState;
 use crate::storage::StorageState;
@@ -158,6 +159,9 @@ pub struct State {
     /// Results of comparisons with the source disks.
     #[serde(skip_serializing_if = "Comparisons::is_empty")]
     pub comparisons: Comparisons,
+    /// How much VMs usually change, and which have changed unusually.
+    #[serde(skip_serializing_if = "VmChanges::is_empty")]
+    pub changes: VmChanges,
     /// Results of the last test restores.
     #[serde(with = "crate::pairs", skip_serializing_if = "OrdMap::is_empty")]
     #[serde(rename = "proofs")]
@@ -218,6 +222,10 @@ impl State {
             Change::ReleaseTracking { vm, duty } => self.release_tracking(&vm, duty),
             Change::ForgetHost { host, by, force } => self.forget_host(&host, &by, force, now),
             Change::Distrust(new) => self.distrust(*new, now),
+            Change::RotateKey { key_id, by, after } => {
+                self.rotate_key(KeyRotation { key_id, by, at_ms: now }, after)
+            }
+            Change::ClearUnusualChange { vm, expected } => self.clear_unusual_change(&vm, expected),
             Change::VmSeen(seen) => {
                 self.noting_dropout(&seen.vm.clone(), now, |state| state.vm_seen(*seen, now))
             }

@@ -7,6 +7,7 @@ pub mod damage;
 pub mod imports;
 pub mod order;
 pub mod test_restores;
+pub mod unusual_change;
 pub mod verification;
 
 use std::sync::Arc;
@@ -123,6 +124,9 @@ pub struct CommitProposal {
     /// `None`: the agent is of an older release.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub guardians: Option<GuardianReport>,
+    /// `None`: some coordinators run an older release.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub change: Option<unusual_change::ChangeAssessment>,
 }
 
 impl State {
@@ -194,6 +198,9 @@ impl State {
         point.number = self.next_number();
         if let Some(comparison) = p.comparison {
             self.note_comparison(&point, comparison);
+        }
+        if let Some(assessment) = p.change {
+            self.note_change(&point.vm, assessment, now);
         }
         if let Some(report) = p.guardians {
             self.guardians.note(&point.vm, report);

@@ -184,6 +184,8 @@ pub enum PointProtection {
     Read,
     /// The point's VM has moved to another realm, and no operator has confirmed that.
     Relocated,
+    /// The VM has changed more than usual since the point, but not enough for an alarm.
+    BeforeRise,
     /// The point is the base of the next incremental backup.
     Base,
 }
@@ -205,6 +207,7 @@ impl std::fmt::Display for PointProtection {
             Self::Restored(job) => write!(f, "restore {job} reads it"),
             Self::Read => f.write_str("it was opened for reading a short time ago"),
             Self::Relocated => f.write_str("its VM has moved to another cluster, which `outrider vm inherit` has not confirmed yet"),
+            Self::BeforeRise => f.write_str("its VM has written more incompressible data than usual since then"),
             Self::Base => f.write_str("the next incremental backup starts from it"),
         }
     }
@@ -307,8 +310,8 @@ impl State {
             let (by, until_ms) = (lock.by.clone(), lock.until_ms);
             return Some(PointProtection::Locked { by, until_ms, overdue: until_ms <= now });
         }
-        if let Some(hold) = self.retention.holds.get(id) {
-            return Some(PointProtection::Held { by: hold.by.clone(), why: hold.why.clone() });
+        if let Some(Hold { by, why, .. }) = self.hold_of(id) {
+            return Some(PointProtection::Held { by, why });
         }
         if let Some(job) = self.restored_by(id) {
             return Some(PointProtection::Restored(job));
@@ -319,7 +322,15 @@ impl State {
         if self.vms.get(&point.vm).is_some_and(|vm| vm.relocated_to.is_some()) {
             return Some(PointProtection::Relocated);
         }
+        if self.precedes_rise(point) {
+            return Some(PointProtection::BeforeRise);
+        }
         self.is_base(point).then_some(PointProtection::Base)
+    }
+
+    /// The hold on a point: one that was set, or that of an unusual change.
+    pub fn hold_of(&self, id: &PointId) -> Option<Hold> {
+        self.retention.holds.get(id).cloned().or_else(|| self.hold_for_unusual_change(id))
     }
 
     fn is_base(&self, point: &Point) -> bool {
@@ -390,6 +401,7 @@ impl State {
                     self.retention.removing.remove(&id);
                     self.retention.deleted.remove(&id);
                     self.retention.holds.remove(&id);
+                    self.changes.unusual.remove(&id);
                     self.verifications.points.remove(&id);
                     self.retention.locks.remove(&id);
                 }
@@ -471,8 +483,12 @@ impl State {
         match self.protection(point, now) {
             // An operator may delete these. A point that is being read is removed later; after the
             // loss of a base, the next backup reads everything.
-            Some(PointProtection::Read | PointProtection::Relocated | PointProtection::Base)
-                if mode != DeleteMode::Expired => {}
+            Some(
+                PointProtection::Read
+                | PointProtection::Relocated
+                | PointProtection::BeforeRise
+                | PointProtection::Base,
+            ) if mode != DeleteMode::Expired => {}
             Some(protection) => return Err(kept(protection.to_string())),
             None => {}
         }

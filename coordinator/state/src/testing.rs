@@ -190,6 +190,7 @@ impl World {
             disks_only: String::new(),
             excluded_disks: Vec::new(),
             guardians: None,
+            change: None,
             checkpoint: "cp".into(),
             tracking_unproven: false,
             disks: Vec::new(),
@@ -278,6 +279,7 @@ pub fn keys() -> WrappedKeys {
         ticket_public: vec![2],
         domains: [(default_domain, first)].into(),
         default_domain,
+        rotations: Vec::new(),
     }
 }
 

@@ -84,3 +84,42 @@ pub struct RecoveryConfirmation {
     /// False if there was nothing to confirm.
     pub confirmed: bool,
 }
+
+view! {
+    /// The key-encryption keys of a fabric, by their ids.
+    KeyStatus from |status: rpc::KeyStatus| {
+        /// All that have been active, oldest first. The last one is active.
+        keys: Vec<FabricKey>,
+        coordinators: Vec<CoordinatorKeys>,
+        /// Why no state backup contains a rotation yet; empty otherwise.
+        not_durable: String,
+    }
+}
+
+view! {
+    FabricKey from |key: rpc::FabricKey| {
+        id: String,
+        /// 0 for the fabric's first key.
+        activated_unix_ms: u64,
+        activated_by: String,
+    }
+}
+
+view! {
+    CoordinatorKeys from |member: rpc::CoordinatorKeys| {
+        id: u64,
+        name: String,
+        reachable: bool,
+        /// The keys in its key file, oldest first.
+        keys: Vec<String>,
+    }
+}
+
+#[derive(Debug, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct RotateKeyRequest {
+    /// Ids of all keys in the new recovery kit, as `outrider key new --json` prints them.
+    pub kit_keys: Vec<String>,
+    #[serde(default)]
+    pub dry_run: bool,
+}

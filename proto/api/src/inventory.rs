@@ -57,6 +57,23 @@ view! {
         /// Who paused the VM itself; empty otherwise, also in a paused group.
         paused_by: String,
         paused_unix_ms: u64,
+        /// Null if there is none, or an operator has cleared it.
+        unusual_change: Option<UnusualChange>,
+    }
+}
+
+view! {
+    /// A VM has written far more incompressible data than its history explains.
+    UnusualChange from |change: rpc::UnusualChange| {
+        /// The last recovery point before the change.
+        held_point_id: String,
+        /// When that point was taken.
+        held_unix_ms: u64,
+        noticed_unix_ms: u64,
+        /// Incompressible data beyond the usual, from the held point to the alarm.
+        excess_bytes: u64,
+        /// What raises the alarm for this VM.
+        limit_bytes: u64,
     }
 }
 

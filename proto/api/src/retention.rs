@@ -178,3 +178,11 @@ pub struct AcceptRetentionRequest {
     /// Name or id; empty: all VMs of the group.
     pub vm: String,
 }
+
+#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct ClearChangeRequest {
+    /// The change was harmless, and counts as usual for this VM from now on.
+    pub expected: bool,
+    pub dry_run: bool,
+}

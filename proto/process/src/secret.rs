@@ -78,11 +78,6 @@ impl SecretBytes {
     pub(crate) fn text(&self) -> Option<Zeroizing<String>> {
         crate::io::text::decode(self.0.clone()).ok().map(Zeroizing::new)
     }
-
-    /// The text without surrounding white space.
-    fn trimmed(&self) -> Option<Zeroizing<String>> {
-        self.text().map(|text| Zeroizing::new(text.trim().to_owned()))
-    }
 }
 
 impl fmt::Debug for SecretBytes {

@@ -30,6 +30,9 @@ pub enum SetupError {
     /// The member's identity folder exists.
     #[error("{} exists; nothing was written", .0.display())]
     IdentityExists(PathBuf),
+    /// A new recovery kit would replace a file, which may be the only copy of a key.
+    #[error("{} exists; name another file for the new recovery kit", .0.display())]
+    KitExists(PathBuf),
     /// The fabric's folder has no identities, and none was named.
     #[error("there are no identities to renew; nothing was written")]
     NothingToRenew,
@@ -111,6 +114,7 @@ impl SetupError {
                 | Self::KeysOnly(_)
                 | Self::Unfinished(_)
                 | Self::IdentityExists(_)
+                | Self::KitExists(_)
                 | Self::NothingToRenew
                 | Self::NotASite(_)
                 | Self::UnknownStorageDir(_)

@@ -4,8 +4,11 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::Args;
+use outrider_process::secret::kek::load_kek;
+use outrider_proto::rpc;
+use outrider_proto::shell::quote;
 use outrider_setup::fabric::FabricDir;
-use outrider_terminal::{CommandResult, output};
+use outrider_terminal::{CommandError, CommandResult, output};
 use serde::Serialize;
 
 use crate::cli::connect::Connection;
@@ -43,6 +46,8 @@ pub(super) async fn run(kit: Kit, json: bool) -> CommandResult {
             Ok(status) => {
                 let nodes = status.storage.into_iter().filter_map(|s| s.node);
                 storage = nodes.filter_map(|node| node.addresses.into_iter().next()).collect();
+                // Coordinators of older releases do not answer this, and rotate no key.
+                check_keys(&fabric, &operator.keys().await.unwrap_or_default())?;
             }
             Err(status) => {
                 eprintln!("cannot ask the fabric for its storage nodes: {}", status.message());
@@ -61,6 +66,20 @@ pub(super) async fn run(kit: Kit, json: bool) -> CommandResult {
         advise(&path, &addresses);
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// Refuses a folder that has missed a key rotation: its kit would look new, and not open new backups.
+fn check_keys(fabric: &FabricDir, running: &rpc::KeyStatus) -> Result<(), CommandError> {
+    let file = fabric.kek_file();
+    let held = load_kek(&file)?.ids();
+    let Some(missing) = running.keys.iter().find(|key| !held.contains(&key.id)) else {
+        return Ok(());
+    };
+    let what = format!("{} lacks key {} of the running fabric", file.display(), missing.id);
+    Err(CommandError::refused(what).hint(format!(
+        "Copy a coordinator's key file there, or run `outrider key install --kit FILE --to {}` with the newest kit.",
+        quote(file.display())
+    )))
 }
 
 /// Parses host:port.

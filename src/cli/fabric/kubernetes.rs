@@ -33,6 +33,8 @@ const CERTIFICATE_VALIDITY: Duration = Duration::from_secs(365 * 24 * 3600);
 /// Name in the operator's certificate.
 const OPERATOR: &str = "admin";
 const KEK: &str = "kek";
+/// Length of one key in a key file.
+const KEY_DIGITS: usize = 64;
 /// Name of the pods' volume in the chart. A claim is called VOLUME-POD.
 const VOLUME: &str = "data";
 
@@ -256,7 +258,12 @@ fn belongs(dir: &Path, content: SecretContent<'_>, files: &SecretFiles) -> bool 
     };
     // An operator may have taken the key-encryption key out of the fabric's Secret.
     let Ok(expected) = std::fs::read(path) else { return true };
-    files.get(file).is_some_and(|found| found.trim_ascii() == expected.trim_ascii())
+    // A key rotation adds lines, to one Secret after the other.
+    let identity = |bytes: &[u8]| match content {
+        SecretContent::Kek(_) => bytes.trim_ascii().iter().take(KEY_DIGITS).copied().collect(),
+        SecretContent::Identity(..) => bytes.trim_ascii().to_vec(),
+    };
+    files.get(file).is_some_and(|found| identity(found) == identity(&expected))
 }
 
 /// Reads the files of a fabric's folder that belong into its Secret.

@@ -284,7 +284,7 @@ impl LabDemo {
         let window = Some((start, length));
         let seed = self.seed.wrapping_mul(1_000_003).wrapping_add(salt);
         let write =
-            GuestWrite { vm: vm.id(), bytes, seed, disk: Some(largest), window, sequential };
+            GuestWrite { vm: vm.id(), bytes, seed, disk: Some(largest), window, sequential, incompressible: false };
         Ok(self.lab.guest_write(write).await?)
     }
 

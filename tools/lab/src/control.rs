@@ -184,20 +184,23 @@ pub struct GuestWrite {
     pub window: Option<(u64, u64)>,
     /// Writes contiguously from the start of the window, instead of scattered.
     pub sequential: bool,
+    /// Writes only noise, as a guest that encrypts its files does.
+    #[serde(default)]
+    pub incompressible: bool,
 }
 
 impl GuestWrite {
     /// Writes scattered over all disks.
     #[must_use]
     pub fn scattered(vm: &str, bytes: u64, seed: u64) -> Self {
-        Self { vm: vm.to_owned(), bytes, seed, disk: None, window: None, sequential: false }
+        Self { vm: vm.to_owned(), bytes, seed, disk: None, window: None, sequential: false, incompressible: false }
     }
 
     /// One contiguous write.
     #[must_use]
     pub fn at(vm: &str, disk: usize, offset: u64, bytes: u64, seed: u64) -> Self {
         let window = Some((offset, bytes));
-        Self { vm: vm.to_owned(), bytes, seed, disk: Some(disk), window, sequential: true }
+        Self { vm: vm.to_owned(), bytes, seed, disk: Some(disk), window, sequential: true, incompressible: false }
     }
 }
 

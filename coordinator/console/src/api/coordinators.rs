@@ -1,11 +1,12 @@
 //! The coordinators, and changes of their membership.
 
 use outrider_api::coordinators::{
-    AddCoordinatorRequest, CoordinatorAddition, CoordinatorList, NewLeader, RaftMembership,
-    RecoveryConfirmation, TransferLeaderRequest,
+    AddCoordinatorRequest, CoordinatorAddition, CoordinatorList, KeyStatus, NewLeader,
+    RaftMembership, RecoveryConfirmation, RotateKeyRequest, TransferLeaderRequest,
 };
 use outrider_api::general::Empty;
 use outrider_proto::rpc;
+use outrider_proto::rpc::keys_server::Keys;
 use outrider_proto::rpc::operator_server::Operator;
 use outrider_settings::role::UserRole::Viewer;
 
@@ -47,6 +48,11 @@ pub(super) fn routes() -> Vec<Route> {
             confirm_recovery,
         )
         .grpc(&["Operator.ConfirmRecovery"]),
+        Route::get("/keys", "the key-encryption keys by id, and which coordinator has which", keys)
+            .leader_only()
+            .grpc(&["Keys.ShowKeys"]),
+        Route::post("/keys/rotate", "activate a key that every coordinator has", rotate_key)
+            .grpc(&["Keys.RotateKey"]),
     ]
 }
 
@@ -93,4 +99,13 @@ async fn confirm_recovery(call: Call, _: Empty) -> ApiResult<RecoveryConfirmatio
     let reply =
         call.operator().confirm_recovery(call.request(rpc::ConfirmRecoveryRequest {})).await?;
     Ok(RecoveryConfirmation { confirmed: reply.get_ref().confirmed })
+}
+
+async fn keys(call: Call) -> ApiResult<KeyStatus> {
+    Ok(call.operator().show_keys(call.request(rpc::ShowKeysRequest {})).await?.get_ref().into())
+}
+
+async fn rotate_key(call: Call, request: RotateKeyRequest) -> ApiResult<KeyStatus> {
+    let request = rpc::RotateKeyRequest { kit_keys: request.kit_keys, dry_run: request.dry_run };
+    Ok(call.operator().rotate_key(call.request(request)).await?.get_ref().into())
 }

@@ -1,8 +1,8 @@
 //! The retention policies of groups, and their verdicts on recovery points.
 
 use outrider_api::retention::{
-    AcceptRetentionRequest, GroupRetentionList, RetentionChange, RetentionPreview,
-    RetentionPreviewRequest,
+    AcceptRetentionRequest, ClearChangeRequest, GroupRetentionList, RetainedPoints,
+    RetentionChange, RetentionPreview, RetentionPreviewRequest,
 };
 use outrider_proto::ids::GroupId;
 use outrider_proto::rpc;
@@ -43,6 +43,13 @@ pub(super) fn routes() -> Vec<Route> {
             accept,
         )
         .grpc(&["Retention.AcceptRetention"]),
+        Route::post(
+            "/vms/{vm}/unusual-change/clear",
+            "end the alarm about a VM's unusual change, and the hold on the recovery point before it",
+            clear_change,
+        )
+        .grpc(&["Retention.ClearUnusualChange"])
+        .example(r#"{"expected": true}"#),
     ]
 }
 
@@ -90,6 +97,12 @@ async fn accept(
 ) -> ApiResult<RetentionChange> {
     let request = rpc::AcceptRetentionRequest { group: call.parameter("group"), vm };
     Ok(call.operator().accept_retention(call.request(request)).await?.get_ref().into())
+}
+
+async fn clear_change(call: Call, request: ClearChangeRequest) -> ApiResult<RetainedPoints> {
+    let ClearChangeRequest { expected, dry_run } = request;
+    let request = rpc::ClearUnusualChangeRequest { vm: call.parameter("vm"), expected, dry_run };
+    Ok(call.operator().clear_unusual_change(call.request(request)).await?.get_ref().into())
 }
 
 async fn changed_rule(

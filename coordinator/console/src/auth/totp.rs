@@ -3,9 +3,11 @@
 //! The coordinators keep the secret sealed with the fabric's key-encryption key, so that a stolen
 //! data folder does not give away the second factor, too.
 
+use outrider_coordinator::ActiveKek;
 use outrider_process::io::text::url_encoded;
 use outrider_process::secret::Secret;
-use outrider_process::secret::kek::{KekError, KeyEncryptionKey};
+use outrider_process::secret::kek::KekError;
+use outrider_state::access::secrets::SealedSecret;
 use qrcodegen::{QrCode, QrCodeEcc};
 use ring::hmac;
 
@@ -79,28 +81,28 @@ pub(crate) fn picture(text: &str) -> Option<Vec<String>> {
     Some((0..code.size()).map(row).collect())
 }
 
-fn context(user: &str) -> Vec<u8> {
-    format!("second factor of {user}").into_bytes()
+fn purpose(user: &str) -> String {
+    format!("second factor of {user}")
 }
 
 /// Seals the secret of a user for the replicated state.
-pub(crate) fn seal(kek: &KeyEncryptionKey, user: &str, secret: &str) -> String {
-    hex::encode(kek.wrap(&context(user), secret.as_bytes()))
+pub(crate) fn seal(kek: &ActiveKek, user: &str, secret: &str) -> SealedSecret {
+    kek.seal(&purpose(user), secret.as_bytes())
 }
 
 /// Opens a sealed secret.
 ///
 /// # Errors
 /// [`KekError`]: it was sealed by another key, or for another user.
-pub(crate) fn open(kek: &KeyEncryptionKey, user: &str, sealed: &str) -> Result<String, KekError> {
-    let what = "the second factor of a user";
-    let sealed = hex::decode(sealed).unwrap_or_default();
-    let opened = kek.unwrap(what, &context(user), &sealed)?;
+pub(crate) fn open(kek: &ActiveKek, user: &str, sealed: &SealedSecret) -> Result<String, KekError> {
+    let opened = kek.open(&purpose(user), sealed)?;
     Ok(String::from_utf8_lossy(opened.expose()).into_owned())
 }
 
 #[cfg(test)]
 mod tests {
+    use outrider_process::secret::kek::KeyEncryptionKey;
+
     use super::*;
 
     /// The test vectors of RFC 6238, appendix B, with the last six digits.
@@ -146,12 +148,12 @@ mod tests {
 
     #[test]
     fn a_secret_opens_only_for_its_user_and_with_the_key_of_its_fabric() {
-        let (kek, secret) = (KeyEncryptionKey::generate(), new_secret());
+        let (kek, secret) = (KeyEncryptionKey::generate().into(), new_secret());
         let sealed = seal(&kek, "ann", &secret);
-        assert!(!sealed.contains(&secret));
+        assert!(!sealed.0.contains(&secret));
         assert_eq!(open(&kek, "ann", &sealed).expect("hers"), secret);
         assert!(open(&kek, "bob", &sealed).is_err());
-        assert!(open(&KeyEncryptionKey::generate(), "ann", &sealed).is_err());
+        assert!(open(&KeyEncryptionKey::generate().into(), "ann", &sealed).is_err());
     }
 
     #[test]

@@ -16,6 +16,8 @@ pub struct Holdings {
     pub backups: BTreeMap<StateBackupName, (StateBackupHead, BTreeSet<String>)>,
     /// Heads that cannot be opened, with the node and the reason.
     pub unreadable: Vec<(StateBackupName, String, String)>,
+    /// Whether some of these were written after a key rotation whose key is missing.
+    pub has_newer_key: bool,
     /// Key records by name, with the names of the nodes that hold each.
     pub keys: BTreeMap<Vec<u8>, (WrappedKeys, BTreeSet<String>)>,
 }

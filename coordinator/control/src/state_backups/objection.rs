@@ -57,7 +57,7 @@ impl Objection {
             Self::Sealed(why) => (
                 format!("the newest state backup on storage node {node} cannot be opened: {why}"),
                 format!(
-                    "run the newest release that the fabric has run; if `kek_file` was replaced, move that away, too, then {RECOVER}"
+                    "run the newest release that the fabric has run; after a key rotation, run `outrider key install` with the newest recovery kit on each coordinator; if `kek_file` was replaced, move that away, too, then {RECOVER}"
                 ),
             ),
             Self::Unreachable(why) => (

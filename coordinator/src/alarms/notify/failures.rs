@@ -16,6 +16,7 @@ use outrider_state::groups::change::PauseRecord;
 use outrider_state::inventory::guardians::GuardianReport;
 use outrider_state::inventory::vms::VmReport;
 use outrider_state::jobs::{AttemptReport, Work};
+use outrider_state::points::unusual_change;
 use outrider_state::testing::{attempt, sighting};
 use scene::{DAY, HOUR, Scene};
 
@@ -136,6 +137,14 @@ const OF_THE_FABRIC: &[(&str, AlarmCode, Harm)] = &[
     ("only its host has the keys of a virtual TPM", GuardiansUnsaved, |s| {
         let report = GuardianReport { has_tpm: true, ..GuardianReport::default() };
         s.w.state.guardians.vms.insert(s.vm.clone(), report);
+    }),
+    ("a guest encrypts its files", UnusualChange, |s| {
+        let change = unusual_change::UnusualChange { noticed_ms: 1, excess_bytes: 2, limit_bytes: 1 };
+        s.w.state.changes.unusual.insert(s.point, change);
+    }),
+    ("an old key file is put back", KeyFileOutdated, |s| {
+        s.w.apply(Change::CreateKeys(Box::new(outrider_state::testing::keys())));
+        s.w.apply(Change::RotateKey { key_id: "new".into(), by: "ann".into(), after: 0 });
     }),
     ("a host is down", HostDown, |s| { s.w.apply(Change::HostDown { host: "hv2".into() }); }),
     ("an agent is unreachable", HostSilent, |s| { s.live.attached.remove("hv1"); }),

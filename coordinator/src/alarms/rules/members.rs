@@ -4,6 +4,7 @@ use outrider_control::alarm::{Alarm, AlarmCode};
 use outrider_control::clocks::ClockOffset;
 use outrider_process::config::ByteSize;
 use outrider_raft::peers::PeerView;
+use outrider_state::State;
 
 /// Number of log entries that a member may lag behind. More than there are between two snapshots of
 /// a small state.
@@ -112,6 +113,25 @@ pub(crate) fn alarms(
         alarms.extend(ClockOffset { ms: view.clock_offset_ms, error_ms }.alarm(&object));
     }
     alarms
+}
+
+/// The coordinators that run with a key which their key files no longer hold.
+pub(crate) fn key_files(views: &[PeerView], state: &State) -> Vec<Alarm> {
+    let rotations = state.keys.as_ref().map_or(&[][..], |keys| &keys.rotations);
+    let outdated = views.iter().filter(|view| view.member && view.reachable).filter_map(|view| {
+        let installed = &view.facts.as_ref()?.key_ids;
+        let missing = rotations.last().filter(|active| !installed.contains(&active.key_id))?;
+        Some(Alarm::new(
+            AlarmCode::KeyFileOutdated,
+            format!("coordinator/{}", view.id),
+            format!(
+                "the key file of coordinator {} lacks the active key {}, so the coordinator cannot start again",
+                view.id, missing.key_id
+            ),
+            "run `outrider key install` there, with the newest recovery kit",
+        ))
+    });
+    outdated.collect()
 }
 
 #[cfg(test)]

@@ -2,5 +2,6 @@
 
 mod approvals;
 pub(super) mod join_tokens;
+mod keys;
 mod revocation;
 pub mod users;

@@ -42,7 +42,8 @@ impl OperatorService {
             return Ok(GroupKeys::Shared);
         }
         let keys = self.leader.keys().ok_or_else(no_keys)?;
-        let (id, domain) = keys.new_domain();
+        let (id, domain) =
+            self.read(|state| keys.new_domain(state.keys.as_ref())).map_err(|_| no_keys())?;
         Ok(GroupKeys::Own(id, Box::new(domain)))
     }
 

@@ -1,6 +1,7 @@
 //! Shows and changes the retention of recovery points, for operators.
 
 pub(super) mod effects;
+mod unusual_change;
 mod verdicts;
 
 use std::sync::Arc;
@@ -389,6 +390,14 @@ impl Retention for OperatorService {
         let reply = self.change_retention((group, &vms), change, (&what, approval)).await?;
         tracing::info!(operator = peer.name, group_id = %group, vms = vms.len(), "a retention policy was accepted");
         Ok(reply)
+    }
+
+    async fn clear_unusual_change(
+        &self,
+        request: Request<rpc::ClearUnusualChangeRequest>,
+    ) -> Result<Response<rpc::KeptPoints>, Status> {
+        let peer = self.enter(&request).await?;
+        self.clear_change(request.into_inner(), &peer.name).await.map(Response::new)
     }
 
     async fn list_retention(

@@ -113,6 +113,15 @@ pub(super) fn vms(state: &State, overview: &ProtectionOverview, keys: Vec<VmKey>
                     .custody(&key)
                     .map_or("", |custody| custody.as_str())
                     .to_owned(),
+                unusual_change: state.unusual_change_of(&key).map(|(held, change)| {
+                    rpc::UnusualChange {
+                        held_point_id: held.id.to_string(),
+                        held_unix_ms: held.taken_ms,
+                        noticed_unix_ms: change.noticed_ms,
+                        excess_bytes: change.excess_bytes,
+                        limit_bytes: change.limit_bytes,
+                    }
+                }),
                 compared_unix_ms: state.compared_in_full_ms(&key).unwrap_or_default(),
             })
         })

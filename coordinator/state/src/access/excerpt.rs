@@ -43,6 +43,7 @@ impl State {
             ..Self::default()
         };
         excerpt.comparisons.marked = self.comparisons.marked.clone();
+        excerpt.changes.unusual.clone_from(&self.changes.unusual);
         excerpt.guardians.confirmed.clone_from(&self.guardians.confirmed);
         for (key, vm) in members {
             excerpt.vms.insert(key.clone(), vm.clone());
@@ -51,6 +52,8 @@ impl State {
                 .extend(self.exclusions.get(key).map(|disks| (key.clone(), disks.clone())));
             let guardians = self.guardians.vms.get(key);
             excerpt.guardians.vms.extend(guardians.map(|report| (key.clone(), report.clone())));
+            let history = self.changes.histories.get(key);
+            excerpt.changes.histories.extend(history.map(|one| (key.clone(), one.clone())));
             let compared = self.comparisons.in_full.get(key);
             excerpt.comparisons.in_full.extend(compared.map(|ms| (key.clone(), *ms)));
             excerpt.bases.extend(self.bases.get(key).map(|base| (key.clone(), base.clone())));

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use outrider_proto::ids::{DomainId, FabricId, KeyEpoch, VmKey};
 use serde::{Deserialize, Serialize};
 
-use crate::{Outcome, State};
+use crate::{Outcome, Refusal, State};
 
 /// The keys that a group is to have.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -29,6 +29,31 @@ pub struct WrappedKeys {
     pub domains: BTreeMap<DomainId, DedupDomain>,
     /// The first domain, which points and jobs need not name.
     pub default_domain: DomainId,
+    /// The key-encryption keys that followed the first one. The last one is active.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub rotations: Vec<KeyRotation>,
+}
+
+/// The activation of a key-encryption key. Only key files and recovery kits hold the key itself.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct KeyRotation {
+    pub key_id: String,
+    pub by: String,
+    pub at_ms: u64,
+}
+
+impl WrappedKeys {
+    /// Id of the active key-encryption key. `None`: the fabric's first one.
+    pub fn active_key_id(&self) -> Option<&str> {
+        self.rotations.last().map(|rotation| rotation.key_id.as_str())
+    }
+
+    /// Activates a key, unless it has been active before: a replaced key may have been stolen.
+    pub fn rotate(&mut self, rotation: KeyRotation) {
+        if self.rotations.iter().all(|earlier| earlier.key_id != rotation.key_id) {
+            self.rotations.push(rotation);
+        }
+    }
 }
 
 /// A dedup domain.
@@ -49,6 +74,24 @@ impl State {
     pub(crate) fn create_keys(&mut self, keys: WrappedKeys) -> Outcome {
         self.keys.get_or_insert(keys);
         Outcome::Done
+    }
+
+    pub(crate) fn rotate_key(&mut self, rotation: KeyRotation, after: usize) -> Outcome {
+        // Of two concurrent rotations, the second has a kit that lacks the key of the first.
+        let Some(keys) = self.keys.as_mut().filter(|keys| keys.rotations.len() == after) else {
+            return Refusal::KeysChanged.into();
+        };
+        keys.rotate(rotation);
+        Outcome::Done
+    }
+
+    /// Adds the domains and the key rotations of another state.
+    pub(crate) fn add_keys(&mut self, other: Option<WrappedKeys>) {
+        let Some(WrappedKeys { domains, rotations, .. }) = other else { return };
+        self.add_domains(domains);
+        if let Some(keys) = &mut self.keys {
+            rotations.into_iter().for_each(|rotation| keys.rotate(rotation));
+        }
     }
 
     /// Stores new keys, if there are any, and returns their domain. Keys stay for ever: recovery

@@ -8,6 +8,7 @@ use outrider_proto::ids::GroupId;
 use outrider_settings::role::UserRole;
 use serde::{Deserialize, Serialize};
 
+use super::secrets::SealedSecret;
 use crate::{Outcome, Refusal, State};
 
 /// Maximum number of users, and of tokens, in a fabric.
@@ -54,8 +55,7 @@ pub struct User {
 /// The second factor of a user: one-time codes of an app.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct SecondFactor {
-    /// The secret, sealed with the fabric's key-encryption key.
-    pub sealed: String,
+    pub sealed: SealedSecret,
     /// The step of the last code that was used. Codes up to it are void.
     pub used: u64,
 }
@@ -140,7 +140,7 @@ pub enum UserChange {
     /// Sets or removes a second factor. `used` is the step of the code that proved it.
     SetSecondFactor {
         user: String,
-        sealed: Option<String>,
+        sealed: Option<SealedSecret>,
         used: u64,
     },
     /// Confines a user to the VMs of these groups. Empty: all.
@@ -437,7 +437,7 @@ mod tests {
         let mut people = with_user("ann");
         let code = |step| UserChange::UseCode { user: "ann".into(), step };
         assert_eq!(people.change(code(7), 1), Err(UserRefusal::UsedCode), "there is no factor");
-        let sealed = Some("sealed".to_owned());
+        let sealed = Some(SealedSecret("sealed".to_owned()));
         let set = UserChange::SetSecondFactor { user: "ann".into(), sealed, used: 5 };
         people.change(set, 1).expect("known");
         assert_eq!(people.change(code(5), 1), Err(UserRefusal::UsedCode), "it proved the factor");

@@ -116,7 +116,8 @@ impl State {
         self.members = own.members;
         self.advertised = own.advertised;
         self.alerts = own.alerts;
-        self.add_domains(own.keys.map(|keys| keys.domains).unwrap_or_default());
+        self.add_keys(own.keys);
+        self.adopt_unusual_changes(own.changes);
         // Nodes that have restarted since the backup have registered with this state.
         for node in own.storage.nodes.values() {
             self.storage_seen(node.clone());
@@ -163,7 +164,8 @@ impl State {
             }
         }
         self.spare_points_of_longer_rules(&other);
-        self.add_domains(other.keys.map(|keys| keys.domains).unwrap_or_default());
+        self.add_keys(other.keys);
+        self.adopt_unusual_changes(other.changes);
         for (entry, revoked) in other.enrolment.revoked {
             self.enrolment.revoked.entry(entry).or_insert(revoked);
         }

@@ -119,6 +119,7 @@ impl State {
         self.test_restores.remove(key);
         self.verifications.restores.remove(key);
         self.comparisons.forget(key);
+        self.changes.histories.remove(key);
     }
 
     /// The first incarnation of a VM. It is higher than those of the points that the VM left when

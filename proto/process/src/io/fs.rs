@@ -91,7 +91,31 @@ pub fn write_private(path: &Path, content: &[u8]) -> Result<(), FsError> {
     replace(path, content, Some(0o600))
 }
 
+/// Like [`write_private`], but an existing file keeps its owner and permissions, and a link to it
+/// stays a link. So a service can still read what an administrator has replaced.
+///
+/// # Errors
+/// [`FsError::Io`].
+pub fn update_private(path: &Path, content: &[u8]) -> Result<(), FsError> {
+    match std::fs::canonicalize(path) {
+        Ok(target) => replace_with(&target, content, Some(0o600), |file| {
+            platform::copy_access(&std::fs::metadata(&target)?, file)
+        }),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => write_private(path, content),
+        Err(error) => Err(FsError::io("look for", path)(error)),
+    }
+}
+
 fn replace(path: &Path, content: &[u8], mode: Option<u32>) -> Result<(), FsError> {
+    replace_with(path, content, mode, |_| Ok(()))
+}
+
+fn replace_with(
+    path: &Path,
+    content: &[u8],
+    mode: Option<u32>,
+    set_access: impl FnOnce(&File) -> io::Result<()>,
+) -> Result<(), FsError> {
     let mut temporary = path.as_os_str().to_owned();
     temporary.push(".tmp");
     let temporary = PathBuf::from(temporary);
@@ -106,6 +130,7 @@ fn replace(path: &Path, content: &[u8], mode: Option<u32>) -> Result<(), FsError
     options.write(true).create_new(true);
     platform::set_mode(&mut options, mode);
     let mut file = options.open(&temporary).map_err(FsError::io("create", &temporary))?;
+    set_access(&file).map_err(FsError::io("set the owner of", &temporary))?;
     file.write_all(content).map_err(FsError::io("write", &temporary))?;
     file.sync_all().map_err(FsError::io("sync", &temporary))?;
     drop(file);
@@ -230,8 +255,13 @@ fn parent_of(path: &Path) -> &Path {
 mod platform {
     use std::fs::{File, OpenOptions};
     use std::io;
-    use std::os::unix::fs::OpenOptionsExt;
+    use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
     use std::path::Path;
+
+    pub(super) fn copy_access(from: &std::fs::Metadata, to: &File) -> io::Result<()> {
+        std::os::unix::fs::fchown(to, Some(from.uid()), Some(from.gid()))?;
+        to.set_permissions(from.permissions())
+    }
 
     pub(super) fn set_mode(options: &mut OpenOptions, mode: Option<u32>) {
         if let Some(mode) = mode {
@@ -296,6 +326,12 @@ mod platform {
 
     pub(super) fn preallocate(_file: &File, _len: u64) -> bool {
         false
+    }
+
+    /// Files inherit their access from the folder.
+    #[allow(clippy::unnecessary_wraps, reason = "it can fail on Unix")]
+    pub(super) fn copy_access(_from: &std::fs::Metadata, _to: &File) -> io::Result<()> {
+        Ok(())
     }
 
     pub(super) fn set_mode(_options: &mut OpenOptions, _mode: Option<u32>) {}

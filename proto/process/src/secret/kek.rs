@@ -1,12 +1,20 @@
 //! The key-encryption key of a fabric, and the format of keys that it wraps.
 //!
+//! A rotation adds a key and removes none: the key file and the recovery kit hold all keys that the
+//! fabric has had, so the newest kit opens data of any age. The data keys that come with a rotation
+//! are derived from its key. They are stored nowhere, so no loss of state can lose them.
+//!
 //! Wrapped bytes, version 1: version (1), key id (8), nonce (12), AES-256-GCM ciphertext and tag.
 //! Version and key id are associated data, followed by the caller's associated data. Nonces are
 //! random: a fabric wraps thousands of keys, far fewer than the 2^32 that NIST SP 800-38D allows.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
+use outrider_proto::ids::KeyEpoch;
+use outrider_proto::seal::{DomainKeys, Key32};
+use parking_lot::RwLock;
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use ring::hmac;
 use ring::rand::{SecureRandom, SystemRandom};
@@ -17,9 +25,17 @@ const VERSION: u8 = 1;
 const ID_LEN: usize = 8;
 const HEADER_LEN: usize = 1 + ID_LEN;
 
-/// The key that wraps all other keys of a fabric.
+/// The key that wraps all other keys of a fabric, with those before and after it. One of them is
+/// active and wraps; all unwrap. Clones share the keys, and each has its own active one.
 #[derive(Debug, Clone)]
 pub struct KeyEncryptionKey {
+    /// Oldest first. Never empty, and it only grows.
+    versions: Arc<RwLock<Vec<KeyVersion>>>,
+    active: KeyVersion,
+}
+
+#[derive(Debug, Clone)]
+struct KeyVersion {
     key: Secret<32>,
     id: KeyId,
 }
@@ -27,6 +43,15 @@ pub struct KeyEncryptionKey {
 /// Identifies a key-encryption key without revealing any part of it.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct KeyId([u8; ID_LEN]);
+
+impl KeyId {
+    /// The epoch of the data keys that are derived from this key. Stored epochs count from 1, and
+    /// never have the highest bit set.
+    fn epoch(self) -> KeyEpoch {
+        let [a, b, c, d, ..] = self.0;
+        KeyEpoch(u32::from_be_bytes([a | 0x80, b, c, d]))
+    }
+}
 
 impl fmt::Display for KeyId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -47,7 +72,7 @@ pub enum KekError {
     #[error(
         "cannot unwrap {object}: this is not the key that wrapped it (that was {wanted}, this is \
          {found}); give this process the fabric's key-encryption key, or rebuild it with the \
-         recovery kit"
+         newest recovery kit"
     )]
     WrongKey {
         /// Description of the wrapped object.
@@ -79,7 +104,7 @@ pub enum KekError {
     },
     /// The file does not contain a key.
     #[error(
-        "{path} holds no key-encryption key: expected 64 hexadecimal digits or 32 bytes, found \
+        "{path} holds no key-encryption key: expected lines of 64 hexadecimal digits, or 32 bytes, found \
          {found} bytes; use the file that fabric creation wrote, or rebuild it with the recovery kit"
     )]
     NoKey {
@@ -87,6 +112,26 @@ pub enum KekError {
         path: PathBuf,
         /// Its length in bytes.
         found: usize,
+    },
+    /// The fabric has activated a key that is not among these.
+    #[error(
+        "key-encryption key {id}, which a key rotation has activated, is missing; add it to the key \
+         file with `outrider key install --kit FILE` and the newest recovery kit"
+    )]
+    Missing {
+        /// Id of the key.
+        id: String,
+    },
+    /// Two sets of keys do not begin with the same one.
+    #[error(
+        "the keys belong to different fabrics: one set begins with key {own}, the other with \
+         {other}; use a recovery kit and a key file of the same fabric"
+    )]
+    OtherFabric {
+        /// The first key of the set that was to be extended.
+        own: KeyId,
+        /// The first key of the other set.
+        other: KeyId,
     },
     /// The file or variable cannot be read.
     #[error(transparent)]
@@ -101,30 +146,100 @@ impl KeyEncryptionKey {
 
     /// Creates a key from existing bytes.
     pub fn new(key: Secret<32>) -> Self {
-        let mac = hmac::Key::new(hmac::HMAC_SHA256, key.expose());
-        let tag = hmac::sign(&mac, b"outrider key-encryption key id");
-        let mut id = [0; ID_LEN];
-        id.copy_from_slice(&tag.as_ref()[..ID_LEN]);
-        Self { key, id: KeyId(id) }
+        let active = KeyVersion::new(key);
+        Self { versions: Arc::new(RwLock::new(vec![active.clone()])), active }
     }
 
-    /// The id of this key.
+    /// Creates a key from those of a fabric, oldest first. The last one is active.
+    pub(super) fn of_all(keys: impl IntoIterator<Item = Secret<32>>) -> Option<Self> {
+        let versions: Vec<KeyVersion> = keys.into_iter().map(KeyVersion::new).collect();
+        let active = versions.last()?.clone();
+        Some(Self { versions: Arc::new(RwLock::new(versions)), active })
+    }
+
+    /// These keys and a new random one, which is active. Clones of `self` do not get it.
+    #[must_use]
+    pub fn with_new_key(&self) -> Self {
+        let mut versions = self.versions.read().clone();
+        let active = loop {
+            let new = KeyVersion::new(Secret::random());
+            if versions.iter().all(|old| old.id.epoch() != new.id.epoch()) {
+                break new;
+            }
+        };
+        versions.push(active.clone());
+        Self { versions: Arc::new(RwLock::new(versions)), active }
+    }
+
+    /// Adds the keys of `other` that are missing here, for all clones. The active key stays.
+    ///
+    /// # Errors
+    /// [`KekError::OtherFabric`].
+    pub fn add_keys_of(&self, other: &Self) -> Result<(), KekError> {
+        let others = other.versions.read().clone();
+        let mut versions = self.versions.write();
+        if versions[0].id != others[0].id {
+            return Err(KekError::OtherFabric { own: versions[0].id, other: others[0].id });
+        }
+        for other in others {
+            if versions.iter().all(|own| own.id != other.id) {
+                versions.push(other);
+            }
+        }
+        Ok(())
+    }
+
+    /// The same keys with another active one. `None` stands for the fabric's first key.
+    ///
+    /// # Errors
+    /// [`KekError::Missing`].
+    pub fn activate(&self, id: Option<&str>) -> Result<Self, KekError> {
+        let versions = self.versions.read();
+        let found = versions.iter().find(|one| id.is_none_or(|id| one.id.to_string() == id));
+        let missing = || KekError::Missing { id: id.unwrap_or_default().to_owned() };
+        Ok(Self {
+            versions: Arc::clone(&self.versions),
+            active: found.ok_or_else(missing)?.clone(),
+        })
+    }
+
+    /// The id of the active key.
     pub fn id(&self) -> KeyId {
-        self.id
+        self.active.id
     }
 
-    /// The text form for a file or a Kubernetes Secret: 64 hexadecimal digits.
+    /// The ids of all keys as text, oldest first.
+    pub fn ids(&self) -> Vec<String> {
+        self.versions.read().iter().map(|one| one.id.to_string()).collect()
+    }
+
+    pub(super) fn secrets(&self) -> Vec<Secret<32>> {
+        self.versions.read().iter().map(|one| one.key.clone()).collect()
+    }
+
+    /// The text form for a file or a Kubernetes Secret: a line of 64 hexadecimal digits for each
+    /// key, oldest first.
     pub fn to_text(&self) -> SecretBytes {
-        SecretBytes::new(hex::encode(self.key.expose()).into_bytes())
+        let lines: Vec<String> =
+            self.secrets().iter().map(|key| hex::encode(key.expose())).collect();
+        SecretBytes::new(zeroize::Zeroizing::new(lines).join("\n").into_bytes())
     }
 
-    /// Derives a separate key for one purpose. The same purpose always results in the same key.
-    pub fn derive(&self, purpose: &str) -> Secret<32> {
-        let mac = hmac::Key::new(hmac::HMAC_SHA256, self.key.expose());
-        let tag = hmac::sign(&mac, format!("outrider derived key: {purpose}").as_bytes());
-        let mut key = [0; 32];
-        key.copy_from_slice(tag.as_ref());
-        Secret::new(key)
+    /// Derives a separate key for one purpose from the fabric's first key. No rotation changes it,
+    /// so every recovery kit of the fabric can derive it.
+    pub fn derive_from_first(&self, purpose: &str) -> Secret<32> {
+        self.versions.read()[0].derive(purpose)
+    }
+
+    /// Adds a data key for each key but the first. That of the active one seals new records.
+    pub fn add_data_keys(&self, keys: &mut DomainKeys) {
+        let purpose = format!("data key of domain {}", hex::encode(keys.domain.to_bytes()));
+        for version in &self.versions.read()[1..] {
+            keys.data_keys.insert(version.id.epoch(), Key32(*version.derive(&purpose).expose()));
+            if version.id == self.active.id {
+                keys.current = version.id.epoch();
+            }
+        }
     }
 
     /// Wraps a key. The same `aad` is needed to unwrap it.
@@ -135,9 +250,10 @@ impl KeyEncryptionKey {
             .expect("a system that cannot give random bytes cannot run this program");
         let mut sealed = plain.to_vec();
         let mut wrapped = vec![VERSION];
-        wrapped.extend_from_slice(&self.id.0);
+        wrapped.extend_from_slice(&self.active.id.0);
         let aad = Aad::from([&wrapped[..], aad].concat());
-        self.cipher()
+        self.active
+            .cipher()
             .seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), aad, &mut sealed)
             .expect("keys are far shorter than AES-GCM's limit");
         wrapped.extend_from_slice(&nonce);
@@ -162,19 +278,38 @@ impl KeyEncryptionKey {
             return Err(KekError::Newer { object: object.to_owned(), version: *version });
         }
         let wanted = KeyId(id.try_into().map_err(|_| damaged())?);
-        if wanted != self.id {
-            return Err(KekError::WrongKey { object: object.to_owned(), wanted, found: self.id });
-        }
+        let versions = self.versions.read();
+        let Some(version) = versions.iter().find(|one| one.id == wanted) else {
+            return Err(KekError::WrongKey { object: object.to_owned(), wanted, found: self.id() });
+        };
         let (nonce, sealed) = rest.split_first_chunk::<NONCE_LEN>().ok_or_else(damaged)?;
         let mut sealed = sealed.to_vec();
         let aad = Aad::from([header, aad].concat());
-        let length = self
+        let length = version
             .cipher()
             .open_in_place(Nonce::assume_unique_for_key(*nonce), aad, &mut sealed)
             .map_err(|_| damaged())?
             .len();
         sealed.truncate(length);
         Ok(SecretBytes::new(sealed))
+    }
+}
+
+impl KeyVersion {
+    fn new(key: Secret<32>) -> Self {
+        let mac = hmac::Key::new(hmac::HMAC_SHA256, key.expose());
+        let tag = hmac::sign(&mac, b"outrider key-encryption key id");
+        let mut id = [0; ID_LEN];
+        id.copy_from_slice(&tag.as_ref()[..ID_LEN]);
+        Self { key, id: KeyId(id) }
+    }
+
+    fn derive(&self, purpose: &str) -> Secret<32> {
+        let mac = hmac::Key::new(hmac::HMAC_SHA256, self.key.expose());
+        let tag = hmac::sign(&mac, format!("outrider derived key: {purpose}").as_bytes());
+        let mut key = [0; 32];
+        key.copy_from_slice(tag.as_ref());
+        Secret::new(key)
     }
 
     fn cipher(&self) -> LessSafeKey {
@@ -183,7 +318,8 @@ impl KeyEncryptionKey {
     }
 }
 
-/// Loads the key from a file of 64 hexadecimal digits or 32 bytes.
+/// Loads a key file: see [`KeyEncryptionKey::to_text`]. One key may also be given as 32 bytes. The
+/// last key is active.
 ///
 /// # Errors
 /// [`KekError::NoKey`], [`KekError::Secret`].
@@ -197,68 +333,13 @@ fn parse(bytes: &SecretBytes) -> Option<KeyEncryptionKey> {
     if let Ok(key) = Secret::try_from(bytes) {
         return Some(KeyEncryptionKey::new(key));
     }
-    let mut key = [0; 32];
-    hex::decode_to_slice(bytes.trimmed()?.as_bytes(), &mut key).ok()?;
-    Some(KeyEncryptionKey::new(Secret::new(key)))
+    let decode = |line: &str| {
+        let mut key = [0; 32];
+        hex::decode_to_slice(line, &mut key).ok().map(|()| Secret::new(key))
+    };
+    let keys: Option<Vec<_>> = bytes.text()?.split_whitespace().map(decode).collect();
+    KeyEncryptionKey::of_all(keys?)
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_wrapped_key_comes_back_and_only_for_its_purpose() {
-        let kek = KeyEncryptionKey::generate();
-        let wrapped = kek.wrap(b"domain 7", b"the id key");
-        assert_ne!(wrapped, kek.wrap(b"domain 7", b"the id key"), "nonces are random");
-        let plain = kek.unwrap("the keys of domain 7", b"domain 7", &wrapped).expect("unwrapped");
-        assert_eq!(plain.expose(), b"the id key");
-        let error = kek.unwrap("the keys of domain 8", b"domain 8", &wrapped).expect_err("other");
-        assert!(matches!(error, KekError::Damaged { .. }), "{error}");
-    }
-
-    #[test]
-    fn a_wrong_key_is_distinguished_from_damage() {
-        let kek = KeyEncryptionKey::generate();
-        let mut wrapped = kek.wrap(b"", b"plain");
-        let other = KeyEncryptionKey::generate();
-        let error = other.unwrap("the keys of domain d", b"", &wrapped).expect_err("wrong key");
-        let text = error.to_string();
-        assert!(
-            text.starts_with("cannot unwrap the keys of domain d: this is not the key"),
-            "{text}"
-        );
-        assert!(text.contains("recovery kit") && text.contains(&kek.id().to_string()), "{text}");
-
-        for cut in 0..wrapped.len() {
-            kek.unwrap("it", b"", &wrapped[..cut]).expect_err("cut");
-        }
-        let last = wrapped.len() - 1;
-        wrapped[last] ^= 1;
-        assert!(matches!(kek.unwrap("it", b"", &wrapped), Err(KekError::Damaged { .. })));
-    }
-
-    #[test]
-    fn a_key_is_loaded_from_text_or_bytes_and_nothing_else() {
-        let dir = tempfile::tempdir().expect("a directory");
-        let path = dir.path().join("kek");
-        let kek = KeyEncryptionKey::generate();
-        let mut text = kek.to_text().expose().to_vec();
-        text.push(b'\n');
-        std::fs::write(&path, &text).expect("written");
-        assert_eq!(load_kek(&path).expect("loaded").id(), kek.id());
-        std::fs::write(&path, kek.key.expose()).expect("written");
-        assert_eq!(load_kek(&path).expect("loaded").id(), kek.id());
-        let utf16: Vec<u8> = std::str::from_utf8(&text)
-            .expect("hexadecimal digits")
-            .encode_utf16()
-            .flat_map(u16::to_le_bytes)
-            .collect();
-        std::fs::write(&path, [&[0xFF, 0xFE], &utf16[..]].concat()).expect("written");
-        assert_eq!(load_kek(&path).expect("saved by PowerShell").id(), kek.id());
-        std::fs::write(&path, b"hello").expect("written");
-        assert!(matches!(load_kek(&path), Err(KekError::NoKey { found: 5, .. })));
-        let missing = load_kek(Path::new("/nowhere/kek")).expect_err("missing");
-        assert!(missing.to_string().contains("/nowhere/kek"), "{missing}");
-    }
-}
+mod tests;

@@ -42,7 +42,7 @@ const BYTES_A_LINE: usize = 20;
 pub struct RecoveryKit {
     /// Id of the fabric.
     pub fabric: FabricId,
-    /// The key that wraps all others.
+    /// All key-encryption keys that the fabric had when the kit was created.
     pub kek: KeyEncryptionKey,
     /// The CA that issues identities.
     pub ca: FabricCa,
@@ -151,8 +151,9 @@ impl RecoveryKit {
             Field::Made(self.made.to_string()),
             Field::Authority(date(from).to_string(), date(until).to_string()),
         ];
-        let kek = key_of(&self.kek);
-        fields.extend(kek.expose().chunks(BYTES_A_LINE).map(|part| Field::Kek(part.to_vec())));
+        for key in self.kek.secrets() {
+            fields.extend(key.expose().chunks(BYTES_A_LINE).map(|part| Field::Kek(part.to_vec())));
+        }
         let signer = numbers_of(&self.ca.key_pkcs8())?;
         let parts = signer.expose().chunks(BYTES_A_LINE);
         fields.extend(parts.map(|part| Field::Signer(part.to_vec())));
@@ -229,10 +230,12 @@ impl RecoveryKit {
         if date(now) >= until {
             return Err(KitError::Ended { made, ended: until });
         }
-        let kek = Secret::<32>::try_from(&kek).map_err(|_| newer())?;
+        let keys = kek.expose().chunks(32).map(|key| key.try_into().ok().map(Secret::new));
+        let keys: Option<Vec<_>> = keys.collect();
+        let kek = keys.and_then(KeyEncryptionKey::of_all).ok_or_else(newer)?;
         let key = pkcs8_of(&signer).ok_or_else(newer)?;
         let ca = FabricCa::from_key(&fabric.to_string(), &key, start(from), start(until))?;
-        Ok(Self { fabric, kek: KeyEncryptionKey::new(kek), ca, storage, made })
+        Ok(Self { fabric, kek, ca, storage, made })
     }
 }
 
@@ -250,10 +253,6 @@ fn start(day: Date) -> SystemTime {
 #[must_use]
 pub fn today() -> Date {
     date(SystemTime::now())
-}
-
-fn key_of(kek: &KeyEncryptionKey) -> SecretBytes {
-    SecretBytes::new(hex::decode(kek.to_text().expose()).expect("its text is hexadecimal"))
 }
 
 /// The private and the public number of a P-256 key. With the public one, the reader does not need

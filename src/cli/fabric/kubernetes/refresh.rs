@@ -1,4 +1,4 @@
-//! Keeps the fabric's Secrets usable over the years: the addresses in them, and their certificates.
+//! Keeps the fabric's Secrets usable over the years: the addresses and keys in them, and their certificates.
 //!
 //! A pod renews its own certificate, but keeps the new one on its volume. When that volume is lost,
 //! the pod starts with the certificate in its Secret again.
@@ -7,17 +7,19 @@ use std::path::Path;
 
 use outrider_process::identity::ca::FabricCa;
 use outrider_process::identity::{Validity, unix_now};
+use outrider_process::secret::kek::load_kek;
 use outrider_process::secret::kit::RecoveryKit;
 use outrider_proto::role::Role;
 use outrider_proto::rpc;
 use outrider_setup::fabric::{FabricDir, KIT_FILE};
+use outrider_setup::keys;
 use outrider_setup::member::MemberSpec;
 use outrider_terminal::CommandError;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 
 use super::api::ApiClient;
-use super::{CERTIFICATE_VALIDITY, FabricSecrets, SecretContent};
+use super::{CERTIFICATE_VALIDITY, FabricSecrets, KEK, SecretContent};
 
 const CERTIFICATE: &str = "cert.pem";
 const OPERATOR_CONFIG: &str = "operator.toml";
@@ -44,10 +46,24 @@ impl FabricSecrets {
             (Some(_), Some(port)) => Some(pod.address(port)),
             _ => registered.iter().find(|node| node.name == pod.name)?.addresses.first().cloned(),
         };
+        // A key rotation begins in the coordinators' Secret. A kit without its key would be useless.
+        let installed = api.secret(&self.kek.0).await?.and_then(|mut files| files.remove(&self.kek.1));
+        if let Some(installed) = installed.filter(|_| fabric.kek_file().exists()) {
+            let path = dir.join("installed-kek");
+            std::fs::write(&path, installed)?;
+            if keys::install(&load_kek(&path)?, &fabric.kek_file())? {
+                update(&self.secret, KEK, &std::fs::read(fabric.kek_file())?).await?;
+            }
+        }
         let kit = dir.join(KIT_FILE);
+        let is_outdated = |storage: &[String]| {
+            let kit = RecoveryKit::load(&kit)?;
+            let lacks_key = load_kek(&fabric.kek_file()).is_ok_and(|kek| kek.ids() != kit.kek.ids());
+            Ok::<_, CommandError>(kit.storage != storage || lacks_key)
+        };
         if let Some(storage) = self.storage.iter().map(address).collect::<Option<Vec<_>>>()
             && kit.exists()
-            && RecoveryKit::load(&kit)?.storage != storage
+            && is_outdated(&storage)?
         {
             update(&self.secret, KIT_FILE, &std::fs::read(fabric.write_kit(storage, None)?)?)
                 .await?;

@@ -142,20 +142,27 @@ pub(crate) async fn write(cluster: &Arc<Cluster>, write: GuestWrite) -> Result<u
     let plan = pieces(&write, &sizes);
     let cluster = cluster.clone();
     let inner = cluster.clone();
-    cluster.blocking(move || write_pieces(&inner, vm, write.seed, &plan)).await?
+    cluster.blocking(move || write_pieces(&inner, vm, &write, &plan)).await?
 }
 
 fn write_pieces(
     cluster: &Cluster,
     vm: Uuid,
-    seed: u64,
+    write: &GuestWrite,
     plan: &[(usize, u64, u64)],
 ) -> Result<u64, LabError> {
     let mut buf = vec![0; PIECE as usize];
     let mut written = 0;
     for (place, offset, len) in plan {
         let part = &mut buf[..*len as usize];
-        fill(seed, *offset, part);
+        if write.incompressible {
+            let mut rng = SeededRng::new(write.seed ^ offset.wrapping_mul(0xd6e8_feb8_6659_fd93));
+            for word in part.chunks_mut(8) {
+                word.copy_from_slice(&rng.next().to_le_bytes()[..word.len()]);
+            }
+        } else {
+            fill(write.seed, *offset, part);
+        }
         let (io, disk, of_host) = cluster.read(|s| {
             let vm = s.vm(vm)?;
             let disk = vm.disks.get(*place).ok_or_else(|| LabError::unknown("disk", place))?;

@@ -163,7 +163,7 @@ async fn set_factor(call: Call, request: SetSecondFactorRequest) -> ApiResult<Em
         .hint(""));
     }
     confirm(&call, &user, password, "").await?;
-    let sealed = Some(totp::seal(&call.console.kek, &user, &secret));
+    let sealed = Some(totp::seal(&call.console.leader.kek(), &user, &secret));
     users::propose(&call.console.leader, UserChange::SetSecondFactor { user, sealed, used })
         .await?;
     Ok(Empty {})
@@ -241,7 +241,7 @@ async fn check(call: &Call, name: &str, password: String, code: &str) -> ApiResu
             let text = "this user also needs the code that the authenticator app shows now";
             return Err(ApiError::new(&CODE_NEEDED, text));
         }
-        let secret = totp::open(&console.kek, name, &factor.sealed);
+        let secret = totp::open(&console.leader.kek(), name, &factor.sealed);
         let secret = secret.map_err(|error| ApiError::new(&INTERNAL, error.to_string()))?;
         let Some(step) = totp::step_of(&secret, code, console.now_ms()) else {
             let text = "the code is wrong or too old; type the one that the app shows now";

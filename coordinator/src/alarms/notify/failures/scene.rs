@@ -116,6 +116,7 @@ impl Scene {
         let overview = self.overview();
         [
             alarms::rules::members::alarms(&self.members, 1, LEVEL, true, |free| free == 0),
+            alarms::rules::members::key_files(&self.members, state),
             alarm_rules::fabric::alarms(state, &self.live, &self.storage, true),
             alarm_rules::of_vms(state, &overview, now),
             self.watch.alarms(state, &OrphanLimits { checkpoint_ms: DAY, merge_ms: 4 * HOUR }, now),

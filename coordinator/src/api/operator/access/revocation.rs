@@ -79,7 +79,9 @@ impl Revocations for OperatorService {
         }
         let ring = self.leader.keys().ok_or_else(no_keys)?;
         let mut state = self.read(State::clone);
-        let keys = state.domains_in_use().into_iter().map(|old| (old, ring.new_domain())).collect();
+        let successor = |old| ring.new_domain(state.keys.as_ref()).map(|new| (old, new));
+        let keys = state.domains_in_use().into_iter().map(successor).collect::<Result<_, _>>();
+        let keys = keys.map_err(|_| no_keys())?;
         let change =
             Change::Distrust(Box::new(DistrustRequest { host: host.clone(), since_ms, by, keys }));
         if let Outcome::Refused(refusal) = state.apply(Command { at_ms, change: change.clone() }) {

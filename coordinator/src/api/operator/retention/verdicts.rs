@@ -54,7 +54,8 @@ impl RetentionContext {
     }
 
     fn listed(&self, state: &State, point: &Point) -> rpc::KeptPoint {
-        let hold = state.retention.holds.get(&point.id);
+        let hold = state.hold_of(&point.id);
+        let hold = hold.as_ref();
         let until_ms = state.lock_of(&point.id, self.now).map_or(0, |lock| lock.until_ms);
         let overdue = self.overdue_locks.get(&point.id).map(|left| self.now.saturating_add(*left));
         rpc::KeptPoint {

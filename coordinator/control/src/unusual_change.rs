@@ -1,0 +1,196 @@
+//! Compares a backup with the history of its VM. Pure.
+//!
+//! Encrypted data neither compresses nor deduplicates, so the statistics of a backup show how much of
+//! it a guest may have written. What exceeds the VM's usual rate is summed up from backup to backup
+//! (a CUSUM chart), so that a slow rewrite passes the limit, too. `docs/operations/unusual-change.md`
+//! has the error rates; after a change of these constants, measure them again.
+
+#[cfg(test)]
+mod tests;
+
+use outrider_proto::ids::{DomainId, PointId, VmKey};
+use outrider_state::State;
+use outrider_state::facts::RunStats;
+use outrider_state::points::Point;
+use outrider_state::points::unusual_change::{ChangeAssessment, ChangeHistory, ChangeRise};
+
+const DAY_MS: u64 = 24 * 3_600_000;
+/// Days with backups that a history keeps: enough to contain a monthly task.
+const MAX_DAYS: usize = 35;
+/// Days with backups that show what is usual, including a weekly task.
+const MIN_DAYS: usize = 7;
+/// No smaller change is unusual.
+const MIN_LIMIT_BYTES: u64 = 16 << 20;
+/// The limit, as a share of the VM's data.
+const LIMIT_PERCENT: u64 = 3;
+/// The limit for a single backup while the history is shorter than [`MIN_DAYS`].
+const EARLY_LIMIT_PERCENT: u64 = 20;
+/// The limit is at least this multiple of the VM's highest day.
+const PEAK_FACTOR: u64 = 2;
+/// A rise shrinks by this share of the VM's mean rate, and by [`MIN_DRAIN_PERMILLE`] of its data a day.
+const DRAIN_PERCENT: u64 = 150;
+const MIN_DRAIN_PERMILLE: u64 = 1;
+/// Bounds the compression ratio that counts as usual. Where nothing compresses, only volume tells.
+const MAX_USUAL_RATIO: f64 = 0.75;
+
+/// The figures of one backup.
+#[derive(Debug, Clone, Copy)]
+pub struct BackupFigures {
+    pub stats: RunStats,
+    pub taken_ms: u64,
+    /// Whether it read all allocated data.
+    pub is_full: bool,
+}
+
+impl BackupFigures {
+    fn of(point: &Point) -> Self {
+        Self { stats: point.stats, taken_ms: point.taken_ms, is_full: point.parent.is_none() }
+    }
+
+    /// The new data before compression, bytes. Chunks that were only compared count as read, too.
+    fn plain_bytes(&self) -> u64 {
+        let RunStats { read_bytes, zero_bytes, known_bytes, chunks_new, sampled_chunks, .. } =
+            self.stats;
+        let unknown = read_bytes.saturating_sub(zero_bytes).saturating_sub(known_bytes);
+        scale(unknown, chunks_new, chunks_new.saturating_add(sampled_chunks))
+    }
+
+    /// How much of the new data is incompressible if the rest compresses like the VM's, bytes.
+    #[expect(
+        clippy::cast_precision_loss,
+        clippy::cast_possible_truncation,
+        clippy::cast_sign_loss,
+        reason = "an estimate; the cast saturates"
+    )]
+    fn incompressible_bytes(&self, history: &ChangeHistory) -> u64 {
+        let usual = history.sent_bytes as f64 / history.plain_bytes.max(1) as f64;
+        let usual = usual.min(MAX_USUAL_RATIO);
+        let plain = self.plain_bytes();
+        let surplus = self.stats.sent_bytes as f64 - usual * plain as f64;
+        plain.min((surplus / (1.0 - usual)) as u64)
+    }
+}
+
+/// Assesses a backup of a VM that is about to be committed. It is stored in `domain`.
+pub fn assess(
+    state: &State,
+    vm: &VmKey,
+    backup: &BackupFigures,
+    domain: Option<DomainId>,
+) -> ChangeAssessment {
+    let points = state.history(vm);
+    let mut history = state.changes.histories.get(vm).cloned().unwrap_or_else(|| replay(&points));
+    // The first backup in a dedup domain sends everything, so it does not show what has changed.
+    let first = state.keys.as_ref().map(|keys| keys.default_domain);
+    let shares_chunks = |point: &&&Point| point.domain.or(first) == domain.or(first);
+    let Some(previous) = points.last().filter(shares_chunks) else {
+        learn(&mut history, backup);
+        return ChangeAssessment { history, passed_limit_bytes: None };
+    };
+    // The point before the first suspicious backup must be one that can be restored.
+    let before = points.iter().rfind(|point| state.is_good(point)).unwrap_or(previous);
+    let is_reported = state.unusual_change_of(vm).is_some();
+    advance(history, (before.id, previous.taken_ms), backup, is_reported)
+}
+
+/// The history of a VM whose points were made before it had one, or by the VM that it continues.
+fn replay(points: &[&Point]) -> ChangeHistory {
+    let mut history = ChangeHistory::default();
+    for (index, point) in points.iter().enumerate() {
+        let backup = BackupFigures::of(point);
+        if index > 0 {
+            let bytes = backup.incompressible_bytes(&history);
+            add_to_day(&mut history, backup.taken_ms / DAY_MS, bytes);
+        }
+        learn(&mut history, &backup);
+    }
+    history
+}
+
+/// Adds a backup that follows the point `before`. While a change `is_reported`, its rise stays.
+fn advance(
+    mut history: ChangeHistory,
+    (before, previous_ms): (PointId, u64),
+    backup: &BackupFigures,
+    is_reported: bool,
+) -> ChangeAssessment {
+    let (day, bytes) = (backup.taken_ms / DAY_MS, backup.incompressible_bytes(&history));
+    if is_reported {
+        add_to_day(&mut history, day, bytes);
+        return ChangeAssessment { history, passed_limit_bytes: None };
+    }
+    let new = ChangeRise { after: before, first_day: day, excess_bytes: 0 };
+    // A rise that has outlasted the usual days of the history is the new normal.
+    let open = history.rise.filter(|rise| days_before(&history, rise).len() >= MIN_DAYS);
+    let mut rise = open.unwrap_or(new);
+    let usual = days_before(&history, &rise);
+    let is_early = usual.len() < MIN_DAYS;
+    let (percent, drained, known) = match is_early {
+        true => (EARLY_LIMIT_PERCENT, 0, &history.days[..]),
+        false => {
+            let elapsed_ms = backup.taken_ms.saturating_sub(previous_ms);
+            (
+                LIMIT_PERCENT,
+                scale(daily_drain(usual, history.data_bytes), elapsed_ms, DAY_MS),
+                usual,
+            )
+        }
+    };
+    let peak = known.iter().map(|(_, bytes)| *bytes).max().unwrap_or(0);
+    let limit = scale(history.data_bytes, percent, 100)
+        .max(peak.saturating_mul(PEAK_FACTOR))
+        .max(MIN_LIMIT_BYTES);
+    rise.excess_bytes = rise.excess_bytes.saturating_add(bytes).saturating_sub(drained);
+    let is_unusual = rise.excess_bytes >= limit;
+    history.rise = (is_unusual || !is_early && rise.excess_bytes > 0).then_some(rise);
+    add_to_day(&mut history, day, bytes);
+    if history.rise.is_none() {
+        learn(&mut history, backup);
+    }
+    ChangeAssessment { history, passed_limit_bytes: is_unusual.then_some(limit) }
+}
+
+fn days_before<'h>(history: &'h ChangeHistory, rise: &ChangeRise) -> &'h [(u64, u64)] {
+    &history.days[..history.days.partition_point(|(day, _)| *day < rise.first_day)]
+}
+
+/// By how much a rise shrinks in a day, bytes.
+fn daily_drain(usual: &[(u64, u64)], data_bytes: u64) -> u64 {
+    let sum = usual.iter().fold(0u64, |sum, (_, bytes)| sum.saturating_add(*bytes));
+    let span = usual.last().zip(usual.first()).map_or(0, |(last, first)| last.0 - first.0) + 1;
+    scale(sum / span, DRAIN_PERCENT, 100).saturating_add(scale(
+        data_bytes,
+        MIN_DRAIN_PERMILLE,
+        1000,
+    ))
+}
+
+/// Takes the size and the compression ratio of the VM's data from a usual backup.
+fn learn(history: &mut ChangeHistory, backup: &BackupFigures) {
+    let stats = &backup.stats;
+    if backup.is_full {
+        history.data_bytes = stats.read_bytes.saturating_sub(stats.zero_bytes);
+    } else if history.data_bytes == 0 {
+        // A guess until the disks are read in full again.
+        history.data_bytes = stats.disk_bytes / 4;
+    }
+    history.plain_bytes = history.plain_bytes.saturating_add(backup.plain_bytes());
+    history.sent_bytes = history.sent_bytes.saturating_add(stats.sent_bytes);
+}
+
+/// Days stay in order under a wrong clock: those that it dated ahead are dropped.
+fn add_to_day(history: &mut ChangeHistory, day: u64, bytes: u64) {
+    let days = &mut history.days;
+    days.retain(|(other, _)| *other <= day);
+    match days.last_mut() {
+        Some((last, sum)) if *last == day => *sum = sum.saturating_add(bytes),
+        _ => days.push((day, bytes)),
+    }
+    days.drain(..days.len().saturating_sub(MAX_DAYS));
+}
+
+/// `value * numerator / denominator`, without overflow.
+fn scale(value: u64, numerator: u64, denominator: u64) -> u64 {
+    let scaled = u128::from(value) * u128::from(numerator) / u128::from(denominator.max(1));
+    u64::try_from(scaled).unwrap_or(u64::MAX)
+}

@@ -1,0 +1,145 @@
+use outrider_proto::ids::CleanupTaskId;
+use outrider_state::points::CommitProposal;
+use outrider_state::retention::{DeleteMode, RetentionChange};
+use outrider_state::testing::World;
+use outrider_state::{Change, Outcome};
+
+use super::*;
+use crate::alarm_rules::unusual_change::alarms;
+
+const GIB: u64 = 1 << 30;
+
+/// A VM with daily backups, of whose points retention keeps as few as it may.
+pub(super) struct Guest {
+    w: World,
+    vm: VmKey,
+}
+
+impl Guest {
+    pub(super) fn new() -> Self {
+        let mut w = World::new();
+        w.apply(Change::RaiseLevel { level: outrider_state::levels::LEVEL });
+        let vm = w.vm(1, "hv1");
+        Self { w, vm }
+    }
+
+    /// A VM with 100 GiB that compress to half.
+    fn after_usual_days(days: usize) -> Self {
+        let mut guest = Self::new();
+        guest.back_up(100 * GIB, 0);
+        for _ in 0..days {
+            guest.back_up(GIB, GIB / 10);
+        }
+        guest
+    }
+
+    fn back_up(&mut self, compressible: u64, random: u64) -> PointId {
+        self.commit(compressible + random, compressible / 2 + random)
+    }
+
+    /// Commits the next day's backup, with this much new data before and after compression.
+    pub(super) fn commit(&mut self, read_bytes: u64, sent_bytes: u64) -> PointId {
+        let Self { w, vm } = self;
+        w.now += DAY_MS;
+        let stats = RunStats { read_bytes, sent_bytes, chunks_new: 1, ..RunStats::default() };
+        let parent = w.state.history(vm).last().map(|point| point.id);
+        let backup = BackupFigures { stats, taken_ms: w.now, is_full: parent.is_none() };
+        let change = Some(assess(&w.state, vm, &backup, None));
+        let (job, epoch) = w.leased(vm, "hv1");
+        let proposal = CommitProposal { stats, parent, change, ..w.proposal(job, epoch) };
+        let Outcome::Committed(point) = w.apply(Change::Commit(Box::new(proposal))) else {
+            panic!("it commits")
+        };
+        w.finish(job, epoch, true, None);
+        w.apply(Change::SourcesClosed { job, epoch });
+        let points = w.state.history(vm).into_iter().map(|p| (p.id, CleanupTaskId::random()));
+        let (points, by, why) = (points.collect(), String::new(), String::new());
+        let expire = RetentionChange::Delete { points, by, why, mode: DeleteMode::Expired };
+        w.apply(Change::Retention(Box::new(expire)));
+        point
+    }
+
+    pub(super) fn held(&self) -> Option<PointId> {
+        let held = self.w.state.unusual_change_of(&self.vm).map(|(held, _)| held.id);
+        assert_eq!(alarms(&self.w.state).len(), usize::from(held.is_some()));
+        held
+    }
+
+    pub(super) fn clear(&mut self, expected: bool) {
+        self.w.apply(Change::ClearUnusualChange { vm: self.vm.clone(), expected });
+    }
+}
+
+#[test]
+fn the_point_before_a_rewrite_is_held_until_an_operator_clears_the_change() {
+    for days in [0, 3, 40] {
+        let mut guest = Guest::after_usual_days(days);
+        let clean = guest.back_up(GIB, 0);
+        assert_eq!(guest.held(), None);
+        for random in [30 * GIB, 30 * GIB, 0, 0, 0, 0] {
+            guest.back_up(GIB, random);
+            assert_eq!(guest.held(), Some(clean), "after {days} days");
+        }
+        guest.clear(false);
+        guest.back_up(GIB, 0);
+        assert!(guest.held().is_none() && !guest.w.state.points.contains_key(&clean));
+    }
+}
+
+#[test]
+fn the_point_before_a_slow_rewrite_outlives_retention_until_the_alarm() {
+    let mut guest = Guest::after_usual_days(10);
+    let clean = guest.back_up(GIB, 0);
+    let days = (1..=20).find(|_| {
+        guest.back_up(GIB, GIB * 3 / 4);
+        guest.held().is_some()
+    });
+    assert!(days.is_some_and(|days| days > 3), "{days:?}");
+    assert_eq!(guest.held(), Some(clean));
+}
+
+#[test]
+fn a_small_rise_ends_by_itself_and_its_point_expires() {
+    let mut guest = Guest::after_usual_days(10);
+    let before = guest.back_up(GIB, 0);
+    guest.back_up(GIB, GIB);
+    for _ in 0..10 {
+        guest.back_up(GIB, GIB / 10);
+    }
+    assert!(guest.held().is_none() && !guest.w.state.points.contains_key(&before));
+}
+
+#[test]
+fn only_an_expected_change_becomes_usual() {
+    for expected in [true, false] {
+        let mut guest = Guest::after_usual_days(10);
+        guest.back_up(0, 10 * GIB);
+        guest.clear(expected);
+        guest.back_up(0, 10 * GIB);
+        assert_eq!(guest.held().is_none(), expected);
+    }
+}
+
+#[test]
+fn a_wrong_clock_and_a_merged_state_end_no_hold() {
+    let mut guest = Guest::after_usual_days(10);
+    let clean = guest.back_up(GIB, 0);
+    let mut older = guest.w.state.clone();
+    guest.back_up(0, 10 * GIB);
+    for now in [guest.w.now + 4000 * DAY_MS, 0, guest.w.now] {
+        guest.w.now = now;
+        guest.back_up(GIB, 0);
+        assert_eq!(guest.held(), Some(clean));
+    }
+    older.merge(guest.w.state);
+    assert!(older.hold_of(&clean).is_some());
+}
+
+#[test]
+fn points_from_before_the_first_assessment_are_a_history() {
+    let mut guest = Guest::after_usual_days(1);
+    let clean = guest.back_up(GIB, 0);
+    guest.w.state.changes.histories.clear();
+    guest.back_up(0, 30 * GIB);
+    assert_eq!(guest.held(), Some(clean));
+}

@@ -1,0 +1,170 @@
+//! Shows and rotates the key-encryption key.
+//!
+//! No call carries a key. An administrator of each coordinator's machine has to put it into the key
+//! file, so a stolen operator's identity cannot move the fabric to a key that only the thief has.
+
+use std::sync::Arc;
+
+use outrider_control::admission::is_contested;
+use outrider_process::runtime::tasks::TaskSpawner;
+use outrider_proto::error_code::{BUSY, KEK_WRONG};
+use outrider_proto::rpc;
+use outrider_proto::rpc::keys_server::{Keys, KeysServer};
+use outrider_proto::status::status;
+use outrider_state::{Change, State};
+use tonic::{Request, Response, Status};
+
+use crate::api::operator::{OperatorService, no_keys};
+use crate::leader::Leader;
+
+impl OperatorService {
+    pub(crate) fn keys(leader: Arc<Leader>, tasks: TaskSpawner) -> KeysServer<Self> {
+        KeysServer::new(Self { leader, tasks })
+    }
+
+    /// Asks all members, so that the answer shows their key files as they are now.
+    async fn key_status(&self) -> Result<rpc::KeyStatus, Status> {
+        self.leader.member().poll_all().await;
+        let rotations = self.read(|state| Some(state.keys.as_ref()?.rotations.clone()));
+        let first =
+            rpc::FabricKey { id: self.leader.kek().first_id(), ..rpc::FabricKey::default() };
+        let later = rotations.ok_or_else(no_keys)?.into_iter().map(|rotation| rpc::FabricKey {
+            id: rotation.key_id,
+            activated_unix_ms: rotation.at_ms,
+            activated_by: rotation.by,
+        });
+        let members = self.leader.member().views().into_iter().filter(|view| view.member);
+        let coordinators = members.map(|view| {
+            let facts = view.facts.unwrap_or_default();
+            let (id, reachable) = (view.id, view.reachable);
+            rpc::CoordinatorKeys { id, name: facts.name, reachable, keys: facts.key_ids }
+        });
+        Ok(rpc::KeyStatus {
+            keys: std::iter::once(first).chain(later).collect(),
+            coordinators: coordinators.collect(),
+            not_durable: String::new(),
+        })
+    }
+}
+
+#[tonic::async_trait]
+impl Keys for OperatorService {
+    async fn show_keys(
+        &self,
+        request: Request<rpc::ShowKeysRequest>,
+    ) -> Result<Response<rpc::KeyStatus>, Status> {
+        self.enter(&request).await?;
+        self.key_status().await.map(Response::new)
+    }
+
+    async fn rotate_key(
+        &self,
+        request: Request<rpc::RotateKeyRequest>,
+    ) -> Result<Response<rpc::KeyStatus>, Status> {
+        let by = self.enter(&request).await?.name;
+        let rpc::RotateKeyRequest { kit_keys, dry_run } = request.into_inner();
+        let before = self.key_status().await?;
+        let new = key_to_activate(&before, &kit_keys)?;
+        // Such a state may have missed a rotation, whose key the kit would then lack unnoticed.
+        let is_in_doubt =
+            self.read(State::is_unconfirmed) || self.leader.ask(|_, cx| is_contested(cx));
+        if new.is_some() && is_in_doubt {
+            return Err(status(
+                &KEK_WRONG,
+                "the coordinators' state may be outdated: end the alarm `recovery-unconfirmed` or `fabric-lost` first; see \
+                 `outrider status`",
+            ));
+        }
+        if dry_run {
+            return Ok(Response::new(before));
+        }
+        if let Some(key_id) = new {
+            let after = before.keys.len() - 1;
+            self.propose(Change::RotateKey { key_id: key_id.clone(), by: by.clone(), after })
+                .await?;
+            tracing::info!(operator = by, key_id, "the key-encryption key was rotated");
+        }
+        let not_durable = self.made_durable(rpc::RetentionEffect::default()).await.not_durable;
+        Ok(Response::new(rpc::KeyStatus { not_durable, ..self.key_status().await? }))
+    }
+}
+
+/// The newest key of a kit, if it is safe to activate. `None`: it is active already.
+fn key_to_activate<'k>(
+    fabric: &rpc::KeyStatus,
+    kit: &'k [String],
+) -> Result<Option<&'k String>, Status> {
+    if kit.first() != fabric.keys.first().map(|key| &key.id) {
+        return Err(status(&KEK_WRONG, "the recovery kit is of another fabric"));
+    }
+    if let Some(missing) = fabric.keys.iter().find(|key| !kit.contains(&key.id)) {
+        return Err(status(
+            &KEK_WRONG,
+            format!(
+                "the recovery kit lacks key {}, which the fabric has used, so it could not read all backups; run `outrider key \
+                 new` with the newest kit",
+                missing.id
+            ),
+        ));
+    }
+    let Some(new) = kit.last().filter(|new| fabric.keys.iter().all(|key| key.id != **new)) else {
+        return Ok(None);
+    };
+    let obstacles = fabric.coordinators.iter().filter_map(|member| {
+        let id = member.id;
+        match (member.reachable, kit.iter().all(|key| member.keys.contains(key))) {
+            (true, true) => None,
+            (true, false) => Some(format!("the key file of coordinator {id} lacks it")),
+            (false, _) => Some(format!("coordinator {id} does not answer")),
+        }
+    });
+    let obstacles: Vec<String> = obstacles.collect();
+    if obstacles.is_empty() {
+        return Ok(Some(new));
+    }
+    Err(status(
+        &BUSY,
+        format!(
+            "key {new} cannot be activated yet: {}; every coordinator must run, and get the key with `outrider key install`",
+            obstacles.join(", ")
+        ),
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_key_is_activated_only_if_its_kit_is_complete_and_every_coordinator_has_it() {
+        let ids = |text: &str| text.chars().map(String::from).collect::<Vec<_>>();
+        let judge = |used: &str, files: [&str; 3], kit: &str| {
+            let keys = ids(used).into_iter().map(|id| rpc::FabricKey { id, ..Default::default() });
+            let coordinators = (1..).zip(files).map(|(id, file)| rpc::CoordinatorKeys {
+                id,
+                reachable: file != "down",
+                keys: ids(file),
+                ..Default::default()
+            });
+            let (keys, coordinators) = (keys.collect(), coordinators.collect());
+            let fabric = rpc::KeyStatus { keys, coordinators, ..Default::default() };
+            match key_to_activate(&fabric, &ids(kit)) {
+                Ok(key) => format!("{key:?}"),
+                Err(refusal) => refusal.message().to_owned(),
+            }
+        };
+        for (used, files, kit, expected) in [
+            ("a", ["ab", "ab", "axb"], "ab", r#"Some("b")"#),
+            ("ab", ["ab", "ab", "down"], "ab", "None"),
+            ("a", ["ab", "a", "ab"], "ab", "coordinator 2 lacks it"),
+            ("a", ["ab", "ab", "down"], "ab", "coordinator 3 does not answer"),
+            ("ab", ["abc"; 3], "ac", "lacks key b"),
+            ("ab", ["ab"; 3], "a", "lacks key b"),
+            ("a", ["ab"; 3], "xb", "another fabric"),
+            ("a", ["ab"; 3], "", "another fabric"),
+        ] {
+            let found = judge(used, files, kit);
+            assert!(found.contains(expected), "{used} {files:?} {kit}: {found}");
+        }
+    }
+}

@@ -1,0 +1,143 @@
+//! How much incompressible data each VM usually writes, and the hold on the last recovery point before
+//! it wrote far more.
+//!
+//! The leader assesses each backup (`outrider_control::unusual_change`), and the result is part of the
+//! commit. So retention never sees the new point without the hold, and releases that assess
+//! differently still apply the same log.
+
+use std::collections::BTreeMap;
+
+use imbl::OrdMap;
+use outrider_proto::ids::{PointId, VmKey};
+use serde::{Deserialize, Serialize};
+
+use super::Point;
+use crate::retention::Hold;
+use crate::{Outcome, State};
+
+/// Who holds the point before an unusual change.
+const HOLDER: &str = "the change check";
+
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct VmChanges {
+    #[serde(with = "crate::pairs")]
+    pub histories: OrdMap<VmKey, ChangeHistory>,
+    /// Changes that no operator has cleared, by the point that each holds. So they follow the point
+    /// when another VM continues its history.
+    pub unusual: BTreeMap<PointId, UnusualChange>,
+}
+
+/// What the backups of a VM have shown. It outlives their recovery points.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ChangeHistory {
+    /// Bytes other than zeros on the disks, when they were last read in full.
+    pub data_bytes: u64,
+    /// All new data of usual backups, before and after compression.
+    pub plain_bytes: u64,
+    pub sent_bytes: u64,
+    /// Incompressible bytes on the latest days with backups, by Unix day, oldest first.
+    pub days: Vec<(u64, u64)>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub rise: Option<ChangeRise>,
+}
+
+/// A period in which a VM has written more incompressible data than usual.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ChangeRise {
+    /// The last point before it.
+    pub after: PointId,
+    /// The Unix day of its first backup.
+    pub first_day: u64,
+    /// Incompressible bytes beyond the usual.
+    pub excess_bytes: u64,
+}
+
+/// A rise that has passed the limit of its VM.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UnusualChange {
+    pub noticed_ms: u64,
+    pub excess_bytes: u64,
+    pub limit_bytes: u64,
+}
+
+/// The leader's assessment of a backup.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ChangeAssessment {
+    /// The VM's history with this backup.
+    pub history: ChangeHistory,
+    /// The limit that the history's rise has passed, bytes.
+    pub passed_limit_bytes: Option<u64>,
+}
+
+impl VmChanges {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.histories.is_empty() && self.unusual.is_empty()
+    }
+}
+
+impl State {
+    /// The unusual changes that no operator has cleared, each with the point that it holds.
+    pub fn unusual_changes(&self) -> impl Iterator<Item = (&Point, &UnusualChange)> {
+        let all = self.changes.unusual.iter();
+        all.filter_map(|(held, change)| Some((self.points.get(held)?, change)))
+    }
+
+    /// The unusual change of a VM. Only merged histories have several; the earliest point counts then.
+    pub fn unusual_change_of(&self, vm: &VmKey) -> Option<(&Point, &UnusualChange)> {
+        let of_vm = self.unusual_changes().filter(|(held, _)| held.vm == *vm);
+        of_vm.min_by_key(|(held, _)| held.taken_ms)
+    }
+
+    /// Records the assessment of a point that is about to be added.
+    pub(crate) fn note_change(&mut self, vm: &VmKey, assessment: ChangeAssessment, now: u64) {
+        let ChangeAssessment { history, passed_limit_bytes } = assessment;
+        if let (Some(rise), Some(limit_bytes)) = (history.rise, passed_limit_bytes)
+            && self.unusual_change_of(vm).is_none()
+        {
+            // An operator may have deleted the point since the assessment.
+            let held = self.points.get(&rise.after).or_else(|| self.history(vm).first().copied());
+            let change =
+                UnusualChange { noticed_ms: now, excess_bytes: rise.excess_bytes, limit_bytes };
+            self.changes.unusual.extend(held.map(|held| (held.id, change)));
+        }
+        self.changes.histories.insert(vm.clone(), history);
+    }
+
+    pub(crate) fn clear_unusual_change(&mut self, vm: &VmKey, expected: bool) -> Outcome {
+        if self.unusual_change_of(vm).is_none() {
+            return Outcome::Done;
+        }
+        let points = &self.points;
+        self.changes.unusual.retain(|held, _| points.get(held).is_some_and(|held| held.vm != *vm));
+        if let Some(history) = self.changes.histories.get_mut(vm)
+            && let Some(rise) = history.rise.take()
+            && !expected
+        {
+            history.days.retain(|(day, _)| *day < rise.first_day);
+        }
+        Outcome::Done
+    }
+
+    pub(crate) fn hold_for_unusual_change(&self, id: &PointId) -> Option<Hold> {
+        let at_ms = self.changes.unusual.get(id)?.noticed_ms;
+        let why = "its VM changed unusually afterwards; `outrider vm clear-change` ends the hold";
+        Some(Hold { by: HOLDER.to_owned(), why: why.to_owned(), at_ms })
+    }
+
+    /// Whether a rise that may still become unusual has begun after the point.
+    pub(crate) fn precedes_rise(&self, point: &Point) -> bool {
+        let rise = self.changes.histories.get(&point.vm).and_then(|history| history.rise);
+        rise.is_some_and(|rise| rise.after == point.id)
+    }
+
+    /// Keeps the holds of a state that is merged into this one, or that this one replaces.
+    pub(crate) fn adopt_unusual_changes(&mut self, other: VmChanges) {
+        for (held, change) in other.unusual {
+            if self.points.contains_key(&held) {
+                self.changes.unusual.entry(held).or_insert(change);
+            }
+        }
+    }
+}

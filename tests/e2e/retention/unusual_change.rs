@@ -1,0 +1,65 @@
+//! A guest rewrites its disk with incompressible data, and the last clean point stays.
+
+use outrider_lab::GuestWrite;
+use outrider_proto::rpc::BackupKind;
+use outrider_tests::command::{done, refused};
+use outrider_tests::fabric::MIB;
+use outrider_tests::{Fabric, Plan, eventually};
+
+/// Overwrites the start of a VM's first disk with noise.
+pub(crate) async fn encrypt(fabric: &Fabric, vm: &str, bytes: u64) {
+    let write = GuestWrite { incompressible: true, ..GuestWrite::at(vm, 0, 0, bytes, 99) };
+    fabric.lab.guest_write(write).await.expect("written");
+}
+
+async fn wait_for_points(fabric: &Fabric, expected: &[&String]) {
+    eventually("retention has run", async || {
+        let points = fabric.operator.points("erp").await;
+        let ids: Vec<&String> = points.iter().map(|point| &point.point_id).collect();
+        if ids == expected { Ok(()) } else { Err(format!("{ids:?}")) }
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_last_clean_point_outlives_retention_and_a_recovery_until_it_is_cleared() {
+    let mut fabric = Fabric::start(Plan { hosts: vec!["alpha".into()], ..Plan::default() }).await;
+    let kit = fabric.recovery_kit().await;
+    fabric.vm("erp", "alpha", 40 * MIB).await;
+    done(&fabric, &["group", "create", "all", "--every", "0s", "--vm", "erp"]);
+    done(&fabric, &["group", "retention", "set", "all", "--keep-last", "3"]);
+    fabric.operator.backed_up("erp", BackupKind::Full).await;
+
+    // As much ordinary data is not unusual.
+    fabric.lab.guest_write(GuestWrite::at("erp", 0, 0, 20 * MIB, 2)).await.expect("written");
+    let clean = fabric.operator.backed_up("erp", BackupKind::Incremental).await;
+    assert_eq!(fabric.operator.vm("erp").await.expect("known").unusual_change, None);
+
+    encrypt(&fabric, "erp", 20 * MIB).await;
+    let mut later = Vec::new();
+    for _ in 0..4 {
+        later.push(fabric.operator.backed_up("erp", BackupKind::Incremental).await.point_id);
+    }
+    let kept = [&clean.point_id, &later[1], &later[2], &later[3]];
+    wait_for_points(&fabric, &kept).await;
+    assert!(fabric.alarm("unusual-change").await.what.contains(&clean.point_id));
+    done(&fabric, &["point", "release", &clean.point_id]);
+    refused(&fabric, &["point", "delete", &clean.point_id], "outrider vm clear-change");
+
+    fabric.lose_coordinator(0);
+    let recovered = fabric.recover(&kit, 0);
+    assert_eq!(recovered.code, Some(0), "{recovered:?}");
+    fabric.start_coordinator(0).await;
+    fabric.settled().await;
+    done(&fabric, &["fabric", "confirm-recovery"]);
+    assert_eq!(done(&fabric, &["vm", "clear-change", "erp", "--dry-run"])["expiring"], 1);
+    let change = fabric.operator.vm("erp").await.expect("known").unusual_change;
+    assert_eq!(change.expect("not cleared").held_point_id, clean.point_id);
+
+    done(&fabric, &["vm", "clear-change", "erp"]);
+    assert_eq!(fabric.operator.vm("erp").await.expect("known").unusual_change, None);
+    assert!(done(&fabric, &["audit"]).to_string().contains("clear unusual change"));
+    wait_for_points(&fabric, &kept[1..]).await;
+    done(&fabric, &["point", "undelete", &clean.point_id]);
+    fabric.assert_exports_exactly(&clean).await;
+}
