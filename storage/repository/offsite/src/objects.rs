@@ -196,7 +196,9 @@ impl Repository {
         }
         let mut gone = objects.to_vec();
         gone.retain(|object| !remaining.contains(&object.name.to_string()));
-        self.cache.forget(gone.iter().map(|object| object.name.digest).collect()).await;
+        let digests: BTreeSet<_> = gone.iter().map(|object| object.name.digest).collect();
+        self.forget_packs(digests.clone()).await?;
+        self.cache.forget(digests).await;
         Ok(gone)
     }
 }

@@ -139,6 +139,17 @@ impl Repository {
             .await
     }
 
+    /// Keeps copies from counting on packs that were deleted.
+    pub(crate) async fn forget_packs(&self, gone: BTreeSet<Digest>) -> Result<(), OffsiteError> {
+        self.with_catalogue(move |catalogue| {
+            for number in gone.iter().filter_map(|digest| catalogue.numbers.get(digest)) {
+                catalogue.packs[*number as usize] = None;
+            }
+            Ok(())
+        })
+        .await
+    }
+
     /// All known places of each record.
     pub(crate) async fn locate(
         &self,

@@ -1,0 +1,245 @@
+//! Copies, retention, repair and streams, in folders.
+
+use std::path::Path;
+
+use outrider_offsite::{OffsiteError, Repository, TargetConfig, initialize};
+use outrider_proto::ids::PointId;
+use outrider_proto::target::{TargetUrl, Usage};
+use tempfile::TempDir;
+
+use crate::fixture::{DAY, SkewedClock, TestPoint, config, files, locked, open, point_ids};
+
+async fn folder() -> (TempDir, TargetConfig) {
+    let dir = tempfile::tempdir().unwrap();
+    let mut config = config(dir.path().to_str().unwrap());
+    config.cache_dir = Some(dir.path().join("cache"));
+    initialize(&config).await.unwrap();
+    (dir, config)
+}
+
+fn flip_byte(file: &Path, position: impl FnOnce(usize) -> usize) {
+    let mut content = std::fs::read(file).unwrap();
+    let at = position(content.len());
+    content[at] ^= 1;
+    std::fs::write(file, content).unwrap();
+}
+
+#[tokio::test]
+async fn only_what_is_missing_is_sent_and_requests_follow_the_change() {
+    let (dir, config) = folder().await;
+    let (repository, first) = (open(&config).await, TestPoint::range(0..1000));
+    let report = first.copy(&repository).await;
+    assert_eq!(report.progress.sent_records, first.records.len() as u64);
+    assert_eq!(report.point.packs, files(dir.path(), "packs").len() as u64);
+    assert!(repository.usage().writes > 100);
+
+    // Another process, with the same cache.
+    let (repository, second) = (open(&config).await, TestPoint::new((0..990).chain(2000..2010)));
+    assert_eq!(second.copy(&repository).await.progress.sent_records, 12);
+    let (used, estimate) = (repository.usage(), Usage::estimate_copy(1));
+    assert_eq!((used.reads, used.deletes), (0, estimate.deletes));
+    assert!(used.writes <= estimate.writes + 1 && used.lists <= estimate.lists + 1, "{used:?}");
+
+    assert_eq!(second.copy(&repository).await.progress.sent_bytes, 0);
+    assert_eq!((files(dir.path(), "points").len(), files(dir.path(), "leases").len()), (2, 0));
+    let listed = repository.points().await.unwrap().points;
+    assert!(
+        [&first, &second].iter().all(|point| listed.iter().any(|it| it.source == point.source))
+    );
+    first.assert_restores(&config).await;
+    second.assert_restores(&config).await;
+}
+
+#[tokio::test]
+async fn an_interrupted_copy_is_not_listed_and_keeps_its_packs_for_the_grace_period() {
+    let (dir, mut config) = folder().await;
+    let clock = SkewedClock::install(&mut config);
+    config.tuning.parallel_uploads = 1;
+    let (repository, point) = (open(&config).await, TestPoint::range(0..200));
+    let (mut broken, head) = (point.clone(), TestPoint::range(0..100));
+    broken.records.retain(|id, record| head.records.contains_key(id) || !record.clear().is_empty());
+    assert!(matches!(broken.try_copy(&repository).await, Err(OffsiteError::Source(_))));
+    assert_eq!(point_ids(&config).await, []);
+    assert_eq!(repository.maintain(&[], None).await.unwrap().deleted_objects, 0);
+
+    assert!(point.copy(&open(&config).await).await.progress.known_records >= 70);
+    point.assert_restores(&config).await;
+
+    let mut abandoned = TestPoint::range(300..500);
+    let head = TestPoint::range(300..400);
+    abandoned
+        .records
+        .retain(|id, record| head.records.contains_key(id) || !record.clear().is_empty());
+    abandoned.try_copy(&repository).await.unwrap_err();
+    let torn = format!("{}.tmp", files(dir.path(), "packs")[0].display());
+    std::fs::write(&torn, "left by a crash").unwrap();
+    clock.set_ahead(31 * 24);
+    assert!(repository.maintain(&[], None).await.unwrap().deleted_objects >= 7);
+    assert!(!Path::new(&torn).exists());
+    point.assert_restores(&config).await;
+}
+
+#[tokio::test]
+async fn only_named_points_are_removed_whatever_the_clock_says() {
+    let (dir, mut config) = folder().await;
+    let clock = SkewedClock::install(&mut config);
+    let (repository, old, new) =
+        (open(&config).await, TestPoint::range(0..100), TestPoint::range(50..150));
+    old.copy(&repository).await;
+    new.copy(&repository).await;
+    clock.set_ahead(10 * 365 * 24);
+    let forgetful = open(&TargetConfig { cache_dir: None, ..config.clone() }).await;
+    let report = forgetful.maintain(&[], None).await.unwrap();
+    assert_eq!((report.kept.len(), report.deleted_objects), (2, 0));
+    old.assert_restores(&config).await;
+
+    let report = repository.maintain(&[old.id()], None).await.unwrap();
+    assert_eq!((report.removed, report.kept), (vec![old.id()], vec![new.id()]));
+    assert!(report.deleted_objects >= 5);
+    new.assert_restores(&config).await;
+    let report = repository.maintain(&[new.id()], None).await.unwrap();
+    assert_eq!((report.stored_bytes, files(dir.path(), "packs")), (0, vec![]));
+}
+
+#[tokio::test]
+async fn sparse_packs_are_repacked_after_the_minimum_billed_age() {
+    for from_home in [true, false] {
+        let (_dir, mut config) = folder().await;
+        let clock = SkewedClock::install(&mut config);
+        config.min_billed_age = DAY * 90;
+        let (old, new) = (TestPoint::range(0..200), TestPoint::new((0..200).step_by(10)));
+        let repository = open(&config).await;
+        old.copy(&repository).await;
+        new.copy(&repository).await;
+        let home = from_home.then_some(&new as _);
+        let early = repository.maintain(&[old.id()], home).await.unwrap();
+        assert_eq!((early.deleted_objects, early.repacked_bytes), (1, 0), "only the root");
+
+        clock.set_ahead(91 * 24);
+        let before = repository.usage();
+        assert!(repository.maintain(&[], home).await.unwrap().repacked_bytes > 20_000);
+        assert_eq!((repository.usage() - before).received_bytes == 0, from_home);
+        new.assert_restores(&config).await;
+        // A machine without the cache comes to the same end.
+        let config = TargetConfig { cache_dir: config.cache_dir.filter(|_| from_home), ..config };
+        let repository = open(&config).await;
+        repository.maintain(&[], home).await.unwrap();
+        let last = repository.maintain(&[], home).await.unwrap();
+        assert!(last.stored_bytes < early.stored_bytes / 5, "{last:?}");
+        assert_eq!((last.kept, last.incomplete), (vec![new.id()], vec![]));
+        new.assert_restores(&config).await;
+    }
+}
+
+#[tokio::test]
+async fn verification_finds_damage_and_another_copy_repairs_it() {
+    let damages: [fn(&Path); 5] = [
+        |dir| flip_byte(&files(dir, "packs")[0], |_| 200),
+        |dir| flip_byte(&files(dir, "packs")[0], |len| len - 30),
+        |dir| std::fs::write(&files(dir, "packs")[0], "").unwrap(),
+        |dir| std::fs::remove_file(&files(dir, "packs")[0]).unwrap(),
+        |dir| flip_byte(&files(dir, "points")[0], |len| len - 1),
+    ];
+    for (case, damage) in damages.into_iter().enumerate() {
+        let (dir, config) = folder().await;
+        let (repository, point) = (open(&config).await, TestPoint::range(0..95));
+        let packs = point.copy(&repository).await.point.packs;
+        assert_eq!(repository.verify(20, 1).await.unwrap().packs_read, packs.div_ceil(5));
+        assert_eq!(repository.verify(100, 1).await.unwrap().damaged_points, []);
+        damage(dir.path());
+        point.restore(&config).await.expect_err("damaged");
+        assert_eq!(repository.verify(100, 1).await.unwrap().damaged_points, [point.id()], "{case}");
+        assert_eq!(
+            repository.maintain(&[], None).await.unwrap().incomplete,
+            [point.id()],
+            "{case}"
+        );
+
+        assert!(point.copy(&open(&config).await).await.progress.sent_records <= 11);
+        point.assert_restores(&config).await;
+        let repository = open(&config).await;
+        assert_eq!(repository.verify(100, 1).await.unwrap().damaged_points, [], "{case}");
+        assert_eq!(repository.maintain(&[], None).await.unwrap().incomplete, []);
+        assert_eq!(files(dir.path(), "points").len(), 1);
+        point.assert_restores(&config).await;
+    }
+}
+
+#[tokio::test]
+async fn no_pack_is_deleted_while_a_root_is_unreadable() {
+    let (dir, mut config) = folder().await;
+    (config.cache_dir, config.tuning.orphan_grace) = (None, std::time::Duration::ZERO);
+    let (repository, point) = (open(&config).await, TestPoint::range(0..30));
+    point.copy(&repository).await;
+    let root = &files(dir.path(), "points")[0];
+    flip_byte(root, |_| 20);
+    assert_eq!(repository.points().await.unwrap().unreadable, [point.id()]);
+    assert_eq!(repository.maintain(&[], None).await.unwrap().deleted_objects, 0);
+    flip_byte(root, |_| 20);
+    point.assert_restores(&config).await;
+}
+
+#[tokio::test]
+async fn rotated_disks_are_known_by_identity_wherever_they_are_mounted() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = |name: &str| dir.path().join(name);
+    let mut set = config(&format!("disks:{}", path("media").display()));
+    for name in ["a", "b", "foreign"] {
+        let enrolled = initialize(&config(path(name).to_str().unwrap())).await.unwrap().identity;
+        set.identities.extend(enrolled.filter(|_| name != "foreign"));
+    }
+    let mount = |from: &str, to: &str| std::fs::rename(path(from), path(to)).unwrap();
+    std::fs::create_dir(path("media")).unwrap();
+    mount("foreign", "media/0");
+    assert!(matches!(Repository::open(set.clone()).await, Err(OffsiteError::NotConnected { .. })));
+
+    let point = TestPoint::range(0..30);
+    mount("a", "media/usb");
+    let first = open(&set).await;
+    assert_eq!(first.identity(), Some(set.identities[0]));
+    point.copy(&first).await;
+    mount("media/usb", "a");
+    assert!(point.try_copy(&first).await.unwrap_err().is_transient());
+    assert!(!path("media/usb").exists(), "nothing is written to an empty mount point");
+    mount("b", "media/usb");
+    assert!(first.maintain(&[], None).await.unwrap_err().is_transient());
+    assert_eq!(point.copy(&open(&set).await).await.progress.known_records, 0);
+
+    mount("media/usb", "b");
+    mount("a", "media/elsewhere");
+    point.assert_restores(&set).await;
+    let folder = TargetConfig { url: TargetUrl::Folder(path("new").display().to_string()), ..set };
+    assert!(matches!(initialize(&folder).await, Err(OffsiteError::NotConnected { .. })));
+    assert!(matches!(initialize(&locked(folder, DAY)).await, Err(OffsiteError::Settings { .. })));
+}
+
+#[tokio::test]
+async fn a_stream_carries_points_and_a_damaged_one_adds_only_complete_ones() {
+    let (_dir, from) = folder().await;
+    let (repository, points) =
+        (open(&from).await, [TestPoint::range(0..40), TestPoint::range(20..60)]);
+    for point in &points {
+        point.copy(&repository).await;
+    }
+    let (ids, mut stream) = (points.each_ref().map(TestPoint::id), Vec::new());
+    let written = repository.write_stream(&ids, &mut stream).await.unwrap();
+    repository.write_stream(&[PointId::random()], &mut Vec::new()).await.unwrap_err();
+
+    let (dir, to) = folder().await;
+    let (copy, mut flipped) = (open(&to).await, stream.clone());
+    flipped[stream.len() * 3 / 4] ^= 1;
+    for mut bad in [&b"junk"[..], &[b'x'; 1024], &stream[..stream.len() * 3 / 4], &flipped] {
+        let error = copy.read_stream(&mut bad).await.unwrap_err();
+        assert!(matches!(error, OffsiteError::InvalidStream { .. }), "{error}");
+    }
+    assert_eq!(point_ids(&to).await, ids[..1]);
+    assert_eq!(copy.read_stream(&mut &stream[..]).await.unwrap(), written);
+    assert_eq!(files(dir.path(), "points").len(), 2);
+
+    let unpacked = tempfile::tempdir().unwrap();
+    tar::Archive::new(&stream[..]).unpack(&unpacked).unwrap();
+    for point in &points {
+        point.assert_restores(&to).await;
+        point.assert_restores(&config(unpacked.path().to_str().unwrap())).await;
+    }
+}

@@ -1,0 +1,10 @@
+//! The repository in folders, and in real object stores behind a proxy that misbehaves.
+
+mod azure_mock;
+mod buckets;
+mod faults;
+mod fixture;
+mod folders;
+mod golden;
+mod locks;
+mod proxy;
