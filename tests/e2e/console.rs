@@ -2,6 +2,8 @@
 
 #[cfg(target_os = "linux")]
 pub(crate) mod browser;
+#[cfg(target_os = "linux")]
+mod daily_work;
 mod guards;
 pub(crate) mod http;
 pub(crate) mod logins;
@@ -9,3 +11,5 @@ mod openapi;
 #[cfg(unix)]
 mod powershell;
 pub(crate) mod scoped_users;
+#[cfg(target_os = "linux")]
+mod screenshots;

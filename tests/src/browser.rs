@@ -15,6 +15,10 @@ use crate::eventually;
 /// Key of an element's id in WebDriver responses (WebDriver, section 11).
 const ELEMENT: &str = "element-6066-11e4-a52e-4f735466cecf";
 
+/// XPath predicates for the elements that a person can click now.
+const REACHABLE: &str = "[not(ancestor-or-self::*[@hidden or @disabled])][ancestor::dialog or not(//dialog)]\
+                         [self::summary or not(ancestor::details[not(@open)])]";
+
 /// One browser window.
 #[derive(Debug)]
 pub struct Browser {
@@ -191,16 +195,40 @@ impl Browser {
         .await;
     }
 
-    /// Clicks a link or button with this text.
+    /// Clicks the first link or button with this text that is not folded away or behind a dialog.
     pub async fn press(&self, text: &str) {
-        self.click(&format!("//*[self::a or self::button][normalize-space()={text:?}]")).await;
+        let control = "self::a or self::button or self::summary";
+        self.click(&format!("//*[{control}][normalize-space()={text:?}]{REACHABLE}")).await;
+    }
+
+    /// Clicks the check box or radio button whose label begins with this text.
+    pub async fn choose(&self, text: &str) {
+        let label = format!("//label[starts-with(normalize-space(), {text:?})]");
+        self.click(&format!("{label}{REACHABLE}/input")).await;
+    }
+
+    /// Opens a page of the console, such as `vms/web`.
+    pub fn visit(&self, page: &str) {
+        let address = json!(format!("#/{page}"));
+        self.script(&format!("location.hash = {address}")).expect("it goes there");
+    }
+
+    /// Whether the page needs no horizontal scrolling.
+    #[must_use]
+    pub fn fits_its_window(&self) -> bool {
+        let fits = self.script("return document.documentElement.scrollWidth <= innerWidth");
+        fits.expect("a width") == true
     }
 
     /// Types into the field with this name.
     pub async fn fill(&self, name: &str, text: &str) {
-        eventually(&format!("{name} can be filled in"), async || {
-            let element =
-                self.find(&format!("//*[self::input or self::textarea][@name={name:?}]"))?;
+        self.type_into(&format!("//*[self::input or self::textarea][@name={name:?}]"), text).await;
+    }
+
+    /// Replaces the text of the field at an XPath.
+    pub async fn type_into(&self, xpath: &str, text: &str) {
+        eventually(&format!("{xpath} can be filled in"), async || {
+            let element = self.find(xpath)?;
             self.command("POST", &format!("/element/{element}/clear"), &json!({}))?;
             let value = json!({ "text": text });
             self.command("POST", &format!("/element/{element}/value"), &value).map(drop)

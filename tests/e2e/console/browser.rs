@@ -26,7 +26,7 @@ pub(crate) async fn log_in(
     browser.fill("name", name).await;
     browser.fill("password", password).await;
     browser.press("Log in").await;
-    browser.shows("Overview").await;
+    browser.shows("Alarms").await;
 }
 
 /// Fails if something on the page hinders people with disabilities.
@@ -164,23 +164,25 @@ async fn a_viewer_on_a_phone_sees_everything_and_is_offered_no_changes() {
     let password = user(&fabric, "bob", "viewer").await;
     let browser = Browser::open(390, 844, true);
     log_in(&browser, place, "bob", &password).await;
+    browser.press("Menu").await;
 
     for (page, shown) in [
-        ("", "mail"),
-        ("vms", "mail"),
+        ("", "Protection over time"),
+        ("map", "Job running"),
+        ("vms", "Newest point"),
         ("vms/mail", "Backup statistics"),
         ("jobs", "completed"),
-        ("groups", "servers"),
+        ("groups", "Chosen by"),
+        ("groups/servers", "Next runs"),
         ("storage", "s1"),
         ("restore/mail", "Your role does not allow this."),
     ] {
-        browser.script(&format!("location.hash = '#/{page}'")).expect("it goes there");
+        browser.visit(page);
         let text = browser.shows(shown).await;
-        for offered in ["Back up now", "Cancel", "Run now", "Users"] {
+        for offered in ["Back up now", "Cancel", "Run now", "Users", "More", "Exclude"] {
             assert!(!text.contains(offered), "{page} offers {offered:?}: {text}");
         }
-        let wide = "return document.documentElement.scrollWidth > innerWidth";
-        assert_eq!(browser.script(wide).expect("a width"), false, "{page} fits the screen");
+        assert!(browser.fits_its_window(), "{page}");
         is_open_to_all(&browser, page);
         picture(&browser, &format!("phone-{}", page.replace('/', "-")));
     }
@@ -212,18 +214,39 @@ async fn a_group_is_made_in_the_browser_and_reported_and_deleted_with_a_question
     browser.press("New group").await;
     browser.shows("2 members now").await;
     browser.fill("name", "nightly").await;
-    browser.fill("except_patterns", "lab").await;
+    browser.choose("By a rule").await;
+    browser.click("//select[@name='condition']/option[.='Name is not']").await;
+    browser.fill("pattern", "lab").await;
+    browser.press("Add a condition").await;
+    browser.click("(//select[@name='condition'])[2]/option[.='Host is']").await;
+    browser.type_into("(//input[@name='pattern'])[2]", "al*").await;
     browser.shows("1 member now").await;
-    browser.fill("schedule.rules", "sometimes").await;
+    is_open_to_all(&browser, "members");
+
+    browser.press("Next").await;
+    browser.click("//option[.='Written as a rule']").await;
+    browser.fill("rule", "sometimes").await;
     browser.shows("sometimes").await;
+    browser.press("Next").await;
+    browser.choose("Seven years").await;
+    browser.shows("reaching back 7 years").await;
+    is_open_to_all(&browser, "retention");
+    browser.press("Next").await;
     browser.press("Save").await;
     browser.click("//*[@class='refused']/*[contains(., 'sometimes')]").await;
     assert!(fabric.operator.groups().await.is_empty(), "nothing is made of bad input");
-    browser.fill("schedule.rules", "every 1h").await;
+
+    browser.press("2Schedule").await;
+    browser.click("//option[.='On days of the week']").await;
+    browser.choose("Sat").await;
+    browser.choose("Sun").await;
+    browser.press("Add a time").await;
     browser.shows("Next runs").await;
     picture(&browser, "group-form");
-    is_open_to_all(&browser, "group form");
+    is_open_to_all(&browser, "schedule");
+    browser.press("4Options").await;
     browser.press("Save").await;
+    browser.shows("weekdays at 22:00,12:00").await;
     browser.press("Run now").await;
     browser.shows("1 backup has started.").await;
     eventually("the VM has a recovery point", async || {
@@ -237,9 +260,13 @@ async fn a_group_is_made_in_the_browser_and_reported_and_deleted_with_a_question
     picture(&browser, "group");
 
     browser.press("Edit").await;
+    browser.choose("Pick VMs").await;
+    browser.choose(FORMULA).await;
+    browser.press("3Retention").await;
     browser.fill("daily", "7").await;
     browser.press("Save").await;
-    browser.shows("7 daily").await;
+    let text = browser.shows("7 daily, 12 monthly, 7 yearly").await;
+    assert!(text.contains("by name") && text.contains("1 member now"), "{text}");
 
     browser.press("Report").await;
     browser.shows("protected only since").await;
@@ -266,6 +293,7 @@ async fn a_group_is_made_in_the_browser_and_reported_and_deleted_with_a_question
     assert_eq!(refused.status, 409, "what becomes of the points has to be said: {refused:?}");
     browser.press("Groups").await;
     browser.press("nightly").await;
+    browser.press("More").await;
     browser.press("Delete").await;
     browser.shows("1 recovery point of its virtual machines").await;
     browser.click("//input[@value='delete']").await;

@@ -40,7 +40,7 @@ export async function ask(method, path, body) {
     throw new Failure(0, { message: "unreachable" });
   }
   const since = answer.headers.get("x-outrider-stale-since");
-  watchers.stale(since ? Number(since) : null);
+  if (method === "GET") watchers.stale(since ? Number(since) : null);
   const json = await answer.json().catch(() => ({}));
   if (answer.ok) return json;
   if (answer.status === 401 && path !== "/session") watchers.loggedOut();

@@ -1,62 +1,134 @@
-// Charts of backups: how many completed and failed, and how fast one runs.
+// Charts with scales. Shapes are drawn into a box of WIDTH by HEIGHT that is stretched; labels are text around it.
 
-import { ask, query as toQuery } from "./api.js";
 import { h, svg } from "./dom.js";
-import { bytes } from "./format.js";
-import { badge, isOpen, ratesOf } from "./parts.js";
-import { table } from "./table.js";
-import { t } from "./texts.js";
+import { bytes, date, duration, timeLabel } from "./format.js";
+import { language, t } from "./texts.js";
+import "./texts/charts.js";
 
-const HEIGHT = 60;
+const WIDTH = 1000;
+const HEIGHT = 100;
+const DAY = 86400000;
+const MAX_GRID_STEPS = 4;
+const MAX_FORECAST_DAYS = 365;
 
-function figure(label, shapes, from, to) {
-  const picture = svg("svg", { class: "chart", width: "100%", height: HEIGHT, role: "img", "aria-label": label }, ...shapes);
-  return h("figure", null, picture, h("figcaption", { class: "quiet" }, [from, label, to].map((text) => h("span", null, text))));
+const COUNT = { base: 10, format: (value) => value.toLocaleString(language) };
+const BYTES = { base: 1024, format: (value) => bytes(value).replace(/[.,]0 /, " ") };
+const RATE = { base: 1024, format: (value) => t("rate", { bytes: BYTES.format(value) }) };
+
+/** Round values from 0 to at least `most`. */
+function ticks(most, { base }) {
+  const rough = Math.max(1, most / MAX_GRID_STEPS);
+  const unit = base ** Math.floor(Math.log(rough) / Math.log(base));
+  const step = unit * ([1, 2, 5, 10, 20, 50, 100, 200, 500].find((factor) => unit * factor >= rough) ?? base);
+  return Array.from({ length: Math.max(1, Math.ceil(most / step)) + 1 }, (_, n) => n * step);
 }
 
-/** One bar for each period: completed backups in grey, failed ones on top in red. */
-export function bars(periods, label) {
-  const most = Math.max(1, ...periods.map((one) => one.succeeded + one.failed));
-  const width = 100 / Math.max(1, periods.length);
-  const shapes = periods.map((one, n) => {
-    // One failure among thousands stays visible.
-    const bad = one.failed && Math.max(2, (one.failed / most) * HEIGHT);
-    const good = Math.min(HEIGHT - bad, (one.succeeded / most) * HEIGHT);
-    const bar = (height, top, kind) => svg("rect", { x: `${n * width + width * 0.1}%`, width: `${width * 0.8}%`, y: top, height, class: kind });
-    const title = svg("title", {}, t("dayRuns", { day: one.period, good: one.succeeded, bad: one.failed }));
-    return svg("g", {}, title, bar(good, HEIGHT - good, "ran"), bar(bad, HEIGHT - good - bad, "failed"));
-  });
-  return figure(label, shapes, periods[0]?.period, periods.at(-1)?.period);
+/**
+ * `shapes(y)` draws the data, where `y(value)` is the height of a value. `labels` stand below, from edge to edge,
+ * or each below its column if the data are `classes`. `legend` has pairs of a CSS class and its meaning.
+ */
+function chart({ label, most, unit = COUNT, shapes, labels, classes = false, legend = [] }) {
+  const marks = ticks(most, unit);
+  const y = (value) => HEIGHT - (value / marks.at(-1)) * HEIGHT;
+  const grid = marks.map((value) => svg("line", { class: "grid", x1: 0, x2: WIDTH, y1: y(value), y2: y(value) }));
+  return h(
+    "figure",
+    { class: "chart" },
+    h("div", { class: "y-axis", "aria-hidden": "true" }, marks.toReversed().map((value) => h("span", null, unit.format(value)))),
+    svg("svg", { viewBox: `0 0 ${WIDTH} ${HEIGHT}`, preserveAspectRatio: "none", role: "img", "aria-label": label }, ...grid, ...shapes(y)),
+    h("div", { class: classes ? "x-axis classes" : "x-axis", "aria-hidden": "true" }, labels.map((text) => h("span", null, text))),
+    h("figcaption", null, legend.map(([kind, text]) => h("span", null, h("i", { class: `swatch ${kind}` }), text))),
+  );
 }
 
-/** The rate of a running job since it was first shown. */
-export function throughput(job) {
-  const rates = isOpen(job) && job.total_bytes ? ratesOf(job) : [];
-  if (rates.length < 2) return null;
-  const most = Math.max(1, ...rates);
-  const x = (n) => `${(n * 100) / (rates.length - 1)}%`;
-  const y = (n) => HEIGHT - 1 - (rates[n] / most) * (HEIGHT - 2);
-  const lines = rates.slice(1).map((_, n) => svg("line", { x1: x(n), y1: y(n), x2: x(n + 1), y2: y(n + 1) }));
-  return figure(t("throughput", { bytes: bytes(most) }), lines, null, t("now"));
+/** Stacked columns. Each has a `title` and one of `values` for each entry of the legend, the lowest first. */
+function columnChart(columns, { gap = 0.2, legend, ...options }) {
+  const width = WIDTH / Math.max(1, columns.length);
+  const total = ({ values }) => values.reduce((sum, value) => sum + value, 0);
+  const column = (y) => (one, n) => {
+    let top = HEIGHT;
+    const parts = one.values.map((value, place) => {
+      // One failure among thousands stays visible.
+      const height = value && Math.max(2, HEIGHT - y(value));
+      top -= height;
+      return svg("rect", { class: legend[place][0], x: (n + gap / 2) * width, width: width * (1 - gap), y: top, height });
+    });
+    return svg("g", {}, svg("title", {}, one.title), ...parts);
+  };
+  return chart({ ...options, legend, most: Math.max(0, ...columns.map(total)), shapes: (y) => columns.map(column(y)) });
 }
 
-/** Adds the statistics of a VM or a group to the data of its page. A leader of an older release has none. */
-export async function withStatistics(page, of) {
-  return Object.assign(...(await Promise.all([page, ask("GET", `/statistics${toQuery(of)}`).catch(() => ({}))])));
+function timeLabels(from, to) {
+  return [from, (from + to) / 2, to].map((at) => timeLabel(at, to - from));
 }
 
-/** Backups of the last week, month and year, and of all time. */
-export function statistics({ statistics: found }) {
-  if (!found || found.ever.succeeded + found.ever.failed === 0) return null;
-  const { days, months, ever } = found;
-  const rows = [[t("days", { n: 7 }), days.slice(-7)], [t("days", { n: days.length }), days], [t("year"), months], [t("ever"), [ever]]];
-  const column = (title, name, shown) => ({ title: t(title), number: true, cell: ([, periods]) => shown(periods.reduce((sum, one) => sum + one[name], 0)) });
-  const columns = [
-    { title: t("timeSpan"), main: true, cell: ([title]) => title },
-    column("completed", "succeeded", String),
-    column("failedOnly", "failed", (count) => count && badge("bad", count)),
-    column("read", "read_bytes", bytes),
-    column("sent", "sent_bytes", bytes),
+/** Completed and failed backups in each period. */
+export function backupChart(periods, label) {
+  const columns = periods.map((one) => ({ title: t("dayRuns", { day: one.period, good: one.succeeded, bad: one.failed }), values: [one.succeeded, one.failed] }));
+  const labels = [periods[0]?.period, label, periods.at(-1)?.period];
+  return columnChart(columns, { label, labels, legend: [["neutral", t("completed")], ["bad", t("failedOnly")]] });
+}
+
+/** How many VMs were protected at each time. */
+export function protectionChart(samples) {
+  const [from, to] = [samples[0].unix_ms, samples.at(-1).unix_ms];
+  const title = (one) => t("chart.sample", { time: timeLabel(one.unix_ms, to - from), good: one.protected, bad: one.at_risk, other: one.unscheduled });
+  const columns = samples.map((one) => ({ title: title(one), values: [one.protected, one.at_risk, one.unscheduled] }));
+  const legend = [["good", t("condition.protected")], ["bad", t("chart.atRisk")], ["neutral", t("chart.unscheduled")]];
+  return columnChart(columns, { label: columns.at(-1).title, labels: timeLabels(from, to), gap: 0, legend });
+}
+
+/** VMs by the age of their newest recovery point. */
+export function rpoChart({ point_ages: ages, without_point: without }) {
+  const short = (milliseconds) => (milliseconds > DAY ? t("chart.days", { n: milliseconds / DAY }) : duration(milliseconds));
+  const classes = [...ages.map((one) => [one.below_ms ? `<${short(one.below_ms)}` : t("chart.older"), one.protected, one.at_risk]), [t("none"), 0, without]];
+  const columns = classes.map(([name, good, bad]) => ({ title: `${name}: ${good + bad}`, values: [good, bad] }));
+  const legend = [["good", t("condition.protected")], ["bad", t("chart.unprotected")]];
+  return columnChart(columns, { label: columns.map((one) => one.title).join(", "), labels: classes.map(([name]) => name), classes: true, legend });
+}
+
+/** Stored data against the capacity, from now on at the pace of the last week. While there is no pace, only now. */
+export function capacityChart({ stored_bytes: stored, free_bytes: free, growth_bytes_per_day: growth, days_until_full: left }) {
+  const capacity = stored + free;
+  const days = Math.min(MAX_FORECAST_DAYS, Math.max(1, left ?? MAX_FORECAST_DAYS));
+  const label = `${t("stored", { bytes: bytes(stored) })}, ${t("free", { bytes: bytes(free) })}`;
+  if (!growth) {
+    const bar = (kind, share) => svg("rect", { class: kind, width: `${share * 100}%`, height: "100%" });
+    return h(
+      "figure",
+      { class: "meter" },
+      svg("svg", { role: "img", "aria-label": label }, bar("track", 1), bar("neutral", stored && Math.max(0.005, stored / capacity))),
+      h("div", { class: "x-axis", "aria-hidden": "true" }, [0, 0.5, 1].map((share) => h("span", null, BYTES.format(capacity * share)))),
+    );
+  }
+  const then = Math.min(capacity, stored + growth * days);
+  const shapes = (y) => [
+    svg("rect", { class: "neutral", width: WIDTH, y: y(stored), height: HEIGHT - y(stored) }),
+    svg("path", { class: "forecast", d: `M0 ${y(stored)}L${WIDTH} ${y(then)}V${y(stored)}z` }),
+    svg("line", { class: "limit", x1: 0, x2: WIDTH, y1: y(capacity), y2: y(capacity) }),
   ];
-  return h("section", null, h("h2", null, t("statistics")), h("div", { class: "statistics" }, table(columns, rows, { label: t("statistics") }), bars(days, t("byDay")), bars(months, t("byMonth"))));
+  const labels = [t("now"), ...[days / 2, days].map((ahead) => date(Date.now() + ahead * DAY))];
+  return chart({ label, most: capacity, unit: BYTES, shapes, labels, legend: [["neutral", t("chart.stored")], ["forecast", t("chart.forecast")], ["limit", t("chart.capacity")]] });
+}
+
+/** How fast a job read and sent. A line marks where a later attempt began. */
+export function rateChart(samples, attempts) {
+  const spans = samples.slice(1).flatMap((sample, n) => {
+    const before = samples[n];
+    const seconds = (sample.unix_ms - before.unix_ms) / 1000;
+    const rate = (name) => Math.max(0, sample[name] - before[name]) / seconds;
+    return before.lease_epoch === sample.lease_epoch && seconds > 0 ? [{ from: before.unix_ms, to: sample.unix_ms, read: rate("read_bytes"), sent: rate("sent_bytes") }] : [];
+  });
+  const most = Math.max(0, ...spans.flatMap((span) => [span.read, span.sent]));
+  if (spans.length < 2 || most === 0) return null;
+  const [from, to] = [spans[0].from, spans.at(-1).to];
+  const x = (at) => ((at - from) / (to - from)) * WIDTH;
+  const later = attempts.filter((attempt) => attempt.started_unix_ms > from && attempt.started_unix_ms < to);
+  const shapes = (y) => [
+    svg("path", { class: "forecast", d: spans.map((span) => `M${x(span.from)} ${HEIGHT}V${y(span.read)}H${x(span.to)}V${HEIGHT}z`).join("") }),
+    svg("path", { class: "line", d: spans.map((span, n) => `${spans[n - 1]?.to === span.from ? "L" : "M"}${x(span.from)} ${y(span.sent)}H${x(span.to)}`).join("") }),
+    ...later.map((attempt) => svg("line", { class: "limit", x1: x(attempt.started_unix_ms), x2: x(attempt.started_unix_ms), y1: 0, y2: HEIGHT })),
+  ];
+  const legend = [["forecast", t("read")], ["line", t("sent")], later.length > 0 && ["limit", t("chart.continued", { hosts: [...new Set(later.map((attempt) => attempt.host))].join(", ") })]];
+  return chart({ label: t("throughput", { bytes: bytes(most) }), most, unit: RATE, shapes, labels: timeLabels(from, to), legend: legend.filter(Boolean) });
 }

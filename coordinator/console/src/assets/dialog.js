@@ -27,7 +27,7 @@ export function dialog({ title, text, content, yes, no = t(yes ? "cancel" : "clo
       try {
         end((await submit()) ?? true);
       } catch (error) {
-        fill(refused, failure(error, { open: true }));
+        fill(refused, failure(error));
         go.disabled = !confirmed();
       }
     };

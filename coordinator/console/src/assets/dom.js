@@ -31,18 +31,20 @@ export function fill(element, ...children) {
 function flat(children) {
   return children
     .flat(Infinity)
-    .filter((child) => child !== null && child !== undefined && child !== false)
+    .filter((child) => child !== null && child !== undefined && child !== false && child !== "")
     .map((child) => (child instanceof Node ? child : String(child)));
 }
 
 const HANDLERS = ["onclick", "onsubmit", "oninput", "onchange", "onkeydown"];
+/** Attributes that say what a person has unfolded. */
+const USER_STATE = new Set(["open", "aria-expanded"]);
 
 /**
  * Makes `old` look like `fresh` and keeps what a person is doing there: focus, selection, what was typed or unfolded. A form stays as it is:
  * its handlers read its own fields.
  */
 export function morph(old, fresh) {
-  if (old.nodeType !== fresh.nodeType || old.nodeName !== fresh.nodeName || key(old) !== key(fresh)) {
+  if (old.nodeType !== fresh.nodeType || old.nodeName !== fresh.nodeName) {
     old.replaceWith(fresh);
     return;
   }
@@ -51,16 +53,28 @@ export function morph(old, fresh) {
     if (old.nodeValue !== fresh.nodeValue) old.nodeValue = fresh.nodeValue;
     return;
   }
-  for (const { name } of [...old.attributes]) if (!fresh.hasAttribute(name) && name !== "open") old.removeAttribute(name);
-  for (const { name, value } of fresh.attributes) if (old.getAttribute(name) !== value) old.setAttribute(name, value);
+  for (const { name } of [...old.attributes]) if (!fresh.hasAttribute(name) && !USER_STATE.has(name)) old.removeAttribute(name);
+  for (const { name, value } of fresh.attributes) if (old.getAttribute(name) !== value && !(USER_STATE.has(name) && old.hasAttribute(name))) old.setAttribute(name, value);
   for (const handler of HANDLERS) old[handler] = fresh[handler];
   if (old.disabled !== undefined && old.disabled !== fresh.disabled) old.disabled = fresh.disabled;
   if (old.type === "checkbox") old.checked = fresh.checked;
   if (old.nodeName === "PROGRESS" && old.value !== fresh.value) old.value = fresh.value;
-  const before = [...old.childNodes];
-  const after = [...fresh.childNodes];
-  after.forEach((child, place) => (before[place] ? morph(before[place], child) : old.append(child)));
-  for (const rest of before.slice(after.length)) rest.remove();
+  morphChildren(old, [...fresh.childNodes]);
+}
+
+/** A child with a key stays the same element when others come or go around it. */
+function morphChildren(parent, wanted) {
+  const keys = new Set(wanted.map(key));
+  const kept = new Map();
+  for (const child of [...parent.childNodes].filter((node) => key(node) !== undefined)) keys.has(key(child)) ? kept.set(key(child), child) : child.remove();
+  wanted.forEach((child, place) => {
+    const here = parent.childNodes[place] ?? null;
+    const match = key(child) === undefined ? (here && key(here) === undefined ? here : null) : kept.get(key(child));
+    kept.delete(key(child));
+    if (!match || match !== here) parent.insertBefore(match ?? child, here);
+    if (match) morph(match, child);
+  });
+  for (const rest of [...parent.childNodes].slice(wanted.length)) rest.remove();
 }
 
 function key(node) {

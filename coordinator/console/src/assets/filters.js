@@ -1,15 +1,17 @@
 // The filters above a list. Their values are part of the address.
 
 import { h } from "./dom.js";
+import { frame } from "./routes.js";
 import { t } from "./texts.js";
 
-/** Goes to the same page with other filters. */
+/** Goes to the same page with other filters. The focus and the scroll position stay. */
 export function filter(changes) {
   const [page, search] = location.hash.split("?");
   const next = new URLSearchParams(search);
   next.delete("offset");
   for (const [name, value] of Object.entries(changes)) value ? next.set(name, value) : next.delete(name);
-  location.hash = `${page}${next.size ? `?${next}` : ""}`;
+  history.pushState(null, "", `${page}${next.size ? `?${next}` : ""}`);
+  frame.refilter();
 }
 
 /** A filter with a list of values. `any` is the text for none of them. */

@@ -1,13 +1,14 @@
 // Fields of a form, and the request that they make.
 
-import { h } from "./dom.js";
+import { fill, h } from "./dom.js";
 import { field } from "./parts.js";
+import { t } from "./texts.js";
 
 /**
  * A field: `path` is its place in the request, such as "schedule.zone"; `element` is shown; `read` gives its value.
  * What it is when the form opens is remembered, so that a request names only what a person has changed.
  */
-function part(path, element, read) {
+export function part(path, element, read) {
   return { path, element, read, first: JSON.stringify(read()) };
 }
 
@@ -44,6 +45,38 @@ export function numbers(path, names, values, label) {
   const fields = names.map((name) => number(name, label(name), values?.[name]));
   const read = () => Object.fromEntries(fields.map((one) => [one.path, one.read()]));
   return part(path, h("div", { class: "numbers" }, fields.map((one) => one.element)), read);
+}
+
+/**
+ * Rows that can be added and removed, down to `least`. `row(value)` gives `element` and `read`; a new row gets no value.
+ * `add` is the text of the button, and `none` what an empty list means.
+ */
+export function editableList(values, row, { add, none = null, least = 0, inline = false }) {
+  let rows = values.map((value) => row(value));
+  const element = h("div", { class: inline ? "editable inline" : "editable" });
+  const change = (next) => {
+    rows = next;
+    show();
+    more.focus();
+    element.dispatchEvent(new Event("input", { bubbles: true }));
+  };
+  const more = h("button", { type: "button", class: "flat", onclick: () => change([...rows, row()]) }, add);
+  const remove = (one) => h("button", { type: "button", class: "flat", title: t("remove"), "aria-label": t("remove"), onclick: () => change(rows.filter((other) => other !== one)) }, "✕");
+  const show = () => fill(element, rows.map((one) => h("div", null, one.element, rows.length > least && remove(one))), rows.length === 0 && none && h("p", { class: "quiet" }, none), more);
+  show();
+  return { element, read: () => rows.map((one) => one.read()) };
+}
+
+/** Gives a function that runs `fetch` after a pause. Only the answer to its last call is shown. */
+export function latest(fetch, show) {
+  let calls = 0;
+  return (pause = 0) => {
+    const call = (calls += 1);
+    setTimeout(async () => {
+      const answer = call === calls && (await fetch());
+      if (call === calls) show(answer);
+    }, pause);
+  };
 }
 
 function labelled(label, input, hint) {

@@ -3,6 +3,7 @@
 import { language, t } from "./texts.js";
 
 const UNITS = ["B", "KiB", "MiB", "GiB", "TiB", "PiB"];
+const MOMENT = new Intl.DateTimeFormat(language, { year: "numeric", month: "short", day: "numeric", hour: "2-digit", minute: "2-digit", hourCycle: "h23", timeZoneName: "short" });
 
 /** "1.5 GiB" */
 export function bytes(count) {
@@ -45,9 +46,25 @@ export function exact(at) {
   return new Date(at).toLocaleString(language, { dateStyle: "medium", timeStyle: "long" });
 }
 
-/** A point in time for tables, without the zone. */
+/** A point in time with its zone, for tables. */
 export function moment(at) {
-  return new Date(at).toLocaleString(language, { dateStyle: "medium", timeStyle: "short" });
+  return MOMENT.format(at);
+}
+
+export function date(at) {
+  return new Date(at).toLocaleDateString(language, { dateStyle: "medium" });
+}
+
+/** The time of day, with seconds. */
+export function clock(at) {
+  return new Date(at).toLocaleTimeString(language, { timeStyle: "medium", hourCycle: "h23" });
+}
+
+/** A time on an axis that is `span` milliseconds long. */
+export function timeLabel(at, span) {
+  if (span < 3600000) return clock(at);
+  const parts = span < 3 * 86400000 ? { weekday: "short", hour: "2-digit", minute: "2-digit", hourCycle: "h23" } : { month: "short", day: "numeric" };
+  return new Date(at).toLocaleString(language, parts);
 }
 
 /** A point in time with its weekday, in a named time zone; UTC if the browser does not know the name. */

@@ -4,7 +4,7 @@ import { ask, follow, refreshing, setCsrfToken, watchers } from "./api.js";
 import { fill, h, morph } from "./dom.js";
 import { relative } from "./format.js";
 import { comeBack, login } from "./pages/login.js";
-import { failure, may, me, tick } from "./parts.js";
+import { failure, may, me } from "./parts.js";
 import { ROUTES, currentRoute, frame, pageOf } from "./routes.js";
 import { resetTables } from "./table.js";
 import { language, t } from "./texts.js";
@@ -18,6 +18,7 @@ let current = null;
 let stopEvents = null;
 let due = null;
 let loadedAt = 0;
+let redrawing = 0;
 /** The name of the identity provider, if users can log in by one. */
 let provider = null;
 
@@ -57,6 +58,10 @@ function showFrame() {
   );
 }
 
+function closeMenus(except) {
+  for (const menu of document.querySelectorAll(".menu[open]")) menu.open = menu === except;
+}
+
 function skip(event) {
   event.preventDefault();
   document.getElementById("content").focus();
@@ -67,15 +72,13 @@ async function logOut() {
   begin(null);
 }
 
-/** Shows the page that the address names. */
-async function go() {
+/** Shows the page that the address names. With `filtering` it is the same page, and what a person is doing there is not interrupted. */
+async function go(filtering = false) {
   // A reload that the previous page asked for would reset the forms of this one.
   clearTimeout(due);
   due = null;
   const { route, parameters, query } = currentRoute();
-  const moved = current?.hash !== location.hash;
-  // A change of the filters keeps the form, so that typing in it is not interrupted.
-  const filtering = current?.route === route && document.activeElement.closest("form.filters");
+  const moved = current?.hash !== location.hash && !filtering;
   current = { hash: location.hash, route, parameters, query, data: null };
   for (const link of document.querySelectorAll("nav a")) {
     const open = link.dataset.path === route.path.split("/")[0];
@@ -86,7 +89,7 @@ async function go() {
   if (moved) {
     for (const dialog of document.querySelectorAll("dialog")) dialog.dispatchEvent(new Event("cancel"));
     document.getElementById("said").replaceChildren();
-    if (!filtering) resetTables();
+    resetTables();
     scrollTo(0, 0);
   }
   await load(!filtering);
@@ -138,16 +141,18 @@ function changed(topics) {
 function jobChanged(news) {
   const page = current?.page;
   if (!page?.job || !current.data) return;
-  if (page.job(current.data, news)) redraw();
+  // Hundreds of jobs may report at once.
+  if (page.job(current.data, news)) redrawing ||= requestAnimationFrame(redraw);
 }
 
 function redraw() {
+  redrawing = 0;
   if (current?.data) draw(current.page.render(current.data, current.parameters, current.query), false);
 }
 
 async function countAlarms() {
   const { alarms } = await ask("GET", "/alarms").catch(() => ({ alarms: [] }));
-  showCount("alarms", alarms.length, t("alarms"));
+  showCount("alarms", alarms.filter((alarm) => !alarm.acknowledged).length, t("alarms"));
 }
 
 /** Failed runs that this person has not looked at. */
@@ -199,7 +204,7 @@ async function begin(session, error) {
   go();
 }
 
-Object.assign(frame, { begin, redraw, reload: (anew = false) => current && load(anew) });
+Object.assign(frame, { begin, redraw, refilter: () => go(true), reload: (anew = false) => current && load(anew) });
 watchers.stale = (since) => {
   if (states.stale === since) return;
   states.stale = since;
@@ -213,7 +218,9 @@ watchers.loggedOut = () => {
 document.documentElement.lang = language;
 addEventListener("hashchange", () => current && go());
 document.addEventListener("visibilitychange", () => !document.hidden && changed(["everything"]));
+addEventListener("click", (event) => closeMenus(event.target.closest("summary")?.parentElement));
 addEventListener("keydown", (event) => {
+  if (event.key === "Escape") closeMenus();
   const typing = event.target.closest?.("input, select, textarea, dialog");
   if (event.key !== "/" || typing || !current) return;
   event.preventDefault();
@@ -221,8 +228,9 @@ addEventListener("keydown", (event) => {
   if (search) search.focus();
   else location.hash = "#/vms";
 });
+// Relative times grow old without an event.
 setInterval(() => {
-  tick();
+  if (current?.page?.topics) redraw();
   showState();
 }, 15000);
 

@@ -2,8 +2,16 @@
 
 import { ask } from "./api.js";
 import { h } from "./dom.js";
-import { bytes, duration, exact, moment, relative } from "./format.js";
+import { bytes, exact, moment, relative } from "./format.js";
+import { remedies } from "./remedies.js";
+import { frame } from "./routes.js";
 import { t, word } from "./texts.js";
+
+const MAX_POINT_OPTIONS = 100;
+/** A problem that is shorter fits into one line, and needs no button for its details. */
+const SHORT_PROBLEM_CHARS = 40;
+/** The test restores whose screenshots could not be fetched. */
+const missingScreenshots = new Set();
 
 /** Each role includes those before it. */
 export const LADDER = ["viewer", "auditor", "operator", "restore-operator", "admin"];
@@ -18,16 +26,33 @@ export function may(role) {
 
 // One colour means one thing, and a sign says the same without colour.
 const SEVERITY = { ok: "good", info: "plain", warning: "warn", critical: "bad" };
-const SIGNS = { bad: "✕", warn: "!", good: "✓", busy: "→", plain: "·" };
+const SIGNS = { bad: "✕", warn: "!", good: "✓", busy: "↻", plain: "·" };
 
 /** The colour of a virtual machine, or of all. The coordinator decides; one of an older release does not say. */
 export function severity({ condition, condition_severity: level }) {
   return SEVERITY[level] ?? (condition === "protected" ? "good" : "warn");
 }
 
-/** A sentence of the coordinator, with commands between backquotes. */
+/** A command between backquotes, or an id with the word that says what it names. */
+const MARKUP = /`([^`]*)`|(\b(?:job|VM) )?((?:[\w.-]+\/)?[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12})(?![\w./\\-]*[\w/\\])/g;
+
+/** A sentence of the coordinator. Its ids are short, and those of jobs and VMs are links. Other content stays as it is. */
 export function prose(text) {
-  return text.split("`").map((part, n) => (n % 2 ? h("code", null, part) : part));
+  if (typeof text !== "string") return text;
+  const parts = [];
+  let end = 0;
+  for (const { 0: whole, 1: command, 2: noun, 3: named, index } of text.matchAll(MARKUP)) {
+    // An id in a path or a name is part of that.
+    if (named && !noun && /[^\s(]/.test(text[index - 1] ?? " ")) continue;
+    const href = noun && `#/${noun === "VM " ? "vms" : "jobs"}/${encodeURIComponent(named)}`;
+    parts.push(text.slice(end, index), noun, !named ? h("code", null, command) : href ? h("a", { href, title: named }, shortId(named)) : id(named));
+    end = index + whole.length;
+  }
+  return [...parts, text.slice(end)];
+}
+
+function shortId(text) {
+  return text.split("/").pop().slice(0, 8);
 }
 
 /** A word with its sign and colour. */
@@ -42,11 +67,7 @@ export function condition(vm) {
 /** A time that stays relative while the page is open. */
 export function when(at) {
   if (!at) return h("span", { class: "quiet" }, t("never"));
-  return h("time", { "data-at": at, datetime: new Date(at).toISOString(), title: exact(at) }, relative(at));
-}
-
-export function tick() {
-  for (const time of document.querySelectorAll("time[data-at]")) time.textContent = relative(Number(time.dataset.at));
+  return h("time", { datetime: new Date(at).toISOString(), title: exact(at) }, relative(at));
 }
 
 function copier(text) {
@@ -60,7 +81,7 @@ function copier(text) {
 
 /** A short id that a click copies whole. */
 export function id(text) {
-  return h("button", { type: "button", class: "id", title: `${t("copyId")}: ${text}`, onclick: copier(text) }, text.split("/").pop().slice(0, 8));
+  return h("button", { type: "button", class: "id", title: `${t("copyId")}: ${text}`, onclick: copier(text) }, shortId(text));
 }
 
 export function vmPage(vm) {
@@ -68,27 +89,54 @@ export function vmPage(vm) {
 }
 
 export function vmName(vm, name) {
-  return h("a", { href: vmPage(vm), class: "name" }, name);
+  return h("a", { href: vmPage(vm), class: "name", title: name }, name);
 }
 
-/** A recovery point in a list to choose from. */
-export function pointOption(point, chosen) {
-  const parts = [moment(point.taken_unix_ms), relative(point.taken_unix_ms), point.damage && t("damaged"), point.suspicion && t("suspect")];
-  return h("option", { value: point.point_id, selected: point.point_id === chosen }, parts.filter(Boolean).join(" · "));
+/** Chooses a recovery point: one of the newest, or the one that is chosen already. Older ones are on the page of the VM. */
+export function pointSelect(points, chosen) {
+  const text = (point) => [moment(point.taken_unix_ms), relative(point.taken_unix_ms), point.damage && t("damaged"), point.suspicion && t("suspect")].filter(Boolean).join(" · ");
+  const listed = points.filter((point, n) => n < MAX_POINT_OPTIONS || point.point_id === chosen);
+  return h("select", { name: "point", "aria-label": t("pointToUse") }, listed.map((point) => h("option", { value: point.point_id, selected: point.point_id === chosen }, text(point))));
+}
+
+/** The size of all disks of a VM or a recovery point. */
+export function diskBytes({ disks }) {
+  return disks.reduce((sum, disk) => sum + disk.size_bytes, 0);
+}
+
+/** A disk by its number, its slot and its size. Hyper-V's slots begin with the GUID of their controller. */
+export function diskName(disk, place) {
+  return `${t("diskNumber", { n: place + 1 })} (${disk.slot.replace(/^[0-9a-f-]{36}/i, "…")}) · ${bytes(disk.size_bytes)}`;
+}
+
+/** The picture of a VM's screen in its last test restore, for as long as the host has it. */
+export function screenshot({ vm, proof }) {
+  if (!proof || proof.checked !== "boot" || missingScreenshots.has(proof.job_id)) return null;
+  const missing = () => {
+    missingScreenshots.add(proof.job_id);
+    frame.redraw();
+  };
+  return h("img", { class: "screenshot", "data-key": proof.job_id, src: `/api/v1/vms/${encodeURIComponent(vm)}/screenshot?job=${proof.job_id}`, alt: t("screen"), onerror: missing });
+}
+
+const pointQuery = (point) => (point ? `?point=${encodeURIComponent(point)}` : "");
+
+/** The kinds of restore of one VM. */
+export function restoreTabs(vm, open, point) {
+  const tab = (mode, text) => [text, `#/${mode === "files" ? `files/${encodeURIComponent(vm)}` : `restore/${encodeURIComponent(vm)}/${mode}`}${pointQuery(point)}`, mode === open];
+  return tabs([tab("", t("wholeVm")), tab("instant", t("instantRecovery")), tab("disk", t("restoreDisk")), tab("files", t("files"))]);
 }
 
 /** Beside each VM that has something to restore. */
-export function restoreLink(vm, point) {
+export function restoreLink(vm, point, kind = "") {
   if (!may("restore-operator")) return null;
-  const query = point ? `?point=${encodeURIComponent(point)}` : "";
-  return h("a", { class: "button", href: `#/restore/${encodeURIComponent(vm)}${query}` }, t("restore"));
+  return h("a", { class: `button ${kind}`, href: `#/restore/${encodeURIComponent(vm)}${pointQuery(point)}` }, t("restore"));
 }
 
 /** Beside each recovery point: the files in it. */
 export function filesLink(vm, point) {
   if (!may("restore-operator")) return null;
-  const query = point ? `?point=${encodeURIComponent(point)}` : "";
-  return h("a", { class: "button", href: `#/files/${encodeURIComponent(vm)}${query}` }, t("files"));
+  return h("a", { class: "button", href: `#/files/${encodeURIComponent(vm)}${pointQuery(point)}` }, t("files"));
 }
 
 /** A button that makes a call, and says what came of it, unless `run` gives false. */
@@ -121,16 +169,55 @@ export function say(what) {
   box.replaceChildren(h("div", { class: what instanceof Error ? "notice bad" : "notice" }, text, close));
 }
 
-/** What is wrong, in one line. The whole of it, and what to do (`next`), fold out; `actions` are buttons beside it. */
-export function problem({ level = null, what, next = "", actions = null, open = false }) {
-  const line = h("summary", null, level ? badge(level, prose(what)) : prose(what));
-  return h("div", { class: "problem" }, h("details", { open }, line, next && h("p", { class: "quiet" }, prose(next))), h("span", { class: "buttons" }, actions));
+/**
+ * What is wrong, in one line. The whole of it, and what to do (`next`), fold out unless it is `open`.
+ * `actions` are the buttons beside it; by default those for the commands that it proposes.
+ */
+export function problem({ level = null, what, next = "", actions = remedies(next || String(what)), open = false }) {
+  const unfold = ({ currentTarget: button }) => button.setAttribute("aria-expanded", button.getAttribute("aria-expanded") !== "true");
+  const folds = !open && (Boolean(next) || typeof what !== "string" || what.length > SHORT_PROBLEM_CHARS);
+  return h(
+    "div",
+    { class: folds ? "problem folds" : "problem" },
+    h("div", null, h("p", null, level ? badge(level, prose(what)) : prose(what)), next && h("p", { class: "quiet" }, prose(next))),
+    folds && h("button", { type: "button", class: "flat", "aria-expanded": "false", onclick: unfold }, t("details")),
+    h("span", { class: "buttons" }, actions),
+  );
+}
+
+/** Why a VM is not protected, with the remedies and further `buttons`. Of a failed backup, the line is the cause. */
+export function vmProblem({ vm, condition: state, condition_why: why, condition_next: next }, buttons = null) {
+  const [, failed, cause] = why.match(/^(failed to be backed up .*?): (.*)$/s) ?? [];
+  const actions = [...remedies(next), failed && state === "failing" && backUp(vm), ...[buttons].flat()].filter(Boolean);
+  const once = [...new Map(actions.map((button) => [button.textContent, button])).values()];
+  return problem({ what: cause ?? why, next: [failed, next].filter(Boolean).join("; "), actions: once });
+}
+
+/** Says that a VM has changed unusually, and which recovery point is held. `more` are the other options of `problem`. */
+export function unusualChange({ excess_bytes: excess, held_unix_ms: held }, more = {}) {
+  return h("div", { class: "notice bad" }, problem({ what: t("unusualChange", { bytes: bytes(excess), time: moment(held) }), open: true, ...more }));
 }
 
 /** A call that failed. */
-export function failure(error, { open = true } = {}) {
+export function failure(error) {
   const what = error.message === "unreachable" ? t("unreachable") : error.message;
-  return h("div", { role: "alert" }, problem({ level: "bad", what, next: error.hint, open }));
+  return h("div", { role: "alert" }, problem({ level: "bad", what, next: error.hint, actions: remedies(`${what} ${error.hint}`), open: true }));
+}
+
+/** Links to the views of one page, each as its text, its address, and whether it is open. */
+export function tabs(views) {
+  return h("div", { class: "tabs" }, views.map(([text, href, open]) => h("a", { href, "aria-current": open && "true" }, text)));
+}
+
+/** Buttons and links that are needed less often, behind one button. */
+export function menu(title, items) {
+  const shown = items.flat().filter(Boolean);
+  return shown.length > 0 && h("details", { class: "menu" }, h("summary", { class: "button" }, title), h("div", null, shown));
+}
+
+/** In the place of a list of VMs, while there is none. */
+export function firstSteps() {
+  return empty(t("noVms"), t("noVmsYet"), may("admin") && h("p", null, h("a", { class: "button primary", href: "#/setup" }, t("startSetup"))));
 }
 
 /** The heading of a page, with its buttons. */
@@ -168,67 +255,7 @@ export function empty(title, text, ...content) {
   return h("div", { class: "empty" }, h("h2", null, title), text && h("p", null, text), content);
 }
 
-/** The periods of which a group keeps recovery points, the shortest first. */
-export const PERIODS = ["last", "hourly", "daily", "weekly", "monthly", "quarterly", "yearly", "cycles"];
-
 /** A labelled input or select. */
 export function field(label, input) {
   return h("label", { class: "field" }, h("span", null, label), input);
-}
-
-// Rates come from two looks at the same job.
-const looks = new Map();
-/** Number of rates that are kept for the chart of a job. */
-const RATES = 120;
-
-/** Bytes a second of a running job, from its last two looks; null while there is only one. */
-function rate(job) {
-  const now = Date.now();
-  const read = job.stats?.read_bytes ?? 0;
-  const last = looks.get(job.job_id);
-  if (!last || read < last.read) {
-    looks.set(job.job_id, { at: now, read, rate: null, rates: [] });
-    return null;
-  }
-  if (now - last.at > 900 && read > last.read) {
-    const fresh = ((read - last.read) * 1000) / (now - last.at);
-    const smooth = last.rate === null ? fresh : last.rate * 0.6 + fresh * 0.4;
-    looks.set(job.job_id, { at: now, read, rate: smooth, rates: [...last.rates, fresh].slice(-RATES) });
-    return smooth;
-  }
-  return last.rate;
-}
-
-/** The latest rates of a running job, bytes a second, oldest first. */
-export function ratesOf(job) {
-  rate(job);
-  return looks.get(job.job_id).rates;
-}
-
-export function isOpen(job) {
-  return job.ended_unix_ms === 0;
-}
-
-/** How a job is doing, in a word. */
-export function jobState(job) {
-  if (isOpen(job)) return badge(job.state === "pending" ? "plain" : "busy", word("state", job.state));
-  const good = job.state === "completed";
-  const level = good ? "good" : job.state.startsWith("completed") ? "warn" : job.state === "cancelled" ? "plain" : "bad";
-  return badge(level, word("state", job.state));
-}
-
-/** The progress of a running job with its rate and the time left; else why it waits or failed. */
-export function jobProgress(job) {
-  if (!isOpen(job)) looks.delete(job.job_id);
-  if (!isOpen(job) || !job.total_bytes) return job.reason ? h("span", { class: "quiet" }, prose(job.reason)) : null;
-  const read = Math.min(job.stats?.read_bytes ?? 0, job.total_bytes);
-  const speed = rate(job);
-  const left = speed ? duration(((job.total_bytes - read) / speed) * 1000) : null;
-  const percent = Math.floor((read / job.total_bytes) * 100);
-  return h(
-    "span",
-    { class: "progress" },
-    h("progress", { max: 100, value: percent, "aria-label": t("progress") }),
-    h("span", null, [`${percent} %`, speed && t("rate", { bytes: bytes(speed) }), left && t("left", { time: left })].filter(Boolean).join(" · ")),
-  );
 }

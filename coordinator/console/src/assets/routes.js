@@ -6,16 +6,19 @@
 
 export const ROUTES = [
   { path: "", title: "overview", from: "overview", page: "overview", section: "" },
+  { path: "map", title: "map", from: "map", page: "map", section: "" },
 
   { path: "vms", title: "vms", from: "vms", page: "vms", section: "protection" },
-  { path: "vms/:vm", title: "vms", from: "vms", page: "vm" },
+  { path: "vms/:vm", title: "vms", from: "vm", page: "vm" },
   { path: "groups", title: "groups", from: "groups", page: "groups", section: "protection" },
   { path: "groups/new", title: "newGroup", from: "group-form", page: "groupForm" },
   { path: "groups/:group", title: "groups", from: "groups", page: "group" },
   { path: "groups/:group/edit", title: "groups", from: "group-form", page: "groupForm" },
   { path: "jobs", title: "jobs", from: "jobs", page: "jobs", section: "protection" },
-  { path: "jobs/:job", title: "jobs", from: "jobs", page: "job" },
+  { path: "jobs/:job", title: "jobs", from: "job", page: "job" },
+  { path: "restore", title: "restoreMany", from: "restore-many", page: "restoreMany", section: "protection", role: "restore-operator" },
   { path: "restore/:vm", title: "restore", from: "restore", page: "restore" },
+  { path: "restore/:vm/:mode", title: "restore", from: "restore", page: "restore" },
   { path: "files/:vm", title: "files", from: "files", page: "files" },
 
   // Infrastructure
@@ -50,5 +53,5 @@ export async function pageOf(route) {
   return (await import(`./pages/${route.from}.js`))[route.page];
 }
 
-/** What a page may ask of the frame: to `reload` its data, to `redraw` it from the data that it has, to `begin` a session. */
-export const frame = { reload: () => {}, redraw: () => {}, begin: () => {} };
+/** What a page may ask of the frame: to `reload` its data, to `redraw` it from the data that it has, to `refilter` it by the query, to `begin` a session. */
+export const frame = { reload: () => {}, redraw: () => {}, refilter: () => {}, begin: () => {} };

@@ -57,6 +57,7 @@ function arrange(rows, { filter, descending }, search, value) {
 }
 
 function kind(column) {
+  if (column.main && column.text) return "main text";
   return column.number ? "number" : column.main ? "main" : column.text ? "text" : column.title === "" ? "act" : null;
 }
 

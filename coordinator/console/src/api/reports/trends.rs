@@ -51,7 +51,7 @@ fn samples(state: &State, vms: &[JudgedVm<'_>], now_ms: u64) -> Vec<ProtectionSa
             let at_ms = sample.unix_ms;
             let is_now = at_ms == now_ms;
             let is_gone = vm.gone_since_ms.is_some_and(|gone_ms| gone_ms <= at_ms);
-            if !is_now && (at_ms < vm.first_seen_ms || is_gone) {
+            if !is_now && at_ms < vm.first_seen_ms {
                 continue;
             }
             let Some(group) = schedule.filter(|group| is_now || group.created_ms <= at_ms) else {
@@ -62,7 +62,7 @@ fn samples(state: &State, vms: &[JudgedVm<'_>], now_ms: u64) -> Vec<ProtectionSa
             let newest_ms = made[..made.partition_point(|made_ms| *made_ms <= at_ms)].last();
             let is_protected = match is_now {
                 true => protection.condition == Condition::Protected,
-                false => newest_ms.is_some_and(|made_ms| at_ms - made_ms <= max_age_ms),
+                false => !is_gone && newest_ms.is_some_and(|made_ms| at_ms - made_ms <= max_age_ms),
             };
             *if is_protected { &mut sample.protected } else { &mut sample.at_risk } += 1;
         }
@@ -113,7 +113,8 @@ mod tests {
         let vms: Vec<_> = state.vms.iter().map(|(key, vm)| (key, vm, &overview.vms[key])).collect();
 
         let gap = 103 * DAY_MS + grace_ms(DAY_MS) + 1..107 * DAY_MS;
-        for sample in samples(state, &vms, world.now) {
+        // The first sample is of before the first backup.
+        for sample in samples(state, &vms, world.now).into_iter().skip(1) {
             let at_risk = usize::from(gap.contains(&sample.unix_ms));
             let counts = (sample.protected, sample.at_risk, sample.unscheduled);
             assert_eq!(counts, (1 - at_risk, at_risk, 1), "{sample:?}");

@@ -1,15 +1,13 @@
 // Files of a recovery point: browse, search, download, restore into the VM.
 
 import { ask, query as toQuery } from "../api.js";
-import { confirm } from "../dialog.js";
+import { dialog } from "../dialog.js";
 import { h } from "../dom.js";
 import { bytes, moment } from "../format.js";
-import { action, badge, empty, field, may, pointOption } from "../parts.js";
+import { action, badge, empty, field, may, pageTitle, pointSelect, restoreTabs } from "../parts.js";
 import { table } from "../table.js";
 import { t } from "../texts.js";
-
-/** Points in the list to choose from; older ones are on the page of the virtual machine. */
-const LISTED = 100;
+import "../texts/files.js";
 
 /** The address of this page with another place. */
 function address(vm, place) {
@@ -25,13 +23,30 @@ function download(place) {
   return h("a", { class: "button", href: url, download: "" }, t("download"));
 }
 
-function intoVm({ point, disk, volume, path }) {
-  return action(t("intoVm"), async () => {
-    const folder = h("input", { name: "folder", required: true, autofocus: true, placeholder: "C:\\Users\\anna" });
-    const content = field(t("intoVmFolder"), folder);
-    if (!(await confirm({ title: t("intoVm"), text: t("intoVmText", { path }), content, yes: t("intoVmStart"), kind: "primary" }))) return;
-    const { job } = await ask("POST", "/files/restore", { point, disk: Number(disk ?? 0), volume, paths: [path], folder: folder.value.trim() });
+/** Restores files of one volume into a new folder. `call()` gives the path of the call. */
+function restoreInto(places, title, fields, call) {
+  const [{ point, disk, volume }] = places;
+  const paths = places.map((place) => place.path);
+  const folder = fields.at(-1).querySelector("input");
+  const submit = async () => {
+    const { job } = await ask("POST", call(), { point, disk: Number(disk ?? 0), volume, paths, folder: folder.value.trim() });
     location.hash = `#/jobs/${job.job_id}`;
+  };
+  return dialog({ title, text: t("intoVmText", { path: paths.join(", ") }), content: fields, yes: t("intoVmStart"), submit });
+}
+
+const folderInput = (placeholder) => h("input", { name: "folder", required: true, autofocus: true, placeholder });
+
+function intoVm(places) {
+  return action(t("intoVm"), () => restoreInto(places, t("intoVm"), [field(t("intoVmFolder"), folderInput("C:\\Users\\anna"))], () => "/files/restore"));
+}
+
+function ontoHost(places) {
+  return action(t("files.ontoHost"), async () => {
+    const { hosts } = await ask("GET", "/hosts");
+    const host = h("select", { name: "host", required: true }, hosts.filter((one) => one.state.startsWith("up")).map((one) => h("option", { value: one.name }, one.name)));
+    const fields = [field(t("host"), host), field(t("files.hostFolder"), folderInput("D:\\Restored"))];
+    return restoreInto(places, t("files.ontoHost"), fields, () => `/hosts/${encodeURIComponent(host.value)}/files/restore`);
   });
 }
 
@@ -65,7 +80,9 @@ function volumeTable(vm, point, volumes) {
 }
 
 function entryTable(vm, entries, placeOf, showPath, runs) {
-  const buttons = (place) => h("span", { class: "buttons" }, download(place), runs && intoVm(place));
+  const buttons = (place) => h("span", { class: "buttons" }, download(place), runs && intoVm([place]));
+  // The results of a search may lie on several volumes.
+  const actions = !showPath && (runs || may("admin")) && ((selected) => [runs && intoVm(selected.map(placeOf)), may("admin") && ontoHost(selected.map(placeOf))]);
   const name = (entry) => {
     const text = showPath ? entry.path : entry.name;
     if (entry.kind === "directory") return h("a", { class: "name", href: address(vm, placeOf(entry)) }, `${text}/`);
@@ -73,13 +90,13 @@ function entryTable(vm, entries, placeOf, showPath, runs) {
   };
   return table(
     [
-      { title: t("name"), main: true, cell: (entry) => [name(entry), (entry.error || entry.unreadable) && h("span", { class: "next" }, badge("warn", entry.error || entry.unreadable))] },
-      { title: t("size"), number: true, cell: (entry) => (entry.kind === "file" ? bytes(entry.size_bytes) : "") },
-      { title: t("changed"), cell: (entry) => (entry.modified ? moment(entry.modified) : "") },
+      { title: t("name"), main: true, sort: (entry) => entry.name, cell: (entry) => [name(entry), (entry.error || entry.unreadable) && h("span", { class: "next" }, badge("warn", entry.error || entry.unreadable))] },
+      { title: t("size"), number: true, sort: (entry) => entry.size_bytes ?? 0, cell: (entry) => (entry.kind === "file" ? bytes(entry.size_bytes) : "") },
+      { title: t("changed"), sort: (entry) => new Date(entry.modified ?? 0).getTime(), cell: (entry) => (entry.modified ? moment(new Date(entry.modified)) : "") },
       { title: "", cell: (entry) => (["file", "directory"].includes(entry.kind) && !entry.error && !entry.unreadable ? buttons(placeOf(entry)) : null) },
     ],
     entries,
-    { label: t("files") },
+    { label: t("files"), key: (entry) => JSON.stringify(placeOf(entry)), name: (entry) => entry.name, actions },
   );
 }
 
@@ -101,11 +118,10 @@ export const files = {
     return { name, points, place, looked, runs: found?.state === "running" };
   },
   render({ name, points, place, looked, runs }, { vm }) {
-    const title = h("h1", null, t("filesOf", { vm: name }));
+    const title = pageTitle(t("filesOf", { vm: name }));
     if (!may("restore-operator")) return [title, h("p", null, t("notAllowed"))];
     if (points.length === 0) return [title, h("p", null, t("noPoints"))];
     const { point, disk, volume, path, name: wanted } = place;
-    const listed = points.filter((one, n) => n < LISTED || one.point_id === point);
     const other = (event) => (location.hash = address(vm, { ...place, point: event.target.value }));
     const input = h("input", { type: "search", name: "search", placeholder: t("searchFiles"), "aria-label": t("searchFiles"), value: wanted ?? "" });
     const search = (event) => {
@@ -124,11 +140,12 @@ export const files = {
       looked.troubles > 0 && t("searchTroubles", { n: looked.troubles }),
     ].filter(Boolean);
     return [
-      h("div", { class: "title" }, title, h("span", { class: "buttons" }, path && !wanted && download({ point, disk, volume, path }))),
+      pageTitle(t("filesOf", { vm: name }), path && !wanted && download({ point, disk, volume, path })),
+      restoreTabs(vm, "files", point),
       h(
         "div",
         { class: "filters" },
-        h("select", { "aria-label": t("pointToUse"), onchange: other }, listed.map((one) => pointOption(one, point))),
+        Object.assign(pointSelect(points, point), { onchange: other }),
         h("form", { role: "search", class: "inline", onsubmit: search }, input, h("button", { type: "submit" }, t("find"))),
       ),
       crumbs(vm, place),

@@ -1,34 +1,125 @@
-// A new group, or changes of one. What it would lead to is shown while a person types, and nothing is done before they save.
+// A new group in four steps, or changes of one. What it would lead to is shown beside them, and nothing is done before it is saved.
 
 import { ask } from "../api.js";
 import { fill, h } from "../dom.js";
-import { check, choice, lines, number, numbers, request, text } from "../form.js";
-import { PERIODS, failure, may, say } from "../parts.js";
+import { check, choice, editableList, latest, lines, number, part, request, text } from "../form.js";
+import { failure, folded, may, option, pageTitle, say } from "../parts.js";
+import { PRESETS, retentionPicker } from "../retention-picker.js";
+import { rulePicker, windowPicker, zoneOptions } from "../schedule-picker.js";
+import { wizard } from "../steps.js";
 import { t, word } from "../texts.js";
+import "../texts/group-form.js";
+import { vmTree } from "../vm-tree.js";
 import { effect, groupPage } from "./groups.js";
 
 const DAY = 86400000;
-/** Patterns that choose virtual machines, by their names in the API. The first ones are always in view. */
-const PATTERNS = [
-  { name: "name_patterns", placeholder: "*" },
-  { name: "except_patterns", placeholder: "*-test" },
-  { name: "host_patterns", placeholder: "hv1*", more: true },
-  { name: "cluster_patterns", placeholder: "cluster-a", more: true },
-  { name: "label_patterns", placeholder: "backup=gold", more: true },
-  { name: "folder_patterns", placeholder: "C:\\ClusterStorage\\Volume1", more: true },
-  { name: "cluster_group_patterns", placeholder: "SQL *", more: true },
-  { name: "except_label_patterns", placeholder: "backup=none", more: true },
-];
+const TYPING_PAUSE_MS = 300;
+/** The conditions of a rule, by their names in the API, each with an example. */
+const CONDITIONS = {
+  name_patterns: "prod-*",
+  except_patterns: "*-test",
+  cluster_patterns: "cluster-a",
+  host_patterns: "hv1*",
+  label_patterns: "backup=gold",
+  except_label_patterns: "backup=none",
+  folder_patterns: "C:\\ClusterStorage\\Volume1",
+  cluster_group_patterns: "SQL *",
+};
 const LEVELS = ["crash", "file system", "application", "saved state"];
 const SWITCHES = ["skip_page_files", "require_all_disks", "accept_incomplete", "truncate_logs", "no_quiesce", "allow_offline", "no_change_tracking", "keep_guardians"];
-const EXAMPLES = ["daily at 22:00", "weekdays at 12:00,20:00", "every 4h", "monthly on last fri at 23:00", "full sun at 02:00"];
 
-const NEW = {
-  name: "", remarks: "", order: 0, name_patterns: ["*"], except_patterns: [], host_patterns: [], cluster_patterns: [],
-  schedule: { rules: ["daily at 22:00"], hours: [], blackouts: [] },
-  keep: { last: 0, hourly: 0, daily: 14, weekly: 0, monthly: 12, quarterly: 0, yearly: 0, cycles: 0 },
-  policy: { minimum: "crash" },
+export const groupForm = {
+  async load({ group }, query) {
+    const [found, { hosts }] = await Promise.all([ask("GET", group ? `/groups/${encodeURIComponent(group)}` : "/groups"), ask("GET", "/hosts")]);
+    if (group) return { ...found, hosts, ticked: found.listed.map((vm) => vm.vm) };
+    const asked = await Promise.all(query.getAll("vm").map((vm) => ask("GET", `/vms/${encodeURIComponent(vm)}`)));
+    const ticked = asked.flatMap(({ vm }) => vm?.vm ?? []);
+    // The first group protects everything, unless it is made for some VMs.
+    const patterns = found.groups.length === 0 && ticked.length === 0 ? ["*"] : [];
+    const fresh = { name: "", name_patterns: patterns, zone: Intl.DateTimeFormat().resolvedOptions().timeZone, schedule: { rules: ["daily at 22:00"] }, keep: PRESETS.standard, policy: { minimum: "crash" } };
+    return { group: fresh, listed: [], hosts, ticked };
+  },
+  render(data, { group: wanted }) {
+    const { group } = data;
+    const isNew = !wanted;
+    const title = pageTitle(isNew ? t("newGroup") : t("changeGroup", { name: group.name }));
+    if (!may("admin")) return [title, h("p", null, t("notAllowed"))];
+
+    const steps = [memberStep(data), scheduleStep(group), retentionStep(group), optionStep(group)];
+    const body = () => request(steps.flatMap((step) => step.fields), isNew);
+    const outcome = h("section", { class: "card plan", "aria-live": "polite" });
+    const refused = h("div", { class: "refused" });
+    const save = h("button", { type: "submit", class: "primary" }, t("save"));
+    const preview = latest(
+      () => (steps[0].isEmpty() ? h("p", { class: "quiet" }, t("form.chooseSome")) : ask("POST", "/groups/preview", { ...body(), group: wanted ?? "" }).then(effect, failure)),
+      (content) => fill(outcome, h("h2", null, t("outcome")), content),
+    );
+    const changed = () => {
+      fill(refused);
+      preview(TYPING_PAUSE_MS);
+    };
+    const submit = async (event) => {
+      event.preventDefault();
+      save.disabled = true;
+      try {
+        const { group: saved, not_durable: why } = await ask(isNew ? "POST" : "PATCH", isNew ? "/groups" : `/groups/${encodeURIComponent(wanted)}`, body());
+        // The next page clears all notices first.
+        if (why) addEventListener("hashchange", () => say(`${t("notDurable")} (${why})`), { once: true });
+        location.hash = groupPage(saved);
+      } catch (error) {
+        fill(refused, failure(error));
+      } finally {
+        save.disabled = false;
+      }
+    };
+    // Enter in an early step of a new group must not save it with steps that nobody has seen.
+    const enter = (event) => !(isNew && event.key === "Enter" && event.target.matches("input") && save.closest("[hidden]"));
+    preview();
+    return [title, h("form", { class: "two-sides", onsubmit: submit, oninput: changed, onkeydown: enter }, h("div", null, wizard(steps, save, { always: !isNew }), refused), outcome)];
+  },
 };
+
+function memberStep({ group, listed, hosts, ticked: first }) {
+  const name = text("name", t("name"), group.name, { required: true, maxlength: 100 });
+  const conditions = Object.keys(CONDITIONS).flatMap((key) => (group[key] ?? []).map((pattern) => [key, pattern]));
+  const isAll = String(conditions) === "name_patterns,*";
+  const start = isAll ? "all" : conditions.length > 0 ? "rule" : "tick";
+  const modes = ["all", "tick", "rule"].map((value) => h("input", { type: "radio", name: "members", value, checked: value === start }));
+  const mode = () => modes.find((radio) => radio.checked).value;
+
+  const rule = editableList(start === "rule" ? conditions : [["name_patterns", ""]], conditionRow, { add: t("form.addCondition"), least: 1 });
+  const chosen = () => ({ all: [["name_patterns", "*"]], rule: rule.read().filter(([, pattern]) => pattern), tick: [] })[mode()];
+  const patterns = Object.keys(CONDITIONS).map((key) => part(key, null, () => chosen().flatMap(([of, pattern]) => (of === key ? [pattern] : []))));
+  const ruleBox = h("div", null, rule.element, h("small", { class: "quiet" }, t("form.ruleHint")));
+
+  const [before, ticked] = [listed.map((vm) => vm.vm), new Set(first)];
+  const remark = (vm) => vm.group_id && vm.group_id !== group.group_id && t("form.inGroup", { group: vm.group_name });
+  const also = h("p", { class: "quiet" }, t("hint.vms"));
+  const tree = h("div", null, also, vmTree(hosts, ticked, { remark }));
+  const added = () => (tree.hidden ? [] : [...ticked].filter((vm) => !before.includes(vm)));
+  const byName = [
+    { path: "add_vms", first: "[]", read: added },
+    { path: "remove_vms", first: "[]", read: () => before.filter((vm) => !ticked.has(vm)) },
+    { path: "move", first: "false", read: () => added().length > 0 },
+  ];
+  const isEmpty = () => chosen().length === 0 && (tree.hidden || ticked.size === 0);
+  const show = () => {
+    ruleBox.hidden = mode() !== "rule";
+    also.hidden = mode() === "tick";
+    tree.hidden = mode() !== "tick" && before.length === 0;
+    modes[0].setCustomValidity(isEmpty() && !group.group_id ? t("form.chooseSome") : "");
+  };
+  show();
+  const choices = h("div", { class: "choices", role: "radiogroup", "aria-label": t("members") }, modes.map((radio) => option(radio, word("members", radio.value), word("membersHint", radio.value))));
+  return { title: t("vms"), fields: [name, ...patterns, ...byName], isEmpty, content: h("div", { class: "more", oninput: show }, name.element, choices, ruleBox, tree) };
+}
+
+function conditionRow([key, pattern] = ["except_patterns", ""]) {
+  const value = h("input", { name: "pattern", "aria-label": t("form.pattern"), placeholder: CONDITIONS[key], autocomplete: "off", spellcheck: "false", value: pattern });
+  const options = Object.keys(CONDITIONS).map((name) => h("option", { value: name, selected: name === key }, word("match", name)));
+  const kind = h("select", { name: "condition", "aria-label": t("form.condition"), oninput: () => (value.placeholder = CONDITIONS[kind.value]) }, options);
+  return { element: h("div", { class: "buttons" }, kind, value), read: () => [kind.value, value.value.trim()] };
+}
 
 /** An interval as a rule, as "every 4h". */
 function everyRule(milliseconds) {
@@ -37,106 +128,38 @@ function everyRule(milliseconds) {
   return `every ${milliseconds / length}${unit}`;
 }
 
-function rulesOf(group) {
-  return group.schedule?.rules ?? (group.policy?.every_ms ? [everyRule(group.policy.every_ms)] : []);
+function scheduleStep({ schedule, policy, zone: own }) {
+  const picked = (path, picker) => part(path, picker.element, picker.read);
+  const rules = picked("schedule.rules", rulePicker(schedule?.rules ?? (policy?.every_ms ? [everyRule(policy.every_ms)] : [])));
+  const current = own || schedule?.zone || "UTC";
+  const zone = choice("schedule.zone", t("field.zone"), current, zoneOptions(current));
+  const hours = picked("schedule.hours", windowPicker(schedule?.hours ?? [], t("form.addWindow")));
+  const firstFull = picked("schedule.first_full_hours", windowPicker(schedule?.first_full_hours ?? [], t("form.addFirstFull")));
+  const stops = check("schedule.stop_at_end", t("field.stop_at_end"), schedule?.stop_at_end);
+  const blackouts = lines("schedule.blackouts", t("field.blackouts"), schedule?.blackouts, { placeholder: "12-24..01-01" });
+  const limits = folded(t("moreTimes"), h("strong", null, t("field.hours")), hours.element, stops.element, h("strong", null, t("field.first_full_hours")), firstFull.element, blackouts.element);
+  return { title: t("form.schedule"), fields: [rules, zone, hours, firstFull, stops, blackouts], content: [rules.element, zone.element, limits] };
 }
 
-/** Virtual machines that the group lists itself: the request has who came and who went. */
-function listed(vms) {
-  const known = new Map(vms.map((vm) => [vm.name, vm.vm]));
-  const names = lines("vms", t("field.vms"), [...known.keys()], { hint: t("hint.vms") });
-  const came = { path: "add_vms", first: "[]", read: () => names.read().filter((name) => !known.has(name)) };
-  const went = { path: "remove_vms", first: "[]", read: () => [...known.keys()].filter((name) => !names.read().includes(name)).map((name) => known.get(name)) };
-  return { element: names.element, parts: [came, went] };
+function retentionStep(group) {
+  const keep = retentionPicker(group.keep);
+  const lock = number("lock_for_ms", t("form.lock"), group.lock_for_ms, { unit: DAY, hint: t("form.lockHint") });
+  return { title: t("keepsTitle"), fields: [keep, lock], content: [keep.element, lock.element] };
 }
 
-export const groupForm = {
-  load: ({ group }) => (group ? ask("GET", `/groups/${encodeURIComponent(group)}`) : Promise.resolve({ group: NEW, listed: [] })),
-  render({ group, listed: vms }, { group: wanted }) {
-    const isNew = !wanted;
-    const title = h("h1", null, isNew ? t("newGroup") : t("changeGroup", { name: group.name }));
-    if (!may("admin")) return [title, h("p", null, t("notAllowed"))];
-
-    const name = text("name", t("name"), group.name, { required: true, maxlength: 100 });
-    const remarks = text("remarks", t("remarks"), group.remarks, { maxlength: 1000 });
-    const patterns = PATTERNS.map((one) => ({ ...one, ...lines(one.name, t(`field.${one.name}`), group[one.name], { placeholder: one.placeholder }) }));
-    const byName = listed(vms);
-    const take = check("move", t("field.move"));
-    const order = number("order", t("field.order"), group.order, { hint: t("hint.order") });
-
-    const rules = lines("schedule.rules", t("runs"), rulesOf(group), { hint: t("hint.rules") });
-    const example = (rule) => h("button", { type: "button", class: "id", onclick: () => {
-      rules.input.value = [...rules.read(), rule].join("\n");
-      rules.input.dispatchEvent(new Event("input", { bubbles: true }));
-    } }, rule);
-    const zone = text("schedule.zone", t("field.zone"), isNew ? Intl.DateTimeFormat().resolvedOptions().timeZone : group.zone || group.schedule?.zone || "UTC", { list: "zones" });
-    const zones = h("datalist", { id: "zones" }, (Intl.supportedValuesOf?.("timeZone") ?? []).map((value) => h("option", { value })));
-    const hours = lines("schedule.hours", t("field.hours"), group.schedule?.hours, { placeholder: "mon-fri 20:00-06:00" });
-    const blackouts = lines("schedule.blackouts", t("field.blackouts"), group.schedule?.blackouts, { placeholder: "12-24..01-01" });
-    const firstFull = lines("schedule.first_full_hours", t("field.first_full_hours"), group.schedule?.first_full_hours, { placeholder: "sat,sun" });
-    const stops = check("schedule.stop_at_end", t("field.stop_at_end"), group.schedule?.stop_at_end);
-
-    const keep = numbers("keep", PERIODS, group.keep, (period) => t(`keep.${period}`));
-    const policy = group.policy ?? {};
-    const minimum = choice("policy.minimum", t("minimum"), policy.minimum, LEVELS.map((level) => [level, word("level", level)]), { hint: t("hint.minimum") });
-    const prove = number("policy.prove.every_ms", t("field.prove"), policy.prove?.every_ms, { unit: DAY, hint: t("hint.prove") });
-    const switches = SWITCHES.map((one) => check(`policy.${one}`, t(`field.${one}`), policy[one]));
-    const before = text("policy.before_command", t("field.before"), policy.before_command, { hint: t("hint.command") });
-    const after = text("policy.after_command", t("field.after"), policy.after_command);
-    const fields = [name, remarks, ...patterns, ...byName.parts, take, order, rules, zone, hours, firstFull, stops, blackouts, keep, minimum, prove, ...switches, before, after];
-
-    const outcome = h("section", { class: "plan", "aria-live": "polite" });
-    const refused = h("div", { class: "refused" });
-    const save = h("button", { type: "submit", class: "primary" }, t("save"));
-    let asked = 0;
-    const think = async () => {
-      const number = (asked += 1);
-      let content;
-      try {
-        content = effect(await ask("POST", "/groups/preview", { ...request(fields, isNew), group: wanted ?? "" }));
-      } catch (error) {
-        content = failure(error);
-      }
-      if (number === asked) fill(outcome, h("h2", null, t("outcome")), content);
-    };
-    let waiting;
-    const changed = () => {
-      refused.replaceChildren();
-      clearTimeout(waiting);
-      waiting = setTimeout(think, 400);
-    };
-    const submit = async (event) => {
-      event.preventDefault();
-      save.disabled = true;
-      try {
-        const { group: saved, not_durable: why } = await ask(isNew ? "POST" : "PATCH", isNew ? "/groups" : `/groups/${encodeURIComponent(wanted)}`, request(fields, isNew));
-        // The next page clears all notices first.
-        if (why) addEventListener("hashchange", () => say(`${t("notDurable")} (${why})`), { once: true });
-        location.hash = groupPage(saved);
-      } catch (error) {
-        refused.replaceChildren(failure(error));
-      } finally {
-        save.disabled = false;
-      }
-    };
-    const set = (title, ...content) => h("fieldset", null, h("legend", null, title), content);
-    const more = (title, ...content) => h("details", null, h("summary", null, title), h("div", { class: "more" }, content));
-    const shown = (parts) => parts.map((one) => one.element);
-    const form = h(
-      "form",
-      { class: "restore wide", onsubmit: submit, oninput: changed },
-      h(
-        "div",
-        null,
-        name.element,
-        set(t("vms"), shown(patterns.filter((one) => !one.more)), more(t("moreChoice"), byName.element, take.element, shown(patterns.filter((one) => one.more)), order.element)),
-        set(t("when"), rules.element, h("div", { class: "examples" }, EXAMPLES.map(example)), zone.element, zones, more(t("moreTimes"), hours.element, firstFull.element, stops.element, blackouts.element)),
-        set(t("keepsTitle"), keep.element, h("small", { class: "quiet" }, t("hint.keep"))),
-        more(t("options"), minimum.element, prove.element, shown(switches), before.element, after.element, remarks.element),
-      ),
-      h("div", { class: "beside" }, outcome, refused, h("p", { class: "buttons" }, save, h("a", { class: "button", href: isNew ? "#/groups" : groupPage(group) }, t("cancel")))),
-    );
-    think();
-    return [title, form];
-  },
-};
+function optionStep(group) {
+  const policy = group.policy ?? {};
+  const common = [
+    number("policy.prove.every_ms", t("field.prove"), policy.prove?.every_ms, { unit: DAY, hint: t("hint.prove") }),
+    choice("policy.minimum", t("minimum"), policy.minimum, LEVELS.map((level) => [level, word("level", level)]), { hint: t("hint.minimum") }),
+    text("remarks", t("remarks"), group.remarks, { maxlength: 1000 }),
+  ];
+  const rare = [
+    ...SWITCHES.map((one) => check(`policy.${one}`, t(`field.${one}`), policy[one])),
+    text("policy.before_command", t("field.before"), policy.before_command, { hint: t("hint.command") }),
+    text("policy.after_command", t("field.after"), policy.after_command),
+    number("order", t("field.order"), group.order, { hint: t("hint.order") }),
+  ];
+  const shown = (fields) => fields.map((one) => one.element);
+  return { title: t("options"), fields: [...common, ...rare], content: [shown(common), folded(t("advanced"), shown(rare))] };
+}

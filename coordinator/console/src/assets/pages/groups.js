@@ -1,17 +1,23 @@
 // Protection groups: who is in them as they match now, and their next runs.
 
-import { ask } from "../api.js";
-import { statistics, withStatistics } from "../charts.js";
+import { ask, query as toQuery } from "../api.js";
 import { confirm } from "../dialog.js";
 import { h } from "../dom.js";
 import { duration, zoned } from "../format.js";
-import { PERIODS, action, badge, empty, may, prose, restoreLink, vmName, when } from "../parts.js";
+import { isOpen, jobTable, updateJob } from "../job-parts.js";
+import { action, badge, card, condition, empty, facts, may, menu, option, pageTitle, prose, restoreLink, vmName, when } from "../parts.js";
+import { describeRetention, retentionTimeline } from "../retention-picker.js";
+import { frame } from "../routes.js";
+import { loadStatistics, statistics } from "../statistics.js";
 import { table } from "../table.js";
 import { t, word } from "../texts.js";
+import "../texts/groups.js";
+import { testRestore } from "../vm-actions.js";
 
 /** Runs and members that the page of a group lists. */
-const LISTED = 12;
+const LISTED = 7;
 const MEMBERS = 50;
+const JOBS = 10;
 
 export function groupPage(group) {
   return `#/groups/${encodeURIComponent(group.group_id)}`;
@@ -35,7 +41,7 @@ function chosen(group) {
 }
 
 /** When a group runs. */
-export function schedule(group) {
+function schedule(group) {
   if (!group.schedule) return group.policy?.every_ms ? t("everyTime", { time: duration(group.policy.every_ms) }) : t("whenAsked");
   const { rules, zone, hours, blackouts, first_full_hours: first, stop_at_end: stops } = group.schedule;
   const only = [hours.length > 0 && t("onlyAt", { hours: hours.join("; ") }), first?.length > 0 && t("firstFullAt", { hours: first.join("; ") }), stops && t("stopsAtEnd")];
@@ -43,21 +49,16 @@ export function schedule(group) {
   return [`${rules.join("; ")} (${zone})`, ...limits.filter(Boolean)].join(", ");
 }
 
-/** How many recovery points a group keeps. */
-function keeps(keep) {
-  const parts = PERIODS.filter((period) => keep?.[period] > 0);
-  return parts.map((period) => `${keep[period]} ${t(`keep.${period}`)}`).join(", ") || t("keepsAll");
-}
-
 function nextRun(group) {
   if (group.paused_by) return badge("warn", t("pausedBy", { who: group.paused_by }));
   return group.next_run_unix_ms ? when(group.next_run_unix_ms) : t("none");
 }
 
-function runNow(group) {
+function runNow(group, text = t("runNow"), options = {}) {
   if (!may("operator") || group.vms.length === 0) return null;
-  const run = () => ask("POST", "/backups", { group: group.group_id });
-  return action(t("runNow"), run, { done: ({ jobs }) => t("runStarted", { n: jobs.length }) });
+  const run = () => ask("POST", "/backups", { group: group.group_id, ...options }).finally(frame.reload);
+  const left = (vm) => h("span", { class: "next" }, badge("warn", [`${t("groups.skipped")} ${vm.name}: `, prose(vm.reason)]));
+  return action(text, run, { done: ({ jobs, skipped = [] }) => [t("runStarted", { n: jobs.length }), skipped.slice(0, LISTED).map(left)] });
 }
 
 export const groups = {
@@ -66,21 +67,21 @@ export const groups = {
   render({ groups: listed }) {
     const create = may("admin") && h("a", { class: "button primary", href: "#/groups/new" }, t("newGroup"));
     return [
-      h("div", { class: "title" }, h("h1", null, t("groups")), h("span", { class: "buttons" }, create)),
+      pageTitle(t("groups"), create),
       listed.length === 0 && empty(t("noGroups"), t(may("admin") ? "noGroupsNext" : "noGroupsAsk")),
       listed.length > 0 &&
         table(
           [
-            { title: t("group"), main: true, cell: (group) => h("a", { class: "name", href: groupPage(group) }, group.name) },
-            { title: t("members"), number: true, cell: (group) => group.vms.length },
+            { title: t("group"), main: true, sort: (group) => group.name, cell: (group) => h("a", { class: "name", href: groupPage(group) }, group.name) },
+            { title: t("members"), number: true, sort: (group) => group.vms.length, cell: (group) => group.vms.length },
             { title: t("chosenBy"), text: true, cell: chosen },
             { title: t("runs"), text: true, cell: schedule },
-            { title: t("nextRun"), cell: nextRun },
-            { title: t("keepsTitle"), text: true, cell: (group) => keeps(group.keep) },
-            { title: "", cell: runNow },
+            { title: t("nextRun"), sort: (group) => group.next_run_unix_ms || Number.MAX_SAFE_INTEGER, cell: nextRun },
+            { title: t("keepsTitle"), text: true, cell: (group) => describeRetention(group.keep) },
+            { title: "", cell: (group) => runNow(group) },
           ],
           listed,
-          { label: t("groups"), key: (group) => group.group_id },
+          { label: t("groups"), key: (group) => group.group_id, search: listed.length > LISTED && ((group) => group.name) },
         ),
     ];
   },
@@ -89,12 +90,9 @@ export const groups = {
 async function remove(group, points) {
   const keep = h("input", { type: "radio", name: "points", value: "keep", checked: true });
   const drop = h("input", { type: "radio", name: "points", value: "delete" });
-  const option = (input, text) => h("label", { class: "option" }, input, h("span", null, text));
   const question = points > 0 && h("fieldset", null, h("legend", null, t("pointsOfGroup", { n: points })), option(keep, t("keepPoints")), option(drop, t("deletePoints")));
-  const sure = await confirm({ title: t("deleteGroup", { name: group.name }), text: t("deleteGroupNote"), content: question, name: group.name, yes: t("deleteNow") });
-  if (!sure) return;
-  await ask("DELETE", `/groups/${encodeURIComponent(group.group_id)}`, { points: drop.checked ? "delete" : "keep" });
-  location.hash = "#/groups";
+  const submit = () => ask("DELETE", `/groups/${encodeURIComponent(group.group_id)}`, { points: drop.checked ? "delete" : "keep" });
+  if (await confirm({ title: t("deleteGroup", { name: group.name }), text: t("deleteGroupNote"), content: question, name: group.name, yes: t("deleteNow"), submit })) location.hash = "#/groups";
 }
 
 function pause(group) {
@@ -104,74 +102,69 @@ function pause(group) {
 }
 
 export const group = {
-  topics: ["groups", "vms", "points"],
-  load: ({ group: wanted }) => withStatistics(ask("GET", `/groups/${encodeURIComponent(wanted)}`), { group: wanted }),
+  topics: ["groups", "vms", "points", "jobs"],
+  async load({ group: wanted }) {
+    const list = (path, limit) => ask("GET", `${path}${toQuery({ group: wanted, limit })}`);
+    return Object.assign(...(await Promise.all([ask("GET", `/groups/${encodeURIComponent(wanted)}`), loadStatistics({ group: wanted }), list("/vms", MEMBERS), list("/jobs", MEMBERS)])));
+  },
+  job: (data, news) => updateJob(data.jobs, news),
   render(data) {
-    const { group: shown, members, runs, retention } = data;
+    const { group: shown, members, runs, retention, vms, jobs } = data;
     const { policy } = shown;
-    const prove = policy?.prove;
-    const figures = [
-      [t("chosenBy"), chosen(shown)],
-      [t("runs"), schedule(shown)],
-      [t("nextRun"), nextRun(shown)],
-      [t("keepsTitle"), keeps(shown.keep)],
-      [t("points"), retention.points],
-      [t("minimum"), word("level", policy?.minimum ?? "")],
-      shown.lock_for_ms > 0 && [t("lockedFor"), duration(shown.lock_for_ms)],
-      shown.own_policies?.length > 0 && [t("ownPolicies"), shown.own_policies.map((own) => members.find((vm) => vm.vm === own.vm)?.name ?? own.vm).join(", ")],
-      [t("proof"), prove ? t("everyTime", { time: duration(prove.every_ms) }) : t("never")],
-      shown.skipped_runs > 0 && [t("skipped"), shown.skipped_runs],
-    ].filter(Boolean);
-    const more = shown.vms.length > MEMBERS && h("p", null, h("a", { href: `#/vms?group=${encodeURIComponent(shown.name)}` }, t("showAll", { n: shown.vms.length })));
+    const running = jobs.filter(isOpen).sort((a, b) => (a.state === "pending") - (b.state === "pending"));
+    const latest = [...running, ...jobs.filter((job) => !isOpen(job))].slice(0, JOBS);
+    const jobCard = latest.length > 0 && card(h("a", { href: `#/jobs${toQuery({ group: shown.name })}` }, t("latestJobs")), jobTable(latest, { label: t("latestJobs") }));
+    const more = menu(t("more"), [
+      pause(shown),
+      runNow(shown, t("groups.retryFailed"), { failed_only: true }),
+      may("restore-operator") && retention.points > 0 && [h("a", { href: `#/restore?group=${shown.group_id}` }, t("restoreMany")), action(t("testRestore"), () => testRestore(shown.vms.map((vm) => ({ vm }))))],
+      may("admin") && action(t("delete"), () => remove(shown, retention.points)),
+    ]);
     return [
-      h(
-        "div",
-        { class: "title" },
-        h("h1", null, shown.name),
-        h(
-          "span",
-          { class: "buttons" },
-          runNow(shown),
-          pause(shown),
-          may("admin") && h("a", { class: "button", href: `${groupPage(shown)}/edit` }, t("edit")),
-          may("admin") && action(t("delete"), () => remove(shown, retention.points)),
-        ),
-      ),
+      pageTitle(shown.name, runNow(shown), may("admin") && h("a", { class: "button", href: `${groupPage(shown)}/edit` }, t("edit")), more),
       shown.remarks && h("p", { class: "quiet" }, shown.remarks),
-      h("dl", null, figures.map(([title, value]) => h("div", null, h("dt", null, title), h("dd", null, value)))),
-      retention.expire > 0 && h("p", null, badge("plain", t("willExpire", { n: retention.expire }))),
+      facts([
+        [t("chosenBy"), chosen(shown)],
+        [t("runs"), schedule(shown)],
+        [t("nextRun"), nextRun(shown)],
+        [t("points"), retention.points],
+        [t("minimum"), word("level", policy?.minimum ?? "")],
+        shown.lock_for_ms > 0 && [t("lockedFor"), duration(shown.lock_for_ms)],
+        shown.own_policies?.length > 0 && [t("ownPolicies"), shown.own_policies.map((own) => members.find((vm) => vm.vm === own.vm)?.name ?? own.vm).join(", ")],
+        [t("testRestore"), policy?.prove ? t("everyTime", { time: duration(policy.prove.every_ms) }) : t("never")],
+        shown.skipped_runs > 0 && [t("skipped"), shown.skipped_runs],
+      ]),
+      h("div", null, running.length > 0 && jobCard),
+      card(t("membersNow", { n: shown.vms.length }), memberTable(vms), shown.vms.length > MEMBERS && h("p", null, h("a", { href: `#/vms${toQuery({ group: shown.name })}` }, t("showAll", { n: shown.vms.length })))),
       h(
         "div",
-        { class: "columns" },
-        h(
-          "section",
-          null,
-          h("h2", null, t("membersNow", { n: shown.vms.length })),
-          members.length === 0 && h("p", null, badge("warn", t("noMembers"))),
-          members.length > 0 &&
-            table(
-              [
-                { title: t("vm"), main: true, cell: (vm) => vmName(vm.vm, vm.name) },
-                { title: t("points"), number: true, cell: (vm) => vm.points },
-                { title: t("host"), cell: (vm) => vm.host || t("none") },
-                { title: "", cell: (vm) => (vm.points ? restoreLink(vm.vm) : null) },
-              ],
-              members.slice(0, MEMBERS),
-              { label: t("members"), key: (vm) => vm.vm },
-            ),
-          more,
-        ),
-        h("div", { class: "side" }, h("section", null, h("h2", null, t("nextRuns")), runList(runs, shown.zone))),
+        { class: "cards halves" },
+        card(t("nextRuns"), runList(runs, shown.zone)),
+        card(t("keepsTitle"), h("p", null, describeRetention(shown.keep)), retentionTimeline(shown.keep), retention.expire > 0 && h("p", null, badge("plain", t("willExpire", { n: retention.expire })))),
       ),
+      running.length === 0 && jobCard,
       statistics(data),
     ];
   },
 };
 
+function memberTable(vms) {
+  if (vms.length === 0) return h("p", null, badge("warn", t("noMembers")));
+  const columns = [
+    { title: t("vm"), main: true, sort: (vm) => vm.name, cell: (vm) => vmName(vm.vm, vm.name) },
+    { title: t("condition"), sort: (vm) => vm.condition, cell: condition },
+    { title: t("newest"), sort: (vm) => vm.last_point_unix_ms, cell: (vm) => when(vm.last_point_unix_ms) },
+    { title: t("points"), number: true, sort: (vm) => vm.points, cell: (vm) => vm.points },
+    { title: t("host"), sort: (vm) => vm.host, cell: (vm) => vm.host || t("none") },
+    { title: "", cell: (vm) => vm.points > 0 && restoreLink(vm.vm) },
+  ];
+  return table(columns, vms, { label: t("members"), key: (vm) => vm.vm });
+}
+
 /** The next runs in the group's time zone, with the kind where it is not the usual one. */
-export function runList(runs, zone) {
+function runList(runs, zone) {
   if (runs.length === 0) return h("p", { class: "quiet" }, t("noRuns"));
-  const kind = (run) => (run.kind === "incremental" ? null : h("span", { class: "quiet" }, ` ${run.kind}`));
+  const kind = (run) => (run.kind === "incremental" ? null : h("span", { class: "quiet" }, ` ${word("backup", run.kind)}`));
   return h("ul", { class: "plain" }, runs.slice(0, LISTED).map((run) => h("li", null, zoned(run.at_unix_ms, zone), kind(run))));
 }
 

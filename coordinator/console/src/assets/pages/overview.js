@@ -1,11 +1,61 @@
 // Could everything be restored today? If not, which virtual machines, and why?
 
 import { ask } from "../api.js";
+import { capacityChart, protectionChart, rpoChart } from "../charts.js";
 import { h } from "../dom.js";
 import { bytes } from "../format.js";
-import { backUp, badge, condition, empty, isOpen, jobProgress, jobState, prose, restoreLink, severity, vmName, vmPage, when } from "../parts.js";
+import { isOpen, jobHosts, jobPage, jobStatus, jobState, updateJob } from "../job-parts.js";
+import { badge, card, condition, firstSteps, problem, restoreLink, severity, vmName, vmPage, vmProblem, when } from "../parts.js";
+import { remedies } from "../remedies.js";
 import { table } from "../table.js";
-import { t, word } from "../texts.js";
+import { t } from "../texts.js";
+import "../texts/overview.js";
+
+const MAX_ROWS = 8;
+const MAX_CARD_ROWS = 5;
+/** The trends of a fabric with more VMs than this are reused for a while, because they read all jobs. */
+const LARGE_FABRIC_VMS = 500;
+const TRENDS_MAX_AGE_MS = 60000;
+
+let trends = { at: 0, found: null };
+
+/** A leader of an older release has none. */
+async function loadTrends(total) {
+  if (total <= LARGE_FABRIC_VMS || Date.now() - trends.at > TRENDS_MAX_AGE_MS) trends = { at: Date.now(), found: await ask("GET", "/trends").catch(() => null) };
+  return trends.found;
+}
+
+export const overview = {
+  topics: ["vms", "points", "jobs", "groups", "alarms", "hosts"],
+  async load() {
+    const found = await ask("GET", "/overview");
+    return { ...found, trends: found.total > 0 && (await loadTrends(found.total)) };
+  },
+  job(data, news) {
+    if (!updateJob(data.jobs, news) && isOpen(news) && news.state !== "pending") data.jobs.unshift(news);
+    return true;
+  },
+  render(data) {
+    const room = card(h("a", { href: "#/storage" }, t("room")), data.storage.length > 0 ? [capacityChart(data.room), roomLine(data)] : h("p", null, t("noStorage")));
+    if (data.total === 0) return [h("h1", null, t("overview")), firstSteps(), h("div", { class: "cards" }, alarmCard(data), room)];
+    const isAlarming = data.alarms.some((alarm) => !isAboutBackups(alarm) && !alarm.acknowledged);
+    const shown = data.vms.slice(0, MAX_ROWS);
+    const more = data.at_risk > shown.length && h("p", null, h("a", { href: "#/vms?sort=condition" }, t("showAll", { n: data.at_risk })));
+    return [
+      answer(data),
+      isAlarming && alarmCard(data),
+      shown.length > 0 && card(shown.some((vm) => severity(vm) !== "plain") ? t("worstFirst") : t("noSchedule"), riskTable(shown), more),
+      h(
+        "div",
+        { class: "cards" },
+        data.trends?.protection.length > 0 && [card(h("a", { href: "#/report" }, t("overview.protection")), protectionChart(data.trends.protection)), card(h("a", { href: "#/vms?sort=newest" }, t("overview.rpo")), rpoChart(data.trends))],
+        room,
+      ),
+      h("div", { class: "cards" }, runningCard(data), !isAlarming && alarmCard(data), card(h("a", { href: "#/map" }, t("moves")), data.moves?.length > 0 ? moveList(data.moves) : h("p", { class: "quiet" }, t("none")))),
+      protectedCard(data),
+    ];
+  },
+};
 
 function answer({ counts, at_risk: open, severity: worst, without_point: bare, newest_point_unix_ms: newest, storage_unreadable: unreadable }) {
   const safe = counts.protected;
@@ -17,24 +67,55 @@ function answer({ counts, at_risk: open, severity: worst, without_point: bare, n
     return ["good", safe === 1 ? t("oneSafe") : t("allSafe", { n: safe })];
   };
   const [level, text] = sentence();
-  const proof = newest ? [" ", t("newestPoint", { time: "" }).replace(/[.。]\s*$/, ""), when(newest)] : null;
-  return h("div", { class: `answer ${level}` }, h("h1", null, badge(level, text)), h("p", { class: "quiet" }, bare > 0 && t("withoutPoint", { n: bare }), proof));
+  const latest = newest ? [" ", t("overview.newest"), " ", when(newest)] : null;
+  return h("div", { class: `answer ${level}` }, h("h1", null, badge(level, text)), h("p", { class: "quiet" }, bare > 0 && t("withoutPoint", { n: bare }), latest));
 }
 
-function reason(vm) {
-  return [vm.condition_why && h("span", null, prose(vm.condition_why)), vm.condition_next && h("span", { class: "quiet next" }, prose(vm.condition_next))];
+function riskTable(vms) {
+  const columns = [
+    { title: t("vm"), main: true, cell: (vm) => vmName(vm.vm, vm.name) },
+    { title: t("condition"), cell: condition },
+    { title: t("overview.why"), text: true, cell: (vm) => vmProblem(vm, vm.points > 0 && restoreLink(vm.vm)) },
+  ];
+  return table(columns, vms, { label: t("worstFirst"), key: (vm) => vm.vm });
 }
 
-export function jobRow(job) {
-  const kind = word("kind", job.kind);
-  return h(
-    "li",
-    { "data-key": job.job_id },
-    h("a", { href: `#/jobs/${job.job_id}`, class: "name" }, job.vm_name),
-    h("span", null, `${kind}${job.host ? ` · ${job.host}` : ""}`),
-    jobState(job),
-    jobProgress(job),
-  );
+function runningCard({ jobs, jobs_running: total }) {
+  const running = jobs.filter(isOpen).slice(0, MAX_CARD_ROWS);
+  const row = (job) => h("li", { "data-key": job.job_id }, h("div", { class: "spread" }, h("a", { href: jobPage(job), class: "name" }, job.vm_name), h("span", null, jobHosts(job).join(" → "), " ", jobState(job))), jobStatus(job));
+  const more = total > MAX_CARD_ROWS && h("p", null, h("a", { href: "#/jobs?state=running" }, t("showAll", { n: total })));
+  return card(h("a", { href: "#/jobs" }, t("running")), running.length > 0 ? h("ul", { class: "rows" }, running.map(row)) : h("p", { class: "quiet" }, t("nothingRuns")), more);
+}
+
+/** VMs that are not backed up have a list of their own. */
+function isAboutBackups(alarm) {
+  return alarm.code.startsWith("backup-");
+}
+
+function objectLink({ object }) {
+  return object.startsWith("vm/") && h("a", { class: "button", href: vmPage(object.slice("vm/".length)) }, t("overview.showVm"));
+}
+
+function alarmCard({ alarms }) {
+  const others = alarms.filter((alarm) => !isAboutBackups(alarm));
+  const row = (alarm) => h("li", { "data-key": `${alarm.code} ${alarm.object}` }, problem({ level: alarm.acknowledged ? "plain" : "bad", what: alarm.what, next: alarm.next, actions: [objectLink(alarm), remedies(alarm.next)] }));
+  const more = others.length > MAX_CARD_ROWS && h("p", null, h("a", { href: "#/alarms" }, t("showAll", { n: alarms.length })));
+  const none = h("p", { class: "quiet" }, alarms.length > 0 ? t("noOtherAlarms") : t("noAlarms"));
+  return card(h("a", { href: "#/alarms" }, t("alarms")), others.length > 0 ? h("ul", { class: "rows" }, others.slice(0, MAX_CARD_ROWS).map(row)) : none, more);
+}
+
+/** Protected virtual machines, each with the reason for calling it so. */
+function protectedCard({ protected: vms = [], counts }) {
+  const columns = [
+    { title: t("vm"), main: true, cell: (vm) => vmName(vm.vm, vm.name) },
+    { title: t("group"), cell: (vm) => vm.group_name },
+    { title: t("newest"), cell: (vm) => when(vm.last_point_unix_ms) },
+    { title: t("proof"), cell: (vm) => when(vm.proof?.proven_unix_ms) },
+    { title: "", cell: (vm) => restoreLink(vm.vm) },
+  ];
+  const more = counts.protected > vms.length && h("p", null, h("a", { href: "#/vms?condition=protected" }, t("showAll", { n: counts.protected })));
+  const label = t("condition.protected");
+  return vms.length > 0 && card(label, table(columns, vms, { label, key: (vm) => vm.vm }), more);
 }
 
 /** How urgent it is that storage is full in so many days. */
@@ -44,99 +125,14 @@ export function roomLevel(days) {
 
 /** The latest moves of virtual machines between hosts. */
 export function moveList(moves) {
-  return h("ul", { class: "plain" }, moves.map((move) => h("li", { "data-key": `${move.vm} ${move.unix_ms}` }, h("a", { href: vmPage(move.vm) }, move.name), ` ${move.from} → ${move.to} `, h("span", { class: "quiet" }, when(move.unix_ms)))));
+  const row = (move) => h("li", { class: "spread", "data-key": `${move.vm} ${move.unix_ms}` }, h("a", { class: "name", href: vmPage(move.vm) }, move.name), h("span", null, `${move.from} → ${move.to} `, h("span", { class: "quiet" }, when(move.unix_ms))));
+  return h("ul", { class: "rows" }, moves.map(row));
 }
 
 export function roomLine({ room }) {
   const days = room.days_until_full;
   return [
-    h("p", null, days === null ? t(room.steady ? "notFilling" : "noPace") : badge(roomLevel(days), t("daysLeft", { n: days }))),
+    h("p", null, days !== null ? badge(roomLevel(days), t("daysLeft", { n: days })) : room.steady ? t("notFilling") : t("noPace")),
     h("p", { class: "quiet" }, t("stored", { bytes: bytes(room.stored_bytes) }), Number.isFinite(room.usable_bytes) && ` · ${t("usable", { bytes: bytes(room.usable_bytes) })}`),
   ];
 }
-
-/** Protected virtual machines, each with the reason for calling it so. */
-function protectedList({ protected: vms = [], counts }) {
-  const columns = [
-    { title: t("vm"), main: true, cell: (vm) => vmName(vm.vm, vm.name) },
-    { title: t("newest"), cell: (vm) => when(vm.last_point_unix_ms) },
-    { title: t("proof"), cell: (vm) => when(vm.proof?.proven_unix_ms) },
-    { title: "", cell: (vm) => restoreLink(vm.vm) },
-  ];
-  const more = counts.protected > vms.length && h("p", null, h("a", { href: "#/vms?condition=protected" }, t("showAll", { n: counts.protected })));
-  const label = t("condition.protected");
-  return vms.length > 0 && [h("h2", null, label), table(columns, vms, { label, key: (vm) => vm.vm }), more];
-}
-
-function first() {
-  return empty(
-    t("noVms"),
-    t("noVmsNext"),
-    h("pre", null, "outrider fabric token create --role node"),
-    h("pre", null, "outrider node install --join TOKEN"),
-  );
-}
-
-export const overview = {
-  topics: ["vms", "points", "jobs", "groups", "alarms", "hosts"],
-  load: () => ask("GET", "/overview"),
-  job(data, news) {
-    const known = data.jobs.findIndex((job) => job.job_id === news.job_id);
-    if (known >= 0) data.jobs[known] = news;
-    else if (isOpen(news) && news.state !== "pending") data.jobs.unshift(news);
-    return true;
-  },
-  render(data) {
-    const row = (vm) =>
-      h(
-        "li",
-        { "data-key": vm.vm },
-        h("div", { class: "who" }, vmName(vm.vm, vm.name), condition(vm)),
-        h("div", { class: "why" }, reason(vm)),
-        h("div", { class: "buttons" }, vm.points ? restoreLink(vm.vm) : null, ["gone", "off"].includes(vm.condition) ? null : backUp(vm.vm)),
-      );
-    const urgent = data.vms.filter((vm) => severity(vm) !== "plain");
-    const others = data.vms.filter((vm) => severity(vm) === "plain");
-    const list = (title, vms) => vms.length > 0 && [h("h2", null, t(title)), h("ul", { class: "vms" }, vms.map(row))];
-    const more = data.at_risk > data.vms.length;
-    const running = data.jobs.filter((job) => isOpen(job));
-    // Virtual machines that are not backed up stand in the list beside.
-    const alarms = data.alarms.filter((alarm) => !alarm.code.startsWith("backup-"));
-    return [
-      data.total ? answer(data) : first(),
-      h(
-        "div",
-        { class: "columns" },
-        data.total > 0 &&
-          h(
-            "section",
-            { class: "wide" },
-            list("worstFirst", urgent),
-            list("noSchedule", others),
-            more && h("p", null, h("a", { href: "#/vms" }, t("showAll", { n: data.at_risk }))),
-            protectedList(data),
-          ),
-        h(
-          "div",
-          { class: "side" },
-          h(
-            "section",
-            null,
-            h("h2", null, h("a", { href: "#/jobs" }, t("running"))),
-            running.length ? h("ul", { class: "jobs" }, running.map(jobRow)) : h("p", { class: "quiet" }, t("nothingRuns")),
-          ),
-          h(
-            "section",
-            null,
-            h("h2", null, h("a", { href: "#/alarms" }, t("alarms"))),
-            alarms.length
-              ? h("ul", { class: "alarms" }, alarms.slice(0, 8).map((alarm) => h("li", null, badge("bad", alarm.what), h("span", { class: "quiet next" }, prose(alarm.next)))))
-              : h("p", { class: "quiet" }, t(data.alarms.length ? "noOtherAlarms" : "noAlarms")),
-          ),
-          h("section", null, h("h2", null, h("a", { href: "#/storage" }, t("room"))), data.storage.length ? roomLine(data) : h("p", null, t("noStorage"))),
-          data.moves?.length > 0 && h("section", null, h("h2", null, t("moves")), moveList(data.moves)),
-        ),
-      ),
-    ];
-  },
-};

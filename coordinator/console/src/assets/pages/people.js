@@ -1,9 +1,10 @@
 // Users, API tokens, and who did what.
 
 import { ask, query as toQuery } from "../api.js";
-import { confirm } from "../dialog.js";
+import { confirm, dialog } from "../dialog.js";
 import { h } from "../dom.js";
-import { LADDER, action, badge, field, me, say, when } from "../parts.js";
+import { LADDER, action, badge, copyable, field, me, option, pageTitle, prose, say, when } from "../parts.js";
+import { frame } from "../routes.js";
 import { table } from "../table.js";
 import { t, word } from "../texts.js";
 
@@ -19,7 +20,7 @@ function form(title, fields, submit) {
     try {
       await submit();
       target.reset();
-      dispatchEvent(new HashChangeEvent("hashchange"));
+      frame.reload(true);
     } catch (error) {
       say(error);
     }
@@ -30,7 +31,7 @@ function form(title, fields, submit) {
 async function remove(path, title, text) {
   if (!(await confirm({ title, text, yes: t("remove") }))) return;
   await ask("DELETE", path);
-  dispatchEvent(new HashChangeEvent("hashchange"));
+  frame.reload(true);
 }
 
 function userPath(user) {
@@ -41,7 +42,7 @@ function userPath(user) {
 async function resetCode(user) {
   if (!(await confirm({ title: t("resetCodeOf", { name: user.name }), text: t("resetCodeNote"), yes: t("resetCode") }))) return;
   await ask("PATCH", userPath(user), { second_factor: false });
-  dispatchEvent(new HashChangeEvent("hashchange"));
+  frame.reload(true);
 }
 
 function groupsOf(user) {
@@ -52,10 +53,10 @@ function groupsOf(user) {
 /** Asks to which groups the role of a user is scoped. */
 async function confine(user, groups) {
   const boxes = groups.map((group) => ({ group, input: h("input", { type: "checkbox", checked: groupsOf(user).includes(group.name) }) }));
-  const content = boxes.map(({ group, input }) => h("label", { class: "option" }, input, h("span", null, group.name)));
+  const content = boxes.map(({ group, input }) => option(input, group.name));
   if (!(await confirm({ title: t("groupsOf", { name: user.name }), text: t("groupsNote"), content, yes: t("save"), kind: "primary" }))) return;
   await ask("PATCH", userPath(user), { groups: boxes.filter(({ input }) => input.checked).map(({ group }) => group.group_id) });
-  dispatchEvent(new HashChangeEvent("hashchange"));
+  frame.reload(true);
 }
 
 function loginOf(user) {
@@ -85,15 +86,14 @@ export const people = {
     };
     const show = async () => {
       const made = await ask("POST", "/tokens", { name: token.value, role: tokenRole.value, valid_days: Number(days.value) });
-      const text = h("pre", null, made.token);
-      await confirmToken(text);
+      await dialog({ title: token.value, text: t("tokenOnce"), content: copyable(made.token) });
     };
     return [
       h("h1", null, t("people")),
       h("h2", null, t("users")),
       table(
         [
-          { title: t("name"), main: true, cell: (user) => h("span", { class: "name" }, user.name) },
+          { title: t("name"), main: true, sort: (user) => user.name, cell: (user) => h("span", { class: "name" }, user.name) },
           { title: t("role"), cell: (user) => (user.provider ? word("role", user.role) : roles(user.role, change(user))) },
           { title: t("groups"), text: true, cell: (user) => groupsOf(user).join(", ") || t("allGroups") },
           { title: t("logsInBy"), cell: loginOf },
@@ -137,39 +137,25 @@ export const people = {
   },
 };
 
-/** Shows a new token until it is closed. */
-function confirmToken(text) {
-  return new Promise((resolve) => {
-    const end = () => {
-      dialog.remove();
-      resolve();
-    };
-    const dialog = h("dialog", null, h("p", null, t("tokenOnce")), text, h("p", { class: "buttons" }, h("button", { type: "button", onclick: end }, t("close"))));
-    dialog.addEventListener("cancel", end);
-    document.body.append(dialog);
-    dialog.showModal();
-  });
-}
-
 export const audit = {
   topics: ["people", "jobs", "groups"],
   load: (_, query) => ask("GET", `/audit${toQuery({ before: query.get("before") ?? "" })}`),
   render({ entries }) {
     const last = entries.at(-1)?.number;
     return [
-      h("div", { class: "title" }, h("h1", null, t("audit")), h("span", { class: "buttons" }, h("a", { class: "button", href: "/api/v1/audit?format=csv", download: "" }, "CSV"))),
+      pageTitle(t("audit"), h("a", { class: "button", href: "/api/v1/audit?format=csv", download: "" }, "CSV")),
       entries.length === 0 && h("p", { class: "quiet" }, t("noEntries")),
       entries.length > 0 &&
         table(
           [
-            { title: t("when"), cell: (entry) => when(entry.unix_ms) },
-            { title: t("who"), main: true, cell: (entry) => entry.by },
-            { title: t("action"), cell: (entry) => entry.action },
-            { title: t("object"), text: true, cell: (entry) => [entry.object, entry.refused && h("span", { class: "next" }, badge("warn", t("refusedBecause", { why: entry.refused })))] },
+            { title: t("when"), sort: (entry) => entry.number, cell: (entry) => when(entry.unix_ms) },
+            { title: t("who"), main: true, sort: (entry) => entry.by, cell: (entry) => entry.by },
+            { title: t("action"), sort: (entry) => entry.action, cell: (entry) => entry.action },
+            { title: t("object"), text: true, cell: (entry) => [prose(entry.object), entry.refused && h("span", { class: "next" }, badge("warn", t("refusedBecause", { why: entry.refused })))] },
             { title: t("from"), cell: (entry) => entry.from },
           ],
           entries,
-          { label: t("audit"), key: (entry) => entry.number },
+          { label: t("audit"), key: (entry) => entry.number, search: (entry) => `${entry.by} ${entry.action} ${entry.object}` },
         ),
       last > 0 && entries.length >= 100 && h("p", null, h("a", { href: `#/audit?before=${last}` }, t("older"))),
     ];

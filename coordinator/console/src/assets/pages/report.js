@@ -1,10 +1,10 @@
 // Was everything protected, and did its test restores pass? A page that prints well.
 
 import { ask, query as toQuery } from "../api.js";
-import { bars } from "../charts.js";
+import { backupChart } from "../charts.js";
 import { h } from "../dom.js";
 import { day, duration, moment } from "../format.js";
-import { badge, condition, vmName } from "../parts.js";
+import { badge, condition, pageTitle, tabs, vmName } from "../parts.js";
 import { table } from "../table.js";
 import { t } from "../texts.js";
 
@@ -22,7 +22,7 @@ function verdict({ scheduled, throughout, since_first_backup: newer = 0, total }
 
 function chart(days) {
   const [good, bad] = ["succeeded", "failed"].map((name) => days.reduce((sum, one) => sum + one[name], 0));
-  return bars(days.map((one) => ({ ...one, period: new Date(one.unix_ms).toISOString().slice(0, 10) })), t("runsInAll", { good, bad }));
+  return backupChart(days.map((one) => ({ ...one, period: new Date(one.unix_ms).toISOString().slice(0, 10) })), t("runsInAll", { good, bad }));
 }
 
 function kept(vm) {
@@ -42,34 +42,28 @@ export const report = {
   load: (_, query) => ask("GET", `/report${toQuery({ days: query.get("days") ?? 30 })}`),
   render(data, _, query) {
     const days = Number(query.get("days") ?? 30);
-    const tab = (count) => h("a", { href: `#/report?days=${count}`, "aria-current": count === days ? "true" : null }, t("days", { n: count }));
     const [level, sentence] = verdict(data);
     const short = data.from_unix_ms > data.asked_from_unix_ms + DAY;
     return [
-      h(
-        "div",
-        { class: "title" },
-        h("h1", null, t("report")),
-        h("span", { class: "tabs" }, PERIODS.map(tab)),
-        h("span", { class: "buttons" }, h("button", { type: "button", onclick: () => print() }, t("print")), h("a", { class: "button", href: `/api/v1/report?days=${days}&format=csv`, download: "" }, "CSV")),
-      ),
+      pageTitle(t("report"), h("button", { type: "button", onclick: () => print() }, t("print")), h("a", { class: "button", href: `/api/v1/report?days=${days}&format=csv`, download: "" }, "CSV")),
+      tabs(PERIODS.map((count) => [t("days", { n: count }), `#/report?days=${count}`, count === days])),
       h("p", { class: "quiet" }, t("period", { from: moment(data.from_unix_ms), to: moment(data.to_unix_ms) }), short && ` ${t("shortPeriod")}`),
       h("div", { class: "answer" }, h("h2", null, badge(level, sentence)), data.scheduled > 0 && h("p", null, t("provenOf", { n: data.proven, of: data.scheduled }))),
       data.total > 0 && chart(data.days),
       data.total > 0 &&
         table(
           [
-            { title: t("vm"), main: true, cell: (vm) => vmName(vm.vm, vm.name) },
-            { title: t("group"), cell: (vm) => vm.group || t("none") },
-            { title: t("inPeriod"), cell: kept },
-            { title: t("proof"), cell: proven },
-            { title: t("completed"), number: true, cell: (vm) => vm.succeeded },
-            { title: t("failedOnly"), number: true, cell: (vm) => vm.failed },
-            { title: t("points"), number: true, cell: (vm) => vm.points },
+            { title: t("vm"), main: true, sort: (vm) => vm.name, cell: (vm) => vmName(vm.vm, vm.name) },
+            { title: t("group"), sort: (vm) => vm.group, cell: (vm) => vm.group || t("none") },
+            { title: t("inPeriod"), sort: (vm) => vm.longest_gap_ms, cell: kept },
+            { title: t("proof"), sort: (vm) => vm.proven_unix_ms ?? 0, cell: proven },
+            { title: t("completed"), number: true, sort: (vm) => vm.succeeded, cell: (vm) => vm.succeeded },
+            { title: t("failedOnly"), number: true, sort: (vm) => vm.failed, cell: (vm) => vm.failed },
+            { title: t("points"), number: true, sort: (vm) => vm.points, cell: (vm) => vm.points },
             { title: t("today"), cell: condition },
           ],
           data.vms,
-          { label: t("report"), key: (vm) => vm.vm },
+          { label: t("report"), key: (vm) => vm.vm, search: (vm) => `${vm.name} ${vm.group}` },
         ),
       data.total > data.vms.length && h("p", { class: "quiet" }, t("restInCsv", { shown: data.vms.length, n: data.total })),
     ];

@@ -1,119 +1,172 @@
-// A restore: the newest good point is chosen, the plan comes before the first byte.
+// Restores of one VM or one of its disks: the newest good point is chosen, and the plan comes before the first byte.
 
 import { ask } from "../api.js";
 import { fill, h } from "../dom.js";
+import { latest } from "../form.js";
 import { bytes, duration } from "../format.js";
-import { badge, failure, field, may, pointOption, prose, say } from "../parts.js";
+import { jobPage } from "../job-parts.js";
+import { badge, diskName, failure, field, folded, may, option, pageTitle, pointSelect, problem, prose, restoreTabs, unusualChange } from "../parts.js";
 import { t } from "../texts.js";
+import "../texts/restore.js";
 
-/** Points in a list that a person still reads; older ones are on the page of the virtual machine. */
-const LISTED = 100;
+const TYPING_PAUSE_MS = 300;
+const BOOT_CHECK_SECONDS = 300;
 
 export const restore = {
   async load({ vm }) {
     const [found, hosts] = await Promise.all([ask("GET", `/vms/${encodeURIComponent(vm)}`), ask("GET", "/hosts")]);
     return { ...found, ...hosts };
   },
-  render({ vm, points, latest_point_id, hosts }, { vm: wanted }, query) {
-    const name = vm?.name ?? points[0]?.vm_name ?? wanted;
-    if (!may("restore-operator")) return [h("h1", null, t("restoreTitle", { vm: name })), h("p", null, t("notAllowed"))];
-    if (points.length === 0) return [h("h1", null, t("restoreTitle", { vm: name })), h("p", null, t("noPoints"))];
-    const first = query.get("point") ?? latest_point_id;
-    const listed = points.filter((point, n) => n < LISTED || point.point_id === first);
-    const gone = !vm || vm.condition === "gone";
-
-    const point = h("select", { name: "point" }, listed.map((one) => pointOption(one, first)));
-    const host = h("select", { name: "host" }, hosts.filter((one) => one.state.startsWith("up")).map((one) => h("option", { value: one.name, selected: one.name === vm?.host }, one.name)));
-    const copy = h("input", { type: "radio", name: "place", value: "copy", checked: true });
-    const replace = h("input", { type: "radio", name: "place", value: "replace" });
-    const newName = h("input", { name: "name", required: true, maxlength: 100, value: gone ? name : t("copyOf", { vm: name }) });
-    const typed = h("input", { name: "confirm", "aria-label": t("typeName", { name }), autocomplete: "off" });
-    const start = h("input", { type: "checkbox", name: "start" });
-    const connect = h("input", { type: "checkbox", name: "connect", checked: gone });
-    const button = h("button", { type: "submit", class: "primary" }, t("startRestore"));
-    const plan = h("section", { class: "plan", "aria-live": "polite" });
-    const named = field(t("copyName"), newName);
-    const confirmed = h("div", null, h("p", null, t("inPlaceNote", { vm: name })), typed);
-
-    const request = () => ({
-      point_id: point.value,
-      to_host: host.value,
-      power_on: start.checked,
-      ...(replace.checked ? { overwrite: true, keep_guid: true } : { name: newName.value, disconnect: !connect.checked }),
-    });
-    let blocked = false;
-    const look = () => {
-      named.hidden = replace.checked;
-      confirmed.hidden = !replace.checked;
-      connect.parentElement.hidden = replace.checked;
-      button.disabled = blocked || (replace.checked && typed.value !== name);
-      button.className = replace.checked ? "danger" : "primary";
-    };
-    let asked = 0;
-    const think = async () => {
-      look();
-      const number = (asked += 1);
-      let content;
-      try {
-        const found = (await ask("POST", "/restores/plan", request())).plan;
-        blocked = found.obstacles.length > 0;
-        content = planned(found);
-      } catch (error) {
-        blocked = true;
-        content = failure(error);
-      }
-      if (number !== asked) return;
-      fill(plan, h("h2", null, t("plan")), content);
-      look();
-    };
-    let waiting;
-    const submit = async (event) => {
-      event.preventDefault();
-      button.disabled = true;
-      try {
-        const { job } = await ask("POST", "/restores", request());
-        location.hash = `#/jobs/${job.job_id}`;
-      } catch (error) {
-        say(error);
-        look();
-      }
-    };
-    const changed = (event) => {
-      look();
-      if (event.target === typed) return;
-      clearTimeout(waiting);
-      waiting = setTimeout(think, event.type === "input" && event.target === newName ? 400 : 0);
-    };
-    const option = (input, text) => h("label", { class: "option" }, input, h("span", null, text));
-    const form = h(
-      "form",
-      { class: "restore", onsubmit: submit, oninput: changed },
-      h(
-        "div",
-        null,
-        field(t("pointToUse"), point),
-        h("fieldset", null, h("legend", null, t("where")), option(copy, t("asCopy")), !gone && option(replace, t("inPlace")), named, confirmed, field(t("host"), host)),
-        option(start, t("powerOn")),
-        option(connect, t("connect")),
-      ),
-      h("div", null, plan, button),
-    );
-    think();
-    return [h("h1", null, t("restoreTitle", { vm: name })), form];
+  render(data, { vm: wanted, mode = "" }, query) {
+    const name = data.vm?.name ?? data.points[0]?.vm_name ?? wanted;
+    const title = pageTitle(t("restoreTitle", { vm: name }));
+    if (!may("restore-operator")) return [title, h("p", null, t("notAllowed"))];
+    if (data.points.length === 0) return [title, h("p", null, t("noPoints"))];
+    const change = data.vm?.unusual_change;
+    const point = pointSelect(data.points, query.get("point") ?? change?.held_point_id ?? data.latest_point_id);
+    const subject = { ...data, name, point, lost: !data.vm || data.vm.condition === "gone" };
+    return [title, restoreTabs(wanted, mode, query.get("point")), change && unusualChange(change), mode === "disk" ? diskForm(subject) : vmForm(subject, mode === "instant")];
   },
 };
 
-function planned(plan) {
-  const size = plan.disk_bytes;
+/** The hosts that are up. Chosen is the one where the VM ran last, or else one of its cluster. */
+function hostSelect({ vm, points, hosts }) {
+  const up = hosts.filter((host) => host.state.startsWith("up"));
+  const last = vm?.host || points[0].hosts.at(-1);
+  const chosen = up.find((host) => host.name === last) ?? up.find((host) => points[0].vm.startsWith(`${host.realm}/`));
+  return h("select", { name: "host", required: true }, up.map((host) => h("option", { value: host.name, selected: host === chosen }, host.name)));
+}
+
+/** Starts the job and shows it, or why it is refused. */
+function starter(button, refused, call) {
+  return async (event) => {
+    event.preventDefault();
+    button.disabled = true;
+    try {
+      location.hash = jobPage((await call()).job);
+    } catch (error) {
+      fill(refused, failure(error));
+      button.disabled = false;
+    }
+  };
+}
+
+function vmForm(subject, instant) {
+  const { vm, name, point, lost } = subject;
+  const input = (type, key, attributes) => h("input", { type, name: key, autocomplete: "off", ...attributes });
+  const host = hostSelect(subject);
+  const original = input("radio", "place", { value: lost ? "original" : "replace", checked: lost });
+  const copy = input("radio", "place", { value: "copy", checked: !lost });
+  const newName = input("text", "name", { required: true, maxlength: 100, value: t("copyOf", { vm: name }) });
+  const typed = input("text", "confirm");
+  const [start, connect, role, checkpoints, boot, discard, keep] = ["start", "connect", "role", "checkpoints", "boot", "discard", "keep"].map((key) => input("checkbox", key));
+  const [folder, network, checkpoint] = ["folder", "switch", "checkpoint"].map((key) => input("text", key));
+  const button = h("button", { type: "submit" }, instant ? t("restore.startNow") : t("startRestore"));
+  const [plan, refused] = [h("div", { "aria-live": "polite" }), h("div", { class: "refused" })];
+  const inPlace = () => original.checked && !lost;
+
+  const request = () => ({
+    point_id: point.value,
+    to_host: inPlace() ? "" : host.value,
+    folder: folder.value.trim(),
+    instant,
+    power_on: start.checked,
+    switches: network.value.trim() ? { "*": network.value.trim() } : {},
+    with_checkpoints: checkpoints.checked,
+    checkpoint: checkpoint.value.trim(),
+    discard_saved_state: discard.checked,
+    boot_check_seconds: boot.checked ? BOOT_CHECK_SECONDS : 0,
+    ...(copy.checked ? { name: newName.value, disconnect: !connect.checked, highly_available: role.checked } : { name, keep_guid: true, overwrite: inPlace(), keep_replaced: inPlace() && keep.checked }),
+  });
+  const forCopy = h("div", { class: "more" }, field(t("copyName"), newName), option(connect, t("connect"), t("restore.connectHint")), option(role, t("restore.role")));
+  const forReplace = h("div", { class: "more" }, h("p", null, badge("warn", t("restore.inPlaceNote", { vm: name }))), field(t("typeName", { name }), typed), option(keep, t("restore.keepReplaced")));
+  const hostField = field(t("host"), host);
+  let blocked = true;
+  const show = () => {
+    [forCopy.hidden, forReplace.hidden, hostField.hidden, newName.disabled] = [!copy.checked, !inPlace(), inPlace(), !copy.checked];
+    button.disabled = blocked || (inPlace() && typed.value.trim() !== name.trim());
+    button.className = inPlace() ? "danger" : "primary";
+  };
+  const replan = latest(
+    () => ask("POST", "/restores/plan", request()).then((answer) => answer.plan, (error) => ({ error })),
+    (found) => {
+      blocked = Boolean(found.error) || found.obstacles.length > 0;
+      fill(plan, found.error ? failure(found.error) : planned(found, [lost && original.checked && t("restore.planOriginal"), instant && t("restore.planInstant")]));
+      show();
+    },
+  );
+  const changed = (event) => {
+    fill(refused);
+    show();
+    if (event.target !== typed) replan(event.target.type === "text" ? TYPING_PAUSE_MS : 0);
+  };
+  const places = [option(original, lost ? t("restore.original") : t("inPlace"), lost ? t("restore.originalHint") : t("restore.inPlaceHint", { host: vm.host })), option(copy, t("restore.copy"), t("restore.copyHint"))];
+  const advanced = [
+    field(t("restore.folder"), folder),
+    field(t("restore.switch"), network),
+    !instant && option(checkpoints, t("restore.withCheckpoints")),
+    field(t("restore.checkpoint"), checkpoint),
+    option(boot, t("restore.bootCheck")),
+    option(discard, t("restore.discardState")),
+  ];
+  show();
+  replan();
+  return h(
+    "form",
+    { class: "two-sides", onsubmit: starter(button, refused, () => ask("POST", "/restores", request())), oninput: changed },
+    h(
+      "div",
+      { class: "panel" },
+      field(t("pointToUse"), point),
+      h("div", { class: "choices", role: "radiogroup", "aria-label": t("where") }, lost ? places : places.toReversed()),
+      hostField,
+      forCopy,
+      forReplace,
+      !instant && option(start, t("powerOn")),
+      folded(t("advanced"), advanced),
+    ),
+    h("section", { class: "card plan" }, h("h2", null, t("plan")), plan, refused, h("p", null, button)),
+  );
+}
+
+function planned(plan, more) {
   const lines = [
-    plan.replaces ? t("planReplaces", { name: plan.replaces, host: plan.host }) : t("planFor", { name: plan.name, host: plan.host, bytes: bytes(size) }),
+    plan.replaces ? t("planReplaces", { name: plan.replaces, host: plan.host }) : t("planFor", { name: plan.name, host: plan.host, bytes: bytes(plan.disk_bytes) }),
+    ...more,
     plan.expected_ms > 0 && t("planTime", { time: duration(plan.expected_ms) }),
     !plan.folder && !plan.replaces && t("planFolder"),
     ...plan.remarks,
     t("planChecks"),
   ];
-  return [
-    plan.obstacles.length > 0 && [h("p", null, badge("bad", t("planWaits"))), h("ul", null, plan.obstacles.map((text) => h("li", null, prose(text))))],
-    h("ul", null, lines.filter(Boolean).map((text) => h("li", null, prose(text)))),
-  ];
+  return [plan.obstacles.map((what) => problem({ level: "bad", what, open: true })), h("ul", null, lines.filter(Boolean).map((text) => h("li", null, prose(text))))];
+}
+
+function diskForm(subject) {
+  const { vm, name, point, points, lost } = subject;
+  const disk = h("select", { name: "disk", required: true });
+  const listDisks = () => fill(disk, points.find((one) => one.point_id === point.value).disks.map((one, n) => h("option", { value: n + 1 }, diskName(one, n))));
+  const attach = h("input", { type: "radio", name: "use", value: "attach", checked: !lost });
+  const file = h("input", { type: "radio", name: "use", value: "file", checked: lost });
+  const target = h("input", { name: "attach_to", required: true, autocomplete: "off", value: lost ? "" : name });
+  const host = hostSelect(subject);
+  const folder = h("input", { name: "folder", autocomplete: "off", placeholder: vm?.folders?.[0] });
+  const [targetField, hostField] = [field(t("vm"), target), field(t("host"), host)];
+  const button = h("button", { type: "submit", class: "primary" }, t("restore.startDisk"));
+  const refused = h("div", { class: "refused" });
+  const show = () => {
+    [targetField.hidden, target.disabled, hostField.hidden, folder.required] = [file.checked, file.checked, attach.checked, file.checked];
+  };
+  // Its own VM is named by its id, because another one may have the name.
+  const destination = () => (attach.checked ? { attach_to: !lost && target.value === name ? vm.vm : target.value } : { to_host: host.value });
+  const start = () => ask("POST", "/restores/disk", { point: point.value, disk: disk.value, folder: folder.value.trim(), ...destination() });
+  point.oninput = listDisks;
+  listDisks();
+  show();
+  const uses = [option(attach, t("restore.attach"), t("restore.attachHint")), option(file, t("restore.fileOnly"), t("restore.fileOnlyHint"))];
+  return h(
+    "form",
+    { class: "two-sides", onsubmit: starter(button, refused, start), oninput: show },
+    h("div", { class: "panel" }, field(t("pointToUse"), point), field(t("restore.disk"), disk), h("div", { class: "choices", role: "radiogroup", "aria-label": t("where") }, uses), targetField, hostField, field(t("restore.folder"), folder)),
+    h("section", { class: "card plan" }, h("h2", null, t("plan")), h("p", null, t("restore.diskNote")), refused, h("p", null, button)),
+  );
 }

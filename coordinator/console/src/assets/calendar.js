@@ -1,0 +1,44 @@
+// The days on which a VM has recovery points.
+
+import { h } from "./dom.js";
+import { day } from "./format.js";
+import { language, t } from "./texts.js";
+
+/** The Monday on which a calendar begins. */
+export function firstDay(back) {
+  const today = new Date();
+  return new Date(today.getFullYear(), today.getMonth(), today.getDate() - ((today.getDay() + 6) % 7) - 28 - 35 * back);
+}
+
+/** Five weeks, with the number of points on each day. `back`: how many times five weeks ago. */
+export function calendar(points, chosen, choose, back) {
+  const perDay = new Map();
+  for (const point of points) perDay.set(day(point.taken_unix_ms), (perDay.get(day(point.taken_unix_ms)) ?? 0) + 1);
+  const today = new Date();
+  const weeks = [];
+  const monday = firstDay(back);
+  for (let week = 0; week < 5; week += 1) {
+    const cells = [];
+    for (let n = 0; n < 7; n += 1) {
+      const date = new Date(monday.getFullYear(), monday.getMonth(), monday.getDate() + week * 7 + n);
+      const name = day(date);
+      const count = perDay.get(name) ?? 0;
+      const label = t("pointsOn", { n: count, day: date.toLocaleDateString(language, { dateStyle: "medium" }) });
+      cells.push(
+        h(
+          "td",
+          null,
+          date > today
+            ? null
+            : h("button", { type: "button", class: count ? "day has" : "day", title: label, "aria-pressed": String(name === chosen), disabled: !count, onclick: () => choose(name === chosen ? null : name) }, h("span", null, date.getDate()), count > 0 && h("strong", null, count), h("span", { class: "unseen" }, label)),
+        ),
+      );
+    }
+    const last = new Date(monday.getFullYear(), monday.getMonth(), monday.getDate() + week * 7 + 6);
+    const month = week === 0 || last.getDate() <= 7 ? last.toLocaleDateString(language, { month: "short" }) : null;
+    weeks.push(h("tr", null, month ? h("th", { scope: "row" }, month) : h("td"), cells));
+  }
+  const weekday = (n) => new Date(monday.getFullYear(), monday.getMonth(), monday.getDate() + n).toLocaleDateString(language, { weekday: "short" });
+  const head = h("tr", null, h("td"), [0, 1, 2, 3, 4, 5, 6].map((n) => h("th", { scope: "col" }, weekday(n))));
+  return h("table", { class: "calendar", "aria-label": t("calendar") }, h("thead", null, head), h("tbody", null, weeks));
+}

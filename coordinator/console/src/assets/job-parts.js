@@ -1,0 +1,120 @@
+// Jobs, wherever they are listed.
+
+import { ask } from "./api.js";
+import { confirm } from "./dialog.js";
+import { h } from "./dom.js";
+import { bytes, duration } from "./format.js";
+import { action, badge, filesLink, may, problem, restoreLink, when } from "./parts.js";
+import { table } from "./table.js";
+import { t, word } from "./texts.js";
+import "./texts/job-parts.js";
+
+/** What each running job had read when it was last seen, and its smoothed rate. */
+const seen = new Map();
+
+export function isOpen(job) {
+  return job.ended_unix_ms === 0;
+}
+
+export function jobPage(job) {
+  return `#/jobs/${job.job_id}`;
+}
+
+/** Takes in the news of a listed job. Gives whether it is listed. */
+export function updateJob(jobs, news) {
+  const known = jobs.findIndex((job) => job.job_id === news.job_id);
+  if (known >= 0) jobs[known] = news;
+  return known >= 0;
+}
+
+/** "Backup", "Instant recovery". A leader of an older release sends no type. */
+export function jobType(job) {
+  return word("type", job.type || job.kind);
+}
+
+/** The hosts that worked on a job, in their order. */
+export function jobHosts(job) {
+  const hosts = job.attempts.map((attempt) => attempt.host).filter((host, n, all) => host !== all[n - 1]);
+  return hosts.length > 0 ? hosts : [job.host].filter(Boolean);
+}
+
+export function jobDuration(job) {
+  return (isOpen(job) ? Date.now() : job.ended_unix_ms) - job.created_unix_ms;
+}
+
+/** How a job is doing, in a word. */
+export function jobState(job) {
+  if (isOpen(job)) return badge(job.state === "pending" ? "plain" : "busy", word("state", job.state));
+  const level = job.state === "completed" ? "good" : job.state.startsWith("completed") ? "warn" : job.state === "cancelled" ? "plain" : "bad";
+  return badge(level, word("state", job.state));
+}
+
+/** Bytes a second; null until the job was seen twice. */
+function rate(job) {
+  const [now, read, last] = [Date.now(), job.stats?.read_bytes ?? 0, seen.get(job.job_id)];
+  if (!last || read < last.read) {
+    seen.set(job.job_id, { at: now, read, rate: null });
+  } else if (now - last.at > 900 && read > last.read) {
+    const fresh = ((read - last.read) * 1000) / (now - last.at);
+    seen.set(job.job_id, { at: now, read, rate: last.rate === null ? fresh : last.rate * 0.6 + fresh * 0.4 });
+  }
+  return seen.get(job.job_id).rate;
+}
+
+/** The progress of a running job with its rate and the time left. What an earlier host stored counts as done. */
+export function jobProgress(job) {
+  if (!isOpen(job)) seen.delete(job.job_id);
+  if (!isOpen(job) || !job.total_bytes) return null;
+  const [read, adopted] = [Math.min(job.stats?.read_bytes ?? 0, job.total_bytes), job.adopted_bytes ?? 0];
+  const percent = Math.floor(((adopted + read) / (adopted + job.total_bytes)) * 100);
+  const speed = !job.reason && read < job.total_bytes && rate(job);
+  const pace = speed ? [t("rate", { bytes: bytes(speed) }), t("left", { time: duration(((job.total_bytes - read) / speed) * 1000) })] : [];
+  return h("span", { class: "progress" }, h("progress", { max: 100, value: percent, "aria-label": t("progress") }), h("span", null, [`${percent} %`, ...pace].join(" · ")));
+}
+
+/** Why a job waits or failed, in one line; else its progress. */
+export function jobStatus(job) {
+  return job.reason ? problem({ what: job.reason, actions: null }) : jobProgress(job);
+}
+
+/** For a job that followed its VM to another host. */
+export function followed(job) {
+  const hosts = jobHosts(job);
+  if (job.kind !== "backup" || hosts.length < 2) return null;
+  return [t("job.followed", { hosts: hosts.join(" → ") }), job.adopted_bytes > 0 && t("job.adopted", { bytes: bytes(job.adopted_bytes) })].filter(Boolean).join(" ");
+}
+
+export function mayCancel(job) {
+  return isOpen(job) && !job.runs_from_point && may(job.kind === "restore" ? "restore-operator" : "operator");
+}
+
+export function cancelJobs(jobs) {
+  const title = jobs.length === 1 ? t("job.cancelOne", { type: jobType(jobs[0]), vm: jobs[0].vm_name }) : t("job.cancelMany", { n: jobs.length });
+  const submit = () => Promise.all(jobs.map((job) => ask("POST", `/jobs/${job.job_id}/cancel`)));
+  return confirm({ title, text: t("cancelNote"), yes: t("cancelNow"), no: t("keepRunning"), submit });
+}
+
+/** Cancels a running job, or repeats one that failed: a backup at once, a restore after a look at its plan. */
+export function jobButton(job) {
+  if (isOpen(job)) return mayCancel(job) ? action(t("cancel"), () => cancelJobs([job])) : null;
+  if (!["failed", "cancelled"].includes(job.state) || ["disk_restore", "test_restore"].includes(job.type)) return null;
+  if (job.kind === "restore") return (job.type === "file_restore" ? filesLink : restoreLink)(job.vm, job.point_id);
+  return job.kind === "backup" && may("operator") ? action(t("tryAgain"), () => ask("POST", "/backups", { vm: job.vm }), { done: t("backUpStarted") }) : null;
+}
+
+/** `named`: with the name of each job's VM. The other options are those of `table`. */
+export function jobTable(jobs, { named = true, ...options }) {
+  const type = (job) => [jobType(job), job.point_kind && `, ${word("backup", job.point_kind)}`];
+  const columns = [
+    named && { title: t("vm"), main: true, sort: (job) => job.vm_name, cell: (job) => h("a", { href: jobPage(job), class: "name" }, job.vm_name) },
+    { title: t("job"), main: !named, sort: jobType, cell: (job) => (named ? type(job) : h("a", { href: jobPage(job) }, type(job))) },
+    { title: t("state"), sort: (job) => job.state, cell: jobState },
+    { title: t("progress"), text: true, cell: jobStatus },
+    { title: t("host"), sort: (job) => job.host, cell: (job) => jobHosts(job).join(" → ") },
+    { title: t("sent"), number: true, sort: (job) => job.stats?.sent_bytes ?? 0, cell: (job) => (job.kind === "backup" ? bytes(job.stats?.sent_bytes) : null) },
+    { title: t("started"), sort: (job) => job.created_unix_ms, cell: (job) => when(job.created_unix_ms) },
+    { title: t("took"), number: true, sort: jobDuration, cell: (job) => duration(jobDuration(job)) },
+    { title: "", cell: jobButton },
+  ];
+  return table(columns, jobs, { key: (job) => job.job_id, name: (job) => job.vm_name, ...options });
+}

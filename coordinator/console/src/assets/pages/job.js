@@ -1,0 +1,133 @@
+// One job over all its hosts: its steps, its rate and its log.
+
+import { ask } from "../api.js";
+import { rateChart } from "../charts.js";
+import { confirm } from "../dialog.js";
+import { h, svg } from "../dom.js";
+import { bytes, clock, duration, exact } from "../format.js";
+import { followed, isOpen, jobButton, jobDuration, jobHosts, jobProgress, jobState, jobType } from "../job-parts.js";
+import { action, badge, card, facts, id, may, pageTitle, problem, prose, screenshot, vmName, vmPage, when } from "../parts.js";
+import { frame } from "../routes.js";
+import { table } from "../table.js";
+import { t, word } from "../texts.js";
+import "../texts/job.js";
+
+const NO_TIMELINE = { steps: [], samples: [] };
+
+/** A leader of an older release has none. */
+function loadTimeline(job) {
+  return ask("GET", `/jobs/${encodeURIComponent(job)}/timeline`).catch(() => NO_TIMELINE);
+}
+
+export const job = {
+  topics: ["jobs"],
+  async load({ job: wanted }) {
+    const [found, timeline] = await Promise.all([ask("GET", `/jobs/${encodeURIComponent(wanted)}`), loadTimeline(wanted)]);
+    const tested = found.job.type === "test_restore" && !isOpen(found.job) && (await ask("GET", `/vms/${encodeURIComponent(found.job.vm)}`).catch(() => ({}))).vm;
+    return { ...found, timeline, tested };
+  },
+  job(data, news) {
+    if (data.job.job_id !== news.job_id) return false;
+    data.job = news;
+    loadTimeline(news.job_id).then((timeline) => {
+      data.timeline = timeline;
+      frame.redraw();
+    });
+    return true;
+  },
+  render({ job: shown, timeline, tested }) {
+    const isBackup = shown.kind === "backup";
+    // The counters are those of the last attempt.
+    const counter = (what) => (jobHosts(shown).length > 1 ? t("job.on", { what, host: jobHosts(shown).at(-1) }) : what);
+    const rates = rateChart(timeline.samples, shown.attempts);
+    const picture = tested?.proof?.job_id === shown.job_id && screenshot(tested);
+    return [
+      pageTitle([`${jobType(shown)}: `, vmName(shown.vm, shown.vm_name), " ", jobState(shown)], shown.runs_from_point && discardButton(shown), jobButton(shown)),
+      h("div", { class: "job-status" }, jobProgress(shown), shown.reason && problem({ level: shown.state === "failed" ? "bad" : null, what: shown.reason, open: shown.runs_from_point })),
+      notices(shown).map((content) => h("div", { class: "notice" }, h("p", null, content))),
+      facts([
+        [t("host"), jobHosts(shown).join(" → ") || t("none")],
+        [t("started"), when(shown.created_unix_ms)],
+        [t("took"), duration(jobDuration(shown))],
+        shown.point_kind && [t("kind"), word("backup", shown.point_kind)],
+        shown.consistency && [t("consistency"), word("level", shown.consistency)],
+        [counter(t("read")), bytes(shown.stats?.read_bytes)],
+        isBackup && [counter(t("sent")), bytes(shown.stats?.sent_bytes)],
+        isBackup && !isOpen(shown) && [t("result"), outcome(shown)],
+        ["Id", id(shown.job_id)],
+      ]),
+      shown.warnings.length > 0 && card(t("warnings"), shown.warnings.map((what) => problem({ level: "warn", what }))),
+      h("div", { class: "cards halves" }, shown.attempts.length > 0 && card(t("job.steps"), steps(shown, timeline)), rates && card(t("job.rate"), rates), picture && card(t("screen"), picture)),
+      card(t("job.log"), log(shown, timeline)),
+    ];
+  },
+};
+
+function outcome(job) {
+  const data = job.data_safe ? badge("good", t("dataSafe")) : badge("plain", t("noData"));
+  return h("span", { class: "buttons" }, data, job.host_clean ? badge("good", t("hostClean")) : badge("warn", t("hostUnclean")));
+}
+
+function notices(job) {
+  const name = job.target_name || job.vm_name;
+  const isRestored = job.restored_vm && job.state.startsWith("completed") && job.type !== "test_restore";
+  return [
+    followed(job),
+    job.kind === "restore" && job.why,
+    job.runs_from_point && !job.reason && t("job.runsFromPoint", { vm: name, host: job.host }),
+    isRestored && [t("restoredAs"), " ", h("a", { href: vmPage(job.restored_vm) }, `${name} · ${job.host}`)],
+  ].filter(Boolean);
+}
+
+function discardButton(job) {
+  const name = job.target_name || job.vm_name;
+  const submit = () => ask("POST", `/jobs/${job.job_id}/discard`);
+  return may("restore-operator") && action(t("job.discard"), () => confirm({ title: t("job.discardVm", { vm: name }), text: t("job.discardNote"), name, yes: t("job.discard"), submit }));
+}
+
+/** "moved", or "failed: why" as the word and the reason. */
+function attemptEnd({ end }) {
+  const [, first, why] = end.match(/^(.*?)(?:: (.*))?$/s);
+  return { level: { done: "plain", moved: "busy", cancelled: "plain", failed: "bad" }[first] ?? "warn", text: word("end", first), why };
+}
+
+/** For each attempt, its steps as bars on one time axis. */
+function steps(job, timeline) {
+  const from = job.attempts[0].started_unix_ms;
+  const now = Math.max(Date.now(), timeline.samples.at(-1)?.unix_ms ?? 0);
+  const to = Math.max(from + 1, isOpen(job) ? now : job.ended_unix_ms);
+  const share = (milliseconds) => `${Math.max(0, (milliseconds / (to - from)) * 100)}%`;
+  const row = (title, began, ended, kind) =>
+    h("li", null, h("span", null, title), svg("svg", { "aria-hidden": "true" }, svg("rect", { class: kind, x: share(began - from), width: share(Math.max(ended - began, (to - from) / 200)), height: "100%", rx: 2 })), h("span", { class: "quiet" }, duration(ended - began)));
+  const attempt = (one) => {
+    const end = one.ended_unix_ms || to;
+    const own = timeline.steps.filter((step) => step.lease_epoch === one.lease_epoch);
+    const kind = (step, n) => (step.waits ? "warn" : !one.end && n === own.length - 1 ? "busy" : "neutral");
+    const rows = own.map((step, n) => row(word("state", step.phase), step.started_unix_ms, own[n + 1]?.started_unix_ms ?? end, kind(step, n)));
+    const { level, text } = attemptEnd(one);
+    return [h("h3", null, one.host, " ", one.end && badge(level, text)), h("ol", { class: "gantt" }, own.length > 0 ? rows : row(`${t("attempt")} ${one.number}`, one.started_unix_ms, end, one.end ? "neutral" : "busy"))];
+  };
+  return job.attempts.map(attempt);
+}
+
+/** All that is known of the job, in the order of time. */
+function log(job, timeline) {
+  const hostOf = (step) => job.attempts.find((attempt) => attempt.lease_epoch === step.lease_epoch)?.host;
+  const entries = [
+    [job.created_unix_ms, "", [t("job.created"), job.why && job.kind !== "restore" && `: ${job.why}`]],
+    ...job.attempts.map((attempt) => [attempt.started_unix_ms, attempt.host, t("job.began", { n: attempt.number })]),
+    ...timeline.steps.map((step) => [step.started_unix_ms, hostOf(step), step.waits ? problem({ level: "warn", what: step.waits, actions: null }) : word("state", step.phase)]),
+    ...job.commands.map((run) => [run.started_unix_ms, run.host, [badge(run.good ? "good" : "warn", `${run.name}: ${run.end}`), run.output && h("pre", null, run.output)]]),
+    ...job.attempts.filter((attempt) => attempt.end && attempt.end !== "done").map((attempt) => {
+      const { level, text, why } = attemptEnd(attempt);
+      return [attempt.ended_unix_ms, attempt.host, problem({ level, what: why ? `${text}: ${why}` : text, actions: null })];
+    }),
+    ...(isOpen(job) ? [] : [...job.reasons.map(prose), jobState(job)].map((text) => [job.ended_unix_ms, job.host, text])),
+  ];
+  const columns = [
+    { title: t("when"), cell: ([at]) => h("time", { title: exact(at) }, clock(at)) },
+    { title: t("host"), cell: ([, host]) => host },
+    { title: t("what"), main: true, text: true, cell: ([, , text]) => text },
+  ];
+  return table(columns, entries.sort(([a], [b]) => a - b), { label: t("job.log") });
+}

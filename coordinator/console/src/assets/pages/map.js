@@ -1,0 +1,85 @@
+// Which VM runs where, and the backups that follow them from host to host.
+
+import { ask } from "../api.js";
+import { h } from "../dom.js";
+import { bytes } from "../format.js";
+import { followed, isOpen, jobHosts, jobPage, jobProgress, jobState, jobType, updateJob } from "../job-parts.js";
+import { badge, card, firstSteps, pageTitle, severity, vmPage, when } from "../parts.js";
+import { table } from "../table.js";
+import { t, word } from "../texts.js";
+import "../texts/map.js";
+
+const MOVE_ANIMATION_MS = 900;
+/** How long after its attempt ended the migration of a backup's VM may be recorded, and before it. */
+const MOVE_TOLERANCE_MS = 60000;
+
+export const map = {
+  topics: ["vms", "hosts", "jobs", "points"],
+  async load() {
+    const [found, { jobs: recent }] = await Promise.all([ask("GET", "/map"), ask("GET", "/jobs?days=1")]);
+    return { ...found, recent };
+  },
+  job: (data, news) => [updateJob(data.jobs, news), updateJob(data.recent, news)].some(Boolean),
+  render({ hosts, jobs, moves, recent }) {
+    if (hosts.length === 0) return [pageTitle(t("map")), firstSteps()];
+    const running = new Map(jobs.filter(isOpen).map((job) => [job.vm, job]));
+    const realms = [...new Set(hosts.map(({ host }) => host.realm))].sort();
+    const realm = (name) => h("section", { "data-key": name }, h("h2", null, name), h("div", { class: "hosts" }, hosts.filter(({ host }) => host.realm === name).map((one) => hostCard(one, running))));
+    const legend = [["good", t("condition.protected")], ["busy", t("map.running")], ["warn", t("map.soon")], ["bad", t("map.now")]];
+    animateMoves();
+    return [
+      pageTitle(t("map"), legend.map(([level, text]) => badge(level, text))),
+      realms.map(realm),
+      card(t("moves"), moves.length > 0 ? moveTable(moves, [...jobs, ...recent]) : h("p", { class: "quiet" }, t("map.noMoves"))),
+    ];
+  },
+};
+
+function hostCard({ host, vms, total }, running) {
+  const list = `#/vms?host=${encodeURIComponent(host.name)}`;
+  const sorted = vms.toSorted((a, b) => running.has(b.vm) - running.has(a.vm) || a.name.localeCompare(b.name));
+  return h(
+    "section",
+    { class: "card host", "data-key": host.name },
+    h("h3", null, h("a", { href: list }, host.name), host.state === "up" ? h("span", { class: "quiet" }, t("map.vms", { n: total })) : badge(host.state.startsWith("up") ? "warn" : "bad", word("host", host.state))),
+    h("ul", { class: "tiles" }, sorted.map((vm) => tile(vm, running.get(vm.vm)))),
+    total > vms.length && h("p", null, h("a", { href: list }, t("andMore", { n: total - vms.length }))),
+  );
+}
+
+function tile(vm, job) {
+  const level = job ? "busy" : severity(vm);
+  const state = word("condition", vm.condition);
+  const name = h("a", { href: job ? jobPage(job) : vmPage(vm.vm), title: `${vm.name}: ${state}` }, badge(level, h("span", null, vm.name)), h("span", { class: "unseen" }, state));
+  const work = job && [h("small", null, `${jobType(job)}: ${word("state", job.state)}`), jobProgress(job), followed(job) && h("small", { class: "followed" }, followed(job))];
+  return h("li", { class: level, "data-key": vm.vm }, name, work);
+}
+
+function moveTable(moves, jobs) {
+  const left = (move) => (attempt) => attempt.host === move.from && attempt.ended_unix_ms && Math.abs(attempt.ended_unix_ms - move.unix_ms) < MOVE_TOLERANCE_MS;
+  const backup = (move) => {
+    const job = jobs.find((one) => one.vm === move.vm && one.kind === "backup" && jobHosts(one).includes(move.to) && one.attempts.some((attempt) => attempt.end === "moved" && left(move)(attempt)));
+    return job && h("span", { class: "buttons" }, h("a", { href: jobPage(job) }, t("map.followed")), job.adopted_bytes > 0 && h("span", { class: "tag" }, t("map.adopted", { bytes: bytes(job.adopted_bytes) })), jobState(job));
+  };
+  const columns = [
+    { title: t("vm"), main: true, cell: (move) => h("a", { class: "name", href: vmPage(move.vm) }, move.name) },
+    { title: t("host"), cell: (move) => `${move.from} → ${move.to}` },
+    { title: t("when"), cell: (move) => when(move.unix_ms) },
+    { title: t("type.backup"), text: true, cell: backup },
+  ];
+  return table(columns, moves, { label: t("moves"), key: (move) => `${move.vm} ${move.unix_ms}` });
+}
+
+/** Lets the tiles that the coming redraw puts on another host glide there. */
+function animateMoves() {
+  if (matchMedia("(prefers-reduced-motion: reduce)").matches) return;
+  const tiles = () => [...document.querySelectorAll(".tiles > li")].map((element) => ({ element, vm: element.dataset.key, host: element.closest(".host").dataset.key }));
+  const before = new Map(tiles().map(({ element, vm, host }) => [vm, { host, box: element.getBoundingClientRect() }]));
+  queueMicrotask(() => {
+    for (const { element, vm, host } of tiles()) {
+      if (!before.has(vm) || before.get(vm).host === host) continue;
+      const [from, to] = [before.get(vm).box, element.getBoundingClientRect()];
+      element.animate({ translate: [`${from.x - to.x}px ${from.y - to.y}px`, "0 0"] }, { duration: MOVE_ANIMATION_MS, easing: "ease-in-out" });
+    }
+  });
+}

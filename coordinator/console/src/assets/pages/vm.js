@@ -1,0 +1,172 @@
+// One virtual machine: why it is as it is, its recovery points, its disks and its jobs.
+
+import { ask, query as toQuery } from "../api.js";
+import { calendar, firstDay } from "../calendar.js";
+import { h } from "../dom.js";
+import { filter } from "../filters.js";
+import { bytes, date, day, moment, relative } from "../format.js";
+import { jobTable, updateJob } from "../job-parts.js";
+import { action, backUp, badge, card, condition, diskName, empty, facts, filesLink, id, may, menu, pageTitle, problem, restoreLink, screenshot, unusualChange, vmProblem, when } from "../parts.js";
+import { loadStatistics, statistics } from "../statistics.js";
+import { table } from "../table.js";
+import { t, word } from "../texts.js";
+import "../texts/vm.js";
+import { addToGroup, backUpAll, clearChange, excludeDisk, forget, hold, includeDisk, lock, pauseAll, release, remove, testRestore, undelete, verify } from "../vm-actions.js";
+
+const POINT_ROWS = 15;
+const JOB_ROWS = 8;
+
+export const vm = {
+  topics: ["vms", "points", "jobs", "groups"],
+  async load({ vm: wanted }) {
+    // Users who are scoped to groups are not shown holds, locks and deleted points.
+    const optional = (call) => call.then(({ points }) => points, () => []);
+    const [found, numbers, kept, deleted] = await Promise.all([
+      ask("GET", `/vms/${encodeURIComponent(wanted)}`),
+      loadStatistics({ vm: wanted }),
+      optional(ask("POST", "/retention/preview", { vm: wanted })),
+      optional(ask("GET", `/points/deleted${toQuery({ vm: wanted })}`)),
+    ]);
+    return { ...found, ...numbers, kept: new Map(kept.map((one) => [one.point?.point_id, one])), deleted: deleted.filter((one) => one.state === "deleted") };
+  },
+  job: (data, news) => updateJob(data.jobs, news),
+  render(data, { vm: wanted }, query) {
+    const { vm: found, points, jobs, deleted } = data;
+    const name = found?.name ?? points[0]?.vm_name ?? wanted;
+    const present = found && !["gone", "off"].includes(found.condition);
+    return [
+      pageTitle([name, " ", found && condition(found)], points.length > 0 && [restoreLink(wanted, null, "primary"), filesLink(wanted)], present && backUp(wanted), moreMenu(data, wanted, present)),
+      found?.unusual_change && changeNotice(found),
+      found?.condition_why && h("div", { class: "notice plain" }, vmProblem(found)),
+      found &&
+        facts([
+          [t("seenOn"), `${found.host || t("none")} · ${word("power", found.state)}`],
+          [t("group"), found.group_id ? h("a", { href: `#/groups/${found.group_id}` }, found.group_name) : t("none")],
+          found.cluster_group && [t("vm.role"), found.cluster_group],
+          [t("newest"), when(found.last_point_unix_ms)],
+          found.compared_unix_ms > 0 && [t("compared"), when(found.compared_unix_ms)],
+          ["Id", id(found.vm)],
+        ]),
+      h("div", { class: "cards" }, points.length > 0 && calendarCard(points, query), found && diskCard(found), found && points.length > 0 && testCard(found)),
+      points.length > 0 ? pointCard(data, wanted, query) : empty(t("noPoints"), t("noPointsNext")),
+      deleted.length > 0 && deletedCard(deleted),
+      jobs.length > 0 && card(h("a", { href: `#/jobs${toQuery({ vm: wanted })}` }, t("latestJobs")), jobTable(jobs.slice(0, JOB_ROWS), { label: t("latestJobs"), named: false })),
+      statistics(data),
+    ];
+  },
+};
+
+function changeNotice({ vm: key, unusual_change: change }) {
+  const restoreHeld = may("restore-operator") && h("a", { class: "button", href: `#/restore/${encodeURIComponent(key)}?point=${change.held_point_id}` }, t("vm.restoreHeld"));
+  return unusualChange(change, { next: t("vm.checkFiles"), actions: [restoreHeld, may("admin") && action(t("clearChange"), () => clearChange(key))] });
+}
+
+function moreMenu({ vm: found, points }, wanted, present) {
+  const restores = (mode, text) => h("a", { href: `#/restore/${encodeURIComponent(wanted)}/${mode}` }, text);
+  return menu(t("more"), [
+    points.length > 0 && may("restore-operator") && [restores("instant", t("instantRecovery")), restores("disk", t("restoreDisk"))],
+    points.length > 0 && may("operator") && action(t("verify"), () => verify([points[0]])),
+    present && may("operator") && [action(t("vm.fullBackup"), () => backUpAll([found], "full")), action(t("compareNow"), () => backUpAll([found], "consistency check"))],
+    present && may("admin") && action(found.group_id ? t("vm.changeGroup") : t("protect"), () => addToGroup([found.vm])),
+    found?.group_id && may("operator") && action(found.paused_by ? t("resume") : t("pause"), () => pauseAll([found], !found.paused_by)),
+    found && !present && may("admin") && action(t("forget"), () => forget(found.vm)),
+  ]);
+}
+
+function calendarCard(points, query) {
+  const back = Math.max(0, Number(query.get("back")) || 0);
+  const hasOlder = Math.min(...points.map((point) => point.taken_unix_ms)) < firstDay(back);
+  const turn = (to, text, possible) => h("button", { type: "button", disabled: !possible, onclick: () => filter({ back: to, day: "" }) }, text);
+  const turns = (back > 0 || hasOlder) && h("p", { class: "buttons" }, turn(back + 1, t("earlier"), hasOlder), turn(back - 1, t("later"), back > 0));
+  return card(t("calendar"), calendar(points, query.get("day"), (chosen) => filter({ day: chosen }), back), turns);
+}
+
+function diskCard(found) {
+  const same = (disk) => (other) => other.disk_id === disk.disk_id && other.slot === disk.slot;
+  const excluded = found.excluded_disks ?? [];
+  const disks = [...found.disks, ...excluded.filter((disk) => !found.disks.some(same(disk)))];
+  const row = (disk, place) => {
+    const isExcluded = excluded.some(same(disk));
+    // A VM without any disk in its backups would not be protected.
+    const button = isExcluded ? action(t("action.include"), () => includeDisk(found, disk)) : disks.length - excluded.length > 1 && action(t("action.exclude"), () => excludeDisk(found, disk, diskName(disk, place)));
+    return h("li", { class: "spread" }, h("span", { title: disk.slot }, diskName(disk, place), " ", isExcluded && badge("plain", t("vm.excluded"))), may("admin") && button);
+  };
+  return card(t("disks"), disks.length > 0 ? h("ul", { class: "rows" }, disks.map(row)) : h("p", { class: "quiet" }, t("none")));
+}
+
+/** When the VM last passed a test restore, what its screen showed, and why the last one failed. */
+function testCard(found) {
+  const { proof } = found;
+  const passed = proof?.proven_unix_ms > 0 ? [badge("good", t("vm.passed")), " ", when(proof.proven_unix_ms)] : h("span", { class: "quiet" }, t("notProven"));
+  return card(
+    t("testRestore"),
+    h("p", { class: "spread" }, h("span", null, passed), may("restore-operator") && action(t("vm.testNow"), () => testRestore([{ vm: found.vm }]))),
+    proof?.result === "failed" && problem({ level: "bad", what: proof.why, actions: h("a", { class: "button", href: `#/jobs/${proof.job_id}` }, t("remedy.showJob")) }),
+    screenshot(found),
+  );
+}
+
+function pointCard({ points, kept }, wanted, query) {
+  const chosen = query.get("day");
+  const listed = chosen ? points.filter((point) => day(point.taken_unix_ms) === chosen) : query.has("all") ? points : points.slice(0, POINT_ROWS);
+  const isHeld = (point) => Boolean(kept.get(point.point_id)?.held_by);
+  const actions = (selected) => [
+    action(t("verify"), () => verify(selected)),
+    selected.length === 1 && may("restore-operator") && action(t("testRestore"), () => testRestore([{ point_id: selected[0].point_id }])),
+    may("admin") && [
+      !selected.every(isHeld) && action(t("action.hold"), () => hold(selected.filter((point) => !isHeld(point)))),
+      selected.some(isHeld) && action(t("remedy.release"), () => release(selected.filter(isHeld))),
+      action(t("action.lock"), () => lock(selected)),
+      action(t("delete"), () => remove(selected)),
+    ],
+  ];
+  const columns = [
+    { title: t("taken"), main: true, sort: (point) => point.taken_unix_ms, cell: (point) => h("span", { class: "whole", title: relative(point.taken_unix_ms) }, moment(point.taken_unix_ms)) },
+    { title: t("kind"), sort: (point) => point.kind, cell: (point) => `${word("backup", point.kind)}, ${word("level", point.consistency)}` },
+    { title: t("state"), text: true, cell: (point) => pointState(point, kept.get(point.point_id)) },
+    { title: t("read"), number: true, sort: (point) => point.stats?.read_bytes ?? 0, cell: (point) => bytes(point.stats?.read_bytes) },
+    { title: t("host"), cell: (point) => point.hosts.join(" → ") },
+    { title: "Id", cell: (point) => id(point.point_id) },
+    { title: "", cell: (point) => h("span", { class: "buttons" }, filesLink(wanted, point.point_id), restoreLink(wanted, point.point_id)) },
+  ];
+  return card(
+    t("vm.points"),
+    may("admin") && h("p", { class: "quiet" }, t("vm.pointsHint")),
+    table(columns, listed, { label: t("vm.points"), key: (point) => point.point_id, name: (point) => moment(point.taken_unix_ms), actions: may("operator") && actions }),
+    listed.length < points.length && h("p", null, h("button", { type: "button", class: "flat", onclick: () => filter({ day: "", all: true }) }, t("showAll", { n: points.length }))),
+  );
+}
+
+/** What is wrong with a point, what protects it, where its off-site copies are, and which checks it passed. */
+function pointState(point, kept) {
+  const checks = point.verified ?? [];
+  const faults = [point.damage && [point.damage, point.remedy], point.suspicion && [point.suspicion], ...checks.filter((check) => !check.ok).map((check) => [check.failure])];
+  const flaws = [...(point.missing ?? []), point.disks_only].filter(Boolean);
+  const tag = (text, title = null, level = "") => h("span", { class: `tag ${level}`, title }, text);
+  const copy = (one) => {
+    const locked = one.immutable_until_unix_ms > Date.now() ? t("vm.lockedUntil", { day: date(one.immutable_until_unix_ms) }) : null;
+    return tag(`${one.target}: ${word("copy", one.state)}`, locked, one.state === "damaged" ? "bad" : "");
+  };
+  const tags = [
+    kept?.held_by && tag(t("vm.held"), [kept.held_by, kept.held_why].filter(Boolean).join(": ")),
+    kept?.locked_until_unix_ms > Date.now() && tag(t("vm.lockedUntil", { day: date(kept.locked_until_unix_ms) })),
+    kept?.state === "expires" && tag(t("vm.expires")),
+    (point.offsite_copies ?? []).map(copy),
+    checks.filter((check) => check.ok).map((check) => tag(`✓ ${word("check", check.level)}`, moment(check.unix_ms), "good")),
+    point.tracking_unproven && tag(t("unproven")),
+    point.stats?.excluded_bytes > 0 && tag(t("excluded", { bytes: bytes(point.stats.excluded_bytes) })),
+  ];
+  return [faults.filter(Boolean).map(([what, next]) => problem({ level: "bad", what, next })), flaws.map((what) => problem({ level: "warn", what })), tags];
+}
+
+function deletedCard(deleted) {
+  const columns = [
+    { title: t("taken"), main: true, cell: (one) => moment(one.point.taken_unix_ms) },
+    { title: t("vm.deletedBy"), cell: (one) => one.deleted_by },
+    { title: t("when"), cell: (one) => when(one.deleted_unix_ms) },
+    { title: t("vm.removedAfter"), cell: (one) => moment(one.removed_after_unix_ms) },
+    { title: "", cell: (one) => may("admin") && action(t("action.undelete"), () => undelete([one.point])) },
+  ];
+  const actions = may("admin") && ((selected) => action(t("action.undelete"), () => undelete(selected.map((one) => one.point))));
+  return card(t("vm.deleted"), table(columns, deleted, { label: t("vm.deleted"), key: (one) => one.point.point_id, name: (one) => moment(one.point.taken_unix_ms), actions }));
+}

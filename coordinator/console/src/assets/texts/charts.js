@@ -1,0 +1,16 @@
+// The texts of charts.
+
+import { addTexts } from "../texts.js";
+
+addTexts({
+  "chart.sample": ["{time}: {good} protected, {bad} at risk, {other} without a schedule", "{time}: {good} geschützt, {bad} gefährdet, {other} ohne Zeitplan", "{time}：{good} 台受保护，{bad} 台有风险，{other} 台无计划"],
+  "chart.atRisk": ["At risk", "Gefährdet", "有风险"],
+  "chart.unscheduled": ["No schedule", "Ohne Zeitplan", "无计划"],
+  "chart.unprotected": ["Not protected", "Nicht geschützt", "未受保护"],
+  "chart.days": ["{n} d", "{n} T", "{n} 天"],
+  "chart.older": ["older", "älter", "更早"],
+  "chart.stored": ["Stored", "Belegt", "已存储"],
+  "chart.forecast": ["Forecast", "Prognose", "预测"],
+  "chart.capacity": ["Capacity", "Kapazität", "容量"],
+  "chart.continued": ["Continued on {hosts}", "Fortgesetzt auf {hosts}", "在 {hosts} 上继续"],
+});

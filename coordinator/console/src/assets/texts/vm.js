@@ -1,0 +1,35 @@
+// The texts of a VM's page.
+
+import { addTexts } from "../texts.js";
+
+addTexts({
+  "vm.role": ["Cluster role", "Clusterrolle", "群集角色"],
+  "vm.fullBackup": ["Full backup", "Vollsicherung", "完整备份"],
+  "vm.changeGroup": ["Move to another group", "In eine andere Gruppe verschieben", "移到其他组"],
+  "vm.excluded": ["excluded", "ausgeschlossen", "已排除"],
+  "vm.passed": ["Passed", "Bestanden", "已通过"],
+  "vm.testNow": ["Test now", "Jetzt testen", "立即测试"],
+  "vm.points": ["Recovery points", "Wiederherstellungspunkte", "恢复点"],
+  "vm.pointsHint": ["Tick recovery points to verify, test, hold, lock or delete them.", "Punkte ankreuzen, um sie zu prüfen, zu testen, aufzubewahren, zu sperren oder zu löschen.", "勾选恢复点即可校验、测试、保留、锁定或删除。"],
+  "vm.held": ["On hold", "Wird aufbewahrt", "已保留"],
+  "vm.lockedUntil": ["Immutable until {day}", "Unveränderlich bis {day}", "{day} 前不可变"],
+  "vm.expires": ["Expires now", "Läuft jetzt ab", "即将过期"],
+  "vm.deleted": ["Deleted recovery points", "Gelöschte Wiederherstellungspunkte", "已删除的恢复点"],
+  "vm.deletedBy": ["Deleted by", "Gelöscht von", "删除者"],
+  "vm.removedAfter": ["Can be undeleted until", "Rückholbar bis", "可撤销删除至"],
+  "power.running": ["running", "läuft", "运行中"],
+  "power.off": ["off", "aus", "已关机"],
+  "power.saved": ["saved", "gespeichert", "已保存"],
+  "power.paused": ["paused", "angehalten", "已暂停"],
+  "power.gone": ["gone", "verschwunden", "已消失"],
+  "check.presence": ["Complete", "Vollständig", "完整"],
+  "check.content": ["Verified", "Geprüft", "已校验"],
+  "check.source": ["Equals the source", "Gleicht der Quelle", "与源一致"],
+  "check.restore": ["Restored", "Wiederhergestellt", "已恢复"],
+  "check.boot": ["Booted", "Gestartet", "已启动"],
+  "copy.queued": ["copy is queued", "Kopie wartet", "副本排队中"],
+  "copy.copied": ["copied", "kopiert", "已复制"],
+  "copy.damaged": ["copy is damaged", "Kopie beschädigt", "副本已损坏"],
+  "vm.checkFiles": ["Open some of its files. If they are encrypted, restore the held point.", "Öffnen Sie einige ihrer Dateien. Sind sie verschlüsselt, stellen Sie den aufbewahrten Punkt wieder her.", "请打开其中一些文件。如果已被加密，请恢复被保留的恢复点。"],
+  "vm.restoreHeld": ["Restore the held point", "Aufbewahrten Punkt wiederherstellen", "恢复被保留的恢复点"],
+});
