@@ -27,6 +27,7 @@ use outrider_proto::ids::FabricId;
 use outrider_proto::role::Role;
 
 pub use self::init::{FabricSpec, IssuedIdentity, NewFabric, init};
+pub(crate) use self::member_config::{CONFIG_HEAD, STORAGE_PORT};
 pub use self::member_config::{MemberAddresses, MemberSettings};
 pub use self::renew::{CaSource, RenewedIdentities, renew};
 use crate::SetupError;

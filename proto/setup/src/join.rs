@@ -1,12 +1,17 @@
-//! What a machine needs to join a fabric: a token and its own name.
+//! What a machine needs to join a fabric: a token, its own name, and a configuration.
 
-use std::path::Path;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::path::{Path, PathBuf};
 
-use outrider_process::identity::join::JoinError;
+use outrider_process::identity::join::{JoinError, JoinOutcome};
 use outrider_process::identity::token::JoinToken;
+use outrider_process::io::fs;
+use outrider_process::net::network::own_address;
 use outrider_proto::error_code::{self, ErrorClass};
 
 use crate::SetupError;
+use crate::config::{ProcessRole, quoted};
+use crate::fabric::{CONFIG_HEAD, STORAGE_PORT};
 
 /// Parses a token as typed, or reads it from a file given as `@FILE`.
 pub fn read_token(text: &str) -> Result<JoinToken, SetupError> {
@@ -22,6 +27,30 @@ pub fn read_token(text: &str) -> Result<JoinToken, SetupError> {
 pub fn host_name() -> Result<String, SetupError> {
     let name = gethostname::gethostname().into_string().ok();
     name.filter(|name| !name.is_empty()).ok_or(SetupError::NoHostName)
+}
+
+/// Writes the configuration of a storage node that has joined into `dir`, unless there is one, and
+/// returns its path. Without `listen`, the node uses this machine's address and the usual port.
+pub fn write_storage_config(
+    joined: &JoinOutcome,
+    dir: &Path,
+    listen: Option<SocketAddr>,
+) -> Result<PathBuf, SetupError> {
+    let path = dir.join(ProcessRole::Storage.file_name());
+    if path.exists() {
+        return Ok(path);
+    }
+    let own = || SocketAddr::new(own_address().unwrap_or(Ipv4Addr::LOCALHOST.into()), STORAGE_PORT);
+    let coordinators: Vec<_> = joined.coordinators.iter().map(quoted).collect();
+    let peer = joined.identity.peer();
+    let values = [
+        ("name", quoted(&peer.name)),
+        ("fabric", quoted(&peer.fabric)),
+        ("listen", quoted(listen.unwrap_or_else(own))),
+        ("coordinators", format!("[{}]", coordinators.join(", "))),
+    ];
+    fs::write_atomic(&path, ProcessRole::Storage.file(CONFIG_HEAD, &values).as_bytes())?;
+    Ok(path)
 }
 
 /// Whether the machine was turned away, so that no coordinator has registered its keys.

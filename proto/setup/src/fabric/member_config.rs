@@ -16,8 +16,9 @@ use crate::member::MemberSpec;
 
 /// First ports of coordinators (TCP; the console uses 9800) and storage nodes (UDP). Further
 /// members on the same machine take the next ports.
-const PORTS: [(Role, u16); 2] = [(Role::Coordinator, 9801), (Role::Storage, 9811)];
-const HEAD: &str = "# Written by `outrider fabric init` or `issue`; it is yours to change. The process reads it when it starts.\n\
+const PORTS: [(Role, u16); 2] = [(Role::Coordinator, 9801), (Role::Storage, STORAGE_PORT)];
+pub(crate) const STORAGE_PORT: u16 = 9811;
+pub(crate) const CONFIG_HEAD: &str = "# Written by `outrider fabric init`, `issue` or `join`; it is yours to change. The process reads it when it starts.\n\
                     # A line that starts with #KEY shows a default, or an example; remove the # to change it.\n";
 
 /// Addresses of the members of a fabric.
@@ -188,7 +189,7 @@ impl FabricDir {
         };
         values.extend(settings.more.iter().cloned());
         let path = identity.join(role.file_name());
-        fs::write_atomic(&path, role.file(HEAD, &values).as_bytes())?;
+        fs::write_atomic(&path, role.file(CONFIG_HEAD, &values).as_bytes())?;
         Ok(path)
     }
 }
