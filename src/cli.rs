@@ -2,6 +2,7 @@
 
 #[cfg(test)]
 mod advice;
+mod alarm;
 mod audit;
 pub(crate) mod backup;
 mod config;
@@ -26,6 +27,7 @@ mod instant;
 pub(crate) mod job;
 mod key;
 pub(crate) mod node;
+mod notification;
 mod point;
 mod qualify;
 mod recover;
@@ -79,6 +81,12 @@ enum Command {
     Manual(shell::Manual),
     /// Show the health of the fabric
     Status(status::Options),
+    /// Active alarms: list, show and acknowledge them
+    #[command(subcommand)]
+    Alarm(alarm::Command),
+    /// Mail addresses and webhooks that alarms are sent to
+    #[command(subcommand)]
+    Notification(Box<notification::Command>),
     /// Hypervisor hosts
     #[command(subcommand)]
     Host(host::Command),
@@ -167,6 +175,8 @@ impl Cli {
             Command::Completions(options) => shell::completions(&options),
             Command::Manual(options) => shell::manual(&options),
             Command::Status(options) => status::run(&options, json).await,
+            Command::Alarm(command) => alarm::run(command, json).await,
+            Command::Notification(command) => notification::run(*command, json).await,
             Command::Host(command) => host::run(command, json).await,
             Command::Vm(command) => vm::run(command, json).await,
             Command::Group(command) => group::run(command, json).await,

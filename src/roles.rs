@@ -14,7 +14,7 @@ use std::process::ExitCode;
 use std::sync::Arc;
 
 use clap::Args;
-use outrider_console::ConsoleFrontend;
+use outrider_console::{ConsoleFrontend, SitePaths};
 use outrider_process::net::ports::Ready;
 use outrider_process::runtime::signals;
 use outrider_process::telemetry::{self, LogConfig, TelemetryConfig, host_events};
@@ -97,7 +97,7 @@ pub(crate) async fn coordinator(args: RoleArgs, service: ServiceHandle) -> Comma
         otlp_endpoint: config.telemetry.otlp_endpoint.clone(),
         log: config.log.clone(),
     };
-    let console = Some(ConsoleFrontend::boxed(Arc::new(ConsoleFiles)));
+    let console = Some(ConsoleFrontend::boxed(Arc::new(ConsoleFiles), SitePaths::default()));
     let run = |ready, token| outrider_coordinator::run(config, console, ready, token);
     Box::pin(serve(args, process, service, run, |_, ready: Ready| ready)).await
 }

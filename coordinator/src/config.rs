@@ -19,7 +19,7 @@ mod alerts;
 mod console;
 pub(crate) mod pace;
 
-pub use alerts::{AlertsConfig, Encryption, Form, MailConfig, OAuthConfig, WebhookConfig};
+pub use alerts::{AlertsConfig, MailConfig, OAuthConfig, WebhookConfig};
 pub use console::{ConsoleConfig, OpenIdConfig, PORT as CONSOLE_PORT};
 pub use outrider_control::settings::{LeaseConfig, RetentionConfig, StorageConfig};
 pub use outrider_raft::space::SpaceConfig;

@@ -52,6 +52,8 @@ pub struct RunningFrontend {
     pub routes: Routes,
     /// The address of the console. `None` if it has no port.
     pub address: Option<SocketAddr>,
+    /// Its further address for browsers on this machine.
+    pub loopback: Option<SocketAddr>,
 }
 
 /// Why a frontend cannot start.

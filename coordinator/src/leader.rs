@@ -12,6 +12,7 @@ mod protection;
 mod queries;
 mod requests;
 mod runner;
+mod screenshots;
 mod term;
 
 use std::sync::atomic::AtomicU64;
@@ -33,6 +34,7 @@ pub(crate) use self::board::AlarmBoard;
 pub(crate) use self::ids::{RandomIds, backup, new_job, operator_ticket, test_job};
 pub use self::queries::JobOutlook;
 pub(crate) use self::runner::Runner;
+pub use self::screenshots::Screenshot;
 pub(crate) use self::term::Downlink;
 use self::term::Term;
 use crate::access::actor::{describe, out_of_scope, with_audit_entry};

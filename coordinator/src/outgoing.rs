@@ -2,6 +2,7 @@
 
 mod error;
 mod proxy;
+mod source;
 mod stream;
 mod trust;
 
@@ -14,6 +15,7 @@ pub use error::OutgoingError;
 use outrider_process::net::http::{self, HttpError};
 pub use proxy::Proxy;
 use rustls::RootCertStore;
+pub use source::ContentSource;
 pub use stream::Stream;
 use tokio::net::TcpStream;
 pub use trust::Trust;

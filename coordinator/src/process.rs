@@ -146,9 +146,8 @@ async fn run_once(
     }
 
     let failed: CancellationToken = CancellationToken::new();
-    let context =
-        FrontendContext { config, leader: &leader, identity: &identity, tasks: &group };
-    let RunningFrontend { routes, address: console } =
+    let context = FrontendContext { config, leader: &leader, identity: &identity, tasks: &group };
+    let RunningFrontend { routes, address: console, loopback } =
         frontend.map(|frontend| frontend.start(context)).transpose()?.unwrap_or_default();
     let routes = components.add_services(routes, &group.spawner());
     let routes = routes.add_service(RaftService::server(member.clone()));
@@ -195,14 +194,18 @@ async fn run_once(
     {
         let (member, path, stop) = (member.clone(), config.kek_file.clone(), group.token());
         group.spawn_critical("key file", async move {
-            if let Some(error) = stop.run_until_cancelled(key_file::watch(&member, &path, &kek)).await {
+            if let Some(error) =
+                stop.run_until_cancelled(key_file::watch(&member, &path, &kek)).await
+            {
                 let _ = key_missing.send(error);
             }
         });
     }
     let mut announced = Ready::this_process("coordinator", &config.name).with("api", bound);
-    if let Some(address) = console {
-        announced = announced.with("console", address);
+    for (name, address) in [("console", console), ("console loopback", loopback)] {
+        if let Some(address) = address {
+            announced = announced.with(name, address);
+        }
     }
     if let Some(address) = config.observability {
         let readiness = watch_readiness(&member, &group.spawner());

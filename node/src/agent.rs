@@ -15,6 +15,7 @@ pub mod attempt;
 mod free_space;
 mod jobs;
 mod messages;
+mod queries;
 mod session;
 pub mod status;
 mod survey;

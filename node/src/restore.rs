@@ -14,6 +14,7 @@
 //! | `guardians` | sees that this host can open the VM's virtual TPM |
 //! | `single_disk` | writes one disk of a point, and attaches it to a VM |
 //! | `boot` | checks whether the restored VM boots |
+//! | `screenshots` | keeps the screen of a test restore's VM, and gives it to the leader |
 //! | `instant_recovery` | runs the VM from its recovery point while its disks are written |
 //! | `test_restore` | removes the VM of a test restore |
 //! | `undo` | ends a restore that was given up: its files go, and a VM that it was to replace is there again |
@@ -39,6 +40,7 @@ mod planned_vms;
 mod private_folder;
 mod progress_file;
 mod replace;
+pub(crate) mod screenshots;
 pub(crate) mod single_disk;
 mod steps;
 mod takeover;

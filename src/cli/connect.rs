@@ -89,6 +89,16 @@ pub(crate) fn shared_last(arguments: impl IntoIterator<Item = OsString>) -> Vec<
 }
 
 impl Connection {
+    /// By an operator's file alone, whatever the environment names.
+    pub(crate) fn of_file(file: PathBuf, connect_timeout: Duration) -> Self {
+        Self {
+            coordinators: Vec::new(),
+            identity: None,
+            operator_config: Some(file),
+            connect_timeout,
+        }
+    }
+
     /// Loads the identity and creates the client. Nothing is sent yet.
     pub(crate) fn open(&self) -> Result<Operator, CommandError> {
         let file = self.file()?;

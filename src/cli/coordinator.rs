@@ -5,6 +5,7 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use clap::{Args, Subcommand};
+use outrider_api::alerts::AlertDelivery;
 use outrider_api::coordinators::{NewLeader, RaftMember, RaftMembership};
 use outrider_proto::rpc;
 use outrider_setup::config::ProcessRole;
@@ -201,7 +202,7 @@ async fn add(args: Add, json: bool) -> CommandResult {
 
 async fn test_alerts(args: &TestAlerts, json: bool) -> CommandResult {
     let config: outrider_coordinator::Config = outrider_process::config::load(&args.config)?;
-    let results = outrider_coordinator::alarms::notify::test(
+    let results = outrider_coordinator::alarms::notify::test_configured(
         &config.alerts,
         &config.proxy,
         &config.fabric.to_string(),
@@ -213,23 +214,27 @@ async fn test_alerts(args: &TestAlerts, json: bool) -> CommandResult {
                 "Add `mail` or `webhooks` to [alerts]; docs/operations/notifications.md has examples.",
             ));
     }
-    let failed = results.iter().filter(|(_, result)| result.is_err()).count();
+    Ok(print_alert_test(results, json))
+}
+
+pub(super) fn print_alert_test(results: Vec<AlertDelivery>, json: bool) -> ExitCode {
+    let has_failed = results.iter().any(|result| result.error.is_some());
     if json {
-        let receivers = results.iter().map(|(receiver, result)| AlertTestResult {
-            receiver: receiver.clone(),
-            ok: result.is_ok(),
-            error: result.as_ref().err().map(ToString::to_string),
+        let receivers = results.into_iter().map(|AlertDelivery { name, error }| AlertTestResult {
+            receiver: name,
+            ok: error.is_none(),
+            error,
         });
         output::json(&AlertTestOutput { receivers: receivers.collect() });
     } else {
-        for (receiver, result) in &results {
-            match result {
-                Ok(()) => println!("{receiver}: sent"),
-                Err(reason) => println!("{receiver}: NOT SENT, {reason}"),
+        for AlertDelivery { name, error } in results {
+            match error {
+                None => println!("{name}: sent"),
+                Some(reason) => println!("{name}: NOT SENT, {reason}"),
             }
         }
     }
-    Ok(if failed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    if has_failed { ExitCode::FAILURE } else { ExitCode::SUCCESS }
 }
 
 const HEADERS: [&str; 8] = ["id", "name", "address", "role", "votes", "entry", "away", "release"];

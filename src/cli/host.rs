@@ -32,8 +32,8 @@ pub(super) enum Command {
     /// List orphaned checkpoints, differencing disks and reference points on hosts, other products' included. Changes nothing.
     /// Exits with 1 if a host could not be scanned
     Orphans(Orphans),
-    /// Limit the bandwidth between a host and the storage nodes. Applies at once, also to running jobs; a lower limit in the
-    /// host's node.toml still holds
+    /// Limit a host's concurrent jobs, and its bandwidth to the storage nodes. A bandwidth limit also applies to running jobs;
+    /// a lower one in the host's node.toml still holds
     Limit(Limit),
     /// Drain a host: schedule no new jobs and remove Outrider's checkpoints
     Retire(Retire),
@@ -54,11 +54,14 @@ pub(super) struct Limit {
     /// The host
     host: String,
     /// Bytes a second for all its backups together; 0 for no limit
-    #[arg(long, value_parser = bytes, value_name = "SIZE", required_unless_present = "restores")]
+    #[arg(long, value_parser = bytes, value_name = "SIZE", required_unless_present_any = ["restores", "jobs"])]
     backups: Option<u64>,
     /// Bytes a second for all its restores together; 0 for no limit
     #[arg(long, value_parser = bytes, value_name = "SIZE")]
     restores: Option<u64>,
+    /// Jobs at a time; 0 for the coordinators' `limits.jobs_per_host`
+    #[arg(long, value_name = "N")]
+    jobs: Option<u32>,
     #[command(flatten)]
     connection: Connection,
 }
@@ -126,8 +129,9 @@ async fn show_host(name: &str, connection: &Connection, json: bool) -> CommandRe
 }
 
 async fn limit(args: Limit, json: bool) -> CommandResult {
-    let Limit { host, backups: backup_limit, restores: restore_limit, connection } = args;
-    let request = rpc::LimitHostRequest { host, backup_limit, restore_limit };
+    let Limit { host, backups: backup_limit, restores: restore_limit, jobs: job_limit, connection } =
+        args;
+    let request = rpc::LimitHostRequest { host, backup_limit, restore_limit, job_limit };
     let host = connection.open()?.limit_host(request).await?;
     if json {
         output::result(true, &HostAnswer { host: (&host).into() });
@@ -145,7 +149,8 @@ fn limits(host: &rpc::Host) -> String {
     let limits = [("backups", host.backup_limit), ("restores", host.restore_limit)];
     let set = limits.into_iter().filter(|(_, limit)| *limit > 0);
     let texts = set.map(|(jobs, limit)| format!("{jobs} {}/s", output::bytes(limit)));
-    texts.collect::<Vec<_>>().join(", ")
+    let jobs = (host.job_limit > 0).then(|| format!("{} jobs", host.job_limit));
+    texts.chain(jobs).collect::<Vec<_>>().join(", ")
 }
 
 async fn orphans(args: Orphans, json: bool) -> CommandResult {

@@ -48,7 +48,7 @@ pub(super) async fn run(options: &Options, json: bool) -> CommandResult {
 }
 
 /// The coordinator's alarms, and those that only this command can detect.
-fn alarms(operator: &Operator, status: &rpc::StatusReply) -> Vec<rpc::Alarm> {
+pub(super) fn alarms(operator: &Operator, status: &rpc::StatusReply) -> Vec<rpc::Alarm> {
     let mut alarms = status.alarm_list.clone();
     if alarms.is_empty() {
         // A coordinator of an older release sends only text.
@@ -57,6 +57,7 @@ fn alarms(operator: &Operator, status: &rpc::StatusReply) -> Vec<rpc::Alarm> {
             object: "fabric".to_owned(),
             what: what.clone(),
             next: String::new(),
+            acknowledged: None,
         });
         alarms.extend(older);
     }
@@ -70,6 +71,7 @@ fn alarms(operator: &Operator, status: &rpc::StatusReply) -> Vec<rpc::Alarm> {
                     .to_owned(),
                 next: "check that a quorum of the coordinators is running and reachable from here"
                     .to_owned(),
+                acknowledged: None,
             },
         );
     }
@@ -81,6 +83,7 @@ fn alarms(operator: &Operator, status: &rpc::StatusReply) -> Vec<rpc::Alarm> {
             what: format!("the certificate of {object}, which this command uses, expires soon and was not renewed"),
             next: "run `outrider fabric renew --dir DIR`: see docs/operations/certificates.md".to_owned(),
             object,
+            acknowledged: None,
         });
     }
     // An alarm that puts the other information in doubt comes first.

@@ -7,7 +7,8 @@ use clap::Subcommand;
 use outrider_api::access::{User, UserAnswer, UserList};
 use outrider_api::general::Empty;
 use outrider_api::list;
-use outrider_client::new_password;
+use outrider_api::setup::{SetupLink, SetupStatus};
+use outrider_client::{Operator, new_password};
 use outrider_proto::rpc;
 use outrider_settings::role::UserRole;
 use outrider_terminal::{CommandError, CommandResult, output};
@@ -31,6 +32,8 @@ pub(super) enum Command {
         #[command(flatten)]
         connection: Connection,
     },
+    /// Print a one-time link that creates the first user, as an administrator
+    SetupLink(Connection),
     /// List users
     List(Connection),
     /// Show a user
@@ -113,7 +116,13 @@ fn password(from_stdin: bool) -> Result<(String, bool), CommandError> {
 
 /// Reports a user whose password was set. Standard output contains the password if it was
 /// generated, with and without `--json`.
-fn with_password(user: &rpc::User, password: &str, made: bool, json: bool) {
+async fn with_password(
+    operator: &Operator,
+    user: &rpc::User,
+    password: &str,
+    made: bool,
+    json: bool,
+) {
     if json {
         let password = made.then_some(password);
         output::result(true, &PasswordOutput { user: user.into(), password });
@@ -123,7 +132,11 @@ fn with_password(user: &rpc::User, password: &str, made: bool, json: bool) {
         println!("{password}");
         eprintln!("that is the password of {:?}; it is not shown again", user.name);
     }
-    eprintln!("{:?} logs in at https://COORDINATOR:9800 as {}", user.name, user.role);
+    // Coordinators of older releases do not report the address.
+    let setup = operator.get::<SetupStatus>("/setup", &Empty {}).await.ok();
+    let console =
+        setup.and_then(|setup| setup.console_url).unwrap_or_else(|| "the console".to_owned());
+    eprintln!("{:?} logs in at {console} as {}", user.name, user.role);
 }
 
 pub(super) async fn run(command: Command, json: bool) -> CommandResult {
@@ -132,16 +145,18 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
             let (password, made) = password(password_stdin)?;
             let request =
                 rpc::AddUserRequest { name, role: role.to_string(), password: password.clone() };
-            let user = connection.open()?.add_user(request).await?;
-            with_password(&user, &password, made, json);
+            let operator = connection.open()?;
+            let user = operator.add_user(request).await?;
+            with_password(&operator, &user, &password, made, json).await;
         }
         Command::Passwd { name, password_stdin, connection } => {
             let (password, made) = password(password_stdin)?;
             let password_of = password.clone();
             let request =
                 rpc::ChangeUserRequest { name, password: password_of, ..Default::default() };
-            let user = connection.open()?.change_user(request).await?;
-            with_password(&user, &password, made, json);
+            let operator = connection.open()?;
+            let user = operator.change_user(request).await?;
+            with_password(&operator, &user, &password, made, json).await;
         }
         Command::Role { name, role, connection } => {
             let request =
@@ -173,6 +188,15 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
                 eprintln!("the role of {:?} holds for all groups now", user.name);
             } else {
                 eprintln!("the role of {:?} holds for {} now", user.name, user.groups.join(", "));
+            }
+        }
+        Command::SetupLink(connection) => {
+            let link: SetupLink = connection.open()?.send("POST", "/setup/link", &Empty {}).await?;
+            if json {
+                output::result(true, &link);
+            } else {
+                println!("{}", link.url.unwrap_or(link.path));
+                eprintln!("the link works once, until {}", output::time(link.expires_unix_ms));
             }
         }
         Command::Token(command) => return super::token::run(command, json).await,

@@ -3,8 +3,11 @@
 //! Each member has its own configuration file, as in any fabric. So it can move to a process of its
 //! own later, and other machines can join as usual.
 
+mod greeting;
+
 use std::cell::Cell;
 use std::collections::BTreeMap;
+use std::io::IsTerminal;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
@@ -13,19 +16,29 @@ use std::sync::Arc;
 use clap::Args;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use outrider_console::ConsoleFrontend;
+use outrider_console::{ConsoleFrontend, SitePaths};
+use outrider_node::config::HypervisorKind;
 use outrider_process::net::ports::Ready;
 use outrider_process::telemetry::LogConfig;
 use outrider_setup::config::{ProcessRole, load};
+use outrider_setup::fabric::KIT_FILE;
 use outrider_setup::join::host_name;
 use outrider_setup::member::{MemberSpec, member};
-use outrider_setup::site::{FirstStart, LocalSite, SiteOptions, check_storage_dirs, prepare};
+use outrider_setup::site::{
+    FABRIC_FOLDER, FirstStart, LocalSite, SiteOptions, check_storage_dirs, prepare,
+};
 use outrider_terminal::{CommandError, CommandResult};
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 
+use self::greeting::Greeting;
 use crate::cli::files::console::ConsoleFiles;
 use crate::roles::{ProcessInfo, RoleArgs, ServiceHandle, serve};
+
+/// The default log, in the fabric's folder.
+const LOG_FILE: &str = "outrider.log";
+/// At a start, a default log that is longer replaces the one before it.
+const MAX_LOG_BYTES: u64 = 64 << 20;
 
 #[derive(Debug, Args)]
 pub(crate) struct UpArgs {
@@ -37,7 +50,7 @@ pub(crate) struct UpArgs {
     /// Written once everything runs: process id and addresses as JSON
     #[arg(long, value_name = "FILE")]
     ready_file: Option<PathBuf>,
-    /// Append the log here; without it the log goes to standard error
+    /// Append the log here, or with `-` to standard error. Default: DIR/fabric/outrider.log; under systemd, the journal
     #[arg(long, value_name = "FILE")]
     log_file: Option<PathBuf>,
     /// Stop when standard input closes
@@ -113,38 +126,67 @@ pub(crate) async fn run(options: UpArgs, service: ServiceHandle) -> CommandResul
     let first_start = Cell::new(first_start);
     let process =
         ProcessInfo { role: "up", name: host, otlp_endpoint: None, log: LogConfig::default() };
+    let folder = std::path::absolute(options.dir.join(FABRIC_FOLDER))?;
+    let status_file = options.dir.join("status.json");
+    let log_file = log_file(options.log_file, &folder);
     let args = RoleArgs {
         config: options.dir,
         ready_file: options.ready_file,
-        log_file: options.log_file,
+        log_file: log_file.clone(),
         until_stdin_closes: options.until_stdin_closes,
     };
+    let (started, has_started) = oneshot::channel();
     let announce = |ready: Ready, addresses: Addresses| {
-        let is_new = first_start.take().map(FirstStart::succeeded).is_some();
-        greet(&site, is_new);
-        addresses.into_iter().fold(ready, |ready, (name, address)| ready.with(&name, address))
+        first_start.take().into_iter().for_each(FirstStart::succeeded);
+        let ready = addresses.iter().fold(ready, |ready, (name, at)| ready.with(name, *at));
+        // The receiver exists as long as the members run.
+        let _ = started.send(addresses);
+        ready
     };
     let served = async {
-        let members = MemberConfigs::load(&site)?;
+        let mut members = MemberConfigs::load(&site)?;
+        if let Some(node) = &mut members.node {
+            // An upgrade of the service waits for the jobs that it reports.
+            node.status_file.get_or_insert(status_file);
+        }
         let in_use: Vec<_> = members.storage.iter().map(|config| config.data_dir.clone()).collect();
         check_storage_dirs(&options.site.storage, &in_use)?;
-        Box::pin(serve(args, process, service, |ready, token| members.run(ready, token), announce))
-            .await
+        let paths = members.paths(&folder);
+        let greeting = Greeting { operator: site.operator.clone(), paths: paths.clone(), log_file };
+        let run = |ready, token| members.run(paths, ready, token);
+        tokio::select! {
+            result = Box::pin(serve(args, process, service, run, announce)) => result,
+            never = async {
+                if let Ok(addresses) = has_started.await {
+                    greeting.print(&addresses).await;
+                }
+                std::future::pending().await
+            } => never,
+        }
     };
-    served.await.inspect_err(|_| first_start.take().into_iter().for_each(FirstStart::failed))
+    let result = served.await;
+    match &result {
+        Ok(_) => eprintln!("Outrider has ended in order."),
+        Err(_) => first_start.take().into_iter().for_each(FirstStart::failed),
+    }
+    result
 }
 
-/// Prints the next steps for the operator.
-fn greet(site: &LocalSite, is_new: bool) {
-    eprintln!(
-        "Outrider runs. To use it from a shell:\n\n  export OUTRIDER_CONFIG={}",
-        site.operator.display()
-    );
-    if is_new {
-        eprintln!(
-            "  outrider status\n  outrider vm list\n  outrider group create all --match '*' --every 4h\n"
-        );
+/// `None` stands for standard error.
+fn log_file(requested: Option<PathBuf>, folder: &Path) -> Option<PathBuf> {
+    if requested.is_some() {
+        return requested.filter(|path| path != Path::new("-"));
     }
+    // The terminals of some desktops inherit the variable, too.
+    if std::env::var_os("JOURNAL_STREAM").is_some() && !std::io::stderr().is_terminal() {
+        return None;
+    }
+    let file = folder.join(LOG_FILE);
+    if file.metadata().is_ok_and(|file| file.len() > MAX_LOG_BYTES) {
+        // If this fails, the log only grows.
+        let _ = std::fs::rename(&file, file.with_added_extension("old"));
+    }
+    Some(file)
 }
 
 /// The configurations of the members that run here.
@@ -171,9 +213,21 @@ impl MemberConfigs {
         })
     }
 
+    fn paths(&self, folder: &Path) -> SitePaths {
+        let qemu = self.node.as_ref().filter(|node| node.hypervisor == HypervisorKind::Qemu);
+        SitePaths {
+            recovery_kit: Some(folder.join(KIT_FILE)),
+            qemu_sockets: qemu.map(|node| node.qemu.sockets.clone()),
+        }
+    }
+
     /// Starts the members and returns them in the order in which they stop: the agent needs the
     /// others to close its jobs.
-    fn start(self, started: &mpsc::Sender<Addresses>) -> Vec<(CancellationToken, RunningMember)> {
+    fn start(
+        self,
+        paths: SitePaths,
+        started: &mpsc::Sender<Addresses>,
+    ) -> Vec<(CancellationToken, RunningMember)> {
         let mut members = Vec::new();
         if let Some(config) = self.node {
             let run =
@@ -186,7 +240,7 @@ impl MemberConfigs {
             members.push(start(run, started, move |ready| listed(&name, ready)));
         }
         if let Some(config) = self.coordinator {
-            let console = Some(ConsoleFrontend::boxed(Arc::new(ConsoleFiles)));
+            let console = Some(ConsoleFrontend::boxed(Arc::new(ConsoleFiles), paths));
             let run = |ready, stop| outrider_coordinator::run(config, console, ready, stop);
             members.push(start(run, started, |ready| listed("coordinator", ready)));
         }
@@ -197,11 +251,12 @@ impl MemberConfigs {
     /// after the other.
     async fn run(
         self,
+        paths: SitePaths,
         ready: oneshot::Sender<Addresses>,
         token: CancellationToken,
     ) -> Result<(), CommandError> {
         let (started, mut starting) = mpsc::channel(1);
-        let members = self.start(&started);
+        let members = self.start(paths, &started);
         drop(started);
         let mut stops: Vec<Option<CancellationToken>> = Vec::new();
         let mut running = FuturesUnordered::new();

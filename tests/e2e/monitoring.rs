@@ -5,4 +5,5 @@ pub(crate) mod notification_delivery;
 pub(crate) mod notifications;
 pub(crate) mod prometheus;
 pub(crate) mod status;
+mod stored_receivers;
 pub(crate) mod telemetry;

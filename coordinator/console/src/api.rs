@@ -3,6 +3,7 @@
 //! The router, the OpenAPI document and `docs/reference/api.md` all come from [`ROUTE_GROUPS`].
 
 mod access;
+mod alerts;
 mod coordinators;
 pub(crate) mod events;
 mod groups;
@@ -14,6 +15,7 @@ mod reference;
 mod reports;
 mod restores;
 mod retention;
+mod setup;
 mod status;
 mod storage;
 #[cfg(test)]
@@ -36,6 +38,8 @@ static ROUTE_GROUPS: LazyLock<Vec<RouteGroup>> = LazyLock::new(|| {
     let groups = [
         ("Sessions", access::sessions::routes()),
         ("Status", status::routes()),
+        ("Alarms and notifications", alerts::routes()),
+        ("First run", setup::routes()),
         ("Events", events::routes()),
         ("VMs", inventory::vms::routes()),
         ("Hosts", inventory::hosts::routes()),

@@ -4,6 +4,7 @@ pub(crate) mod cache;
 pub(crate) mod feed;
 pub(crate) mod readers;
 
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -25,12 +26,24 @@ use crate::auth::provider::IdentityProvider;
 use crate::auth::rate_limit::LoginRateLimit;
 use crate::guest_files::GuestFiles;
 
+/// What `outrider up` keeps on the coordinator's machine, for the first-run guide.
+#[derive(Debug, Clone, Default)]
+pub struct SitePaths {
+    /// The recovery kit. Administrators can download it until they confirm that it is stored.
+    pub recovery_kit: Option<PathBuf>,
+    /// The folder for the monitor sockets of plain QEMU.
+    pub qemu_sockets: Option<PathBuf>,
+}
+
 pub(crate) struct Console {
     pub(crate) leader: Arc<Leader>,
     /// The operations, which also serve gRPC.
     pub(crate) operator: OperatorService,
     pub(crate) identity: Arc<Identity>,
     pub(crate) tasks: TaskSpawner,
+    /// Where other machines reach this member's console. `None` if it has no port.
+    pub(crate) url: Option<String>,
+    pub(crate) site: SitePaths,
     pub(crate) alerts: AlertsConfig,
     pub(crate) proxy: ProxyConfig,
     pub(crate) provider: Option<IdentityProvider>,
@@ -45,14 +58,23 @@ pub(crate) struct Console {
 }
 
 impl Console {
-    pub(crate) fn new(context: &FrontendContext<'_>, files: Arc<dyn GuestFiles>) -> Self {
+    pub(crate) fn new(
+        context: &FrontendContext<'_>,
+        files: Arc<dyn GuestFiles>,
+        site: SitePaths,
+        port: Option<u16>,
+    ) -> Self {
         let FrontendContext { config, leader, identity, tasks } = *context;
         let provider = config.console.openid.clone();
+        let address = &leader.settings().address;
+        let host = address.rsplit_once(':').map_or(address.as_str(), |(host, _)| host);
         Self {
             leader: Arc::clone(leader),
             operator: OperatorService::new(Arc::clone(leader), tasks.spawner()),
             identity: Arc::clone(identity),
             tasks: tasks.spawner(),
+            url: port.map(|port| format!("https://{host}:{port}")),
+            site,
             alerts: config.alerts.clone(),
             proxy: config.proxy.clone(),
             provider: provider.map(|openid| IdentityProvider::new(openid, config.proxy.clone())),

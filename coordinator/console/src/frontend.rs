@@ -12,7 +12,7 @@ use rustls::server::ResolvesServerCert;
 use tokio::net::TcpListener;
 use tonic::service::Routes;
 
-use crate::console::Console;
+use crate::console::{Console, SitePaths};
 use crate::guest_files::GuestFiles;
 use crate::server::certificate::ConsoleCertificate;
 use crate::server::listener;
@@ -22,12 +22,13 @@ use crate::server::tunnel::TunnelService;
 /// The console and the HTTP API, for [`outrider_coordinator::run`].
 pub struct ConsoleFrontend {
     files: Arc<dyn GuestFiles>,
+    site: SitePaths,
 }
 
 impl ConsoleFrontend {
     /// `files` reads the files of guests from storage.
-    pub fn boxed(files: Arc<dyn GuestFiles>) -> Box<dyn Frontend> {
-        Box::new(Self { files })
+    pub fn boxed(files: Arc<dyn GuestFiles>, site: SitePaths) -> Box<dyn Frontend> {
+        Box::new(Self { files, site })
     }
 }
 
@@ -35,6 +36,7 @@ impl ConsoleFrontend {
 impl Frontend for ConsoleFrontend {
     async fn bind(&self, config: &Config) -> Result<Box<dyn BoundFrontend>, FrontendError> {
         let listener = listener::bind(config).await?;
+        let loopback = listener::bind_loopback(config, listener.as_ref()).await;
         let certificate = match (&config.console.certificate, &config.console.key) {
             (Some(certificate), Some(key)) => Some(
                 ConsoleCertificate::load(certificate, key)
@@ -42,14 +44,17 @@ impl Frontend for ConsoleFrontend {
             ),
             _ => None,
         };
-        Ok(Box::new(BoundConsole { files: Arc::clone(&self.files), listener, certificate }))
+        let (files, site) = (Arc::clone(&self.files), self.site.clone());
+        Ok(Box::new(BoundConsole { files, site, listener, loopback, certificate }))
     }
 }
 
 struct BoundConsole {
     files: Arc<dyn GuestFiles>,
+    site: SitePaths,
     /// Without a port, the member still answers requests that other members forward.
     listener: Option<TcpListener>,
+    loopback: Option<TcpListener>,
     certificate: Option<Arc<ConsoleCertificate>>,
 }
 
@@ -59,13 +64,15 @@ impl BoundFrontend for BoundConsole {
         context: FrontendContext<'_>,
     ) -> Result<RunningFrontend, IdentityError> {
         let FrontendContext { identity, tasks, .. } = context;
-        let console = Arc::new(Console::new(&context, self.files));
+        let [address, loopback] =
+            [&self.listener, &self.loopback].map(|listener| listener.as_ref()?.local_addr().ok());
+        let port = address.map(|address| address.port());
+        let console = Arc::new(Console::new(&context, self.files, self.site, port));
         let site = Site::new(Arc::clone(&console));
         let routes = Routes::new(TunnelService::server(site.clone(), tasks.spawner()));
         let Some(listener) = self.listener else {
-            return Ok(RunningFrontend { routes, address: None });
+            return Ok(RunningFrontend { routes, address, loopback });
         };
-        let address = listener.local_addr().ok();
         let resolver = self.certificate.clone().map(|own| own as Arc<dyn ResolvesServerCert>);
         let tls = identity.public_server(resolver, &[b"h2", b"http/1.1"])?;
         if let Some(certificate) = self.certificate {
@@ -77,13 +84,13 @@ impl BoundFrontend for BoundConsole {
         }
         let stop = tasks.token();
         tasks.spawn("console events", async move { console.watch(stop).await });
-        let (spawner, stop) = (tasks.spawner(), tasks.token());
-        tasks.spawn("console", async move {
-            tokio::select! {
-                () = stop.cancelled() => {}
-                () = listener::serve(listener, tls, site, spawner) => {}
-            }
-        });
-        Ok(RunningFrontend { routes, address })
+        for listener in self.loopback.into_iter().chain([listener]) {
+            let serve = listener::serve(listener, Arc::clone(&tls), site.clone(), tasks.spawner());
+            let stop = tasks.token();
+            tasks.spawn("console", async move {
+                stop.run_until_cancelled(serve).await;
+            });
+        }
+        Ok(RunningFrontend { routes, address, loopback })
     }
 }

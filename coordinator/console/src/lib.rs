@@ -27,4 +27,5 @@ pub mod guest_files;
 mod http;
 mod server;
 
+pub use console::SitePaths;
 pub use frontend::ConsoleFrontend;

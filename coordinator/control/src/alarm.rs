@@ -3,6 +3,7 @@
 use std::fmt;
 
 use outrider_proto::rpc;
+use outrider_state::coordinators::notifications::alarm_key;
 
 /// Declares the codes once: the type, its text, and the list that the manual is checked against.
 macro_rules! codes {
@@ -159,6 +160,11 @@ impl Alarm {
     ) -> Self {
         Self { code, object: object.into(), what: what.into(), next: next.into() }
     }
+
+    /// Identifies the alarm while it lasts.
+    pub fn key(&self) -> String {
+        alarm_key(self.code.as_str(), &self.object)
+    }
 }
 
 impl fmt::Display for Alarm {
@@ -174,6 +180,7 @@ impl From<&Alarm> for rpc::Alarm {
             object: alarm.object.clone(),
             what: alarm.what.clone(),
             next: alarm.next.clone(),
+            acknowledged: None,
         }
     }
 }

@@ -105,7 +105,10 @@ pub fn describe(state: &State, change: &Change) -> (String, String) {
         Change::PauseVm { vm: key, by } => {
             (if by.is_some() { "pause VM" } else { "resume VM" }, vm(key))
         }
-        Change::LimitHost { host, .. } => ("limit bandwidth", host.clone()),
+        Change::LimitHost { host, jobs: None, .. } => ("limit bandwidth", host.clone()),
+        Change::LimitHost { host, .. } => ("limit host", host.clone()),
+        Change::Alerts(change) => change.describe(),
+        Change::ConfirmRecoveryKit { .. } => ("confirm stored recovery kit", String::new()),
         Change::ForgetVm { vm: key } => ("forget VM", vm(key)),
         Change::InheritVm { vm: key, from } => {
             ("continue history", format!("{} from {from}", vm(key)))
@@ -184,6 +187,8 @@ fn new_job(state: &State, new: &NewJob) -> (String, String) {
 fn person(change: &UserChange) -> (String, String) {
     let (action, object) = match change {
         UserChange::AddUser { name, role, .. } => ("add user", format!("{name} ({role})")),
+        UserChange::CreateSetupLink { .. } => ("create setup link", String::new()),
+        UserChange::AddFirstUser { name, .. } => ("add first user", name.clone()),
         UserChange::ChangeUser { name, role: Some(role), .. } => {
             ("change role", format!("{name} ({role})"))
         }

@@ -8,7 +8,8 @@
 //! | --- | --- |
 //! | `news` | determines which alarms a receiver has not been sent yet, and writes the text; pure |
 //! | `receiver` | the receivers: each mail address and each webhook |
-//! | `restores` | reports restores that have ended |
+//! | `stored` | receivers that are set through the API: their secrets and checks |
+//! | `restores` | reports restores that have ended, and attaches boot screenshots |
 //! | `payload` | the JSON that webhooks receive |
 //! | `mail`, `webhook` | deliver the notifications |
 
@@ -17,21 +18,25 @@ mod failures;
 mod mail;
 mod news;
 mod payload;
-mod receiver;
+pub(crate) mod receiver;
 mod restores;
+pub(crate) mod stored;
 mod webhook;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use news::{AlarmHistory, Coverage, Message};
+use outrider_api::alerts::AlertDelivery;
 use outrider_control::alarm::{Alarm, AlarmCode};
 use outrider_process::runtime::backoff::Backoff;
+use outrider_proto::ids::{JobId, VmKey};
 use outrider_proto::rpc;
-use outrider_state::coordinators::notifications::SentNotification;
+use outrider_state::coordinators::notifications::{AlertChange, SentNotification, StoredReceiver};
 use outrider_state::jobs::{Job, Jobs};
+use outrider_state::points::test_restores::TestRestoreResult;
 use outrider_state::{Change, State};
-pub use receiver::all as receivers;
 use receiver::{DeliveryError, Receiver};
 use tokio_util::sync::CancellationToken;
 
@@ -58,6 +63,10 @@ pub(crate) struct Notifier {
 
 struct ReceiverState {
     receiver: Receiver,
+    times: NotificationTimes,
+    history: AlarmHistory,
+    /// Reports cover the time after this, until one has been sent. Unix milliseconds.
+    since_ms: u64,
     backoff: Backoff,
     not_before: Duration,
     /// When the last notification was accepted.
@@ -67,77 +76,123 @@ struct ReceiverState {
     jobs: Jobs,
 }
 
-impl Notifier {
-    /// Runs until the token is cancelled.
-    pub(crate) async fn run(self, stop: CancellationToken) {
-        let mut lines: Vec<ReceiverState> = receivers(&self.config)
-            .into_iter()
-            .map(|receiver| ReceiverState {
+impl ReceiverState {
+    fn all(receivers: Vec<Receiver>, since_ms: u64) -> impl Iterator<Item = Self> {
+        receivers.into_iter().filter_map(move |receiver| {
+            // The times were checked when the receiver was configured.
+            let times = NotificationTimes::new(&receiver.config).ok()?;
+            Some(Self {
+                times,
+                history: AlarmHistory::new(receiver.config.after),
                 receiver,
+                since_ms,
                 backoff: Backoff::new(MIN_RETRY_INTERVAL, MAX_RETRY_INTERVAL, Backoff::any_seed()),
                 not_before: Duration::ZERO,
                 sent: None,
                 failure: None,
                 jobs: Jobs::default(),
             })
-            .collect();
-        if lines.is_empty() {
-            return stop.cancelled().await;
-        }
-        // The configuration was checked when the coordinator started.
-        let Ok(pace) = NotificationTimes::new(&self.config) else { return stop.cancelled().await };
-        let mut standing = AlarmHistory::new(self.config.after);
-        let began_ms = self.leader.member().clock().unix_millis();
-        loop {
-            tokio::select! {
-                () = stop.cancelled() => return,
-                () = tokio::time::sleep(POLL_INTERVAL) => {}
-            }
-            if self.leader.member().leads().is_none() {
-                standing = AlarmHistory::new(self.config.after);
+        })
+    }
+}
+
+impl Notifier {
+    /// Runs until the token is cancelled.
+    pub(crate) async fn run(self, stop: CancellationToken) {
+        let began_ms = self.leader.now().unix_ms;
+        let serve = async {
+            loop {
+                self.serve_while_leading(began_ms).await;
                 self.leader.board.set("alerts", Vec::new());
-                continue;
             }
-            standing.update(
-                crate::alarms::active(&self.leader),
-                self.leader.member().clock().monotonic(),
-            );
-            // Receivers are served at the same time, so that one that hangs does not delay the others.
-            let rounds: Vec<_> =
-                lines.iter_mut().map(|line| self.serve(line, &standing, &pace, began_ms)).collect();
-            tokio::select! {
-                () = stop.cancelled() => return,
-                _ = futures::future::join_all(rounds) => {}
+        };
+        stop.run_until_cancelled(serve).await;
+    }
+
+    /// Returns when it finds that this member does not lead.
+    async fn serve_while_leading(&self, began_ms: u64) {
+        let mut lines: Vec<_> =
+            ReceiverState::all(receiver::configured(&self.config), began_ms).collect();
+        let mut stored = BTreeMap::new();
+        let mut acknowledged = AlarmHistory::new(self.config.after);
+        loop {
+            tokio::time::sleep(POLL_INTERVAL).await;
+            if self.leader.member().leads().is_none() {
+                return;
+            }
+            self.follow_state(&mut lines, &mut stored);
+            let keys: Vec<String> = self.read(|state| state.acknowledged.keys().cloned().collect());
+            if lines.is_empty() && keys.is_empty() {
+                acknowledged = AlarmHistory::new(self.config.after);
+            } else {
+                let (active, now) = (crate::alarms::active(&self.leader), self.leader.now());
+                for line in &mut lines {
+                    line.history.update(active.clone(), now.monotonic);
+                }
+                acknowledged.update(active, now.monotonic);
+                self.end_acknowledgements(keys, &acknowledged).await;
+                // Receivers are served at the same time, so that one that hangs does not delay the others.
+                let rounds: Vec<_> = lines.iter_mut().map(|line| self.serve(line)).collect();
+                futures::future::join_all(rounds).await;
             }
             let failures = lines.iter().filter_map(|line| line.failure.clone()).collect();
             self.leader.board.set("alerts", failures);
         }
     }
 
-    async fn serve(
+    fn read<T>(&self, read: impl FnOnce(&State) -> T) -> T {
+        self.leader.member().replica().read(read)
+    }
+
+    /// Starts over with the stored receivers that differ from `known`.
+    fn follow_state(
         &self,
-        line: &mut ReceiverState,
-        standing: &AlarmHistory,
-        pace: &NotificationTimes,
-        began_ms: u64,
+        lines: &mut Vec<ReceiverState>,
+        known: &mut BTreeMap<String, StoredReceiver>,
     ) {
-        self.send(line, standing, pace).await;
-        self.report(line, pace, began_ms).await;
-        self.report_restores(line, began_ms).await;
+        let current = self.read(|state| state.receivers.clone());
+        let is_same = |name: &String| known.get(name) == current.get(name);
+        lines.retain(|line| line.receiver.stored_as.as_ref().is_none_or(is_same));
+        for (name, stored) in current.iter().filter(|(name, _)| !is_same(name)) {
+            let receivers = receiver::stored(&self.leader, name, stored);
+            lines.extend(ReceiverState::all(receivers, stored.changed_ms));
+        }
+        *known = current;
+    }
+
+    /// An alarm that has ended is a new one when it returns, and needs a new acknowledgement.
+    async fn end_acknowledgements(&self, mut alarms: Vec<String>, history: &AlarmHistory) {
+        alarms.retain(|key| history.is_over(key));
+        if alarms.is_empty() {
+            return;
+        }
+        let change = Change::Alerts(Box::new(AlertChange::Unacknowledge { alarms }));
+        match self.leader.propose(change).await {
+            Ok(_) => tracing::info!("acknowledgements ended with their alarms"),
+            Err(error) => {
+                tracing::debug!(%error, "acknowledgements of ended alarms remain; will retry");
+            }
+        }
+    }
+
+    async fn serve(&self, line: &mut ReceiverState) {
+        self.send(line).await;
+        self.report(line).await;
+        self.report_restores(line).await;
     }
 
     /// Sends the regular report if it is due. The state records when it was sent last.
-    async fn report(&self, line: &mut ReceiverState, pace: &NotificationTimes, began_ms: u64) {
+    async fn report(&self, line: &mut ReceiverState) {
         let clock = self.leader.member().clock();
-        let record = format!("report for {}", line.receiver.name());
+        let record = format!("report for {}", line.receiver.name);
         let last = self.sent_until(&record);
         let now_ms = clock.unix_millis();
         let waits = clock.monotonic() < line.not_before;
-        if waits || !pace.reports(last.unwrap_or(began_ms), now_ms) {
+        if waits || !line.times.reports(last.unwrap_or(line.since_ms), now_ms) {
             return;
         }
         let overview = self.leader.protection();
-        let vms = self.leader.member().replica().read(|state| Coverage::of(state, &overview));
+        let vms = self.read(|state| Coverage::of(state, &overview));
         let fabric = self.leader.settings().fabric.to_string();
         let message = Message::report(&crate::alarms::active(&self.leader), &vms, &fabric);
         self.deliver(line, &message, until(record, now_ms)).await;
@@ -145,10 +200,7 @@ impl Notifier {
 
     /// The time that [`until`] has recorded, Unix milliseconds.
     fn sent_until(&self, record: &str) -> Option<u64> {
-        self.leader
-            .member()
-            .replica()
-            .read(|state| state.alerts.get(record)?.get("sent")?.parse().ok())
+        self.read(|state| state.alerts.get(record)?.get("sent")?.parse().ok())
     }
 
     /// Sends a message and records `sent` in the state. Returns whether the receiver accepted it.
@@ -165,14 +217,14 @@ impl Notifier {
         line.backoff = Backoff::new(MIN_RETRY_INTERVAL, MAX_RETRY_INTERVAL, Backoff::any_seed());
         line.failure = None;
         if let Err(error) = self.leader.propose(Change::AlertSent(Box::new(sent))).await {
-            tracing::warn!(%error, receiver = line.receiver.name(), "a message may be sent again");
+            tracing::warn!(%error, receiver = line.receiver.name, "a message may be sent again");
             line.not_before = self.leader.member().clock().monotonic() + MIN_RETRY_INTERVAL;
         }
         true
     }
 
     fn failed(&self, line: &mut ReceiverState, failure: &DeliveryError) {
-        let (name, reason) = (line.receiver.name(), failure.to_string());
+        let (name, reason) = (&line.receiver.name, failure.to_string());
         let pause = failure.retry_after.unwrap_or_else(|| line.backoff.next_wait());
         tracing::warn!(reason, receiver = name, "a message about alarms was not sent");
         line.not_before = self.leader.member().clock().monotonic() + pause;
@@ -180,43 +232,52 @@ impl Notifier {
             AlarmCode::AlertsFailing,
             format!("receiver/{name}"),
             format!("messages about alarms do not reach {name}: {reason}"),
-            "correct [alerts] in coordinator.toml and try it with `outrider coordinator test-alerts --config FILE`",
+            match line.receiver.stored_as {
+                Some(_) => {
+                    "correct the receiver on the console's page Notifications, and try it there or with `outrider notification test`"
+                }
+                None => {
+                    "correct [alerts] in coordinator.toml and try it with `outrider coordinator test-alerts --config FILE`"
+                }
+            },
         ));
     }
 
-    async fn send(
-        &self,
-        line: &mut ReceiverState,
-        standing: &AlarmHistory,
-        pace: &NotificationTimes,
-    ) {
+    async fn send(&self, line: &mut ReceiverState) {
         let clock = self.leader.member().clock();
         if clock.monotonic() < line.not_before {
             return;
         }
-        let name = line.receiver.name();
-        let known = self
-            .leader
-            .member()
-            .replica()
-            .read(|state| state.alerts.get(name).cloned().unwrap_or_default());
+        let name = &line.receiver.name;
+        let known = self.read(|state| state.alerts.get(name).cloned().unwrap_or_default());
         let wanted = |alarm: &Alarm| line.receiver.wants(alarm.code.as_str());
-        let Some(news) = standing.news_for(&known, wanted) else { return };
+        let Some(news) = line.history.news_for(&known, wanted) else { return };
         let urgent = news.began.iter().any(|alarm| alarm.code.is_urgent());
         let since_last = line.sent.map(|at| clock.monotonic().saturating_sub(at));
-        if pace.waits(urgent, clock.unix_millis(), since_last) {
+        if line.times.waits(urgent, clock.unix_millis(), since_last) {
             return;
         }
-        let message = Message::about(&news, &self.leader.settings().fabric.to_string());
+        let mut message = Message::about(&news, &self.leader.settings().fabric.to_string());
+        let tests =
+            self.read(|state| news.began.iter().filter_map(|a| failed_test(state, a)).collect());
+        self.attach_screenshots(line, &mut message, tests).await;
         let sent = SentNotification {
-            receiver: name.to_owned(),
-            began: news.began.iter().map(|a| (news::key(a), a.what.clone())).collect(),
+            receiver: name.clone(),
+            began: news.began.iter().map(|a| (a.key(), a.what.clone())).collect(),
             ended: news.ended.keys().cloned().collect(),
         };
         if self.deliver(line, &message, sent).await {
             line.sent = Some(clock.monotonic());
         }
     }
+}
+
+/// The VM's name and the job, if the alarm is about a test restore that failed.
+fn failed_test(state: &State, alarm: &Alarm) -> Option<(String, JobId)> {
+    let vm: VmKey = alarm.object.strip_prefix("vm/")?.parse().ok()?;
+    let (name, test) = (&state.vms.get(&vm)?.name, state.test_restores.get(&vm)?);
+    let has_failed = matches!(test.result, TestRestoreResult::Failed(_));
+    (alarm.code == AlarmCode::ProofFailed && has_failed).then(|| (name.clone(), test.job))
 }
 
 /// Records under a name that everything up to a time was sent.
@@ -228,20 +289,27 @@ fn until(record: String, unix_ms: u64) -> SentNotification {
     }
 }
 
-/// Sends a test notification to each receiver. Returns the receivers' names, with the error if it
-/// failed.
-pub async fn test(
+/// Sends a test notification to each receiver in a configuration file.
+pub async fn test_configured(
     config: &AlertsConfig,
     proxy: &ProxyConfig,
     fabric: &str,
-) -> Vec<(String, Result<(), String>)> {
+) -> Vec<AlertDelivery> {
+    test(receiver::configured(config), proxy, fabric).await
+}
+
+pub(crate) async fn test(
+    receivers: Vec<Receiver>,
+    proxy: &ProxyConfig,
+    fabric: &str,
+) -> Vec<AlertDelivery> {
     let message = &Message::test(fabric);
-    let results = receivers(config).into_iter().map(|receiver| async move {
-        let sent = tokio::time::timeout(TEST_TIMEOUT, receiver.send(message, proxy)).await;
-        let sent = sent.map(|sent| sent.map_err(|failure| failure.to_string()));
-        let sent =
-            sent.unwrap_or_else(|_| Err(format!("no answer within {} s", TEST_TIMEOUT.as_secs())));
-        (receiver.name().to_owned(), sent)
+    let results = receivers.into_iter().map(|receiver| async move {
+        let error = match tokio::time::timeout(TEST_TIMEOUT, receiver.send(message, proxy)).await {
+            Ok(sent) => sent.err().map(|failure| failure.to_string()),
+            Err(_) => Some(format!("no answer within {} s", TEST_TIMEOUT.as_secs())),
+        };
+        AlertDelivery { name: receiver.name, error }
     });
     futures::future::join_all(results).await
 }

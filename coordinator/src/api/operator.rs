@@ -1,6 +1,7 @@
 //! The gRPC service for operators. The command line, the console and scripts use it.
 
 pub mod access;
+mod alerts;
 mod groups;
 mod inventory;
 mod jobs;

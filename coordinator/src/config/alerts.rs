@@ -1,10 +1,12 @@
 //! `[alerts]`.
 
-use std::path::PathBuf;
 use std::time::Duration;
 
 use outrider_process::config::time;
+use outrider_settings::alerts::{MailEncryption, WebhookFormat};
 use serde::Deserialize;
+
+use crate::outgoing::ContentSource;
 
 /// Notifications about alarms.
 #[derive(Debug, Clone, Deserialize)]
@@ -25,6 +27,8 @@ pub struct AlertsConfig {
     pub zone: String,
     /// Whether the end of each restore is reported, too.
     pub restores: bool,
+    /// Whether the end of each test restore is reported, too.
+    pub test_restores: bool,
     /// Mail settings. Without them no mail is sent.
     pub mail: Option<MailConfig>,
     /// HTTP endpoints that receive notifications.
@@ -40,6 +44,7 @@ impl Default for AlertsConfig {
             report: None,
             zone: "UTC".to_owned(),
             restores: false,
+            test_restores: false,
             mail: None,
             webhooks: Vec::new(),
         }
@@ -54,18 +59,18 @@ pub struct MailConfig {
     pub server: String,
     /// How the connection is protected.
     #[serde(default)]
-    pub encryption: Encryption,
+    pub encryption: MailEncryption,
     /// Login name. Without one, the server must accept mail without a login.
     pub user: Option<String>,
     /// File with the login password.
-    pub password_file: Option<PathBuf>,
+    pub password_file: Option<ContentSource>,
     /// Login with an OAuth 2.0 access token (XOAUTH2) instead of a password.
     pub oauth: Option<OAuthConfig>,
     /// Whether the server is reached through a tunnel of the HTTP proxy.
     #[serde(default)]
     pub use_proxy: bool,
     /// CA certificates, PEM or DER, that are trusted besides the system's.
-    pub ca_file: Option<PathBuf>,
+    pub ca_file: Option<ContentSource>,
     /// Sender address.
     pub from: String,
     /// Recipient addresses.
@@ -100,40 +105,11 @@ pub struct OAuthConfig {
     /// The application's id at the provider.
     pub client_id: String,
     /// File with the application's secret.
-    pub client_secret_file: Option<PathBuf>,
+    pub client_secret_file: Option<ContentSource>,
     /// File with a user's refresh token. Without it, the client credentials grant is used.
-    pub refresh_token_file: Option<PathBuf>,
+    pub refresh_token_file: Option<ContentSource>,
     /// Scopes to request, separated by spaces.
     pub scope: Option<String>,
-}
-
-/// How a connection to a mail server is protected.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum Encryption {
-    /// The connection starts unencrypted and must be encrypted before the login; port 587.
-    #[default]
-    Starttls,
-    /// The connection is encrypted from the start; port 465.
-    Tls,
-    /// The connection is never encrypted; port 25.
-    None,
-}
-
-/// The form of the JSON that an endpoint expects.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum Form {
-    /// All parts of the notification, for programs, and `text`, which Slack, Mattermost and
-    /// Rocket.Chat show.
-    #[default]
-    Full,
-    /// `text` alone, for Google Chat.
-    Text,
-    /// A card for a workflow of Microsoft Teams.
-    Teams,
-    /// A message of Discord.
-    Discord,
 }
 
 /// An endpoint that notifications are posted to as JSON.
@@ -144,12 +120,12 @@ pub struct WebhookConfig {
     pub url: String,
     /// The form of the JSON.
     #[serde(default)]
-    pub form: Form,
+    pub form: WebhookFormat,
     /// Alarms that are sent: codes, or their beginnings with `*`. Empty: all.
     #[serde(default)]
     pub only: Vec<String>,
     /// File with the key that signs the notifications. Without it they are not signed.
-    pub secret_file: Option<PathBuf>,
+    pub secret_file: Option<ContentSource>,
     /// CA certificates, PEM or DER, that are trusted instead of the system's.
-    pub ca_file: Option<PathBuf>,
+    pub ca_file: Option<ContentSource>,
 }

@@ -7,6 +7,8 @@ use std::path::PathBuf;
 use outrider_settings::role::UserRole;
 use serde::Deserialize;
 
+use crate::outgoing::ContentSource;
+
 /// Default port of the console.
 pub const PORT: u16 = 9800;
 
@@ -38,7 +40,7 @@ pub struct OpenIdConfig {
     /// File with the console's secret at the provider. Without it, PKCE alone protects the exchange.
     pub client_secret_file: Option<PathBuf>,
     /// CA certificates, PEM or DER, that are trusted instead of the system's.
-    pub ca_file: Option<PathBuf>,
+    pub ca_file: Option<ContentSource>,
     /// Other audiences that an ID token may have although its `azp` does not name the console.
     pub trusted_audiences: Vec<String>,
     /// The provider's name on the login page.

@@ -16,6 +16,11 @@ impl From<KeyEncryptionKey> for ActiveKek {
 }
 
 impl ActiveKek {
+    /// Id of the key that seals now.
+    pub(crate) fn id(&self) -> String {
+        self.0.id().to_string()
+    }
+
     /// Id of the fabric's first key.
     pub(crate) fn first_id(&self) -> String {
         self.0.ids().swap_remove(0)

@@ -148,6 +148,10 @@ impl AgentConnection {
                     .remove(&answer.number)
                     .map(|caller| caller.send(answer.clone()).ok());
             }
+            agent_up::What::Screenshot(answer) => {
+                let caller = self.screenshots.remove(&answer.number);
+                caller.map(|caller| caller.send(answer.image.clone()).ok());
+            }
             _ => {}
         }
     }

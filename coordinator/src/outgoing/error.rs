@@ -23,6 +23,9 @@ pub enum OutgoingError {
     /// A `ca_file` is unusable.
     #[error("{} holds no certificate in PEM or DER", .0.display())]
     NoCertificate(PathBuf),
+    /// The same, for a text that was set through the API.
+    #[error("the CA certificate is not PEM: it begins with -----BEGIN CERTIFICATE-----")]
+    NoPem,
     /// The trusted certificates cannot be used.
     #[error(transparent)]
     Roots(#[from] VerifierBuilderError),

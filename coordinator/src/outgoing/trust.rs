@@ -1,7 +1,6 @@
 //! Decides which servers' certificates are trusted, and encrypts connections.
 
 use std::io;
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use outrider_process::net::http;
@@ -14,19 +13,19 @@ use rustls::{
 };
 use tokio_rustls::TlsConnector;
 
-use super::{OutgoingError, Stream};
+use super::{ContentSource, OutgoingError, Stream};
 
 /// The certificates that may sign a server's certificate.
 #[derive(Debug, Clone, Copy)]
 pub enum Trust<'p> {
     /// The system's trust store, the public CAs, and the certificates in this file.
-    System(Option<&'p Path>),
+    System(Option<&'p ContentSource>),
     /// The certificates in this file alone.
-    File(&'p Path),
+    File(&'p ContentSource),
 }
 
 impl<'p> Trust<'p> {
-    pub fn file_or_system(ca_file: Option<&'p Path>) -> Self {
+    pub fn file_or_system(ca_file: Option<&'p ContentSource>) -> Self {
         ca_file.map_or(Self::System(None), Self::File)
     }
 
@@ -49,8 +48,8 @@ impl<'p> Trust<'p> {
         proxy_host: Option<&str>,
     ) -> Result<ClientConfig, OutgoingError> {
         let (file, system) = match self {
-            Self::System(file) => (file.map(Path::to_owned), true),
-            Self::File(file) => (Some(file.to_owned()), false),
+            Self::System(file) => (file.cloned(), true),
+            Self::File(file) => (Some(file.clone()), false),
         };
         let proxy_host = proxy_host.map(str::to_owned);
         let load = move || -> Result<Verifier, OutgoingError> {
@@ -78,8 +77,8 @@ pub(super) fn untrusted(
     .then(|| OutgoingError::Untrusted { host: host.to_owned(), error: error.clone() })
 }
 
-fn verifier(file: Option<PathBuf>, system: bool) -> Result<Verifier, OutgoingError> {
-    let mut trusted = file.map(|path| certificates(&path)).transpose()?.unwrap_or_default();
+fn verifier(file: Option<ContentSource>, system: bool) -> Result<Verifier, OutgoingError> {
+    let mut trusted = file.map(|file| file.certificates()).transpose()?.unwrap_or_default();
     let mut roots = RootCertStore::empty();
     if system {
         let store = rustls_native_certs::load_native_certs();
@@ -96,18 +95,20 @@ fn verifier(file: Option<PathBuf>, system: bool) -> Result<Verifier, OutgoingErr
     Ok(Verifier { chains, trusted, proxy: None })
 }
 
-/// The certificates in a file: PEM in any text encoding, or one in DER, as Windows exports it.
-fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, OutgoingError> {
-    let bytes = outrider_process::io::text::read_bytes(path);
-    let bytes = bytes.map_err(|error| OutgoingError::File { path: path.to_owned(), error })?;
-    let pem = outrider_process::io::text::decode(bytes.clone()).unwrap_or_default();
-    let mut found: Vec<_> = CertificateDer::pem_slice_iter(pem.as_bytes()).flatten().collect();
-    found.push(bytes.into());
-    found.retain(|certificate| RootCertStore::empty().add(certificate.clone()).is_ok());
-    if found.is_empty() {
-        return Err(OutgoingError::NoCertificate(path.to_owned()));
+impl ContentSource {
+    /// The content as certificates: PEM in any text encoding, or one in DER, as Windows exports it.
+    pub(crate) fn certificates(&self) -> Result<Vec<CertificateDer<'static>>, OutgoingError> {
+        let bytes = self.bytes()?;
+        let pem = outrider_process::io::text::decode(bytes.clone()).unwrap_or_default();
+        let mut found: Vec<_> = CertificateDer::pem_slice_iter(pem.as_bytes()).flatten().collect();
+        found.push(bytes.into());
+        found.retain(|certificate| RootCertStore::empty().add(certificate.clone()).is_ok());
+        match self {
+            _ if !found.is_empty() => Ok(found),
+            Self::File(path) => Err(OutgoingError::NoCertificate(path.clone())),
+            Self::Stored(_) => Err(OutgoingError::NoPem),
+        }
     }
-    Ok(found)
 }
 
 /// Verifies as usual, and also accepts a server that presents a trusted CA certificate as its own.

@@ -18,7 +18,7 @@ use crate::access::enrolment::{EnrolmentCa, JoinRequest, NewToken};
 use crate::access::keys::WrappedKeys;
 use crate::access::revocation::RevocationChange;
 use crate::access::users::{UserChange, UserRefusal};
-use crate::coordinators::notifications::SentNotification;
+use crate::coordinators::notifications::{AlertChange, SentNotification};
 use crate::coordinators::recovery::RecoveryChange;
 use crate::groups::change::GroupChange;
 use crate::groups::{BackupPolicy, NewGroup};
@@ -119,8 +119,14 @@ pub enum Change {
     VmRelocated { vm: VmKey, from: VmKey },
     /// An operator pauses the scheduled backups of a VM. Without `by`, resumes them.
     PauseVm { vm: VmKey, by: Option<String> },
-    /// Sets the bandwidth limits of a host, in bytes a second; 0: none. An absent one stays.
-    LimitHost { host: String, backups: Option<u64>, restores: Option<u64> },
+    /// Sets the limits of a host, in bytes a second and in jobs; 0: none. An absent one stays.
+    LimitHost {
+        host: String,
+        backups: Option<u64>,
+        restores: Option<u64>,
+        #[serde(default)]
+        jobs: Option<u32>,
+    },
     /// Starts a scheduled run of a group.
     RunGroup { group: GroupId, jobs: Vec<NewJob>, skipped: u64, next_run_ms: u64 },
     /// Creates one job.
@@ -198,6 +204,10 @@ pub enum Change {
     Damage { node: String, points: Vec<(PointId, u64)> },
     /// A receiver accepted a notification about alarms.
     AlertSent(Box<SentNotification>),
+    /// Changes the receivers of notifications, or the acknowledgements of alarms.
+    Alerts(Box<AlertChange>),
+    /// An administrator has put away the recovery kit with this key-encryption key.
+    ConfirmRecoveryKit { key_id: String, by: String },
     /// Revokes certificates, or accepts them again.
     Revocation(Box<RevocationChange>),
 }

@@ -85,6 +85,10 @@ pub const UNUSUAL_CHANGE: u32 = 9;
 const VM_PAUSES: u32 = 9;
 /// Since this level, hosts and groups have bandwidth limits.
 pub const BANDWIDTH: u32 = 9;
+/// Since this level, the state holds receivers of notifications, and acknowledgements of alarms.
+const RECEIVERS: u32 = 9;
+/// Since this level, a link creates the first user, and the state knows that the recovery kit is stored.
+const FIRST_RUN: u32 = 9;
 /// Since this level, state backups are numbered, and a leader takes over a newer one.
 pub const STATE_BACKUPS: u32 = 8;
 /// Since this level, locks are read back from storage nodes and end only when these confirm it, points
@@ -162,6 +166,7 @@ pub fn level_of(change: &Change) -> u32 {
         Change::Prune(_) | Change::KnowMembers { .. } | Change::Recovery(_) => 1,
         Change::Users(change) => match **change {
             UserChange::SeeFailures { .. } => MOVES,
+            UserChange::CreateSetupLink { .. } | UserChange::AddFirstUser { .. } => FIRST_RUN,
             UserChange::SetSecondFactor { .. }
             | UserChange::UseCode { .. }
             | UserChange::ProviderLogin { .. }
@@ -193,6 +198,8 @@ pub fn level_of(change: &Change) -> u32 {
         Change::Layout(_) => LAYOUT,
         Change::Damage { .. } => DAMAGE,
         Change::AlertSent(_) => ALERTS,
+        Change::Alerts(_) => RECEIVERS,
+        Change::ConfirmRecoveryKit { .. } => FIRST_RUN,
         Change::Revocation(_) | Change::Distrust(_) => REVOCATION,
         Change::ReleaseTracking { .. } => PLACES,
         Change::ExcludeDisk { .. } => SINGLE_DISKS,

@@ -56,8 +56,8 @@ use crate::access::keys::{KeyRotation, WrappedKeys};
 use crate::access::users::UserDirectory;
 pub use crate::change::{Change, Command, Outcome, Refusal};
 use crate::coordinators::members::Members;
-use crate::coordinators::notifications::Known;
-use crate::coordinators::recovery::Recovery;
+use crate::coordinators::notifications::{Acknowledgement, SentAlarms, StoredReceiver};
+use crate::coordinators::recovery::{KitConfirmation, Recovery};
 use crate::coordinators::state_backups::StateBackups;
 use crate::facts::DiskInfo;
 use crate::groups::Group;
@@ -183,7 +183,16 @@ pub struct State {
     pub access: UserDirectory,
     /// Alarms that were sent, by receiver.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub alerts: BTreeMap<String, Known>,
+    pub alerts: BTreeMap<String, SentAlarms>,
+    /// Receivers of notifications by name, besides those of the configuration files.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub receivers: BTreeMap<String, StoredReceiver>,
+    /// Acknowledged alarms by their key.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub acknowledged: BTreeMap<String, Acknowledgement>,
+    /// An administrator has put the recovery kit away.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub kit_confirmation: Option<KitConfirmation>,
     /// The audit log.
     pub audit: AuditLog,
 }
@@ -251,8 +260,8 @@ impl State {
             Change::InheritVm { vm, from } => self.inherit(&vm, &from),
             Change::VmRelocated { vm, from } => self.relocate(&vm, &from),
             Change::PauseVm { vm, by } => self.pause_vm(&vm, by, now),
-            Change::LimitHost { host, backups, restores } => {
-                self.limit_host(host, backups, restores)
+            Change::LimitHost { host, backups, restores, jobs } => {
+                self.limit_host(host, backups, restores, jobs)
             }
             Change::RunGroup { group, jobs, skipped, next_run_ms } => {
                 self.run_group(group, jobs, skipped, next_run_ms, now)
@@ -299,6 +308,11 @@ impl State {
             Change::Users(change) => self.change_users(*change, now),
             Change::Audited(act) => self.act(*act, now),
             Change::AlertSent(sent) => self.alert_sent(*sent),
+            Change::Alerts(change) => self.change_alerts(*change, now),
+            Change::ConfirmRecoveryKit { key_id, by } => {
+                self.kit_confirmation = Some(KitConfirmation { key_id, by, at_ms: now });
+                Outcome::Done
+            }
             Change::Revocation(change) => self.change_revocation(*change, now),
         }
     }

@@ -1,51 +1,17 @@
-//! Free space for restored VMs, when the leader plans restores. The stream continues meanwhile.
+//! Free space for restored VMs, when the leader plans restores.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use futures::future::BoxFuture;
-use futures::stream::{FuturesUnordered, StreamExt};
 use outrider_process::io::fs::free_space;
 use outrider_proto::rpc;
 
 use super::Agent;
 
-/// Number of questions that are worked on at a time. The leader does without the answer to further
-/// ones.
-const MAX_CONCURRENT_QUERIES: usize = 4;
 /// Number of folders that one question may name.
 const MAX_FOLDERS: usize = 1000;
 
-/// The questions of one stream.
-pub(super) struct FreeSpaceQueries {
-    agent: Arc<Agent>,
-    running: FuturesUnordered<BoxFuture<'static, rpc::RoomAnswer>>,
-}
-
-impl FreeSpaceQueries {
-    pub(super) fn new(agent: &Arc<Agent>) -> Self {
-        Self { agent: agent.clone(), running: FuturesUnordered::new() }
-    }
-
-    pub(super) fn submit(&mut self, question: rpc::RoomQuestion) {
-        if self.running.len() < MAX_CONCURRENT_QUERIES {
-            self.running.push(Box::pin(answer(self.agent.clone(), question)));
-        }
-    }
-
-    /// The next answer; pending while there is no question.
-    ///
-    /// # Cancel safety
-    /// Cancel safe: answers that are worked on continue with the next call.
-    pub(super) async fn next(&mut self) -> rpc::RoomAnswer {
-        match self.running.next().await {
-            Some(answer) => answer,
-            None => std::future::pending().await,
-        }
-    }
-}
-
-async fn answer(agent: Arc<Agent>, question: rpc::RoomQuestion) -> rpc::RoomAnswer {
+pub(super) async fn answer(agent: Arc<Agent>, question: rpc::RoomQuestion) -> rpc::RoomAnswer {
     let volumes = match agent.hypervisor.storage_roots().await {
         Ok(volumes) => volumes,
         Err(e) => {

@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::FutureExt;
 use outrider_process::identity::generation::GenerationError;
 use outrider_process::runtime::backoff::Backoff;
 use outrider_process::runtime::clock::{Clock, SystemClock};
@@ -21,10 +22,11 @@ use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
-use super::free_space::FreeSpaceQueries;
 use super::jobs::JobTable;
+use super::queries::PendingQueries;
 use super::survey::SurveyQueue;
-use super::{Agent, watcher};
+use super::{Agent, free_space, watcher};
+use crate::restore::screenshots;
 
 /// Capacity of the queue of outgoing messages.
 const OUTGOING_QUEUE_CAPACITY: usize = 256;
@@ -115,7 +117,7 @@ async fn attach(
     let talking = async {
         let mut beats = Heartbeats::new(agent);
         let mut surveys = SurveyQueue::new(agent);
-        let mut rooms = FreeSpaceQueries::new(agent);
+        let mut queries = PendingQueries::default();
         let mut renew = DEFAULT_RENEW_INTERVAL;
         let mut next_beat = Instant::now();
         let mut progress = tokio::time::interval(PROGRESS_INTERVAL);
@@ -140,8 +142,8 @@ async fn attach(
                     if send(&stream_in, What::Survey(survey)).await.is_err() { return gone(); }
                     continue;
                 }
-                room = rooms.next() => {
-                    if send(&stream_in, What::Room(room)).await.is_err() { return gone(); }
+                answer = queries.next() => {
+                    if send(&stream_in, answer).await.is_err() { return gone(); }
                     continue;
                 }
                 _ = progress.tick() => {
@@ -214,7 +216,13 @@ async fn attach(
                 }
                 Some(agent_down::What::Bandwidth(limits)) => agent.bandwidth.set_central(&limits),
                 Some(agent_down::What::Survey(request)) => surveys.submit(request),
-                Some(agent_down::What::Room(question)) => rooms.submit(question),
+                Some(agent_down::What::Room(question)) => {
+                    queries.submit(free_space::answer(agent.clone(), question).map(What::Room));
+                }
+                Some(agent_down::What::Screenshot(request)) => {
+                    let scratch = agent.config.scratch_dir.clone();
+                    queries.submit(screenshots::answer(scratch, request).map(What::Screenshot));
+                }
                 Some(agent_down::What::Original(original)) => {
                     if let Ok(vm) = original.guid.parse() {
                         let images = original.paths.into_iter().map(Into::into).collect();

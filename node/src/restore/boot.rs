@@ -1,13 +1,11 @@
 //! Checks whether the restored VM boots. If it does not, the VM that it replaces is kept.
 
-use std::path::PathBuf;
 use std::time::Duration;
 
 use outrider_hypervisor::{BootCheck, BootTest, Hypervisor};
 use outrider_proto::ids::VmGuid;
 use outrider_proto::rpc::RestoreWork;
 
-use super::private_folder::in_scratch;
 use super::progress_file::REPLACED_FOLDER;
 use super::steps::VmRestore;
 use crate::job::JobError;
@@ -15,8 +13,6 @@ use crate::job::JobError;
 /// The default and the maximum timeout of the check.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(300);
 const MAX_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
-/// Folder in `scratch_dir` with the screens of test restores.
-const SCREENSHOTS_FOLDER: &str = "screens";
 
 /// The boot check that the restore requests.
 pub(super) fn requested(work: &RestoreWork) -> Option<BootCheck> {
@@ -78,16 +74,6 @@ impl VmRestore<'_> {
             ));
         }
         Err(JobError::NotBooted(sentence))
-    }
-
-    /// Keeps a picture of a test VM's screen. It replaces that of the last test of the same original.
-    async fn save_screenshot(&self, vm: VmGuid) -> Option<PathBuf> {
-        let folder = self.context.scratch.join(SCREENSHOTS_FOLDER);
-        let folder = in_scratch(&folder).inspect_err(|error| {
-            tracing::warn!(folder = %folder.display(), %error, "cannot save a screenshot of the VM");
-        }).ok()?;
-        let stem = folder.join(self.manifest.vm.guid.to_string());
-        self.context.hypervisor.boot_test()?.save_screenshot(vm, &stem).await
     }
 }
 

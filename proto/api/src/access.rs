@@ -25,6 +25,8 @@ pub struct SessionStatus {
     pub session: Option<Session>,
     /// Name of the identity provider, if there is one.
     pub provider: Option<String>,
+    /// False until the first user is created.
+    pub has_users: bool,
 }
 
 #[derive(Debug, Clone, Serialize, ToSchema)]

@@ -241,6 +241,8 @@ view! {
         /// Set at the coordinators, bytes a second; 0: none. The host's own configuration may have a lower one.
         backup_limit: u64,
         restore_limit: u64,
+        /// Jobs at a time; 0: `limits.jobs_per_host` of the coordinators applies.
+        job_limit: u32,
     }
 }
 
@@ -260,6 +262,8 @@ pub struct HostAnswer {
 pub struct LimitHostRequest {
     pub backup_limit: Option<u64>,
     pub restore_limit: Option<u64>,
+    /// Jobs at a time; 0: `limits.jobs_per_host` of the coordinators applies.
+    pub job_limit: Option<u32>,
 }
 
 #[derive(Debug, Default, Serialize, Deserialize, ToSchema)]

@@ -9,6 +9,7 @@
 #![allow(missing_docs, reason = "a field is documented only if its name does not say everything")]
 
 pub mod access;
+pub mod alerts;
 pub mod coordinators;
 pub mod enrolment;
 pub mod files;
@@ -21,6 +22,7 @@ pub mod points;
 pub mod reports;
 pub mod restores;
 pub mod retention;
+pub mod setup;
 pub mod status;
 pub mod storage;
 pub mod text;

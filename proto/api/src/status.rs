@@ -1,4 +1,4 @@
-//! The fabric as a whole: its status, alarms and their receivers, and the overview.
+//! The fabric as a whole: its status, its alarms, and the overview.
 
 use std::collections::BTreeMap;
 
@@ -76,6 +76,16 @@ view! {
         what: String,
         /// What to do.
         next: String,
+        /// Null until an operator acknowledges the alarm. It stays active.
+        acknowledged: Option<AlarmAcknowledgement>,
+    }
+}
+
+view! {
+    AlarmAcknowledgement from |acknowledgement: rpc::AlarmAcknowledgement| {
+        by: String,
+        unix_ms: u64,
+        note: String,
     }
 }
 
@@ -84,30 +94,6 @@ view! {
         alarms: Vec<Alarm> = list(&status.alarm_list),
         stale: bool,
     }
-}
-
-#[derive(Debug, Clone, Serialize, ToSchema)]
-pub struct AlertReceivers {
-    pub receivers: Vec<AlertReceiver>,
-}
-
-#[derive(Debug, Clone, Serialize, ToSchema)]
-pub struct AlertReceiver {
-    pub name: String,
-    /// Patterns of the alarm codes that it gets; empty: all.
-    pub only: Vec<String>,
-}
-
-#[derive(Debug, Clone, Serialize, ToSchema)]
-pub struct AlertTest {
-    pub receivers: Vec<AlertDelivery>,
-}
-
-#[derive(Debug, Clone, Serialize, ToSchema)]
-pub struct AlertDelivery {
-    pub name: String,
-    /// Null if the message was sent.
-    pub error: Option<String>,
 }
 
 /// Whether all VMs could be restored today, and which could not.

@@ -3,6 +3,7 @@
 //! ```text
 //! DIR/fabric               a fabric's folder, as `outrider fabric init` makes it; its members keep their data there, too
 //! DIR/fabric/site.toml     which of its members run on this machine
+//! DIR/fabric/outrider.log  their log
 //! DIR/vms                  monitor sockets of QEMU VMs
 //! DIR/images               disks of restored VMs
 //! ```
@@ -25,6 +26,8 @@ use crate::rollback::Rollback;
 const OPERATOR: &str = "admin";
 /// Validity of the first certificates. Members renew them automatically.
 const CERTIFICATE_LIFETIME: Duration = Duration::from_secs(365 * 24 * 3600);
+/// Folder of the fabric, in that of the site.
+pub const FABRIC_FOLDER: &str = "fabric";
 const SITE_FILE: &str = "site.toml";
 /// A first start that fails later than this keeps its fabric, which may be in use by then.
 const ROLLBACK_PERIOD: Duration = Duration::from_secs(30);
@@ -94,7 +97,7 @@ impl FirstStart {
 
 /// Finds or creates the fabric of this machine.
 pub fn prepare(options: &SiteOptions<'_>) -> Result<(LocalSite, Option<FirstStart>), SetupError> {
-    let (folder, locked) = (options.dir.join("fabric"), options.dir.join("first-start"));
+    let (folder, locked) = (options.dir.join(FABRIC_FOLDER), options.dir.join("first-start"));
     if !folder.exists() || locked.exists() {
         let mut rollback = Rollback::default();
         rollback.creates(options.dir);
@@ -197,7 +200,7 @@ fn make(options: &SiteOptions<'_>, dir: &Path) -> Result<(), SetupError> {
     let node = write(Role::Node, host, "", &more)?;
     let operator = write(Role::Operator, OPERATOR, "", &[])?;
     let text = format!(
-        "# Members of the fabric that `outrider up` runs on this machine. To run one as a process of its settings, or on another\n\
+        "# Members of the fabric that `outrider up` runs on this machine. To run one as a process of its own, or on another\n\
          # machine, stop `outrider up`, remove its line here, and start it from its own file, in this folder or in a copy.\n\
          coordinator = {coordinator}\nstorage = [{}]\nnode = {node}\noperator = {operator}\n",
         storage.join(", ")

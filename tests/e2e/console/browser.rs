@@ -139,12 +139,12 @@ async fn a_vm_is_backed_up_and_restored_in_three_clicks_from_the_first_screen() 
     browser.shows("No virtual machine matches").await;
     assert_eq!(browser.script("return document.activeElement.name").expect("a field"), "search");
 
-    browser.press("Alarms").await;
+    browser.press("Notifications").await;
     browser.press("Send a test message").await;
     browser.shows("Sent: webhook 127.0.0.1").await;
     message(&calls, "This is a test").await;
-    picture(&browser, "alarms");
-    is_open_to_all(&browser, "alarms");
+    picture(&browser, "notifications");
+    is_open_to_all(&browser, "notifications");
     let restores = calls.lock().iter().filter(|m| m.contains("restore of")).count();
     assert_eq!(restores, 1);
     assert_ne!(browser.script("return document.title").expect("a title"), "run");

@@ -33,7 +33,7 @@ pub(crate) fn server(
 }
 
 /// The subset of SMTP that a sender needs.
-fn smtp(mut stream: TcpStream) -> std::io::Result<String> {
+pub(crate) fn smtp(mut stream: TcpStream) -> std::io::Result<String> {
     stream.write_all(GREETING)?;
     after_greeting(stream)
 }
@@ -67,6 +67,11 @@ fn after_greeting(stream: impl Read + Write) -> std::io::Result<String> {
             return Ok(mail);
         }
         let answer = match line.get(..4).unwrap_or_default() {
+            "EHLO" => "250-mail.test\r\n250 AUTH PLAIN\r\n",
+            "AUTH" => {
+                mail.push_str(&line);
+                "235 welcome\r\n"
+            }
             "DATA" => {
                 lines.get_mut().write_all(b"354 go on\r\n")?;
                 while !mail.ends_with("\r\n.\r\n") {

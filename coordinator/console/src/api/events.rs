@@ -108,7 +108,9 @@ impl Console {
             ("groups", old.groups != new.groups),
             ("hosts", old.hosts != new.hosts),
             ("people", old.access != new.access),
-            ("alarms", alarms != seen.alarms),
+            ("alarms", alarms != seen.alarms || old.acknowledged != new.acknowledged),
+            ("receivers", old.receivers != new.receivers),
+            ("storage", old.storage != new.storage),
         ];
         (seen.alarms, seen.conditions) = (alarms, conditions);
         seen.topics

@@ -1,14 +1,10 @@
-//! The fabric as a whole: the overview, its status, alarms, and the receivers of alerts.
+//! The fabric as a whole: the overview, its status and its alarms.
 
-use outrider_api::general::Empty;
 use outrider_api::list;
-use outrider_api::status::{
-    AlarmList, AlertDelivery, AlertReceiver, AlertReceivers, AlertTest, Overview, StatusAnswer,
-};
+use outrider_api::status::{AlarmList, Overview, StatusAnswer};
 use outrider_control::alarm::AlarmCode;
 use outrider_control::protection::{Condition, ProtectionSummary};
 use outrider_coordinator::access::actor::scope;
-use outrider_coordinator::alarms::notify;
 use outrider_coordinator::api::operator::VisibleState;
 use outrider_proto::ids::VmKey;
 use outrider_proto::rpc;
@@ -18,7 +14,7 @@ use outrider_settings::role::UserRole::Viewer;
 use super::inventory::vms::latest_migrations;
 use super::jobs;
 use super::storage::capacity::capacity;
-use crate::error::{ApiError, ApiResult};
+use crate::error::ApiResult;
 use crate::http::call::Call;
 use crate::http::route::Route;
 
@@ -41,8 +37,6 @@ pub(super) fn routes() -> Vec<Route> {
             .role(Viewer)
             .grpc(&["Operator.Status"]),
         Route::get("/alarms", "active alarms", alarms).role(Viewer).cached(),
-        Route::get("/alerts", "the receivers of alerts", receivers),
-        Route::post("/alerts/test", "send a test message to each receiver", test_alerts),
     ]
 }
 
@@ -96,32 +90,6 @@ async fn status(call: Call) -> ApiResult<StatusAnswer> {
 
 async fn alarms(call: Call) -> ApiResult<AlarmList> {
     Ok((&visible_status(&call).await?).into())
-}
-
-async fn receivers(call: Call) -> ApiResult<AlertReceivers> {
-    let all = notify::receivers(&call.console.alerts);
-    let receivers = all
-        .iter()
-        .map(|one| AlertReceiver { name: one.name().to_owned(), only: one.only().to_vec() });
-    Ok(AlertReceivers { receivers: receivers.collect() })
-}
-
-async fn test_alerts(call: Call, _: Empty) -> ApiResult<AlertTest> {
-    let console = &call.console;
-    if notify::receivers(&console.alerts).is_empty() {
-        return Err(ApiError::bad_request(
-            "no test message was sent: the leading coordinator has no receivers",
-        )
-        .hint("Add `mail` or `webhooks` under [alerts] in coordinator.toml, and restart it."));
-    }
-    console.operator.note("send test alert", "").await?;
-    let fabric = console.leader.settings().fabric.to_string();
-    let results = notify::test(&console.alerts, &console.proxy, &fabric).await;
-    let receivers = results.into_iter().map(|(name, sent)| AlertDelivery {
-        name,
-        error: sent.err().map(|error| error.to_string()),
-    });
-    Ok(AlertTest { receivers: receivers.collect() })
 }
 
 /// The status as the caller may see it.

@@ -64,12 +64,12 @@ fn each_role_below_admin_may_make_these_changes_and_no_others() {
                     POST /restores/disk, POST /restores/plan, POST /vms/{vm}/start";
     let mut before = BTreeSet::new();
     for (role, added) in [
-        (None, "POST /openid, POST /openid/session, POST /session"),
+        (None, "POST /openid, POST /openid/session, POST /session, POST /setup/user"),
         (Some(UserRole::Viewer), own),
         (Some(UserRole::Auditor), ""),
         (
             Some(UserRole::Operator),
-            "POST /backups, POST /groups/{group}/pause, POST /jobs/{job}/cancel, \
+            "POST /alarms/acknowledge, POST /backups, POST /groups/{group}/pause, POST /jobs/{job}/cancel, \
              POST /points/{point}/verify, POST /storage/verify, POST /vms/{vm}/pause",
         ),
         (Some(UserRole::RestoreOperator), restores),
@@ -94,6 +94,7 @@ fn a_scoped_user_may_not_use_operations_that_look_at_all_vms() {
     assert_eq!(
         refused,
         [
+            "POST /alarms/acknowledge",
             "POST /points/{point}/verify",
             "POST /restores/bulk",
             "POST /restores/bulk/plan",

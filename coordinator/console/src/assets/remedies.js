@@ -57,6 +57,7 @@ const REMEDIES = [
   ["storage gc confirm", "admin", ({ command }) => confirmed(t("remedy.confirmGc"), command, () => ask("POST", "/storage/gc/confirm"))],
   ["storage", "viewer", () => link(t("storage"), "#/storage")],
   ["host", "viewer", () => link(t("hosts"), "#/hosts")],
+  ["notification", "admin", () => link(t("notifications"), "#/notifications")],
   ["target", "viewer", () => link(t("remedy.targets"), "#/targets")],
 ];
 

@@ -22,10 +22,16 @@ export const ROUTES = [
   { path: "files/:vm", title: "files", from: "files", page: "files" },
 
   // Infrastructure
+  { path: "hosts", title: "hosts", from: "hosts", page: "hosts", section: "infrastructure" },
+  { path: "hosts/:host", title: "hosts", from: "hosts", page: "host" },
   { path: "storage", title: "storage", from: "storage", page: "storage", section: "infrastructure" },
+  { path: "storage/:node", title: "storage", from: "storage-node", page: "storageNode" },
+  { path: "setup", title: "setup", from: "setup", page: "setup", section: "infrastructure", role: "admin" },
+  { path: "setup/:link", title: "setup", from: "first-user", page: "firstUser", anonymous: true },
 
   // Monitoring
   { path: "alarms", title: "alarms", from: "alarms", page: "alarms", section: "monitoring" },
+  { path: "notifications", title: "notifications", from: "notifications", page: "notifications", section: "monitoring", role: "admin" },
   { path: "report", title: "report", from: "report", page: "report", section: "monitoring" },
 
   // Access

@@ -7,7 +7,6 @@
 mod overage;
 
 use std::fmt;
-use std::path::PathBuf;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
@@ -66,14 +65,14 @@ pub(crate) struct ProviderUser {
 
 /// Calls the provider.
 struct ProviderHttp {
-    ca_file: Option<PathBuf>,
+    ca_file: Option<outgoing::ContentSource>,
     proxy: ProxyConfig,
 }
 
 impl ProviderHttp {
     async fn send(&self, request: HttpRequest) -> Result<HttpResponse, ProviderCallError> {
         let host = request.uri().host().unwrap_or_default().to_owned();
-        let trust = Trust::file_or_system(self.ca_file.as_deref());
+        let trust = Trust::file_or_system(self.ca_file.as_ref());
         let answer = outgoing::call(request, trust, &self.proxy).await;
         answer.map_err(|why| ProviderCallError(format!("{host} does not answer: {why}")))
     }

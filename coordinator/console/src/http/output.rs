@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use axum::Json;
 use axum::http::{HeaderValue, header};
 use axum::response::{IntoResponse, Response};
+use outrider_coordinator::leader::Screenshot;
 use serde::Serialize;
 use utoipa::ToSchema;
 use utoipa::openapi::{RefOr, Schema};
@@ -100,5 +101,20 @@ impl Output for FileDownload {
 
     fn describe(_: &mut SchemaSet) -> MediaTypes {
         vec![(BINARY, None)]
+    }
+}
+
+/// An image that pages show.
+pub(crate) struct Image(pub(crate) Screenshot);
+
+impl Output for Image {
+    fn respond(self) -> Response {
+        let headers =
+            [(header::CONTENT_TYPE, self.0.media_type), (header::CACHE_CONTROL, "no-store")];
+        (headers, self.0.image).into_response()
+    }
+
+    fn describe(_: &mut SchemaSet) -> MediaTypes {
+        vec![("image/png", None), ("image/bmp", None)]
     }
 }

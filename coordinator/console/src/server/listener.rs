@@ -1,7 +1,7 @@
 //! Accepts connections of browsers and scripts.
 
 use std::convert::Infallible;
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -60,6 +60,20 @@ pub(crate) async fn bind(config: &Config) -> Result<Option<TcpListener>, BindErr
             Ok(None)
         }
     }
+}
+
+/// Binds the default port on localhost, too, if `main` is on another address and the port is free.
+/// A configured address stays the only one.
+pub(crate) async fn bind_loopback(
+    config: &Config,
+    main: Option<&TcpListener>,
+) -> Option<TcpListener> {
+    let ip = main?.local_addr().ok()?.ip();
+    if config.console.listen.is_some() || ip.is_loopback() || ip.is_unspecified() {
+        return None;
+    }
+    let bound = ports::bind_tcp((Ipv4Addr::LOCALHOST, CONSOLE_PORT).into(), SETTING).await;
+    bound.inspect_err(|error| tracing::info!(%error, "the console is not on localhost")).ok()
 }
 
 /// Serves connections until the future is dropped.

@@ -68,7 +68,7 @@ impl Controllers {
                 Vec::new()
             }
             // The runner asks for free space, and takes the answer.
-            What::Clock(_) | What::Hello(_) | What::Room(_) => Vec::new(),
+            What::Clock(_) | What::Hello(_) | What::Room(_) | What::Screenshot(_) => Vec::new(),
         })
     }
 

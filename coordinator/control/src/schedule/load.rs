@@ -88,7 +88,9 @@ impl<'s> Load<'s> {
         if self.is_full(limits) {
             return Err(WaitReason::FabricBusy);
         }
-        if self.hosts.get(host).is_some_and(|jobs| *jobs >= limits.per_host) {
+        let own = self.state.hosts.get(host).map(|host| host.job_limit).filter(|limit| *limit > 0);
+        let limit = own.map_or(limits.per_host, |limit| limit as usize);
+        if self.hosts.get(host).is_some_and(|jobs| *jobs >= limit) {
             return Err(WaitReason::HostBusy(host.to_owned()));
         }
         if is_test(job) && self.tests.contains(host) {

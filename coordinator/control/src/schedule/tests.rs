@@ -196,6 +196,9 @@ fn limits_per_host_and_fabric_hold() {
     let waiting = w.state.jobs.unfinished().find(|j| j.lease().is_none()).expect("some wait");
     let why = waits(&w.state, &all(), &JobLimits::default(), waiting, w.now);
     assert!(matches!(why, Some(WaitReason::HostBusy(_))), "{why:?}");
+    w.apply(Change::LimitHost { host: "hv2".into(), backups: None, restores: None, jobs: Some(6) });
+    let more = leased(&decide(&w.state, &all(), &JobLimits::default(), w.now));
+    assert_eq!(more.iter().map(|(_, host)| host.as_str()).collect::<Vec<_>>(), ["hv2", "hv2"]);
 }
 
 #[test]

@@ -68,6 +68,7 @@ mod tests {
     fn agents_learn_each_change_of_a_hosts_limit_and_of_their_share_of_a_groups() {
         let mut leader = TestLeader::new();
         leader.w.apply(Change::LimitHost {
+            jobs: None,
             host: "hv1".into(),
             backups: Some(900),
             restores: None,
@@ -90,7 +91,12 @@ mod tests {
         assert_eq!(announced(&mut leader), Some((900, vec![600])));
 
         leader.w.state.groups.get_mut(&id).expect("created").policy.bandwidth_limit = 0;
-        leader.w.apply(Change::LimitHost { host: "hv1".into(), backups: Some(0), restores: None });
+        leader.w.apply(Change::LimitHost {
+            jobs: None,
+            host: "hv1".into(),
+            backups: Some(0),
+            restores: None,
+        });
         assert_eq!(announced(&mut leader), Some((0, vec![])));
     }
 }

@@ -4,8 +4,8 @@ mod connection;
 mod oauth;
 
 use lettre::Address;
-use lettre::message::Mailbox;
 use lettre::message::header::ContentType;
+use lettre::message::{Attachment, Mailbox, MultiPart, SinglePart};
 use lettre::transport::smtp::Error as SmtpError;
 use lettre::transport::smtp::authentication::{Credentials, Mechanism};
 use lettre::transport::smtp::client::AsyncSmtpConnection;
@@ -16,7 +16,7 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 use super::news::Message;
 use super::receiver::DeliveryError;
 use crate::config::{MailConfig, ProxyConfig};
-use crate::outgoing::read_secret;
+use crate::outgoing::ContentSource;
 
 /// Microsoft 365 allows a mailbox three connections at a time.
 const MAX_CONNECTIONS: usize = 3;
@@ -30,6 +30,16 @@ pub(super) struct Mailer {
 
 fn mailbox(text: &str) -> Result<Mailbox, String> {
     text.parse().map_err(|e| format!("{text:?} is not a mail address: {e}"))
+}
+
+/// What is wrong with the server or an address, as a clause.
+pub(super) fn address_fault(config: &MailConfig) -> Option<String> {
+    let is_host =
+        |host: &str| host.parse::<std::net::IpAddr>().is_ok() || url::Host::parse(host).is_ok();
+    if !connection::server(config).is_ok_and(|(host, _)| is_host(host)) {
+        return Some(format!("{:?} is not a server like smtp.example.com:587", config.server));
+    }
+    config.to.iter().chain([&config.from]).find_map(|address| mailbox(address).err())
 }
 
 impl Mailer {
@@ -52,9 +62,7 @@ impl Mailer {
     ) -> Result<(), DeliveryError> {
         let mail = self.compose(mailbox(to)?.email, message)?;
         let token = match &self.config.oauth {
-            Some(oauth) => {
-                Some(self.tokens.get(oauth, self.config.ca_file.as_deref(), proxy).await?)
-            }
+            Some(oauth) => Some(self.tokens.get(oauth, self.config.ca_file.as_ref(), proxy).await?),
             None => None,
         };
         let server = &self.config.server;
@@ -82,12 +90,22 @@ impl Mailer {
             .envelope(envelope.map_err(|e| e.to_string())?)
             .message_id(Some(id))
             .from(from)
-            .subject(&message.subject)
-            .header(ContentType::TEXT_PLAIN);
+            .subject(&message.subject);
         for to in self.config.to.iter().filter_map(|to| mailbox(to).ok()) {
             mail = mail.to(to);
         }
-        mail.body(message.text.clone()).map_err(|e| e.to_string())
+        if message.screenshots.is_empty() {
+            let mail = mail.header(ContentType::TEXT_PLAIN).body(message.text.clone());
+            return mail.map_err(|e| e.to_string());
+        }
+        let mut parts = MultiPart::mixed().singlepart(SinglePart::plain(message.text.clone()));
+        for (vm, screenshot) in &message.screenshots {
+            let stem = vm.replace(|c: char| !c.is_alphanumeric() && c != '-', "_");
+            let kind = ContentType::parse(screenshot.media_type).map_err(|e| e.to_string())?;
+            let file = Attachment::new(format!("{stem}.{}", screenshot.extension));
+            parts = parts.singlepart(file.body(screenshot.image.clone(), kind));
+        }
+        mail.multipart(parts).map_err(|e| e.to_string())
     }
 
     async fn log_in(
@@ -108,10 +126,14 @@ impl Mailer {
             }
             (None, None) => return Ok(()),
             (None, Some(_)) if has_oauth && offered.get_auth_mechanism(&BY_PASSWORD).is_none() => {
-                return Err("the server takes no passwords: set `oauth` in [alerts.mail]".into());
+                return Err(
+                    "the server takes no passwords: log in with OAuth (`oauth` in [alerts.mail])"
+                        .into(),
+                );
             }
             (None, Some(user)) => {
-                let password = self.config.password_file.as_deref().map(read_secret).transpose()?;
+                let password =
+                    self.config.password_file.as_ref().map(ContentSource::secret).transpose()?;
                 let credentials = Credentials::new(user, password.unwrap_or_default());
                 connection.auth(&BY_PASSWORD, &credentials).await.map(drop)
             }

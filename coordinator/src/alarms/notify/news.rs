@@ -7,17 +7,13 @@ use std::time::Duration;
 use outrider_control::alarm::Alarm;
 use outrider_control::protection::{Condition, ProtectionOverview, ProtectionSummary};
 use outrider_state::State;
-use outrider_state::coordinators::notifications::Known;
+use outrider_state::coordinators::notifications::SentAlarms;
 
 use super::payload::{EndedAlarm, Notification, RegularReport, UnprotectedVm};
+use crate::leader::Screenshot;
 
 /// Maximum number of alarms that a notification names.
 pub(super) const MAX_NAMED: usize = 50;
-
-/// Key of an alarm in [`Known`].
-pub(super) fn key(alarm: &Alarm) -> String {
-    format!("{} {}", alarm.code.as_str(), alarm.object)
-}
 
 /// The current alarms, with the time since when they have lasted, and those that ended recently.
 pub(super) struct AlarmHistory {
@@ -33,7 +29,7 @@ pub(super) struct AlarmHistory {
 pub(super) struct AlarmChanges {
     pub(super) began: Vec<Alarm>,
     /// By key, the text that was sent when the alarm began.
-    pub(super) ended: Known,
+    pub(super) ended: SentAlarms,
 }
 
 impl AlarmHistory {
@@ -50,7 +46,7 @@ impl AlarmHistory {
         self.began = self.began.min(now);
         let mut before = std::mem::take(&mut self.active);
         for alarm in alarms {
-            let key = key(&alarm);
+            let key = alarm.key();
             let since = before.remove(&key).map_or(now, |(_, since)| since);
             self.ended.remove(&key);
             self.active.insert(key, (alarm, since));
@@ -62,7 +58,8 @@ impl AlarmHistory {
         self.ended.retain(|_, since| now.saturating_sub(*since) < after);
     }
 
-    fn is_over(&self, key: &str) -> bool {
+    /// Whether the alarm has been gone for long enough.
+    pub(super) fn is_over(&self, key: &str) -> bool {
         // A new leader does not know when an alarm ended, so it waits once for the full time.
         let looked = self.now.saturating_sub(self.began) >= self.after;
         looked && !self.active.contains_key(key) && !self.ended.contains_key(key)
@@ -72,7 +69,7 @@ impl AlarmHistory {
     /// `None` if there are none.
     pub(super) fn news_for(
         &self,
-        known: &Known,
+        known: &SentAlarms,
         wanted: impl Fn(&Alarm) -> bool,
     ) -> Option<AlarmChanges> {
         let lasts = |since: &Duration| self.now.saturating_sub(*since) >= self.after;
@@ -119,6 +116,8 @@ pub(super) struct Message {
     pub(super) subject: String,
     pub(super) text: String,
     pub(super) json: Notification,
+    /// Attachments of a mail, each with the name of its VM.
+    pub(super) screenshots: Vec<(String, Screenshot)>,
 }
 
 fn count(number: usize, what: &str) -> String {
@@ -202,7 +201,7 @@ impl Message {
             subject.chars().map(|c| if c.is_control() { ' ' } else { c }).take(200).collect();
         let json =
             Notification { text: format!("{subject}\n{text}"), fabric: fabric.to_owned(), ..json };
-        Self { subject, text: format!("{text}\nFabric {fabric}\n"), json }
+        Self { subject, text: format!("{text}\nFabric {fabric}\n"), json, screenshots: Vec::new() }
     }
 }
 
@@ -218,15 +217,15 @@ mod tests {
         Alarm::new(AlarmCode::StorageOffline, object, format!("{object} is away"), "start it")
     }
 
-    fn known(standing: &AlarmHistory, known: &Known) -> (Vec<String>, Vec<String>) {
+    fn known(standing: &AlarmHistory, known: &SentAlarms) -> (Vec<String>, Vec<String>) {
         let news = standing.news_for(known, |_| true).unwrap_or_default();
-        (news.began.iter().map(key).collect(), news.ended.into_keys().collect())
+        (news.began.iter().map(Alarm::key).collect(), news.ended.into_keys().collect())
     }
 
     #[test]
     fn an_alarm_is_sent_when_it_lasts_and_its_end_when_that_lasts() {
         let mut standing = AlarmHistory::new(MINUTE);
-        let (mut heard, s1) = (Known::new(), "storage-offline s1".to_owned());
+        let (mut heard, s1) = (SentAlarms::new(), "storage-offline s1".to_owned());
         let nothing = (vec![], vec![]);
         standing.update(vec![alarm("s1")], MINUTE);
         assert_eq!(known(&standing, &heard), nothing, "it may pass");
@@ -243,7 +242,7 @@ mod tests {
     #[test]
     fn a_new_leader_waits_before_it_calls_an_alarm_over() {
         let mut standing = AlarmHistory::new(MINUTE);
-        let heard = Known::from([("storage-offline s1".to_owned(), "s1 is away".to_owned())]);
+        let heard = SentAlarms::from([("storage-offline s1".to_owned(), "s1 is away".to_owned())]);
         standing.update(vec![], 9 * MINUTE);
         assert_eq!(known(&standing, &heard), (vec![], vec![]));
         standing.update(vec![], 10 * MINUTE);
@@ -275,7 +274,7 @@ mod tests {
 
     #[test]
     fn a_message_says_what_happened_and_what_to_do_on_one_subject_line() {
-        let news = AlarmChanges { began: vec![alarm("a\r\nBcc: x")], ended: Known::new() };
+        let news = AlarmChanges { began: vec![alarm("a\r\nBcc: x")], ended: SentAlarms::new() };
         let message = Message::about(&news, "f");
         assert_eq!(message.subject, "Outrider: a  Bcc: x is away");
         assert!(message.text.contains("What to do: start it"), "{}", message.text);

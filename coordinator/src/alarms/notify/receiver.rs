@@ -6,27 +6,38 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::http::Response;
+use outrider_state::coordinators::notifications::{StoredReceiver, receiver_suffix};
 
 use super::mail::Mailer;
 use super::news::Message;
-use super::webhook;
+use super::{stored, webhook};
 use crate::config::{AlertsConfig, ProxyConfig, WebhookConfig};
+use crate::leader::Leader;
 use crate::outgoing::{OutgoingError, retry_after};
 
 /// Time limit for sending a notification. It is retried later.
 const SEND_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A receiver, with the name that the state and the alarms use.
-pub struct Receiver {
-    name: String,
+/// A mail address or a webhook, with the name that the state and the alarms use.
+pub(crate) struct Receiver {
+    pub(crate) name: String,
     /// Codes of the alarms that it gets, or their beginnings with `*`. Empty: all.
-    only: Vec<String>,
-    way: Channel,
+    pub(crate) only: Vec<String>,
+    /// Its name in the state. `None`: it is in the configuration file.
+    pub(crate) stored_as: Option<String>,
+    /// What it is sent, and when.
+    pub(super) config: AlertsConfig,
+    channel: Channel,
 }
 
 enum Channel {
-    Mail { mailer: Arc<Mailer>, to: String },
+    Mail {
+        mailer: Arc<Mailer>,
+        to: String,
+    },
     Webhook(WebhookConfig),
+    /// Its secrets cannot be opened. Every delivery fails with this reason, and so raises the alarm.
+    Unusable(String),
 }
 
 /// Why a receiver did not accept a notification.
@@ -64,22 +75,26 @@ impl fmt::Display for DeliveryError {
     }
 }
 
-/// All receivers in the configuration.
-pub fn all(config: &AlertsConfig) -> Vec<Receiver> {
+/// The receivers in a configuration.
+pub(crate) fn configured(config: &AlertsConfig) -> Vec<Receiver> {
     // Each address is a receiver, so that one that is refused is named and retried by itself.
     let mail = config.mail.iter().flat_map(|mail| {
         let mailer = Arc::new(Mailer::new(mail.clone()));
         mail.to.iter().map(move |to| Receiver {
             name: format!("mail to {to}"),
             only: mail.only.clone(),
-            way: Channel::Mail { mailer: Arc::clone(&mailer), to: to.clone() },
+            stored_as: None,
+            config: config.clone(),
+            channel: Channel::Mail { mailer: Arc::clone(&mailer), to: to.clone() },
         })
     });
     let webhooks = config.webhooks.iter().map(|hook| Receiver {
         // Omit the URL's path, because it is often a secret.
         name: format!("webhook {}", webhook::host(&hook.url)),
         only: hook.only.clone(),
-        way: Channel::Webhook(hook.clone()),
+        stored_as: None,
+        config: config.clone(),
+        channel: Channel::Webhook(hook.clone()),
     });
     // The state records by name what was sent, so two channels of one chat server need two names.
     let mut taken: BTreeMap<String, u32> = BTreeMap::new();
@@ -94,22 +109,34 @@ pub fn all(config: &AlertsConfig) -> Vec<Receiver> {
     numbered.collect()
 }
 
-impl Receiver {
-    pub fn only(&self) -> &[String] {
-        &self.only
+/// The mail addresses or the webhook of a receiver in the state.
+pub(crate) fn stored(leader: &Leader, name: &str, receiver: &StoredReceiver) -> Vec<Receiver> {
+    let mut receivers = match stored::open(leader, name, receiver) {
+        Ok(secrets) => configured(&stored::config(&receiver.settings, &secrets)),
+        Err(error) => vec![Receiver {
+            name: "receiver".to_owned(),
+            only: Vec::new(),
+            stored_as: None,
+            config: AlertsConfig::default(),
+            channel: Channel::Unusable(error.to_string()),
+        }],
+    };
+    for receiver in &mut receivers {
+        receiver.name.push_str(&receiver_suffix(name));
+        receiver.stored_as = Some(name.to_owned());
     }
+    receivers
+}
 
-    pub fn name(&self) -> &str {
-        &self.name
+impl Receiver {
+    /// Whether messages can have attachments.
+    pub(super) fn is_mail(&self) -> bool {
+        matches!(self.channel, Channel::Mail { .. })
     }
 
     /// Whether the receiver gets events with this code.
     pub(super) fn wants(&self, code: &str) -> bool {
-        let fits = |wanted: &String| match wanted.strip_suffix('*') {
-            Some(start) => code.starts_with(start),
-            None => code == wanted,
-        };
-        self.only.is_empty() || self.only.iter().any(fits)
+        self.only.is_empty() || self.only.iter().any(|pattern| matches_code(pattern, code))
     }
 
     pub(super) async fn send(
@@ -117,7 +144,8 @@ impl Receiver {
         message: &Message,
         proxy: &ProxyConfig,
     ) -> Result<(), DeliveryError> {
-        let sent = match &self.way {
+        let sent = match &self.channel {
+            Channel::Unusable(reason) => return Err(reason.clone().into()),
             Channel::Mail { mailer, to } => {
                 let _turn = mailer.turn().await;
                 tokio::time::timeout(SEND_TIMEOUT, Box::pin(mailer.send(to, message, proxy))).await
@@ -131,4 +159,9 @@ impl Receiver {
             |_| Err(format!("no answer within {} s", SEND_TIMEOUT.as_secs()).into()),
         )
     }
+}
+
+/// Whether a code is the pattern, or begins like a pattern that ends with `*`.
+pub(super) fn matches_code(pattern: &str, code: &str) -> bool {
+    pattern.strip_suffix('*').map_or(code == pattern, |start| code.starts_with(start))
 }

@@ -1,52 +1,84 @@
-//! Reports restores that have ended, so that operators need not watch a long one.
+//! Reports restores and test restores that have ended, so that operators need not watch a long one.
 
 use outrider_api::jobs::Job;
+use outrider_proto::ids::JobId;
 use outrider_proto::rpc;
 use outrider_state::State;
-use outrider_state::jobs::JobStage;
+use outrider_state::jobs::{JobKind, JobStage};
 
 use super::news::{MAX_NAMED, Message};
 use super::payload::Notification;
 use super::{Notifier, ReceiverState, until};
 
-/// The code by which a receiver's `only` selects these messages.
-const CODE: &str = "restore-ended";
+/// The codes by which a receiver's `only` selects these messages.
+const RESTORE_CODE: &str = "restore-ended";
+const TEST_RESTORE_CODE: &str = "test-restore-ended";
+pub(super) const CODES: [&str; 2] = [RESTORE_CODE, TEST_RESTORE_CODE];
+/// Mail servers limit the size of a message.
+const MAX_SCREENSHOTS: usize = 4;
 
 impl Notifier {
-    /// Sends one message about the restores that ended since the last one, or else since `began_ms`.
-    /// Test restores have alarms instead.
-    pub(super) async fn report_restores(&self, line: &mut ReceiverState, began_ms: u64) {
-        let waits = self.leader.member().clock().monotonic() < line.not_before;
-        if !self.config.restores || !line.receiver.wants(CODE) || waits {
+    /// Sends one message about the restores that ended since the last one.
+    pub(super) async fn report_restores(&self, line: &mut ReceiverState) {
+        let receiver = &line.receiver;
+        let restores = receiver.config.restores && receiver.wants(RESTORE_CODE);
+        let tests = receiver.config.test_restores && receiver.wants(TEST_RESTORE_CODE);
+        if !(restores || tests) || self.leader.now().monotonic < line.not_before {
             return;
         }
-        let record = format!("restores for {}", line.receiver.name());
-        let since = self.sent_until(&record).unwrap_or(began_ms);
+        let record = format!("restores for {}", receiver.name);
+        let since = self.sent_until(&record).unwrap_or(line.since_ms);
         let (outlook, state) =
             (self.leader.outlook(), self.leader.member().replica().read(State::clone));
-        let ended = state.jobs.ended_since(&line.jobs).into_iter().filter(|job| {
-            job.work.kind().is_recovery()
+        let mut jobs = state.jobs.ended_since(&line.jobs);
+        jobs.retain(|job| {
+            let kind = job.work.kind();
+            (restores && kind.is_recovery() || tests && kind == JobKind::TestRestore)
                 && matches!(job.stage, JobStage::Ended { at_ms, .. } if at_ms > since)
         });
-        let ended: Vec<_> = ended.map(|job| (self.describe_job)(&state, &outlook, job)).collect();
+        let ended: Vec<_> =
+            jobs.iter().map(|job| (self.describe_job)(&state, &outlook, job)).collect();
         if let Some(last) = ended.iter().map(|job| job.ended_unix_ms).max() {
-            let message = message(&ended, &self.leader.settings().fabric.to_string());
+            let mut message = message(&ended, &self.leader.settings().fabric.to_string());
+            let tests = jobs.iter().filter(|job| job.test_restore().is_some());
+            let tests = tests.map(|job| (job.vm_name.clone(), job.id)).collect();
+            self.attach_screenshots(line, &mut message, tests).await;
             if !self.deliver(line, &message, until(record, last)).await {
                 return;
             }
         }
         line.jobs = state.jobs;
     }
+
+    /// Adds the boot screenshots of the first of these test restores to a mail. Each comes with the
+    /// name of its VM.
+    pub(super) async fn attach_screenshots(
+        &self,
+        line: &ReceiverState,
+        message: &mut Message,
+        mut tests: Vec<(String, JobId)>,
+    ) {
+        tests.truncate(if line.receiver.is_mail() { MAX_SCREENSHOTS } else { 0 });
+        let fetch = |(vm, job)| async move { Some((vm, self.leader.screenshot(job).await?)) };
+        let fetched = futures::future::join_all(tests.into_iter().map(fetch)).await;
+        message.screenshots = fetched.into_iter().flatten().collect();
+    }
 }
 
 fn message(jobs: &[rpc::Job], fabric: &str) -> Message {
+    let is_test = |job: &rpc::Job| job.job_type() == rpc::JobType::TestRestore;
+    let kind = if jobs.iter().all(is_test) { "test restore" } else { "restore" };
     let subject = match jobs {
-        [job] => format!("Outrider: restore of {:?}: {}", job.vm_name, job.state),
-        _ => format!("Outrider: {} restores have ended", jobs.len()),
+        [job] => format!("Outrider: {kind} of {:?}: {}", job.vm_name, job.state),
+        _ => format!("Outrider: {} {kind}s have ended", jobs.len()),
     };
     let lines = jobs.iter().take(MAX_NAMED).map(|job| {
         let rpc::Job { vm_name, target_name, state, reason, job_id, .. } = job;
-        format!("{vm_name:?} as {target_name:?}: {state}. {reason}\n  Details: `outrider job show {job_id}`\n")
+        let what = match is_test(job) {
+            true => format!("Test restore of {vm_name:?}"),
+            false => format!("{vm_name:?} as {target_name:?}"),
+        };
+        format!("{what}: {state}. {reason}\n  Details: `outrider job show {job_id}`\n")
     });
     let restores: Vec<Job> = outrider_api::list(jobs);
     Message::new(

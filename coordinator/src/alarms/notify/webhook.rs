@@ -3,13 +3,14 @@
 use std::time::Duration;
 
 use axum::http::{Request, Uri, header};
+use outrider_settings::alerts::WebhookFormat;
 use ring::hmac;
 
 use super::news::Message;
 use super::payload::{DiscordMentions, Notification, TeamsMessage, WebhookBody};
 use super::receiver::DeliveryError;
-use crate::config::{Form, ProxyConfig, WebhookConfig};
-use crate::outgoing::{Trust, call, read_secret};
+use crate::config::{ProxyConfig, WebhookConfig};
+use crate::outgoing::{Trust, call};
 
 /// Longest message that Discord takes, in UTF-16 units.
 const MAX_DISCORD_LENGTH: usize = 2_000;
@@ -58,21 +59,21 @@ fn split(mut text: &str, limit: usize) -> Vec<&str> {
 }
 
 /// One body for each call.
-fn bodies(form: Form, message: &Message) -> Vec<WebhookBody> {
+fn bodies(form: WebhookFormat, message: &Message) -> Vec<WebhookBody> {
     let text = plain(&message.json.text);
     match form {
-        Form::Full => {
+        WebhookFormat::Full => {
             vec![WebhookBody::Full(Box::new(Notification { text, ..message.json.clone() }))]
         }
-        Form::Text => vec![WebhookBody::Text { text }],
-        Form::Discord => {
+        WebhookFormat::Text => vec![WebhookBody::Text { text }],
+        WebhookFormat::Discord => {
             let part = |part: &str| WebhookBody::Discord {
                 content: part.to_owned(),
                 allowed_mentions: DiscordMentions::default(),
             };
             split(&text, MAX_DISCORD_LENGTH).into_iter().map(part).collect()
         }
-        Form::Teams => {
+        WebhookFormat::Teams => {
             let lines = message.text.lines().filter(|line| !line.trim().is_empty());
             vec![WebhookBody::Teams(TeamsMessage::new(plain(&message.subject), lines.map(plain)))]
         }
@@ -107,12 +108,12 @@ async fn post(
     let uri: Uri = config.url.parse().map_err(|e| format!("its url is malformed: {e}"))?;
     let mut request = Request::post(uri).header(header::CONTENT_TYPE, "application/json");
     if let Some(secret) = &config.secret_file {
-        let key = hmac::Key::new(hmac::HMAC_SHA256, read_secret(secret)?.as_bytes());
+        let key = hmac::Key::new(hmac::HMAC_SHA256, secret.secret()?.as_bytes());
         let signature = hex::encode(hmac::sign(&key, body.as_bytes()));
         request = request.header("x-outrider-signature", format!("sha256={signature}"));
     }
     let request = request.body(body.into_bytes()).map_err(|e| e.to_string())?;
-    let response = call(request, Trust::file_or_system(config.ca_file.as_deref()), proxy).await?;
+    let response = call(request, Trust::file_or_system(config.ca_file.as_ref()), proxy).await?;
     if response.status().is_success() {
         return Ok(());
     }
@@ -125,7 +126,7 @@ mod tests {
 
     use super::*;
 
-    fn content(form: Form, message: &Message) -> Vec<Value> {
+    fn content(form: WebhookFormat, message: &Message) -> Vec<Value> {
         let json = |body| serde_json::to_value(body).expect("JSON");
         bodies(form, message).into_iter().map(json).collect()
     }
@@ -134,7 +135,9 @@ mod tests {
     fn markup_in_a_name_is_neither_a_link_nor_a_mention() {
         let name = "<!channel> @all [here](https://example.com) web@replica";
         let message = Message::new(name.into(), name.into(), "f", Notification::default());
-        for form in [Form::Full, Form::Text, Form::Discord, Form::Teams] {
+        for form in
+            [WebhookFormat::Full, WebhookFormat::Text, WebhookFormat::Discord, WebhookFormat::Teams]
+        {
             let sent = content(form, &message)[0].to_string();
             assert!(["<!", "@all", "]("].iter().all(|markup| !sent.contains(markup)), "{sent}");
             assert!(sent.contains("web@replica") && sent.replace('\u{200b}', "").contains(name));
@@ -147,7 +150,7 @@ mod tests {
             |n| format!("VM \"büro 💾 {n}\" is late\n  What to do: {}\n\n", "x ".repeat(70));
         let message =
             Message::new("s".into(), (0..48).map(alarm).collect(), "f", Notification::default());
-        let parts = content(Form::Discord, &message);
+        let parts = content(WebhookFormat::Discord, &message);
         let parts: Vec<&str> = parts.iter().filter_map(|part| part["content"].as_str()).collect();
         assert!(parts.iter().all(|part| part.encode_utf16().count() <= MAX_DISCORD_LENGTH));
         for whole in (0..48).map(alarm) {
@@ -163,12 +166,12 @@ mod tests {
         let line = "This is a test. Messages about alarms arrive here.";
         let text = format!("Outrider: test message\n{line}\n");
         assert_eq!(
-            of(Form::Full),
+            of(WebhookFormat::Full),
             json!({ "text": text, "fabric": "f", "began": [], "ended": [], "test": true })
         );
-        assert_eq!(of(Form::Text), json!({ "text": text }));
+        assert_eq!(of(WebhookFormat::Text), json!({ "text": text }));
         assert_eq!(
-            of(Form::Discord),
+            of(WebhookFormat::Discord),
             json!({ "content": text, "allowed_mentions": { "parse": [] } })
         );
         let block = |text, weight| json!({ "type": "TextBlock", "text": text, "weight": weight, "wrap": true });
@@ -180,6 +183,6 @@ mod tests {
         let card = json!({ "type": "AdaptiveCard", "version": "1.4", "body": body });
         let card =
             json!({ "contentType": "application/vnd.microsoft.card.adaptive", "content": card });
-        assert_eq!(of(Form::Teams), json!({ "type": "message", "attachments": [card] }));
+        assert_eq!(of(WebhookFormat::Teams), json!({ "type": "message", "attachments": [card] }));
     }
 }

@@ -3,5 +3,6 @@
 mod approvals;
 pub(super) mod join_tokens;
 mod keys;
+mod recovery_kit;
 mod revocation;
 pub mod users;

@@ -5,6 +5,7 @@ use outrider_control::sessions::wire_layout;
 use outrider_proto::rpc;
 use outrider_raft::peers::PeerView;
 
+use super::alerts;
 use super::view::{count, vms};
 use crate::leader::Leader;
 
@@ -76,7 +77,7 @@ pub(super) fn status(leader: &Leader, stale: bool) -> rpc::StatusReply {
             jobs_pending: count(state.jobs.pending()),
             open_duties: count(state.cleanup_tasks.values().filter(|duty| duty.is_open()).count()),
             alarms: alarms.iter().map(ToString::to_string).collect(),
-            alarm_list: alarms.iter().map(Into::into).collect(),
+            alarm_list: alarms.iter().map(|alarm| alerts::alarm_view(state, alarm)).collect(),
             next_certificate_end,
             storage,
             stale,

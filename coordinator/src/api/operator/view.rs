@@ -53,6 +53,7 @@ pub(super) fn hosts(
             last_heard_unix_ms: heard.get(name).copied().unwrap_or_default(),
             backup_limit: host.backup_limit,
             restore_limit: host.restore_limit,
+            job_limit: host.job_limit,
         })
         .collect()
 }

@@ -27,6 +27,17 @@ pub struct UserDirectory {
     pub sessions: BTreeMap<String, Session>,
     /// API tokens by the digest of the token.
     pub tokens: BTreeMap<String, ApiToken>,
+    /// The link that creates the first user, until there is one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub setup_link: Option<SetupLink>,
+}
+
+/// A one-time link that creates the first user, as an administrator.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct SetupLink {
+    /// Digest of the secret in the link.
+    pub digest: String,
+    pub expires_ms: u64,
 }
 
 /// A user.
@@ -101,6 +112,17 @@ pub enum UserChange {
         role: UserRole,
         password: String,
         by: String,
+    },
+    /// Replaces the setup link. Refused if there is a user.
+    CreateSetupLink {
+        digest: String,
+        valid_ms: u64,
+    },
+    /// Adds an administrator by the setup link with this digest.
+    AddFirstUser {
+        digest: String,
+        name: String,
+        password: String,
     },
     /// Changes a user. Omitted fields keep their values. A new password ends all sessions of the
     /// user except `keep`.
@@ -187,6 +209,12 @@ pub enum UserRefusal {
     NameHeld(String),
     #[error("there are {0} of them already; remove some that are no longer needed")]
     TooMany(usize),
+    #[error("the console has users already; log in, or add a user with `outrider user add`")]
+    HasUsers,
+    #[error(
+        "this setup link has expired, or a newer one has replaced it; get a new one with `outrider user setup-link`"
+    )]
+    SetupLinkInvalid,
 }
 
 impl UserDirectory {
@@ -199,6 +227,24 @@ impl UserDirectory {
     /// An API token, unless it has expired.
     pub fn token(&self, digest: &str, now: u64) -> Option<&ApiToken> {
         self.tokens.get(digest).filter(|token| now < token.expires_ms)
+    }
+
+    /// Checks that the setup link with this digest can be used.
+    ///
+    /// # Errors
+    /// There is a user, or the link is not the current one.
+    pub fn check_setup_link(&self, digest: &str, now: u64) -> Result<(), UserRefusal> {
+        match &self.setup_link {
+            _ if !self.users.is_empty() => Err(UserRefusal::HasUsers),
+            Some(link) if link.digest == digest && now < link.expires_ms => Ok(()),
+            _ => Err(UserRefusal::SetupLinkInvalid),
+        }
+    }
+
+    /// Any user ends the setup link, so that it does not work again when that user is removed.
+    fn insert(&mut self, name: String, user: User) {
+        self.setup_link = None;
+        self.users.insert(name, user);
     }
 
     fn end_sessions(&mut self, user: &str, keep: Option<&str>) {
@@ -265,7 +311,7 @@ impl UserDirectory {
             subject: Some(subject),
             groups: BTreeSet::new(),
         };
-        self.users.insert(name, user);
+        self.insert(name, user);
         Ok(())
     }
 
@@ -289,7 +335,19 @@ impl UserDirectory {
                     subject: None,
                     groups: BTreeSet::new(),
                 };
-                self.users.insert(name, user);
+                self.insert(name, user);
+            }
+            UserChange::CreateSetupLink { digest, valid_ms } => {
+                if !self.users.is_empty() {
+                    return Err(UserRefusal::HasUsers);
+                }
+                let expires_ms = now.saturating_add(valid_ms);
+                self.setup_link = Some(SetupLink { digest, expires_ms });
+            }
+            UserChange::AddFirstUser { digest, name, password } => {
+                self.check_setup_link(&digest, now)?;
+                let (role, by) = (UserRole::Admin, "setup link".to_owned());
+                self.change(UserChange::AddUser { name, role, password, by }, now)?;
             }
             UserChange::ChangeUser { name, role, password, keep } => {
                 let Some(user) = self.users.get_mut(&name) else {
@@ -401,6 +459,30 @@ mod tests {
         assert!(people.session("a", 31).is_none() && people.session("b", 31).is_some());
         people.change(UserChange::RemoveUser { name: "ann".into() }, 40).expect("removed");
         assert!(people.session("b", 41).is_none() && people.sessions.is_empty());
+    }
+
+    #[test]
+    fn a_setup_link_works_once_and_expires() {
+        let mut directory = UserDirectory::default();
+        let link =
+            |digest: &str| UserChange::CreateSetupLink { digest: digest.into(), valid_ms: HOUR };
+        let first = |digest: &str| UserChange::AddFirstUser {
+            digest: digest.into(),
+            name: "ann".into(),
+            password: "hash".into(),
+        };
+        let invalid = Err(UserRefusal::SetupLinkInvalid);
+        assert_eq!(directory.change(first(""), 0), invalid, "there is no link");
+        directory.change(link("old"), 0).expect("no user yet");
+        directory.change(link("new"), 0).expect("no user yet");
+        assert_eq!(directory.change(first("old"), 1), invalid, "replaced");
+        assert_eq!(directory.change(first("new"), HOUR), invalid, "expired");
+        directory.change(first("new"), HOUR - 1).expect("valid");
+        assert_eq!(directory.users["ann"].role, UserRole::Admin);
+        assert_eq!(directory.change(first("new"), 2), Err(UserRefusal::HasUsers));
+        assert_eq!(directory.change(link("third"), 2), Err(UserRefusal::HasUsers));
+        directory.change(UserChange::RemoveUser { name: "ann".into() }, 3).expect("known");
+        assert_eq!(directory.change(first("new"), 4), invalid, "used");
     }
 
     #[test]

@@ -35,6 +35,15 @@ pub struct Recovery {
     pub confirmed_by: Option<String>,
 }
 
+/// An administrator's word that the recovery kit is stored away from the fabric's machines.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct KitConfirmation {
+    /// Id of the key-encryption key in that kit. A rotation makes a new kit necessary.
+    pub key_id: String,
+    pub by: String,
+    pub at_ms: u64,
+}
+
 /// Changes around recoveries.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum RecoveryChange {

@@ -47,6 +47,9 @@ pub struct Host {
     /// Bytes a second for all its restores together; 0: no limit.
     #[serde(default)]
     pub restore_limit: u64,
+    /// Jobs that it runs at a time; 0: as configured for all hosts.
+    #[serde(default)]
+    pub job_limit: u32,
 }
 
 impl Host {
@@ -87,8 +90,8 @@ impl State {
         let before = self.hosts.get(&a.host);
         let since_ms = before.filter(|h| h.up).map_or(now, |h| h.since_ms);
         let known_ms = before.map_or(0, |h| h.started_ms);
-        let (backup_limit, restore_limit) =
-            before.map_or((0, 0), |h| (h.backup_limit, h.restore_limit));
+        let (backup_limit, restore_limit, job_limit) =
+            before.map_or((0, 0, 0), |h| (h.backup_limit, h.restore_limit, h.job_limit));
         if restarted(known_ms, a.started_ms) {
             self.host_lost_tracking(&a.host, now);
         }
@@ -109,6 +112,7 @@ impl State {
                 key: a.key,
                 backup_limit,
                 restore_limit,
+                job_limit,
                 draining: leaving,
             },
         );
@@ -120,12 +124,14 @@ impl State {
         name: String,
         backups: Option<u64>,
         restores: Option<u64>,
+        jobs: Option<u32>,
     ) -> Outcome {
         let Some(host) = self.hosts.get_mut(&name) else {
             return Refusal::UnknownHost(name).into();
         };
         host.backup_limit = backups.unwrap_or(host.backup_limit);
         host.restore_limit = restores.unwrap_or(host.restore_limit);
+        host.job_limit = jobs.unwrap_or(host.job_limit);
         Outcome::Done
     }
 

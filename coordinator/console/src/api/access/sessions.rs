@@ -76,6 +76,7 @@ async fn session(call: Call) -> ApiResult<SessionStatus> {
     Ok(SessionStatus {
         session: call.caller.clone().map(|caller| describe(&call, caller)),
         provider: call.console.provider.as_ref().map(|provider| provider.name().to_owned()),
+        has_users: call.console.read(|state| !state.access.users.is_empty()),
     })
 }
 
@@ -181,7 +182,7 @@ async fn remove_factor(call: Call, request: RemoveSecondFactorRequest) -> ApiRes
 }
 
 /// Begins a session of an authenticated user.
-async fn begin_session(call: &Call, name: String) -> ApiResult<WithCookies<NewSession>> {
+pub(crate) async fn begin_session(call: &Call, name: String) -> ApiResult<WithCookies<NewSession>> {
     let secret = new_secret();
     let session = OpenSession::new(&secret);
     let begin = UserChange::BeginSession {
@@ -217,7 +218,12 @@ fn has_second_factor(call: &Call, name: &str) -> bool {
 }
 
 /// Like [`check`], for a user who is logged in: a typo here does not mean that the session ended.
-async fn confirm(call: &Call, name: &str, password: String, code: &str) -> ApiResult<()> {
+pub(crate) async fn confirm(
+    call: &Call,
+    name: &str,
+    password: String,
+    code: &str,
+) -> ApiResult<()> {
     check(call, name, password, code).await.map_err(|mut failure| {
         if failure.status == StatusCode::UNAUTHORIZED {
             failure.status = StatusCode::FORBIDDEN;
@@ -306,7 +312,7 @@ async fn provision(call: &Call, user: ProviderUser) -> ApiResult<String> {
 }
 
 /// The caller's name and session, if it is a user with a password.
-fn local_user(call: &Call) -> ApiResult<(String, OpenSession)> {
+pub(crate) fn local_user(call: &Call) -> ApiResult<(String, OpenSession)> {
     let Some(Caller { name, session: Some(session), .. }) = call.caller.clone() else {
         return Err(ApiError::bad_request("an API token has no password; log in as the user"));
     };

@@ -28,7 +28,7 @@ pub(crate) fn routes() -> Vec<Route> {
         .unscoped()
         .leader_only()
         .grpc(&["Operator.ListOrphans"]),
-        Route::post("/hosts/{host}/limit", "set the bandwidth limits of a host", limit)
+        Route::post("/hosts/{host}/limit", "set the bandwidth and job limits of a host", limit)
             .grpc(&["Operator.LimitHost"])
             .example(r#"{"backup_limit": 52428800}"#),
         Route::post(
@@ -70,10 +70,14 @@ async fn orphans(call: Call, OrphanQuery { host }: OrphanQuery) -> ApiResult<Orp
 
 async fn limit(
     call: Call,
-    LimitHostRequest { backup_limit, restore_limit }: LimitHostRequest,
+    LimitHostRequest { backup_limit, restore_limit, job_limit }: LimitHostRequest,
 ) -> ApiResult<HostAnswer> {
-    let request =
-        rpc::LimitHostRequest { host: call.parameter("host"), backup_limit, restore_limit };
+    let request = rpc::LimitHostRequest {
+        host: call.parameter("host"),
+        backup_limit,
+        restore_limit,
+        job_limit,
+    };
     Ok(HostAnswer {
         host: call.operator().limit_host(call.request(request)).await?.get_ref().into(),
     })

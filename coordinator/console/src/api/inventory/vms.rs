@@ -1,5 +1,6 @@
 //! VMs: lists, migrations, and actions on one VM.
 
+use axum::http::StatusCode;
 use outrider_api::general::Empty;
 use outrider_api::groups::PauseRequest;
 use outrider_api::inventory::{
@@ -13,8 +14,9 @@ use outrider_settings::role::UserRole::{self, RestoreOperator, Viewer};
 use outrider_state::State;
 
 use crate::api::jobs;
-use crate::error::ApiResult;
+use crate::error::{ApiError, ApiResult};
 use crate::http::call::{Call, MAX_PAGE_SIZE, page_size};
+use crate::http::output::Image;
 use crate::http::route::Route;
 
 /// On a VM's page.
@@ -33,6 +35,12 @@ pub(crate) fn routes() -> Vec<Route> {
         Route::get("/map", "hosts with their VMs and running jobs", super::map::show)
             .role(Viewer)
             .cached(),
+        Route::get(
+            "/vms/{vm}/screenshot",
+            "the boot screenshot of a VM's last test restore",
+            screenshot,
+        )
+        .role(Viewer),
         Route::get("/moves", "the latest migrations of VMs between hosts", migrations).role(Viewer),
         Route::post("/vms/{vm}/start", "start a VM that is off", start)
             .role(RestoreOperator)
@@ -134,6 +142,16 @@ async fn show(call: Call) -> ApiResult<VmDetails> {
             .take(MAX_JOBS)
             .map(|job| (&job).into())
             .collect(),
+    })
+}
+
+async fn screenshot(call: Call) -> ApiResult<Image> {
+    let visible = call.visible().await?;
+    let missing = |why: &str| ApiError::with_status(StatusCode::NOT_FOUND, why).hint("");
+    let test = visible.state.test_restores.get(&visible.vm(&call.parameter("vm"))?);
+    let job = test.ok_or_else(|| missing("this VM has had no test restore"))?.job;
+    call.console.leader.screenshot(job).await.map(Image).ok_or_else(|| {
+        missing("the last test restore of this VM took no screenshot, or its host does not answer")
     })
 }
 

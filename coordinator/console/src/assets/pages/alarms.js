@@ -1,39 +1,68 @@
-// What a person must act on, each with what to do.
+// What an operator must act on, each with what to do.
 
 import { ask } from "../api.js";
+import { dialog } from "../dialog.js";
 import { h } from "../dom.js";
-import { action, badge, may, prose } from "../parts.js";
-import { table } from "../table.js";
+import { text } from "../form.js";
+import { action, badge, may, pageTitle, problem, when } from "../parts.js";
+import { remedies } from "../remedies.js";
+import { frame } from "../routes.js";
 import { t } from "../texts.js";
+import "../texts/alarms.js";
 
-/** Who receives alerts, and a button that tests them. */
-function receiverList(receivers) {
-  const result = ({ name, error }) => h("span", { class: "next" }, error ? badge("bad", `${name}: ${error}`) : badge("good", t("testSent", { name })));
-  const test = action(t("sendTest"), () => ask("POST", "/alerts/test"), { done: (answer) => answer.receivers.map(result) });
-  const row = ({ name, only }) => h("li", null, name, " ", h("code", { class: "quiet" }, only.join(", ")));
-  const content = receivers.length ? [h("ul", { class: "plain" }, receivers.map(row)), test] : h("p", null, badge("warn", prose(t("noReceivers"))));
-  return h("section", null, h("h2", null, t("receivers")), content);
+/** By the kind of an alarm's object: its page, and that page's name. */
+const PLACES = {
+  vm: (key) => [`#/vms/${key}`, "vm"],
+  group: (name) => [`#/groups/${name}`, "group"],
+  host: (name) => [`#/hosts/${name}`, "host"],
+  storage: (name) => [`#/storage/${name}`, "storage"],
+  coordinator: () => ["#/storage", "alarms.coordinators"],
+  receiver: () => may("admin") && ["#/notifications", "notifications"],
+};
+
+function place({ object }) {
+  const [kind, ...name] = object.split("/");
+  const found = Object.hasOwn(PLACES, kind) && name.length > 0 && PLACES[kind](encodeURIComponent(name.join("/")));
+  return found && h("a", { href: found[0] }, t(found[1]));
+}
+
+const change = ({ code, object }, more) => ask("POST", "/alarms/acknowledge", { code, object, ...more });
+
+async function acknowledge(alarms) {
+  const note = text("note", t("alarms.note"), "", { maxlength: 500 });
+  const submit = async () => {
+    // An alarm may have ended meanwhile.
+    for (const alarm of alarms) await change(alarm, { note: note.read() }).catch((error) => error.status === 404 || Promise.reject(error));
+  };
+  await dialog({ title: t("alarms.acknowledgeTitle", { n: alarms.length }), text: t("alarms.acknowledgeText"), content: note.element, yes: t("alarms.acknowledge"), submit });
+  frame.reload();
+}
+
+function row(alarm) {
+  const { code, object, what, next, acknowledged } = alarm;
+  const undo = () => action(t("alarms.undo"), () => change(alarm, { undo: true }).then(() => frame.reload()));
+  const button = may("operator") && (acknowledged ? undo() : action(t("alarms.acknowledge"), () => acknowledge([alarm])));
+  return h(
+    "li",
+    { "data-key": `${code} ${object}` },
+    problem({ level: acknowledged ? "warn" : "bad", what, next, actions: [remedies(next), button] }),
+    h("div", { class: "about" }, h("code", null, code), place(alarm), acknowledged && [h("span", null, t("alarms.by", { name: acknowledged.by }), " ", when(acknowledged.unix_ms)), h("span", null, acknowledged.note)]),
+  );
 }
 
 export const alarms = {
-  topics: ["alarms", "vms", "hosts", "jobs"],
-  // A leader of an older release does not list receivers.
+  topics: ["alarms", "vms", "hosts", "jobs", "receivers"],
   load: async () => Object.assign(...(await Promise.all([ask("GET", "/alarms"), may("admin") && ask("GET", "/alerts").catch(() => ({}))]))),
-  render({ alarms: listed, receivers }) {
+  render({ alarms: all, receivers }) {
+    const open = all.filter((alarm) => !alarm.acknowledged);
+    const known = all.filter((alarm) => alarm.acknowledged);
+    const list = (listed) => h("ul", { class: "rows" }, listed.map(row));
     return [
-      h("h1", null, t("alarms")),
-      listed.length === 0 && h("p", null, badge("good", t("noAlarms"))),
-      listed.length > 0 &&
-        table(
-          [
-            { title: t("what"), main: true, cell: (alarm) => badge("bad", alarm.what) },
-            { title: t("todo"), text: true, cell: (alarm) => prose(alarm.next) },
-            { title: t("kind"), cell: (alarm) => h("code", null, alarm.code) },
-          ],
-          listed,
-          { label: t("alarms"), key: (alarm) => `${alarm.code} ${alarm.object}` },
-        ),
-      receivers && receiverList(receivers),
+      pageTitle(t("alarms"), open.length > 1 && may("operator") && action(t("alarms.acknowledgeAll"), () => acknowledge(open))),
+      receivers?.length === 0 && h("p", { class: "notice warn" }, t("alarms.unsent"), h("a", { href: "#/notifications" }, t("notifications"))),
+      all.length === 0 && h("p", null, badge("good", t("noAlarms"))),
+      all.length > 0 && (open.length ? list(open) : h("p", { class: "quiet" }, t("alarms.allAcknowledged"))),
+      known.length > 0 && [h("h2", null, t("alarms.acknowledged")), list(known)],
     ];
   },
 };

@@ -2,15 +2,15 @@
 
 import { ask } from "../api.js";
 import { h, svg } from "../dom.js";
-import { failure, field, me, say } from "../parts.js";
+import { failure, field, me, prose, say } from "../parts.js";
 import { t } from "../texts.js";
 
 /** The code of an answer that asks for a second factor. */
-const CODE_NEEDED = "OUT-C-0066";
+export const CODE_NEEDED = "OUT-C-0066";
 /** Where a person wanted to go before the detour to the identity provider. */
 const PLACE = "outrider place";
 
-function codeInput(attributes = {}) {
+export function codeInput(attributes = {}) {
   return h("input", { name: "code", inputmode: "numeric", autocomplete: "one-time-code", maxlength: 10, ...attributes });
 }
 
@@ -85,8 +85,16 @@ export function login(done, provider, error) {
       wrong,
       h("button", { type: "submit", class: provider ? null : "primary" }, t("logIn")),
     ),
-    !provider && [h("p", { class: "quiet" }, t("noUser")), h("pre", null, "outrider user add NAME")],
+    !provider && firstUserHint(),
   );
+}
+
+/** Stays empty once there is a user. */
+function firstUserHint() {
+  const hint = h("div");
+  const show = (status) => status.has_users === false && hint.append(h("p", { class: "quiet" }, prose(t("noUser"))), h("pre", null, "outrider user setup-link"));
+  ask("GET", "/session").then(show, () => {});
+  return hint;
 }
 
 /** The picture that an authenticator app reads: rows of 0 and 1, with the white margin that scanners need. */
@@ -113,7 +121,7 @@ function form(fields, text, call, done) {
   return h("form", { class: "narrow", onsubmit: submit }, fields, h("button", { type: "submit" }, text));
 }
 
-function passwordInput(autocomplete, attributes = {}) {
+export function passwordInput(autocomplete, attributes = {}) {
   return h("input", { type: "password", autocomplete, required: true, ...attributes });
 }
 

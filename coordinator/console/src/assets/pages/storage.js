@@ -1,97 +1,135 @@
-// Free space and its forecast, and the machines of the fabric.
+// Free space and its forecast, the storage nodes with their layout, and the coordinators.
 
 import { ask } from "../api.js";
-import { h } from "../dom.js";
+import { capacityChart } from "../charts.js";
+import { confirm, dialog } from "../dialog.js";
+import { fill, h } from "../dom.js";
+import { choice } from "../form.js";
 import { bytes } from "../format.js";
-import { badge, empty, vmName, when } from "../parts.js";
+import { addStorageNodes, openTokens, tokenList } from "../join.js";
+import { action, badge, card, empty, failure, may, pageTitle, problem, vmName, when } from "../parts.js";
+import { frame } from "../routes.js";
 import { table } from "../table.js";
-import { t } from "../texts.js";
-import { moveList, roomLevel, roomLine } from "./overview.js";
+import { t, word } from "../texts.js";
+import "../texts/storage.js";
+import { roomLevel, roomLine } from "./overview.js";
 
-const MOVES = 20;
+const MAX_REPLICAS = 5;
+const STANDING_LEVELS = { new: "warn", away: "bad", draining: "busy" };
 
-function nodeState(node) {
-  const fine = node.online && !["full", "read-only"].includes(node.state);
-  return badge(fine ? "plain" : "bad", node.state);
+export const nodePath = (name) => encodeURIComponent(name);
+
+export function nodeState(node) {
+  return badge(node.online && !["full", "read-only"].includes(node.state) ? "plain" : "bad", word("storage.state", node.state));
 }
 
-function fullIn(days) {
+/** The part that a node has in the layout. */
+export function standing({ place }) {
+  return place && [badge(STANDING_LEVELS[place.standing] ?? "plain", word("storage.standing", place.standing)), place.left_bytes > 0 && ` · ${t("storage.toFetch", { bytes: bytes(place.left_bytes) })}`];
+}
+
+export function fullIn(days) {
   return days === null ? "" : badge(roomLevel(days), t("days", { n: days }));
 }
 
-const hostLevel = (state) => (state.startsWith("up") ? "plain" : "bad");
-const memberLevel = (role) => (role === "unreachable" ? "bad" : "plain");
+/** The storage nodes, each with its `place` in the layout. Only a leader knows that, so it may be missing. */
+export async function loadNodes() {
+  const [overview, placement] = await Promise.all([ask("GET", "/storage"), ask("GET", "/storage/layout").catch(() => null)]);
+  const nodes = overview.storage.map((node) => ({ ...node, place: placement?.nodes.find((one) => one.name === node.name) }));
+  return { ...overview, nodes, placement };
+}
+
+/** Shows what a rebalance would move, and starts it. */
+async function rebalance({ copies, nodes }) {
+  const usable = nodes.filter((node) => ["keeps copies", "new"].includes(node.standing)).length;
+  const counts = Array.from({ length: Math.max(copies, Math.min(usable, MAX_REPLICAS)) }, (_, n) => [String(n + 1), n + 1]);
+  const replicas = choice("replicas", t("storage.replicas"), String(copies), counts, { hint: t("storage.replicasHint") });
+  // The same number would also reset a lower `min_durable`.
+  const wanted = () => (Number(replicas.read()) === copies ? {} : { copies: Number(replicas.read()) });
+  const outcome = h("div", { role: "status" });
+  const plan = () =>
+    ask("POST", "/storage/layout/plan", wanted()).then(
+      (planned) => fill(outcome, t("storage.wouldMove", { bytes: bytes(planned.left_bytes) }), Number(replicas.read()) < copies && h("p", null, badge("bad", t("storage.fewer")))),
+      (error) => fill(outcome, failure(error)),
+    );
+  replicas.element.onchange = plan;
+  plan();
+  const options = { title: t("storage.rebalance"), text: t("storage.rebalanceText"), content: [replicas.element, outcome], yes: t("storage.start") };
+  if (await dialog({ ...options, submit: () => ask("POST", "/storage/layout/apply", wanted()) })) frame.reload();
+}
+
+function layoutCard({ layout, placement }) {
+  if (!(layout?.epoch > 0)) return null;
+  const unused = placement?.nodes.filter((node) => node.standing === "new").map((node) => node.name) ?? [];
+  return card(
+    t("storage.layout"),
+    h("p", null, t("storage.copies", { n: layout.replicas, m: layout.min_durable })),
+    unused.length > 0 && h("p", null, badge("warn", t("storage.unused", { names: unused.join(", ") }))),
+    placement?.moving_groups > 0 && h("p", null, badge("busy", t("storage.moving", { bytes: bytes(placement.left_bytes) }))),
+    placement?.waits.map((what) => problem({ level: "warn", what })),
+    placement && may("admin") && h("p", null, action(t("storage.rebalance"), () => rebalance(placement), { kind: unused.length ? "primary" : "" })),
+  );
+}
+
+function gcCard(gc) {
+  const run = action(t("storage.gcRun"), () => ask("POST", "/storage/gc/run").then(frame.reload), { done: t("storage.gcStarted") });
+  const agree = () => confirm({ title: t("storage.gc"), text: gc.reason, yes: t("storage.gcConfirm"), submit: () => ask("POST", "/storage/gc/confirm") }).then(frame.reload);
+  return card(
+    t("storage.gc"),
+    h("p", null, word("storage.gc", gc.state), gc.last_unix_ms > 0 && [" · ", t("storage.gcFreed", { bytes: bytes(gc.freed_bytes) }), " ", when(gc.last_unix_ms)]),
+    gc.reason && problem({ what: gc.reason, next: gc.next }),
+    may("admin") && h("p", null, gc.state === "needs confirmation" ? action(t("storage.gcConfirm"), agree) : run),
+  );
+}
+
+function nodeTable(nodes) {
+  const columns = [
+    { title: t("storage.node"), main: true, sort: (node) => node.name, cell: (node) => h("a", { class: "name", href: `#/storage/${nodePath(node.name)}` }, node.name) },
+    { title: t("state"), sort: (node) => node.state, cell: nodeState },
+    { title: t("storage.layout"), cell: standing },
+    { title: t("storage.zone"), sort: (node) => node.zone, cell: (node) => node.zone },
+    { title: t("storage.stored"), number: true, sort: (node) => node.stored_bytes, cell: (node) => bytes(node.stored_bytes) },
+    { title: t("storage.free"), number: true, sort: (node) => node.free_bytes, cell: (node) => bytes(node.free_bytes) },
+    { title: t("storage.fullIn"), number: true, cell: (node) => fullIn(node.days_until_full) },
+    { title: t("storage.damaged"), number: true, cell: (node) => (node.damaged_records ? badge("bad", node.damaged_records) : 0) },
+  ];
+  return table(columns, nodes, { label: t("storage"), key: (node) => node.name });
+}
+
+function largestTable(largest) {
+  const columns = [
+    { title: t("vm"), main: true, cell: (vm) => vmName(vm.vm, vm.name) },
+    { title: t("storage.added"), number: true, cell: (vm) => bytes(vm.stored_bytes) },
+    { title: t("storage.points"), number: true, cell: (vm) => vm.points },
+  ];
+  return [h("h2", null, t("storage.largest")), table(columns, largest, { label: t("storage.largest"), key: (vm) => vm.vm })];
+}
+
+function coordinatorTable(coordinators) {
+  const columns = [
+    { title: t("storage.address"), main: true, cell: (member) => h("span", { class: "name" }, member.address) },
+    { title: t("state"), cell: (member) => badge(member.role === "unreachable" ? "bad" : "plain", word("storage.member", member.role)) },
+    { title: t("storage.version"), cell: (member) => member.release },
+    { title: t("storage.behind"), number: true, cell: (member) => member.behind },
+    { title: t("storage.free"), number: true, cell: (member) => (member.free_bytes ? bytes(member.free_bytes) : "") },
+  ];
+  return [h("h2", null, t("storage.coordinators")), table(columns, coordinators, { label: t("storage.coordinators") })];
+}
 
 export const storage = {
-  topics: ["hosts", "alarms", "points"],
+  topics: ["storage", "alarms", "points"],
   async load() {
-    // During an upgrade, a coordinator of the release before may lead. It records no moves.
-    const moves = ask("GET", "/moves").catch(() => ({ moves: [] }));
-    const parts = await Promise.all([...["/storage", "/hosts", "/coordinators"].map((path) => ask("GET", path)), moves]);
-    return Object.assign({}, ...parts);
+    // A user who is scoped to groups does not see garbage collection.
+    const [nodes, members, gc, tokens] = await Promise.all([loadNodes(), ask("GET", "/coordinators"), may("admin") && ask("GET", "/storage/gc").catch(() => null), openTokens("storage")]);
+    return { ...nodes, ...members, gc, tokens };
   },
-  render(data) {
-    const { storage: nodes, layout, largest = [], hosts, coordinators, moves } = data;
-    return [
-      h("h1", null, t("storage")),
-      nodes.length === 0 ? empty(t("noStorage"), null, h("pre", null, "outrider fabric token create --role storage")) : roomLine(data),
-      nodes.length > 0 &&
-        table(
-          [
-            { title: t("node"), main: true, cell: (node) => h("span", { class: "name" }, node.name) },
-            { title: t("state"), cell: nodeState },
-            { title: t("zone"), cell: (node) => node.zone },
-            { title: t("size"), number: true, cell: (node) => bytes(node.stored_bytes) },
-            { title: t("freeSpace"), number: true, cell: (node) => bytes(node.free_bytes) },
-            { title: t("fullIn"), number: true, cell: (node) => fullIn(node.days_until_full) },
-            { title: t("chunks"), number: true, cell: (node) => node.chunks.toLocaleString() },
-            { title: t("behind"), number: true, cell: (node) => node.catching_up_ids.toLocaleString() },
-            { title: t("damaged"), number: true, cell: (node) => (node.damaged_records ? badge("bad", node.damaged_records) : 0) },
-          ],
-          nodes,
-          { label: t("storage"), key: (node) => node.name },
-        ),
-      layout?.epoch > 0 && h("p", { class: "quiet" }, t("copies", { n: layout.replicas, m: layout.min_durable })),
-      largest.length > 0 && [
-        h("h2", null, t("largest")),
-        table(
-          [
-            { title: t("vm"), main: true, cell: (vm) => vmName(vm.vm, vm.name) },
-            { title: t("addedBytes"), number: true, cell: (vm) => bytes(vm.stored_bytes) },
-            { title: t("points"), number: true, cell: (vm) => vm.points },
-          ],
-          largest,
-          { label: t("largest"), key: (vm) => vm.vm },
-        ),
-      ],
-      h("h2", null, t("hosts")),
-      hosts.length === 0 && h("p", { class: "quiet" }, t("none")),
-      hosts.length > 0 &&
-        table(
-          [
-            { title: t("host"), main: true, cell: (host) => h("a", { class: "name", href: `#/vms?host=${encodeURIComponent(host.name)}` }, host.name) },
-            { title: t("state"), cell: (host) => badge(hostLevel(host.state), host.state) },
-            { title: "Hypervisor", cell: (host) => host.hypervisor },
-            { title: t("vms"), number: true, cell: (host) => host.vms },
-            { title: t("jobs"), number: true, cell: (host) => host.jobs },
-            { title: t("lastHeard"), cell: (host) => (host.last_heard_unix_ms ? when(host.last_heard_unix_ms) : t("notHeard")) },
-          ],
-          hosts,
-          { label: t("hosts"), key: (host) => host.name },
-        ),
-      moves.length > 0 && [h("h2", null, t("moves")), moveList(moves.slice(0, MOVES))],
-      h("h2", null, t("coordinator")),
-      table(
-        [
-          { title: t("coordinator"), main: true, cell: (member) => h("span", { class: "name" }, member.address) },
-          { title: t("role"), cell: (member) => badge(memberLevel(member.role), member.role) },
-          { title: t("release"), cell: (member) => member.release },
-          { title: t("behind"), number: true, cell: (member) => member.behind },
-          { title: t("freeSpace"), number: true, cell: (member) => (member.free_bytes ? bytes(member.free_bytes) : "") },
-        ],
-        coordinators,
-        { label: t("coordinator") },
-      ),
-    ];
-  },
+  render: (data) => [
+    pageTitle(t("storage"), may("admin") && action(t("join.addNode"), addStorageNodes, { kind: "primary" })),
+    data.nodes.length === 0
+      ? empty(t("storage.none"), t("storage.noneText"))
+      : [h("div", { class: "cards" }, card(t("storage.capacity"), roomLine(data), capacityChart(data.room)), layoutCard(data), data.gc && gcCard(data.gc)), nodeTable(data.nodes)],
+    tokenList(data.tokens),
+    data.largest?.length > 0 && largestTable(data.largest),
+    coordinatorTable(data.coordinators),
+  ],
 };

@@ -10,9 +10,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use lettre::transport::smtp::client::{AsyncSmtpConnection, AsyncTokioStream};
 use lettre::transport::smtp::extension::ClientId;
+use outrider_settings::alerts::MailEncryption;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 
-use crate::config::{Encryption, MailConfig, ProxyConfig};
+use crate::config::{MailConfig, ProxyConfig};
 use crate::outgoing::{self, Proxy, Stream, Trust};
 
 pub(super) const QUIT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -20,11 +21,11 @@ pub(super) const QUIT_TIMEOUT: Duration = Duration::from_secs(2);
 const MAX_PREAMBLE: u64 = 64 << 10;
 
 /// Host and port of the mail server. The default port depends on the encryption.
-fn server(config: &MailConfig) -> Result<(&str, u16), String> {
+pub(super) fn server(config: &MailConfig) -> Result<(&str, u16), String> {
     let usual = match config.encryption {
-        Encryption::Starttls => 587,
-        Encryption::Tls => 465,
-        Encryption::None => 25,
+        MailEncryption::Starttls => 587,
+        MailEncryption::Tls => 465,
+        MailEncryption::None => 25,
     };
     match config.server.rsplit_once(':') {
         Some((host, port)) if !host.contains(':') || host.ends_with(']') => {
@@ -45,11 +46,11 @@ pub(super) async fn open(
         Some(proxy) => proxy.tunnel(host, port).await?,
         None => outgoing::connect(host, port).await?,
     };
-    let (trust, client) = (Trust::System(config.ca_file.as_deref()), ClientId::default());
+    let (trust, client) = (Trust::System(config.ca_file.as_ref()), ClientId::default());
     let stream = match config.encryption {
-        Encryption::None => stream,
-        Encryption::Tls => trust.encrypt(stream, host).await?,
-        Encryption::Starttls => {
+        MailEncryption::None => stream,
+        MailEncryption::Tls => trust.encrypt(stream, host).await?,
+        MailEncryption::Starttls => {
             request_tls(&mut stream, &client).await?;
             // lettre waits for a greeting, which the server does not repeat.
             let greeting = Bytes::from_static(b"220 ready\r\n");

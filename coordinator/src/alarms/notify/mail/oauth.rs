@@ -1,7 +1,6 @@
 //! Access tokens for the login at a mail server, by the client credentials grant or the refresh
 //! token grant of OAuth 2.0.
 
-use std::path::Path;
 use std::time::Duration;
 
 use axum::http::{Request, header};
@@ -11,7 +10,7 @@ use tokio::time::Instant;
 
 use crate::alarms::notify::receiver::DeliveryError;
 use crate::config::{OAuthConfig, ProxyConfig};
-use crate::outgoing::{self, Trust, read_secret};
+use crate::outgoing::{self, ContentSource, Trust};
 
 /// Longest time for which a token is reused, and the time for one whose lifetime is not stated.
 const MAX_REUSE: Duration = Duration::from_secs(1800);
@@ -31,7 +30,7 @@ impl TokenCache {
     pub(super) async fn get(
         &self,
         config: &OAuthConfig,
-        ca_file: Option<&Path>,
+        ca_file: Option<&ContentSource>,
         proxy: &ProxyConfig,
     ) -> Result<String, DeliveryError> {
         // Held during the request, so that one token serves all recipients.
@@ -41,7 +40,7 @@ impl TokenCache {
         {
             return Ok(token.clone());
         }
-        let stored = config.refresh_token_file.as_deref().map(read_secret).transpose()?;
+        let stored = config.refresh_token_file.as_ref().map(ContentSource::secret).transpose()?;
         let rotated = tokens.rotated.as_ref().filter(|(of, _)| Some(of) == stored.as_ref());
         let refresh_token = rotated.map(|(_, new)| new).or(stored.as_ref());
         let request = request(config, refresh_token.map(String::as_str))?;
@@ -76,7 +75,7 @@ impl TokenCache {
 }
 
 fn request(config: &OAuthConfig, refresh_token: Option<&str>) -> Result<Request<Vec<u8>>, String> {
-    let secret = config.client_secret_file.as_deref().map(read_secret).transpose()?;
+    let secret = config.client_secret_file.as_ref().map(ContentSource::secret).transpose()?;
     let grant = if refresh_token.is_some() { "refresh_token" } else { "client_credentials" };
     let fields = [
         ("grant_type", Some(grant)),

@@ -10,14 +10,17 @@ use outrider_proto::status::status;
 use outrider_proto::{error_code, rpc};
 use outrider_raft::caller;
 use outrider_settings::role::UserRole;
-use outrider_state::access::users::{User, UserChange};
-use outrider_state::{Change, Outcome, State};
+use outrider_state::access::users::{User, UserChange, UserRefusal};
+use outrider_state::{Change, Outcome, Refusal, State};
 use tonic::{Request, Response, Status};
 
 use crate::access::passwords;
 use crate::api::guard;
 use crate::api::operator::group_named;
 use crate::leader::Leader;
+
+/// The link is printed to terminals and logs, so it must not work for long.
+const SETUP_LINK_VALID_MS: u64 = 3_600_000;
 
 pub(crate) struct UserService {
     leader: Arc<Leader>,
@@ -128,6 +131,34 @@ pub async fn add(leader: &Leader, r: rpc::AddUserRequest, by: String) -> Result<
     let add = UserChange::AddUser { name: name.clone(), role, password, by };
     propose(leader, add).await?;
     one(leader, &name)
+}
+
+/// Replaces the link that creates the first user. Returns when it expires, Unix milliseconds.
+pub async fn create_setup_link(leader: &Leader, digest: String) -> Result<u64, Status> {
+    crate::api::leading(leader).await?;
+    // `outrider up` asks at each start, which must not fill the audit log with refusals.
+    if leader.member().replica().read(|state| !state.access.users.is_empty()) {
+        return Err(crate::api::refused(&Refusal::Users(UserRefusal::HasUsers)));
+    }
+    let expires_ms = leader.now().unix_ms + SETUP_LINK_VALID_MS;
+    propose(leader, UserChange::CreateSetupLink { digest, valid_ms: SETUP_LINK_VALID_MS }).await?;
+    Ok(expires_ms)
+}
+
+/// Adds the first user by the setup link with this digest.
+pub async fn add_first(
+    leader: &Leader,
+    digest: String,
+    name: &str,
+    password: String,
+) -> Result<(), Status> {
+    crate::api::leading(leader).await?;
+    // Callers without the link must cause neither a password hash nor an entry in the log.
+    let now_ms = leader.now().unix_ms;
+    let checked = leader.member().replica().read(|s| s.access.check_setup_link(&digest, now_ms));
+    checked.map_err(|refusal| crate::api::refused(&Refusal::Users(refusal)))?;
+    let (name, password) = (valid_name(name)?, passwords::hash(password).await?);
+    propose(leader, UserChange::AddFirstUser { digest, name, password }).await
 }
 
 /// Changes a user's role, password or groups, or removes the second factor. A new password ends all

@@ -34,18 +34,22 @@ impl OperatorService {
         Ok(Response::new(rpc::StartVmReply { name, host }))
     }
 
-    /// Sets a host's bandwidth limits. Its agent gets them with the leader's next announcements.
+    /// Sets a host's limits. Its agent gets those of bandwidth with the leader's next announcements.
     pub(crate) async fn set_host_limits(
         &self,
         request: Request<rpc::LimitHostRequest>,
     ) -> Result<Response<rpc::Host>, Status> {
         self.enter(&request).await?;
-        let rpc::LimitHostRequest { host, backup_limit: backups, restore_limit: restores } =
-            request.into_inner();
+        let rpc::LimitHostRequest {
+            host,
+            backup_limit: backups,
+            restore_limit: restores,
+            job_limit: jobs,
+        } = request.into_inner();
         for limit in [backups, restores].into_iter().flatten() {
             self.read(|state| check_bandwidth_limit(state, limit))?;
         }
-        self.propose(Change::LimitHost { host: host.clone(), backups, restores }).await?;
+        self.propose(Change::LimitHost { host: host.clone(), backups, restores, jobs }).await?;
         let (live, heard) = (self.leader.live(), self.leader.ask(|c, _| c.sessions.last_seen_ms()));
         let hosts = self.read(|state| view::hosts(state, &live, &heard));
         Ok(Response::new(hosts.into_iter().find(|h| h.name == host).unwrap_or_default()))

@@ -1,0 +1,130 @@
+// Hypervisor hosts: adding, limiting, draining, replacing and removing them.
+
+import { Failure, ask } from "../api.js";
+import { confirm, dialog } from "../dialog.js";
+import { h } from "../dom.js";
+import { number, request } from "../form.js";
+import { bytes } from "../format.js";
+import { addHosts, openTokens, replaceHost, tokenList } from "../join.js";
+import { action, badge, card, empty, facts, may, option, pageTitle, problem, say, when } from "../parts.js";
+import { frame } from "../routes.js";
+import { table } from "../table.js";
+import { t, word } from "../texts.js";
+import "../texts/hosts.js";
+
+const MIB = 2 ** 20;
+
+const path = (host) => `/hosts/${encodeURIComponent(host.name)}`;
+const isDraining = (host) => host.state.endsWith("leaving");
+const vmsOf = (host) => h("a", { href: `#/vms?host=${encodeURIComponent(host.name)}` }, host.vms);
+const heard = (host) => (host.last_heard_unix_ms ? when(host.last_heard_unix_ms) : t("hosts.notHeard"));
+
+function state(host) {
+  const [connection] = host.state.split(",");
+  return [badge(connection === "up" ? "plain" : "bad", word("hosts.state", connection)), isDraining(host) && [" ", badge("busy", t("hosts.draining"))]];
+}
+
+function limits({ backup_limit: backups, restore_limit: restores, job_limit: jobs }) {
+  const set = [backups && t("hosts.backupRate", { bytes: bytes(backups) }), restores && t("hosts.restoreRate", { bytes: bytes(restores) }), jobs && t("hosts.jobCount", { n: jobs })];
+  return set.filter(Boolean).join(" · ") || h("span", { class: "quiet" }, t("none"));
+}
+
+/** Of one host, only what was changed is sent. Several hosts get all three values. */
+async function editLimits(hosts) {
+  const [first] = hosts.length === 1 ? hosts : [{}];
+  const rate = (name, label) => number(name, label, first[name], { unit: MIB, max: 1e6, placeholder: t("hosts.unlimited") });
+  const fields = [rate("backup_limit", t("hosts.backupLimit")), rate("restore_limit", t("hosts.restoreLimit")), number("job_limit", t("hosts.jobLimit"), first.job_limit, { placeholder: t("hosts.usual") })];
+  const submit = async () => {
+    const body = hosts.length === 1 ? request(fields, false) : Object.fromEntries(fields.map((one) => [one.path, one.read()]));
+    for (const host of hosts) await ask("POST", `${path(host)}/limit`, body);
+  };
+  const title = t("hosts.limitsOf", { name: hosts.map((host) => host.name).join(", ") });
+  if (await dialog({ title, text: t("hosts.limitsText"), content: fields.map((one) => one.element), yes: t("save"), submit })) frame.reload();
+}
+
+export const hosts = {
+  topics: ["hosts", "vms", "jobs", "alarms"],
+  async load() {
+    const [list, tokens] = await Promise.all([ask("GET", "/hosts"), openTokens("node")]);
+    return { ...list, tokens };
+  },
+  render({ hosts: all, tokens }) {
+    const add = may("admin") && action(t("join.addHost"), addHosts, { kind: "primary" });
+    const columns = [
+      { title: t("host"), main: true, sort: (host) => host.name, cell: (host) => h("a", { class: "name", href: `#${path(host)}` }, host.name) },
+      { title: t("state"), sort: (host) => host.state, cell: state },
+      { title: t("hosts.cluster"), sort: (host) => host.realm, cell: (host) => (host.realm === host.name ? "" : host.realm) },
+      { title: t("hosts.hypervisor"), cell: (host) => host.hypervisor },
+      { title: t("vms"), number: true, sort: (host) => host.vms, cell: vmsOf },
+      { title: t("jobs"), number: true, sort: (host) => host.jobs, cell: (host) => host.jobs },
+      { title: t("hosts.limits"), text: true, cell: limits },
+      { title: t("hosts.lastHeard"), cell: heard },
+    ];
+    const options = {
+      label: t("hosts"),
+      key: (host) => host.name,
+      search: all.length > 8 && ((host) => `${host.name} ${host.realm}`),
+      actions: may("admin") && ((chosen) => action(t("hosts.setLimits"), () => editLimits(chosen))),
+    };
+    return [pageTitle(t("hosts"), add), all.length ? table(columns, all, options) : empty(t("hosts.none"), t("hosts.noneText")), tokenList(tokens)];
+  },
+};
+
+/** Begins or continues the drain, and says what it waits for. */
+async function drain(host) {
+  const { clean, waits } = await ask("POST", `${path(host)}/retire`);
+  say(clean ? t("hosts.clean", { name: host.name }) : [t("hosts.waits"), waits.map((wait) => h("span", { class: "next" }, wait))]);
+  frame.reload();
+}
+
+async function remove(host) {
+  const force = h("input", { type: "checkbox", name: "force" });
+  const removed = await confirm({
+    title: t("hosts.removeTitle", { name: host.name }),
+    text: t("hosts.removeText"),
+    content: option(force, t("hosts.gone"), t("hosts.goneText")),
+    name: host.name,
+    yes: t("hosts.remove"),
+    submit: () => ask("DELETE", path(host), { force: force.checked }),
+  });
+  if (removed) location.hash = "#/hosts";
+}
+
+function maintenance(host) {
+  const begin = async () => (await dialog({ title: t("hosts.drainTitle", { name: host.name }), text: t("hosts.drainText"), yes: t("hosts.drain") })) && drain(host);
+  const keep = () => ask("POST", `${path(host)}/retire`, { cancel: true }).then(frame.reload);
+  const draining = isDraining(host) ? [action(t("hosts.check"), () => drain(host)), action(t("hosts.keep"), keep)] : action(t("hosts.drain"), begin);
+  const buttons = (...all) => h("p", { class: "buttons" }, all);
+  return h(
+    "div",
+    { class: "cards" },
+    card(t("hosts.limits"), h("p", null, limits(host)), buttons(action(t("hosts.setLimits"), () => editLimits([host])))),
+    card(t("hosts.takeOut"), h("p", null, t("hosts.takeOutText")), buttons(draining, action(t("hosts.remove"), () => remove(host)))),
+    card(t("hosts.replace"), h("p", null, t("hosts.replaceText")), buttons(action(t("hosts.replace"), () => replaceHost(host.name)))),
+  );
+}
+
+export const host = {
+  topics: hosts.topics,
+  async load({ host: name }) {
+    const [{ hosts: all }, { alarms }] = await Promise.all([ask("GET", "/hosts"), ask("GET", "/alarms")]);
+    const found = all.find((one) => one.name === name);
+    if (!found) throw new Failure(404, { message: t("hosts.unknown", { name }) });
+    return { host: found, alarms: alarms.filter((alarm) => alarm.object === `host/${name}`) };
+  },
+  render: ({ host: shown, alarms }) => [
+    pageTitle(shown.name),
+    alarms.map(({ what, next }) => problem({ level: "bad", what, next })),
+    facts([
+      [t("state"), state(shown)],
+      shown.realm !== shown.name && [t("hosts.cluster"), shown.realm],
+      [t("hosts.hypervisor"), shown.hypervisor],
+      [t("hosts.agent"), shown.version],
+      [t("vms"), vmsOf(shown)],
+      [t("jobs"), h("a", { href: `#/jobs?host=${encodeURIComponent(shown.name)}` }, shown.jobs)],
+      [t("hosts.lastHeard"), heard(shown)],
+      !may("admin") && [t("hosts.limits"), limits(shown)],
+    ]),
+    may("admin") && maintenance(shown),
+  ],
+};

@@ -1,0 +1,68 @@
+// The mail addresses and webhooks that alarms are sent to.
+
+import { ask } from "../api.js";
+import { confirm } from "../dialog.js";
+import { h } from "../dom.js";
+import { action, badge, empty, pageTitle, problem, when } from "../parts.js";
+import { FORMATS, editReceiver } from "../receiver-form.js";
+import { frame } from "../routes.js";
+import { table } from "../table.js";
+import { t } from "../texts.js";
+
+function test(text, receiver) {
+  const result = ({ name, error }) => h("span", { class: "next" }, error ? badge("bad", `${name}: ${error}`) : badge("good", t("receiver.sent", { name })));
+  return action(text, () => ask("POST", "/alerts/test", receiver && { receiver }), { done: (answer) => answer.receivers.map(result) });
+}
+
+const alarmsOf = (only) => (only.length ? h("code", null, only.join(", ")) : t("receiver.allAlarms"));
+
+function sends({ only, report, restores, test_restores: tests }) {
+  return [alarmsOf(only), [report && t("receiver.report"), restores && t("receiver.sendsRestores"), tests && t("receiver.sendsTests")].filter(Boolean).map((what) => ` · ${what}`)];
+}
+
+function destination({ settings: { mail, webhook }, webhook_host: host }) {
+  return [mail ? mail.to.join(", ") : host, h("small", { class: "quiet next" }, mail ? mail.server : FORMATS[webhook])];
+}
+
+function storedTable(stored, change) {
+  const remove = ({ name }) => confirm({ title: t("receiver.removeTitle", { name }), text: t("receiver.removeText"), name, yes: t("receiver.remove"), submit: () => ask("DELETE", `/alerts/receivers/${encodeURIComponent(name)}`) });
+  const actions = (one) => [test(t("receiver.test"), one.name), change(t("edit"), () => editReceiver(one.settings.mail ? "mail" : "webhook", one)), change(t("receiver.remove"), () => remove(one))];
+  const columns = [
+    { title: t("name"), main: true, cell: (one) => h("span", { class: "name" }, one.name) },
+    { title: t("receiver.destination"), text: true, cell: destination },
+    { title: t("receiver.sends"), text: true, cell: (one) => sends(one.settings.delivery) },
+    { title: t("receiver.changed"), cell: (one) => [when(one.changed_unix_ms), h("small", { class: "quiet next" }, one.changed_by)] },
+    { title: "", cell: (one) => h("span", { class: "buttons" }, actions(one)) },
+  ];
+  return table(columns, stored, { label: t("notifications"), key: (one) => one.name });
+}
+
+function fileTable(receivers) {
+  const columns = [
+    { title: t("receiver.destination"), main: true, cell: (one) => one.name },
+    { title: t("receiver.sends"), text: true, cell: (one) => alarmsOf(one.only) },
+  ];
+  return [h("h2", null, t("receiver.inFile")), h("p", { class: "quiet" }, t("receiver.inFileText")), table(columns, receivers, { label: t("receiver.inFile"), key: (one) => one.name })];
+}
+
+export const notifications = {
+  topics: ["receivers", "alarms"],
+  load: () => ask("GET", "/alerts"),
+  render({ receivers, stored = [] }) {
+    const change = (text, run, kind = "") => action(text, () => run().then(() => frame.reload()), { kind });
+    const names = stored.map((one) => one.name);
+    const inFile = receivers.filter((one) => !one.stored_as);
+    return [
+      pageTitle(
+        t("notifications"),
+        receivers.length > 0 && test(t("receiver.testAll")),
+        change(t("receiver.addWebhook"), () => editReceiver("webhook", null, names)),
+        change(t("receiver.addMail"), () => editReceiver("mail", null, names), "primary"),
+      ),
+      receivers.length === 0 && empty(t("receiver.none"), t("receiver.noneText")),
+      receivers.map(({ failure }) => failure && problem({ level: "bad", what: failure })),
+      stored.length > 0 && storedTable(stored, change),
+      inFile.length > 0 && fileTable(inFile),
+    ];
+  },
+};

@@ -1,0 +1,168 @@
+//! Acknowledges alarms, and manages the receivers of notifications.
+
+use outrider_api::alerts::{
+    AcknowledgeRequest, AlertDelivery, AlertReceiver, AlertReceivers, AlertTestRequest,
+    SetReceiverRequest, StoredAlertReceiver,
+};
+use outrider_control::alarm::{Alarm, AlarmCode};
+use outrider_proto::rpc;
+use outrider_state::coordinators::notifications::{AlertChange, StoredReceiver, alarm_key};
+use outrider_state::{Change, State};
+use tonic::{Request, Status};
+
+use super::OperatorService;
+use crate::alarms::notify::receiver::{self, Receiver};
+use crate::alarms::notify::{self, stored};
+use crate::config::{AlertsConfig, ProxyConfig};
+
+const MAX_RECEIVERS: usize = 50;
+const MAX_NAME_CHARACTERS: usize = 100;
+const MAX_NOTE_CHARACTERS: usize = 500;
+
+/// An alarm with its acknowledgement.
+pub(super) fn alarm_view(state: &State, alarm: &Alarm) -> rpc::Alarm {
+    let acknowledged = state.acknowledged.get(&alarm.key()).map(|it| rpc::AlarmAcknowledgement {
+        by: it.by.clone(),
+        unix_ms: it.at_ms,
+        note: it.note.clone(),
+    });
+    rpc::Alarm { acknowledged, ..alarm.into() }
+}
+
+impl OperatorService {
+    /// Acknowledges an active alarm until it ends, or withdraws that.
+    pub async fn acknowledge_alarm(
+        &self,
+        request: Request<AcknowledgeRequest>,
+    ) -> Result<rpc::Alarm, Status> {
+        let by = self.enter(&request).await?.name;
+        let AcknowledgeRequest { code, object, note, undo } = request.into_inner();
+        if note.chars().count() > MAX_NOTE_CHARACTERS {
+            let text = format!("a note has at most {MAX_NOTE_CHARACTERS} characters");
+            return Err(Status::invalid_argument(text));
+        }
+        let key = alarm_key(&code, &object);
+        let active = crate::alarms::active(&self.leader);
+        let Some(alarm) = active.iter().find(|alarm| alarm.key() == key) else {
+            let text = format!("no alarm {code:?} is active for {object:?}; it may have ended");
+            return Err(Status::not_found(text));
+        };
+        let change = match undo {
+            true => AlertChange::Unacknowledge { alarms: vec![key] },
+            false => AlertChange::Acknowledge { alarm: key, by, note },
+        };
+        self.propose(Change::Alerts(Box::new(change))).await?;
+        Ok(self.read(|state| alarm_view(state, alarm)))
+    }
+
+    /// The receivers in the state, and those of this member's configuration file.
+    pub fn alert_receivers(&self, file: &AlertsConfig) -> AlertReceivers {
+        let mut failures = self.leader.board.active();
+        failures.retain(|alarm| alarm.code == AlarmCode::AlertsFailing);
+        let receivers = self.receivers(file).into_iter().map(|receiver| {
+            let object = format!("receiver/{}", receiver.name);
+            let failure = failures.iter().find(|alarm| alarm.object == object);
+            let Receiver { name, only, stored_as, .. } = receiver;
+            AlertReceiver {
+                name,
+                only,
+                stored_as,
+                failure: failure.map(|alarm| alarm.what.clone()),
+            }
+        });
+        let all = self.read(|state| state.receivers.clone());
+        let stored = all.iter().map(|(name, receiver)| stored::view(&self.leader, name, receiver));
+        AlertReceivers { receivers: receivers.collect(), stored: stored.collect() }
+    }
+
+    /// Adds a receiver, or replaces one.
+    pub async fn set_alert_receiver(
+        &self,
+        request: Request<SetReceiverRequest>,
+    ) -> Result<StoredAlertReceiver, Status> {
+        let changed_by = self.enter(&request).await?.name;
+        let SetReceiverRequest { name, settings, secrets, replace } = request.into_inner();
+        check_name(&name)?;
+        let (old, count) =
+            self.read(|state| (state.receivers.get(&name).cloned(), state.receivers.len()));
+        if old.is_some() && !replace {
+            return Err(Status::failed_precondition(format!(
+                "a receiver named {name:?} exists already; choose another name, or replace that one"
+            )));
+        }
+        if old.is_none() && count >= MAX_RECEIVERS {
+            let text = format!("there are {MAX_RECEIVERS} receivers already; remove one first");
+            return Err(Status::failed_precondition(text));
+        }
+        let replaced = old
+            .as_ref()
+            .and_then(|old| Some((&old.settings, stored::open(&self.leader, &name, old).ok()?)));
+        let secrets = stored::merge(&settings, secrets, replaced);
+        stored::check(&settings, &secrets)
+            .map_err(|error| Status::invalid_argument(error.to_string()))?;
+        let (secrets, changed_ms) =
+            (stored::seal(&self.leader, &name, &secrets), self.leader.now().unix_ms);
+        let receiver = Box::new(StoredReceiver { settings, secrets, changed_by, changed_ms });
+        let view = stored::view(&self.leader, &name, &receiver);
+        self.propose(Change::Alerts(Box::new(AlertChange::SetReceiver { name, receiver }))).await?;
+        Ok(view)
+    }
+
+    /// Removes the stored receiver with the name in the request.
+    pub async fn remove_alert_receiver(&self, request: Request<String>) -> Result<(), Status> {
+        self.enter(&request).await?;
+        let name = request.into_inner();
+        if !self.read(|state| state.receivers.contains_key(&name)) {
+            return Err(unknown_receiver(&name));
+        }
+        self.propose(Change::Alerts(Box::new(AlertChange::RemoveReceiver { name }))).await.map(drop)
+    }
+
+    /// Sends a test message to one stored receiver, or to all receivers.
+    pub async fn test_alerts(
+        &self,
+        request: Request<AlertTestRequest>,
+        file: &AlertsConfig,
+        proxy: &ProxyConfig,
+    ) -> Result<Vec<AlertDelivery>, Status> {
+        self.enter(&request).await?;
+        let name = request.into_inner().receiver;
+        let mut receivers = self.receivers(file);
+        receivers.retain(|receiver| name.is_none() || receiver.stored_as == name);
+        if receivers.is_empty() {
+            let none = "no test message was sent, because there are no receivers; add one with `outrider notification add-mail`";
+            return Err(
+                name.map_or_else(|| Status::invalid_argument(none), |n| unknown_receiver(&n))
+            );
+        }
+        self.note("send test alert", &name.unwrap_or_default()).await?;
+        Ok(notify::test(receivers, proxy, &self.leader.settings().fabric.to_string()).await)
+    }
+
+    fn receivers(&self, file: &AlertsConfig) -> Vec<Receiver> {
+        let all = self.read(|state| state.receivers.clone());
+        let stored = all.iter().flat_map(|(name, it)| receiver::stored(&self.leader, name, it));
+        stored.chain(receiver::configured(file)).collect()
+    }
+}
+
+/// A name is part of a URL's path, and stands in brackets in the names of its addresses.
+fn check_name(name: &str) -> Result<(), Status> {
+    let is_valid = (1..=MAX_NAME_CHARACTERS).contains(&name.chars().count())
+        && name.trim() == name
+        && !name.starts_with('.')
+        && !name.contains(|c: char| c.is_control() || "/[]".contains(c));
+    if is_valid {
+        return Ok(());
+    }
+    Err(Status::invalid_argument(format!(
+        "{name:?} cannot be the name of a receiver: take 1 to {MAX_NAME_CHARACTERS} characters without `/`, `[`, `]`, a \
+         leading dot, and spaces at the ends"
+    )))
+}
+
+fn unknown_receiver(name: &str) -> Status {
+    Status::not_found(format!(
+        "no receiver {name:?} is known; list the receivers with `outrider notification list`"
+    ))
+}

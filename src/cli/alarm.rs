@@ -1,0 +1,127 @@
+//! `outrider alarm`
+
+use std::process::ExitCode;
+
+use clap::{Args, Subcommand};
+use outrider_api::alerts::AcknowledgeRequest;
+use outrider_api::status::AlarmList;
+use outrider_client::Operator;
+use outrider_proto::rpc;
+use outrider_terminal::{CommandError, CommandResult, output};
+use serde::de::IgnoredAny;
+
+use super::connect::Connection;
+
+#[derive(Debug, Subcommand)]
+pub(super) enum Command {
+    /// List the active alarms
+    List(Connection),
+    /// Show alarms in full, with what to do
+    Show(AlarmSelection),
+    /// Mark alarms as known until they end. They stay active, and `outrider status --check` still reports them
+    Acknowledge {
+        #[command(flatten)]
+        selection: AlarmSelection,
+        /// A note for other operators
+        #[arg(long, default_value = "", hide_default_value = true, value_name = "TEXT")]
+        note: String,
+        /// Withdraw the acknowledgement
+        #[arg(long, conflicts_with = "note")]
+        undo: bool,
+    },
+}
+
+#[derive(Debug, Args)]
+pub(super) struct AlarmSelection {
+    /// The code, such as host-down
+    code: String,
+    /// The object, such as host/hv1; without it, all alarms with this code
+    object: Option<String>,
+    #[command(flatten)]
+    connection: Connection,
+}
+
+pub(super) async fn run(command: Command, json: bool) -> CommandResult {
+    match command {
+        Command::List(connection) => {
+            let alarms = active(&connection.open()?).await?;
+            print(alarms, json, list);
+        }
+        Command::Show(selection) => {
+            print(selection.select(&selection.connection.open()?).await?, json, show);
+        }
+        Command::Acknowledge { selection, note, undo } => {
+            let operator = selection.connection.open()?;
+            for alarm in selection.select(&operator).await?.alarm_list {
+                let (code, object) = (alarm.code, alarm.object);
+                let request = AcknowledgeRequest { code, object, note: note.clone(), undo };
+                operator.send::<IgnoredAny>("POST", "/alarms/acknowledge", &request).await?;
+            }
+            let mut status = active(&operator).await?;
+            status.alarm_list.retain(|alarm| selection.matches(alarm));
+            print(status, json, list);
+        }
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// The status, with the alarms that only this command can detect.
+async fn active(operator: &Operator) -> Result<rpc::StatusReply, CommandError> {
+    let status = operator.status().await?;
+    Ok(rpc::StatusReply { alarm_list: super::status::alarms(operator, &status), ..status })
+}
+
+impl AlarmSelection {
+    fn matches(&self, alarm: &rpc::Alarm) -> bool {
+        alarm.code == self.code && self.object.as_ref().is_none_or(|object| *object == alarm.object)
+    }
+
+    async fn select(&self, operator: &Operator) -> Result<rpc::StatusReply, CommandError> {
+        let mut status = active(operator).await?;
+        status.alarm_list.retain(|alarm| self.matches(alarm));
+        if status.alarm_list.is_empty() {
+            let of =
+                self.object.as_ref().map(|object| format!(" for {object:?}")).unwrap_or_default();
+            return Err(CommandError::refused(format!("no alarm {:?} is active{of}", self.code))
+                .hint("List the active ones with `outrider alarm list`."));
+        }
+        Ok(status)
+    }
+}
+
+fn print(status: rpc::StatusReply, json: bool, text: fn(Vec<rpc::Alarm>)) {
+    if json {
+        output::result(true, &AlarmList::from(&status));
+    } else {
+        text(status.alarm_list);
+    }
+}
+
+fn list(alarms: Vec<rpc::Alarm>) {
+    if alarms.is_empty() {
+        return eprintln!("no alarm is active");
+    }
+    let rows = alarms.into_iter().map(|alarm| {
+        let by = output::or_dash(&alarm.acknowledged.unwrap_or_default().by);
+        [alarm.code, alarm.object, by, alarm.what]
+    });
+    println!("{}", output::table(["code", "object", "acknowledged by", "what"], rows.collect()));
+}
+
+fn show(alarms: Vec<rpc::Alarm>) {
+    for alarm in alarms {
+        let mut fields = vec![
+            ("alarm", alarm.code),
+            ("object", alarm.object),
+            ("what", alarm.what),
+            ("next", alarm.next),
+        ];
+        if let Some(rpc::AlarmAcknowledgement { by, unix_ms, note }) = alarm.acknowledged {
+            fields.extend([
+                ("acknowledged", format!("{} by {by}", output::time(unix_ms))),
+                ("note", note),
+            ]);
+        }
+        println!("{}\n", output::fields(fields));
+    }
+}

@@ -1,0 +1,224 @@
+//! `outrider notification`
+
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+use clap::{Args, Subcommand};
+use outrider_api::alerts::{
+    AlertReceivers, AlertTest, AlertTestRequest, ReceiverSecrets, SetReceiverRequest,
+    StoredAlertReceiver,
+};
+use outrider_api::general::Empty;
+use outrider_coordinator::outgoing::read_secret;
+use outrider_process::io::text::url_encoded;
+use outrider_proto::shell::quote;
+use outrider_settings::alerts::{DeliverySettings, MailSettings, ReceiverSettings, WebhookFormat};
+use outrider_terminal::{CommandError, CommandResult, output};
+
+use super::connect::Connection;
+use super::coordinator::print_alert_test;
+
+#[derive(Debug, Subcommand)]
+pub(super) enum Command {
+    /// List the receivers, also those in the leading coordinator's configuration file
+    List(Connection),
+    /// Show the settings of a receiver, without its secrets
+    Show(ReceiverName),
+    /// Send alarms by mail
+    AddMail {
+        #[command(flatten)]
+        common: NewReceiver,
+        #[command(flatten)]
+        mail: MailSettings,
+        /// File with the login's password
+        #[arg(long, value_name = "FILE", requires = "user", conflicts_with = "oauth_token_url")]
+        password_file: Option<PathBuf>,
+        /// File with the application's secret at the OAuth provider
+        #[arg(long, value_name = "FILE", requires = "oauth_token_url")]
+        oauth_client_secret_file: Option<PathBuf>,
+        /// File with an OAuth refresh token; without it, the client credentials grant is used
+        #[arg(long, value_name = "FILE", requires = "oauth_token_url")]
+        oauth_refresh_token_file: Option<PathBuf>,
+    },
+    /// Post alarms to a chat or another HTTP endpoint
+    AddWebhook {
+        #[command(flatten)]
+        common: NewReceiver,
+        /// The endpoint
+        #[arg(long, required_unless_present_any = ["url_file", "replace"])]
+        url: Option<String>,
+        /// File with the endpoint's URL, which then is not in the shell's history
+        #[arg(long, value_name = "FILE", conflicts_with = "url")]
+        url_file: Option<PathBuf>,
+        /// The JSON that the endpoint expects
+        #[arg(long, value_enum, default_value_t)]
+        format: WebhookFormat,
+        /// File with a key that signs the messages
+        #[arg(long, value_name = "FILE")]
+        signing_key_file: Option<PathBuf>,
+    },
+    /// Send a test message from the leading coordinator. Exits with 1 if a receiver did not take it
+    Test {
+        /// Only to this receiver
+        name: Option<String>,
+        #[command(flatten)]
+        connection: Connection,
+    },
+    /// Remove a receiver with its secrets
+    Remove(ReceiverName),
+}
+
+#[derive(Debug, Args)]
+pub(super) struct ReceiverName {
+    /// The receiver
+    name: String,
+    #[command(flatten)]
+    connection: Connection,
+}
+
+#[derive(Debug, Args)]
+pub(super) struct NewReceiver {
+    /// A name for the receiver
+    name: String,
+    /// Replace all settings of the receiver with this name; its secrets stay unless new ones are given
+    #[arg(long)]
+    replace: bool,
+    /// PEM file with the CA of the server's certificate, if the system does not trust it
+    #[arg(long, value_name = "FILE")]
+    ca_file: Option<PathBuf>,
+    #[command(flatten)]
+    delivery: DeliverySettings,
+    #[command(flatten)]
+    connection: Connection,
+}
+
+pub(super) async fn run(command: Command, json: bool) -> CommandResult {
+    match command {
+        Command::List(connection) => list(&connection, json).await?,
+        Command::Show(receiver) => show(receiver, json).await?,
+        Command::AddMail {
+            common,
+            mail,
+            password_file,
+            oauth_client_secret_file,
+            oauth_refresh_token_file,
+        } => {
+            let secrets = ReceiverSecrets {
+                password: read(password_file)?,
+                oauth_client_secret: read(oauth_client_secret_file)?,
+                oauth_refresh_token: read(oauth_refresh_token_file)?,
+                ..ReceiverSecrets::default()
+            };
+            add(common, Some(mail), None, secrets, json).await?;
+        }
+        Command::AddWebhook { common, url, url_file, format, signing_key_file } => {
+            let (url, signing_key) = (url.or(read(url_file)?), read(signing_key_file)?);
+            let secrets = ReceiverSecrets { url, signing_key, ..ReceiverSecrets::default() };
+            add(common, None, Some(format), secrets, json).await?;
+        }
+        Command::Test { name, connection } => {
+            let request = AlertTestRequest { receiver: name };
+            let test: AlertTest = connection.open()?.send("POST", "/alerts/test", &request).await?;
+            return Ok(print_alert_test(test.receivers, json));
+        }
+        Command::Remove(ReceiverName { name, connection }) => {
+            let path = format!("/alerts/receivers/{}", url_encoded(&name));
+            connection.open()?.send::<Empty>("DELETE", &path, &Empty {}).await?;
+            if json {
+                output::result(true, &Empty {});
+            } else {
+                eprintln!("receiver {name:?} is removed");
+            }
+        }
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+fn read(file: Option<PathBuf>) -> Result<Option<String>, CommandError> {
+    Ok(file.map(|file| read_secret(&file)).transpose()?)
+}
+
+async fn add(
+    common: NewReceiver,
+    mail: Option<MailSettings>,
+    webhook: Option<WebhookFormat>,
+    secrets: ReceiverSecrets,
+    json: bool,
+) -> Result<(), CommandError> {
+    let NewReceiver { name, replace, ca_file, delivery, connection } = common;
+    let settings = ReceiverSettings { mail, webhook, ca_pem: read(ca_file)?, delivery };
+    let request = SetReceiverRequest { name, settings, secrets, replace };
+    let stored: StoredAlertReceiver =
+        connection.open()?.send("POST", "/alerts/receivers", &request).await?;
+    if json {
+        output::result(true, &stored);
+    } else {
+        let name = &stored.name;
+        eprintln!(
+            "receiver {name:?} is set; try it with `outrider notification test {}`",
+            quote(name)
+        );
+    }
+    Ok(())
+}
+
+async fn list(connection: &Connection, json: bool) -> Result<(), CommandError> {
+    let all: AlertReceivers = connection.open()?.get("/alerts", &Empty {}).await?;
+    if json {
+        output::result(true, &all);
+    } else if all.receivers.is_empty() {
+        eprintln!("alarms are sent nowhere; add a receiver with `outrider notification add-mail`");
+    } else {
+        let rows = all.receivers.into_iter().map(|receiver| {
+            let name = receiver.stored_as.unwrap_or_else(|| "(coordinator.toml)".to_owned());
+            let only = alarm_patterns(&receiver.only);
+            [name, receiver.name, only, output::or_dash(&receiver.failure.unwrap_or_default())]
+        });
+        println!("{}", output::table(["receiver", "sends", "alarms", "failure"], rows.collect()));
+    }
+    Ok(())
+}
+
+async fn show(
+    ReceiverName { name, connection }: ReceiverName,
+    json: bool,
+) -> Result<(), CommandError> {
+    let all: AlertReceivers = connection.open()?.get("/alerts", &Empty {}).await?;
+    let found = all.stored.into_iter().filter(|receiver| receiver.name == name);
+    let receiver = super::show::one("notification", &name, found)?;
+    let ReceiverSettings { mail, delivery, .. } = receiver.settings.clone();
+    let mut fields = vec![("receiver", name)];
+    fields.extend(receiver.webhook_host.clone().map(|host| ("webhook", host)));
+    if let Some(mail) = mail {
+        let login = mail.oauth_token_url.or(mail.user).unwrap_or_default();
+        fields.extend([
+            ("server", mail.server),
+            ("from", mail.from),
+            ("to", mail.to.join(", ")),
+            ("login", login),
+        ]);
+    }
+    let events = [(delivery.restores, "restores"), (delivery.test_restores, "test restores")];
+    let events: Vec<_> =
+        events.into_iter().filter_map(|(is_sent, what)| is_sent.then_some(what)).collect();
+    fields.extend([
+        ("alarms", alarm_patterns(&delivery.only)),
+        ("after", delivery.after_ms.map(output::millis).unwrap_or_default()),
+        ("digest", delivery.digest_ms.map(output::millis).unwrap_or_default()),
+        ("quiet hours", delivery.quiet.join(", ")),
+        ("report", delivery.report.unwrap_or_default()),
+        ("zone", delivery.zone.unwrap_or_default()),
+        ("also sends", events.join(", ")),
+        ("secrets", receiver.secrets.join(", ")),
+        (
+            "changed",
+            format!("{} by {}", output::time(receiver.changed_unix_ms), receiver.changed_by),
+        ),
+    ]);
+    super::show::print(json, ("receiver", receiver), fields);
+    Ok(())
+}
+
+fn alarm_patterns(only: &[String]) -> String {
+    if only.is_empty() { "all".to_owned() } else { only.join(", ") }
+}
