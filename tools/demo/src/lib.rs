@@ -7,6 +7,7 @@
 //! | `configs`, `processes` | starts, kills and watches the processes of the fabric |
 //! | `fabric` | the calls that steps make to the fabric and the lab |
 //! | `steps` | one file per step; each step checks its result |
+//! | `live` | instead of the steps: a cluster whose VMs are backed up and migrate until Ctrl-C (`--live`) |
 //! | `qemu` | the same steps on real VMs (`--hypervisor qemu`) |
 //! | `progress`, `report` | progress lines, the table, the JSON |
 
@@ -16,6 +17,7 @@ extern crate outrider_terminal;
 mod configs;
 mod disks;
 mod fabric;
+mod live;
 mod processes;
 mod progress;
 #[cfg(unix)]
@@ -67,6 +69,12 @@ pub struct Options {
     /// Leave everything running, and show how to use and stop it
     #[arg(long)]
     keep: bool,
+    /// Instead of the steps, run until Ctrl-C: a console, and a cluster whose VMs migrate during their backups
+    #[arg(long, conflicts_with_all = ["disks", "restore_to", "keep"])]
+    live: bool,
+    /// With --live: number of VMs
+    #[arg(long, default_value_t = 18, requires = "live", value_name = "N", value_parser = clap::value_parser!(u8).range(3..))]
+    vms: u8,
     /// Seed for what the guests write and for the ids of VMs
     #[arg(long, default_value_t = 1, value_name = "N")]
     seed: u64,
@@ -89,6 +97,7 @@ impl Options {
     fn check(&self) -> Result<(), CommandError> {
         let given = [
             ("--disk", !self.disks.is_empty(), "its guests make disks of their own"),
+            ("--live", self.live, "it runs the simulated cluster"),
             (
                 "--restore-to",
                 self.restore_to.is_some(),
@@ -143,6 +152,7 @@ pub async fn run(options: Options, json: bool) -> CommandResult {
         report.print();
     }
     match failure {
+        None if options.live => Ok(ExitCode::SUCCESS),
         None => {
             progress.line(format!("\nAll steps succeeded in {seconds:.1} s."));
             Ok(ExitCode::SUCCESS)
@@ -221,6 +231,16 @@ async fn run_demo(
     }
 
     let processes = Arc::new(Processes::new(&dir, options.keep, progress)?);
+    if options.live {
+        let result = tokio::select! {
+            result = Box::pin(live::run(options, &dir, progress, &processes)) => result.map(drop),
+            error = processes.fatal_error() => Err(error),
+            _ = signals::wait_for_shutdown() => Ok(()),
+        };
+        let problems = processes.stop().await;
+        result?;
+        return check_stops(problems);
+    }
     let mut demo = None;
     let result = tokio::select! {
         result = Box::pin(run_steps(options, &dir, progress, given, restore_to, began, report, &processes, &mut demo)) => {
@@ -357,31 +377,14 @@ async fn print_usage(demo: &LabDemo, dir: &Path, progress: Progress) -> Result<(
     let all = demo.processes.all().await;
     let pids: Vec<_> =
         all.iter().filter_map(|process| process.pid).map(|p| p.to_string()).collect();
-    let env = dir.join("env");
-    let exports = format!(
-        "export OUTRIDER_COORDINATORS={}\nexport OUTRIDER_IDENTITY='{}'\n",
-        demo.configs.coordinators.join(","),
-        demo.configs.operator.display()
-    );
-    std::fs::write(&env, exports)?;
+    let env = write_environment(demo)?;
     let kept =
         all.iter().map(|p| KeptProcess { name: &p.name, pid: p.pid, ready: p.ready.as_ref() });
     std::fs::write(dir.join("processes.json"), serde_json::to_vec(&kept.collect::<Vec<_>>())?)?;
     progress.line(format!("\nEverything is left running in {}. To use it:", dir.display()));
     progress.line(format!("  . {}", env.display()));
     progress.line("  outrider status\n  outrider vm list\n  outrider point list\n  outrider backup run --group everything --wait");
-    let password = outrider_client::new_password();
-    let user = rpc::AddUserRequest {
-        name: "demo".to_owned(),
-        role: "admin".to_owned(),
-        password: password.clone(),
-    };
-    demo.operator.add_user(user).await?;
-    progress.line(format!(
-        "Or open https://{} and log in as demo with the password {password}; the browser warns once, since the demo's \
-         certificate is its own",
-        demo.configs.console
-    ));
+    progress.line(format!("Or open {}", console_login(demo).await?));
     for (name, address) in &demo.configs.watch {
         progress.line(format!("  curl http://{address}/metrics    # {name}"));
     }
@@ -392,6 +395,34 @@ async fn print_usage(demo: &LabDemo, dir: &Path, progress: Progress) -> Result<(
         dir.display()
     ));
     Ok(())
+}
+
+/// Writes the variables by which commands find the demo's fabric, and returns their file.
+fn write_environment(demo: &LabDemo) -> Result<PathBuf, CommandError> {
+    let file = demo.dir.join("env");
+    let exports = format!(
+        "export OUTRIDER_COORDINATORS={}\nexport OUTRIDER_IDENTITY={}\n",
+        demo.configs.coordinators.join(","),
+        outrider_proto::shell::quote(demo.configs.operator.display())
+    );
+    std::fs::write(&file, exports)?;
+    Ok(file)
+}
+
+/// Adds an administrator. Returns the console's address, and how to log in.
+async fn console_login(demo: &LabDemo) -> Result<String, CommandError> {
+    let password = outrider_client::new_password();
+    let user = rpc::AddUserRequest {
+        name: "demo".to_owned(),
+        role: "admin".to_owned(),
+        password: password.clone(),
+    };
+    demo.operator.add_user(user).await?;
+    Ok(format!(
+        "https://{} and log in as demo with the password {password}; the browser warns once, since the demo's \
+         certificate is its own",
+        demo.configs.console
+    ))
 }
 
 /// An entry of `processes.json`.

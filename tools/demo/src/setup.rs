@@ -21,7 +21,7 @@ use outrider_terminal::output::bytes;
 
 const MIB: u64 = 1 << 20;
 /// Names and disk contents of the three VMs that are made from the machine's own files.
-const OWN_VMS: [(&str, &[(&str, DiskRecipe)]); 3] = [
+const OWN_VMS: [VmRecipe; 3] = [
     ("web", &[("web", DiskRecipe { shared: 80 * MIB, own: 80 * MIB, part: 0 })]),
     ("büro-서버", &[("büro-서버", DiskRecipe { shared: 80 * MIB, own: 60 * MIB, part: 1 })]),
     (
@@ -34,6 +34,9 @@ const OWN_VMS: [(&str, &[(&str, DiskRecipe)]); 3] = [
 ];
 /// Space that the demo needs in addition to the disks, in bytes.
 const SPACE_OVERHEAD: u64 = 1536 * MIB;
+
+/// The name of a VM, and the names and contents of its disks.
+pub(super) type VmRecipe = (&'static str, &'static [(&'static str, DiskRecipe)]);
 
 /// A VM to create.
 #[derive(Debug)]
@@ -101,17 +104,22 @@ pub(super) async fn plan(
     let folder = dir.join("disks");
     std::fs::create_dir_all(&folder)?;
     if given.is_empty() {
-        own_plan(&folder, progress).await
+        own_plan(&folder, &OWN_VMS, progress).await
     } else {
         given_plan(&folder, given, disks_per_vm, progress)
     }
 }
 
-async fn own_plan(folder: &Path, progress: Progress) -> Result<Vec<VmPlan>, CommandError> {
+/// Makes disks of this machine's files in `folder`.
+pub(super) async fn own_plan(
+    folder: &Path,
+    vms: &[VmRecipe],
+    progress: Progress,
+) -> Result<Vec<VmPlan>, CommandError> {
     let files = Arc::new(tokio::task::spawn_blocking(SourceFiles::of_this_machine).await?);
     let mut making = JoinSet::new();
     let mut plans = Vec::new();
-    for (name, recipes) in &OWN_VMS {
+    for (name, recipes) in vms {
         let mut disks = Vec::new();
         for (disk, recipe) in *recipes {
             let source = folder.join(format!("{disk}.vhdx"));
@@ -211,29 +219,30 @@ pub(super) async fn settle(
     operator: &Operator,
     vms: Vec<String>,
 ) -> Result<rpc::StatusReply, CommandError> {
-    let status =
-        wait_until("all storage nodes, hosts and VMs are discovered", WAIT_TIMEOUT, async || {
-            let status = operator.status().await?;
-            let online =
-                status.storage.iter().filter(|n| n.node.as_ref().is_some_and(|n| n.online)).count();
-            let (hosts, found) = (status.hosts_up as usize, status.vms as usize);
-            let layout = status.layout.as_ref().is_some_and(|layout| layout.epoch > 0);
-            Ok(
-                match layout
-                    && online == STORAGE.len()
-                    && hosts == HOSTS.len()
-                    && found >= vms.len()
-                {
-                    true => Ok(status),
-                    false => Err(format!(
-                        "{online} storage nodes, {hosts} hosts, {found} VMs, layout {layout}"
-                    )),
-                },
-            )
-        })
-        .await?;
+    let status = discovered(operator, vms.len()).await?;
     operator.create_group(super::GROUP, vms, rpc::Policy::default()).await?;
     Ok(status)
+}
+
+/// Waits until the fabric has its layout, and knows all hosts and this number of VMs.
+pub(super) async fn discovered(
+    operator: &Operator,
+    vms: usize,
+) -> Result<rpc::StatusReply, CommandError> {
+    wait_until("all storage nodes, hosts and VMs are discovered", WAIT_TIMEOUT, async || {
+        let status = operator.status().await?;
+        let online =
+            status.storage.iter().filter(|n| n.node.as_ref().is_some_and(|n| n.online)).count();
+        let (hosts, found) = (status.hosts_up as usize, status.vms as usize);
+        let layout = status.layout.as_ref().is_some_and(|layout| layout.epoch > 0);
+        Ok(match layout && online == STORAGE.len() && hosts == HOSTS.len() && found >= vms {
+            true => Ok(status),
+            false => {
+                Err(format!("{online} storage nodes, {hosts} hosts, {found} VMs, layout {layout}"))
+            }
+        })
+    })
+    .await
 }
 
 /// Fails if a guest would see different content on the two disks.

@@ -1,0 +1,149 @@
+//! `outrider demo --live`: a small cluster to look at in the console. One VM after the other writes,
+//! is backed up, and migrates in the middle of its backup.
+
+use std::convert::Infallible;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use outrider_client::Follow;
+use outrider_lab::{CreateVm, DiskSource, GuestWrite, MigrationKind};
+use outrider_proto::rpc;
+use outrider_terminal::CommandError;
+
+use crate::configs::{CSV, HOSTS};
+use crate::disks::DiskRecipe;
+use crate::fabric::LabDemo;
+use crate::processes::Processes;
+use crate::progress::Progress;
+use crate::setup::{self, VmRecipe};
+use crate::{Options, console_login, write_environment};
+
+const MIB: u64 = 1 << 20;
+/// The VMs with a file system, for file restores.
+const FILE_VMS: [VmRecipe; 3] = [
+    ("files-01", &[("files-01", DiskRecipe { shared: 4 * MIB, own: 4 * MIB, part: 0 })]),
+    ("web-01", &[("web-01", DiskRecipe { shared: 4 * MIB, own: 2 * MIB, part: 1 })]),
+    ("sql-01", &[("sql-01", DiskRecipe { shared: 4 * MIB, own: 2 * MIB, part: 2 })]),
+];
+/// The further VMs are named after these in turn, and have one disk of this size.
+const SERVICES: [&str; 6] = ["web", "sql", "app", "mail", "build", "test"];
+const DISK_BYTES: u64 = 64 * MIB;
+/// Name, patterns of the members' names, and schedule.
+const GROUPS: [(&str, &[&str], &str); 3] = [
+    ("databases", &["sql-*", "mail-*"], "every 1h"),
+    ("services", &["web-*", "app-*", "files-*"], "every 4h"),
+    ("development", &["build-*", "test-*"], "daily at 22:00"),
+];
+/// With these, a backup lasts long enough to be watched. Bytes, and bytes a second.
+const WRITTEN_BYTES: u64 = 6 * MIB;
+const HOST_BANDWIDTH: u64 = 256 << 10;
+/// How long a backup runs before its VM migrates, and the pause before the next one.
+const MIGRATION_DELAY: Duration = Duration::from_secs(8);
+const PAUSE: Duration = Duration::from_secs(5);
+/// After this many backups the guests repeat what they wrote, so that storage stops growing.
+const MAX_DISTINCT_WRITES: u64 = 60;
+
+/// Runs until it is dropped.
+pub(super) async fn run(
+    options: &Options,
+    dir: &Path,
+    progress: Progress,
+    processes: &Arc<Processes>,
+) -> Result<Infallible, CommandError> {
+    let plans = setup::own_plan(dir, &FILE_VMS, progress).await?;
+    let demo = setup::start_fabric(dir, options.seed, progress, plans, processes).await?;
+    let names = create_vms(&demo, usize::from(options.vms) - FILE_VMS.len()).await?;
+    setup::discovered(&demo.operator, options.vms.into()).await?;
+    progress.step(&format!("The first backup of {} VMs", options.vms));
+    protect(&demo, &names).await?;
+    for host in HOSTS.map(str::to_owned) {
+        let limit = rpc::LimitHostRequest {
+            host,
+            backup_limit: Some(HOST_BANDWIDTH),
+            ..Default::default()
+        };
+        demo.operator.limit_host(limit).await?;
+    }
+    progress.line(format!("\nOpen {}.", console_login(&demo).await?));
+    progress.line(format!("For commands: . {}", write_environment(&demo)?.display()));
+    progress.line("Ctrl-C stops the demo, and removes everything.\n");
+    let mut round = 0_u64;
+    loop {
+        for name in &names {
+            round += 1;
+            let seed = options.seed.wrapping_add(round % MAX_DISTINCT_WRITES);
+            // The user may have paused, drained or replaced anything meanwhile.
+            if let Err(error) = back_up_and_migrate(&demo, name, seed).await {
+                progress.note(format!("{name}: {}", error.sentence()));
+            }
+            tokio::time::sleep(PAUSE).await;
+        }
+    }
+}
+
+/// Returns the names of all VMs.
+async fn create_vms(demo: &LabDemo, count: usize) -> Result<Vec<String>, CommandError> {
+    let mut names: Vec<String> = demo.vms.iter().map(|vm| vm.name.clone()).collect();
+    for index in 0..count {
+        let name =
+            format!("{}-{:02}", SERVICES[index % SERVICES.len()], index / SERVICES.len() + 2);
+        let host = HOSTS[(index + index / SERVICES.len()) % HOSTS.len()];
+        let disks = vec![DiskSource::Empty { size: DISK_BYTES, block_size: 0 }];
+        demo.lab.create_vm(CreateVm::new(&name, host, CSV, disks)).await?;
+        write(demo, &name, MIB / 2, !(index as u64)).await?;
+        names.push(name);
+    }
+    Ok(names)
+}
+
+async fn protect(demo: &LabDemo, names: &[String]) -> Result<(), CommandError> {
+    let texts =
+        |all: &[&str]| Some(rpc::Texts { texts: all.iter().map(ToString::to_string).collect() });
+    for (name, patterns, rule) in GROUPS {
+        let changes = Some(rpc::GroupChanges {
+            name: Some(name.to_owned()),
+            name_patterns: texts(patterns),
+            rules: texts(&[rule]),
+            ..Default::default()
+        });
+        demo.operator
+            .change_group(rpc::ChangeGroupRequest { changes, ..Default::default() })
+            .await?;
+    }
+    let mut jobs = Vec::new();
+    for name in names {
+        jobs.extend(start_backup(demo, name).await?);
+    }
+    demo.operator.watch(&jobs, |_| Follow::On).await?;
+    Ok(())
+}
+
+async fn back_up_and_migrate(demo: &LabDemo, name: &str, seed: u64) -> Result<(), CommandError> {
+    write(demo, name, WRITTEN_BYTES, seed).await?;
+    let jobs = start_backup(demo, name).await?;
+    tokio::time::sleep(MIGRATION_DELAY).await;
+    let from = demo.lab.vm(name).await?.host;
+    let to =
+        HOSTS[HOSTS.iter().position(|host| *host == from).map_or(0, |at| at + 1) % HOSTS.len()];
+    demo.lab.migrate(name, to, MigrationKind::Live).await?;
+    for job in demo.operator.watch(&jobs, |_| Follow::On).await? {
+        demo.progress
+            .note(format!("{name} migrated from {from} to {to}; its backup: {}", job.state));
+    }
+    Ok(())
+}
+
+/// Writes at the end of the disk, behind any file system.
+async fn write(demo: &LabDemo, name: &str, bytes: u64, seed: u64) -> Result<(), CommandError> {
+    let size = demo.vms.iter().find(|vm| vm.name == name).map_or(DISK_BYTES, |vm| vm.disks[0].size);
+    demo.lab.guest_write(GuestWrite::at(name, 0, size - WRITTEN_BYTES, bytes, seed)).await?;
+    Ok(())
+}
+
+/// Returns the ids of its jobs.
+async fn start_backup(demo: &LabDemo, name: &str) -> Result<Vec<String>, CommandError> {
+    let kind = rpc::BackupKind::Incremental.into();
+    let request = rpc::RunBackupRequest { vm: name.to_owned(), kind, ..Default::default() };
+    Ok(demo.operator.run_backup(request).await?.into_iter().map(|job| job.job_id).collect())
+}
