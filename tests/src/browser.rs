@@ -15,6 +15,7 @@ use crate::eventually;
 /// Key of an element's id in WebDriver responses (WebDriver, section 11).
 const ELEMENT: &str = "element-6066-11e4-a52e-4f735466cecf";
 
+const DRIVER_STARTS: u32 = 3;
 /// XPath predicates for the elements that a person can click now.
 const REACHABLE: &str = "[not(ancestor-or-self::*[@hidden or @disabled])][ancestor::dialog or not(//dialog)]\
                          [self::summary or not(ancestor::details[not(@open)])]";
@@ -36,15 +37,27 @@ pub fn is_there() -> bool {
     outrider_prerequisites::have(&["chromium", "chromedriver", "curl"])
 }
 
-/// The port that the driver has chosen, read from its output.
-fn port_of(output: &mut BufReader<ChildStdout>) -> u16 {
-    loop {
-        let mut line = String::new();
-        assert!(output.read_line(&mut line).expect("text") > 0, "chromedriver ended");
-        if let Some((_, port)) = line.trim_end().rsplit_once("started successfully on port ") {
-            return port.trim_end_matches('.').parse().expect("a port");
+/// Starts the driver, and reads from its output which port it has chosen. It chooses one that is free
+/// for IPv6, and ends if that one is taken for IPv4.
+fn start_driver() -> (Child, BufReader<ChildStdout>, u16) {
+    for _ in 0..DRIVER_STARTS {
+        let mut driver = Command::new("chromedriver")
+            .arg("--port=0")
+            .stdin(Stdio::null())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::null())
+            .spawn()
+            .expect("chromedriver starts");
+        let mut output = BufReader::new(driver.stdout.take().expect("piped"));
+        let port = (&mut output).lines().map_while(Result::ok).find_map(|line| {
+            line.rsplit_once("started successfully on port ")?.1.trim_end_matches('.').parse().ok()
+        });
+        match port {
+            Some(port) => return (driver, output, port),
+            None => drop(driver.wait()),
         }
     }
+    panic!("chromedriver ended {DRIVER_STARTS} times");
 }
 
 /// The body of a response. The driver keeps the connection open even if the request asks it not to.
@@ -73,15 +86,7 @@ impl Browser {
     #[must_use]
     pub fn open(width: u32, height: u32, dark: bool) -> Self {
         let profile = tempfile::tempdir().expect("a folder");
-        let mut driver = Command::new("chromedriver")
-            .arg("--port=0")
-            .stdin(Stdio::null())
-            .stdout(Stdio::piped())
-            .stderr(Stdio::null())
-            .spawn()
-            .expect("chromedriver starts");
-        let mut output = BufReader::new(driver.stdout.take().expect("piped"));
-        let port = port_of(&mut output);
+        let (driver, output, port) = start_driver();
         let mut args = vec![
             "--headless".to_owned(),
             "--disable-gpu".to_owned(),
@@ -205,6 +210,16 @@ impl Browser {
     pub async fn choose(&self, text: &str) {
         let label = format!("//label[starts-with(normalize-space(), {text:?})]");
         self.click(&format!("{label}{REACHABLE}/input")).await;
+    }
+
+    /// Chooses an option in the last list that has it.
+    pub async fn select(&self, text: &str) {
+        let option = format!("(//option[.={text:?}])[last()]");
+        self.click(&option).await;
+        // Unlike a person's click, the driver's fires no `input` event.
+        let found = format!("document.evaluate({}, document).iterateNext()", json!(option));
+        let fire = ".parentElement.dispatchEvent(new Event('input', { bubbles: true }))";
+        self.script(&format!("{found}?{fire}")).expect("a page");
     }
 
     /// Opens a page of the console, such as `vms/web`.

@@ -215,16 +215,16 @@ async fn a_group_is_made_in_the_browser_and_reported_and_deleted_with_a_question
     browser.shows("2 members now").await;
     browser.fill("name", "nightly").await;
     browser.choose("By a rule").await;
-    browser.click("//select[@name='condition']/option[.='Name is not']").await;
+    browser.select("Name is not").await;
     browser.fill("pattern", "lab").await;
     browser.press("Add a condition").await;
-    browser.click("(//select[@name='condition'])[2]/option[.='Host is']").await;
+    browser.select("Host is").await;
     browser.type_into("(//input[@name='pattern'])[2]", "al*").await;
     browser.shows("1 member now").await;
     is_open_to_all(&browser, "members");
 
     browser.press("Next").await;
-    browser.click("//option[.='Written as a rule']").await;
+    browser.select("Written as a rule").await;
     browser.fill("rule", "sometimes").await;
     browser.shows("sometimes").await;
     browser.press("Next").await;
@@ -237,7 +237,7 @@ async fn a_group_is_made_in_the_browser_and_reported_and_deleted_with_a_question
     assert!(fabric.operator.groups().await.is_empty(), "nothing is made of bad input");
 
     browser.press("2Schedule").await;
-    browser.click("//option[.='On days of the week']").await;
+    browser.select("On days of the week").await;
     browser.choose("Sat").await;
     browser.choose("Sun").await;
     browser.press("Add a time").await;

@@ -41,9 +41,9 @@ function showFrame() {
       "header",
       null,
       h("a", { class: "brand", href: "#/" }, h("img", { src: "/assets/icon.svg", alt: "" }), "Outrider"),
-      h("a", { class: "phone", href: "#/alarms" }, t("alarms"), h("span", { class: "count", "data-count": "alarms" })),
       h("button", { type: "button", id: "menu", class: "phone", "aria-expanded": "false", onclick: (event) => openMenu(event.target.ariaExpanded !== "true") }, t("menu")),
       navigation(),
+      h("a", { class: "phone", href: "#/alarms" }, t("alarms"), h("span", { class: "count", "data-count": "alarms" })),
       h(
         "div",
         { class: "me" },

@@ -124,7 +124,7 @@ export function roomLevel(days) {
 }
 
 /** The latest moves of virtual machines between hosts. */
-export function moveList(moves) {
+function moveList(moves) {
   const row = (move) => h("li", { class: "spread", "data-key": `${move.vm} ${move.unix_ms}` }, h("a", { class: "name", href: vmPage(move.vm) }, move.name), h("span", null, `${move.from} → ${move.to} `, h("span", { class: "quiet" }, when(move.unix_ms))));
   return h("ul", { class: "rows" }, moves.map(row));
 }
