@@ -100,6 +100,23 @@ fn seeds_of_the_fuzz_target_are_written_on_demand() {
     }
 }
 
+/// Writes file systems whose journals need a replay into the same folder.
+#[test]
+fn journal_seeds_of_the_fuzz_target_are_written_on_demand() {
+    let Some(folder) = std::env::var_os("OUTRIDER_FUZZ_SEEDS") else { return };
+    let folder = Path::new(&folder).join("journal-images");
+    std::fs::create_dir_all(&folder).expect("the folder can be made");
+    let dir = tempfile::tempdir().expect("a temporary folder");
+    let images = [
+        ("ext", super::journal::sample(dir.path())),
+        ("ntfs", super::ntfs_log::sample().expect("the NTFS tools are installed")),
+        ("xfs", super::xfs_log::without_checksums().0),
+    ];
+    for (name, image) in images {
+        std::fs::write(folder.join(name), SparseFile::of(&image).encode()).expect("it can be written");
+    }
+}
+
 /// Zeroes most file content to keep the seeds small. Metadata pages, which are mostly zeros, are
 /// kept.
 fn without_contents(mut sample: Vec<u8>) -> Vec<u8> {

@@ -45,6 +45,19 @@ fn list(blocks: &[usize]) -> String {
     out
 }
 
+/// A small file system without checksums, whose journal has written and revoked blocks.
+pub(super) fn sample(dir: &Path) -> Vec<u8> {
+    let (image, newer, bytes) = (dir.join("image"), dir.join("newer"), dir.join("bytes"));
+    blank(&image, 16);
+    run("mke2fs", &["-q", "-F", "-t", "ext4", "-b", "4096", "-O", "^metadata_csum", text(&image)]);
+    copy(&image, &newer).expect("a copy");
+    debug(&newer, "mkdir folder\n");
+    let (blocks, content) = changes(&image, &newer);
+    write(&bytes, content).expect("a new file");
+    debug(&image, &format!("jo\njw -r 4000\njw -b {} {}\njc\n", list(&blocks), text(&bytes)));
+    read(&image).expect("an image")
+}
+
 #[test]
 fn a_journal_is_replayed_in_memory_as_e2fsck_does_on_the_disk() {
     if !have(&["mke2fs", "debugfs", "e2fsck"]) {

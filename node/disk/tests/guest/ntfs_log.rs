@@ -228,6 +228,11 @@ fn volumes() -> Option<[Vec<u8>; 2]> {
     Some([add("small.txt", b"old"), add("new.bin", &noise(2, 50_000))])
 }
 
+/// A volume whose log has complete transactions and an open one.
+pub(super) fn sample() -> Option<Vec<u8>> {
+    Some(busy(&volumes()?, 1).image())
+}
+
 /// A file is added and another one grows. Then a transaction that never ends removes the latter.
 fn busy([before, after]: &[Vec<u8>; 2], version: usize) -> Volume {
     let mut volume = Volume::new(before.clone(), version);

@@ -122,15 +122,21 @@ fn changes_that_only_the_log_has_are_read_on_request() {
     assert_eq!(newer.doubt().expect("readable"), None);
 }
 
-/// Records without a checksum are valid, so the damage reaches the code behind it.
-#[test]
-fn no_damage_of_the_log_makes_its_reader_panic() {
+/// The stored image and the place of its log. Records without a checksum are valid, so damage reaches
+/// the code behind it.
+pub(super) fn without_checksums() -> (Vec<u8>, std::ops::Range<usize>) {
     let dir = tempfile::tempdir().expect("a temporary folder");
     let mut bytes = fs::read(unpacked(dir.path())).expect("readable");
     let is_header = |at: &usize| bytes[*at..].starts_with(&[0xfe, 0xed, 0xba, 0xbe, 0, 0, 0, 1]);
     let headers: Vec<usize> = (0..bytes.len()).step_by(512).filter(is_header).collect();
     let log = headers[0]..headers[headers.len() - 1] + 512;
     headers.iter().for_each(|at| bytes[at + 32..at + 36].fill(0));
+    (bytes, log)
+}
+
+#[test]
+fn no_damage_of_the_log_makes_its_reader_panic() {
+    let (bytes, log) = without_checksums();
     let used: Vec<usize> = log.filter(|at| bytes[*at] != 0).collect();
     let (mut disk, mut doubts) = (Arc::new(MemoryDisk::new(bytes)), 0);
     let mut random = StdRng::seed_from_u64(1);
