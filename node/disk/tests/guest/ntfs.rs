@@ -65,6 +65,8 @@ fn what_ntfscp_wrote_is_read_and_found_on_the_disk() {
         assert_eq!(fs.facts().cluster.to_string(), cluster);
         assert_eq!(fs.doubt().expect("readable"), None);
         assert!(tree(&*fs) == expected, "contents differ with clusters of {cluster}");
+        let resident = path::find(&*fs, b"resident.txt").expect("there");
+        assert_eq!(fs.read(resident, 100, &mut [0; 8]).expect("past its end"), 0);
         for name in ["pagefile.sys", "grown"] {
             let file = path::find(&*fs, name.as_bytes()).expect("is there");
             let size = u64::from(fs.facts().cluster);

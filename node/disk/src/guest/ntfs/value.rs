@@ -40,6 +40,7 @@ impl Ntfs {
         let len = attribute.size().saturating_sub(offset).min(buf.len() as u64) as usize;
         let buf = &mut buf[..len];
         match &attribute.body {
+            Body::Resident(_) if len == 0 => {}
             Body::Resident(value) => buf.copy_from_slice(&value[offset as usize..][..len]),
             Body::NonResident(body) => {
                 let runs = self.runs(body)?;
