@@ -6,25 +6,9 @@ use std::sync::{Arc, LazyLock};
 use libfuzzer_sys::fuzz_target;
 use outrider_export::nbd::server::{NbdExport, serve};
 use outrider_files::PointDisk;
-use outrider_fuzz::{RUNTIME, converse, golden, scratch, sealer, write_seeds};
-use outrider_proto::frame::Presence;
+use outrider_fuzz::{RUNTIME, Records, converse, golden, scratch, sealer, write_seeds};
 use outrider_proto::ids::ChunkId;
 use outrider_proto::manifest::Manifest;
-use outrider_proto::record::Record;
-use outrider_repository::{BackendError, ReadBackend};
-
-struct NoRecords;
-
-#[async_trait::async_trait]
-impl ReadBackend for NoRecords {
-    async fn have(&self, ids: &[ChunkId]) -> Result<Vec<Presence>, BackendError> {
-        Ok(vec![Presence::No; ids.len()])
-    }
-
-    async fn get(&self, ids: &[ChunkId]) -> Result<Vec<Record>, BackendError> {
-        ids.first().map_or(Ok(Vec::new()), |&id| Err(BackendError::Missing { id }))
-    }
-}
 
 static DISK: LazyLock<Arc<PointDisk>> = LazyLock::new(|| {
     let sample = golden("manifests").remove(0);
@@ -32,7 +16,10 @@ static DISK: LazyLock<Arc<PointDisk>> = LazyLock::new(|| {
         postcard::take_from_bytes::<Manifest>(&sample[2..]).expect("a manifest");
     manifest.links_mut().for_each(|(_, id)| *id = ChunkId::HOLE);
     manifest.disks[0].size = 1 << 20;
-    Arc::new(outrider_files::disks(Arc::new(NoRecords), sealer(), &manifest, 1 << 20).remove(0))
+    Arc::new(
+        outrider_files::disks(Arc::new(Records(Vec::new())), sealer(), &manifest, 1 << 20)
+            .remove(0),
+    )
 });
 
 fuzz_target!(init: write_seeds("nbd", seeds()), |input: &[u8]| {

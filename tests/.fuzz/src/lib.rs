@@ -3,15 +3,33 @@
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, LazyLock};
 
-use outrider_proto::ids::{DomainId, KeyEpoch, WriterId};
-use outrider_proto::record::HEADER_LEN;
+use outrider_proto::frame::Presence;
+use outrider_proto::ids::{ChunkId, DomainId, KeyEpoch, WriterId};
+use outrider_proto::record::{HEADER_LEN, Record};
 use outrider_proto::seal::{DomainKeys, Key32, Sealer};
+use outrider_repository::{BackendError, ReadBackend};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::runtime::{Builder, Runtime};
 
 /// Runs the servers.
 pub static RUNTIME: LazyLock<Runtime> =
     LazyLock::new(|| Builder::new_current_thread().enable_all().build().expect("a runtime"));
+
+/// A backend in memory.
+pub struct Records(pub Vec<Record>);
+
+#[async_trait::async_trait]
+impl ReadBackend for Records {
+    async fn have(&self, ids: &[ChunkId]) -> Result<Vec<Presence>, BackendError> {
+        let has = |id: &ChunkId| self.0.iter().any(|record| record.id() == *id);
+        Ok(ids.iter().map(|id| if has(id) { Presence::Yes } else { Presence::No }).collect())
+    }
+
+    async fn get(&self, ids: &[ChunkId]) -> Result<Vec<Record>, BackendError> {
+        let find = |id| self.0.iter().find(|record| record.id() == id).cloned();
+        ids.iter().map(|&id| find(id).ok_or(BackendError::Missing { id })).collect()
+    }
+}
 
 /// Writes the first inputs of a target into the folder given by `OUTRIDER_FUZZ_SEEDS`.
 pub fn write_seeds(target: &str, seeds: impl IntoIterator<Item = Vec<u8>>) {
