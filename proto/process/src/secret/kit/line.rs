@@ -76,7 +76,9 @@ impl Line {
     /// Parses a numbered line; `None` for any other text.
     pub(super) fn read(text: &str) -> Option<Self> {
         let mut words = text.split_whitespace();
-        let number = words.next()?.trim_end_matches(['.', ')', ':']).parse().ok()?;
+        // The reader lists all missing lines before this one, so the number has to be small.
+        let number: u16 = words.next()?.trim_end_matches(['.', ')', ':']).parse().ok()?;
+        let number = number.into();
         let word = words.next()?.to_lowercase();
         let rest: Vec<&str> = words.collect();
         let rest = rest.join(" ");

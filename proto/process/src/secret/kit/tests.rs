@@ -138,3 +138,8 @@ fn lines_of_two_kits_and_a_ca_that_ended_are_refused() {
     let late = RecoveryKit::parse(Path::new("kit.txt"), &one, later);
     assert!(matches!(late, Err(KitError::Ended { .. })), "{late:?}");
 }
+
+#[test]
+fn a_number_that_no_sheet_has_is_other_text() {
+    parse(&format!("{}4000000000 end of the list\n", text(&kit()))).expect("the line is skipped");
+}
