@@ -15,9 +15,9 @@ mod disk;
 mod docs;
 mod doctor;
 pub(crate) mod export;
+mod external_copy;
 mod fabric;
 pub(crate) mod files;
-mod folder;
 mod group;
 mod help;
 mod history;
@@ -37,6 +37,7 @@ mod shell;
 mod show;
 mod status;
 mod storage;
+mod stream;
 mod token;
 mod unfinished;
 mod user;
@@ -112,6 +113,9 @@ enum Command {
     Instant(instant::Command),
     /// Write the disks of a point as VHDX, VHD, raw, qcow2 or VMDK
     Export(export::Args),
+    /// Write and read off-site copies as a stream, for tape
+    #[command(subcommand)]
+    Stream(stream::Command),
     /// Verify that recovery points can be restored
     #[command(subcommand)]
     Verify(verify::Command),
@@ -186,6 +190,7 @@ impl Cli {
             Command::Restore(args) => restore::run(args, json).await,
             Command::Instant(command) => instant::run(command, json).await,
             Command::Export(args) => export::run(args, json).await,
+            Command::Stream(command) => Box::pin(stream::run(command, json)).await,
             Command::Verify(command) => Box::pin(verify::run(command, json)).await,
             Command::Files(command) => files::run(command, json).await,
             Command::User(command) => user::run(command, json).await,

@@ -48,7 +48,7 @@ pub(super) enum Command {
     /// Copy recovery points into a folder, for example on a removable disk, or continue a copy. They stay encrypted, and
     /// are read with `--offline --kit FILE --from DIR`
     Copy(copy::Args),
-    /// Import recovery points from such a folder into this fabric, or continue an import
+    /// Import recovery points from such a folder or from an off-site target into this fabric, or continue an import
     Import(import::Args),
     /// Serve the disks of a recovery point to NBD or iSCSI clients; what they write goes into a folder (Linux)
     Serve(serve::Args),

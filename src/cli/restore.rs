@@ -43,7 +43,7 @@ pub(super) struct Args {
     /// The name of the restored VM; without it the old one. For several VMs, * stands for the own name of each: '*-copy'
     #[arg(long)]
     name: Option<String>,
-    /// The folder on that host; without it beside the original. Several VMs get a folder each in it. With --offline, a
+    /// The folder on that host; without it beside the original. Several VMs get a folder each in it. With --offline or --from, a
     /// folder on this machine for the disks as VHDX files; no VM is made
     #[arg(long = "to", alias = "folder", value_name = "DIR")]
     folder: Option<String>,
@@ -79,7 +79,7 @@ pub(super) struct Args {
     #[arg(long)]
     keep_replaced: bool,
     /// Start the VM at once: it reads from the recovery point while its disks are written
-    #[arg(long, conflicts_with_all = ["with_checkpoints", "offline"])]
+    #[arg(long, conflicts_with_all = ["with_checkpoints", "without_coordinators"])]
     instant: bool,
     /// Start the VM afterwards
     #[arg(long)]
@@ -102,14 +102,14 @@ pub(super) struct Args {
     #[arg(long, value_enum, value_name = "CHECK", num_args = 0..=1, default_missing_value = "boot")]
     test: Option<Check>,
     /// Show what would be done, and do nothing
-    #[arg(long, alias = "plan", conflicts_with_all = ["wait", "offline"])]
+    #[arg(long, alias = "plan", conflicts_with_all = ["wait", "without_coordinators"])]
     dry_run: bool,
     #[command(flatten)]
     wait: WaitArgs,
     #[command(flatten)]
     offline: OfflineAccess,
     /// An older name of --to, which also takes paths that are not Unicode
-    #[arg(long, hide = true, requires = "offline", conflicts_with = "folder")]
+    #[arg(long, hide = true, requires = "without_coordinators", conflicts_with = "folder")]
     to_dir: Option<PathBuf>,
     #[command(flatten)]
     connection: Connection,
@@ -125,7 +125,7 @@ enum Check {
 }
 
 /// Parses a time in the past into milliseconds since 1970. Times without a zone are local.
-fn past(text: &str) -> Result<u64, String> {
+pub(super) fn past(text: &str) -> Result<u64, String> {
     let millis = |n: i64| u64::try_from(n).map_err(|_| "this time is before 1970".to_owned());
     if let Ok(time) = text.parse::<jiff::Timestamp>() {
         return millis(time.as_millisecond());
@@ -227,7 +227,7 @@ async fn to_dir(args: Args, json: bool) -> CommandResult {
         return Err(CommandError::usage("--offline needs --kit FILE"));
     };
     let (point, vm) = args.which.first();
-    let reading = fabric.read(&point, &vm)?;
+    let reading = fabric.read(&point, &vm).await?;
     let point = reading.id.to_string();
     let files = Box::pin(export_from(reading, what, to)).await?;
     if json {
@@ -248,7 +248,7 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
         many::check(&args)?;
         return Box::pin(many::run(args, json)).await;
     }
-    if args.offline.offline {
+    if args.offline.is_requested() {
         return Box::pin(to_dir(args, json)).await;
     }
     let operator = args.connection.open()?;

@@ -33,7 +33,7 @@ impl PointSelector {
         let point = self.point.as_deref().unwrap_or_default();
         let vm = self.vm.as_deref().unwrap_or_default();
         if let Some(fabric) = offline.open().await? {
-            return Ok((fabric.read(point, vm)?, None));
+            return Ok((fabric.read(point, vm).await?, None));
         }
         let operator = connection.open()?;
         let point = match &self.vm {

@@ -1,11 +1,10 @@
 //! Support for commands that work without coordinators, using the recovery kit and the storage
-//! nodes.
+//! nodes or a copy outside the fabric.
 
 use std::path::PathBuf;
 
-use clap::Args;
+use clap::{ArgGroup, Args};
 use outrider_coordinator::recovery::DiscoveredFabric;
-use outrider_folder::OpenMode;
 use outrider_process::secret::kit::RecoveryKit;
 use outrider_proto::role::Role;
 use outrider_proto::rpc;
@@ -14,7 +13,7 @@ use outrider_terminal::CommandError;
 
 use super::fabric::address;
 use super::recover::{Guest, search};
-use crate::cli::folder::IndexedFolder;
+use crate::cli::external_copy::{ExternalCopy, TargetAccess};
 use crate::report::announce;
 
 /// Name in the certificate that such a command presents to storage nodes.
@@ -23,19 +22,22 @@ const NAME: &str = "offline";
 /// Options of a command that can do without coordinators.
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Without coordinators")]
+#[command(group = ArgGroup::new("without_coordinators").args(["offline", "from"]).multiple(true))]
 pub(super) struct OfflineAccess {
     /// Work without coordinators: read the storage nodes with the recovery kit
     #[arg(long, requires = "kit")]
-    pub(super) offline: bool,
+    offline: bool,
     /// The recovery kit
-    #[arg(long, value_name = "FILE", requires = "offline")]
+    #[arg(long, value_name = "FILE", requires = "without_coordinators")]
     kit: Option<PathBuf>,
     /// Address of a storage node, host:port; may be given several times. Without it those of the kit
     #[arg(long = "storage", value_name = "ADDR", value_parser = address, requires = "offline")]
     storage: Vec<String>,
-    /// Read a folder that `outrider point copy` made, and no storage nodes
-    #[arg(long, value_name = "DIR", requires = "offline", conflicts_with = "storage")]
+    /// Read an off-site target at this address, or a folder that `outrider point copy` made, and no storage nodes
+    #[arg(long, value_name = "TARGET", requires = "kit", conflicts_with = "storage")]
     from: Option<PathBuf>,
+    #[command(flatten)]
+    target: TargetAccess,
 }
 
 /// Recovery points that can be read without coordinators.
@@ -43,20 +45,23 @@ pub(super) struct OfflineAccess {
 pub(super) enum Fabric {
     /// On the storage nodes, which also hold a copy of the fabric's state.
     Nodes { found: Box<DiscoveredFabric>, guest: Guest },
-    /// In a folder.
-    Folder { folder: IndexedFolder, kit: RecoveryKit },
+    /// In a target or a folder.
+    Copy { copy: ExternalCopy, kit: RecoveryKit },
 }
 
 impl OfflineAccess {
-    /// Reads the fabric from its storage nodes, or from a folder. Returns `None` without `--offline`.
+    /// Whether `--offline` or `--from` was given.
+    pub(super) fn is_requested(&self) -> bool {
+        self.offline || self.from.is_some()
+    }
+
+    /// Reads the fabric from its storage nodes, or from a copy. Returns `None` unless requested.
     pub(super) async fn open(&self) -> Result<Option<Fabric>, CommandError> {
-        let Some(kit) = self.kit.as_ref().filter(|_| self.offline) else { return Ok(None) };
+        let Some(kit) = self.kit.as_ref().filter(|_| self.is_requested()) else { return Ok(None) };
         let kit = RecoveryKit::load(kit)?;
         if let Some(from) = &self.from {
-            return Ok(Some(Fabric::Folder {
-                folder: IndexedFolder::open(from, OpenMode::Read(Some(kit.fabric)))?,
-                kit,
-            }));
+            let copy = Box::pin(ExternalCopy::open(from, &self.target, Some(&kit))).await?;
+return Ok(Some(Fabric::Copy { copy, kit }));
         }
         let reader = Guest::new(&kit, Role::Coordinator, NAME)?;
         let found = Box::new(Box::pin(search(&kit, &self.storage, &reader.identity)).await?);
@@ -72,19 +77,19 @@ impl Fabric {
     pub(super) fn points(&self, vm: &str) -> Result<Vec<rpc::Point>, CommandError> {
         match self {
             Self::Nodes { found, .. } => Ok(found.list_points(vm)?),
-            Self::Folder { folder, .. } => Ok(folder.index.list(vm)),
+            Self::Copy { copy, .. } => Ok(copy.index.list(vm)),
         }
     }
 
     /// Opens a point for reading. The point is given by its id, or is the latest one of a VM.
-    pub(super) fn read(&self, point: &str, vm: &str) -> Result<OpenPoint, CommandError> {
+    pub(super) async fn read(&self, point: &str, vm: &str) -> Result<OpenPoint, CommandError> {
         match self {
             Self::Nodes { found, guest } => {
                 let access = found.read_access(point, vm, NAME)?;
                 announce(access.point.as_ref());
                 Ok(OpenPoint::in_cluster(&access, &guest.identity)?)
             }
-            Self::Folder { folder, kit } => folder.read(point, vm, kit),
+            Self::Copy { copy, kit } => copy.read(point, vm, kit).await,
         }
     }
 }

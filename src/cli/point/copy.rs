@@ -13,7 +13,7 @@ use outrider_terminal::{CommandError, CommandResult};
 use serde::Serialize;
 
 use crate::cli::connect::Connection;
-use crate::cli::folder::IndexedFolder;
+use crate::cli::external_copy::open_folder;
 use crate::cli::which::PointArgs;
 use crate::report::warn_of;
 
@@ -56,7 +56,7 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
     }
     let fabric = operator.identity().peer().fabric.parse()?;
     let mode = if args.existing { OpenMode::Extend(fabric) } else { OpenMode::Create(fabric) };
-    let folder = IndexedFolder::open(&args.to, mode)?.repository;
+    let folder = open_folder(&args.to, mode)?;
     if folder.is_new() {
         eprintln!(
             "warning: {} held no recovery points, so this copy begins a new folder. If you expected earlier copies there, check that the disk is mounted; --existing refuses a new folder",

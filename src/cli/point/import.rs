@@ -7,7 +7,6 @@ use async_trait::async_trait;
 use clap::Args as ClapArgs;
 use indicatif::ProgressBar;
 use outrider_client::Operator;
-use outrider_folder::OpenMode;
 use outrider_process::secret::kit::RecoveryKit;
 use outrider_proto::rpc;
 use outrider_repository::import::{
@@ -19,22 +18,24 @@ use serde::Serialize;
 use tonic::Status;
 
 use crate::cli::connect::Connection;
-use crate::cli::folder::IndexedFolder;
+use crate::cli::external_copy::{ExternalCopy, TargetAccess};
 
 #[derive(Debug, ClapArgs)]
 pub(crate) struct Args {
-    /// The folder that `outrider point copy` made
-    #[arg(long, value_name = "DIR")]
+    /// The address of an off-site target, or a folder that `outrider point copy` made
+    #[arg(long, value_name = "TARGET")]
     from: PathBuf,
-    /// Only this recovery point, by its id in the folder
+    /// Only this recovery point, by its id there
     #[arg(long, conflicts_with = "vm")]
     point: Option<String>,
     /// Only the points of this VM (name or id)
     #[arg(long)]
     vm: Option<String>,
-    /// The recovery kit of the fabric that made the folder, if that is another one; it stays on this machine
+    /// The recovery kit of the fabric that made the copy, for a target or if that is another fabric; it stays on this machine
     #[arg(long, value_name = "FILE")]
     kit: Option<PathBuf>,
+    #[command(flatten)]
+    access: TargetAccess,
     #[command(flatten)]
     connection: Connection,
 }
@@ -62,17 +63,17 @@ struct ImportResult {
 pub(super) async fn run(args: Args, json: bool) -> CommandResult {
     let operator = args.connection.open()?;
     let kit = args.kit.as_deref().map(RecoveryKit::load).transpose()?;
-    let folder =
-        IndexedFolder::open(&args.from, OpenMode::Read(kit.as_ref().map(|kit| kit.fabric)))?;
-    let (backend, catalogue) = (folder.repository.backend(), Coordinators(&operator));
+    let copy = ExternalCopy::open(&args.from, &args.access, kit.as_ref()).await?;
+    let (backend, catalogue) = (copy.backend(), Coordinators(&operator));
     let mut importer = Importer::new(&*backend, &catalogue, operator.identity());
     // A point whose entry cannot be read is missing from an import of all points.
     let is_narrowed = args.point.is_some() || args.vm.is_some();
     let (mut done, mut ok) =
-        (Vec::new(), is_narrowed || folder.repository.unreadable_points().is_empty());
-    for source in chosen(&folder, &args)? {
+        (Vec::new(), is_narrowed || !copy.has_unreadable_points);
+    // The newest come first, because they are usually needed first.
+    for source in copy.select(args.point.as_deref(), args.vm.as_deref())?.into_iter().rev() {
         let before = importer.sent_bytes();
-        let result = import(&mut importer, &folder, &source, kit.as_ref()).await;
+        let result = import(&mut importer, &copy, &source, kit.as_ref()).await;
         let sent = importer.sent_bytes() - before;
         let (name, taken) = (output::plain(&source.vm_name), output::time(source.taken_unix_ms));
         let mut entry = ImportResult {
@@ -113,25 +114,15 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
     Ok(if ok { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-/// The points to import. The newest come first, because they are usually needed first.
-fn chosen(folder: &IndexedFolder, args: &Args) -> Result<Vec<rpc::Point>, CommandError> {
-    let vm = args.vm.as_deref().unwrap_or_default();
-    let mut points = folder.index.list(vm);
-    if args.point.is_some() || points.is_empty() {
-        return Ok(vec![folder.find(args.point.as_deref().unwrap_or_default(), vm)?.clone()]);
-    }
-    points.reverse();
-    Ok(points)
-}
-
 /// Imports one point, and shows the progress on a terminal.
 async fn import(
     importer: &mut Importer<'_>,
-    folder: &IndexedFolder,
+    copy: &ExternalCopy,
     point: &rpc::Point,
     kit: Option<&RecoveryKit>,
 ) -> Result<ImportedPoint, CommandError> {
-    let keys = kit.map(|kit| folder.keys(point, kit)).transpose()?;
+    let keys = kit.map(|kit| copy.keys(point, kit)).transpose()?;
+    copy.load(point).await?;
     let spinner = ProgressBar::new_spinner();
     let show = |event: ImportEvent<'_>| match event {
         ImportEvent::Progress { checked_records, sent_bytes } => {

@@ -231,7 +231,7 @@ fn results(plan: &rpc::RestoresPlan) -> Vec<[String; 6]> {
 
 /// Refuses options that mean one VM, or nothing for a test.
 pub(super) fn check(args: &Args) -> Result<(), CommandError> {
-    if args.offline.offline {
+    if args.offline.is_requested() {
         return Err(CommandError::usage("without coordinators, one VM is restored at a time")
             .hint("Use --point or one --vm with --offline."));
     }

@@ -24,11 +24,16 @@ const MAX_RANGE_BYTES: u32 = 4 << 20;
 pub struct PackReader(pub(crate) Repository);
 
 impl Repository {
-    /// Loads the indexes of the packs of these points, and of no others.
+    /// Loads the indexes of the packs of these points, and of no others. All readers of a
+    /// repository share what it has loaded.
     ///
     /// # Errors
     /// [`OffsiteError::NoSuchPoint`], or the target does not answer.
     pub async fn reader(&self, points: &[PointId]) -> Result<Arc<PackReader>, OffsiteError> {
+        let reader = Arc::new(PackReader(self.clone()));
+        if points.is_empty() {
+            return Ok(reader);
+        }
         let (listed, mut packs) = (self.list_roots().await?, HashSet::new());
         for &id in points {
             let mut is_readable = false;
@@ -42,7 +47,7 @@ impl Repository {
             }
         }
         self.load_packs(Some(&packs)).await?;
-        Ok(Arc::new(PackReader(self.clone())))
+        Ok(reader)
     }
 }
 
