@@ -1,4 +1,6 @@
 //! Off-site copies of recovery points.
 
+pub(crate) mod benchmark;
+pub(crate) mod empty_machine;
 pub(crate) mod folder_copies;
 pub(crate) mod imports;

@@ -149,6 +149,8 @@ const ALLOWED: &[(&str, &[&str])] = &[
     (
         "outrider-bench",
         &[
+            "outrider-offsite",
+            "outrider-repository",
             "outrider-api",
             "outrider-settings",
             "outrider-proto",

@@ -23,6 +23,7 @@ pub(crate) enum Facts {
     AgedRestore { bytes_per_s: f64, days: u32 },
     BackupRates { mb_per_s: [f64; 2] },
     Share { share: f64 },
+    Requests { requests: u64, bytes: u64 },
     Garbage { chunks: u64, bytes: u64 },
     Backups { backups: u64, points: usize },
     Stored { added_bytes: u64, stored_bytes: u64 },

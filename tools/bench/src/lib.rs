@@ -16,6 +16,7 @@ mod link;
 mod measure;
 mod memory;
 mod network;
+mod offsite;
 mod peers;
 mod pipeline;
 mod restore;
@@ -48,6 +49,8 @@ pub enum Command {
     Index(index::Args),
     /// Garbage collection in a store with millions of tiny chunks: time and memory
     Collect(gc::Args),
+    /// Off-site copies: to a MinIO on this machine and back, also over a long link; memory of their index
+    Offsite(offsite::Args),
     /// A year of backups, retention and garbage collection, on a real store
     Year(year::Args),
 }
@@ -63,6 +66,7 @@ pub async fn run(command: Command, json: bool) -> CommandResult {
         Command::Coordinator(args) => Box::pin(coordinator::run(args, json)).await,
         Command::Storage(args) => Box::pin(storage::run(args, json)).await,
         Command::Collect(args) => Box::pin(gc::run(args, json)).await,
+        Command::Offsite(args) => Box::pin(offsite::run(args, json)).await,
         Command::Year(args) => Box::pin(year::run(args, json)).await,
     }
 }

@@ -1,12 +1,16 @@
 //! Backups and restores of the same disks by other backup programs, if they are installed.
 
+use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use clap::ValueEnum;
 
+use outrider_harness::object_store::{KEY_ID, ObjectServer, SECRET};
 use outrider_terminal::CommandError;
+
+const RUSTIC_INIT: &str = "init --set-compression 1 --set-chunker fixed_size --set-chunk-size 1MiB";
 
 /// A program to compare with.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -35,18 +39,18 @@ pub(super) struct Repository {
     pub(super) peer: Peer,
     dir: tempfile::TempDir,
     backups: u32,
+    /// Variables that direct the program to a bucket instead.
+    remote: Vec<(&'static str, OsString)>,
 }
 
 impl Repository {
     pub(super) fn create(peer: Peer, inside: &Path) -> Result<Self, CommandError> {
         let dir = tempfile::tempdir_in(std::path::absolute(inside)?)?;
-        let repository = Self { peer, dir, backups: 0 };
+        let repository = Self { peer, dir, backups: 0, remote: Vec::new() };
         let arguments = match peer {
             Peer::Restic => "init",
             Peer::Borg => "init -e repokey-blake2",
-            Peer::Rustic => {
-                "init --set-compression 1 --set-chunker fixed_size --set-chunk-size 1MiB"
-            }
+            Peer::Rustic => RUSTIC_INIT,
         };
         repository.run(arguments, inside, &repository.path())?;
         Ok(repository)
@@ -63,6 +67,48 @@ impl Repository {
             ),
         };
         self.run(&arguments, folder, &self.path())
+    }
+
+    /// Copies all backups into a new bucket, and returns the time. Restores then read from there.
+    pub(super) fn copy_to(&mut self, server: &ObjectServer) -> Result<Duration, CommandError> {
+        let (name, endpoint) = (self.peer.name(), format!("http://{}", server.address()));
+        server.create_bucket(name, false)?;
+        let (here, nothing) = (self.dir.path(), Path::new(""));
+        match self.peer {
+            Peer::Borg => Err(CommandError::usage("borg cannot copy to S3")),
+            Peer::Restic => {
+                self.remote = vec![
+                    ("RESTIC_REPOSITORY", format!("s3:{endpoint}/{name}").into()),
+                    ("RESTIC_FROM_REPOSITORY", self.path().into()),
+                    ("RESTIC_FROM_PASSWORD", "bench".into()),
+                    ("AWS_ACCESS_KEY_ID", KEY_ID.into()),
+                    ("AWS_SECRET_ACCESS_KEY", SECRET.into()),
+                ];
+                self.run("init --copy-chunker-params", here, nothing)?;
+                self.run("copy", here, nothing)
+            }
+            Peer::Rustic => {
+                let profile = format!(
+                    "[repository]\nrepository = 'opendal:s3'\npassword = 'bench'\n[repository.options]\n\
+                     endpoint = '{endpoint}'\nbucket = '{name}'\nregion = 'us-east-1'\n\
+                     access_key_id = '{KEY_ID}'\nsecret_access_key = '{SECRET}'\n\
+                     disable_config_load = 'true'\ndisable_ec2_metadata = 'true'\n"
+                );
+                std::fs::create_dir(here.join("rustic"))?;
+                std::fs::write(here.join("rustic/bucket.toml"), profile)?;
+                self.remote = vec![
+                    ("XDG_CONFIG_HOME", here.into()),
+                    ("RUSTIC_USE_PROFILE", "bucket".into()),
+                    ("RUSTIC_REPOSITORY", "opendal:s3".into()),
+                ];
+                self.run(RUSTIC_INIT, here, nothing)?;
+                // The copy itself starts from the local repository.
+                let only_remote = self.remote.split_off(1);
+                let took = self.run("copy --target bucket", here, nothing);
+                self.remote.extend(only_remote);
+                took
+            }
+        }
     }
 
     /// Restores the latest backup. Returns the time until its files are durable.
@@ -110,6 +156,7 @@ impl Repository {
         for variable in ["RESTIC_CACHE_DIR", "BORG_BASE_DIR", "RUSTIC_CACHE_DIR", "HOME"] {
             command.env(variable, self.dir.path().join("cache"));
         }
+        command.envs(self.remote.iter().cloned());
         command.args(arguments.split(' ')).current_dir(folder).stdin(Stdio::null());
         let began = Instant::now();
         let ended = command.output().map_err(|e| {

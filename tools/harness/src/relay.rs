@@ -3,12 +3,13 @@
 
 use std::io;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{Mutex, mpsc, watch};
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::Instant;
 
@@ -28,10 +29,21 @@ pub struct Relay {
 impl Relay {
     /// Forwards to `target`, with `delay` in each direction.
     pub async fn start(target: SocketAddr, delay: Duration) -> io::Result<Self> {
+        Self::limited(target, delay, None).await
+    }
+
+    /// As [`Self::start`]; all connections together carry at most this rate in each direction.
+    pub async fn limited(
+        target: SocketAddr,
+        delay: Duration,
+        bytes_per_second: Option<u64>,
+    ) -> io::Result<Self> {
+        let link = || Link { delay, bytes_per_second, free_at: Mutex::new(Instant::now()) };
+        let links = Arc::new([link(), link()]);
         let listener = TcpListener::bind("127.0.0.1:0").await?;
         let address = listener.local_addr()?;
         let freezes = watch::Sender::new(());
-        let task = tokio::spawn(accept(listener, target, delay, freezes.clone()));
+        let task = tokio::spawn(accept(listener, target, links, freezes.clone()));
         Ok(Self { address, freezes, task })
     }
 
@@ -52,16 +64,38 @@ impl Drop for Relay {
     }
 }
 
+/// One direction of all connections.
+struct Link {
+    delay: Duration,
+    bytes_per_second: Option<u64>,
+    /// When all earlier data has been sent.
+    free_at: Mutex<Instant>,
+}
+
+impl Link {
+    /// Waits for a place in the link's queue, and returns when the data will arrive.
+    async fn arrival(&self, bytes: usize) -> Instant {
+        let Some(rate) = self.bytes_per_second else { return Instant::now() + self.delay };
+        let mut free_at = self.free_at.lock().await;
+        *free_at = Instant::now().max(*free_at) + Duration::from_secs_f64(bytes as f64 / rate as f64);
+        let sent = *free_at;
+        drop(free_at);
+        // The queue holds what the link sends during its delay.
+        tokio::time::sleep_until(sent - self.delay).await;
+        sent + self.delay
+    }
+}
+
 async fn accept(
     listener: TcpListener,
     target: SocketAddr,
-    delay: Duration,
+    links: Arc<[Link; 2]>,
     freezes: watch::Sender<()>,
 ) {
     let mut connections = JoinSet::new();
     while let Ok((near, _)) = listener.accept().await {
         while connections.try_join_next().is_some() {}
-        let frozen = freezes.subscribe();
+        let (frozen, links) = (freezes.subscribe(), links.clone());
         connections.spawn(async move {
             let Ok(far) = TcpStream::connect(target).await else { return };
             // Nagle's algorithm would delay small messages a second time.
@@ -70,8 +104,8 @@ async fn accept(
             }
             let ((near_in, near_out), (far_in, far_out)) = (near.into_split(), far.into_split());
             tokio::join!(
-                forward(near_in, far_out, delay, &frozen),
-                forward(far_in, near_out, delay, &frozen)
+                forward(near_in, far_out, &links[0], &frozen),
+                forward(far_in, near_out, &links[1], &frozen)
             );
         });
     }
@@ -80,14 +114,14 @@ async fn accept(
 async fn forward(
     mut from: OwnedReadHalf,
     mut to: OwnedWriteHalf,
-    delay: Duration,
+    link: &Link,
     frozen: &watch::Receiver<()>,
 ) {
     let (sender, mut in_transit) = mpsc::channel::<(Instant, Vec<u8>)>(MAX_IN_TRANSIT);
     let read = async move {
         let mut buffer = vec![0; 64 << 10];
         while let Ok(count @ 1..) = from.read(&mut buffer).await {
-            if sender.send((Instant::now() + delay, buffer[..count].to_vec())).await.is_err() {
+            if sender.send((link.arrival(count).await, buffer[..count].to_vec())).await.is_err() {
                 return;
             }
         }
