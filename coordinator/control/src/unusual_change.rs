@@ -6,6 +6,8 @@
 //! has the error rates; after a change of these constants, measure them again.
 
 #[cfg(test)]
+mod evaluation;
+#[cfg(test)]
 mod tests;
 
 use outrider_proto::ids::{DomainId, PointId, VmKey};
@@ -25,8 +27,8 @@ const MIN_LIMIT_BYTES: u64 = 16 << 20;
 const LIMIT_PERCENT: u64 = 3;
 /// The limit for a single backup while the history is shorter than [`MIN_DAYS`].
 const EARLY_LIMIT_PERCENT: u64 = 20;
-/// The limit is at least this multiple of the VM's highest day.
-const PEAK_FACTOR: u64 = 2;
+/// The limit is at least this share of the VM's highest day.
+const PEAK_PERCENT: u64 = 150;
 /// A rise shrinks by this share of the VM's mean rate, and by [`MIN_DRAIN_PERMILLE`] of its data a day.
 const DRAIN_PERCENT: u64 = 150;
 const MIN_DRAIN_PERMILLE: u64 = 1;
@@ -138,7 +140,7 @@ fn advance(
     };
     let peak = known.iter().map(|(_, bytes)| *bytes).max().unwrap_or(0);
     let limit = scale(history.data_bytes, percent, 100)
-        .max(peak.saturating_mul(PEAK_FACTOR))
+        .max(scale(peak, PEAK_PERCENT, 100))
         .max(MIN_LIMIT_BYTES);
     rise.excess_bytes = rise.excess_bytes.saturating_add(bytes).saturating_sub(drained);
     let is_unusual = rise.excess_bytes >= limit;
