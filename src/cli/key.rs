@@ -157,7 +157,7 @@ async fn rotate(
     } else if keys.not_durable.is_empty() {
         eprintln!(
             "the new key is active. Delete the kit's files, and destroy earlier sheets: they cannot recover the fabric any more, \
-             but still open what was stored until now"
+             but still open what was stored until now, and can issue certificates: see docs/operations/keys.md"
         );
     } else {
         eprintln!(

@@ -313,6 +313,20 @@ fn a_chart_without_values_makes_a_fabric_whose_pods_become_ready_and_scale() {
     let status = operate(&["status"]);
     assert!(status.contains("fab-outrider-storage-2"), "{status}");
 
+    // A key rotation changes one Secret, and restarts no pod.
+    let [old_kit, new_kit, kek] = ["old.txt", "new.txt", "kek"].map(|name| dir.path().join(name));
+    std::fs::write(&old_kit, api.file("fab-outrider-fabric", "recovery-kit.txt")).expect("written");
+    for (step, from, to) in [("new", &old_kit, &new_kit), ("install", &new_kit, &kek)] {
+        output(Command::new(binary).args(["key", step, "--kit"]).arg(from).arg("--to").arg(to));
+    }
+    api.set_file("fab-outrider-kek", "kek", &std::fs::read(kek).expect("a key file"));
+    for pod in &pods[..3] {
+        api.mount("fab-outrider-kek", &pod.volume(dir.path(), "etc/outrider/kek"));
+    }
+    let keys = operate(&["key", "rotate", "--wait", "--kit", new_kit.to_str().expect("UTF-8")]);
+    assert!(keys.contains("replaced"), "{keys}");
+    assert!(make_fabric(&objects, &api).status.success(), "an upgrade accepts the new key");
+
     let scale = |way: &str, to: &str| {
         let mut scale = Command::new(binary);
         scale.args(["storage", "scale", way, "fab-outrider-storage", "--to", to, "--json"]);

@@ -203,6 +203,22 @@ async fn secrets_of_your_own_make_a_fabric_that_the_reconciler_serves() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs a cluster, and minutes; .ci/full runs it"]
+async fn a_key_rotation_reaches_the_pods_and_the_kit_in_the_secret() {
+    let site = Site::install().await;
+    site.back_up();
+    site.run("outrider key new --kit fabric/recovery-kit.txt --to new-kit.txt");
+    site.run(&guide("On Kubernetes")[0]);
+    site.run("outrider key rotate --kit new-kit.txt --wait");
+    let kit =
+        r"kubectl -n backup get secret fab-outrider-fabric -o jsonpath='{.data.recovery-kit\.txt}'";
+    site.shows(&format!("{kit} | base64 -d | grep -cE '^ *[0-9]+ key '"), "4").await;
+    site.run(&format!("kubectl -n backup delete pod fab-outrider-coordinator-0\n{ROLLED_OUT}"));
+    site.back_up();
+    site.restore("web-copy");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs a cluster, and minutes; .ci/full runs it"]
 async fn certificates_in_secrets_are_renewed_before_a_new_volume_needs_them() {
     let site = Site::install().await;
     let pod = "fab-outrider-storage-0";

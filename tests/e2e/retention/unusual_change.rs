@@ -23,7 +23,9 @@ async fn wait_for_points(fabric: &Fabric, expected: &[&String]) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_last_clean_point_outlives_retention_and_a_recovery_until_it_is_cleared() {
-    let mut fabric = Fabric::start(Plan { hosts: vec!["alpha".into()], ..Plan::default() }).await;
+    let coordinator_settings = "retention = { collect_every = \"1s\" }\n".to_owned();
+    let plan = Plan { hosts: vec!["alpha".into()], coordinator_settings, ..Plan::default() };
+    let mut fabric = Fabric::start(plan).await;
     let kit = fabric.recovery_kit().await;
     fabric.vm("erp", "alpha", 40 * MIB).await;
     done(&fabric, &["group", "create", "all", "--every", "0s", "--vm", "erp"]);

@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
+use outrider_process::secret::kit::RecoveryKit;
 use outrider_proto::rpc::{BackupKind, Point};
 use outrider_tests::command::{cli, done, refused, text};
 use outrider_tests::coordinator_loss::copy_folder;
@@ -47,6 +48,17 @@ async fn restart_all(fabric: &mut Fabric) {
     fabric.settled().await;
 }
 
+/// Starts the storage node, and corrects its address in these kits.
+async fn start_storage(fabric: &mut Fabric, kits: &[&Path]) {
+    fabric.start_storage([0]).await;
+    let storage = vec![fabric.storage[0].ready().await.addresses["chunks"].to_string()];
+    for path in kits {
+        let kit =
+            RecoveryKit { storage: storage.clone(), ..RecoveryKit::load(path).expect("a kit") };
+        std::fs::write(path, kit.to_text().expect("a text").expose()).expect("written");
+    }
+}
+
 fn next_kit(fabric: &Fabric, old: &Path, name: &str) -> PathBuf {
     let new = fabric.dir().join(name);
     done(fabric, &["key", "new", "--kit", text(old), "--to", text(&new)]);
@@ -78,7 +90,11 @@ async fn next_point(fabric: &Fabric, seed: u64) -> Point {
 fn opens(fabric: &Fabric, kit: &Path, point: &Point, from: &[&str]) -> bool {
     let to = tempfile::tempdir().expect("a folder");
     let export = ["export", "--offline", "--kit", text(kit), "--point", &point.point_id, "--to"];
-    cli(fabric, &[&export[..], &[text(to.path())], from].concat()).code == Some(0)
+    let outcome = cli(fabric, &[&export[..], &[text(to.path())], from].concat());
+    let lacks_key =
+        ["key rotation", "keys that encrypt it"].iter().any(|why| outcome.stderr.contains(why));
+    assert!(outcome.code == Some(0) || lacks_key, "{outcome:?}");
+    outcome.code == Some(0)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -116,7 +132,7 @@ async fn the_new_kit_opens_everything_and_an_old_one_only_what_was_stored_before
     // Without state backups, key records and the kit are enough, and the new key stays active.
     fabric.storage[0].kill();
     std::fs::remove_dir_all(fabric.storage_dir(0).join("state-copies")).expect("removed");
-    fabric.start_storage([0]).await;
+    start_storage(&mut fabric, &[&second, &third]).await;
     let recovered = fabric.recover(&third, 0);
     assert_eq!(recovered.code, Some(0), "{recovered:?}");
     restart_all(&mut fabric).await;
@@ -146,7 +162,7 @@ async fn kill_at_each_step(coordinators: usize) {
     fabric.storage[0].kill();
     assert_ne!(done(&fabric, &activate)["not_durable"], "");
     fabric.coordinators.iter_mut().for_each(Process::kill);
-    fabric.start_storage([0]).await;
+    start_storage(&mut fabric, &[&old, &new]).await;
     restart_all(&mut fabric).await;
     assert_eq!(done(&fabric, &activate)["not_durable"], "", "it can be repeated");
     assert_eq!(rotations(&fabric), 1);

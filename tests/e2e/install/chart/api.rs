@@ -62,6 +62,13 @@ impl ApiServer {
         STANDARD.decode(data.as_str().expect("a file")).expect("Base64")
     }
 
+    /// Replaces a file of a Secret, as an administrator does.
+    pub(super) fn set_file(&self, secret: &str, file: &str, content: &[u8]) {
+        let mut objects = self.objects.lock();
+        let secret = objects.get_mut(&format!("secrets/{secret}")).expect("it exists");
+        secret["data"][file] = STANDARD.encode(content).into();
+    }
+
     /// Writes the files of a Secret into a folder, as Kubernetes mounts them.
     pub(super) fn mount(&self, secret: &str, folder: &Path) {
         let data = self.secrets()[&format!("secrets/{secret}")]["data"].clone();

@@ -171,11 +171,12 @@ impl Site {
     }
 }
 
-/// The shell scripts in a section of the two pages about Kubernetes.
+/// The shell scripts in a section of the pages about Kubernetes and keys.
 pub(super) fn guide(heading: &str) -> Vec<String> {
     let read = |page| std::fs::read_to_string(format!("{ROOT}/docs/operations/{page}.md"));
-    let text =
-        ["kubernetes", "kubernetes-recovery"].map(|page| read(page).expect("a page")).concat();
+    let text = ["kubernetes", "kubernetes-recovery", "keys"]
+        .map(|page| read(page).expect("a page"))
+        .concat();
     let (_, section) = text.split_once(&format!("## {heading}\n")).expect(heading);
     let section = section.split("\n##").next().unwrap_or_default();
     let scripts = section.split("```sh\n").skip(1).filter_map(|rest| rest.split("```").next());
