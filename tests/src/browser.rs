@@ -91,6 +91,7 @@ impl Browser {
             "--headless".to_owned(),
             "--disable-gpu".to_owned(),
             "--disable-quic".to_owned(),
+            "--hide-scrollbars".to_owned(),
             "--no-first-run".to_owned(),
             "--disable-background-networking".to_owned(),
             "--disable-component-update".to_owned(),

@@ -5,12 +5,15 @@ use outrider_lab::{
 };
 use outrider_proto::rpc::{self, BackupKind};
 use outrider_tests::browser::{self, Browser};
+use outrider_tests::corruption::corrupt_disk_chunks;
 use outrider_tests::fabric::MIB;
 use outrider_tests::wait::DEADLINE;
 use outrider_tests::{Fabric, Plan, eventually};
 
 use super::browser::{is_open_to_all, log_in, picture};
 use super::http::{console, user};
+use crate::backup::migration::quiet;
+use crate::retention::unusual_change::encrypt;
 
 pub(super) fn daily() -> rpc::Policy {
     rpc::Policy { every_ms: 86_400_000, ..rpc::Policy::default() }
@@ -193,7 +196,7 @@ async fn the_map_and_the_job_show_a_backup_that_follows_its_vm() {
     let job = fabric.operator.backup("sql", BackupKind::Full).await;
     fabric.lab.wait(WaitFor::GateBlocked { gate: first }, DEADLINE).await.expect("it reads");
     browser.click(&format!("{}//progress", running_on("alpha"))).await;
-    crate::backup::migration::quiet(&fabric).await;
+    quiet(&fabric).await;
     fabric.lab.migrate("sql", "beta", MigrationKind::Live).await.expect("it moves");
     fabric.lab.release_gate(first).await.expect("open");
     browser.shows("did not have to be read or sent again").await;
@@ -209,6 +212,65 @@ async fn the_map_and_the_job_show_a_backup_that_follows_its_vm() {
     browser.shows(&format!("{adopted:.1} MiB did not have to be read")).await;
     is_open_to_all(&browser, "job");
     assert_eq!(browser.complaints(), Vec::<String>::new());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_verification_passes_neither_a_corrupt_point_nor_one_that_it_could_not_read() {
+    if !browser::is_there() {
+        return;
+    }
+    let mut fabric = Fabric::start(Plan::default()).await;
+    fabric.vm("web", "alpha", 8 * MIB).await;
+    let point = fabric.operator.backed_up("web", BackupKind::Full).await.point_id;
+    let browser = administrator(&mut fabric, 1440, 900).await;
+    browser.visit("vms/web");
+    let verify = async || {
+        browser.press("More").await;
+        browser.press("Verify").await;
+    };
+
+    fabric.storage[0].stop().await;
+    verify().await;
+    browser.shows("is not verified: storage node s1").await;
+    browser.press("Close").await;
+    assert_eq!(fabric.operator.point("web", &point).await.verified, []);
+
+    assert!(corrupt_disk_chunks(&fabric.storage_dir(0)) > 0);
+    fabric.storage[0].restart();
+    fabric.settled().await;
+    verify().await;
+    browser.click("//dialog//li/div/*[@class='badge bad']").await;
+    let checks = fabric.operator.point("web", &point).await.verified;
+    assert!(checks.len() == 1 && !checks[0].failure.is_empty(), "{checks:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn after_an_unusual_change_the_held_point_is_offered_until_the_change_is_cleared() {
+    if !browser::is_there() {
+        return;
+    }
+    let mut fabric = Fabric::start(Plan::default()).await;
+    fabric.vm("erp", "alpha", 40 * MIB).await;
+    fabric.operator.group("servers", &["erp"], daily()).await;
+    let clean = fabric.operator.backed_up("erp", BackupKind::Full).await;
+    encrypt(&fabric, "erp", 20 * MIB).await;
+    fabric.operator.backed_up("erp", BackupKind::Incremental).await;
+    fabric.alarm("unusual-change").await;
+    let browser = administrator(&mut fabric, 1440, 900).await;
+
+    browser.press("Restore").await;
+    browser.shows("Unusual change").await;
+    let chosen = browser.script("return document.querySelector('[name=point]').value");
+    assert_eq!(chosen.expect("a list"), clean.point_id);
+    browser.press("Overview").await;
+    browser.press("Show the VM").await;
+    browser.shows("Restore the held point").await;
+    picture(&browser, "unusual-change");
+    browser.press("Clear the unusual change").await;
+    browser.fill("confirm", "erp").await;
+    browser.press("Clear the unusual change").await;
+    browser.shows("is cleared").await;
+    assert_eq!(fabric.operator.vm("erp").await.expect("known").unusual_change, None);
 }
 
 /// A shell would expand it, so the hint quotes it.

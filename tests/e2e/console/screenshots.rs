@@ -33,7 +33,8 @@ async fn the_pages_of_the_manual_fit_their_window() {
     let hosts = HOSTS.map(str::to_owned).into();
     let mut fabric = Fabric::start(Plan { hosts, ..Plan::default() }).await;
     let browser = administrator(&mut fabric, 1280, 900).await;
-    capture(&browser, "overview-new", "No virtual machine is known yet").await;
+    browser.press("Open the setup guide").await;
+    capture(&browser, "setup", "recovery kit").await;
 
     for (vm, host) in VMS.into_iter().zip(HOSTS.into_iter().cycle()) {
         let sizes = if vm == "sql" { [320, 8] } else { [4, 8] };
@@ -60,6 +61,7 @@ async fn the_pages_of_the_manual_fit_their_window() {
         await_condition(&fabric, vm, condition).await;
     }
     browser.visit("");
+    browser.shows("Alarms\n1").await;
     capture(&browser, "overview-troubled", "3 of 11").await;
     browser.visit("restore/intranet");
     capture(&browser, "restore", "It keeps its GUID").await;
@@ -113,7 +115,9 @@ async fn protect_a_point(fabric: &Fabric, browser: &Browser) {
         let point = fabric.operator.backed_up("files", BackupKind::Incremental).await.point_id;
         let commands = match seed {
             2 => [["point", "hold", &point, "--json"], ["verify", "content", "--point", &point]],
-            _ => [["point", "lock", &point, "--until=30d"], ["verify", "boot", "--point", &point]],
+            _ => {
+                [["point", "lock", &point, "--until=30d"], ["verify", "restore", "--point", &point]]
+            }
         };
         for command in commands {
             let outcome = fabric.operator.cli(&command);

@@ -90,6 +90,7 @@ export function rpoChart({ point_ages: ages, without_point: without }) {
 /** Stored data against the capacity, from now on at the pace of the last week. While there is no pace, only now. */
 export function capacityChart({ stored_bytes: stored, free_bytes: free, growth_bytes_per_day: growth, days_until_full: left }) {
   const capacity = stored + free;
+  if (capacity === 0) return null;
   const days = Math.min(MAX_FORECAST_DAYS, Math.max(1, left ?? MAX_FORECAST_DAYS));
   const label = `${t("stored", { bytes: bytes(stored) })}, ${t("free", { bytes: bytes(free) })}`;
   if (!growth) {

@@ -5,6 +5,9 @@ import { language, t } from "./texts.js";
 const UNITS = ["B", "KiB", "MiB", "GiB", "TiB", "PiB"];
 const MOMENT = new Intl.DateTimeFormat(language, { year: "numeric", month: "short", day: "numeric", hour: "2-digit", minute: "2-digit", hourCycle: "h23", timeZoneName: "short" });
 
+/** Orders names as people do: "hv-2" before "hv-10". */
+export const compareNames = new Intl.Collator(language, { numeric: true }).compare;
+
 /** "1.5 GiB" */
 export function bytes(count) {
   let value = count ?? 0;

@@ -28,7 +28,7 @@ function vmAction(text, name, ...values) {
 }
 
 /**
- * The first words of a command, the least role, and its button. That gets the command's first argument as `name`,
+ * The first words of a command, the least role, and its button. That gets the command's arguments as `names`, the first as `name`,
  * its flags by their names, and its whole text as `command`. It may give null.
  */
 const REMEDIES = [
@@ -38,15 +38,15 @@ const REMEDIES = [
   ["instant discard", "viewer", ({ name }) => name && link(t("remedy.showJob"), `#/jobs/${path(name)}`)],
   ["backup run", "operator", ({ vm, kind }) => vm && button(t("backUp"), () => ask("POST", "/backups", { vm, kind: kind === "check" ? "consistency check" : kind }), t("backUpStarted"))],
   ["restore", "restore-operator", ({ vm }) => vm && link(t("restore"), `#/restore/${path(vm)}`)],
-  ["verify boot", "restore-operator", ({ vm, point }) => (vm || point) && vmAction(t("testRestore"), "testRestore", [{ vm, point_id: point }])],
-  ["verify restore", "restore-operator", ({ vm, point }) => (vm || point) && vmAction(t("testRestore"), "testRestore", [{ vm, point_id: point }], { boot: false })],
+  ["verify boot", "restore-operator", ({ vm, point }) => (vm || point) && vmAction(t("testRestore"), "testRestore", { vms: [{ vm, point_id: point }] })],
+  ["verify restore", "restore-operator", ({ vm, point }) => (vm || point) && vmAction(t("testRestore"), "testRestore", { vms: [{ vm, point_id: point }] }, { boot: false })],
   ["verify source", "operator", ({ vm }) => vm && button(t("compareNow"), () => ask("POST", "/backups", { vm, kind: "consistency check" }), t("backUpStarted"))],
   ["verify content", "operator", ({ vm }) => vm && vmAction(t("verify"), "verifyNewest", vm)],
   ["verify presence", "operator", ({ vm }) => vm && vmAction(t("verify"), "verifyNewest", vm)],
   ["group edit", "admin", groupChange],
   ["group resume", "operator", ({ name }) => name && button(t("resume"), () => ask("POST", `/groups/${path(name)}/pause`, { paused: false }), t("resumed"))],
   ["group retention accept", "admin", ({ name, vm, command }) => name && confirmed(t("remedy.acceptRetention"), command, () => ask("POST", `/groups/${path(name)}/retention/accept`, { vm }))],
-  ["point release", "admin", ({ name, command }) => name && confirmed(t("remedy.release"), command, () => ask("POST", "/points/release", { point_ids: [name] }))],
+  ["point release", "admin", ({ name, names, command }) => name && confirmed(t("remedy.release"), command, () => ask("POST", "/points/release", { point_ids: names }))],
   ["vm resume", "operator", ({ name }) => name && button(t("resume"), () => ask("POST", `/vms/${path(name)}/pause`, { paused: false }), t("resumed"))],
   ["vm clear-change", "admin", ({ name }) => name && vmAction(t("clearChange"), "clearChange", name)],
   ["vm forget", "admin", ({ name }) => name && vmAction(t("forget"), "forget", name)],
@@ -77,7 +77,8 @@ function parse(text) {
   const isValue = (word) => word !== undefined && !word.startsWith("--");
   const flags = words.flatMap((word, n) => (isValue(word) ? [] : [[word.slice(2), isValue(words[n + 1]) ? unquote(words[n + 1]) : true]]));
   const named = flags.filter(([flag, value]) => value !== true || !["vm", "point", "from"].includes(flag));
-  return { ...Object.fromEntries(named), name: isValue(words[0]) ? unquote(words[0]) : undefined };
+  const names = words.filter((_, n) => words.slice(0, n + 1).every(isValue)).map(unquote);
+  return { ...Object.fromEntries(named), names, name: names[0] };
 }
 
 /** The buttons for the commands in a hint, each once. */

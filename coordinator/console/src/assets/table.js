@@ -1,10 +1,10 @@
 // Tables that sort, filter and select. Their rows become blocks on a narrow screen.
 
 import { h } from "./dom.js";
+import { compareNames } from "./format.js";
 import { frame } from "./routes.js";
-import { language, t } from "./texts.js";
+import { t } from "./texts.js";
 
-const collator = new Intl.Collator(language, { numeric: true });
 /** The order, filter and selection of the open page's tables, by label. They outlast each redraw. */
 const views = new Map();
 
@@ -52,7 +52,7 @@ export function table(columns, rows, { label, key, search, actions, name = key, 
 function arrange(rows, { filter, descending }, search, value) {
   const wanted = filter.trim().toLowerCase();
   const listed = rows.filter((row) => !wanted || search(row).toLowerCase().includes(wanted));
-  const compare = (a, b) => (typeof a === "string" ? collator.compare(a, b) : a - b);
+  const compare = (a, b) => (typeof a === "string" ? compareNames(a, b) : a - b);
   return value ? listed.sort((a, b) => compare(value(a), value(b)) * (descending ? -1 : 1)) : listed;
 }
 

@@ -82,12 +82,12 @@ export async function includeDisk(vm, disk) {
   return report(await ask("POST", `${vmPath(vm.vm)}/include-disk`, { disk: disk.disk_id }), t("action.included"));
 }
 
-/** `vms`: each with `vm`, or with `point_id` for another point than its newest. */
-export async function testRestore(vms, { boot = true } = {}) {
+/** `chosen` has a `group`, or `vms`: each with `vm`, or with `point_id` for another point than its newest. */
+export async function testRestore(chosen, { boot = true } = {}) {
   const boots = h("input", { type: "radio", name: "check", value: "boot", checked: boot });
   const disks = h("input", { type: "radio", name: "check", value: "disks", checked: !boot });
   const submit = async () => {
-    const { jobs, plan } = await ask("POST", "/restores/bulk", { vms, test: true, disks_only: disks.checked });
+    const { jobs, plan } = await ask("POST", "/restores/bulk", { ...chosen, test: true, disks_only: disks.checked });
     const blocked = plan.restores.filter((one) => one.obstacles.length > 0).map((one) => `${one.vm_name}: ${one.obstacles.join("; ")}`);
     if (jobs.length === 0) throw new Error(blocked.slice(0, MAX_LISTED).join(" · "));
     if (blocked.length > 0) return report({}, [t("action.testsStarted", { n: jobs.length }), blocked.slice(0, MAX_LISTED).map((text) => h("span", { class: "next" }, badge("bad", prose(text))))]);

@@ -2,6 +2,7 @@
 
 import { ask, query as toQuery } from "./api.js";
 import { fill, h } from "./dom.js";
+import { compareNames } from "./format.js";
 import { failure, option } from "./parts.js";
 import { t } from "./texts.js";
 import "./texts/vm-tree.js";
@@ -80,16 +81,16 @@ export function vmTree(hosts, ticked, { remark, lost = false }) {
   };
 
   const small = hosts.reduce((sum, host) => sum + host.vms, 0) <= MAX_UNFOLDED_VMS;
-  const hostBranch = (host) => branch(host.name, host.vms, async () => (await loadAll({ host: host.name })).filter((vm) => vm.condition !== "gone"), small);
+  const hostBranch = (host) => branch(host.name, t("vmCount", { n: host.vms }), async () => (await loadAll({ host: host.name })).filter((vm) => vm.condition !== "gone"), small);
   const cluster = (realm) => {
-    const members = hosts.filter((host) => host.realm === realm);
+    const members = hosts.filter((host) => host.realm === realm).sort((a, b) => compareNames(a.name, b.name));
     const branches = members.map(hostBranch);
     if (members.length === 1 && members[0].name === realm) return branches[0].element;
     const known = () => ({ vms: branches.flatMap((one) => one.known().vms), complete: branches.every((one) => one.known().complete) });
     const load = async () => (await Promise.all(branches.map((one) => one.load()))).flat();
     return h("li", null, option(checkBox(known, load), h("strong", null, realm)), h("ul", null, branches.map((one) => one.element)));
   };
-  const tree = h("ul", null, lost && branch(t("tree.lost"), null, () => loadAll({ condition: "gone" }), true).element, [...new Set(hosts.map((host) => host.realm))].sort().map(cluster));
+  const tree = h("ul", null, lost && branch(t("tree.lost"), null, () => loadAll({ condition: "gone" }), true).element, [...new Set(hosts.map((host) => host.realm))].sort(compareNames).map(cluster));
 
   const matches = h("ul", { hidden: true });
   const find = async () => {

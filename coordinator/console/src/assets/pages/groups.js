@@ -117,7 +117,7 @@ export const group = {
     const more = menu(t("more"), [
       pause(shown),
       runNow(shown, t("groups.retryFailed"), { failed_only: true }),
-      may("restore-operator") && retention.points > 0 && [h("a", { href: `#/restore?group=${shown.group_id}` }, t("restoreMany")), action(t("testRestore"), () => testRestore(shown.vms.map((vm) => ({ vm }))))],
+      may("restore-operator") && retention.points > 0 && [h("a", { href: `#/restore?group=${shown.group_id}` }, t("restoreMany")), action(t("testRestore"), () => testRestore({ group: shown.group_id }))],
       may("admin") && action(t("delete"), () => remove(shown, retention.points)),
     ]);
     return [

@@ -56,6 +56,7 @@ export const job = {
         isBackup && !isOpen(shown) && [t("result"), outcome(shown)],
         ["Id", id(shown.job_id)],
       ]),
+      shown.reasons.length > 0 && h("p", { class: "quiet" }, prose(shown.reasons.join("; "))),
       shown.warnings.length > 0 && card(t("warnings"), shown.warnings.map((what) => problem({ level: "warn", what }))),
       h("div", { class: "cards halves" }, shown.attempts.length > 0 && card(t("job.steps"), steps(shown, timeline)), rates && card(t("job.rate"), rates), picture && card(t("screen"), picture)),
       card(t("job.log"), log(shown, timeline)),
@@ -122,7 +123,7 @@ function log(job, timeline) {
       const { level, text, why } = attemptEnd(attempt);
       return [attempt.ended_unix_ms, attempt.host, problem({ level, what: why ? `${text}: ${why}` : text, actions: null })];
     }),
-    ...(isOpen(job) ? [] : [...job.reasons.map(prose), jobState(job)].map((text) => [job.ended_unix_ms, job.host, text])),
+    ...(isOpen(job) ? [] : [[job.ended_unix_ms, job.host, jobState(job)]]),
   ];
   const columns = [
     { title: t("when"), cell: ([at]) => h("time", { title: exact(at) }, clock(at)) },

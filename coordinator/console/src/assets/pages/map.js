@@ -2,15 +2,18 @@
 
 import { ask } from "../api.js";
 import { h } from "../dom.js";
-import { bytes } from "../format.js";
+import { bytes, compareNames } from "../format.js";
 import { followed, isOpen, jobHosts, jobPage, jobProgress, jobState, jobType, updateJob } from "../job-parts.js";
 import { badge, card, firstSteps, pageTitle, severity, vmPage, when } from "../parts.js";
 import { table } from "../table.js";
 import { t, word } from "../texts.js";
 import "../texts/map.js";
 
+/** With more hosts, each shows only its VMs with a job, or else its worst few. */
+const MAX_DETAILED_HOSTS = 12;
+const FEW_VMS = 4;
 const MOVE_ANIMATION_MS = 900;
-/** How long after its attempt ended the migration of a backup's VM may be recorded, and before it. */
+/** A migration and the end of the attempt that it interrupted are recorded at most this far apart. */
 const MOVE_TOLERANCE_MS = 60000;
 
 export const map = {
@@ -23,8 +26,10 @@ export const map = {
   render({ hosts, jobs, moves, recent }) {
     if (hosts.length === 0) return [pageTitle(t("map")), firstSteps()];
     const running = new Map(jobs.filter(isOpen).map((job) => [job.vm, job]));
-    const realms = [...new Set(hosts.map(({ host }) => host.realm))].sort();
-    const realm = (name) => h("section", { "data-key": name }, h("h2", null, name), h("div", { class: "hosts" }, hosts.filter(({ host }) => host.realm === name).map((one) => hostCard(one, running))));
+    const realms = [...new Set(hosts.map(({ host }) => host.realm))].sort(compareNames);
+    const ordered = hosts.toSorted((a, b) => compareNames(a.host.name, b.host.name));
+    const isLarge = hosts.length > MAX_DETAILED_HOSTS;
+    const realm = (name) => h("section", { "data-key": name }, h("h2", null, name), h("div", { class: "hosts" }, ordered.filter(({ host }) => host.realm === name).map((one) => hostCard(one, running, isLarge))));
     const legend = [["good", t("condition.protected")], ["busy", t("map.running")], ["warn", t("map.soon")], ["bad", t("map.now")]];
     animateMoves();
     return [
@@ -35,13 +40,14 @@ export const map = {
   },
 };
 
-function hostCard({ host, vms, total }, running) {
+function hostCard({ host, vms: listed, total }, running, isLarge) {
+  const vms = listed.filter((vm, place) => !isLarge || place < FEW_VMS || running.has(vm.vm));
   const list = `#/vms?host=${encodeURIComponent(host.name)}`;
-  const sorted = vms.toSorted((a, b) => running.has(b.vm) - running.has(a.vm) || a.name.localeCompare(b.name));
+  const sorted = vms.toSorted((a, b) => running.has(b.vm) - running.has(a.vm) || compareNames(a.name, b.name));
   return h(
     "section",
     { class: "card host", "data-key": host.name },
-    h("h3", null, h("a", { href: list }, host.name), host.state === "up" ? h("span", { class: "quiet" }, t("map.vms", { n: total })) : badge(host.state.startsWith("up") ? "warn" : "bad", word("host", host.state))),
+    h("h3", null, h("a", { href: list }, host.name), host.state === "up" ? h("span", { class: "quiet" }, t("vmCount", { n: total })) : badge(host.state.startsWith("up") ? "warn" : "bad", word("host", host.state))),
     h("ul", { class: "tiles" }, sorted.map((vm) => tile(vm, running.get(vm.vm)))),
     total > vms.length && h("p", null, h("a", { href: list }, t("andMore", { n: total - vms.length }))),
   );

@@ -5,7 +5,7 @@ import { capacityChart, protectionChart, rpoChart } from "../charts.js";
 import { h } from "../dom.js";
 import { bytes } from "../format.js";
 import { isOpen, jobHosts, jobPage, jobStatus, jobState, updateJob } from "../job-parts.js";
-import { badge, card, condition, firstSteps, problem, restoreLink, severity, vmName, vmPage, vmProblem, when } from "../parts.js";
+import { badge, card, condition, firstSteps, may, problem, restoreLink, severity, vmName, vmPage, vmProblem, when } from "../parts.js";
 import { remedies } from "../remedies.js";
 import { table } from "../table.js";
 import { t } from "../texts.js";
@@ -40,7 +40,12 @@ export const overview = {
     if (data.total === 0) return [h("h1", null, t("overview")), firstSteps(), h("div", { class: "cards" }, alarmCard(data), room)];
     const isAlarming = data.alarms.some((alarm) => !isAboutBackups(alarm) && !alarm.acknowledged);
     const shown = data.vms.slice(0, MAX_ROWS);
-    const more = data.at_risk > shown.length && h("p", null, h("a", { href: "#/vms?sort=condition" }, t("showAll", { n: data.at_risk })));
+    const more = h(
+      "p",
+      { class: "buttons" },
+      may("admin") && data.counts["no-group"] === data.at_risk && data.counts.protected === 0 && h("a", { class: "button primary", href: "#/groups/new" }, t("overview.newGroup")),
+      data.at_risk > shown.length && h("a", { href: "#/vms?sort=condition" }, t("showAll", { n: data.at_risk })),
+    );
     return [
       answer(data),
       isAlarming && alarmCard(data),

@@ -74,7 +74,7 @@ function alerts({ receivers }, main) {
 
 function restore({ restore_tested: done, overview }, main) {
   const vm = [...overview.protected, ...overview.vms].find((one) => one.points > 0);
-  const offer = vm && buttons(vmName(vm.vm, vm.name), action(t("setup.testNow"), () => testRestore([{ vm: vm.vm }]), { kind: main }), filesLink(vm.vm), restoreLink(vm.vm));
+  const offer = vm && buttons(vmName(vm.vm, vm.name), action(t("setup.testNow"), () => testRestore({ vms: [{ vm: vm.vm }] }), { kind: main }), filesLink(vm.vm), restoreLink(vm.vm));
   return { done, content: [!done && note(t("setup.restoreWhy")), offer] };
 }
 

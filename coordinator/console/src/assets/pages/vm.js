@@ -100,7 +100,7 @@ function testCard(found) {
   const passed = proof?.proven_unix_ms > 0 ? [badge("good", t("vm.passed")), " ", when(proof.proven_unix_ms)] : h("span", { class: "quiet" }, t("notProven"));
   return card(
     t("testRestore"),
-    h("p", { class: "spread" }, h("span", null, passed), may("restore-operator") && action(t("vm.testNow"), () => testRestore([{ vm: found.vm }]))),
+    h("p", { class: "spread" }, h("span", null, passed), may("restore-operator") && action(t("vm.testNow"), () => testRestore({ vms: [{ vm: found.vm }] }))),
     proof?.result === "failed" && problem({ level: "bad", what: proof.why, actions: h("a", { class: "button", href: `#/jobs/${proof.job_id}` }, t("remedy.showJob")) }),
     screenshot(found),
   );
@@ -112,7 +112,7 @@ function pointCard({ points, kept }, wanted, query) {
   const isHeld = (point) => Boolean(kept.get(point.point_id)?.held_by);
   const actions = (selected) => [
     action(t("verify"), () => verify(selected)),
-    selected.length === 1 && may("restore-operator") && action(t("testRestore"), () => testRestore([{ point_id: selected[0].point_id }])),
+    selected.length === 1 && may("restore-operator") && action(t("testRestore"), () => testRestore({ vms: [{ point_id: selected[0].point_id }] })),
     may("admin") && [
       !selected.every(isHeld) && action(t("action.hold"), () => hold(selected.filter((point) => !isHeld(point)))),
       selected.some(isHeld) && action(t("remedy.release"), () => release(selected.filter(isHeld))),

@@ -23,7 +23,7 @@ function actions(selected) {
     may("restore-operator") &&
       restorable.length > 0 && [
         h("a", { class: "button", href: `#/restore?${new URLSearchParams(restorable.map(({ vm }) => ["vm", vm]))}` }, t("restoreMany")),
-        action(t("testRestore"), () => testRestore(restorable.map(({ vm }) => ({ vm })))),
+        action(t("testRestore"), () => testRestore({ vms: restorable.map(({ vm }) => ({ vm })) })),
       ],
     may("admin") && action(t("protect"), () => addToGroup(selected.map(({ vm }) => vm))),
     active.length > 0 && action(t("pause"), () => pauseAll(active, true)),

@@ -396,6 +396,7 @@ addTexts({
   byDay: ["By day (UTC)", "Pro Tag (UTC)", "按天（UTC）"],
   byMonth: ["By month", "Pro Monat", "按月"],
   throughput: ["Throughput, peak {bytes}/s", "Durchsatz, Spitze {bytes}/s", "吞吐量，峰值 {bytes}/s"],
+  vmCount: ["{n} {n|VM|VMs}", "{n} {n|VM|VMs}", "{n} 台虚拟机"],
   menu: ["Menu", "Menü", "菜单"],
   "section.protection": ["Protection", "Schutz", "保护"],
   "section.infrastructure": ["Infrastructure", "Infrastruktur", "基础架构"],

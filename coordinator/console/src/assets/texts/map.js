@@ -6,7 +6,6 @@ addTexts({
   "map.running": ["Job running", "Auftrag läuft", "任务运行中"],
   "map.soon": ["Act this week", "Diese Woche handeln", "本周处理"],
   "map.now": ["Act now", "Jetzt handeln", "立即处理"],
-  "map.vms": ["{n} {n|VM|VMs}", "{n} {n|VM|VMs}", "{n} 台虚拟机"],
   "map.noMoves": ["No VM has migrated yet. A running backup follows its VM to the next host, and sends nothing again that is stored.", "Noch keine VM wurde migriert. Eine laufende Sicherung folgt ihrer VM zum nächsten Host und sendet nichts erneut, was gespeichert ist.", "还没有虚拟机迁移过。正在运行的备份会跟随虚拟机到下一台主机，已存储的数据不会重发。"],
   "map.followed": ["Followed the VM", "Folgte der VM", "已跟随虚拟机"],
   "map.adopted": ["{bytes} not sent again", "{bytes} nicht erneut gesendet", "{bytes} 无需重发"],

@@ -8,4 +8,5 @@ addTexts({
   "overview.newest": ["Newest recovery point:", "Neuester Wiederherstellungspunkt:", "最新恢复点："],
   "overview.why": ["Why", "Grund", "原因"],
   "overview.showVm": ["Show the VM", "VM anzeigen", "查看虚拟机"],
+  "overview.newGroup": ["Protect them with a new group", "Mit einer neuen Gruppe schützen", "新建保护组来保护它们"],
 });
