@@ -147,7 +147,7 @@ pub(crate) async fn run(options: UpArgs, service: ServiceHandle) -> CommandResul
         let mut members = MemberConfigs::load(&site)?;
         if let Some(node) = &mut members.node {
             // An upgrade of the service waits for the jobs that it reports.
-            node.status_file.get_or_insert(status_file);
+            node.status_file.get_or_insert(status_file.clone());
         }
         let in_use: Vec<_> = members.storage.iter().map(|config| config.data_dir.clone()).collect();
         check_storage_dirs(&options.site.storage, &in_use)?;
@@ -167,7 +167,13 @@ pub(crate) async fn run(options: UpArgs, service: ServiceHandle) -> CommandResul
     let result = served.await;
     match &result {
         Ok(_) => eprintln!("Outrider has ended in order."),
-        Err(_) => first_start.take().into_iter().for_each(FirstStart::failed),
+        Err(_) => {
+            if let Some(first_start) = first_start.take() {
+                // The agent may not have written it.
+                let _ = std::fs::remove_file(status_file);
+                first_start.failed();
+            }
+        }
     }
     result
 }

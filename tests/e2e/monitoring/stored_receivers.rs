@@ -13,8 +13,8 @@ use super::notifications::{http, message, server, smtp};
 use crate::console::http::{console, logged_in, user};
 
 const PASSWORD: &str = "an unmistakable password";
-/// AUTH PLAIN of the user `ann` with that password.
-const LOGIN: &str = "AUTH PLAIN AGFubgBhbiB1bm1pc3Rha2FibGUgcGFzc3dvcmQ=";
+/// AUTH PLAIN of the user `ann` with that password, without its padding.
+const LOGIN: &str = "AUTH PLAIN AGFubgBhbiB1bm1pc3Rha2FibGUgcGFzc3dvcmQ";
 const HOOK_PATH: &str = "/hooks/unmistakable-path";
 
 /// Runs a command whose words are separated by spaces, and returns its JSON.

@@ -3,7 +3,7 @@
 import { ask } from "./api.js";
 import { confirm, dialog } from "./dialog.js";
 import { fill, h } from "./dom.js";
-import { number } from "./form.js";
+import { number, text } from "./form.js";
 import { action, badge, copyable, may, when } from "./parts.js";
 import { frame } from "./routes.js";
 import { table } from "./table.js";
@@ -11,11 +11,13 @@ import { t } from "./texts.js";
 import "./texts/join.js";
 
 const POLL_INTERVAL = 2000;
+/** Admits nothing that a shell would interpret. */
+const REALM = "\\w[\\w.\\-]*";
 
 /** By the role in the token: what to paste where, and the machines that are connected, each with a few words. */
 const ROLES = {
   node: {
-    lines: (token) => [[t("join.onHost"), `outrider node install --join ${token}`]],
+    lines: (token, realm) => [[t("join.onHost"), `outrider node install --join ${token}${realm ? ` --realm ${realm}` : ""}`]],
     connected: async () => (await ask("GET", "/hosts")).hosts.filter((host) => host.state.startsWith("up")).map((host) => [host.name, t("join.hostThere", { name: host.name, n: host.vms })]),
   },
   storage: {
@@ -30,21 +32,23 @@ const ROLES = {
 export const addHosts = () => add("node", t("join.addHost"), t("join.hostText"));
 export const addStorageNodes = () => add("storage", t("join.addNode"), t("join.nodeText"));
 
-async function add(role, title, text) {
+async function add(role, title, introduction) {
   const uses = number("uses", t("join.uses"), 1, { min: 1, max: 1000, required: true });
-  const created = await dialog({ title, text, content: uses.element, yes: t("join.createLine"), submit: () => ask("POST", "/join-tokens", { role, uses: uses.read() }) });
-  if (created) await watch(title, created);
+  const realm = text("realm", t("join.realm"), "", { pattern: REALM, hint: t("join.realmHint") });
+  const created = await dialog({ title, text: introduction, content: [uses.element, role === "node" && realm.element], yes: t("join.createLine"), submit: () => ask("POST", "/join-tokens", { role, uses: uses.read() }) });
+  if (created) await watch(title, created, realm.read());
 }
 
 /** Lets another machine take the name of this host. */
-export async function replaceHost(name) {
+export async function replaceHost({ name, realm, hypervisor }) {
   const title = t("join.replace", { name });
   const created = await confirm({ title, text: t("join.replaceText", { name }), name, yes: t("join.createLine"), submit: () => ask("POST", "/join-tokens", { role: "node", name, replace: true }) });
-  if (created) await watch(title, created);
+  // Hyper-V hosts find their cluster by themselves.
+  if (created) await watch(title, created, realm !== name && hypervisor !== "hyperv" && new RegExp(`^${REALM}$`).test(realm) && realm);
 }
 
 /** Shows the line to paste, and each machine that joins with it, until the dialog is closed. */
-async function watch(title, { join, token }) {
+async function watch(title, { join, token }, realm = "") {
   const { lines, connected } = ROLES[token.role];
   const arrivals = h("div", { role: "status" });
   const show = (used, there) => {
@@ -59,7 +63,7 @@ async function watch(title, { join, token }) {
   };
   show([], new Map());
   const timer = setInterval(() => look().catch(() => {}), POLL_INTERVAL);
-  const paste = lines(join).map(([where, line]) => h("div", null, where, copyable(line)));
+  const paste = lines(join, realm).map(([where, line]) => h("div", null, where, copyable(line)));
   await dialog({ title, wide: true, content: [paste, h("p", { class: "quiet" }, t("join.secret"), " ", when(token.expires_unix_ms), "."), arrivals] });
   clearInterval(timer);
   frame.reload();

@@ -151,6 +151,8 @@ export function action(text, run, { kind = "", done } = {}) {
       say(failure);
     } finally {
       button.disabled = false;
+      // A disabled button loses the focus, and a dialog cannot give it back.
+      if (document.activeElement === document.body) button.focus();
     }
   };
   return h("button", { type: "button", class: kind, onclick: click }, text);

@@ -54,6 +54,9 @@ function webhookFields({ webhook }, has) {
   return { main: [url.element, format.element], rare: key.element, fields: () => [url, format, key] };
 }
 
+/** The names of the receivers whose test message failed when this page saved them. */
+export const untested = new Set();
+
 /** Adds a receiver of the kind "mail" or "webhook", or changes `stored`. */
 export async function editReceiver(kind, stored = null, takenNames = []) {
   const settings = stored?.settings ?? { delivery: {} };
@@ -78,9 +81,11 @@ export async function editReceiver(kind, stored = null, takenNames = []) {
     body.settings.delivery = { ...body.settings.delivery, after_ms: Number(after.read()), digest_ms: Number(digest.read()) };
     await ask("POST", "/alerts/receivers", { ...body, replace: exists });
     exists = name.input.readOnly = true;
+    untested.add(body.name);
     const { receivers } = await ask("POST", "/alerts/test", { receiver: body.name });
     const failed = receivers.find((one) => one.error);
     if (failed) throw new Failure(0, { message: t("receiver.savedNotSent"), hint: `${failed.name}: ${failed.error}` });
+    untested.delete(body.name);
   };
   const rare = folded(t("receiver.more"), pair(after, digest), only.element, pair(quiet, zone), ca.element, own.rare);
   const title = stored?.name ?? t(kind === "mail" ? "receiver.addMail" : "receiver.addWebhook");

@@ -10,20 +10,12 @@ import { frame } from "../routes.js";
 import { t } from "../texts.js";
 import "../texts/alarms.js";
 
-/** By the kind of an alarm's object: its page, and that page's name. */
-const PLACES = {
-  vm: (key) => [`#/vms/${key}`, "vm"],
-  group: (name) => [`#/groups/${name}`, "group"],
-  host: (name) => [`#/hosts/${name}`, "host"],
-  storage: (name) => [`#/storage/${name}`, "storage"],
-  coordinator: () => ["#/storage", "alarms.coordinators"],
-  receiver: () => may("admin") && ["#/notifications", "notifications"],
-};
+/** By the kind of an alarm's object, the list that has a page for it. */
+const LISTS = new Map([["vm", "vms"], ["group", "groups"], ["host", "hosts"], ["storage", "storage"]]);
 
 function place({ object }) {
-  const [kind, ...name] = object.split("/");
-  const found = Object.hasOwn(PLACES, kind) && name.length > 0 && PLACES[kind](encodeURIComponent(name.join("/")));
-  return found && h("a", { href: found[0] }, t(found[1]));
+  const [, kind, name] = object.match(/^([^/]*)\/(.+)$/s) ?? [];
+  return LISTS.has(kind) && h("a", { href: `#/${LISTS.get(kind)}/${encodeURIComponent(name)}` }, kind === "vm" ? t("vm") : name);
 }
 
 const change = ({ code, object }, more) => ask("POST", "/alarms/acknowledge", { code, object, ...more });

@@ -3,16 +3,17 @@
 import { Failure, ask } from "../api.js";
 import { confirm, dialog } from "../dialog.js";
 import { h } from "../dom.js";
-import { number, request } from "../form.js";
+import { number, part, request } from "../form.js";
 import { bytes } from "../format.js";
 import { addHosts, openTokens, replaceHost, tokenList } from "../join.js";
-import { action, badge, card, empty, facts, may, option, pageTitle, problem, say, when } from "../parts.js";
+import { action, badge, card, empty, facts, field, may, option, pageTitle, problem, when } from "../parts.js";
 import { frame } from "../routes.js";
 import { table } from "../table.js";
 import { t, word } from "../texts.js";
 import "../texts/hosts.js";
 
 const MIB = 2 ** 20;
+const MAX_WAITS = 10;
 
 const path = (host) => `/hosts/${encodeURIComponent(host.name)}`;
 const isDraining = (host) => host.state.endsWith("leaving");
@@ -32,7 +33,10 @@ function limits({ backup_limit: backups, restore_limit: restores, job_limit: job
 /** Of one host, only what was changed is sent. Several hosts get all three values. */
 async function editLimits(hosts) {
   const [first] = hosts.length === 1 ? hosts : [{}];
-  const rate = (name, label) => number(name, label, first[name], { unit: MIB, max: 1e6, placeholder: t("hosts.unlimited") });
+  const rate = (name, label) => {
+    const input = h("input", { name, type: "number", min: 0, max: 1e6, step: "any", placeholder: t("hosts.unlimited"), value: first[name] / MIB || "" });
+    return part(name, field(label, input), () => Math.round(Number(input.value) * MIB));
+  };
   const fields = [rate("backup_limit", t("hosts.backupLimit")), rate("restore_limit", t("hosts.restoreLimit")), number("job_limit", t("hosts.jobLimit"), first.job_limit, { placeholder: t("hosts.usual") })];
   const submit = async () => {
     const body = hosts.length === 1 ? request(fields, false) : Object.fromEntries(fields.map((one) => [one.path, one.read()]));
@@ -70,11 +74,20 @@ export const hosts = {
   },
 };
 
-/** Begins or continues the drain, and says what it waits for. */
+/** By host, the answer to the last request to drain it. */
+const drains = new Map();
+
+/** Begins or continues the drain. */
 async function drain(host) {
-  const { clean, waits } = await ask("POST", `${path(host)}/retire`);
-  say(clean ? t("hosts.clean", { name: host.name }) : [t("hosts.waits"), waits.map((wait) => h("span", { class: "next" }, wait))]);
+  drains.set(host.name, { ...(await ask("POST", `${path(host)}/retire`)), at: Date.now() });
   frame.reload();
+}
+
+function drainStatus(host) {
+  const last = isDraining(host) && drains.get(host.name);
+  if (!last) return null;
+  const summary = h("p", { role: "status" }, last.clean ? badge("good", t("hosts.clean", { name: host.name })) : badge("busy", t("hosts.waits", { n: last.waits.length })), " ", h("span", { class: "quiet" }, when(last.at)));
+  return [summary, last.waits.slice(0, MAX_WAITS).map((what) => problem({ what }))];
 }
 
 async function remove(host) {
@@ -92,7 +105,7 @@ async function remove(host) {
 
 function maintenance(host) {
   const begin = async () => (await dialog({ title: t("hosts.drainTitle", { name: host.name }), text: t("hosts.drainText"), yes: t("hosts.drain") })) && drain(host);
-  const keep = () => ask("POST", `${path(host)}/retire`, { cancel: true }).then(frame.reload);
+  const keep = () => ask("POST", `${path(host)}/retire`, { cancel: true }).then(() => frame.reload());
   const draining = isDraining(host) ? [action(t("hosts.check"), () => drain(host)), action(t("hosts.keep"), keep)] : action(t("hosts.drain"), begin);
   const buttons = (...all) => h("p", { class: "buttons" }, all);
   return h(
@@ -100,7 +113,7 @@ function maintenance(host) {
     { class: "cards" },
     card(t("hosts.limits"), h("p", null, limits(host)), buttons(action(t("hosts.setLimits"), () => editLimits([host])))),
     card(t("hosts.takeOut"), h("p", null, t("hosts.takeOutText")), buttons(draining, action(t("hosts.remove"), () => remove(host)))),
-    card(t("hosts.replace"), h("p", null, t("hosts.replaceText")), buttons(action(t("hosts.replace"), () => replaceHost(host.name)))),
+    card(t("hosts.replace"), h("p", null, t("hosts.replaceText")), buttons(action(t("hosts.replace"), () => replaceHost(host)))),
   );
 }
 
@@ -126,5 +139,6 @@ export const host = {
       !may("admin") && [t("hosts.limits"), limits(shown)],
     ]),
     may("admin") && maintenance(shown),
+    drainStatus(shown),
   ],
 };

@@ -4,14 +4,19 @@ import { ask } from "../api.js";
 import { confirm } from "../dialog.js";
 import { h } from "../dom.js";
 import { action, badge, empty, pageTitle, problem, when } from "../parts.js";
-import { FORMATS, editReceiver } from "../receiver-form.js";
+import { FORMATS, editReceiver, untested } from "../receiver-form.js";
 import { frame } from "../routes.js";
 import { table } from "../table.js";
 import { t } from "../texts.js";
 
 function test(text, receiver) {
   const result = ({ name, error }) => h("span", { class: "next" }, error ? badge("bad", `${name}: ${error}`) : badge("good", t("receiver.sent", { name })));
-  return action(text, () => ask("POST", "/alerts/test", receiver && { receiver }), { done: (answer) => answer.receivers.map(result) });
+  const send = async () => {
+    const answer = await ask("POST", "/alerts/test", receiver && { receiver });
+    if (answer.receivers.every(({ error }) => !error)) receiver ? untested.delete(receiver) : untested.clear();
+    return answer;
+  };
+  return action(text, send, { done: (answer) => answer.receivers.map(result) });
 }
 
 const alarmsOf = (only) => (only.length ? h("code", null, only.join(", ")) : t("receiver.allAlarms"));
@@ -25,7 +30,7 @@ function destination({ settings: { mail, webhook }, webhook_host: host }) {
 }
 
 function storedTable(stored, change) {
-  const remove = ({ name }) => confirm({ title: t("receiver.removeTitle", { name }), text: t("receiver.removeText"), name, yes: t("receiver.remove"), submit: () => ask("DELETE", `/alerts/receivers/${encodeURIComponent(name)}`) });
+  const remove = ({ name }) => confirm({ title: t("receiver.removeTitle", { name }), text: t("receiver.removeText"), name, yes: t("receiver.remove"), submit: () => ask("DELETE", `/alerts/receivers/${encodeURIComponent(name)}`).then(() => void untested.delete(name)) });
   const actions = (one) => [test(t("receiver.test"), one.name), change(t("edit"), () => editReceiver(one.settings.mail ? "mail" : "webhook", one)), change(t("receiver.remove"), () => remove(one))];
   const columns = [
     { title: t("name"), main: true, cell: (one) => h("span", { class: "name" }, one.name) },
@@ -55,7 +60,7 @@ export const notifications = {
     return [
       pageTitle(
         t("notifications"),
-        receivers.length > 0 && test(t("receiver.testAll")),
+        h("span", null, receivers.length > 0 && test(t("receiver.testAll"))),
         change(t("receiver.addWebhook"), () => editReceiver("webhook", null, names)),
         change(t("receiver.addMail"), () => editReceiver("mail", null, names), "primary"),
       ),

@@ -5,7 +5,7 @@ import { dialog } from "../dialog.js";
 import { h } from "../dom.js";
 import { addHosts } from "../join.js";
 import { action, badge, copyable, filesLink, me, pageTitle, prose, restoreLink, vmName, vmProblem, when } from "../parts.js";
-import { editReceiver } from "../receiver-form.js";
+import { editReceiver, untested } from "../receiver-form.js";
 import { confirmKit, saveKit } from "../recovery-kit.js";
 import { PRESETS } from "../retention-picker.js";
 import { frame } from "../routes.js";
@@ -67,7 +67,10 @@ function protect({ vms, groups, points, overview }, main) {
   };
 }
 
-function alerts({ receivers }, main) {
+function alerts({ receivers, overview }, main) {
+  if (receivers > 0 && (untested.size > 0 || overview.alarms.some(({ code }) => code === "alerts-failing"))) {
+    return { content: [h("p", null, badge("bad", t("setup.alertsFail"))), buttons(link("#/notifications", t("notifications"), main))] };
+  }
   if (receivers > 0) return { done: true, aside: t("setup.receivers", { n: receivers }), content: buttons(link("#/notifications", t("notifications"))) };
   return { content: [note(t("setup.alertsWhy")), buttons(step(t("receiver.addMail"), () => editReceiver("mail"), main), step(t("receiver.addWebhook"), () => editReceiver("webhook")))] };
 }

@@ -4,7 +4,6 @@ import { addTexts } from "../texts.js";
 
 addTexts({
   "alarms.unsent": ["Alarms are not sent anywhere yet.", "Alarme werden noch nirgendwohin gesendet.", "告警尚未发送到任何地方。"],
-  "alarms.coordinators": ["Coordinators", "Koordinatoren", "协调器"],
   "alarms.acknowledge": ["Acknowledge", "Quittieren", "确认"],
   "alarms.acknowledgeAll": ["Acknowledge all", "Alle quittieren", "全部确认"],
   "alarms.acknowledgeTitle": ["Acknowledge {n} {n|alarm|alarms}", "{n} {n|Alarm|Alarme} quittieren", "确认 {n} 条告警"],

@@ -35,7 +35,7 @@ addTexts({
   "hosts.check": ["Check the drain", "Stand prüfen", "检查排空进度"],
   "hosts.keep": ["Keep the host", "Host behalten", "保留主机"],
   "hosts.clean": ["{name} is drained, and can be removed.", "{name} ist geleert und kann entfernt werden.", "{name} 已排空，可以移除。"],
-  "hosts.waits": ["The drain waits for:", "Das Leeren wartet auf:", "排空正在等待："],
+  "hosts.waits": ["The drain waits for {n} {n|task|tasks}.", "Das Leeren wartet auf {n} {n|Aufgabe|Aufgaben}.", "排空正在等待 {n} 项任务。"],
   "hosts.remove": ["Remove", "Entfernen", "移除"],
   "hosts.removeTitle": ["Remove {name}", "{name} entfernen", "移除 {name}"],
   "hosts.removeText": ["Its certificate is refused from now on, and its name is free. To come back, it has to join again.", "Sein Zertifikat wird künftig abgewiesen, und sein Name wird frei. Um zurückzukehren, muss er neu beitreten.", "其证书此后将被拒绝，名称也被释放。若要恢复，必须重新加入。"],

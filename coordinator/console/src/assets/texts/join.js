@@ -8,6 +8,8 @@ addTexts({
   "join.hostText": ["Copy the program outrider to the host. You get one line to paste there, which installs the agent as a service. In a cluster, every host needs it.", "Kopieren Sie das Programm outrider auf den Host. Sie erhalten eine Zeile zum Einfügen, die den Agenten als Dienst installiert. In einem Cluster braucht ihn jeder Host.", "将 outrider 程序复制到主机。您将得到一行命令，粘贴后即可把代理安装为服务。集群中的每台主机都需要安装。"],
   "join.nodeText": ["Install Outrider's package on the machine. You get one line to paste there. The new node keeps no data until you rebalance.", "Installieren Sie das Outrider-Paket auf dem Rechner. Sie erhalten eine Zeile zum Einfügen. Der neue Knoten erhält erst Daten, wenn Sie neu verteilen.", "在机器上安装 Outrider 软件包。您将得到一行可粘贴的命令。重新均衡之前，新节点不保存数据。"],
   "join.uses": ["Number of machines that may use the line", "Zahl der Rechner, die die Zeile verwenden dürfen", "可使用该命令的机器数量"],
+  "join.realm": ["Cluster name (libvirt and QEMU only)", "Name des Clusters (nur libvirt und QEMU)", "集群名称（仅限 libvirt 和 QEMU）"],
+  "join.realmHint": ["The same name for all hosts between which VMs migrate: letters, digits, dots and hyphens. Hyper-V hosts find their cluster.", "Derselbe Name für alle Hosts, zwischen denen VMs migrieren: Buchstaben, Ziffern, Punkte und Bindestriche. Hyper-V-Hosts finden ihren Cluster selbst.", "虚拟机可在其间迁移的所有主机使用同一名称：字母、数字、点和连字符。Hyper-V 主机会自行找到集群。"],
   "join.createLine": ["Create the line", "Zeile erzeugen", "生成命令"],
   "join.onHost": ["Paste this on the host, as Administrator or root:", "Fügen Sie dies auf dem Host ein, als Administrator oder root:", "以管理员或 root 身份在主机上粘贴："],
   "join.onLinux": ["On Linux, as root:", "Unter Linux, als root:", "在 Linux 上，以 root 身份："],

@@ -39,6 +39,7 @@ addTexts({
   "setup.running": ["{n} {n|job is|jobs are} running", "{n} {n|Auftrag läuft|Aufträge laufen}", "{n} 个作业正在运行"],
   "setup.alerts": ["Set up alerts", "Benachrichtigungen einrichten", "设置告警通知"],
   "setup.alertsWhy": ["Get a message when a backup fails or is late, or when a machine is down.", "Erhalten Sie eine Nachricht, wenn eine Sicherung fehlschlägt oder ausbleibt oder ein Rechner ausfällt.", "备份失败、延迟或机器宕机时收到消息。"],
+  "setup.alertsFail": ["Messages do not reach a receiver.", "Nachrichten erreichen einen Empfänger nicht.", "消息无法送达某个接收方。"],
   "setup.receivers": ["{n} {n|receiver|receivers}", "{n} Empfänger", "{n} 个接收方"],
   "setup.restore": ["Test a restore", "Wiederherstellung testen", "测试恢复"],
   "setup.restoreWhy": ["A test restore starts a copy of a VM without a network, checks that it boots, and removes it. The original is not touched.", "Eine Testwiederherstellung startet eine Kopie der VM ohne Netzwerk, prüft den Start und entfernt sie wieder. Das Original bleibt unberührt.", "测试恢复会在无网络的情况下启动虚拟机副本，检查其能否引导，然后将其删除。原虚拟机不受影响。"],
