@@ -97,6 +97,22 @@ async fn save_kit(browser: &Browser, dir: &Path, site: &Path) {
     browser.shows("Confirmed by Ann").await;
 }
 
+async fn limit_and_remove_host(browser: &Browser, name: &str) {
+    browser.visit(&format!("hosts/{name}"));
+    browser.press("Set limits").await;
+    browser.fill("backup_limit", "0.5").await;
+    browser.fill("job_limit", "2").await;
+    submit(browser).await;
+    browser.shows("backups 512.0 KiB/s · 2 jobs at a time").await;
+    browser.press("Drain").await;
+    submit(browser).await;
+    browser.shows("is drained, and can be removed").await;
+    browser.press("Remove").await;
+    browser.fill("confirm", name).await;
+    submit(browser).await;
+    assert!(!browser.shows("Add a host").await.contains(name));
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn from_outrider_up_to_a_protected_vm_a_mail_alert_and_a_restored_file_by_clicking() {
     if !browser::is_there() || !outrider_prerequisites::have(&["mke2fs"]) {
@@ -170,6 +186,17 @@ async fn from_outrider_up_to_a_protected_vm_a_mail_alert_and_a_restored_file_by_
     browser.shows("The server has accepted the test message").await;
     message(&mails, "This is a test").await;
 
+    browser.press("Run a test restore").await;
+    browser.click("//input[@value='disks']").await;
+    submit(&browser).await;
+    eventually("the job's page opens", async || {
+        let page = text(&browser, "return location.hash");
+        if page.starts_with("#/jobs/") { Ok(()) } else { Err(page) }
+    })
+    .await;
+    browser.press("Get started").await;
+    browser.shows("Outrider is set up").await;
+
     browser.press("Files").await;
     browser.fill("search", "ledger").await;
     browser.reach("Find").await;
@@ -212,10 +239,11 @@ async fn from_outrider_up_to_a_protected_vm_a_mail_alert_and_a_restored_file_by_
         ("hosts/kvm2", "Agent version"),
         ("notifications", "ann@example.com"),
     ] {
-        browser.script(&format!("location.hash = '#/{page}'")).expect("it goes there");
+        browser.visit(page);
         browser.shows(shown).await;
         is_open_to_all(&browser, page);
     }
+    limit_and_remove_host(&browser, "kvm2").await;
     assert_eq!(browser.complaints(), Vec::<String>::new());
 
     let secret = link.rsplit('/').next().expect("a secret");
