@@ -25,6 +25,7 @@ pub struct SetupStatus {
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 pub struct RecoveryKitStatus {
     /// The file on the leader's machine, if `outrider up` has written it and it holds the current key.
+    /// Null under four-eyes approval.
     pub file: Option<String>,
     /// Who confirmed that the current kit is stored elsewhere. The API then no longer hands it out.
     pub confirmed_by: Option<String>,

@@ -118,7 +118,7 @@ async fn recovery_kit(
     }
     let kit = current_kit(&call).await;
     let (_, kit) =
-        kit.ok_or_else(|| refused("the leading coordinator has no current recovery kit"))?;
+        kit.ok_or_else(|| refused("the leading coordinator has no recovery kit to hand out"))?;
     let text = kit.to_text().map_err(|error| ApiError::new(&INTERNAL, error.to_string()))?;
     call.operator().note("download recovery kit", "").await?;
     Ok(RecoveryKitSheet { text: String::from_utf8_lossy(text.expose()).into_owned() })
@@ -129,9 +129,11 @@ async fn confirm_recovery_kit(call: Call, _: Empty) -> ApiResult<Empty> {
     Ok(Empty {})
 }
 
-/// The kit on this machine, unless it is missing, damaged, or older than the current key.
+/// The kit on this machine, unless it is missing, damaged, or older than the current key. Under
+/// four-eyes approval there is none, because its holder can create the second operator.
 async fn current_kit(call: &Call) -> Option<(PathBuf, RecoveryKit)> {
-    let path = call.console.site.recovery_kit.clone()?;
+    let needs_two = call.console.leader.settings().retention.second_approver;
+    let path = call.console.site.recovery_kit.clone().filter(|_| !needs_two)?;
     let load = move || RecoveryKit::load(&path).ok().map(|kit| (path, kit));
     let found = outrider_process::runtime::blocking::spawn(load).await.ok()?;
     found.filter(|(_, kit)| kit.kek.id().to_string() == call.operator().recovery_kit_key_id())
