@@ -10,7 +10,7 @@ use clap::Args;
 use outrider_coordinator::PointIndex;
 use outrider_coordinator::recovery::open_keys;
 use outrider_folder::{FolderRepository, OpenMode};
-use outrider_offsite::{Credentials, Repository, StoredPoint, TargetConfig};
+use outrider_offsite::{Credentials, PointSource, Repository, StoredPoint, TargetConfig};
 use outrider_process::io::fs::FsError;
 use outrider_process::io::text;
 use outrider_process::secret::kit::RecoveryKit;
@@ -51,7 +51,11 @@ pub(super) struct TargetAccess {
 }
 
 impl BucketAccess {
-    pub(super) fn config(&self, target: &Path, fabric: FabricId) -> Result<TargetConfig, CommandError> {
+    pub(super) fn config(
+        &self,
+        target: &Path,
+        fabric: FabricId,
+    ) -> Result<TargetConfig, CommandError> {
         let read = |path| text::read(path).map_err(FsError::io("read", path));
         let mut config = TargetConfig::new(target.to_string_lossy().parse()?, fabric);
         config.credentials = self.credentials.as_deref().map(Credentials::from_file).transpose()?;
@@ -96,14 +100,18 @@ impl ExternalCopy {
             _ => true,
         };
         if is_target {
-            let kit = kit.ok_or_else(|| CommandError::usage(format!("{name} is an off-site target, which needs --kit FILE")))?;
+            let kit = kit.ok_or_else(|| {
+                CommandError::usage(format!("{name} is an off-site target, which needs --kit FILE"))
+            })?;
             let config = access.bucket.config(from, kit.fabric)?;
             let config = TargetConfig { as_of_unix_ms: access.as_of, ..config };
             return Box::pin(Self::open_target(name, config, kit)).await;
         }
         if access.as_of.is_some() {
-            return Err(CommandError::usage(format!("{name} is not an off-site target, so --as-of does not apply"))
-                .hint("Choose an earlier recovery point with --point."));
+            return Err(CommandError::usage(format!(
+                "{name} is not an off-site target, so --as-of does not apply"
+            ))
+            .hint("Choose an earlier recovery point with --point."));
         }
         let folder = open_folder(from, OpenMode::Read(kit.map(|kit| kit.fabric)))?;
         Ok(Self {
@@ -115,12 +123,17 @@ impl ExternalCopy {
         })
     }
 
-    async fn open_target(name: String, config: TargetConfig, kit: &RecoveryKit) -> Result<Self, CommandError> {
+    async fn open_target(
+        name: String,
+        config: TargetConfig,
+        kit: &RecoveryKit,
+    ) -> Result<Self, CommandError> {
         let (is_billed, as_of) = (config.url.needs_credentials(), config.as_of_unix_ms);
         let repository = Repository::open(config).await?;
         let list = repository.points().await?;
         if list.points.is_empty() && list.unreadable.is_empty() {
-            let when = as_of.map(|time| format!(" as of {}", output::time(time))).unwrap_or_default();
+            let when =
+                as_of.map(|time| format!(" as of {}", output::time(time))).unwrap_or_default();
             return Err(CommandError::refused(format!("{name} holds no recovery points of fabric {}{when}", kit.fabric))
                 .hint("Check the bucket and the prefix, and that this is the kit of the fabric that copied there."));
         }
@@ -130,15 +143,24 @@ impl ExternalCopy {
             );
         }
         for point in &list.unreadable {
-            eprintln!("warning: recovery point {point} is left out, and may be the latest of its VM: its root is damaged");
+            eprintln!(
+                "warning: recovery point {point} is left out, and may be the latest of its VM: its root is damaged"
+            );
         }
+        let reader = repository.reader(&[]).await?;
         let (mut described, mut points) = (Vec::new(), BTreeMap::new());
         for stored in list.points {
             let id = stored.source.id;
-            match describe(&stored, kit) {
-                Some(point) => {
+            let others = list.alternatives.iter().filter(|source| source.id == id);
+            let genuine = [&stored.source]
+                .into_iter()
+                .chain(others)
+                .find_map(|source| Some((describe(source, kit)?, source.clone())));
+            match genuine {
+                Some(((point, sealer), source)) => {
+                    reader.add_keys(sealer);
                     described.push(point);
-                    points.insert(id, stored);
+                    points.insert(id, StoredPoint { source, ..stored });
                 }
                 None => eprintln!(
                     "warning: recovery point {id}, copied {}, is left out: it needs a newer kit, or is forged",
@@ -146,7 +168,6 @@ impl ExternalCopy {
                 ),
             }
         }
-        let reader = repository.reader(&[]).await?;
         Ok(Self {
             name,
             backend: match is_billed {
@@ -186,7 +207,11 @@ impl ExternalCopy {
     }
 
     /// One point, those of one VM, or all; the oldest first.
-    pub(super) fn select(&self, id: Option<&str>, vm: Option<&str>) -> Result<Vec<rpc::Point>, CommandError> {
+    pub(super) fn select(
+        &self,
+        id: Option<&str>,
+        vm: Option<&str>,
+    ) -> Result<Vec<rpc::Point>, CommandError> {
         let vm = vm.unwrap_or_default();
         let points = self.index.list(vm);
         if id.is_some() || points.is_empty() {
@@ -196,7 +221,11 @@ impl ExternalCopy {
     }
 
     /// The keys that open a point.
-    pub(super) fn keys(&self, point: &rpc::Point, kit: &RecoveryKit) -> Result<Arc<DomainKeys>, CommandError> {
+    pub(super) fn keys(
+        &self,
+        point: &rpc::Point,
+        kit: &RecoveryKit,
+    ) -> Result<Arc<DomainKeys>, CommandError> {
         let id = point.point_id.parse()?;
         let wrapped = match &self.storage {
             CopyStorage::Folder(folder) => folder.wrapped_keys(id)?,
@@ -219,7 +248,12 @@ impl ExternalCopy {
     }
 
     /// Opens the point that [`Self::find`] selects.
-    pub(super) async fn read(&self, id: &str, vm: &str, kit: &RecoveryKit) -> Result<OpenPoint, CommandError> {
+    pub(super) async fn read(
+        &self,
+        id: &str,
+        vm: &str,
+        kit: &RecoveryKit,
+    ) -> Result<OpenPoint, CommandError> {
         let point = self.find(id, vm)?;
         let sealer = Sealer::new(self.keys(point, kit)?, WriterId::of(kit.fabric, READER_NAME));
         announce(Some(point));
@@ -230,19 +264,20 @@ impl ExternalCopy {
 
 /// Whether a folder has the folder of a fabric, as a target has, and no points of `point copy`.
 fn is_target_folder(dir: &Path) -> bool {
-    let names: Vec<_> = std::fs::read_dir(dir).into_iter().flatten().flatten().map(|it| it.file_name()).collect();
+    let names: Vec<_> =
+        std::fs::read_dir(dir).into_iter().flatten().flatten().map(|it| it.file_name()).collect();
     let is_fabric = |name: &std::ffi::OsString| name.to_string_lossy().parse::<FabricId>().is_ok();
     names.iter().any(is_fabric) && !names.iter().any(|name| name == "points")
 }
 
-/// The sealed description of a point, if the kit authenticates it for this very root.
-fn describe(stored: &StoredPoint, kit: &RecoveryKit) -> Option<rpc::Point> {
-    let source = &stored.source;
+/// The description of a point and its keys, if the kit authenticates it for this very root.
+fn describe(source: &PointSource, kit: &RecoveryKit) -> Option<(rpc::Point, Sealer)> {
     let keys = open_keys(&source.wrapped_keys, kit.fabric, &kit.kek).ok()?;
     let sealer = Sealer::new(keys, WriterId::of(kit.fabric, READER_NAME));
-    open_description(&source.description, &sealer).filter(|point| {
-        point.point_id == source.id.to_string() && point.manifest_id == source.manifest.to_string()
-    })
+    let point = open_description(&source.description, &sealer)?;
+    let is_own =
+        point.point_id == source.id.to_string() && point.manifest_id == source.manifest.to_string();
+    is_own.then_some((point, sealer))
 }
 
 fn usage_text(usage: Usage) -> String {

@@ -22,6 +22,8 @@ const OBJECTS_DIR: &str = "objects";
 pub(crate) struct LocalFacts {
     /// Lock dates that the target has confirmed.
     pub(crate) locks: BTreeMap<Digest, u64>,
+    /// Packs that this machine has uploaded.
+    pub(crate) uploaded: BTreeSet<Digest>,
     /// Objects that failed their verification.
     pub(crate) damaged: BTreeSet<Digest>,
     /// Packs whose live records were, or are being, repacked.
@@ -101,6 +103,7 @@ impl Cache {
             let mut facts = self.facts();
             for digest in &gone {
                 facts.locks.remove(digest);
+                facts.uploaded.remove(digest);
                 facts.damaged.remove(digest);
                 facts.retired.remove(digest);
                 facts.released.remove(digest);

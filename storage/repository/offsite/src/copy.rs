@@ -46,6 +46,15 @@ pub struct CopyReport {
     pub point: StoredPoint,
 }
 
+/// Which earlier roots of its point a new root replaces.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Replacement {
+    /// The point comes from the fabric.
+    All,
+    /// It comes from a target or a stream, where it may have been forged.
+    SameSource,
+}
+
 /// The result of an attempt to write a root.
 pub(crate) enum Publication {
     Done(StoredObject),
@@ -65,13 +74,15 @@ impl Repository {
         source: &dyn ReadBackend,
         progress: &(dyn Fn(CopyProgress) + Sync),
     ) -> Result<CopyReport, OffsiteError> {
-        self.copy_from(point, RecordSource { preferred: None, fallback: source }, progress).await
+        let source = RecordSource { preferred: None, fallback: source };
+        self.copy_from(point, source, Replacement::All, progress).await
     }
 
     pub(crate) async fn copy_from(
         &self,
         point: &PointSource,
         source: RecordSource<'_>,
+        replacement: Replacement,
         progress: &(dyn Fn(CopyProgress) + Sync),
     ) -> Result<CopyReport, OffsiteError> {
         self.load_packs_once().await?;
@@ -82,7 +93,7 @@ impl Repository {
             Box::pin(pass.run(point.manifest, source, &avoided)).await?;
             totals = pass.totals;
             let root = Root::new(point, &pass.packs, pass.stored_bytes, format::salt());
-            match Box::pin(self.publish(&root)).await? {
+            match Box::pin(self.publish(&root, replacement)).await? {
                 Publication::Done(object) => {
                     let immutable_until = self.immutable_until(&object).await?;
                     if self.config.immutability.is_some() && immutable_until.is_none() {
@@ -102,10 +113,14 @@ impl Repository {
     }
 
     /// Writes a root, once all its packs are confirmed and locked.
-    pub(crate) async fn publish(&self, root: &Root) -> Result<Publication, OffsiteError> {
+    pub(crate) async fn publish(
+        &self,
+        root: &Root,
+        replacement: Replacement,
+    ) -> Result<Publication, OffsiteError> {
         self.checked_now()?;
         let lease = self.take_lease(LeaseKind::Copy, &root.packs).await?;
-        let outcome = self.publish_under(&lease, root).await;
+        let outcome = self.publish_under(&lease, root, replacement).await;
         self.cache.save_facts().await;
         // After an error the root may still arrive, so its packs stay leased.
         if outcome.is_ok() {
@@ -114,7 +129,12 @@ impl Repository {
         outcome
     }
 
-    async fn publish_under(&self, lease: &Lease, root: &Root) -> Result<Publication, OffsiteError> {
+    async fn publish_under(
+        &self,
+        lease: &Lease,
+        root: &Root,
+        replacement: Replacement,
+    ) -> Result<Publication, OffsiteError> {
         // In this order: garbage collection releases its lease after its last deletion.
         let condemned = self.leased_packs(LeaseKind::Delete).await?;
         let listed = self.load_packs(None).await?;
@@ -129,7 +149,17 @@ impl Repository {
             in_parallel(PARALLEL_REQUESTS, packs, |pack| self.lock(pack, until)).await?;
         }
 
-        let earlier = self.list(ObjectKind::Root, &root.name.label).await?.objects;
+        let mut earlier = Vec::new();
+        for object in self.list(ObjectKind::Root, &root.name.label).await?.objects {
+            if replacement == Replacement::All
+                || self
+                    .read_root(&object)
+                    .await?
+                    .is_some_and(|it| it.header.source == root.header.source)
+            {
+                earlier.push(object);
+            }
+        }
         if let [only] = self.current_roots(&earlier)[..]
             && let Some(existing) = self.read_root(only).await?
             && existing.header.is_equivalent(&root.header)

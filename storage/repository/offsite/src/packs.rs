@@ -134,6 +134,7 @@ impl Repository {
         let name = ObjectName::pack(digest);
         let index = PackIndex::decode(digest, &content).ok_or_else(|| self.damaged(&name))?;
         let pack = self.write(name, content, self.lock_date()?).await?;
+        self.cache.facts().uploaded.insert(digest);
         self.cache.put(digest, index.bytes.clone()).await;
         self.with_catalogue(move |catalogue| catalogue.add(Arc::new(pack), &index).map(|()| index))
             .await
@@ -159,7 +160,8 @@ impl Repository {
         self.with_catalogue(move |it| ids.into_iter().map(|id| it.find(id)).collect()).await
     }
 
-    /// The place of each record that a new root would name.
+    /// The place of each record that a new root would name: in a pack that this machine has
+    /// uploaded, or else in the oldest one. Any other could be a forgery of that.
     pub(crate) async fn locate_usable(
         &self,
         ids: &[ChunkId],
@@ -169,7 +171,11 @@ impl Repository {
         let facts = self.cache.facts();
         let is_usable =
             |it: &PackedRecord| facts.is_usable(&it.digest()) && !avoided.contains(&it.digest());
-        Ok(located.into_iter().map(|places| places.into_iter().find(is_usable)).collect())
+        let choose = |places: Vec<PackedRecord>| {
+            let own = places.iter().filter(|it| facts.uploaded.contains(&it.digest()));
+            own.chain(places.first()).find(|it| is_usable(it)).cloned()
+        };
+        Ok(located.into_iter().map(choose).collect())
     }
 
     pub(crate) fn damaged(&self, name: &ObjectName) -> OffsiteError {

@@ -49,6 +49,9 @@ impl StoredPoint {
 pub struct PointList {
     /// In the order of their ids.
     pub points: Vec<StoredPoint>,
+    /// What later roots of these points say, where they differ from the oldest. If the description
+    /// of a point does not open, that root is forged, and one of these may be genuine.
+    pub alternatives: Vec<PointSource>,
     /// Points of which no root can be read.
     pub unreadable: Vec<PointId>,
     /// Number of roots that were hidden or overwritten. Outrider does neither.
@@ -70,7 +73,8 @@ impl Repository {
         let (listed, mut list) = (self.list_roots().await?, PointList::default());
         let described =
             in_parallel(PARALLEL_REQUESTS, &listed, |point| self.describe(point)).await?;
-        for (point, description) in listed.iter().zip(described) {
+        for (point, (description, alternatives)) in listed.iter().zip(described) {
+            list.alternatives.extend(alternatives);
             list.tampered_objects +=
                 point.roots.iter().filter(|it| it.is_tampered()).count() as u64;
             match description {
@@ -122,18 +126,22 @@ impl Repository {
     }
 
     /// The oldest readable root describes the point; later ones can only extend its lock.
-    async fn describe(&self, point: &PointRoots) -> Result<Option<StoredPoint>, OffsiteError> {
-        let mut described: Option<StoredPoint> = None;
+    async fn describe(
+        &self,
+        point: &PointRoots,
+    ) -> Result<(Option<StoredPoint>, Vec<PointSource>), OffsiteError> {
+        let (mut described, mut alternatives) = (None, Vec::new());
         for root in &point.roots {
             let Some(header) = self.read_header(root).await? else { continue };
-            let manifest = header.source.manifest;
+            let source = header.source.clone();
             let first = described.get_or_insert_with(|| StoredPoint::new(root, header, None));
-            if first.source.manifest == manifest {
+            if first.source.manifest == source.manifest {
                 let until = self.immutable_until(root).await?;
                 first.immutable_until_unix_ms = first.immutable_until_unix_ms.max(until);
             }
+            alternatives.extend(Some(source).filter(|source| *source != first.source));
         }
-        Ok(described)
+        Ok((described, alternatives))
     }
 
     async fn read_header(&self, root: &StoredObject) -> Result<Option<RootHeader>, OffsiteError> {

@@ -5,9 +5,11 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use outrider_proto::frame::Presence;
-use outrider_proto::ids::{ChunkId, PointId};
+use outrider_proto::ids::{ChunkId, DomainId, PointId};
 use outrider_proto::record::Record;
+use outrider_proto::seal::Sealer;
 use outrider_repository::{BackendError, ReadBackend};
+use parking_lot::RwLock;
 
 use crate::format::pack;
 use crate::packs::PackedRecord;
@@ -21,7 +23,10 @@ const MAX_GAP_BYTES: u32 = 32 << 10;
 const MAX_RANGE_BYTES: u32 = 4 << 20;
 
 /// The records of some points of a target.
-pub struct PackReader(pub(crate) Repository);
+pub struct PackReader {
+    repository: Repository,
+    keys: RwLock<HashMap<DomainId, Sealer>>,
+}
 
 impl Repository {
     /// Loads the indexes of the packs of these points, and of no others. All readers of a
@@ -30,7 +35,7 @@ impl Repository {
     /// # Errors
     /// [`OffsiteError::NoSuchPoint`], or the target does not answer.
     pub async fn reader(&self, points: &[PointId]) -> Result<Arc<PackReader>, OffsiteError> {
-        let reader = Arc::new(PackReader(self.clone()));
+        let reader = Arc::new(PackReader::new(self.clone()));
         if points.is_empty() {
             return Ok(reader);
         }
@@ -56,11 +61,11 @@ impl ReadBackend for PackReader {
     async fn have(&self, ids: &[ChunkId]) -> Result<Vec<Presence>, BackendError> {
         let presence =
             |places: &Vec<_>| if places.is_empty() { Presence::No } else { Presence::Yes };
-        Ok(self.0.locate(ids).await?.iter().map(presence).collect())
+        Ok(self.repository.locate(ids).await?.iter().map(presence).collect())
     }
 
     async fn get(&self, ids: &[ChunkId]) -> Result<Vec<Record>, BackendError> {
-        let located = self.0.locate(ids).await?;
+        let located = self.repository.locate(ids).await?;
         let first =
             |(id, places): (&ChunkId, &Vec<PackedRecord>)| Some((*id, places.first()?.clone()));
         let runs = runs(ids.iter().zip(&located).filter_map(first).collect());
@@ -81,6 +86,22 @@ impl ReadBackend for PackReader {
 }
 
 impl PackReader {
+    pub(crate) fn new(repository: Repository) -> Self {
+        Self { repository, keys: RwLock::default() }
+    }
+
+    /// From now on, returns only records that given keys authenticate. So a forged pack cannot hide
+    /// the genuine record in another one.
+    pub fn add_keys(&self, sealer: Sealer) {
+        self.keys.write().insert(sealer.domain(), sealer);
+    }
+
+    fn is_acceptable(&self, record: &Record) -> bool {
+        let keys = self.keys.read();
+        keys.is_empty()
+            || keys.get(&record.header().domain).is_some_and(|it| it.is_authentic(record))
+    }
+
     /// Tries every version of every pack that has the record.
     async fn read_anywhere(
         &self,
@@ -94,7 +115,7 @@ impl PackReader {
                 }
             }
         }
-        Err(BackendError::MissingInCopy { id, location: self.0.target() })
+        Err(BackendError::MissingInCopy { id, location: self.repository.target() })
     }
 
     /// The intact ones of some neighbouring records.
@@ -109,7 +130,7 @@ impl PackReader {
         let (start, end) = (first.location.offset, last.location.offset + last.location.len);
         let key = first.pack.key(version);
         let bytes = if start < end {
-            self.0.store.get(&key, start.into()..end.into()).await?
+            self.repository.store.get(&key, start.into()..end.into()).await?
         } else {
             None
         };
@@ -118,7 +139,7 @@ impl PackReader {
             let offset = (place.location.offset - start) as usize;
             pack::record(*id, bytes.slice(offset..offset + place.location.len as usize))
         };
-        Ok(run.iter().filter_map(record).collect())
+        Ok(run.iter().filter_map(record).filter(|record| self.is_acceptable(record)).collect())
     }
 }
 

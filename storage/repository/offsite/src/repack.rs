@@ -7,7 +7,7 @@ use outrider_proto::ids::ChunkId;
 use outrider_proto::tree::TreeWalk;
 use outrider_repository::ReadBackend;
 
-use crate::copy::{PAGE_BATCH, RecordSource};
+use crate::copy::{PAGE_BATCH, RecordSource, Replacement};
 use crate::format::Digest;
 use crate::locations::Location;
 use crate::packs::PackListing;
@@ -54,7 +54,7 @@ impl Repository {
             manifests.push(root.header.source.manifest);
             named.extend(root.packs);
         }
-        let target = PackReader(self.clone());
+        let target = PackReader::new(self.clone());
         let source = RecordSource { preferred: home, fallback: &target };
         let marks = self.mark(manifests, source).await?;
 
@@ -73,16 +73,19 @@ impl Repository {
 
         let mut sent_bytes = 0;
         for point in points {
-            // Only the oldest root is copied again: it cannot be a forgery of another one.
-            let (mut oldest, mut is_affected) = (None, false);
+            let mut affected = Vec::new();
             for object in self.current_roots(&point.roots) {
                 let Some(root) = self.read_root(object).await? else { continue };
                 let facts = self.cache.facts();
-                is_affected |= root.packs.iter().any(|pack| facts.retired.contains(pack));
-                oldest.get_or_insert(root.header.source);
+                if root.packs.iter().any(|pack| facts.retired.contains(pack))
+                    && !affected.contains(&root.header.source)
+                {
+                    affected.push(root.header.source);
+                }
             }
-            if let Some(oldest) = oldest.filter(|_| is_affected) {
-                sent_bytes += self.copy_from(&oldest, source, &|_| ()).await?.progress.sent_bytes;
+            for point in &affected {
+                let copy = self.copy_from(point, source, Replacement::SameSource, &|_| ());
+                sent_bytes += copy.await?.progress.sent_bytes;
             }
         }
         self.cache.facts().is_repacked = !is_deferred;

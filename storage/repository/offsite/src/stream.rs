@@ -10,7 +10,7 @@ use outrider_proto::ids::PointId;
 use tar::{EntryType, Header};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
-use crate::copy::Publication;
+use crate::copy::{Publication, Replacement};
 use crate::format::root::Root;
 use crate::format::{MAX_OBJECT_BYTES, ObjectKind, ObjectName};
 use crate::packs::PackListing;
@@ -44,15 +44,17 @@ impl Repository {
         let (listed, mut report) =
             (self.load_packs(Some(&written)).await?, StreamReport::default());
         for &id in points {
-            let root = self.complete_root(&roots, id, &listed).await?;
-            let new = root.packs.iter().filter(|pack| written.insert(**pack));
+            let complete = self.complete_roots(&roots, id, &listed).await?;
+            let new =
+                complete.iter().flat_map(|root| &root.packs).filter(|pack| written.insert(**pack));
             let packs: Vec<_> = new.filter_map(|pack| listed.get(pack).cloned()).collect();
             let reads = futures::stream::iter(packs).map(|pack| async move {
                 let content = self.read(&pack).await?.ok_or_else(|| self.damaged(&pack.name))?;
                 Ok::<_, OffsiteError>((pack.name.clone(), content))
             });
-            let last = futures::stream::iter([Ok((root.name, root.bytes))]);
-            let mut objects = reads.buffered(READ_AHEAD).chain(last).boxed();
+            let last: Vec<_> =
+                complete.into_iter().map(|root| Ok((root.name, root.bytes))).collect();
+            let mut objects = reads.buffered(READ_AHEAD).chain(futures::stream::iter(last)).boxed();
             while let Some((name, content)) = objects.next().await.transpose()? {
                 let path = format!("{}/{name}", self.config.fabric);
                 let written = write_entry(out, &path, &content, self.store.now_unix_ms()).await;
@@ -89,12 +91,15 @@ impl Repository {
             }
             report.bytes += content.len() as u64;
             if let Some(root) = Root::decode(&name, &content) {
-                if let Publication::Conflict(_) = Box::pin(self.publish(&root)).await? {
+                if let Publication::Conflict(_) =
+                    Box::pin(self.publish(&root, Replacement::SameSource)).await?
+                {
                     return Err(invalid(format!(
                         "lacks packs of {name}, or they were deleted meanwhile"
                     )));
                 }
                 report.points.push(root.header.source.id);
+                report.points.dedup();
             } else if name.kind == ObjectKind::Pack && listed.get(&name.digest).is_none() {
                 self.upload_pack(name.digest, content).await?;
             }
@@ -102,21 +107,22 @@ impl Repository {
         Ok(report)
     }
 
-    /// The oldest current root of a point whose packs all exist.
-    async fn complete_root(
+    /// The roots of a point whose packs all exist. Without keys, none can be told from a forgery.
+    async fn complete_roots(
         &self,
         points: &[PointRoots],
         id: PointId,
         packs: &PackListing,
-    ) -> Result<Root, OffsiteError> {
+    ) -> Result<Vec<Root>, OffsiteError> {
         let roots = points.iter().find(|point| point.id == id).map_or(&[][..], |it| &it.roots);
+        let mut complete = Vec::new();
         for object in self.current_roots(roots) {
-            if let Some(root) = self.read_root(object).await?.filter(|it| packs.has_all(&it.packs))
-            {
-                return Ok(root);
-            }
+            complete.extend(self.read_root(object).await?.filter(|it| packs.has_all(&it.packs)));
         }
-        Err(OffsiteError::NoSuchPoint { target: self.target(), point: id })
+        if complete.is_empty() {
+            return Err(OffsiteError::NoSuchPoint { target: self.target(), point: id });
+        }
+        Ok(complete)
     }
 }
 

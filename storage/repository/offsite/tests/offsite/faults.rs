@@ -9,10 +9,17 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use outrider_harness::object_store::{BUCKET, KEY_ID, SECRET};
 use outrider_offsite::{OffsiteError, Repository, TargetConfig, initialize};
+use outrider_process::identity::ring_provider;
 use outrider_process::io::text::url_encoded;
 use outrider_proto::ids::FabricId;
 use parking_lot::Mutex;
 use ring::hmac;
+use rustls::ServerConfig;
+use rustls::pki_types::PrivatePkcs8KeyDer;
+use tokio::io::copy_bidirectional;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::task::JoinSet;
+use tokio_rustls::TlsAcceptor;
 
 use crate::buckets::Case;
 use crate::fixture::{self, DAY, TestPoint, locked, open, point_ids};
@@ -162,6 +169,35 @@ pub(crate) async fn two_fabrics_share_a_bucket(case: Case) {
     open(&config).await.maintain(&[point.id()], None).await.unwrap();
     assert_eq!(point_ids(&other).await, [point.id()]);
     point.assert_restores(&other).await;
+}
+
+pub(crate) async fn a_private_ca_is_trusted_only_if_it_is_named(case: Case) {
+    let own = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
+    let key = PrivatePkcs8KeyDer::from(own.signing_key.serialize_der()).into();
+    let tls = ServerConfig::builder_with_provider(Arc::new(ring_provider()));
+    let tls = tls.with_safe_default_protocol_versions().unwrap().with_no_client_auth();
+    let tls = TlsAcceptor::from(Arc::new(
+        tls.with_single_cert(vec![own.cert.der().clone()], key).unwrap(),
+    ));
+    let (listener, server) =
+        (TcpListener::bind("127.0.0.1:0").await.unwrap(), case.server.address());
+    let mut config =
+        fixture::config(&format!("s3://{}/{BUCKET}/tls", listener.local_addr().unwrap()));
+    let mut task = JoinSet::new();
+    task.spawn(async move {
+        let mut connections = JoinSet::new();
+        while let Ok((stream, _)) = listener.accept().await {
+            let accepted = tls.accept(stream);
+            connections.spawn(async move {
+                copy_bidirectional(&mut accepted.await?, &mut TcpStream::connect(server).await?)
+                    .await
+            });
+        }
+    });
+    let error = initialize(&config).await.unwrap_err();
+    assert!(matches!(error, OffsiteError::Tls { .. }), "{error}");
+    config.ca_pem = Some(own.cert.pem());
+    copy_expire_and_restore(&config).await;
 }
 
 pub(crate) async fn a_partly_failed_batch_delete_is_finished_later(case: Case) {

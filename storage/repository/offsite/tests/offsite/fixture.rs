@@ -95,7 +95,9 @@ impl TestPoint {
     pub(crate) async fn restore(&self, config: &TargetConfig) -> Result<(), BackendError> {
         let repository = open(&TargetConfig { cache_dir: None, ..config.clone() }).await;
         let ids: Vec<_> = self.records.keys().copied().collect();
-        let records = repository.reader(&[self.id()]).await?.get(&ids).await?;
+        let reader = repository.reader(&[self.id()]).await?;
+        reader.add_keys(sealer());
+        let records = reader.get(&ids).await?;
         let (sealer, expected) = (sealer(), ids.iter().map(|id| &self.records[id]));
         let plain = |record: &Record| (record.id(), sealer.open(record).unwrap());
         assert!(records.iter().map(plain).eq(expected.map(plain)));

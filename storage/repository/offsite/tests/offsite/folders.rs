@@ -4,6 +4,7 @@ use std::path::Path;
 
 use outrider_offsite::{OffsiteError, Repository, TargetConfig, initialize};
 use outrider_proto::ids::PointId;
+use outrider_proto::record::{Header, Record};
 use outrider_proto::target::{TargetUrl, Usage};
 use tempfile::TempDir;
 
@@ -163,6 +164,37 @@ async fn verification_finds_damage_and_another_copy_repairs_it() {
         assert_eq!(files(dir.path(), "points").len(), 1);
         point.assert_restores(&config).await;
     }
+}
+
+#[tokio::test]
+async fn forged_packs_and_roots_displace_nothing_when_a_point_is_repacked() {
+    let (dir, config) = folder().await;
+    let (old, new) = (TestPoint::range(0..100), TestPoint::new((0..100).step_by(10)));
+    let repository = open(&config).await;
+    old.copy(&repository).await;
+    new.copy(&repository).await;
+
+    // The same ids with valid checksums, but other content.
+    let (elsewhere, intruder) = folder().await;
+    let mut forged = new.clone();
+    forged.source.wrapped_keys = b"junk".to_vec();
+    for record in forged.records.values_mut() {
+        let header = Header { nonce: [0; 12], ..record.header().clone() };
+        *record = Record::decode([&header.encode(), record.payload()].concat().into()).unwrap();
+    }
+    forged.copy(&open(&intruder).await).await;
+    for kind in ["packs", "points"] {
+        let into = files(dir.path(), kind).remove(0);
+        for file in files(elsewhere.path(), kind) {
+            std::fs::rename(&file, into.with_file_name(file.file_name().unwrap())).unwrap();
+        }
+    }
+
+    assert!(repository.maintain(&[old.id()], Some(&new)).await.unwrap().repacked_bytes > 0);
+    assert!(repository.maintain(&[], Some(&new)).await.unwrap().deleted_objects > 0);
+    new.assert_restores(&config).await;
+    let list = repository.points().await.unwrap();
+    assert!(list.points[0].source == new.source || list.alternatives.contains(&new.source));
 }
 
 #[tokio::test]
