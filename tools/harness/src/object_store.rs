@@ -244,7 +244,7 @@ impl Drop for ObjectServer {
 
 fn curl() -> Command {
     let mut command = Command::new("curl");
-    command.args(["--disable", "--silent", "--show-error", "--noproxy", "*"]);
+    command.args(["--disable", "--no-progress-meter", "--noproxy", "*"]);
     command
 }
 
