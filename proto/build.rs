@@ -23,6 +23,8 @@ fn main() -> Result<(), Box<dyn Error>> {
         "imports",
         "keys",
         "verification",
+        "target_jobs",
+        "targets",
     ]
     .map(|f| format!("proto/{f}.proto"));
     for file in &files {
@@ -33,7 +35,12 @@ fn main() -> Result<(), Box<dyn Error>> {
         Path::new(&std::env::var("OUT_DIR")?).join("schema.txt"),
         schema(&descriptors)?,
     )?;
-    tonic_prost_build::configure().build_transport(true).compile_fds(descriptors)?;
+    tonic_prost_build::configure()
+        .build_transport(true)
+        .boxed(".outrider.v1.TargetOrder.what.start")
+        .boxed(".outrider.v1.StorageUp.what.target_job")
+        .skip_debug([".outrider.v1.TargetCredentials"])
+        .compile_fds(descriptors)?;
     Ok(())
 }
 

@@ -38,6 +38,7 @@ mod show;
 mod status;
 mod storage;
 mod stream;
+mod targets;
 mod token;
 mod unfinished;
 mod user;
@@ -97,6 +98,9 @@ enum Command {
     /// Protection groups: which VMs, when, and how long to keep
     #[command(subcommand)]
     Group(group::Command),
+    /// Off-site targets, and the copies of recovery points on them
+    #[command(subcommand)]
+    Target(targets::Command),
     /// Back up now
     #[command(subcommand)]
     Backup(backup::Command),
@@ -183,6 +187,7 @@ impl Cli {
             Command::Notification(command) => notification::run(*command, json).await,
             Command::Host(command) => host::run(command, json).await,
             Command::Vm(command) => vm::run(command, json).await,
+            Command::Target(command) => Box::pin(targets::run(command, json)).await,
             Command::Group(command) => group::run(command, json).await,
             Command::Backup(command) => backup::run(command, json).await,
             Command::Job(command) => job::run(command, json).await,

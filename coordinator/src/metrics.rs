@@ -1,5 +1,7 @@
 //! Metrics of a coordinator, named `outrider_coordinator_*`.
 
+mod targets;
+
 use std::sync::atomic::AtomicU64;
 
 use outrider_process::telemetry::metrics::label_value;
@@ -8,6 +10,8 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
+
+use self::targets::TargetGauges;
 
 /// Label with the outcome of an operation.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
@@ -67,6 +71,7 @@ pub(crate) struct Metrics {
     pub(crate) protection: Family<ConditionLabel, Gauge>,
     pub(crate) point_age: Family<GroupLabel, Gauge>,
     pub(crate) proof_age: Family<GroupLabel, Gauge>,
+    pub(crate) targets: TargetGauges,
 }
 
 impl Metrics {
@@ -132,6 +137,7 @@ impl Metrics {
             "Time since the last successful test restore of the VM of a group that has the oldest one, on the leader",
             m.proof_age.clone(),
         );
+        m.targets.register(registry);
         m
     }
 }

@@ -81,6 +81,9 @@ uuid_id!(
     /// A protection group.
     GroupId, "protection group id");
 uuid_id!(
+    /// An off-site target.
+    TargetId, "target id");
+uuid_id!(
     /// A dedup domain: a set of groups that share keys and therefore chunks.
     DomainId, "dedup domain id");
 uuid_id!(

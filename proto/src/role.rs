@@ -17,11 +17,15 @@ pub enum Role {
     Node,
     /// A user or a script.
     Operator,
+    /// Another fabric that pulls off-site copies. It reads the sealed records of the points that are
+    /// offered to it, gets no keys, and changes nothing.
+    Reader,
 }
 
 impl Role {
     /// All roles.
-    pub const ALL: [Self; 4] = [Self::Coordinator, Self::Storage, Self::Node, Self::Operator];
+    pub const ALL: [Self; 5] =
+        [Self::Coordinator, Self::Storage, Self::Node, Self::Operator, Self::Reader];
 
     /// The role's name in member names, configurations and metrics.
     pub fn as_str(self) -> &'static str {
@@ -30,6 +34,7 @@ impl Role {
             Self::Storage => "storage",
             Self::Node => "node",
             Self::Operator => "operator",
+            Self::Reader => "reader",
         }
     }
 

@@ -11,6 +11,7 @@
 //! keys can create.
 
 use crate::ids::{ChunkId, JobId, LeaseEpoch, PointId, VmGuid, VmIncarnation, VmKey};
+use crate::manifest::Manifest;
 use crate::record::{Kind, Record};
 use crate::seal::{SealError, Sealer};
 use crate::wire::{DecodeError, Put, Reader};
@@ -48,6 +49,27 @@ impl Root {
     #[must_use]
     pub fn vm_hash(vm: &VmKey) -> [u8; 32] {
         *blake3::hash(vm.to_string().as_bytes()).as_bytes()
+    }
+
+    /// The root of an imported point, whose sealed manifest has the id `record`.
+    #[must_use]
+    pub fn of_import(
+        manifest: &Manifest,
+        record: ChunkId,
+        job: JobId,
+        lease_epoch: LeaseEpoch,
+    ) -> Self {
+        Self {
+            point: manifest.point,
+            job,
+            vm_hash: Self::vm_hash(&manifest.vm),
+            vm_guid: manifest.vm.guid,
+            incarnation: manifest.incarnation,
+            manifest: record,
+            taken_unix_ms: manifest.taken_unix_ms,
+            lock_until_unix_ms: 0,
+            lease_epoch,
+        }
     }
 
     /// Encodes the clear bytes.

@@ -105,6 +105,8 @@ pub(crate) enum RoleArg {
     Storage,
     Node,
     Operator,
+    /// Another fabric that pulls off-site copies
+    Reader,
 }
 
 impl From<RoleArg> for Role {
@@ -114,6 +116,7 @@ impl From<RoleArg> for Role {
             RoleArg::Storage => Self::Storage,
             RoleArg::Node => Self::Node,
             RoleArg::Operator => Self::Operator,
+            RoleArg::Reader => Self::Reader,
         }
     }
 }

@@ -125,6 +125,7 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
             bytes(stats.sent_bytes),
             p.hosts.join(" -> "),
             last_verified(p),
+            super::targets::point_copies(p),
         ]
     });
     let headers = [
@@ -138,6 +139,7 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
         "sent",
         "hosts",
         "verified",
+        "off-site",
     ];
     println!("{}", output::right(output::table(headers, rows.collect()), &[5, 6, 7]));
     Ok(ExitCode::SUCCESS)
@@ -214,6 +216,7 @@ async fn show(id: &str, connection: Connection, json: bool) -> CommandResult {
     println!("committed   {}", output::time(p.committed_unix_ms));
     println!("kind        {}", remarks(text::backup_kind(p.kind()), p));
     println!("replicas    {}", reachable::text(&copies));
+    println!("off-site    {}", super::targets::point_copies(p));
     if !p.damage.is_empty() {
         println!("damaged     {}", p.damage);
         println!("to do       {}", p.remedy);

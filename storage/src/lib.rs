@@ -11,6 +11,7 @@
 //! | [`locks`] | locks of recovery points, counted down in the running time of this node |
 //! | [`scrub`] | verifies all records periodically and repairs damaged ones |
 //! | [`registry`] | the stream to the leading coordinator |
+//! | [`targets`] | jobs against off-site targets |
 //! | [`revoked`] | revoked certificates |
 //! | [`store`] | accepts records, syncs them in groups, and reads them |
 //! | `usage` | how much the data grows, and when the disk will be full |
@@ -38,6 +39,7 @@ pub mod segment;
 pub mod server;
 pub mod state_backups;
 pub mod store;
+pub mod targets;
 mod usage;
 
 pub use config::Config;

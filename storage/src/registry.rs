@@ -33,6 +33,7 @@ use crate::scrub::repair::DamageReport;
 use crate::scrub::verify::{ScrubProgress, VerifyRequest};
 use crate::state_backups::StateBackups;
 use crate::store::Store;
+use crate::targets::{TargetJobs, TargetWorker};
 use crate::usage::UsageHistory;
 
 pub use self::facts::FabricFacts;
@@ -62,6 +63,8 @@ pub struct Registry {
     pub gc: GcChannels,
     /// Channels of the scrub.
     pub scrubbing: ScrubChannels,
+    /// Works on off-site targets.
+    pub targets: Option<Arc<TargetWorker>>,
     /// The process's metrics.
     pub metrics: StorageMetrics,
     /// Publishes the layout.
@@ -151,6 +154,7 @@ impl Registry {
             holds_data: !self.state_backups.is_empty() || self.store.status().chunks > 0,
             collects: gc::PROTOCOL_VERSION,
             reports_locks: true,
+            runs_target_jobs: self.targets.is_some(),
         };
         self.gc.remover.locks.reset_revision();
         self.send(&up, rpc::storage_up::What::Hello(hello)).await?;
@@ -162,6 +166,7 @@ impl Registry {
         let mut followed = self.followed.clone();
         let mut reported = GcStep::None;
         let mut damage = self.scrubbing.damage.clone();
+        let mut target_jobs = TargetJobs::new(self.targets.clone(), up.clone());
         loop {
             tokio::select! {
                 message = down.try_next() => {
@@ -177,6 +182,7 @@ impl Registry {
                         Some(rpc::storage_down::What::Collection(order)) => {
                             self.gc.orders.send_replace(read_order(&order)?);
                         }
+                        Some(rpc::storage_down::What::Target(order)) => target_jobs.follow(order),
                         Some(rpc::storage_down::What::Remove(remove)) => {
                             let records = remove.records.into_iter().map(Into::into).collect();
                             let removed = self.gc.remover.remove(records).await;

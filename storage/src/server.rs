@@ -288,7 +288,7 @@ async fn open(
     let certified = match peer.role {
         Role::Node => 1,
         Role::Storage => 2,
-        Role::Operator => 3,
+        Role::Operator | Role::Reader => 3,
         Role::Coordinator => 4,
     };
     if certified != role {

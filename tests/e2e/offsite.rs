@@ -4,3 +4,4 @@ pub(crate) mod benchmark;
 pub(crate) mod empty_machine;
 pub(crate) mod folder_copies;
 pub(crate) mod imports;
+mod targets;

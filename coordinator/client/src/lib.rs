@@ -7,6 +7,7 @@ mod inventory;
 mod points;
 mod retention;
 mod storage;
+mod targets;
 mod users;
 
 use std::sync::Arc;

@@ -18,6 +18,7 @@ mod retention;
 mod setup;
 mod status;
 mod storage;
+mod targets;
 #[cfg(test)]
 mod tests;
 
@@ -47,6 +48,7 @@ static ROUTE_GROUPS: LazyLock<Vec<RouteGroup>> = LazyLock::new(|| {
         ("Jobs", jobs::routes()),
         ("Recovery points", points::routes()),
         ("Retention", retention::routes()),
+        ("Off-site targets", targets::routes()),
         ("Restores", restores::routes()),
         ("Files", restores::files::routes()),
         ("Reports", reports::routes()),

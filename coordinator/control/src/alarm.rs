@@ -72,6 +72,18 @@ codes! {
     SpaceNotCollected = "space-not-collected",
     /// Recovery points keep the retention policy of a former group until an operator accepts the new one.
     RetentionUnconfirmed = "retention-unconfirmed",
+    /// Jobs on an off-site target fail, or its storage node is offline.
+    TargetFailing = "target-failing",
+    /// Objects on a target were hidden or overwritten.
+    TargetTampered = "target-tampered",
+    /// Off-site copies have been due for longer than their policy allows.
+    CopyLate = "copy-late",
+    /// Recovery points may expire, or have expired, before they are copied.
+    CopyMissed = "copy-missed",
+    /// Recovery points on a target are incomplete or missing.
+    CopyDamaged = "copy-damaged",
+    /// The locks on a target were not renewed.
+    CopyLockExpiring = "copy-lock-expiring",
     HostDown = "host-down",
     /// The host is up, but its agent is not attached.
     HostSilent = "host-silent",
@@ -130,6 +142,9 @@ impl AlarmCode {
                 | Self::StorageReadOnly
                 | Self::CopiesMissing
                 | Self::PointDamaged
+                | Self::TargetTampered
+                | Self::CopyMissed
+                | Self::CopyLockExpiring
                 | Self::BackupFailing
                 | Self::BackupLate
                 | Self::BackupMissing

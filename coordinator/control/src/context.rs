@@ -1,10 +1,12 @@
 //! What every controller may read when it decides.
 
-use outrider_proto::ids::DomainId;
+use outrider_proto::ids::{DomainId, TargetId};
 use outrider_proto::removal::Removal;
 use outrider_proto::rpc;
 use outrider_proto::ticket::Ticket;
 use outrider_state::State;
+use outrider_state::access::secrets::SealedSecret;
+use outrider_state::points::Point;
 
 use crate::ids::IdSource;
 use crate::settings::Settings;
@@ -38,4 +40,14 @@ pub trait FabricKeys {
     fn job_keys(&self, state: &State, domain: Option<DomainId>) -> Option<(rpc::DomainKeys, u32)>;
     /// Seals the record that replaces a root record, as the coordinator of these settings.
     fn seal_removal(&self, removal: Removal, settings: &Settings) -> Option<Vec<u8>>;
+    /// Opens the credentials of a target, for the storage node that works on it.
+    fn target_credentials(
+        &self,
+        target: TargetId,
+        sealed: &SealedSecret,
+    ) -> Option<rpc::TargetCredentials>;
+    /// Seals the entry with which a target lists a point.
+    fn seal_point(&self, state: &State, point: &Point) -> Option<rpc::SealedPoint>;
+    /// Opens the description in such an entry, if any keys of the fabric authenticate it.
+    fn open_description(&self, state: &State, sealed: &[u8]) -> Option<rpc::Point>;
 }

@@ -18,6 +18,7 @@ use crate::follow::controller::FollowController;
 use crate::gc::GcController;
 use crate::layout::controller::{LayoutController, create_first};
 use crate::leases::LeaseController;
+use crate::offsite::{self, Expiry, OffsiteController};
 use crate::orphans::controller::OrphanController;
 use crate::progress::ProgressTracker;
 use crate::retention::locks::LockController;
@@ -49,6 +50,7 @@ pub struct Controllers {
     locks: LockController,
     retention: RetentionController,
     gc: GcController,
+    offsite: OffsiteController,
 }
 
 /// A sequence of steps. Different rounds may interleave, but no round overlaps with itself.
@@ -58,7 +60,7 @@ pub enum Round {
     Dispatch,
     /// Brings all sessions up to date. Follows each dispatch round, also one that failed.
     Announce,
-    /// Retention and garbage collection.
+    /// Retention, garbage collection and off-site copies.
     Retention,
     Clocks,
     Pruning,
@@ -104,6 +106,10 @@ const RETENTION: &[Step] = &[
     },
     |c, cx| c.gc.advance(&c.sessions, &c.progress, cx),
     |c, _| c.gc.send_orders(&c.sessions),
+    |c, cx| c.offsite.record_outcomes(cx),
+    |c, cx| c.offsite.assign(&c.sessions, cx),
+    |_, cx| offsite::run_schedules(cx),
+    |c, cx| c.offsite.start_jobs(c.offsite_expiry(cx), cx),
 ];
 
 impl Round {
@@ -151,6 +157,7 @@ impl Controllers {
             locks: LockController::default(),
             retention: RetentionController::default(),
             gc: GcController::new(),
+            offsite: OffsiteController::default(),
         }
     }
 
@@ -165,6 +172,14 @@ impl Controllers {
             actions.extend(self.verification.send_orders(&self.sessions, cx.now));
         }
         actions
+    }
+
+    fn offsite_expiry(&self, cx: &Context<'_>) -> Expiry {
+        match self.may_expire(cx) {
+            true => Expiry::Allowed,
+            false if self.is_settled(cx) => Expiry::Refused,
+            false => Expiry::Undecided,
+        }
     }
 
     /// Nothing may expire under a state that may be old, by a wrong clock, or before forgotten locks

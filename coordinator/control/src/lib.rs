@@ -23,6 +23,7 @@ pub mod gc;
 pub mod ids;
 pub mod layout;
 pub mod leases;
+pub mod offsite;
 pub mod orphans;
 pub mod progress;
 pub mod protection;

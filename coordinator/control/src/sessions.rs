@@ -74,6 +74,8 @@ pub(crate) struct StorageSession {
     pub(crate) gc_version: u32,
     /// Whether the node's release reports locks. If not, only the wall clock tells when they end.
     pub(crate) reports_locks: bool,
+    /// Whether its release works on off-site targets.
+    pub(crate) runs_target_jobs: bool,
     incarnation: NodeIncarnation,
     /// The addresses that it serves on.
     address: String,
@@ -129,6 +131,7 @@ impl SessionController {
             status: None,
             gc_version: hello.collects,
             reports_locks: hello.reports_locks,
+            runs_target_jobs: hello.runs_target_jobs,
             incarnation: node.incarnation,
             address: node.addresses.join(", "),
             held_data: hello.holds_data,

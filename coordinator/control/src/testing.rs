@@ -5,12 +5,16 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use outrider_proto::ids::{CleanupTaskId, DomainId, FabricId, GroupId, JobId, PointId, VmKey};
+use outrider_proto::ids::{
+    CleanupTaskId, DomainId, FabricId, GroupId, JobId, PointId, TargetId, VmKey,
+};
 use outrider_proto::removal::Removal;
 use outrider_proto::rpc::{self, agent_down, agent_up, storage_down, storage_up};
 use outrider_proto::ticket::Ticket;
+use outrider_state::access::secrets::SealedSecret;
 use outrider_state::facts::BackupKind;
 use outrider_state::jobs::{NewJob, Work};
+use outrider_state::points::Point;
 use outrider_state::testing::{World, keys};
 use outrider_state::{Change, Outcome, State, levels};
 
@@ -181,7 +185,12 @@ impl TestLeader {
     /// Attaches a node of this release, which reports an empty status.
     pub(crate) fn attach_storage(&mut self, name: &str) {
         let (id, node) = (self.next_session(name), self.w.state.storage.nodes[name].clone());
-        let hello = rpc::StorageHello { collects: 2, reports_locks: true, ..Default::default() };
+        let hello = rpc::StorageHello {
+            collects: 2,
+            reports_locks: true,
+            runs_target_jobs: true,
+            ..Default::default()
+        };
         self.decide(|c, cx| c.sessions.attach_storage(id, &node, &hello, cx.now));
         self.report_status(name, rpc::StorageStatus::default());
     }
@@ -281,6 +290,26 @@ impl IdSource for Fakes {
 }
 
 impl FabricKeys for Fakes {
+    fn target_credentials(&self, _: TargetId, _: &SealedSecret) -> Option<rpc::TargetCredentials> {
+        None
+    }
+
+    fn seal_point(&self, _: &State, point: &Point) -> Option<rpc::SealedPoint> {
+        let description = point.id.to_bytes().to_vec();
+        Some(rpc::SealedPoint { point_id: point.id.to_string(), description, ..Default::default() })
+    }
+
+    fn open_description(&self, state: &State, sealed: &[u8]) -> Option<rpc::Point> {
+        let point = state.points.get(&PointId::from_bytes(sealed.try_into().ok()?))?;
+        let (point_id, manifest_id) = (point.id.to_string(), point.manifest.to_string());
+        Some(rpc::Point {
+            point_id,
+            manifest_id,
+            vm: Some((&point.vm).into()),
+            ..Default::default()
+        })
+    }
+
     fn ticket_key(&self) -> Vec<u8> {
         vec![1]
     }

@@ -141,6 +141,7 @@ pub fn describe(state: &State, change: &Change) -> (String, String) {
         Change::ClearUnusualChange { vm: key, expected } => {
             (if *expected { "accept unusual change" } else { "clear unusual change" }, vm(key))
         }
+        Change::Offsite(change) => change.describe(state),
         Change::Import(change) => change.describe(),
         Change::Verified { point, level, .. } => {
             ("verify recovery point", format!("{point} ({})", level.name()))

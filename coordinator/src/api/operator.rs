@@ -13,6 +13,7 @@ mod restores;
 mod retention;
 mod status;
 mod storage;
+mod targets;
 mod visible;
 pub use visible::VisibleState;
 mod view;
@@ -38,6 +39,7 @@ use refusals::named;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 pub use view::job as job_view;
+pub(crate) use view::point as point_view;
 
 use super::{departures, guard, members};
 use crate::access::actor::{noted, scope};

@@ -8,15 +8,23 @@ use outrider_control::settings::Settings;
 use outrider_process::identity::SigningKey;
 use outrider_process::secret::Secret;
 use outrider_process::secret::kek::{KekError, KeyEncryptionKey};
-use outrider_proto::ids::{DomainId, FabricId, KeyEpoch, WriterId};
+use outrider_proto::ids::{DomainId, FabricId, KeyEpoch, TargetId, WriterId};
 use outrider_proto::receipt::FoldedReceipt;
 use outrider_proto::removal::Removal;
 use outrider_proto::rpc;
 use outrider_proto::seal::{DomainKeys, Key32, Sealer};
+use outrider_proto::target::{open_description, seal_description};
 use outrider_proto::ticket::Ticket;
+use outrider_settings::target::TargetCredentials;
 use outrider_state::State;
 use outrider_state::access::keys::{DedupDomain, WrappedKeys};
+use outrider_state::access::secrets::SealedSecret;
+use outrider_state::offsite::credentials_purpose;
+use outrider_state::points::Point;
 use ring::signature::{Ed25519KeyPair, KeyPair};
+
+use crate::api::operator::point_view;
+use crate::identity::kek::ActiveKek;
 
 use super::kek::active;
 
@@ -181,6 +189,15 @@ impl KeyRing {
         open_domain(keys, id.unwrap_or(self.first.keys.domain), &self.kek)
     }
 
+    /// Seals the descriptions with which targets list the points of a domain.
+    fn description_sealer(&self, state: &State, id: Option<DomainId>) -> Option<Sealer> {
+        let domain = self.domain(state.keys.as_ref(), id);
+        let domain = domain
+            .inspect_err(|error| tracing::error!(%error, "a dedup domain does not open"))
+            .ok()?;
+        Some(Sealer::new(domain.keys, WriterId::of(self.fabric, "coordinator")))
+    }
+
     /// Public half of the key that signs tickets.
     pub(crate) fn ticket_public(&self) -> Vec<u8> {
         self.ticket.public_key().as_ref().to_vec()
@@ -206,6 +223,38 @@ impl KeyRing {
 }
 
 impl FabricKeys for KeyRing {
+    fn target_credentials(
+        &self,
+        target: TargetId,
+        sealed: &SealedSecret,
+    ) -> Option<rpc::TargetCredentials> {
+        let plain = ActiveKek::from(self.kek.clone()).open(&credentials_purpose(target), sealed);
+        let plain = plain
+            .inspect_err(|error| tracing::error!(%error, "a target's credentials do not open"))
+            .ok()?;
+        serde_json::from_slice::<TargetCredentials>(plain.expose()).ok().map(Into::into)
+    }
+
+    fn seal_point(&self, state: &State, point: &Point) -> Option<rpc::SealedPoint> {
+        let described = rpc::Point { copies: Vec::new(), ..point_view(state, point) };
+        let description =
+            seal_description(&described, &self.description_sealer(state, point.domain)?);
+        Some(rpc::SealedPoint {
+            point_id: described.point_id,
+            manifest_id: described.manifest_id,
+            taken_unix_ms: point.taken_ms,
+            description: description
+                .inspect_err(|error| tracing::error!(%error, "cannot seal a point's description"))
+                .ok()?,
+            wrapped_keys: wrapped(state.keys.as_ref(), point.domain),
+        })
+    }
+
+    fn open_description(&self, state: &State, sealed: &[u8]) -> Option<rpc::Point> {
+        let mut domains = state.keys.as_ref()?.domains.keys();
+        domains.find_map(|id| open_description(sealed, &self.description_sealer(state, Some(*id))?))
+    }
+
     fn ticket_key(&self) -> Vec<u8> {
         self.ticket_public()
     }

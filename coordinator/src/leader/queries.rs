@@ -126,7 +126,7 @@ impl Leader {
     }
 
     /// Checks a condition after each decision, until it holds or the time is up.
-    async fn wait_until(&self, timeout: Duration, holds: impl Fn() -> bool) {
+    pub(super) async fn wait_until(&self, timeout: Duration, holds: impl Fn() -> bool) {
         let mut decided = self.signals.decided.subscribe();
         let wait = async { while !holds() && decided.changed().await.is_ok() {} };
         let _ = tokio::time::timeout(timeout, wait).await;

@@ -4,10 +4,12 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use outrider_control::offsite::{NoWorker, PROBE_TIMEOUT};
 use outrider_control::orphans::VmSurvey;
 use outrider_control::orphans::controller::{SURVEY_TIMEOUT, parse_survey};
-use outrider_proto::ids::VmGuid;
+use outrider_proto::ids::{TargetId, VmGuid};
 use outrider_proto::rpc::{self, agent_down, agent_up, storage_up};
+use outrider_state::offsite::TargetSettings;
 use tokio::sync::oneshot;
 
 use super::Leader;
@@ -30,6 +32,18 @@ pub(crate) enum SurveyError {
     Refused(String),
     #[error("its agent is of a release that cannot start VMs: upgrade it")]
     Unsupported,
+}
+
+/// Why the test of a target has no result.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ProbeError {
+    #[error(transparent)]
+    NoWorker(#[from] NoWorker),
+    #[error(
+        "the test did not end within {}; check that the storage node can reach the target",
+        humantime::format_duration(PROBE_TIMEOUT)
+    )]
+    Timeout,
 }
 
 impl Leader {
@@ -70,6 +84,31 @@ impl Leader {
         let progress = self.tell(|controllers, cx| controllers.verify(order, node, cx));
         self.signals.dispatch.notify_one();
         progress
+    }
+
+    /// Has a storage node test a target, in one of these repositories if any are named.
+    ///
+    /// # Errors
+    /// [`ProbeError`]. A failure of the target is in the outcome.
+    pub(crate) async fn probe_target(
+        &self,
+        target: (TargetId, &TargetSettings),
+        repositories: Vec<String>,
+    ) -> Result<rpc::TargetJobOutcome, ProbeError> {
+        let mut started = Err(NoWorker::Any);
+        self.decide(None, |term, cx| {
+            let mut actions = Vec::new();
+            started =
+                term.controllers.probe_target(target, repositories, cx).map(|(job, order)| {
+                    actions.push(order);
+                    job
+                });
+            actions
+        });
+        let job = started?;
+        let outcome = || self.ask(|controllers, _| controllers.probe_outcome(job));
+        self.wait_until(PROBE_TIMEOUT, || outcome().is_some()).await;
+        outcome().ok_or(ProbeError::Timeout)
     }
 
     /// Surveys a host now and returns what backups left there.

@@ -60,8 +60,13 @@ impl Components {
     ) -> Self {
         let Environment { member, transport, kek, ca_pem, enrolment } = environment;
         let metrics = Metrics::register(metrics.of("coordinator"));
-        let (leader, runner) =
-            Leader::new(member, settings(config, ca_pem, enrolment), kek.clone(), metrics, transport);
+        let (leader, runner) = Leader::new(
+            member,
+            settings(config, ca_pem, enrolment),
+            kek.clone(),
+            metrics,
+            transport,
+        );
         runner.spawn(group);
 
         let sealer = StateBackupSealer::new(config.fabric, &kek, &config.name);
@@ -105,6 +110,9 @@ impl Components {
                 tasks.clone(),
             )))
             .add_service(ByCertificate(OperatorService::imports(Arc::clone(leader), tasks.clone())))
+            .add_service(ByCertificate(OperatorService::targets(Arc::clone(leader), tasks.clone())))
+            .add_service(OperatorService::retrievals(Arc::clone(leader), tasks.clone()))
+            .add_service(OperatorService::pulls(Arc::clone(leader), tasks.clone()))
             .add_service(ByCertificate(OperatorService::verifications(
                 Arc::clone(leader),
                 tasks.clone(),

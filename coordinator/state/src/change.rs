@@ -28,6 +28,7 @@ use crate::inventory::vms::VmReport;
 use crate::jobs::cleanup::{CleanupStep, NewCleanupTask};
 use crate::jobs::takeover::TakeoverOffer;
 use crate::jobs::{AttemptReport, NewJob};
+use crate::offsite::{OffsiteChange, OffsiteRefusal};
 use crate::points::CommitProposal;
 use crate::points::imports::ImportChange;
 use crate::points::verification::{VerificationLevel, VerificationResult};
@@ -177,6 +178,8 @@ pub enum Change {
     Takeover(Box<crate::coordinators::takeover::TakeoverStep>),
     /// A step in the import of a recovery point from a folder.
     Import(Box<ImportChange>),
+    /// Changes an off-site target, its policies or its copies.
+    Offsite(Box<OffsiteChange>),
     /// Removes a compromised host, and replaces the encryption keys.
     Distrust(Box<DistrustRequest>),
     /// Activates a key-encryption key that all coordinators have. Its recovery kit was checked
@@ -361,6 +364,8 @@ pub enum Refusal {
     StaleLayout { current: u64, found: u64 },
     #[error(transparent)]
     Layout(LayoutRefusal),
+    #[error(transparent)]
+    Offsite(OffsiteRefusal),
     #[error(
         "storage node {0} was removed from the fabric: stop it and delete its data folder. To use the machine again, remove the folder of its \
          identity, too, and join with a new token"
@@ -400,6 +405,7 @@ impl Refusal {
             | Self::PointDeleted(_)
             | Self::TooLate(_)
             | Self::Unconfirmed => &error_code::POINT_RETAINED,
+            Self::Offsite(_) => &error_code::TARGET_REFUSED,
             Self::Layout(_) => &error_code::LAYOUT_REFUSED,
             Self::UnknownCleanupTask(_)
             | Self::StorageRemoved(_)

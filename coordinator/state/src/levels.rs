@@ -81,6 +81,8 @@ pub const RELOCATIONS: u32 = 9;
 const KEY_ROTATION: u32 = 9;
 /// Since this level, backups are compared with the history of their VMs.
 pub const UNUSUAL_CHANGE: u32 = 9;
+/// Since this level, recovery points are copied to off-site targets.
+pub const OFFSITE: u32 = 9;
 /// Since this level, single VMs can be paused.
 const VM_PAUSES: u32 = 9;
 /// Since this level, hosts and groups have bandwidth limits.
@@ -192,6 +194,7 @@ pub fn level_of(change: &Change) -> u32 {
             _ => HOLDS,
         },
         Change::BeginStateBackup { .. } | Change::Takeover(_) => STATE_BACKUPS,
+        Change::Offsite(_) => OFFSITE,
         Change::Import(_) => IMPORTS,
         Change::CancelWithCode { .. } => TYPED_FACTS,
         Change::Verified { .. } => VERIFIED,

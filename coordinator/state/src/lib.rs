@@ -12,6 +12,7 @@
 //! | [`jobs`] | jobs, leases, cleanup tasks and statistics |
 //! | [`points`] | recovery points, and what is known about their integrity |
 //! | [`retention`] | retention policies, holds, locks and deletion |
+//! | [`offsite`] | off-site targets, copy policies and copies |
 //! | [`storage`] | storage nodes and the layout |
 //! | [`access`] | users, certificates, keys and the audit log |
 //! | [`coordinators`] | members, state backups and disaster recovery |
@@ -32,6 +33,7 @@ pub mod groups;
 pub mod inventory;
 pub mod jobs;
 pub mod levels;
+pub mod offsite;
 mod pairs;
 pub mod parsing;
 pub mod points;
@@ -69,6 +71,7 @@ use crate::inventory::vms::Vm;
 use crate::jobs::Jobs;
 use crate::jobs::cleanup::{CleanupTask, FailedCleanups};
 use crate::jobs::statistics::VmStatistics;
+use crate::offsite::OffsiteState;
 use crate::points::bindings::IncrementalBase;
 use crate::points::catalogue::PointCatalogue;
 use crate::points::comparisons::Comparisons;
@@ -176,6 +179,9 @@ pub struct State {
     /// Retention rules, holds, locks, and deleted points.
     #[serde(rename = "keeping")]
     pub retention: RetentionState,
+    /// Off-site targets and their copies.
+    #[serde(skip_serializing_if = "OffsiteState::is_empty")]
+    pub offsite: OffsiteState,
     /// Storage nodes and the layout.
     pub storage: StorageState,
     /// Users of the console and the HTTP API.
@@ -299,6 +305,7 @@ impl State {
             Change::Recovery(change) => self.change_recovery(*change),
             Change::BeginStateBackup { writer } => self.state_backups.begin(writer, now),
             Change::Takeover(step) => self.take_over(*step, now),
+            Change::Offsite(change) => self.change_offsite(*change, now),
             Change::Import(change) => self.change_import(*change, now),
             Change::Verified { point, level, check } => self.note_check(point, level, check),
             Change::RaiseLevel { level } => self.raise_level(level),

@@ -208,6 +208,7 @@ impl State {
         let vm = point.vm.clone();
         self.points.insert(point.id, point);
         self.lock_new_point(p.point, &vm, now);
+        self.queue_copies(p.point, now);
         self.regroup_covered_points(&vm);
         self.hold_missing_disks(&vm, p.point, now);
         if let Some(job) = self.jobs.get_mut(p.job) {

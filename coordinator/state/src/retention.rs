@@ -186,6 +186,10 @@ pub enum PointProtection {
     Relocated,
     /// The VM has changed more than usual since the point, but not enough for an alarm.
     BeforeRise,
+    /// The point still has to be copied to this target.
+    AwaitsCopy {
+        target: String,
+    },
     /// The point is the base of the next incremental backup.
     Base,
 }
@@ -208,6 +212,7 @@ impl std::fmt::Display for PointProtection {
             Self::Read => f.write_str("it was opened for reading a short time ago"),
             Self::Relocated => f.write_str("its VM has moved to another cluster, which `outrider vm inherit` has not confirmed yet"),
             Self::BeforeRise => f.write_str("its VM has written more incompressible data than usual since then"),
+            Self::AwaitsCopy { target } => write!(f, "it still has to be copied to target {target:?}"),
             Self::Base => f.write_str("the next incremental backup starts from it"),
         }
     }
@@ -325,7 +330,7 @@ impl State {
         if self.precedes_rise(point) {
             return Some(PointProtection::BeforeRise);
         }
-        self.is_base(point).then_some(PointProtection::Base)
+        self.is_base(point).then_some(PointProtection::Base).or_else(|| self.awaits_copy(id, now))
     }
 
     /// The hold on a point: one that was set, or that of an unusual change.
@@ -397,6 +402,7 @@ impl State {
                 for id in points {
                     if let Some(point) = self.points.remove(&id) {
                         self.lose_base(&point, None);
+                        self.unqueue_copies(&id, false);
                     }
                     self.retention.removing.remove(&id);
                     self.retention.deleted.remove(&id);
@@ -464,6 +470,7 @@ impl State {
         for (id, duty) in going {
             let Some(point) = self.points.remove(&id) else { continue };
             self.lose_base(&point, Some(duty));
+            self.unqueue_copies(&id, mode == DeleteMode::Expired);
             let (by, why) = (by.to_owned(), why.to_owned());
             self.retention.deleted.insert(id, DeletedPoint { point, by, why, at_ms: now });
         }
@@ -487,6 +494,7 @@ impl State {
                 PointProtection::Read
                 | PointProtection::Relocated
                 | PointProtection::BeforeRise
+                | PointProtection::AwaitsCopy { .. }
                 | PointProtection::Base,
             ) if mode != DeleteMode::Expired => {}
             Some(protection) => return Err(kept(protection.to_string())),

@@ -2,7 +2,7 @@
 
 use outrider_proto::ids::{
     ChunkId, CleanupTaskId, DomainId, FabricId, GroupId, JobId, KeyEpoch, LayoutEpoch, LeaseEpoch,
-    NodeIncarnation, PlacementEpoch, PointId, VmGuid, VmKey, VmRole,
+    NodeIncarnation, PlacementEpoch, PointId, TargetId, VmGuid, VmKey, VmRole,
 };
 use outrider_proto::layout::StorageNode;
 use outrider_proto::model::Binding;
@@ -14,6 +14,7 @@ use crate::inventory::hosts::HostAttachment;
 use crate::inventory::vms::VmReport;
 use crate::jobs::cleanup::{CleanupState, CleanupStep, NewCleanupTask};
 use crate::jobs::{AttemptReport, BootCheck, NewJob, Restore, RestoreKind, RestoreOptions, Work};
+use crate::offsite::{CopyUpdate, OffsiteCopy, TargetChange, TargetSettings};
 use crate::points::CommitProposal;
 use crate::points::comparisons::{Comparison, Mismatch};
 use crate::points::test_restores::TestRestore;
@@ -343,4 +344,22 @@ pub fn back_up_compared(
     };
     w.finish(job, epoch, true, None);
     point
+}
+
+/// A target with one repository, as a bucket has.
+pub fn add_target(w: &mut World, settings: TargetSettings) -> TargetId {
+    let (id, settings) = (TargetId::random(), TargetSettings { name: "cloud".into(), ..settings });
+    w.apply(
+        TargetChange::Set { settings: Box::new(settings), repositories: [String::new()].into() }
+            .of(id),
+    );
+    id
+}
+
+/// Records the copy of a point for the policies that have it due.
+pub fn store_copy(w: &mut World, target: TargetId, id: PointId) {
+    let point = w.state.points.get(&id).expect("listed");
+    let copy = OffsiteCopy::of(point, &w.state.offsite.targets[&target], &w.state);
+    let update = CopyUpdate::Stored(vec![(id, copy)]);
+    w.apply(TargetChange::Update { repository: String::new(), update }.of(target));
 }

@@ -25,6 +25,7 @@ pub mod retention;
 pub mod setup;
 pub mod status;
 pub mod storage;
+pub mod targets;
 pub mod text;
 pub mod verification;
 mod view;

@@ -5,6 +5,7 @@ use outrider_settings::policy::consistency_name;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use crate::targets::PointCopy;
 use crate::verification::{TestRestoreResult, VerificationResult};
 use crate::view::view;
 use crate::{list, text};
@@ -46,6 +47,7 @@ view! {
         proof: Option<TestRestoreResult>,
         /// The last result at each level.
         verified: Vec<VerificationResult>,
+        offsite_copies: Vec<PointCopy> = list(&point.copies),
     }
 }
 

@@ -10,4 +10,5 @@ pub mod policy;
 pub mod retention;
 pub mod role;
 pub mod schedule;
+pub mod target;
 pub mod value;

@@ -43,11 +43,12 @@ pub const ENROLMENT: &str = "enrolment";
 const UNFINISHED: &str = "unfinished";
 
 /// Folders of identities.
-const FOLDERS: [(Role, &str); 4] = [
+const FOLDERS: [(Role, &str); 5] = [
     (Role::Coordinator, "coordinators"),
     (Role::Storage, "storage"),
     (Role::Node, "nodes"),
     (Role::Operator, "operators"),
+    (Role::Reader, "readers"),
 ];
 
 /// A fabric's folder.

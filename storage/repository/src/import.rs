@@ -5,6 +5,7 @@
 //! again.
 
 mod error;
+mod sealed;
 mod sender;
 
 use std::convert::Infallible;
@@ -15,18 +16,19 @@ use async_trait::async_trait;
 use outrider_process::identity::Identity;
 use outrider_process::runtime::backoff::Backoff;
 use outrider_proto::frame::Space;
-use outrider_proto::ids::{JobId, LeaseEpoch};
+use outrider_proto::ids::{JobId, LeaseEpoch, PointId};
 use outrider_proto::manifest::Manifest;
 use outrider_proto::model::parse;
 use outrider_proto::record::Record;
 use outrider_proto::root::Root;
 use outrider_proto::rpc::{self, CommitOutcome};
-use outrider_proto::seal::{DomainKeys, Sealer};
+use outrider_proto::seal::DomainKeys;
 use outrider_storage_client::{JobAccess, JobStore, Limits};
 use tonic::Status;
 
 pub use self::error::ImportError;
-use self::sender::{SentPages, TreeSender};
+pub use self::sealed::import_sealed;
+use self::sender::{SentPages, TreeSender, offer};
 use crate::backend::{ReadBackend, get_one};
 use crate::cluster::{self, CLOSE_TIMEOUT};
 use crate::point::missing_records;
@@ -180,7 +182,7 @@ async fn store_point(
         let id = parse("Point", "manifest_id", &listed.manifest_id)?;
         if let Ok(record) = get_one(sender.source, id).await {
             sender.to.open(&record)?;
-            sender.offer(vec![record]).await?;
+            offer(sender.store, vec![record]).await?;
             sender.sync().await?;
         }
         return Ok(None);
@@ -190,40 +192,30 @@ async fn store_point(
     // an earlier attempt while its tree was incomplete.
     manifest.job = JobId::random();
     let record = manifest.seal(sender.to)?;
-    sender.offer(vec![record.clone()]).await?;
+    offer(sender.store, vec![record.clone()]).await?;
     sender.sync().await?;
-    confirm(sender.store, sender.to, &manifest, &record).await.map(Some)
+    let JobAccess { job, lease_epoch, .. } = *sender.store.access();
+    let root = Root::of_import(&manifest, record.id(), job, lease_epoch).seal(sender.to)?;
+    confirm(sender.store, manifest.point, &record, root).await.map(Some)
 }
 
 /// Gets receipts for all records of the point, then writes its root record.
 async fn confirm(
     store: &JobStore,
-    sealer: &Sealer,
-    manifest: &Manifest,
+    point: PointId,
     record: &Record,
+    root: Record,
 ) -> Result<rpc::CommitImportRequest, ImportError> {
     let missing = missing_records(store, record.id()).await.map_err(ImportError::Unconfirmed)?;
     if missing > 0 {
         return Err(ImportError::Incomplete { missing });
     }
     store.barrier().await?;
-    let JobAccess { job, lease_epoch, .. } = *store.access();
-    let root = Root {
-        point: manifest.point,
-        job,
-        vm_hash: Root::vm_hash(&manifest.vm),
-        vm_guid: manifest.vm.guid,
-        incarnation: manifest.incarnation,
-        manifest: record.id(),
-        taken_unix_ms: manifest.taken_unix_ms,
-        lock_until_unix_ms: 0,
-        lease_epoch,
-    };
-    let (key, root) = (manifest.point.to_bytes().to_vec(), root.seal(sealer)?);
+    let (key, lease_epoch) = (point.to_bytes().to_vec(), store.access().lease_epoch);
     let receipts = store.put_named(Space::Root, key, lease_epoch.0, root.clone()).await?;
     Ok(rpc::CommitImportRequest {
         source: None,
-        point_id: manifest.point.to_string(),
+        point_id: point.to_string(),
         lease_epoch: lease_epoch.0,
         root: root.bytes().to_vec(),
         manifest: record.bytes().to_vec(),

@@ -10,6 +10,7 @@ use super::StorageServer;
 use crate::config::Config;
 use crate::gc::removal::RootRemover;
 use crate::registry::{GcChannels, LeaderLink, Registry, ScrubChannels};
+use crate::targets::TargetWorker;
 use crate::usage::UsageHistory;
 
 impl StorageServer {
@@ -18,6 +19,7 @@ impl StorageServer {
     pub fn attach(
         &self,
         leader: Arc<dyn LeaderLink>,
+        targets: Option<Arc<TargetWorker>>,
         config: &Config,
         tasks: &TaskGroup,
     ) -> mpsc::Receiver<NodeIncarnation> {
@@ -25,6 +27,7 @@ impl StorageServer {
         let registry = Registry {
             outranked,
             leader,
+            targets,
             clock: Arc::clone(&self.context.clock),
             disk: Arc::clone(&self.disk),
             fabric: config.fabric,

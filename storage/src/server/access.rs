@@ -44,9 +44,8 @@ impl SessionAccess {
         // A coordinator reads data only with a ticket, which takes the fabric's keys and not just
         // its certificate.
         let needs_ticket = match access.peer.role {
-            Role::Storage => false,
-            Role::Coordinator => !ticket.is_empty(),
-            Role::Node | Role::Operator => true,
+            Role::Storage | Role::Coordinator => !ticket.is_empty(),
+            Role::Node | Role::Operator | Role::Reader => true,
         };
         if !needs_ticket {
             return Ok(access);
@@ -77,9 +76,9 @@ impl SessionAccess {
         Ok(())
     }
 
-    /// Whether the client is another storage node.
+    /// Whether the client is another storage node. With a ticket, it is a client like an agent.
     pub(super) fn is_storage(&self) -> bool {
-        self.peer.role == Role::Storage
+        self.peer.role == Role::Storage && self.ticket.is_none()
     }
 
     /// Whether the client is a coordinator.
@@ -87,7 +86,8 @@ impl SessionAccess {
         self.peer.role == Role::Coordinator
     }
 
-    /// The ticket. Storage nodes do not have one, and coordinators only to read files for the console.
+    /// The ticket. Storage nodes have one only to retrieve a point from a target, and coordinators
+    /// only to read files for the console.
     pub(super) fn ticket(&self) -> Option<&Ticket> {
         self.ticket.as_ref()
     }

@@ -14,7 +14,8 @@ use outrider_tests::operator::run;
 use pins::Pins;
 use script::Script;
 
-const SCRIPTS: [&str; 6] = ["operator", "http", "administration", "machines", "tools", "bench"];
+const SCRIPTS: [&str; 7] =
+    ["operator", "http", "administration", "machines", "targets", "tools", "bench"];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn answers_of_operator_commands_and_metrics_keep_their_keys() {
@@ -38,6 +39,11 @@ async fn answers_of_commands_for_machines_keep_their_keys() {
     let unmanned = vec!["gamma".to_owned()];
     let plan = Plan { coordinators: 3, storage: 2, unmanned, ..Plan::default() };
     Script::load("machines").check(plan).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn answers_about_off_site_targets_keep_their_keys() {
+    Script::load("targets").check(Plan::default()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

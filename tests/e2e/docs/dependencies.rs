@@ -14,7 +14,14 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("outrider-storage-client", &["outrider-proto", "outrider-process"]),
     (
         "outrider-storage",
-        &["outrider-proto", "outrider-process", "outrider-format", "outrider-storage-client"],
+        &[
+            "outrider-proto",
+            "outrider-process",
+            "outrider-format",
+            "outrider-storage-client",
+            "outrider-repository",
+            "outrider-offsite",
+        ],
     ),
     ("outrider-state", &["outrider-settings", "outrider-proto"]),
     ("outrider-control", &["outrider-proto", "outrider-process", "outrider-state"]),

@@ -13,8 +13,16 @@ use crate::http::dispatch::authorize;
 use crate::http::output::SchemaSet;
 
 /// The gRPC services that are not for operators.
-const INTERNAL_SERVICES: [&str; 6] =
-    ["Agent", "StorageRegistry", "Raft", "Enrolment", "Certificates", "Passing"];
+const INTERNAL_SERVICES: [&str; 8] = [
+    "Agent",
+    "StorageRegistry",
+    "Raft",
+    "Enrolment",
+    "Certificates",
+    "Passing",
+    "Retrievals",
+    "Pulls",
+];
 
 /// The operator's gRPC calls that have no route, with the reason.
 const GRPC_ONLY: [(&str, &str); 3] = [
@@ -61,7 +69,7 @@ fn user(role: UserRole) -> Caller {
 fn each_role_below_admin_may_make_these_changes_and_no_others() {
     let own = "DELETE /second-factor, DELETE /session, POST /failures/seen, POST /password, POST /retention/preview, POST /second-factor";
     let restores = "POST /files/restore, POST /jobs/{job}/discard, POST /restores, POST /restores/bulk, POST /restores/bulk/plan, \
-                    POST /restores/disk, POST /restores/plan, POST /vms/{vm}/start";
+                    POST /restores/disk, POST /restores/plan, POST /targets/{target}/retrieve, POST /vms/{vm}/start";
     let mut before = BTreeSet::new();
     for (role, added) in [
         (None, "POST /openid, POST /openid/session, POST /session, POST /setup/user"),
@@ -70,7 +78,8 @@ fn each_role_below_admin_may_make_these_changes_and_no_others() {
         (
             Some(UserRole::Operator),
             "POST /alarms/acknowledge, POST /backups, POST /groups/{group}/pause, POST /jobs/{job}/cancel, \
-             POST /points/{point}/verify, POST /storage/verify, POST /vms/{vm}/pause",
+             POST /points/{point}/verify, POST /storage/verify, POST /targets/{target}/run, \
+             POST /targets/{target}/test, POST /vms/{vm}/pause",
         ),
         (Some(UserRole::RestoreOperator), restores),
     ] {
@@ -99,7 +108,10 @@ fn a_scoped_user_may_not_use_operations_that_look_at_all_vms() {
             "POST /restores/bulk",
             "POST /restores/bulk/plan",
             "POST /retention/preview",
-            "POST /storage/verify"
+            "POST /storage/verify",
+            "POST /targets/{target}/retrieve",
+            "POST /targets/{target}/run",
+            "POST /targets/{target}/test"
         ]
     );
 }

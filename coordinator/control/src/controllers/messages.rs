@@ -1,9 +1,10 @@
 //! Hands the messages of agents and storage nodes, and the requests of operators, to the controllers.
 
-use outrider_proto::ids::VmGuid;
+use outrider_proto::ids::{JobId, TargetId, VmGuid};
 use outrider_proto::model::FieldError;
 use outrider_proto::root::Root;
 use outrider_proto::rpc::{self, agent_up, storage_up};
+use outrider_state::offsite::TargetSettings;
 
 use super::Controllers;
 use crate::action::{Action, FollowUp};
@@ -11,6 +12,7 @@ use crate::context::Context;
 use crate::events::FollowEvent;
 use crate::follow::messages::Reporter;
 use crate::ids::SessionId;
+use crate::offsite::NoWorker;
 use crate::progress::JobProgress;
 use crate::sessions::AgentHello;
 use crate::{leases, wire};
@@ -94,6 +96,7 @@ impl Controllers {
                     self.locks.report_received(id, &report);
                 }
             }
+            What::TargetJob(report) => self.offsite.report_received(id, *report),
             What::Clock(answer) if is_current => self.clocks.storage_answered(id, &answer, cx.now),
             What::Clock(_) | What::Hello(_) => {}
         }
@@ -133,6 +136,25 @@ impl Controllers {
         cx: &Context<'_>,
     ) -> Vec<rpc::NodeVerify> {
         self.verification.verify(order, node, &self.sessions, cx)
+    }
+
+    /// Has a storage node test a target, in one of these repositories if any are named. Returns the id
+    /// for [`Self::probe_outcome`].
+    ///
+    /// # Errors
+    /// [`NoWorker`].
+    pub fn probe_target(
+        &mut self,
+        target: (TargetId, &TargetSettings),
+        repositories: Vec<String>,
+        cx: &Context<'_>,
+    ) -> Result<(JobId, Action), NoWorker> {
+        self.offsite.probe(target, repositories, &self.sessions, cx)
+    }
+
+    /// Ends the pauses between the jobs of a target.
+    pub fn retry_target(&mut self, target: TargetId) {
+        self.offsite.retry(target);
     }
 
     /// Records that an operator wants a garbage collection now, or confirms a large one.

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use outrider_proto::ids::{GroupId, JobId, PointId};
+use outrider_proto::ids::{GroupId, JobId, PointId, TargetId};
 use outrider_proto::layout::Layout;
 use outrider_proto::rpc;
 
@@ -12,6 +12,7 @@ use crate::alarm::Alarm;
 use crate::clocks::ClockComparison;
 use crate::context::Context;
 use crate::layout::repair;
+use crate::offsite::TargetActivity;
 use crate::progress::{JobProgress, Timeline};
 use crate::protection::flaws;
 use crate::schedule::LeaderFacts;
@@ -128,6 +129,15 @@ impl Controllers {
         self.gc.own_bytes.clone()
     }
 
+    pub fn target_activity(&self, target: TargetId, cx: &Context<'_>) -> TargetActivity {
+        self.offsite.activity(target, cx)
+    }
+
+    /// The result of [`Self::probe_target`], once it has arrived.
+    pub fn probe_outcome(&self, job: JobId) -> Option<rpc::TargetJobOutcome> {
+        self.offsite.probe_outcome(job)
+    }
+
     /// Alarms about conditions that last too long on hosts.
     pub fn orphan_alarms(&self, cx: &Context<'_>) -> Vec<Alarm> {
         self.orphans.surveys.alarms(cx.state, &cx.settings.orphan_bounds, cx.now.unix_ms)
@@ -148,6 +158,7 @@ impl Controllers {
         alarms.extend(self.gc.alarm(cx.now));
         alarms.extend(repair::alarm(&self.sessions, cx));
         alarms.extend(self.retention.alarms.iter().cloned());
+        alarms.extend(self.offsite.alarms(self.is_settled(cx), cx));
         admission::add_alarms(&mut alarms, &self.sessions, cx);
         alarms.extend(cx.backups.alarm(cx.now.unix_ms));
         alarms

@@ -19,7 +19,7 @@ impl SessionController {
             Role::Node => format!("host/{}", peer.name),
             Role::Storage => format!("storage/{}", peer.name),
             // Coordinators report their own certificates, and operators see theirs directly.
-            Role::Coordinator | Role::Operator => return,
+            Role::Coordinator | Role::Operator | Role::Reader => return,
         };
         self.certificates.insert(object, life);
     }

@@ -246,7 +246,7 @@ pub(super) fn group(state: &State, text: &str) -> Result<GroupId, NameError> {
 const MIN_ID_PREFIX: usize = 8;
 
 /// The id that a text begins. A complete id need not be among the known ones.
-fn begun<T: FromStr + ToString>(
+pub(super) fn begun<T: FromStr + ToString>(
     what: &'static str,
     text: &str,
     known: impl Iterator<Item = T>,

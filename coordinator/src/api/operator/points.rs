@@ -1,6 +1,7 @@
 //! Recovery points: reading, importing and verifying them.
 
-mod imports;
+pub(super) mod imports;
 pub mod index;
 mod read_access;
+mod retrievals;
 pub(super) mod verification;

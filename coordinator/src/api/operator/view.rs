@@ -390,12 +390,13 @@ fn attempt(attempt: &outrider_state::jobs::Attempt) -> rpc::Attempt {
     }
 }
 
-pub(super) fn point(state: &State, point: &Point) -> rpc::Point {
+pub(crate) fn point(state: &State, point: &Point) -> rpc::Point {
     let (damage, remedy) = state.harm(point).unwrap_or_default();
     let last = state.test_restores.get(&point.vm).filter(|last| last.point == point.id);
     rpc::Point {
         proof: last.map(proof),
         verified: super::points::verification::of_point(state, point),
+        copies: super::targets::view::copies_of(state, point.id),
         missing_places: state.missing(&point.id),
         suspicion: state.suspicion(point).unwrap_or_default(),
         damage,

@@ -254,7 +254,7 @@ impl State {
         match role {
             Role::Node => self.hosts.contains_key(name),
             Role::Storage => self.storage.nodes.contains_key(name),
-            Role::Coordinator | Role::Operator => true,
+            Role::Coordinator | Role::Operator | Role::Reader => true,
         }
     }
 }

@@ -36,6 +36,7 @@ impl State {
             // These are consulted only for the points above.
             keys: self.keys.clone(),
             incidents: self.incidents.clone(),
+            offsite: self.offsite.clone(),
             verifications: Verifications {
                 points: self.verifications.points.clone(),
                 ..Verifications::default()

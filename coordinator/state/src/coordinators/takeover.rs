@@ -165,6 +165,7 @@ impl State {
         }
         self.spare_points_of_longer_rules(&other);
         self.add_keys(other.keys);
+        self.offsite.merge(other.offsite);
         self.adopt_unusual_changes(other.changes);
         for (entry, revoked) in other.enrolment.revoked {
             self.enrolment.revoked.entry(entry).or_insert(revoked);

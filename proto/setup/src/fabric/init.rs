@@ -64,6 +64,7 @@ impl IssuedIdentity {
     pub fn command(&self) -> Option<String> {
         let config = quote(self.config.as_ref()?.display());
         Some(match self.role {
+            Role::Reader => return None,
             Role::Operator => format!("export OUTRIDER_CONFIG={config}"),
             role => format!("outrider {} --config {config}", role.as_str()),
         })
@@ -139,7 +140,7 @@ impl FabricDir {
         let has_coordinators = addresses.newest_coordinator().is_some();
         let listen = match role {
             Role::Coordinator | Role::Storage => addresses.add(role, member),
-            Role::Node | Role::Operator => String::new(),
+            Role::Node | Role::Operator | Role::Reader => String::new(),
         };
         let id = addresses.newest_coordinator().map_or(0, |(id, _)| id);
         let settings =

@@ -177,7 +177,7 @@ impl FabricDir {
                 values.push(("coordinators", addresses.addresses()));
                 ProcessRole::Node
             }
-            Role::Operator => {
+            Role::Operator | Role::Reader => {
                 let path = identity.join("operator.toml");
                 let text = format!(
                     "# For the commands of `outrider`: name this file in OUTRIDER_CONFIG.\ncoordinators = {}\nidentity = \"${{OUTRIDER_CONFIG_DIR}}\"\n",

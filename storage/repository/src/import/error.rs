@@ -5,6 +5,7 @@ use outrider_proto::manifest::ManifestError;
 use outrider_proto::model::FieldError;
 use outrider_proto::seal::SealError;
 use outrider_proto::tree::PageError;
+use outrider_proto::wire::DecodeError;
 use outrider_storage_client::{BarrierError, ClientError};
 use tokio::task::JoinError;
 use tonic::Status;
@@ -51,6 +52,9 @@ pub enum ImportError {
     /// The description of the point, or a response of the coordinators, is invalid.
     #[error(transparent)]
     Field(#[from] FieldError),
+    /// A record in their response is invalid.
+    #[error(transparent)]
+    Record(#[from] DecodeError),
     /// The access that the coordinators granted cannot be used.
     #[error(transparent)]
     Access(#[from] AccessError),

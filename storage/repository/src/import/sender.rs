@@ -20,7 +20,7 @@ use super::ImportError;
 use crate::backend::{ReadBackend, get_one};
 
 /// Number of chunks between two barriers.
-const CHUNKS_PER_BARRIER: usize = 1024;
+pub(super) const CHUNKS_PER_BARRIER: usize = 1024;
 /// Size of the chunks that are in memory together, bytes.
 const BATCH_BYTES: usize = 32 << 20;
 
@@ -82,7 +82,7 @@ impl TreeSender<'_> {
         self.links(children.iter_mut().map(|id| (level - 1, id)).collect(), batch).await?;
         let clear = Links::Page { level, children }.encode();
         let new = self.to.id_of(Kind::Page, &clear, &plain);
-        self.offer(vec![self.to.seal(Kind::Page, new, &clear, &plain)?]).await?;
+        offer(self.store, vec![self.to.seal(Kind::Page, new, &clear, &plain)?]).await?;
         self.pages.insert((self.to.domain(), id), new);
         Ok(new)
     }
@@ -92,7 +92,7 @@ impl TreeSender<'_> {
         if self.from.domain() != self.to.domain() {
             let records = try_join_all(ids.iter().map(|id| self.chunk(*id))).await?;
             let ids = records.iter().map(Record::id).collect();
-            self.offer(records).await?;
+            offer(self.store, records).await?;
             return Ok(ids);
         }
         // The ids stay, so what storage has is not even read.
@@ -118,25 +118,29 @@ impl TreeSender<'_> {
         sealed.await?.map_err(|source| ImportError::Corrupt { id, source })
     }
 
-    /// Sends those of the records that storage lacks.
-    pub(super) async fn offer(&self, records: Vec<Record>) -> Result<(), ImportError> {
-        let ids: Vec<ChunkId> = records.iter().map(Record::id).collect();
-        let answers = self.store.have(&ids).await?;
-        for (record, answer) in records.into_iter().zip(answers) {
-            if answer != Presence::Yes {
-                self.store.put(record).await?;
-            }
-        }
-        Ok(())
-    }
-
-    /// Makes durable what was sent. The receipts are dropped, because the commit gets its own.
     pub(super) async fn sync(&mut self) -> Result<(), ImportError> {
-        self.store.barrier().await?;
-        let pgs = self.store.claims().into_iter().flat_map(|claim| claim.pg);
-        let pgs: Vec<PgId> = pgs.filter_map(|pg| u16::try_from(pg).ok().map(PgId)).collect();
-        self.store.drop_claims(&pgs);
         self.unsynced = 0;
-        Ok(())
+        sync(self.store).await
     }
+}
+
+/// Sends those of the records that storage lacks.
+pub(super) async fn offer(store: &JobStore, records: Vec<Record>) -> Result<(), ImportError> {
+    let ids: Vec<ChunkId> = records.iter().map(Record::id).collect();
+    let answers = store.have(&ids).await?;
+    for (record, answer) in records.into_iter().zip(answers) {
+        if answer != Presence::Yes {
+            store.put(record).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Makes durable what was sent. The receipts are dropped, because the commit gets its own.
+pub(super) async fn sync(store: &JobStore) -> Result<(), ImportError> {
+    store.barrier().await?;
+    let pgs = store.claims().into_iter().flat_map(|claim| claim.pg);
+    let pgs: Vec<PgId> = pgs.filter_map(|pg| u16::try_from(pg).ok().map(PgId)).collect();
+    store.drop_claims(&pgs);
+    Ok(())
 }

@@ -115,7 +115,7 @@ impl ProcessParts {
             self.tables.opened();
             let (context, closed) = (Arc::downgrade(&node.context), self.stop.child_token());
             *self.listener.lock() = Some(Listener { context, closed: closed.clone() });
-            let mut outranked = node.attach(Arc::clone(&self) as _, &config, &tasks);
+            let mut outranked = node.attach(Arc::clone(&self) as _, None, &config, &tasks);
             tokio::select! {
                 () = closed.cancelled() => {}
                 Some(known) = outranked.recv() => {

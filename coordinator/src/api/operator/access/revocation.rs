@@ -116,7 +116,7 @@ fn consequences(state: &State, host: &str) -> rpc::DistrustHostReply {
 
 fn parse(r: &rpc::RevokeRequest) -> Result<CertificateSelector, Status> {
     let role = match r.role.parse() {
-        Ok(role @ (Role::Operator | Role::Coordinator)) => role,
+        Ok(role @ (Role::Operator | Role::Coordinator | Role::Reader)) => role,
         Ok(Role::Node) => {
             return Err(status(
                 &NOT_REVOKED,

@@ -14,6 +14,7 @@ use outrider_proto::record::Record;
 use outrider_proto::rpc;
 use outrider_proto::rpc::imports_server::{Imports, ImportsServer};
 use outrider_proto::ticket::{Operations, Ticket};
+use outrider_state::offsite::OffsiteCopy;
 use outrider_state::points::Point;
 use outrider_state::points::imports::{IMPORT_TIMEOUT_MS, ImportChange, job_of};
 use outrider_state::{Change, Outcome, Refusal, State};
@@ -31,7 +32,10 @@ impl OperatorService {
     }
 
     /// Begins an attempt. Returns the id of the point in this fabric, and the attempt's epoch.
-    async fn attempt_import(&self, source: PointId) -> Result<(PointId, LeaseEpoch), Status> {
+    pub(super) async fn attempt_import(
+        &self,
+        source: PointId,
+    ) -> Result<(PointId, LeaseEpoch), Status> {
         let begin = ImportChange::Begin { source, point: PointId::random() };
         let outcome = self.propose(Change::Import(Box::new(begin))).await?;
         match (self.read(|state| state.imports.get(&source).map(|import| import.point)), outcome) {
@@ -40,17 +44,69 @@ impl OperatorService {
         }
     }
 
+    /// The ticket of an attempt. Epoch 0 repairs a listed point, and writes no root record.
+    pub(super) fn import_ticket(
+        &self,
+        source: &ImportSource,
+        (point, epoch): (PointId, LeaseEpoch),
+        domain: DomainId,
+        host: String,
+    ) -> Ticket {
+        let repair = Operations::PUT.and(Operations::HAVE);
+        Ticket {
+            operations: if epoch == LeaseEpoch(0) { repair } else { Operations::BACKUP },
+            fabric: self.leader.settings().fabric,
+            job: job_of(point),
+            vm: source.vm.guid,
+            domain,
+            lease_epoch: epoch,
+            not_after_unix_ms: self.now().saturating_add(IMPORT_TIMEOUT_MS),
+            host,
+        }
+    }
+
+    /// Lists a point if its receipts suffice. `origin` says where it came from.
+    pub(super) async fn commit_imported(
+        &self,
+        r: rpc::CommitImportRequest,
+        source: &ImportSource,
+        origin: &str,
+    ) -> Result<rpc::CommitReply, Status> {
+        let id = parse("CommitImportRequest", "point_id", &r.point_id).map_err(invalid)?;
+        let epoch = LeaseEpoch(r.lease_epoch);
+        if let Some(outcome) = self.read(|state| state.import_settled(source.id, id, epoch)) {
+            return Ok(reply(outcome));
+        }
+        let point = self.imported(&r, source, origin)?;
+        let evidence = CommitEvidence {
+            claims: claims(&self.leader, job_of(id), &r.windows).map_err(invalid)?,
+            point: point.id,
+            manifest: point.manifest,
+            roots: r.root_receipts,
+        };
+        let current = self.read(|state| state.storage.layout());
+        let layout = current.epoch;
+        let witnesses = match judge(move || verify(&evidence, &current)).await {
+            Ok(witnesses) => witnesses.into_iter().collect(),
+            Err(lacking) => return Ok(receipts_lacking(&lacking)),
+        };
+        let (source, point) = (source.id, Box::new(point));
+        let commit = ImportChange::Commit { source, epoch, point, layout, witnesses };
+        Ok(reply(self.propose(Change::Import(Box::new(commit))).await?))
+    }
+
     /// The point that the sealed records of a request describe.
     fn imported(
         &self,
         r: &rpc::CommitImportRequest,
         source: &ImportSource,
+        origin: &str,
     ) -> Result<Point, Status> {
         let ring = self.leader.keys().ok_or_else(no_keys)?;
         let writer = WriterId::of(self.leader.settings().fabric, "import");
         let keys = RootKeys::new(ring, self.read(|state| state.keys.clone()), writer);
         let record = |bytes: &[u8]| Record::decode(bytes.to_vec().into()).map_err(invalid);
-        let reason = format!("imported from a folder, where it is recovery point {}", source.id);
+        let reason = format!("{origin}, where it is recovery point {}", source.id);
         let point = from_records(&keys, &record(&r.root)?, &record(&r.manifest)?, reason);
         let mut point =
             Point { kind: wire::to_backup_kind(source.kind), ..point.map_err(invalid)? };
@@ -94,22 +150,8 @@ impl Imports for OperatorService {
         };
         let keys = ring.domain(state.keys.as_ref(), domain);
         let keys = keys.map_err(|error| Status::data_loss(error.to_string()))?.keys;
-        let repair = Operations::PUT.and(Operations::HAVE);
-        let ticket = ring.sign(&Ticket {
-            operations: if listed.is_some() { repair } else { Operations::BACKUP },
-            fabric: self.leader.settings().fabric,
-            job: job_of(point),
-            vm: source.vm.guid,
-            domain: keys.domain,
-            lease_epoch: epoch,
-            not_after_unix_ms: self
-                .leader
-                .member()
-                .clock()
-                .unix_millis()
-                .saturating_add(IMPORT_TIMEOUT_MS),
-            host: peer.name,
-        });
+        let ticket =
+            ring.sign(&self.import_ticket(&source, (point, epoch), keys.domain, peer.name));
         Ok(Response::new(rpc::ImportAccess {
             point_id: point.to_string(),
             job_id: job_of(point).to_string(),
@@ -129,32 +171,12 @@ impl Imports for OperatorService {
         self.enter(&request).await?;
         let r = request.into_inner();
         let source = ImportSource::parse(r.source.as_ref()).map_err(invalid)?;
-        let id = parse("CommitImportRequest", "point_id", &r.point_id).map_err(invalid)?;
-        let epoch = LeaseEpoch(r.lease_epoch);
-        if let Some(outcome) = self.read(|state| state.import_settled(source.id, id, epoch)) {
-            return Ok(Response::new(reply(outcome)));
-        }
-        let point = self.imported(&r, &source)?;
-        let evidence = CommitEvidence {
-            claims: claims(&self.leader, job_of(id), &r.windows).map_err(invalid)?,
-            point: point.id,
-            manifest: point.manifest,
-            roots: r.root_receipts,
-        };
-        let current = self.read(|state| state.storage.layout());
-        let layout = current.epoch;
-        let witnesses = match judge(move || verify(&evidence, &current)).await {
-            Ok(witnesses) => witnesses.into_iter().collect(),
-            Err(lacking) => return Ok(Response::new(receipts_lacking(&lacking))),
-        };
-        let (source, point) = (source.id, Box::new(point));
-        let commit = ImportChange::Commit { source, epoch, point, layout, witnesses };
-        Ok(Response::new(reply(self.propose(Change::Import(Box::new(commit))).await?)))
+        self.commit_imported(r, &source, "imported from a folder").await.map(Response::new)
     }
 }
 
-/// A recovery point as its folder lists it.
-struct ImportSource {
+/// A recovery point as its folder or target lists it.
+pub(in crate::api::operator) struct ImportSource {
     id: PointId,
     vm: VmKey,
     taken_ms: u64,
@@ -162,6 +184,11 @@ struct ImportSource {
 }
 
 impl ImportSource {
+    pub(in crate::api::operator) fn of_copy(id: PointId, copy: &OffsiteCopy) -> Self {
+        let kind = if copy.full { rpc::BackupKind::Full } else { rpc::BackupKind::Incremental };
+        Self { id, vm: copy.vm.clone(), taken_ms: copy.taken_ms, kind }
+    }
+
     fn parse(point: Option<&rpc::Point>) -> Result<Self, FieldError> {
         let point = required("import", "source", point)?;
         Ok(Self {
@@ -173,7 +200,10 @@ impl ImportSource {
     }
 
     /// The same state of the VM in the catalogue: the original, or an earlier import.
-    fn listed<'s>(&self, state: &'s State) -> Result<Option<&'s Point>, Refusal> {
+    pub(in crate::api::operator) fn listed<'s>(
+        &self,
+        state: &'s State,
+    ) -> Result<Option<&'s Point>, Refusal> {
         let same = |point: &&Point| {
             let of_vm = || point.vm == self.vm || *point.origin() == self.vm;
             point.id == self.id || point.taken_ms == self.taken_ms && of_vm()
@@ -195,6 +225,6 @@ fn reply(outcome: Outcome) -> rpc::CommitReply {
     }
 }
 
-fn invalid(error: impl std::error::Error + 'static) -> Status {
+pub(super) fn invalid(error: impl std::error::Error + 'static) -> Status {
     Status::invalid_argument(with_causes(&error))
 }

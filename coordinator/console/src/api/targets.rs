@@ -1,0 +1,166 @@
+//! Off-site targets, copy policies, and the recovery points on targets.
+
+use outrider_api::retention::PointIds;
+use outrider_api::targets::{
+    CopyPolicyChange, NewCopyPolicy, NewTarget, OffsitePointList, OffsitePointQuery, RetrievalPlan,
+    RetrieveRequest, RunTargetRequest, Target, TargetChange, TargetList, TargetProbe,
+};
+use outrider_proto::rpc;
+use outrider_proto::rpc::targets_server::Targets;
+use outrider_settings::retention::RetentionRule;
+use outrider_settings::role::UserRole::{Operator, RestoreOperator, Viewer};
+use outrider_settings::target::{CopyPolicyChanges, TargetChanges};
+
+use crate::error::{ApiError, ApiResult};
+use crate::http::call::Call;
+use crate::http::route::Route;
+
+pub(super) fn routes() -> Vec<Route> {
+    const CHANGE_TARGET: &[&str] = &["Targets.ChangeTarget"];
+    const CHANGE_POLICY: &[&str] = &["Targets.ChangeCopyPolicy"];
+    vec![
+        Route::get("/targets", "the off-site targets, with their policies and jobs", list)
+            .role(Viewer)
+            .unscoped()
+            .grpc(&["Targets.ListTargets"]),
+        Route::post("/targets", "test a target, and add it", add).grpc(CHANGE_TARGET).example(
+            r#"{"name": "cloud", "url": "s3://s3.example.com/backups", "settings": {"credentials": {"key_id": "ID", "secret": "SECRET"}, "immutable_for_ms": 2592000000}}"#,
+        ),
+        Route::get("/targets/{target}", "one target", show).role(Viewer).unscoped(),
+        Route::patch("/targets/{target}", "change a target", edit)
+            .grpc(CHANGE_TARGET)
+            .example(r#"{"bandwidth": ["mon-fri 08:00-18:00=5MiB"]}"#),
+        Route::delete("/targets/{target}", "remove a target; its copies stay there", remove)
+            .grpc(CHANGE_TARGET),
+        Route::post("/targets/{target}/test", "test access and locks from a storage node", test)
+            .role(Operator)
+            .unscoped()
+            .grpc(&["Targets.TestTarget"]),
+        Route::post("/targets/{target}/run", "copy, maintain or verify now", run)
+            .role(Operator)
+            .unscoped()
+            .grpc(&["Targets.RunTarget"])
+            .example(r#"{"copy": true}"#),
+        Route::get("/targets/{target}/points", "the recovery points on a target", points)
+            .role(Viewer)
+            .unscoped()
+            .grpc(&["Targets.ListCopies"]),
+        Route::post("/targets/{target}/points/delete", "remove copies once their locks have ended", delete_points)
+            .grpc(&["Targets.DeleteCopies"]),
+        Route::post("/targets/{target}/retrieve", "bring a recovery point back into the fabric", retrieve)
+            .role(RestoreOperator)
+            .unscoped()
+            .grpc(&["Targets.RetrievePoint"])
+            .example(r#"{"vm": "web01"}"#),
+        Route::post("/copy-policies", "add a copy policy", add_policy).grpc(CHANGE_POLICY).example(
+            r#"{"name": "nightly-cloud", "group": "nightly", "target": "cloud", "settings": {"keep": {"daily": 30}}}"#,
+        ),
+        Route::patch("/copy-policies/{policy}", "change a copy policy", edit_policy)
+            .grpc(CHANGE_POLICY)
+            .example(r#"{"schedule": ["daily at 01:00"]}"#),
+        Route::delete("/copy-policies/{policy}", "remove a copy policy; its copies no longer expire", remove_policy)
+            .grpc(CHANGE_POLICY),
+    ]
+}
+
+async fn list(call: Call) -> ApiResult<TargetList> {
+    let request = rpc::ListTargetsRequest { target: call.parameter("target") };
+    Ok(call.operator().list_targets(call.request(request)).await?.get_ref().into())
+}
+
+async fn show(call: Call) -> ApiResult<Target> {
+    list(call).await?.targets.pop().ok_or_else(|| ApiError::bad_request("name a target"))
+}
+
+async fn add(call: Call, new: NewTarget) -> ApiResult<TargetChange> {
+    let NewTarget { name: target, url, settings, dry_run } = new;
+    if url.is_empty() {
+        return Err(ApiError::bad_request("a new target needs its `url`"));
+    }
+    let changes = Some(settings.into());
+    change(&call, rpc::ChangeTargetRequest { target, url, changes, dry_run, remove: false }).await
+}
+
+async fn edit(call: Call, settings: TargetChanges) -> ApiResult<TargetChange> {
+    let (target, changes) = (call.parameter("target"), Some(settings.into()));
+    change(&call, rpc::ChangeTargetRequest { target, changes, ..Default::default() }).await
+}
+
+async fn remove(call: Call) -> ApiResult<TargetChange> {
+    let target = call.parameter("target");
+    change(&call, rpc::ChangeTargetRequest { target, remove: true, ..Default::default() }).await
+}
+
+async fn change(call: &Call, request: rpc::ChangeTargetRequest) -> ApiResult<TargetChange> {
+    Ok(call.operator().change_target(call.request(request)).await?.get_ref().into())
+}
+
+async fn test(call: Call) -> ApiResult<TargetProbe> {
+    let request = rpc::TestTargetRequest { target: call.parameter("target") };
+    Ok(call.operator().test_target(call.request(request)).await?.get_ref().into())
+}
+
+async fn run(call: Call, request: RunTargetRequest) -> ApiResult<Target> {
+    let RunTargetRequest { copy, maintain, verify_percent } = request;
+    let request =
+        rpc::RunTargetRequest { target: call.parameter("target"), copy, maintain, verify_percent };
+    Ok(call.operator().run_target(call.request(request)).await?.get_ref().into())
+}
+
+async fn points(
+    call: Call,
+    OffsitePointQuery { vm }: OffsitePointQuery,
+) -> ApiResult<OffsitePointList> {
+    let request = rpc::ListCopiesRequest { target: call.parameter("target"), vm };
+    Ok(call.operator().list_copies(call.request(request)).await?.get_ref().into())
+}
+
+async fn delete_points(
+    call: Call,
+    PointIds { point_ids }: PointIds,
+) -> ApiResult<OffsitePointList> {
+    let request = rpc::DeleteCopiesRequest { target: call.parameter("target"), point_ids };
+    Ok(call.operator().delete_copies(call.request(request)).await?.get_ref().into())
+}
+
+async fn retrieve(call: Call, request: RetrieveRequest) -> ApiResult<RetrievalPlan> {
+    let RetrieveRequest { point_id, vm, dry_run } = request;
+    let request =
+        rpc::RetrievePointRequest { target: call.parameter("target"), point_id, vm, dry_run };
+    Ok(call.operator().retrieve_point(call.request(request)).await?.get_ref().into())
+}
+
+async fn add_policy(call: Call, new: NewCopyPolicy) -> ApiResult<CopyPolicyChange> {
+    let NewCopyPolicy { name: policy, target, group, settings, dry_run } = new;
+    if target.is_empty() {
+        return Err(ApiError::bad_request("a new copy policy needs its `target`"));
+    }
+    let changes = Some(settings.into_request(RetentionRule::default()));
+    let request =
+        rpc::ChangeCopyPolicyRequest { policy, target, group, changes, dry_run, remove: false };
+    change_policy(&call, request).await
+}
+
+async fn edit_policy(call: Call, settings: CopyPolicyChanges) -> ApiResult<CopyPolicyChange> {
+    let (policy, visible) = (call.parameter("policy"), call.visible().await?);
+    let keep = visible.state.offsite.find_policy(&policy).map(|(.., policy)| policy.settings.keep);
+    let changes = Some(settings.into_request(keep.unwrap_or_default()));
+    change_policy(&call, rpc::ChangeCopyPolicyRequest { policy, changes, ..Default::default() })
+        .await
+}
+
+async fn remove_policy(call: Call) -> ApiResult<CopyPolicyChange> {
+    let policy = call.parameter("policy");
+    change_policy(
+        &call,
+        rpc::ChangeCopyPolicyRequest { policy, remove: true, ..Default::default() },
+    )
+    .await
+}
+
+async fn change_policy(
+    call: &Call,
+    request: rpc::ChangeCopyPolicyRequest,
+) -> ApiResult<CopyPolicyChange> {
+    Ok(call.operator().change_copy_policy(call.request(request)).await?.get_ref().into())
+}

@@ -1,0 +1,275 @@
+//! Has storage nodes copy recovery points to off-site targets, maintain and verify them there, and
+//! bring them back.
+//!
+//! One storage node works on a target at a time. Its jobs end with its session, and their outcomes
+//! count only once the state has them. Every job can be repeated, and continues where an earlier one
+//! stopped, so a new leader or another node simply starts them again.
+
+mod alarms;
+mod outcome;
+mod plan;
+mod status;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use outrider_proto::ids::{JobId, PointId, TargetId};
+use outrider_proto::rpc::{self, storage_down, target_job, target_order};
+use outrider_state::offsite::{OffsiteCopy, Target, TargetChange, TargetSettings};
+
+pub use self::outcome::updates;
+pub(crate) use self::plan::Expiry;
+pub use self::status::TargetActivity;
+use crate::action::Action;
+use crate::context::Context;
+use crate::ids::SessionId;
+use crate::sessions::SessionController;
+
+/// How long the caller of a test waits for its result: less than a command waits for its answer.
+pub const PROBE_TIMEOUT: Duration = Duration::from_secs(12);
+
+#[derive(Debug, Default)]
+pub(crate) struct OffsiteController {
+    targets: BTreeMap<TargetId, TargetWorker>,
+    /// Tests of targets, which need not be in the state, with the time at which each began.
+    probes: BTreeMap<JobId, (Duration, Option<rpc::TargetJobOutcome>)>,
+}
+
+/// The storage node that works on a target, and what it does there.
+#[derive(Debug)]
+struct TargetWorker {
+    session: SessionId,
+    /// Those with which the jobs were started.
+    settings: TargetSettings,
+    /// The bandwidth limit that the node was last given.
+    rate: Option<u64>,
+    /// The identity of the repository that can be reached.
+    connected: Option<String>,
+    jobs: BTreeMap<JobId, RunningJob>,
+    /// When jobs that have ended may run again, by the monotonic clock.
+    pauses: BTreeMap<JobKind, Duration>,
+    /// After a transient failure, no point is copied before this time.
+    copies_resume: Duration,
+    failures: BTreeMap<JobKind, JobFailure>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum JobKind {
+    Connect,
+    Retrieval(PointId),
+    /// A retrieval of a listed point that is damaged in the fabric.
+    Repair(PointId),
+    Copy(PointId),
+    Pull,
+    Maintenance,
+    Verification,
+}
+
+#[derive(Debug)]
+struct RunningJob {
+    kind: JobKind,
+    repository: String,
+    began: Duration,
+    /// Copies with a higher sequence are younger than the job, and may be missing from its listing.
+    sequence: u64,
+    /// Of a copy: what the state is to record.
+    copy: Option<OffsiteCopy>,
+    /// Of a maintenance: the points that it may remove.
+    expired: BTreeSet<PointId>,
+    reads_everything: bool,
+    done_bytes: u64,
+    reported: Vec<rpc::StoredCopy>,
+    outcome: Option<rpc::TargetJobOutcome>,
+}
+
+#[derive(Debug)]
+struct JobFailure {
+    message: String,
+    is_transient: bool,
+    /// When the first of `count` attempts in a row failed.
+    since: Duration,
+    count: u32,
+}
+
+/// Why no storage node can test a target.
+#[derive(Debug, thiserror::Error)]
+pub enum NoWorker {
+    #[error(
+        "storage node {0:?} is not connected, or runs an older release; see `outrider storage list`"
+    )]
+    Named(String),
+    #[error("no storage node of this release is connected; see `outrider storage list`")]
+    Any,
+}
+
+impl OffsiteController {
+    /// Gives each target a storage node, and ends the jobs of former nodes and former settings.
+    pub(crate) fn assign(&mut self, sessions: &SessionController, cx: &Context<'_>) -> Vec<Action> {
+        self.probes.retain(|_, (began, _)| cx.now.since(*began) < 2 * PROBE_TIMEOUT);
+        let targets = &cx.state.offsite.targets;
+        let is_attached =
+            |worker: &TargetWorker| sessions.storage_session(&worker.session).is_some();
+        let outdated = self.targets.extract_if(.., |id, worker| {
+            !is_attached(worker) || targets.get(id).is_none_or(|t| t.settings != worker.settings)
+        });
+        let mut actions = Vec::new();
+        for (_, worker) in outdated.filter(|(_, worker)| is_attached(worker)) {
+            let stop =
+                |job: &JobId| order(&worker.session, target_order::What::Stop(job.to_string()));
+            actions.extend(worker.jobs.keys().map(stop));
+        }
+        for (id, Target { settings, .. }) in targets {
+            let is_new = !self.targets.contains_key(id);
+            if is_new
+                && settings.reader().is_none()
+                && let Ok(session) = choose_node(*id, settings, sessions)
+            {
+                self.targets.insert(*id, TargetWorker::new(session.clone(), settings.clone()));
+            }
+            let Some(worker) = self.targets.get_mut(id) else { continue };
+            let rate = settings.rate_at(cx.now.unix_ms);
+            if std::mem::replace(&mut worker.rate, rate) != rate || is_new {
+                let rate = rpc::TargetRate { target_id: id.to_string(), bytes_per_second: rate };
+                actions.push(order(&worker.session, target_order::What::Rate(rate)));
+            }
+        }
+        actions
+    }
+
+    /// Takes a report of the storage node that runs the job. The next round records an outcome.
+    pub(crate) fn report_received(&mut self, session: &SessionId, report: rpc::TargetJobReport) {
+        let Ok(id) = report.job_id.parse() else { return };
+        if let Some((_, outcome)) = self.probes.get_mut(&id) {
+            *outcome = report.outcome.or(outcome.take());
+            return;
+        }
+        let mut own = self.targets.values_mut().filter(|worker| worker.session == *session);
+        if let Some(job) = own.find_map(|worker| worker.jobs.get_mut(&id)) {
+            job.done_bytes = job.done_bytes.max(report.done_bytes);
+            job.reported.extend(report.copies);
+            job.outcome = report.outcome.or(job.outcome.take());
+        }
+    }
+
+    /// Starts the test of a target, and returns the id under which its result arrives.
+    pub(crate) fn probe(
+        &mut self,
+        (id, settings): (TargetId, &TargetSettings),
+        repositories: Vec<String>,
+        sessions: &SessionController,
+        cx: &Context<'_>,
+    ) -> Result<(JobId, Action), NoWorker> {
+        let (session, job) = (choose_node(id, settings, sessions)?, cx.ids.job());
+        self.probes.insert(job, (cx.now.monotonic, None));
+        let work = target_job::Work::Probe(rpc::ProbeWork {});
+        Ok((job, start(session, job, access(id, settings, repositories, cx), work)))
+    }
+
+    pub(crate) fn probe_outcome(&self, job: JobId) -> Option<rpc::TargetJobOutcome> {
+        self.probes.get(&job)?.1.clone()
+    }
+
+    /// Lets all jobs of a target run without a pause, because an operator has asked for one.
+    pub(crate) fn retry(&mut self, id: TargetId) {
+        if let Some(worker) = self.targets.get_mut(&id) {
+            worker.pauses.clear();
+            worker.failures.clear();
+            worker.copies_resume = Duration::ZERO;
+        }
+    }
+}
+
+impl TargetWorker {
+    fn new(session: SessionId, settings: TargetSettings) -> Self {
+        Self {
+            session,
+            settings,
+            rate: None,
+            connected: None,
+            jobs: BTreeMap::new(),
+            pauses: BTreeMap::new(),
+            copies_resume: Duration::ZERO,
+            failures: BTreeMap::new(),
+        }
+    }
+}
+
+/// Makes the queues of the policies due whose time has come.
+pub(crate) fn run_schedules(cx: &Context<'_>) -> Vec<Action> {
+    let (now_ms, mut actions) = (cx.now.unix_ms, Vec::new());
+    for (id, target) in &cx.state.offsite.targets {
+        for (name, policy) in &target.policies {
+            let Some(planned_ms) = policy.next_run_ms else { continue };
+            let calendar = policy.settings.calendar(&target.settings).ok();
+            let Some(next) = calendar.and_then(|calendar| calendar.next(now_ms)) else { continue };
+            // A time beyond the next run was planned by a clock that was ahead, or in another zone.
+            if planned_ms <= now_ms || planned_ms > next.at_ms {
+                let (name, next_run_ms) = (name.clone(), Some(next.at_ms));
+                let run = TargetChange::RunPolicy { name, points: Vec::new(), next_run_ms };
+                actions.push(Action::propose(run.of(*id)));
+            }
+        }
+    }
+    actions
+}
+
+/// The same node for as long as it is attached, because it caches the target's indexes.
+fn choose_node<'s>(
+    id: TargetId,
+    settings: &TargetSettings,
+    sessions: &'s SessionController,
+) -> Result<&'s SessionId, NoWorker> {
+    let allowed = |node: &&SessionId| settings.node.is_empty() || settings.node == node.name;
+    let nodes = sessions.storage_nodes().filter(|node| node.runs_target_jobs).map(|node| &node.id);
+    let weight =
+        |node: &&SessionId| *blake3::hash(format!("{id} {}", node.name).as_bytes()).as_bytes();
+    nodes.filter(allowed).max_by_key(weight).ok_or_else(|| match settings.node.as_str() {
+        "" => NoWorker::Any,
+        name => NoWorker::Named(name.to_owned()),
+    })
+}
+
+fn access(
+    id: TargetId,
+    settings: &TargetSettings,
+    repositories: Vec<String>,
+    cx: &Context<'_>,
+) -> rpc::TargetAccess {
+    let sealed = cx.keys.zip(settings.credentials.as_ref());
+    rpc::TargetAccess {
+        target_id: id.to_string(),
+        url: settings.url.clone(),
+        credentials: sealed.and_then(|(keys, sealed)| keys.target_credentials(id, sealed)),
+        ca_pem: settings.ca_pem.clone(),
+        proxy: settings.proxy.clone(),
+        immutable_for_ms: settings.immutable_for_ms,
+        min_billed_age_ms: settings.min_billed_age_ms,
+        repositories: repositories.into_iter().filter(|identity| !identity.is_empty()).collect(),
+        pull: pull_source(settings),
+    }
+}
+
+/// The fabric from which a target pulls.
+pub fn pull_source(settings: &TargetSettings) -> Option<rpc::PullSource> {
+    settings.pulls().then(|| rpc::PullSource {
+        coordinators: settings.pull_from.clone(),
+        identity_dir: settings.pull_identity.clone(),
+    })
+}
+
+fn start(
+    node: &SessionId,
+    job: JobId,
+    target: rpc::TargetAccess,
+    work: target_job::Work,
+) -> Action {
+    let job = rpc::TargetJob { job_id: job.to_string(), target: Some(target), work: Some(work) };
+    order(node, target_order::What::Start(Box::new(job)))
+}
+
+fn order(node: &SessionId, what: target_order::What) -> Action {
+    let order = rpc::TargetOrder { what: Some(what) };
+    Action::to_storage(&node.name, storage_down::What::Target(order))
+}

@@ -1,0 +1,106 @@
+//! Alarms about targets that fail, fall behind, or lose copies or their locks.
+
+use outrider_proto::shell::quote;
+use outrider_state::offsite::{CopyPolicy, Repository, Target};
+use outrider_state::retention::moment;
+
+use super::OffsiteController;
+use crate::alarm::{Alarm, AlarmCode};
+use crate::context::Context;
+
+/// An alarm without its object: the code, what happened, and what to do.
+type Condition = (AlarmCode, String, String);
+
+impl OffsiteController {
+    /// `is_settled`: storage nodes have had the time to attach.
+    pub(crate) fn alarms(&self, is_settled: bool, cx: &Context<'_>) -> Vec<Alarm> {
+        let mut alarms = Vec::new();
+        for (id, target) in &cx.state.offsite.targets {
+            let (name, activity) = (&target.settings.name, self.activity(*id, cx));
+            let lacks_node =
+                is_settled && activity.node.is_empty() && target.settings.reader().is_none();
+            let failure = activity.failure.filter(|_| activity.is_failing);
+            let failure =
+                failure.or_else(|| lacks_node.then(|| "its storage node is offline".to_owned()));
+            let failing = failure.map(|why| {
+                let next = format!("correct that, then run `outrider target test {}`", quote(name));
+                (AlarmCode::TargetFailing, format!("on target {name:?}, {why}"), next)
+            });
+            let now_ms = cx.now.unix_ms;
+            let behind =
+                target.policies.iter().filter_map(|(p, policy)| backlog(name, p, policy, now_ms));
+            let stored = target.repositories.values().flat_map(|r| integrity(target, r, now_ms));
+            let first = alarms.len();
+            for (code, what, next) in failing.into_iter().chain(behind).chain(stored) {
+                // Notifications know an alarm by its code and object.
+                if alarms[first..].iter().all(|alarm: &Alarm| alarm.code != code) {
+                    alarms.push(Alarm::new(code, format!("target/{name}"), what, next));
+                }
+            }
+        }
+        alarms
+    }
+}
+
+fn backlog(target: &str, name: &str, policy: &CopyPolicy, now_ms: u64) -> Option<Condition> {
+    let oldest_ms = policy.due().map(|(_, due_ms)| due_ms).min();
+    let has_waited = |ms: u64| oldest_ms.filter(|oldest| oldest.saturating_add(ms) <= now_ms);
+    let next = format!(
+        "`outrider target show {0}` shows why; make the target reachable or raise its bandwidth, then run `outrider target copy {0}`",
+        quote(target)
+    );
+    let (code, what) = if policy.missed > 0 {
+        (
+            AlarmCode::CopyMissed,
+            format!("{} recovery points expired before they were copied", policy.missed),
+        )
+    } else if let Some(since_ms) = has_waited(policy.settings.hold_for_ms) {
+        let since = moment(since_ms);
+        let what =
+            format!("copies have been due since {since}, and retention no longer waits for them");
+        (AlarmCode::CopyMissed, what)
+    } else {
+        let (since, due) =
+            (moment(has_waited(policy.settings.alarm_after_ms)?), policy.due().count());
+        (AlarmCode::CopyLate, format!("{due} recovery points are due, the oldest since {since}"))
+    };
+    Some((code, format!("copy policy {name:?} is behind on target {target:?}: {what}"), next))
+}
+
+fn integrity(target: &Target, repository: &Repository, now_ms: u64) -> Vec<Condition> {
+    let (name, mut conditions) = (&target.settings.name, Vec::new());
+    let quoted = quote(name);
+    if !repository.damaged.is_empty() {
+        conditions.push((
+            AlarmCode::CopyDamaged,
+            format!("{} recovery points on target {name:?} are incomplete or missing", repository.damaged.len()),
+            format!(
+                "those that the fabric still has are copied again; `outrider target points {quoted}` lists the others, and \
+                 `outrider target delete` gives them up"
+            ),
+        ));
+    }
+    if let Some(last) = repository.maintenance.filter(|last| last.tampered_objects > 0) {
+        conditions.push((
+            AlarmCode::TargetTampered,
+            format!("{} objects on target {name:?} were hidden or overwritten", last.tampered_objects),
+            format!(
+                "another party has its credentials: revoke them at the provider, and set new ones with `outrider target edit \
+                 {quoted} --credentials FILE`"
+            ),
+        ));
+    }
+    // Renewal keeps at least the whole period ahead, so it has been failing for half of it.
+    let (until_ms, period_ms) = (repository.immutable_until_ms, target.settings.immutable_for_ms);
+    if period_ms > 0 && until_ms > 0 && until_ms < now_ms.saturating_add(period_ms / 2) {
+        conditions.push((
+            AlarmCode::CopyLockExpiring,
+            format!(
+                "locks on target {name:?} were not renewed, and the first ends at {}",
+                moment(until_ms)
+            ),
+            format!("run `outrider target maintain {quoted} --wait`, which reports why"),
+        ));
+    }
+    conditions
+}

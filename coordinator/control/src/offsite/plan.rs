@@ -1,0 +1,215 @@
+//! Decides which jobs start on each target.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use outrider_proto::ids::{PointId, TargetId, VmKey};
+use outrider_proto::rpc;
+use outrider_proto::rpc::target_job::Work;
+use outrider_proto::target::Immutability;
+use outrider_state::offsite::{CopyPolicy, OffsiteCopy, Repository, Target};
+use outrider_state::points::{Point, order};
+
+use super::{JobKind, OffsiteController, RunningJob, TargetWorker, access, start};
+use crate::action::Action;
+use crate::context::Context;
+use crate::time::millis;
+
+/// Number of points that are copied to one target at a time. Each copy fills the link by itself; a
+/// second one keeps small VMs from waiting for a large one.
+const MAX_COPIES: usize = 2;
+/// Number of points that are retrieved from one target at a time.
+const MAX_RETRIEVALS: usize = 2;
+const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(24 * 3600);
+/// A time that is this far ahead was recorded by a wrong clock.
+const MAX_CLOCK_LEAD_MS: u64 = 3_600_000;
+
+/// What the leader's guards allow a maintenance to do.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Expiry {
+    Allowed,
+    /// The state or the clock is in doubt: all locks are renewed, and nothing is removed.
+    Refused,
+    /// The leader is new. A maintenance now would renew the locks of expired copies.
+    Undecided,
+}
+
+/// One decision about one target.
+struct Planner<'a> {
+    id: TargetId,
+    target: &'a Target,
+    worker: &'a mut TargetWorker,
+    cx: &'a Context<'a>,
+    actions: &'a mut Vec<Action>,
+}
+
+impl OffsiteController {
+    pub(crate) fn start_jobs(&mut self, expiry: Expiry, cx: &Context<'_>) -> Vec<Action> {
+        let mut actions = Vec::new();
+        for (id, worker) in &mut self.targets {
+            let Some(target) = cx.state.offsite.targets.get(id) else { continue };
+            Planner { id: *id, target, worker, cx, actions: &mut actions }.plan(expiry);
+        }
+        actions
+    }
+}
+
+impl Planner<'_> {
+    fn plan(&mut self, expiry: Expiry) {
+        let (target, now) = (self.target, self.cx.now.monotonic);
+        self.worker.pauses.retain(|_, until| *until > now);
+        if !target.settings.has_disks() {
+            self.worker.connected = target.repositories.keys().next().cloned();
+        } else if self.may_start(JobKind::Connect) && !target.repositories.is_empty() {
+            self.start(JobKind::Connect, Work::Connect(rpc::ConnectWork {}));
+        }
+        let connected = self.worker.connected.as_ref();
+        let Some(repository) = connected.and_then(|id| target.repositories.get(id)) else { return };
+        self.retrieve(repository);
+        if self.worker.rate == Some(0) {
+            return;
+        }
+        if !target.settings.pulls() {
+            self.copy(repository);
+        } else if !target.policies.is_empty() && self.may_start(JobKind::Pull) {
+            self.start(JobKind::Pull, Work::Pull(rpc::PullWork {}));
+        }
+        // A verification would take the packs that a maintenance removes for lost.
+        if self.count(|kind| matches!(kind, JobKind::Maintenance | JobKind::Verification)) == 0
+            && !self.maintain(repository, expiry)
+        {
+            self.verify(repository);
+        }
+    }
+
+    /// Starts what operators have asked for, and repairs points that are damaged in the fabric.
+    fn retrieve(&mut self, repository: &Repository) {
+        let state = self.cx.state;
+        let asked = self.target.retrievals.iter().filter(|(_, retrieval)| retrieval.end.is_none());
+        let repairable = state
+            .damaged_points()
+            .into_iter()
+            .filter(|id| state.points.contains_key(id) && !self.target.settings.pulls());
+        let mut wanted: Vec<_> = asked.map(|(id, _)| (*id, JobKind::Retrieval(*id))).collect();
+        wanted.extend(repairable.map(|id| (id, JobKind::Repair(id))));
+        for (id, kind) in wanted {
+            let running = self.count(|k| matches!(k, JobKind::Retrieval(_) | JobKind::Repair(_)));
+            let copy = repository.copies.get(&id).filter(|_| running < MAX_RETRIEVALS);
+            if let Some(copy) = copy.filter(|_| self.may_start(kind)) {
+                let (point_id, manifest_id) = (id.to_string(), copy.manifest.to_string());
+                self.start(kind, Work::Retrieve(rpc::RetrieveWork { point_id, manifest_id }));
+            }
+        }
+    }
+
+    /// Copies the points that are due or damaged on the target: the oldest first, and one of each VM
+    /// at a time, so that no data is sent twice.
+    fn copy(&mut self, repository: &Repository) {
+        let is_full = |own: &Self| own.count(|kind| matches!(kind, JobKind::Copy(_))) >= MAX_COPIES;
+        if is_full(self) || self.cx.now.monotonic < self.worker.copies_resume {
+            return;
+        }
+        let (state, keys) = (self.cx.state, self.cx.keys);
+        let due = self.target.policies.values().flat_map(CopyPolicy::due).map(|(id, _)| id);
+        let is_kept = |id: &PointId| repository.copies.get(id).is_some_and(|copy| !copy.deleted);
+        let wanted: BTreeSet<_> =
+            due.chain(repository.damaged.iter().copied().filter(is_kept)).collect();
+        for point in order::sorted(wanted.iter().filter_map(|id| state.points.get(id))) {
+            if is_full(self) {
+                return;
+            }
+            if self.may_copy(point)
+                && let Some(sealed) = keys.and_then(|keys| keys.seal_point(state, point))
+            {
+                let copy = OffsiteCopy::of(point, self.target, state);
+                self.start(JobKind::Copy(point.id), Work::Copy(sealed)).copy = Some(copy);
+            }
+        }
+    }
+
+    fn may_copy(&self, point: &Point) -> bool {
+        let copies = |job: &RunningJob, vm: &VmKey| job.copy.as_ref().is_some_and(|c| c.vm == *vm);
+        let is_in_the_way =
+            |job: &RunningJob| copies(job, &point.vm) || job.expired.contains(&point.id);
+        self.may_start(JobKind::Copy(point.id)) && !self.worker.jobs.values().any(is_in_the_way)
+    }
+
+    /// Returns whether a maintenance was started.
+    fn maintain(&mut self, repository: &Repository, expiry: Expiry) -> bool {
+        let (target, cx) = (self.target, self.cx);
+        let locks = Immutability::new(Duration::from_millis(target.settings.immutable_for_ms));
+        let interval =
+            locks.map_or(MAINTENANCE_INTERVAL, |l| MAINTENANCE_INTERVAL.min(l.generation / 2));
+        let is_due = repository.maintenance.is_none_or(|last| {
+            expiry != Expiry::Undecided
+                && (target.maintenance_requested || self.has_passed(last.at_ms, millis(interval)))
+        });
+        if !is_due || !self.may_start(JobKind::Maintenance) {
+            return false;
+        }
+        // A shorter retention applies after the time in which a deleted point can be undeleted.
+        let delay_ms = millis(cx.settings.retention.delete_delay);
+        let applies = |policy: &CopyPolicy| {
+            policy.weakened_ms.is_none_or(|at_ms| at_ms.saturating_add(delay_ms) <= cx.now.unix_ms)
+        };
+        let mut expired = BTreeSet::new();
+        if expiry == Expiry::Allowed {
+            expired = cx.state.expired_copies(target, repository, applies);
+            expired.retain(|id| {
+                self.count(|kind| kind == JobKind::Copy(*id) || kind == JobKind::Repair(*id)) == 0
+            });
+        }
+        let work = rpc::MaintainWork { expired: expired.iter().map(ToString::to_string).collect() };
+        self.start(JobKind::Maintenance, Work::Maintain(work)).expired = expired;
+        true
+    }
+
+    fn verify(&mut self, repository: &Repository) {
+        let settings = &self.target.settings;
+        let is_due = settings.verify_every_ms > 0
+            && self.has_passed(repository.verified_ms, settings.verify_every_ms);
+        let percent =
+            self.target.verification_requested.or(is_due.then_some(settings.verify_percent));
+        if let Some(percent) = percent.filter(|_| self.may_start(JobKind::Verification)) {
+            let work = Work::Verify(rpc::VerifyTargetWork { percent });
+            self.start(JobKind::Verification, work).reads_everything = percent >= 100;
+        }
+    }
+
+    fn has_passed(&self, since_ms: u64, interval_ms: u64) -> bool {
+        let now_ms = self.cx.now.unix_ms;
+        since_ms.saturating_add(interval_ms) <= now_ms
+            || since_ms > now_ms.saturating_add(MAX_CLOCK_LEAD_MS)
+    }
+
+    fn may_start(&self, kind: JobKind) -> bool {
+        !self.worker.pauses.contains_key(&kind) && self.count(|running| running == kind) == 0
+    }
+
+    fn count(&self, matches: impl Fn(JobKind) -> bool) -> usize {
+        self.worker.jobs.values().filter(|job| matches(job.kind)).count()
+    }
+
+    fn start(&mut self, kind: JobKind, work: Work) -> &mut RunningJob {
+        let (job, repository) =
+            (self.cx.ids.job(), self.worker.connected.clone().unwrap_or_default());
+        let repositories = match kind {
+            JobKind::Connect => self.target.repositories.keys().cloned().collect(),
+            _ => vec![repository.clone()],
+        };
+        let access = access(self.id, &self.target.settings, repositories, self.cx);
+        self.actions.push(start(&self.worker.session, job, access, work));
+        self.worker.jobs.entry(job).or_insert(RunningJob {
+            kind,
+            repository,
+            began: self.cx.now.monotonic,
+            sequence: self.cx.state.offsite.sequence,
+            copy: None,
+            expired: BTreeSet::new(),
+            reads_everything: false,
+            done_bytes: 0,
+            reported: Vec::new(),
+            outcome: None,
+        })
+    }
+}

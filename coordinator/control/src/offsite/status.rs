@@ -1,0 +1,98 @@
+//! What the leader knows of a target beside the state.
+
+use std::time::Duration;
+
+use outrider_proto::ids::{JobId, TargetId};
+use outrider_proto::rpc;
+use outrider_state::offsite::Target;
+
+use super::{JobFailure, JobKind, OffsiteController, RunningJob};
+use crate::context::Context;
+use crate::time::millis;
+
+/// A target counts as failing when outages and throttling have lasted this long.
+const MAX_TRANSIENT_FAILURE: Duration = Duration::from_secs(900);
+
+/// What happens on a target now.
+#[derive(Debug, Clone, Default)]
+pub struct TargetActivity {
+    /// Empty if no storage node works on it.
+    pub node: String,
+    /// The identity of the repository that can be reached.
+    pub connected: Option<String>,
+    pub is_paused: bool,
+    /// A pull is due, or a disk is searched for; jobs may follow.
+    pub is_starting: bool,
+    pub jobs: Vec<rpc::RunningTargetJob>,
+    /// Why a job has failed that will be tried again.
+    pub failure: Option<String>,
+    /// Whether that needs an operator.
+    pub is_failing: bool,
+}
+
+impl OffsiteController {
+    pub(crate) fn activity(&self, id: TargetId, cx: &Context<'_>) -> TargetActivity {
+        let (Some(worker), Some(target)) =
+            (self.targets.get(&id), cx.state.offsite.targets.get(&id))
+        else {
+            return TargetActivity::default();
+        };
+        let is_serious = |failure: &JobFailure| {
+            !failure.is_transient || cx.now.since(failure.since) >= MAX_TRANSIENT_FAILURE
+        };
+        let worst = worker.failures.iter().max_by_key(|(_, failure)| is_serious(failure));
+        let is_due =
+            |kind| !worker.pauses.contains_key(&kind) || worker.failures.contains_key(&kind);
+        let jobs = worker.jobs.iter().filter(|(_, job)| job.kind != JobKind::Connect);
+        TargetActivity {
+            node: worker.session.name.clone(),
+            connected: worker.connected.clone(),
+            is_paused: worker.rate == Some(0),
+            is_starting: target.settings.pulls()
+                && !target.policies.is_empty()
+                && is_due(JobKind::Pull)
+                || target.settings.has_disks() && is_due(JobKind::Connect),
+            jobs: jobs.map(|(id, job)| job.view(*id, target, cx)).collect(),
+            failure: worst
+                .map(|(kind, failure)| format!("a {} failed: {}", kind.name(), failure.message)),
+            is_failing: worst.is_some_and(|(_, failure)| is_serious(failure)),
+        }
+    }
+}
+
+impl RunningJob {
+    fn view(&self, id: JobId, target: &Target, cx: &Context<'_>) -> rpc::RunningTargetJob {
+        let point = match self.kind {
+            JobKind::Copy(id) | JobKind::Retrieval(id) | JobKind::Repair(id) => Some(id),
+            JobKind::Connect | JobKind::Pull | JobKind::Maintenance | JobKind::Verification => None,
+        };
+        let known = || target.copies_of(point?).next().map(|(_, _, copy)| copy);
+        rpc::RunningTargetJob {
+            job_id: id.to_string(),
+            kind: self.kind.name().to_owned(),
+            point_id: point.map(|id| id.to_string()).unwrap_or_default(),
+            vm_name: self
+                .copy
+                .as_ref()
+                .or_else(known)
+                .map(|c| c.vm_name.clone())
+                .unwrap_or_default(),
+            done_bytes: self.done_bytes,
+            running_ms: millis(cx.now.since(self.began)),
+        }
+    }
+}
+
+impl JobKind {
+    fn name(self) -> &'static str {
+        match self {
+            Self::Connect => "search for its disks",
+            Self::Retrieval(_) => "retrieval",
+            Self::Repair(_) => "repair",
+            Self::Copy(_) => "copy",
+            Self::Pull => "pull",
+            Self::Maintenance => "maintenance",
+            Self::Verification => "verification",
+        }
+    }
+}

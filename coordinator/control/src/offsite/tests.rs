@@ -1,0 +1,288 @@
+use outrider_proto::ids::VmKey;
+use outrider_proto::rpc::storage_up;
+use outrider_proto::rpc::target_job::Work;
+use outrider_settings::retention::RetentionRule;
+use outrider_state::offsite::{CopyPolicySettings, Repository};
+use outrider_state::testing::{add_target, back_up_compared, store_copy};
+
+use super::*;
+use crate::alarm::AlarmCode;
+use crate::state_backups::{Objection, StateBackupController};
+use crate::testing::{HOUR, SECOND, TestLeader};
+use crate::time::millis;
+use crate::{Controllers, Round};
+
+const DAY: Duration = Duration::from_secs(24 * 3600);
+
+/// A VM, and a target that keeps three of its points under locks of 30 days.
+struct Scene {
+    leader: TestLeader,
+    vm: VmKey,
+    target: TargetId,
+}
+
+/// A job, with the storage node that was told to start it.
+struct StartedJob {
+    node: String,
+    id: String,
+    work: Work,
+}
+
+impl Scene {
+    fn new() -> Self {
+        let mut leader = TestLeader::with_storage();
+        let vm = leader.w.vm(1, "hv1");
+        leader.w.group_with("g", &vm);
+        let settings = TargetSettings { immutable_for_ms: millis(30 * DAY), ..Default::default() };
+        let target = add_target(&mut leader.w, settings);
+        let mut scene = Self { leader, vm, target };
+        scene.keep_last(3);
+        let [first] = scene.round();
+        scene.end(&first, &[], rpc::TargetJobOutcome::default());
+        let [] = scene.round();
+        scene
+    }
+
+    fn keep_last(&mut self, last: u32) {
+        let settings = CopyPolicySettings {
+            group: self.leader.w.state.groups.keys().next().copied(),
+            keep: RetentionRule { last, ..Default::default() },
+            alarm_after_ms: millis(HOUR),
+            hold_for_ms: millis(3 * HOUR),
+            ..Default::default()
+        };
+        self.apply(TargetChange::SetPolicy {
+            name: "p".into(),
+            settings,
+            next_run_ms: None,
+            points: vec![],
+        });
+    }
+
+    fn apply(&mut self, change: TargetChange) {
+        self.leader.w.apply(change.of(self.target));
+    }
+
+    fn back_up(&mut self) -> PointId {
+        let now = self.leader.w.now;
+        back_up_compared(&mut self.leader.w, &self.vm, None, (now, now), None)
+    }
+
+    fn copied<const N: usize>(&mut self) -> [PointId; N] {
+        std::array::from_fn(|_| {
+            let point = self.back_up();
+            store_copy(&mut self.leader.w, self.target, point);
+            point
+        })
+    }
+
+    /// Runs a round that starts exactly `N` jobs.
+    #[track_caller]
+    fn round<const N: usize>(&mut self) -> [StartedJob; N] {
+        let started = self.leader.round(Round::Retention).into_iter().filter_map(|action| {
+            let Action::ToStorage(node, message) = action else { return None };
+            let storage_down::What::Target(order) = *message else { return None };
+            let target_order::What::Start(job) = order.what? else { return None };
+            Some(StartedJob { node, id: job.job_id, work: job.work? })
+        });
+        let started: Vec<_> = started.collect();
+        let works: Vec<_> = started.iter().map(|job| job.work.clone()).collect();
+        started.try_into().unwrap_or_else(|_| panic!("not {N} jobs: {works:?}"))
+    }
+
+    /// Starts a maintenance, and returns it with the points that it may remove.
+    #[track_caller]
+    fn maintain(&mut self) -> (StartedJob, Vec<PointId>) {
+        self.apply(TargetChange::Request { maintenance: true, verify_percent: None });
+        let [job] = self.round();
+        let Work::Maintain(work) = &job.work else { panic!("{:?}", job.work) };
+        let expired = work.expired.iter().flat_map(|id| id.parse()).collect();
+        (job, expired)
+    }
+
+    fn end(&mut self, job: &StartedJob, points: &[PointId], outcome: rpc::TargetJobOutcome) {
+        let stored = |id: &PointId| {
+            let (point_id, description) = (id.to_string(), id.to_bytes().to_vec());
+            let point = Some(rpc::SealedPoint { point_id, description, ..Default::default() });
+            rpc::StoredCopy {
+                point,
+                immutable_until_unix_ms: self.leader.w.now + millis(30 * DAY),
+                ..Default::default()
+            }
+        };
+        let copies = points.iter().map(stored).collect();
+        let report = rpc::TargetJobReport {
+            job_id: job.id.clone(),
+            done_bytes: 0,
+            copies,
+            outcome: Some(outcome),
+        };
+        self.leader.storage_sends(&job.node, storage_up::What::TargetJob(Box::new(report)));
+    }
+
+    fn repository(&self) -> &Repository {
+        &self.leader.w.state.offsite.targets[&self.target].repositories[""]
+    }
+
+    fn has_alarm(&mut self, code: AlarmCode) -> bool {
+        !self.leader.alarms(code).is_empty()
+    }
+}
+
+impl StartedJob {
+    fn copies(&self, point: PointId) -> bool {
+        matches!(&self.work, Work::Copy(sealed) if sealed.point_id == point.to_string())
+    }
+}
+
+fn failure(is_transient: bool) -> rpc::TargetJobOutcome {
+    rpc::TargetJobOutcome { failure: "it is down".into(), is_transient, ..Default::default() }
+}
+
+#[test]
+fn a_copy_counts_only_when_a_storage_node_has_completed_it() {
+    let mut s = Scene::new();
+    let points = [s.back_up(), s.back_up()];
+    let [first] = s.round();
+    s.leader.detach_storage(&first.node);
+    let [second] = s.round();
+    assert!(first.copies(points[0]) && second.copies(points[0]) && first.node != second.node);
+
+    s.end(&second, &points[..1], Default::default());
+    s.leader.has_quorum = false;
+    let [] = s.round();
+    s.leader.has_quorum = true;
+    let [third] = s.round();
+    assert!(third.copies(points[0]) && s.repository().copies.is_empty());
+
+    s.end(&third, &points[..1], Default::default());
+    let [next] = s.round();
+    assert!(next.copies(points[1]) && s.repository().copies.contains_key(&points[0]));
+}
+
+#[test]
+fn each_guard_alone_prevents_the_removal_of_a_copy_but_not_the_renewal_of_locks() {
+    type Fault = fn(&mut Scene);
+    let faults: [(&str, Fault); 6] = [
+        ("none", |_| ()),
+        ("the leader's clock is ahead", |s| s.leader.compare_clocks(-3_600_000)),
+        ("the state backups were not read", |s| {
+            s.leader.backups = StateBackupController::new(HOUR);
+        }),
+        ("a node holds a newer state", |s| _ = s.leader.backups.object("s4", Objection::Ahead)),
+        ("a recovery is not confirmed", |s| s.leader.w.state.recover(2, 0, s.leader.w.now)),
+        ("retention was just shortened", |s| [9, 3].into_iter().for_each(|last| s.keep_last(last))),
+    ];
+    for (name, fault) in faults {
+        let mut s = Scene::new();
+        let [oldest, ..] = s.copied::<4>();
+        s.leader.pass(11 * SECOND);
+        fault(&mut s);
+        assert_eq!(s.maintain().1, Vec::from_iter((name == "none").then_some(oldest)), "{name}");
+    }
+}
+
+#[test]
+fn copies_that_the_state_lacks_are_listed_and_never_expire() {
+    let mut s = Scene::new();
+    let points = s.copied::<5>();
+    let offsite = &mut s.leader.w.state.offsite;
+    offsite
+        .targets
+        .values_mut()
+        .for_each(|t| t.repositories.values_mut().for_each(|r| r.copies.clear()));
+    let (job, expired) = s.maintain();
+    s.end(&job, &points, Default::default());
+    let [] = s.round();
+    assert_eq!((expired, s.maintain().1, s.repository().copies.len()), (vec![], vec![], 5));
+}
+
+#[test]
+fn a_copy_that_vanished_is_made_again_and_a_younger_one_is_not_missed() {
+    let mut s = Scene::new();
+    let [expired, lost, kept @ ..] = s.copied::<4>();
+    let (job, _) = s.maintain();
+    let [younger] = s.copied();
+    s.end(&job, &kept, Default::default());
+    let [again] = s.round();
+    assert!(again.copies(lost) && s.has_alarm(AlarmCode::CopyDamaged));
+    assert_eq!(s.repository().damaged, [lost].into());
+    assert_eq!([expired, younger].map(|id| s.repository().copies.contains_key(&id)), [false, true]);
+    s.end(&again, &[lost], Default::default());
+    let [] = s.round();
+    assert!(!s.has_alarm(AlarmCode::CopyDamaged));
+}
+
+#[test]
+fn an_outage_raises_alarms_as_it_lasts() {
+    let mut s = Scene::new();
+    let point = s.back_up();
+    let codes = [AlarmCode::TargetFailing, AlarmCode::CopyLate, AlarmCode::CopyMissed];
+    for expected in [[false; 3], [true, true, false], [true, false, true]] {
+        let [job] = s.round();
+        s.end(&job, &[], failure(true));
+        let [] = s.round();
+        assert_eq!(codes.map(|code| s.has_alarm(code)), expected);
+        s.leader.pass(2 * HOUR);
+    }
+    let [job] = s.round();
+    s.end(&job, &[point], Default::default());
+    let [] = s.round();
+    assert_eq!(codes.map(|code| s.has_alarm(code)), [false; 3]);
+}
+
+#[test]
+fn locks_that_are_not_renewed_raise_an_alarm_long_before_they_end() {
+    let mut s = Scene::new();
+    let point = s.back_up();
+    let [job] = s.round();
+    s.end(&job, &[point], Default::default());
+    let [] = s.round();
+    s.leader.pass(16 * DAY);
+    let [job] = s.round();
+    s.end(&job, &[], failure(false));
+    let [] = s.round();
+    assert!(s.has_alarm(AlarmCode::CopyLockExpiring) && s.has_alarm(AlarmCode::TargetFailing));
+
+    s.leader.controllers.retry_target(s.target);
+    let [job] = s.round();
+    let immutable_until_unix_ms = s.leader.w.now + millis(30 * DAY);
+    s.end(
+        &job,
+        &[point],
+        rpc::TargetJobOutcome {
+            immutable_until_unix_ms,
+            tampered_objects: 1,
+            ..Default::default()
+        },
+    );
+    let [] = s.round();
+    assert!(!s.has_alarm(AlarmCode::CopyLockExpiring) && s.has_alarm(AlarmCode::TargetTampered));
+}
+
+#[test]
+fn a_new_leader_waits_with_the_maintenance_until_it_knows_what_has_expired() {
+    let mut s = Scene::new();
+    s.copied::<4>();
+    s.leader.controllers = Controllers::new(1, &s.leader.settings, s.leader.now());
+    s.leader.attach_storage("s1");
+    s.apply(TargetChange::Request { maintenance: true, verify_percent: None });
+    let [] = s.round();
+    s.leader.pass(11 * SECOND);
+    assert_eq!(s.maintain().1, []);
+}
+
+#[test]
+fn a_schedule_that_a_wrong_clock_has_planned_runs_now() {
+    let mut s = Scene::new();
+    let group = s.leader.w.state.groups.keys().next().copied();
+    let settings =
+        CopyPolicySettings { group, schedule: vec!["daily at 01:00".into()], ..Default::default() };
+    let next_run_ms = Some(s.leader.w.now + millis(400 * DAY));
+    s.apply(TargetChange::SetPolicy { name: "p".into(), settings, next_run_ms, points: vec![] });
+    let point = s.back_up();
+    let [job] = s.round();
+    s.end(&job, &[point], Default::default());
+    s.back_up();
+    let [] = s.round();
+}

@@ -1,0 +1,252 @@
+//! Shows and changes off-site targets, their policies and their copies, for operators.
+
+mod copies;
+mod policies;
+mod pulls;
+mod settings;
+pub(super) mod view;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use outrider_process::runtime::tasks::TaskSpawner;
+use outrider_proto::ids::TargetId;
+use outrider_proto::rpc::targets_server::{Targets, TargetsServer};
+use outrider_proto::status::status;
+use outrider_proto::{error_code, rpc};
+use outrider_state::offsite::{OffsiteRefusal, Target, TargetChange, TargetSettings};
+use outrider_state::{Command, Outcome, Refusal, State};
+use tonic::{Request, Response, Status};
+
+use super::OperatorService;
+use crate::api::refused;
+use crate::leader::Leader;
+
+impl OperatorService {
+    pub(crate) fn targets(leader: Arc<Leader>, tasks: TaskSpawner) -> TargetsServer<Self> {
+        TargetsServer::new(Self::new(leader, tasks))
+    }
+
+    fn target(&self, name: &str) -> Result<(TargetId, Target), Status> {
+        let found = self.read(|state| state.offsite.find(name).map(|(id, t)| (id, t.clone())));
+        found.ok_or_else(|| refusal(OffsiteRefusal::UnknownTarget(name.to_owned())))
+    }
+
+    fn show_target(&self, state: &State, id: TargetId) -> Option<rpc::Target> {
+        let activity = self.leader.ask(|controllers, cx| controllers.target_activity(id, cx));
+        Some(view::target(state, id, state.offsite.targets.get(&id)?, activity))
+    }
+
+    /// The state as it would be after a change.
+    fn preview(&self, id: TargetId, change: &TargetChange) -> Result<State, Status> {
+        let mut state = self.read(State::clone);
+        match state.apply(Command { at_ms: self.now(), change: change.clone().of(id) }) {
+            Outcome::Refused(refusal) => Err(refused(&refusal)),
+            _ => Ok(state),
+        }
+    }
+
+    /// Makes a change. `approval` names a step that weakens protection, and who asks for it.
+    async fn change(
+        &self,
+        id: TargetId,
+        change: TargetChange,
+        approval: Option<(&str, &str)>,
+    ) -> Result<(), Status> {
+        if let Some((what, by)) = approval {
+            self.approved(what, by).await?;
+        }
+        self.propose(change.of(id)).await?;
+        if let Some((what, _)) = approval {
+            self.settled(what).await?;
+        }
+        self.leader.tell(|controllers, _| controllers.retry_target(id));
+        // A recovery of the coordinators must not bring back older settings.
+        let _ = self.leader.back_up_state(Duration::ZERO).await;
+        Ok(())
+    }
+
+    /// Has a storage node test a target. Also returns the identity of the folder or disk.
+    async fn probe(
+        &self,
+        target: (TargetId, &TargetSettings),
+        repositories: impl IntoIterator<Item = &String>,
+    ) -> Result<(rpc::TargetProbe, String), Status> {
+        let name = &target.1.name;
+        let failed = |why: String| {
+            status(&error_code::TARGET_FAILED, format!("target {name:?} failed its test: {why}"))
+        };
+        let outcome =
+            self.leader.probe_target(target, repositories.into_iter().cloned().collect()).await;
+        let outcome = outcome.map_err(|error| failed(error.to_string()))?;
+        match outcome.probe {
+            Some(probe) => Ok((probe, outcome.repository)),
+            None => Err(failed(outcome.failure)),
+        }
+    }
+
+    /// Tests the target if the change affects how it is reached, and finds its repositories.
+    async fn test_change(
+        &self,
+        (id, settings): (TargetId, &mut TargetSettings),
+        old: &Target,
+        changes: &rpc::TargetChanges,
+    ) -> Result<(Option<rpc::TargetProbe>, BTreeSet<String>), Status> {
+        let mut repositories = settings::remaining_repositories(old, &changes.forget_disk)?;
+        let tested = if settings.reader().is_some() {
+            return Ok((None, [String::new()].into()));
+        } else if !changes.add_disk.is_empty() {
+            let folder = TargetSettings { url: changes.add_disk.clone(), ..settings.clone() };
+            self.probe((id, &folder), []).await?
+        } else if !settings.has_disks() && settings::affects_access(&old.settings, settings) {
+            self.probe((id, settings), &repositories).await?
+        } else {
+            return Ok((None, repositories));
+        };
+        let (probe, identity) = tested;
+        // Another node would find another folder, or none.
+        if !identity.is_empty() || settings.pulls() {
+            settings.node.clone_from(&probe.node);
+        }
+        repositories.insert(identity);
+        Ok((Some(probe), repositories))
+    }
+
+    async fn remove_target(
+        &self,
+        r: &rpc::ChangeTargetRequest,
+        by: &str,
+    ) -> Result<rpc::ChangeTargetReply, Status> {
+        let (id, _) = self.target(&r.target)?;
+        let target = self.show_target(&self.read(State::clone), id);
+        if !r.dry_run {
+            self.change(id, TargetChange::Remove, Some((&format!("remove target {id}"), by)))
+                .await?;
+        }
+        Ok(rpc::ChangeTargetReply { target, probe: None })
+    }
+}
+
+fn refusal(refusal: OffsiteRefusal) -> Status {
+    refused(&Refusal::Offsite(refusal))
+}
+
+#[tonic::async_trait]
+impl Targets for OperatorService {
+    async fn list_targets(
+        &self,
+        request: Request<rpc::ListTargetsRequest>,
+    ) -> Result<Response<rpc::ListTargetsReply>, Status> {
+        self.enter(&request).await?;
+        let only = match request.get_ref().target.as_str() {
+            "" => None,
+            name => Some(self.target(name)?.0),
+        };
+        let state = self.read(State::clone);
+        let ids = state.offsite.targets.keys().filter(|id| only.is_none_or(|only| only == **id));
+        let mut targets: Vec<_> = ids.filter_map(|id| self.show_target(&state, *id)).collect();
+        targets.sort_by(|a, b| a.name.cmp(&b.name));
+        Ok(Response::new(rpc::ListTargetsReply { targets }))
+    }
+
+    async fn change_target(
+        &self,
+        request: Request<rpc::ChangeTargetRequest>,
+    ) -> Result<Response<rpc::ChangeTargetReply>, Status> {
+        let peer = self.enter(&request).await?;
+        let r = request.into_inner();
+        if r.remove {
+            return self.remove_target(&r, &peer.name).await.map(Response::new);
+        }
+        let changes = r.changes.unwrap_or_default();
+        let (id, old, base) = if r.url.is_empty() {
+            let (id, old) = self.target(&r.target)?;
+            let base = old.settings.clone();
+            (id, old, base)
+        } else if self.target(&r.target).is_ok() {
+            return Err(refusal(OffsiteRefusal::TargetExists(r.target)));
+        } else {
+            (TargetId::random(), Target::default(), settings::new(r.target, &r.url, &changes)?)
+        };
+        let mut settings = settings::changed(&self.leader, id, base, &changes)?;
+        let (probe, repositories) = self.test_change((id, &mut settings), &old, &changes).await?;
+        let what = settings::weakening(id, &old, &settings, &changes);
+        let change = TargetChange::Set { settings: Box::new(settings), repositories };
+        let state = self.preview(id, &change)?;
+        if !r.dry_run {
+            self.change(id, change, what.as_deref().map(|what| (what, peer.name.as_str()))).await?;
+        }
+        Ok(Response::new(rpc::ChangeTargetReply { target: self.show_target(&state, id), probe }))
+    }
+
+    async fn test_target(
+        &self,
+        request: Request<rpc::TestTargetRequest>,
+    ) -> Result<Response<rpc::TargetProbe>, Status> {
+        self.enter(&request).await?;
+        let (id, target) = self.target(&request.get_ref().target)?;
+        settings::refuse_reader(&target.settings, "tested")?;
+        self.note("test target", &target.settings.name).await?;
+        let (probe, _) = self.probe((id, &target.settings), target.repositories.keys()).await?;
+        self.leader.tell(|controllers, _| controllers.retry_target(id));
+        Ok(Response::new(probe))
+    }
+
+    async fn change_copy_policy(
+        &self,
+        request: Request<rpc::ChangeCopyPolicyRequest>,
+    ) -> Result<Response<rpc::ChangeCopyPolicyReply>, Status> {
+        let peer = self.enter(&request).await?;
+        self.change_policy(request.into_inner(), &peer.name).await.map(Response::new)
+    }
+
+    async fn run_target(
+        &self,
+        request: Request<rpc::RunTargetRequest>,
+    ) -> Result<Response<rpc::Target>, Status> {
+        self.enter(&request).await?;
+        let r = request.into_inner();
+        let (id, target) = self.target(&r.target)?;
+        if r.maintain || r.verify_percent.is_some() {
+            settings::refuse_reader(&target.settings, "maintained or verified")?;
+            let usual =
+                |percent| if percent == 0 { target.settings.verify_percent } else { percent };
+            let verify_percent = r.verify_percent.map(usual).map(settings::percent).transpose()?;
+            self.propose(TargetChange::Request { maintenance: r.maintain, verify_percent }.of(id))
+                .await?;
+        }
+        if r.copy {
+            self.run_policies(id, &target).await?;
+        }
+        self.leader.tell(|controllers, _| controllers.retry_target(id));
+        let shown = self.show_target(&self.read(State::clone), id);
+        shown.map(Response::new).ok_or_else(|| refusal(OffsiteRefusal::UnknownTarget(r.target)))
+    }
+
+    async fn list_copies(
+        &self,
+        request: Request<rpc::ListCopiesRequest>,
+    ) -> Result<Response<rpc::ListCopiesReply>, Status> {
+        self.enter(&request).await?;
+        let (_, target) = self.target(&request.get_ref().target)?;
+        let points = self.read_copy(|state| copies::list(state, &target, &request.get_ref().vm));
+        Ok(Response::new(rpc::ListCopiesReply { points }))
+    }
+
+    async fn delete_copies(
+        &self,
+        request: Request<rpc::DeleteCopiesRequest>,
+    ) -> Result<Response<rpc::ListCopiesReply>, Status> {
+        let peer = self.enter(&request).await?;
+        self.give_up_copies(request.into_inner(), &peer.name).await.map(Response::new)
+    }
+
+    async fn retrieve_point(
+        &self,
+        request: Request<rpc::RetrievePointRequest>,
+    ) -> Result<Response<rpc::RetrievePointReply>, Status> {
+        self.enter(&request).await?;
+        self.retrieve(request.into_inner()).await.map(Response::new)
+    }
+}

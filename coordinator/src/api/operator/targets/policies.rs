@@ -1,0 +1,267 @@
+//! Adds, changes, runs and removes copy policies, and estimates what they cost.
+
+use outrider_proto::ids::{GroupId, PointId, TargetId};
+use outrider_proto::rpc;
+use outrider_proto::target::Usage;
+use outrider_settings::target::CopySelection;
+use outrider_state::State;
+use outrider_state::offsite::{
+    CopyPolicy, CopyPolicySettings, OffsiteRefusal, Target, TargetChange,
+};
+use outrider_state::points::Point;
+use outrider_state::retention::assignment::RetentionPolicy;
+use outrider_state::retention::policy::RetentionVerdict;
+use tonic::Status;
+
+use super::settings::{invalid, non_empty};
+use super::{refusal, view};
+use crate::api::operator::refusals::named;
+use crate::api::operator::{OperatorService, names};
+
+const DAY_MS: u64 = 24 * 3_600_000;
+const DEFAULT_ALARM_AFTER_MS: u64 = DAY_MS;
+const DEFAULT_HOLD_MS: u64 = 14 * DAY_MS;
+/// Number of days from whose backups the daily cost is estimated.
+const ESTIMATE_DAYS: u64 = 7;
+
+impl OperatorService {
+    pub(super) async fn change_policy(
+        &self,
+        r: rpc::ChangeCopyPolicyRequest,
+        by: &str,
+    ) -> Result<rpc::ChangeCopyPolicyReply, Status> {
+        let (before, now, name) = (self.read(State::clone), self.now(), r.policy);
+        let (id, target, old) = match (before.offsite.find_policy(&name), r.target.is_empty()) {
+            (Some((id, target, policy)), true) => (id, target.clone(), Some(policy)),
+            (None, true) => return Err(refusal(OffsiteRefusal::UnknownPolicy(name))),
+            (Some(_), false) => return Err(refusal(OffsiteRefusal::PolicyExists(name))),
+            (None, false) => self.target(&r.target).map(|(id, target)| (id, target, None))?,
+        };
+        let (change, what) = if r.remove {
+            (
+                TargetChange::RemovePolicy { name: name.clone() },
+                Some(format!("remove copy policy {name:?}")),
+            )
+        } else {
+            let base = old.map_or_else(
+                || new(&before, &name, &target, &r.group),
+                |p| Ok(p.settings.clone()),
+            )?;
+            let settings = changed(base, r.changes.unwrap_or_default(), &target, now)?;
+            let is_weaker = old.is_some_and(|old| is_weaker(&settings, &old.settings));
+            let what = format!(
+                "change copy policy {name:?} to {:?}",
+                CopyPolicySettings { from_ms: 0, ..settings.clone() }
+            );
+            let points = if old.is_none() {
+                first_points(&before, &target, &settings, now)
+            } else {
+                Vec::new()
+            };
+            let next_run_ms = next_run(&settings, &target, now)?;
+            (
+                TargetChange::SetPolicy { name: name.clone(), settings, next_run_ms, points },
+                is_weaker.then_some(what),
+            )
+        };
+        let after = self.preview(id, &change)?;
+        if !r.dry_run {
+            self.change(id, change, what.as_deref().map(|what| (what, by))).await?;
+        }
+        let state = if r.remove { &before } else { &after };
+        let (_, target, policy) = state
+            .offsite
+            .find_policy(&name)
+            .ok_or_else(|| Status::internal("the policy is gone"))?;
+        let expiring =
+            |repository| after.expired_copies(target, repository, |_| !r.remove).len() as u64;
+        Ok(rpc::ChangeCopyPolicyReply {
+            policy: Some(view::policy(state, target, &name, policy)),
+            expiring: target.repositories.values().map(expiring).sum(),
+            first_copy: Some(estimate_queue(state, target, policy).into()),
+            daily: Some(estimate_day(state, policy.settings.group, now).into()),
+        })
+    }
+
+    /// Makes all queues due, with the latest point of each VM that the target lacks.
+    pub(super) async fn run_policies(&self, id: TargetId, target: &Target) -> Result<(), Status> {
+        if target.policies.is_empty() {
+            return Err(Status::failed_precondition(
+                "the target has no copy policy; add one with `outrider target policy add`",
+            ));
+        }
+        let connected = self.leader.ask(|c, cx| c.target_activity(id, cx)).connected;
+        let only = target.repositories.keys().next().filter(|_| !target.settings.has_disks());
+        let repository = connected.or(only.cloned()).unwrap_or_default();
+        for (name, points) in self.read_copy(|state| state.uncopied_latest(target, &repository)) {
+            self.propose(TargetChange::RunPolicy { name, points, next_run_ms: None }.of(id))
+                .await?;
+        }
+        Ok(())
+    }
+}
+
+fn new(
+    state: &State,
+    name: &str,
+    target: &Target,
+    group: &str,
+) -> Result<CopyPolicySettings, Status> {
+    names::check_name("copy policy", name).map_err(named)?;
+    let group = match (group, target.settings.pulls()) {
+        ("", true) => None,
+        ("", false) => {
+            return Err(invalid("name the protection group whose points are copied: --group"));
+        }
+        (_, true) => {
+            return Err(invalid(
+                "the target holds the points of another fabric, so its policies have no group",
+            ));
+        }
+        (group, false) => Some(names::group(state, group).map_err(named)?),
+    };
+    Ok(CopyPolicySettings {
+        group,
+        alarm_after_ms: DEFAULT_ALARM_AFTER_MS,
+        hold_for_ms: DEFAULT_HOLD_MS,
+        ..CopyPolicySettings::default()
+    })
+}
+
+fn changed(
+    old: CopyPolicySettings,
+    changes: rpc::CopyPolicyChanges,
+    target: &Target,
+    now: u64,
+) -> Result<CopyPolicySettings, Status> {
+    let select = |text: String| {
+        CopySelection::parse(&text)
+            .ok_or_else(|| invalid("a copy policy selects `all` or `latest`"))
+    };
+    let schedule = changes.schedule.map_or_else(|| old.schedule.clone(), non_empty);
+    let settings = CopyPolicySettings {
+        group: old.group,
+        from_ms: if schedule == old.schedule { old.from_ms } else { now },
+        schedule,
+        select: changes.select.map(select).transpose()?.unwrap_or(old.select),
+        keep: changes.keep.map_or(old.keep, Into::into),
+        alarm_after_ms: changes.alarm_after_ms.unwrap_or(old.alarm_after_ms),
+        hold_for_ms: changes.hold_for_ms.unwrap_or(old.hold_for_ms),
+    };
+    if target.settings.reader().is_some() && !settings.keep.keeps_all() {
+        return Err(invalid(
+            "the fabric that pulls decides what it keeps; set retention in its own policy",
+        ));
+    }
+    if target.settings.pulls()
+        && (!settings.schedule.is_empty() || settings.select != CopySelection::All)
+    {
+        return Err(invalid(
+            "the other fabric's policy has the schedule and the selection; this one has only retention",
+        ));
+    }
+    Ok(settings)
+}
+
+/// Whether fewer points may reach the target or stay there. Schedules cannot be compared.
+fn is_weaker(new: &CopyPolicySettings, old: &CopyPolicySettings) -> bool {
+    new.keep.keeps_less_than(old.keep)
+        || new.hold_for_ms < old.hold_for_ms
+        || new.select != old.select && new.select == CopySelection::Latest
+        || new.schedule != old.schedule && !new.schedule.is_empty()
+}
+
+fn next_run(
+    settings: &CopyPolicySettings,
+    target: &Target,
+    now: u64,
+) -> Result<Option<u64>, Status> {
+    if settings.schedule.is_empty() {
+        return Ok(None);
+    }
+    let calendar = settings.calendar(&target.settings).map_err(invalid)?;
+    // Points in the queue are exempt from retention until the next run.
+    if !calendar.repeats() {
+        return Err(invalid(
+            "the schedule of a copy policy has to repeat; `outrider target copy` starts a single run",
+        ));
+    }
+    calendar.check(now).map_err(invalid)?;
+    Ok(calendar.next(now).map(|run| run.at_ms))
+}
+
+/// The existing points that a new policy selects and would keep.
+fn first_points(
+    state: &State,
+    target: &Target,
+    settings: &CopyPolicySettings,
+    now: u64,
+) -> Vec<PointId> {
+    let Some(group) = settings.group else { return Vec::new() };
+    let mut points: Vec<&Point> = state.latest_points(group);
+    if settings.select == CopySelection::All {
+        let policy = RetentionPolicy {
+            group: Some(group),
+            rule: settings.keep,
+            zone: target.settings.zone.clone(),
+        };
+        let verdicts = state
+            .members(group)
+            .into_iter()
+            .flat_map(|vm| state.verdicts(&vm, &policy, false, now));
+        let kept = verdicts.filter(|(_, verdict)| *verdict != RetentionVerdict::Expire);
+        points = kept.filter_map(|(id, _)| state.points.get(&id)).collect();
+    }
+    points.iter().filter(|point| state.missing(&point.id) == 0).map(|point| point.id).collect()
+}
+
+/// A VM's first copy takes what its backups have sent, but not more than its disks hold. A later one
+/// takes what its own backup has sent.
+fn estimate_queue(state: &State, target: &Target, policy: &CopyPolicy) -> Usage {
+    let of_vm = |vm| {
+        let history = state.history(&vm);
+        let (mut usage, mut uncopied_bytes) = (Usage::default(), 0_u64);
+        for (index, point) in history.iter().enumerate() {
+            let stats = &point.stats;
+            // The backups before the oldest point are unknown.
+            let new_bytes = if index == 0 && point.parent.is_some() {
+                stats.disk_bytes
+            } else {
+                stats.sent_bytes
+            };
+            uncopied_bytes =
+                uncopied_bytes.saturating_add(new_bytes).min(stats.disk_bytes.max(new_bytes));
+            if target.copies_of(point.id).next().is_some() {
+                uncopied_bytes = 0;
+            } else if policy.queue.contains_key(&point.id) {
+                usage = usage + Usage::estimate_copy(std::mem::take(&mut uncopied_bytes));
+            }
+        }
+        usage
+    };
+    let vms = policy.settings.group.map(|group| state.members(group)).unwrap_or_default();
+    vms.into_iter().map(of_vm).fold(Usage::default(), |sum, usage| sum + usage)
+}
+
+/// The average of the incremental backups that the group still has from the last days.
+fn estimate_day(state: &State, group: Option<GroupId>, now: u64) -> Usage {
+    let vms = group.map(|group| state.members(group)).unwrap_or_default();
+    let is_recent =
+        |p: &&Point| p.parent.is_some() && now.saturating_sub(p.taken_ms) < ESTIMATE_DAYS * DAY_MS;
+    let recent: Vec<&Point> =
+        vms.iter().flat_map(|vm| state.points.of(vm)).filter(is_recent).collect();
+    let days = recent
+        .iter()
+        .map(|p| now.saturating_sub(p.taken_ms).div_ceil(DAY_MS))
+        .max()
+        .unwrap_or(0)
+        .max(1);
+    let sum = recent
+        .iter()
+        .fold(Usage::default(), |sum, p| sum + Usage::estimate_copy(p.stats.sent_bytes));
+    let Usage { writes, reads, lists, deletes, sent_bytes, received_bytes } = sum;
+    let [writes, reads, lists, deletes, sent_bytes, received_bytes] =
+        [writes, reads, lists, deletes, sent_bytes, received_bytes]
+            .map(|count| count.div_ceil(days));
+    Usage { writes, reads, lists, deletes, sent_bytes, received_bytes }
+}

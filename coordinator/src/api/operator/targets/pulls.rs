@@ -1,0 +1,116 @@
+//! Serves another fabric that pulls copies. This one has no access to them, so whoever takes it over
+//! cannot delete them. The reader gets sealed records and wrapped keys, and can open neither.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use outrider_control::FabricKeys;
+use outrider_control::offsite::updates;
+use outrider_control::sessions::wire_layout;
+use outrider_process::runtime::tasks::TaskSpawner;
+use outrider_proto::ids::PointId;
+use outrider_proto::role::Role;
+use outrider_proto::rpc::pulls_server::{Pulls, PullsServer};
+use outrider_proto::status::status;
+use outrider_proto::{error_code, rpc};
+use outrider_raft::caller;
+use outrider_state::State;
+use outrider_state::offsite::{CopyPolicy, CopyUpdate, OffsiteCopy, Target, TargetChange};
+use outrider_state::points::order;
+use tonic::{Request, Response, Status};
+
+use crate::api::operator::{OperatorService, no_keys};
+use crate::api::{MAX_MESSAGE, leading};
+use crate::leader::{Leader, operator_ticket};
+
+/// Number of points in one answer. The reader asks again when it has them.
+const MAX_OFFERS: usize = 64;
+
+impl OperatorService {
+    pub(crate) fn pulls(leader: Arc<Leader>, tasks: TaskSpawner) -> PullsServer<Self> {
+        PullsServer::new(Self::new(leader, tasks)).max_decoding_message_size(MAX_MESSAGE)
+    }
+}
+
+#[tonic::async_trait]
+impl Pulls for OperatorService {
+    async fn pull(
+        &self,
+        request: Request<rpc::PullRequest>,
+    ) -> Result<Response<rpc::PullReply>, Status> {
+        let reader = caller::require(&request, Role::Reader)?.name;
+        leading(&self.leader).await?;
+        let (keys, state) = (self.leader.keys().ok_or_else(no_keys)?, self.read(State::clone));
+        let mut targets = state.offsite.targets.iter();
+        let (id, target) =
+            targets.find(|(_, t)| t.settings.reader() == Some(&reader)).ok_or_else(|| {
+                let advice =
+                    format!("add one there with `outrider target add NAME reader:{reader}`");
+                status(
+                    &error_code::DENIED,
+                    format!("the other fabric has no target for this reader; {advice}"),
+                )
+            })?;
+        let held = request
+            .get_ref()
+            .held
+            .iter()
+            .filter_map(|held| Some((held.point_id.parse().ok()?, held)));
+        let held: BTreeMap<PointId, _> = held.collect();
+        for change in record(&state, target, &held) {
+            self.propose(change.of(*id)).await?;
+        }
+        let due = target
+            .policies
+            .values()
+            .flat_map(CopyPolicy::due)
+            .filter(|(id, _)| !held.contains_key(id));
+        let mut points = order::sorted(due.filter_map(|(id, _)| state.points.get(&id)));
+        points.dedup_by_key(|point| point.id);
+        let offers = points.into_iter().take(MAX_OFFERS).map(|point| rpc::PullOffer {
+            point: keys.seal_point(&state, point),
+            vm: Some((&point.vm).into()),
+            ticket: operator_ticket(
+                self.leader.settings().fabric,
+                keys,
+                point,
+                &reader,
+                self.now(),
+            ),
+        });
+        let (offers, layout) = (offers.collect(), wire_layout(&self.leader.layout()));
+        Ok(Response::new(rpc::PullReply { offers, layout }))
+    }
+}
+
+/// Makes the list of a target's copies agree with what its reader holds.
+fn record(
+    state: &State,
+    target: &Target,
+    held: &BTreeMap<PointId, &rpc::PulledPoint>,
+) -> Vec<TargetChange> {
+    let Some(known) = target.repositories.get("") else { return Vec::new() };
+    let (mut stored, mut locks) = (Vec::new(), Vec::new());
+    for (
+        id,
+        &&rpc::PulledPoint { immutable_until_unix_ms: immutable_until_ms, stored_bytes, .. },
+    ) in held
+    {
+        let copy = known.copies.get(id);
+        let is_news = copy.is_none() || !target.policies_due(id).is_empty();
+        if let Some(point) = state.points.get(id).filter(|_| is_news) {
+            let copy = OffsiteCopy::of(point, target, state);
+            stored.push((*id, OffsiteCopy { stored_bytes, immutable_until_ms, ..copy }));
+        } else if copy.is_some_and(|copy| copy.immutable_until_ms != immutable_until_ms) {
+            locks.push((*id, immutable_until_ms));
+        }
+    }
+    let removed: Vec<_> =
+        known.copies.keys().copied().filter(|id| !held.contains_key(id)).collect();
+    [
+        updates("", &stored, CopyUpdate::Stored),
+        updates("", &locks, CopyUpdate::Locked),
+        updates("", &removed, CopyUpdate::Removed),
+    ]
+    .concat()
+}

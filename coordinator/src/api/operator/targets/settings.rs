@@ -1,0 +1,231 @@
+//! Checks the settings of a target.
+
+use std::collections::BTreeSet;
+use std::fmt::Display;
+use std::time::Duration;
+
+use jiff::tz::TimeZone;
+use outrider_proto::ids::TargetId;
+use outrider_proto::rpc;
+use outrider_proto::target::{Immutability, TargetUrl};
+use outrider_settings::target::TargetCredentials;
+use outrider_state::offsite::bandwidth::BandwidthRule;
+use outrider_state::offsite::{READER_SCHEME, Target, TargetSettings, credentials_purpose};
+use tonic::Status;
+
+use crate::api::operator::names;
+use crate::api::operator::refusals::{check_bandwidth_limit, named};
+use crate::leader::Leader;
+
+const DEFAULT_VERIFY_INTERVAL_MS: u64 = 7 * 24 * 3_600_000;
+const DEFAULT_VERIFY_PERCENT: u32 = 2;
+/// Size of all texts of a target, which each state backup repeats, bytes.
+const MAX_SETTINGS_BYTES: usize = 64 << 10;
+
+/// The defaults of a new target.
+pub(super) fn new(
+    name: String,
+    url: &str,
+    changes: &rpc::TargetChanges,
+) -> Result<TargetSettings, Status> {
+    names::check_name("target", &name).map_err(named)?;
+    let url = match url.strip_prefix(READER_SCHEME) {
+        Some(reader) => {
+            names::check_name("reader", reader).map(|()| url.to_owned()).map_err(named)?
+        }
+        None => checked_url(url)?.to_string(),
+    };
+    let pull = changes.pull.clone().unwrap_or_default();
+    let settings = TargetSettings {
+        name,
+        url,
+        verify_every_ms: DEFAULT_VERIFY_INTERVAL_MS,
+        verify_percent: DEFAULT_VERIFY_PERCENT,
+        pull_from: pull.coordinators,
+        ..TargetSettings::default()
+    };
+    if settings.has_disks() && changes.add_disk.is_empty() {
+        return Err(invalid(
+            "enroll the first disk with --add-disk and the folder at which it is mounted",
+        ));
+    }
+    Ok(settings)
+}
+
+/// A relative folder would end up in the working folder of the storage node.
+fn checked_url(text: &str) -> Result<TargetUrl, Status> {
+    let url = text.parse().map_err(invalid)?;
+    let folders = match &url {
+        TargetUrl::Folder(folder) => std::slice::from_ref(folder),
+        TargetUrl::Disks(folders) => folders,
+        TargetUrl::S3(_) | TargetUrl::Azure(_) => &[],
+    };
+    match folders.iter().find(|folder| names::host_folder((*folder).clone()).is_err()) {
+        Some(folder) => Err(invalid(format!(
+            "folder {folder:?} is relative; write its absolute path on the storage node"
+        ))),
+        None => Ok(url),
+    }
+}
+
+/// Applies the changes, and seals new credentials.
+pub(super) fn changed(
+    leader: &Leader,
+    id: TargetId,
+    old: TargetSettings,
+    changes: &rpc::TargetChanges,
+) -> Result<TargetSettings, Status> {
+    let given = changes.clone();
+    let seal = |rpc::TargetCredentials { key_id, secret, session_token }| {
+        let session_token = Some(session_token).filter(|token: &String| !token.is_empty());
+        let plain = serde_json::to_vec(&TargetCredentials { key_id, secret, session_token });
+        leader.kek().seal(&credentials_purpose(id), &plain.expect("texts serialize"))
+    };
+    if given.pull.as_ref().is_some_and(|pull| {
+        !old.pulls() || pull.coordinators.is_empty() || pull.identity_dir.is_empty()
+    }) {
+        return Err(invalid(
+            "only a new target can begin to pull, and it needs both --pull-from and --pull-identity",
+        ));
+    }
+    let pull = given.pull.map(|pull| (pull.coordinators, pull.identity_dir));
+    let (pull_from, pull_identity) = pull.unwrap_or((old.pull_from, old.pull_identity));
+    let settings = TargetSettings {
+        credentials: given.credentials.map(seal).or(old.credentials),
+        ca_pem: given.ca_pem.unwrap_or(old.ca_pem),
+        proxy: given.proxy.unwrap_or(old.proxy),
+        node: given.node.unwrap_or(old.node),
+        immutable_for_ms: given.immutable_for_ms.unwrap_or(old.immutable_for_ms),
+        min_billed_age_ms: given.min_billed_age_ms.unwrap_or(old.min_billed_age_ms),
+        bandwidth: given.bandwidth.map_or(old.bandwidth, non_empty),
+        zone: given.zone.unwrap_or(old.zone),
+        verify_every_ms: given.verify_every_ms.unwrap_or(old.verify_every_ms),
+        verify_percent: percent(given.verify_percent.unwrap_or(old.verify_percent))?,
+        pull_from,
+        pull_identity,
+        ..old
+    };
+    check_kind(&settings, changes)?;
+    for text in &settings.bandwidth {
+        let rule = BandwidthRule::parse(text)
+            .map_err(|why| invalid(format!("{text:?} is not a bandwidth limit: {why}")))?;
+        leader
+            .member()
+            .replica()
+            .read(|state| check_bandwidth_limit(state, rule.bytes_per_second))?;
+    }
+    if !settings.zone.is_empty() && TimeZone::get(&settings.zone).is_err() {
+        let zone = &settings.zone;
+        return Err(invalid(format!(
+            "time zone {zone:?} is not known; write an IANA name such as Europe/Berlin"
+        )));
+    }
+    if settings.proxy.contains('@') {
+        return Err(invalid(
+            "the proxy's address is not stored encrypted, so it cannot contain a password",
+        ));
+    }
+    if serde_json::to_vec(&settings).map_or(0, |text| text.len()) > MAX_SETTINGS_BYTES {
+        return Err(invalid(
+            "the settings of a target take at most 64 KiB; give only the certificate of the server's CA",
+        ));
+    }
+    Ok(settings)
+}
+
+/// Refuses the settings that a target of this kind would ignore or lacks.
+fn check_kind(settings: &TargetSettings, changes: &rpc::TargetChanges) -> Result<(), Status> {
+    let is_bucket = settings.url.parse::<TargetUrl>().is_ok_and(|url| url.needs_credentials());
+    let has_disk_changes = !changes.add_disk.is_empty() || !changes.forget_disk.is_empty();
+    let problem = if is_bucket && settings.credentials.is_none() {
+        "a bucket needs credentials: give --credentials FILE"
+    } else if !is_bucket && (settings.credentials.is_some() || settings.immutable_for_ms > 0) {
+        "only S3 and Azure targets have credentials and locks"
+    } else if has_disk_changes && !settings.has_disks() {
+        "only a target whose address begins with disks: has removable disks"
+    } else if settings.reader().is_some() && (settings.pulls() || !settings.bandwidth.is_empty()) {
+        "the fabric that pulls sets its source and its bandwidth on a target of its own"
+    } else if !changes.add_disk.is_empty()
+        && !matches!(checked_url(&changes.add_disk)?, TargetUrl::Folder(_))
+    {
+        "--add-disk takes the folder at which the disk is mounted"
+    } else if settings.immutable_for_ms > 0 {
+        return Immutability::new(Duration::from_millis(settings.immutable_for_ms))
+            .map(drop)
+            .map_err(invalid);
+    } else {
+        return Ok(());
+    };
+    Err(invalid(problem))
+}
+
+/// Whether a storage node has to test the new settings.
+pub(super) fn affects_access(old: &TargetSettings, new: &TargetSettings) -> bool {
+    let unaffected = TargetSettings {
+        bandwidth: new.bandwidth.clone(),
+        zone: new.zone.clone(),
+        min_billed_age_ms: new.min_billed_age_ms,
+        verify_every_ms: new.verify_every_ms,
+        verify_percent: new.verify_percent,
+        ..old.clone()
+    };
+    unaffected != *new
+}
+
+/// Describes a change that makes the copies on a target less safe, for a second operator.
+pub(super) fn weakening(
+    id: TargetId,
+    old: &Target,
+    new: &TargetSettings,
+    changes: &rpc::TargetChanges,
+) -> Option<String> {
+    let moves_days = old.settings.zone != new.zone
+        && old.policies.values().any(|policy| policy.settings.keep.uses_calendar());
+    let (period_ms, disk) = (new.immutable_for_ms, &changes.forget_disk);
+    (period_ms < old.settings.immutable_for_ms || moves_days || !disk.is_empty()).then(|| {
+        format!(
+            "change target {id}: locks of {period_ms} ms, zone {:?}, without disk {disk:?}",
+            new.zone
+        )
+    })
+}
+
+/// The repositories of a target without the disk whose identity begins with `forgotten`.
+pub(super) fn remaining_repositories(
+    target: &Target,
+    forgotten: &str,
+) -> Result<BTreeSet<String>, Status> {
+    let is_meant = |identity: &&String| !forgotten.is_empty() && identity.starts_with(forgotten);
+    if !forgotten.is_empty() && target.repositories.keys().filter(is_meant).count() != 1 {
+        return Err(invalid(format!(
+            "{forgotten:?} is not one disk of the target; `outrider target show` lists them"
+        )));
+    }
+    Ok(target.repositories.keys().filter(|identity| !is_meant(identity)).cloned().collect())
+}
+
+/// Refuses what only the other fabric can do with the copies that it has pulled.
+pub(super) fn refuse_reader(settings: &TargetSettings, action: &str) -> Result<(), Status> {
+    match settings.reader() {
+        Some(reader) => Err(Status::failed_precondition(format!(
+            "the copies of target {:?} cannot be {action} from here: {reader:?} pulls them, and this fabric has no access to them",
+            settings.name
+        ))),
+        None => Ok(()),
+    }
+}
+
+pub(super) fn percent(percent: u32) -> Result<u32, Status> {
+    match percent {
+        1..=100 => Ok(percent),
+        _ => Err(invalid("a verification reads 1 to 100 percent of the data")),
+    }
+}
+
+pub(super) fn non_empty(list: rpc::Texts) -> Vec<String> {
+    list.texts.into_iter().filter(|text| !text.trim().is_empty()).collect()
+}
+
+pub(super) fn invalid(problem: impl Display) -> Status {
+    Status::invalid_argument(problem.to_string())
+}

@@ -1,0 +1,140 @@
+//! Targets, policies and copies as gRPC messages. Credentials never appear in them.
+
+use outrider_control::offsite::{TargetActivity, pull_source};
+use outrider_proto::ids::{PointId, TargetId};
+use outrider_proto::rpc;
+use outrider_proto::target::TargetUrl;
+use outrider_state::State;
+use outrider_state::offsite::{CopyPolicy, Repository, Retrieval, RetrievalEnd, Target};
+
+pub(super) fn target(
+    state: &State,
+    id: TargetId,
+    target: &Target,
+    activity: TargetActivity,
+) -> rpc::Target {
+    let settings = &target.settings;
+    let kind = match settings.url.parse() {
+        _ if settings.reader().is_some() => "reader",
+        Ok(TargetUrl::S3(_)) => "s3",
+        Ok(TargetUrl::Azure(_)) => "azure",
+        Ok(TargetUrl::Disks(_)) => "disks",
+        Ok(TargetUrl::Folder(_)) | Err(_) => "folder",
+    };
+    let condition = if activity.is_failing {
+        "failing"
+    } else if activity.is_paused {
+        "paused"
+    } else if activity.is_starting || !activity.jobs.is_empty() {
+        "working"
+    } else if settings.has_disks() && activity.connected.is_none() {
+        "disconnected"
+    } else {
+        "idle"
+    };
+    let repositories = target.repositories.iter().map(|(identity, known)| rpc::TargetRepository {
+        identity: identity.clone(),
+        connected: activity.connected.as_ref() == Some(identity),
+        ..repository(known)
+    });
+    rpc::Target {
+        target_id: id.to_string(),
+        name: settings.name.clone(),
+        url: settings.url.clone(),
+        kind: kind.to_owned(),
+        state: condition.to_owned(),
+        has_credentials: settings.credentials.is_some(),
+        immutable_for_ms: settings.immutable_for_ms,
+        min_billed_age_ms: settings.min_billed_age_ms,
+        bandwidth: settings.bandwidth.clone(),
+        zone: settings.zone.clone(),
+        verify_every_ms: settings.verify_every_ms,
+        verify_percent: settings.verify_percent,
+        pull: pull_source(settings),
+        repositories: repositories.collect(),
+        policies: target.policies.iter().map(|(name, p)| policy(state, target, name, p)).collect(),
+        retrievals: target.retrievals.iter().map(|(id, r)| retrieval(*id, r)).collect(),
+        usage: Some(target.usage.into()),
+        maintenance_requested: target.maintenance_requested,
+        verification_requested: target.verification_requested.is_some(),
+        failure: activity.failure.unwrap_or_default(),
+        node: activity.node,
+        jobs: activity.jobs,
+    }
+}
+
+fn repository(repository: &Repository) -> rpc::TargetRepository {
+    rpc::TargetRepository {
+        points: repository.copies.len() as u64,
+        damaged_points: repository.damaged.len() as u64,
+        stored_bytes: repository.maintenance.map_or(0, |last| last.stored_bytes),
+        immutable_until_unix_ms: repository.immutable_until_ms,
+        maintained_unix_ms: repository.maintenance.map_or(0, |last| last.at_ms),
+        verified_unix_ms: if repository.was_verified { repository.verified_ms } else { 0 },
+        ..rpc::TargetRepository::default()
+    }
+}
+
+pub(super) fn policy(
+    state: &State,
+    target: &Target,
+    name: &str,
+    policy: &CopyPolicy,
+) -> rpc::CopyPolicy {
+    let settings = &policy.settings;
+    let group = settings.group.and_then(|id| state.groups.get(&id));
+    rpc::CopyPolicy {
+        name: name.to_owned(),
+        target: target.settings.name.clone(),
+        group: group.map(|group| group.name.clone()).unwrap_or_default(),
+        schedule: settings.schedule.clone(),
+        select: settings.select.as_str().to_owned(),
+        keep: Some(settings.keep.into()),
+        alarm_after_ms: settings.alarm_after_ms,
+        hold_for_ms: settings.hold_for_ms,
+        next_run_unix_ms: policy.next_run_ms.unwrap_or(0),
+        queued_points: policy.queue.len() as u64,
+        due_points: policy.due().count() as u64,
+        oldest_due_unix_ms: policy.due().map(|(_, due_ms)| due_ms).min().unwrap_or(0),
+        last_copy_unix_ms: policy.last_copy_ms,
+        missed_points: policy.missed,
+    }
+}
+
+fn retrieval(point: PointId, retrieval: &Retrieval) -> rpc::Retrieval {
+    let (state, retrieved_as, failure) = match &retrieval.end {
+        None => ("running", String::new(), String::new()),
+        Some(RetrievalEnd::Done(id)) => ("done", id.to_string(), String::new()),
+        Some(RetrievalEnd::Failed(why)) => ("failed", String::new(), why.clone()),
+    };
+    rpc::Retrieval {
+        point_id: point.to_string(),
+        vm_name: retrieval.vm_name.clone(),
+        state: state.to_owned(),
+        retrieved_as,
+        failure,
+        usage: Some(retrieval.usage.into()),
+    }
+}
+
+/// Where a point has copies, and where it is to get one.
+pub(in crate::api::operator) fn copies_of(state: &State, point: PointId) -> Vec<rpc::PointCopy> {
+    let mut copies = Vec::new();
+    for target in state.offsite.targets.values() {
+        let shown = |state: &str, repository: &str, immutable_until_unix_ms| rpc::PointCopy {
+            target: target.settings.name.clone(),
+            repository: repository.to_owned(),
+            state: state.to_owned(),
+            immutable_until_unix_ms,
+        };
+        let known = copies.len();
+        for (identity, repository, copy) in target.copies_of(point) {
+            let state = if repository.damaged.contains(&point) { "damaged" } else { "copied" };
+            copies.push(shown(state, identity, copy.immutable_until_ms));
+        }
+        if copies.len() == known && target.is_queued(&point) {
+            copies.push(shown("queued", "", 0));
+        }
+    }
+    copies
+}

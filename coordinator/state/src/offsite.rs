@@ -1,0 +1,303 @@
+//! Off-site targets, their copy policies, and the copies that they hold.
+//!
+//! The target is the truth about its copies: the lists here follow what storage nodes find there.
+//! A copy expires only by the policies that made it, so a state that lacks it deletes nothing.
+
+pub mod bandwidth;
+mod change;
+mod queue;
+mod retention;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use imbl::OrdMap;
+use outrider_proto::ids::{ChunkId, GroupId, PointId, TargetId, VmKey};
+use outrider_proto::target::Usage;
+use outrider_settings::retention::RetentionRule;
+use outrider_settings::target::CopySelection;
+use serde::{Deserialize, Serialize};
+
+pub use self::change::{CopyUpdate, OffsiteChange, OffsiteRefusal, TargetChange};
+use crate::State;
+use crate::access::secrets::SealedSecret;
+use crate::facts::BackupKind;
+use crate::groups::calendar::{Calendar, Schedule, ScheduleError};
+use crate::points::Point;
+
+/// Begins the address of a target that pulls its copies, followed by the name of its identity.
+pub const READER_SCHEME: &str = "reader:";
+
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct OffsiteState {
+    pub targets: BTreeMap<TargetId, Target>,
+    /// The last [`OffsiteCopy::sequence`].
+    pub sequence: u64,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Target {
+    pub settings: TargetSettings,
+    /// By the identity of the folder or removable disk. A bucket has one, with an empty identity.
+    pub repositories: BTreeMap<String, Repository>,
+    /// By name, which is unique in the fabric.
+    pub policies: BTreeMap<String, CopyPolicy>,
+    /// The running and the latest ended retrievals, by the point's id on the target.
+    pub retrievals: BTreeMap<PointId, Retrieval>,
+    pub usage: Usage,
+    pub maintenance_requested: bool,
+    /// The share of the data that an operator wants verified now, percent.
+    pub verification_requested: Option<u32>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct TargetSettings {
+    pub name: String,
+    pub url: String,
+    pub credentials: Option<SealedSecret>,
+    pub ca_pem: String,
+    pub proxy: String,
+    /// The only storage node that may work on it. Empty: any.
+    pub node: String,
+    /// 0: no locks.
+    pub immutable_for_ms: u64,
+    pub min_billed_age_ms: u64,
+    /// Texts of [`bandwidth::BandwidthRule`]s.
+    pub bandwidth: Vec<String>,
+    /// IANA name. Empty: UTC.
+    pub zone: String,
+    /// 0: only on request.
+    pub verify_every_ms: u64,
+    pub verify_percent: u32,
+    /// Coordinators of the fabric whose points the target holds. Empty: this one's.
+    pub pull_from: Vec<String>,
+    /// Folder on the storage node with a reader's identity of that fabric.
+    pub pull_identity: String,
+}
+
+/// A bucket, a folder or one removable disk. Each holds complete recovery points.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Repository {
+    pub copies: OrdMap<PointId, OffsiteCopy>,
+    /// Copies that are incomplete or missing on the target.
+    pub damaged: BTreeSet<PointId>,
+    pub maintenance: Option<Maintenance>,
+    /// End of the last verification, or else when the repository was added.
+    pub verified_ms: u64,
+    pub was_verified: bool,
+    /// The earliest end of a lock among the copies that retention keeps; 0: none is locked.
+    pub immutable_until_ms: u64,
+}
+
+/// What the last maintenance of a repository has found.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Maintenance {
+    pub at_ms: u64,
+    pub stored_bytes: u64,
+    /// Objects that were hidden or overwritten with the target's credentials.
+    pub tampered_objects: u64,
+}
+
+/// A recovery point in a repository. It outlives the point in the fabric.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OffsiteCopy {
+    pub vm: VmKey,
+    /// Empty for the points of another fabric.
+    pub vm_name: String,
+    pub manifest: ChunkId,
+    pub taken_ms: u64,
+    pub full: bool,
+    /// Whether the point was complete beyond doubt when it was copied.
+    pub good: bool,
+    /// Of all its records, shared ones included.
+    pub stored_bytes: u64,
+    /// 0: not locked.
+    pub immutable_until_ms: u64,
+    /// The policies that may expire it, when all of them agree. Without any, it is kept.
+    pub policies: BTreeSet<String>,
+    /// Orders the copies as they were first recorded, independently of clocks.
+    pub sequence: u64,
+    /// An operator wants it removed.
+    pub deleted: bool,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct CopyPolicy {
+    pub settings: CopyPolicySettings,
+    /// `None`: points are due when they are committed.
+    pub next_run_ms: Option<u64>,
+    /// The points that still have to be copied, and since when they are due.
+    pub queue: OrdMap<PointId, Option<u64>>,
+    pub last_copy_ms: u64,
+    /// Number of points that expired in the queue since the last copy.
+    pub missed: u64,
+    /// When its retention was last shortened.
+    pub weakened_ms: Option<u64>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct CopyPolicySettings {
+    /// `None` on a target that pulls: the policy is for all of its points.
+    pub group: Option<GroupId>,
+    pub schedule: Vec<String>,
+    /// Start of the count of intervals in the schedule.
+    pub from_ms: u64,
+    pub select: CopySelection,
+    pub keep: RetentionRule,
+    pub alarm_after_ms: u64,
+    /// How long a point that is due is exempt from its group's retention.
+    pub hold_for_ms: u64,
+}
+
+/// An operator's request to bring a point back into the fabric.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Retrieval {
+    pub vm_name: String,
+    pub requested_ms: u64,
+    pub usage: Usage,
+    pub end: Option<RetrievalEnd>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum RetrievalEnd {
+    /// The fabric lists the point under this id.
+    Done(PointId),
+    Failed(String),
+}
+
+impl OffsiteState {
+    pub fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+
+    /// The target of this name or id.
+    pub fn find(&self, text: &str) -> Option<(TargetId, &Target)> {
+        let fits = |id: &TargetId, t: &Target| t.settings.name == text || text.parse() == Ok(*id);
+        self.targets.iter().find(|(id, target)| fits(id, target)).map(|(id, target)| (*id, target))
+    }
+
+    /// The policy of this name, with its target.
+    pub fn find_policy(&self, name: &str) -> Option<(TargetId, &Target, &CopyPolicy)> {
+        self.targets.iter().find_map(|(id, target)| Some((*id, target, target.policies.get(name)?)))
+    }
+
+    /// Adds the targets of a state that went on separately, and keeps the longer of two retention
+    /// policies, because either may be the later one.
+    pub(crate) fn merge(&mut self, other: Self) {
+        self.sequence = self.sequence.max(other.sequence);
+        for (id, theirs) in other.targets {
+            if let Some(own) = self.targets.get_mut(&id) {
+                for (name, policy) in &mut own.policies {
+                    let keep = theirs.policies.get(name).map(|policy| policy.settings.keep);
+                    let longer = keep.filter(|keep| policy.settings.keep.keeps_less_than(*keep));
+                    policy.settings.keep = longer.unwrap_or(policy.settings.keep);
+                }
+            } else if self.find(&theirs.settings.name).is_none() {
+                self.targets.insert(id, theirs);
+            }
+        }
+    }
+}
+
+impl Target {
+    /// The copies of one point, each with the identity of its repository.
+    pub fn copies_of(
+        &self,
+        point: PointId,
+    ) -> impl Iterator<Item = (&String, &Repository, &OffsiteCopy)> {
+        self.repositories.iter().filter_map(move |(identity, repository)| {
+            Some((identity, repository, repository.copies.get(&point)?))
+        })
+    }
+
+    pub fn is_queued(&self, point: &PointId) -> bool {
+        self.policies.values().any(|policy| policy.queue.contains_key(point))
+    }
+
+    /// The names of the policies for which a point is due.
+    pub fn policies_due(&self, point: &PointId) -> BTreeSet<String> {
+        let is_due = |policy: &CopyPolicy| policy.queue.get(point).is_some_and(Option::is_some);
+        let due = self.policies.iter().filter(|(_, policy)| is_due(policy));
+        due.map(|(name, _)| name.clone()).collect()
+    }
+}
+
+impl TargetSettings {
+    /// The name of the identity that pulls the copies, if no storage node writes them.
+    pub fn reader(&self) -> Option<&str> {
+        self.url.strip_prefix(READER_SCHEME)
+    }
+
+    pub fn has_disks(&self) -> bool {
+        self.url.starts_with("disks:")
+    }
+
+    /// Whether it holds the points of another fabric.
+    pub fn pulls(&self) -> bool {
+        !self.pull_from.is_empty()
+    }
+}
+
+/// The purpose under which a target's credentials are sealed.
+pub fn credentials_purpose(target: TargetId) -> String {
+    format!("the credentials of target {target}")
+}
+
+impl CopyPolicySettings {
+    /// Parses the schedule, in the time zone of its target.
+    ///
+    /// # Errors
+    /// [`ScheduleError`].
+    pub fn calendar(&self, target: &TargetSettings) -> Result<Calendar, ScheduleError> {
+        Calendar::new(&Schedule {
+            rules: self.schedule.clone(),
+            zone: target.zone.clone(),
+            from_ms: self.from_ms,
+            ..Schedule::default()
+        })
+    }
+}
+
+impl CopyPolicy {
+    /// The points that are to be copied now, and since when.
+    pub fn due(&self) -> impl Iterator<Item = (PointId, u64)> {
+        self.queue.iter().filter_map(|(point, due_ms)| Some((*point, (*due_ms)?)))
+    }
+}
+
+impl OffsiteCopy {
+    /// A copy without policies, of which the target has reported nothing yet.
+    pub fn new(vm: VmKey, manifest: ChunkId, taken_ms: u64) -> Self {
+        Self {
+            vm,
+            vm_name: String::new(),
+            manifest,
+            taken_ms,
+            full: false,
+            good: true,
+            stored_bytes: 0,
+            immutable_until_ms: 0,
+            policies: BTreeSet::new(),
+            sequence: 0,
+            deleted: false,
+        }
+    }
+
+    /// The copy of a listed point, for the policies of a target that have it due.
+    pub fn of(point: &Point, target: &Target, state: &State) -> Self {
+        Self {
+            vm_name: point.vm_name.clone(),
+            full: point.kind == BackupKind::Full,
+            good: state.is_good(point),
+            policies: target.policies_due(&point.id),
+            ..Self::new(point.vm.clone(), point.manifest, point.taken_ms)
+        }
+    }
+}

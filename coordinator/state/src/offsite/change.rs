@@ -1,0 +1,396 @@
+//! The commands that change targets, policies and copies.
+
+use std::collections::BTreeSet;
+
+use outrider_proto::ids::{PointId, TargetId};
+use outrider_proto::target::Usage;
+use serde::{Deserialize, Serialize};
+
+use super::{
+    CopyPolicySettings, Maintenance, OffsiteCopy, Repository, Retrieval, RetrievalEnd, Target,
+    TargetSettings,
+};
+use crate::{Change, Outcome, Refusal, State};
+
+/// Number of ended retrievals that a target remembers.
+const MAX_ENDED_RETRIEVALS: usize = 100;
+
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct OffsiteChange {
+    pub target: TargetId,
+    pub change: TargetChange,
+}
+
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub enum TargetChange {
+    /// Adds the target or replaces its settings. Repositories that are not named are forgotten.
+    Set {
+        settings: Box<TargetSettings>,
+        repositories: BTreeSet<String>,
+    },
+    /// Forgets the target. Nothing on it is deleted.
+    Remove,
+    /// Adds a policy or replaces its settings, and queues `points`.
+    SetPolicy {
+        name: String,
+        settings: CopyPolicySettings,
+        next_run_ms: Option<u64>,
+        points: Vec<PointId>,
+    },
+    /// Removes a policy. Its copies no longer expire.
+    RemovePolicy {
+        name: String,
+    },
+    /// Queues `points` for a policy, and makes its queue due. `next_run_ms` replaces a time.
+    RunPolicy {
+        name: String,
+        points: Vec<PointId>,
+        next_run_ms: Option<u64>,
+    },
+    /// An operator wants a maintenance or a verification now.
+    Request {
+        maintenance: bool,
+        verify_percent: Option<u32>,
+    },
+    /// An operator wants copies removed once their locks have ended.
+    DeleteCopies {
+        points: Vec<PointId>,
+    },
+    Retrieve {
+        point: PointId,
+    },
+    /// What a storage node has stored or found in a repository.
+    Update {
+        repository: String,
+        update: CopyUpdate,
+    },
+    Maintained {
+        repository: String,
+        stored_bytes: u64,
+        tampered_objects: u64,
+        immutable_until_ms: u64,
+    },
+    /// `damaged` is present if everything was read, and replaces the list.
+    Verified {
+        repository: String,
+        damaged: Option<BTreeSet<PointId>>,
+    },
+    /// An attempt to retrieve a point has ended. Without `end`, another one follows.
+    Retrieved {
+        point: PointId,
+        usage: Usage,
+        end: Option<RetrievalEnd>,
+    },
+    Used(Usage),
+}
+
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub enum CopyUpdate {
+    /// These copies are complete. They leave the queues of their policies.
+    Stored(Vec<(PointId, OffsiteCopy)>),
+    /// The locks of these copies end at these times.
+    Locked(Vec<(PointId, u64)>),
+    Damaged(Vec<PointId>),
+    Removed(Vec<PointId>),
+}
+
+/// Do not reword these texts: see [`Refusal`].
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, thiserror::Error)]
+pub enum OffsiteRefusal {
+    #[error("no target {0:?} is known; list the targets with `outrider target list`")]
+    UnknownTarget(String),
+    #[error("no copy policy {0:?} is known; list the policies with `outrider target policy list`")]
+    UnknownPolicy(String),
+    #[error(
+        "the target has no recovery point {0:?}; list its points with `outrider target points`"
+    )]
+    UnknownCopy(String),
+    #[error("a target named {0:?} exists already; choose another name")]
+    TargetExists(String),
+    #[error(
+        "target {0:?} has this address already; change that one, or add a prefix to the address"
+    )]
+    AddressTaken(String),
+    #[error("a copy policy named {0:?} exists already; choose another name")]
+    PolicyExists(String),
+}
+
+impl TargetChange {
+    /// The command that applies this to a target.
+    pub fn of(self, target: TargetId) -> Change {
+        Change::Offsite(Box::new(OffsiteChange { target, change: self }))
+    }
+}
+
+impl OffsiteChange {
+    /// Action and object for the audit log.
+    pub fn describe(&self, state: &State) -> (&'static str, String) {
+        let target = state.offsite.targets.get(&self.target);
+        let name = target.map(|target| target.settings.name.clone()).unwrap_or_default();
+        match &self.change {
+            TargetChange::Set { settings, .. } if target.is_none() => {
+                ("add target", format!("{} ({})", settings.name, settings.url))
+            }
+            TargetChange::Set { .. } => ("change target", name),
+            TargetChange::Remove => ("remove target", name),
+            TargetChange::SetPolicy { name: policy, settings, .. } => {
+                ("set copy policy", format!("{policy} to {name}, keeping {}", settings.keep))
+            }
+            TargetChange::RemovePolicy { name } => ("remove copy policy", name.clone()),
+            TargetChange::RunPolicy { name, .. } => ("run copy policy", name.clone()),
+            TargetChange::Request { maintenance: true, .. } => ("maintain target", name),
+            TargetChange::Request { .. } => ("verify target", name),
+            TargetChange::DeleteCopies { points } => {
+                let points: Vec<_> = points.iter().take(20).map(ToString::to_string).collect();
+                ("delete off-site copy", format!("{} on {name}", points.join(", ")))
+            }
+            TargetChange::Retrieve { point } => {
+                ("retrieve recovery point", format!("{point} from {name}"))
+            }
+            TargetChange::Update { .. }
+            | TargetChange::Maintained { .. }
+            | TargetChange::Verified { .. }
+            | TargetChange::Retrieved { .. }
+            | TargetChange::Used(_) => ("update target", name),
+        }
+    }
+}
+
+impl State {
+    pub(crate) fn change_offsite(&mut self, change: OffsiteChange, now: u64) -> Outcome {
+        match self.change_target(change.target, change.change, now) {
+            Ok(()) => Outcome::Done,
+            Err(refusal) => Refusal::Offsite(refusal).into(),
+        }
+    }
+
+    fn change_target(
+        &mut self,
+        id: TargetId,
+        change: TargetChange,
+        now: u64,
+    ) -> Result<(), OffsiteRefusal> {
+        self.check_unique(id, &change)?;
+        if matches!(change, TargetChange::Set { .. }) {
+            self.offsite.targets.entry(id).or_default();
+        }
+        let unknown = || OffsiteRefusal::UnknownTarget(id.to_string());
+        let target = self.offsite.targets.get_mut(&id).ok_or_else(unknown)?;
+        let listed =
+            |points: Vec<PointId>| points.into_iter().filter(|p| self.points.contains_key(p));
+        match change {
+            TargetChange::Set { settings, repositories } => {
+                target.set(*settings, repositories, now);
+            }
+            TargetChange::Remove => drop(self.offsite.targets.remove(&id)),
+            TargetChange::SetPolicy { name, settings, next_run_ms, points } => {
+                target.set_policy(name, settings, next_run_ms, listed(points), now);
+            }
+            TargetChange::RemovePolicy { name } => target.remove_policy(name)?,
+            TargetChange::RunPolicy { name, points, next_run_ms } => {
+                let policy = target.policies.get_mut(&name);
+                let policy = policy.ok_or(OffsiteRefusal::UnknownPolicy(name))?;
+                listed(points).for_each(|point| _ = policy.queue.entry(point).or_default());
+                policy.release_queue(now);
+                policy.next_run_ms = next_run_ms.or(policy.next_run_ms);
+            }
+            TargetChange::Request { maintenance, verify_percent } => {
+                target.maintenance_requested |= maintenance;
+                target.verification_requested = target.verification_requested.max(verify_percent);
+            }
+            TargetChange::DeleteCopies { points } => target.delete_copies(&points)?,
+            TargetChange::Retrieve { point } => target.retrieve(point, now)?,
+            TargetChange::Update { repository, update } => {
+                target.update(&repository, update, &mut self.offsite.sequence, now);
+            }
+            TargetChange::Maintained {
+                repository,
+                stored_bytes,
+                tampered_objects,
+                immutable_until_ms,
+            } => {
+                target.maintenance_requested = false;
+                if let Some(repository) = target.repositories.get_mut(&repository) {
+                    let maintenance = Maintenance { at_ms: now, stored_bytes, tampered_objects };
+                    repository.maintenance = Some(maintenance);
+                    repository.immutable_until_ms = immutable_until_ms;
+                }
+            }
+            TargetChange::Verified { repository, damaged } => {
+                // A sample does not meet a request to read everything.
+                let is_met = |percent: &mut u32| damaged.is_some() || *percent < 100;
+                target.verification_requested.take_if(is_met);
+                if let Some(repository) = target.repositories.get_mut(&repository) {
+                    (repository.verified_ms, repository.was_verified) = (now, true);
+                    repository.damaged.retain(|id| damaged.as_ref().is_none_or(|d| d.contains(id)));
+                }
+            }
+            TargetChange::Retrieved { point, usage, end } => {
+                if let Some(retrieval) = target.retrievals.get_mut(&point) {
+                    (retrieval.usage, retrieval.end) = (retrieval.usage + usage, end);
+                }
+            }
+            TargetChange::Used(usage) => target.usage = target.usage + usage,
+        }
+        Ok(())
+    }
+
+    /// Two targets at one address would expire each other's copies.
+    fn check_unique(&self, id: TargetId, change: &TargetChange) -> Result<(), OffsiteRefusal> {
+        for other in self.offsite.targets.iter().filter(|(other, _)| **other != id).map(|(_, t)| t)
+        {
+            let name = || other.settings.name.clone();
+            match change {
+                TargetChange::Set { settings, .. } if settings.name == other.settings.name => {
+                    return Err(OffsiteRefusal::TargetExists(name()));
+                }
+                TargetChange::Set { settings, repositories } => {
+                    let is_same = |identity: &String| {
+                        other.repositories.contains_key(identity)
+                            && (!identity.is_empty()
+                                || settings.url == other.settings.url
+                                    && settings.pull_from == other.settings.pull_from)
+                    };
+                    if repositories.iter().any(is_same) {
+                        return Err(OffsiteRefusal::AddressTaken(name()));
+                    }
+                }
+                TargetChange::SetPolicy { name, .. } if other.policies.contains_key(name) => {
+                    return Err(OffsiteRefusal::PolicyExists(name.clone()));
+                }
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Target {
+    fn set(&mut self, settings: TargetSettings, repositories: BTreeSet<String>, now: u64) {
+        // A longer lock period takes effect with the next maintenance.
+        self.maintenance_requested |= !self.repositories.is_empty()
+            && settings.immutable_for_ms > self.settings.immutable_for_ms;
+        if settings.zone != self.settings.zone {
+            self.policies.values_mut().for_each(|policy| policy.weakened_ms = Some(now));
+        }
+        self.settings = settings;
+        self.repositories.retain(|identity, _| repositories.contains(identity));
+        for identity in repositories {
+            let new = || Repository { verified_ms: now, ..Repository::default() };
+            self.repositories.entry(identity).or_insert_with(new);
+        }
+    }
+
+    fn set_policy(
+        &mut self,
+        name: String,
+        settings: CopyPolicySettings,
+        next_run_ms: Option<u64>,
+        points: impl Iterator<Item = PointId>,
+        now: u64,
+    ) {
+        let is_new = !self.policies.contains_key(&name);
+        let policy = self.policies.entry(name).or_default();
+        if !is_new && settings.keep.keeps_less_than(policy.settings.keep) {
+            policy.weakened_ms = Some(now);
+        }
+        (policy.settings, policy.next_run_ms) = (settings, next_run_ms);
+        points.for_each(|point| _ = policy.queue.entry(point).or_default());
+        if policy.settings.schedule.is_empty() {
+            policy.release_queue(now);
+        }
+    }
+
+    /// Its copies are detached from all policies: another one must not expire what this one kept.
+    fn remove_policy(&mut self, name: String) -> Result<(), OffsiteRefusal> {
+        if self.policies.remove(&name).is_none() {
+            return Err(OffsiteRefusal::UnknownPolicy(name));
+        }
+        for Repository { copies, .. } in self.repositories.values_mut() {
+            let own = copies.iter().filter(|(_, copy)| copy.policies.contains(&name));
+            for id in own.map(|(id, _)| *id).collect::<Vec<_>>() {
+                copies.get_mut(&id).into_iter().for_each(|copy| copy.policies.clear());
+            }
+        }
+        Ok(())
+    }
+
+    fn delete_copies(&mut self, points: &[PointId]) -> Result<(), OffsiteRefusal> {
+        if let Some(unknown) = points.iter().find(|id| self.copies_of(**id).next().is_none()) {
+            return Err(OffsiteRefusal::UnknownCopy(unknown.to_string()));
+        }
+        for Repository { copies, .. } in self.repositories.values_mut() {
+            for id in points {
+                copies.get_mut(id).into_iter().for_each(|copy| copy.deleted = true);
+            }
+        }
+        self.maintenance_requested = true;
+        Ok(())
+    }
+
+    fn retrieve(&mut self, point: PointId, now: u64) -> Result<(), OffsiteRefusal> {
+        let vm_name = self.copies_of(point).next().map(|(_, _, copy)| copy.vm_name.clone());
+        let vm_name = vm_name.ok_or_else(|| OffsiteRefusal::UnknownCopy(point.to_string()))?;
+        if self.retrievals.get(&point).is_none_or(|known| known.end.is_some()) {
+            let usage = Usage::default();
+            self.retrievals
+                .insert(point, Retrieval { vm_name, requested_ms: now, usage, end: None });
+        }
+        let ended = self.retrievals.iter().filter(|(_, retrieval)| retrieval.end.is_some());
+        let mut ended: Vec<_> =
+            ended.map(|(id, retrieval)| (retrieval.requested_ms, *id)).collect();
+        ended.sort_unstable();
+        for (_, id) in ended.iter().rev().skip(MAX_ENDED_RETRIEVALS) {
+            self.retrievals.remove(id);
+        }
+        Ok(())
+    }
+
+    fn update(&mut self, identity: &str, update: CopyUpdate, sequence: &mut u64, now: u64) {
+        let Some(repository) = self.repositories.get_mut(identity) else { return };
+        match update {
+            CopyUpdate::Stored(copies) => {
+                for (id, mut copy) in copies {
+                    copy.policies.retain(|name| self.policies.contains_key(name));
+                    for (_, policy) in
+                        self.policies.iter_mut().filter(|(name, _)| copy.policies.contains(*name))
+                    {
+                        policy.queue.remove(&id);
+                        (policy.last_copy_ms, policy.missed) = (now, 0);
+                    }
+                    *sequence += 1;
+                    repository.store(id, OffsiteCopy { sequence: *sequence, ..copy });
+                }
+            }
+            CopyUpdate::Locked(locks) => {
+                for (id, until_ms) in locks {
+                    let copy = repository.copies.get_mut(&id);
+                    copy.into_iter().for_each(|copy| copy.immutable_until_ms = until_ms);
+                }
+            }
+            CopyUpdate::Damaged(points) => {
+                let known = points.into_iter().filter(|id| repository.copies.contains_key(id));
+                repository.damaged.extend(known);
+            }
+            CopyUpdate::Removed(points) => {
+                for id in points {
+                    repository.copies.remove(&id);
+                    repository.damaged.remove(&id);
+                }
+            }
+        }
+    }
+}
+
+impl Repository {
+    fn store(&mut self, id: PointId, mut copy: OffsiteCopy) {
+        if let Some(known) = self.copies.get(&id) {
+            copy.sequence = known.sequence;
+            copy.policies.extend(known.policies.iter().cloned());
+        }
+        let locks = [self.immutable_until_ms, copy.immutable_until_ms];
+        self.immutable_until_ms = locks.into_iter().filter(|ms| *ms > 0).min().unwrap_or(0);
+        self.damaged.remove(&id);
+        self.copies.insert(id, copy);
+    }
+}

@@ -1,0 +1,82 @@
+//! The points that copy policies have selected, and how long they are exempt from retention for it.
+
+use outrider_proto::ids::{GroupId, PointId};
+use outrider_settings::target::CopySelection;
+
+use super::{CopyPolicy, Target};
+use crate::State;
+use crate::points::{Point, order};
+use crate::retention::PointProtection;
+
+impl State {
+    /// Queues a point that was just committed, for each policy of its VM's group.
+    pub(crate) fn queue_copies(&mut self, id: PointId, now: u64) {
+        let Some(point) = self.points.get(&id).filter(|_| !self.offsite.targets.is_empty()) else {
+            return;
+        };
+        let Some((group, _)) = self.group_of(&point.vm) else { return };
+        let policies = self.offsite.targets.values_mut().flat_map(|t| t.policies.values_mut());
+        for policy in policies.filter(|policy| policy.settings.group == Some(group)) {
+            let is_continuous = policy.settings.schedule.is_empty();
+            if policy.settings.select == CopySelection::Latest {
+                let queued = self.points.of(&point.vm).filter(|p| policy.queue.contains_key(&p.id));
+                // The oldest may be on its way. If each backup replaced it, a slow copy would never end.
+                for earlier in order::sorted(queued).into_iter().skip(usize::from(is_continuous)) {
+                    if is_continuous || policy.queue.get(&earlier.id) == Some(&None) {
+                        policy.queue.remove(&earlier.id);
+                    }
+                }
+            }
+            policy.queue.insert(id, is_continuous.then_some(now));
+        }
+    }
+
+    /// Takes a point that has left the catalogue out of all queues.
+    pub(crate) fn unqueue_copies(&mut self, id: &PointId, has_expired: bool) {
+        for policy in self.offsite.targets.values_mut().flat_map(|t| t.policies.values_mut()) {
+            let was_queued = policy.queue.remove(id).is_some();
+            policy.missed += u64::from(was_queued && has_expired);
+        }
+    }
+
+    /// Protects a point until it is copied, but only for a bounded time once it is due: an
+    /// unreachable target must not fill the storage nodes.
+    pub(crate) fn awaits_copy(&self, id: &PointId, now: u64) -> Option<PointProtection> {
+        let holds = |policy: &CopyPolicy| {
+            let is_recent = |due_ms: u64| now < due_ms.saturating_add(policy.settings.hold_for_ms);
+            policy.queue.get(id).is_some_and(|due_ms| due_ms.is_none_or(is_recent))
+        };
+        let target = self.offsite.targets.values().find(|t| t.policies.values().any(holds))?;
+        Some(PointProtection::AwaitsCopy { target: target.settings.name.clone() })
+    }
+
+    /// The latest point of each VM of a group.
+    pub fn latest_points(&self, group: GroupId) -> Vec<&Point> {
+        self.members(group).iter().filter_map(|vm| self.latest(vm)).collect()
+    }
+
+    /// For each policy of a target, the latest points of its group that a repository lacks.
+    pub fn uncopied_latest(
+        &self,
+        target: &Target,
+        repository: &str,
+    ) -> Vec<(String, Vec<PointId>)> {
+        let copies = target.repositories.get(repository).map(|repository| &repository.copies);
+        let of_policy = |(name, policy): (&String, &CopyPolicy)| {
+            let has = |id: &PointId| {
+                copies.and_then(|copies| copies.get(id)).is_some_and(|c| c.policies.contains(name))
+            };
+            let latest = self.latest_points(policy.settings.group?).into_iter().map(|p| p.id);
+            Some((name.clone(), latest.filter(|id| !has(id)).collect()))
+        };
+        target.policies.iter().filter_map(of_policy).collect()
+    }
+}
+
+impl CopyPolicy {
+    /// Makes all queued points due. Those that are due already keep their time.
+    pub(super) fn release_queue(&mut self, now: u64) {
+        let due = |(point, due_ms): (&PointId, &Option<u64>)| (*point, due_ms.or(Some(now)));
+        self.queue = self.queue.iter().map(due).collect();
+    }
+}

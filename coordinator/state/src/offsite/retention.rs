@@ -1,0 +1,69 @@
+//! Decides which copies a target no longer keeps.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use outrider_proto::ids::{PointId, VmKey};
+
+use super::{CopyPolicy, OffsiteCopy, Repository, Target};
+use crate::State;
+use crate::points::Point;
+use crate::retention::policy::{RetentionCandidate, RetentionVerdict, judge};
+
+impl State {
+    /// The copies in a repository that an operator has deleted, or that all of their policies
+    /// expire. Only policies for which `applies` holds expire anything.
+    pub fn expired_copies(
+        &self,
+        target: &Target,
+        repository: &Repository,
+        applies: impl Fn(&CopyPolicy) -> bool,
+    ) -> BTreeSet<PointId> {
+        let mut histories: BTreeMap<(&String, &VmKey), Vec<(PointId, &OffsiteCopy)>> =
+            BTreeMap::new();
+        for (id, copy) in repository.copies.iter().filter(|(_, copy)| !copy.deleted) {
+            for policy in &copy.policies {
+                histories.entry((policy, &copy.vm)).or_default().push((*id, copy));
+            }
+        }
+        let zone = target.settings.time_zone();
+        let mut kept = BTreeSet::new();
+        for ((name, vm), mut history) in histories {
+            // A held point may be the last clean one, and may have no copy itself.
+            let is_held = |p: &&Point| self.hold_of(&p.id).is_some() || self.precedes_rise(p);
+            for held in self.points.of(vm).filter(is_held) {
+                let earlier = history.iter().filter(|(_, copy)| copy.taken_ms <= held.taken_ms);
+                kept.extend(earlier.max_by_key(|(_, copy)| copy.taken_ms).map(|(id, _)| *id));
+            }
+            let rule = target.policies.get(name).filter(|p| applies(p)).map(|p| p.settings.keep);
+            // Neither order is certain: a clock may be wrong, and a copy may be late.
+            let orders: [fn(&OffsiteCopy) -> u64; 2] = [|c| c.sequence, |c| c.taken_ms];
+            for order in orders {
+                history.sort_by_key(|(_, copy)| order(copy));
+                let candidate = |&(id, copy): &(PointId, &OffsiteCopy)| RetentionCandidate {
+                    id,
+                    taken_ms: copy.taken_ms,
+                    good: !repository.damaged.contains(&id)
+                        && self.points.get(&id).map_or(copy.good, |point| self.is_good(point)),
+                    full: copy.full,
+                    protected: None,
+                };
+                let candidates: Vec<_> = history.iter().map(candidate).collect();
+                let verdicts = candidates.iter().zip(judge(&candidates, rule, false, &zone));
+                kept.extend(
+                    verdicts.filter(|(_, v)| *v != RetentionVerdict::Expire).map(|(c, _)| c.id),
+                );
+            }
+        }
+        let has_expired = |id: &PointId, copy: &OffsiteCopy| {
+            !copy.policies.is_empty() && !kept.contains(id) && self.hold_of(id).is_none()
+        };
+        let is_in_use = |id: &PointId| {
+            target.is_queued(id) || target.retrievals.get(id).is_some_and(|r| r.end.is_none())
+        };
+        let copies = repository.copies.iter().filter(|(id, _)| !is_in_use(id));
+        copies
+            .filter(|(id, copy)| copy.deleted || has_expired(id, copy))
+            .map(|(id, _)| *id)
+            .collect()
+    }
+}

@@ -1,0 +1,173 @@
+use outrider_proto::ids::CleanupTaskId;
+
+use super::*;
+use crate::retention::{DeleteMode, RetentionChange};
+use crate::testing::{World, add_target, back_up_compared, store_copy};
+use crate::{Change, levels};
+
+const HOUR_MS: u64 = 3_600_000;
+
+/// A VM whose group keeps three points, and a target with the policy `p` for it.
+struct Scene {
+    w: World,
+    vm: VmKey,
+    group: GroupId,
+    target: TargetId,
+}
+
+impl Scene {
+    fn new(settings: CopyPolicySettings) -> Self {
+        let mut w = World::new();
+        w.apply(Change::RaiseLevel { level: levels::LEVEL });
+        let vm = w.vm(1, "hv1");
+        let group = w.group_with("g", &vm);
+        w.apply(Change::Retention(Box::new(RetentionChange::SetRule { group, rule: last(3) })));
+        let target = add_target(&mut w, TargetSettings::default());
+        let mut scene = Self { w, vm, group, target };
+        scene.set_policy("p", settings);
+        scene
+    }
+
+    fn set_policy(&mut self, name: &str, settings: CopyPolicySettings) {
+        let settings =
+            CopyPolicySettings { group: Some(self.group), hold_for_ms: HOUR_MS, ..settings };
+        let set = TargetChange::SetPolicy {
+            name: name.into(),
+            settings,
+            next_run_ms: None,
+            points: vec![],
+        };
+        self.w.apply(set.of(self.target));
+    }
+
+    fn back_up(&mut self) -> PointId {
+        let now = self.w.now;
+        back_up_compared(&mut self.w, &self.vm, None, (now, now), None)
+    }
+
+    fn copied(&mut self, count: usize) -> Vec<PointId> {
+        let copy = |_| {
+            let point = self.back_up();
+            store_copy(&mut self.w, self.target, point);
+            point
+        };
+        (0..count).map(copy).collect()
+    }
+
+    fn target(&self) -> &Target {
+        &self.w.state.offsite.targets[&self.target]
+    }
+
+    fn queue(&self) -> BTreeSet<PointId> {
+        self.target().policies["p"].queue.keys().copied().collect()
+    }
+
+    fn expired(&self) -> BTreeSet<PointId> {
+        self.w.state.expired_copies(self.target(), &self.target().repositories[""], |_| true)
+    }
+}
+
+fn last(last: u32) -> RetentionRule {
+    RetentionRule { last, ..RetentionRule::default() }
+}
+
+fn keeping(count: u32) -> CopyPolicySettings {
+    CopyPolicySettings { keep: last(count), ..CopyPolicySettings::default() }
+}
+
+#[test]
+fn retention_waits_for_a_copy_but_only_up_to_its_bound() {
+    let mut s = Scene::new(keeping(0));
+    let points: Vec<_> = (0..5).map(|_| s.back_up()).collect();
+    assert_eq!(s.w.state.expired(s.w.now), []);
+    store_copy(&mut s.w, s.target, points[0]);
+    assert_eq!(s.w.state.expired(s.w.now), [points[0]]);
+    s.w.now += HOUR_MS;
+    assert_eq!(s.w.state.expired(s.w.now), points[..2]);
+
+    let points = points[..2].iter().map(|id| (*id, CleanupTaskId::random())).collect();
+    let delete = RetentionChange::Delete {
+        points,
+        by: String::new(),
+        why: String::new(),
+        mode: DeleteMode::Expired,
+    };
+    s.w.apply(Change::Retention(Box::new(delete)));
+    assert_eq!((s.target().policies["p"].missed, s.queue().len()), (1, 3));
+    assert_eq!(s.target().repositories[""].copies.len(), 1, "a copy outlives its point");
+}
+
+#[test]
+fn a_scheduled_policy_holds_its_selection_until_the_run() {
+    let schedule = vec!["monthly on 1 at 01:00".to_owned()];
+    let mut s =
+        Scene::new(CopyPolicySettings { schedule, select: CopySelection::Latest, ..keeping(0) });
+    let first = [s.back_up(), s.back_up()];
+    assert_eq!(s.queue(), [first[1]].into());
+    s.w.now += 100 * HOUR_MS;
+    assert!(s.w.state.awaits_copy(&first[1], s.w.now).is_some());
+    s.w.apply(
+        TargetChange::RunPolicy { name: "p".into(), points: vec![], next_run_ms: None }
+            .of(s.target),
+    );
+    let second = [s.back_up(), s.back_up()];
+    assert_eq!(s.queue(), [first[1], second[1]].into(), "a due point is not replaced");
+}
+
+#[test]
+fn new_backups_do_not_starve_a_slow_copy_of_the_latest_point() {
+    let mut s = Scene::new(CopyPolicySettings { select: CopySelection::Latest, ..keeping(0) });
+    let points: Vec<_> = (0..4).map(|_| s.back_up()).collect();
+    assert_eq!(s.queue(), [points[0], points[3]].into());
+}
+
+#[test]
+fn a_copy_expires_only_when_all_of_its_policies_agree() {
+    let mut s = Scene::new(keeping(3));
+    s.set_policy("long", keeping(5));
+    let points = s.copied(6);
+    assert_eq!(s.expired(), [points[0]].into());
+    s.w.apply(TargetChange::RemovePolicy { name: "long".into() }.of(s.target));
+    assert_eq!(s.expired(), [].into(), "removing a policy is not a change of retention");
+}
+
+#[test]
+fn a_hold_keeps_the_copy_from_before_the_held_point() {
+    let mut s = Scene::new(keeping(3));
+    let clean = s.copied(2);
+    let held = s.back_up();
+    let later = s.copied(4);
+    let hold = RetentionChange::Hold { points: vec![held], by: "ann".into(), why: String::new() };
+    s.w.apply(Change::Retention(Box::new(hold)));
+    assert_eq!(s.expired(), [clean[0], later[0]].into());
+}
+
+#[test]
+fn a_wrong_clock_does_not_expire_the_newest_copies() {
+    let mut s = Scene::new(keeping(3));
+    s.w.now += 1000 * HOUR_MS;
+    let ahead = s.copied(4);
+    s.w.now -= 1000 * HOUR_MS;
+    s.copied(3);
+    assert_eq!(s.expired(), [ahead[0]].into());
+}
+
+#[test]
+fn the_last_intact_copy_is_kept() {
+    let mut s = Scene::new(keeping(3));
+    let points = s.copied(5);
+    let update = CopyUpdate::Damaged(points[2..].to_vec());
+    s.w.apply(TargetChange::Update { repository: String::new(), update }.of(s.target));
+    assert_eq!(s.expired(), [points[0]].into());
+}
+
+#[test]
+fn the_first_bandwidth_rule_that_applies_counts_in_the_targets_zone() {
+    let bandwidth = ["08:00-18:00=0", "thu=1MiB", "5MiB"].map(str::to_owned).to_vec();
+    let settings =
+        TargetSettings { bandwidth, zone: "Asia/Tokyo".into(), ..TargetSettings::default() };
+    // The Unix epoch was a Thursday, 09:00 in Tokyo.
+    let rates = [0, 10, 20].map(|hour| settings.rate_at(hour * HOUR_MS));
+    assert_eq!(rates, [Some(0), Some(1 << 20), Some(5 << 20)]);
+    assert_eq!(TargetSettings::default().rate_at(0), None);
+}

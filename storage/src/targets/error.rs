@@ -1,0 +1,75 @@
+//! Errors of jobs against a target.
+
+use outrider_offsite::OffsiteError;
+use outrider_process::identity::IdentityError;
+use outrider_proto::error_code::{self, ErrorClass};
+use outrider_proto::ids::ParseIdError;
+use outrider_proto::model::FieldError;
+use outrider_proto::target::TargetError;
+use outrider_repository::BackendError;
+use outrider_repository::import::ImportError;
+use outrider_storage_client::TransportError;
+use tonic::{Code, Status};
+
+#[derive(Debug, thiserror::Error)]
+pub(super) enum TargetJobError {
+    #[error(transparent)]
+    Target(#[from] OffsiteError),
+    #[error(transparent)]
+    Settings(#[from] TargetError),
+    #[error(transparent)]
+    Import(Box<ImportError>),
+    #[error(transparent)]
+    Transport(#[from] TransportError),
+    #[error(transparent)]
+    Field(#[from] FieldError),
+    #[error(transparent)]
+    Id(#[from] ParseIdError),
+    #[error("the identity with which the target pulls cannot be used")]
+    Identity(#[from] IdentityError),
+    #[error(
+        "{0} is not a reader; the other fabric makes such an identity with `outrider fabric issue reader NAME`"
+    )]
+    NotAReader(String),
+    #[error("the coordinators answered: {}", .0.message())]
+    Coordinators(Box<Status>),
+    #[error("the storage node does not know this kind of job; upgrade it")]
+    UnknownWork,
+    #[error("internal error: {0}; report it with the log of the storage node")]
+    Panic(String),
+}
+
+impl From<ImportError> for TargetJobError {
+    fn from(error: ImportError) -> Self {
+        Self::Import(Box::new(error))
+    }
+}
+
+impl From<Status> for TargetJobError {
+    fn from(status: Status) -> Self {
+        Self::Coordinators(Box::new(status))
+    }
+}
+
+impl TargetJobError {
+    /// Whether a later attempt may succeed without an operator.
+    pub(super) fn is_transient(&self) -> bool {
+        match self {
+            Self::Target(error) => error.is_transient(),
+            Self::Import(error) => {
+                error.is_transient()
+                    || matches!(**error, ImportError::Source(BackendError::Unavailable { .. }))
+            }
+            Self::Coordinators(status) => match outrider_proto::status::detail(status) {
+                Some(detail) => error_code::find(&detail.code)
+                    .is_some_and(|code| code.class == ErrorClass::Retry),
+                None => matches!(
+                    status.code(),
+                    Code::Unavailable | Code::Unknown | Code::Cancelled | Code::DeadlineExceeded
+                ),
+            },
+            Self::Transport(_) => true,
+            _ => false,
+        }
+    }
+}

@@ -1,0 +1,100 @@
+//! Opens the repositories of targets, and counts their requests.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use outrider_offsite::{Bandwidth, Credentials, Repository, TargetConfig};
+use outrider_proto::ids::TargetId;
+use outrider_proto::model::parse;
+use outrider_proto::rpc;
+use outrider_proto::target::{Immutability, TargetUrl, Usage};
+use parking_lot::Mutex;
+
+use super::error::TargetJobError;
+use super::{TargetWorker, pull};
+
+/// What a node remembers of a target between jobs.
+#[derive(Default)]
+pub(super) struct OpenTarget {
+    pub(super) bandwidth: Bandwidth,
+    /// A bucket stays open, so that its index is built once.
+    bucket: Mutex<Option<(rpc::TargetAccess, Arc<Repository>)>>,
+    /// The repositories that jobs use, with the usage that was reported of each.
+    counted: Mutex<Vec<(Arc<Repository>, Usage)>>,
+}
+
+impl OpenTarget {
+    /// The usage since the last call. Jobs that run side by side share their repository, so none of
+    /// them can count its own.
+    pub(super) fn take_usage(&self) -> Usage {
+        let mut new = Usage::default();
+        self.counted.lock().retain_mut(|(repository, reported)| {
+            let is_used = Arc::strong_count(repository) > 1;
+            let total = repository.usage();
+            new = new + (total - std::mem::replace(reported, total));
+            is_used
+        });
+        new
+    }
+}
+
+impl TargetWorker {
+    /// Opens a repository under the target's bandwidth limit.
+    pub(super) async fn open(
+        &self,
+        access: &rpc::TargetAccess,
+    ) -> Result<Arc<Repository>, TargetJobError> {
+        let target = self.target(&access.target_id);
+        if let Some((_, open)) = target.bucket.lock().as_ref().filter(|(known, _)| known == access)
+        {
+            return Ok(Arc::clone(open));
+        }
+        let config = TargetConfig { bandwidth: target.bandwidth.clone(), ..self.config(access)? };
+        // The disk behind a folder may change between two jobs.
+        let is_bucket = matches!(config.url, TargetUrl::S3(_) | TargetUrl::Azure(_));
+        let repository = self.open_with(access, config).await?;
+        *target.bucket.lock() = is_bucket.then(|| (access.clone(), Arc::clone(&repository)));
+        Ok(repository)
+    }
+
+    pub(super) async fn open_with(
+        &self,
+        access: &rpc::TargetAccess,
+        config: TargetConfig,
+    ) -> Result<Arc<Repository>, TargetJobError> {
+        let repository = Arc::new(Repository::open(config).await?);
+        let counted = (Arc::clone(&repository), Usage::default());
+        self.target(&access.target_id).counted.lock().push(counted);
+        Ok(repository)
+    }
+
+    /// The configuration of a target, without a bandwidth limit.
+    pub(super) fn config(
+        &self,
+        access: &rpc::TargetAccess,
+    ) -> Result<TargetConfig, TargetJobError> {
+        let id: TargetId = parse("TargetAccess", "target_id", &access.target_id)?;
+        let fabric = match &access.pull {
+            Some(source) => pull::reader(source)?.peer().fabric.parse()?,
+            None => self.fabric,
+        };
+        let text = |text: &String| Some(text.clone()).filter(|text| !text.is_empty());
+        let period = Some(Duration::from_millis(access.immutable_for_ms)).filter(|p| !p.is_zero());
+        let identities =
+            access.repositories.iter().map(|id| parse("TargetAccess", "repositories", id));
+        Ok(TargetConfig {
+            credentials: access.credentials.as_ref().map(|given| Credentials {
+                key_id: given.key_id.clone(),
+                secret: given.secret.clone(),
+                session_token: text(&given.session_token),
+            }),
+            ca_pem: text(&access.ca_pem),
+            proxy: text(&access.proxy),
+            immutability: period.map(Immutability::new).transpose()?,
+            min_billed_age: Duration::from_millis(access.min_billed_age_ms),
+            identities: identities.collect::<Result<_, _>>()?,
+            cache_dir: Some(self.cache_dir.join(id.to_string())),
+            ..TargetConfig::new(access.url.parse()?, fabric)
+        })
+    }
+}

@@ -1,0 +1,316 @@
+//! Copy policies fill off-site targets, and the fabric gets its recovery points back from them.
+
+use std::path::Path;
+
+use outrider_harness::object_store::{self, ObjectServer, ServerKind};
+use outrider_proto::role::Role;
+use outrider_proto::rpc::{self, BackupKind};
+use outrider_tests::command::{cli, done, refused, text};
+use outrider_tests::corruption::corrupt_disk_chunks;
+use outrider_tests::fabric::MIB;
+use outrider_tests::restores::{copy_to, restored};
+use outrider_tests::{Fabric, Plan, eventually};
+use serde_json::Value;
+
+use crate::retention::lifecycle::{collected, quick};
+
+const VM: &str = "ledger";
+
+fn minio() -> Option<ObjectServer> {
+    let program = outrider_prerequisites::cached(ServerKind::Minio.cached_path())?;
+    let start = || ObjectServer::start(ServerKind::Minio, &program).expect("MinIO starts");
+    outrider_prerequisites::have(&["curl"]).then(start)
+}
+
+/// A VM in the group `nightly`, with one recovery point.
+async fn backed_up(fabric: &Fabric, size: u64) -> rpc::Point {
+    fabric.vm(VM, "alpha", size).await;
+    eventually("the VM is known", async || fabric.operator.vm(VM).await.map_err(|e| e.to_string()))
+        .await;
+    done(fabric, &["group", "create", "nightly", "--vm", VM]);
+    fabric.operator.backed_up(VM, BackupKind::Full).await
+}
+
+async fn next_point(fabric: &Fabric, seed: u64) -> rpc::Point {
+    fabric.write(VM, MIB, seed).await;
+    fabric.operator.backed_up(VM, BackupKind::Incremental).await
+}
+
+/// Runs `outrider target` with the words of `command`, followed by `more`.
+#[track_caller]
+fn target(fabric: &Fabric, command: &str, more: &[&str]) -> Value {
+    done(fabric, &words(command, more))
+}
+
+fn words<'a>(command: &'a str, more: &[&'a str]) -> Vec<&'a str> {
+    ["target"].into_iter().chain(command.split(' ')).chain(more.iter().copied()).collect()
+}
+
+fn listed(fabric: &Fabric, name: &str) -> Vec<String> {
+    let points = target(fabric, "points", &[name])["points"].take();
+    let id = |point: &Value| point["point_id"].as_str().expect("an id").to_owned();
+    points.as_array().expect("a list").iter().map(id).collect()
+}
+
+fn number(value: &Value) -> u64 {
+    value.as_u64().unwrap_or_else(|| panic!("{value} is not a number"))
+}
+
+/// Retrieves a point, and compares a VM that is restored from it with the original.
+async fn assert_comes_back(fabric: &Fabric, name: &str, point: &rpc::Point) -> Value {
+    let answer = target(fabric, "retrieve --wait --timeout 2m --point", &[&point.point_id, name]);
+    let back = fabric
+        .operator
+        .point(VM, answer["retrieval"]["retrieved_as"].as_str().expect("an id"))
+        .await;
+    restored(fabric, copy_to(&back, "beta", "retrieved")).await;
+    fabric.assert_disks_are(&fabric.seen("retrieved").await, point).await;
+    answer
+}
+
+/// The storage node that copies, once it has sent something in a job other than `former_job`.
+async fn copying(fabric: &Fabric, former_job: &str) -> (String, String) {
+    eventually("a copy is under way", async || {
+        let shown = cli(fabric, &["target", "show", "cloud", "--json"]).json()["target"].take();
+        let mut jobs = shown["jobs"].as_array().into_iter().flatten();
+        let job = jobs.find(|job| job["kind"] == "copy" && job["job_id"] != former_job);
+        let text = |value: &Value| value.as_str().expect("a text").to_owned();
+        job.map(|job| (text(&shown["node"]), text(&job["job_id"]))).ok_or_else(|| shown.to_string())
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_copy_to_a_locked_bucket_survives_its_storage_node_its_leader_and_the_loss_of_its_point()
+{
+    let Some(server) = minio() else { return };
+    let plan = Plan { coordinators: 3, storage: 3, replicas: 3, min_durable: 2, ..quick("1s") };
+    let mut fabric = Fabric::start(plan).await;
+    let point = backed_up(&fabric, 32 * MIB).await;
+    let (url, key) = (server.url(), server.credentials_file());
+    target(
+        &fabric,
+        "add cloud --immutable-for 2d --bandwidth 64KiB --credentials",
+        &[text(&key), &url],
+    );
+    let added = target(&fabric, "policy add p --group nightly --to cloud", &[]);
+    let estimate = number(&added["first_copy"]["sent_bytes"]);
+
+    let (node, job) = copying(&fabric, "").await;
+    let killed = fabric.storage.iter().position(|process| process.name() == node).expect("a node");
+    fabric.storage[killed].kill();
+    let (other, job) = copying(&fabric, &job).await;
+    assert_ne!(other, node);
+    let leader = fabric.operator.status().await.expect("a status").leader_id as usize - 1;
+    fabric.coordinators[leader].kill();
+    copying(&fabric, &job).await;
+    assert_eq!(fabric.operator.point(VM, &point.point_id).await.copies[0].state, "queued");
+    fabric.storage[killed].restart();
+    target(&fabric, "edit cloud --bandwidth", &[""]);
+    let sent = number(
+        &target(&fabric, "copy cloud --wait --timeout 2m", &[])["target"]["usage"]["sent_bytes"],
+    );
+    assert!(estimate / 2 < sent && sent < estimate * 2, "{sent} sent, {estimate} estimated");
+    let copy = fabric.operator.point(VM, &point.point_id).await.copies.remove(0);
+    assert!(copy.immutable_until_unix_ms >= point.taken_unix_ms + 48 * 3_600_000, "{copy:?}");
+
+    done(&fabric, &["point", "delete", "--last", &point.point_id]);
+    collected(&fabric).await;
+    assert!(server.destroy_objects("").expect("the server answers") > 0);
+    let answer = assert_comes_back(&fabric, "cloud", &point).await;
+    let [estimate, used] =
+        [&answer["estimate"], &answer["retrieval"]["usage"]].map(|u| number(&u["received_bytes"]));
+    assert!(estimate / 2 < used && used < estimate * 2, "{answer}");
+    target(&fabric, "maintain cloud --wait --timeout 2m", &[]);
+    let alarms = fabric.operator.status().await.expect("a status").alarm_list;
+    assert!(alarms.iter().any(|alarm| alarm.code == "target-tampered"), "{alarms:?}");
+
+    let shown =
+        [done(&fabric, &["audit"]), target(&fabric, "list", &[])].map(|value| value.to_string());
+    assert!(shown[0].contains("add target") && !shown.concat().contains(object_store::SECRET));
+    assert_eq!(files_with(fabric.dir(), object_store::SECRET), "", "logs and databases");
+}
+
+fn files_with(dir: &Path, text: &str) -> String {
+    let grep =
+        std::process::Command::new("grep").args(["-rlF", "-D", "skip", text]).arg(dir).output();
+    String::from_utf8_lossy(&grep.expect("grep runs").stdout).into_owned()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_bucket_without_locks_or_with_wrong_credentials_is_refused() {
+    let Some(server) = minio() else { return };
+    let fabric = Fabric::start(Plan::default()).await;
+    server.create_bucket("plain", false).expect("created");
+    let (plain, key) = (server.url_at(server.address(), "plain"), server.credentials_file());
+    let wrong = fabric.dir().join("wrong.toml");
+    std::fs::write(&wrong, "key_id = \"outrider\"\nsecret = \"guessed\"\n").expect("written");
+    for (command, more, message) in [
+        (
+            "add t --immutable-for 1d --credentials",
+            &[text(&key), &plain][..],
+            "does not enforce locks",
+        ),
+        ("add t --immutable-for 2years --credentials", &[text(&key), &plain], "lock period"),
+        ("add t --credentials", &[text(&wrong), &plain], "denied access"),
+        ("add t", &[&plain], "needs credentials"),
+        ("add t --immutable-for 1d", &[text(fabric.dir())], "only S3 and Azure"),
+        ("add t copies", &[], "is relative"),
+        ("add t --node s9", &[text(fabric.dir())], "is not connected"),
+        ("add t --bandwidth 5", &[text(fabric.dir())], "too low"),
+    ] {
+        refused(&fabric, &words(command, more), message);
+    }
+    target(&fabric, "add t --credentials", &[text(&key), &plain]);
+    refused(&fabric, &words("add u --credentials", &[text(&key), &plain]), "has this address");
+    refused(&fabric, &words("edit t --credentials", &[text(&wrong)]), "denied access");
+    assert_eq!(target(&fabric, "test t", &[])["probe"]["node"], "s1", "it keeps its credentials");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_folder_has_its_own_retention_and_repairs_the_fabric() {
+    let fabric = Fabric::start(quick("1s")).await;
+    let mut points = vec![backed_up(&fabric, 16 * MIB).await];
+    let folder = fabric.dir().join("nas");
+    target(&fabric, "add nas --bandwidth 0", &[text(&folder)]);
+    target(&fabric, "policy add p --group nightly --to nas --keep-last 4", &[]);
+    done(&fabric, &["group", "retention", "set", "nightly", "--keep-last", "3"]);
+    for seed in 2..6 {
+        points.push(next_point(&fabric, seed).await);
+    }
+    let why = done(&fabric, &["point", "why", &points[0].point_id]).to_string();
+    assert!(why.contains("still has to be copied"), "{why}");
+
+    target(&fabric, "edit nas --bandwidth", &[""]);
+    target(&fabric, "copy nas --wait --timeout 2m", &[]);
+    eventually("the fabric keeps three points", async || {
+        let count = fabric.operator.points(VM).await.len();
+        if count == 3 { Ok(()) } else { Err(count.to_string()) }
+    })
+    .await;
+    collected(&fabric).await;
+    target(&fabric, "maintain nas --wait --timeout 2m", &[]);
+    let kept: Vec<_> = points[1..].iter().map(|point| point.point_id.clone()).collect();
+    assert_eq!(listed(&fabric, "nas"), kept);
+
+    // Coordinators that know nothing of the copies find them, and expire none.
+    target(&fabric, "remove nas", &[]);
+    target(&fabric, "add nas", &[text(&folder)]);
+    target(&fabric, "policy add p --group nightly --to nas --keep-last 1", &[]);
+    for command in ["copy", "maintain", "maintain", "verify --percent 100"] {
+        target(&fabric, command, &["nas", "--wait", "--timeout", "2m"]);
+    }
+    assert_eq!(listed(&fabric, "nas"), kept);
+
+    assert!(corrupt_disk_chunks(&fabric.storage_dir(0)) > 0);
+    assert_eq!(cli(&fabric, &["storage", "verify"]).code, Some(1));
+    eventually("the points are repaired", async || {
+        let points = fabric.operator.points(VM).await;
+        if points.iter().all(|point| point.damage.is_empty()) {
+            Ok(())
+        } else {
+            Err(format!("{points:?}"))
+        }
+    })
+    .await;
+    fabric.assert_exports_exactly(&points[4]).await;
+    assert_comes_back(&fabric, "nas", &points[1]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn rotated_disks_are_known_by_identity_and_each_gets_the_latest_point() {
+    let fabric = Fabric::start(quick("1s")).await;
+    let first = backed_up(&fabric, 8 * MIB).await;
+    let (media, safe) = (fabric.dir().join("media"), fabric.dir().join("safe"));
+    let (slot, other_slot) = (media.join("usb0"), media.join("usb1"));
+    let swap = |from: &Path, to: &Path| std::fs::rename(from, to).expect("moved");
+    let copy = words("copy usb --wait --timeout 2m", &[]);
+    target(&fabric, "add usb --add-disk", &[text(&slot), &format!("disks:{}", text(&media))]);
+    target(&fabric, "policy add p --group nightly --to usb --select latest", &[]);
+    done(&fabric, &copy);
+    swap(&slot, &safe);
+
+    std::fs::create_dir(&slot).expect("an empty mount point");
+    let second = next_point(&fabric, 2).await;
+    refused(&fabric, &copy, "none of its disks is connected");
+    assert_eq!(std::fs::read_dir(&slot).expect("there").count(), 0);
+    target(&fabric, "edit usb --add-disk", &[text(&slot)]);
+    done(&fabric, &copy);
+    swap(&slot, &fabric.dir().join("other safe"));
+    swap(&safe, &other_slot);
+    done(&fabric, &copy);
+    assert_eq!(listed(&fabric, "usb"), [&first, &second, &second].map(|p| p.point_id.clone()));
+
+    done(&fabric, &["point", "delete", &first.point_id]);
+    collected(&fabric).await;
+    assert_comes_back(&fabric, "usb", &first).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_second_fabric_pulls_with_an_identity_that_can_do_nothing_else() {
+    let mut home = Fabric::start(Plan::default()).await;
+    let vault = Fabric::start(Plan::default()).await;
+    let point = backed_up(&home, 8 * MIB).await;
+    let (reader, folder) = (home.identity(Role::Reader, "vault"), vault.dir().join("pulled"));
+    for command in
+        [&["point", "list"][..], &["target", "list"], &["point", "delete", &point.point_id]]
+    {
+        let denied = home.operator.cli_as(&reader, command);
+        assert!(
+            denied.code != Some(0) && denied.stderr.contains("may not make this call"),
+            "{denied:?}"
+        );
+    }
+    target(
+        &vault,
+        "add home --pull-from",
+        &[&home.addresses[0], "--pull-identity", text(&reader), text(&folder)],
+    );
+    target(&vault, "policy add keep --to home --keep-daily 30", &[]);
+    let pull = words("copy home --wait --timeout 2m", &[]);
+    refused(&vault, &pull, "no target for this reader");
+
+    target(&home, "add vault reader:vault", &[]);
+    target(&home, "policy add p --group nightly --to vault", &[]);
+    done(&vault, &pull);
+    assert_eq!(home.operator.point(VM, &point.point_id).await.copies[0].state, "copied");
+    refused(&home, &words("delete vault", &[&point.point_id]), "has no access");
+    done(&home, &["point", "delete", "--last", &point.point_id]);
+    done(&vault, &pull);
+    target(&vault, "maintain home --wait --timeout 2m", &[]);
+    assert_eq!(listed(&vault, "home"), [point.point_id.as_str()]);
+    assert_eq!(files_with(&folder, VM), "", "the second fabric learns no name");
+
+    let kit = home.recovery_kit().await;
+    done(&vault, &["point", "import", "--from", text(&folder), "--kit", text(&kit)]);
+    let imported = vault.operator.points(VM).await.remove(0);
+    restored(&vault, copy_to(&imported, "beta", "moved")).await;
+    home.assert_disks_are(&vault.seen("moved").await, &point).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn weakening_or_removing_needs_a_second_operator() {
+    let coordinator_settings = "retention = { second_approver = true }\n".to_owned();
+    let fabric = Fabric::start(Plan { coordinator_settings, ..Plan::default() }).await;
+    let point = backed_up(&fabric, 4 * MIB).await;
+    let second = fabric.identity(Role::Operator, "second");
+    target(&fabric, "add nas", &[text(&fabric.dir().join("nas"))]);
+    target(&fabric, "policy add p --group nightly --to nas --keep-last 5", &[]);
+    target(&fabric, "policy edit p --keep-last 9", &[]);
+    target(&fabric, "copy nas --wait --timeout 2m", &[]);
+    let delete = format!("delete nas {}", point.point_id);
+    for command in [
+        "policy edit p --keep-last 4",
+        "policy edit p --select latest",
+        "policy remove p",
+        &delete,
+        "remove nas",
+    ] {
+        let command = words(command, &[]);
+        refused(&fabric, &command, "second operator");
+        refused(&fabric, &command, "second operator");
+        let agreed = fabric.operator.cli_as(&second, &command);
+        assert_eq!(agreed.code, Some(0), "{agreed:?}");
+    }
+    assert_eq!(target(&fabric, "list", &[])["targets"], Value::Array(Vec::new()));
+}
