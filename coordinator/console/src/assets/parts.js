@@ -61,7 +61,7 @@ export function badge(level, text) {
 }
 
 export function condition(vm) {
-  return badge(severity(vm), word("condition", vm.condition));
+  return [badge(severity(vm), word("condition", vm.condition)), vm.unusual_change && [" ", badge("bad", t("condition.unusual-change"))]];
 }
 
 /** A time that stays relative while the page is open. */

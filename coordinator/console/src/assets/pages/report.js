@@ -34,7 +34,7 @@ function kept(vm) {
 
 function proven(vm) {
   if (vm.proof_failed) return badge("bad", t("proofFailedNow"));
-  return vm.proven_unix_ms ? badge("good", day(vm.proven_unix_ms)) : badge("plain", t("notProven"));
+  return vm.proven_unix_ms ? badge("good", day(vm.proven_unix_ms)) : h("span", { class: "quiet" }, t("none"));
 }
 
 export const report = {
@@ -55,7 +55,7 @@ export const report = {
           [
             { title: t("vm"), main: true, sort: (vm) => vm.name, cell: (vm) => vmName(vm.vm, vm.name) },
             { title: t("group"), sort: (vm) => vm.group, cell: (vm) => vm.group || t("none") },
-            { title: t("inPeriod"), sort: (vm) => vm.longest_gap_ms, cell: kept },
+            { title: t("inPeriod"), text: true, sort: (vm) => vm.longest_gap_ms, cell: kept },
             { title: t("proof"), sort: (vm) => vm.proven_unix_ms ?? 0, cell: proven },
             { title: t("completed"), number: true, sort: (vm) => vm.succeeded, cell: (vm) => vm.succeeded },
             { title: t("failedOnly"), number: true, sort: (vm) => vm.failed, cell: (vm) => vm.failed },

@@ -23,7 +23,7 @@ export const restoreMany = {
     const title = pageTitle(t("restoreMany"));
     if (!may("restore-operator")) return [title, h("p", null, t("notAllowed"))];
     const ticked = new Set(first);
-    const tree = vmTree(hosts, ticked, { lost: true, remark: (vm) => (vm.last_point_unix_ms ? relative(vm.last_point_unix_ms) : t("noPoints")) });
+    const tree = vmTree(hosts, ticked, { lost: true, remark });
     const modes = MODES.map((value) => h("input", { type: "radio", name: "place", value, checked: value === "lost" }));
     const mode = () => modes.find((radio) => radio.checked).value;
     const before = h("input", { type: "datetime-local", name: "before" });
@@ -95,6 +95,10 @@ export const restoreMany = {
     ];
   },
 };
+
+function remark(vm) {
+  return [vm.last_point_unix_ms ? relative(vm.last_point_unix_ms) : t("noPoints"), vm.unusual_change && [" ", badge("bad", t("condition.unusual-change"))]];
+}
 
 function planned({ restores, volumes }) {
   if (restores.length === 0) return h("p", { class: "quiet" }, t("restore.tickSome"));

@@ -25,7 +25,9 @@ export const restore = {
     const change = data.vm?.unusual_change;
     const point = pointSelect(data.points, query.get("point") ?? change?.held_point_id ?? data.latest_point_id);
     const subject = { ...data, name, point, lost: !data.vm || data.vm.condition === "gone" };
-    return [title, restoreTabs(wanted, mode, query.get("point")), change && unusualChange(change), mode === "disk" ? diskForm(subject) : vmForm(subject, mode === "instant")];
+    const kinds = h("div", null, restoreTabs(wanted, mode, query.get("point")));
+    point.addEventListener("input", () => fill(kinds, restoreTabs(wanted, mode, point.value)));
+    return [title, kinds, change && unusualChange(change), mode === "disk" ? diskForm(subject) : vmForm(subject, mode === "instant")];
   },
 };
 
@@ -52,7 +54,7 @@ function starter(button, refused, call) {
 }
 
 function vmForm(subject, instant) {
-  const { vm, name, point, lost } = subject;
+  const { vm, name, point, lost, hosts } = subject;
   const input = (type, key, attributes) => h("input", { type, name: key, autocomplete: "off", ...attributes });
   const host = hostSelect(subject);
   const original = input("radio", "place", { value: lost ? "original" : "replace", checked: lost });
@@ -64,10 +66,14 @@ function vmForm(subject, instant) {
   const button = h("button", { type: "submit" }, instant ? t("restore.startNow") : t("startRestore"));
   const [plan, refused] = [h("div", { "aria-live": "polite" }), h("div", { class: "refused" })];
   const inPlace = () => original.checked && !lost;
+  // A VM is replaced where it is, unless its host is down.
+  const staysOnItsHost = () => inPlace() && hosts.some((one) => one.name === vm.host && one.state.startsWith("up"));
+  const isItsCluster = () => hosts.some((one) => one.name === host.value && vm.vm.startsWith(`${one.realm}/`));
+  const asItWas = () => [t("restore.planOriginal"), vm?.group_name && isItsCluster() && t("restore.planGroup", { group: vm.group_name })];
 
   const request = () => ({
     point_id: point.value,
-    to_host: inPlace() ? "" : host.value,
+    to_host: staysOnItsHost() ? "" : host.value,
     folder: folder.value.trim(),
     instant,
     power_on: start.checked,
@@ -83,7 +89,7 @@ function vmForm(subject, instant) {
   const hostField = field(t("host"), host);
   let blocked = true;
   const show = () => {
-    [forCopy.hidden, forReplace.hidden, hostField.hidden, newName.disabled] = [!copy.checked, !inPlace(), inPlace(), !copy.checked];
+    [forCopy.hidden, forReplace.hidden, hostField.hidden, newName.disabled] = [!copy.checked, !inPlace(), staysOnItsHost(), !copy.checked];
     button.disabled = blocked || (inPlace() && typed.value.trim() !== name.trim());
     button.className = inPlace() ? "danger" : "primary";
   };
@@ -91,7 +97,7 @@ function vmForm(subject, instant) {
     () => ask("POST", "/restores/plan", request()).then((answer) => answer.plan, (error) => ({ error })),
     (found) => {
       blocked = Boolean(found.error) || found.obstacles.length > 0;
-      fill(plan, found.error ? failure(found.error) : planned(found, [lost && original.checked && t("restore.planOriginal"), instant && t("restore.planInstant")]));
+      fill(plan, found.error ? failure(found.error) : planned(found, [...(lost && original.checked ? asItWas() : []), instant && t("restore.planInstant")]));
       show();
     },
   );

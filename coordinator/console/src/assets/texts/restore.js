@@ -19,7 +19,7 @@ addTexts({
   "restore.bootCheck": ["Start it, and check that it boots", "Starten und prüfen, ob sie hochfährt", "启动并检查能否引导"],
   "restore.discardState": ["Discard its saved state", "Gespeicherten Zustand verwerfen", "丢弃已保存的状态"],
   "restore.startNow": ["Start the VM now", "VM jetzt starten", "立即启动虚拟机"],
-  "restore.planOriginal": ["It keeps its GUID, so it is in its group again. If it was a cluster role, it becomes one again.", "Sie behält ihre GUID und ist damit wieder in ihrer Gruppe. War sie eine Clusterrolle, wird sie wieder eine.", "它保留原 GUID，因此会回到原来的保护组。如果原来是群集角色，也会恢复。"],
+  "restore.planOriginal": ["It keeps its GUID. If it was a cluster role, it becomes one again.", "Sie behält ihre GUID. War sie eine Clusterrolle, wird sie wieder eine.", "它保留原 GUID。如果原来是群集角色，也会恢复。"],
   "restore.planInstant": ["It starts at once and runs from the recovery point, while its disks are restored in the background.", "Sie startet sofort und läuft aus dem Wiederherstellungspunkt, während ihre Datenträger im Hintergrund wiederhergestellt werden.", "它会立即启动并从恢复点运行，磁盘在后台恢复。"],
   "restore.disk": ["Disk", "Datenträger", "磁盘"],
   "restore.startDisk": ["Restore the disk", "Datenträger wiederherstellen", "恢复磁盘"],
@@ -47,4 +47,5 @@ addTexts({
   "planned.blocked": ["blocked", "blockiert", "受阻"],
   "planned.there": ["exists", "ist vorhanden", "已存在"],
   "planned.under way": ["is being restored", "wird gerade wiederhergestellt", "正在恢复"],
+  "restore.planGroup": ["It is in its group {group} again.", "Sie ist wieder in ihrer Gruppe {group}.", "它会回到保护组 {group}。"],
 });
