@@ -87,13 +87,13 @@ export function rpoChart({ point_ages: ages, without_point: without }) {
   return columnChart(columns, { label: columns.map((one) => one.title).join(", "), labels: classes.map(([name]) => name), classes: true, legend });
 }
 
-/** Stored data against the capacity, from now on at the pace of the last week. While there is no pace, only now. */
+/** Stored data against the capacity, from now on at the pace of the last week. While it does not fill up, only now. */
 export function capacityChart({ stored_bytes: stored, free_bytes: free, growth_bytes_per_day: growth, days_until_full: left }) {
   const capacity = stored + free;
   if (capacity === 0) return null;
-  const days = Math.min(MAX_FORECAST_DAYS, Math.max(1, left ?? MAX_FORECAST_DAYS));
+  const days = Math.min(MAX_FORECAST_DAYS, Math.max(1, left));
   const label = `${t("stored", { bytes: bytes(stored) })}, ${t("free", { bytes: bytes(free) })}`;
-  if (!growth) {
+  if (left === null) {
     const bar = (kind, share) => svg("rect", { class: kind, width: `${share * 100}%`, height: "100%" });
     return h(
       "figure",
@@ -102,7 +102,7 @@ export function capacityChart({ stored_bytes: stored, free_bytes: free, growth_b
       h("div", { class: "x-axis", "aria-hidden": "true" }, [0, 0.5, 1].map((share) => h("span", null, BYTES.format(capacity * share)))),
     );
   }
-  const then = Math.min(capacity, stored + growth * days);
+  const then = Math.min(capacity, stored + Math.min(growth ?? Infinity, free / Math.max(1, left)) * days);
   const shapes = (y) => [
     svg("rect", { class: "neutral", width: WIDTH, y: y(stored), height: HEIGHT - y(stored) }),
     svg("path", { class: "forecast", d: `M0 ${y(stored)}L${WIDTH} ${y(then)}V${y(stored)}z` }),

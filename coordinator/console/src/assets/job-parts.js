@@ -72,9 +72,10 @@ export function jobProgress(job) {
   return h("span", { class: "progress" }, h("progress", { max: 100, value: percent, "aria-label": t("progress") }), h("span", null, [`${percent} %`, ...pace].join(" · ")));
 }
 
-/** Why a job waits or failed, in one line; else its progress. */
+/** Why a job waits or failed, or what it warns of, in one line; else its progress. */
 export function jobStatus(job) {
-  return job.reason ? problem({ what: job.reason, actions: null }) : jobProgress(job);
+  const what = job.reason || (isOpen(job) ? "" : job.warnings.join("; "));
+  return what ? problem({ what, actions: null }) : jobProgress(job);
 }
 
 /** For a job that followed its VM to another host. */
@@ -110,10 +111,10 @@ export function jobTable(jobs, { named = true, ...options }) {
     { title: t("job"), main: !named, sort: jobType, cell: (job) => (named ? type(job) : h("a", { href: jobPage(job) }, type(job))) },
     { title: t("state"), sort: (job) => job.state, cell: jobState },
     { title: t("progress"), text: true, cell: jobStatus },
-    { title: t("host"), sort: (job) => job.host, cell: (job) => jobHosts(job).join(" → ") },
-    { title: t("sent"), number: true, sort: (job) => job.stats?.sent_bytes ?? 0, cell: (job) => (job.kind === "backup" ? bytes(job.stats?.sent_bytes) : null) },
+    { title: t("host"), minor: true, sort: (job) => job.host, cell: (job) => jobHosts(job).join(" → ") },
+    { title: t("sent"), minor: true, number: true, sort: (job) => job.stats?.sent_bytes ?? 0, cell: (job) => (job.kind === "backup" ? bytes(job.stats?.sent_bytes) : null) },
     { title: t("started"), sort: (job) => job.created_unix_ms, cell: (job) => when(job.created_unix_ms) },
-    { title: t("took"), number: true, sort: jobDuration, cell: (job) => duration(jobDuration(job)) },
+    { title: t("took"), minor: true, number: true, sort: jobDuration, cell: (job) => duration(jobDuration(job)) },
     { title: "", cell: jobButton },
   ];
   return table(columns, jobs, { key: (job) => job.job_id, name: (job) => job.vm_name, ...options });

@@ -13,7 +13,8 @@ export function resetTables() {
 }
 
 /**
- * Columns: { title, cell(row), sort(row), main, number, text }. `main` names the row, `text` may wrap, and a title "" holds buttons.
+ * Columns: { title, cell(row), sort(row), main, number, text, minor }. `main` names the row, `text` may wrap,
+ * `minor` gives way in a narrow window, and a title "" holds buttons.
  * Options: `label`, unique on the page; `key(row)`; `search(row)`, the text that a filter box looks at;
  * `actions(rows)`, the buttons for the selected rows, with `name(row)` for their check boxes;
  * `order: { by, descending, change(by, descending) }` if the coordinator sorts, and then a column's `sort` is its name there.
@@ -57,8 +58,7 @@ function arrange(rows, { filter, descending }, search, value) {
 }
 
 function kind(column) {
-  if (column.main && column.text) return "main text";
-  return column.number ? "number" : column.main ? "main" : column.text ? "text" : column.title === "" ? "act" : null;
+  return ["number", "main", "text", "minor"].filter((name) => column[name]).concat(column.title === "" ? "act" : []).join(" ") || null;
 }
 
 function heading(column, view, order) {

@@ -26,7 +26,7 @@ export function groupPage(group) {
 /** What chooses the virtual machines. */
 function chosen(group) {
   const parts = [
-    ["", group.name_patterns],
+    ["", group.name_patterns.map((pattern) => (pattern === "*" ? t("groups.all") : pattern))],
     [t("onHosts"), group.host_patterns],
     [t("inClusters"), group.cluster_patterns],
     [t("withLabel"), group.label_patterns],

@@ -4,7 +4,7 @@ import { ask } from "../api.js";
 import { capacityChart, protectionChart, rpoChart } from "../charts.js";
 import { h } from "../dom.js";
 import { bytes } from "../format.js";
-import { isOpen, jobHosts, jobPage, jobStatus, jobState, updateJob } from "../job-parts.js";
+import { isOpen, jobHosts, jobPage, jobState, jobStatus, jobType, updateJob } from "../job-parts.js";
 import { badge, card, condition, firstSteps, may, problem, restoreLink, severity, vmName, vmPage, vmProblem, when } from "../parts.js";
 import { remedies } from "../remedies.js";
 import { table } from "../table.js";
@@ -87,7 +87,7 @@ function riskTable(vms) {
 
 function runningCard({ jobs, jobs_running: total }) {
   const running = jobs.filter(isOpen).slice(0, MAX_CARD_ROWS);
-  const row = (job) => h("li", { "data-key": job.job_id }, h("div", { class: "spread" }, h("a", { href: jobPage(job), class: "name" }, job.vm_name), h("span", null, jobHosts(job).join(" → "), " ", jobState(job))), jobStatus(job));
+  const row = (job) => h("li", { "data-key": job.job_id }, h("div", { class: "spread" }, h("a", { href: jobPage(job), class: "name" }, job.vm_name), h("span", { class: "quiet" }, `${jobType(job)} · ${jobHosts(job).join(" → ")}`)), jobStatus(job) ?? jobState(job));
   const more = total > MAX_CARD_ROWS && h("p", null, h("a", { href: "#/jobs?state=running" }, t("showAll", { n: total })));
   return card(h("a", { href: "#/jobs" }, t("running")), running.length > 0 ? h("ul", { class: "rows" }, running.map(row)) : h("p", { class: "quiet" }, t("nothingRuns")), more);
 }

@@ -124,9 +124,9 @@ function pointCard({ points, kept }, wanted, query) {
     { title: t("taken"), main: true, sort: (point) => point.taken_unix_ms, cell: (point) => h("span", { class: "whole", title: relative(point.taken_unix_ms) }, moment(point.taken_unix_ms)) },
     { title: t("kind"), sort: (point) => point.kind, cell: (point) => `${word("backup", point.kind)}, ${word("level", point.consistency)}` },
     { title: t("state"), text: true, cell: (point) => pointState(point, kept.get(point.point_id)) },
-    { title: t("read"), number: true, sort: (point) => point.stats?.read_bytes ?? 0, cell: (point) => bytes(point.stats?.read_bytes) },
-    { title: t("host"), cell: (point) => point.hosts.join(" → ") },
-    { title: "Id", cell: (point) => id(point.point_id) },
+    { title: t("read"), number: true, minor: true, sort: (point) => point.stats?.read_bytes ?? 0, cell: (point) => bytes(point.stats?.read_bytes) },
+    { title: t("host"), minor: true, cell: (point) => point.hosts.join(" → ") },
+    { title: "Id", minor: true, cell: (point) => id(point.point_id) },
     { title: "", cell: (point) => h("span", { class: "buttons" }, filesLink(wanted, point.point_id), restoreLink(wanted, point.point_id)) },
   ];
   return card(

@@ -47,7 +47,7 @@ export const vms = {
       { title: t("vm"), main: true, sort: "name", cell: (vm) => vmName(vm.vm, vm.name) },
       { title: t("condition"), sort: "condition", cell: condition },
       { title: t("newest"), sort: "newest", cell: (vm) => when(vm.last_point_unix_ms) },
-      { title: t("points"), number: true, cell: (vm) => vm.points },
+      { title: t("points"), number: true, minor: true, cell: (vm) => vm.points },
       { title: t("size"), number: true, sort: "size", cell: (vm) => bytes(diskBytes(vm)) },
       { title: t("host"), sort: "host", cell: (vm) => vm.host || t("none") },
       { title: t("group"), sort: "group", cell: (vm) => vm.group_name || t("none") },
