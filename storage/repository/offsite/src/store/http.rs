@@ -33,8 +33,8 @@ const MAX_SIGNING_SKEW_MS: u64 = 60_000;
 const MAX_DOCUMENT_BYTES: usize = 16 << 20;
 const MAX_REASON_CHARS: usize = 200;
 /// Error codes below status 500 that a new attempt can cure.
-const TRANSIENT_CODES: [&str; 5] =
-    ["RequestTimeout", "IncompleteBody", "BadDigest", "Md5Mismatch", "OperationAborted"];
+const TRANSIENT_CODES: [&str; 3] = ["RequestTimeout", "IncompleteBody", "OperationAborted"];
+const CHECKSUM_CODES: [&str; 3] = ["BadDigest", "Md5Mismatch", "XAmzContentChecksumMismatch"];
 const DENIAL_CODES: [&str; 3] = ["ExpiredToken", "InvalidToken", "TokenRefreshRequired"];
 
 /// The class by which a request is billed.
@@ -57,12 +57,23 @@ pub(super) struct Request {
     pub(super) headers: BTreeMap<&'static str, String>,
     pub(super) body: Bytes,
     range_bytes: usize,
+    /// Whether its checksum is wrong on purpose, so that a refusal is not retried.
+    pub(super) is_checksum_test: bool,
 }
 
 impl Request {
     pub(super) fn new(class: RequestClass, method: Method, path: String) -> Self {
         let (query, headers) = Default::default();
-        Self { class, method, path, query, headers, body: Bytes::new(), range_bytes: 0 }
+        Self {
+            class,
+            method,
+            path,
+            query,
+            headers,
+            body: Bytes::new(),
+            range_bytes: 0,
+            is_checksum_test: false,
+        }
     }
 
     pub(super) fn query<V: Into<String>>(
@@ -131,6 +142,10 @@ impl Response {
     fn is_full(&self) -> bool {
         let code = self.code();
         self.status == 507 || code.contains("QuotaExceeded") || code.contains("StorageFull")
+    }
+
+    pub(super) fn is_checksum_mismatch(&self) -> bool {
+        CHECKSUM_CODES.contains(&self.code().as_str())
     }
 
     fn is_transient(&self) -> bool {
@@ -241,7 +256,9 @@ impl HttpClient {
             let was_skewed = self.now_unix_ms().abs_diff(signed_at) > MAX_SIGNING_SKEW_MS;
             let reason = match outcome {
                 Some(Ok(response))
-                    if response.is_transient() || response.status == 403 && was_skewed =>
+                    if response.is_transient()
+                        || response.is_checksum_mismatch() && !request.is_checksum_test
+                        || response.status == 403 && was_skewed =>
                 {
                     let asked = response.header("retry-after").and_then(|text| text.parse().ok());
                     delay = delay.max(Duration::from_secs(asked.unwrap_or(0)).min(MAX_RETRY_DELAY));

@@ -5,18 +5,24 @@ use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use async_trait::async_trait;
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
 use outrider_proto::target::BucketUrl;
 use percent_encoding::percent_decode_str;
 use reqwest::Method;
 use ring::{digest, hmac};
 use roxmltree::Node;
+use tokio::sync::Mutex;
 
-use super::http::{self, HttpClient, Request, RequestClass};
+use super::http::{self, HttpClient, Request, RequestClass, Response};
 use super::{Cursor, ListPage, Lock, Meter, ObjectStore, Version, VersionKey, xml};
-use crate::{Credentials, OffsiteError, TargetConfig};
+use crate::format::{self, ObjectKind, ObjectName};
+use crate::{Credentials, OffsiteError, TargetConfig, blocking};
 
 const DEFAULT_REGION: &str = "us-east-1";
+/// From this size on, the time that MD5 takes matters.
+const MIN_CRC_BYTES: usize = 1 << 20;
 const NAMESPACE: &str = "http://s3.amazonaws.com/doc/2006-03-01/";
 
 pub(super) struct S3Store {
@@ -26,6 +32,8 @@ pub(super) struct S3Store {
     prefix: String,
     /// Whether the server has answered that it cannot list versions.
     lacks_versions: AtomicBool,
+    /// Whether uploads can have a CRC-32C instead of an MD5, once that is known.
+    checks_crc: Mutex<Option<bool>>,
 }
 
 impl S3Store {
@@ -42,6 +50,7 @@ impl S3Store {
             bucket: url.path.first().cloned().unwrap_or_default(),
             prefix: format!("{folders}{}/", config.fabric),
             lacks_versions: AtomicBool::new(false),
+            checks_crc: Mutex::default(),
         })
     }
 
@@ -52,6 +61,38 @@ impl S3Store {
     fn object_request(&self, class: RequestClass, method: Method, at: &VersionKey) -> Request {
         Request::new(class, method, format!("/{}/{}{}", self.bucket, self.prefix, at.key))
             .query(at.version.iter().map(|version| ("versionId", version)))
+    }
+
+    /// Some servers refuse a CRC, and others ignore it. So one is sent that is wrong.
+    async fn checks_crc(&self) -> Result<bool, OffsiteError> {
+        let mut known = self.checks_crc.lock().await;
+        if known.is_none() {
+            let content = Bytes::copy_from_slice(&format::salt());
+            let key = ObjectName::of(ObjectKind::Probe, "", &content).to_string();
+            let request = self.object_request(
+                RequestClass::Write,
+                Method::PUT,
+                &VersionKey { key, version: None },
+            );
+            let mut request = with_crc(request, !crc32c::crc32c(&content), content);
+            request.is_checksum_test = true;
+            *known = Some(self.http.send(request).await?.is_checksum_mismatch());
+        }
+        Ok(*known == Some(true))
+    }
+
+    /// Sends the body with a checksum that the server verifies.
+    async fn upload(&self, request: Request, content: Bytes) -> Result<Response, OffsiteError> {
+        if content.len() >= MIN_CRC_BYTES && self.checks_crc().await? {
+            let hashed = content.clone();
+            let crc = blocking(move || crc32c::crc32c(&hashed)).await;
+            match self.http.call(with_crc(request.clone(), crc, content.clone())).await {
+                // It may demand MD5 with a lock.
+                Err(OffsiteError::Refused { .. }) => *self.checks_crc.lock().await = Some(false),
+                outcome => return outcome,
+            }
+        }
+        self.http.call(request.body(content).await).await
     }
 
     /// Reads a page of `ListObjectVersions` or `ListObjectsV2`.
@@ -109,7 +150,7 @@ impl ObjectStore for S3Store {
                 .header("x-amz-object-lock-mode", "COMPLIANCE")
                 .header("x-amz-object-lock-retain-until-date", xml::timestamp(until).to_string());
         }
-        let response = self.http.call(request.body(content).await).await?;
+        let response = self.upload(request, content).await?;
         Ok(response.header("x-amz-version-id").map(str::to_owned))
     }
 
@@ -198,6 +239,13 @@ impl ObjectStore for S3Store {
     }
 }
 
+fn with_crc(mut request: Request, crc: u32, body: Bytes) -> Request {
+    request.body = body;
+    request
+        .header("x-amz-sdk-checksum-algorithm", "CRC32C")
+        .header("x-amz-checksum-crc32c", BASE64_STANDARD.encode(crc.to_be_bytes()))
+}
+
 /// The given region, or that in a host such as `s3.eu-central-1.amazonaws.com`.
 fn region(url: &BucketUrl) -> &str {
     let in_host = url.authority.strip_prefix("s3.").and_then(|rest| rest.split('.').next());
@@ -205,7 +253,7 @@ fn region(url: &BucketUrl) -> &str {
     url.region.as_deref().or(in_host).unwrap_or(DEFAULT_REGION)
 }
 
-/// Signs all headers. A body is covered by its `Content-MD5`, so that it is hashed only once.
+/// Signs all headers. A body is covered by its checksum, so that it is hashed only once.
 fn sign(request: &mut Request, credentials: &Credentials, region: &str, now_unix_ms: u64) {
     let sha256 = |bytes: &[u8]| hex::encode(digest::digest(&digest::SHA256, bytes));
     let time = xml::timestamp(now_unix_ms).strftime("%Y%m%dT%H%M%SZ").to_string();

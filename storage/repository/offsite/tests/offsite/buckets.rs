@@ -51,6 +51,7 @@ async fn faults_of_s3(kind: ServerKind) {
         faults::a_cut_listing_is_never_taken_for_a_whole_one,
         faults::two_fabrics_share_a_bucket,
         faults::a_private_ca_is_trusted_only_if_it_is_named,
+        faults::a_large_pack_has_a_checksum_that_the_server_verifies,
         faults::a_partly_failed_batch_delete_is_finished_later,
         faults::a_bucket_without_versioning_works_without_locks_only,
     );

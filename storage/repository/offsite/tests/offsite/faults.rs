@@ -200,6 +200,35 @@ pub(crate) async fn a_private_ca_is_trusted_only_if_it_is_named(case: Case) {
     copy_expire_and_restore(&config).await;
 }
 
+pub(crate) async fn a_large_pack_has_a_checksum_that_the_server_verifies(case: Case) {
+    let point = TestPoint::range(0..1000);
+    for server in ["real", "ignores-crc", "refuses-crc", "demands-md5"] {
+        let is_first = Arc::new(AtomicBool::new(true));
+        let untouched = is_first.clone();
+        case.proxy.handle(move |mut request| {
+            let (has_crc, is_pack) = (
+                request.headers.contains_key("x-amz-checksum-crc32c"),
+                request.is("PUT", "/packs/"),
+            );
+            let reply = match server {
+                "ignores-crc" if has_crc => Some(Reply::new(200, "")),
+                "refuses-crc" if has_crc => Some(Reply::error(400, "InvalidArgument")),
+                "demands-md5" if has_crc && is_pack => Some(Reply::error(400, "InvalidRequest")),
+                _ => None,
+            };
+            if reply.is_none() && is_pack && is_first.swap(false, Ordering::Relaxed) {
+                request.body[500] ^= 1;
+            }
+            async move { if let Some(reply) = reply { reply } else { request.forward().await } }
+        });
+        let mut config = locked(case.config_in(&format!("{BUCKET}/{server}")), DAY);
+        config.tuning.pack_bytes = 2 << 20;
+        point.copy(&open(&config).await).await;
+        assert!(!untouched.load(Ordering::Relaxed));
+        point.assert_restores(&config).await;
+    }
+}
+
 pub(crate) async fn a_partly_failed_batch_delete_is_finished_later(case: Case) {
     let (repository, point) = (open(&case.config()).await, TestPoint::range(0..30));
     let packs = point.copy(&repository).await.point.packs;

@@ -47,7 +47,10 @@ impl Request {
     /// The real server's answer.
     pub(crate) async fn forward(self) -> Reply {
         // AWS demands a checksum with a lock; the servers here do not.
-        assert!(self.body.is_empty() || self.headers.contains_key("content-md5"), "{}", self.uri);
+        let has_checksum = ["content-md5", "x-amz-checksum-crc32c"]
+            .iter()
+            .any(|it| self.headers.contains_key(*it));
+        assert!(self.body.is_empty() || has_checksum, "{}", self.uri);
         let client = http::builder(http::trusting(RootCertStore::empty())).build().unwrap();
         let url = format!("http://{}{}", self.upstream, self.uri);
         let mut request = client.request(self.method.parse().unwrap(), url).body(self.body);
