@@ -159,7 +159,16 @@ impl ExternalCopy {
             match genuine {
                 Some(((point, sealer), source)) => {
                     reader.add_keys(sealer);
-                    described.push(point);
+                    let copy = rpc::PointCopy {
+                        target: name.clone(),
+                        repository: repository
+                            .identity()
+                            .map(|id| id.to_string())
+                            .unwrap_or_default(),
+                        state: "copied".into(),
+                        immutable_until_unix_ms: stored.immutable_until_unix_ms.unwrap_or(0),
+                    };
+                    described.push(rpc::Point { copies: vec![copy], ..point });
                     points.insert(id, StoredPoint { source, ..stored });
                 }
                 None => eprintln!(

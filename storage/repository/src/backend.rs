@@ -68,7 +68,7 @@ pub enum BackendError {
     },
     /// A copy outside the fabric lacks the record.
     #[error(
-        "record {} in {location} is missing or damaged: use another copy, or repair this one with `outrider point copy --check`",
+        "record {} in {location} is missing or damaged: use another copy, or repair this one with `outrider point copy --check` (an off-site target: `outrider target verify NAME --percent 100`)",
         id.short()
     )]
     MissingInCopy {

@@ -64,6 +64,7 @@ async fn a_vm_comes_back_from_the_bucket_and_the_kit_after_the_fabric_and_all_ob
     let listed = outrider("point list --json", &[&from], 0);
     assert!(listed.stderr.contains("hidden or overwritten"), "{listed:?}");
     assert_eq!(listed.json()["points"][1]["point_id"], encrypted.point_id.as_str());
+    assert!(outrider("point list", &[&from], 0).stdout.contains("immutable until"));
     let exported = outrider(
         "export --json --format raw --vm web --to",
         &[&[text(&path("disks"))], &from, &before],
