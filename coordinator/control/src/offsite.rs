@@ -53,6 +53,10 @@ struct TargetWorker {
     /// After a transient failure, no point is copied before this time.
     copies_resume: Duration,
     failures: BTreeMap<JobKind, JobFailure>,
+    /// For points that are still damaged after a repair, the pause after the next one.
+    repair_pauses: BTreeMap<PointId, Duration>,
+    /// Jobs have ended, and the state may not have their outcomes yet.
+    is_recording: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -79,6 +83,8 @@ struct RunningJob {
     /// Of a maintenance: the points that it may remove.
     expired: BTreeSet<PointId>,
     reads_everything: bool,
+    /// Whether it began after the operators' last request, and so meets it.
+    meets_request: bool,
     done_bytes: u64,
     reported: Vec<rpc::StoredCopy>,
     outcome: Option<rpc::TargetJobOutcome>,
@@ -129,6 +135,7 @@ impl OffsiteController {
                 self.targets.insert(*id, TargetWorker::new(session.clone(), settings.clone()));
             }
             let Some(worker) = self.targets.get_mut(id) else { continue };
+            worker.is_recording = false;
             let rate = settings.rate_at(cx.now.unix_ms);
             if std::mem::replace(&mut worker.rate, rate) != rate || is_new {
                 let rate = rpc::TargetRate { target_id: id.to_string(), bytes_per_second: rate };
@@ -176,6 +183,7 @@ impl OffsiteController {
         if let Some(worker) = self.targets.get_mut(&id) {
             worker.pauses.clear();
             worker.failures.clear();
+            worker.jobs.values_mut().for_each(|job| job.meets_request = false);
             worker.copies_resume = Duration::ZERO;
         }
     }
@@ -192,6 +200,8 @@ impl TargetWorker {
             pauses: BTreeMap::new(),
             copies_resume: Duration::ZERO,
             failures: BTreeMap::new(),
+            repair_pauses: BTreeMap::new(),
+            is_recording: false,
         }
     }
 }

@@ -1,6 +1,7 @@
 //! Copy policies fill off-site targets, and the fabric gets its recovery points back from them.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use outrider_harness::object_store::{self, ObjectServer, ServerKind};
 use outrider_proto::role::Role;
@@ -20,6 +21,13 @@ fn minio() -> Option<ObjectServer> {
     let program = outrider_prerequisites::cached(ServerKind::Minio.cached_path())?;
     let start = || ObjectServer::start(ServerKind::Minio, &program).expect("MinIO starts");
     outrider_prerequisites::have(&["curl"]).then(start)
+}
+
+fn issue(fabric: &Fabric, role: Role, name: &str) -> PathBuf {
+    let (dir, issued) =
+        (fabric.identity(role, name), fabric.ca.issue(role, name, Duration::from_secs(3600)));
+    issued.expect("issued").save(&dir).expect("saved");
+    dir
 }
 
 /// A VM in the group `nightly`, with one recovery point.
@@ -203,14 +211,9 @@ async fn a_folder_has_its_own_retention_and_repairs_the_fabric() {
     assert_eq!(listed(&fabric, "nas"), kept);
 
     assert!(corrupt_disk_chunks(&fabric.storage_dir(0)) > 0);
-    assert_eq!(cli(&fabric, &["storage", "verify"]).code, Some(1));
-    eventually("the points are repaired", async || {
-        let points = fabric.operator.points(VM).await;
-        if points.iter().all(|point| point.damage.is_empty()) {
-            Ok(())
-        } else {
-            Err(format!("{points:?}"))
-        }
+    eventually("the damage is found and repaired", async || {
+        let verified = cli(&fabric, &["storage", "verify"]);
+        if verified.code == Some(0) { Ok(()) } else { Err(format!("{verified:?}")) }
     })
     .await;
     fabric.assert_exports_exactly(&points[4]).await;
@@ -243,6 +246,7 @@ async fn rotated_disks_are_known_by_identity_and_each_gets_the_latest_point() {
 
     done(&fabric, &["point", "delete", &first.point_id]);
     collected(&fabric).await;
+    refused(&fabric, &["restore", "--point", &first.point_id], "outrider target retrieve usb");
     assert_comes_back(&fabric, "usb", &first).await;
 }
 
@@ -251,7 +255,7 @@ async fn a_second_fabric_pulls_with_an_identity_that_can_do_nothing_else() {
     let mut home = Fabric::start(Plan::default()).await;
     let vault = Fabric::start(Plan::default()).await;
     let point = backed_up(&home, 8 * MIB).await;
-    let (reader, folder) = (home.identity(Role::Reader, "vault"), vault.dir().join("pulled"));
+    let (reader, folder) = (issue(&home, Role::Reader, "vault"), vault.dir().join("pulled"));
     for command in
         [&["point", "list"][..], &["target", "list"], &["point", "delete", &point.point_id]]
     {
@@ -293,7 +297,7 @@ async fn weakening_or_removing_needs_a_second_operator() {
     let coordinator_settings = "retention = { second_approver = true }\n".to_owned();
     let fabric = Fabric::start(Plan { coordinator_settings, ..Plan::default() }).await;
     let point = backed_up(&fabric, 4 * MIB).await;
-    let second = fabric.identity(Role::Operator, "second");
+    let second = issue(&fabric, Role::Operator, "second");
     target(&fabric, "add nas", &[text(&fabric.dir().join("nas"))]);
     target(&fabric, "policy add p --group nightly --to nas --keep-last 5", &[]);
     target(&fabric, "policy edit p --keep-last 9", &[]);

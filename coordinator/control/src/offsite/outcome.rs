@@ -19,8 +19,9 @@ const MAX_BATCH: usize = 500;
 /// Pause between two searches for a removable disk.
 const CONNECT_INTERVAL: Duration = Duration::from_secs(30);
 const PULL_INTERVAL: Duration = Duration::from_secs(300);
-/// Storage nodes take up to a minute to report that a point is intact again.
-const REPAIR_PAUSE: Duration = Duration::from_secs(120);
+/// A scrub may find more damage during a repair. The pause doubles while a point stays damaged.
+const FIRST_REPAIR_PAUSE: Duration = Duration::from_secs(5);
+const MAX_REPAIR_PAUSE: Duration = Duration::from_secs(3600);
 
 impl OffsiteController {
     /// If a proposal fails, the state still asks for the job, and it runs again.
@@ -30,11 +31,13 @@ impl OffsiteController {
             let Some(target) = cx.state.offsite.targets.get(id) else { continue };
             let ended: Vec<_> =
                 worker.jobs.extract_if(.., |_, job| job.outcome.is_some()).collect();
+            worker.is_recording = !ended.is_empty();
             for (_, mut job) in ended {
                 let outcome = job.outcome.take().unwrap_or_default();
                 let changes = worker.job_ended(target, &job, &outcome, cx);
                 actions.extend(changes.into_iter().map(|change| Action::propose(change.of(*id))));
             }
+            worker.repair_pauses.retain(|id, _| cx.state.missing(id) > 0);
             worker.failures.retain(|kind, _| is_wanted(*kind, target, cx));
         }
         actions
@@ -72,18 +75,22 @@ impl TargetWorker {
             }
             (JobKind::Maintenance, Some(known)) if !failed => {
                 let mut changes = reconcile(known, job, outcome, cx).0;
-                changes.push(TargetChange::Maintained {
+                let maintained = TargetChange::Maintained {
                     repository,
                     stored_bytes: outcome.stored_bytes,
                     tampered_objects: outcome.tampered_objects,
                     immutable_until_ms: outcome.immutable_until_unix_ms,
-                });
+                };
+                // Otherwise another one follows, which has seen all that the operator means.
+                let counts = job.meets_request || !target.maintenance_requested;
+                changes.extend(counts.then_some(maintained));
                 changes
             }
             (JobKind::Verification, Some(known)) if !failed => {
                 let (mut changes, damaged) = reconcile(known, job, outcome, cx);
                 let damaged = job.reads_everything.then_some(damaged);
-                changes.push(TargetChange::Verified { repository, damaged });
+                let counts = job.meets_request || target.verification_requested.is_none();
+                changes.extend(counts.then_some(TargetChange::Verified { repository, damaged }));
                 changes
             }
             (JobKind::Repair(_) | JobKind::Maintenance | JobKind::Verification, _) => Vec::new(),
@@ -99,7 +106,11 @@ impl TargetWorker {
         match kind {
             JobKind::Connect => CONNECT_INTERVAL,
             JobKind::Pull => PULL_INTERVAL,
-            JobKind::Repair(_) => REPAIR_PAUSE,
+            JobKind::Repair(id) => {
+                let pause = self.repair_pauses.entry(id).or_insert(FIRST_REPAIR_PAUSE);
+                let next = MAX_REPAIR_PAUSE.min(*pause * 2);
+                std::mem::replace(pause, next)
+            }
             _ => Duration::ZERO,
         }
     }

@@ -207,6 +207,10 @@ impl Planner<'_> {
             copy: None,
             expired: BTreeSet::new(),
             reads_everything: false,
+            meets_request: match kind {
+                JobKind::Verification => self.target.verification_requested.is_some(),
+                _ => self.target.maintenance_requested,
+            },
             done_bytes: 0,
             reported: Vec::new(),
             outcome: None,

@@ -21,7 +21,7 @@ pub struct TargetActivity {
     /// The identity of the repository that can be reached.
     pub connected: Option<String>,
     pub is_paused: bool,
-    /// A pull is due, or a disk is searched for; jobs may follow.
+    /// A pull is due, a disk is searched for, or outcomes are being recorded; jobs may follow.
     pub is_starting: bool,
     pub jobs: Vec<rpc::RunningTargetJob>,
     /// Why a job has failed that will be tried again.
@@ -48,9 +48,8 @@ impl OffsiteController {
             node: worker.session.name.clone(),
             connected: worker.connected.clone(),
             is_paused: worker.rate == Some(0),
-            is_starting: target.settings.pulls()
-                && !target.policies.is_empty()
-                && is_due(JobKind::Pull)
+            is_starting: worker.is_recording
+                || target.settings.pulls() && !target.policies.is_empty() && is_due(JobKind::Pull)
                 || target.settings.has_disks() && is_due(JobKind::Connect),
             jobs: jobs.map(|(id, job)| job.view(*id, target, cx)).collect(),
             failure: worst

@@ -176,7 +176,8 @@ fn each_guard_alone_prevents_the_removal_of_a_copy_but_not_the_renewal_of_locks(
     for (name, fault) in faults {
         let mut s = Scene::new();
         let [oldest, ..] = s.copied::<4>();
-        s.leader.pass(11 * SECOND);
+        // Long enough for the next comparison of clocks.
+        s.leader.pass(60 * SECOND);
         fault(&mut s);
         assert_eq!(s.maintain().1, Vec::from_iter((name == "none").then_some(oldest)), "{name}");
     }
@@ -211,6 +212,18 @@ fn a_copy_that_vanished_is_made_again_and_a_younger_one_is_not_missed() {
     s.end(&again, &[lost], Default::default());
     let [] = s.round();
     assert!(!s.has_alarm(AlarmCode::CopyDamaged));
+}
+
+#[test]
+fn a_maintenance_that_began_before_a_request_does_not_meet_it() {
+    let mut s = Scene::new();
+    s.leader.pass(DAY);
+    let [scheduled] = s.round();
+    s.apply(TargetChange::Request { maintenance: true, verify_percent: None });
+    s.end(&scheduled, &[], Default::default());
+    let [requested] = s.round();
+    s.end(&requested, &[], Default::default());
+    let [] = s.round();
 }
 
 #[test]

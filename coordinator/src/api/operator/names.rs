@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::str::FromStr;
 
 use outrider_proto::ids::{GroupId, JobId, PointId, VmKey, VmRole};
+use outrider_proto::shell::quote;
 use outrider_state::State;
 use outrider_state::inventory::vms::{Vm, is_primary};
 use outrider_state::points::{Point, order};
@@ -24,6 +25,11 @@ pub(crate) enum NameError {
     UnknownGroup(String),
     #[error("no recovery point {0:?} is known; list the points with `outrider point list`")]
     UnknownPoint(String),
+    #[error(
+        "recovery point {point} is only on target {target:?}; bring it back with `outrider target retrieve {} --point {point} --wait`",
+        quote(.target)
+    )]
+    OffsitePoint { point: PointId, target: String },
     #[error("VM {0:?} has no recovery point yet; make one with `outrider backup run --vm`")]
     NoPoints(String),
     #[error(
@@ -289,11 +295,29 @@ pub(super) fn point_id(state: &State, text: &str) -> Result<PointId, NameError> 
 /// A point by its id, or the latest one of a VM if the id is empty or "latest".
 pub(super) fn point<'s>(state: &'s State, id: &str, vm: &str) -> Result<&'s Point, NameError> {
     if vm.is_empty() || !(id.is_empty() || id == "latest") {
-        let found = state.points.get(&point_id(state, id)?);
-        return found.ok_or_else(|| NameError::UnknownPoint(id.to_owned()));
+        let found = point_id(state, id).and_then(|found| {
+            state.points.get(&found).ok_or_else(|| NameError::UnknownPoint(id.to_owned()))
+        });
+        return found.map_err(|error| match error {
+            NameError::UnknownPoint(_) => offsite_point(state, id).unwrap_or(error),
+            _ => error,
+        });
     }
     let key = vm_with_points(state, vm)?;
     state.latest(&key).ok_or_else(|| no_points(state, vm))
+}
+
+/// Names a target that has a point which the fabric has removed.
+fn offsite_point(state: &State, id: &str) -> Option<NameError> {
+    let mut readable = state.offsite.targets.values().filter(|t| t.settings.reader().is_none());
+    readable.find_map(|target| {
+        let mut copies = target.repositories.values().flat_map(|r| r.copies.keys());
+        let point =
+            *copies.find(|copy| id.len() >= MIN_ID_PREFIX && copy.to_string().starts_with(id))?;
+        let target = target.settings.name.clone();
+        (!state.retention.deleted.contains_key(&point))
+            .then_some(NameError::OffsitePoint { point, target })
+    })
 }
 
 /// Why no point can be selected for a VM name.

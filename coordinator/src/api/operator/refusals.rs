@@ -66,9 +66,10 @@ pub(super) fn named(error: NameError) -> Status {
         NameError::UnknownVm(_) | NameError::SimilarVm { .. } => &error_code::UNKNOWN_VM,
         NameError::Ambiguous { .. } => &error_code::AMBIGUOUS_NAME,
         NameError::UnknownGroup(_) => &error_code::UNKNOWN_GROUP,
-        NameError::UnknownPoint(_) | NameError::NoPoints(_) | NameError::FormerPoints { .. } => {
-            &error_code::UNKNOWN_POINT
-        }
+        NameError::UnknownPoint(_)
+        | NameError::OffsitePoint { .. }
+        | NameError::NoPoints(_)
+        | NameError::FormerPoints { .. } => &error_code::UNKNOWN_POINT,
         NameError::UnknownHost(_) => &error_code::UNKNOWN_HOST,
         NameError::Bad { .. } => &error_code::BAD_NAME,
     };

@@ -98,7 +98,10 @@ impl OperatorService {
             return Ok((None, [String::new()].into()));
         } else if !changes.add_disk.is_empty() {
             let folder = TargetSettings { url: changes.add_disk.clone(), ..settings.clone() };
-            self.probe((id, &folder), []).await?
+            let (probe, identity) = self.probe((id, &folder), []).await?;
+            // It has to be found again, on the same node.
+            settings.node = probe.node;
+            self.probe((id, settings), [&identity]).await?
         } else if !settings.has_disks() && settings::affects_access(&old.settings, settings) {
             self.probe((id, settings), &repositories).await?
         } else {
