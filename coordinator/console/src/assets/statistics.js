@@ -7,6 +7,7 @@ import { bytes } from "./format.js";
 import { badge, card } from "./parts.js";
 import { table } from "./table.js";
 import { t } from "./texts.js";
+import "./texts/statistics.js";
 
 /** A leader of an older release has none. */
 export function loadStatistics(of) {

@@ -4,6 +4,7 @@ import { ask } from "../api.js";
 import { h, svg } from "../dom.js";
 import { failure, field, me, prose, say } from "../parts.js";
 import { t } from "../texts.js";
+import "../texts/login.js";
 
 /** The code of an answer that asks for a second factor. */
 export const CODE_NEEDED = "OUT-C-0066";

@@ -7,6 +7,7 @@ import { LADDER, action, badge, copyable, field, me, option, pageTitle, prose, s
 import { frame } from "../routes.js";
 import { table } from "../table.js";
 import { t, word } from "../texts.js";
+import "../texts/people.js";
 
 function roles(chosen, onchange) {
   return h("select", { "aria-label": t("role"), onchange }, LADDER.map((role) => h("option", { value: role, selected: role === chosen }, word("role", role))));

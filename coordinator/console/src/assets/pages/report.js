@@ -7,6 +7,7 @@ import { day, duration, moment } from "../format.js";
 import { badge, condition, pageTitle, tabs, vmName } from "../parts.js";
 import { table } from "../table.js";
 import { t } from "../texts.js";
+import "../texts/report.js";
 
 const PERIODS = [7, 30, 90];
 const DAY = 86400000;

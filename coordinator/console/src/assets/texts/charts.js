@@ -13,4 +13,7 @@ addTexts({
   "chart.forecast": ["Forecast", "Prognose", "预测"],
   "chart.capacity": ["Capacity", "Kapazität", "容量"],
   "chart.continued": ["Continued on {hosts}", "Fortgesetzt auf {hosts}", "在 {hosts} 上继续"],
+  free: ["{bytes} free", "{bytes} frei", "可用 {bytes}"],
+  dayRuns: ["{day}: {good} completed, {bad} failed", "{day}: {good} abgeschlossen, {bad} fehlgeschlagen", "{day}：完成 {good}，失败 {bad}"],
+  throughput: ["Throughput, peak {bytes}/s", "Durchsatz, Spitze {bytes}/s", "吞吐量，峰值 {bytes}/s"],
 });

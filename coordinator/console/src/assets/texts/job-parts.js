@@ -38,4 +38,9 @@ addTexts({
   "state.waiting for space": ["waiting for space", "wartet auf Speicherplatz", "正在等待空间"],
   "state.restoring files": ["restoring files", "stellt Dateien wieder her", "正在恢复文件"],
   "state.attaching the disk": ["attaching the disk", "schließt den Datenträger an", "正在挂接磁盘"],
+  job: ["Job", "Auftrag", "任务"],
+  left: ["{time} left", "noch {time}", "剩余 {time}"],
+  cancelNote: ["The host is left clean. What was stored already is not sent again next time.", "Der Host bleibt sauber. Was schon gespeichert ist, wird beim nächsten Mal nicht erneut gesendet.", "主机会保持干净。已存储的数据下次不会重复发送。"],
+  keepRunning: ["Let it run", "Weiterlaufen lassen", "继续运行"],
+  cancelNow: ["Cancel the job", "Auftrag abbrechen", "取消任务"],
 });
