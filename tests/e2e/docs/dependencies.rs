@@ -146,6 +146,10 @@ const ALLOWED: &[(&str, &[&str])] = &[
     (
         "outrider-sim",
         &[
+            "outrider-coordinator",
+            "outrider-control",
+            "outrider-raft",
+            "outrider-state",
             "outrider-proto",
             "outrider-process",
             "outrider-format",

@@ -64,10 +64,10 @@ pub fn folder() -> &'static Path {
 }
 
 fn block_on<F: Future>(simulation: impl FnOnce() -> F) -> F::Output {
-    if let Ok(filter) = std::env::var("OUTRIDER_SIM_LOG") {
-        let log = tracing_subscriber::fmt().with_env_filter(filter).with_ansi(false);
-        log.with_writer(std::io::stderr).init();
-    }
+    // Also without a log, so that asking for one does not change which random numbers a run draws.
+    let filter = std::env::var("OUTRIDER_SIM_LOG").unwrap_or_else(|_| "outrider=off".to_owned());
+    let log = tracing_subscriber::fmt().with_env_filter(filter).with_ansi(false);
+    log.with_writer(std::io::stderr).init();
     outrider_process::runtime::blocking::stay_on_this_thread();
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()

@@ -1,0 +1,94 @@
+//! The commands of the example `simulate`.
+
+use std::error::Error;
+use std::num::NonZero;
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::time::{Duration, Instant};
+
+use clap::Parser;
+
+use crate::generator::generate;
+use crate::mutants::Mutants;
+use crate::search::{SearchLimits, StoryRun, search};
+
+/// The exit code of a run that violated an invariant, as opposed to an error of the command.
+const VIOLATED: u8 = 3;
+
+/// Runs a fabric through faults. Exits with 3 if an invariant is violated.
+#[derive(Parser)]
+enum Command {
+    /// Runs the stories of consecutive seeds, and prints those that fail
+    Search {
+        /// The first seed
+        #[arg(long, default_value_t = 0)]
+        from: u64,
+        /// Starts no story after this many seconds
+        #[arg(long, default_value_t = 60)]
+        seconds: u64,
+        /// Stops after this many failures
+        #[arg(long, default_value_t = 1)]
+        failures: usize,
+        /// Number of stories at a time [default: one for each core]
+        #[arg(long)]
+        threads: Option<usize>,
+    },
+    /// Prints the story of a seed or a file, with its events
+    Replay {
+        /// A seed, or a story file
+        story: String,
+        /// Leaves out the steps that the failure does not need
+        #[arg(long)]
+        shrink: bool,
+    },
+    /// Edits a copy of the source tree so that it contains all mutants, and lists them
+    Mutate {
+        /// The copy
+        tree: PathBuf,
+    },
+}
+
+/// Runs the command of this process's arguments.
+///
+/// # Errors
+/// A file cannot be read or written, or a search has never reached one of the rare states.
+pub fn main() -> Result<ExitCode, Box<dyn Error>> {
+    let has_failed = match Command::parse() {
+        Command::Search { from, seconds, failures, threads } => {
+            let cores = || std::thread::available_parallelism().map_or(1, NonZero::get);
+            let (time, began) = (Duration::from_secs(seconds), Instant::now());
+            let limits = SearchLimits { threads: threads.unwrap_or_else(cores), time, failures };
+            let (coverage, failed) = search(from.., limits);
+            println!("{} s: {coverage}", began.elapsed().as_secs());
+            for StoryRun { story, report } in &failed {
+                report
+                    .failure
+                    .iter()
+                    .for_each(|failure| println!("seed {}: {failure}", story.shape.seed));
+            }
+            if failed.is_empty() && !coverage.missed().is_empty() {
+                return Err(
+                    "a rare state was never reached: search for longer, or extend the generator"
+                        .into(),
+                );
+            }
+            !failed.is_empty()
+        }
+        Command::Replay { story, shrink } => {
+            let run = StoryRun::of(match story.parse() {
+                Ok(seed) => generate(seed),
+                Err(_) => std::fs::read_to_string(story)?.parse()?,
+            });
+            let run = if shrink { run.shrink() } else { run };
+            print!("{run}");
+            run.report.failure.is_some()
+        }
+        Command::Mutate { tree } => {
+            let Mutants { descriptions, files } = Mutants::read(&tree)?;
+            files.into_iter().try_for_each(|(path, text)| std::fs::write(path, text))?;
+            descriptions.iter().for_each(|(name, what)| println!("{name} {what}"));
+            false
+        }
+    };
+    Ok(ExitCode::from(if has_failed { VIOLATED } else { 0 }))
+}

@@ -1,0 +1,355 @@
+//! Derives a story from a seed.
+//!
+//! Each story draws on a few families of steps only (swarm testing). With all of them in every story,
+//! no fabric would live long enough for three rare events of one family to meet.
+
+use rand::rngs::StdRng;
+use rand::seq::IndexedRandom;
+use rand::{Rng, SeedableRng};
+
+use crate::story::{Command, Fault, SPARE_NODES, Shape, Step, Story, VmEvent};
+
+const HOUR: u32 = 60;
+const DAY: u32 = 24 * HOUR;
+
+/// Appends a few steps that belong together.
+type Family = fn(&mut Generator);
+
+/// Families that every story has, with their weights.
+const COMMON: &[(Family, u32)] =
+    &[(Generator::backup, 3), (Generator::time, 3), (Generator::repair, 2)];
+
+const OPTIONAL: &[Family] = &[
+    Generator::power,
+    Generator::node_power,
+    Generator::network,
+    Generator::clock,
+    Generator::node_disk,
+    Generator::full_disk,
+    Generator::corruption,
+    Generator::old_state,
+    Generator::lost_state,
+    Generator::deletion,
+    Generator::lock,
+    Generator::group,
+    Generator::layout,
+    Generator::node_removal,
+    Generator::membership,
+    Generator::vm,
+];
+
+struct Generator {
+    rng: StdRng,
+    shape: Shape,
+    steps: Vec<Step>,
+    /// Machines that a step has switched off.
+    off: Vec<String>,
+    /// Number of storage nodes that were ever switched on.
+    nodes: u8,
+}
+
+/// The story of a seed.
+pub fn generate(seed: u64) -> Story {
+    let mut rng = StdRng::seed_from_u64(seed);
+    let layouts = [(1, 1, 1), (2, 1, 1), (2, 2, 2), (3, 2, 2), (3, 2, 1), (3, 3, 2), (4, 3, 2)];
+    let (nodes, replicas, min_durable) = layouts[rng.random_range(..layouts.len())];
+    let shape = Shape {
+        seed,
+        coordinators: if rng.random_ratio(1, 3) { 3 } else { 1 },
+        nodes,
+        replicas,
+        min_durable,
+        pgs: rng.random_range(2..=6),
+        vms: rng.random_range(1..=2),
+        clustered: rng.random(),
+        delete_delay_minutes: [0, HOUR, 3 * DAY][rng.random_range(..3_usize)],
+    };
+    let mut families = COMMON.to_vec();
+    let count = rng.random_range(2..=6);
+    families.extend(OPTIONAL.choose_multiple(&mut rng, count).map(|family| (*family, 4)));
+    let mut generator = Generator { rng, shape, steps: Vec::new(), off: Vec::new(), nodes };
+    generator.snapshot_coordinators();
+    generator.backup();
+    for _ in 0..generator.rng.random_range(15..40) {
+        let family = families.choose_weighted(&mut generator.rng, |(_, weight)| *weight);
+        (family.expect("there are common families").0)(&mut generator);
+        let pause = generator.pick(&[0, 20, 300, 1_500, 4_000]);
+        if pause > 0 {
+            let pause = generator.rng.random_range(pause / 2..=pause);
+            generator.steps.push(Step::Wait(pause));
+        }
+    }
+    Story { shape: generator.shape, steps: generator.steps }
+}
+
+impl Generator {
+    fn backup(&mut self) {
+        let vm = self.any_vm();
+        self.command(Command::Backup { vm });
+        if self.rng.random_ratio(2, 3) {
+            self.steps.push(Step::Wait(1_000));
+        }
+    }
+
+    fn time(&mut self) {
+        let minutes = self.pick(&[20, 40, 2 * HOUR, DAY, 4 * DAY, 35 * DAY, 400 * DAY]);
+        self.steps.extend([Step::Skip(minutes), Step::Wait(2_000)]);
+    }
+
+    fn repair(&mut self) {
+        if !self.off.is_empty() && self.rng.random_ratio(3, 4) {
+            let machine = self.off.swap_remove(self.rng.random_range(..self.off.len()));
+            self.steps.push(Step::Start(machine));
+        } else {
+            self.steps.push(Step::Heal);
+        }
+    }
+
+    fn power(&mut self) {
+        let machine = self.any_machine();
+        self.crash(machine);
+    }
+
+    fn node_power(&mut self) {
+        let node = self.any_node();
+        self.crash(node);
+    }
+
+    fn network(&mut self) {
+        let machine = self.any_machine();
+        let fault = match self.rng.random_range(0..5) {
+            0 => Fault::Pause(machine, self.pick(&[2, 12, 40])),
+            1 => Fault::Slow(machine, self.pick(&[100, 400, 1_200])),
+            2 => Fault::Isolate(machine),
+            3 => Fault::Cut(machine, self.any_machine()),
+            _ => Fault::Noise(self.pick(&[1, 3, 10])),
+        };
+        self.fault(fault);
+    }
+
+    fn clock(&mut self) {
+        let machine = if self.rng.random() { self.any_coordinator() } else { self.any_machine() };
+        let seconds = self.pick(&[5, 3_600, 40 * 86_400, 400 * 86_400]) * self.pick(&[1, 1, -1]);
+        self.fault(Fault::Clock(machine, seconds));
+    }
+
+    fn node_disk(&mut self) {
+        let node = self.any_node();
+        let has_snapshot = self.steps.contains(&Step::Fault(Fault::Snapshot(node.clone())));
+        let older = if has_snapshot { Fault::SetBack } else { Fault::Snapshot };
+        let fault = self.pick(&[Fault::Empty, older]);
+        self.fault(fault(node));
+    }
+
+    fn full_disk(&mut self) {
+        for node in 1..=self.nodes {
+            if self.rng.random_ratio(2, 3) {
+                self.fault(Fault::Fill(format!("s{node}")));
+            }
+        }
+        self.backup();
+    }
+
+    fn corruption(&mut self) {
+        for _ in 0..self.rng.random_range(1..=3) {
+            let (node, record) = (self.any_node(), self.rng.random_range(0..1000));
+            let is_page = self.rng.random_ratio(1, 5);
+            let fault =
+                if is_page { Fault::LosePage(record) } else { Fault::Corrupt(node, record) };
+            self.fault(fault);
+        }
+        if self.rng.random() {
+            self.command(Command::VerifyStorage);
+        }
+    }
+
+    fn old_state(&mut self) {
+        let coordinator = self.rng.random_range(1..=self.shape.coordinators);
+        match self.rng.random_range(0..5) {
+            0 => return self.snapshot_coordinators(),
+            1 => return self.crash(format!("c{coordinator}")),
+            2 => self.command(Command::ForceNew { coordinator }),
+            _ => {
+                // With a node away, the old state may get to work before it learns of the newer one.
+                if self.rng.random_ratio(1, 3) {
+                    self.node_power();
+                }
+                (1..=self.shape.coordinators)
+                    .for_each(|n| self.fault(Fault::SetBack(format!("c{n}"))));
+            }
+        }
+        self.maybe_confirm();
+    }
+
+    fn lost_state(&mut self) {
+        if self.rng.random_ratio(1, 3) {
+            self.start_spare_node();
+        }
+        if self.rng.random_ratio(1, 3) {
+            self.node_power();
+        }
+        match self.rng.random_range(0..5) {
+            0 => {
+                let coordinator = self.any_coordinator();
+                self.fault(Fault::Empty(coordinator));
+            }
+            1 | 2 => self.fault(Fault::LoseCoordinators),
+            _ => self.command(Command::Recover),
+        }
+        self.maybe_confirm();
+    }
+
+    fn deletion(&mut self) {
+        let point = self.any_point();
+        let command = match self.rng.random_range(0..10) {
+            0 => Command::Undelete { point },
+            1 => Command::Hold { point },
+            2 => Command::Release { point },
+            3 | 4 => Command::CollectGarbage,
+            _ => Command::Delete { point, last: self.rng.random() },
+        };
+        self.command(command);
+    }
+
+    fn lock(&mut self) {
+        let (point, days) = (self.any_point(), self.pick(&[1, 30, 500]));
+        let commands = [Command::Lock { point, days }, Command::Delete { point, last: true }];
+        let command = self.pick(&commands);
+        self.command(command);
+    }
+
+    fn group(&mut self) {
+        let (group, vm) = (self.rng.random_range(0..2), self.any_vm());
+        let command = match self.rng.random_range(0..8) {
+            0 => Command::DeleteGroup { group },
+            1 => Command::AcceptRetention { group },
+            2 | 3 => {
+                Command::Keep { group, last: self.pick(&[0, 1, 4]), daily: self.pick(&[0, 2]) }
+            }
+            _ => {
+                let (own_keys, daily) = (self.rng.random(), self.rng.random());
+                Command::Group { group, vm, own_keys, lock_days: self.pick(&[0, 0, 30]), daily }
+            }
+        };
+        self.command(command);
+        self.backup();
+    }
+
+    fn layout(&mut self) {
+        let node = self.any_node();
+        let command = match self.rng.random_range(0..7) {
+            0 => Command::ApplyLayout { replicas: self.rng.random_range(1..=3) },
+            1 | 2 => Command::Drain { node, cancel: self.rng.random_ratio(1, 4) },
+            3 => Command::Replace { node, by: self.start_spare_node() },
+            4 => Command::SetZone { node, zone: self.rng.random_range(0..2) },
+            _ => {
+                self.start_spare_node();
+                Command::ApplyLayout { replicas: 0 }
+            }
+        };
+        self.command(command);
+    }
+
+    fn node_removal(&mut self) {
+        let node = self.any_node();
+        let (force, lose_data) = self.pick(&[(false, false), (true, false), (true, true)]);
+        if !force {
+            self.command(Command::Drain { node: node.clone(), cancel: false });
+            self.steps.push(Step::Wait(5_000));
+        } else if self.rng.random_ratio(1, 3) {
+            let replicas = self.rng.random_range(1..=2);
+            self.command(Command::ApplyLayout { replicas });
+        }
+        self.command(Command::RemoveNode { node, force, lose_data });
+    }
+
+    fn membership(&mut self) {
+        let coordinator = self.rng.random_range(1..=self.shape.coordinators);
+        let command = self.pick(&[
+            Command::AddCoordinator { coordinator },
+            Command::RemoveCoordinator { coordinator },
+            Command::TransferLeader,
+        ]);
+        self.command(command);
+    }
+
+    fn vm(&mut self) {
+        let (vm, point) = (self.any_vm(), self.any_point());
+        match self.rng.random_range(0..8) {
+            0 | 1 => self.steps.push(Step::Vm(vm, VmEvent::Clone)),
+            2 => self.steps.push(Step::Vm(vm, VmEvent::Delete)),
+            3 => self.command(Command::ForgetVm { vm }),
+            4 => self.command(Command::Restore { point }),
+            _ => {
+                self.command(Command::Backup { vm });
+                let running = Step::Wait(self.rng.random_range(0..120));
+                self.steps.extend([running, Step::Vm(vm, VmEvent::Migrate)]);
+            }
+        }
+    }
+
+    fn crash(&mut self, machine: String) {
+        self.fault(Fault::Crash(machine.clone()));
+        if self.rng.random_ratio(1, 3) {
+            self.steps.push(Step::Start(machine));
+        } else {
+            self.off.push(machine);
+        }
+    }
+
+    fn snapshot_coordinators(&mut self) {
+        (1..=self.shape.coordinators).for_each(|n| self.fault(Fault::Snapshot(format!("c{n}"))));
+    }
+
+    fn maybe_confirm(&mut self) {
+        if self.rng.random_ratio(3, 4) {
+            self.steps.push(Step::Wait(3_000));
+            self.command(Command::ConfirmRecovery);
+        }
+    }
+
+    /// Returns the name of the last storage node.
+    fn start_spare_node(&mut self) -> String {
+        if self.nodes < self.shape.nodes + SPARE_NODES {
+            self.nodes += 1;
+            self.steps.extend([Step::Start(format!("s{}", self.nodes)), Step::Wait(500)]);
+        }
+        format!("s{}", self.nodes)
+    }
+
+    fn fault(&mut self, fault: Fault) {
+        self.steps.push(Step::Fault(fault));
+    }
+
+    fn command(&mut self, command: Command) {
+        self.steps.push(Step::Operator(command));
+    }
+
+    fn pick<T: Clone>(&mut self, choices: &[T]) -> T {
+        choices[self.rng.random_range(..choices.len())].clone()
+    }
+
+    fn any_machine(&mut self) -> String {
+        match self.rng.random_range(0..3) {
+            0 => self.any_coordinator(),
+            1 => self.any_node(),
+            _ => format!("h{}", self.pick(&[1, 1, 2])),
+        }
+    }
+
+    fn any_coordinator(&mut self) -> String {
+        format!("c{}", self.rng.random_range(1..=self.shape.coordinators))
+    }
+
+    fn any_node(&mut self) -> String {
+        format!("s{}", self.rng.random_range(1..=self.nodes))
+    }
+
+    fn any_vm(&mut self) -> u8 {
+        self.rng.random_range(0..self.shape.vms)
+    }
+
+    fn any_point(&mut self) -> u8 {
+        self.pick(&[0, 0, 1, 1, 2, 4])
+    }
+}

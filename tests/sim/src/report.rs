@@ -1,0 +1,109 @@
+//! The result of one run, and the sum of many.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use crate::oracle::Oracle;
+
+const YEAR_MS: f64 = 365.25 * 86_400_000.0;
+
+/// What the coordinators, agents and operators must get into for a set of runs to prove anything.
+pub(crate) const RARE_STATES: &[&str] = &[
+    "a VM was called protected",
+    "a backup continued on another host",
+    "a backup waited for space",
+    "a commit lacked receipts",
+    "a leader merged a diverged state backup",
+    "a leader replaced its state with a newer state backup",
+    "a lock ended",
+    "a lock refused a deletion",
+    "a lock was read back from storage",
+    "a lost fabric was noticed",
+    "a node was marked down and repaired",
+    "a node was removed",
+    "a point came back from its root record",
+    "a point was damaged",
+    "a point was removed",
+    "a point was restored",
+    "a proposal was applied without an answer",
+    "a recovery found points newer than the state backup",
+    "force-new continued from an old state",
+    "retention deleted a point",
+    "two coordinators led at once",
+];
+
+/// An invariant that did not hold.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Failure {
+    /// The invariant. Shrinking keeps it.
+    pub invariant: String,
+    /// What was observed.
+    pub text: String,
+}
+
+impl fmt::Display for Failure {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}: {}", self.invariant, self.text)
+    }
+}
+
+/// The result of one run.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Report {
+    /// The first violation. The run ends there.
+    pub failure: Option<Failure>,
+    /// What happened, one event a line.
+    pub events: Vec<String>,
+    /// The rare states that were reached.
+    pub reached: BTreeSet<String>,
+    /// Number of injected faults. Lost, late and repeated messages are not counted one by one.
+    pub faults: u64,
+    /// Time that passed on the clocks, milliseconds.
+    pub elapsed_ms: u64,
+    /// The part of it in which all timers ran. The rest was skipped.
+    pub active_ms: u64,
+}
+
+/// The sum of many runs.
+#[derive(Debug, Default)]
+pub struct Coverage {
+    runs: u64,
+    faults: u64,
+    elapsed_ms: u64,
+    active_ms: u64,
+    /// The number of runs that reached each rare state.
+    reached: BTreeMap<String, u64>,
+}
+
+impl Coverage {
+    pub(crate) fn add(&mut self, report: &Report) {
+        self.runs += 1;
+        self.faults += report.faults;
+        self.elapsed_ms += report.elapsed_ms;
+        self.active_ms += report.active_ms;
+        for state in &report.reached {
+            *self.reached.entry(state.clone()).or_default() += 1;
+        }
+    }
+
+    /// The rare states that no run has reached.
+    pub fn missed(&self) -> Vec<&'static str> {
+        let all = RARE_STATES.iter().chain(Oracle::RARE_STATES);
+        all.copied().filter(|state| !self.reached.contains_key(*state)).collect()
+    }
+}
+
+impl fmt::Display for Coverage {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { runs, faults, .. } = self;
+        let (years, hours) = (self.elapsed_ms as f64 / YEAR_MS, self.active_ms as f64 / 3.6e6);
+        writeln!(
+            f,
+            "{runs} runs, {faults} faults, {years:.0} fabric-years, of which {hours:.1} hours were not skipped"
+        )?;
+        self.reached.iter().try_for_each(|(state, runs)| writeln!(f, "{runs:>7}  {state}"))?;
+        self.missed().iter().try_for_each(|state| writeln!(f, "  NEVER  {state}"))
+    }
+}

@@ -1,0 +1,107 @@
+//! Runs stories, searches seeds for failures, and shrinks what it finds.
+
+use std::fmt;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+
+use crate::generator::generate;
+use crate::report::{Coverage, Failure, Report};
+use crate::story::Story;
+use crate::{runtime, world};
+
+/// A story with its result.
+#[derive(Debug)]
+pub struct StoryRun {
+    /// The story.
+    pub story: Story,
+    /// Its result, which depends on nothing else.
+    pub report: Report,
+}
+
+/// When a search ends.
+#[derive(Debug, Clone, Copy)]
+pub struct SearchLimits {
+    /// Number of stories at a time.
+    pub threads: usize,
+    /// No story starts after this time,
+    pub time: Duration,
+    /// or after this many have failed.
+    pub failures: usize,
+}
+
+/// Runs the stories of `seeds`. Returns the sum of their reports, and those that failed.
+pub fn search(
+    seeds: impl Iterator<Item = u64> + Send,
+    limits: SearchLimits,
+) -> (Coverage, Vec<StoryRun>) {
+    let (began, shared) = (Instant::now(), Mutex::new((seeds, Coverage::default(), Vec::new())));
+    let next = || {
+        let (seeds, _, failed) = &mut *shared.lock();
+        seeds.next().filter(|_| failed.len() < limits.failures && began.elapsed() < limits.time)
+    };
+    let work = || {
+        while let Some(seed) = next() {
+            let run = StoryRun::of(generate(seed));
+            let (_, coverage, failed) = &mut *shared.lock();
+            coverage.add(&run.report);
+            if run.report.failure.is_some() {
+                failed.push(run);
+            }
+        }
+    };
+    std::thread::scope(|scope| (0..limits.threads).for_each(|_| drop(scope.spawn(work))));
+    let (_, coverage, failed) = shared.into_inner();
+    (coverage, failed)
+}
+
+impl StoryRun {
+    /// Runs a story.
+    #[must_use]
+    pub fn of(story: Story) -> Self {
+        let report = runtime::run(story.shape.seed, || world::run(story.clone())).unwrap_or_else(
+            |aborted| {
+                let (invariant, text) = ("nothing panics or hangs".to_owned(), aborted.to_string());
+                Report { failure: Some(Failure { invariant, text }), ..Report::default() }
+            },
+        );
+        Self { story, report }
+    }
+
+    /// Leaves out steps for as long as the same invariant fails, first many at a time.
+    #[must_use]
+    pub fn shrink(mut self) -> Self {
+        let Some(invariant) = self.invariant().map(str::to_owned) else { return self };
+        let mut length = self.story.steps.len();
+        loop {
+            length = length.min(self.story.steps.len()).div_ceil(2).max(1);
+            let before = self.story.steps.len();
+            for start in (0..before).step_by(length).rev() {
+                let mut story = self.story.clone();
+                story.steps.drain(start..story.steps.len().min(start + length));
+                let shorter = Self::of(story);
+                if shorter.invariant() == Some(&invariant) {
+                    self = shorter;
+                }
+            }
+            if length == 1 && self.story.steps.len() == before {
+                return self;
+            }
+        }
+    }
+
+    fn invariant(&self) -> Option<&str> {
+        Some(&self.report.failure.as_ref()?.invariant)
+    }
+}
+
+/// The text is a story file, with the events as its comments.
+impl fmt::Display for StoryRun {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let failure = self.report.failure.iter().map(|failure| format!("VIOLATED: {failure}"));
+        for event in self.report.events.iter().cloned().chain(failure) {
+            event.lines().try_for_each(|line| writeln!(f, "# {line}"))?;
+        }
+        self.story.fmt(f)
+    }
+}

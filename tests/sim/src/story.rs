@@ -1,0 +1,244 @@
+//! A story: the shape of a fabric, and what happens to it. As text it is JSON with one step a line.
+//!
+//! Every step is valid in every situation, if only by doing nothing. So any part of a story is a story,
+//! which is what shrinking needs. Points count back from the newest one, which is 0.
+
+use std::fmt;
+use std::str::FromStr;
+
+use serde::{Deserialize, Serialize};
+
+/// The input of one run.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Story {
+    /// The fabric.
+    pub shape: Shape,
+    /// What happens to it.
+    pub steps: Vec<Step>,
+}
+
+/// The machines are `c1`.. (coordinators), `s1`.. (storage nodes) and `h1` to `h3` (hosts).
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Shape {
+    /// Decides all that the steps leave open: ids, keys, delays, and the order of tasks.
+    pub seed: u64,
+    /// Number of coordinators.
+    pub coordinators: u8,
+    /// Number of storage nodes in the first layout. [`SPARE_NODES`] more are switched off.
+    pub nodes: u8,
+    /// `[storage] replicas`.
+    pub replicas: u8,
+    /// `[storage] min_durable`.
+    pub min_durable: u8,
+    /// `[storage] pg_count`.
+    pub pgs: u8,
+    /// Number of VMs.
+    pub vms: u8,
+    /// Whether `h1` and `h2` are a failover cluster. Otherwise all hosts are a pool of QEMU hosts.
+    pub clustered: bool,
+    /// `[retention] delete_delay`.
+    pub delete_delay_minutes: u32,
+}
+
+/// Number of storage nodes that an operator can add.
+pub const SPARE_NODES: u8 = 2;
+
+/// Something that happens to the fabric.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Step {
+    /// All machines work for this many milliseconds.
+    Wait(u32),
+    /// All clocks advance by this many minutes, and each machine then does what has become due.
+    Skip(u32),
+    /// A machine is switched on.
+    Start(String),
+    /// The network works again, and all clocks are right.
+    Heal,
+    /// A fault is injected.
+    Fault(Fault),
+    /// Something happens to the VM with this number.
+    Vm(u8, VmEvent),
+    /// An operator acts.
+    Operator(Command),
+}
+
+/// A fault of a machine or of the network. It lasts until a step ends it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Fault {
+    /// A machine loses power, and with it all writes that were not synced.
+    Crash(String),
+    /// A machine neither sends nor receives for this many seconds. Its messages wait.
+    Pause(String, u32),
+    /// All messages of a machine take this many milliseconds longer.
+    Slow(String, u32),
+    /// A machine reaches no other.
+    Isolate(String),
+    /// Two machines do not reach each other.
+    Cut(String, String),
+    /// This percentage of all messages is lost, late or repeated.
+    Noise(u8),
+    /// The wall clock of a machine is off by this many seconds.
+    Clock(String, i32),
+    /// The disk of a coordinator or storage node is copied, for a later [`Fault::SetBack`].
+    Snapshot(String),
+    /// The disk of a coordinator or storage node returns to its last copy.
+    SetBack(String),
+    /// A coordinator or storage node gets an empty disk.
+    Empty(String),
+    /// All coordinators get empty disks.
+    LoseCoordinators,
+    /// The disk of a storage node is full.
+    Fill(String),
+    /// One record on a storage node is corrupt.
+    Corrupt(String, u32),
+    /// All copies of one page are corrupt.
+    LosePage(u32),
+}
+
+/// What administrators of the hosts do.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum VmEvent {
+    /// The VM moves between `h1` and `h2`.
+    Migrate,
+    /// A copy of the VM with the same GUID starts on `h3`.
+    Clone,
+    /// The VM is deleted.
+    Delete,
+}
+
+/// A command of an operator, wise or not. The fields are those of the command line.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[expect(missing_docs, reason = "the names are those of the commands")]
+pub enum Command {
+    Backup {
+        vm: u8,
+    },
+    Restore {
+        point: u8,
+    },
+    Delete {
+        point: u8,
+        last: bool,
+    },
+    Undelete {
+        point: u8,
+    },
+    Hold {
+        point: u8,
+    },
+    Release {
+        point: u8,
+    },
+    Lock {
+        point: u8,
+        days: u16,
+    },
+    /// Creates or changes the group, and takes the VM into it.
+    Group {
+        group: u8,
+        vm: u8,
+        own_keys: bool,
+        lock_days: u16,
+        daily: bool,
+    },
+    DeleteGroup {
+        group: u8,
+    },
+    Keep {
+        group: u8,
+        last: u8,
+        daily: u8,
+    },
+    AcceptRetention {
+        group: u8,
+    },
+    ForgetVm {
+        vm: u8,
+    },
+    CollectGarbage,
+    VerifyStorage,
+    /// 0: as many replicas as before.
+    ApplyLayout {
+        replicas: u8,
+    },
+    Drain {
+        node: String,
+        cancel: bool,
+    },
+    Replace {
+        node: String,
+        by: String,
+    },
+    RemoveNode {
+        node: String,
+        force: bool,
+        lose_data: bool,
+    },
+    SetZone {
+        node: String,
+        zone: u8,
+    },
+    /// Stops all coordinators, and rebuilds `c1` from the storage nodes.
+    Recover,
+    /// Switches the other coordinators off, and continues with this one.
+    ForceNew {
+        coordinator: u8,
+    },
+    ConfirmRecovery,
+    /// Empties the coordinator if it belongs to other coordinators, starts it and adds it.
+    AddCoordinator {
+        coordinator: u8,
+    },
+    RemoveCoordinator {
+        coordinator: u8,
+    },
+    TransferLeader,
+}
+
+impl fmt::Display for Story {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        writeln!(f, "{}", serde_json::to_string(&self.shape).map_err(|_| fmt::Error)?)?;
+        self.steps.iter().try_for_each(|step| {
+            writeln!(f, "{}", serde_json::to_string(step).map_err(|_| fmt::Error)?)
+        })
+    }
+}
+
+impl FromStr for Story {
+    type Err = serde_json::Error;
+
+    /// Skips lines that begin with `#`.
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let mut lines = text.lines().filter(|line| !line.is_empty() && !line.starts_with('#'));
+        let shape = serde_json::from_str(lines.next().unwrap_or_default())?;
+        Ok(Self { shape, steps: lines.map(serde_json::from_str).collect::<Result<_, _>>()? })
+    }
+}
+
+impl fmt::Display for Fault {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Crash(machine) => write!(f, "{machine} loses power"),
+            Self::Pause(machine, seconds) => write!(f, "{machine} is paused for {seconds} s"),
+            Self::Slow(machine, ms) => write!(f, "messages of {machine} take {ms} ms longer"),
+            Self::Isolate(machine) => write!(f, "{machine} is cut off"),
+            Self::Cut(a, b) => write!(f, "{a} and {b} lose each other"),
+            Self::Noise(percent) => write!(f, "{percent}% of messages are lost, late or repeated"),
+            Self::Clock(machine, seconds) => {
+                write!(f, "the clock of {machine} is off by {seconds} s")
+            }
+            Self::Snapshot(machine) => write!(f, "the disk of {machine} is copied"),
+            Self::SetBack(machine) => write!(f, "the disk of {machine} is set back to its copy"),
+            Self::Empty(machine) => write!(f, "{machine} gets an empty disk"),
+            Self::LoseCoordinators => write!(f, "all coordinators get empty disks"),
+            Self::Fill(node) => write!(f, "the disk of {node} is full"),
+            Self::LosePage(_) => write!(f, "all copies of a page are corrupt"),
+            Self::Corrupt(node, _) => write!(f, "a record on {node} is corrupt"),
+        }
+    }
+}

@@ -1,0 +1,55 @@
+use std::path::Path;
+use std::time::Duration;
+
+use crate::generator::generate;
+use crate::mutants::Mutants;
+use crate::search::{SearchLimits, StoryRun, search};
+use crate::story::{Command, Step, Story};
+
+const CRATE: &str = env!("CARGO_MANIFEST_DIR");
+
+/// The stories repeat what the simulator has found, and reach the states that few seeds reach.
+#[test]
+fn the_first_seeds_and_the_stories_keep_all_invariants_and_reach_all_rare_states() {
+    let limits = SearchLimits { threads: 2, time: Duration::MAX, failures: 1 };
+    let (mut coverage, failed) = search(0..40, limits);
+    if let Some(run) = failed.into_iter().next() {
+        panic!("\n{}", run.shrink());
+    }
+    for file in std::fs::read_dir(Path::new(CRATE).join("stories")).unwrap() {
+        let path = file.unwrap().path();
+        let run = StoryRun::of(std::fs::read_to_string(&path).unwrap().parse().unwrap());
+        assert!(run.report.failure.is_none(), "{}\n{run}", path.display());
+        coverage.add(&run.report);
+    }
+    println!("{coverage}");
+    assert!(coverage.missed().is_empty(), "add a story for each state that was never reached");
+}
+
+#[test]
+fn a_story_replays_exactly_from_its_text() {
+    for seed in 0..3 {
+        let first = StoryRun::of(generate(seed));
+        let second = StoryRun::of(first.to_string().parse().unwrap());
+        assert_eq!(first.report, second.report);
+        assert!(first.report.events.iter().any(|event| event.contains("is complete")));
+    }
+}
+
+#[test]
+fn a_failure_shrinks_to_the_step_that_causes_it() {
+    let Story { shape, mut steps } = generate(1);
+    let fatal = Step::Operator(Command::Backup { vm: shape.vms });
+    steps.truncate(8);
+    steps.insert(5, fatal.clone());
+    let run = StoryRun::of(Story { shape, steps }).shrink();
+    assert_eq!(run.story.steps, [fatal]);
+    assert!(run.to_string().contains("VIOLATED: nothing panics or hangs"), "{run}");
+}
+
+#[test]
+fn every_mutant_still_applies() {
+    let mutants =
+        Mutants::read(&Path::new(CRATE).join("../..")).unwrap_or_else(|error| panic!("{error}"));
+    assert!(mutants.descriptions.values().all(|what| !what.is_empty()));
+}

@@ -1,0 +1,245 @@
+//! A whole fabric in one thread, and the steps of a story.
+
+mod agent;
+mod claims;
+mod clocks;
+mod coordinators;
+mod log;
+mod network;
+mod operator;
+mod recorder;
+mod rpc;
+mod settle;
+mod vms;
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use outrider_proto::ids::FabricId;
+use tokio::task::spawn_local;
+use tokio::time::sleep;
+
+use self::agent::Agent;
+use self::claims::Claims;
+use self::clocks::Clocks;
+use self::coordinators::Coordinators;
+use self::network::Network;
+use self::recorder::Recorder;
+use self::vms::{HOSTS, Vms};
+use crate::oracle::Oracle;
+use crate::report::Report;
+use crate::storage::{DiskFault, StorageTier};
+use crate::story::{Fault, SPARE_NODES, Shape, Step, Story};
+
+/// Time in which a new fabric gets its keys, its layout and its first state backup.
+const STARTUP_TIME: Duration = Duration::from_secs(3);
+
+struct World {
+    shape: Shape,
+    clocks: Arc<Clocks>,
+    network: Arc<Network>,
+    recorder: Arc<Recorder>,
+    oracle: Oracle,
+    claims: Arc<Claims>,
+    storage: StorageTier,
+    coordinators: Coordinators,
+    vms: Vms,
+    /// The running agents, by host.
+    agents: RefCell<BTreeMap<String, Rc<Agent>>>,
+    /// Storage nodes that were switched on at some time, and not removed.
+    nodes: RefCell<BTreeSet<String>>,
+    /// Storage nodes that an operator has removed. They stay off.
+    removed: RefCell<BTreeSet<String>>,
+}
+
+/// Tells the story, ends all faults, and checks that the fabric heals.
+pub(crate) async fn run(story: Story) -> Report {
+    let world = World::start(story.shape).await;
+    let tell = async {
+        for step in story.steps {
+            world.step(step).await;
+        }
+        world.settle().await;
+    };
+    tokio::select! {
+        () = Box::pin(tell) => {}
+        () = world.watch() => {}
+    }
+    world.consult_oracle();
+    world.recorder.report(world.oracle.reached())
+}
+
+impl World {
+    async fn start(shape: Shape) -> Rc<Self> {
+        let (clocks, network) = (Arc::new(Clocks::new()), Arc::new(Network::default()));
+        let own = Arc::clone(&clocks);
+        let (fabric, oracle) = (FabricId::random(), Oracle::new(move || own.true_ms()));
+        let recorder = Arc::new(Recorder::new(Arc::clone(&clocks)));
+        let claims = Arc::new(Claims::new(&shape, &clocks, &recorder, oracle.clone()));
+        let (storage, mut attachments) =
+            StorageTier::new(fabric, Arc::clone(&network) as _, oracle.clone());
+        for number in 1..=shape.nodes + SPARE_NODES {
+            let name = format!("s{number}");
+            storage.add(&name, &name, clocks.of(&name));
+        }
+        let world = Rc::new(Self {
+            coordinators: Coordinators::new(fabric, &shape, &network, &claims, &recorder),
+            vms: Vms::new(&shape),
+            agents: RefCell::default(),
+            nodes: RefCell::default(),
+            removed: RefCell::default(),
+            shape,
+            clocks,
+            network,
+            recorder,
+            oracle,
+            claims,
+            storage,
+        });
+        let own = Rc::clone(&world);
+        spawn_local(async move {
+            while let Some(attachment) = attachments.recv().await {
+                spawn_local(Rc::clone(&own).attach_storage(attachment));
+            }
+        });
+        world.nodes.replace((1..=world.shape.nodes).map(|number| format!("s{number}")).collect());
+        world.start_all().await;
+        sleep(STARTUP_TIME).await;
+        world
+    }
+
+    /// Checks the invariants that hold at all times. Returns when one is violated.
+    async fn watch(self: &Rc<Self>) {
+        while !self.recorder.has_failed() {
+            sleep(Duration::from_millis(500)).await;
+            self.consult_oracle();
+        }
+    }
+
+    fn consult_oracle(&self) {
+        if let Some(violation) = self.oracle.violations().into_iter().next() {
+            self.recorder.fail(&violation.invariant, violation.text);
+        }
+    }
+
+    async fn step(self: &Rc<Self>, step: Step) {
+        match step {
+            Step::Wait(ms) => sleep(Duration::from_millis(ms.into())).await,
+            Step::Skip(minutes) => self.skip(Duration::from_secs(u64::from(minutes) * 60)),
+            Step::Start(machine) => {
+                self.recorder.tell(format!("{machine} is switched on"));
+                self.switch_on(&machine).await;
+            }
+            Step::Heal => self.heal(),
+            Step::Fault(fault) => self.inject(fault).await,
+            Step::Vm(vm, event) => self.change_vm(vm, event),
+            Step::Operator(command) => self.operate(command).await,
+        }
+    }
+
+    fn skip(&self, time: Duration) {
+        self.clocks.skip(time);
+        self.agents.borrow().values().for_each(|agent| agent.heartbeat());
+    }
+
+    fn heal(&self) {
+        self.recorder.tell("the network works, and all clocks are right".to_owned());
+        self.network.heal();
+        self.clocks.correct();
+    }
+
+    async fn start_all(self: &Rc<Self>) {
+        let coordinators = (1..=self.shape.coordinators).map(|number| format!("c{number}"));
+        let nodes = self.nodes.borrow().clone();
+        for machine in coordinators.chain(nodes).chain(HOSTS.map(str::to_owned)) {
+            self.switch_on(&machine).await;
+        }
+    }
+
+    async fn switch_on(self: &Rc<Self>, machine: &str) {
+        match Machine::named(machine) {
+            Machine::Coordinator(id) => self.start_coordinator(id),
+            Machine::Host => self.start_agent(machine),
+            Machine::Node if self.removed.borrow().contains(machine) => {}
+            Machine::Node => {
+                self.nodes.borrow_mut().insert(machine.to_owned());
+                if !self.storage.is_running(machine) {
+                    self.storage.start(machine).await;
+                }
+            }
+        }
+    }
+
+    async fn inject(self: &Rc<Self>, fault: Fault) {
+        self.recorder.fault(&fault);
+        match fault {
+            Fault::Crash(machine) => match Machine::named(&machine) {
+                Machine::Coordinator(id) => _ = self.coordinators.stop(id),
+                Machine::Node => self.storage.crash(&machine).await,
+                Machine::Host => self.stop_agent(&machine),
+            },
+            Fault::Pause(machine, seconds) => {
+                self.network.pause(machine, Duration::from_secs(seconds.into()));
+            }
+            Fault::Slow(machine, ms) => {
+                self.network.slow(machine, Duration::from_millis(ms.into()));
+            }
+            Fault::Isolate(machine) => self.network.isolate(machine),
+            Fault::Cut(a, b) => self.network.cut(a, b),
+            Fault::Noise(percent) => self.network.disturb(percent),
+            Fault::Clock(machine, seconds) => {
+                self.claims.clock_set(&machine);
+                self.clocks.set_offset(machine, seconds);
+            }
+            Fault::Snapshot(machine) => self.disk_fault(&machine, DiskFault::Snapshot).await,
+            Fault::SetBack(machine) => self.disk_fault(&machine, DiskFault::SetBack).await,
+            Fault::Empty(machine) => self.disk_fault(&machine, DiskFault::Empty).await,
+            Fault::Fill(node) => self.disk_fault(&node, DiskFault::Fill).await,
+            Fault::Corrupt(node, record) => {
+                self.disk_fault(&node, DiskFault::Corrupt(record.into())).await;
+            }
+            Fault::LosePage(page) => {
+                self.claims.storage_lost();
+                self.storage.lose_page(page.into());
+            }
+            Fault::LoseCoordinators => {
+                for id in self.coordinators.ids() {
+                    self.coordinator_disk_fault(id, DiskFault::Empty);
+                    self.start_coordinator(id);
+                }
+            }
+        }
+    }
+
+    async fn disk_fault(self: &Rc<Self>, machine: &str, fault: DiskFault) {
+        match Machine::named(machine) {
+            Machine::Coordinator(id) => self.coordinator_disk_fault(id, fault),
+            Machine::Node => {
+                if matches!(fault, DiskFault::Empty | DiskFault::SetBack | DiskFault::Corrupt(_)) {
+                    self.claims.storage_lost();
+                }
+                self.storage.disk_fault(machine, fault).await;
+            }
+            Machine::Host => {}
+        }
+    }
+}
+
+enum Machine {
+    Coordinator(u64),
+    Node,
+    Host,
+}
+
+impl Machine {
+    fn named(name: &str) -> Self {
+        match name.split_at(1) {
+            ("c", id) => Self::Coordinator(id.parse().expect("a coordinator's number")),
+            ("s", _) => Self::Node,
+            _ => Self::Host,
+        }
+    }
+}

@@ -1,0 +1,356 @@
+//! What the fabric has promised to operators, and whether each entry of the log keeps it.
+//!
+//! This reads the lists of the state as plain data, and calls none of its rules. It judges by true time
+//! and by the true identity of each VM, neither of which the product knows.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use outrider_proto::ids::PointId;
+use outrider_state::coordinators::takeover::TakeoverStep;
+use outrider_state::retention::RetentionChange;
+use outrider_state::{Change, State};
+use parking_lot::Mutex;
+
+use super::clocks::Clocks;
+use super::recorder::Recorder;
+use super::vms::Checkpoint;
+use crate::oracle::Oracle;
+use crate::story::Shape;
+
+/// The product trusts a clock that is up to ten minutes off, and two readings may be involved.
+const CLOCK_TOLERANCE_MS: u64 = 21 * 60_000;
+
+pub(super) struct Claims {
+    clocks: Arc<Clocks>,
+    recorder: Arc<Recorder>,
+    oracle: Oracle,
+    delete_delay_ms: u64,
+    ledger: Mutex<Ledger>,
+}
+
+#[derive(Default)]
+struct Ledger {
+    points: BTreeMap<PointId, PointHistory>,
+    /// The committed points, oldest first. Stories call them `p0`, `p1` and so on.
+    committed: Vec<PointId>,
+    losses: Losses,
+    /// The group of coordinators that applied the last entry.
+    group: u64,
+    /// Whether a clock of a host or a storage node was wrong, so that most clocks may have been.
+    has_wrong_witness: bool,
+    has_retention_rule: bool,
+}
+
+/// How often the coordinators' state, and anything on a storage node, may have been lost.
+#[derive(Default, Clone, Copy)]
+struct Losses {
+    state: u32,
+    storage: u32,
+}
+
+#[derive(Default)]
+struct PointHistory {
+    /// One for each VM that an attempt has read. More than one is an error in itself.
+    checkpoints: Vec<Checkpoint>,
+    /// True time of the first deletion.
+    deleted_ms: Option<u64>,
+    is_deleted: bool,
+    is_removed: bool,
+    hold: Option<Promise>,
+    /// With the true time of its end.
+    lock: Option<(Promise, u64)>,
+}
+
+#[derive(Clone, Copy)]
+struct Promise {
+    made: Losses,
+    /// Whether the product said that the storage nodes have it.
+    is_durable: bool,
+}
+
+impl Promise {
+    fn is_in_state(self, now: Losses) -> bool {
+        self.made.state == now.state
+    }
+
+    /// Whether the faults have left the fabric a way to know of it.
+    fn binds(self, now: Losses) -> bool {
+        self.is_in_state(now) || self.is_durable && self.made.storage == now.storage
+    }
+}
+
+impl Ledger {
+    fn label(&self, point: PointId) -> String {
+        let number = self.committed.iter().position(|id| *id == point);
+        number.map_or_else(|| point.to_string(), |number| format!("p{number}"))
+    }
+
+    fn history(&mut self, point: PointId) -> &mut PointHistory {
+        self.points.entry(point).or_default()
+    }
+}
+
+impl PointHistory {
+    fn lock_at(&self, now_ms: u64) -> Option<Promise> {
+        self.lock
+            .filter(|(_, until_ms)| now_ms + CLOCK_TOLERANCE_MS < *until_ms)
+            .map(|(lock, _)| lock)
+    }
+}
+
+impl Claims {
+    pub(super) fn new(
+        shape: &Shape,
+        clocks: &Arc<Clocks>,
+        recorder: &Arc<Recorder>,
+        oracle: Oracle,
+    ) -> Self {
+        Self {
+            clocks: Arc::clone(clocks),
+            recorder: Arc::clone(recorder),
+            oracle,
+            delete_delay_ms: u64::from(shape.delete_delay_minutes) * 60_000,
+            ledger: Mutex::default(),
+        }
+    }
+
+    pub(super) fn state_lost(&self) {
+        self.ledger.lock().losses.state += 1;
+    }
+
+    pub(super) fn storage_lost(&self) {
+        self.ledger.lock().losses.storage += 1;
+    }
+
+    pub(super) fn clock_set(&self, machine: &str) {
+        self.ledger.lock().has_wrong_witness |= !machine.starts_with('c');
+    }
+
+    pub(super) fn retention_rule_set(&self) {
+        self.ledger.lock().has_retention_rule = true;
+    }
+
+    pub(super) fn backup_began(&self, point: PointId, checkpoint: Checkpoint) {
+        self.ledger.lock().history(point).checkpoints.push(checkpoint);
+    }
+
+    /// The committed point that is `age` places before the newest one.
+    pub(super) fn point(&self, age: u8) -> Option<PointId> {
+        let committed = &self.ledger.lock().committed;
+        committed.iter().rev().nth(usize::from(age) % committed.len().max(1)).copied()
+    }
+
+    pub(super) fn label(&self, point: PointId) -> String {
+        self.ledger.lock().label(point)
+    }
+
+    /// Records a hold that the product has confirmed, or with `None` that one may have been released.
+    pub(super) fn set_hold(&self, point: PointId, is_durable: Option<bool>) {
+        let mut ledger = self.ledger.lock();
+        let made = ledger.losses;
+        ledger.history(point).hold = is_durable.map(|is_durable| Promise { made, is_durable });
+    }
+
+    /// Records a lock that all storage nodes have confirmed.
+    pub(super) fn locked(&self, point: PointId, until_ms: u64) {
+        let mut ledger = self.ledger.lock();
+        let made = ledger.losses;
+        ledger.history(point).lock = Some((Promise { made, is_durable: true }, until_ms));
+        self.oracle.locked(point.to_bytes(), until_ms - CLOCK_TOLERANCE_MS);
+    }
+
+    /// The points with a lock that binds the fabric now; with `in_state`, that its state must know of.
+    pub(super) fn locked_points(&self, in_state: bool) -> Vec<PointId> {
+        let (ledger, now_ms) = (self.ledger.lock(), self.clocks.true_ms());
+        let counts = if in_state { Promise::is_in_state } else { Promise::binds };
+        let is_locked = |point: &PointHistory| {
+            point.lock_at(now_ms).is_some_and(|lock| counts(lock, ledger.losses))
+        };
+        ledger.points.iter().filter(|(_, point)| is_locked(point)).map(|(id, _)| *id).collect()
+    }
+
+    /// Compares what was read from a point with its checkpoint. Returns the VM that it is of.
+    pub(super) fn check_disk(&self, point: PointId, disk: &[u64]) -> Option<usize> {
+        let mut ledger = self.ledger.lock();
+        let found =
+            ledger.history(point).checkpoints.iter().find(|checkpoint| checkpoint.disk == disk);
+        let instance = found.map(|checkpoint| checkpoint.instance);
+        if instance.is_none() {
+            let text = format!("{} reads as {disk:?}", ledger.label(point));
+            self.recorder.fail("a point restores to the bytes of its checkpoint", text);
+        }
+        instance
+    }
+
+    /// By how much clocks that were ahead together have postponed the deletions of a state.
+    pub(super) fn excused_delay(&self, state: &State) -> Duration {
+        let dates = state.retention.deleted.values().map(|deleted| deleted.at_ms);
+        let latest = dates.max().filter(|_| self.ledger.lock().has_wrong_witness);
+        Duration::from_millis(latest.unwrap_or(0).saturating_sub(self.clocks.true_ms()))
+    }
+
+    /// Records that the fabric lists these points for good. A state that was set back forgets deletions.
+    pub(super) fn settled(&self, state: &State) {
+        for (id, point) in &mut self.ledger.lock().points {
+            if state.points.contains_key(id) && std::mem::take(&mut point.is_deleted) {
+                self.oracle.undeleted(id.to_bytes());
+            }
+        }
+    }
+
+    /// Judges an entry that a group of coordinators has applied.
+    pub(super) fn applied(
+        &self,
+        group: u64,
+        change: Option<&Change>,
+        before: &State,
+        after: &State,
+    ) {
+        let ledger = &mut *self.ledger.lock();
+        let is_takeover = matches!(change, Some(Change::Takeover(_)));
+        if std::mem::replace(&mut ledger.group, group) != group || is_takeover {
+            ledger.losses.state += 1;
+        }
+        if let Some(Change::Commit(commit)) = change
+            && after.points.contains_key(&commit.point)
+            && !ledger.committed.contains(&commit.point)
+        {
+            self.committed(ledger, commit.point, after);
+        }
+        for (id, deleted) in &after.retention.deleted {
+            if !is_takeover && !before.retention.deleted.contains_key(id) {
+                self.check_deletion(
+                    ledger,
+                    *id,
+                    &deleted.by,
+                    after.points.of(&deleted.point.vm).count(),
+                );
+            }
+            if !std::mem::replace(&mut ledger.history(*id).is_deleted, true) {
+                self.oracle.deleted(id.to_bytes());
+            }
+        }
+        for id in after.retention.removing.keys() {
+            if !is_takeover && !before.retention.removing.contains_key(id) {
+                self.check_removal(ledger, *id);
+            }
+        }
+        for (id, point) in &mut ledger.points {
+            let is_back =
+                before.retention.deleted.contains_key(id) && after.points.contains_key(id);
+            if is_back && !is_takeover && !point.is_removed && std::mem::take(&mut point.is_deleted)
+            {
+                self.oracle.undeleted(id.to_bytes());
+            }
+        }
+        change.into_iter().for_each(|change| self.note_rare_states(change, before, after));
+    }
+
+    fn committed(&self, ledger: &mut Ledger, id: PointId, state: &State) {
+        let point = state.points.get(&id).expect("a listed point");
+        ledger.committed.push(id);
+        self.recorder.tell(format!("{} of {} is complete", ledger.label(id), point.vm_name));
+        self.oracle.completed(id.to_bytes(), point.manifest.0);
+        if point.hosts.len() > 1 {
+            self.recorder.reach("a backup continued on another host");
+        }
+        if let Some(lock) = state.retention.locks.get(&id).filter(|_| !ledger.has_wrong_witness) {
+            let promise = Promise { made: ledger.losses, is_durable: false };
+            // A clock that is behind dates the end too early, and no storage node can know.
+            let until_ms = lock.until_ms.min(self.clocks.true_ms() + (lock.until_ms - lock.at_ms));
+            ledger.history(id).lock = Some((promise, until_ms));
+        }
+        // A state that has never seen the original cannot tell it from its clone.
+        let history = state.points.of(&point.vm).filter(|_| ledger.losses.state <= 1);
+        let checkpoints =
+            history.filter_map(|other| ledger.points.get(&other.id)?.checkpoints.last());
+        let instances: Vec<usize> = checkpoints.map(|checkpoint| checkpoint.instance).collect();
+        if instances.iter().any(|instance| *instance != instances[0]) {
+            let text = format!("the points of {} are of the VMs {instances:?}", point.vm_name);
+            self.recorder.fail("one VM's history never holds another's disk", text);
+        }
+    }
+
+    /// `left`: the number of points that its VM still has.
+    fn check_deletion(&self, ledger: &mut Ledger, id: PointId, by: &str, left: usize) {
+        let (label, losses, now_ms) = (ledger.label(id), ledger.losses, self.clocks.true_ms());
+        self.recorder.tell(format!("{label} is deleted by {by}"));
+        if by == "retention" {
+            self.recorder.reach("retention deleted a point");
+            if !ledger.has_retention_rule || left < 3 {
+                let text = format!("{label} expired, and its VM has {left} points left");
+                self.recorder
+                    .fail("only a retention policy expires points, and never the last three", text);
+            }
+        }
+        let point = ledger.history(id);
+        point.deleted_ms.get_or_insert(now_ms);
+        self.check_protection(
+            point,
+            |promise| promise.is_in_state(losses),
+            &format!("{label} was deleted"),
+        );
+    }
+
+    fn check_removal(&self, ledger: &mut Ledger, id: PointId) {
+        let (label, losses, has_wrong_witness) =
+            (ledger.label(id), ledger.losses, ledger.has_wrong_witness);
+        self.recorder.tell(format!("the removal of {label} begins"));
+        let point = ledger.history(id);
+        point.is_removed = true;
+        self.check_protection(
+            point,
+            |promise| promise.binds(losses),
+            &format!("the removal of {label} began"),
+        );
+        let waited_ms = self.clocks.true_ms() - point.deleted_ms.unwrap_or(0);
+        if waited_ms + CLOCK_TOLERANCE_MS < self.delete_delay_ms && !has_wrong_witness {
+            let text =
+                format!("the removal of {label} began {} s after its deletion", waited_ms / 1000);
+            self.recorder.fail("a deleted point can be undeleted for delete_delay", text);
+        }
+    }
+
+    fn check_protection(&self, point: &PointHistory, counts: impl Fn(Promise) -> bool, what: &str) {
+        if point.lock_at(self.clocks.true_ms()).is_some_and(&counts) {
+            self.recorder
+                .fail("a lock ends no sooner than its time", format!("{what} while it is locked"));
+        }
+        if point.hold.is_some_and(counts) {
+            self.recorder
+                .fail("a hold lasts until it is released", format!("{what} while it is held"));
+        }
+    }
+
+    fn note_rare_states(&self, change: &Change, before: &State, after: &State) {
+        let down = |state: &State| state.storage.desired.nodes.values().any(|node| node.away);
+        self.recorder.reach(match change {
+            Change::Takeover(step) => match **step {
+                TakeoverStep::Replace { .. } => {
+                    "a leader replaced its state with a newer state backup"
+                }
+                TakeoverStep::Merge { .. } => "a leader merged a diverged state backup",
+                _ => return,
+            },
+            Change::Retention(change) => match **change {
+                RetentionChange::AdoptLocks { .. } => "a lock was read back from storage",
+                RetentionChange::EndLocks { .. } => "a lock ended",
+                RetentionChange::Removed { .. } => "a point was removed",
+                _ => return,
+            },
+            Change::Recovery(_) if after.points.len() > before.points.len() => {
+                "a point came back from its root record"
+            }
+            Change::Damage { points, .. } if !points.is_empty() => "a point was damaged",
+            Change::Layout(_)
+                if down(after)
+                    && after.storage.layout.moves.len() < before.storage.layout.moves.len() =>
+            {
+                "a node was marked down and repaired"
+            }
+            _ => return,
+        });
+    }
+}

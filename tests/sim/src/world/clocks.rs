@@ -1,0 +1,77 @@
+//! True time, and the clocks of the machines.
+//!
+//! Timers run on the runtime's virtual time, which costs processor time for each tick. Days pass by
+//! skipping: the clocks jump, and the next tick of each machine finds what has become due.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+pub(super) use outrider_control::time::millis;
+use outrider_process::runtime::clock::Clock;
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+/// 2030-01-01, Unix milliseconds.
+const EPOCH_MS: u64 = 1_893_456_000_000;
+
+pub(super) struct Clocks {
+    began: Instant,
+    skipped: Mutex<Duration>,
+    /// By how much the wall clock of each machine is ahead, seconds.
+    offsets: Mutex<BTreeMap<String, i32>>,
+}
+
+struct MachineClock {
+    clocks: Arc<Clocks>,
+    machine: String,
+    started: Duration,
+}
+
+impl Clocks {
+    pub(super) fn new() -> Self {
+        Self { began: Instant::now(), skipped: Mutex::default(), offsets: Mutex::default() }
+    }
+
+    /// The clock of a process that starts on this machine now.
+    pub(super) fn of(self: &Arc<Self>, machine: &str) -> Arc<dyn Clock> {
+        let (clocks, machine) = (Arc::clone(self), machine.to_owned());
+        Arc::new(MachineClock { clocks, machine, started: self.elapsed() })
+    }
+
+    /// The time that was not skipped.
+    pub(super) fn active(&self) -> Duration {
+        self.began.elapsed()
+    }
+
+    pub(super) fn elapsed(&self) -> Duration {
+        self.active() + *self.skipped.lock()
+    }
+
+    pub(super) fn true_ms(&self) -> u64 {
+        EPOCH_MS + millis(self.elapsed())
+    }
+
+    pub(super) fn skip(&self, time: Duration) {
+        *self.skipped.lock() += time;
+    }
+
+    pub(super) fn set_offset(&self, machine: String, seconds: i32) {
+        self.offsets.lock().insert(machine, seconds);
+    }
+
+    pub(super) fn correct(&self) {
+        self.offsets.lock().clear();
+    }
+}
+
+impl Clock for MachineClock {
+    fn monotonic(&self) -> Duration {
+        self.clocks.elapsed().saturating_sub(self.started)
+    }
+
+    fn unix_millis(&self) -> u64 {
+        let offset = self.clocks.offsets.lock().get(&self.machine).copied().unwrap_or(0);
+        self.clocks.true_ms().saturating_add_signed(i64::from(offset) * 1000)
+    }
+}

@@ -1,0 +1,106 @@
+//! The network: who reaches whom, and what becomes of each message.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use crate::storage::{Delivery, Links};
+
+/// The longest delay of a late or repeated message, milliseconds.
+const MAX_DELAY_MS: u64 = 8_000;
+
+#[derive(Default)]
+pub(super) struct Network(Mutex<NetworkFaults>);
+
+#[derive(Default)]
+struct NetworkFaults {
+    isolated: BTreeSet<String>,
+    cuts: Vec<(String, String)>,
+    /// When the pause of each machine ends.
+    paused: BTreeMap<String, Instant>,
+    slow: BTreeMap<String, Duration>,
+    noise_percent: u8,
+}
+
+impl Network {
+    pub(super) fn isolate(&self, machine: String) {
+        self.0.lock().isolated.insert(machine);
+    }
+
+    pub(super) fn cut(&self, a: String, b: String) {
+        self.0.lock().cuts.push((a, b));
+    }
+
+    pub(super) fn pause(&self, machine: String, time: Duration) {
+        self.0.lock().paused.insert(machine, Instant::now() + time);
+    }
+
+    pub(super) fn slow(&self, machine: String, delay: Duration) {
+        self.0.lock().slow.insert(machine, delay);
+    }
+
+    pub(super) fn disturb(&self, percent: u8) {
+        self.0.lock().noise_percent = percent;
+    }
+
+    pub(super) fn heal(&self) {
+        *self.0.lock() = NetworkFaults::default();
+    }
+
+    /// Whether noise hits a message.
+    pub(super) fn is_disturbed(&self) -> bool {
+        let percent = self.0.lock().noise_percent;
+        percent > 0 && rand::random_ratio(percent.into(), 100)
+    }
+
+    /// Whether no fault is in force, so that nothing may wait for the network.
+    pub(super) fn is_healthy(&self) -> bool {
+        let faults = self.0.lock();
+        faults.isolated.is_empty()
+            && faults.cuts.is_empty()
+            && faults.slow.is_empty()
+            && faults.noise_percent == 0
+            && faults.paused.values().all(|until| *until <= Instant::now())
+    }
+
+    pub(super) fn pause_left(&self, machine: &str) -> Duration {
+        let until = self.0.lock().paused.get(machine).copied();
+        until.map_or(Duration::ZERO, |until| until.saturating_duration_since(Instant::now()))
+    }
+
+    /// Whether `to` would answer `from` now.
+    pub(super) fn answers(&self, from: &str, to: &str) -> bool {
+        from == to || self.is_linked(from, to) && self.pause_left(to).is_zero()
+    }
+
+    fn is_linked(&self, from: &str, to: &str) -> bool {
+        let faults = self.0.lock();
+        let is_cut = |(a, b): &(String, String)| (a == from && b == to) || (a == to && b == from);
+        !faults.isolated.contains(from)
+            && !faults.isolated.contains(to)
+            && !faults.cuts.iter().any(is_cut)
+    }
+}
+
+impl Links for Network {
+    fn delivery(&self, from: &str, to: &str) -> Delivery {
+        if !self.is_linked(from, to) {
+            return Delivery::Lost;
+        }
+        let slow = |machine: &str| self.0.lock().slow.get(machine).copied().unwrap_or_default();
+        let delay = Duration::from_millis(rand::random_range(1..=3))
+            + slow(from).max(slow(to))
+            + self.pause_left(from).max(self.pause_left(to));
+        if !self.is_disturbed() {
+            return Delivery::After(delay);
+        }
+        let late = delay + Duration::from_millis(rand::random_range(..MAX_DELAY_MS));
+        match rand::random_range(0..3) {
+            0 => Delivery::Lost,
+            1 => Delivery::After(late),
+            _ => Delivery::Twice(delay, late),
+        }
+    }
+}

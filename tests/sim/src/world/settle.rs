@@ -1,0 +1,320 @@
+//! The end of every story: the faults stop, an operator does what the alarms say, and the fabric has to
+//! heal. Then every point is read back.
+
+use std::collections::BTreeSet;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use outrider_proto::ids::{JobId, LeaseEpoch, PointId, WriterId};
+use outrider_proto::layout::Layout;
+use outrider_proto::role::Role;
+use outrider_proto::rpc;
+use outrider_proto::rpc::groups_client::GroupsClient;
+use outrider_proto::rpc::operator_client::OperatorClient;
+use outrider_proto::seal::{DomainKeys, Sealer};
+use outrider_state::State;
+use outrider_storage_client::{JobAccess, Limits, StoreClient};
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
+
+use super::World;
+use super::rpc::method;
+use crate::storage::DiskFault;
+use crate::storage::backup::read_back;
+use crate::story::Command;
+
+/// The operator looks at the fabric ever less often. All rounds together outlast the longest timer of
+/// a storage node: that of its comparison of root records.
+const MIN_ROUND_TIME: Duration = Duration::from_secs(2);
+const MAX_ROUNDS: u32 = 40;
+/// Time that is skipped between two rounds: longer than `delete_delay`, and than any retry.
+const ROUND_SKIP: Duration = Duration::from_secs(4 * 86_400);
+/// How long garbage collection may wait for a backup that waits for space.
+const MAX_DEADLOCK_TIME: Duration = Duration::from_secs(6);
+
+impl World {
+    pub(super) async fn settle(self: &Rc<Self>) {
+        self.heal();
+        self.recorder.tell("all faults end, and all machines are switched on".to_owned());
+        let nodes = self.nodes.borrow().clone();
+        for node in &nodes {
+            self.storage.disk_fault(node, DiskFault::Free).await;
+        }
+        self.start_all().await;
+        let mut obstacle = ("the fabric heals", String::new());
+        let mut is_verified = false;
+        for round in 0..MAX_ROUNDS {
+            sleep(MIN_ROUND_TIME + Duration::from_millis(400) * round).await;
+            match self.repair_coordinators(round).await {
+                Ok(()) => {}
+                // The operator has destroyed the keys, or there never were any.
+                Err(_) if round > 8 && self.intact_points().is_empty() => return,
+                Err(why) => {
+                    obstacle = ("the coordinators can be recovered", why);
+                    is_verified = false;
+                    continue;
+                }
+            }
+            let Some(state) = self.coordinators.state() else { continue };
+            if !is_verified {
+                self.check_locks_are_listed(&state);
+                is_verified = self.verify_and_delete_damaged().await;
+                obstacle =
+                    ("every job ends", "the verification of the storage nodes does not".to_owned());
+                continue;
+            }
+            if state.storage.layout.moves.is_empty() {
+                self.check_protection(&state).await;
+            }
+            self.claims.settled(&state);
+            self.pause_groups(&state).await;
+            match self.unsettled(&state) {
+                None => return self.read_all(&state).await,
+                Some(found) => obstacle = found,
+            }
+            is_verified = !self.oracle.has_lost_data() || round % 4 != 0;
+            if round % 2 == 0 {
+                self.skip(ROUND_SKIP + self.claims.excused_delay(&state));
+            }
+            let _ = self.gc_status(true).await;
+        }
+        let alarms = self.status().await.map(|status| status.alarms).unwrap_or_default();
+        let gc = self.gc_status(false).await.unwrap_or_default();
+        let text = format!(
+            "{}\ngarbage collection: {} {}\n{}",
+            obstacle.1,
+            gc.state,
+            gc.reason,
+            alarms.join("\n")
+        );
+        self.recorder.fail(obstacle.0, text);
+    }
+
+    /// The points that are not deleted, and of which the faults have left everything.
+    fn intact_points(&self) -> BTreeSet<PointId> {
+        let nodes = Vec::from_iter(self.nodes.borrow().iter().cloned());
+        self.oracle
+            .must_be_readable(&nodes)
+            .into_iter()
+            .map(|(id, _)| PointId::from_bytes(id))
+            .collect()
+    }
+
+    async fn status(&self) -> Option<rpc::StatusReply> {
+        self.ask(method!(OperatorClient::status), rpc::StatusRequest {})
+            .await
+            .ok()
+            .filter(|status| !status.stale)
+    }
+
+    /// Follows the recovery guide. The error says why the coordinators are not in order yet.
+    async fn repair_coordinators(self: &Rc<Self>, round: u32) -> Result<(), String> {
+        let log = &self.coordinators.log;
+        let mut leaders = log.leaders();
+        leaders.sort_by_key(|id| {
+            (log.database(*id).applied.state.generation, log.database(*id).group)
+        });
+        if let [old @ .., _] = &leaders[..]
+            && !old.is_empty()
+        {
+            self.recorder
+                .tell("operator: stops the coordinators from before the last recovery".to_owned());
+            let groups: Vec<u64> = old.iter().map(|id| log.database(*id).group).collect();
+            let old =
+                self.coordinators.ids().filter(|id| groups.contains(&log.database(*id).group));
+            old.for_each(|id| _ = self.coordinators.stop(id));
+            return Err("several coordinators lead".to_owned());
+        }
+        let status = self.status().await;
+        let has_alarm =
+            |code: &str| status.iter().flat_map(|s| &s.alarm_list).any(|alarm| alarm.code == code);
+        if has_alarm("fabric-lost") {
+            self.recorder.reach("a lost fabric was noticed");
+        }
+        if status.is_none() || has_alarm("fabric-lost") {
+            // A takeover, and a leader that has just begun, get the time that they need.
+            if round % 3 == 2 {
+                self.operate(Command::Recover).await;
+            }
+            return Err("no coordinator leads a state that the storage nodes accept".to_owned());
+        }
+        let is_attached = |name: &String| {
+            let mut nodes =
+                status.iter().flat_map(|status| &status.storage).filter_map(|s| s.node.as_ref());
+            nodes.any(|node| node.name == *name && node.online)
+        };
+        if let Some(node) = self.nodes.borrow().iter().find(|node| !is_attached(node)) {
+            return Err(format!("{node} does not attach"));
+        }
+        if has_alarm("recovery-unconfirmed") {
+            self.operate(Command::ConfirmRecovery).await;
+        }
+        // An old state may list machines that were taken away.
+        let listed = status.into_iter().flat_map(|status| status.storage).filter_map(|s| s.node);
+        for node in listed.filter(|node| self.removed.borrow().contains(&node.name)) {
+            if self
+                .coordinators
+                .state()
+                .is_some_and(|state| !state.storage.desired.of(&node.name).removing)
+            {
+                let replicas = u8::try_from(self.nodes.borrow().len()).unwrap_or(u8::MAX);
+                self.operate(Command::ApplyLayout { replicas: replicas.min(self.shape.replicas) })
+                    .await;
+                self.operate(Command::RemoveNode { node: node.name, force: true, lose_data: true })
+                    .await;
+            }
+        }
+        Ok(())
+    }
+
+    fn check_locks_are_listed(&self, state: &State) {
+        for point in self.claims.locked_points(true) {
+            if !state.retention.locks.contains_key(&point) {
+                let text =
+                    format!("the state does not list the lock of {}", self.claims.label(point));
+                self.recorder.fail("a lock ends no sooner than its time", text);
+            }
+        }
+    }
+
+    /// Returns whether all nodes have read their data.
+    async fn verify_and_delete_damaged(&self) -> bool {
+        let Ok(reply) = self.verify_storage(0).await else { return false };
+        let intact = self.intact_points();
+        let damaged =
+            reply.damaged.iter().filter_map(|point| point.point_id.parse::<PointId>().ok());
+        for point in damaged.filter(|point| !intact.contains(point)) {
+            self.recorder
+                .tell(format!("operator: deletes the damaged point {}", self.claims.label(point)));
+            let _ = self.operate_on_point(point, Command::Release { point: 0 }).await;
+            if self.operate_on_point(point, Command::Delete { point: 0, last: true }).await.is_err()
+            {
+                // It is locked.
+                self.skip(ROUND_SKIP * 40);
+            }
+        }
+        reply.nodes.iter().all(|node| node.state == "done" || node.state == "offline")
+    }
+
+    /// The invariant that the fabric does not meet yet, and why.
+    fn unsettled(&self, state: &State) -> Option<(&'static str, String)> {
+        let (layout, retention) = (&state.storage.layout, &state.retention);
+        if let Some(job) = state.jobs.unfinished().next() {
+            return Some((
+                "every job ends",
+                format!("{} of {}: {:?}", job.work.name(), job.vm_name, job.stage),
+            ));
+        }
+        if !layout.moves.is_empty() {
+            return Some(("copies return to their number", format!("moves are open: {layout:?}")));
+        }
+        if let Some(point) = retention.deleted.keys().chain(retention.removing.keys()).next() {
+            return Some((
+                "space comes back",
+                format!("{} is not removed", self.claims.label(*point)),
+            ));
+        }
+        if let Some(id) = self.intact_points().into_iter().find(|id| !state.points.contains_key(id))
+        {
+            let label = self.claims.label(id);
+            return Some(("a complete point is readable", format!("{label} is not listed")));
+        }
+        let unsettled = self.oracle.unsettled(&layout.nodes, layout.replicas.into());
+        unsettled.map(|why| ("copies return to their number, and space comes back", why))
+    }
+
+    /// A VM is protected only if one of its points can be read.
+    async fn check_protection(&self, state: &State) {
+        let vms = self.ask(method!(OperatorClient::list_vms), rpc::ListVmsRequest::default()).await;
+        'vms: for vm in vms.map(|reply| reply.vms).unwrap_or_default() {
+            if vm.condition != "protected" {
+                continue;
+            }
+            self.recorder.reach("a VM was called protected");
+            for point in state.points.values().filter(|point| vm.key == Some((&point.vm).into())) {
+                if self.read(point.id).await.is_ok() {
+                    continue 'vms;
+                }
+            }
+            let text = format!("no point of {} can be read", vm.name);
+            self.recorder.fail("nothing is called protected that is not", text);
+        }
+    }
+
+    /// Scheduled backups would go on creating and expiring points with each skip.
+    async fn pause_groups(&self, state: &State) {
+        for group in state.groups.values().filter(|group| group.paused.is_none()) {
+            let changes = Some(rpc::GroupChanges { paused: Some(true), ..Default::default() });
+            let request = rpc::ChangeGroupRequest {
+                group: group.name.clone(),
+                changes,
+                ..Default::default()
+            };
+            let _ = self.ask(method!(GroupsClient::change_group), request).await;
+        }
+    }
+
+    async fn read_all(&self, state: &State) {
+        let intact = self.intact_points();
+        for point in state.points.values() {
+            match self.read(point.id).await {
+                Ok(disk) => _ = self.claims.check_disk(point.id, &disk),
+                Err(error) if intact.contains(&point.id) => {
+                    let text = format!("{}: {error}", self.claims.label(point.id));
+                    self.recorder.fail("a complete point is readable", text);
+                }
+                Err(_) => {}
+            }
+        }
+    }
+
+    /// Reads a point as `outrider export` does.
+    async fn read(&self, point: PointId) -> Result<Vec<u64>, Box<dyn std::error::Error>> {
+        let request = rpc::ReadAccessRequest { point_id: point.to_string() };
+        let access = self.ask(method!(OperatorClient::read_access), request).await?;
+        let (_layout, seen) = watch::channel(Layout::try_from(&access.layout.unwrap_or_default())?);
+        let client = StoreClient::over(
+            self.storage.transport("operator", Role::Operator),
+            seen,
+            Limits::default(),
+        );
+        let store = client.open_job(JobAccess {
+            job: JobId::random(),
+            ticket: access.ticket.into(),
+            lease_epoch: LeaseEpoch(0),
+        });
+        let keys = DomainKeys::try_from(&access.keys.unwrap_or_default())?;
+        let sealer =
+            Sealer::new(Arc::new(keys), WriterId::of(self.coordinators.fabric(), "operator"));
+        Ok(read_back(&store, &sealer, access.point.unwrap_or_default().manifest_id.parse()?)
+            .await?)
+    }
+
+    /// Called by a backup that waits for space: garbage collection, which would free it, must not wait
+    /// for this attempt in turn.
+    pub(super) async fn check_waiting_backup(&self, job: &str, lease_epoch: u64) {
+        self.recorder.reach("a backup waited for space");
+        let began = Instant::now();
+        while let Ok(gc) = self.gc_status(false).await
+            && gc.state == "waiting for jobs"
+            && gc.waits_for.len() == 1
+            && gc.waits_for[0].contains(job)
+            && self.network.is_healthy()
+            && self
+                .status()
+                .await
+                .is_some_and(|status| status.storage.iter().any(|node| node.state == "full"))
+            && self.nodes.borrow().iter().all(|node| self.storage.is_running(node))
+            && self.coordinators.log.leaders().len() == 1
+        {
+            if began.elapsed() > MAX_DEADLOCK_TIME {
+                let text = format!(
+                    "garbage collection waits for attempt {lease_epoch} of a backup that waits for space"
+                );
+                return self.recorder.fail("space comes back", text);
+            }
+            sleep(Duration::from_secs(1)).await;
+        }
+    }
+}
