@@ -124,11 +124,10 @@ impl BackupRequirements {
             layout: layout.epoch,
             is_numbered: state.members.level >= levels::STATE_BACKUPS,
         };
-        Some(Self {
-            digest,
-            keys: keys.clone(),
-            min_durable: usize::from(layout.min_durable.max(1)),
-        })
+        // Steps of the layout wait for a state backup. So a fabric that shrinks after the loss of a
+        // node must not need that node for one.
+        let min_durable = layout.min_durable.min(state.storage.replicas().1);
+        Some(Self { digest, keys: keys.clone(), min_durable: usize::from(min_durable.max(1)) })
     }
 }
 
