@@ -55,6 +55,24 @@ impl OperatorService {
         ))
     }
 
+    /// A deletion is dated by the leader's clock, and its delay counts from that date.
+    async fn check_clock_for_deletion(&self) -> Result<(), Status> {
+        self.leader.wait_for_clocks().await;
+        let clocks = self.leader.ask(outrider_control::Controllers::clocks);
+        let why = if clocks.is_trusted() {
+            return Ok(());
+        } else if clocks.is_empty() {
+            "no host or storage node is connected, so the leading coordinator cannot check its clock; start one"
+        } else if clocks.is_behind() {
+            "the clock of the leading coordinator is behind most others, which would shorten the time in which the points can be \
+             undeleted; correct it"
+        } else {
+            "the clock of the leading coordinator differs from most others, which could delay the removal of the points by as much; \
+             correct it"
+        };
+        Err(status(&error_code::BUSY, format!("{why} (see `outrider status`), and try again")))
+    }
+
     pub(super) async fn keep(&self, change: RetentionChange) -> Result<(), Status> {
         self.propose(Change::Retention(Box::new(change))).await.map(drop)
     }
@@ -148,13 +166,7 @@ impl Retention for OperatorService {
         names.sort();
         let what = format!("delete {}{}", names.join(" "), if r.last { " --last" } else { "" });
         self.check(&change)?;
-        if self.leader.ask(|c, cx| c.clocks(cx).is_behind()) {
-            return Err(status(
-                &error_code::BUSY,
-                "the clock of the leading coordinator is behind most others, which would shorten the time in which the points can be \
-                 undeleted; correct it (see `outrider status`), and try again",
-            ));
-        }
+        self.check_clock_for_deletion().await?;
         self.approved(&what, &peer.name).await?;
         self.keep(change).await?;
         self.settled(&what).await?;
