@@ -23,6 +23,9 @@ enum Command {
         /// The first seed
         #[arg(long, default_value_t = 0)]
         from: u64,
+        /// The largest number of stories
+        #[arg(long, default_value_t = usize::MAX, hide_default_value = true)]
+        runs: usize,
         /// Starts no story after this many seconds
         #[arg(long, default_value_t = 60)]
         seconds: u64,
@@ -54,11 +57,11 @@ enum Command {
 /// A file cannot be read or written, or a search has never reached one of the rare states.
 pub fn main() -> Result<ExitCode, Box<dyn Error>> {
     let has_failed = match Command::parse() {
-        Command::Search { from, seconds, failures, threads } => {
+        Command::Search { from, runs, seconds, failures, threads } => {
             let cores = || std::thread::available_parallelism().map_or(1, NonZero::get);
             let (time, began) = (Duration::from_secs(seconds), Instant::now());
             let limits = SearchLimits { threads: threads.unwrap_or_else(cores), time, failures };
-            let (coverage, failed) = search(from.., limits);
+            let (coverage, failed) = search((from..).take(runs), limits);
             println!("{} s: {coverage}", began.elapsed().as_secs());
             for StoryRun { story, report } in &failed {
                 report

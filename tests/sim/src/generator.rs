@@ -16,8 +16,13 @@ const DAY: u32 = 24 * HOUR;
 type Family = fn(&mut Generator);
 
 /// Families that every story has, with their weights.
-const COMMON: &[(Family, u32)] =
-    &[(Generator::backup, 3), (Generator::time, 3), (Generator::repair, 2)];
+const COMMON: &[(Family, u32)] = &[
+    (Generator::backup, 4),
+    (Generator::time, 4),
+    (Generator::repair, 3),
+    (Generator::deletion, 3),
+    (Generator::lock, 1),
+];
 
 const OPTIONAL: &[Family] = &[
     Generator::power,
@@ -65,7 +70,7 @@ pub fn generate(seed: u64) -> Story {
         delete_delay_minutes: [0, HOUR, 3 * DAY][rng.random_range(..3_usize)],
     };
     let mut families = COMMON.to_vec();
-    let count = rng.random_range(2..=6);
+    let count = rng.random_range(2..=7);
     families.extend(OPTIONAL.choose_multiple(&mut rng, count).map(|family| (*family, 4)));
     let mut generator = Generator { rng, shape, steps: Vec::new(), off: Vec::new(), nodes };
     generator.snapshot_coordinators();
@@ -212,10 +217,8 @@ impl Generator {
     }
 
     fn lock(&mut self) {
-        let (point, days) = (self.any_point(), self.pick(&[1, 30, 500]));
-        let commands = [Command::Lock { point, days }, Command::Delete { point, last: true }];
-        let command = self.pick(&commands);
-        self.command(command);
+        let (point, days) = (self.any_point(), self.pick(&[1, 30, 30, 500]));
+        self.command(Command::Lock { point, days });
     }
 
     fn group(&mut self) {

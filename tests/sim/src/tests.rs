@@ -12,7 +12,7 @@ const CRATE: &str = env!("CARGO_MANIFEST_DIR");
 #[test]
 fn the_first_seeds_and_the_stories_keep_all_invariants_and_reach_all_rare_states() {
     let limits = SearchLimits { threads: 2, time: Duration::MAX, failures: 1 };
-    let (mut coverage, failed) = search(0..40, limits);
+    let (mut coverage, failed) = search(0..32, limits);
     if let Some(run) = failed.into_iter().next() {
         panic!("\n{}", run.shrink());
     }

@@ -30,6 +30,8 @@ const MIN_ROUND_TIME: Duration = Duration::from_secs(2);
 const MAX_ROUNDS: u32 = 40;
 /// Time that is skipped between two rounds: longer than `delete_delay`, and than any retry.
 const ROUND_SKIP: Duration = Duration::from_secs(4 * 86_400);
+/// Time in which a leader reads the locks of a node that has attached.
+const LOCK_READ_BACK_TIME: Duration = Duration::from_secs(1);
 /// How long garbage collection may wait for a backup that waits for space.
 const MAX_DEADLOCK_TIME: Duration = Duration::from_secs(6);
 
@@ -58,7 +60,7 @@ impl World {
             }
             let Some(state) = self.coordinators.state() else { continue };
             if !is_verified {
-                self.check_locks_are_listed(&state);
+                self.check_locks_are_listed().await;
                 is_verified = self.verify_and_delete_damaged().await;
                 obstacle =
                     ("every job ends", "the verification of the storage nodes does not".to_owned());
@@ -168,8 +170,10 @@ impl World {
         Ok(())
     }
 
-    fn check_locks_are_listed(&self, state: &State) {
-        for point in self.claims.locked_points(true) {
+    async fn check_locks_are_listed(&self) {
+        sleep(LOCK_READ_BACK_TIME).await;
+        let Some(state) = self.coordinators.state() else { return };
+        for point in self.claims.locked_points(false) {
             if !state.retention.locks.contains_key(&point) {
                 let text =
                     format!("the state does not list the lock of {}", self.claims.label(point));
