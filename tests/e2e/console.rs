@@ -15,3 +15,5 @@ mod powershell;
 pub(crate) mod scoped_users;
 #[cfg(target_os = "linux")]
 mod screenshots;
+#[cfg(target_os = "linux")]
+mod targets;

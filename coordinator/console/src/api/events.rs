@@ -111,6 +111,7 @@ impl Console {
             ("alarms", alarms != seen.alarms || old.acknowledged != new.acknowledged),
             ("receivers", old.receivers != new.receivers),
             ("storage", old.storage != new.storage),
+            ("targets", old.offsite != new.offsite),
         ];
         (seen.alarms, seen.conditions) = (alarms, conditions);
         seen.topics

@@ -58,7 +58,7 @@ const REMEDIES = [
   ["storage", "viewer", () => link(t("storage"), "#/storage")],
   ["host", "viewer", () => link(t("hosts"), "#/hosts")],
   ["notification", "admin", () => link(t("notifications"), "#/notifications")],
-  ["target", "viewer", () => link(t("remedy.targets"), "#/targets")],
+  ["target", "viewer", () => link(t("targets"), "#/targets")],
 ];
 
 function groupChange({ name, vm, command, ...flags }) {

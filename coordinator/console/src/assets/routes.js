@@ -26,6 +26,8 @@ export const ROUTES = [
   { path: "hosts/:host", title: "hosts", from: "hosts", page: "host" },
   { path: "storage", title: "storage", from: "storage", page: "storage", section: "infrastructure" },
   { path: "storage/:node", title: "storage", from: "storage-node", page: "storageNode" },
+  { path: "targets", title: "targets", from: "targets", page: "targets", section: "infrastructure" },
+  { path: "targets/:target", title: "targets", from: "targets", page: "target" },
   { path: "setup", title: "setup", from: "setup", page: "setup", section: "infrastructure", role: "admin" },
   { path: "setup/:link", title: "setup", from: "first-user", page: "firstUser", anonymous: true },
 

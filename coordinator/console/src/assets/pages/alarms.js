@@ -11,7 +11,7 @@ import { t } from "../texts.js";
 import "../texts/alarms.js";
 
 /** By the kind of an alarm's object, the list that has a page for it. */
-const LISTS = new Map([["vm", "vms"], ["group", "groups"], ["host", "hosts"], ["storage", "storage"]]);
+const LISTS = new Map([["vm", "vms"], ["group", "groups"], ["host", "hosts"], ["storage", "storage"], ["target", "targets"]]);
 
 function place({ object }) {
   const [, kind, name] = object.match(/^([^/]*)\/(.+)$/s) ?? [];

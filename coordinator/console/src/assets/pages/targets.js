@@ -1,0 +1,181 @@
+// Off-site targets: their copy policies, what they hold, and getting a recovery point back.
+
+import { ask, query } from "../api.js";
+import { confirm, dialog } from "../dialog.js";
+import { h } from "../dom.js";
+import { bytes, duration, moment } from "../format.js";
+import { action, badge, empty, facts, may, pageTitle, problem, say, when } from "../parts.js";
+import { describeRetention } from "../retention-picker.js";
+import { frame } from "../routes.js";
+import { table } from "../table.js";
+import { addDisk, addTarget, editPolicy, editTarget, probeResult, removePolicy, scheduleText, targetPath } from "../target-forms.js";
+import { t, word } from "../texts.js";
+
+/** The newest copies are listed; a VM's name narrows the list. */
+const MAX_ROWS = 200;
+const POLL_INTERVAL = 5000;
+const LEVELS = { failing: "bad", damaged: "bad", failed: "bad", disconnected: "warn", paused: "warn", working: "busy", running: "busy" };
+
+const state = ({ state: now }) => badge(LEVELS[now] ?? "plain", word("targets.state", now));
+const sum = (rows, key) => rows.reduce((total, row) => total + row[key], 0);
+const until = (at) => (at ? moment(at) : "");
+const change = (text, run, kind = "") => action(text, () => run().then(() => frame.reload()), { kind });
+const heading = (text, ...buttons) => h("div", { class: "title" }, h("h2", null, text), h("span", { class: "buttons" }, buttons));
+
+async function add() {
+  const added = await addTarget();
+  if (added) location.hash = `#${targetPath(added.target.name)}`;
+}
+
+export const targets = {
+  topics: ["targets", "alarms"],
+  load: () => ask("GET", "/targets"),
+  render({ targets: all }) {
+    const columns = [
+      { title: t("name"), main: true, sort: (one) => one.name, cell: (one) => [h("a", { class: "name", href: `#${targetPath(one.name)}` }, one.name), h("small", { class: "quiet next" }, one.url)] },
+      { title: t("state"), cell: state },
+      { title: t("targets.policies"), text: true, cell: (one) => one.policies.map((policy) => policy.group || policy.name).join(", ") || badge("warn", t("none")) },
+      { title: t("targets.copies"), number: true, cell: (one) => sum(one.repositories, "points") },
+      { title: t("targets.queued"), number: true, cell: (one) => sum(one.policies, "queued_points") },
+      { title: t("targets.immutable"), cell: (one) => (one.immutable_for_ms ? duration(one.immutable_for_ms) : t("targets.notLocked")) },
+    ];
+    return [
+      pageTitle(t("targets"), may("admin") && action(t("targets.add"), add, { kind: "primary" })),
+      all.map(({ name, failure }) => failure && problem({ level: "bad", what: `${name}: ${failure}` })),
+      all.length ? table(columns, all, { label: t("targets"), key: (one) => one.name }) : empty(t("targets.none"), t("targets.noneText")),
+    ];
+  },
+};
+
+function policies(target) {
+  const columns = [
+    { title: t("name"), main: true, cell: (policy) => policy.name },
+    { title: t("group"), cell: (policy) => policy.group && h("a", { href: `#/groups/${encodeURIComponent(policy.group)}` }, policy.group) },
+    { title: t("targets.when"), text: true, cell: (policy) => `${scheduleText(policy.schedule)}: ${word("targets.select", policy.select)}` },
+    { title: t("targets.keep"), text: true, cell: (policy) => describeRetention(policy.keep) },
+    { title: t("targets.queued"), number: true, cell: (policy) => policy.queued_points },
+    { title: t("targets.lastCopy"), cell: (policy) => when(policy.last_copy_unix_ms) },
+    may("admin") && { title: "", cell: (policy) => h("span", { class: "buttons" }, change(t("edit"), () => editPolicy(target, policy)), change(t("targets.remove"), () => removePolicy(policy))) },
+  ];
+  const none = target.policies.length === 0;
+  return [
+    heading(t("targets.policies"), may("admin") && change(t("targets.addPolicy"), () => editPolicy(target), none ? "primary" : "")),
+    none ? h("p", null, badge("warn", t("targets.noPolicy"))) : table(columns, target.policies, { label: t("targets.policies"), key: (policy) => policy.name }),
+  ];
+}
+
+function repositories(target) {
+  const disks = target.kind === "disks";
+  const columns = [
+    disks && { title: t("targets.disk"), main: true, cell: (one) => [h("code", null, one.identity.slice(0, 8)), " ", t(one.connected ? "targets.connected" : "targets.away")] },
+    { title: t("targets.copies"), number: true, cell: (one) => one.points },
+    { title: t("targets.state.damaged"), number: true, cell: (one) => (one.damaged_points ? badge("bad", one.damaged_points) : 0) },
+    { title: t("targets.stored"), number: true, cell: (one) => (one.maintained_unix_ms ? bytes(one.stored_bytes) : "") },
+    target.immutable_for_ms > 0 && { title: t("targets.lockedUntil"), cell: (one) => until(one.immutable_until_unix_ms) },
+    { title: t("targets.verified"), cell: (one) => when(one.verified_unix_ms) },
+  ];
+  if (!disks) return target.repositories.map((one) => facts(columns.filter(Boolean).map(({ title, cell }) => cell(one) !== "" && [title, cell(one)])));
+  return [heading(t("targets.disks"), may("admin") && change(t("targets.addDisk"), () => addDisk(target))), table(columns, target.repositories, { label: t("targets.disks"), key: (one) => one.identity })];
+}
+
+const restoreLink = (vm, point) => may("restore-operator") && h("a", { class: "button", href: `#/restore/${encodeURIComponent(vm)}${query({ point })}` }, t("restore"));
+
+function activity({ jobs, retrievals }, points) {
+  const job = (one) => h("li", null, badge("busy", word("targets.job", one.kind)), ` ${one.vm_name} `, h("span", { class: "quiet" }, `${bytes(one.done_bytes)} · ${duration(one.running_ms)}`));
+  const vmOf = (one) => points.find((point) => point.point_id === one.point_id)?.vm ?? one.vm_name;
+  const retrieval = (one) =>
+    h("li", null, one.failure ? problem({ level: "bad", what: `${one.vm_name}: ${one.failure}` }) : [badge("good", t("targets.retrieved", { name: one.vm_name })), " ", restoreLink(vmOf(one), one.retrieved_as)]);
+  const rows = [...jobs.map(job), ...retrievals.filter((one) => one.state !== "running").map(retrieval)];
+  return rows.length > 0 && [h("h2", null, t("targets.activity")), h("ul", { class: "rows" }, rows)];
+}
+
+async function retrieve(target, point) {
+  const call = (more) => ask("POST", `${targetPath(target.name)}/retrieve`, { point_id: point.point_id, ...more });
+  const { estimate } = await call({ dry_run: true });
+  const text = t("targets.retrieveText", { name: point.vm_name, time: moment(point.taken_unix_ms), bytes: bytes(estimate?.received_bytes) });
+  await dialog({ title: t("targets.retrieve"), text, yes: t("targets.retrieve"), submit: call });
+}
+
+function deleteCopies(target, points) {
+  const submit = () => ask("POST", `${targetPath(target.name)}/points/delete`, { point_ids: points.map((point) => point.point_id) });
+  const last = points.filter((point) => !point.in_fabric).length;
+  return confirm({ title: t("targets.deleteTitle", { n: points.length }), text: t("targets.deleteText", { n: last }), name: target.name, yes: t("delete"), submit });
+}
+
+function copies(target, points, vm) {
+  const use = (point) => (point.in_fabric ? restoreLink(point.vm, point.point_id) : may("restore-operator") && change(t("targets.retrieve"), () => retrieve(target, point)));
+  const columns = [
+    { title: t("vm"), main: true, sort: (point) => point.vm_name, cell: (point) => h("span", { class: "name" }, point.vm_name) },
+    { title: t("targets.taken"), sort: (point) => point.taken_unix_ms, cell: (point) => moment(point.taken_unix_ms) },
+    { title: t("state"), cell: (point) => [state(point), !point.in_fabric && ` · ${t("targets.onlyHere")}`] },
+    target.immutable_for_ms > 0 && { title: t("targets.lockedUntil"), cell: (point) => until(point.immutable_until_unix_ms) },
+    { title: t("targets.size"), number: true, sort: (point) => point.stored_bytes, cell: (point) => bytes(point.stored_bytes) },
+    { title: "", cell: use },
+  ];
+  const options = {
+    label: t("targets.copies"),
+    key: (point) => `${point.repository} ${point.point_id}`,
+    name: (point) => `${point.vm_name} ${moment(point.taken_unix_ms)}`,
+    actions: may("admin") && ((chosen) => change(t("delete"), () => deleteCopies(target, chosen))),
+  };
+  const find = (event) => {
+    event.preventDefault();
+    location.hash = `#${targetPath(target.name)}${query({ vm: event.target.vm.value.trim() })}`;
+  };
+  const search = h("form", { class: "inline", onsubmit: find }, h("input", { type: "search", name: "vm", value: vm, placeholder: t("vm"), "aria-label": t("vm") }), h("button", { type: "submit" }, t("targets.find")));
+  const found = points.filter((point) => point.vm_name.toLowerCase().includes(vm.toLowerCase()));
+  return [
+    h("h2", null, t("targets.copies")),
+    points.length > 0 && search,
+    found.length ? table(columns, found.slice(-MAX_ROWS).reverse(), options) : h("p", { class: "quiet" }, t(points.length ? "noRows" : "targets.noCopies")),
+    found.length > MAX_ROWS && h("p", { class: "quiet" }, t("targets.newestOf", { shown: MAX_ROWS, n: found.length })),
+  ];
+}
+
+async function remove({ name }) {
+  if (await confirm({ title: t("targets.removeTitle", { name }), text: t("targets.removeText"), name, yes: t("targets.remove"), submit: () => ask("DELETE", targetPath(name)) })) location.hash = "#/targets";
+}
+
+function operations(target) {
+  const path = targetPath(target.name);
+  const run = (text, body) => change(text, () => ask("POST", `${path}/run`, body).then(() => say(t("targets.requested"))));
+  return [
+    may("operator") && [action(t("targets.test"), () => ask("POST", `${path}/test`), { done: probeResult }), run(t("targets.copyNow"), { copy: true }), run(t("targets.verifyNow"), { verify_percent: 0 })],
+    may("admin") && [change(t("edit"), () => editTarget(target)), action(t("targets.remove"), () => remove(target))],
+  ];
+}
+
+let poll = null;
+
+/** The progress of a target's jobs has no events. */
+function followJobs({ jobs, policies: all, retrievals, maintenance_requested: maintains, verification_requested: verifies }) {
+  const page = location.hash;
+  const isBusy = jobs.length > 0 || sum(all, "due_points") > 0 || maintains || verifies || retrievals.some((one) => one.state === "running");
+  clearTimeout(poll);
+  if (isBusy) poll = setTimeout(() => location.hash === page && !document.hidden && frame.reload(), POLL_INTERVAL);
+}
+
+export const target = {
+  topics: ["targets", "alarms", "points"],
+  async load({ target: name }) {
+    const [found, { points }, { alarms }] = await Promise.all([ask("GET", targetPath(name)), ask("GET", `${targetPath(name)}/points`), ask("GET", "/alarms")]);
+    followJobs(found);
+    return { target: found, points, alarms: alarms.filter((alarm) => alarm.object === `target/${name}`) };
+  },
+  render: ({ target: shown, points, alarms }, _, search) => [
+    pageTitle(shown.name, operations(shown)),
+    alarms.length ? alarms.map(({ what, next }) => problem({ level: "bad", what, next })) : shown.failure && problem({ level: "bad", what: shown.failure }),
+    facts([
+      [t("state"), state(shown)],
+      [word("targets.kind", shown.kind), h("code", { class: "names" }, shown.url)],
+      shown.node && [t("targets.node"), shown.node],
+      [t("targets.immutable"), shown.immutable_for_ms ? duration(shown.immutable_for_ms) : t("targets.notLocked")],
+      shown.bandwidth.length > 0 && [t("targets.limit"), shown.bandwidth.join("; ")],
+      shown.usage && [t("targets.traffic"), t("targets.trafficSoFar", { sent: bytes(shown.usage.sent_bytes), received: bytes(shown.usage.received_bytes) })],
+    ]),
+    repositories(shown),
+    activity(shown, points),
+    policies(shown),
+    copies(shown, points, search.get("vm") ?? ""),
+  ],
+};

@@ -1,0 +1,56 @@
+//! Off-site targets in a browser.
+
+use outrider_proto::rpc;
+use outrider_tests::browser::{self, Browser};
+use outrider_tests::fabric::MIB;
+use outrider_tests::{Fabric, Plan};
+
+use super::browser::{is_open_to_all, log_in, picture};
+use super::http::{console, user};
+
+/// Markup in a name must be displayed, not executed.
+const VM: &str = "web <b>";
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_target_is_added_filled_by_a_policy_and_removed_by_clicking() {
+    if !browser::is_there() {
+        return;
+    }
+    let mut fabric = Fabric::start(Plan::default()).await;
+    fabric.vm(VM, "alpha", 4 * MIB).await;
+    fabric.operator.group("gold", &[VM], rpc::Policy::default()).await;
+    fabric.operator.backed_up(VM, rpc::BackupKind::Full).await;
+    let password = user(&fabric, "Ann", "admin").await;
+    let browser = Browser::open(1280, 900, false);
+    log_in(&browser, console(&mut fabric, 0).await, "Ann", &password).await;
+
+    browser.press("Off-site targets").await;
+    browser.shows("No copies are kept off-site yet").await;
+    browser.press("Add a target").await;
+    browser.fill("name", "nas").await;
+    is_open_to_all(&browser, "new target");
+    browser.select("Folder or network share").await;
+    let folder = fabric.dir().join("nas");
+    let input = "//fieldset[not(@hidden)]//input[@name='place.folder']";
+    browser.type_into(input, folder.to_str().expect("Unicode")).await;
+    browser.press("Test and add").await;
+
+    browser.shows("Nothing is copied until a policy names a group").await;
+    browser.press("Add a copy policy").await;
+    browser.shows("Sends about").await;
+    is_open_to_all(&browser, "new copy policy");
+    browser.press("Save").await;
+    browser.shows("After each backup: every recovery point").await;
+    browser.press("Copy now").await;
+    let page = browser.shows("kept").await;
+    assert!(page.contains(VM), "{page}");
+    picture(&browser, "target");
+    is_open_to_all(&browser, "target");
+
+    browser.press("Remove").await;
+    browser.fill("confirm", "nas").await;
+    browser.press("Remove").await;
+    browser.shows("No copies are kept off-site yet").await;
+    assert!(std::fs::read_dir(folder).expect("a folder").next().is_some(), "its copies stay");
+    assert_eq!(browser.complaints(), Vec::<String>::new());
+}
