@@ -93,7 +93,8 @@ async fn make_group(browser: &Browser) {
 
 async fn follow_a_migration(fabric: &Fabric, browser: &Browser) {
     let first = gate(fabric, "sql", "hv-1", 112 * MIB).await;
-    let second = gate(fabric, "sql", "hv-2", 56 * MIB).await;
+    // Both together are less than the 160 MiB that it has written.
+    let second = gate(fabric, "sql", "hv-2", 32 * MIB).await;
     let job = fabric.operator.backup("sql", BackupKind::Full).await;
     browser.visit("map");
     fabric.lab.wait(WaitFor::GateBlocked { gate: first }, DEADLINE).await.expect("it reads");
