@@ -4,4 +4,5 @@ pub(crate) mod cited_tests;
 pub(crate) mod consistency;
 pub(crate) mod dependencies;
 pub(crate) mod metrics;
+pub(crate) mod ransomware_page;
 pub(crate) mod start_page;
