@@ -107,7 +107,7 @@ export async function editPolicy(target, policy = null) {
   const add = (more) => ask("POST", "/copy-policies", { ...request(fields, true), target: target.name, ...more });
   const preview = () =>
     add({ dry_run: true }).then(
-      ({ first_copy: first, daily }) => fill(estimate, t("targets.estimate", { first: bytes(first?.sent_bytes), daily: bytes(daily?.sent_bytes) })),
+      ({ first_copy: first, daily }) => fill(estimate, t("targets.estimate", { bytes: bytes(first?.sent_bytes) }), " ", daily?.sent_bytes > 0 && t("targets.estimateDaily", { bytes: bytes(daily.sent_bytes) })),
       () => fill(estimate),
     );
   const change = () => ask("PATCH", `/copy-policies/${encodeURIComponent(policy.name)}`, request(fields, false).settings);
