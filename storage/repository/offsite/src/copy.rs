@@ -169,10 +169,10 @@ impl Repository {
             }
             return Ok(Publication::Done(only.clone()));
         }
-        if !self.is_valid(lease) {
+        let write = self.write(root.name.clone(), root.bytes.clone(), lock_date);
+        let Some(object) = self.during(lease, write).await.transpose()? else {
             return Ok(Publication::Conflict(Vec::new()));
-        }
-        let object = self.write(root.name.clone(), root.bytes.clone(), lock_date).await?;
+        };
         self.cache.put(root.name.digest, root.bytes.clone()).await;
         let older = earlier.iter().filter(|older| older.name != root.name);
         self.cache.facts().superseded.extend(older.map(|it| (it.name.digest, root.name.digest)));

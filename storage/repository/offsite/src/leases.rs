@@ -50,13 +50,26 @@ impl Repository {
         Ok(Lease { object: self.write(name, content, None).await?, taken })
     }
 
-    pub(crate) fn is_valid(&self, lease: &Lease) -> bool {
-        self.config.tuning.clock.monotonic().saturating_sub(lease.taken) < MAX_LEASE_USE
+    /// Runs a request that the lease has to cover; `None` if the lease ends first. A bandwidth
+    /// window can hold a request back for days.
+    pub(crate) async fn during<T>(
+        &self,
+        lease: &Lease,
+        request: impl Future<Output = T>,
+    ) -> Option<T> {
+        tokio::time::timeout(self.time_left(lease)?, request).await.ok()
+    }
+
+    fn time_left(&self, lease: &Lease) -> Option<Duration> {
+        MAX_LEASE_USE.checked_sub(self.config.tuning.clock.monotonic().saturating_sub(lease.taken))
     }
 
     /// A lease that remains only delays others until it expires.
     pub(crate) async fn release(&self, lease: Lease) {
-        if let Err(error) = self.delete(&[&lease.object]).await {
+        // A request that was given up may still arrive.
+        if self.time_left(&lease).is_some()
+            && let Err(error) = self.delete(&[&lease.object]).await
+        {
             tracing::debug!(%error, "an off-site lease remains until it expires");
         }
     }

@@ -238,9 +238,7 @@ impl Repository {
         }
         candidates.retain(|pack| !needed.contains(&pack.name.digest));
         for batch in candidates.chunks(DELETE_BATCH) {
-            if self.is_valid(lease) {
-                self.delete_counted(batch, report).await?;
-            }
+            self.during(lease, self.delete_counted(batch, report)).await.transpose()?;
         }
         Ok(())
     }

@@ -52,6 +52,7 @@ async fn faults_of_s3(kind: ServerKind) {
         faults::two_fabrics_share_a_bucket,
         faults::a_private_ca_is_trusted_only_if_it_is_named,
         faults::a_large_pack_has_a_checksum_that_the_server_verifies,
+        faults::nothing_is_deleted_or_published_under_an_outlasted_lease,
         faults::a_partly_failed_batch_delete_is_finished_later,
         faults::a_bucket_without_versioning_works_without_locks_only,
     );
@@ -62,6 +63,7 @@ async fn locks_of_s3(kind: ServerKind) {
         locks::a_stolen_key_destroys_nothing,
         locks::a_server_that_does_not_enforce_locks_is_refused,
         locks::packs_are_locked_before_their_root_and_renewed_once_a_generation,
+        locks::a_bucket_may_have_a_default_retention,
         locks::a_skewed_clock_changes_no_lock_date,
         locks::an_expired_point_is_deleted_by_version_after_its_lock,
     );

@@ -22,7 +22,7 @@ use tokio::task::JoinSet;
 use tokio_rustls::TlsAcceptor;
 
 use crate::buckets::Case;
-use crate::fixture::{self, DAY, TestPoint, locked, open, point_ids};
+use crate::fixture::{self, DAY, HOUR, SkewedClock, TestPoint, locked, open, point_ids};
 use crate::proxy::{Reply, Request};
 
 /// The whole life of two points, and the proof that the remaining one is intact.
@@ -227,6 +227,24 @@ pub(crate) async fn a_large_pack_has_a_checksum_that_the_server_verifies(case: C
         assert!(!untouched.load(Ordering::Relaxed));
         point.assert_restores(&config).await;
     }
+}
+
+pub(crate) async fn nothing_is_deleted_or_published_under_an_outlasted_lease(case: Case) {
+    let (mut config, point) = (case.config(), TestPoint::range(0..5));
+    let clock = SkewedClock::install(&mut config);
+    let repository = open(&config).await;
+    point.copy(&repository).await;
+    case.proxy.intercept(move |request| {
+        if request.is("PUT", "/leases/delete") || request.is("PUT", "/leases/copy") {
+            clock.suspend(HOUR * 13);
+        }
+        None
+    });
+    assert_eq!(repository.maintain(&[point.id()], None).await.unwrap().removed, [point.id()]);
+    assert_eq!(case.server.versions(&case.prefix("packs/")).unwrap().len(), 1);
+    let error = TestPoint::range(5..10).try_copy(&repository).await.unwrap_err();
+    assert!(matches!(error, OffsiteError::Contended { .. }), "{error}");
+    assert_eq!(point_ids(&config).await, []);
 }
 
 pub(crate) async fn a_partly_failed_batch_delete_is_finished_later(case: Case) {

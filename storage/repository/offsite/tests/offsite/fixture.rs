@@ -20,6 +20,7 @@ use outrider_proto::record::{Kind, Record};
 use outrider_proto::seal::{DomainKeys, Key32, Sealer};
 use outrider_proto::target::Immutability;
 use outrider_repository::{BackendError, ReadBackend};
+use parking_lot::Mutex;
 
 pub(crate) const HOUR: Duration = Duration::from_secs(3600);
 pub(crate) const DAY: Duration = Duration::from_secs(86_400);
@@ -122,11 +123,12 @@ impl ReadBackend for TestPoint {
     }
 }
 
-/// The system's clocks, of which the wall clock can be set.
+/// The system's clocks, which a test can set ahead.
 #[derive(Default)]
 pub(crate) struct SkewedClock {
     system: SystemClock,
     offset_ms: AtomicI64,
+    suspended: Mutex<Duration>,
 }
 
 impl SkewedClock {
@@ -136,6 +138,11 @@ impl SkewedClock {
         clock
     }
 
+    /// As if the machine had slept.
+    pub(crate) fn suspend(&self, time: Duration) {
+        *self.suspended.lock() += time;
+    }
+
     pub(crate) fn set_ahead(&self, hours: i64) {
         self.offset_ms.store(hours * 3_600_000, Ordering::Relaxed);
     }
@@ -143,7 +150,7 @@ impl SkewedClock {
 
 impl Clock for SkewedClock {
     fn monotonic(&self) -> Duration {
-        self.system.monotonic()
+        self.system.monotonic() + *self.suspended.lock()
     }
 
     fn unix_millis(&self) -> u64 {

@@ -136,6 +136,28 @@ pub(crate) async fn packs_are_locked_before_their_root_and_renewed_once_a_genera
     assert_eq!(report.unlocked_packs, report.packs_read);
 }
 
+pub(crate) async fn a_bucket_may_have_a_default_retention(case: Case) {
+    case.server.create_bucket("default", true).unwrap();
+    let rule = "<ObjectLockConfiguration><ObjectLockEnabled>Enabled</ObjectLockEnabled><Rule><DefaultRetention>\
+        <Mode>COMPLIANCE</Mode><Days>1</Days></DefaultRetention></Rule></ObjectLockConfiguration>";
+    assert_eq!(
+        case.server.request("PUT", "default?object-lock=", &[], rule.as_bytes()).unwrap().0,
+        200
+    );
+    for config in
+        [case.config_in("default/plain"), locked(case.config_in("default/locked"), DAY * 3)]
+    {
+        initialize(&config).await.unwrap();
+        let (repository, point) = (open(&config).await, TestPoint::range(0..5));
+        assert!(point.copy(&repository).await.point.immutable_until_unix_ms > Some(now()));
+        assert_eq!(
+            repository.maintain(&[point.id()], None).await.unwrap().still_locked,
+            [point.id()]
+        );
+        point.assert_restores(&config).await;
+    }
+}
+
 pub(crate) async fn a_skewed_clock_changes_no_lock_date(case: Case) {
     let (mut config, point) = (locked(case.config(), HOUR), TestPoint::range(0..5));
     let clock = SkewedClock::install(&mut config);
