@@ -95,7 +95,8 @@ async fn the_commands_of_the_ransomware_page_bring_a_vm_back_in_a_new_fabric() {
 
     let new = Fabric::start(Plan::default()).await;
     reader.follow(&new, PAGE, "If the fabric is lost or its kit was stolen");
-    assert_eq!(new.operator.points("web").await.len(), 2, "all from before the intrusion");
+    let imported = done(&new, &["point", "list"])["points"].as_array().map(Vec::len);
+    assert_eq!(imported, Some(2), "all from before the intrusion");
     old.assert_disks_are(&new.seen("web").await, &clean).await;
     for (folder, point) in [("drill", &first), ("urgent", &clean)] {
         let files = std::fs::read_dir(at(folder)).expect("a folder").flatten();
