@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 
+use bytes::Bytes;
 use futures::StreamExt;
 use outrider_proto::ids::ChunkId;
 use outrider_proto::record::{HEADER_LEN, MAX_PAYLOAD, Record};
@@ -186,7 +187,7 @@ struct CopyPass<'a> {
     progress: &'a (dyn Fn(CopyProgress) + Sync),
     totals: CopyProgress,
     open: PackBuilder,
-    uploads: JoinSet<Result<(Digest, PackIndex), OffsiteError>>,
+    uploads: JoinSet<Result<(Digest, PackIndex, Bytes), OffsiteError>>,
     /// Records that are being fetched, packed or uploaded.
     pending: HashSet<ChunkId>,
     /// The packs that the root has to name.
@@ -234,7 +235,7 @@ impl<'a> CopyPass<'a> {
         if self.open.len() > 0 {
             self.close_pack().await?;
         }
-        self.await_uploads(0).await
+        self.await_uploads(0).await.map(drop)
     }
 
     /// Notes the packs of the records that the target has, and returns the others, each once.
@@ -267,21 +268,26 @@ impl<'a> CopyPass<'a> {
     }
 
     async fn close_pack(&mut self) -> Result<(), OffsiteError> {
-        self.await_uploads(self.repository.config.tuning.parallel_uploads.saturating_sub(1))
+        let uploaded = self
+            .await_uploads(self.repository.config.tuning.parallel_uploads.saturating_sub(1))
             .await?;
-        let (digest, content) = std::mem::take(&mut self.open).finish(format::salt());
+        let (digest, content) = std::mem::replace(&mut self.open, PackBuilder::reusing(uploaded))
+            .finish(format::salt());
         let repository = self.repository.clone();
-        self.uploads
-            .spawn(async move { Ok((digest, repository.upload_pack(digest, content).await?)) });
+        self.uploads.spawn(async move {
+            Ok((digest, repository.upload_pack(digest, content.clone()).await?, content))
+        });
         Ok(())
     }
 
-    /// Waits until at most `remaining` uploads are in flight.
-    async fn await_uploads(&mut self, remaining: usize) -> Result<(), OffsiteError> {
+    /// Waits until at most `remaining` uploads are in flight. Returns the last pack that ended.
+    async fn await_uploads(&mut self, remaining: usize) -> Result<Option<Bytes>, OffsiteError> {
+        let mut last = None;
         while self.uploads.len() > remaining
             && let Some(upload) = self.uploads.join_next().await
         {
-            let (digest, index) = joined(upload).await?;
+            let (digest, index, content) = joined(upload).await?;
+            last = Some(content);
             for entry in &index.entries {
                 self.pending.remove(&entry.id);
             }
@@ -290,7 +296,7 @@ impl<'a> CopyPass<'a> {
             self.totals.sent_records += index.entries.len() as u64;
             (self.progress)(self.totals);
         }
-        Ok(())
+        Ok(last)
     }
 }
 

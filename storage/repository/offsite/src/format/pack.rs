@@ -68,6 +68,14 @@ pub(crate) struct PackBuilder {
 }
 
 impl PackBuilder {
+    /// Builds in the memory of an uploaded pack, which spares the page faults of fresh memory.
+    pub(crate) fn reusing(uploaded: Option<Bytes>) -> Self {
+        let unshared = uploaded.and_then(|content| content.try_into_mut().ok());
+        let mut content = unshared.map(Vec::from).unwrap_or_default();
+        content.clear();
+        Self { content, index: Vec::new() }
+    }
+
     /// `capacity` is the expected size of the pack.
     pub(crate) fn push(&mut self, record: &Record, capacity: usize) {
         self.content.reserve_exact(capacity.saturating_sub(self.content.len()));
