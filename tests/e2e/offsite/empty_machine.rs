@@ -1,11 +1,13 @@
 //! A bucket and the recovery kit are enough, after an intruder has used every credential of the fabric.
 
+use std::process::{Command, Stdio};
+
 use outrider_harness::object_store::{ObjectServer, ServerKind};
 use outrider_proto::rpc::BackupKind;
 use outrider_tests::command::{done, text};
 use outrider_tests::fabric::MIB;
 use outrider_tests::operator::{Outcome, run};
-use outrider_tests::{Fabric, Plan};
+use outrider_tests::{Fabric, Plan, binary};
 
 use crate::backup::page_files::{guest_disk, have_tools, make};
 
@@ -93,6 +95,16 @@ async fn a_vm_comes_back_from_the_bucket_and_the_kit_after_the_fabric_and_all_ob
     assert_eq!(outrider("stream read --json", &[&read], 0).json(), written);
     let local = ["--from", text(&folder), "--kit", text(&kit)];
     assert_eq!(outrider("files get --vm web /etc/fstab", &[&local], 0).stdout, fstab);
+
+    // The same through a pipe.
+    let mut writer = Command::new(binary::outrider());
+    writer.args(["stream", "write"]).args(local).stdout(Stdio::piped());
+    let mut writer = writer.spawn().expect("the program runs");
+    let mut reader = Command::new(binary::outrider());
+    reader.args(["stream", "read", "--json", "--kit", text(&kit), "--to"]).arg(path("piped"));
+    let piped = reader.stdin(writer.stdout.take().expect("a pipe")).output().expect("it runs");
+    assert!(writer.wait().expect("it ends").success(), "{piped:?}");
+    assert_eq!(serde_json::from_slice(&piped.stdout).ok(), Some(written), "{piped:?}");
 
     let keyless = outrider("point list", &[&from[..4]], 1);
     assert!(keyless.stderr.contains("--credentials"), "{keyless:?}");
