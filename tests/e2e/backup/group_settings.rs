@@ -173,6 +173,7 @@ fn each_option_of_a_group_is_in_the_table() {
         "--json",
         "--help",
         "--keep-all",
+        "--dry-run",
     ];
     for command in [&["group", "edit", "--help"][..], &["group", "retention", "set", "--help"]] {
         let help = run(command, &[]).stdout;
