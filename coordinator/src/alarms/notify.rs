@@ -125,11 +125,15 @@ impl Notifier {
             if lines.is_empty() && keys.is_empty() {
                 acknowledged = AlarmHistory::new(self.config.after);
             } else {
+                let is_settled = self.leader.ask(|controllers, cx| controllers.is_settled(cx));
                 let (active, now) = (crate::alarms::active(&self.leader), self.leader.now());
-                for line in &mut lines {
-                    line.history.update(active.clone(), now.monotonic);
+                let histories = lines.iter_mut().map(|line| &mut line.history);
+                for history in histories.chain([&mut acknowledged]) {
+                    history.update(active.clone(), now.monotonic);
+                    if !is_settled {
+                        history.mark_incomplete();
+                    }
                 }
-                acknowledged.update(active, now.monotonic);
                 self.end_acknowledgements(keys, &acknowledged).await;
                 // Receivers are served at the same time, so that one that hangs does not delay the others.
                 let rounds: Vec<_> = lines.iter_mut().map(|line| self.serve(line)).collect();

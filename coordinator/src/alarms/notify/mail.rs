@@ -127,7 +127,7 @@ impl Mailer {
             (None, None) => return Ok(()),
             (None, Some(_)) if has_oauth && offered.get_auth_mechanism(&BY_PASSWORD).is_none() => {
                 return Err(
-                    "the server takes no passwords: log in with OAuth (`oauth` in [alerts.mail])"
+                    "the server takes no passwords: set `oauth` in [alerts.mail], or choose OAuth"
                         .into(),
                 );
             }

@@ -58,10 +58,16 @@ impl AlarmHistory {
         self.ended.retain(|_, since| now.saturating_sub(*since) < after);
     }
 
+    /// The last update may have lacked alarms, because a new leader gives members time to attach. No
+    /// alarm is over until a complete update.
+    pub(super) fn mark_incomplete(&mut self) {
+        self.began = Duration::MAX;
+    }
+
     /// Whether the alarm has been gone for long enough.
     pub(super) fn is_over(&self, key: &str) -> bool {
         // A new leader does not know when an alarm ended, so it waits once for the full time.
-        let looked = self.now.saturating_sub(self.began) >= self.after;
+        let looked = self.now.checked_sub(self.began).is_some_and(|time| time >= self.after);
         looked && !self.active.contains_key(key) && !self.ended.contains_key(key)
     }
 
@@ -247,6 +253,16 @@ mod tests {
         assert_eq!(known(&standing, &heard), (vec![], vec![]));
         standing.update(vec![], 10 * MINUTE);
         assert_eq!(known(&standing, &heard).1.len(), 1);
+    }
+
+    #[test]
+    fn no_alarm_is_over_while_the_leader_may_not_know_it_even_without_a_delay() {
+        let mut history = AlarmHistory::new(Duration::ZERO);
+        history.update(vec![], MINUTE);
+        history.mark_incomplete();
+        assert!(!history.is_over("storage-offline s1"));
+        history.update(vec![], 2 * MINUTE);
+        assert!(history.is_over("storage-offline s1"));
     }
 
     #[test]
