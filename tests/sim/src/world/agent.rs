@@ -158,7 +158,7 @@ impl Agent {
                     rpc::Search { found, cluster_hosts: self.world.vms.cluster(&self.host) };
                 self.send(agent_up::What::Survey(rpc::Survey {
                     number,
-                    search: Some(search),
+                    search: self.world.shape.clustered.then_some(search),
                     ..Default::default()
                 }));
             }

@@ -6,6 +6,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use outrider_state::jobs::Job;
 use outrider_proto::ids::{JobId, LeaseEpoch, PointId, WriterId};
 use outrider_proto::layout::Layout;
 use outrider_proto::role::Role;
@@ -71,6 +72,7 @@ impl World {
             }
             self.claims.settled(&state);
             self.pause_groups(&state).await;
+            self.cancel_jobs_of_stopped_vms(&state).await;
             match self.unsettled(&state) {
                 None => return self.read_all(&state).await,
                 Some(found) => obstacle = found,
@@ -256,6 +258,15 @@ impl World {
                 ..Default::default()
             };
             let _ = self.ask(method!(GroupsClient::change_group), request).await;
+        }
+    }
+
+    /// QEMU hosts cannot tell a deleted VM from one that is off, so its job waits for an operator.
+    async fn cancel_jobs_of_stopped_vms(&self, state: &State) {
+        let is_gone = |job: &&Job| state.vms.get(&job.vm).is_some_and(|vm| vm.gone_since_ms.is_some());
+        for job in state.jobs.unfinished().filter(is_gone).filter(|_| !self.shape.clustered) {
+            let request = rpc::CancelJobRequest { job_id: job.id.to_string(), discard: false };
+            let _ = self.ask(method!(OperatorClient::cancel_job), request).await;
         }
     }
 
