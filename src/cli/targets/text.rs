@@ -64,7 +64,8 @@ pub(super) fn target(target: &rpc::Target) -> Fields {
         fields.extend([
             ("points", format!("{points}, {damaged} damaged")),
             ("locked until", time(repository.immutable_until_unix_ms)),
-            ("maintained", format!("{maintained}, {} stored", bytes(repository.stored_bytes))),
+            ("stored", bytes(repository.stored_bytes)),
+            ("maintained", maintained),
             ("verified", verified),
         ]);
     }

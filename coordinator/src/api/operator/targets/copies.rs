@@ -3,8 +3,9 @@
 use std::collections::BTreeSet;
 
 use outrider_proto::ids::PointId;
-use outrider_proto::rpc;
+use outrider_proto::status::status;
 use outrider_proto::target::Usage;
+use outrider_proto::{error_code, rpc};
 use outrider_state::State;
 use outrider_state::offsite::{OffsiteCopy, OffsiteRefusal, Target, TargetChange};
 use tonic::Status;
@@ -138,5 +139,8 @@ fn latest<'p>(
     let is_good =
         |p: &&rpc::OffsitePoint| p.state != "damaged" && copy_of(p).is_some_and(|copy| copy.good);
     let latest = points.iter().rfind(is_good).or(points.last());
-    latest.ok_or_else(|| refusal(OffsiteRefusal::UnknownCopy(format!("of VM {vm}"))))
+    latest.ok_or_else(|| {
+        let message = format!("the target has no recovery point of VM {vm:?}; list its points with `outrider target points`");
+        status(&error_code::TARGET_REFUSED, message)
+    })
 }

@@ -5,6 +5,7 @@ use outrider_proto::rpc;
 use outrider_proto::target::Usage;
 use outrider_settings::target::CopySelection;
 use outrider_state::State;
+use outrider_state::facts::RunStats;
 use outrider_state::offsite::{
     CopyPolicy, CopyPolicySettings, OffsiteRefusal, Target, TargetChange,
 };
@@ -226,7 +227,10 @@ fn estimate_queue(state: &State, target: &Target, policy: &CopyPolicy) -> Usage 
             // The backups before the oldest point are unknown.
             let new_bytes = if index == 0 && point.parent.is_some() {
                 stats.disk_bytes
+            } else if index == 0 || point.parent.is_some() {
+                sealed_bytes(stats)
             } else {
+                // What a later full backup found stored is of the VM's own points.
                 stats.sent_bytes
             };
             uncopied_bytes =
@@ -258,10 +262,18 @@ fn estimate_day(state: &State, group: Option<GroupId>, now: u64) -> Usage {
         .max(1);
     let sum = recent
         .iter()
-        .fold(Usage::default(), |sum, p| sum + Usage::estimate_copy(p.stats.sent_bytes));
+        .fold(Usage::default(), |sum, p| sum + Usage::estimate_copy(sealed_bytes(&p.stats)));
     let Usage { writes, reads, lists, deletes, sent_bytes, received_bytes } = sum;
     let [writes, reads, lists, deletes, sent_bytes, received_bytes] =
         [writes, reads, lists, deletes, sent_bytes, received_bytes]
             .map(|count| count.div_ceil(days));
     Usage { writes, reads, lists, deletes, sent_bytes, received_bytes }
+}
+
+/// The size of all that a backup has read. The fabric may have had some of it from VMs that are not
+/// copied; that part is taken to compress like the rest.
+fn sealed_bytes(stats: &RunStats) -> u64 {
+    let new_bytes = stats.read_bytes.saturating_sub(stats.zero_bytes + stats.known_bytes);
+    let percent = stats.sent_bytes.saturating_mul(100).checked_div(new_bytes).unwrap_or(100);
+    stats.sent_bytes.saturating_add(stats.known_bytes / 100 * percent.min(100))
 }

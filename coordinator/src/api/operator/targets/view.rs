@@ -1,5 +1,7 @@
 //! Targets, policies and copies as gRPC messages. Credentials never appear in them.
 
+use std::collections::BTreeMap;
+
 use outrider_control::offsite::{TargetActivity, pull_source};
 use outrider_proto::ids::{PointId, TargetId};
 use outrider_proto::rpc;
@@ -67,12 +69,27 @@ fn repository(repository: &Repository) -> rpc::TargetRepository {
     rpc::TargetRepository {
         points: repository.copies.len() as u64,
         damaged_points: repository.damaged.len() as u64,
-        stored_bytes: repository.maintenance.map_or(0, |last| last.stored_bytes),
+        stored_bytes: stored_bytes(repository),
         immutable_until_unix_ms: repository.immutable_until_ms,
         maintained_unix_ms: repository.maintenance.map_or(0, |last| last.at_ms),
         verified_unix_ms: if repository.was_verified { repository.verified_ms } else { 0 },
         ..rpc::TargetRepository::default()
     }
+}
+
+/// What the last maintenance has measured. While that is too little to hold the largest copy, the
+/// largest copy of each VM gives an estimate.
+fn stored_bytes(repository: &Repository) -> u64 {
+    let measured = repository.maintenance.map_or(0, |last| last.stored_bytes);
+    if repository.copies.values().all(|copy| copy.stored_bytes <= measured) {
+        return measured;
+    }
+    let mut largest = BTreeMap::new();
+    for copy in repository.copies.values() {
+        let bytes = largest.entry(&copy.vm).or_insert(0);
+        *bytes = copy.stored_bytes.max(*bytes);
+    }
+    largest.into_values().sum()
 }
 
 pub(super) fn policy(
