@@ -1,6 +1,7 @@
 //! The documents agree with the code.
 
 pub(crate) mod cited_tests;
+pub(crate) mod commands;
 pub(crate) mod consistency;
 pub(crate) mod dependencies;
 pub(crate) mod metrics;

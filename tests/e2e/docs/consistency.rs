@@ -72,9 +72,7 @@ fn the_code_map_names_only_files_that_exist() {
 /// Relative links between pages must have a target.
 #[test]
 fn links_between_documents_lead_somewhere() {
-    let mut pages = vec![root().join("README.md")];
-    collect(&root().join("docs"), &mut pages);
-    for page in pages {
+    for page in pages() {
         let text = std::fs::read_to_string(&page).expect("page is readable");
         for link in text.split("](").skip(1).filter_map(|rest| rest.split(')').next()) {
             let target = link.split('#').next().unwrap_or_default();
@@ -101,6 +99,13 @@ fn the_readme_lists_every_page() {
         .filter(|page| !readme.contains(&format!("]({page}")))
         .collect();
     assert!(missing.is_empty(), "the README's table of pages lacks {missing:?}");
+}
+
+/// The README and all pages of the manual.
+pub(super) fn pages() -> Vec<PathBuf> {
+    let mut pages = vec![root().join("README.md")];
+    collect(&root().join("docs"), &mut pages);
+    pages
 }
 
 fn collect(folder: &Path, pages: &mut Vec<PathBuf>) {

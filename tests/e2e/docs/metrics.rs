@@ -3,30 +3,42 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-/// The prefix of each role's metrics, and the file that registers them. The source is read instead
+/// The prefix of each role's metrics, and the files that declare them. The source is read instead
 /// of `/metrics`, where a labelled metric may be absent until it has a sample.
-const REGISTRIES: [(&str, &str); 3] = [
-    ("outrider_coordinator_", "coordinator/src/metrics.rs"),
-    ("outrider_storage_", "storage/src/metrics.rs"),
-    ("outrider_node_", "node/src/metrics.rs"),
+const REGISTRIES: [(&str, &[&str]); 3] = [
+    (
+        "outrider_coordinator_",
+        &["coordinator/src/metrics.rs", "coordinator/src/metrics/targets.rs"],
+    ),
+    ("outrider_storage_", &["storage/src/metrics.rs"]),
+    ("outrider_node_", &["node/src/metrics.rs"]),
 ];
 
 #[test]
 fn every_metric_is_documented() {
     let page = read("docs/reference/metrics.md");
-    for (prefix, file) in REGISTRIES {
-        let source = read(file);
-        let registered: BTreeSet<&str> =
-            source.split(".register(").skip(1).filter_map(|call| call.split('"').nth(1)).collect();
+    for (prefix, files) in REGISTRIES {
+        let sources: Vec<String> = files.iter().copied().map(read).collect();
+        let declared: BTreeSet<&str> = sources.iter().flat_map(|source| names(source)).collect();
         let documented: BTreeSet<&str> = page
             .split(['`', '{'])
             .filter_map(|word| word.strip_prefix(prefix))
             .map(|name| name.trim_end_matches("_total"))
             .collect();
-        assert!(!registered.is_empty(), "{file} registers no metrics");
-        let differing: Vec<_> = registered.symmetric_difference(&documented).collect();
-        assert!(differing.is_empty(), "docs/reference/metrics.md and {file} differ: {differing:?}");
+        assert!(!declared.is_empty(), "{files:?} declare no metrics");
+        let differing: Vec<_> = declared.symmetric_difference(&documented).collect();
+        assert!(differing.is_empty(), "metrics.md and {files:?} differ in {differing:?}");
     }
+}
+
+/// The string literals that are followed by a help text, as in `"vms", "VMs known"`.
+fn names(source: &str) -> Vec<&str> {
+    let pieces: Vec<&str> = source.split('"').collect();
+    pieces
+        .windows(3)
+        .filter(|window| window[1].trim() == "," && !window[2].starts_with(char::is_lowercase))
+        .map(|window| window[0])
+        .collect()
 }
 
 fn read(path: &str) -> String {
