@@ -30,6 +30,8 @@ const OPTIONAL: &[Family] = &[
     Generator::network,
     Generator::clock,
     Generator::node_disk,
+    Generator::long_outage,
+    Generator::busy_collection,
     Generator::full_disk,
     Generator::corruption,
     Generator::old_state,
@@ -144,6 +146,36 @@ impl Generator {
         let older = if has_snapshot { Fault::SetBack } else { Fault::Snapshot };
         let fault = self.pick(&[Fault::Empty, older]);
         self.fault(fault(node));
+    }
+
+    /// A node is away for longer than `repair_delay`, so other nodes take its place.
+    fn long_outage(&mut self) {
+        let node = self.any_node();
+        self.fault(Fault::Crash(node.clone()));
+        if self.rng.random_ratio(2, 3) {
+            let meanwhile: Family = self.pick(&[Self::node_disk, Self::corruption, Self::backup]);
+            meanwhile(self);
+        }
+        let (noticed, returned) = (self.pick(&[2_000, 12_000]), self.pick(&[300, 4_000]));
+        self.steps.extend([Step::Wait(noticed), Step::Skip(HOUR), Step::Wait(6_000)]);
+        self.steps.extend([Step::Start(node), Step::Wait(returned)]);
+        self.command(Command::CollectGarbage);
+    }
+
+    /// Backups run during garbage collection. A slow machine stretches both.
+    fn busy_collection(&mut self) {
+        let (point, removed) = (self.any_point(), self.pick(&[300, 1_500]));
+        self.command(Command::Delete { point, last: true });
+        self.steps.extend([Step::Skip(4 * DAY), Step::Wait(removed)]);
+        let machine = if self.rng.random() { "h1".to_owned() } else { self.any_node() };
+        let delay = self.pick(&[100, 400]);
+        self.fault(Fault::Slow(machine, delay));
+        self.command(Command::CollectGarbage);
+        for vm in 0..self.shape.vms {
+            self.steps.push(Step::Wait(self.rng.random_range(0..1_500)));
+            self.command(Command::Backup { vm });
+        }
+        self.steps.extend([Step::Wait(4_000), Step::Heal]);
     }
 
     fn full_disk(&mut self) {

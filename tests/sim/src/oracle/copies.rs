@@ -73,16 +73,18 @@ impl Oracle {
         let facts = &mut *self.facts.lock();
         let (keys, backups) = (ledger::key_records(folder), ledger::state_backups(folder));
         let disk = facts.disk(node);
-        let had_keys = disk.copies.keys().filter(|item| matches!(item, Item::Keys(_)));
-        let has_lost_keys = had_keys.into_iter().any(|item| !keys.contains(item));
-        let had_backups = std::mem::replace(&mut disk.state_backups, backups);
+        let is_gone = |item: &Item| matches!(item, Item::Keys(_)) && !keys.contains(item);
+        let has_lost_keys = disk.copies.keys().any(is_gone);
+        disk.state_backups.extend(backups.iter().cloned());
+        let mut newest = disk.state_backups.iter().rev().take(KEPT_STATE_BACKUPS);
+        let has_lost_backups = newest.any(|name| !backups.contains(name));
         disk.copies.extend(keys.iter().map(|item| (*item, Place::default())));
         facts.destroyed.retain(|item| !keys.contains(item));
         if has_lost_keys {
             facts.violate("keys are kept", format!("{node} has erased a key record"));
         }
-        if backups < had_backups.min(KEPT_STATE_BACKUPS) {
-            facts.violate("state backups are kept", format!("{node} has only {backups} left"));
+        if has_lost_backups {
+            facts.violate("state backups are kept", format!("{node} has erased one of the newest"));
         }
     }
 

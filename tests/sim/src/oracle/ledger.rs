@@ -55,7 +55,8 @@ pub(crate) struct Ledger {
     pub(super) corrupt: BTreeSet<(Item, Place)>,
     /// The true time until which the node was asked to lock each point.
     pub(super) locks: BTreeMap<[u8; 16], u64>,
-    pub(super) state_backups: usize,
+    /// Names of the complete state backups that it has ever held.
+    pub(super) state_backups: BTreeSet<Vec<u8>>,
 }
 
 impl Ledger {
@@ -88,9 +89,9 @@ pub(super) fn key_records(folder: &Path) -> BTreeSet<Item> {
     names_in(&folder.join("keys")).filter_map(domain).collect()
 }
 
-/// Number of complete state backups in a data folder.
-pub(super) fn state_backups(folder: &Path) -> usize {
-    names_in(&folder.join("state-copies")).filter(|name| name.starts_with(b"h")).count()
+/// Names of the complete state backups in a data folder.
+pub(super) fn state_backups(folder: &Path) -> BTreeSet<Vec<u8>> {
+    names_in(&folder.join("state-copies")).filter(|name| name.starts_with(b"h")).collect()
 }
 
 fn names_in(folder: &Path) -> impl Iterator<Item = Vec<u8>> + use<> {
