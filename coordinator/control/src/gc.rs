@@ -76,8 +76,22 @@ pub(crate) struct GcController {
     not_before: Duration,
     /// Root records that may belong to recovery points that the catalogue lacks.
     unlisted: BTreeMap<PointId, Root>,
+    /// How often storage nodes had attached when the search for them began, and the nodes that did not
+    /// answer it. `None` before the first search has ended.
+    root_search: Option<(u64, BTreeSet<String>)>,
     /// The last GC run and step that were sent to each storage node.
     ordered: PerSession<Option<(u64, CollectionStep)>>,
+}
+
+/// The result of looking for root records that the catalogue lacks.
+#[derive(Debug, Default)]
+pub struct RootSearch {
+    /// How often storage nodes had attached when it began.
+    pub attachments: u64,
+    /// The records that may belong to recovery points.
+    pub unlisted: Vec<Root>,
+    /// Storage nodes that did not list their root records.
+    pub silent: BTreeSet<String>,
 }
 
 /// An attempt at a backup. The next attempt asks the storage nodes again for all that it relies on.
@@ -121,6 +135,10 @@ enum GcObstacle {
     Unreachable(String),
     #[error("{0} runs an older release without garbage collection: upgrade it")]
     OldStorage(String),
+    #[error(
+        "the leader cannot read the root records of {0}: check that UDP from the coordinators to its address is not blocked"
+    )]
+    RootsUnread(String),
 }
 
 impl GcController {
@@ -143,7 +161,7 @@ impl GcController {
                 && state.may_be_of(root.job, *id, root.taken_unix_ms)
         });
         let nodes = nodes(sessions, state);
-        let obstacle = obstacle(state, &nodes);
+        let obstacle = obstacle(state, &nodes).or_else(|| self.unread_roots(&nodes));
         let is_moving = obstacle == Some(GcObstacle::DataMoving);
         let obstacle = obstacle.map(|why| why.to_string());
         let obstacle = obstacle.or_else(|| admission::deletion_obstacle(cx));
@@ -156,6 +174,11 @@ impl GcController {
         }
         if obstacle.is_some() || !state.retention.removing.is_empty() && self.yield_to_removals(now)
         {
+            return Vec::new();
+        }
+        let searched = self.root_search.as_ref().map(|(attachments, _)| *attachments);
+        if self.is_idle() && searched != Some(cx.backups.attachments()) {
+            // The node that attached last may have the root record of an unlisted point.
             return Vec::new();
         }
         let is_running = |(id, epoch): &BackupAttempt| {
@@ -251,14 +274,25 @@ impl GcController {
         self.is_confirmed |= confirm && matches!(self.stage, GcStage::Confirming(..));
     }
 
-    /// Treats the tree of a root record like that of a listed point, for as long as the record may
-    /// belong to one.
+    /// Treats the trees of these root records like those of listed points, for as long as the records
+    /// may belong to points. No GC run starts before all nodes were searched.
     ///
     /// Storage nodes take an unlisted tree with a missing page for the remains of a failed job, and
     /// erase what lay below that page. After the coordinators have lost their state, it may be a
     /// recovery point whose page is on a disk that is not mounted.
-    pub(crate) fn protect_unlisted(&mut self, root: Root) {
-        self.unlisted.insert(root.point, root);
+    pub(crate) fn protect_unlisted(&mut self, search: RootSearch) {
+        let RootSearch { attachments, unlisted, mut silent } = search;
+        self.unlisted.extend(unlisted.into_iter().map(|root| (root.point, root)));
+        if let Some((_, before)) = self.root_search.take().filter(|(at, _)| *at == attachments) {
+            // The other nodes have answered an earlier search.
+            silent.retain(|node| before.contains(node));
+        }
+        self.root_search = Some((attachments, silent));
+    }
+
+    fn unread_roots(&self, nodes: &BTreeMap<String, GcNode>) -> Option<GcObstacle> {
+        let (_, silent) = self.root_search.as_ref().filter(|_| self.is_idle())?;
+        silent.iter().find(|node| nodes.contains_key(*node)).cloned().map(GcObstacle::RootsUnread)
     }
 
     fn set_payload(&mut self, mut payload: GcPayload) {

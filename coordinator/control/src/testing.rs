@@ -19,6 +19,7 @@ use outrider_state::testing::{World, keys};
 use outrider_state::{Change, Outcome, State, levels};
 
 use crate::alarm::{Alarm, AlarmCode};
+use crate::gc::RootSearch;
 use crate::ids::{IdSource, SessionId};
 use crate::protection::ProtectionOverview;
 use crate::sessions::AgentHello;
@@ -69,7 +70,8 @@ impl TestLeader {
             ca_pem: String::new(),
             enrolment: None,
         };
-        let controllers = Controllers::new(1, &settings, Now::default());
+        let mut controllers = Controllers::new(1, &settings, Now::default());
+        controllers.protect_unlisted(RootSearch::default());
         let (backups, monotonic) = Default::default();
         Self { w, controllers, backups, settings, has_quorum: true, monotonic, sessions: 0 }
     }

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use outrider_control::alarm::{Alarm, AlarmCode};
+use outrider_control::gc::RootSearch;
 use outrider_process::causes::with_causes;
 use outrider_proto::ids::{JobId, LeaseEpoch, PointId, WriterId};
 use outrider_proto::layout::StorageNode;
@@ -106,9 +107,10 @@ impl UnlistedPointFinder {
     async fn compare(&self, rejected: &mut BTreeSet<PointId>) -> Result<bool, ProposeError> {
         let replica = self.leader.member().replica();
         let Some(keys) = self.leader.keys().cloned() else { return Ok(false) };
-        let nodes: Vec<StorageNode> =
+        let attachments = self.leader.state_backups(|backups, _| backups.attachments());
+        let all: Vec<StorageNode> =
             replica.read(|state| state.storage.nodes.values().cloned().collect());
-        let mut nodes = StorageConnections::connect(&*self.leader.transport, &nodes).await;
+        let mut nodes = StorageConnections::connect(&*self.leader.transport, &all).await;
         let mut whole = nodes.failures.is_empty();
         let listed = |id: &PointId| replica.read(|state| state.points.contains_key(id));
         let known = |id: &PointId| {
@@ -118,6 +120,9 @@ impl UnlistedPointFinder {
         };
         let roots = nodes.unknown_roots(known).await;
         whole &= nodes.failures.is_empty();
+        let silent = all.into_iter().map(|node| node.name);
+        let silent = silent.filter(|name| !nodes.listed_roots.contains(name)).collect();
+        let mut search = RootSearch { attachments, unlisted: Vec::new(), silent };
         nodes.close();
         let roots = match roots {
             Ok(RootDifferences { mut unknown, partly_removed, mut removed }) => {
@@ -138,16 +143,26 @@ impl UnlistedPointFinder {
             }
             Err(error) => {
                 tracing::debug!(%error, "root records were not compared");
+                self.leader.tell(|c, _| c.protect_unlisted(search));
                 return Ok(false);
             }
         };
         let stored = replica.read(|state| state.keys.clone());
-        let (roots, keyless): (BTreeMap<_, _>, BTreeMap<_, _>) =
+        let (mut roots, keyless): (BTreeMap<_, _>, BTreeMap<_, _>) =
             roots.into_iter().partition(|(_, record)| decrypts(&keys, stored.as_ref(), record));
         // A node that does not answer may be the one that holds such records.
         if whole || !keyless.is_empty() {
             self.leader.board.set(ALARM_SOURCE, keys_missing(&keyless).into_iter().collect());
         }
+        // A running job will report its commit itself. A job that ended without a commit made no
+        // point.
+        roots.retain(|id, record| {
+            let root = Root::decode(record.clear()).ok().filter(|root| {
+                replica.read(|state| state.may_be_of(root.job, *id, root.taken_unix_ms))
+            });
+            root.map(|root| search.unlisted.push(root)).is_some()
+        });
+        self.leader.tell(|c, _| c.protect_unlisted(search));
         if roots.is_empty() {
             return Ok(whole);
         }
@@ -163,13 +178,6 @@ impl UnlistedPointFinder {
         });
         let mut outcome = Ok(());
         for (id, record) in roots {
-            // A running job will report its commit itself. A job that ended without a commit made
-            // no point.
-            let may_be = |root: &Root| {
-                replica.read(|state| state.may_be_of(root.job, id, root.taken_unix_ms))
-            };
-            let Some(root) = Root::decode(record.clear()).ok().filter(may_be) else { continue };
-            self.leader.tell(|c, _| c.protect_unlisted(root));
             match Box::pin(from_root(&store, &keys, &record)).await {
                 Ok(point) => {
                     tracing::warn!(point_id = %id, vm = %point.vm, "a recovery point that the catalogue lacked came back from storage");

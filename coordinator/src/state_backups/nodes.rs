@@ -27,6 +27,8 @@ pub(crate) struct StorageConnections {
     found_at: BTreeMap<String, String>,
     /// Errors of the nodes that do not answer.
     pub(crate) failures: Vec<TransportError>,
+    /// Names of the nodes that have answered [`Self::unknown_roots`].
+    pub(crate) listed_roots: Vec<String>,
 }
 
 /// Why a state backup cannot be read.
@@ -116,7 +118,7 @@ impl StorageConnections {
                 Err(error) => silent.push(error),
             }
         }
-        Self { sessions, found_at, failures: silent }
+        Self { sessions, found_at, failures: silent, listed_roots: Vec::new() }
     }
 
     /// Adds the sessions of `others`.
@@ -247,15 +249,15 @@ impl StorageConnections {
         known: impl Fn(&PointId) -> bool,
     ) -> Result<RootDifferences, TransportError> {
         let mut roots = RootListing::default();
-        let mut listed = 0;
+        self.listed_roots.clear();
         for session in &self.sessions {
             match roots_of(&**session, &known, &mut roots).await {
-                Ok(()) => listed += 1,
+                Ok(()) => self.listed_roots.push(session.opened().node.clone()),
                 Err(error) => self.failures.push(error),
             }
         }
         match self.failures.last() {
-            Some(error) if listed == 0 => Err(error.clone()),
+            Some(error) if self.listed_roots.is_empty() => Err(error.clone()),
             _ => Ok(roots.judged(known)),
         }
     }

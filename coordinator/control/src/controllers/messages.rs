@@ -2,7 +2,6 @@
 
 use outrider_proto::ids::{JobId, TargetId, VmGuid};
 use outrider_proto::model::FieldError;
-use outrider_proto::root::Root;
 use outrider_proto::rpc::{self, agent_up, storage_up};
 use outrider_state::offsite::TargetSettings;
 
@@ -11,6 +10,7 @@ use crate::action::{Action, FollowUp};
 use crate::context::Context;
 use crate::events::FollowEvent;
 use crate::follow::messages::Reporter;
+use crate::gc::RootSearch;
 use crate::ids::SessionId;
 use crate::offsite::NoWorker;
 use crate::progress::JobProgress;
@@ -162,9 +162,9 @@ impl Controllers {
         self.gc.request(run, confirm);
     }
 
-    /// Protects the tree of a root record that the catalogue lacks from garbage collection.
-    pub fn protect_unlisted(&mut self, root: Root) {
-        self.gc.protect_unlisted(root);
+    /// Protects the trees of root records that the catalogue lacks from garbage collection.
+    pub fn protect_unlisted(&mut self, search: RootSearch) {
+        self.gc.protect_unlisted(search);
     }
 
     /// Whether locks were adopted for points that the catalogue lacks, since the last call.

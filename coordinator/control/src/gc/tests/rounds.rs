@@ -84,7 +84,7 @@ fn an_offline_node_blocks_gc_and_raises_an_alarm() {
 #[test]
 fn an_unlisted_tree_is_marked_while_it_may_be_a_recovery_point() {
     let mut leader = TestLeader::with_storage();
-    leader.controllers.protect_unlisted(Root {
+    let root = Root {
         point: PointId::random(),
         job: JobId::random(),
         vm_hash: [0; 32],
@@ -94,7 +94,18 @@ fn an_unlisted_tree_is_marked_while_it_may_be_a_recovery_point() {
         taken_unix_ms: leader.w.now,
         lock_until_unix_ms: 0,
         lease_epoch: LeaseEpoch(1),
-    });
+    };
+    leader.backups.node_attached();
     leader.controllers.request_gc(true, false);
+    assert_eq!(order(&mut leader).map(|order| order.step()), Some(CollectionStep::None));
+    for (attachments, silent) in [(0, "removed"), (1, "s2")] {
+        let silent = [silent.to_owned()].into();
+        leader.controllers.protect_unlisted(RootSearch { attachments, silent, unlisted: vec![] });
+        assert_eq!(order(&mut leader), None, "the search was too early, or missed a node");
+    }
+    let status = leader.decide(|controllers, cx| controllers.gc_status(cx));
+    assert!(status.reason.contains("root records of s2"), "{status:?}");
+    let (unlisted, silent) = (vec![root], ["removed".to_owned()].into());
+    leader.controllers.protect_unlisted(RootSearch { attachments: 1, unlisted, silent });
     assert_eq!(order(&mut leader).expect("an order").manifests, [9; 32]);
 }
