@@ -288,6 +288,10 @@ impl Generator {
     fn node_removal(&mut self) {
         let node = self.any_node();
         let (force, lose_data) = self.pick(&[(false, false), (true, false), (true, true)]);
+        if self.rng.random() {
+            self.crash(node.clone());
+            self.node_disk();
+        }
         if !force {
             self.command(Command::Drain { node: node.clone(), cancel: false });
             self.steps.push(Step::Wait(5_000));
