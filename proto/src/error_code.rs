@@ -60,7 +60,9 @@ codes! {
     NO_LAYOUT = "OUT-C-0013", Retry, "Too few storage nodes have joined for the configured number of replicas.", "Start more storage nodes, or lower the number of replicas (`--replicas`).";
     UNKNOWN_HOST = "OUT-C-0014", Refused, "No host of that name is known.", "List the hosts with `outrider host list`.";
     BUSY = "OUT-C-0015", Retry, "The request cannot be carried out now, usually because another job works on this VM.", "Try again later. A job that is in the way can be cancelled with `outrider job cancel`.";
-    KEK_WRONG = "OUT-C-0016", Refused, "The key-encryption key does not open this fabric's keys.", "Start the coordinator with the key file made by `outrider fabric init`, or with the recovery kit.";
+    KEK_WRONG = "OUT-C-0016", Refused, "The key-encryption key does not open this fabric's keys.", "Start the coordinator with the key file of the others, or write one with `outrider key install` from the newest recovery kit.";
+    KEY_NOT_INSTALLED = "OUT-C-0161", Retry, "A coordinator is down or lacks the new key-encryption key.", "Start all coordinators, and run `outrider key install` for each. Then repeat the command with --wait.";
+    ROTATION_REFUSED = "OUT-C-0162", Refused, "A key rotation with this recovery kit could leave backups that it cannot read.", "Compare the kit with `outrider key show`, and make the new one from the newest kit of this fabric.";
     TOKEN_REFUSED = "OUT-C-0017", Refused, "The join token is unknown, expired, used up, revoked, or for another name.", "Make a new one with `outrider fabric token create`, and copy the whole line.";
     NAME_IN_USE = "OUT-C-0018", Refused, "A member of this role and name exists already, with another key.", "Join under another name, or make a token for this name with --replace.";
     NO_ENROLMENT = "OUT-C-0019", Refused, "The coordinators have no enrolment CA.", "Put enrol.pem and enrol.key, made by `outrider fabric init`, into a coordinator's identity folder and start it again; or issue the identity with `outrider fabric issue`.";

@@ -109,6 +109,7 @@ fn new_kit(old: &Path, to: &Path, json: bool) -> CommandResult {
     eprintln!(
         "\nnext:\n1. print the new kit, and lock the paper away\n\
          2. for each coordinator: outrider key install --kit {file} --config coordinator.toml\n\
+         \x20  and for the fabric's folder: outrider key install --kit {file} --to FOLDER/kek\n\
          3. outrider key rotate --kit {file} --wait"
     );
     Ok(ExitCode::SUCCESS)
@@ -170,7 +171,7 @@ async fn rotate(
 }
 
 fn is_temporary(refusal: &tonic::Status) -> bool {
-    status::detail(refusal).is_some_and(|detail| detail.code == error_code::BUSY.code)
+    status::detail(refusal).is_some_and(|detail| detail.code == error_code::KEY_NOT_INSTALLED.code)
 }
 
 fn show(status: &rpc::KeyStatus, json: bool) {

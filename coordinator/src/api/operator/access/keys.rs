@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use outrider_control::admission::is_contested;
 use outrider_process::runtime::tasks::TaskSpawner;
-use outrider_proto::error_code::{BUSY, KEK_WRONG};
+use outrider_proto::error_code::{KEY_NOT_INSTALLED, ROTATION_REFUSED};
 use outrider_proto::rpc;
 use outrider_proto::rpc::keys_server::{Keys, KeysServer};
 use outrider_proto::status::status;
@@ -70,7 +70,7 @@ impl Keys for OperatorService {
             self.read(State::is_unconfirmed) || self.leader.ask(|_, cx| is_contested(cx));
         if new.is_some() && is_in_doubt {
             return Err(status(
-                &KEK_WRONG,
+                &ROTATION_REFUSED,
                 "the coordinators' state may be outdated: end the alarm `recovery-unconfirmed` or `fabric-lost` first; see \
                  `outrider status`",
             ));
@@ -95,14 +95,13 @@ fn key_to_activate<'k>(
     kit: &'k [String],
 ) -> Result<Option<&'k String>, Status> {
     if kit.first() != fabric.keys.first().map(|key| &key.id) {
-        return Err(status(&KEK_WRONG, "the recovery kit is of another fabric"));
+        return Err(status(&ROTATION_REFUSED, "the recovery kit is of another fabric"));
     }
     if let Some(missing) = fabric.keys.iter().find(|key| !kit.contains(&key.id)) {
         return Err(status(
-            &KEK_WRONG,
+            &ROTATION_REFUSED,
             format!(
-                "the recovery kit lacks key {}, which the fabric has used, so it could not read all backups; run `outrider key \
-                 new` with the newest kit",
+                "the recovery kit lacks key {}, which the fabric has used, so it could not read all backups",
                 missing.id
             ),
         ));
@@ -123,9 +122,9 @@ fn key_to_activate<'k>(
         return Ok(Some(new));
     }
     Err(status(
-        &BUSY,
+        &KEY_NOT_INSTALLED,
         format!(
-            "key {new} cannot be activated yet: {}; every coordinator must run, and get the key with `outrider key install`",
+            "key {new} cannot be activated yet: {}",
             obstacles.join(", ")
         ),
     ))
