@@ -77,9 +77,16 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
         Command::Read(args) => (read(args).await?, true),
     };
     if json {
-        output::result(is_complete, &StreamOutput { point_ids: report.points, bytes: report.bytes });
+        output::result(
+            is_complete,
+            &StreamOutput { point_ids: report.points, bytes: report.bytes },
+        );
     } else {
-        eprintln!("recovery points in the stream: {} ({})", report.points.len(), bytes(report.bytes));
+        eprintln!(
+            "recovery points in the stream: {} ({})",
+            report.points.len(),
+            bytes(report.bytes)
+        );
     }
     Ok(if is_complete { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
@@ -91,8 +98,11 @@ async fn write(args: WriteArgs, json: bool) -> Result<(StreamReport, bool), Comm
             .hint("Redirect standard output, or add --to FILE."));
     }
     if let Some(to) = args.to.as_ref().filter(|to| to.exists()) {
-        return Err(CommandError::refused(format!("{} exists, and is not overwritten", to.display()))
-            .hint("Name a new file. For a device, redirect standard output."));
+        return Err(CommandError::refused(format!(
+            "{} exists, and is not overwritten",
+            to.display()
+        ))
+        .hint("Name a new file. For a device, redirect standard output."));
     }
     let kit = RecoveryKit::load(&args.kit)?;
     let copy = ExternalCopy::open(&args.from, &args.access, Some(&kit)).await?;

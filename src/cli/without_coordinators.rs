@@ -61,7 +61,7 @@ impl OfflineAccess {
         let kit = RecoveryKit::load(kit)?;
         if let Some(from) = &self.from {
             let copy = Box::pin(ExternalCopy::open(from, &self.target, Some(&kit))).await?;
-return Ok(Some(Fabric::Copy { copy, kit }));
+            return Ok(Some(Fabric::Copy { copy, kit }));
         }
         let reader = Guest::new(&kit, Role::Coordinator, NAME)?;
         let found = Box::new(Box::pin(search(&kit, &self.storage, &reader.identity)).await?);

@@ -17,11 +17,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Keys that leave the file stay in use, but are not reported: a restart would lose them.
 ///
 /// Returns if the fabric has activated a key that this member never had. It must not lead then.
-pub(super) async fn watch(
-    member: &Member,
-    path: &Path,
-    kek: &KeyEncryptionKey,
-) -> KeysError {
+pub(super) async fn watch(member: &Member, path: &Path, kek: &KeyEncryptionKey) -> KeysError {
     let mut was_readable = true;
     loop {
         let file = path.to_owned();
@@ -35,8 +31,7 @@ pub(super) async fn watch(
         }
         was_readable = ids.is_ok();
         member.report_key_ids(ids.unwrap_or_default());
-        if let Err(error) = member.replica().read(|state| active(kek, state.keys.as_ref()))
-        {
+        if let Err(error) = member.replica().read(|state| active(kek, state.keys.as_ref())) {
             member.stand_back();
             return KeysError::Kek(error);
         }

@@ -53,7 +53,8 @@ mod tests {
         assert!(matches!(next(first(&fabric), "a"), Err(SetupError::KitExists(_))));
 
         let file = fabric.kek_file();
-        let added = [&abandoned, &new, &new, &old].map(|kit| install(&kit.kek, &file).expect("added"));
+        let added =
+            [&abandoned, &new, &new, &old].map(|kit| install(&kit.kek, &file).expect("added"));
         assert_eq!(added, [true, true, false, false]);
         install(&first(&other).kek, &file).expect_err("another fabric");
         let all = [&old, &abandoned, &new].map(|kit| kit.kek.id().to_string());

@@ -68,8 +68,7 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
     let mut importer = Importer::new(&*backend, &catalogue, operator.identity());
     // A point whose entry cannot be read is missing from an import of all points.
     let is_narrowed = args.point.is_some() || args.vm.is_some();
-    let (mut done, mut ok) =
-        (Vec::new(), is_narrowed || !copy.has_unreadable_points);
+    let (mut done, mut ok) = (Vec::new(), is_narrowed || !copy.has_unreadable_points);
     // The newest come first, because they are usually needed first.
     for source in copy.select(args.point.as_deref(), args.vm.as_deref())?.into_iter().rev() {
         let before = importer.sent_bytes();

@@ -109,18 +109,29 @@ fn the_demo_on_real_vms_runs_all_steps_or_reports_what_to_install() {
 #[cfg(target_os = "linux")]
 #[tokio::test]
 async fn the_live_demo_migrates_vms_beside_its_console_until_it_is_stopped() {
-    let (folder, output) = (tempfile::tempdir().expect("a folder"), tempfile::NamedTempFile::new().expect("a file"));
+    let (folder, output) =
+        (tempfile::tempdir().expect("a folder"), tempfile::NamedTempFile::new().expect("a file"));
     let mut demo = tokio::process::Command::new(outrider_tests::binary::outrider());
     demo.args(["demo", "--live", "--vms", "4", "--dir"]).arg(folder.path());
-    let mut demo = demo.stdout(output.reopen().expect("a file")).kill_on_drop(true).spawn().expect("it starts");
-    for part in ["log in as demo with the password", "files-01 migrated from hv-1 to hv-2; its backup: completed"] {
+    let mut demo = demo
+        .stdout(output.reopen().expect("a file"))
+        .kill_on_drop(true)
+        .spawn()
+        .expect("it starts");
+    for part in [
+        "log in as demo with the password",
+        "files-01 migrated from hv-1 to hv-2; its backup: completed",
+    ] {
         outrider_tests::eventually(part, async || {
             let printed = std::fs::read_to_string(output.path()).expect("text");
             if printed.contains(part) { Ok(()) } else { Err(printed) }
         })
         .await;
     }
-    let pid = demo.id().and_then(|pid| rustix::process::Pid::from_raw(pid.cast_signed())).expect("it runs");
+    let pid = demo
+        .id()
+        .and_then(|pid| rustix::process::Pid::from_raw(pid.cast_signed()))
+        .expect("it runs");
     rustix::process::kill_process(pid, rustix::process::Signal::INT).expect("it runs");
     assert!(demo.wait().await.expect("it ends").success());
     assert!(std::fs::read_dir(folder.path()).expect("a folder").next().is_none(), "all is gone");

@@ -36,7 +36,8 @@ impl Reader {
         assert!(!lines.is_empty(), "{heading} has no commands");
         for line in lines {
             let command = line.trim().strip_prefix("outrider ").expect(line);
-            let outcome = cli(fabric, &command.split(' ').map(|word| self.replace(word)).collect::<Vec<_>>());
+            let outcome =
+                cli(fabric, &command.split(' ').map(|word| self.replace(word)).collect::<Vec<_>>());
             assert_eq!(outcome.code, Some(0), "{line}: {outcome:?}");
         }
     }

@@ -66,9 +66,16 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
     let mut all = vec![index_memory(args.chunks, &sealer, scratch.path())?];
     let program = if args.minio.exists() { args.minio.canonicalize()? } else { args.minio.clone() };
     let server = ObjectServer::start(ServerKind::Minio, &program).map_err(|error| {
-        CommandError::from(error).during("MinIO could not be started").hint("Name its program with --minio.")
+        CommandError::from(error)
+            .during("MinIO could not be started")
+            .hint("Name its program with --minio.")
     })?;
-    let bench = Bench { server, sealer, dir: scratch.path(), chunks: args.size.as_u64().div_ceil(CHUNK as u64).max(1) };
+    let bench = Bench {
+        server,
+        sealer,
+        dir: scratch.path(),
+        chunks: args.size.as_u64().div_ceil(CHUNK as u64).max(1),
+    };
     all.extend(Box::pin(bench.measure(&args.beside)).await?);
     let note = "client and server share the processors; each program copies from a local repository of its own";
     Ok(measure::show(all, args.check, json, note))
@@ -118,21 +125,35 @@ impl Bench<'_> {
             requests("restore's requests", read),
         ];
 
-        let link = Relay::limited(self.server.address(), ONE_WAY_DELAY, Some(LINK_BYTES_PER_SECOND)).await?;
+        let link =
+            Relay::limited(self.server.address(), ONE_WAY_DELAY, Some(LINK_BYTES_PER_SECOND))
+                .await?;
         let far = self.config(link.address())?;
         let (sending, sent) = copy(&Repository::open(far.clone()).await?, &first, &records).await?;
         let (receiving, received) = self.restore(far, &first).await?;
-        let fullness = |bytes, took: Duration| bytes as f64 / took.as_secs_f64() / LINK_BYTES_PER_SECOND as f64;
+        let fullness = |bytes, took: Duration| {
+            bytes as f64 / took.as_secs_f64() / LINK_BYTES_PER_SECOND as f64
+        };
         all.push(share("copy fills 200 Mbit/s at 50 ms", fullness(sent.sent_bytes, sending)));
-        all.push(share("restore fills 200 Mbit/s at 50 ms", fullness(received.received_bytes, receiving)));
+        all.push(share(
+            "restore fills 200 Mbit/s at 50 ms",
+            fullness(received.received_bytes, receiving),
+        ));
 
         for peer in beside {
             let mut other = peers::Repository::create(*peer, self.dir)?;
             other.back_up(&folder)?;
             let (name, copy) = (peer.name(), other.copy_to(&self.server)?);
-            for (what, theirs, ours) in [("copy, times as fast", copy, copied), ("restore, times as fast", other.restore()?, restored)] {
+            for (what, theirs, ours) in [
+                ("copy, times as fast", copy, copied),
+                ("restore, times as fast", other.restore()?, restored),
+            ] {
                 let ratio = theirs.div_duration_f64(ours);
-                let measured = Measurement::plain(what, format!("{ratio:.2} x {name}"), Facts::Share { share: ratio });
+                let measured = Measurement::plain(
+                    what,
+                    format!("{ratio:.2} x {name}"),
+                    Facts::Share { share: ratio },
+                );
                 all.push(measured.goal("1", ratio > 1.0));
             }
         }
@@ -141,7 +162,8 @@ impl Bench<'_> {
 
     /// A new repository with locks.
     fn config(&self, address: SocketAddr) -> Result<TargetConfig, CommandError> {
-        let mut config = TargetConfig::new(self.server.url_at(address, BUCKET).parse()?, FabricId::random());
+        let mut config =
+            TargetConfig::new(self.server.url_at(address, BUCKET).parse()?, FabricId::random());
         config.credentials = Some(Credentials::from_file(&self.server.credentials_file())?);
         config.immutability = Some(Immutability::new(Duration::from_secs(30 * 86_400))?);
         Ok(config)
@@ -173,7 +195,13 @@ impl Bench<'_> {
         }
         let manifest = seal(Kind::Page, &Links::Manifest(leaves).encode(), &[])?;
         let (taken_unix_ms, description, wrapped_keys) = Default::default();
-        let source = PointSource { id: PointId::random(), manifest, taken_unix_ms, description, wrapped_keys };
+        let source = PointSource {
+            id: PointId::random(),
+            manifest,
+            taken_unix_ms,
+            description,
+            wrapped_keys,
+        };
         Ok(BenchPoint { source, chunks })
     }
 
@@ -193,17 +221,24 @@ impl Bench<'_> {
             }
             let file = parts.path().join(number.to_string());
             outrider_process::io::fs::write_atomic(&file, &part)?;
-            curl.arg("--upload-file").arg(file).arg(format!("http://{}/{BUCKET}/plain/{number}", self.server.address()));
+            curl.arg("--upload-file")
+                .arg(file)
+                .arg(format!("http://{}/{BUCKET}/plain/{number}", self.server.address()));
         }
         let (began, ended) = (Instant::now(), curl.output()?);
         if !ended.status.success() || !ended.stderr.is_empty() {
-            return Err(CommandError::new("the plain upload failed").because(String::from_utf8_lossy(&ended.stderr)));
+            return Err(CommandError::new("the plain upload failed")
+                .because(String::from_utf8_lossy(&ended.stderr)));
         }
         Ok(began.elapsed())
     }
 
     /// Restores the disk into a file, on a machine that knows nothing of the target.
-    async fn restore(&self, config: TargetConfig, point: &BenchPoint) -> Result<(Duration, Usage), CommandError> {
+    async fn restore(
+        &self,
+        config: TargetConfig,
+        point: &BenchPoint,
+    ) -> Result<(Duration, Usage), CommandError> {
         let (began, mut file) = (Instant::now(), tempfile::tempfile_in(self.dir)?);
         let repository = Repository::open(config).await?;
         let reader = repository.reader(&[point.source.id]).await?;
@@ -214,7 +249,9 @@ impl Bench<'_> {
                 Ok::<_, BackendError>(reader.get(&ids).await?.iter().map(open).collect::<Vec<_>>())
             }))
         };
-        let mut batches = futures::stream::iter(point.chunks.chunks(READ_BATCH)).map(read).buffered(PARALLEL_READS);
+        let mut batches = futures::stream::iter(point.chunks.chunks(READ_BATCH))
+            .map(read)
+            .buffered(PARALLEL_READS);
         while let Some(batch) = batches.next().await {
             for chunk in batch?? {
                 file.write_all(&chunk?)?;
@@ -225,7 +262,11 @@ impl Bench<'_> {
     }
 }
 
-async fn copy(to: &Repository, point: &BenchPoint, records: &MemorySource) -> Result<(Duration, Usage), CommandError> {
+async fn copy(
+    to: &Repository,
+    point: &BenchPoint,
+    records: &MemorySource,
+) -> Result<(Duration, Usage), CommandError> {
     let (began, before) = (Instant::now(), to.usage());
     to.copy_point(&point.source, records, &|_| ()).await?;
     Ok((began.elapsed(), to.usage() - before))
@@ -242,7 +283,8 @@ fn index_memory(chunks: u32, sealer: &Sealer, dir: &Path) -> Result<Measurement,
         }
     }
     let peak = before.map_or(0, memory::peak_above);
-    let measured = Measurement::plain("memory of the index", bytes(peak), Facts::Bytes { bytes: peak });
+    let measured =
+        Measurement::plain("memory of the index", bytes(peak), Facts::Bytes { bytes: peak });
     Ok(measured.goal(bytes(MEMORY_GOAL), peak <= MEMORY_GOAL))
 }
 
@@ -260,7 +302,10 @@ fn requests(name: &'static str, usage: Usage) -> Measurement {
 #[async_trait]
 impl ReadBackend for MemorySource {
     async fn have(&self, ids: &[ChunkId]) -> Result<Vec<Presence>, BackendError> {
-        Ok(ids.iter().map(|id| if self.0.contains_key(id) { Presence::Yes } else { Presence::No }).collect())
+        Ok(ids
+            .iter()
+            .map(|id| if self.0.contains_key(id) { Presence::Yes } else { Presence::No })
+            .collect())
     }
 
     async fn get(&self, ids: &[ChunkId]) -> Result<Vec<Record>, BackendError> {

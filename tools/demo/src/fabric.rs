@@ -283,8 +283,15 @@ impl LabDemo {
         let bytes = bytes.min(length / 2).max(4096.min(length));
         let window = Some((start, length));
         let seed = self.seed.wrapping_mul(1_000_003).wrapping_add(salt);
-        let write =
-            GuestWrite { vm: vm.id(), bytes, seed, disk: Some(largest), window, sequential, incompressible: false };
+        let write = GuestWrite {
+            vm: vm.id(),
+            bytes,
+            seed,
+            disk: Some(largest),
+            window,
+            sequential,
+            incompressible: false,
+        };
         Ok(self.lab.guest_write(write).await?)
     }
 

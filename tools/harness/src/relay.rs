@@ -77,7 +77,8 @@ impl Link {
     async fn arrival(&self, bytes: usize) -> Instant {
         let Some(rate) = self.bytes_per_second else { return Instant::now() + self.delay };
         let mut free_at = self.free_at.lock().await;
-        *free_at = Instant::now().max(*free_at) + Duration::from_secs_f64(bytes as f64 / rate as f64);
+        *free_at =
+            Instant::now().max(*free_at) + Duration::from_secs_f64(bytes as f64 / rate as f64);
         let sent = *free_at;
         drop(free_at);
         // The queue holds what the link sends during its delay.

@@ -193,14 +193,30 @@ impl GuestWrite {
     /// Writes scattered over all disks.
     #[must_use]
     pub fn scattered(vm: &str, bytes: u64, seed: u64) -> Self {
-        Self { vm: vm.to_owned(), bytes, seed, disk: None, window: None, sequential: false, incompressible: false }
+        Self {
+            vm: vm.to_owned(),
+            bytes,
+            seed,
+            disk: None,
+            window: None,
+            sequential: false,
+            incompressible: false,
+        }
     }
 
     /// One contiguous write.
     #[must_use]
     pub fn at(vm: &str, disk: usize, offset: u64, bytes: u64, seed: u64) -> Self {
         let window = Some((offset, bytes));
-        Self { vm: vm.to_owned(), bytes, seed, disk: Some(disk), window, sequential: true, incompressible: false }
+        Self {
+            vm: vm.to_owned(),
+            bytes,
+            seed,
+            disk: Some(disk),
+            window,
+            sequential: true,
+            incompressible: false,
+        }
     }
 }
 

@@ -113,7 +113,8 @@ fn journal_seeds_of_the_fuzz_target_are_written_on_demand() {
         ("xfs", super::xfs_log::without_checksums().0),
     ];
     for (name, image) in images {
-        std::fs::write(folder.join(name), SparseFile::of(&image).encode()).expect("it can be written");
+        std::fs::write(folder.join(name), SparseFile::of(&image).encode())
+            .expect("it can be written");
     }
 }
 

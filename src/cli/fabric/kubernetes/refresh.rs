@@ -47,7 +47,8 @@ impl FabricSecrets {
             _ => registered.iter().find(|node| node.name == pod.name)?.addresses.first().cloned(),
         };
         // A key rotation begins in the coordinators' Secret. A kit without its key would be useless.
-        let installed = api.secret(&self.kek.0).await?.and_then(|mut files| files.remove(&self.kek.1));
+        let installed =
+            api.secret(&self.kek.0).await?.and_then(|mut files| files.remove(&self.kek.1));
         if let Some(installed) = installed.filter(|_| fabric.kek_file().exists()) {
             let path = dir.join("installed-kek");
             std::fs::write(&path, installed)?;
@@ -58,7 +59,8 @@ impl FabricSecrets {
         let kit = dir.join(KIT_FILE);
         let is_outdated = |storage: &[String]| {
             let kit = RecoveryKit::load(&kit)?;
-            let lacks_key = load_kek(&fabric.kek_file()).is_ok_and(|kek| kek.ids() != kit.kek.ids());
+            let lacks_key =
+                load_kek(&fabric.kek_file()).is_ok_and(|kek| kek.ids() != kit.kek.ids());
             Ok::<_, CommandError>(kit.storage != storage || lacks_key)
         };
         if let Some(storage) = self.storage.iter().map(address).collect::<Option<Vec<_>>>()

@@ -6,7 +6,6 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use outrider_state::jobs::Job;
 use outrider_proto::ids::{JobId, LeaseEpoch, PointId, WriterId};
 use outrider_proto::layout::Layout;
 use outrider_proto::role::Role;
@@ -15,6 +14,7 @@ use outrider_proto::rpc::groups_client::GroupsClient;
 use outrider_proto::rpc::operator_client::OperatorClient;
 use outrider_proto::seal::{DomainKeys, Sealer};
 use outrider_state::State;
+use outrider_state::jobs::Job;
 use outrider_storage_client::{JobAccess, Limits, StoreClient};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
@@ -263,7 +263,8 @@ impl World {
 
     /// QEMU hosts cannot tell a deleted VM from one that is off, so its job waits for an operator.
     async fn cancel_jobs_of_stopped_vms(&self, state: &State) {
-        let is_gone = |job: &&Job| state.vms.get(&job.vm).is_some_and(|vm| vm.gone_since_ms.is_some());
+        let is_gone =
+            |job: &&Job| state.vms.get(&job.vm).is_some_and(|vm| vm.gone_since_ms.is_some());
         for job in state.jobs.unfinished().filter(is_gone).filter(|_| !self.shape.clustered) {
             let request = rpc::CancelJobRequest { job_id: job.id.to_string(), discard: false };
             let _ = self.ask(method!(OperatorClient::cancel_job), request).await;

@@ -123,10 +123,7 @@ fn key_to_activate<'k>(
     }
     Err(status(
         &KEY_NOT_INSTALLED,
-        format!(
-            "key {new} cannot be activated yet: {}",
-            obstacles.join(", ")
-        ),
+        format!("key {new} cannot be activated yet: {}", obstacles.join(", ")),
     ))
 }
 
