@@ -1,5 +1,6 @@
 //! Off-site targets, copy policies, and the recovery points on targets.
 
+use outrider_api::general::Empty;
 use outrider_api::retention::PointIds;
 use outrider_api::targets::{
     CopyPolicyChange, NewCopyPolicy, NewTarget, OffsitePointList, OffsitePointQuery, RetrievalPlan,
@@ -95,7 +96,7 @@ async fn change(call: &Call, request: rpc::ChangeTargetRequest) -> ApiResult<Tar
     Ok(call.operator().change_target(call.request(request)).await?.get_ref().into())
 }
 
-async fn test(call: Call) -> ApiResult<TargetProbe> {
+async fn test(call: Call, _: Empty) -> ApiResult<TargetProbe> {
     let request = rpc::TestTargetRequest { target: call.parameter("target") };
     Ok(call.operator().test_target(call.request(request)).await?.get_ref().into())
 }
