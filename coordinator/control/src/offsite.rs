@@ -118,7 +118,7 @@ impl OffsiteController {
         let is_attached =
             |worker: &TargetWorker| sessions.storage_session(&worker.session).is_some();
         let outdated = self.targets.extract_if(.., |id, worker| {
-            !is_attached(worker) || targets.get(id).is_none_or(|t| t.settings != worker.settings)
+            targets.get(id).is_none_or(|target| !worker.is_current(target, sessions))
         });
         let mut actions = Vec::new();
         for (_, worker) in outdated.filter(|(_, worker)| is_attached(worker)) {
@@ -190,6 +190,10 @@ impl OffsiteController {
 }
 
 impl TargetWorker {
+    fn is_current(&self, target: &Target, sessions: &SessionController) -> bool {
+        self.settings == target.settings && sessions.storage_session(&self.session).is_some()
+    }
+
     fn new(session: SessionId, settings: TargetSettings) -> Self {
         Self {
             session,

@@ -130,7 +130,7 @@ impl Controllers {
     }
 
     pub fn target_activity(&self, target: TargetId, cx: &Context<'_>) -> TargetActivity {
-        self.offsite.activity(target, cx)
+        self.offsite.activity(target, &self.sessions, self.is_settled(cx), cx)
     }
 
     /// The result of [`Self::probe_target`], once it has arrived.
@@ -158,7 +158,7 @@ impl Controllers {
         alarms.extend(self.gc.alarm(cx.now));
         alarms.extend(repair::alarm(&self.sessions, cx));
         alarms.extend(self.retention.alarms.iter().cloned());
-        alarms.extend(self.offsite.alarms(self.is_settled(cx), cx));
+        alarms.extend(self.offsite.alarms(&self.sessions, self.is_settled(cx), cx));
         admission::add_alarms(&mut alarms, &self.sessions, cx);
         alarms.extend(cx.backups.alarm(cx.now.unix_ms));
         alarms

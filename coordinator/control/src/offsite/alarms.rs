@@ -7,21 +7,24 @@ use outrider_state::retention::moment;
 use super::OffsiteController;
 use crate::alarm::{Alarm, AlarmCode};
 use crate::context::Context;
+use crate::sessions::SessionController;
 
 /// An alarm without its object: the code, what happened, and what to do.
 type Condition = (AlarmCode, String, String);
 
 impl OffsiteController {
     /// `is_settled`: storage nodes have had the time to attach.
-    pub(crate) fn alarms(&self, is_settled: bool, cx: &Context<'_>) -> Vec<Alarm> {
+    pub(crate) fn alarms(
+        &self,
+        sessions: &SessionController,
+        is_settled: bool,
+        cx: &Context<'_>,
+    ) -> Vec<Alarm> {
         let mut alarms = Vec::new();
         for (id, target) in &cx.state.offsite.targets {
-            let (name, activity) = (&target.settings.name, self.activity(*id, cx));
-            let lacks_node =
-                is_settled && activity.node.is_empty() && target.settings.reader().is_none();
+            let (name, activity) =
+                (&target.settings.name, self.activity(*id, sessions, is_settled, cx));
             let failure = activity.failure.filter(|_| activity.is_failing);
-            let failure =
-                failure.or_else(|| lacks_node.then(|| "its storage node is offline".to_owned()));
             let failing = failure.map(|why| {
                 let next = format!("correct that, then run `outrider target test {}`", quote(name));
                 (AlarmCode::TargetFailing, format!("on target {name:?}, {why}"), next)

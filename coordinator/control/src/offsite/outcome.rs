@@ -54,9 +54,12 @@ impl TargetWorker {
     ) -> Vec<TargetChange> {
         let (usage, failed) =
             (Usage::from(outcome.usage.unwrap_or_default()), !outcome.failure.is_empty());
-        let pause =
-            if failed { self.failed(job.kind, outcome, cx) } else { self.succeeded(job.kind) };
-        self.pauses.insert(job.kind, cx.now.monotonic + pause);
+        // An operator who has just connected a disk, or offered a point, waits for a later look.
+        if job.meets_request || !matches!(job.kind, JobKind::Connect | JobKind::Pull) {
+            let pause =
+                if failed { self.failed(job.kind, outcome, cx) } else { self.succeeded(job.kind) };
+            self.pauses.insert(job.kind, cx.now.monotonic + pause);
+        }
         let known = target.repositories.get(&job.repository);
         let repository = job.repository.clone();
         let mut changes = match (job.kind, known) {

@@ -209,7 +209,8 @@ impl Planner<'_> {
             reads_everything: false,
             meets_request: match kind {
                 JobKind::Verification => self.target.verification_requested.is_some(),
-                _ => self.target.maintenance_requested,
+                JobKind::Maintenance => self.target.maintenance_requested,
+                _ => true,
             },
             done_bytes: 0,
             reported: Vec::new(),

@@ -6,8 +6,9 @@ use outrider_proto::ids::{JobId, TargetId};
 use outrider_proto::rpc;
 use outrider_state::offsite::Target;
 
-use super::{JobFailure, JobKind, OffsiteController, RunningJob};
+use super::{JobFailure, JobKind, OffsiteController, RunningJob, choose_node};
 use crate::context::Context;
+use crate::sessions::SessionController;
 use crate::time::millis;
 
 /// A target counts as failing when outages and throttling have lasted this long.
@@ -21,7 +22,8 @@ pub struct TargetActivity {
     /// The identity of the repository that can be reached.
     pub connected: Option<String>,
     pub is_paused: bool,
-    /// A pull is due, a disk is searched for, or outcomes are being recorded; jobs may follow.
+    /// Jobs may follow: a node is being assigned, a pull is due, a disk is searched for, or outcomes are
+    /// being recorded.
     pub is_starting: bool,
     pub jobs: Vec<rpc::RunningTargetJob>,
     /// Why a job has failed that will be tried again.
@@ -31,11 +33,31 @@ pub struct TargetActivity {
 }
 
 impl OffsiteController {
-    pub(crate) fn activity(&self, id: TargetId, cx: &Context<'_>) -> TargetActivity {
-        let (Some(worker), Some(target)) =
-            (self.targets.get(&id), cx.state.offsite.targets.get(&id))
+    /// `is_settled`: storage nodes have had the time to attach.
+    pub(crate) fn activity(
+        &self,
+        id: TargetId,
+        sessions: &SessionController,
+        is_settled: bool,
+        cx: &Context<'_>,
+    ) -> TargetActivity {
+        let Some(target) =
+            cx.state.offsite.targets.get(&id).filter(|t| t.settings.reader().is_none())
         else {
             return TargetActivity::default();
+        };
+        let Some(worker) =
+            self.targets.get(&id).filter(|worker| worker.is_current(target, sessions))
+        else {
+            // Unless no node can take it, the next round gives it one.
+            let failure = choose_node(id, &target.settings, sessions).err().filter(|_| is_settled);
+            let (is_failing, failure) = (failure.is_some(), failure.map(|why| why.to_string()));
+            return TargetActivity {
+                is_starting: !is_failing,
+                is_failing,
+                failure,
+                ..TargetActivity::default()
+            };
         };
         let is_serious = |failure: &JobFailure| {
             !failure.is_transient || cx.now.since(failure.since) >= MAX_TRANSIENT_FAILURE

@@ -227,6 +227,26 @@ fn a_maintenance_that_began_before_a_request_does_not_meet_it() {
 }
 
 #[test]
+fn disks_count_as_disconnected_only_after_a_search_that_began_after_the_request() {
+    let mut s = Scene::new();
+    let is_starting = |s: &mut Scene| {
+        let id = s.target;
+        s.leader.decide(|controllers, cx| controllers.target_activity(id, cx)).is_starting
+    };
+    let settings = Box::new(TargetSettings { url: "disks:/media".into(), ..Default::default() });
+    s.apply(TargetChange::Set { settings, repositories: ["a".to_owned()].into() });
+    assert!(is_starting(&mut s), "no storage node has the new settings yet");
+    let [early] = s.round();
+    s.leader.controllers.retry_target(s.target);
+    s.end(&early, &[], failure(true));
+    let [late] = s.round();
+    assert!(is_starting(&mut s));
+    s.end(&late, &[], failure(true));
+    let [] = s.round();
+    assert!(!is_starting(&mut s));
+}
+
+#[test]
 fn an_outage_raises_alarms_as_it_lasts() {
     let mut s = Scene::new();
     let point = s.back_up();
