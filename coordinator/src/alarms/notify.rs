@@ -125,7 +125,7 @@ impl Notifier {
             if lines.is_empty() && keys.is_empty() {
                 acknowledged = AlarmHistory::new(self.config.after);
             } else {
-                let is_settled = self.leader.ask(|controllers, cx| controllers.is_settled(cx));
+                let is_settled = self.leader.ask(outrider_control::Controllers::is_settled);
                 let (active, now) = (crate::alarms::active(&self.leader), self.leader.now());
                 let histories = lines.iter_mut().map(|line| &mut line.history);
                 for history in histories.chain([&mut acknowledged]) {
