@@ -130,7 +130,9 @@ impl Oracle {
     pub fn undeleted(&self, point: [u8; 16]) {
         let facts = &mut *self.facts.lock();
         let Some(known) = facts.points.get(&point) else { return };
-        let is_left = |item: &Item| facts.copies(*item) > 0 || known.lost.contains(item);
+        let is_left = |item: &Item| {
+            matches!(item, Item::Keys(_)) || facts.copies(*item) > 0 || known.lost.contains(item)
+        };
         let is_intact = known.items.iter().all(is_left);
         facts.points.entry(point).and_modify(|known| known.is_deleted &= !is_intact);
     }

@@ -162,6 +162,10 @@ impl World {
                 .state()
                 .is_some_and(|state| !state.storage.desired.of(&node.name).removing)
             {
+                let remaining = self.nodes.borrow().clone();
+                for node in remaining {
+                    self.operate(Command::Drain { node, cancel: true }).await;
+                }
                 let replicas = u8::try_from(self.nodes.borrow().len()).unwrap_or(u8::MAX);
                 self.operate(Command::ApplyLayout { replicas: replicas.min(self.shape.replicas) })
                     .await;
