@@ -45,8 +45,13 @@ impl Passing for TunnelService {
         request: tonic::Request<rpc::PassRequest>,
     ) -> Result<tonic::Response<Self::PassStream>, Status> {
         let by = caller(&request)?;
-        if let Some(leader) = self.site.console.leader.member().other_leader() {
+        let member = self.site.console.leader.member();
+        if let Some(leader) = member.other_leader() {
             return Err(not_leader(leader));
+        }
+        // An operator's client waits out an election only if the refusal is a gRPC status.
+        if by.is_some() && member.confirm_leadership().await.is_err() {
+            return Err(not_leader(String::new()));
         }
         // Other coordinators name the client's address; an operator is the client.
         let address = request.remote_addr().filter(|_| by.is_some());
