@@ -31,6 +31,7 @@ pub(super) enum Command {
         name: String,
         /// s3://HOST/BUCKET[/PREFIX][?region=REGION], azure://ACCOUNT.blob.core.windows.net/CONTAINER, a folder of the storage
         /// node, disks:FOLDER for removable disks that are mounted below it, or reader:NAME for a fabric that pulls
+        #[allow(rustdoc::broken_intra_doc_links, reason = "the brackets mark optional parts")]
         url: String,
         #[command(flatten)]
         options: Box<TargetOptions>,
