@@ -6,9 +6,15 @@
 use std::fs::File;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 
 /// Addresses, offsets and lengths of such transfers are multiples of this, bytes.
 const ALIGNMENT: usize = 4096;
+/// Maximum size of the buffers that wait for another read, bytes.
+const MAX_SPARE_BYTES: usize = 32 << 20;
+
+/// Buffers of earlier reads, the latest last. New memory would have to be mapped and zeroed.
+static SPARE_BUFFERS: Mutex<Vec<Vec<u8>>> = Mutex::new(Vec::new());
 
 /// Reads `len` bytes at `offset`. `None` after any failure: the file system may not support this, so
 /// the caller reads in the usual way, which also gives the error.
@@ -16,11 +22,41 @@ const ALIGNMENT: usize = 4096;
 pub fn read(file: &File, offset: u64, len: usize) -> Option<Bytes> {
     let skipped = (offset % ALIGNMENT as u64) as usize;
     let blocks = (skipped + len).next_multiple_of(ALIGNMENT);
-    let mut buffer = vec![0; blocks + ALIGNMENT];
-    let start = padding(&buffer);
+    let mut buffer = ReadBuffer::new(blocks + ALIGNMENT);
+    let start = padding(&buffer.0);
     // The last block of a file is short.
-    let read = read_blocks(file, offset - skipped as u64, &mut buffer[start..][..blocks])?;
-    (read >= skipped + len).then(|| Bytes::from(buffer).slice(start + skipped..).slice(..len))
+    let read = read_blocks(file, offset - skipped as u64, &mut buffer.0[start..][..blocks])?;
+    (read >= skipped + len).then(|| Bytes::from_owner(buffer).slice(start + skipped..).slice(..len))
+}
+
+/// Memory with the content of an earlier read. It is used again after it is dropped.
+struct ReadBuffer(Vec<u8>);
+
+impl ReadBuffer {
+    fn new(min_len: usize) -> Self {
+        let len = min_len.next_power_of_two();
+        let reused = {
+            let mut spare = SPARE_BUFFERS.lock();
+            spare.iter().rposition(|buffer| buffer.len() == len).map(|at| spare.remove(at))
+        };
+        Self(reused.unwrap_or_else(|| vec![0; len]))
+    }
+}
+
+impl AsRef<[u8]> for ReadBuffer {
+    fn as_ref(&self) -> &[u8] {
+        &self.0
+    }
+}
+
+impl Drop for ReadBuffer {
+    fn drop(&mut self) {
+        let mut spare = SPARE_BUFFERS.lock();
+        spare.push(std::mem::take(&mut self.0));
+        while spare.iter().map(Vec::len).sum::<usize>() > MAX_SPARE_BYTES {
+            spare.remove(0);
+        }
+    }
 }
 
 /// Copies the parts into `buffer`, one after the other, at an address that suits such a transfer.
