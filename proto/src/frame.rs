@@ -10,6 +10,7 @@
 //! | put | `Put`, then `Chunk`... | `PutDone` |
 //! | have | `Have` | `HaveAnswer` |
 //! | get | `Get` | `Chunk` or `Missing` for each id, in order |
+//! | read ahead (from version 6) | `ReadAhead` | `End` |
 //! | barrier | `Barrier` | `Receipts` |
 //! | put named | `PutNamed` | `Named` |
 //! | list named | `ListNamed` | `NamedRecord`... then `End` |
@@ -33,8 +34,8 @@ use crate::wire::DecodeError;
 pub const ALPN: &[u8] = b"outrider-chunk/1";
 /// Protocol version of this release. Version 2 added [`Frame::ListNames`] and [`Frame::Names`];
 /// version 3 removes old backups of the coordinators' state; version 4 added digests; version 5
-/// added [`Frame::VerifyLocal`].
-pub const PROTOCOL_VERSION: u16 = 5;
+/// added [`Frame::VerifyLocal`], version 6 [`Frame::ReadAhead`].
+pub const PROTOCOL_VERSION: u16 = 6;
 /// Oldest version that this release understands.
 pub const OLDEST_VERSION: u16 = 1;
 /// Largest frame: the largest record with its prefix, rounded up. Checked before anything is allocated.
@@ -315,6 +316,12 @@ pub enum Frame {
         /// Ids of records.
         ids: Vec<ChunkId>,
     },
+    /// From version 6: announces records that the client is about to get. Answered with `End` when
+    /// the node has read what it chooses to.
+    ReadAhead {
+        /// Ids of records, the most urgent first.
+        ids: Vec<ChunkId>,
+    },
     /// The request was refused.
     Refused {
         /// Reason, for programs.
@@ -375,6 +382,7 @@ impl Frame {
             Self::Digests { .. } => "Digests",
             Self::ListIds { .. } => "ListIds",
             Self::VerifyLocal { .. } => "VerifyLocal",
+            Self::ReadAhead { .. } => "ReadAhead",
             Self::Refused { .. } => "Refused",
         }
     }

@@ -51,7 +51,10 @@ impl Frame {
                 out.put_u32(answers.len() as u32);
                 out.extend(answers.iter().map(|&a| a as u8));
             }
-            Self::Get { ids } | Self::PgIds { ids } | Self::HaveLocal { ids } => {
+            Self::Get { ids }
+            | Self::PgIds { ids }
+            | Self::HaveLocal { ids }
+            | Self::ReadAhead { ids } => {
                 put_ids(&mut out, ids);
             }
             Self::VerifyLocal { layout_epoch, ids } => {
@@ -256,6 +259,7 @@ impl Frame {
             25 => Self::Digests { digests: read_digests(&mut r)? },
             26 => Self::ListIds { after: ChunkId(r.array()?), last: ChunkId(r.array()?) },
             40 => Self::VerifyLocal { layout_epoch: LayoutEpoch(r.u64()?), ids: read_ids(&mut r)? },
+            41 => Self::ReadAhead { ids: read_ids(&mut r)? },
             n => return Err(value("frame type", n, "a type of this protocol version")),
         };
         r.finish()?;
@@ -291,6 +295,7 @@ impl Frame {
             Self::Digests { .. } => 25,
             Self::ListIds { .. } => 26,
             Self::VerifyLocal { .. } => 40,
+            Self::ReadAhead { .. } => 41,
         }
     }
 }

@@ -66,10 +66,21 @@ fn samples_of_version_5() -> Vec<Frame> {
     vec![Frame::VerifyLocal { layout_epoch: LayoutEpoch(4), ids: vec![ChunkId([5; 32])] }]
 }
 
+/// Frames that version 6 added.
+fn samples_of_version_6() -> Vec<Frame> {
+    vec![Frame::ReadAhead { ids: vec![ChunkId([5; 32])] }]
+}
+
 fn all_samples() -> impl Iterator<Item = Frame> {
-    [samples(), samples_of_version_2(), samples_of_version_4(), samples_of_version_5()]
-        .into_iter()
-        .flatten()
+    [
+        samples(),
+        samples_of_version_2(),
+        samples_of_version_4(),
+        samples_of_version_5(),
+        samples_of_version_6(),
+    ]
+    .into_iter()
+    .flatten()
 }
 
 fn wire(frame: &Frame) -> Vec<u8> {
@@ -109,9 +120,12 @@ fn golden_frames_never_change() {
 
 #[test]
 fn golden_frames_of_later_versions_never_change() {
-    for (version, added) in
-        [(2, samples_of_version_2()), (4, samples_of_version_4()), (5, samples_of_version_5())]
-    {
+    for (version, added) in [
+        (2, samples_of_version_2()),
+        (4, samples_of_version_4()),
+        (5, samples_of_version_5()),
+        (6, samples_of_version_6()),
+    ] {
         let added: Vec<_> = added.iter().map(|f| (f.name().to_owned(), wire(f))).collect();
         crate::golden::compare(&format!("frames-v{version}.txt"), &added);
     }
