@@ -109,7 +109,7 @@ pub struct Limits {
     pub read_size: ByteCount,
     /// Unencrypted bytes in flight between source and storage, over all jobs.
     pub in_flight: ByteCount,
-    /// Threads that read, hash, compress and encrypt; 0 means one per processor.
+    /// Threads that read, hash, compress and encrypt; 0 means two more than there are processors.
     pub workers: usize,
     /// How long a read of a source disk may take on average. Backups of disks that answer more
     /// slowly pause between reads.
@@ -136,7 +136,8 @@ impl Limits {
     #[must_use]
     pub fn worker_count(&self) -> usize {
         match self.workers {
-            0 => std::thread::available_parallelism().map_or(2, std::num::NonZero::get),
+            // Workers also wait for disks, and for their next piece of work.
+            0 => std::thread::available_parallelism().map_or(2, std::num::NonZero::get) + 2,
             n => n,
         }
     }

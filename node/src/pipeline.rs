@@ -4,7 +4,7 @@
 //! | file | job |
 //! | --- | --- |
 //! | `pool` | worker threads and the budget of bytes in flight, shared by all jobs of the host |
-//! | `buffers` | read buffers that are used again |
+//! | `buffers` | buffers that are used again |
 //! | `uploads`, `downloads` | a chunk that several jobs of the host need at once is transferred once |
 //! | `compression` | how thoroughly chunks are compressed (pure) |
 //! | `plan` | which leaf pages and chunks have to be read (pure) |
@@ -44,7 +44,8 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-pub(crate) use downloads::SharedDownloads;
+pub(crate) use buffers::BufferPool;
+pub(crate) use downloads::{PlainChunk, SharedDownloads, SizedChunk};
 use outrider_disk::{DiskError, ReadDisk};
 use outrider_hypervisor::lease::{Lease, LeaseLost};
 use outrider_proto::frame::Presence;
@@ -59,7 +60,6 @@ pub use pool::{PoolError, ReadSlots, WorkerPool};
 pub use stats::{JobCounters, StatsSnapshot};
 pub use tree::TreeRoot;
 pub use tree_reader::TreeReader;
-pub(crate) use tree_reader::fetch_page;
 
 use crate::pipeline::journal::{JournalError, JournalWriter};
 use crate::store::ChunkStore;
@@ -138,7 +138,7 @@ pub struct Pipeline {
     sealer: Sealer,
     pool: WorkerPool,
     turns: ReadSlots,
-    buffers: Arc<buffers::BufferPool>,
+    buffers: Arc<BufferPool>,
     uploads: Arc<uploads::SharedUploads>,
     lease: Lease,
     stats: Arc<JobCounters>,

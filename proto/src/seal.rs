@@ -22,8 +22,9 @@ use crate::record::{
 /// zstd level for chunks. Compression is the slowest stage, and higher levels gain little space for
 /// the time they cost.
 pub const ZSTD_LEVEL: i32 = 1;
-/// zstd level for chunks that would otherwise wait for the network.
-const THOROUGH_LEVEL: i32 = 3;
+/// zstd level for chunks that would otherwise wait for the network. At 256 KiB, level 3 is slower
+/// and no smaller.
+const THOROUGH_LEVEL: i32 = 2;
 /// Minimum length for sampling. Shorter data is always compressed, because a sample would be too
 /// small to be reliable.
 const SAMPLE_FROM: usize = 16 << 10;
@@ -116,7 +117,7 @@ pub struct Sealer {
 }
 
 thread_local! {
-    /// Compressed bytes, before the length of their record is known.
+    /// Compressed bytes on their way into or out of a record. They stay in the processor's cache.
     static COMPRESSED: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
     static COMPRESSOR: RefCell<Option<zstd::bulk::Compressor<'static>>> = const { RefCell::new(None) };
     static DECOMPRESSOR: RefCell<Option<zstd::bulk::Decompressor<'static>>> = const { RefCell::new(None) };
@@ -195,13 +196,11 @@ impl Sealer {
         let start = HEADER_LEN + clear.len();
         // Budgets count the length of a record, so it must not occupy more memory than that.
         let assemble = |body: &[u8]| [&[0; HEADER_LEN], clear, body, &[0; TAG_LEN]].concat();
-        let (codec, mut out) = COMPRESSED.with_borrow_mut(|buffer| {
-            buffer.resize(buffer.len().max(plain.len()), 0);
-            match compress_at(self.level, plain, buffer) {
+        let (codec, mut out) =
+            with_scratch(plain.len(), |buffer| match compress_at(self.level, plain, buffer) {
                 Some(len) => (Codec::Zstd, assemble(&buffer[..len])),
                 None => (Codec::Stored, assemble(plain)),
-            }
-        });
+            });
         let body_len = out.len() - start - TAG_LEN;
         let mut header = Header {
             kind,
@@ -240,30 +239,41 @@ impl Sealer {
     /// [`SealError`]. Retrying with the same replica does not help, but another replica may have a
     /// good copy.
     pub fn open(&self, record: &Record) -> Result<Vec<u8>, SealError> {
-        let (header, id, body) = (record.header(), record.id(), self.decrypt(record)?);
-        let plain = match header.codec {
-            Codec::Stored => body,
-            Codec::Zstd => decompress(&body, header.plain_len as usize)
-                .ok_or(SealError::Codec { id, plain_len: header.plain_len })?,
-        };
-        if plain.len() != header.plain_len as usize {
+        let mut plain = vec![0; record.header().plain_len as usize];
+        self.open_into(record, &mut plain)?;
+        Ok(plain)
+    }
+
+    /// Like [`Sealer::open`], into memory of exactly the content's length. After an error, that memory
+    /// holds nothing of use.
+    ///
+    /// # Errors
+    /// As [`Sealer::open`].
+    pub fn open_into(&self, record: &Record, plain: &mut [u8]) -> Result<(), SealError> {
+        let (header, id) = (record.header(), record.id());
+        let fits = self.decrypt(record, |body| match header.codec {
+            Codec::Stored => (body.len() == plain.len()).then(|| plain.copy_from_slice(body)),
+            Codec::Zstd => decompress(body, plain),
+        })?;
+        if fits.is_none() || plain.len() != header.plain_len as usize {
             return Err(SealError::Codec { id, plain_len: header.plain_len });
         }
         if matches!(header.kind, Kind::Data | Kind::Page)
-            && self.id_of(header.kind, record.clear(), &plain) != id
+            && self.id_of(header.kind, record.clear(), plain) != id
         {
             return Err(SealError::WrongContent { id });
         }
-        Ok(plain)
+        Ok(())
     }
 
     /// Whether a holder of these keys has sealed the record. This costs much less than opening it.
     #[must_use]
     pub fn is_authentic(&self, record: &Record) -> bool {
-        self.decrypt(record).is_ok()
+        self.decrypt(record, |_| ()).is_ok()
     }
 
-    fn decrypt(&self, record: &Record) -> Result<Vec<u8>, SealError> {
+    /// Passes the authenticated, still compressed content to `take`.
+    fn decrypt<T>(&self, record: &Record, take: impl FnOnce(&[u8]) -> T) -> Result<T, SealError> {
         let header = record.header();
         let id = header.id;
         if header.domain != self.keys.domain {
@@ -271,13 +281,12 @@ impl Sealer {
         }
         let key = self.record_key(id, header.key_epoch)?;
         let aad = associated(record.aad_header(), record.clear());
-        let mut body = record.sealed().to_vec();
-        let opened = key
-            .open_in_place(Nonce::assume_unique_for_key(header.nonce), Aad::from(&aad), &mut body)
-            .map_err(|_| SealError::Forged { id })?
-            .len();
-        body.truncate(opened);
-        Ok(body)
+        let nonce = Nonce::assume_unique_for_key(header.nonce);
+        with_scratch(record.sealed().len(), |body| {
+            body.copy_from_slice(record.sealed());
+            let opened = key.open_in_place(nonce, Aad::from(&aad), body);
+            opened.map(|body| take(body)).map_err(|_| SealError::Forged { id })
+        })
     }
 
     fn record_key(&self, id: ChunkId, epoch: KeyEpoch) -> Result<LessSafeKey, SealError> {
@@ -289,6 +298,14 @@ impl Sealer {
             .map_err(|_| SealError::NoKey { id, epoch })?;
         Ok(LessSafeKey::new(unbound))
     }
+}
+
+/// Lends this thread's buffer for compressed bytes.
+fn with_scratch<T>(len: usize, work: impl FnOnce(&mut [u8]) -> T) -> T {
+    COMPRESSED.with_borrow_mut(|buffer| {
+        buffer.resize(buffer.len().max(len), 0);
+        work(&mut buffer[..len])
+    })
 }
 
 fn length(len: usize) -> Result<u32, SealError> {
@@ -326,13 +343,14 @@ fn compress_at(level: i32, plain: &[u8], out: &mut [u8]) -> Option<usize> {
     })
 }
 
-fn decompress(body: &[u8], plain_len: usize) -> Option<Vec<u8>> {
+/// Fills `plain` exactly, or fails.
+fn decompress(body: &[u8], plain: &mut [u8]) -> Option<()> {
     DECOMPRESSOR.with_borrow_mut(|slot| {
         if slot.is_none() {
             *slot = zstd::bulk::Decompressor::new().ok();
         }
-        // `plain_len` was checked against MAX_PAYLOAD when the header was decoded.
-        slot.as_mut()?.decompress(body, plain_len).ok()
+        let len = slot.as_mut()?.decompress_to_buffer(body, plain).ok()?;
+        (len == plain.len()).then_some(())
     })
 }
 
@@ -358,17 +376,11 @@ fn looks_random(plain: &[u8]) -> bool {
     chi < 400.0
 }
 
-/// Whether a chunk is all zeros. It runs at memory speed, because the compiler vectorises the loop
-/// over blocks.
+/// Whether a chunk is all zeros. The C library's comparison runs at memory speed in any build.
 #[must_use]
 pub fn is_zero(bytes: &[u8]) -> bool {
-    let mut blocks = bytes.chunks_exact(128);
-    for block in &mut blocks {
-        if block.iter().fold(0u8, |acc, &b| acc | b) != 0 {
-            return false;
-        }
-    }
-    blocks.remainder().iter().all(|&b| b == 0)
+    static ZEROS: [u8; 4096] = [0; 4096];
+    bytes.chunks(ZEROS.len()).all(|block| block == &ZEROS[..block.len()])
 }
 
 #[cfg(test)]

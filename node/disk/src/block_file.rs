@@ -48,6 +48,7 @@ pub trait ByteSource: Send + Sync {
 pub struct BlockFile {
     path: PathBuf,
     file: File,
+    writable: bool,
     /// A second handle of the file, whose writes bypass the system's cache.
     uncached: OnceLock<File>,
 }
@@ -60,7 +61,7 @@ impl BlockFile {
     /// [`DiskError::Io`].
     pub fn open(path: &Path) -> Result<Self, DiskError> {
         let file = File::open(path).map_err(DiskError::io(path, "open"))?;
-        Ok(Self::new(path, file))
+        Ok(Self::new(path, file, false))
     }
 
     /// Opens an existing file for reading and writing.
@@ -73,7 +74,7 @@ impl BlockFile {
             .write(true)
             .open(path)
             .map_err(DiskError::io(path, "open for writing"))?;
-        Ok(Self::new(path, file))
+        Ok(Self::new(path, file, true))
     }
 
     /// Creates a new file. Fails if the file exists and leaves that file unchanged.
@@ -87,18 +88,21 @@ impl BlockFile {
             .create_new(true)
             .open(path)
             .map_err(DiskError::io(path, "create"))?;
-        Ok(Self::new(path, file))
+        Ok(Self::new(path, file, true))
     }
 
-    fn new(path: &Path, file: File) -> Self {
-        Self { path: path.to_owned(), file, uncached: OnceLock::new() }
+    fn new(path: &Path, file: File, writable: bool) -> Self {
+        Self { path: path.to_owned(), file, writable, uncached: OnceLock::new() }
     }
 
     /// Lets writes of 512 KiB or more bypass the system's cache, if their address in memory, offset
     /// and length are multiples of 4 KiB. They still need [`BlockFile::sync`]. No other thread may
-    /// use the file during such a write. Has an effect only on Linux.
+    /// use the file during such a write. Has an effect only on Linux and Windows.
     pub fn bypass_cache(&self) {
-        if let Some(file) = positional::reopen_uncached(&self.file) {
+        // A handle for reading must not become one for writing.
+        if self.writable
+            && let Some(file) = positional::reopen_uncached(&self.file)
+        {
             self.uncached.get_or_init(|| file);
         }
     }
@@ -191,5 +195,22 @@ mod tests {
             expected[offset..][..len].fill(byte);
             assert!(std::fs::read(file.path()).expect("read") == expected, "write {byte}");
         }
+    }
+
+    #[test]
+    fn only_a_writable_file_gets_a_handle_for_direct_writes() {
+        let dir = tempfile::tempdir().expect("a folder");
+        let file = BlockFile::create_new(&dir.path().join("file")).expect("created");
+        let read_only = BlockFile::open(file.path()).expect("opens");
+        read_only.bypass_cache();
+        assert!(read_only.uncached.get().is_none());
+        file.bypass_cache();
+        let Some(direct) = file.uncached.get() else {
+            return outrider_prerequisites::unsupported("a file system with direct I/O");
+        };
+        let memory = vec![7; 2 * 4096];
+        let block = &memory[memory.as_ptr().align_offset(4096)..][..4096];
+        positional::write_all_at(direct, 0, block).expect("written");
+        assert_eq!(std::fs::read(file.path()).expect("read"), block);
     }
 }

@@ -1,38 +1,41 @@
-//! Read buffers that are used again, so that the system need not map and clear memory for each read.
+//! Buffers that are used again, so that the system need not map and clear memory for each read or
+//! write. Their addresses suit direct I/O.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
+use outrider_process::io::uncached::{ALIGNMENT, padding};
 use parking_lot::{Mutex, MutexGuard};
 
 /// Content of new buffers. With zeros, a source that skips its holes would look correct until a
 /// buffer is used for the second time.
 const FILL_BYTE: u8 = 0xa5;
-/// Maximum number of buffers that wait for a read.
+/// Maximum number of buffers that wait for their next use.
 const MAX_SPARE_BUFFERS: usize = 8;
 
 /// The buffers that are not in use.
 #[derive(Default)]
-pub(super) struct BufferPool(Mutex<Vec<Vec<u8>>>);
+pub(crate) struct BufferPool(Mutex<Vec<Vec<u8>>>);
 
 impl BufferPool {
     /// Returns the `len` bytes that `fill` writes. It must overwrite all of them.
-    pub(super) fn filled<E>(
+    pub(crate) fn filled<E>(
         self: &Arc<Self>,
         len: usize,
         fill: impl FnOnce(&mut [u8]) -> Result<(), E>,
     ) -> Result<Bytes, E> {
         // The budget counts `len`, so a short read must not hold a long buffer.
-        let fits = |bytes: &Vec<u8>| (len..=len * 2).contains(&bytes.len());
+        let fits = |bytes: &Vec<u8>| (len..=len * 2).contains(&(bytes.len() - ALIGNMENT));
         let spare = {
             let mut free = self.lock();
             // One that does not fit is dropped, so that the new one takes its place.
             let chosen = free.iter().rposition(fits).or((!free.is_empty()).then_some(0));
             chosen.map(|at| free.remove(at)).filter(fits)
         };
-        let mut bytes = spare.unwrap_or_else(|| vec![FILL_BYTE; len]);
-        fill(&mut bytes[..len])?;
-        Ok(Bytes::from_owner(PooledBuffer { bytes, home: Arc::clone(self) }).slice(..len))
+        let mut bytes = spare.unwrap_or_else(|| vec![FILL_BYTE; len + ALIGNMENT]);
+        let used = padding(&bytes)..padding(&bytes) + len;
+        fill(&mut bytes[used.clone()])?;
+        Ok(Bytes::from_owner(PooledBuffer { bytes, home: Arc::clone(self) }).slice(used))
     }
 
     fn lock(&self) -> MutexGuard<'_, Vec<Vec<u8>>> {

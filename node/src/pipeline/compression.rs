@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-/// Thorough compression takes up to twice as long. It pays only if sending takes much longer still.
+/// Thorough compression takes a third longer. It pays only if sending takes much longer still.
 const MIN_SEND_TO_SEAL_RATIO: u32 = 4;
 
 /// Moving averages of the times to seal the new chunks of one read, and to get rid of them.

@@ -29,7 +29,7 @@ pub struct WorkerPool {
     capacity: u32,
     count: usize,
     stands: Duration,
-    pub(super) buffers: SharedWhileUsed<BufferPool>,
+    pub(crate) buffers: SharedWhileUsed<BufferPool>,
     pub(super) uploads: SharedWhileUsed<SharedUploads>,
     pub(crate) downloads: SharedWhileUsed<SharedDownloads>,
 }

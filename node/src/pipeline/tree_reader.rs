@@ -76,7 +76,7 @@ impl TreeReader {
 }
 
 /// Fetches one page and authenticates it.
-pub(crate) async fn fetch_page(
+pub(super) async fn fetch_page(
     store: &dyn ReadBackend,
     sealer: &Sealer,
     id: ChunkId,

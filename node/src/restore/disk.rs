@@ -1,39 +1,35 @@
-//! Writes a tree of chunks to a sparse disk file. Several reads are in flight, every chunk is
-//! checked against its id, and holes are not written.
+//! Writes a tree of chunks to a sparse disk file. Every chunk is checked against its id, and holes
+//! are not written.
+//!
+//! Three stages run at once: `leaves` cuts the tree into parts, `fetch` decrypts several parts, each
+//! into the buffer that is then written, and `writer` writes them in ascending order. Out of order,
+//! a hard disk would seek, and NTFS would first fill each gap with zeros.
 
+mod fetch;
+mod leaves;
 mod writer;
 
-use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
-use futures::{FutureExt, TryStreamExt};
 use outrider_disk::DiskError;
 use outrider_hypervisor::NewDisk;
 use outrider_proto::ids::ChunkId;
 use outrider_proto::manifest::DiskManifest;
 use outrider_proto::seal::SealError;
 use outrider_repository::get_one;
-use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
-use writer::{DiskExtent, write_all};
 
-use super::old_disk::ChunkRequest;
+use self::fetch::PartFetcher;
+use self::leaves::LeafCursor;
+use self::writer::write_all;
 use super::old_disk::OldDisk;
 use super::{RestoreError, RestoreReader, remove_file};
-use crate::pipeline::{
-    DiskPlan, JobCounters, PipelineError, PoolError, SharedDownloads, TreeReader,
-};
+use crate::pipeline::{JobCounters, PoolError};
 
-/// Leaf pages in flight.
-const LEAVES_IN_FLIGHT: usize = 3;
-/// Chunks per request.
-const CHUNKS_PER_REQUEST: usize = 16;
-/// Answers to such requests that are queued for the disk.
-const WRITE_QUEUE_CAPACITY: usize = 1;
+/// Parts that are being fetched or wait for the disk, beside the one that is written next.
+const PARTS_IN_FLIGHT: usize = 6;
 
 /// Fetches and decrypts one chunk.
 pub(super) async fn open_chunk(
@@ -54,12 +50,6 @@ pub(super) struct WriteOptions {
     pub(super) marks: Option<DurabilityMarks>,
     /// The disk that is replaced.
     pub(super) old: Option<OldDisk>,
-}
-
-/// Sources of chunks that are cheaper than storage.
-struct LocalSources {
-    old: Option<OldDisk>,
-    downloads: Arc<SharedDownloads>,
 }
 
 /// Reports how far a disk is durable, so that it can be continued after a crash.
@@ -102,23 +92,23 @@ pub(super) async fn write_rest(
     };
     let (begun, from) = reader.pool.run(begin).await??;
     let guard = PartialFileGuard { path: path.to_owned(), whole: false };
-    let (sender, receiver) = mpsc::channel::<DiskExtent>(WRITE_QUEUE_CAPACITY);
+    let (sender, receiver) = mpsc::channel(PARTS_IN_FLIGHT);
     let file = path.to_owned();
     // Not on the pool: the writer waits for chunks that the pool decrypts, which could deadlock.
     let writing =
         tokio::task::spawn_blocking(move || write_all(begun, &file, receiver, more.marks));
-    let mut leaves = LeafCursor::new(reader, disk.size, chunk_size, layer.root, below);
-    let nearby = LocalSources { old: more.old, downloads: reader.pool.downloads.get() };
+    let leaves = LeafCursor::new(reader, disk.size, chunk_size, layer.root, below);
+    let fetcher = PartFetcher::new(reader, more.old);
     let fetched = tokio::select! {
-        fetched = fetch_all(reader, &mut leaves, &nearby, from, &sender) => fetched,
+        fetched = fetcher.fetch_all(leaves, from, &sender) => fetched,
         () = sender.closed() => Ok(()),
     };
     drop(sender);
     let written = writing.await.map_err(|_| PoolError)?;
-    // A failed write closes the channel, and the fetching side then ends without an error. So
-    // report the write error first.
+    // A failed write also ends the fetching side, so its error comes first.
     let written = written?;
     fetched?;
+    let written = written.ok_or(PoolError)?;
     guard.keep();
     Ok(written)
 }
@@ -159,208 +149,6 @@ pub(super) async fn data_bytes(
     total
 }
 
-/// The leaf pages of a disk that have to be read.
-struct LeafCursor {
-    plan: DiskPlan,
-    tree: TreeReader,
-    below: TreeReader,
-    next: u64,
-}
-
-impl LeafCursor {
-    fn new(
-        reader: &RestoreReader,
-        size: u64,
-        chunk_size: u32,
-        root: ChunkId,
-        below: Option<ChunkId>,
-    ) -> Self {
-        // The plan of a full read over the whole disk lists every leaf once; only ranges with chunks
-        // are fetched.
-        let plan = DiskPlan::full(size, chunk_size, &outrider_disk::RangeSet::new());
-        let tree = |root| {
-            TreeReader::new(reader.store.clone(), reader.sealer.clone(), root, plan.root_level())
-        };
-        // Without a parent, every chunk that is not a hole differs.
-        let (tree, below) = (tree(root), tree(below.unwrap_or(ChunkId::HOLE)));
-        Self { plan, tree, below, next: 0 }
-    }
-
-    /// The next leaf page that differs from that of the parent, with both ids.
-    async fn next(&mut self) -> Result<Option<(u64, (ChunkId, ChunkId))>, PipelineError> {
-        while self.next < self.plan.leaf_count() {
-            let leaf = self.next;
-            let pages = (self.tree.page_id(1, leaf).await?, self.below.page_id(1, leaf).await?);
-            self.next += 1;
-            if pages.0 != pages.1 {
-                return Ok(Some((leaf, pages)));
-            }
-        }
-        Ok(None)
-    }
-
-    /// Length of the part of the disk that a leaf describes.
-    fn bytes_of(&self, leaf: u64) -> u64 {
-        let (start, _) = self.plan.chunk_range(leaf, 0);
-        let (last, len) = self.plan.chunk_range(leaf, self.plan.leaf_len(leaf).saturating_sub(1));
-        last + len as u64 - start
-    }
-}
-
-async fn fetch_all(
-    reader: &RestoreReader,
-    leaves: &mut LeafCursor,
-    nearby: &LocalSources,
-    from: u64,
-    sender: &mpsc::Sender<DiskExtent>,
-) -> Result<(), RestoreError> {
-    let mut wanted = Vec::new();
-    loop {
-        // Collected in batches, so that several leaf pages are fetched at once.
-        wanted.clear();
-        while wanted.len() < 64
-            && let Some((leaf, pages)) = leaves.next().await?
-        {
-            match leaf < from {
-                true => JobCounters::add(&reader.stats.read_bytes, leaves.bytes_of(leaf)),
-                false => wanted.push((leaf, pages)),
-            }
-        }
-        if wanted.is_empty() {
-            return Ok(());
-        }
-        let open: Mutex<BTreeSet<u64>> = Mutex::new(wanted.iter().map(|(leaf, _)| *leaf).collect());
-        let (open, next, leaves) = (&open, leaves.next, &*leaves);
-        futures::stream::iter(wanted.drain(..).map(Ok::<_, RestoreError>))
-            .try_for_each_concurrent(LEAVES_IN_FLIGHT, |(leaf, pages)| {
-                let fetched = async move {
-                    let present =
-                        fetch_leaf(reader, &leaves.plan, nearby, leaf, pages, sender).await?;
-                    let holes = leaves.bytes_of(leaf).saturating_sub(present);
-                    JobCounters::add(&reader.stats.read_bytes, holes);
-                    let up_to = {
-                        let mut open = open.lock();
-                        open.remove(&leaf);
-                        open.first().copied().unwrap_or(next)
-                    };
-                    // If the writer has failed, it returns the error.
-                    let _ = sender.send(DiskExtent::UpTo(up_to)).await;
-                    Ok::<_, RestoreError>(())
-                };
-                fetched.boxed()
-            })
-            .await?;
-    }
-}
-
-/// The children of a leaf page, exactly as many as the leaf has.
-async fn children(
-    reader: &RestoreReader,
-    page: ChunkId,
-    len: usize,
-) -> Result<Vec<ChunkId>, PipelineError> {
-    let mut children = match page.is_hole() {
-        true => Vec::new(),
-        false => crate::pipeline::fetch_page(&*reader.store, &reader.sealer, page, 1).await?,
-    };
-    children.resize(len, ChunkId::HOLE);
-    Ok(children)
-}
-
-/// Returns the number of bytes that are not holes.
-async fn fetch_leaf(
-    reader: &RestoreReader,
-    plan: &DiskPlan,
-    nearby: &LocalSources,
-    leaf: u64,
-    (page, below): (ChunkId, ChunkId),
-    sender: &mpsc::Sender<DiskExtent>,
-) -> Result<u64, RestoreError> {
-    let len = plan.leaf_len(leaf);
-    let own = children(reader, page, len).await?;
-    let below = children(reader, below, len).await?;
-    let differ = own.iter().zip(&below).enumerate().filter(|(_, (own, below))| own != below);
-    let (holes, present): (Vec<_>, Vec<_>) =
-        differ.map(|(i, (own, _))| (i, *own)).partition(|(_, id)| id.is_hole());
-    for (child, _) in holes {
-        let (offset, length) = plan.chunk_range(leaf, child);
-        if sender.send(DiskExtent::Zeros(offset, length as u64)).await.is_err() {
-            // The writer has failed and returns the error.
-            return Ok(0);
-        }
-    }
-    let wanted: Vec<ChunkRequest> = present
-        .into_iter()
-        .map(|(child, id)| {
-            let (offset, len) = plan.chunk_range(leaf, child);
-            ChunkRequest { id, offset, len }
-        })
-        .collect();
-    futures::stream::iter(wanted.chunks(CHUNKS_PER_REQUEST).map(Ok::<_, RestoreError>))
-        .try_for_each_concurrent(2, |part| fetch_part(reader, nearby, part, sender))
-        .await?;
-    Ok(wanted.iter().map(|chunk| chunk.len as u64).sum())
-}
-
-async fn fetch_part(
-    reader: &RestoreReader,
-    nearby: &LocalSources,
-    part: &[ChunkRequest],
-    sender: &mpsc::Sender<DiskExtent>,
-) -> Result<(), RestoreError> {
-    let total: usize = part.iter().map(|chunk| chunk.len).sum();
-    let _budget = reader.pool.reserve(total).await;
-    let at_hand = match &nearby.old {
-        Some(old) => {
-            let (old, sealer, wanted) = (old.clone(), reader.sealer.clone(), part.to_vec());
-            reader.pool.run(move || old.find(&sealer, &wanted)).await?
-        }
-        None => vec![None; part.len()],
-    };
-    let (mut chunks, mut missing) = (Vec::with_capacity(part.len()), Vec::new());
-    for (chunk, bytes) in part.iter().zip(at_hand) {
-        match bytes {
-            Some(bytes) => {
-                JobCounters::add(&reader.stats.known_bytes, bytes.len() as u64);
-                chunks.push((chunk.offset, Bytes::from(bytes)));
-            }
-            None => missing.push(*chunk),
-        }
-    }
-    let wanted: Vec<_> = missing.iter().map(|chunk| (chunk.id, chunk.len)).collect();
-    let fetched = nearby.downloads.get(&wanted, |ids| fetch(reader, ids)).await?;
-    for (ChunkRequest { id, offset, len }, bytes) in missing.into_iter().zip(fetched) {
-        if bytes.len() != len {
-            return Err(RestoreError::Length { id, found: bytes.len(), expected: len });
-        }
-        chunks.push((offset, bytes));
-    }
-    chunks.sort_unstable_by_key(|(offset, _)| *offset);
-    if sender.send(DiskExtent::Chunks(chunks)).await.is_err() {
-        // The writer has failed and returns the error.
-        return Ok(());
-    }
-    JobCounters::add(&reader.stats.read_bytes, total as u64);
-    Ok(())
-}
-
-/// Fetches chunks from storage, and decrypts them.
-async fn fetch(reader: &RestoreReader, ids: Vec<ChunkId>) -> Result<Vec<Bytes>, RestoreError> {
-    if ids.is_empty() {
-        return Ok(Vec::new());
-    }
-    let records = reader.store.get(&ids).await?;
-    let sealer = reader.sealer.clone();
-    let open = move || {
-        let opened = ids.iter().zip(&records).map(|(id, record)| match record.id() == *id {
-            true => sealer.open(record).map(Bytes::from),
-            false => Err(SealError::WrongContent { id: *id }),
-        });
-        opened.collect::<Result<Vec<_>, _>>()
-    };
-    Ok(reader.pool.run(open).await??)
-}
-
 /// Removes the file on drop, unless it is complete.
 struct PartialFileGuard {
     path: PathBuf,
@@ -383,6 +171,8 @@ impl Drop for PartialFileGuard {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use outrider_disk::{
         DiskFormat, DiskKind, DiskWriter, NewDisk as Options, ReadDisk, open_disk,
     };

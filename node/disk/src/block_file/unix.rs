@@ -24,10 +24,6 @@ pub(super) fn reopen_uncached(file: &File) -> Option<File> {
 
     use rustix::fs::{Mode, OFlags};
 
-    // A handle for reading must not become one for writing.
-    if !rustix::fs::fcntl_getfl(file).ok()?.contains(OFlags::RDWR) {
-        return None;
-    }
     let flags = OFlags::WRONLY | OFlags::DIRECT | OFlags::CLOEXEC;
     let path = format!("/proc/self/fd/{}", file.as_raw_fd());
     rustix::fs::open(path, flags, Mode::empty()).ok().map(File::from)

@@ -3,6 +3,12 @@
 use std::fs::File;
 use std::io;
 use std::os::windows::fs::FileExt;
+use std::os::windows::io::{AsRawHandle, HandleOrInvalid, OwnedHandle};
+
+use windows_sys::Win32::Storage::FileSystem::{
+    FILE_FLAG_NO_BUFFERING, FILE_GENERIC_WRITE, FILE_SHARE_DELETE, FILE_SHARE_READ,
+    FILE_SHARE_WRITE, ReOpenFile,
+};
 
 use crate::RangeSet;
 
@@ -36,8 +42,17 @@ pub(super) fn write_all_at(file: &File, mut offset: u64, mut bytes: &[u8]) -> io
     Ok(())
 }
 
-pub(super) fn reopen_uncached(_file: &File) -> Option<File> {
-    None
+/// Opens the same file for writes that bypass the cache, whatever its path names by now.
+#[expect(unsafe_code, reason = "a call of the Windows API")]
+pub(super) fn reopen_uncached(file: &File) -> Option<File> {
+    let share = FILE_SHARE_READ | FILE_SHARE_WRITE | FILE_SHARE_DELETE;
+    // SAFETY: `file` keeps its handle open during the call, and nothing else owns the new handle.
+    let handle = unsafe {
+        let new =
+            ReOpenFile(file.as_raw_handle(), FILE_GENERIC_WRITE, share, FILE_FLAG_NO_BUFFERING);
+        HandleOrInvalid::from_raw_handle(new)
+    };
+    OwnedHandle::try_from(handle).ok().map(File::from)
 }
 
 /// Always `None` on Windows: raw images and fixed VHDs are read in full.

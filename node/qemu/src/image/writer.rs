@@ -155,7 +155,7 @@ impl ImageWriter {
         }
         run(make.arg(path).arg(disk.size.to_string()))?;
         let format = format!("--format={format}");
-        let options = [&format, "--cache=writeback", "--discard=unmap"];
+        let options = [&format, "--cache=writeback", "--discard=unmap", "--detect-zeroes=unmap"];
         let (server, nbd) = QemuNbd::start(&options, path.as_os_str())?;
         if nbd.size() != disk.size {
             return Err(io::Error::other(format!(

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 /// Addresses, offsets and lengths of such transfers are multiples of this, bytes.
-const ALIGNMENT: usize = 4096;
+pub const ALIGNMENT: usize = 4096;
 /// Maximum size of the buffers that wait for another read, bytes.
 const MAX_SPARE_BYTES: usize = 32 << 20;
 
@@ -73,7 +73,8 @@ pub fn join<'a, 'b>(
 }
 
 /// Bytes before the first block boundary in this memory.
-fn padding(memory: &[u8]) -> usize {
+#[must_use]
+pub fn padding(memory: &[u8]) -> usize {
     memory.as_ptr().addr().wrapping_neg() % ALIGNMENT
 }
 

@@ -1,0 +1,168 @@
+//! Cuts the tree of a disk into the parts that are fetched and written.
+
+use outrider_proto::ids::ChunkId;
+use outrider_proto::tree::open_page;
+
+use crate::pipeline::{DiskPlan, JobCounters, PipelineError, TreeReader};
+use crate::restore::RestoreReader;
+use crate::restore::old_disk::ChunkRequest;
+
+/// Leaf pages that are fetched with one request.
+const LEAVES_PER_WINDOW: usize = 8;
+/// Maximum size of a part that has several chunks, bytes.
+const MAX_PART_BYTES: usize = 4 << 20;
+/// Maximum number of chunks in a part.
+const MAX_PART_CHUNKS: usize = 32;
+
+/// What is fetched with one request, and written in one go.
+#[derive(Default)]
+pub(super) struct DiskPart {
+    /// In ascending order.
+    pub(super) chunks: Vec<ChunkRequest>,
+    /// Offsets and lengths of holes where the parent has data.
+    pub(super) zeros: Vec<(u64, u64)>,
+    /// Bytes of the disk that count as done with this part.
+    pub(super) progress: u64,
+    /// With this part, all leaf pages below this number are written.
+    pub(super) leaves_done: u64,
+}
+
+/// The leaf pages of a disk that have to be read.
+pub(super) struct LeafCursor {
+    plan: DiskPlan,
+    tree: TreeReader,
+    below: TreeReader,
+    next: u64,
+}
+
+impl LeafCursor {
+    pub(super) fn new(
+        reader: &RestoreReader,
+        size: u64,
+        chunk_size: u32,
+        root: ChunkId,
+        below: Option<ChunkId>,
+    ) -> Self {
+        // The plan of a full read over the whole disk lists every leaf once; only ranges with chunks
+        // are fetched.
+        let plan = DiskPlan::full(size, chunk_size, &outrider_disk::RangeSet::new());
+        let tree = |root| {
+            TreeReader::new(reader.store.clone(), reader.sealer.clone(), root, plan.root_level())
+        };
+        // Without a parent, every chunk that is not a hole differs.
+        let (tree, below) = (tree(root), tree(below.unwrap_or(ChunkId::HOLE)));
+        Self { plan, tree, below, next: 0 }
+    }
+
+    /// The next leaf page that differs from that of the parent, with both ids.
+    pub(super) async fn next(
+        &mut self,
+    ) -> Result<Option<(u64, (ChunkId, ChunkId))>, PipelineError> {
+        while self.next < self.plan.leaf_count() {
+            let leaf = self.next;
+            let pages = (self.tree.page_id(1, leaf).await?, self.below.page_id(1, leaf).await?);
+            self.next += 1;
+            if pages.0 != pages.1 {
+                return Ok(Some((leaf, pages)));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Length of the part of the disk that a leaf describes.
+    pub(super) fn bytes_of(&self, leaf: u64) -> u64 {
+        let (start, _) = self.plan.chunk_range(leaf, 0);
+        let (last, len) = self.plan.chunk_range(leaf, self.plan.leaf_len(leaf).saturating_sub(1));
+        last + len as u64 - start
+    }
+
+    /// The parts of the next few leaves, none at the end of the disk. Leaves below `from` are skipped.
+    pub(super) async fn next_window(
+        &mut self,
+        reader: &RestoreReader,
+        from: u64,
+    ) -> Result<Vec<DiskPart>, PipelineError> {
+        let mut leaves = Vec::new();
+        while leaves.len() < LEAVES_PER_WINDOW
+            && let Some((leaf, pages)) = self.next().await?
+        {
+            match leaf < from {
+                true => JobCounters::add(&reader.stats.read_bytes, self.bytes_of(leaf)),
+                false => leaves.push((leaf, pages)),
+            }
+        }
+        let ids = leaves.iter().flat_map(|&(_, (own, below))| [own, below]);
+        let ids: Vec<ChunkId> = ids.filter(|id| !id.is_hole()).collect();
+        if ids.is_empty() {
+            return Ok(Vec::new());
+        }
+        let mut records = reader.store.get(&ids).await?.into_iter();
+        let mut children = |id: ChunkId| -> Result<_, PipelineError> {
+            if id.is_hole() {
+                return Ok(Vec::new());
+            }
+            let record = records.next().ok_or(outrider_repository::BackendError::Missing { id })?;
+            Ok(open_page(&reader.sealer, &record, id, 1)?)
+        };
+        let mut parts = Vec::new();
+        for (leaf, (own, below)) in leaves {
+            parts.extend(self.parts(leaf, &children(own)?, &children(below)?));
+        }
+        Ok(parts)
+    }
+
+    /// The parts of a leaf with these children, of which there is at least one.
+    fn parts(&self, leaf: u64, own: &[ChunkId], below: &[ChunkId]) -> Vec<DiskPart> {
+        let mut parts = Vec::new();
+        let mut part = DiskPart::default();
+        for child in 0..self.plan.leaf_len(leaf) {
+            let [id, parent] = [own, below].map(|ids| *ids.get(child).unwrap_or(&ChunkId::HOLE));
+            let (offset, len) = self.plan.chunk_range(leaf, child);
+            if id != parent && id.is_hole() {
+                part.zeros.push((offset, len as u64));
+            } else if id != parent {
+                let is_full = |first: &ChunkRequest| {
+                    part.chunks.len() >= (MAX_PART_BYTES / first.len).min(MAX_PART_CHUNKS)
+                };
+                if part.chunks.first().is_some_and(is_full) {
+                    parts.push(DiskPart { leaves_done: leaf, ..std::mem::take(&mut part) });
+                }
+                part.chunks.push(ChunkRequest { id, offset, len });
+            }
+            part.progress += len as u64;
+        }
+        parts.push(DiskPart { leaves_done: leaf + 1, ..part });
+        parts
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::fakes::{MemoryStore, sealer};
+    use crate::pipeline::WorkerPool;
+
+    #[test]
+    fn parts_hold_what_differs_from_the_parent_and_only_the_last_one_completes_its_leaf() {
+        const CHUNK: u64 = 1 << 20;
+        let reader = RestoreReader {
+            store: Arc::new(MemoryStore::default()),
+            sealer: sealer(),
+            pool: WorkerPool::new(1, 1),
+            stats: Default::default(),
+        };
+        let size = (128 + 9) * CHUNK - 512;
+        let leaves = LeafCursor::new(&reader, size, CHUNK as u32, ChunkId::HOLE, None);
+        let ids = |numbers: &[u8]| numbers.iter().map(|n| ChunkId([*n; 32])).collect::<Vec<_>>();
+        let parts = leaves.parts(1, &ids(&[1, 2, 0, 0, 3, 4, 5, 6, 7]), &ids(&[1, 9, 9]));
+        let places = |part: &DiskPart| -> Vec<u64> {
+            part.chunks.iter().map(|chunk| chunk.offset / CHUNK - 128).collect()
+        };
+        assert_eq!(parts.iter().map(places).collect::<Vec<_>>(), [&[1, 4, 5, 6][..], &[7, 8]]);
+        assert_eq!(parts[0].zeros, [(130 * CHUNK, CHUNK)]);
+        assert_eq!([parts[0].leaves_done, parts[1].leaves_done], [1, 2]);
+        assert_eq!(parts[0].progress + parts[1].progress, leaves.bytes_of(1));
+    }
+}
