@@ -19,6 +19,7 @@ pub mod limits;
 pub mod memory;
 pub mod put_queue;
 pub mod quic;
+mod session;
 pub mod transport;
 
 pub use client::{JobAccess, StoreClient};

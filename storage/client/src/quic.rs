@@ -3,7 +3,6 @@
 
 mod congestion;
 pub mod probe;
-mod session;
 mod socket;
 pub mod tuning;
 
@@ -24,9 +23,8 @@ use quinn::{Connection, Endpoint};
 use crate::error::TransportError;
 use crate::frame_io::{FrameReader, write_frame};
 use crate::limits::Limits;
+use crate::session::{self, QuicSession};
 use crate::transport::{ChunkSession, ChunkTransport, ClientRole, SessionInfo, SessionRequest};
-
-use self::session::QuicSession;
 
 pub use self::socket::{endpoint, enlarge_buffers};
 

@@ -22,14 +22,14 @@ use crate::transport::{
 
 /// A session over one connection.
 #[derive(Debug)]
-pub(super) struct QuicSession {
+pub(crate) struct QuicSession {
     connection: Connection,
     opened: SessionInfo,
     limits: Limits,
 }
 
 impl QuicSession {
-    pub(super) fn new(connection: Connection, opened: SessionInfo, limits: Limits) -> Self {
+    pub(crate) fn new(connection: Connection, opened: SessionInfo, limits: Limits) -> Self {
         Self { connection, opened, limits }
     }
 
@@ -117,7 +117,7 @@ enum Listing {
 }
 
 /// Converts an error of a stream.
-pub(super) fn failure(node: &str, connection: &Connection, error: &FrameIoError) -> TransportError {
+pub(crate) fn failure(node: &str, connection: &Connection, error: &FrameIoError) -> TransportError {
     let node = node.to_owned();
     if error.is_protocol() && connection.close_reason().is_none() {
         return TransportError::Protocol { node, what: error.to_string() };
@@ -126,7 +126,7 @@ pub(super) fn failure(node: &str, connection: &Connection, error: &FrameIoError)
     TransportError::Lost { node, why }
 }
 
-pub(super) fn unexpected(node: &str, expected: &'static str, found: Frame) -> TransportError {
+pub(crate) fn unexpected(node: &str, expected: &'static str, found: Frame) -> TransportError {
     match found {
         Frame::Refused { refusal, message } => {
             TransportError::Refused { node: node.to_owned(), refusal, message }
