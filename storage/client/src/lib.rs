@@ -7,7 +7,8 @@
 //! to the node since the last barrier, and the caller only has to send the missing records again.
 //!
 //! All requests go through [`transport::ChunkTransport`], which has one method per kind of request.
-//! [`quic`] implements it over QUIC, and `memory` simulates storage nodes for tests (feature `fakes`).
+//! [`session`] turns these into frames, which [`quic`] carries. `memory` simulates storage nodes for
+//! tests (feature `fakes`).
 
 pub mod client;
 pub mod error;
@@ -19,7 +20,7 @@ pub mod limits;
 pub mod memory;
 pub mod put_queue;
 pub mod quic;
-mod session;
+pub mod session;
 pub mod transport;
 
 pub use client::{JobAccess, StoreClient};

@@ -2,6 +2,7 @@
 //! bidirectional stream per request.
 
 mod congestion;
+mod connection;
 pub mod probe;
 mod socket;
 pub mod tuning;
@@ -23,9 +24,10 @@ use quinn::{Connection, Endpoint};
 use crate::error::TransportError;
 use crate::frame_io::{FrameReader, write_frame};
 use crate::limits::Limits;
-use crate::session::{self, QuicSession};
+use crate::session::{self, FrameSession};
 use crate::transport::{ChunkSession, ChunkTransport, ClientRole, SessionInfo, SessionRequest};
 
+use self::connection::{QuicConnection, failure};
 pub use self::socket::{endpoint, enlarge_buffers};
 
 /// Connects to storage nodes over QUIC. All connections share one UDP socket, unless the operator
@@ -192,7 +194,7 @@ impl QuicTransport {
             });
         }
         let failed =
-            |e: crate::frame_io::FrameIoError| session::failure(&node.name, connection, &e);
+            |e: crate::frame_io::FrameIoError| failure(&node.name, connection, &e);
         let (mut send, recv) = connection
             .open_bi()
             .await
@@ -265,7 +267,8 @@ impl ChunkTransport for QuicTransport {
             let greeting = self.greet(&connection, node, address, opening.clone());
             match tokio::time::timeout(self.limits.connect, greeting).await {
                 Ok(Ok(opened)) => {
-                    let session = QuicSession::new(connection, opened, self.limits.clone());
+                    let connection = QuicConnection { connection, node: opened.node.clone() };
+ let session = FrameSession::new(connection, opened, self.limits.clone());
                     return Ok(Arc::new(session));
                 }
                 Ok(Err(error)) => {

@@ -1,6 +1,5 @@
-//! The requests of a session, each on its own stream.
+//! Turns the requests of a session into frames, and checks the frames of their answers.
 
-use std::future::Future;
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -8,56 +7,68 @@ use bytes::Bytes;
 use futures::StreamExt;
 use outrider_process::telemetry::current_traceparent;
 use outrider_proto::digest::{Digest, IdRange};
-use outrider_proto::frame::{Frame, Presence, Space, close};
+use outrider_proto::frame::{Frame, Presence, Space};
 use outrider_proto::ids::{ChunkId, LayoutEpoch, PgId};
 use outrider_proto::record::Record;
-use quinn::{Connection, SendStream};
 
 use crate::error::TransportError;
-use crate::frame_io::{FrameIoError, FrameReader, finish, finish_with, write_frame};
 use crate::limits::Limits;
 use crate::transport::{
     ChunkSession, NamedRecord, NamedStream, NumberedRecord, SessionInfo, WindowHead,
 };
 
+/// A connection to a storage node, on which each request has a stream of its own.
+pub trait FrameConnection: Send + Sync + 'static {
+    /// The stream of one answer.
+    type Answer: Send;
+
+    /// Sends all frames of a request.
+    fn send(
+        &self,
+        request: Vec<Frame>,
+    ) -> impl Future<Output = Result<Self::Answer, TransportError>> + Send;
+
+    /// Reads the next frame of an answer. `expected` names it in errors.
+    fn receive(
+        &self,
+        answer: &mut Self::Answer,
+        expected: &'static str,
+    ) -> impl Future<Output = Result<Frame, TransportError>> + Send;
+
+    /// Whether the connection has ended.
+    fn is_closed(&self) -> bool;
+
+    /// Ends the connection.
+    fn close(&self);
+}
+
 /// A session over one connection.
 #[derive(Debug)]
-pub(crate) struct QuicSession {
-    connection: Connection,
+pub struct FrameSession<C> {
+    connection: C,
     opened: SessionInfo,
     limits: Limits,
 }
 
-impl QuicSession {
-    pub(crate) fn new(connection: Connection, opened: SessionInfo, limits: Limits) -> Self {
+impl<C: FrameConnection> FrameSession<C> {
+    /// The session on a connection whose node has answered with `opened`.
+    pub fn new(connection: C, opened: SessionInfo, limits: Limits) -> Self {
         Self { connection, opened, limits }
     }
 
-    async fn stream(&self) -> Result<(SendStream, FrameReader), TransportError> {
-        let (send, recv) = self.connection.open_bi().await.map_err(|e| TransportError::Lost {
-            node: self.opened.node.clone(),
-            why: e.to_string(),
-        })?;
-        Ok((send, FrameReader::new(recv)))
-    }
-
-    /// Sends a request that consists of one frame, and returns a reader for the answer.
-    async fn ask(&self, frame: &Frame) -> Result<FrameReader, TransportError> {
-        let (mut send, recv) = self.stream().await?;
-        finish_with(&mut send, frame).await.map_err(|e| self.failure(&e))?;
-        Ok(recv)
+    /// Sends a request that consists of one frame.
+    async fn ask(&self, frame: Frame) -> Result<C::Answer, TransportError> {
+        self.connection.send(vec![frame]).await
     }
 
     /// Reads the next frame of an answer. A refusal is returned as an error.
     async fn answer(
         &self,
-        recv: &mut FrameReader,
+        recv: &mut C::Answer,
         expected: &'static str,
     ) -> Result<Frame, TransportError> {
-        match recv.expect(expected).await.map_err(|e| self.failure(&e))? {
-            Frame::Refused { refusal, message } => {
-                Err(TransportError::Refused { node: self.opened.node.clone(), refusal, message })
-            }
+        match self.connection.receive(recv, expected).await? {
+            refused @ Frame::Refused { .. } => Err(self.unexpected(expected, refused)),
             frame => Ok(frame),
         }
     }
@@ -75,17 +86,13 @@ impl QuicSession {
         })
     }
 
-    fn failure(&self, error: &FrameIoError) -> TransportError {
-        failure(&self.opened.node, &self.connection, error)
-    }
-
     fn unexpected(&self, expected: &'static str, found: Frame) -> TransportError {
         unexpected(&self.opened.node, expected, found)
     }
 
     async fn ids(&self, question: Frame) -> Result<Vec<ChunkId>, TransportError> {
         self.within(self.limits.request, async {
-            let mut recv = self.ask(&question).await?;
+            let mut recv = self.ask(question).await?;
             let mut ids = Vec::new();
             loop {
                 match self.answer(&mut recv, "PgIds or End").await? {
@@ -100,7 +107,7 @@ impl QuicSession {
 
     async fn answers(&self, question: Frame) -> Result<Vec<Presence>, TransportError> {
         self.within(self.limits.request, async {
-            let mut recv = self.ask(&question).await?;
+            let mut recv = self.ask(question).await?;
             match self.answer(&mut recv, "HaveAnswer").await? {
                 Frame::HaveAnswer { answers } => Ok(answers),
                 other => Err(self.unexpected("HaveAnswer", other)),
@@ -111,19 +118,9 @@ impl QuicSession {
 }
 
 /// The state of a list of named records that is being received.
-enum Listing {
+enum Listing<A> {
     Asking(Frame),
-    Answered(FrameReader),
-}
-
-/// Converts an error of a stream.
-pub(crate) fn failure(node: &str, connection: &Connection, error: &FrameIoError) -> TransportError {
-    let node = node.to_owned();
-    if error.is_protocol() && connection.close_reason().is_none() {
-        return TransportError::Protocol { node, what: error.to_string() };
-    }
-    let why = connection.close_reason().map_or_else(|| error.to_string(), |r| r.to_string());
-    TransportError::Lost { node, why }
+    Answered(A),
 }
 
 pub(crate) fn unexpected(node: &str, expected: &'static str, found: Frame) -> TransportError {
@@ -139,7 +136,7 @@ pub(crate) fn unexpected(node: &str, expected: &'static str, found: Frame) -> Tr
 }
 
 #[async_trait]
-impl ChunkSession for QuicSession {
+impl<C: FrameConnection> ChunkSession for FrameSession<C> {
     fn opened(&self) -> &SessionInfo {
         &self.opened
     }
@@ -150,23 +147,11 @@ impl ChunkSession for QuicSession {
         records: Vec<NumberedRecord>,
     ) -> Result<u32, TransportError> {
         let WindowHead { job, session, window, layout_epoch } = head;
-        let (mut send, mut recv) = self.stream().await?;
-        let sending = async {
-            write_frame(&mut send, &Frame::Put { job, session, window, layout_epoch }).await?;
-            for NumberedRecord { pg, sequence, record } in records {
-                let record = record.bytes().clone();
-                write_frame(&mut send, &Frame::Chunk { pg, sequence, record }).await?;
-            }
-            finish(&mut send);
-            Ok::<_, FrameIoError>(())
-        };
-        let sent = self.within(self.limits.request, async { Ok(sending.await) }).await?;
-        if let Err(error) = sent
-            && error.is_connection()
-        {
-            return Err(self.failure(&error));
-        }
-        // A node that stops reading gives the reason in its answer.
+        let mut request = vec![Frame::Put { job, session, window, layout_epoch }];
+        request.extend(records.into_iter().map(|NumberedRecord { pg, sequence, record }| {
+            Frame::Chunk { pg, sequence, record: record.bytes().clone() }
+        }));
+        let mut recv = self.within(self.limits.request, self.connection.send(request)).await?;
         self.within(self.limits.request, async {
             match self.answer(&mut recv, "PutDone").await? {
                 Frame::PutDone { taken } => Ok(taken),
@@ -203,7 +188,7 @@ impl ChunkSession for QuicSession {
     async fn get(&self, ids: Vec<ChunkId>) -> Result<Vec<Option<Record>>, TransportError> {
         self.within(self.limits.request, async {
             let count = ids.len();
-            let mut recv = self.ask(&Frame::Get { ids }).await?;
+            let mut recv = self.ask(Frame::Get { ids }).await?;
             let mut records = Vec::with_capacity(count);
             for _ in 0..count {
                 match self.answer(&mut recv, "Chunk or Missing").await? {
@@ -230,7 +215,7 @@ impl ChunkSession for QuicSession {
         self.within(self.limits.barrier, async {
             let traceparent = current_traceparent().unwrap_or_default();
             let barrier = Frame::Barrier { job, session, window, layout_epoch, pgs, traceparent };
-            let mut recv = self.ask(&barrier).await?;
+            let mut recv = self.ask(barrier).await?;
             match self.answer(&mut recv, "Receipts").await? {
                 Frame::Receipts { receipts } => Ok(receipts),
                 other => Err(self.unexpected("Receipts", other)),
@@ -248,7 +233,7 @@ impl ChunkSession for QuicSession {
     ) -> Result<Bytes, TransportError> {
         self.within(self.limits.request, async {
             let record = record.bytes().clone();
-            let mut recv = self.ask(&Frame::PutNamed { space, key, fence, record }).await?;
+            let mut recv = self.ask(Frame::PutNamed { space, key, fence, record }).await?;
             match self.answer(&mut recv, "Named").await? {
                 Frame::Named { receipt } => Ok(receipt),
                 other => Err(self.unexpected("Named", other)),
@@ -261,7 +246,7 @@ impl ChunkSession for QuicSession {
         let question = Listing::Asking(Frame::ListNamed { space, prefix });
         futures::stream::try_unfold(question, move |listing| async move {
             let mut recv = match listing {
-                Listing::Asking(question) => self.ask(&question).await?,
+                Listing::Asking(question) => self.ask(question).await?,
                 Listing::Answered(recv) => recv,
             };
             loop {
@@ -288,7 +273,7 @@ impl ChunkSession for QuicSession {
         after: Vec<u8>,
     ) -> Result<Vec<(Vec<u8>, u64)>, TransportError> {
         self.within(self.limits.request, async {
-            let mut recv = self.ask(&Frame::ListNames { space, after }).await?;
+            let mut recv = self.ask(Frame::ListNames { space, after }).await?;
             match self.answer(&mut recv, "Names").await? {
                 Frame::Names { names } => Ok(names),
                 other => Err(self.unexpected("Names", other)),
@@ -304,7 +289,7 @@ impl ChunkSession for QuicSession {
     async fn digests(&self, ranges: Vec<IdRange>) -> Result<Vec<Digest>, TransportError> {
         self.within(self.limits.request, async {
             let count = ranges.len();
-            let mut recv = self.ask(&Frame::AskDigests { ranges }).await?;
+            let mut recv = self.ask(Frame::AskDigests { ranges }).await?;
             match self.answer(&mut recv, "Digests").await? {
                 Frame::Digests { digests } if digests.len() == count => Ok(digests),
                 other => Err(self.unexpected("a digest for each range", other)),
@@ -322,10 +307,10 @@ impl ChunkSession for QuicSession {
     }
 
     fn is_closed(&self) -> bool {
-        self.connection.close_reason().is_some()
+        self.connection.is_closed()
     }
 
     fn close(&self) {
-        self.connection.close(close::DONE.into(), b"");
+        self.connection.close();
     }
 }

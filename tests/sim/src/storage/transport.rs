@@ -1,24 +1,17 @@
-//! Carries requests to the product's handlers over the simulated network.
+//! Carries frames from the product's client to its handlers over the simulated network.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use bytes::Bytes;
-use futures::{FutureExt, StreamExt};
 use outrider_process::identity::PeerName;
-use outrider_proto::digest::{Digest, IdRange};
-use outrider_proto::frame::{Frame, PROTOCOL_VERSION, Presence, Space};
-use outrider_proto::ids::{ChunkId, LayoutEpoch, PgId};
+use outrider_proto::frame::{Frame, PROTOCOL_VERSION, Space};
 use outrider_proto::layout::StorageNode;
-use outrider_proto::record::Record;
 use outrider_proto::role::Role;
 use outrider_storage::server::LocalSession;
-use outrider_storage_client::TransportError;
-use outrider_storage_client::transport::{
-    ChunkSession, ChunkTransport, NamedRecord, NamedStream, NumberedRecord, SessionInfo,
-    SessionRequest, WindowHead,
-};
+use outrider_storage_client::session::{FrameConnection, FrameSession};
+use outrider_storage_client::transport::{ChunkSession, ChunkTransport, SessionInfo, SessionRequest};
+use outrider_storage_client::{Limits, TransportError};
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
@@ -45,7 +38,7 @@ impl Transport {
         &self,
         node: &str,
         opening: SessionRequest,
-    ) -> Result<Session, TransportError> {
+    ) -> Result<FrameSession<Link>, TransportError> {
         travel(&self.tier, &self.client.name, node).await;
         let listener = self.tier.machines.lock().get(node).and_then(|machine| {
             let listener = machine.process.as_ref().and_then(Process::listener)?;
@@ -70,7 +63,8 @@ impl Transport {
         })?;
         let (tier, client, ended) =
             (self.tier.clone(), self.client.name.clone(), listener.closed.child_token());
-        Ok(Session(Arc::new(Connection { tier, client, info, listener, server, ended })))
+        let connection = Connection { tier, client, node: node.to_owned(), listener, server, ended };
+ Ok(FrameSession::new(Link(Arc::new(connection)), info, Limits::default()))
     }
 }
 
@@ -101,12 +95,13 @@ async fn travel(tier: &StorageTier, from: &str, to: &str) {
     }
 }
 
-struct Session(Arc<Connection>);
+/// The client's end of a connection.
+struct Link(Arc<Connection>);
 
 struct Connection {
     tier: StorageTier,
     client: String,
-    info: SessionInfo,
+    node: String,
     listener: Listener,
     server: LocalSession,
     ended: CancellationToken,
@@ -127,7 +122,7 @@ impl Connection {
             let folder = is_state.then(|| context.store.dir().to_owned());
             let answer = this.server.answer(context, request).await;
             if let Some(folder) = folder {
-                this.tier.oracle.state_written(&this.info.node, &folder);
+                this.tier.oracle.state_written(&this.node, &folder);
             }
             done.send(answer).ok()
         };
@@ -136,11 +131,14 @@ impl Connection {
     }
 }
 
-impl Session {
-    async fn exchange(&self, request: Vec<Frame>) -> Result<Vec<Frame>, TransportError> {
-        let Connection { tier, client, info, ended, .. } = &*self.0;
+impl FrameConnection for Link {
+    type Answer = std::vec::IntoIter<Frame>;
+
+    /// Returns when the whole answer has arrived.
+    async fn send(&self, request: Vec<Frame>) -> Result<Self::Answer, TransportError> {
+        let Connection { tier, client, node, ended, .. } = &*self.0;
         let round_trip = async {
-            let answer = match tier.links.delivery(client, &info.node) {
+            let answer = match tier.links.delivery(client, node) {
                 Delivery::After(delay) => self.0.deliver(delay, request),
                 Delivery::Twice(first, second) => {
                     drop(self.0.deliver(second, request.clone()));
@@ -149,150 +147,25 @@ impl Session {
                 Delivery::Lost => std::future::pending().await,
             };
             let answer = answer.await.ok()?;
-            travel(tier, &info.node, client).await;
+            travel(tier, node, client).await;
             Some(answer)
         };
-        let node = info.node.clone();
         let Some(Ok(Some(answer))) =
             ended.run_until_cancelled(timeout(IDLE_TIMEOUT, round_trip)).await
         else {
             ended.cancel();
-            return Err(TransportError::Lost { node, why: "the connection ended".to_owned() });
+            let why = "the connection ended".to_owned();
+            return Err(TransportError::Lost { node: node.clone(), why });
         };
-        match answer.last() {
-            Some(Frame::Refused { refusal, message }) => {
-                Err(TransportError::Refused { node, refusal: *refusal, message: message.clone() })
-            }
-            _ => Ok(answer),
-        }
+        Ok(answer.into_iter())
     }
 
-    /// Sends a request of one frame. The answer has one frame, too.
-    async fn ask(&self, request: Frame) -> Result<Frame, TransportError> {
-        Ok(self.exchange(vec![request]).await?.remove(0))
-    }
-
-    async fn presences(&self, request: Frame) -> Result<Vec<Presence>, TransportError> {
-        let Frame::HaveAnswer { answers } = self.ask(request).await? else { unreachable!() };
-        Ok(answers)
-    }
-
-    async fn ids(&self, request: Frame) -> Result<Vec<ChunkId>, TransportError> {
-        let Frame::PgIds { ids } = self.ask(request).await? else { return Ok(Vec::new()) };
-        Ok(ids)
-    }
-}
-
-#[async_trait]
-impl ChunkSession for Session {
-    fn opened(&self) -> &SessionInfo {
-        &self.0.info
-    }
-
-    async fn put(
+    async fn receive(
         &self,
-        WindowHead { job, session, window, layout_epoch }: WindowHead,
-        records: Vec<NumberedRecord>,
-    ) -> Result<u32, TransportError> {
-        let mut request = vec![Frame::Put { job, session, window, layout_epoch }];
-        request.extend(records.into_iter().map(|NumberedRecord { pg, sequence, record }| {
-            Frame::Chunk { pg, sequence, record: record.bytes().clone() }
-        }));
-        let [Frame::PutDone { taken }] = self.exchange(request).await?[..] else { unreachable!() };
-        Ok(taken)
-    }
-
-    async fn have(
-        &self,
-        WindowHead { job, session, window, layout_epoch }: WindowHead,
-        ids: Vec<ChunkId>,
-    ) -> Result<Vec<Presence>, TransportError> {
-        self.presences(Frame::Have { job, session, window, layout_epoch, ids }).await
-    }
-
-    async fn have_local(&self, ids: Vec<ChunkId>) -> Result<Vec<Presence>, TransportError> {
-        self.presences(Frame::HaveLocal { ids }).await
-    }
-
-    async fn verify_local(
-        &self,
-        layout_epoch: LayoutEpoch,
-        ids: Vec<ChunkId>,
-    ) -> Result<Vec<Presence>, TransportError> {
-        self.presences(Frame::VerifyLocal { layout_epoch, ids }).await
-    }
-
-    async fn get(&self, ids: Vec<ChunkId>) -> Result<Vec<Option<Record>>, TransportError> {
-        let record = |frame| match frame {
-            Frame::Chunk { record, .. } => Record::decode_unverified(record).ok(),
-            _ => None,
-        };
-        Ok(self.exchange(vec![Frame::Get { ids }]).await?.into_iter().map(record).collect())
-    }
-
-    async fn barrier(
-        &self,
-        WindowHead { job, session, window, layout_epoch }: WindowHead,
-        pgs: Vec<(PgId, u32)>,
-    ) -> Result<Vec<Bytes>, TransportError> {
-        let traceparent = String::new();
-        let request = Frame::Barrier { job, session, window, layout_epoch, pgs, traceparent };
-        let Frame::Receipts { receipts } = self.ask(request).await? else { unreachable!() };
-        Ok(receipts)
-    }
-
-    async fn put_named(
-        &self,
-        space: Space,
-        key: Vec<u8>,
-        fence: u64,
-        record: Record,
-    ) -> Result<Bytes, TransportError> {
-        let request = Frame::PutNamed { space, key, fence, record: record.bytes().clone() };
-        let Frame::Named { receipt } = self.ask(request).await? else { unreachable!() };
-        Ok(receipt)
-    }
-
-    fn stream_named(&self, space: Space, prefix: Vec<u8>) -> NamedStream<'_> {
-        let named = |frame| {
-            let Frame::NamedRecord { key, fence, record } = frame else { return None };
-            Some(Ok(NamedRecord { key, fence, record: Record::decode_unverified(record).ok()? }))
-        };
-        let list = self.exchange(vec![Frame::ListNamed { space, prefix }]).map(move |answer| {
-            futures::stream::iter(match answer {
-                Ok(frames) => frames.into_iter().filter_map(named).collect(),
-                Err(error) => vec![Err(error)],
-            })
-        });
-        list.flatten_stream().boxed()
-    }
-
-    async fn list_names(
-        &self,
-        space: Space,
-        after: Vec<u8>,
-    ) -> Result<Vec<(Vec<u8>, u64)>, TransportError> {
-        let request = Frame::ListNames { space, after };
-        let Frame::Names { names } = self.ask(request).await? else { unreachable!() };
-        Ok(names)
-    }
-
-    async fn list_pg(&self, pg: PgId, after: ChunkId) -> Result<Vec<ChunkId>, TransportError> {
-        self.ids(Frame::ListPg { pg, after }).await
-    }
-
-    async fn digests(&self, ranges: Vec<IdRange>) -> Result<Vec<Digest>, TransportError> {
-        let request = Frame::AskDigests { ranges };
-        let Frame::Digests { digests } = self.ask(request).await? else { unreachable!() };
-        Ok(digests)
-    }
-
-    async fn list_ids(
-        &self,
-        after: ChunkId,
-        last: ChunkId,
-    ) -> Result<Vec<ChunkId>, TransportError> {
-        self.ids(Frame::ListIds { after, last }).await
+        answer: &mut Self::Answer,
+        expected: &'static str,
+    ) -> Result<Frame, TransportError> {
+        Ok(answer.next().unwrap_or_else(|| panic!("an answer ends before {expected}")))
     }
 
     fn is_closed(&self) -> bool {
