@@ -223,11 +223,12 @@ impl Search<'_> {
             let (ca_pem, followers) = (String::new(), BTreeSet::new());
             histories.push(History { name, ca_pem, state, followers });
         }
+        let followed = nodes.highest_generation().await;
         remarks.extend(nodes.failures.iter().map(|error| with_causes(error)));
         let fabric = self.kit.fabric;
-        // Includes the clock, so that the generation differs from that of an abandoned recovery.
+        // The clock puts the generation above that of a recovery which these nodes have not seen.
         let above = holdings.backups.keys().map(|name| name.generation.max(name.term) + 1);
-        let generation = above.fold(now_ms / 1000, u64::max);
+        let generation = above.fold((now_ms / 1000).max(followed + 1), u64::max);
         let layouts: Vec<Layout> =
             histories.iter().map(|one| nodes.reached(readable(one, &histories))).collect();
         let mut accesses = Vec::new();

@@ -19,6 +19,10 @@ use outrider_storage_client::transport::{ChunkSession, ChunkTransport, SessionRe
 
 use super::seal::{OpenError, StateBackupSealer};
 
+/// A generation is a date in Unix seconds; this is the year 10000. Nodes cannot prove theirs, and a
+/// false one must not use up the Raft terms.
+const MAX_GENERATION: u64 = 253_402_300_800;
+
 /// Open sessions with storage nodes.
 pub(crate) struct StorageConnections {
     sessions: Vec<Arc<dyn ChunkSession>>,
@@ -201,6 +205,23 @@ impl StorageConnections {
         }
         self.disconnect(&failed);
         found
+    }
+
+    /// The highest generation that these nodes have followed, with or without a state backup of it.
+    /// Nodes of older releases report none. A node that fails is added to the failures.
+    pub(crate) async fn highest_generation(&mut self) -> u64 {
+        let lists = self.sessions.iter().map(|s| s.list_names(Space::State, Vec::new()));
+        let mut highest = 0;
+        for list in join_all(lists).await {
+            match list {
+                Ok(names) => {
+                    let generations = names.into_iter().map(|(_, fence)| fence);
+                    highest = generations.filter(|g| *g < MAX_GENERATION).fold(highest, u64::max);
+                }
+                Err(error) => self.failures.push(error),
+            }
+        }
+        highest
     }
 
     /// Closes the sessions with these nodes.

@@ -165,7 +165,7 @@ async fn attach(
                     match agent.generation.admit(welcome.generation) {
                         Ok(()) => {}
                         Err(error @ GenerationError::Older { .. }) => {
-                            tracing::error!(%error, leader = agent.leader.target(), "ignoring a coordinator");
+                            tracing::error!(%error, leader = agent.leader.target(), "ignoring a coordinator; if the recovered coordinators no longer exist, delete the file `generation` in identity_dir and restart the agent");
                             return Status::failed_precondition(error.to_string());
                         }
                         Err(error) => {

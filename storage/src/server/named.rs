@@ -15,6 +15,8 @@ use super::access::SessionAccess;
 use super::streams::FrameSink;
 use super::{RequestContext, RequestError, refuse};
 
+const GENERATION_NAME: &[u8] = b"generation";
+
 /// Stores a record under a name.
 pub(super) async fn put(
     context: &RequestContext,
@@ -165,7 +167,8 @@ pub(super) async fn list(
     Ok(send.end_with(Frame::End).await?)
 }
 
-/// Sends the next names of a space, without their records.
+/// Sends the next names of a space, without their records. The space of the state has one name, whose
+/// fence is the highest generation that this node has seen.
 pub(super) async fn list_names(
     context: &RequestContext,
     access: &SessionAccess,
@@ -175,6 +178,11 @@ pub(super) async fn list_names(
 ) -> Result<(), RequestError> {
     if !access.is_coordinator() {
         access.storage_only()?;
+    }
+    if space == Space::State {
+        let generation = (GENERATION_NAME.to_vec(), context.state_backups.generation().highest());
+        let names = Vec::from_iter((after < GENERATION_NAME).then_some(generation));
+        return Ok(send.end_with(Frame::Names { names }).await?);
     }
     let entries = context.store.list_names(space, after, MAX_NAMES)?;
     let names = entries.into_iter().map(|entry| (entry.key, entry.fence)).collect();
