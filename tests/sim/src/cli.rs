@@ -32,6 +32,9 @@ enum Command {
         /// Stops after this many failures
         #[arg(long, default_value_t = 1)]
         failures: usize,
+        /// Ignores the violations of all other invariants
+        #[arg(long)]
+        invariant: Option<String>,
         /// Number of stories at a time [default: one for each core]
         #[arg(long)]
         threads: Option<usize>,
@@ -44,7 +47,8 @@ enum Command {
         #[arg(long)]
         shrink: bool,
     },
-    /// Edits a copy of the source tree so that it contains all mutants, and lists them
+    /// Edits a copy of the source tree so that it contains all mutants, and lists them with
+    /// the invariants that they have to violate
     Mutate {
         /// The copy
         tree: PathBuf,
@@ -57,10 +61,11 @@ enum Command {
 /// A file cannot be read or written, or a search has never reached one of the rare states.
 pub fn main() -> Result<ExitCode, Box<dyn Error>> {
     let has_failed = match Command::parse() {
-        Command::Search { from, runs, seconds, failures, threads } => {
+        Command::Search { from, runs, seconds, failures, invariant, threads } => {
             let cores = || std::thread::available_parallelism().map_or(1, NonZero::get);
             let (time, began) = (Duration::from_secs(seconds), Instant::now());
-            let limits = SearchLimits { threads: threads.unwrap_or_else(cores), time, failures };
+            let (threads, invariant) = (threads.unwrap_or_else(cores), invariant.as_deref());
+            let limits = SearchLimits { threads, time, failures, invariant };
             let (coverage, failed) = search((from..).take(runs), limits);
             println!("{} s: {coverage}", began.elapsed().as_secs());
             for StoryRun { story, report } in &failed {
@@ -87,9 +92,9 @@ pub fn main() -> Result<ExitCode, Box<dyn Error>> {
             run.report.failure.is_some()
         }
         Command::Mutate { tree } => {
-            let Mutants { descriptions, files } = Mutants::read(&tree)?;
+            let Mutants { invariants, files } = Mutants::read(&tree)?;
             files.into_iter().try_for_each(|(path, text)| std::fs::write(path, text))?;
-            descriptions.iter().for_each(|(name, what)| println!("{name} {what}"));
+            invariants.iter().for_each(|(name, invariant)| println!("{name} {invariant}"));
             false
         }
     };

@@ -11,6 +11,8 @@ use crate::story::{Command, Fault, SPARE_NODES, Shape, Step, Story, VmEvent};
 
 const HOUR: u32 = 60;
 const DAY: u32 = 24 * HOUR;
+/// The offset of a clock whose battery is empty, seconds.
+const RESET_CLOCK: i32 = -30 * 365 * 86_400;
 
 /// Appends a few steps that belong together.
 type Family = fn(&mut Generator);
@@ -43,6 +45,7 @@ const OPTIONAL: &[Family] = &[
     Generator::node_removal,
     Generator::membership,
     Generator::vm,
+    Generator::host,
 ];
 
 struct Generator {
@@ -145,6 +148,7 @@ impl Generator {
         let has_snapshot = self.steps.contains(&Step::Fault(Fault::Snapshot(node.clone())));
         let older = if has_snapshot { Fault::SetBack } else { Fault::Snapshot };
         let fault = self.pick(&[Fault::Empty, older]);
+        self.maybe_reset_clock(&node);
         self.fault(fault(node));
     }
 
@@ -255,12 +259,15 @@ impl Generator {
 
     fn group(&mut self) {
         let (group, vm) = (self.rng.random_range(0..2), self.any_vm());
-        let command = match self.rng.random_range(0..8) {
-            0 => Command::DeleteGroup { group },
+        let command = match self.rng.random_range(0..11) {
+            0 => Command::DeleteGroup { group, delete_points: self.rng.random() },
             1 => Command::AcceptRetention { group },
             2 | 3 => {
-                Command::Keep { group, last: self.pick(&[0, 1, 4]), daily: self.pick(&[0, 2]) }
+                let (last, daily) = (self.pick(&[0, 1, 4]), self.pick(&[0, 2]));
+                Command::Keep { group, last, daily, monthly: self.pick(&[0, 0, 3]) }
             }
+            4 => Command::LeaveGroup { group, vm },
+            5 => Command::PauseGroup { group, paused: self.rng.random() },
             _ => {
                 let (own_keys, daily) = (self.rng.random(), self.rng.random());
                 Command::Group { group, vm, own_keys, lock_days: self.pick(&[0, 0, 30]), daily }
@@ -272,14 +279,18 @@ impl Generator {
 
     fn layout(&mut self) {
         let node = self.any_node();
-        let command = match self.rng.random_range(0..7) {
-            0 => Command::ApplyLayout { replicas: self.rng.random_range(1..=3) },
+        let command = match self.rng.random_range(0..8) {
+            0 => {
+                let replicas = self.rng.random_range(1..=3);
+                Command::ApplyLayout { replicas, min_durable: self.rng.random_range(0..=replicas) }
+            }
             1 | 2 => Command::Drain { node, cancel: self.rng.random_ratio(1, 4) },
             3 => Command::Replace { node, by: self.start_spare_node() },
             4 => Command::SetZone { node, zone: self.rng.random_range(0..2) },
+            5 => Command::SetCapacity { node, gib: self.pick(&[1, 500, 8_000]) },
             _ => {
                 self.start_spare_node();
-                Command::ApplyLayout { replicas: 0 }
+                Command::ApplyLayout { replicas: 0, min_durable: 0 }
             }
         };
         self.command(command);
@@ -297,7 +308,7 @@ impl Generator {
             self.steps.push(Step::Wait(5_000));
         } else if self.rng.random_ratio(1, 3) {
             let replicas = self.rng.random_range(1..=2);
-            self.command(Command::ApplyLayout { replicas });
+            self.command(Command::ApplyLayout { replicas, min_durable: 0 });
         }
         self.command(Command::RemoveNode { node, force, lose_data });
     }
@@ -314,25 +325,70 @@ impl Generator {
 
     fn vm(&mut self) {
         let (vm, point) = (self.any_vm(), self.any_point());
-        match self.rng.random_range(0..8) {
-            0 | 1 => self.steps.push(Step::Vm(vm, VmEvent::Clone)),
+        match self.rng.random_range(0..13) {
+            0 | 1 => {
+                self.steps.extend([Step::Vm(vm, VmEvent::Clone), Step::Wait(300)]);
+                self.command(Command::BackupClone { vm });
+            }
             2 => self.steps.push(Step::Vm(vm, VmEvent::Delete)),
             3 => self.command(Command::ForgetVm { vm }),
             4 => self.command(Command::Restore { point }),
-            _ => {
+            5 => {
+                self.steps.push(Step::Vm(vm, VmEvent::Clone));
+                if self.rng.random() {
+                    self.steps.extend([Step::Vm(vm, VmEvent::Delete), Step::Wait(1_500)]);
+                    self.time();
+                }
+                self.steps.push(Step::Wait(1_500));
+                self.command(Command::Inherit { vm });
+            }
+            6 => {
+                let paused = self.rng.random_ratio(1, 3);
+                self.command(Command::PauseVm { vm, paused });
+            }
+            7 => {
+                self.steps.push(Step::Vm(vm, VmEvent::Encrypt));
+                self.command(Command::Backup { vm });
+            }
+            8 => self.command(Command::ClearChange { vm }),
+            event => {
                 self.command(Command::Backup { vm });
                 let running = Step::Wait(self.rng.random_range(0..120));
-                self.steps.extend([running, Step::Vm(vm, VmEvent::Migrate)]);
+                let interruption = if event == 9 {
+                    Step::Operator(Command::CancelJob)
+                } else {
+                    Step::Vm(vm, VmEvent::Migrate)
+                };
+                self.steps.extend([running, interruption]);
             }
         }
     }
 
+    fn host(&mut self) {
+        let host = format!("h{}", self.rng.random_range(1..=3));
+        let command = match self.rng.random_range(0..4) {
+            0 => Command::ForgetHost { host: host.clone(), force: self.rng.random() },
+            1 => Command::Distrust { host: host.clone() },
+            _ => Command::RetireHost { host: host.clone(), cancel: self.rng.random() },
+        };
+        self.command(command);
+        self.off.push(host);
+    }
+
     fn crash(&mut self, machine: String) {
         self.fault(Fault::Crash(machine.clone()));
+        self.maybe_reset_clock(&machine);
         if self.rng.random_ratio(1, 3) {
             self.steps.push(Step::Start(machine));
         } else {
             self.off.push(machine);
+        }
+    }
+
+    /// A machine that was without power, or that has new parts, may start with any date.
+    fn maybe_reset_clock(&mut self, machine: &str) {
+        if self.rng.random_ratio(1, 10) {
+            self.fault(Fault::Clock(machine.to_owned(), RESET_CLOCK));
         }
     }
 

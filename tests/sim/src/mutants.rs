@@ -26,6 +26,8 @@ struct Edit {
     name: String,
     #[serde(default)]
     what: String,
+    #[serde(default)]
+    violates: String,
     file: PathBuf,
     old: String,
     new: String,
@@ -34,8 +36,8 @@ struct Edit {
 /// The mutants of a source tree.
 #[derive(Debug, Default)]
 pub struct Mutants {
-    /// The description of each, by name.
-    pub descriptions: BTreeMap<String, String>,
+    /// The invariant that each has to violate, by name. Empty if any will do.
+    pub invariants: BTreeMap<String, String>,
     /// The mutated text of each file that they edit.
     pub files: BTreeMap<PathBuf, String>,
 }
@@ -44,12 +46,15 @@ impl Mutants {
     /// Changes nothing.
     ///
     /// # Errors
-    /// A file cannot be read, or the old text of an edit is not in its file exactly once.
+    /// A file cannot be read, a mutant has no description, or the old text of an edit is not in its
+    /// file exactly once.
     pub fn read(tree: &Path) -> Result<Self, Box<dyn Error>> {
         let mut mutants = Self::default();
         for list in ["coordinator.toml", "storage.toml"] {
             let text = std::fs::read_to_string(tree.join("tests/sim/mutants").join(list))?;
-            for Edit { name, what, file, old, new } in toml::from_str::<MutantFile>(&text)?.mutant {
+            for Edit { name, what, violates, file, old, new } in
+                toml::from_str::<MutantFile>(&text)?.mutant
+            {
                 let path = tree.join(&file);
                 let source = mutants
                     .files
@@ -67,7 +72,10 @@ impl Mutants {
                 mutants
                     .files
                     .insert(path, source.replace(&old, &new.replace("MUTANT", &is_active)));
-                mutants.descriptions.entry(name).or_insert(what);
+                if what.is_empty() && !mutants.invariants.contains_key(&name) {
+                    return Err(format!("say what {name} does, in tests/sim/mutants/{list}").into());
+                }
+                mutants.invariants.entry(name).or_insert(violates);
             }
         }
         Ok(mutants)

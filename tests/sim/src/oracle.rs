@@ -137,6 +137,25 @@ impl Oracle {
         facts.points.entry(point).and_modify(|known| known.is_deleted &= !is_intact);
     }
 
+    /// The product has reported that these nodes have removed a point.
+    pub fn removed(&self, point: [u8; 16], nodes: &[String]) {
+        let facts = &mut *self.facts.lock();
+        if facts.copies_on(nodes, Item::Root(point)) > 0 {
+            let text = format!("a storage node still has the root record of {}", name(point));
+            facts.violate("nothing is called removed that is not", text);
+        }
+    }
+
+    /// The coordinators have read all these nodes, and have the keys of these dedup domains.
+    pub fn keys_known(&self, members: &[String], domains: &[[u8; 16]]) {
+        for (id, _) in self.must_be_readable(members) {
+            let facts = &mut *self.facts.lock();
+            if !domains.contains(&facts.points[&id].content.domain) {
+                facts.violate("keys are kept", format!("no key decrypts {}", name(id)));
+            }
+        }
+    }
+
     /// Whether faults have destroyed all copies of something that a complete point needs or needed.
     #[must_use]
     pub fn has_lost_data(&self) -> bool {

@@ -11,10 +11,12 @@ const YEAR_MS: f64 = 365.25 * 86_400_000.0;
 
 /// What the coordinators, agents and operators must get into for a set of runs to prove anything.
 pub(crate) const RARE_STATES: &[&str] = &[
+    "a VM inherited a history",
     "a VM was called protected",
     "a backup continued on another host",
     "a backup waited for space",
     "a commit lacked receipts",
+    "a distrusted host caused new keys",
     "a leader merged a diverged state backup",
     "a leader replaced its state with a newer state backup",
     "a lock ended",
@@ -29,6 +31,7 @@ pub(crate) const RARE_STATES: &[&str] = &[
     "a point was restored",
     "a proposal was applied without an answer",
     "a recovery found points newer than the state backup",
+    "an unusual change held a point",
     "force-new continued from an old state",
     "retention deleted a point",
     "two coordinators led at once",

@@ -21,19 +21,21 @@ pub struct StoryRun {
 
 /// When a search ends.
 #[derive(Debug, Clone, Copy)]
-pub struct SearchLimits {
+pub struct SearchLimits<'a> {
     /// Number of stories at a time.
     pub threads: usize,
     /// No story starts after this time,
     pub time: Duration,
     /// or after this many have failed.
     pub failures: usize,
+    /// Only violations of this invariant count as failures.
+    pub invariant: Option<&'a str>,
 }
 
 /// Runs the stories of `seeds`. Returns the sum of their reports, and those that failed.
 pub fn search(
     seeds: impl Iterator<Item = u64> + Send,
-    limits: SearchLimits,
+    limits: SearchLimits<'_>,
 ) -> (Coverage, Vec<StoryRun>) {
     let (began, shared) = (Instant::now(), Mutex::new((seeds, Coverage::default(), Vec::new())));
     let next = || {
@@ -45,7 +47,10 @@ pub fn search(
             let run = StoryRun::of(generate(seed));
             let (_, coverage, failed) = &mut *shared.lock();
             coverage.add(&run.report);
-            if run.report.failure.is_some() {
+            if run
+                .invariant()
+                .is_some_and(|found| limits.invariant.is_none_or(|only| only == found))
+            {
                 failed.push(run);
             }
         }

@@ -106,6 +106,8 @@ pub enum VmEvent {
     Migrate,
     /// A copy of the VM with the same GUID starts on `h3`.
     Clone,
+    /// Ransomware rewrites its disk.
+    Encrypt,
     /// The VM is deleted.
     Delete,
 }
@@ -118,6 +120,11 @@ pub enum Command {
     Backup {
         vm: u8,
     },
+    BackupClone {
+        vm: u8,
+    },
+    /// Cancels the oldest unfinished job.
+    CancelJob,
     Restore {
         point: u8,
     },
@@ -146,13 +153,25 @@ pub enum Command {
         lock_days: u16,
         daily: bool,
     },
+    LeaveGroup {
+        group: u8,
+        vm: u8,
+    },
+    PauseGroup {
+        group: u8,
+        paused: bool,
+    },
     DeleteGroup {
         group: u8,
+        #[serde(default)]
+        delete_points: bool,
     },
     Keep {
         group: u8,
         last: u8,
         daily: u8,
+        #[serde(default)]
+        monthly: u8,
     },
     AcceptRetention {
         group: u8,
@@ -160,11 +179,37 @@ pub enum Command {
     ForgetVm {
         vm: u8,
     },
+    PauseVm {
+        vm: u8,
+        paused: bool,
+    },
+    /// The clone of the VM takes its place.
+    Inherit {
+        vm: u8,
+    },
+    ClearChange {
+        vm: u8,
+    },
+    RetireHost {
+        host: String,
+        cancel: bool,
+    },
+    /// Switches the host off if the command succeeds. Its next start is a new installation.
+    ForgetHost {
+        host: String,
+        force: bool,
+    },
+    /// Like [`Command::ForgetHost`], with new keys.
+    Distrust {
+        host: String,
+    },
     CollectGarbage,
     VerifyStorage,
-    /// 0: as many replicas as before.
+    /// 0 leaves a number to the product.
     ApplyLayout {
         replicas: u8,
+        #[serde(default)]
+        min_durable: u8,
     },
     Drain {
         node: String,
@@ -182,6 +227,10 @@ pub enum Command {
     SetZone {
         node: String,
         zone: u8,
+    },
+    SetCapacity {
+        node: String,
+        gib: u16,
     },
     /// Stops all coordinators, and rebuilds `c1` from the storage nodes.
     Recover,

@@ -11,7 +11,7 @@ const CRATE: &str = env!("CARGO_MANIFEST_DIR");
 /// The stories repeat what the simulator has found, and reach the states that few seeds reach.
 #[test]
 fn the_first_seeds_and_the_stories_keep_all_invariants_and_reach_all_rare_states() {
-    let limits = SearchLimits { threads: 2, time: Duration::MAX, failures: 1 };
+    let limits = SearchLimits { threads: 2, time: Duration::MAX, failures: 1, invariant: None };
     let (mut coverage, failed) = search(0..32, limits);
     if let Some(run) = failed.into_iter().next() {
         panic!("\n{}", run.shrink());
@@ -51,5 +51,15 @@ fn a_failure_shrinks_to_the_step_that_causes_it() {
 fn every_mutant_still_applies() {
     let mutants =
         Mutants::read(&Path::new(CRATE).join("../..")).unwrap_or_else(|error| panic!("{error}"));
-    assert!(mutants.descriptions.values().all(|what| !what.is_empty()));
+    assert!(mutants.invariants.contains_key("finding-1"));
+}
+
+#[test]
+fn the_oracle_uses_nothing_of_the_product() {
+    let source = Path::new(CRATE).join("src");
+    let parts = std::fs::read_dir(source.join("oracle")).unwrap().map(|file| file.unwrap().path());
+    for path in parts.chain([source.join("oracle.rs")]) {
+        let text = std::fs::read_to_string(&path).unwrap();
+        assert!(!text.contains("outrider_") && !text.contains("crate::"), "{}", path.display());
+    }
 }

@@ -41,10 +41,12 @@ struct Ledger {
     /// Whether a clock of a host or a storage node was wrong, so that most clocks may have been.
     has_wrong_witness: bool,
     has_retention_rule: bool,
+    /// Clones that an operator has declared to be their originals.
+    heirs: BTreeMap<usize, usize>,
 }
 
 /// How often the coordinators' state, and anything on a storage node, may have been lost.
-#[derive(Default, Clone, Copy)]
+#[derive(Default, Clone, Copy, PartialEq)]
 struct Losses {
     state: u32,
     storage: u32,
@@ -57,7 +59,8 @@ struct PointHistory {
     /// True time of the first deletion.
     deleted_ms: Option<u64>,
     is_deleted: bool,
-    is_removed: bool,
+    /// The losses until its removal began.
+    removal: Option<Losses>,
     hold: Option<Promise>,
     /// With the true time of its end.
     lock: Option<(Promise, u64)>,
@@ -130,6 +133,10 @@ impl Claims {
 
     pub(super) fn retention_rule_set(&self) {
         self.ledger.lock().has_retention_rule = true;
+    }
+
+    pub(super) fn heir_declared(&self, clone: usize, original: usize) {
+        self.ledger.lock().heirs.insert(clone, original);
     }
 
     pub(super) fn backup_began(&self, point: PointId, checkpoint: Checkpoint) {
@@ -237,10 +244,21 @@ impl Claims {
                 self.check_removal(ledger, *id);
             }
         }
+        for id in before.retention.removing.keys() {
+            let has_ended =
+                !after.retention.removing.contains_key(id) && !after.points.contains_key(id);
+            // A disk that is set back, or that catches up, may have the root record again.
+            if has_ended && Some(ledger.losses) == ledger.history(*id).removal {
+                self.oracle.removed(id.to_bytes(), &after.storage.layout.nodes);
+            }
+        }
         for (id, point) in &mut ledger.points {
             let is_back =
                 before.retention.deleted.contains_key(id) && after.points.contains_key(id);
-            if is_back && !is_takeover && !point.is_removed && std::mem::take(&mut point.is_deleted)
+            if is_back
+                && !is_takeover
+                && point.removal.is_none()
+                && std::mem::take(&mut point.is_deleted)
             {
                 self.oracle.undeleted(id.to_bytes());
             }
@@ -266,7 +284,9 @@ impl Claims {
         let history = state.points.of(&point.vm).filter(|_| ledger.losses.state <= 1);
         let checkpoints =
             history.filter_map(|other| ledger.points.get(&other.id)?.checkpoints.last());
-        let instances: Vec<usize> = checkpoints.map(|checkpoint| checkpoint.instance).collect();
+        let identity = |instance| ledger.heirs.get(&instance).copied().unwrap_or(instance);
+        let instances: Vec<usize> =
+            checkpoints.map(|checkpoint| identity(checkpoint.instance)).collect();
         if instances.iter().any(|instance| *instance != instances[0]) {
             let text = format!("the points of {} are of the VMs {instances:?}", point.vm_name);
             self.recorder.fail("one VM's history never holds another's disk", text);
@@ -299,7 +319,7 @@ impl Claims {
             (ledger.label(id), ledger.losses, ledger.has_wrong_witness);
         self.recorder.tell(format!("the removal of {label} begins"));
         let point = ledger.history(id);
-        point.is_removed = true;
+        point.removal = Some(losses);
         self.check_protection(
             point,
             |promise| promise.binds(losses),
@@ -342,6 +362,9 @@ impl Claims {
             },
             Change::Recovery(_) if after.points.len() > before.points.len() => {
                 "a point came back from its root record"
+            }
+            Change::Commit(_) if after.changes.unusual.len() > before.changes.unusual.len() => {
+                "an unusual change held a point"
             }
             Change::Damage { points, .. } if !points.is_empty() => "a point was damaged",
             Change::Layout(_)

@@ -111,7 +111,7 @@ impl Coordinators {
 
     /// The state of a leader.
     pub(super) fn state(&self) -> Option<State> {
-        Some(self.log.database(*self.log.leaders().first()?).applied.state)
+        Some(self.log.database(*self.log.leaders().first()?).applied.state.clone())
     }
 
     /// The defaults of the product, except for what the shape sets.
@@ -219,6 +219,7 @@ impl World {
         }
         coordinators.ids().for_each(|other| _ = coordinators.stop(other));
         let now_ms = self.clocks.of(&format!("c{id}")).unix_millis();
+        let applied = Arc::unwrap_or_clone(applied);
         log.begin_group(id, forced_state(&coordinators.config(id), applied, term, now_ms));
         self.start_coordinator(id);
         true

@@ -24,7 +24,8 @@ use super::recorder::Recorder;
 /// The data folder of a coordinator.
 #[derive(Clone, Default)]
 pub(super) struct Database {
-    pub(super) applied: AppliedState,
+    /// Shared, because each heartbeat hands it to all members.
+    pub(super) applied: Arc<AppliedState>,
     /// The latest term that the member has seen.
     pub(super) term: u64,
     /// Members of different groups refuse each other. Each new fabric and each recovery begins one.
@@ -125,7 +126,8 @@ impl Log {
         let mut members = self.members.lock();
         members.groups += 1;
         let term = applied.last.map_or(0, |last| last.leader_id.term);
-        members.slot(id).database = Database { applied, term, group: members.groups };
+        members.slot(id).database =
+            Database { applied: Arc::new(applied), term, group: members.groups };
     }
 
     pub(super) fn stop(&self, id: u64) {
@@ -240,9 +242,9 @@ impl Log {
             EntryPayload::Normal(command) => Some(command.change.clone()),
             EntryPayload::Blank | EntryPayload::Membership(_) => None,
         };
-        let before = applied.state.clone();
-        let outcome = applied.apply(Entry { log_id, payload });
-        self.claims.applied(*group, change.as_ref(), &before, &applied.state);
+        let before = Arc::clone(applied);
+        let outcome = Arc::make_mut(applied).apply(Entry { log_id, payload });
+        self.claims.applied(*group, change.as_ref(), &before.state, &applied.state);
         self.replicate(members, id);
         outcome
     }

@@ -1,5 +1,7 @@
 //! An operator's commands, through the product's gRPC services.
 
+mod inventory;
+
 use std::rc::Rc;
 
 use outrider_proto::ids::PointId;
@@ -121,54 +123,49 @@ impl World {
             ..Default::default()
         };
         match command {
-            Command::Backup { vm } => {
-                let request = rpc::RunBackupRequest {
-                    vm: self.vms.key(vm).to_string(),
-                    ..Default::default()
-                };
-                self.order(method!(OperatorClient::run_backup), request).await
+            Command::Backup { vm } => self.back_up(self.vms.key(vm).to_string()).await,
+            Command::BackupClone { vm } => self.back_up(self.clone_of(vm)?.1).await,
+            Command::CancelJob => {
+                let state = self.coordinators.state();
+                let job = state.and_then(|state| Some(state.jobs.unfinished().next()?.id));
+                let job_id = job.ok_or_else(|| Status::not_found("no job runs"))?.to_string();
+                let request = rpc::CancelJobRequest { job_id, discard: false };
+                self.order(method!(OperatorClient::cancel_job), request).await
             }
             Command::Group { group, vm, own_keys, lock_days, daily } => {
-                let name = group_name(group);
-                let groups = self
-                    .ask(method!(OperatorClient::list_groups), rpc::ListGroupsRequest {})
-                    .await?;
+                let every_ms = if daily { DAY_MS } else { 0 };
                 let changes = rpc::GroupChanges {
-                    name: Some(name.clone()),
                     add_vms: vec![self.vms.key(vm).to_string()],
                     take: true,
                     own_keys: Some(own_keys),
                     lock_for_ms: Some(u64::from(lock_days) * DAY_MS),
-                    policy: Some(rpc::Policy {
-                        every_ms: if daily { DAY_MS } else { 0 },
-                        ..Default::default()
-                    }),
+                    policy: Some(rpc::Policy { every_ms, ..Default::default() }),
                     ..Default::default()
                 };
-                let group = if groups.groups.iter().any(|group| group.name == name) {
-                    name
-                } else {
-                    String::new()
-                };
-                let request =
-                    rpc::ChangeGroupRequest { group, changes: Some(changes), ..Default::default() };
-                self.order(method!(GroupsClient::change_group), request).await
+                self.create_or_edit_group(group_name(group), changes).await
             }
-            Command::DeleteGroup { group } => {
-                let request = rpc::ChangeGroupRequest {
-                    group: group_name(group),
-                    delete: true,
-                    ..Default::default()
-                };
-                self.order(method!(GroupsClient::change_group), request).await
+            Command::LeaveGroup { group, vm } => {
+                let remove_vms = vec![self.vms.key(vm).to_string()];
+                self.edit_group(
+                    group_name(group),
+                    rpc::GroupChanges { remove_vms, ..Default::default() },
+                )
+                .await
             }
-            Command::Keep { group, last, daily } => {
-                if last + daily > 0 {
+            Command::PauseGroup { group, paused } => {
+                self.pause_group(group_name(group), paused).await
+            }
+            Command::DeleteGroup { group, delete_points } => {
+                self.delete_group(group_name(group), delete_points).await
+            }
+            Command::Keep { group, last, daily, monthly } => {
+                if last + daily + monthly > 0 {
                     self.claims.retention_rule_set();
                 }
                 let rule = rpc::RetentionRule {
                     last: last.into(),
                     daily: daily.into(),
+                    monthly: monthly.into(),
                     ..Default::default()
                 };
                 let request =
@@ -184,9 +181,20 @@ impl World {
                 let request = rpc::ForgetVmRequest { vm: self.vms.key(vm).to_string() };
                 self.order(method!(GroupsClient::forget_vm), request).await
             }
+            Command::PauseVm { vm, paused } => {
+                let request = rpc::PauseVmRequest { vm: self.vms.key(vm).to_string(), paused };
+                self.order(method!(OperatorClient::pause_vm), request).await
+            }
+            Command::Inherit { vm } => self.inherit(vm).await,
+            Command::ClearChange { vm } => self.clear_change(self.vms.key(vm).to_string()).await,
+            Command::RetireHost { host, cancel } => self.retire_host(host, cancel).await,
+            Command::ForgetHost { host, force } => self.forget_host(host, force).await,
+            Command::Distrust { host } => self.distrust(host).await,
             Command::CollectGarbage => self.gc_status(true).await.map(drop),
             Command::VerifyStorage => self.verify_storage(rand::random()).await.map(drop),
-            Command::ApplyLayout { replicas } => self.apply_layout(replicas).await,
+            Command::ApplyLayout { replicas, min_durable } => {
+                self.apply_layout(replicas, min_durable).await
+            }
             Command::Drain { node, cancel } => {
                 self.change_layout(layout(
                     if cancel { LayoutAction::Keep } else { LayoutAction::Drain },
@@ -208,7 +216,13 @@ impl World {
                     ..layout(LayoutAction::SetZone, node)
                 })
                 .await?;
-                self.apply_layout(0).await
+                self.apply_layout(0, 0).await
+            }
+            Command::SetCapacity { node, gib } => {
+                let capacity_bytes = u64::from(gib) << 30;
+                let request = layout(LayoutAction::SetCapacity, node);
+                self.change_layout(rpc::ChangeLayoutRequest { capacity_bytes, ..request }).await?;
+                self.apply_layout(0, 0).await
             }
             Command::RemoveNode { node, force, lose_data } => {
                 self.remove_node(rpc::ChangeLayoutRequest {
@@ -269,7 +283,7 @@ impl World {
         self.order(method!(StorageLayoutClient::change_layout), request).await
     }
 
-    async fn apply_layout(&self, replicas: u8) -> Result<(), Status> {
+    async fn apply_layout(&self, replicas: u8, min_durable: u8) -> Result<(), Status> {
         let show =
             || self.ask(method!(StorageLayoutClient::show_layout), rpc::ShowLayoutRequest {});
         let (before, locked) = (show().await?, self.claims.locked_points(true));
@@ -280,6 +294,7 @@ impl World {
             .count();
         self.change_layout(rpc::ChangeLayoutRequest {
             copies: replicas.into(),
+            min_durable: min_durable.into(),
             ..Default::default()
         })
         .await?;

@@ -10,7 +10,6 @@ use outrider_proto::ids::{JobId, LeaseEpoch, PointId, WriterId};
 use outrider_proto::layout::Layout;
 use outrider_proto::role::Role;
 use outrider_proto::rpc;
-use outrider_proto::rpc::groups_client::GroupsClient;
 use outrider_proto::rpc::operator_client::OperatorClient;
 use outrider_proto::seal::{DomainKeys, Sealer};
 use outrider_state::State;
@@ -21,6 +20,7 @@ use tokio::time::{Instant, sleep};
 
 use super::World;
 use super::rpc::method;
+use super::vms::HOSTS;
 use crate::storage::DiskFault;
 use crate::storage::backup::read_back;
 use crate::story::Command;
@@ -60,7 +60,11 @@ impl World {
                 }
             }
             let Some(state) = self.coordinators.state() else { continue };
+            let domains = state.keys.iter().flat_map(|keys| keys.domains.keys());
+            let domains: Vec<_> = domains.map(|domain| domain.to_bytes()).collect();
+            self.oracle.keys_known(&Vec::from_iter(self.nodes.borrow().iter().cloned()), &domains);
             if !is_verified {
+                self.end_retirements_and_changes().await;
                 self.check_locks_are_listed().await;
                 is_verified = self.verify_and_delete_damaged().await;
                 obstacle =
@@ -167,13 +171,26 @@ impl World {
                     self.operate(Command::Drain { node, cancel: true }).await;
                 }
                 let replicas = u8::try_from(self.nodes.borrow().len()).unwrap_or(u8::MAX);
-                self.operate(Command::ApplyLayout { replicas: replicas.min(self.shape.replicas) })
-                    .await;
+                self.operate(Command::ApplyLayout {
+                    replicas: replicas.min(self.shape.replicas),
+                    min_durable: 0,
+                })
+                .await;
                 self.operate(Command::RemoveNode { node: node.name, force: true, lose_data: true })
                     .await;
             }
         }
         Ok(())
+    }
+
+    /// Jobs wait for retired hosts, and an unusual change holds a point that may be damaged.
+    async fn end_retirements_and_changes(&self) {
+        for host in HOSTS {
+            let _ = self.retire_host(host.to_owned(), true).await;
+        }
+        for vm in self.coordinators.state().iter().flat_map(|state| state.vms.keys()) {
+            let _ = self.clear_change(vm.to_string()).await;
+        }
     }
 
     async fn check_locks_are_listed(&self) {
@@ -255,13 +272,7 @@ impl World {
     /// Scheduled backups would go on creating and expiring points with each skip.
     async fn pause_groups(&self, state: &State) {
         for group in state.groups.values().filter(|group| group.paused.is_none()) {
-            let changes = Some(rpc::GroupChanges { paused: Some(true), ..Default::default() });
-            let request = rpc::ChangeGroupRequest {
-                group: group.name.clone(),
-                changes,
-                ..Default::default()
-            };
-            let _ = self.ask(method!(GroupsClient::change_group), request).await;
+            let _ = self.pause_group(group.name.clone(), true).await;
         }
     }
 

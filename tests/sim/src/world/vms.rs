@@ -30,6 +30,8 @@ struct Instance {
     /// `None` if the VM was deleted.
     host: Option<String>,
     disk: Vec<u64>,
+    /// Whether ransomware has run since the last checkpoint.
+    is_encrypted: bool,
 }
 
 #[derive(Clone)]
@@ -38,6 +40,24 @@ pub(super) struct Checkpoint {
     pub(super) instance: usize,
     pub(super) disk: Vec<u64>,
     pub(super) taken_ms: u64,
+    is_encrypted: bool,
+}
+
+impl Checkpoint {
+    /// What a backup would report if the disk had a real size.
+    pub(super) fn stats(&self) -> rpc::JobStats {
+        let disk_bytes = 1 << 30;
+        let (new, sent_bytes) =
+            if self.is_encrypted { (disk_bytes, disk_bytes) } else { (1 << 20, 1 << 19) };
+        rpc::JobStats {
+            disk_bytes,
+            read_bytes: disk_bytes,
+            known_bytes: disk_bytes - new,
+            sent_bytes,
+            chunks_new: 1,
+            ..Default::default()
+        }
+    }
 }
 
 fn image(instance: usize) -> String {
@@ -51,6 +71,7 @@ impl Vms {
             name: format!("vm{number}"),
             host: Some(HOSTS[0].to_owned()),
             disk: (0..BLOCKS).map(|_| rand::random_range(1..=CONTENTS)).collect(),
+            is_encrypted: false,
         };
         let instances = RefCell::new((0..shape.vms).map(instance).collect());
         Self { is_clustered: shape.clustered, instances, checkpoints: RefCell::default() }
@@ -73,6 +94,15 @@ impl Vms {
     /// The key of an original.
     pub(super) fn key(&self, vm: u8) -> VmKey {
         self.key_on(HOSTS[0], self.instances.borrow()[usize::from(vm)].guid)
+    }
+
+    /// The true identity and the name of an original's clone.
+    pub(super) fn clone_of(&self, vm: u8) -> Option<(usize, String)> {
+        let instances = self.instances.borrow();
+        let guid = instances[usize::from(vm)].guid;
+        let (instance, clone) =
+            instances.iter().enumerate().filter(|(_, vm)| vm.guid == guid).nth(1)?;
+        Some((instance, clone.name.clone()))
     }
 
     fn key_on(&self, host: &str, guid: VmGuid) -> VmKey {
@@ -135,7 +165,8 @@ impl Vms {
             for _ in 0..2 {
                 vm.disk[rand::random_range(..BLOCKS)] = rand::random_range(1..=CONTENTS);
             }
-            Checkpoint { instance, disk: vm.disk.clone(), taken_ms }
+            let is_encrypted = std::mem::take(&mut vm.is_encrypted);
+            Checkpoint { instance, disk: vm.disk.clone(), taken_ms, is_encrypted }
         };
         Some(self.checkpoints.borrow_mut().entry((point, instance)).or_insert_with(create).clone())
     }
@@ -149,9 +180,8 @@ impl World {
         match event {
             VmEvent::Migrate => self.place(instance, Some(HOSTS[usize::from(host == HOSTS[0])])),
             VmEvent::Delete => self.place(instance, None),
-            VmEvent::Clone
-                if vms.instances.borrow().iter().filter(|vm| vm.guid == original.guid).count()
-                    > 1 => {}
+            VmEvent::Encrypt => vms.instances.borrow_mut()[instance].is_encrypted = true,
+            VmEvent::Clone if vms.clone_of(vm).is_some() => {}
             VmEvent::Clone => {
                 let name = format!("{}-clone", original.name);
                 vms.instances.borrow_mut().push(Instance { host: None, name, ..original });

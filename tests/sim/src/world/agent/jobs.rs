@@ -127,6 +127,7 @@ impl Attempt<'_> {
             disk: checkpoint.disk.clone(),
             sealer: self.sealer.clone(),
         };
+        let stats = Some(checkpoint.stats());
         world.claims.backup_began(point, checkpoint);
         let mut deadline = Instant::now() + RETRY_TIMEOUT;
         loop {
@@ -155,6 +156,7 @@ impl Attempt<'_> {
                 root_receipts: stored.root_receipts,
                 achieved: rpc::Consistency::Application.into(),
                 kind: work.kind,
+                stats,
                 taken_unix_ms: input.taken_unix_ms,
                 ..Default::default()
             };

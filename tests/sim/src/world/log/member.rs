@@ -31,7 +31,7 @@ pub(in crate::world) struct LogMember {
 
 impl LogMember {
     pub(in crate::world) fn start(log: Arc<Log>, id: u64, clock: Arc<dyn Clock>) -> Self {
-        let replica = Replica::new(log.database(id).applied);
+        let replica = Replica::new(Arc::unwrap_or_clone(log.database(id).applied));
         let metrics = Arc::new(watch::Sender::new(MemberMetrics::new_initial(id)));
         let process =
             Process { replica: replica.clone(), metrics: Arc::clone(&metrics), leader: None };
