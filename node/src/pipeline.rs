@@ -20,7 +20,6 @@
 //! | `stats` | counters |
 
 mod adopt;
-mod buffers;
 pub mod compare;
 mod compression;
 pub mod coverage;
@@ -44,10 +43,10 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-pub(crate) use buffers::BufferPool;
 pub(crate) use downloads::{PlainChunk, SharedDownloads, SizedChunk};
 use outrider_disk::{DiskError, ReadDisk};
 use outrider_hypervisor::lease::{Lease, LeaseLost};
+use outrider_process::io::buffers::BufferPool;
 use outrider_proto::frame::Presence;
 use outrider_proto::ids::ChunkId;
 use outrider_proto::record::{Kind, Record};

@@ -9,6 +9,8 @@ use outrider_process::telemetry::{LogConfig, TraceConfig};
 use outrider_proto::ids::FabricId;
 use serde::Deserialize;
 
+use crate::store::DiskType;
+
 /// The configuration of a storage node.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -30,6 +32,12 @@ pub struct Config {
     pub fabric: FabricId,
     /// Data folder, used by this node alone.
     pub data_dir: PathBuf,
+    /// Type of the disk with `data_dir`.
+    #[serde(default)]
+    pub disk_type: DiskType,
+    /// Folder for the chunk index, used by this node alone; absent: `data_dir`.
+    #[serde(default)]
+    pub index_dir: Option<PathBuf>,
     /// UDP address of the QUIC listener.
     pub listen: SocketAddr,
     /// "host:port" addresses under which other machines reach the node, preferred first; empty: the
@@ -88,7 +96,9 @@ pub struct Limits {
     /// Memory for garbage collection. With less than two bytes per chunk, some garbage remains
     /// until a later GC run.
     pub collect_memory: ByteSize,
-    /// Maximum write rate of compaction, bytes per second.
+    /// Memory for records that are read ahead from a hard disk.
+    pub read_ahead_memory: ByteSize,
+    /// Maximum write rate of compaction and defragmentation, bytes per second.
     pub compact_rate: ByteSize,
     /// Maximum read rate of scrubs and `outrider storage verify`, bytes per second.
     pub scrub_rate: ByteSize,
@@ -126,6 +136,7 @@ impl Default for Limits {
             table_cache: ByteSize::mib(32),
             index_memory: ByteSize::mib(256),
             collect_memory: ByteSize::mib(192),
+            read_ahead_memory: ByteSize::mib(512),
             compact_rate: ByteSize::mib(100),
             scrub_rate: ByteSize::mib(100),
             windows: 4096,

@@ -16,6 +16,7 @@
 
 mod census;
 pub(crate) mod compact;
+mod defragment;
 pub(crate) mod lost_pages;
 mod mark;
 pub(crate) mod marks;
@@ -47,6 +48,7 @@ use crate::store::Store;
 use crate::store::gc::{CondemnedSet, PgRole};
 
 use self::census::{Census, CensusResult, RecordOwner, SEVERAL_GROUPS};
+use self::defragment::Defragmenter;
 pub use self::lost_pages::DamagedTree;
 use self::lost_pages::RootHistory;
 use self::mark::{MarkCoverage, MarkError, Marker, PointTree};
@@ -107,6 +109,16 @@ struct GcRun {
     layout: Layout,
     /// Manifests by point. They are cached because root records do not change.
     roots: BTreeMap<PointId, ChunkId>,
+    /// What the store had received at its last complete defragmentation, bytes.
+    defragmented: Option<u64>,
+}
+
+impl GcRun {
+    /// Keeps only what the next GC run uses.
+    fn reset(&mut self) {
+        let (roots, defragmented) = (std::mem::take(&mut self.roots), self.defragmented);
+        *self = Self { roots, defragmented, ..Self::default() };
+    }
 }
 
 impl GarbageCollector {
@@ -157,8 +169,7 @@ impl GarbageCollector {
         }
         if order.step == GcStep::None || begins {
             self.store.pardon();
-            let roots = std::mem::take(&mut work.roots);
-            *work = GcRun { roots, ..GcRun::default() };
+            work.reset();
             if order.step == GcStep::None {
                 self.progress.send_if_modified(|now| {
                     let idle = now.reached == GcStep::Sweep || now.reached == GcStep::None;
@@ -369,6 +380,15 @@ impl GarbageCollector {
         self.forget_journals(order, &condemned).await?;
         self.store.pardon();
         self.phase("compacting");
+        let mut defragmented = work.defragmented;
+        let defragmenter = Defragmenter { walk: &walk, memory: self.memory, rate: self.rate };
+        if let Err(error) = defragmenter.run(&mut defragmented, &mut live).await {
+            // Compaction must run all the same: it is what frees space.
+            tracing::warn!(
+                why = with_causes(&error),
+                "defragmentation failed; the next GC run tries again"
+            );
+        }
         for space in [Space::Root, Space::Journal, Space::State] {
             self.each_name(space, |name| {
                 live.add(&name.location);
@@ -377,7 +397,8 @@ impl GarbageCollector {
             .await?;
         }
         let freed = compact::compact(&self.store, &live, self.rate, &throttle, self).await?;
-        *work = GcRun { roots: std::mem::take(&mut work.roots), ..GcRun::default() };
+        work.defragmented = defragmented;
+        work.reset();
         self.progress.send_modify(|now| {
             now.freed_bytes = freed;
             now.reclaimable_bytes = 0;

@@ -24,8 +24,8 @@ use self::rows::{COUNT_KEY, chunk_key, list_key, read_key, read_number, read_pla
 use self::summary::{BYTES_PER_ID, Summary};
 pub use self::table::{Batch, MemoryTable, Row, SledTable, Table};
 
-/// The position of an entry.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+/// The position of an entry. Positions are ordered as on the disk.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Location {
     /// Number of the segment.
     pub segment: SegmentNumber,

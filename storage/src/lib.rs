@@ -45,4 +45,4 @@ mod usage;
 pub use config::Config;
 pub use error::{OpenError, StoreError};
 pub use node::{StorageError, StorageServer, run};
-pub use store::{Append, IndexKind, Store, StoreConfig, StoreStatus};
+pub use store::{Append, DiskType, IndexKind, Store, StoreConfig, StoreStatus};

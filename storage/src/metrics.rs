@@ -1,7 +1,7 @@
 //! Prometheus metrics `outrider_storage_*`.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, AtomicU64};
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
 use outrider_process::telemetry::metrics::Metrics;
 use prometheus_client::metrics::counter::Counter;
@@ -22,6 +22,10 @@ pub struct StorageMetrics {
     pub left_behind: Counter<u64, AtomicU64>,
     /// Records read.
     pub got_records: Counter<u64, AtomicU64>,
+    /// Bytes read from segments, without scrubs and compaction.
+    pub read_bytes: Counter<u64, AtomicU64>,
+    /// Such reads that did not follow the previous one on the disk.
+    pub read_seeks: Counter<u64, AtomicU64>,
     /// Ids looked up by `Have` requests.
     pub asked_ids: Counter<u64, AtomicU64>,
     /// Barriers answered.
@@ -75,6 +79,12 @@ impl StorageMetrics {
             m.left_behind.clone(),
         );
         r.register("got_records", "Records read", m.got_records.clone());
+        r.register("read_bytes", "Bytes read from segments", m.read_bytes.clone());
+        r.register(
+            "read_seeks",
+            "Reads that did not follow the previous one",
+            m.read_seeks.clone(),
+        );
         r.register("asked_ids", "Ids asked for", m.asked_ids.clone());
         r.register("barriers", "Barriers answered", m.barriers.clone());
         r.register("refused_requests", "Requests refused", m.refused.clone());
@@ -140,6 +150,8 @@ impl StorageMetrics {
         gauge(&self.chunks, status.chunks);
         gauge(&self.damaged, status.damaged);
         gauge(&self.commits, status.commits);
+        self.read_bytes.inner().fetch_max(status.reads.bytes, Ordering::Relaxed);
+        self.read_seeks.inner().fetch_max(status.reads.seeks, Ordering::Relaxed);
         Arc::new(status)
     }
 }

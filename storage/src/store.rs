@@ -9,7 +9,9 @@ mod config;
 mod frozen;
 pub(crate) mod gc;
 mod incarnation;
+mod index_folder;
 mod opening;
+mod read_ahead;
 mod reading;
 pub(crate) mod reserve;
 mod scrub;
@@ -37,12 +39,13 @@ use crate::index::{ChunkIndex, IndexError};
 use crate::losses::Losses;
 use crate::named::{NamedEntry, NamedTable};
 use crate::segment::disk::{Disk, SystemDisk};
-use crate::segment::reader::SegmentReader;
+use crate::segment::reader::{ReadCounts, SegmentReader};
 
 use self::committer::{Command, Committer};
-pub use self::config::{IndexKind, StoreConfig, TableSource};
+pub use self::config::{DiskType, IndexKind, StoreConfig, TableSource};
 use self::gc::CondemnedSet;
 use self::opening::StoreParts;
+use self::read_ahead::ReadAhead;
 use self::reserve::{Reserve, has_room};
 
 /// A record to append, with its provenance.
@@ -71,6 +74,8 @@ pub struct StoreStatus {
     pub commits: u64,
     /// Bytes that backups and other nodes have sent since the start.
     pub received_bytes: u64,
+    /// What was read of the segments since the start, without scrubs and compaction.
+    pub reads: ReadCounts,
     /// Why the store no longer accepts writes.
     pub failed: Option<String>,
     /// Whether there is no space for new data.
@@ -105,13 +110,14 @@ pub(crate) struct StoreState {
 pub struct Store {
     shared: Arc<StoreState>,
     reader: Arc<SegmentReader>,
+    ahead: Arc<ReadAhead>,
     incarnation: NodeIncarnation,
     commands: Option<mpsc::Sender<Command>>,
     queue: Arc<Semaphore>,
     thread: Mutex<Option<JoinHandle<()>>>,
     db: Option<sled::Db>,
     dir: PathBuf,
-    _lock: DirLock,
+    _locks: (DirLock, Option<DirLock>),
 }
 
 impl Store {
@@ -135,7 +141,7 @@ impl Store {
         disk: Arc<dyn Disk>,
     ) -> Result<Self, OpenError> {
         fs::create_dir_durable(dir)?;
-        let lock = DirLock::acquire(dir)?;
+        let locks = (DirLock::acquire(dir)?, index_folder::lock(dir, &config)?);
         let mut reserve = Reserve::open(dir, config.reserve);
         if !has_room(dir) {
             reserve.release();
@@ -188,6 +194,7 @@ impl Store {
             thread.map_err(|source| OpenError::Segment { path: segments.clone(), source })?;
         Ok(Self {
             queue: Arc::new(Semaphore::new(shared.config.queue_bytes.max(1))),
+            ahead: Arc::new(ReadAhead::new(shared.config.read_ahead_memory)),
             shared,
             reader: Arc::new(SegmentReader::new(segments)),
             incarnation,
@@ -195,7 +202,7 @@ impl Store {
             thread: Mutex::new(thread),
             db,
             dir: dir.to_owned(),
-            _lock: lock,
+            _locks: locks,
         })
     }
 
@@ -355,6 +362,18 @@ impl Store {
         self.shared.config.quota.saturating_sub(stored)
     }
 
+    /// Bytes that backups may still add, by the quota and the last measurement of the free space.
+    pub(crate) fn spare_bytes(&self) -> u64 {
+        let reserved =
+            self.shared.config.min_free.saturating_add(self.shared.index.working_space());
+        let free = self.shared.free_bytes.load(Ordering::Relaxed);
+        free.saturating_sub(reserved).min(self.quota_left())
+    }
+
+    pub(crate) fn disk_type(&self) -> DiskType {
+        self.shared.config.disk_type
+    }
+
     /// Current statistics.
     #[must_use]
     pub fn status(&self) -> StoreStatus {
@@ -366,6 +385,7 @@ impl Store {
             segments: s.segments.load(Ordering::Relaxed),
             damaged: s.damaged.load(Ordering::Relaxed),
             received_bytes: s.received_bytes.load(Ordering::Relaxed),
+            reads: self.reader.counts(),
             commits: s.commits.load(Ordering::Relaxed),
             failed: s
                 .failed

@@ -9,13 +9,13 @@ use bytes::Bytes;
 use futures::future::try_join_all;
 use futures::{FutureExt, StreamExt, TryStreamExt};
 use outrider_disk::{DiskError, ReadDisk};
+use outrider_process::io::buffers::BufferPool;
 use outrider_proto::frame::Presence;
 use outrider_proto::ids::ChunkId;
 use outrider_proto::page::Links;
 use outrider_proto::record::{Kind, Record};
 use outrider_proto::seal::{SealError, Sealer, is_zero};
 
-use super::buffers::BufferPool;
 use super::plan::batches;
 use super::stats::JobCounters;
 use super::tree::readable;

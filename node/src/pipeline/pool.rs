@@ -8,10 +8,10 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use outrider_process::io::buffers::BufferPool;
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use super::buffers::BufferPool;
 use super::downloads::SharedDownloads;
 use super::uploads::SharedUploads;
 

@@ -55,6 +55,29 @@ impl LimitedStore {
             record_size: AtomicU64::new(INITIAL_RECORD_ESTIMATE),
         }
     }
+
+    /// Runs a request for this many records within the limit.
+    async fn limited(
+        &self,
+        count: usize,
+        get: impl Future<Output = Result<Vec<Record>, BackendError>>,
+    ) -> Result<Vec<Record>, BackendError> {
+        let link = &self.bandwidth.restores;
+        if !self.restores {
+            let records = get.await?;
+            link.count(size(&records) as f64);
+            return Ok(records);
+        }
+        let expected = self.record_size.load(Ordering::Relaxed) * count as u64;
+        link.pass(expected, &self.lease).await;
+        let records = get.await?;
+        let found = size(&records);
+        link.count(found as f64 - expected as f64);
+        if let Some(average) = found.checked_div(records.len()) {
+            self.record_size.store(average as u64, Ordering::Relaxed);
+        }
+        Ok(records)
+    }
 }
 
 fn size<'a>(records: impl IntoIterator<Item = &'a Record>) -> usize {
@@ -69,21 +92,15 @@ impl ReadBackend for LimitedStore {
     }
 
     async fn get(&self, ids: &[ChunkId]) -> Result<Vec<Record>, BackendError> {
-        let link = &self.bandwidth.restores;
-        if !self.restores {
-            let records = self.inner.get(ids).await?;
-            link.count(size(&records) as f64);
-            return Ok(records);
-        }
-        let expected = self.record_size.load(Ordering::Relaxed) * ids.len() as u64;
-        link.pass(expected, &self.lease).await;
-        let records = self.inner.get(ids).await?;
-        let found = size(&records);
-        link.count(found as f64 - expected as f64);
-        if let Some(average) = found.checked_div(records.len()) {
-            self.record_size.store(average as u64, Ordering::Relaxed);
-        }
-        Ok(records)
+        self.limited(ids.len(), self.inner.get(ids)).await
+    }
+
+    async fn get_unverified(&self, ids: &[ChunkId]) -> Result<Vec<Record>, BackendError> {
+        self.limited(ids.len(), self.inner.get_unverified(ids)).await
+    }
+
+    async fn read_ahead(&self, ids: &[ChunkId]) {
+        self.inner.read_ahead(ids).await;
     }
 }
 

@@ -77,6 +77,34 @@ impl RetryingStore {
             tokio::time::sleep(pause).await;
         }
     }
+
+    /// Like [`Self::again`], and waits for a node that may have a chunk.
+    async fn fetch<Fut>(&self, get: impl Fn() -> Fut) -> Result<Vec<Record>, BackendError>
+    where
+        Fut: Future<Output = Result<Vec<Record>, BackendError>>,
+    {
+        let until = Instant::now() + self.restart;
+        loop {
+            let (id, reason) = match self.again(&get).await {
+                Err(BackendError::Unsure { id, reason }) => (id, reason),
+                done => return done,
+            };
+            let now = Instant::now();
+            let gone = self.gone_until().is_some_and(|until| now < until);
+            if gone || now >= until {
+                if !gone {
+                    *self.gone_until() = Some(now + NODE_DOWN_COOLDOWN);
+                }
+                tracing::warn!(?id, reason, "a chunk is on none of the storage nodes that answer");
+                return Err(BackendError::Missing { id });
+            }
+            self.lease.report_wait(&format!(
+                "a storage node may have a chunk that others lack: {reason}"
+            ));
+            tokio::time::sleep(MIN_BACKOFF).await;
+            self.lease.report_wait("");
+        }
+    }
 }
 
 fn remedy(failure: &BackendError) -> &'static str {
@@ -97,27 +125,15 @@ impl ReadBackend for RetryingStore {
     }
 
     async fn get(&self, ids: &[ChunkId]) -> Result<Vec<Record>, BackendError> {
-        let until = Instant::now() + self.restart;
-        loop {
-            let (id, reason) = match self.again(|| self.inner.get(ids)).await {
-                Err(BackendError::Unsure { id, reason }) => (id, reason),
-                done => return done,
-            };
-            let now = Instant::now();
-            let gone = self.gone_until().is_some_and(|until| now < until);
-            if gone || now >= until {
-                if !gone {
-                    *self.gone_until() = Some(now + NODE_DOWN_COOLDOWN);
-                }
-                tracing::warn!(?id, reason, "a chunk is on none of the storage nodes that answer");
-                return Err(BackendError::Missing { id });
-            }
-            self.lease.report_wait(&format!(
-                "a storage node may have a chunk that others lack: {reason}"
-            ));
-            tokio::time::sleep(MIN_BACKOFF).await;
-            self.lease.report_wait("");
-        }
+        self.fetch(|| self.inner.get(ids)).await
+    }
+
+    async fn get_unverified(&self, ids: &[ChunkId]) -> Result<Vec<Record>, BackendError> {
+        self.fetch(|| self.inner.get_unverified(ids)).await
+    }
+
+    async fn read_ahead(&self, ids: &[ChunkId]) {
+        self.inner.read_ahead(ids).await;
     }
 }
 

@@ -1,5 +1,6 @@
 //! Files: atomic and durable writes, text in any common encoding, and direct I/O.
 
+pub mod buffers;
 pub mod disk;
 pub mod fs;
 pub mod text;

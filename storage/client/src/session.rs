@@ -206,6 +206,13 @@ impl<C: FrameConnection> ChunkSession for FrameSession<C> {
         .await
     }
 
+    async fn read_ahead(&self, ids: Vec<ChunkId>) -> Result<(), TransportError> {
+        if self.opened().version < 6 {
+            return Ok(());
+        }
+        self.ids(Frame::ReadAhead { ids }).await.map(drop)
+    }
+
     async fn barrier(
         &self,
         head: WindowHead,

@@ -144,6 +144,12 @@ pub trait ChunkSession: Send + Sync + 'static {
     /// Reads records; `None` if this node has no readable copy. The caller has to verify them.
     async fn get(&self, ids: Vec<ChunkId>) -> Result<Vec<Option<Record>>, TransportError>;
 
+    /// Announces records that will be read, and waits until the node is prepared. A session that
+    /// cannot ask this returns at once.
+    async fn read_ahead(&self, _ids: Vec<ChunkId>) -> Result<(), TransportError> {
+        Ok(())
+    }
+
     /// Closes a window. Returns signed receipts, starting with the node's own.
     async fn barrier(
         &self,

@@ -15,6 +15,16 @@ pub trait ReadBackend: Send + Sync + 'static {
     /// Reads records in the order of `ids`, each checked against its checksum. One that is absent
     /// or corrupt fails the call with an error that [`BackendError::is_lost`], and can be put again.
     async fn get(&self, ids: &[ChunkId]) -> Result<Vec<Record>, BackendError>;
+
+    /// Like [`ReadBackend::get`], but may leave payloads unchecked. It is for a caller that opens each
+    /// record, and calls `get` if that fails.
+    async fn get_unverified(&self, ids: &[ChunkId]) -> Result<Vec<Record>, BackendError> {
+        self.get(ids).await
+    }
+
+    /// Announces chunks that will be read in this order, so that hard disks can read them in theirs.
+    /// Returns when the backend is prepared.
+    async fn read_ahead(&self, _ids: &[ChunkId]) {}
 }
 
 /// A place that also accepts records. Deleting is not a part of it.

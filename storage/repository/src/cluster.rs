@@ -76,6 +76,14 @@ impl ReadBackend for JobStore {
     async fn get(&self, ids: &[ChunkId]) -> Result<Vec<Record>, BackendError> {
         Ok(Self::get(self, ids).await?)
     }
+
+    async fn get_unverified(&self, ids: &[ChunkId]) -> Result<Vec<Record>, BackendError> {
+        Ok(Self::get_unverified(self, ids).await?)
+    }
+
+    async fn read_ahead(&self, ids: &[ChunkId]) {
+        Self::read_ahead(self, ids).await;
+    }
 }
 
 #[async_trait]

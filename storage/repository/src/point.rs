@@ -160,6 +160,18 @@ struct MeteredBackend {
     bytes: AtomicU64,
 }
 
+impl MeteredBackend {
+    async fn counted(
+        &self,
+        get: impl Future<Output = Result<Vec<Record>, BackendError>>,
+    ) -> Result<Vec<Record>, BackendError> {
+        let records = get.await?;
+        let bytes = records.iter().map(|record| record.bytes().len() as u64).sum();
+        self.bytes.fetch_add(bytes, Ordering::Relaxed);
+        Ok(records)
+    }
+}
+
 #[async_trait]
 impl ReadBackend for MeteredBackend {
     async fn have(&self, ids: &[ChunkId]) -> Result<Vec<Presence>, BackendError> {
@@ -167,9 +179,14 @@ impl ReadBackend for MeteredBackend {
     }
 
     async fn get(&self, ids: &[ChunkId]) -> Result<Vec<Record>, BackendError> {
-        let records = self.inner.get(ids).await?;
-        let bytes = records.iter().map(|record| record.bytes().len() as u64).sum();
-        self.bytes.fetch_add(bytes, Ordering::Relaxed);
-        Ok(records)
+        self.counted(self.inner.get(ids)).await
+    }
+
+    async fn get_unverified(&self, ids: &[ChunkId]) -> Result<Vec<Record>, BackendError> {
+        self.counted(self.inner.get_unverified(ids)).await
+    }
+
+    async fn read_ahead(&self, ids: &[ChunkId]) {
+        self.inner.read_ahead(ids).await;
     }
 }

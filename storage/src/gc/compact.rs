@@ -49,17 +49,27 @@ fn taken(at: &Location) -> u64 {
 pub(super) struct LiveSpace<'a> {
     boundary: &'a Boundary,
     before: BTreeMap<SegmentNumber, u64>,
+    /// Space of the records that were moved since they were counted, bytes.
+    moved: u64,
 }
 
 impl<'a> LiveSpace<'a> {
     pub(super) fn new(boundary: &'a Boundary) -> Self {
-        Self { boundary, before: BTreeMap::new() }
+        Self { boundary, before: BTreeMap::new(), moved: 0 }
     }
 
     /// Counts a record that stays.
     pub(super) fn add(&mut self, at: &Location) {
         if self.boundary.covers(at) {
             *self.before.entry(at.segment).or_default() += taken(at);
+        }
+    }
+
+    /// Stops counting a record that was moved.
+    pub(super) fn remove(&mut self, at: &Location) {
+        self.moved += taken(at);
+        if let Some(bytes) = self.before.get_mut(&at.segment).filter(|_| self.boundary.covers(at)) {
+            *bytes = bytes.saturating_sub(taken(at));
         }
     }
 
@@ -83,7 +93,7 @@ pub(super) async fn compact(
     throttle: &GcThrottle<'_>,
     watcher: &impl ProgressObserver,
 ) -> io::Result<u64> {
-    let files = store.segment_files()?;
+    let (files, moved) = (store.segment_files()?, live.moved);
     let sizes: BTreeMap<_, _> = files.iter().map(|file| (file.number, live.of(file))).collect();
     let live = |file: &SegmentFile| sizes.get(&file.number).copied().unwrap_or(file.len);
     for file in files.iter().filter(|file| !file.sealed) {
@@ -98,7 +108,7 @@ pub(super) async fn compact(
     }
     let files = store.segment_files()?.into_iter().filter(|file| file.sealed);
     let chosen = worthwhile(files.map(|file| (file, live(&file))).collect());
-    let (mut freed, mut done, total) = (0, 0, chosen.iter().map(live).sum());
+    let (mut freed, mut done, total) = (0_u64, 0, chosen.iter().map(live).sum());
     for file in chosen {
         watcher.seen(done, total);
         done += live(&file);
@@ -110,7 +120,7 @@ pub(super) async fn compact(
             }
         }
     }
-    Ok(freed)
+    Ok(freed.saturating_sub(moved))
 }
 
 /// The segments to rewrite, out of all sealed ones with the size of their referenced data. Those
@@ -165,19 +175,28 @@ async fn one(
     loop {
         let began = tokio::time::Instant::now();
         let Some(moves) = parts.try_next().await? else { break };
-        let bytes: u64 = moves.iter().map(|one| taken(&one.from)).sum();
-        store.relocate(moves).await.map_err(io::Error::other)?;
-        written += bytes;
-        // Limits the rate, because backups and restores use the same disk.
-        throttle
-            .pause_until(began + Duration::from_secs_f64(bytes as f64 / rate.max(1) as f64))
-            .await;
+        written += relocate(store, moves, began, rate, throttle).await.map_err(io::Error::other)?;
     }
     if store.remove_segment(number, contents).await.map_err(io::Error::other)? {
         Ok(written)
     } else {
         Err(io::Error::other("something of it is still in use"))
     }
+}
+
+/// Writes records whose reading `began` earlier, and returns their size. Then it pauses to keep the
+/// rate, because backups and restores use the same disk.
+pub(super) async fn relocate(
+    store: &Store,
+    moves: Vec<RecordMove>,
+    began: tokio::time::Instant,
+    rate: u64,
+    throttle: &GcThrottle<'_>,
+) -> Result<u64, StoreError> {
+    let bytes: u64 = moves.iter().map(|one| taken(&one.from)).sum();
+    store.relocate(moves).await?;
+    throttle.pause_until(began + Duration::from_secs_f64(bytes as f64 / rate.max(1) as f64)).await;
+    Ok(bytes)
 }
 
 async fn blocking<T: Send + 'static>(

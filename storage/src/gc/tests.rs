@@ -1,5 +1,6 @@
 //! Tests garbage collection on a real store with random jobs, deletions, restarts and a full disk.
 
+mod defragment;
 mod interleavings;
 mod lost_pages;
 
@@ -27,7 +28,7 @@ use outrider_storage_client::transport::{ChunkSession, ChunkTransport, SessionRe
 use super::*;
 use crate::peers::PeerLimits;
 use crate::segment::disk::{Disk, DiskFile, SystemDisk};
-use crate::store::{Append, IndexKind, StoreConfig};
+use crate::store::{Append, DiskType, IndexKind, StoreConfig};
 
 /// A disk with a limited size and fast syncs.
 struct SmallDisk {
@@ -102,6 +103,7 @@ struct World {
     dir: tempfile::TempDir,
     disk: Arc<SmallDisk>,
     index: IndexKind,
+    disk_type: DiskType,
     chunk: usize,
     node: Option<(GarbageCollector, TaskGroup)>,
     work: GcRun,
@@ -134,11 +136,16 @@ struct Point {
 
 impl World {
     fn new(index: IndexKind, size: u64, chunk: usize) -> Self {
+        Self::on(DiskType::Ssd, index, size, chunk)
+    }
+
+    fn on(disk_type: DiskType, index: IndexKind, size: u64, chunk: usize) -> Self {
         let disk = Arc::new(SmallDisk { size: AtomicU64::new(size) });
         let mut world = Self {
             dir: tempfile::tempdir().expect("a folder"),
             disk,
             index,
+            disk_type,
             chunk,
             node: None,
             work: GcRun::default(),
@@ -160,6 +167,7 @@ impl World {
             segment_size: 64 << 10,
             min_free: 256 << 10,
             index: self.index,
+            disk_type: self.disk_type,
             ..StoreConfig::new(FabricId::from_bytes([7; 16]), "s1")
         };
         let disk = Arc::clone(&self.disk) as Arc<dyn Disk>;

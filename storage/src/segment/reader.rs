@@ -6,9 +6,12 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use bytes::Bytes;
+use outrider_process::io::buffers::BufferPool;
+use outrider_format::ReadAt;
 use outrider_format::entry::{EntryHead, MAX_ENTRY};
 use outrider_format::scan::{decode_entry, read_entry, read_head};
-use outrider_format::segment::{self, SegmentNumber};
+use outrider_format::segment::{self, ALIGNMENT, SegmentNumber};
 use outrider_process::io::uncached;
 use outrider_proto::record::Record;
 use parking_lot::{Mutex, MutexGuard};
@@ -21,15 +24,38 @@ const OPEN_FILES: usize = 128;
 const MAX_GAP: u64 = 128 << 10;
 /// Shorter reads, such as those of pages, go through the system's cache, bytes.
 const MIN_UNCACHED_READ: u64 = 32 << 10;
+/// What a hard disk reads in the time of a seek: 200 MB/s for 8 ms, bytes.
+pub const SEEK_BYTES: u64 = 1_600_000;
+/// A long run of entries is read in pieces of about this size, bytes.
+const PIECE_BYTES: u64 = 4 << 20;
 
 /// Whether one read should get both entries. `next` must not lie before `at`.
 #[must_use]
 pub fn are_close(at: &Location, next: &Location) -> bool {
-    at.segment == next.segment && (at.offset..=end(at) + MAX_GAP).contains(&next.offset)
+    follows_within(at, next, MAX_GAP)
 }
 
-fn end(at: &Location) -> u64 {
+/// Whether a hard disk gets from one entry to the next faster by reading than by seeking.
+pub(crate) fn needs_no_seek(at: &Location, next: &Location) -> bool {
+    follows_within(at, next, SEEK_BYTES)
+}
+
+fn follows_within(at: &Location, next: &Location, gap: u64) -> bool {
+    at.segment == next.segment && (at.offset..=end(at) + gap).contains(&next.offset)
+}
+
+/// The offset after an entry.
+pub(crate) fn end(at: &Location) -> u64 {
     at.offset + u64::from(at.len)
+}
+
+/// What a reader has asked of the disk, whether or not the system's cache answered.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct ReadCounts {
+    /// Bytes, with the gaps between entries that were read together.
+    pub bytes: u64,
+    /// Reads that did not begin where the previous one ended.
+    pub seeks: u64,
 }
 
 /// Reads entries of a store's segments.
@@ -37,13 +63,16 @@ fn end(at: &Location) -> u64 {
 pub struct SegmentReader {
     dir: PathBuf,
     files: Mutex<HashMap<SegmentNumber, Arc<File>>>,
+    buffers: Arc<BufferPool>,
+    /// With the end of the last read.
+    counts: Mutex<(ReadCounts, SegmentNumber, u64)>,
 }
 
 impl SegmentReader {
     /// Creates a reader for a segment folder.
     #[must_use]
     pub fn new(dir: PathBuf) -> Self {
-        Self { dir, files: Mutex::default() }
+        Self { dir, files: Mutex::default(), buffers: Arc::default(), counts: Mutex::default() }
     }
 
     /// Reads and verifies one entry. Blocks.
@@ -52,6 +81,7 @@ impl SegmentReader {
     /// The operating system's error; `InvalidData` if the record is damaged.
     pub fn read(&self, at: Location) -> io::Result<(EntryHead, Record)> {
         let file = self.file(at.segment)?;
+        self.count(at.segment, at.offset, at.len.into());
         read_entry(&*file, at.offset, at.len)
     }
 
@@ -62,18 +92,37 @@ impl SegmentReader {
     pub fn read_run(&self, run: &[Location]) -> io::Result<Vec<(EntryHead, Record)>> {
         let Some(first) = run.first() else { return Ok(Vec::new()) };
         let len = run.iter().map(end).fold(first.offset, u64::max) - first.offset;
-        if len >= MIN_UNCACHED_READ
-            && run.iter().all(|at| at.len as usize <= MAX_ENTRY)
-            && let Some(bytes) =
-                uncached::read(&*self.file(first.segment)?, first.offset, len as usize)
-        {
-            let within = |at: &Location| bytes.slice((at.offset - first.offset) as usize..);
-            return run
-                .iter()
-                .map(|at| decode_entry(&within(at).slice(..at.len as usize)))
-                .collect();
+        if !run.iter().all(is_possible) {
+            return run.iter().map(|at| self.read(*at)).collect();
         }
-        run.iter().map(|at| self.read(*at)).collect()
+        let bytes = self.read_range(first.segment, first.offset, len)?;
+        let within = |at: &Location| bytes.slice((at.offset - first.offset) as usize..);
+        run.iter().map(|at| decode_entry(&within(at).slice(..at.len as usize))).collect()
+    }
+
+    /// Reads sorted entries as is best for a hard disk, and gives `found` a copy of each, which is not
+    /// verified. Omits those that cannot be read. Blocks.
+    pub(crate) fn copy_all(&self, places: &[Location], mut found: impl FnMut(Location, Bytes)) {
+        let places: Vec<Location> = places.iter().copied().filter(is_possible).collect();
+        for run in places.chunk_by(needs_no_seek) {
+            let piece_of = |at: &Location| (at.offset - run[0].offset) / PIECE_BYTES;
+            let mut to = run[0].offset;
+            for piece in run.chunk_by(|a, b| piece_of(a) == piece_of(b)) {
+                let from = to.min(piece[0].offset);
+                to = piece.iter().map(end).fold(from, u64::max);
+                let Ok(bytes) = self.read_range(run[0].segment, from, to - from) else { continue };
+                for at in piece {
+                    let entry = &bytes[(at.offset - from) as usize..][..at.len as usize];
+                    found(*at, Bytes::copy_from_slice(entry));
+                }
+            }
+        }
+    }
+
+    /// What was read so far.
+    #[must_use]
+    pub fn counts(&self) -> ReadCounts {
+        self.counts.lock().0
     }
 
     /// Reads the head of one entry. Blocks.
@@ -87,6 +136,27 @@ impl SegmentReader {
     /// Closes the file of a removed segment.
     pub fn forget(&self, number: SegmentNumber) {
         self.lock().remove(&number);
+    }
+
+    fn read_range(&self, segment: SegmentNumber, offset: u64, len: u64) -> io::Result<Bytes> {
+        let file = self.file(segment)?;
+        self.count(segment, offset, len);
+        if len >= MIN_UNCACHED_READ
+            && let Some(bytes) = uncached::read(&file, offset, len as usize, &self.buffers)
+        {
+            return Ok(bytes);
+        }
+        let mut buffer = vec![0; len as usize];
+        file.read_exact_at(&mut buffer, offset)?;
+        Ok(buffer.into())
+    }
+
+    fn count(&self, segment: SegmentNumber, offset: u64, len: u64) {
+        let (counts, last_segment, last_end) = &mut *self.counts.lock();
+        counts.bytes += len;
+        counts.seeks +=
+            u64::from(segment != *last_segment || offset.abs_diff(*last_end) >= ALIGNMENT);
+        (*last_segment, *last_end) = (segment, offset + len);
     }
 
     fn file(&self, number: SegmentNumber) -> io::Result<Arc<File>> {
@@ -108,4 +178,9 @@ impl SegmentReader {
     fn lock(&self) -> MutexGuard<'_, HashMap<SegmentNumber, Arc<File>>> {
         self.files.lock()
     }
+}
+
+/// False for a length from a damaged index, for which no memory must be allocated.
+fn is_possible(at: &Location) -> bool {
+    at.len as usize <= MAX_ENTRY
 }

@@ -192,6 +192,18 @@ pub(super) async fn get(
     Ok(())
 }
 
+/// Answers when the store is prepared for requests of these records.
+pub(super) async fn read_ahead(
+    context: &RequestContext,
+    access: &SessionAccess,
+    ids: Vec<ChunkId>,
+    send: &mut impl FrameSink,
+) -> Result<(), RequestError> {
+    access.permit(context, Operations::GET_DATA)?;
+    context.store.read_ahead(ids).await;
+    Ok(send.end_with(Frame::End).await?)
+}
+
 /// The answer for one record, given what the store has found.
 async fn answer(
     context: &RequestContext,

@@ -1,9 +1,11 @@
 //! The settings of a store.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use outrider_process::runtime::clock::{Clock, SystemClock};
 use outrider_proto::ids::{FabricId, NodeIncarnation};
+use serde::Deserialize;
 
 use crate::index::Table;
 
@@ -17,6 +19,17 @@ pub enum IndexKind {
     Disk,
     /// In memory, rebuilt at every start.
     Memory,
+}
+
+/// Type of the disk that holds the segments.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum DiskType {
+    /// Seeks cost little.
+    #[default]
+    Ssd,
+    /// Seeks decide: the store reads ahead for restores, and garbage collection defragments it.
+    Hdd,
 }
 
 /// Settings of a store.
@@ -40,6 +53,12 @@ pub struct StoreConfig {
     pub quota: u64,
     /// Type of the chunk index.
     pub index: IndexKind,
+    /// Folder for the chunk index; `None`: the data folder.
+    pub index_dir: Option<PathBuf>,
+    /// Type of the disk with the data folder.
+    pub disk_type: DiskType,
+    /// Memory for records that are read ahead from a hard disk, bytes.
+    pub read_ahead_memory: u64,
     /// Replaces the databases in the data folder.
     pub tables: Option<TableSource>,
     /// Its time is the lowest incarnation of a start.
@@ -69,6 +88,9 @@ impl StoreConfig {
             reserve: 0,
             quota: u64::MAX,
             index: IndexKind::Disk,
+            index_dir: None,
+            disk_type: DiskType::Ssd,
+            read_ahead_memory: 512 << 20,
             tables: None,
             clock: Arc::new(SystemClock::new()),
             table_cache: 32 << 20,

@@ -39,6 +39,11 @@ pub(super) fn next(
     Ok(NodeIncarnation(next))
 }
 
+/// The incarnation of the folder's last start; 0 if there was none.
+pub(super) fn last(dir: &Path) -> Result<NodeIncarnation, OpenError> {
+    read(&dir.join(FILE)).map(NodeIncarnation)
+}
+
 fn read(path: &Path) -> Result<u64, OpenError> {
     match std::fs::read_to_string(path) {
         Ok(text) => text.trim().parse().map_err(|_| OpenError::State {

@@ -7,7 +7,7 @@ use outrider_process::io::disk::Disk;
 use outrider_process::io::fs;
 
 use super::frozen::FrozenDisk;
-use super::{StoreConfig, incarnation, tables};
+use super::{StoreConfig, incarnation, index_folder, tables};
 use crate::error::OpenError;
 use crate::index::ChunkIndex;
 use crate::named::NamedTable;
@@ -34,16 +34,19 @@ impl StoreParts {
     ) -> Result<Self, OpenError> {
         let segments = dir.join("segments");
         fs::create_dir_durable(&segments)?;
+        let last = incarnation::last(dir)?;
         let incarnation = incarnation::next(dir, config, frozen)?;
         let (index, named, db) = if frozen {
-            tables::open_frozen(dir, config).map(|(index, named)| (index, named, None))?
+            let index = index_folder::current(dir, config, last);
+            tables::open_frozen(dir, index, config).map(|(index, named)| (index, named, None))?
         } else if let Some(source) = &config.tables {
             let index = ChunkIndex::in_table(source("chunks"));
             let index =
                 index.map_err(|source| OpenError::Tables { path: dir.to_owned(), source })?;
             (index, NamedTable::in_tables(&**source), None)
         } else {
-            tables::open(dir, config).map(|(index, named, db)| (index, named, Some(db)))?
+            let index = index_folder::prepare(dir, config, last, incarnation)?;
+            tables::open(dir, &index, config).map(|(index, named, db)| (index, named, Some(db)))?
         };
         let place = SegmentPlace {
             dir: segments.clone(),

@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use futures::future::join_all;
+use outrider_format::scan::decode_entry;
 use outrider_format::segment;
 use outrider_process::runtime::blocking;
 use outrider_proto::frame::Space;
@@ -35,20 +36,23 @@ impl Store {
         }
     }
 
-    /// Like [`Store::get`] for each id. Records that lie close together are read at once, and the
-    /// others side by side.
+    /// Like [`Store::get`] for each id, but it uses what [`Store::read_ahead`] has read. Records that
+    /// lie close together are read at once, and the others side by side.
     ///
     /// # Errors
     /// [`StoreError::Tables`].
     pub async fn get_all(&self, ids: &[ChunkId]) -> Result<Vec<Option<Record>>, StoreError> {
         let places = ids.iter().filter_map(|id| self.place(id).transpose());
         let mut places = places.collect::<Result<Vec<_>, _>>()?;
-        places.sort_unstable_by_key(|at| (at.segment, at.offset));
+        let mut ahead = Vec::new();
+        places.retain(|at| self.ahead.take(at).map(|bytes| ahead.push(bytes)).is_none());
+        places.sort_unstable();
         let reads = places.chunk_by(are_close).map(|run| {
             let (reader, run) = (Arc::clone(&self.reader), run.to_vec());
             blocking::spawn(move || reader.read_run(&run))
         });
         let good = join_all(reads).await.into_iter().flatten().flatten().flatten();
+        let good = good.chain(ahead.iter().filter_map(|bytes| decode_entry(bytes).ok()));
         let good: HashMap<_, _> = good.map(|(_, record)| (record.id(), record)).collect();
         let mut found = Vec::with_capacity(ids.len());
         for id in ids {
@@ -59,6 +63,17 @@ impl Store {
             });
         }
         Ok(found)
+    }
+
+    /// The positions of those ids that the index answers for, in their order. Unlike
+    /// [`Store::place`], this does not block while the index is read from a slow disk.
+    pub(crate) async fn places(&self, ids: Vec<ChunkId>) -> Vec<(ChunkId, Location)> {
+        // Work that has begun must not keep the index open after the store is closed.
+        let shared = Arc::downgrade(&self.shared);
+        let place = move |id| Some((id, shared.upgrade()?.index.get(&id).ok()??));
+        blocking::spawn(move || ids.into_iter().filter_map(place).collect())
+            .await
+            .unwrap_or_default()
     }
 
     /// Reads a named record; `None` if it is unreadable. As with [`Store::get`], damaged records

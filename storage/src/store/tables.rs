@@ -1,7 +1,7 @@
 //! Opens the chunk index and the table of names. Both are caches of the segments, so one that does
 //! not open is replaced by an empty one, which the recovery then fills.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use outrider_process::io::fs::FsError;
 
@@ -12,6 +12,7 @@ use crate::named::NamedTable;
 
 pub(super) fn open(
     dir: &Path,
+    index: &Path,
     config: &StoreConfig,
 ) -> Result<(ChunkIndex, NamedTable, sled::Db), OpenError> {
     let cache = config.table_cache / 2;
@@ -22,11 +23,10 @@ pub(super) fn open(
         is_stale = db.drop_tree("chunks")?;
         Ok((NamedTable::open(&db)?, db))
     })?;
-    let index = dir.join("index");
     if is_stale {
-        remove(&index)?;
+        remove(index)?;
     }
-    let index = open_or_replace(&index, |dir| match config.index {
+    let index = open_or_replace(index, |dir| match config.index {
         IndexKind::Memory => ChunkIndex::open(MemoryTable::default()),
         IndexKind::Disk => ChunkIndex::open(LsmTable::open(dir, cache)?),
     })?;
@@ -36,10 +36,10 @@ pub(super) fn open(
 /// Opens the tables on a disk that accepts no writes. What the recovery adds stays in memory.
 pub(super) fn open_frozen(
     dir: &Path,
+    index: Option<PathBuf>,
     config: &StoreConfig,
 ) -> Result<(ChunkIndex, NamedTable), OpenError> {
-    let path = dir.join("index");
-    let stored = (config.index == IndexKind::Disk && path.is_dir()).then(|| {
+    let stored = index.filter(|_| config.index == IndexKind::Disk).map(|path| {
         ChunkIndex::open(OverlayTable::new(LsmTable::open(&path, config.table_cache / 2)?))
     });
     let index = match stored {
@@ -50,7 +50,7 @@ pub(super) fn open_frozen(
         }
         None => ChunkIndex::open(MemoryTable::default()),
     };
-    let index = index.map_err(|source| OpenError::Tables { path, source })?;
+    let index = index.map_err(|source| OpenError::Tables { path: dir.to_owned(), source })?;
     Ok((
         index.with_memory(config.index_memory),
         NamedTable::in_tables(&|_| Box::<MemoryTable>::default()),
@@ -68,7 +68,7 @@ fn open_or_replace<T>(
     })
 }
 
-fn remove(dir: &Path) -> Result<(), FsError> {
+pub(super) fn remove(dir: &Path) -> Result<(), FsError> {
     match std::fs::remove_dir_all(dir) {
         Err(e) if e.kind() != std::io::ErrorKind::NotFound => Err(FsError::io("remove", dir)(e)),
         _ => Ok(()),

@@ -108,6 +108,8 @@ impl Cluster {
             log: Default::default(),
             fabric: self.fabric,
             data_dir: self.dir.path().join(format!("data-{name}")),
+            disk_type: Default::default(),
+            index_dir: None,
             listen: "127.0.0.1:0".parse().expect("an address"),
             advertise: vec![],
             coordinators: vec![],

@@ -44,7 +44,9 @@ async fn a_replica_that_forges_a_record_and_its_checksums_is_passed_over() {
     let store = cluster.job(&client, "hv1", Operations::RESTORE);
     let first = store.get(&[good.id()]).await.expect("read");
     assert!(sealer().open(&first[0]).is_err(), "the first replica lies");
-    let read = store.with_keys(sealer()).get(&[good.id()]).await.expect("read");
+    let store = store.with_keys(sealer());
+    assert_eq!(store.get_unverified(&[good.id()]).await.expect("read"), first);
+    let read = store.get(&[good.id()]).await.expect("read");
     assert_eq!(read[0].bytes(), good.bytes());
     cluster.shutdown().await;
 }

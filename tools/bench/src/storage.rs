@@ -280,11 +280,11 @@ fn read_alone(dir: &Path) -> Result<Duration, CommandError> {
 /// The same as a storage node reads. `None` if the file system cannot bypass its cache.
 fn read_uncached(dir: &Path) -> Result<Option<Duration>, CommandError> {
     const PART: u64 = 4 << 20;
-    let began = Instant::now();
+    let (began, buffers) = (Instant::now(), Default::default());
     for entry in std::fs::read_dir(dir)? {
         let file = File::open(entry?.path())?;
         let len = file.metadata()?.len();
-        let read = |at: u64| uncached::read(&file, at, PART.min(len - at) as usize).is_some();
+        let read = |at: u64| uncached::read(&file, at, PART.min(len - at) as usize, &buffers).is_some();
         if !(0..len).step_by(PART as usize).all(read) {
             return Ok(None);
         }

@@ -1,8 +1,10 @@
 //! Fetches and decrypts the parts of a disk, several at once, and queues them in their order.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use futures::{FutureExt, StreamExt, TryStreamExt, future, stream};
+use outrider_process::io::buffers::BufferPool;
 use outrider_proto::ids::ChunkId;
 use outrider_proto::record::Record;
 use outrider_proto::seal::{SealError, Sealer};
@@ -12,11 +14,13 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use super::leaves::{DiskPart, LeafCursor};
 use super::writer::{FetchedPart, QueuedPart};
-use crate::pipeline::{
-    BufferPool, JobCounters, PlainChunk, PoolError, SharedDownloads, SizedChunk,
-};
+use crate::pipeline::{JobCounters, PlainChunk, PoolError, SharedDownloads, SizedChunk};
 use crate::restore::old_disk::{ChunkRequest, OldDisk};
 use crate::restore::{RestoreError, RestoreReader};
+
+/// Storage reads ahead while it supplies at least this part of the chunks, as a divisor. With fewer,
+/// a hard disk is faster if it seeks to each.
+const MIN_READ_AHEAD_DIVISOR: usize = 5;
 
 /// Takes each chunk from the cheapest source: the old disk, another restore, or storage.
 pub(super) struct PartFetcher<'a> {
@@ -24,12 +28,15 @@ pub(super) struct PartFetcher<'a> {
     old: Option<OldDisk>,
     downloads: Arc<SharedDownloads>,
     buffers: Arc<BufferPool>,
+    /// Number of chunks so far, and of those that the old disk lacked.
+    chunks: AtomicUsize,
+    missing: AtomicUsize,
 }
 
 impl<'a> PartFetcher<'a> {
     pub(super) fn new(reader: &'a RestoreReader, old: Option<OldDisk>) -> Self {
         let (downloads, buffers) = (reader.pool.downloads.get(), reader.pool.buffers.get());
-        Self { reader, old, downloads, buffers }
+        Self { reader, old, downloads, buffers, chunks: 0.into(), missing: 0.into() }
     }
 
     /// Queues all parts from leaf page `from` on. The queue's capacity bounds the parts in flight.
@@ -41,12 +48,16 @@ impl<'a> PartFetcher<'a> {
     ) -> Result<(), RestoreError> {
         let (planned, windows) = mpsc::channel(1);
         let planning = async move {
-            loop {
+            // Only one window ahead, because storage nodes hold it in memory.
+            while let Ok(slot) = planned.reserve().await {
                 let window = leaves.next_window(self.reader, from).await?;
-                if window.is_empty() || planned.send(window).await.is_err() {
-                    return Ok::<_, RestoreError>(());
+                if window.is_empty() {
+                    break;
                 }
+                self.announce(&window).await;
+                slot.send(window);
             }
+            Ok::<_, RestoreError>(())
         };
         // One part after the other, so that a later one never holds what the next one waits for.
         let admit = |part: DiskPart| async move {
@@ -68,6 +79,15 @@ impl<'a> PartFetcher<'a> {
         future::try_join(planning.boxed(), fetching.boxed()).await.map(drop)
     }
 
+    /// Lets storage read the chunks of a window in the order of its disks.
+    async fn announce(&self, window: &[DiskPart]) {
+        let [chunks, missing] = [&self.chunks, &self.missing].map(|n| n.load(Ordering::Relaxed));
+        if missing >= chunks / MIN_READ_AHEAD_DIVISOR {
+            let ids: Vec<_> = window.iter().flat_map(|part| &part.chunks).map(|c| c.id).collect();
+            self.reader.store.read_ahead(&ids).await;
+        }
+    }
+
     /// The content of the chunks, in their order.
     async fn contents(&self, chunks: &[ChunkRequest]) -> Result<Vec<PlainChunk>, RestoreError> {
         let reader = self.reader;
@@ -80,6 +100,8 @@ impl<'a> PartFetcher<'a> {
         };
         let missing = chunks.iter().zip(&at_hand).filter(|(_, bytes)| bytes.is_none());
         let missing: Vec<_> = missing.map(|(chunk, _)| (chunk.id, chunk.len)).collect();
+        self.chunks.fetch_add(chunks.len(), Ordering::Relaxed);
+        self.missing.fetch_add(missing.len(), Ordering::Relaxed);
         let mut fetched = self.downloads.get(&missing, |own| self.download(own)).await?.into_iter();
         let content = |(&ChunkRequest { id, len, .. }, at_hand): (_, Option<Vec<u8>>)| {
             if let Some(bytes) = at_hand {
@@ -98,9 +120,16 @@ impl<'a> PartFetcher<'a> {
             return Ok(Vec::new());
         }
         let ids: Vec<ChunkId> = wanted.iter().map(|(id, _)| *id).collect();
-        let records = self.reader.store.get(&ids).await?;
-        let (sealer, buffers) = (self.reader.sealer.clone(), self.buffers.clone());
-        self.reader.pool.run(move || open_all(&sealer, &buffers, &wanted, &records)).await?
+        let open = |records: Vec<Record>| {
+            let (sealer, buffers) = (self.reader.sealer.clone(), self.buffers.clone());
+            let wanted = wanted.clone();
+            self.reader.pool.run(move || open_all(&sealer, &buffers, &wanted, &records))
+        };
+        // Opening checks everything. Only if it fails, storage has to find an intact replica.
+        match open(self.reader.store.get_unverified(&ids).await?).await? {
+            Ok(chunks) => Ok(chunks),
+            Err(_) => open(self.reader.store.get(&ids).await?).await?,
+        }
     }
 }
 
@@ -130,4 +159,61 @@ fn open_all(
 
 fn check_length(id: ChunkId, found: usize, expected: usize) -> Result<(), RestoreError> {
     if found == expected { Ok(()) } else { Err(RestoreError::Length { id, found, expected }) }
+}
+
+#[cfg(test)]
+mod tests {
+    use outrider_proto::frame::Presence;
+    use outrider_repository::ReadBackend;
+    use parking_lot::Mutex;
+
+    use super::*;
+    use crate::fakes::{MemoryStore, sealer};
+    use crate::pipeline::WorkerPool;
+    use crate::pipeline::tests::{CHUNK, full, noise};
+
+    /// Storage whose first replica has a changed byte in each record.
+    struct CorruptReplica {
+        intact: MemoryStore,
+        announced: Mutex<Vec<ChunkId>>,
+    }
+
+    #[async_trait::async_trait]
+    impl ReadBackend for CorruptReplica {
+        async fn have(&self, ids: &[ChunkId]) -> Result<Vec<Presence>, BackendError> {
+            self.intact.have(ids).await
+        }
+
+        async fn get(&self, ids: &[ChunkId]) -> Result<Vec<Record>, BackendError> {
+            self.intact.get(ids).await
+        }
+
+        async fn get_unverified(&self, ids: &[ChunkId]) -> Result<Vec<Record>, BackendError> {
+            assert!(ids.iter().all(|id| self.announced.lock().contains(id)));
+            let corrupt = |record: Record| {
+                let mut bytes = record.bytes().to_vec();
+                bytes[1000] ^= 1;
+                Record::decode_unverified(bytes.into()).expect("the header is intact")
+            };
+            Ok(self.get(ids).await?.into_iter().map(corrupt).collect())
+        }
+
+        async fn read_ahead(&self, ids: &[ChunkId]) {
+            self.announced.lock().extend(ids);
+        }
+    }
+
+    #[tokio::test]
+    async fn chunks_are_announced_first_and_a_corrupt_one_is_fetched_again() {
+        let (intact, bytes) = (MemoryStore::default(), noise(7, 3 * CHUNK as usize));
+        let root = full(&intact, &bytes).await;
+        let store = Arc::new(CorruptReplica { intact, announced: Mutex::default() });
+        let pool = WorkerPool::new(1, 4 << 20);
+        let reader = RestoreReader { store, sealer: sealer(), pool, stats: Default::default() };
+        let leaves = LeafCursor::new(&reader, bytes.len() as u64, CHUNK, root.id, None);
+        let (queue, mut parts) = mpsc::channel(1);
+        PartFetcher::new(&reader, None).fetch_all(leaves, 0, &queue).await.expect("fetched");
+        let part = parts.recv().await.expect("a part").await.expect("delivered");
+        assert!(PlainChunk::adjacent(part.contents.iter()) == Some(&bytes));
+    }
 }

@@ -4,59 +4,27 @@
 //! each byte, and displace what is needed. Only Linux bypasses it.
 
 use std::fs::File;
+use std::sync::Arc;
 
 use bytes::Bytes;
-use parking_lot::Mutex;
+
+use super::buffers::BufferPool;
 
 /// Addresses, offsets and lengths of such transfers are multiples of this, bytes.
 pub const ALIGNMENT: usize = 4096;
-/// Maximum size of the buffers that wait for another read, bytes.
-const MAX_SPARE_BYTES: usize = 32 << 20;
-
-/// Buffers of earlier reads, the latest last. New memory would have to be mapped and zeroed.
-static SPARE_BUFFERS: Mutex<Vec<Vec<u8>>> = Mutex::new(Vec::new());
 
 /// Reads `len` bytes at `offset`. `None` after any failure: the file system may not support this, so
 /// the caller reads in the usual way, which also gives the error.
 #[must_use]
-pub fn read(file: &File, offset: u64, len: usize) -> Option<Bytes> {
+pub fn read(file: &File, offset: u64, len: usize, buffers: &Arc<BufferPool>) -> Option<Bytes> {
     let skipped = (offset % ALIGNMENT as u64) as usize;
     let blocks = (skipped + len).next_multiple_of(ALIGNMENT);
-    let mut buffer = ReadBuffer::new(blocks + ALIGNMENT);
-    let start = padding(&buffer.0);
-    // The last block of a file is short.
-    let read = read_blocks(file, offset - skipped as u64, &mut buffer.0[start..][..blocks])?;
-    (read >= skipped + len).then(|| Bytes::from_owner(buffer).slice(start + skipped..).slice(..len))
-}
-
-/// Memory with the content of an earlier read. It is used again after it is dropped.
-struct ReadBuffer(Vec<u8>);
-
-impl ReadBuffer {
-    fn new(min_len: usize) -> Self {
-        let len = min_len.next_power_of_two();
-        let reused = {
-            let mut spare = SPARE_BUFFERS.lock();
-            spare.iter().rposition(|buffer| buffer.len() == len).map(|at| spare.remove(at))
-        };
-        Self(reused.unwrap_or_else(|| vec![0; len]))
-    }
-}
-
-impl AsRef<[u8]> for ReadBuffer {
-    fn as_ref(&self) -> &[u8] {
-        &self.0
-    }
-}
-
-impl Drop for ReadBuffer {
-    fn drop(&mut self) {
-        let mut spare = SPARE_BUFFERS.lock();
-        spare.push(std::mem::take(&mut self.0));
-        while spare.iter().map(Vec::len).sum::<usize>() > MAX_SPARE_BYTES {
-            spare.remove(0);
-        }
-    }
+    let read = buffers.filled(blocks, |buffer| {
+        // The last block of a file is short.
+        let read = read_blocks(file, offset - skipped as u64, buffer);
+        read.filter(|read| *read >= skipped + len).map(drop).ok_or(())
+    });
+    Some(read.ok()?.slice(skipped..skipped + len))
 }
 
 /// Copies the parts into `buffer`, one after the other, at an address that suits such a transfer.
@@ -106,6 +74,8 @@ mod tests {
         let content: Vec<u8> = (0..3 * ALIGNMENT + 100).map(|n| (n % 251) as u8).collect();
         let mut file = tempfile::tempfile().expect("a file");
         file.write_all(&content).expect("written");
+        let buffers = Arc::default();
+        let read = |file, offset, len| read(file, offset, len, &buffers);
         if read(&file, 0, ALIGNMENT).is_none() {
             return outrider_prerequisites::unsupported("a file system with direct I/O");
         }

@@ -2,11 +2,14 @@
 //! tried, and at last the other nodes, drained ones too, which may still hold a copy from an
 //! earlier layout.
 
-use std::collections::HashMap;
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use futures::StreamExt;
+use futures::future::join_all;
 use futures::stream::FuturesUnordered;
+use outrider_proto::frame::MAX_IDS;
 use outrider_proto::ids::{ChunkId, PgId};
 use outrider_proto::layout::Layout;
 use outrider_proto::record::Record;
@@ -31,9 +34,57 @@ impl JobStore {
     /// # Errors
     /// [`ClientError::Missing`] if no replica has a readable copy.
     pub async fn get(&self, ids: &[ChunkId]) -> Result<Vec<Record>, ClientError> {
-        let layout = self.inner.layout()?;
         // With one copy, there is no other one to ask for.
-        let keys = self.keys.as_deref().filter(|_| layout.replicas > 1);
+        let has_replicas = self.inner.layout()?.replicas > 1;
+        let keys = self.keys.as_deref().filter(|_| has_replicas);
+        let is_intact = |record: &Record| {
+            record.verify().is_ok() && keys.is_none_or(|keys| keys.is_authentic(record))
+        };
+        self.fetch(ids, &is_intact).await
+    }
+
+    /// Like [`JobStore::get`], but checks only the headers. It is for a caller that opens each record,
+    /// and calls [`JobStore::get`] if that fails.
+    ///
+    /// # Errors
+    /// As [`JobStore::get`].
+    pub async fn get_unverified(&self, ids: &[ChunkId]) -> Result<Vec<Record>, ClientError> {
+        self.fetch(ids, &|_| true).await
+    }
+
+    /// Announces records to the nodes that will be asked for them first, and waits until these are
+    /// prepared. Failures are left to the requests that follow.
+    pub async fn read_ahead(&self, ids: &[ChunkId]) {
+        let Ok(layout) = self.inner.layout() else { return };
+        let mut by_pg: BTreeMap<PgId, Option<Arc<NodeSession>>> = BTreeMap::new();
+        let mut by_node: BTreeMap<String, (Arc<NodeSession>, Vec<ChunkId>)> = BTreeMap::new();
+        let mut tried = Vec::new();
+        for id in ids.iter().take(MAX_IDS) {
+            let Some(pg) = layout.pg_of(id) else { return };
+            let session = match by_pg.entry(pg) {
+                Entry::Occupied(known) => known.into_mut(),
+                Entry::Vacant(new) => new
+                    .insert(self.inner.any_session(&layout, pg, &mut tried, &mut None).await.ok()),
+            };
+            if let Some(session) = session {
+                let of_node = by_node.entry(session.node().to_owned());
+                of_node.or_insert_with(|| (Arc::clone(session), Vec::new())).1.push(*id);
+            }
+        }
+        let announced = by_node.into_values().map(|(session, ids)| async move {
+            if let Err(error) = session.link().read_ahead(ids).await {
+                tracing::debug!(%error, node = session.node(), "records were not read ahead");
+            }
+        });
+        join_all(announced).await;
+    }
+
+    async fn fetch(
+        &self,
+        ids: &[ChunkId],
+        is_intact: &(dyn Fn(&Record) -> bool + Sync),
+    ) -> Result<Vec<Record>, ClientError> {
+        let layout = self.inner.layout()?;
         let mut records: Vec<Option<Record>> = vec![None; ids.len()];
         let mut tried: HashMap<PgId, Vec<String>> = HashMap::new();
         let mut open: Vec<usize> = (0..ids.len()).collect();
@@ -80,7 +131,7 @@ impl JobStore {
                 let mut given = given.into_iter();
                 for index in part {
                     match given.next().flatten() {
-                        Some(record) if is_good(&record, ids[index], keys, session.node()) => {
+                        Some(record) if is_good(&record, ids[index], is_intact, session.node()) => {
                             records[index] = Some(record);
                         }
                         _ => {
@@ -122,10 +173,13 @@ impl JobStore {
     }
 }
 
-fn is_good(record: &Record, asked: ChunkId, keys: Option<&Sealer>, node: &str) -> bool {
-    let good = record.id() == asked
-        && record.verify().is_ok()
-        && keys.is_none_or(|keys| keys.is_authentic(record));
+fn is_good(
+    record: &Record,
+    asked: ChunkId,
+    is_intact: &dyn Fn(&Record) -> bool,
+    node: &str,
+) -> bool {
+    let good = record.id() == asked && is_intact(record);
     if !good {
         tracing::warn!(node, id = ?asked, "a storage node returned corrupt data for this record; another replica is asked");
     }

@@ -27,8 +27,10 @@ fn act() -> impl Strategy<Value = Action> {
     ]
 }
 
-async fn play(index: IndexKind, acts: Vec<Action>) {
-    let mut world = World::new(index, u64::MAX / 2, 3000);
+async fn play(disk_type: DiskType, index: IndexKind, acts: Vec<Action>) {
+    // With a segment for each chunk, defragmentation always finds work.
+    let chunk = if disk_type == DiskType::Hdd { 33_000 } else { 3000 };
+    let mut world = World::on(disk_type, index, u64::MAX / 2, chunk);
     for act in acts {
         match act {
             Action::Begin(base) => world.begin(base),
@@ -73,9 +75,10 @@ proptest! {
     fn no_interleaving_removes_what_a_point_refers_to(
         acts in prop::collection::vec(act(), 1..120),
         in_memory in any::<bool>(),
+        disk_type in prop::sample::select(&[DiskType::Ssd, DiskType::Hdd][..]),
     ) {
         let index = if in_memory { IndexKind::Memory } else { IndexKind::Disk };
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        runtime.expect("a runtime").block_on(play(index, acts));
+        runtime.expect("a runtime").block_on(play(disk_type, index, acts));
     }
 }

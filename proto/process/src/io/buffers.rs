@@ -4,22 +4,23 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use outrider_process::io::uncached::{ALIGNMENT, padding};
 use parking_lot::{Mutex, MutexGuard};
+
+use super::uncached::{ALIGNMENT, padding};
 
 /// Content of new buffers. With zeros, a source that skips its holes would look correct until a
 /// buffer is used for the second time.
 const FILL_BYTE: u8 = 0xa5;
-/// Maximum number of buffers that wait for their next use.
-const MAX_SPARE_BUFFERS: usize = 8;
+/// No more buffers wait for their next use once they have this size together, bytes.
+const MAX_SPARE_BYTES: usize = 32 << 20;
 
 /// The buffers that are not in use.
 #[derive(Default)]
-pub(crate) struct BufferPool(Mutex<Vec<Vec<u8>>>);
+pub struct BufferPool(Mutex<Vec<Vec<u8>>>);
 
 impl BufferPool {
-    /// Returns the `len` bytes that `fill` writes. It must overwrite all of them.
-    pub(crate) fn filled<E>(
+    /// Returns the `len` bytes that `fill` writes. Those that it skips hold earlier content.
+    pub fn filled<E>(
         self: &Arc<Self>,
         len: usize,
         fill: impl FnOnce(&mut [u8]) -> Result<(), E>,
@@ -43,6 +44,12 @@ impl BufferPool {
     }
 }
 
+impl std::fmt::Debug for BufferPool {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("BufferPool").finish_non_exhaustive()
+    }
+}
+
 struct PooledBuffer {
     bytes: Vec<u8>,
     home: Arc<BufferPool>,
@@ -57,7 +64,7 @@ impl AsRef<[u8]> for PooledBuffer {
 impl Drop for PooledBuffer {
     fn drop(&mut self) {
         let mut free = self.home.lock();
-        if free.len() < MAX_SPARE_BUFFERS {
+        if free.iter().map(Vec::len).sum::<usize>() < MAX_SPARE_BYTES {
             free.push(std::mem::take(&mut self.bytes));
         }
     }
