@@ -28,6 +28,8 @@ pub(crate) enum Facts {
     Backups { backups: u64, points: usize },
     Stored { added_bytes: u64, stored_bytes: u64 },
     SpaceAmplification { mean: f64, worst: f64 },
+    Seeks { seeks: f64, read_bytes: f64, stored_bytes: f64, restores: usize },
+    DiskRates { stored_mb_per_s: f64, restored_mb_per_s: f64 },
     GcRuns { collections: u64, seconds: f64 },
     GcCost { by_quarter: Vec<f64>, stored_by_quarter: Vec<f64> },
     PeakMemory { bytes_by_quarter: Vec<u64> },

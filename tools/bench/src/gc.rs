@@ -58,7 +58,7 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
 
 async fn measure(chunks: u64, backup: bool, dir: &Path) -> Result<Vec<Measurement>, CommandError> {
     let BenchIdentities { id, agent, nodes } = BenchIdentities::create(dir)?;
-    let tier = StorageTier::start_with(dir, id, &nodes[..1], |config| {
+    let tier = StorageTier::start_with(dir, id, &nodes[..1], &|config| {
         config.segment_size = ByteSize::mib(4);
     })
     .await?;

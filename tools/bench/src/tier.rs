@@ -84,7 +84,7 @@ impl StorageTier {
         fabric: FabricId,
         nodes: &[Arc<Identity>],
     ) -> Result<Self, CommandError> {
-        Self::start_with(dir, fabric, nodes, |_| ()).await
+        Self::start_with(dir, fabric, nodes, &|_| ()).await
     }
 
     /// The same with other settings.
@@ -92,7 +92,7 @@ impl StorageTier {
         dir: &Path,
         fabric: FabricId,
         nodes: &[Arc<Identity>],
-        adjust: fn(&mut outrider_storage::Config),
+        adjust: &(dyn Fn(&mut outrider_storage::Config) + Sync),
     ) -> Result<Self, CommandError> {
         std::fs::create_dir_all(dir)?;
         let tasks = TaskGroup::new("bench");

@@ -7,10 +7,12 @@
 //! | --- | --- |
 //! | `guest` | what VMs write |
 //! | `storage` | the storage node, with backups, removals, GC and restores |
+//! | `seeks` | how long a hard disk would need for restores |
 //! | `meter` | time and bytes that a part of the work takes |
 
 mod guest;
 mod meter;
+mod seeks;
 mod storage;
 
 use std::collections::VecDeque;
@@ -20,11 +22,13 @@ use std::time::{Duration, Instant};
 
 use outrider_coordinator::sizing::{collection_interval, expired};
 use outrider_settings::retention::RetentionRule;
+use outrider_storage::DiskType;
 use outrider_storage::gc::GcStep;
 use outrider_terminal::output::bytes;
 use outrider_terminal::{CommandError, CommandResult};
 
-use self::guest::{Contents, Guest, SeededRng};
+use self::guest::{Contents, GC_WORKLOAD, Guest, SEEK_WORKLOAD, SeededRng, Workload};
+use self::seeks::RestoreCost;
 use self::meter::ResourceUse;
 use self::storage::{Backup, Point, Storage};
 use super::measure::{self, Measurement};
@@ -46,8 +50,10 @@ const RETENTION: RetentionRule = RetentionRule {
     yearly: 0,
     cycles: 0,
 };
-/// Hours between the backups of a VM; the VMs take turns.
-const SCHEDULES: [u64; 3] = [1, 4, 24];
+/// Seeks are counted on every third day of this last part of the time, as a divisor. In a year, that
+/// covers two cycles of defragmentation.
+const MEASURED_DIVISOR: u64 = 6;
+const RESTORE_INTERVAL_HOURS: u64 = 72;
 /// Hours after which a deleted point is removed, as by default.
 const DELETE_DELAY_HOURS: u64 = 72;
 /// Each month a VM is deleted with its points, and a clone of another one takes its place.
@@ -67,6 +73,12 @@ pub struct Args {
     /// Days to simulate
     #[arg(long, default_value_t = 365, value_parser = clap::value_parser!(u32).range(8..=3650))]
     days: u32,
+    /// Back up disks of 512 MiB daily, and count the seeks of restores; needs 1 GB for each VM
+    #[arg(long)]
+    seeks: bool,
+    /// Set `disk_type = "hdd"` on the storage node
+    #[arg(long)]
+    hdd: bool,
     /// What the VMs write depends on this number alone
     #[arg(long, default_value_t = 1)]
     seed: u64,
@@ -85,6 +97,7 @@ struct Vm {
 }
 
 struct YearSimulation {
+    workload: &'static Workload,
     dice: SeededRng,
     contents: Contents,
     vms: Vec<Vm>,
@@ -107,6 +120,9 @@ struct YearSimulation {
     /// Restores that were compared, and what differed.
     compared: u64,
     different: Vec<String>,
+    last_hour: u64,
+    /// The restores whose seeks were counted.
+    restores: Vec<RestoreCost>,
 }
 
 /// A quarter of the time.
@@ -137,11 +153,13 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
 async fn simulate(args: &Args) -> Result<Vec<Measurement>, CommandError> {
     let dir = args.dir.clone().unwrap_or_else(std::env::temp_dir);
     let scratch = tempfile::Builder::new().prefix("outrider-bench-").tempdir_in(&dir)?;
-    let BenchIdentities { id, nodes, .. } = BenchIdentities::create(scratch.path())?;
+    let workload = if args.seeks { &SEEK_WORKLOAD } else { &GC_WORKLOAD };
+    let disk_type = if args.hdd { DiskType::Hdd } else { DiskType::Ssd };
+    let identities = BenchIdentities::create(scratch.path())?;
     let data = scratch.path().join("store");
-    let storage = Storage::start(&data, id, Arc::clone(&nodes[0])).await?;
+    let storage = Storage::start(&data, identities, workload, disk_type).await?;
     let began = Instant::now();
-    let mut year = YearSimulation::new(args, storage);
+    let mut year = YearSimulation::new(args, workload, storage);
     let mut quarters = [Quarter::default(); 4];
     let mut space = Vec::new();
     let mut before = memory::start_peak();
@@ -167,24 +185,28 @@ async fn simulate(args: &Args) -> Result<Vec<Measurement>, CommandError> {
     }
     year.compare_all().await?;
     let took = began.elapsed();
-    let measures = year.measures(&quarters, &space, took);
+    let mut measures = year.measures(&quarters, &space, took);
+    measures.extend(seeks::measures(&year.restores));
     year.storage.stop().await?;
     Ok(measures)
 }
 
 impl YearSimulation {
     /// Half of the VMs begin as clones of the first one.
-    fn new(args: &Args, storage: Storage) -> Self {
+    fn new(args: &Args, workload: &'static Workload, storage: Storage) -> Self {
         let mut contents = Contents::default();
         let mut vms: Vec<Vm> = Vec::new();
-        for (n, every) in (0..args.vms).zip(SCHEDULES.into_iter().cycle()) {
+        for (n, &every) in (0..args.vms).zip(workload.schedules.iter().cycle()) {
             let guest = match vms.first() {
                 Some(first) if n % 2 == 1 => Guest { every, ..first.guest.clone() },
-                _ => Guest::new(every, &mut contents),
+                _ => Guest::new(workload.leaves, every, &mut contents),
             };
             vms.push(Vm { guest, points: Vec::new() });
         }
         Self {
+            workload,
+            last_hour: u64::from(args.days) * 24,
+            restores: Vec::new(),
             dice: SeededRng::new(args.seed),
             contents,
             vms,
@@ -212,13 +234,8 @@ impl YearSimulation {
         if self.hour.is_multiple_of(REPLACE_VM_HOURS) {
             self.replace_a_vm();
         }
-        for vm in 0..self.vms.len() {
-            if self.hour.is_multiple_of(self.vms[vm].guest.every) {
-                let backup = self.begin(vm);
-                self.commit(vm, backup).await?;
-                self.expire(vm);
-            }
-        }
+        self.back_up_due_vms().await?;
+        self.count_seeks().await?;
         let over = self.deleted.iter().take_while(|(at, _)| at + DELETE_DELAY_HOURS <= self.hour);
         let over = over.count();
         if over > 0 {
@@ -238,12 +255,48 @@ impl YearSimulation {
         Ok(())
     }
 
-    /// Takes a checkpoint of a VM.
-    fn begin(&mut self, vm: usize) -> Backup {
+    async fn back_up_due_vms(&mut self) -> Result<(), CommandError> {
+        let mut running = Vec::new();
+        for vm in 0..self.vms.len() {
+            if self.hour.is_multiple_of(self.vms[vm].guest.every) {
+                running.push((vm, self.begin(vm, true)));
+            }
+        }
+        if self.workload.counts_seeks {
+            // Their records alternate in the segments.
+            for _ in 0..self.workload.leaves {
+                for (_, backup) in &mut running {
+                    self.storage.advance(backup).await?;
+                }
+            }
+        }
+        for (vm, backup) in running {
+            self.commit(vm, backup).await?;
+            self.expire(vm);
+        }
+        Ok(())
+    }
+
+    /// Restores the newest point of one VM after the other, at the worst time: before the next GC run.
+    async fn count_seeks(&mut self) -> Result<(), CommandError> {
+        let left = self.last_hour - self.hour;
+        if self.workload.counts_seeks
+            && left <= self.last_hour / MEASURED_DIVISOR
+            && left.is_multiple_of(RESTORE_INTERVAL_HOURS)
+            && let Some(point) = self.vms[self.restores.len() % self.vms.len()].points.last()
+        {
+            self.restores.push(Box::pin(self.storage.restore(point)).await?);
+        }
+        Ok(())
+    }
+
+    /// Takes a checkpoint of a VM. With `has_worked`, it has written as much as between two backups.
+    fn begin(&mut self, vm: usize, has_worked: bool) -> Backup {
         let now_ms = self.now_ms();
         let Vm { guest, points } = &mut self.vms[vm];
-        guest.work(guest.every, &mut self.dice, &mut self.contents);
-        Backup::new(now_ms, &guest.disk, points.last().cloned())
+        let hours = if has_worked { guest.every } else { 0 };
+        guest.work(hours * self.workload.writes_per_hour, &mut self.dice, &mut self.contents);
+        Backup::new(vm, now_ms, &guest.disk, points.last().cloned())
     }
 
     async fn commit(&mut self, vm: usize, backup: Backup) -> Result<(), CommandError> {
@@ -279,13 +332,15 @@ impl YearSimulation {
     /// Returns the bytes that no point referred to.
     async fn collect(&mut self) -> Result<u64, CommandError> {
         let (first, second) = (self.dice.below(self.vms.len()), self.dice.below(self.vms.len()));
-        let mut early = self.begin(first);
+        // These backups must not add to the daily change that seeks depend on.
+        let has_worked = !self.workload.counts_seeks;
+        let mut early = self.begin(first, has_worked);
         self.storage.advance(&mut early).await?;
         let garbage = self.step(GcStep::Mark).await?;
         self.storage.advance(&mut early).await?;
         self.step(GcStep::Condemn).await?;
         self.commit(first, early).await?;
-        let mut late = self.begin(second);
+        let mut late = self.begin(second, has_worked);
         self.storage.advance(&mut late).await?;
         self.step(GcStep::Sweep).await?;
         self.commit(second, late).await?;
@@ -418,7 +473,7 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn space_comes_back_and_restores_are_exact() {
-        let args = Args { vms: 2, days: 10, seed: 1, dir: None, check: true };
+        let args = Args { vms: 2, days: 10, seeks: false, hdd: false, seed: 1, dir: None, check: true };
         let measures = Box::pin(simulate(&args)).await.expect("it runs");
         for name in ["stored for each byte of live data", "restores that are exact"] {
             let measure = measures.iter().find(|measure| measure.name == name).expect("measured");

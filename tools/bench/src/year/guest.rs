@@ -3,12 +3,46 @@
 
 use outrider_proto::page::FANOUT;
 
-/// Chunks of a disk: three leaf pages.
-pub(super) const CHUNKS: usize = 3 * FANOUT;
 /// The content of a chunk of zeros.
 pub(super) const ZEROS: u32 = 0;
-/// Most writes go to this many chunks at the start of the disk.
-const HOT_CHUNKS: usize = CHUNKS / 8;
+/// Most writes go to this part at the start of the disk, as a divisor.
+const HOT_DIVISOR: usize = 8;
+
+/// The sizes and rates of a simulation.
+#[derive(Debug)]
+pub(super) struct Workload {
+    pub(super) chunk_size: usize,
+    /// Leaf pages of a disk.
+    pub(super) leaves: usize,
+    /// The store is small, so its segments are, too.
+    pub(super) segment_mib: u64,
+    /// Hours between the backups of a VM; the VMs take turns.
+    pub(super) schedules: &'static [u64],
+    pub(super) writes_per_hour: u64,
+    /// Whether the node's reads are measured. Backups then run at once, and records differ in size.
+    pub(super) counts_seeks: bool,
+}
+
+/// Many backups of tiny disks.
+pub(super) const GC_WORKLOAD: Workload = Workload {
+    chunk_size: 64 << 10,
+    leaves: 3,
+    segment_mib: 8,
+    schedules: &[1, 4, 24],
+    writes_per_hour: 2,
+    counts_seeks: false,
+};
+
+/// Daily backups with the default chunk size. Each changes 0.9% of a disk in single chunks at random
+/// places, and another 2.4% in the hot region.
+pub(super) const SEEK_WORKLOAD: Workload = Workload {
+    chunk_size: crate::sample::CHUNK,
+    leaves: 16,
+    segment_mib: 64,
+    schedules: &[24],
+    writes_per_hour: 3,
+    counts_seeks: true,
+};
 
 /// Random numbers that depend on the seed alone (SplitMix64).
 #[derive(Debug)]
@@ -51,19 +85,21 @@ pub(super) struct Guest {
 
 impl Guest {
     /// A VM whose disk is three quarters full.
-    pub(super) fn new(every: u64, contents: &mut Contents) -> Self {
+    pub(super) fn new(leaves: usize, every: u64, contents: &mut Contents) -> Self {
         let content = |at| if at % 4 == 3 { ZEROS } else { contents.new_one() };
-        Self { disk: (0..CHUNKS).map(content).collect(), every }
+        Self { disk: (0..leaves * FANOUT).map(content).collect(), every }
     }
 
-    /// Writes as a VM does in this many hours: mostly to the same places, sometimes a copy of what
+    /// Writes this many chunks as a VM does: mostly to the same places, sometimes a copy of what
     /// the disk has elsewhere, sometimes zeros.
-    pub(super) fn work(&mut self, hours: u64, dice: &mut SeededRng, contents: &mut Contents) {
-        for _ in 0..hours * 2 {
-            let at = if dice.below(4) > 0 { dice.below(HOT_CHUNKS) } else { dice.below(CHUNKS) };
+    pub(super) fn work(&mut self, writes: u64, dice: &mut SeededRng, contents: &mut Contents) {
+        let chunks = self.disk.len();
+        for _ in 0..writes {
+            let range = if dice.below(4) > 0 { chunks / HOT_DIVISOR } else { chunks };
+            let at = dice.below(range);
             self.disk[at] = match dice.below(20) {
                 0 => ZEROS,
-                1 => self.disk[dice.below(CHUNKS)],
+                1 => self.disk[dice.below(chunks)],
                 _ => contents.new_one(),
             };
         }

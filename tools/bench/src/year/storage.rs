@@ -4,14 +4,19 @@
 use std::collections::{HashMap, HashSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Instant;
 
+use outrider_disk::DiskInfo;
+use outrider_node::pipeline::{TreeRoot, WorkerPool};
+use outrider_node::restore::{RestoreReader, export_disk};
+use outrider_proto::ticket::Operations;
 use outrider_format::entry::{NAME_LEN, Name, PREFIX_LEN, Provenance, padded};
 use outrider_format::footer::LINE_LEN;
 use outrider_process::config::ByteSize;
 use outrider_process::identity::Identity;
 use outrider_proto::frame::Space;
 use outrider_proto::ids::{
-    ChunkId, FabricId, JobId, LayoutEpoch, LeaseEpoch, PgId, PointId, VmGuid, VmIncarnation,
+    ChunkId, JobId, LayoutEpoch, LeaseEpoch, PgId, PointId, VmGuid, VmIncarnation,
 };
 use outrider_proto::page::{FANOUT, Link, Links};
 use outrider_proto::record::{Kind, Record};
@@ -21,19 +26,16 @@ use outrider_proto::seal::Sealer;
 use outrider_proto::tree;
 use outrider_storage::gc::GcStep;
 use outrider_storage::gc::removal::RootRemover;
-use outrider_storage::{Append, Store};
+use outrider_storage::{Append, DiskType, Store};
 
-use super::guest::{CHUNKS, ZEROS};
+use super::guest::{Workload, ZEROS};
+use super::seeks::RestoreCost;
 use super::meter::{Meter, ResourceUse};
+use crate::restore::described;
 use crate::sample;
 use crate::stages::sealer;
-use crate::tier::{self, StorageTier};
+use crate::tier::{self, BenchIdentities, IN_FLIGHT, StorageTier};
 use outrider_terminal::CommandError;
-
-/// Chunk size, the smallest of a dedup domain.
-const CHUNK: usize = 64 << 10;
-/// Size of a segment. The store is small, so its segments are, too.
-const SEGMENT: u64 = 8;
 
 /// A recovery point, with the disk as it was.
 #[derive(Debug)]
@@ -51,6 +53,7 @@ pub(super) struct Point {
 
 /// A running backup.
 pub(super) struct Backup {
+    vm: usize,
     taken_ms: u64,
     disk: Arc<[u32]>,
     /// The VM's last point, whose unchanged pages are used again.
@@ -60,13 +63,17 @@ pub(super) struct Backup {
 }
 
 impl Backup {
-    pub(super) fn new(taken_ms: u64, disk: &[u32], base: Option<Arc<Point>>) -> Self {
-        Self { taken_ms, disk: disk.into(), base, leaves: Vec::new() }
+    pub(super) fn new(vm: usize, taken_ms: u64, disk: &[u32], base: Option<Arc<Point>>) -> Self {
+        Self { vm, taken_ms, disk: disk.into(), base, leaves: Vec::new() }
     }
 }
 
 pub(super) struct Storage {
+    workload: &'static Workload,
+    /// What chunks of the workload for seeks are made from.
+    template: Vec<u8>,
     tier: StorageTier,
+    agent: Identity,
     remover: RootRemover,
     sealer: Sealer,
     segments: PathBuf,
@@ -85,12 +92,14 @@ pub(super) struct Storage {
 impl Storage {
     pub(super) async fn start(
         dir: &Path,
-        fabric: FabricId,
-        identity: Arc<Identity>,
+        BenchIdentities { id: fabric, agent, nodes }: BenchIdentities,
+        workload: &'static Workload,
+        disk_type: DiskType,
     ) -> Result<Self, CommandError> {
-        let segments = dir.join(&identity.peer().name).join("segments");
-        let tier = StorageTier::start_with(dir, fabric, &[identity], |config| {
-            config.segment_size = ByteSize::mib(SEGMENT);
+        let segments = dir.join(&nodes[0].peer().name).join("segments");
+        let tier = StorageTier::start_with(dir, fabric, &nodes[..1], &|config| {
+            config.segment_size = ByteSize::mib(workload.segment_mib);
+            config.disk_type = disk_type;
         })
         .await?;
         let server = tier.first();
@@ -100,7 +109,12 @@ impl Storage {
             orders: server.orders.subscribe(),
             progress: server.progress.clone(),
         };
+        let mut template = vec![0; workload.chunk_size];
+        sample::fill(0, &mut template);
         Ok(Self {
+            workload,
+            template,
+            agent,
             segments,
             sealer: sealer(fabric, "bench"),
             chunks: vec![ChunkId::HOLE],
@@ -159,7 +173,7 @@ impl Storage {
         if content == ZEROS || !known.is_hole() && self.store().contains(&known)? {
             return Ok(known);
         }
-        let plain = plain(content);
+        let plain = self.plain(content);
         let id = self.sealer.chunk_id(&plain);
         if self.chunks.len() <= content as usize {
             self.chunks.resize(content as usize + 1, ChunkId::HOLE);
@@ -193,7 +207,7 @@ impl Storage {
 
     /// Ends a backup: the remaining pages, the manifest and the root record.
     pub(super) async fn commit(&mut self, mut backup: Backup) -> Result<Arc<Point>, CommandError> {
-        while backup.leaves.len() * FANOUT < CHUNKS {
+        while backup.leaves.len() < self.workload.leaves {
             self.advance(&mut backup).await?;
         }
         let mut records = Vec::new();
@@ -206,7 +220,7 @@ impl Storage {
         let root_record = Root {
             point: PointId::random(),
             job: JobId::random(),
-            vm_hash: [0; 32],
+            vm_hash: blake3::hash(&backup.vm.to_le_bytes()).into(),
             vm_guid: VmGuid::random(),
             incarnation: VmIncarnation(1),
             manifest,
@@ -318,18 +332,56 @@ impl Storage {
             let Some(record) = self.store().get(*id).await? else {
                 return differs(format!("chunk {place} is gone"));
             };
-            if self.sealer.open(&record)? != plain(*content) {
+            if self.sealer.open(&record)? != self.plain(*content) {
                 return differs(format!("chunk {place} has other bytes"));
             }
             self.compared.insert(*id);
         }
         Ok((ids.len() != point.disk.len()).then(|| format!("{} has another size", point.id)))
     }
-}
 
-/// The bytes of a content.
-fn plain(content: u32) -> Vec<u8> {
-    let mut bytes = vec![0; CHUNK];
-    sample::fill(u64::from(content), &mut bytes);
-    bytes
+    /// Restores a point with the agent's code, which checks each chunk against its id.
+    pub(super) async fn restore(&self, point: &Point) -> Result<RestoreCost, CommandError> {
+        let chunk_size = self.workload.chunk_size;
+        let info = DiskInfo::raw((point.disk.len() * chunk_size) as u64);
+        let disk = described(&info, TreeRoot { id: point.root, level: 2 });
+        let opened = self.tier.open(&self.agent, self.sealer.domain(), Operations::RESTORE)?;
+        let reader = RestoreReader {
+            store: Arc::new(opened.store.clone()),
+            sealer: self.sealer.clone(),
+            pool: WorkerPool::new(4, IN_FLIGHT),
+            stats: Arc::default(),
+        };
+        // Not beside the store, whose disk is measured.
+        let target = tempfile::tempdir()?;
+        let (before, began) = (self.store().status().reads, Instant::now());
+        export_disk(&reader, &disk, chunk_size as u32, &target.path().join("disk.vhdx")).await?;
+        let (after, took) = (self.store().status().reads, began.elapsed());
+        let stored_bytes = opened.store.stats().got_bytes;
+        drop(reader);
+        opened.close().await;
+        let chunks = point.disk.iter().filter(|content| **content != ZEROS).count();
+        Ok(RestoreCost {
+            restored_bytes: (chunks * chunk_size) as u64,
+            stored_bytes,
+            read_bytes: after.bytes - before.bytes,
+            // In a large store, each leaf page may lie somewhere else.
+            seeks: after.seeks - before.seeks + point.leaves.len() as u64,
+            took,
+        })
+    }
+
+    /// The bytes of a content.
+    fn plain(&self, content: u32) -> Vec<u8> {
+        let mut bytes = vec![0; self.workload.chunk_size];
+        if self.workload.counts_seeks {
+            // Records of a quarter to a half of a chunk.
+            let len = bytes.len() / 8 * (4 + content as usize % 5);
+            bytes[..len].copy_from_slice(&self.template[..len]);
+            bytes[..4].copy_from_slice(&content.to_le_bytes());
+        } else {
+            sample::fill(u64::from(content), &mut bytes);
+        }
+        bytes
+    }
 }
