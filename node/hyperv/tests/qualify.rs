@@ -63,7 +63,7 @@ async fn run(checkpoint_on_migration: CheckpointOnMigration, faults: Vec<Fault>)
         seed: 1,
         delays: Delays { job_ms: 1, migration_ms: 1, merge_ms: 1, job_retention_ms: 300_000 },
         checkpoint_on_migration,
-        truth: TruthConfig { dir: root.path().join("truth"), keep: 1 },
+        truth: TruthConfig { dir: root.path().join("truth"), keep: 1, disabled: false },
     };
     let (stop, (sender, ready)) = (CancellationToken::new(), tokio::sync::oneshot::channel());
     let _stop = stop.clone().drop_guard();

@@ -106,7 +106,7 @@ impl World {
             seed: 1,
             delays: Delays { job_ms: 1, migration_ms: 1, merge_ms: 1, job_retention_ms: 300_000 },
             checkpoint_on_migration: switch,
-            truth: TruthConfig { dir: folder.path().join("truth"), keep: 50 },
+            truth: TruthConfig { dir: folder.path().join("truth"), keep: 50, disabled: false },
         };
         let (sender, ready) = tokio::sync::oneshot::channel();
         tokio::spawn(outrider_lab::run(config, CancellationToken::new(), Some(sender)));

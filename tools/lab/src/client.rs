@@ -173,6 +173,17 @@ impl LabControl {
         self.ask(Command::GuestWrite(write)).await
     }
 
+    /// Lets the guest copy these ranges (offset and length) of a raw image to the same offsets of its
+    /// first disk.
+    pub async fn guest_copy(
+        &self,
+        vm: &str,
+        image: &Path,
+        ranges: Vec<(u64, u64)>,
+    ) -> Result<(), ControlError> {
+        self.ask(Command::GuestCopy { vm: vm.into(), image: image.into(), ranges }).await
+    }
+
     /// Lets the guest write continuously; a rate of 0 stops it.
     pub async fn guest_rate(
         &self,

@@ -151,6 +151,10 @@ async fn execute(cluster: &Arc<Cluster>, command: Command) -> Result<Json, LabEr
             Ok(())
         })?),
         Command::GuestWrite(write) => guest::write(cluster, write).await.and_then(json),
+        Command::GuestCopy { vm, image, ranges } => {
+            let id = id_of(&vm)?;
+            on_disks(cluster, move |c| guest::copy(c, id, &image, &ranges)).await.and_then(json)
+        }
         Command::GuestRate { vm, bytes_per_second, seed } => {
             json(vms::guest_rate(cluster, id_of(&vm)?, bytes_per_second, seed).await?)
         }

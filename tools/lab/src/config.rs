@@ -87,6 +87,9 @@ pub struct TruthConfig {
     /// Number of checkpoints per VM with raw copies; for older ones only hashes are kept.
     #[serde(default = "keep")]
     pub keep: usize,
+    /// Keeps neither copies nor hashes, so that a checkpoint costs as little as a real one.
+    #[serde(default)]
+    pub disabled: bool,
 }
 
 fn loopback() -> SocketAddr {

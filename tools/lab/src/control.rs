@@ -243,6 +243,7 @@ pub(crate) enum Command {
     ShapeNetworks { networks: Vec<NetworkShape> },
     ShapeCsv { csv: String, fault_state: u32 },
     GuestWrite(GuestWrite),
+    GuestCopy { vm: String, image: PathBuf, ranges: Vec<(u64, u64)> },
     GuestRate { vm: String, bytes_per_second: u64, seed: u64 },
     UserCheckpoint { vm: String, name: String },
     ApplyCheckpoint { vm: String, checkpoint: Uuid },

@@ -1,8 +1,10 @@
 //! Guests that write to their disks. Positions and content depend only on a seed.
 
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use outrider_disk::{RawDisk, ReadDisk};
 use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
@@ -186,6 +188,29 @@ fn write_pieces(
         written += len;
     }
     Ok(written)
+}
+
+/// Copies ranges of a raw image to the VM's first disk. Blocks.
+pub(crate) fn copy(
+    cluster: &Cluster,
+    id: Uuid,
+    image: &Path,
+    ranges: &[(u64, u64)],
+) -> Result<(), LabError> {
+    let (io, disk) = cluster.read(|s| {
+        let vm = s.vm(id)?;
+        let disk = vm.disks.first().ok_or_else(|| LabError::unknown("disk", 0))?;
+        Ok::<_, LabError>((vm.io.clone(), disk.id))
+    })?;
+    let (image, mut buf) = (RawDisk::open(image)?, vec![0; PIECE as usize]);
+    for &(start, len) in ranges {
+        for done in (0..len).step_by(PIECE as usize) {
+            let part = &mut buf[..PIECE.min(len - done) as usize];
+            image.read_at(start + done, part)?;
+            io.lock().write(disk, start + done, part)?;
+        }
+    }
+    Ok(())
 }
 
 /// Writes continuously at a rate until it is stopped or the VM is removed. Pauses while the guest

@@ -29,6 +29,9 @@ pub(crate) fn record(
     checkpoint: Uuid,
     frozen: &[FrozenDisk],
 ) -> Result<(), LabError> {
+    if cluster.config.truth.disabled {
+        return Ok(());
+    }
     let places: Vec<Option<PathBuf>> = cluster.read(|s| {
         let vm = s.vm(vm)?;
         let path_of = |id| frozen.iter().find(|f| f.disk == id).map(|f| f.path.clone());

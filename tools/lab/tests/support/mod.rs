@@ -46,7 +46,7 @@ impl Lab {
             seed,
             delays: Delays { job_ms: 1, migration_ms: 1, merge_ms: 1, job_retention_ms: 300_000 },
             checkpoint_on_migration: switch,
-            truth: TruthConfig { dir: folder.path().join("truth"), keep: 50 },
+            truth: TruthConfig { dir: folder.path().join("truth"), keep: 50, disabled: false },
         };
         let (sender, ready) = tokio::sync::oneshot::channel();
         let run = outrider_lab::run(config, CancellationToken::new(), Some(sender));
