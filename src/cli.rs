@@ -154,7 +154,7 @@ enum Command {
     #[command(subcommand)]
     Service(service::ServiceCommand),
     /// Run a simulated failover cluster
-    #[cfg(feature = "demo")]
+    #[cfg(feature = "lab")]
     Lab(crate::roles::RoleArgs),
     /// Measure this machine
     #[cfg(feature = "bench")]
@@ -233,7 +233,7 @@ impl Cli {
             }
             Command::Node(_) => Err(CommandError::usage("neither a configuration nor a command")
                 .hint("outrider node --config FILE, or outrider node install --join TOKEN")),
-            #[cfg(feature = "demo")]
+            #[cfg(feature = "lab")]
             Command::Lab(args) => crate::roles::lab(args).await,
             #[cfg(feature = "bench")]
             Command::Bench(command) => outrider_bench::run(command, json).await,

@@ -1,5 +1,5 @@
 //! The one binary of Outrider: the command line, its output, and the wiring of a fabric's processes.
-//! The features `demo` and `bench` add the commands of `tools/demo` and `tools/bench`.
+//! The features `demo`, `bench` and `lab` add the commands of these folders of `tools`.
 //!
 //! | module | idea |
 //! | --- | --- |

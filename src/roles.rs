@@ -131,7 +131,7 @@ pub(crate) async fn node(args: RoleArgs, service: ServiceHandle) -> CommandResul
     Box::pin(serve(args, process, service, run, announce)).await
 }
 
-#[cfg(feature = "demo")]
+#[cfg(feature = "lab")]
 pub(crate) async fn lab(args: RoleArgs) -> CommandResult {
     let config: outrider_lab::LabConfig = outrider_process::config::load(&args.config)?;
     let process = ProcessInfo {

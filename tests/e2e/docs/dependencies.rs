@@ -177,6 +177,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "outrider-files",
             "outrider-hypervisor",
             "outrider-node",
+            "outrider-lab",
             "outrider-harness",
         ],
     ),
@@ -186,7 +187,6 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "outrider-api",
             "outrider-proto",
             "outrider-process",
-            "outrider-setup",
             "outrider-terminal",
             "outrider-client",
             "outrider-disk",
@@ -195,7 +195,16 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "outrider-harness",
         ],
     ),
-    ("outrider-harness", &["outrider-process"]),
+    (
+        "outrider-harness",
+        &[
+            "outrider-proto",
+            "outrider-process",
+            "outrider-setup",
+            "outrider-terminal",
+            "outrider-client",
+        ],
+    ),
     (
         "outrider-install",
         &[

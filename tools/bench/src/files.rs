@@ -2,6 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
+use outrider_disk::compare::first_difference;
+use outrider_disk::open_disk;
 use outrider_process::io::fs;
 
 use outrider_terminal::CommandError;
@@ -16,7 +18,15 @@ pub(super) fn scratch(dir: Option<&Path>) -> Result<tempfile::TempDir, CommandEr
         ))
         .hint("Name a folder on the disk that storage nodes will use: --dir DIR."));
     }
-    Ok(tempfile::Builder::new().prefix("outrider-bench-").tempdir_in(&dir)?)
+    temporary_in(&dir)
+}
+
+/// A temporary folder whose path is absolute and has no links.
+pub(super) fn temporary_in(dir: &Path) -> Result<tempfile::TempDir, CommandError> {
+    let create = |dir| tempfile::Builder::new().prefix("outrider-bench-").tempdir_in(dir);
+    dir.canonicalize().and_then(create).map_err(|error| {
+        CommandError::from(error).during(format!("cannot work in {}", dir.display()))
+    })
 }
 
 /// The regular files in a folder and its subfolders, by name. Skips what cannot be listed.
@@ -32,6 +42,25 @@ pub(super) fn below(folder: &Path) -> Box<dyn Iterator<Item = PathBuf>> {
 /// Total length of the files below a folder.
 pub(super) fn size_of(folder: &Path) -> u64 {
     below(folder).filter_map(|file| file.metadata().ok()).map(|metadata| metadata.len()).sum()
+}
+
+/// Makes the files below a folder durable.
+pub(super) fn sync(folder: &Path) -> Result<(), CommandError> {
+    for path in below(folder) {
+        std::fs::File::open(path)?.sync_all()?;
+    }
+    Ok(())
+}
+
+/// Fails unless a guest sees the same bytes on both disks.
+pub(super) fn compare(original: &Path, restored: &Path) -> Result<(), CommandError> {
+    match first_difference(&*open_disk(original)?, &*open_disk(restored)?)? {
+        None => Ok(()),
+        Some(at) => Err(CommandError::new(format!(
+            "the restored {} differs at byte {at}",
+            original.display()
+        ))),
+    }
 }
 
 /// Drops the files of a folder and its subfolders from the page cache.

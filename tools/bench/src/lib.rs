@@ -5,9 +5,11 @@ extern crate outrider_terminal;
 
 mod compare;
 mod coordinator;
+mod cost;
 mod disk;
 mod distribution;
 mod end_to_end;
+mod fabric;
 mod facts;
 mod files;
 mod gc;
@@ -21,20 +23,24 @@ mod peers;
 mod pipeline;
 mod restore;
 mod sample;
+mod scale;
 mod stages;
 mod storage;
 mod tier;
 mod year;
 
 use clap::Subcommand;
-
-use outrider_terminal::CommandResult;
+use futures::future::LocalBoxFuture;
+use outrider_process::runtime::signals;
+use outrider_terminal::{CommandError, CommandResult, INTERRUPTED};
 
 /// The benchmarks.
 #[derive(Debug, Subcommand)]
 pub enum Command {
     /// Backups and restores of five disks, beside other backup programs and the limits of this machine
     Compare(compare::Args),
+    /// A whole fabric at 1, 10 and 100 times the size, with many VMs and with one large disk: time and memory
+    Scale(scale::Args),
     /// The backup pipeline: each stage alone, then end to end
     Pipeline(pipeline::Args),
     /// Restores: one, several at once, after many backups, and reading from a recovery point as a VM does
@@ -58,7 +64,8 @@ pub enum Command {
 /// Runs a benchmark and prints its results.
 pub async fn run(command: Command, json: bool) -> CommandResult {
     match command {
-        Command::Compare(args) => Box::pin(compare::run(args, json)).await,
+        Command::Compare(args) => until_interrupted(Box::pin(compare::run(args, json)), json).await,
+        Command::Scale(args) => until_interrupted(Box::pin(scale::run(args, json)), json).await,
         Command::Index(args) => index::run(&args, json),
         Command::Pipeline(args) => Box::pin(pipeline::run(args, json)).await,
         Command::Restore(args) => Box::pin(restore::run(args, json)).await,
@@ -69,4 +76,16 @@ pub async fn run(command: Command, json: bool) -> CommandResult {
         Command::Offsite(args) => Box::pin(offsite::run(args, json)).await,
         Command::Year(args) => Box::pin(year::run(args, json)).await,
     }
+}
+
+/// Drops the benchmark on Ctrl-C, which ends its processes and removes its files.
+async fn until_interrupted(bench: LocalBoxFuture<'_, CommandResult>, json: bool) -> CommandResult {
+    let signal = tokio::select! {
+        // The handler is installed before the first file is written.
+        biased;
+        signal = signals::wait_for_shutdown() => signal?,
+        result = bench => return result,
+    };
+    CommandError::new(format!("interrupted by {signal}; everything was stopped")).print(json);
+    Ok(INTERRUPTED.into())
 }

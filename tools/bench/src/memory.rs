@@ -4,9 +4,8 @@ use outrider_harness::process::MemoryUse;
 
 /// Resets the peak and returns the current use in bytes.
 pub(super) fn start_peak() -> Option<u64> {
-    // Writing 5 resets the peak resident set size, see proc(5).
-    std::fs::write("/proc/self/clear_refs", "5").ok()?;
-    Some(MemoryUse::of(std::process::id()).resident)
+    let pid = std::process::id();
+    MemoryUse::reset_peak(pid).then(|| MemoryUse::of(pid).resident)
 }
 
 /// How far the peak since [`start_peak`] exceeds the value that it returned, in bytes.

@@ -141,12 +141,13 @@ impl Bench<'_> {
         ));
 
         for peer in beside {
-            let mut other = peers::Repository::create(*peer, self.dir)?;
-            other.back_up(&folder)?;
-            let (name, copy) = (peer.name(), other.copy_to(&self.server)?);
+            let mut other = peers::Repository::create(*peer, self.dir).await?;
+            other.back_up(&folder).await?;
+            let target = files::temporary_in(self.dir)?;
+            let (name, copy) = (peer.name(), other.copy_to(&self.server).await?.took);
             for (what, theirs, ours) in [
                 ("copy, times as fast", copy, copied),
-                ("restore, times as fast", other.restore()?, restored),
+                ("restore, times as fast", other.restore(target.path()).await?.took, restored),
             ] {
                 let ratio = theirs.div_duration_f64(ours);
                 let measured = Measurement::plain(

@@ -2,14 +2,19 @@
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use clap::ValueEnum;
 
 use outrider_harness::object_store::{KEY_ID, ObjectServer, SECRET};
+use outrider_harness::process::{CpuUse, MemoryUse};
 use outrider_terminal::CommandError;
 
+use crate::cost::ProcessCost;
+
+/// Interval at which a running program is checked for its exit and its memory.
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 const RUSTIC_INIT: &str = "init --set-compression 1 --set-chunker fixed_size --set-chunk-size 1MiB";
 
 /// A program to compare with.
@@ -33,6 +38,24 @@ impl Peer {
     }
 }
 
+/// What a piece of work cost another program.
+#[derive(Debug, Clone, Default)]
+pub(super) struct PeerCost {
+    pub(super) took: Duration,
+    pub(super) process: ProcessCost,
+}
+
+/// Dropping it kills the program and waits for its exit, so that its files can be removed.
+struct RunningPeer(Child);
+
+impl Drop for RunningPeer {
+    fn drop(&mut self) {
+        // These fail only if the program has already exited.
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
 /// A repository of another program, with its fastest settings for disk images that still compress
 /// and encrypt. It is removed when it is dropped.
 pub(super) struct Repository {
@@ -44,7 +67,7 @@ pub(super) struct Repository {
 }
 
 impl Repository {
-    pub(super) fn create(peer: Peer, inside: &Path) -> Result<Self, CommandError> {
+    pub(super) async fn create(peer: Peer, inside: &Path) -> Result<Self, CommandError> {
         let dir = tempfile::tempdir_in(std::path::absolute(inside)?)?;
         let repository = Self { peer, dir, backups: 0, remote: Vec::new() };
         let arguments = match peer {
@@ -52,12 +75,12 @@ impl Repository {
             Peer::Borg => "init -e repokey-blake2",
             Peer::Rustic => RUSTIC_INIT,
         };
-        repository.run(arguments, inside, &repository.path())?;
+        repository.run(arguments, inside, &repository.path()).await?;
         Ok(repository)
     }
 
-    /// Backs a folder up. Returns the time until the backup is durable.
-    pub(super) fn back_up(&mut self, folder: &Path) -> Result<Duration, CommandError> {
+    /// Backs a folder up, until the backup is durable.
+    pub(super) async fn back_up(&mut self, folder: &Path) -> Result<PeerCost, CommandError> {
         self.backups += 1;
         let arguments = match self.peer {
             Peer::Restic | Peer::Rustic => "backup .".to_owned(),
@@ -66,11 +89,14 @@ impl Repository {
                 self.backups
             ),
         };
-        self.run(&arguments, folder, &self.path())
+        self.run(&arguments, folder, &self.path()).await
     }
 
-    /// Copies all backups into a new bucket, and returns the time. Restores then read from there.
-    pub(super) fn copy_to(&mut self, server: &ObjectServer) -> Result<Duration, CommandError> {
+    /// Copies all backups into a new bucket. Restores then read from there.
+    pub(super) async fn copy_to(
+        &mut self,
+        server: &ObjectServer,
+    ) -> Result<PeerCost, CommandError> {
         let (name, endpoint) = (self.peer.name(), format!("http://{}", server.address()));
         server.create_bucket(name, false)?;
         let (here, nothing) = (self.dir.path(), Path::new(""));
@@ -84,8 +110,8 @@ impl Repository {
                     ("AWS_ACCESS_KEY_ID", KEY_ID.into()),
                     ("AWS_SECRET_ACCESS_KEY", SECRET.into()),
                 ];
-                self.run("init --copy-chunker-params", here, nothing)?;
-                self.run("copy", here, nothing)
+                self.run("init --copy-chunker-params", here, nothing).await?;
+                self.run("copy", here, nothing).await
             }
             Peer::Rustic => {
                 let profile = format!(
@@ -101,29 +127,28 @@ impl Repository {
                     ("RUSTIC_USE_PROFILE", "bucket".into()),
                     ("RUSTIC_REPOSITORY", "opendal:s3".into()),
                 ];
-                self.run(RUSTIC_INIT, here, nothing)?;
+                self.run(RUSTIC_INIT, here, nothing).await?;
                 // The copy itself starts from the local repository.
                 let only_remote = self.remote.split_off(1);
-                let took = self.run("copy --target bucket", here, nothing);
+                let took = self.run("copy --target bucket", here, nothing).await;
                 self.remote.extend(only_remote);
                 took
             }
         }
     }
 
-    /// Restores the latest backup. Returns the time until its files are durable.
-    pub(super) fn restore(&self) -> Result<Duration, CommandError> {
-        let target = tempfile::tempdir_in(self.dir.path())?;
+    /// Restores the latest backup into an empty folder, until its files are durable.
+    pub(super) async fn restore(&self, target: &Path) -> Result<PeerCost, CommandError> {
         let arguments = match self.peer {
             Peer::Restic => "restore latest --sparse --target .".to_owned(),
             Peer::Borg => format!("extract --sparse ::{}", self.backups),
             Peer::Rustic => "restore latest .".to_owned(),
         };
-        self.run(&arguments, target.path(), target.path())
+        self.run(&arguments, target, target).await
     }
 
-    /// Removes all backups but the latest. Returns the time until their space is free.
-    pub(super) fn prune(&self) -> Result<Duration, CommandError> {
+    /// Removes all backups but the latest, until their space is free.
+    pub(super) async fn prune(&self) -> Result<PeerCost, CommandError> {
         let steps: &[&str] = match self.peer {
             Peer::Restic => &["forget --keep-last 1 --prune"],
             Peer::Borg => &["prune --keep-last 1", "compact"],
@@ -131,7 +156,14 @@ impl Repository {
                 "forget --keep-last 1 --prune --instant-delete --fast-repack --max-repack unlimited",
             ],
         };
-        steps.iter().map(|step| self.run(step, self.dir.path(), &self.path())).sum()
+        let mut all = PeerCost::default();
+        for step in steps {
+            let PeerCost { took, mut process } =
+                self.run(step, self.dir.path(), &self.path()).await?;
+            process.add(&all.process);
+            all = PeerCost { took: all.took + took, process };
+        }
+        Ok(all)
     }
 
     pub(super) fn path(&self) -> PathBuf {
@@ -139,12 +171,12 @@ impl Repository {
     }
 
     /// Runs the program in `folder`, and makes what is in `written` durable.
-    fn run(
+    async fn run(
         &self,
         arguments: &str,
         folder: &Path,
         written: &Path,
-    ) -> Result<Duration, CommandError> {
+    ) -> Result<PeerCost, CommandError> {
         let name = self.peer.name();
         let mut command = Command::new(name);
         for variable in ["RESTIC_REPOSITORY", "BORG_REPO", "RUSTIC_REPOSITORY"] {
@@ -158,19 +190,29 @@ impl Repository {
         }
         command.envs(self.remote.iter().cloned());
         command.args(arguments.split(' ')).current_dir(folder).stdin(Stdio::null());
-        let began = Instant::now();
-        let ended = command.output().map_err(|e| {
+        let errors = self.dir.path().join("errors");
+        command.stdout(Stdio::null()).stderr(std::fs::File::create(&errors)?);
+        let children = || CpuUse::of(std::process::id()).children;
+        let (began, cpu_before, mut peak_bytes) = (Instant::now(), children(), 0);
+        let mut running = RunningPeer(command.spawn().map_err(|e| {
             CommandError::from(e)
                 .during(format!("{name} could not be started"))
                 .hint("Install it, or leave out --beside.")
-        })?;
-        if !ended.status.success() {
+        })?);
+        let status = loop {
+            tokio::time::sleep(POLL_INTERVAL).await;
+            match running.0.try_wait()? {
+                Some(status) => break status,
+                None => peak_bytes = MemoryUse::of(running.0.id()).peak.max(peak_bytes),
+            }
+        };
+        if !status.success() {
             return Err(CommandError::new(format!("`{name} {arguments}` failed"))
-                .because(String::from_utf8_lossy(&ended.stderr).trim().to_owned()));
+                .because(String::from_utf8_lossy(&std::fs::read(errors)?).trim().to_owned()));
         }
-        for file in super::files::below(written) {
-            std::fs::File::open(file)?.sync_all()?;
-        }
-        Ok(began.elapsed())
+        super::files::sync(written)?;
+        let cpu_seconds = children() - cpu_before;
+        let process = ProcessCost { name: name.to_owned(), cpu_seconds, peak_bytes };
+        Ok(PeerCost { took: began.elapsed(), process })
     }
 }

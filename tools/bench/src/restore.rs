@@ -27,7 +27,7 @@ use outrider_terminal::{CommandError, CommandResult};
 use super::measure::{self, Measurement};
 use super::sample::{CHUNK, fill, synthesize};
 use super::tier::{BenchIdentities, IN_FLIGHT, StorageTier};
-use super::{end_to_end, peers, stages};
+use super::{end_to_end, files, peers, stages};
 use crate::facts::Facts;
 
 /// Goals: data per second of a restore on two cores, and what must be left of the rate.
@@ -148,9 +148,10 @@ impl RestoreBench {
                 std::fs::create_dir(&source)?;
                 outrider_disk::export::to_raw(&*open_disk(&path)?, source.join("disk.raw"))?;
             }
-            let mut repository = peers::Repository::create(*peer, &self.dir)?;
-            repository.back_up(&source)?;
-            let took = repository.restore()?;
+            let mut repository = peers::Repository::create(*peer, &self.dir).await?;
+            repository.back_up(&source).await?;
+            let target = files::temporary_in(&self.dir)?;
+            let took = repository.restore(target.path()).await?.took;
             let rate = data as f64 / f64::from(args.at_once) / took.as_secs_f64();
             let peer = rated(
                 peer.name(),
@@ -308,7 +309,7 @@ fn share(measure: Measurement, rate: f64, one: f64, goal: f64) -> Measurement {
     measure.goal(format!("{:.0}% of one restore", 100.0 * goal), rate >= one * goal)
 }
 
-pub(super) fn described(info: &DiskInfo, root: TreeRoot) -> DiskManifest {
+fn described(info: &DiskInfo, root: TreeRoot) -> DiskManifest {
     DiskManifest {
         disk_id: DiskId(info.disk_id),
         slot: "0".into(),

@@ -128,10 +128,6 @@ impl StorageTier {
         Ok(Self { fabric, servers, layout: watch::channel(layout).0, signer, tasks })
     }
 
-    pub(super) fn copies(&self) -> usize {
-        self.servers.len()
-    }
-
     /// The first node.
     pub(super) fn first(&self) -> &StorageServer {
         &self.servers[0]

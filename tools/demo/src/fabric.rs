@@ -5,21 +5,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use outrider_client::{Follow, Operator, has_ended, has_succeeded};
+use outrider_harness::fabric::{FabricFiles, WAIT_TIMEOUT};
 use outrider_lab::{Comparison, GateSpec, GuestWrite, LabControl, VmState, WaitFor};
-use outrider_process::identity::Identity;
 use outrider_proto::rpc;
 use outrider_terminal::CommandError;
 use serde::Deserialize;
 use tokio::process::Command;
-use tokio::time::Instant;
 use uuid::Uuid;
 
-use super::configs::Configs;
 use super::processes::Processes;
 use super::progress::Progress;
 
-/// Timeout for operations that do not depend on the size of disks.
-pub(super) const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
 /// Minimum throughput of a job in bytes per second; a slower job counts as stuck.
 const MIN_THROUGHPUT: u64 = 2 << 20;
 
@@ -69,7 +65,7 @@ pub(super) struct LabDemo {
     pub(super) seed: u64,
     pub(super) progress: Progress,
     pub(super) processes: Arc<Processes>,
-    pub(super) configs: Configs,
+    pub(super) configs: FabricFiles,
     pub(super) operator: Operator,
     pub(super) lab: Lab,
     pub(super) vms: Vec<Vm>,
@@ -95,12 +91,6 @@ impl std::ops::Deref for Lab {
 #[derive(Deserialize)]
 struct ExportOutput {
     files: Vec<PathBuf>,
-}
-
-/// An operator of the demo's fabric.
-pub(super) fn operator(configs: &Configs) -> Result<Operator, CommandError> {
-    let identity = Arc::new(Identity::load(&configs.operator)?);
-    Ok(Operator::new(configs.coordinators.clone(), identity, Duration::from_secs(30)))
 }
 
 impl LabDemo {
@@ -336,32 +326,5 @@ impl LabDemo {
             std::cmp::Reverse(self.vms[*i].disks.iter().map(|d| d.window.1).max())
         });
         order[rank.min(order.len() - 1)]
-    }
-}
-
-/// Polls until the condition holds. Coordinators do not send an event for every condition.
-pub(super) async fn wait_until<T, F>(
-    what: &str,
-    timeout: Duration,
-    ask: F,
-) -> Result<T, CommandError>
-where
-    F: AsyncFn() -> Result<Result<T, String>, CommandError>,
-{
-    let deadline = Instant::now() + timeout;
-    loop {
-        let now = match ask().await {
-            Ok(Ok(value)) => return Ok(value),
-            Ok(Err(instead)) => instead,
-            Err(failure) => failure.to_string(),
-        };
-        if Instant::now() >= deadline {
-            return Err(CommandError::new(format!(
-                "timed out after {} s waiting until {what}",
-                timeout.as_secs()
-            ))
-            .because(now));
-        }
-        tokio::time::sleep(Duration::from_millis(50)).await;
     }
 }

@@ -318,9 +318,12 @@ async fn run_steps(
         }
         let demo = setup::start_fabric(dir, options.seed, progress, plans, processes).await?;
         let demo = slot.insert(demo);
-        let status =
-            setup::settle(&demo.operator, (0..demo.vms.len()).map(|vm| demo.key(vm)).collect())
-                .await?;
+        let status = setup::settle(
+            &demo.configs,
+            &demo.operator,
+            (0..demo.vms.len()).map(|vm| demo.key(vm)).collect(),
+        )
+        .await?;
         progress.note(format!(
             "coordinator {} leads; {} storage nodes, {} hosts and {} VMs are discovered",
             status.leader_id,

@@ -7,11 +7,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use outrider_client::Follow;
+use outrider_harness::fabric::CSV;
 use outrider_lab::{CreateVm, DiskSource, GuestWrite, MigrationKind};
 use outrider_proto::rpc;
 use outrider_terminal::CommandError;
 
-use crate::configs::{CSV, HOSTS};
+use crate::configs::HOSTS;
 use crate::disks::DiskRecipe;
 use crate::fabric::LabDemo;
 use crate::processes::Processes;
@@ -54,7 +55,7 @@ pub(super) async fn run(
     let plans = setup::own_plan(dir, &FILE_VMS, progress).await?;
     let demo = setup::start_fabric(dir, options.seed, progress, plans, processes).await?;
     let names = create_vms(&demo, usize::from(options.vms) - FILE_VMS.len()).await?;
-    setup::discovered(&demo.operator, options.vms.into()).await?;
+    demo.configs.discovered(&demo.operator, options.vms.into()).await?;
     progress.step(&format!("The first backup of {} VMs", options.vms));
     protect(&demo, &names).await?;
     for host in HOSTS.map(str::to_owned) {

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
+use outrider_harness::fabric::{LAB, MemberProcess};
 use outrider_harness::process::{Attachment, Process, ProcessSpec};
 use outrider_process::net::ports::Ready;
 use outrider_terminal::CommandError;
@@ -24,20 +25,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const MAX_STARTS: u32 = 20;
 /// Each role needs those after it for an orderly stop. Process names begin with their role.
 const STOP_ORDER: [&str; 4] = ["node", "storage", "coordinator", LAB];
-/// Name of the simulated cluster's process.
-pub(super) const LAB: &str = "lab";
 
 type ProcessTable = Arc<Mutex<BTreeMap<String, Process>>>;
-
-/// A member of the fabric, or the simulated cluster.
-#[derive(Debug, Clone)]
-pub(super) struct MemberProcess {
-    /// Name of the process, unique in this demo.
-    pub(super) name: String,
-    /// Subcommand of the binary.
-    pub(super) role: &'static str,
-    pub(super) config: PathBuf,
-}
 
 /// The state of a process.
 #[derive(Debug)]
@@ -91,17 +80,10 @@ impl Processes {
     }
 
     /// Starts processes in parallel and returns when all serve requests.
-    pub(super) async fn start(&self, specs: Vec<MemberProcess>) -> Result<(), CommandError> {
+    pub(super) async fn start(&self, members: &[MemberProcess]) -> Result<(), CommandError> {
         let mut running = self.running.lock().await;
-        for MemberProcess { name, role, config } in specs {
-            let spec = ProcessSpec {
-                name: name.clone(),
-                program: vec![std::env::current_exe()?],
-                arguments: ProcessSpec::member_arguments(role, &config),
-                log: self.logs.join(format!("{name}.log")),
-                attachment: self.attachment,
-            };
-            running.insert(name, Process::start(spec)?);
+        for member in members {
+            running.insert(member.name.clone(), member.start(&self.logs, self.attachment)?);
         }
         for process in running.values_mut() {
             process.wait_ready(START_TIMEOUT).await?;

@@ -4,18 +4,19 @@
 mod steps;
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use outrider_client::{Follow, Operator, has_succeeded};
+use outrider_harness::config::{table, text};
+use outrider_harness::fabric::{WAIT_TIMEOUT, wait_until};
 use outrider_proto::rpc;
 use outrider_qemulab::{Cluster, Format, Installation, NewVm, Shape};
 use outrider_terminal::CommandError;
 use outrider_terminal::output::bytes;
 
 pub(super) use self::steps::QemuFigures;
-use super::configs::{self, HOSTS, Hosts, QemuHost, REALM};
-use super::fabric::{WAIT_TIMEOUT, operator, wait_until};
+use super::configs::{self, HOSTS, REALM};
 use super::processes::Processes;
 use super::progress::Progress;
 use super::report::{self, DemoReport};
@@ -116,18 +117,18 @@ async fn start_fabric<'a>(
     }
     let images = cluster.shared().join("restored");
     std::fs::create_dir_all(&images)?;
-    let mut hosts: BTreeMap<&str, QemuHost> = BTreeMap::new();
+    let mut hypervisors = BTreeMap::new();
     for host in HOSTS {
-        let sockets = cluster.places(host)?.sockets.clone();
-        let images: PathBuf = images.clone();
-        hosts.insert(host, QemuHost { sockets, images, max_read_rate: READ_RATE });
+        let qemu = table([
+            ("sockets", text(cluster.places(host)?.sockets.display())),
+            ("images", vec![text(images.display())].into()),
+            ("max_read_rate", text(READ_RATE)),
+        ]);
+        hypervisors.insert(host, table([("hypervisor", text("qemu")), ("qemu", qemu.into())]));
     }
-    let configs = configs::write(dir, seed, &Hosts::Qemu(hosts))?;
+    let configs = configs::write(dir, seed, hypervisors)?;
     let processes = Processes::new(dir, false, progress)?;
-    let mut specs = configs.coordinator_specs.clone();
-    specs.extend(configs.storage_specs.clone());
-    specs.extend(configs.node_specs.clone());
-    let started = processes.start(specs).await;
+    let started = processes.start(&configs.members).await;
     for (index, (name, disks)) in VMS.iter().enumerate() {
         let new = NewVm {
             name: (*name).to_owned(),
@@ -146,12 +147,12 @@ async fn start_fabric<'a>(
             bytes(INITIAL_BYTES)
         ));
     }
-    let operator = operator(&configs)?;
+    let operator = configs.connect()?;
     let points = BTreeMap::new();
     let demo = slot.insert(QemuDemo { seed, progress, processes, operator, cluster, points });
     started?;
     let vms = demo.cluster.names().iter().map(|name| demo.key(name)).collect::<Result<_, _>>()?;
-    super::setup::settle(&demo.operator, vms).await?;
+    super::setup::settle(&configs, &demo.operator, vms).await?;
     Ok(demo)
 }
 

@@ -1,17 +1,19 @@
 //! Prepares the demo: disks, processes, VMs, and a fabric that has discovered them all.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use outrider_disk::{DiskChain, ReadDisk};
+use outrider_harness::fabric::{CSV, FabricFiles};
 use outrider_lab::{CreateVm, DiskSource, LabControl};
 use outrider_process::io::fs;
 use outrider_proto::rpc;
 use tokio::task::JoinSet;
 
-use super::configs::{self, CSV, HOSTS, KEPT_CHECKPOINTS, STORAGE};
+use super::configs::{self, HOSTS, KEPT_CHECKPOINTS};
 use super::disks::{self, DISK_SIZE, DiskRecipe, GUEST_WINDOW, SourceFiles};
-use super::fabric::{Disk, Lab, LabDemo, Vm, WAIT_TIMEOUT, operator, wait_until};
+use super::fabric::{Disk, Lab, LabDemo, Vm};
 use super::processes::Processes;
 use super::progress::Progress;
 use super::user_disks::{self, UserDisk};
@@ -74,7 +76,7 @@ pub(super) fn check_space(
     };
     // Copies: the VM's own, the lab's copies of checkpoints, three in storage, one restored VM, one
     // export at a time.
-    let copies = 1 + KEPT_CHECKPOINTS as u64 + 1 + 3 + 1 + 1 + u64::from(given.is_empty());
+    let copies = 1 + u64::from(KEPT_CHECKPOINTS) + 1 + 3 + 1 + 1 + u64::from(given.is_empty());
     let mut wanted = vec![(dir, data * copies + SPACE_OVERHEAD)];
     if let Some(to) = restore_to {
         wanted.push((to, data * 2 + SPACE_OVERHEAD / 4));
@@ -182,8 +184,8 @@ pub(super) async fn start_fabric(
     plans: Vec<VmPlan>,
     processes: &Arc<Processes>,
 ) -> Result<LabDemo, CommandError> {
-    let configs = configs::write(dir, seed, &configs::Hosts::Lab)?;
-    processes.start(vec![configs.lab.clone()]).await?;
+    let configs = configs::write(dir, seed, BTreeMap::new())?;
+    processes.start(std::slice::from_ref(&configs.lab)).await?;
     let lab = Lab(LabControl::connect(configs.lab_address).await?);
     let mut vms = Vec::new();
     for (index, plan) in plans.into_iter().enumerate() {
@@ -196,11 +198,8 @@ pub(super) async fn start_fabric(
         let chains = made.disks.iter().map(|d| d.chain.len()).collect();
         vms.push(Vm { name: plan.name, guid: made.id, disks: plan.disks, chains, points: vec![] });
     }
-    let mut specs = configs.coordinator_specs.clone();
-    specs.extend(configs.storage_specs.clone());
-    specs.extend(configs.node_specs.clone());
-    processes.start(specs).await?;
-    let operator = operator(&configs)?;
+    processes.start(&configs.members).await?;
+    let operator = configs.connect()?;
     let demo = LabDemo {
         dir: dir.to_owned(),
         seed,
@@ -216,33 +215,13 @@ pub(super) async fn start_fabric(
 
 /// Waits until the fabric is complete, and creates the protection group of these VMs.
 pub(super) async fn settle(
+    configs: &FabricFiles,
     operator: &Operator,
     vms: Vec<String>,
 ) -> Result<rpc::StatusReply, CommandError> {
-    let status = discovered(operator, vms.len()).await?;
+    let status = configs.discovered(operator, vms.len()).await?;
     operator.create_group(super::GROUP, vms, rpc::Policy::default()).await?;
     Ok(status)
-}
-
-/// Waits until the fabric has its layout, and knows all hosts and this number of VMs.
-pub(super) async fn discovered(
-    operator: &Operator,
-    vms: usize,
-) -> Result<rpc::StatusReply, CommandError> {
-    wait_until("all storage nodes, hosts and VMs are discovered", WAIT_TIMEOUT, async || {
-        let status = operator.status().await?;
-        let online =
-            status.storage.iter().filter(|n| n.node.as_ref().is_some_and(|n| n.online)).count();
-        let (hosts, found) = (status.hosts_up as usize, status.vms as usize);
-        let layout = status.layout.as_ref().is_some_and(|layout| layout.epoch > 0);
-        Ok(match layout && online == STORAGE.len() && hosts == HOSTS.len() && found >= vms {
-            true => Ok(status),
-            false => {
-                Err(format!("{online} storage nodes, {hosts} hosts, {found} VMs, layout {layout}"))
-            }
-        })
-    })
-    .await
 }
 
 /// Fails if a guest would see different content on the two disks.

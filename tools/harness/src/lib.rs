@@ -4,11 +4,13 @@
 //! | module | purpose |
 //! | --- | --- |
 //! | [`config`] | the configuration files of the members |
+//! | [`fabric`] | all members of a fabric as processes of this program |
 //! | [`object_store`] | MinIO, SeaweedFS or Azurite as an off-site target |
 //! | [`process`] | starts a member, waits for it, kills and restarts it |
 //! | [`relay`] | network delay and lost connections between members |
 
 pub mod config;
+pub mod fabric;
 pub mod object_store;
 pub mod process;
 pub mod relay;

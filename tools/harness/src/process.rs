@@ -82,6 +82,38 @@ impl MemoryUse {
         };
         Self { resident: field("VmRSS:").unwrap_or(0), peak: field("VmHWM:").unwrap_or(0) }
     }
+
+    /// Lowers the peak of a running process to its present use. Returns whether the system did so.
+    pub fn reset_peak(pid: u32) -> bool {
+        // See proc(5).
+        std::fs::write(format!("/proc/{pid}/clear_refs"), "5").is_ok()
+    }
+}
+
+/// Processor time of a process in seconds; 0 where the system does not report it.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct CpuUse {
+    /// Of its own threads.
+    pub own: f64,
+    /// Of the children whose exit it has collected.
+    pub children: f64,
+}
+
+impl CpuUse {
+    /// Reads the figures of a running process (Linux).
+    pub fn of(pid: u32) -> Self {
+        /// `USER_HZ`.
+        const TICKS_PER_SECOND: f64 = 100.0;
+        let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
+        let after_name = stat.rsplit(") ").next().unwrap_or_default();
+        // User and system time are neighbours.
+        let seconds = |field| {
+            let ticks = after_name.split(' ').skip(field).take(2);
+            f64::from(ticks.filter_map(|ticks| ticks.parse::<u32>().ok()).sum::<u32>())
+                / TICKS_PER_SECOND
+        };
+        Self { own: seconds(11), children: seconds(13) }
+    }
 }
 
 /// A process that can be started again and again. Dropping it kills it, unless it is

@@ -1,53 +1,77 @@
 //! The time that the processors and the disk of this machine need at least for a backup or a restore.
 
+use std::collections::HashSet;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use outrider_disk::block_file::{BlockFile, ByteSource};
-use outrider_process::identity::Identity;
+use outrider_disk::block_file::BlockFile;
+use outrider_disk::open_disk;
+use outrider_harness::process::CpuUse;
 use outrider_process::io::uncached;
-use outrider_proto::seal::Sealer;
-
-use super::Stopwatch;
-use super::disks::CloneDisks;
-use crate::sample::{CHUNK, Sample, fill};
-use crate::{network, stages, storage};
+use outrider_proto::{rpc, seal};
 use outrider_terminal::CommandError;
+
+use super::disks::DataSet;
+use crate::sample::{CHUNK, Sample, fill};
+use crate::tier::BenchIdentities;
+use crate::{files, network, stages, storage};
+
+/// About this many bytes of the disks are sampled.
+const SAMPLE_BYTES: u64 = 1 << 30;
+
+/// The seconds that parts of a piece of work need when each has the machine to itself.
+#[derive(Default, serde::Serialize)]
+pub(super) struct WorkLimits {
+    /// Hashing, compression and encryption, on all processors.
+    pub(super) processor_seconds: Option<f64>,
+    /// Copying the disks from memory and sending each replica over QUIC, on all processors.
+    pub(super) transfer_seconds: Option<f64>,
+    /// Writing the same number of bytes.
+    pub(super) disk_seconds: f64,
+}
 
 /// Seconds per byte of each stage when it has the machine to itself.
 pub(super) struct StageCosts {
     /// BLAKE3.
-    pub(super) hash: f64,
+    hash: f64,
     /// zstd and AES.
-    pub(super) seal: f64,
+    seal: f64,
     /// AES, zstd and BLAKE3 of a restore, per sealed byte.
-    pub(super) open: f64,
+    open: f64,
     /// Reading from the page cache.
-    pub(super) read: f64,
+    read: f64,
     /// Both ends of QUIC.
-    pub(super) quic: f64,
+    quic: f64,
     /// Durable writes.
-    pub(super) disk: f64,
+    disk: f64,
+    /// Sealed bytes for each byte of a disk.
+    sealed_share: f64,
 }
 
 impl StageCosts {
-    /// Measures with every third chunk of the disks that have nothing in common.
-    pub(super) async fn measure(
-        disks: &CloneDisks,
-        sealer: &Sealer,
-        (server, client): (&Identity, &Identity),
-        workers: usize,
-        dir: &Path,
-    ) -> Result<Self, CommandError> {
-        let files = disks.paths[2..].iter().map(|path| BlockFile::open(path));
-        let files = files.collect::<Result<Vec<_>, _>>()?;
-        let offsets = (0..files[0].size()?.min(1 << 30)).step_by(CHUNK);
+    /// Measures with chunks from all parts of the disks. Like a backup, it skips zeros and
+    /// duplicates.
+    pub(super) async fn measure(disks: &DataSet, dir: &Path) -> Result<Self, CommandError> {
+        let dir = files::temporary_in(dir)?;
+        let BenchIdentities { id, agent, nodes } = BenchIdentities::create(dir.path())?;
+        let (sealer, stride) = (&stages::sealer(id, "bench"), disks.bytes()? / SAMPLE_BYTES + 1);
+        let workers = std::thread::available_parallelism().map_or(2, std::num::NonZero::get);
         let (mut chunks, mut chunk, mut read) = (Vec::new(), vec![0; CHUNK], Duration::ZERO);
-        for (offset, file) in offsets.zip(files.iter().cycle()) {
-            let began = Instant::now();
-            file.read_exact_at(offset, &mut chunk)?;
-            read += began.elapsed();
-            chunks.push(chunk.clone());
+        let mut seen = HashSet::new();
+        for image in &disks.images {
+            let disk = open_disk(image)?;
+            for index in (0..disk.info().size / CHUNK as u64).step_by(stride as usize) {
+                let began = Instant::now();
+                disk.read_at(index * CHUNK as u64, &mut chunk)?;
+                let took = began.elapsed();
+                if !seal::is_zero(&chunk) && seen.insert(sealer.chunk_id(&chunk)) {
+                    read += took;
+                    chunks.push(chunk.clone());
+                }
+            }
+        }
+        if chunks.is_empty() {
+            return Err(CommandError::refused("the disks hold no data to measure with"));
         }
         let bytes = (chunks.len() * CHUNK) as u64;
         let sample = Sample { chunks, bytes, allocated: bytes };
@@ -57,26 +81,58 @@ impl StageCosts {
         let records = stages::records(&sample, workers, sealer)?;
         let sealed: usize = records.iter().map(|record| record.bytes().len()).sum();
         let (open, _) = stages::on_each(&records, workers, |record| sealer.open(record).is_ok());
-        let disk = storage::write_alone(&dir.join("alone"), &records)?;
-        let watch = Stopwatch::start();
-        network::quic(server, client, &records).await?;
-        let quic = watch.row();
+        let disk = storage::write_alone(&dir.path().join("alone"), &records)?;
+        let cpu = || CpuUse::of(std::process::id()).own;
+        let cpu_before = cpu();
+        network::quic(&nodes[0], &agent, &records).await?;
+        let (bytes, sealed) = (bytes as f64, sealed as f64);
         Ok(Self {
-            read: read.as_secs_f64() / workers as f64 / bytes as f64,
-            quic: quic.seconds * quic.busy_cores.unwrap_or(1.0)
-                / workers as f64
-                / sealed.max(1) as f64,
-            hash: hash.as_secs_f64() / bytes as f64,
-            seal: seal.as_secs_f64() / bytes as f64,
-            open: open.as_secs_f64() / sealed.max(1) as f64,
-            disk: disk.as_secs_f64() / sealed.max(1) as f64,
+            quic: (cpu() - cpu_before) / workers as f64 / sealed,
+            read: read.as_secs_f64() / workers as f64 / bytes,
+            hash: hash.as_secs_f64() / bytes,
+            seal: seal.as_secs_f64() / bytes,
+            open: open.as_secs_f64() / sealed,
+            disk: disk.as_secs_f64() / sealed,
+            sealed_share: sealed / bytes,
+        })
+    }
+
+    pub(super) fn of_backups(&self, jobs: &[rpc::JobStats], replicas: u8) -> WorkLimits {
+        let sum = |field: fn(&rpc::JobStats) -> u64| jobs.iter().map(field).sum::<u64>() as f64;
+        let read = sum(|job| job.read_bytes);
+        let hashed = read - sum(|job| job.zero_bytes);
+        let sealed = hashed - sum(|job| job.known_bytes);
+        // Each storage node receives its replica, checks its hash, and writes it.
+        let stored = sum(|job| job.sent_bytes) * f64::from(replicas);
+        WorkLimits {
+            processor_seconds: Some((hashed + stored) * self.hash + sealed * self.seal),
+            transfer_seconds: Some(read * self.read + stored * self.quic),
+            disk_seconds: stored * self.disk,
+        }
+    }
+
+    /// For restores that have written `bytes` below `target`.
+    pub(super) fn of_restores(
+        &self,
+        jobs: &[rpc::JobStats],
+        bytes: u64,
+        target: &Path,
+    ) -> Result<WorkLimits, CommandError> {
+        // A chunk that several restores need at the same time is fetched once.
+        let shared = jobs.iter().map(|job| job.known_bytes).sum();
+        let fetched = bytes.saturating_sub(shared) as f64 * self.sealed_share;
+        Ok(WorkLimits {
+            // The storage node and the host both check the hash of a record.
+            processor_seconds: Some(fetched * (2.0 * self.hash + self.open)),
+            transfer_seconds: Some(bytes as f64 * self.read + fetched * self.quic),
+            disk_seconds: write_file(target, bytes)?,
         })
     }
 }
 
 /// The seconds that it takes to write one durable file of this size, as a restore does.
-pub(super) fn write_file(dir: &Path, bytes: u64) -> Result<f64, CommandError> {
-    let folder = tempfile::tempdir_in(dir)?;
+fn write_file(dir: &Path, bytes: u64) -> Result<f64, CommandError> {
+    let folder = files::temporary_in(dir)?;
     let file = BlockFile::create_new(&folder.path().join("alone"))?;
     file.bypass_cache();
     let (mut part, mut buffer) = (vec![0; 16 << 20], Vec::new());

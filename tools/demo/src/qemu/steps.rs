@@ -3,13 +3,13 @@
 use std::time::{Duration, UNIX_EPOCH};
 
 use futures::future::LocalBoxFuture;
+use outrider_harness::fabric::{WAIT_TIMEOUT, coordinator_name, wait_until};
 use outrider_proto::rpc::{self, BackupKind};
 use outrider_qemulab::{Disk, Machine, Shape, image};
 use serde::Serialize;
 
 use super::{BACKGROUND_WRITE_RATE, MIB, QemuDemo};
-use crate::configs::{HOSTS, coordinator_name};
-use crate::fabric::{WAIT_TIMEOUT, wait_until};
+use crate::configs::HOSTS;
 use crate::steps::{JobFigures, sum};
 use outrider_terminal::CommandError;
 use outrider_terminal::output::bytes;

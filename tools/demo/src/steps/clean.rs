@@ -2,7 +2,8 @@
 //! per VM.
 
 use super::StepFigures;
-use crate::fabric::{LabDemo, WAIT_TIMEOUT, wait_until};
+use crate::fabric::LabDemo;
+use outrider_harness::fabric::{WAIT_TIMEOUT, wait_until};
 use outrider_terminal::CommandError;
 
 pub(super) async fn run(demo: &mut LabDemo) -> Result<StepFigures, CommandError> {

@@ -1,10 +1,10 @@
 //! leader-killed: kills the leading coordinator; the others and the running job continue.
 
+use outrider_harness::fabric::{WAIT_TIMEOUT, coordinator_name, wait_until};
 use outrider_proto::rpc;
 
 use super::{JobFigures, StepFigures};
-use crate::configs::coordinator_name;
-use crate::fabric::{LabDemo, WAIT_TIMEOUT, wait_until};
+use crate::fabric::LabDemo;
 use outrider_terminal::CommandError;
 use outrider_terminal::output::bytes;
 

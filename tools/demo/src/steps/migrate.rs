@@ -1,12 +1,13 @@
 //! migrate-mid-backup: the lab blocks a backup halfway, the VM migrates with its checkpoint, and
 //! the new host finishes the backup.
 
+use outrider_harness::fabric::{WAIT_TIMEOUT, wait_until};
 use outrider_lab::{MigrationKind, WaitFor};
 use outrider_proto::rpc;
 
 use super::{JobFigures, StepFigures};
 use crate::configs::HOSTS;
-use crate::fabric::{LabDemo, WAIT_TIMEOUT, wait_until};
+use crate::fabric::LabDemo;
 use outrider_terminal::CommandError;
 use outrider_terminal::output::bytes;
 

@@ -1,11 +1,12 @@
 //! storage-killed: kills a storage node during a job. The data is safe on the other nodes, and the
 //! node catches up.
 
+use outrider_harness::fabric::{WAIT_TIMEOUT, storage_name, wait_until};
 use outrider_proto::rpc;
 
 use super::{JobFigures, StepFigures};
-use crate::configs::{STORAGE, storage_name};
-use crate::fabric::{LabDemo, WAIT_TIMEOUT, wait_until};
+use crate::configs::STORAGE;
+use crate::fabric::LabDemo;
 use outrider_terminal::CommandError;
 
 const WRITTEN_BYTES: u64 = 48 << 20;

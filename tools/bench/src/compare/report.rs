@@ -1,0 +1,103 @@
+//! The result of `bench compare`, as tables or as JSON.
+
+use outrider_terminal::output::{self, bytes};
+use serde::Serialize;
+
+use super::limits::WorkLimits;
+use crate::cost::{ProcessCost, ROLE_HEADINGS, WorkCost, time};
+use crate::peers::PeerCost;
+
+#[derive(Serialize)]
+pub(super) struct ComparisonReport {
+    pub(super) rows: Vec<ComparisonRow>,
+    pub(super) data_bytes: u64,
+    /// Of one replica.
+    pub(super) stored_bytes: Vec<(&'static str, u64)>,
+    /// After the earlier days were removed.
+    pub(super) left_bytes: Vec<(&'static str, u64)>,
+}
+
+/// One piece of work.
+#[derive(Serialize)]
+pub(super) struct ComparisonRow {
+    work: &'static str,
+    #[serde(flatten)]
+    cost: WorkCost,
+    /// Processors that the fabric kept busy on average.
+    busy_cores: f64,
+    #[serde(flatten)]
+    limits: WorkLimits,
+    /// The seconds of each other program.
+    peers: Vec<(String, f64)>,
+    peer_processes: Vec<ProcessCost>,
+}
+
+impl ComparisonRow {
+    pub(super) fn new(work: &'static str, cost: WorkCost, limits: WorkLimits) -> Self {
+        let busy_cores = cost.cpu_seconds / cost.job_seconds;
+        Self { work, cost, busy_cores, limits, peers: Vec::new(), peer_processes: Vec::new() }
+    }
+
+    pub(super) fn beside(mut self, peers: &[PeerCost]) -> Self {
+        for PeerCost { took, process } in peers {
+            self.peers.push((process.name.clone(), took.as_secs_f64()));
+            self.peer_processes.push(process.clone());
+        }
+        self
+    }
+
+    fn times(&self) -> [String; 9] {
+        let WorkLimits { processor_seconds, transfer_seconds, disk_seconds } = self.limits;
+        let best = self.peers.iter().map(|(_, seconds)| *seconds).reduce(f64::min);
+        let peers: Vec<_> =
+            self.peers.iter().map(|(name, seconds)| format!("{name} {}", time(*seconds))).collect();
+        [
+            self.work.to_owned(),
+            time(self.cost.seconds),
+            time(self.cost.job_seconds),
+            format!("{:.1}", self.busy_cores),
+            processor_seconds.map(time).unwrap_or_default(),
+            transfer_seconds.map(time).unwrap_or_default(),
+            if disk_seconds > 0.0 { time(disk_seconds) } else { String::new() },
+            peers.join(", "),
+            best.map(|best| format!("{:.2}", best / self.cost.seconds)).unwrap_or_default(),
+        ]
+    }
+
+    fn processes(&self) -> [String; 6] {
+        let [agents, storage, coordinators, simulator] = self.cost.by_role();
+        let peers: Vec<_> = self.peer_processes.iter().map(|p| format!("{} {p}", p.name)).collect();
+        [self.work.to_owned(), agents, storage, coordinators, simulator, peers.join("; ")]
+    }
+}
+
+impl ComparisonReport {
+    pub(super) fn show(&self, json: bool) {
+        if json {
+            return output::result(true, self);
+        }
+        let head = [
+            "work",
+            "outrider",
+            "jobs ended",
+            "busy cores",
+            "cpu alone",
+            "copy and quic",
+            "disk alone",
+            "others",
+            "times as fast",
+        ];
+        println!("{}", output::table(head, self.rows.iter().map(ComparisonRow::times).collect()));
+        let [agents, storage, coordinators, simulator] = ROLE_HEADINGS;
+        let head = ["cpu time, peak memory", agents, storage, coordinators, simulator, "others"];
+        let rows = self.rows.iter().map(ComparisonRow::processes).collect();
+        println!("\n{}", output::table(head, rows));
+        println!("\n{} of disks", bytes(self.data_bytes));
+        for (when, sizes) in [("day 4", &self.stored_bytes), ("the removal", &self.left_bytes)] {
+            let sizes: Vec<_> =
+                sizes.iter().map(|(name, n)| format!("{name} {} MiB", n >> 20)).collect();
+            println!("stored after {when}: {}", sizes.join(", "));
+        }
+        eprintln!("all times are until the data is durable; the other programs write one copy");
+    }
+}

@@ -1,0 +1,248 @@
+//! A fabric as users run it: coordinators, storage nodes and agents are processes, and an operator
+//! requests the work. The hypervisor is the simulated cluster, without its delays and its copies of
+//! checkpoints.
+
+use std::collections::HashSet;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use futures::future::try_join_all;
+use outrider_client::{Follow, Operator, has_succeeded};
+use outrider_harness::config::{table, text};
+use outrider_harness::fabric::{CSV, FabricPlan, WAIT_TIMEOUT, storage_name, wait_until};
+use outrider_harness::process::{Attachment, Process};
+use outrider_lab::{CreateVm, DiskSource, LabControl};
+use outrider_proto::rpc;
+use outrider_terminal::CommandError;
+use toml::toml;
+
+use crate::cost::{CostMeter, WorkCost};
+use crate::files;
+
+const REALM: &str = "bench";
+const GROUP: &str = "all";
+/// Interval at which the processes are checked for unexpected exits.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+const GC_TIMEOUT: Duration = Duration::from_secs(3600);
+
+#[derive(Clone, Copy)]
+pub(super) struct FabricSettings {
+    /// Also the number of coordinators and of storage nodes.
+    pub(super) replicas: u8,
+    pub(super) hosts: usize,
+    pub(super) jobs_per_host: u32,
+    /// In bytes; 0 selects the default.
+    pub(super) chunk_size: u32,
+}
+
+/// Dropping it kills the processes, and then removes their files.
+pub(super) struct BenchFabric {
+    /// The simulated cluster comes first.
+    processes: Vec<Process>,
+    dir: tempfile::TempDir,
+    /// The folder of the running restore.
+    restore_target: Option<tempfile::TempDir>,
+    pub(super) lab: LabControl,
+    operator: Operator,
+    /// Names of the VMs, in the order of their disks.
+    pub(super) vms: Vec<String>,
+    /// Number of restores so far, which keeps the names of restored VMs apart.
+    restores: u32,
+}
+
+impl BenchFabric {
+    /// Starts a fabric below `scratch`, with a VM for each of `disks`. These are VHDX files in the
+    /// folder `volume`.
+    pub(super) async fn start(
+        scratch: &Path,
+        volume: &Path,
+        disks: &[PathBuf],
+        settings: FabricSettings,
+    ) -> Result<Self, CommandError> {
+        let FabricSettings { replicas, hosts, jobs_per_host, chunk_size } = settings;
+        let (dir, min_durable) = (files::temporary_in(scratch)?, replicas / 2 + 1);
+        let host = |index: usize| format!("host-{}", index % hosts + 1);
+        let truth =
+            table([("dir", text(dir.path().join("truth").display())), ("disabled", true.into())]);
+        let mut lab = toml! { delays = { job_ms = 0, merge_ms = 0 } };
+        lab.insert("truth".into(), truth.into());
+        let plan = FabricPlan {
+            realm: REALM,
+            operator: "bench",
+            replicas: replicas.into(),
+            hosts: (0..hosts).map(|index| (host(index), None)).collect(),
+            volume: volume.to_owned(),
+            lab,
+            coordinator: toml! {
+                storage = { nodes = replicas, replicas = replicas, min_durable = min_durable }
+                limits = { jobs_per_host = jobs_per_host }
+                retention = { delete_delay = "0s", confirm_percent = 100 }
+                state_backups = { look = "100ms" }
+            },
+            // No backups wait for the disk while it is compacted.
+            storage: toml! { limits = { compact_rate = "1 TiB" } },
+        };
+        let configs = plan.write(dir.path())?;
+        let mut processes = vec![configs.lab.start(dir.path(), Attachment::Supervised)?];
+        processes[0].wait_ready(WAIT_TIMEOUT).await?;
+        let lab = LabControl::connect(configs.lab_address).await?;
+        let (mut vms, mut keys) = (Vec::new(), Vec::new());
+        for (index, disk) in disks.iter().enumerate() {
+            let name = disk.file_stem().unwrap_or_default().to_string_lossy();
+            let new =
+                CreateVm::new(&name, &host(index), CSV, vec![DiskSource::InPlace(disk.clone())]);
+            let vm = lab.create_vm(new).await?;
+            let (guid, role) = (vm.id.to_string(), rpc::VmRole::Primary.into());
+            let key = rpc::VmKey { realm: REALM.into(), guid, role };
+            keys.push(outrider_api::text::vm_key(Some(&key)));
+            vms.push(vm.name);
+        }
+        for member in &configs.members {
+            processes.push(member.start(dir.path(), Attachment::Supervised)?);
+        }
+        for process in &mut processes {
+            process.wait_ready(WAIT_TIMEOUT).await?;
+        }
+        let operator = configs.connect()?;
+        configs.discovered(&operator, vms.len()).await?;
+        operator.create_group(GROUP, keys, rpc::Policy { chunk_size, ..Default::default() }).await?;
+        Ok(Self { processes, dir, restore_target: None, lab, operator, vms, restores: 0 })
+    }
+
+    /// Backs up the first `count` VMs at once. Returns the cost, and the statistics of each job.
+    pub(super) async fn back_up(
+        &mut self,
+        count: usize,
+    ) -> Result<(WorkCost, Vec<rpc::JobStats>), CommandError> {
+        let request = |vm: &str, group: &str| {
+            let (vm, group) = (vm.to_owned(), group.to_owned());
+            self.operator.run_backup(rpc::RunBackupRequest { vm, group, ..Default::default() })
+        };
+        let requests: Vec<_> = match count == self.vms.len() {
+            true => vec![request("", GROUP)],
+            false => self.vms[..count].iter().map(|vm| request(vm, "")).collect(),
+        };
+        let meter = CostMeter::start(&self.processes);
+        let jobs = try_join_all(requests).await?.concat();
+        if jobs.len() != count {
+            return Err(CommandError::new(format!("{} of {count} backups started", jobs.len())));
+        }
+        let (jobs, durable) = self.finish(&jobs).await?;
+        Ok((meter.stop(durable), jobs.iter().filter_map(|job| job.stats).collect()))
+    }
+
+    /// Restores the first VMs at once into a temporary folder below `target`, with nothing of
+    /// storage in the page cache. Then compares them with `originals`, and removes them.
+    pub(super) async fn restore(
+        &mut self,
+        target: &Path,
+        originals: &[PathBuf],
+    ) -> Result<(WorkCost, Vec<rpc::JobStats>), CommandError> {
+        let target = self.restore_target.insert(files::temporary_in(target)?).path().to_owned();
+        self.restores += 1;
+        let names = self.vms[..originals.len()].iter();
+        let names: Vec<_> = names.map(|vm| format!("{vm}-restored-{}", self.restores)).collect();
+        files::forget(&self.segments())?;
+        let meter = CostMeter::start(&self.processes);
+        let requests = self.vms.iter().zip(&names).map(|(vm, name)| {
+            self.operator.restore(rpc::RestoreRequest {
+                vm: vm.clone(),
+                new_name: name.clone(),
+                target_folder: target.join(name).display().to_string(),
+                ..Default::default()
+            })
+        });
+        let jobs = try_join_all(requests).await?;
+        let (jobs, _) = self.finish(&jobs).await?;
+        files::sync(&target)?;
+        let cost = meter.stop(Instant::now());
+        for (name, original) in names.iter().zip(originals) {
+            let vm = self.lab.vm(name).await?;
+            let disk = vm.disks.first().and_then(|disk| disk.chain.last());
+            files::compare(
+                original,
+                disk.ok_or_else(|| CommandError::new(format!("{name} has no disk")))?,
+            )?;
+            self.lab.delete_vm(name).await?;
+        }
+        self.restore_target = None;
+        Ok((cost, jobs.iter().filter_map(|job| job.stats).collect()))
+    }
+
+    /// Deletes all but the newest recovery point of each VM, and waits until their space is free.
+    pub(super) async fn remove_older_points(&self) -> Result<WorkCost, CommandError> {
+        let mut points = self.operator.points("").await?;
+        points.sort_by_key(|point| std::cmp::Reverse(point.commit_number));
+        let mut seen = HashSet::new();
+        let older = points.into_iter().filter(|point| !seen.insert(point.vm_name.clone()));
+        let point_ids = older.map(|point| point.point_id).collect();
+        let gc =
+            |run| self.operator.collection(rpc::CollectionRequest { run, ..Default::default() });
+        let before = gc(false).await?.last_unix_ms;
+        let meter = CostMeter::start(&self.processes);
+        self.operator.delete_points(rpc::PointsRequest { point_ids, ..Default::default() }).await?;
+        wait_until("the space of deleted points is free", GC_TIMEOUT, async || {
+            let now = gc(false).await?;
+            let is_settled = now.deleted_points == 0 && now.state == "idle";
+            if is_settled && now.next_unix_ms != 0 {
+                gc(true).await?;
+            } else if is_settled && now.last_unix_ms != before {
+                return Ok(Ok(()));
+            }
+            Ok(Err(format!("{} {}", now.state, now.reason)))
+        })
+        .await?;
+        Ok(meter.stop(Instant::now()))
+    }
+
+    /// Bytes of one replica.
+    pub(super) fn stored_bytes(&self) -> u64 {
+        files::size_of(&self.segments())
+    }
+
+    /// Stops the fabric. The disks of its VMs are closed, so that another fabric can use them.
+    pub(super) async fn stop(mut self) -> Result<(), CommandError> {
+        self.processes.truncate(1);
+        Ok(self.processes[0].stop(WAIT_TIMEOUT).await.map(drop)?)
+    }
+
+    fn segments(&self) -> PathBuf {
+        self.dir.path().join("data").join(storage_name("s1")).join("segments")
+    }
+
+    /// Waits until the jobs have succeeded. Also returns when the data of the last one was safe.
+    async fn finish(
+        &mut self,
+        jobs: &[rpc::Job],
+    ) -> Result<(Vec<rpc::Job>, Instant), CommandError> {
+        let ids: Vec<_> = jobs.iter().map(|job| job.job_id.clone()).collect();
+        let (mut safe, mut durable) = (HashSet::new(), Instant::now());
+        let watch = self.operator.watch(&ids, |job| {
+            if job.data_safe && safe.insert(job.job_id.clone()) {
+                durable = Instant::now();
+            }
+            Follow::On
+        });
+        let jobs = tokio::select! {
+            jobs = watch => jobs?,
+            error = first_exit(&mut self.processes) => return Err(error),
+        };
+        match jobs.iter().find(|job| !has_succeeded(job)) {
+            Some(failed) => Err(CommandError::of_job(failed)),
+            None => Ok((jobs, durable)),
+        }
+    }
+}
+
+/// Resolves when one of the processes has exited.
+async fn first_exit(processes: &mut [Process]) -> CommandError {
+    loop {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        for process in &mut *processes {
+            if let Some(status) = process.exited() {
+                return CommandError::new(format!("{} exited ({status})", process.spec.name))
+                    .because(process.log_tail(5));
+            }
+        }
+    }
+}
