@@ -76,6 +76,12 @@ struct RecentChunks {
 }
 
 impl SharedDownloads {
+    /// The total length of those chunks that no restore is fetching or has just fetched.
+    pub(crate) fn bytes_to_fetch(&self, chunks: impl Iterator<Item = SizedChunk>) -> usize {
+        let recent = self.0.lock();
+        chunks.filter(|(id, _)| !recent.slots.contains_key(id)).map(|(_, len)| len).sum()
+    }
+
     /// The content of the chunks with these ids and lengths. Calls `fetch` for those that no other
     /// restore delivers.
     pub(crate) async fn get<E, F: Future<Output = Result<Vec<PlainChunk>, E>>>(
@@ -175,5 +181,7 @@ mod tests {
         assert_eq!(futures::join!(get([4, 9]), get([4, 3])), (Err("lost"), Ok(vec![4, 3])));
         assert_eq!(get([3, 1]).await, Ok(vec![3, 1]));
         assert_eq!(*fetched.lock(), [1, 2, 3, 4, 9, 4, 1]);
+        let chunks = [(ChunkId([1; 32]), 10), (ChunkId([2; 32]), 20)];
+        assert_eq!(downloads.bytes_to_fetch(chunks.into_iter()), 20, "only 2 was dropped");
     }
 }

@@ -64,7 +64,8 @@ impl<'a> PartFetcher<'a> {
             let (done, queued) = oneshot::channel();
             // The writer has failed, and its error is the one that is reported.
             queue.send(queued).await.map_err(|_| PoolError)?;
-            let bytes = part.chunks.iter().map(|chunk| chunk.len).sum();
+            // Shared chunks take no more memory, so a clone that lags behind can catch up.
+            let bytes = self.downloads.bytes_to_fetch(part.chunks.iter().map(|c| (c.id, c.len)));
             Ok((part, self.reader.pool.reserve(bytes).await, done))
         };
         let fetching = ReceiverStream::new(windows)
