@@ -1,10 +1,13 @@
-//! The version that `outrider --version` shows: release builds add commit and date.
+//! Release builds fold identical functions, and add commit and date to `outrider --version`.
 //!
-//! Other builds do not, since each commit would link them again. `OUTRIDER_COMMIT` replaces what git says, for builds without a
+//! Other builds add nothing, since each commit would link them again. `OUTRIDER_COMMIT` replaces what git says, for builds without a
 //! checkout, such as that of the container image.
 
 use std::path::Path;
 use std::process::Command;
+
+/// Many instances of generic functions compile to the same code. GNU ld does not know this option.
+const FOLD_IDENTICAL_CODE: &str = "-Wl,--icf=all";
 
 fn main() {
     println!("cargo::rerun-if-changed=build.rs");
@@ -17,6 +20,25 @@ fn main() {
         None => version,
     };
     println!("cargo::rustc-env=OUTRIDER_VERSION={shown}");
+    if release && links_with(FOLD_IDENTICAL_CODE) == Some(true) {
+        println!("cargo::rustc-link-arg-bins={FOLD_IDENTICAL_CODE}");
+    }
+}
+
+/// Whether an empty program for Linux links with this option.
+fn links_with(option: &str) -> Option<bool> {
+    let target = variable("TARGET").filter(|target| target.contains("linux"))?;
+    let folder = variable("OUT_DIR")?;
+    let source = Path::new(&folder).join("probe.rs");
+    std::fs::write(&source, "fn main() {}").ok()?;
+    let flags = variable("CARGO_ENCODED_RUSTFLAGS").unwrap_or_default();
+    let output = Command::new(variable("RUSTC")?)
+        .arg(source)
+        .args(["--target", &target, "--out-dir", &folder, &format!("-Clink-arg={option}")])
+        .args(variable("RUSTC_LINKER").map(|linker| format!("-Clinker={linker}")))
+        .args(flags.split_terminator('\x1f'))
+        .output();
+    Some(output.ok()?.status.success())
 }
 
 fn variable(name: &str) -> Option<String> {
