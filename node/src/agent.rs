@@ -145,8 +145,9 @@ pub async fn run(
         storage,
         layout,
         clock,
-        restore_pool: pool.with_own_budget(),
-        share_pool: pool.with_own_budget(),
+        // Once for what is being fetched, and again for what waits for the disk.
+        restore_pool: pool.with_own_budget(2 * pool.bytes()),
+        share_pool: pool.with_own_budget(pool.bytes()),
         pool,
         bandwidth,
         metrics,

@@ -4,7 +4,6 @@
 //! | file | job |
 //! | --- | --- |
 //! | `pool` | worker threads and the budget of bytes in flight, shared by all jobs of the host |
-//! | `buffers` | buffers that are used again |
 //! | `uploads`, `downloads` | a chunk that several jobs of the host need at once is transferred once |
 //! | `compression` | how thoroughly chunks are compressed (pure) |
 //! | `plan` | which leaf pages and chunks have to be read (pure) |
@@ -17,6 +16,7 @@
 //! | `coverage` | when each range of a disk was last read, and which slice is compared next (pure) |
 //! | `compare` | compares ranges of a disk with the parent's tree, and two trees with each other |
 //! | `adopt` | leaves that an earlier attempt on the same checkpoint has stored |
+//! | `plain_chunk` | decrypted chunks in shared buffers |
 //! | `stats` | counters |
 
 mod adopt;
@@ -26,6 +26,7 @@ pub mod coverage;
 mod downloads;
 pub mod journal;
 mod leaf;
+mod plain_chunk;
 pub mod plan;
 mod pool;
 mod recheck;
@@ -43,7 +44,7 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-pub(crate) use downloads::{PlainChunk, SharedDownloads, SizedChunk};
+pub(crate) use downloads::{ChunkListing, SharedDownloads, SizedChunk};
 use outrider_disk::{DiskError, ReadDisk};
 use outrider_hypervisor::lease::{Lease, LeaseLost};
 use outrider_process::io::buffers::BufferPool;
@@ -54,6 +55,7 @@ use outrider_proto::seal::{SealError, Sealer};
 use outrider_proto::tree::PageError;
 use outrider_repository::BackendError;
 use parking_lot::{Mutex, MutexGuard};
+pub(crate) use plain_chunk::PlainChunk;
 pub use plan::DiskPlan;
 pub use pool::{PoolError, ReadSlots, WorkerPool};
 pub use stats::{JobCounters, StatsSnapshot};

@@ -1,19 +1,24 @@
-//! Fetches, decrypts and verifies a chunk once when several restores of a host need it at about the
-//! same time, as those of clones do.
+//! Fetches, decrypts and verifies a chunk once when several restores of a host need it soon, as those
+//! of clones do.
+//!
+//! Each restore lists the chunks that it is going to need. A chunk is kept only while another restore
+//! has it listed, so unrelated restores keep nothing, and one that lags behind catches up.
 
-use std::collections::{HashMap, VecDeque};
-use std::ops::{Deref, Range};
+use std::collections::HashMap;
+use std::collections::hash_map::Entry;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use outrider_proto::ids::ChunkId;
 use parking_lot::Mutex;
-use tokio::sync::watch;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::{Instant, timeout_at};
+use uuid::Uuid;
 
-/// Size of the latest chunks that are kept, bytes: how far one restore may be ahead of another.
-const CACHE_BYTES: usize = 64 << 20;
+use super::PlainChunk;
+
+/// Maximum size of the buffers that are kept for other restores, bytes.
+const CACHE_BYTES: usize = 128 << 20;
 /// How long a restore waits for chunks that another one is fetching.
 const SHARED_FETCH_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -21,90 +26,77 @@ const SHARED_FETCH_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) type SizedChunk = (ChunkId, usize);
 type Slot = watch::Receiver<Option<PlainChunk>>;
 
-/// The content of a chunk, in a buffer that it shares with the chunks that were fetched with it.
-#[derive(Clone)]
-pub(crate) struct PlainChunk {
-    buffer: Bytes,
-    range: Range<usize>,
+/// The chunks that the restores of a host have listed.
+pub(crate) struct SharedDownloads {
+    listed: Mutex<HashMap<ChunkId, ListedChunk>>,
+    cache: Arc<Semaphore>,
 }
-
-impl PlainChunk {
-    /// Cuts a buffer into chunks of these lengths.
-    pub(crate) fn split(buffer: &Bytes, lengths: impl Iterator<Item = usize>) -> Vec<Self> {
-        let mut end = 0;
-        let chunk = |len| {
-            end += len;
-            Self { buffer: buffer.clone(), range: end - len..end }
-        };
-        lengths.map(chunk).collect()
-    }
-
-    /// The bytes of all chunks without a copy, if they follow each other in one buffer.
-    pub(crate) fn adjacent<'a>(mut chunks: impl Iterator<Item = &'a Self>) -> Option<&'a [u8]> {
-        let first = chunks.next()?;
-        let end = chunks.try_fold(first.range.end, |end, next| {
-            let follows = next.buffer.as_ptr() == first.buffer.as_ptr() && next.range.start == end;
-            follows.then_some(next.range.end)
-        })?;
-        first.buffer.get(first.range.start..end)
-    }
-}
-
-impl From<Vec<u8>> for PlainChunk {
-    fn from(bytes: Vec<u8>) -> Self {
-        Self { range: 0..bytes.len(), buffer: bytes.into() }
-    }
-}
-
-impl Deref for PlainChunk {
-    type Target = [u8];
-
-    fn deref(&self) -> &[u8] {
-        &self.buffer[self.range.clone()]
-    }
-}
-
-/// The chunks that the restores of a host are fetching, or have just fetched.
-#[derive(Default)]
-pub(crate) struct SharedDownloads(Mutex<RecentChunks>);
 
 #[derive(Default)]
-struct RecentChunks {
-    slots: HashMap<ChunkId, Slot>,
-    order: VecDeque<SizedChunk>,
-    bytes: usize,
+struct ListedChunk {
+    /// The restore of each use that is still to come.
+    uses: Vec<Uuid>,
+    /// With the place of its whole buffer in the cache.
+    download: Option<(Slot, Arc<OwnedSemaphorePermit>)>,
+}
+
+impl Default for SharedDownloads {
+    fn default() -> Self {
+        Self { listed: Mutex::default(), cache: Arc::new(Semaphore::new(CACHE_BYTES)) }
+    }
 }
 
 impl SharedDownloads {
-    /// The total length of those chunks that no restore is fetching or has just fetched.
+    /// Notes that a restore needs these chunks, until the returned value is dropped.
+    pub(crate) fn list(self: &Arc<Self>, restore: Uuid, ids: Vec<ChunkId>) -> ChunkListing {
+        let mut listed = self.listed.lock();
+        for id in &ids {
+            listed.entry(*id).or_default().uses.push(restore);
+        }
+        ChunkListing { all: Arc::clone(self), restore, ids }
+    }
+}
+
+/// Some chunks that one restore needs.
+pub(crate) struct ChunkListing {
+    all: Arc<SharedDownloads>,
+    restore: Uuid,
+    ids: Vec<ChunkId>,
+}
+
+impl ChunkListing {
+    /// The total length of those chunks that no other restore delivers.
     pub(crate) fn bytes_to_fetch(&self, chunks: impl Iterator<Item = SizedChunk>) -> usize {
-        let recent = self.0.lock();
-        chunks.filter(|(id, _)| !recent.slots.contains_key(id)).map(|(_, len)| len).sum()
+        let listed = self.all.listed.lock();
+        chunks.filter(|(id, _)| slot_of(&listed, id).is_none()).map(|(_, len)| len).sum()
     }
 
-    /// The content of the chunks with these ids and lengths. Calls `fetch` for those that no other
-    /// restore delivers.
+    /// The content of the chunks. Calls `fetch` for those that no other restore delivers.
     pub(crate) async fn get<E, F: Future<Output = Result<Vec<PlainChunk>, E>>>(
-        self: &Arc<Self>,
+        &self,
         wanted: &[SizedChunk],
         fetch: impl Fn(Vec<SizedChunk>) -> F,
     ) -> Result<Vec<PlainChunk>, E> {
-        // A single restore is faster if it does not keep its chunks.
-        if Arc::strong_count(self) == 1 {
-            return fetch(wanted.to_vec()).await;
-        }
-        let mut own = Vec::new();
-        let slots: Vec<Slot> = {
-            let mut latest = self.0.lock();
-            wanted.iter().map(|&(id, len)| latest.slot(id, len, &mut own)).collect()
+        let (slots, own, senders) = {
+            let mut listed = self.all.listed.lock();
+            let slots: Vec<_> =
+                wanted.iter().map(|(id, _)| slot_of(&listed, id).cloned()).collect();
+            let own = wanted.iter().zip(&slots).filter(|(_, slot)| slot.is_none());
+            let own: Vec<SizedChunk> = own.map(|(chunk, _)| *chunk).collect();
+            let senders = self.offer(&mut listed, &own);
+            (slots, own, senders)
         };
-        let (ids, senders): (Vec<_>, Vec<_>) = own.into_iter().unzip();
-        for (sender, bytes) in senders.into_iter().zip(fetch(ids).await?) {
-            sender.send_replace(Some(bytes));
+        let own = fetch(own).await?;
+        for (at, sender) in senders {
+            sender.send_replace(own.get(at).cloned());
         }
         let deadline = Instant::now() + SHARED_FETCH_TIMEOUT;
-        let mut found = Vec::with_capacity(wanted.len());
-        for (mut slot, chunk) in slots.into_iter().zip(wanted) {
+        let (mut own, mut found) = (own.into_iter(), Vec::with_capacity(wanted.len()));
+        for (slot, chunk) in slots.into_iter().zip(wanted) {
+            let Some(mut slot) = slot else {
+                found.extend(own.next());
+                continue;
+            };
             let delivered = async { slot.wait_for(Option::is_some).await.ok()?.clone() };
             match timeout_at(deadline, delivered).await {
                 Ok(Some(bytes)) => found.push(bytes),
@@ -113,75 +105,94 @@ impl SharedDownloads {
         }
         Ok(found)
     }
+
+    /// Makes slots for those of the chunks that other restores need, if the cache has room. Returns
+    /// their positions and senders.
+    fn offer(
+        &self,
+        listed: &mut HashMap<ChunkId, ListedChunk>,
+        own: &[SizedChunk],
+    ) -> Vec<(usize, watch::Sender<Option<PlainChunk>>)> {
+        let bytes = u32::try_from(own.iter().map(|(_, len)| len).sum::<usize>());
+        let room = Arc::clone(&self.all.cache).try_acquire_many_owned(bytes.unwrap_or(u32::MAX));
+        let Ok(room) = room.map(Arc::new) else { return Vec::new() };
+        let offer = |(at, (id, _)): (usize, &SizedChunk)| {
+            let chunk = listed.get_mut(id)?;
+            chunk.uses.iter().find(|restore| **restore != self.restore)?;
+            let (sender, slot) = watch::channel(None);
+            chunk.download = Some((slot, Arc::clone(&room)));
+            Some((at, sender))
+        };
+        own.iter().enumerate().filter_map(offer).collect()
+    }
 }
 
-impl RecentChunks {
-    /// The slot of a chunk. A new one is added to `own`, for the caller to fill.
-    fn slot(
-        &mut self,
-        id: ChunkId,
-        len: usize,
-        own: &mut Vec<(SizedChunk, watch::Sender<Option<PlainChunk>>)>,
-    ) -> Slot {
-        if let Some(slot) = self.slots.get(&id) {
-            return slot.clone();
+impl Drop for ChunkListing {
+    fn drop(&mut self) {
+        let mut listed = self.all.listed.lock();
+        for id in &self.ids {
+            let Entry::Occupied(mut entry) = listed.entry(*id) else { continue };
+            let uses = &mut entry.get_mut().uses;
+            if let Some(at) = uses.iter().position(|restore| *restore == self.restore) {
+                uses.swap_remove(at);
+            }
+            if uses.is_empty() {
+                entry.remove();
+            }
         }
-        let (sender, slot) = watch::channel(None);
-        own.push(((id, len), sender));
-        self.slots.insert(id, slot.clone());
-        self.order.push_back((id, len));
-        self.bytes += len;
-        while self.bytes > CACHE_BYTES
-            && let Some((oldest, len)) = self.order.pop_front()
-        {
-            self.slots.remove(&oldest);
-            self.bytes -= len;
-        }
-        slot
     }
+}
+
+fn slot_of<'a>(listed: &'a HashMap<ChunkId, ListedChunk>, id: &ChunkId) -> Option<&'a Slot> {
+    listed.get(id)?.download.as_ref().map(|(slot, _)| slot)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    #[test]
-    fn only_neighbours_in_one_buffer_are_adjacent() {
-        let split = || PlainChunk::split(&Bytes::from(b"abbccc".to_vec()), [1, 2, 3].into_iter());
-        let (one, other) = (split(), split());
-        let adjacent =
-            |pair: [&PlainChunk; 2]| PlainChunk::adjacent(pair.into_iter()).map(Vec::from);
-        assert_eq!(adjacent([&one[1], &one[2]]), Some(b"bbccc".to_vec()));
-        assert_eq!(adjacent([&one[0], &one[2]]), None);
-        assert_eq!(adjacent([&one[1], &one[1]]), None);
-        assert_eq!(adjacent([&one[1], &other[2]]), None);
-    }
+    const CHUNK: usize = CACHE_BYTES / 4;
 
     #[tokio::test]
-    async fn restores_share_chunks_within_a_bound_and_never_a_failure() {
-        let downloads = Arc::<SharedDownloads>::default();
-        let (other, fetched) = (Arc::clone(&downloads), &Mutex::new(Vec::new()));
+    async fn restores_share_listed_chunks_within_a_bound_and_never_a_failure() {
+        let (downloads, fetched) = (Arc::<SharedDownloads>::default(), &Mutex::new(Vec::new()));
         let fetch = |wanted: Vec<SizedChunk>| async move {
-            let ids: Vec<ChunkId> = wanted.into_iter().map(|(id, _)| id).collect();
+            let numbers: Vec<u8> = wanted.into_iter().map(|(id, _)| id.0[0]).collect();
             tokio::task::yield_now().await;
-            fetched.lock().extend(ids.iter().map(|id| id.0[0]));
-            match ids.contains(&ChunkId([9; 32])) {
+            fetched.lock().extend(&numbers);
+            match numbers.contains(&9) {
                 true => Err("lost"),
-                false => Ok(ids.iter().map(|id| vec![id.0[0]].into()).collect()),
+                false => Ok(numbers.into_iter().map(|n| vec![n].into()).collect()),
             }
         };
-        let get = async |numbers: [u8; 2]| {
-            let wanted = numbers.map(|n| (ChunkId([n; 32]), CACHE_BYTES / 4));
-            other
-                .get(&wanted, fetch)
-                .await
-                .map(|chunks| chunks.iter().map(|c| c[0]).collect::<Vec<_>>())
+        let list = |restore, numbers: &[u8]| {
+            downloads
+                .list(Uuid::from_u128(restore), numbers.iter().map(|n| ChunkId([*n; 32])).collect())
         };
-        assert_eq!(futures::join!(get([1, 2]), get([2, 3])), (Ok(vec![1, 2]), Ok(vec![2, 3])));
-        assert_eq!(futures::join!(get([4, 9]), get([4, 3])), (Err("lost"), Ok(vec![4, 3])));
-        assert_eq!(get([3, 1]).await, Ok(vec![3, 1]));
-        assert_eq!(*fetched.lock(), [1, 2, 3, 4, 9, 4, 1]);
-        let chunks = [(ChunkId([1; 32]), 10), (ChunkId([2; 32]), 20)];
-        assert_eq!(downloads.bytes_to_fetch(chunks.into_iter()), 20, "only 2 was dropped");
+        let get = async |listing: ChunkListing| {
+            let wanted: Vec<_> = listing.ids.iter().map(|id| (*id, CHUNK)).collect();
+            let chunks = listing.get(&wanted, fetch).await;
+            chunks.map(|chunks| chunks.iter().map(|chunk| chunk[0]).collect::<Vec<_>>())
+        };
+        let fetched = || std::mem::take(&mut *fetched.lock());
+
+        let both = futures::join!(get(list(1, &[1, 2])), get(list(2, &[2, 3])));
+        assert_eq!((both, fetched()), ((Ok(vec![1, 2]), Ok(vec![2, 3])), vec![1, 2, 3]));
+        let both = futures::join!(get(list(1, &[4, 9])), get(list(2, &[4, 3])));
+        assert_eq!((both, fetched()), ((Err("lost"), Ok(vec![4, 3])), vec![4, 9, 3, 4]));
+
+        // The second restore lags behind by more than the cache holds.
+        let late = list(2, &[1, 2, 3, 4, 5]);
+        for numbers in [&[1, 2, 3, 4][..], &[5]] {
+            assert_eq!(get(list(1, numbers)).await.as_deref(), Ok(numbers));
+        }
+        assert_eq!(late.bytes_to_fetch(late.ids.iter().map(|id| (*id, 1))), 1);
+        assert_eq!((get(late).await, fetched()), (Ok(vec![1, 2, 3, 4, 5]), vec![1, 2, 3, 4, 5, 5]));
+
+        let own = list(1, &[1]);
+        assert_eq!(get(list(1, &[1])).await, Ok(vec![1]));
+        assert_eq!(downloads.cache.available_permits(), CACHE_BYTES, "no other restore needs it");
+        drop(own);
+        assert!(downloads.listed.lock().is_empty());
     }
 }

@@ -93,10 +93,10 @@ impl WorkerPool {
         }
     }
 
-    /// A pool with the same threads and separate memory, with a budget of the same size.
+    /// A pool with the same threads and separate memory, with a budget of `bytes`.
     #[must_use]
-    pub fn with_own_budget(&self) -> Self {
-        Self { workers: self.workers.clone(), ..Self::new(self.count, self.bytes()) }
+    pub fn with_own_budget(&self, bytes: usize) -> Self {
+        Self { workers: self.workers.clone(), ..Self::new(self.count, bytes) }
     }
 
     /// The budget of bytes in flight.

@@ -11,10 +11,13 @@ use outrider_proto::seal::{SealError, Sealer};
 use outrider_repository::BackendError;
 use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
+use uuid::Uuid;
 
 use super::leaves::{DiskPart, LeafCursor};
 use super::writer::{FetchedPart, QueuedPart};
-use crate::pipeline::{JobCounters, PlainChunk, PoolError, SharedDownloads, SizedChunk};
+use crate::pipeline::{
+    ChunkListing, JobCounters, PlainChunk, PoolError, SharedDownloads, SizedChunk,
+};
 use crate::restore::old_disk::{ChunkRequest, OldDisk};
 use crate::restore::{RestoreError, RestoreReader};
 
@@ -47,6 +50,10 @@ impl<'a> PartFetcher<'a> {
         queue: &mpsc::Sender<QueuedPart>,
     ) -> Result<(), RestoreError> {
         let (planned, windows) = mpsc::channel(1);
+        let restore = Uuid::new_v4();
+        let with_listing = move |part: DiskPart| {
+            (self.downloads.list(restore, part.chunks.iter().map(|chunk| chunk.id).collect()), part)
+        };
         let planning = async move {
             // Only one window ahead, because storage nodes hold it in memory.
             while let Ok(slot) = planned.reserve().await {
@@ -54,25 +61,26 @@ impl<'a> PartFetcher<'a> {
                 if window.is_empty() {
                     break;
                 }
+                let window: Vec<_> = window.into_iter().map(with_listing).collect();
                 self.announce(&window).await;
                 slot.send(window);
             }
             Ok::<_, RestoreError>(())
         };
         // One part after the other, so that a later one never holds what the next one waits for.
-        let admit = |part: DiskPart| async move {
+        let admit = |(listing, part): (ChunkListing, DiskPart)| async move {
             let (done, queued) = oneshot::channel();
             // The writer has failed, and its error is the one that is reported.
             queue.send(queued).await.map_err(|_| PoolError)?;
             // Shared chunks take no more memory, so a clone that lags behind can catch up.
-            let bytes = self.downloads.bytes_to_fetch(part.chunks.iter().map(|c| (c.id, c.len)));
-            Ok((part, self.reader.pool.reserve(bytes).await, done))
+            let bytes = listing.bytes_to_fetch(part.chunks.iter().map(|c| (c.id, c.len)));
+            Ok((listing, part, self.reader.pool.reserve(bytes).await, done))
         };
         let fetching = ReceiverStream::new(windows)
             .flat_map(stream::iter)
             .then(admit)
-            .try_for_each_concurrent(None, |(part, budget, done)| async move {
-                let contents = self.contents(&part.chunks).await?;
+            .try_for_each_concurrent(None, |(listing, part, budget, done)| async move {
+                let contents = self.contents(&listing, &part.chunks).await?;
                 JobCounters::add(&self.reader.stats.read_bytes, part.progress);
                 let _ = done.send(FetchedPart { part, contents, _budget: budget });
                 Ok(())
@@ -81,16 +89,21 @@ impl<'a> PartFetcher<'a> {
     }
 
     /// Lets storage read the chunks of a window in the order of its disks.
-    async fn announce(&self, window: &[DiskPart]) {
+    async fn announce(&self, window: &[(ChunkListing, DiskPart)]) {
         let [chunks, missing] = [&self.chunks, &self.missing].map(|n| n.load(Ordering::Relaxed));
         if missing >= chunks / MIN_READ_AHEAD_DIVISOR {
-            let ids: Vec<_> = window.iter().flat_map(|part| &part.chunks).map(|c| c.id).collect();
+            let ids: Vec<_> =
+                window.iter().flat_map(|(_, part)| &part.chunks).map(|c| c.id).collect();
             self.reader.store.read_ahead(&ids).await;
         }
     }
 
     /// The content of the chunks, in their order.
-    async fn contents(&self, chunks: &[ChunkRequest]) -> Result<Vec<PlainChunk>, RestoreError> {
+    async fn contents(
+        &self,
+        listing: &ChunkListing,
+        chunks: &[ChunkRequest],
+    ) -> Result<Vec<PlainChunk>, RestoreError> {
         let reader = self.reader;
         let at_hand = match &self.old {
             Some(old) => {
@@ -103,7 +116,7 @@ impl<'a> PartFetcher<'a> {
         let missing: Vec<_> = missing.map(|(chunk, _)| (chunk.id, chunk.len)).collect();
         self.chunks.fetch_add(chunks.len(), Ordering::Relaxed);
         self.missing.fetch_add(missing.len(), Ordering::Relaxed);
-        let mut fetched = self.downloads.get(&missing, |own| self.download(own)).await?.into_iter();
+        let mut fetched = listing.get(&missing, |own| self.download(own)).await?.into_iter();
         let content = |(&ChunkRequest { id, len, .. }, at_hand): (_, Option<Vec<u8>>)| {
             if let Some(bytes) = at_hand {
                 JobCounters::add(&reader.stats.known_bytes, bytes.len() as u64);
