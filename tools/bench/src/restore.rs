@@ -236,7 +236,8 @@ impl RestoreBench {
         let began = Instant::now();
         // Different disks have no chunks to share, so these restores must not share any.
         let restores = files.iter().map(async |file| {
-            let reader = RestoreReader { pool: reader.pool.with_own_budget(), ..reader.clone() };
+            let reader =
+                RestoreReader { pool: reader.pool.with_own_budget(IN_FLIGHT), ..reader.clone() };
             export_disk(&reader, disk, CHUNK as u32, file).await
         });
         let written = try_join_all(restores).await;
@@ -309,7 +310,7 @@ fn share(measure: Measurement, rate: f64, one: f64, goal: f64) -> Measurement {
     measure.goal(format!("{:.0}% of one restore", 100.0 * goal), rate >= one * goal)
 }
 
-fn described(info: &DiskInfo, root: TreeRoot) -> DiskManifest {
+pub(crate) fn described(info: &DiskInfo, root: TreeRoot) -> DiskManifest {
     DiskManifest {
         disk_id: DiskId(info.disk_id),
         slot: "0".into(),
