@@ -6,6 +6,7 @@ pub mod qualify;
 #[cfg(not(unix))]
 mod without_qemu;
 
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use async_trait::async_trait;
@@ -21,6 +22,11 @@ pub use outrider_qemu::{Gateway, image::writer::create as create_image};
 #[cfg(not(unix))]
 pub use without_qemu::{Gateway, create_image};
 
+#[cfg(unix)]
+const LIBVIRT_HOOK: Option<&str> = Some(outrider_libvirt::HOOK_PATH);
+#[cfg(not(unix))]
+const LIBVIRT_HOOK: Option<&str> = None;
+
 /// Whether this machine runs libvirt, so that a new agent should use it.
 #[must_use]
 pub fn has_libvirt() -> bool {
@@ -28,6 +34,14 @@ pub fn has_libvirt() -> bool {
     return outrider_libvirt::is_available();
     #[cfg(not(unix))]
     false
+}
+
+/// The hook that an agent has written for libvirt, on the machine whose root folder is `root`. A file
+/// that an administrator has emptied, to turn the hook off, does not count.
+#[must_use]
+pub fn libvirt_hook(root: &Path) -> Option<PathBuf> {
+    let hook = root.join(LIBVIRT_HOOK?.trim_start_matches('/'));
+    hook.metadata().is_ok_and(|file| file.len() > 0).then_some(hook)
 }
 
 /// All backends of this build.

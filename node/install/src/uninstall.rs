@@ -34,7 +34,7 @@ pub struct UninstallReport {
     pub removed: Vec<String>,
     /// Whether the hypervisor was cleaned up and the host has left the fabric.
     pub clean: bool,
-    /// What stays behind after a cleanup that failed.
+    /// What stays behind, because the cleanup failed or was not requested.
     pub left: Vec<String>,
     /// Number of VMs whose next backup must read everything.
     pub vms_without_base: u32,
@@ -85,6 +85,17 @@ pub async fn uninstall(
             continue;
         }
         removed.extend(machine.undo(step)?.describe(step));
+    }
+    match outrider_backends::libvirt_hook(options.root.as_deref().unwrap_or(Path::new("/"))) {
+        Some(hook) if retirement.is_some() => {
+            machine::remove_file(&hook)?;
+            removed.push(format!("libvirt hook {}", hook.display()));
+        }
+        Some(hook) => left.push(format!(
+            "libvirt hook {}: VMs cannot revert to internal snapshots without it while their images have Outrider's bitmaps; delete it after those",
+            hook.display()
+        )),
+        None => {}
     }
     let kept = |path: &Path| options.keep_identity && path == paths.identity;
     for folder in [&paths.identity, &paths.scratch] {

@@ -5,7 +5,7 @@ use outrider_process::doctor::{Finding, Verdict, folder};
 
 use crate::backup::contention::AdminClient;
 use crate::backup::hook;
-use crate::client::Client;
+use crate::client::{Client, daemon_name};
 use crate::domain::Domain;
 use crate::error::LibvirtError;
 use crate::restore_roots;
@@ -56,6 +56,11 @@ async fn examine_daemon(findings: &mut Vec<Finding>) -> Result<(), LibvirtError>
         }
     });
     findings.push(match hook::is_installed() {
+        true if hook::awaits_reload() => {
+            let (daemon, marker) = (daemon_name(), hook::RELOAD_MARKER);
+            let detail = format!("a revert right after an internal snapshot fails, because the agent could not reload {daemon}; run `systemctl reload {daemon} && rm {marker}`");
+            Finding::new(AREA, "hook", Verdict::Differs, detail)
+        }
         true => Finding::new(AREA, "hook", Verdict::Good, hook::PATH),
         false => {
             let detail = format!("a revert right after an internal snapshot fails; start the agent, which writes {} unless that file is empty", hook::PATH);

@@ -93,8 +93,9 @@ impl Host {
     async fn follow_connection(self: &Arc<Self>) -> Result<std::convert::Infallible, LibvirtError> {
         let failed = || LibvirtError::host("follow the events");
         let mut events = Client::subscribe().await.map_err(failed())?;
-        if let Err(error) = blocking(hook::install).await {
-            tracing::warn!(%error, path = hook::PATH, "cannot install the libvirt hook; wait a few seconds between an internal snapshot and a revert");
+        let mut installed = blocking(hook::install).await;
+        if let Err(error) = &installed {
+            tracing::warn!(%error, path = hook::PATH, "cannot install the libvirt hook; will retry. Until then, wait a few seconds between an internal snapshot and a revert");
         }
         let mut refresh = tokio::time::interval(REFRESH_INTERVAL);
         refresh.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -102,7 +103,12 @@ impl Host {
             tokio::select! {
                 biased;
                 event = events.notification() => self.handle_event(event.map_err(failed())?).await,
-                _ = refresh.tick() => self.refresh_all().await?,
+                _ = refresh.tick() => {
+                    self.refresh_all().await?;
+                    if installed.is_err() {
+                        installed = blocking(hook::install).await;
+                    }
+                }
             }
         }
     }

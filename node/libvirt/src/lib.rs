@@ -35,6 +35,7 @@ use outrider_proto::ids::{FabricId, VmGuid};
 use outrider_qemu::BitmapNames;
 use outrider_qemu::image::overlay::ExportServers;
 
+pub use backup::hook::PATH as HOOK_PATH;
 pub use doctor::examine;
 
 use crate::backup::Checkpoints;

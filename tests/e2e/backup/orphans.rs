@@ -23,6 +23,7 @@ use outrider_wmi::lab::{LabFiles, LabWmi};
 use serde_json::Value;
 
 const STATE: &str = "var/lib/outrider-node";
+const LIBVIRT_HOOK: &str = "etc/libvirt/hooks/qemu.d/outrider";
 const CONFIG: &str = "etc/outrider/node.toml";
 
 /// Another product that uses the hypervisor of a host.
@@ -208,6 +209,9 @@ async fn a_host_that_is_removed_clean_leaves_nothing_and_its_name_is_free() {
     // A checkpoint of Outrider that no record mentions, besides the bound reference point.
     let stranger = Stranger::on(&mut fabric, "gamma").await;
     stranger.checkpoint(one, "Outrider of a job that nobody knows").await;
+    let hook = root.join(LIBVIRT_HOOK);
+    fs::create_dir_all(hook.parent().expect("a folder")).expect("made");
+    fs::write(&hook, "#!/bin/sh\n").expect("written");
     let outcome = node(&root, &["uninstall", "--clean", "--wait", "2m"]);
     assert_eq!(outcome.code, Some(0), "{outcome:?}");
     let json = outcome.json();
@@ -260,6 +264,11 @@ async fn a_host_that_is_removed_clean_leaves_nothing_and_its_name_is_free() {
     );
     assert_eq!(files(&root), Vec::<PathBuf>::new());
     agent.stop().await;
+
+    // Without a cleanup, dirty bitmaps may remain, and with them the hook that reverts need.
+    fs::write(&hook, "#!/bin/sh\n").expect("written");
+    let left = node(&root, &["uninstall"]).json()["left"].to_string();
+    assert!(left.contains(LIBVIRT_HOOK) && hook.exists(), "{left}");
     fabric.coordinators[0].restart();
     fabric.coordinators[0].ready().await;
     fabric.plan.hosts.retain(|h| h != "gamma");

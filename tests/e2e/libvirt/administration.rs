@@ -2,6 +2,7 @@
 //! was written to the disk.
 
 use outrider_proto::rpc::{BackupKind, Consistency};
+use outrider_tests::binary::Program;
 use outrider_tests::eventually;
 use rand::Rng;
 
@@ -174,6 +175,46 @@ async fn a_revert_works_without_the_agent() {
         vm = TrackedVm { fabric: &fabric, name: "web", host: 0, content, random };
     }
     vm.back_up().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_failed_reload_for_the_hook_is_reported_and_retried() {
+    let Some(mut fabric) = LibvirtFabric::start(1, "").await else { return };
+    let mut vm = TrackedVm::install(&fabric, "web", 8, 7).await;
+    vm.write();
+    vm.back_up().await;
+
+    // A daemon that has never seen the hook, and whose process the agent cannot find.
+    fabric.agents[0].kill();
+    let daemon = &fabric.hosts[0];
+    daemon.run(&["rm", "-r", "/etc/libvirt/hooks"]);
+    daemon.restart().await;
+    daemon.run(&["mv", "/run/libvirtd.pid", "/run/hidden.pid"]);
+    let config = fabric.fabric.dir().join("node-kvm1.toml");
+    let doctor_reports = async |text: &str| {
+        eventually(&format!("the doctor reports {text}"), async || {
+            let mut doctor = Program::native().behind(daemon.runner()).command();
+            let output =
+                doctor.args(["node", "doctor", "--json", "--config"]).arg(&config).output();
+            let json: serde_json::Value =
+                serde_json::from_slice(&output.expect("it runs").stdout).expect("JSON");
+            let findings = json["findings"].as_array().expect("findings");
+            let hook = findings.iter().find(|finding| finding["what"] == "hook");
+            let hook = hook.expect("a finding about the hook").to_string();
+            if hook.contains(text) { Ok(()) } else { Err(hook) }
+        })
+        .await;
+    };
+    fabric.agents[0].restart();
+    doctor_reports("could not reload libvirtd").await;
+
+    daemon.run(&["mv", "/run/hidden.pid", "/run/libvirtd.pid"]);
+    doctor_reports(r#""good""#).await;
+    fabric.agents[0].kill();
+    let blocks = daemon.virsh("qemu-monitor-command web query-named-block-nodes");
+    assert!(blocks.contains("outrider-"), "the revert needs the hook only with a bitmap: {blocks}");
+    daemon.virsh("snapshot-create-as web s; snapshot-revert web s");
+    assert_eq!(daemon.virsh("domstate web"), "running");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
