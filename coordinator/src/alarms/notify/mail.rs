@@ -1,6 +1,7 @@
 //! Sends notifications by SMTP.
 
 mod connection;
+mod error;
 mod oauth;
 
 use lettre::Address;
@@ -13,6 +14,7 @@ use lettre::transport::smtp::commands::Auth;
 use outrider_proto::ids::SessionId;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
+pub(crate) use self::error::MailError;
 use super::news::Message;
 use super::receiver::DeliveryError;
 use crate::config::{MailConfig, ProxyConfig};
@@ -28,18 +30,17 @@ pub(super) struct Mailer {
     connections: Semaphore,
 }
 
-fn mailbox(text: &str) -> Result<Mailbox, String> {
-    text.parse().map_err(|e| format!("{text:?} is not a mail address: {e}"))
+fn mailbox(text: &str) -> Result<Mailbox, MailError> {
+    text.parse().map_err(|error| MailError::Address { address: text.to_owned(), error })
 }
 
-/// What is wrong with the server or an address, as a clause.
-pub(super) fn address_fault(config: &MailConfig) -> Option<String> {
-    let is_host =
-        |host: &str| host.parse::<std::net::IpAddr>().is_ok() || url::Host::parse(host).is_ok();
-    if !connection::server(config).is_ok_and(|(host, _)| is_host(host)) {
-        return Some(format!("{:?} is not a server like smtp.example.com:587", config.server));
+/// Checks the syntax of the server, the sender and the recipients.
+pub(super) fn check_addresses(config: &MailConfig) -> Result<(), MailError> {
+    let (host, _) = connection::server(config)?;
+    if host.parse::<std::net::IpAddr>().is_err() && url::Host::parse(host).is_err() {
+        return Err(MailError::Server { server: config.server.clone() });
     }
-    config.to.iter().chain([&config.from]).find_map(|address| mailbox(address).err())
+    config.to.iter().chain([&config.from]).try_for_each(|address| mailbox(address).map(drop))
 }
 
 impl Mailer {
@@ -66,28 +67,28 @@ impl Mailer {
             None => None,
         };
         let server = &self.config.server;
-        let failed = |why| format!("{server} did not take it: {why}");
+        let failed = |why: MailError| format!("{server} did not take it: {why}");
         let mut connection = connection::open(&self.config, proxy).await.map_err(failed)?;
         if let Err(why) = self.log_in(&mut connection, token, mail.envelope().from()).await {
             self.tokens.forget().await;
             return Err(format!("the login at {server} failed: {why}").into());
         }
         let sent = connection.send(mail.envelope(), &mail.formatted()).await;
-        sent.map_err(|error| failed(error.to_string()))?;
+        sent.map_err(|error| failed(error.into()))?;
         // The mail is accepted, so a server that is slow to say goodbye must not fail it.
         let _ = tokio::time::timeout(connection::QUIT_TIMEOUT, connection.quit()).await;
         Ok(())
     }
 
     /// The header names all recipients, so that each knows who else is notified. The envelope names one.
-    fn compose(&self, to: Address, message: &Message) -> Result<lettre::Message, String> {
+    fn compose(&self, to: Address, message: &Message) -> Result<lettre::Message, MailError> {
         let from = mailbox(&self.config.from)?;
         let envelope = lettre::address::Envelope::new(Some(from.email.clone()), vec![to]);
         // Gmail refuses mail without an id, and relays add none.
         let domain = Some(from.email.domain()).filter(|domain| domain.is_ascii());
         let id = format!("<{}@{}>", SessionId::random(), domain.unwrap_or("outrider.invalid"));
         let mut mail = lettre::Message::builder()
-            .envelope(envelope.map_err(|e| e.to_string())?)
+            .envelope(envelope?)
             .message_id(Some(id))
             .from(from)
             .subject(&message.subject);
@@ -95,17 +96,16 @@ impl Mailer {
             mail = mail.to(to);
         }
         if message.screenshots.is_empty() {
-            let mail = mail.header(ContentType::TEXT_PLAIN).body(message.text.clone());
-            return mail.map_err(|e| e.to_string());
+            return Ok(mail.header(ContentType::TEXT_PLAIN).body(message.text.clone())?);
         }
         let mut parts = MultiPart::mixed().singlepart(SinglePart::plain(message.text.clone()));
         for (vm, screenshot) in &message.screenshots {
             let stem = vm.replace(|c: char| !c.is_alphanumeric() && c != '-', "_");
-            let kind = ContentType::parse(screenshot.media_type).map_err(|e| e.to_string())?;
+            let kind = ContentType::parse(screenshot.media_type)?;
             let file = Attachment::new(format!("{stem}.{}", screenshot.extension));
             parts = parts.singlepart(file.body(screenshot.image.clone(), kind));
         }
-        mail.multipart(parts).map_err(|e| e.to_string())
+        Ok(mail.multipart(parts)?)
     }
 
     async fn log_in(
@@ -113,23 +113,20 @@ impl Mailer {
         connection: &mut AsyncSmtpConnection,
         token: Option<String>,
         sender: Option<&Address>,
-    ) -> Result<(), String> {
+    ) -> Result<(), MailError> {
         const BY_PASSWORD: [Mechanism; 2] = [Mechanism::Plain, Mechanism::Login];
         let user = self.config.user.clone();
         let offered = connection.server_info();
         let has_oauth = offered.supports_auth_mechanism(Mechanism::Xoauth2);
         let result = match (token, user) {
-            (Some(_), _) if !has_oauth => return Err("the server does not offer XOAUTH2".into()),
+            (Some(_), _) if !has_oauth => return Err(MailError::NoOAuthLogin),
             (Some(token), user) => {
                 let user = user.or(sender.map(Address::to_string)).unwrap_or_default();
                 xoauth2(connection, Credentials::new(user, token)).await
             }
             (None, None) => return Ok(()),
             (None, Some(_)) if has_oauth && offered.get_auth_mechanism(&BY_PASSWORD).is_none() => {
-                return Err(
-                    "the server takes no passwords: set `oauth` in [alerts.mail], or choose OAuth"
-                        .into(),
-                );
+                return Err(MailError::NoPasswordLogin);
             }
             (None, Some(user)) => {
                 let password =
@@ -138,7 +135,7 @@ impl Mailer {
                 connection.auth(&BY_PASSWORD, &credentials).await.map(drop)
             }
         };
-        result.map_err(|error| error.to_string())
+        Ok(result?)
     }
 }
 

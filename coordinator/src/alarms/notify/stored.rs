@@ -24,8 +24,8 @@ pub(crate) enum ReceiverError {
     Kind,
     #[error("a mail receiver needs at least one recipient")]
     NoRecipient,
-    #[error("{fault}")]
-    Address { fault: String },
+    #[error(transparent)]
+    Mail(#[from] mail::MailError),
     #[error(
         "the login needs a password; a stored one is kept only while server, encryption, user and CA stay the same"
     )]
@@ -146,9 +146,7 @@ pub(crate) fn check(
 }
 
 fn check_mail(mail: &MailConfig) -> Result<(), ReceiverError> {
-    if let Some(fault) = mail::address_fault(mail) {
-        return Err(ReceiverError::Address { fault });
-    }
+    mail::check_addresses(mail)?;
     match &mail.oauth {
         _ if mail.to.is_empty() => Err(ReceiverError::NoRecipient),
         None if mail.user.is_some() && mail.password_file.is_none() => {

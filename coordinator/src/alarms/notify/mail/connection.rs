@@ -13,6 +13,7 @@ use lettre::transport::smtp::extension::ClientId;
 use outrider_settings::alerts::MailEncryption;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 
+use super::MailError;
 use crate::config::{MailConfig, ProxyConfig};
 use crate::outgoing::{self, Proxy, Stream, Trust};
 
@@ -21,7 +22,7 @@ pub(super) const QUIT_TIMEOUT: Duration = Duration::from_secs(2);
 const MAX_PREAMBLE: u64 = 64 << 10;
 
 /// Host and port of the mail server. The default port depends on the encryption.
-pub(super) fn server(config: &MailConfig) -> Result<(&str, u16), String> {
+pub(super) fn server(config: &MailConfig) -> Result<(&str, u16), MailError> {
     let usual = match config.encryption {
         MailEncryption::Starttls => 587,
         MailEncryption::Tls => 465,
@@ -29,7 +30,8 @@ pub(super) fn server(config: &MailConfig) -> Result<(&str, u16), String> {
     };
     match config.server.rsplit_once(':') {
         Some((host, port)) if !host.contains(':') || host.ends_with(']') => {
-            let port = port.parse().map_err(|_| format!("{port:?} is not a port"))?;
+            let port =
+                port.parse().map_err(|_| MailError::Server { server: config.server.clone() })?;
             Ok((host.trim_matches(['[', ']']), port))
         }
         _ => Ok((config.server.trim_matches(['[', ']']), usual)),
@@ -39,7 +41,7 @@ pub(super) fn server(config: &MailConfig) -> Result<(&str, u16), String> {
 pub(super) async fn open(
     config: &MailConfig,
     proxy: &ProxyConfig,
-) -> Result<AsyncSmtpConnection, String> {
+) -> Result<AsyncSmtpConnection, MailError> {
     let (host, port) = server(config)?;
     let proxy = if config.use_proxy { Proxy::select(proxy, true, host, port)? } else { None };
     let mut stream = match proxy {
@@ -57,31 +59,30 @@ pub(super) async fn open(
             trust.encrypt(stream, host).await?.preceded_by(greeting)
         }
     };
-    let connection = AsyncSmtpConnection::connect_with_transport(Box::new(stream), &client);
-    connection.await.map_err(|error| error.to_string())
+    Ok(AsyncSmtpConnection::connect_with_transport(Box::new(stream), &client).await?)
 }
 
 /// The dialogue before the TLS handshake (RFC 3207). What the server sends beyond it is dropped with
 /// the buffer, so no unencrypted byte is taken for an encrypted one.
-async fn request_tls(stream: &mut Stream, client: &ClientId) -> Result<(), String> {
+async fn request_tls(stream: &mut Stream, client: &ClientId) -> Result<(), MailError> {
     let mut reader = BufReader::new(stream.take(MAX_PREAMBLE));
     let hello = format!("EHLO {client}\r\n");
     for (command, step) in
         [("", "the connection"), (hello.as_str(), "EHLO"), ("STARTTLS\r\n", "STARTTLS")]
     {
         let writer = reader.get_mut().get_mut();
-        writer.write_all(command.as_bytes()).await.map_err(|e| e.to_string())?;
-        writer.flush().await.map_err(|e| e.to_string())?;
+        writer.write_all(command.as_bytes()).await?;
+        writer.flush().await?;
         let mut line = Vec::new();
         while line.is_empty() || line.get(3) == Some(&b'-') {
             line.clear();
-            if reader.read_until(b'\n', &mut line).await.map_err(|e| e.to_string())? == 0 {
-                return Err("the server closed the connection before STARTTLS".to_owned());
+            if reader.read_until(b'\n', &mut line).await? == 0 {
+                return Err(MailError::Closed);
             }
         }
         if !line.starts_with(b"2") {
-            let reply = String::from_utf8_lossy(&line);
-            return Err(format!("the server refused {step}: {}", reply.trim_end()));
+            let reply = String::from_utf8_lossy(&line).trim_end().to_owned();
+            return Err(MailError::Refused { step, reply });
         }
     }
     Ok(())
@@ -90,5 +91,25 @@ async fn request_tls(stream: &mut Stream, client: &ClientId) -> Result<(), Strin
 impl AsyncTokioStream for Stream {
     fn peer_addr(&self) -> io::Result<SocketAddr> {
         Err(io::ErrorKind::Unsupported.into())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_server_is_a_host_with_an_optional_port() {
+        let parse = |text: &str| {
+            let config =
+                format!("server = {text:?}\nfrom = 'a@example.com'\nto = ['b@example.com']");
+            let config: MailConfig = toml::from_str(&config).expect("a configuration");
+            server(&config).map(|(host, port)| format!("{host} {port}"))
+        };
+        let parsed = ["smtp", "smtp:25", "[::1]:25", "[::1]", "::1"].map(|s| parse(s).expect(s));
+        assert_eq!(parsed, ["smtp 587", "smtp 25", "::1 25", "::1 587", "::1 587"]);
+        for text in ["smtp:", "smtp:65536", "smtp://example.com"] {
+            assert!(matches!(parse(text), Err(MailError::Server { server }) if server == text));
+        }
     }
 }
