@@ -5,11 +5,12 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use outrider_api::inventory::{
-    ForgottenHost, Host, HostAnswer, HostList, HostRetirement, OrphanList,
+    ForgottenHost, Host, HostAnswer, HostList, HostRetirement, OrphanList, Vm,
 };
 use outrider_proto::rpc;
 use outrider_settings::value::bytes;
 use outrider_terminal::{CommandError, CommandResult, duration, output};
+use serde::Serialize;
 use tokio::time::Instant;
 
 use super::connect::Connection;
@@ -91,6 +92,12 @@ pub(super) struct Forget {
     connection: Connection,
 }
 
+#[derive(Serialize)]
+struct HostOutput {
+    host: Host,
+    vms: Vec<Vm>,
+}
+
 pub(super) async fn run(command: Command, json: bool) -> CommandResult {
     match command {
         Command::List(connection) => list(&connection, json).await,
@@ -117,14 +124,15 @@ async fn show_host(name: &str, connection: &Connection, json: bool) -> CommandRe
     let operator = connection.open()?;
     let hosts = operator.hosts().await?.into_iter();
     let host = show::one("host", name, hosts.filter(|host| host.name.eq_ignore_ascii_case(name)))?;
-    let vms = operator.vms("").await?.into_iter().filter(|vm| vm.host == host.name);
-    let names: Vec<String> = vms.map(|vm| vm.name).collect();
-    let view = Host::from(&host);
-    show::print(
-        json,
-        ("host", view),
-        HEADERS.into_iter().zip(row(host)).chain([("runs", names.join(", "))]),
-    );
+    let mut vms = operator.vms("").await?;
+    vms.retain(|vm| vm.host == host.name);
+    if json {
+        output::result(true, &HostOutput { host: (&host).into(), vms: outrider_api::list(&vms) });
+        return Ok(ExitCode::SUCCESS);
+    }
+    let names: Vec<String> = vms.into_iter().map(|vm| vm.name).collect();
+    let fields = HEADERS.into_iter().zip(row(host)).chain([("runs", names.join(", "))]);
+    println!("{}", output::fields(fields));
     Ok(ExitCode::SUCCESS)
 }
 

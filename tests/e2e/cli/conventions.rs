@@ -37,6 +37,8 @@ async fn dry_runs_change_nothing_and_a_vm_stands_for_its_newest_point() {
     ok("storage verify --vm web");
     assert!(ok("vm show web").lines().any(|line| line.split_whitespace().eq(["group", "gold"])));
     assert!(ok("host show alpha").contains("web"));
+    let host = run("host show alpha --json").json();
+    assert_eq!([&host["host"]["name"], &host["vms"][0]["name"]], ["alpha", "web"], "{host}");
     assert!(run("host show nowhere").stderr.contains("`outrider host list`"));
 
     fabric.agent("alpha").kill();
