@@ -37,6 +37,8 @@ pub(super) struct ProtectionEvaluator<'s> {
     dropouts: BTreeMap<&'s VmKey, (&'s Group, u64)>,
     /// Groups and names of the VMs that hosts have.
     present: OnceCell<HashSet<(GroupId, &'s str)>>,
+    /// The VMs that restores have created, as far as their jobs are still kept.
+    restored: OnceCell<HashSet<&'s VmKey>>,
 }
 
 /// A VM, with what its history says.
@@ -85,6 +87,7 @@ impl<'s> ProtectionEvaluator<'s> {
             gates: BackupWindows::new(state),
             dropouts: dropouts.map(|(key, (_, group), at_ms)| (key, (group, at_ms))).collect(),
             present: OnceCell::new(),
+            restored: OnceCell::new(),
         }
     }
 
@@ -381,11 +384,14 @@ impl<'s> ProtectionEvaluator<'s> {
             (None, Some(next)) => format!("its first run is due {}", self.ahead(next)),
             (None, None) => format!("its group {:?} runs only when asked", group.name),
         };
-        Finding::new(
-            Condition::Never,
-            format!("was never backed up; {cause}"),
-            self.look_at(subject),
-        )
+        let restored = self.restored.get_or_init(|| {
+            self.state.jobs.iter().filter_map(|job| job.restored_vm.as_ref()).collect()
+        });
+        let history = match restored.contains(subject.key) {
+            true => "was created by a restore, and has no recovery point of its own yet",
+            false => "was never backed up",
+        };
+        Finding::new(Condition::Never, format!("{history}; {cause}"), self.look_at(subject))
     }
 
     /// A run that had enough time to create a recovery point, half of the time to the next run, and

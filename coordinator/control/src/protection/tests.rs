@@ -7,10 +7,10 @@ use outrider_state::groups::calendar::Schedule;
 use outrider_state::groups::change::{GroupChange, GroupEdit, MemberFilters, PauseChange};
 use outrider_state::groups::{BackupPolicy, NewGroup};
 use outrider_state::inventory::vms::VmReport;
-use outrider_state::jobs::AttemptReport;
+use outrider_state::jobs::{AttemptReport, Restore, Work};
 use outrider_state::points::Point;
 use outrider_state::points::verification::{VerificationLevel, VerificationResult};
-use outrider_state::testing::{World, attempt, sighting, test_restore};
+use outrider_state::testing::{World, attempt, backed_up, sighting, test_restore};
 use outrider_state::{Change, Command, Outcome};
 
 use super::*;
@@ -257,6 +257,27 @@ fn no_backup_is_advised_for_a_vm_whose_first_backup_is_running() {
     let (job, _) = w.leased(&new, "hv1");
     let found = seen(&w, &new);
     assert!(found.why.ends_with("under way") && found.next.contains(&job.to_string()), "{found:?}");
+}
+
+#[test]
+fn a_restored_copy_is_explained_and_still_needs_a_backup() {
+    let mut w = World::new();
+    w.now = 100 * DAY;
+    let (original, point) = backed_up(&mut w, 1, "hv1");
+    let (copy, new) = (w.vm(2, "hv1"), w.vm(3, "hv1"));
+    let manifest = w.state.points.get(&point).expect("committed").manifest;
+    let restore = Restore::copy(point, manifest, "hv1".into(), "copy".into());
+    let job = w.create(&original, Work::Restore(Box::new(restore))).expect("created");
+    let restored_vm = Some(copy.clone());
+    let report =
+        AttemptReport { data_safe: true, host_clean: true, restored_vm, ..Default::default() };
+    attempt(&mut w, job, report, None);
+    group(&mut w, "daily", &[&copy, &new], DAY);
+    assert!(seen(&w, &copy).why.starts_with("was created by a restore"), "{:?}", seen(&w, &copy));
+    assert!(seen(&w, &new).why.starts_with("was never backed up"));
+    assert_eq!(verdict(&w, &copy), (Condition::Never, vec![]));
+    w.now += 2 * DAY;
+    assert_eq!(verdict(&w, &copy), (Condition::Never, vec![AlarmCode::BackupMissing]));
 }
 
 #[test]
