@@ -200,6 +200,13 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
                 return Err(CommandError::usage("--like-group takes no options of the policy")
                     .hint("Change the policy of the group in a command of its own."));
             }
+            let chunk_size = options.settings.policy.chunk_size;
+            if !json && chunk_size.is_some_and(|new| policy.iter().any(|old| old.chunk_size != new))
+            {
+                eprintln!(
+                    "note: a VM whose chunk size changes is read and stored in full by its next backup, and shares no data with recovery points of another size"
+                );
+            }
             (options.settings.name, options.settings.remove_vms) = (name, removed);
             options.settings.only_for = only_for.or(like_group).unwrap_or_default();
             let changes = options.into_changes(Some(&known), policy)?;

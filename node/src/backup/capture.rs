@@ -6,6 +6,7 @@ mod exclusions;
 pub(super) mod guardians;
 mod machine;
 mod read_plan;
+mod small_writes;
 mod tracking;
 
 use std::collections::HashMap;
@@ -100,7 +101,7 @@ pub(super) async fn run(
                 }
                 None => None,
             };
-            let (start, leaves) = match reused {
+            let (mut start, leaves) = match reused {
                 Some(reused) => (reused.start, reused.leaves),
                 None => {
                     let start =
@@ -109,6 +110,7 @@ pub(super) async fn run(
                     (start, HashMap::new())
                 }
             };
+            small_writes::limit_ranges(&mut start.disks);
             appender.append(&JournalEntry::Start(start.clone())).await?;
             if context.hypervisor.dirty_bitmaps().is_some() {
                 appender.append(&JournalEntry::Histories(tracking.journalled())).await?;

@@ -3,7 +3,7 @@
 
 use std::path::Path;
 
-use outrider_lab::{DiskSource, Fault, FaultKind, GateSpec, WaitFor};
+use outrider_lab::{DiskSource, Fault, FaultKind, GateSpec, GuestWrite, WaitFor};
 use outrider_proto::rpc::{self, BackupKind};
 use outrider_tests::fabric::MIB;
 use outrider_tests::wait::DEADLINE;
@@ -32,6 +32,37 @@ async fn changed_between(fabric: &Fabric, vm: &str, a: &rpc::Point, b: &rpc::Poi
         changed += changed_chunks(&raw[0], &raw[1]);
     }
     changed
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_vm_with_small_writes_is_advised_to_use_smaller_chunks_and_then_sends_less() {
+    let fabric = Fabric::start(Plan::default()).await;
+    fabric.vm("sql", "alpha", 64 * MIB).await;
+    fabric.operator.group("daily", &["sql"], rpc::Policy::default()).await;
+    let write_and_back_up = async |seed| {
+        for offset in (0..64 * MIB).step_by(CHUNK) {
+            let write = GuestWrite::at("sql", 0, offset, 4096, seed + offset);
+            fabric.lab.guest_write(write).await.expect("written");
+        }
+        let point = fabric.operator.backed_up("sql", BackupKind::Incremental).await;
+        let is_advised = point.reasons.iter().any(|reason| reason.contains("--chunk-size 64KiB"));
+        (point, is_advised)
+    };
+    fabric.operator.backed_up("sql", BackupKind::Full).await;
+    let (large, is_advised) = write_and_back_up(1).await;
+    assert!(is_advised, "{large:?}");
+
+    let edit = ["group", "edit", "daily", "--only-for", "sql", "--chunk-size", "64KiB"];
+    let notes = [(); 2].map(|()| fabric.operator.cli(&edit).stderr.contains("stored in full"));
+    assert_eq!(notes, [true, false], "only a change has that cost");
+    let full = fabric.operator.backed_up("sql", BackupKind::Incremental).await;
+    assert_eq!(full.kind(), BackupKind::Full, "{full:?}");
+    let (small, is_advised) = write_and_back_up(2).await;
+    assert!(!is_advised, "{small:?}");
+    fabric.assert_restores_exactly(&small, "alpha").await;
+    let [large, small] = [large, small].map(|point| point.stats.expect("figures"));
+    assert_eq!([large.changed_bytes, small.changed_bytes], [64 * MIB, 16 * MIB]);
+    assert!(small.sent_bytes < large.sent_bytes, "{small:?}, {large:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

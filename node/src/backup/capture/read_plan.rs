@@ -15,6 +15,7 @@ use tokio::time::Instant;
 
 use super::disks::SourceFacts;
 use super::pairs;
+use super::small_writes::{ChangeVolume, chunk_size_advice};
 use super::tracking::{DiskBase, TrackingCheck, allocated, tree};
 use crate::backup::base::{BaseDecision, BaseInputs, DiskFacts, plan_base};
 use crate::backup::checkpoint::CheckpointDetails;
@@ -127,6 +128,10 @@ pub(super) async fn plan_reads(
             }
         }
     }
+    if out.iter().all(|d| d.incremental) {
+        let volumes: Vec<_> = tracking.bases.iter().flatten().map(|base| base.volume).collect();
+        reasons.extend(chunk_size_advice(&volumes));
+    }
     let any_incremental = out.iter().any(|d| d.incremental);
     if kind == BackupKind::Incremental && !any_incremental && !out.is_empty() {
         kind = BackupKind::Full;
@@ -181,14 +186,17 @@ async fn checked_changes(
     if let TrackingContinuity::Broken(why) = &base.continuity {
         return Ok(Err(why.clone()));
     }
-    let mut changed = match base.changes(attempt, disk, excluded).await {
-        Ok(changed) => changed,
+    let tracked = match base.changes(attempt, disk, excluded).await {
+        Ok(tracked) => tracked,
         Err(HypervisorError::Lease(lost)) => return Err(lost.into()),
         Err(e) => return Ok(Err(e.to_string())),
     };
     let (size, chunk_size) = (disk.facts.size, message.chunk_size);
+    let mut changed = tracked.align_out(chunk_size.into(), size);
     let plan = DiskPlan::incremental(size, chunk_size, &changed, base.root);
     let allocated = allocated(attempt, disk, excluded).await?;
+    base.volume = ChangeVolume::new(&tracked, allocated.total_len(), size, chunk_size);
+    drop(tracked);
     // Ranges that the parent excluded are zeros in its tree. Where the exclusions differ from the
     // current ones, the range is read anyway.
     let source = exclude::masked(disk.disk.clone(), &pairs(excluded));

@@ -18,6 +18,7 @@ use outrider_proto::rpc::{self, BackupKind};
 use serde::{Deserialize, Serialize};
 
 use super::disks::SourceFacts;
+use super::small_writes::ChangeVolume;
 use super::{fetch_manifest, ranges};
 use crate::backup::base::{BaseDecision, BaseInputs, DiskFacts, plan_base};
 use crate::backup::{BackupAttempt, OpenCheckpoint, exclude};
@@ -44,6 +45,7 @@ pub(super) struct DiskBase {
     pub(super) compared: RangeSet,
     /// Offset of a chunk that this attempt found changed behind change tracking.
     pub(super) mismatch: Option<u64>,
+    pub(super) volume: ChangeVolume,
 }
 
 /// The state of the checks. Lists are in the order of the disks.
@@ -183,7 +185,7 @@ impl TrackingCheck {
 }
 
 impl DiskBase {
-    /// The chunks that may differ from the base, according to change tracking. `excluded` is left
+    /// The ranges that may differ from the base, according to change tracking. `excluded` is left
     /// out of the new point.
     pub(super) async fn changes(
         &self,
@@ -203,8 +205,7 @@ impl DiskBase {
             }
             _ => hypervisor.changes(&disk.path, size, &self.tracking_id).await?,
         };
-        let changed = plan::to_look_at(&changed, &self.excluded, excluded);
-        Ok(changed.align_out(attempt.message.chunk_size.into(), size))
+        Ok(plan::to_look_at(&changed, &self.excluded, excluded))
     }
 
     /// The chunks in which the tree of a disk that was read in full differs from the base, although
@@ -227,7 +228,7 @@ impl DiskBase {
             return Ok(found);
         }
         let changed = match self.changes(attempt, disk, excluded).await {
-            Ok(changed) => changed,
+            Ok(changed) => changed.align_out(attempt.message.chunk_size.into(), disk.facts.size),
             Err(HypervisorError::Lease(lost)) => return Err(lost.into()),
             // Tracking that reports its own loss has misled no backup.
             Err(_) => return Ok(found),
@@ -312,6 +313,7 @@ fn base_of(
         coverage,
         compared: RangeSet::new(),
         mismatch: None,
+        volume: ChangeVolume::default(),
     })
 }
 
