@@ -26,6 +26,7 @@ pub async fn examine(config: &Config) -> Vec<Finding> {
     let (found, identity) = doctor::identity(&config.identity_dir, Some(&spare), &wanted, false);
     let mut out = vec![found];
     out.push(doctor::folder("data_dir", &config.data_dir, config.limits.min_free.as_u64()));
+    out.extend(config.index_dir.iter().map(|dir| doctor::folder("index_dir", dir, 0)));
     out.extend(doctor::owners(&config.identity_dir, &config.data_dir));
     out.extend(doctor::disk(&config.data_dir, SLOW_SYNC));
     let running = DirLock::holder(&config.data_dir);

@@ -2,6 +2,7 @@
 
 #[cfg(target_os = "linux")]
 pub(crate) mod full_nodes;
+pub(crate) mod hard_disks;
 pub(crate) mod key_records;
 pub(crate) mod last_replica;
 pub(crate) mod layout;
