@@ -27,7 +27,8 @@ pub struct Recovery {
     pub at_ms: u64,
     /// Time of the recovered state, Unix milliseconds.
     pub state_ms: u64,
-    /// Jobs that were running at that time. Only the storage nodes know whether they committed.
+    /// Jobs that were running at that time, or at that of an earlier recovery. Only the storage nodes
+    /// know whether they committed.
     #[serde(default)]
     pub voided: BTreeSet<JobId>,
     /// The operator who confirmed the recovery. Until then nothing is deleted.
@@ -57,12 +58,15 @@ pub enum RecoveryChange {
 impl State {
     /// Starts a new generation from the state of an older one.
     pub fn recover(&mut self, generation: u64, state_ms: u64, now: u64) {
-        let voided: BTreeSet<_> = self.jobs.unfinished().map(|job| job.id).collect();
+        let running: Vec<JobId> = self.jobs.unfinished().map(|job| job.id).collect();
+        // The points of the jobs that an earlier recovery has ended may not have come back yet.
+        let earlier = self.recovery.take().into_iter().flat_map(|recovery| recovery.voided);
+        let earlier = earlier.filter(|job| self.jobs.get(*job).is_some());
+        let voided = earlier.chain(running.iter().copied()).collect();
         self.generation = generation;
         self.imports.clear();
-        self.recovery =
-            Some(Recovery { at_ms: now, state_ms, voided: voided.clone(), confirmed_by: None });
-        for id in voided {
+        self.recovery = Some(Recovery { at_ms: now, state_ms, voided, confirmed_by: None });
+        for id in running {
             if let Some(job) = self.jobs.get_mut(id) {
                 job.message = "the coordinators were recovered while it was under way".to_owned();
             }
@@ -201,6 +205,19 @@ mod tests {
         w.apply(Change::Recovery(Box::new(RecoveryChange::TakeIn(vec![late.clone()]))));
         assert_eq!(w.state.points.get(&late.id), Some(&late));
         assert_eq!(w.state.jobs.get(running).and_then(|job| job.committed), Some(late.id));
+    }
+
+    #[test]
+    fn the_point_of_a_job_that_one_recovery_ended_comes_back_after_another() {
+        let mut w = World::new();
+        let vm = w.vm(1, "hv1");
+        let (job, epoch) = w.leased(&vm, "hv1");
+        let mut backup = w.state.clone();
+        let Outcome::Committed(id) = w.commit(job, epoch) else { panic!("not committed") };
+        backup.recover(7, 5, 9);
+        backup.recover(8, 9, 10);
+        backup.take_in(w.state.points.get(&id).expect("there").clone());
+        assert!(backup.points.contains_key(&id));
     }
 
     #[test]
