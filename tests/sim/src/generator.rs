@@ -73,6 +73,7 @@ pub fn generate(seed: u64) -> Story {
         vms: rng.random_range(1..=2),
         clustered: rng.random(),
         delete_delay_minutes: [0, HOUR, 3 * DAY][rng.random_range(..3_usize)],
+        hdd: seed % 4 == 3,
     };
     let mut families = COMMON.to_vec();
     let count = rng.random_range(2..=7);

@@ -27,6 +27,7 @@ use outrider_proto::ids::FabricId;
 use outrider_proto::role::Role;
 use outrider_proto::rpc;
 use outrider_storage::node::ReceiptSigner;
+use outrider_storage::store::DiskType;
 use outrider_storage_client::transport::ChunkTransport;
 use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
@@ -108,6 +109,7 @@ struct Machine {
 struct Hardware {
     name: String,
     zone: String,
+    disk_type: DiskType,
     clock: Arc<dyn Clock>,
     key: Arc<ReceiptKey>,
     /// Bytes that the segments and the free space have together.
@@ -135,11 +137,12 @@ impl StorageTier {
     }
 
     /// Adds a machine with an empty disk, switched off.
-    pub fn add(&self, name: &str, zone: &str, clock: Arc<dyn Clock>) {
+    pub fn add(&self, name: &str, zone: &str, disk_type: DiskType, clock: Arc<dyn Clock>) {
         let key = SigningKey::from_pkcs8(SigningKey::generate_pkcs8().expose());
         let hardware = Hardware {
             name: name.to_owned(),
             zone: zone.to_owned(),
+            disk_type,
             clock,
             key: Arc::new(ReceiptKey(key.expect("a new key"))),
             capacity: Arc::new(disk::CAPACITY.into()),

@@ -39,6 +39,9 @@ pub struct Shape {
     pub clustered: bool,
     /// `[retention] delete_delay`.
     pub delete_delay_minutes: u32,
+    /// Whether the storage nodes have `disk_type = "hdd"`. The VMs are then large enough to fragment.
+    #[serde(default)]
+    pub hdd: bool,
 }
 
 /// Number of storage nodes that an operator can add.

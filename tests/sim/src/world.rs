@@ -19,6 +19,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use outrider_proto::ids::FabricId;
+use outrider_storage::store::DiskType;
 use tokio::task::spawn_local;
 use tokio::time::sleep;
 
@@ -81,9 +82,10 @@ impl World {
         let claims = Arc::new(Claims::new(&shape, &clocks, &recorder, oracle.clone()));
         let (storage, mut attachments) =
             StorageTier::new(fabric, Arc::clone(&network) as _, oracle.clone());
+        let disk_type = if shape.hdd { DiskType::Hdd } else { DiskType::Ssd };
         for number in 1..=shape.nodes + SPARE_NODES {
             let name = format!("s{number}");
-            storage.add(&name, &name, clocks.of(&name));
+            storage.add(&name, &name, disk_type, clocks.of(&name));
         }
         let world = Rc::new(Self {
             coordinators: Coordinators::new(fabric, &shape, &network, &claims, &recorder),

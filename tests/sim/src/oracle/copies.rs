@@ -165,7 +165,7 @@ impl Facts {
             self.reached.insert(match item {
                 Item::Root(point) if self.is_locked(point, now_ms) => {
                     let text = format!("{node} has removed the locked {}", name(point));
-                    return self.violate("a lock lasts its time", text);
+                    return self.violate("a lock ends no sooner than its time", text);
                 }
                 Item::Root(_) => "the root record of a deleted point was removed",
                 _ if is_needed => "a surplus copy was erased",

@@ -149,6 +149,7 @@ pub async fn read_back(
             ids.extend(tree::open_page(sealer, page, id, level)?);
         }
     }
+    store.read_ahead(&ids).await;
     let mut disk = Vec::new();
     for chunk in store.get(&ids).await? {
         disk.push(u64::from_le_bytes(sealer.open(&chunk)?.try_into().expect("a number")));

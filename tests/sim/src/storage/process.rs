@@ -146,7 +146,7 @@ impl ProcessParts {
 
     /// Segments are small, so that they are sealed and compacted.
     fn config(&self) -> Config {
-        let Hardware { name, zone, .. } = &self.hardware;
+        let Hardware { name, zone, disk_type, .. } = &self.hardware;
         let (fabric, folder) = (self.tier.fabric, self.folder.display());
         let address = self.tier.address(name);
         let text = format!(
@@ -169,7 +169,7 @@ impl ProcessParts {
             status_every = "2s"
             "#
         );
-        toml::from_str(&text).expect("a valid configuration")
+        Config { disk_type: *disk_type, ..toml::from_str(&text).expect("a valid configuration") }
     }
 }
 

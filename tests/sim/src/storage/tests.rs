@@ -43,7 +43,7 @@ impl Fixture {
         let key = SigningKey::from_pkcs8(SigningKey::generate_pkcs8().expose()).expect("a key");
         let mut nodes = Vec::new();
         for name in NODES {
-            tier.add(name, name, Arc::new(ManualClock::at(1)));
+            tier.add(name, name, DiskType::Ssd, Arc::new(ManualClock::at(1)));
             tier.start(name).await;
             let hello = calls.recv().await.expect("a call").up.recv().await.expect("a message");
             let Some(rpc::storage_up::What::Hello(hello)) = hello.what else { panic!("{hello:?}") };

@@ -63,6 +63,7 @@ impl World {
             let domains = state.keys.iter().flat_map(|keys| keys.domains.keys());
             let domains: Vec<_> = domains.map(|domain| domain.to_bytes()).collect();
             self.oracle.keys_known(&Vec::from_iter(self.nodes.borrow().iter().cloned()), &domains);
+            self.cancel_jobs_of_stopped_vms(&state).await;
             if !is_verified {
                 self.end_retirements_and_changes().await;
                 self.check_locks_are_listed().await;
@@ -76,7 +77,6 @@ impl World {
             }
             self.claims.settled(&state);
             self.pause_groups(&state).await;
-            self.cancel_jobs_of_stopped_vms(&state).await;
             match self.unsettled(&state) {
                 None => return self.read_all(&state).await,
                 Some(found) => obstacle = found,

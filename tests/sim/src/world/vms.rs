@@ -12,8 +12,8 @@ use crate::story::{Shape, VmEvent};
 /// VMs migrate between the first two. Clones run on the third.
 pub(super) const HOSTS: [&str; 3] = ["h1", "h2", "h3"];
 const BLOCKS: usize = 5;
-/// Number of different contents of a block. With so few, new backups rely on chunks of deleted ones.
-const CONTENTS: u64 = 12;
+/// Defragmentation leaves a disk alone while its chunks on a node are in at most four places.
+const HDD_BLOCKS: usize = 16;
 
 pub(super) struct Vms {
     is_clustered: bool,
@@ -64,13 +64,19 @@ fn image(instance: usize) -> String {
     format!("/images/{instance}.qcow2")
 }
 
+/// There are so few different contents that new backups rely on chunks of deleted ones.
+fn any_content(blocks: usize) -> u64 {
+    rand::random_range(1..=blocks as u64 * 5 / 2)
+}
+
 impl Vms {
     pub(super) fn new(shape: &Shape) -> Self {
+        let blocks = if shape.hdd { HDD_BLOCKS } else { BLOCKS };
         let instance = |number| Instance {
             guid: VmGuid::random(),
             name: format!("vm{number}"),
             host: Some(HOSTS[0].to_owned()),
-            disk: (0..BLOCKS).map(|_| rand::random_range(1..=CONTENTS)).collect(),
+            disk: (0..blocks).map(|_| any_content(blocks)).collect(),
             is_encrypted: false,
         };
         let instances = RefCell::new((0..shape.vms).map(instance).collect());
@@ -162,8 +168,9 @@ impl Vms {
                 && (images.is_empty() || images.contains(&image(*instance)))
         })?;
         let create = || {
+            let blocks = vm.disk.len();
             for _ in 0..2 {
-                vm.disk[rand::random_range(..BLOCKS)] = rand::random_range(1..=CONTENTS);
+                vm.disk[rand::random_range(..blocks)] = any_content(blocks);
             }
             let is_encrypted = std::mem::take(&mut vm.is_encrypted);
             Checkpoint { instance, disk: vm.disk.clone(), taken_ms, is_encrypted }
