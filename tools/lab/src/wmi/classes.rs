@@ -2,6 +2,7 @@
 
 mod cluster;
 mod devices;
+mod filter;
 mod status;
 mod virtualization;
 
@@ -15,6 +16,7 @@ pub(crate) use virtualization::{
     system_path,
 };
 
+use self::filter::VmFilter;
 use super::methods::invalid;
 use super::schema;
 use crate::control::Quirk;
@@ -24,17 +26,20 @@ use crate::wmi::wql::{ObjectPath, Query};
 /// The GUID in the InstanceID of a VM's SCSI controller.
 pub(crate) const SCSI_CONTROLLER: &str = "83F8638B-8DCA-4152-9EDA-2CA8B33039B4";
 
-/// All instances of a class that the providers of `host` return.
+/// The instances of a class that the providers of `host` return. Some that lack the `required`
+/// properties may be left out.
 fn instances(
     state: &State,
     host: &str,
     namespace: &str,
     class: &str,
+    required: &[(&str, &str)],
 ) -> Result<Vec<Object>, Refusal> {
+    let filter = &VmFilter::new(namespace, required);
     let found = if namespace.eq_ignore_ascii_case(NS_VIRTUALIZATION) {
-        virtualization::instances(state, host, class)
+        virtualization::instances(state, host, class, filter)
     } else if namespace.eq_ignore_ascii_case(NS_CLUSTER) {
-        cluster::instances(state, class)
+        cluster::instances(state, class, filter)
     } else if namespace.eq_ignore_ascii_case(NS_CIM) {
         status::windows(state, host, class)
     } else if namespace.eq_ignore_ascii_case(NS_HGS) {
@@ -68,14 +73,13 @@ pub(crate) fn query(
     }
     let classes = schema::derived(namespace, &query.class);
     if classes.is_empty() {
-        instances(state, host, namespace, &query.class)?;
+        instances(state, host, namespace, &query.class, &[])?;
         return Err(Refusal::NotFound { namespace: namespace.to_owned(), path: query.class });
     }
     let mut found = Vec::new();
     for class in classes {
-        for object in
-            instances(state, host, namespace, class.name)?.into_iter().filter(|o| query.accepts(o))
-        {
+        let candidates = instances(state, host, namespace, class.name, &query.required())?;
+        for object in candidates.into_iter().filter(|o| query.accepts(o)) {
             found.push(query.project(schema::complete(host, object)?));
         }
     }
@@ -94,7 +98,7 @@ pub(crate) fn get(
     if parsed.class == path {
         return schema::definition(path).ok_or_else(not_found);
     }
-    let all = instances(state, host, namespace, &parsed.class)?;
+    let all = instances(state, host, namespace, &parsed.class, &parsed.keys())?;
     schema::complete(host, all.into_iter().find(|o| parsed.names(o)).ok_or_else(not_found)?)
 }
 

@@ -102,6 +102,22 @@ impl Query {
         names
     }
 
+    /// Texts that properties have to equal, each with the last part of the property's name.
+    pub(crate) fn required(&self) -> Vec<(&str, &str)> {
+        let (mut required, mut open) = (Vec::new(), Vec::from_iter(&self.filter));
+        while let Some(condition) = open.pop() {
+            match condition {
+                Condition::All(parts) => open.extend(parts),
+                Condition::Any(parts) if parts.len() == 1 => open.extend(parts),
+                Condition::Compare(path, Operator::Equal, Operand::Literal(Value::Str(text))) => {
+                    required.extend(path.last().map(|name| (name.as_str(), text.as_str())));
+                }
+                _ => {}
+            }
+        }
+        required
+    }
+
     /// Keeps only the selected columns.
     pub(crate) fn project(&self, object: Object) -> Object {
         if self.columns.is_empty() {

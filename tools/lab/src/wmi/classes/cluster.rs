@@ -5,8 +5,12 @@ use std::path::Path;
 use outrider_wmi::{Object, Value};
 use uuid::Uuid;
 
+use super::filter::VmFilter;
 use crate::model::{Host, Power, State, Vm, guid};
 use crate::wmi::wql::path_of;
+
+/// For [`derived`]: the resources of a VM and of its configuration.
+const RESOURCE_SALTS: [u128; 2] = [2, 3];
 
 /// The hosts as they appear in the cluster database.
 pub(crate) fn nodes(state: &State) -> Vec<Object> {
@@ -42,8 +46,8 @@ fn volume_path(csv: &str) -> String {
     format!(r"\\?\Volume{{{}}}", Uuid::from_bytes(bytes))
 }
 
-pub(super) fn instances(state: &State, class: &str) -> Option<Vec<Object>> {
-    let groups = || state.vms.values().filter(|vm| vm.owner.is_some());
+pub(super) fn instances(state: &State, class: &str, filter: &VmFilter) -> Option<Vec<Object>> {
+    let groups = || state.vms.values().filter(|vm| vm.owner.is_some() && filter.admits(vm));
     let as_read = |object: Object, vm: &Vm| match state.shown_owner(vm) {
         Some(owner) => object.with("OwnerNode", owner),
         None => object,
@@ -110,7 +114,9 @@ pub(super) fn associated(state: &State, source: &Object, assoc: &str) -> Vec<Obj
             .flat_map(|vm| resources(state, vm))
             .collect(),
         "MSCluster_Resource" if is("MSCluster_ResourceGroupToResource") => clustered()
-            .filter(|vm| resources(state, vm).iter().any(|r| r.str("Id") == source.str("Id")))
+            .filter(|vm| {
+                RESOURCE_SALTS.iter().any(|s| source.str("Id") == Some(&derived(vm.id, *s)))
+            })
             .map(|vm| group(state, vm))
             .collect(),
         "MSCluster_Node" if is("MSCluster_NodeToActiveGroup") => clustered()
@@ -208,10 +214,14 @@ fn resources(state: &State, vm: &Vm) -> [Object; 2] {
     };
     let private = || Object::new("MSCluster_Property", "").with("VmID", guid(vm.id).to_lowercase());
     [
-        resource("Virtual Machine", 2, private().with("OfflineAction", vm.shape.offline_action)),
+        resource(
+            "Virtual Machine",
+            RESOURCE_SALTS[0],
+            private().with("OfflineAction", vm.shape.offline_action),
+        ),
         resource(
             "Virtual Machine Configuration",
-            3,
+            RESOURCE_SALTS[1],
             private().with("VmStoreRootPath", vm.folder.display().to_string()),
         ),
     ]

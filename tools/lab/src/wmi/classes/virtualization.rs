@@ -5,6 +5,7 @@ use std::path::MAIN_SEPARATOR;
 use outrider_wmi::{Object, Value};
 use uuid::Uuid;
 
+use super::filter::VmFilter;
 use super::status::{COMPONENTS, integration, summary};
 use super::{devices, status};
 use crate::control::Quirk;
@@ -34,8 +35,13 @@ const SERVICES: [(&str, &str); 6] = [
     ("Msvm_SecurityService", "securitysvc"),
 ];
 
-pub(super) fn instances(state: &State, host: &str, class: &str) -> Option<Vec<Object>> {
-    let here = || state.vms.values().filter(|vm| state.shown_on(vm) == host);
+pub(super) fn instances(
+    state: &State,
+    host: &str,
+    class: &str,
+    filter: &VmFilter,
+) -> Option<Vec<Object>> {
+    let here = || state.vms.values().filter(|vm| filter.admits(vm) && state.shown_on(vm) == host);
     let planned = || state.planned.values().filter(|vm| vm.host == host);
     let arriving = || {
         state.vms.values().filter(|vm| {
@@ -77,7 +83,7 @@ pub(super) fn instances(state: &State, host: &str, class: &str) -> Option<Vec<Ob
     } else if is(devices::CAPABILITIES) {
         vec![devices::capabilities()]
     } else if is("Msvm_ConcreteJob") {
-        state.jobs.values().filter(|j| j.host == host).map(job).collect()
+        state.jobs.values().filter(|j| filter.admits_id(j.id) && j.host == host).map(job).collect()
     } else if is(REFERENCE_POINT) {
         here()
             .flat_map(|vm| vm.reference_points.iter().map(|r| reference_point(state, vm, r)))
@@ -140,7 +146,9 @@ pub(super) fn associated(state: &State, host: &str, source: &Object, assoc: &str
                 let prefix = format!("{id}\\");
                 let of_settings =
                     |o: &Object| o.str("InstanceID").is_some_and(|i| i.starts_with(&prefix));
-                out.extend(with_planned().flat_map(|vm| all_parts(state, vm)).filter(of_settings));
+                let filter = VmFilter::new(outrider_wmi::NS_VIRTUALIZATION, &[("InstanceID", &id)]);
+                let vms = with_planned().filter(|vm| filter.admits(vm));
+                out.extend(vms.flat_map(|vm| all_parts(state, vm)).filter(of_settings));
             }
             let owner =
                 all_vms().find(|vm| source.str("VirtualSystemIdentifier") == Some(&vm.guid()));
@@ -161,7 +169,7 @@ pub(super) fn associated(state: &State, host: &str, source: &Object, assoc: &str
         "Msvm_ConcreteJob"
             if is("Msvm_AffectedJobElement") && !state.has_quirk(Quirk::JobsNameNoResult) =>
         {
-            let job = state.jobs.values().find(|j| source.str("InstanceID") == Some(&guid(j.id)));
+            let job = source.str("InstanceID").and_then(|id| state.jobs.get(&id.parse().ok()?));
             for path in job.iter().flat_map(|j| &j.affected) {
                 // What the job created may have been removed since.
                 out.extend(super::get(state, host, outrider_wmi::NS_VIRTUALIZATION, path).ok());

@@ -44,6 +44,11 @@ impl ObjectPath {
             })
     }
 
+    /// Name and value of each key.
+    pub(crate) fn keys(&self) -> Vec<(&str, &str)> {
+        self.keys.iter().map(|(key, value)| (key.as_str(), value.as_str())).collect()
+    }
+
     /// The value of a key.
     pub(crate) fn key(&self, name: &str) -> Option<&str> {
         self.keys.iter().find(|(k, _)| k.eq_ignore_ascii_case(name)).map(|(_, v)| v.as_str())
