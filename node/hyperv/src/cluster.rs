@@ -166,9 +166,21 @@ impl Cluster {
 
     /// The cluster's current state, as this host reads it.
     pub(crate) async fn view(&self) -> Result<ClusterView, HypervisorError> {
-        let nodes = self.query("list the cluster's hosts", "SELECT * FROM MSCluster_Node").await?;
+        let nodes = self.nodes().await?;
         let wql = format!("SELECT * FROM MSCluster_Resource WHERE Type='{VM_RESOURCE}'");
-        let resources = self.query("list the cluster's VMs", &wql).await?;
+        self.view_of(&nodes, &self.query("list the cluster's VMs", &wql).await?).await
+    }
+
+    pub(crate) async fn nodes(&self) -> Result<Vec<Object>, HypervisorError> {
+        self.query("list the cluster's hosts", "SELECT * FROM MSCluster_Node").await
+    }
+
+    /// A view that knows only the VMs of these resources.
+    pub(crate) async fn view_of(
+        &self,
+        nodes: &[Object],
+        resources: &[Object],
+    ) -> Result<ClusterView, HypervisorError> {
         let this = self.this_host().await?;
         let own =
             nodes.iter().find(|n| n.str("Name").is_some_and(|n| n.eq_ignore_ascii_case(&this)));

@@ -2,20 +2,24 @@
 //! up. These tests cover the consistency plan and the prechecks, with WMI's class model
 //! (facts, section 13).
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use crate::hyperv::fixture::{self, DEADLINE, Job, MIB, World, work};
+use outrider_hyperv::HyperV;
 use outrider_hypervisor::HostInventory;
 use outrider_hypervisor::facts::{GuestKind, HyperVRelease, ServiceState};
 use outrider_hypervisor::lease::Lease;
 use outrider_hypervisor::{BootTest, FailoverCluster};
 use outrider_lab::{
-    CheckpointOnMigration, DiskSource, Fault, FaultKind, HoldSpec, HostShape, NetworkShape,
+    CheckpointOnMigration, CreateVm, DiskSource, Fault, FaultKind, HoldSpec, HostShape, NetworkShape,
     Relation, VmShape, WaitFor, When,
 };
 use outrider_process::runtime::clock::{Clock, SystemClock};
 use outrider_proto::ids::{JobId, LeaseEpoch, VmGuid, VmRole};
 use outrider_proto::rpc::{self, BackupKind, BackupWork, Consistency};
+use outrider_wmi::lab::{LabFiles, LabWmi};
+use outrider_wmi::tape::Tape;
 
 impl World {
     /// Runs a complete job with a policy. Returns the result of its last attempt, and the job.
@@ -513,7 +517,7 @@ async fn a_vm_without_a_heartbeat_is_never_called_booted() {
     use outrider_hypervisor::{BootCheck, BootEvidence};
     let world = World::small().await;
     let hypervisor = world.hypervisor("alpha").await;
-    let clock = std::sync::Arc::new(SystemClock::new());
+    let clock = Arc::new(SystemClock::new());
     let hour = Duration::from_secs(3600);
     let lease = Lease::granted(JobId::random(), LeaseEpoch(1), hour, false, clock.clone());
     lease.renew(clock.monotonic());
@@ -544,4 +548,26 @@ async fn a_vm_without_a_heartbeat_is_never_called_booted() {
     assert!(hypervisor.boot_obstacle(&text).is_some_and(|why| why.contains("--boot-text")));
     let screen = BootCheck { screen: true, ..check };
     assert!(hypervisor.boot_obstacle(&screen).is_some_and(|why| why.contains("--boot-screen")));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_state_of_a_vm_is_read_without_listing_the_other_vms_of_the_cluster() {
+    let world = World::small().await;
+    let disks = vec![DiskSource::Empty { size: MIB, block_size: 0 }];
+    let elsewhere = CreateVm::new("elsewhere", "beta", "Volume1", disks);
+    world.lab.create_vm(elsewhere).await.expect("the VM is made");
+    let wmi = LabWmi::connect(world.addr, "alpha").await.expect("the host answers");
+    let tape = Arc::new(Tape::record(Arc::new(wmi)));
+    let files = Arc::new(LabFiles::new(world.addr, "alpha"));
+    let hyperv = HyperV::new(tape.clone(), files, fixture::times());
+    let resources_read = || {
+        let recording = tape.masked(world.folder.path(), &[]).expect("a recording");
+        recording.matches("OfflineAction").count()
+    };
+    let state = hyperv.vm(VmGuid(world.vm.id)).await.expect("its state");
+    assert_eq!(state.vm.cluster_owner.as_deref(), Some("alpha"));
+    assert!(state.facts.group.is_some());
+    assert_eq!(resources_read(), 1);
+    hyperv.inventory().await.expect("all VMs");
+    assert_eq!(resources_read(), 3, "an inventory reads the resources of both");
 }

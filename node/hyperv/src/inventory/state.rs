@@ -76,7 +76,10 @@ pub(crate) type Replications = HashMap<VmGuid, Vec<ReplicationRelationship>>;
 impl HyperV {
     pub(crate) async fn vm_state(&self, vm: VmGuid) -> Result<VmState, HypervisorError> {
         let system = self.system(vm).await?.ok_or(HypervisorError::NoSuchVm { vm })?;
-        let view = self.cluster.view().await?;
+        // Each job asks several times, so this must not list all VMs of the cluster.
+        let nodes = self.cluster.nodes().await?;
+        let resource = self.cluster.vm_resource(vm).await?;
+        let view = self.cluster.view_of(&nodes, resource.as_slice()).await?;
         let mut replications = self.replications(std::slice::from_ref(&system)).await?;
         let mut seen = seen(&system, vm, &view);
         seen.replica = role(&seen, &replications);
@@ -88,8 +91,8 @@ impl HyperV {
             host: self.host_state().await?,
             ..VmFacts::default()
         };
-        if seen.clustered {
-            facts.group = self.group_facts(vm).await?;
+        if let Some(resource) = resource.filter(|_| seen.clustered) {
+            facts.group = Some(self.group_facts(&resource).await?);
         }
         let (mut busy, mut operation) = (status(0) == IN_SERVICE, operation_of(status(1)));
         if let Some(settings) = self.active_settings(vm).await? {
@@ -249,13 +252,12 @@ impl HyperV {
     }
 
     /// The state of the VM's group and resource in the cluster; `None` when it has none.
-    async fn group_facts(&self, vm: VmGuid) -> Result<Option<ClusterGroupState>, HypervisorError> {
-        let Some(resource) = self.cluster.vm_resource(vm).await? else { return Ok(None) };
+    async fn group_facts(&self, resource: &Object) -> Result<ClusterGroupState, HypervisorError> {
         let doing = "look at a VM's cluster group";
         let group = resource.str("OwnerGroup").unwrap_or_default();
         let wql = format!("SELECT * FROM MSCluster_ResourceGroup WHERE Name={}", literal(group));
         let group = self.provider.query_optional(NS_CLUSTER, doing, &wql).await?.into_iter().next();
-        Ok(Some(group_of(&resource, group.as_ref())))
+        Ok(group_of(resource, group.as_ref()))
     }
 }
 
