@@ -15,6 +15,8 @@
 //! A reference point from a conversion that was never reported is identified in a similar way: see
 //! `left_by_conversion`.
 
+use std::time::Duration;
+
 use outrider_hypervisor::VmOperation;
 use outrider_hypervisor::{Checkpoint, HypervisorError, PowerState, ReferencePoint};
 use outrider_process::runtime::backoff::Backoff;
@@ -24,6 +26,8 @@ use tokio::time::Instant;
 
 use super::checkpoint::{is_own, may_have_saved, update_duty};
 use crate::job::{JobContext, JobError, JobOutcome};
+
+const MIN_MERGE_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// A cleanup job: removes only what open cleanup tasks name.
 pub(crate) async fn run(
@@ -181,9 +185,7 @@ async fn wait_until_idle(context: &JobContext, vm: VmGuid) -> Result<(), JobErro
 /// # Errors
 /// [`HypervisorError::Timeout`] when the merge exceeds the timeout; its cleanup task stays open.
 pub(super) async fn wait_for_merge(context: &JobContext, vm: VmGuid) -> Result<(), JobError> {
-    let until = Instant::now() + context.times.merge_wait;
-    let mut backoff =
-        Backoff::new(context.times.busy_first, context.times.busy_ceiling, Backoff::any_seed());
+    let began = Instant::now();
     loop {
         context.lease.check()?;
         let state = match context.hypervisor.vm(vm).await {
@@ -197,8 +199,10 @@ pub(super) async fn wait_for_merge(context: &JobContext, vm: VmGuid) -> Result<(
         if state.operation != VmOperation::Merging {
             return Ok(());
         }
-        let pause = backoff.next_wait();
-        if Instant::now() + pause >= until {
+        // The job holds its slot meanwhile, so the end is noticed at most a quarter of the wait late.
+        let pause =
+            (began.elapsed() / 4).max(MIN_MERGE_POLL_INTERVAL).min(context.times.busy_ceiling);
+        if began.elapsed() + pause >= context.times.merge_wait {
             let open = state.vm.disks.iter().filter(|d| ours(&d.path)).count();
             return Err(JobError::Hypervisor(HypervisorError::Timeout {
                 doing: format!(

@@ -9,7 +9,7 @@ use outrider_wmi::Object;
 use tokio::time::Instant;
 
 use super::Provider;
-use super::job::poll_intervals;
+use super::job::poll_interval;
 use crate::error::unexpected;
 
 /// How long reads may lag behind a change.
@@ -98,7 +98,8 @@ pub(crate) async fn poll<T, E, Fut>(
 where
     Fut: Future<Output = Result<Option<T>, E>>,
 {
-    let (until, mut intervals) = (Instant::now() + timeout, poll_intervals());
+    let began = Instant::now();
+    let until = began + timeout;
     loop {
         if let Some(found) = read().await? {
             return Ok(Some(found));
@@ -106,6 +107,6 @@ where
         if Instant::now() >= until {
             return Ok(None);
         }
-        tokio::time::sleep_until(until.min(Instant::now() + intervals.next_wait())).await;
+        tokio::time::sleep_until(until.min(Instant::now() + poll_interval(began))).await;
     }
 }

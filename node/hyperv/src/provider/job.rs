@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use outrider_hypervisor::HypervisorError;
 use outrider_hypervisor::lease::Lease;
-use outrider_process::runtime::backoff::Backoff;
 use outrider_wmi::{NS_VIRTUALIZATION, Object, Value, WmiError};
 use tokio::time::Instant;
 
@@ -15,10 +14,13 @@ use crate::error::{Refusal, meaning, wmi_error};
 const COMPLETED: u64 = 7;
 const COMPLETED_WITH_WARNINGS: u64 = 32768;
 const FAILED: [u64; 3] = [8, 9, 10];
+const MIN_POLL_INTERVAL: Duration = Duration::from_millis(5);
+const MAX_POLL_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Pauses between two reads of a state: WMI has no event that is guaranteed to arrive.
-pub(super) fn poll_intervals() -> Backoff {
-    Backoff::new(Duration::from_millis(10), Duration::from_secs(2), Backoff::any_seed())
+/// The pause between two reads of a state that is awaited since `began`: WMI has no event that is
+/// guaranteed to arrive. The end is noticed at most a quarter of the wait late.
+pub(super) fn poll_interval(began: Instant) -> Duration {
+    (began.elapsed() / 4).clamp(MIN_POLL_INTERVAL, MAX_POLL_INTERVAL)
 }
 
 impl Provider {
@@ -30,8 +32,7 @@ impl Provider {
         job: &str,
         lease: Option<&Lease>,
     ) -> Result<(), HypervisorError> {
-        let until = Instant::now() + self.times.hypervisor_job;
-        let mut backoff = poll_intervals();
+        let began = Instant::now();
         loop {
             let object = match self.wmi.get(NS_VIRTUALIZATION, job).await {
                 Ok(object) => object,
@@ -63,13 +64,13 @@ impl Provider {
                     remedy,
                 }));
             }
-            if Instant::now() >= until {
+            if began.elapsed() >= self.times.hypervisor_job {
                 return Err(HypervisorError::Timeout {
                     doing: doing.to_owned(),
                     waited: self.times.hypervisor_job,
                 });
             }
-            let pause = tokio::time::sleep(backoff.next_wait());
+            let pause = tokio::time::sleep(poll_interval(began));
             match lease {
                 // The job continues without this agent; the next lease holder finds its results.
                 Some(lease) if !lease.has_pending_call() => tokio::select! {
