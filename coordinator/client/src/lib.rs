@@ -10,6 +10,7 @@ mod storage;
 mod targets;
 mod users;
 
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -206,6 +207,8 @@ impl Operator {
         mut seen: impl FnMut(&rpc::Job) -> Follow,
     ) -> Result<Vec<rpc::Job>, Status> {
         let mut jobs: Vec<rpc::Job> = Vec::new();
+        let mut positions = HashMap::new();
+        let mut awaited: Vec<String> = job_ids.to_vec();
         let mut backoff =
             Backoff::new(Duration::from_millis(100), Duration::from_secs(2), Backoff::any_seed());
         let mut last_message = tokio::time::Instant::now();
@@ -222,15 +225,19 @@ impl Operator {
                                 last_message = tokio::time::Instant::now();
                                 backoff.reset();
                                 let follow = seen(&job);
-                                match jobs.iter_mut().find(|j| j.job_id == job.job_id) {
+                                if has_ended(&job) {
+                                    awaited.retain(|id| !begins(&job.job_id, id));
+                                }
+                                let at = *positions.entry(job.job_id.clone()).or_insert(jobs.len());
+                                match jobs.get_mut(at) {
                                     Some(known) => *known = job,
                                     None => jobs.push(job),
                                 }
-                                if follow == Follow::Stop || all_ended(job_ids, &jobs) {
+                                let all_ended = awaited.is_empty() && !job_ids.is_empty();
+                                if follow == Follow::Stop || all_ended {
                                     return Ok(jobs);
                                 }
                             }
-                            Ok(None) if all_ended(job_ids, &jobs) => return Ok(jobs),
                             Ok(None) => {
                                 break Status::unavailable("the coordinator ended the watch");
                             }
@@ -259,12 +266,7 @@ pub enum Follow {
 
 /// Whether an id is the one that a person typed, perhaps only its first characters.
 pub fn begins(id: &str, typed: &str) -> bool {
-    id.starts_with(&typed.to_lowercase())
-}
-
-fn all_ended(wanted: &[String], jobs: &[rpc::Job]) -> bool {
-    !wanted.is_empty()
-        && wanted.iter().all(|id| jobs.iter().any(|j| begins(&j.job_id, id) && has_ended(j)))
+    id.get(..typed.len()).is_some_and(|start| start.eq_ignore_ascii_case(typed))
 }
 
 /// Whether the job has reached a final state.

@@ -43,7 +43,6 @@ impl Progress {
                 None => ProgressBar::hidden(),
             };
             bar.set_prefix(name.to_string());
-            bar.enable_steady_tick(Duration::from_millis(250));
             (bar, String::new())
         });
         let mut message = match job.host.as_str() {
@@ -65,6 +64,11 @@ impl Progress {
             _ => message.clone(),
         });
         if *said != message {
+            // Each ticking bar has a thread, and a group may have thousands of waiting jobs.
+            match self.bars.is_some() && !job.host.is_empty() && !has_ended(job) {
+                true => bar.enable_steady_tick(Duration::from_millis(250)),
+                false => bar.disable_steady_tick(),
+            }
             if self.lines {
                 let sent = bytes(stats.sent_bytes);
                 eprintln!("{name}: {message} (read {}, sent {sent})", bytes(stats.read_bytes));

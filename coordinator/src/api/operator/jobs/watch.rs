@@ -15,6 +15,9 @@ use crate::leader::Leader;
 
 /// Interval between two updates. Smooth for users, and cheap for the leader.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// Pause after a change of the state, for each watched job that has not ended. So the caller learns
+/// at once that its last jobs have ended, and many jobs cost the leader no more than a few.
+const PAUSE_PER_JOB: Duration = Duration::from_millis(2);
 
 /// Sends jobs whenever they change. With ids: those jobs, until all have ended. Without ids: all
 /// jobs that are unfinished or change. Also ends when the reader is gone, the certificate of
@@ -43,32 +46,37 @@ pub(crate) async fn watch(
             let _ = sender.send(Err(revoked)).await;
             return;
         }
-        let (changed, all_ended) = look(leader, &ids, &sent);
+        let (changed, unfinished) = look(leader, &ids, &sent);
         for (id, job) in changed {
             if sender.send(Ok(job.clone())).await.is_err() {
                 return;
             }
             sent.insert(id, job);
         }
-        if all_ended {
-            return;
-        }
+        let pause = match (ids.is_empty(), unfinished) {
+            (true, _) => POLL_INTERVAL,
+            (false, 0) => return,
+            (false, _) => POLL_INTERVAL.min(PAUSE_PER_JOB * unfinished),
+        };
         tokio::select! {
             () = sender.closed() => return,
             _ = applied.changed() => {}
-            _ = progressed.changed() => {}
+            _ = progressed.changed() => {
+                let _ = tokio::time::timeout(POLL_INTERVAL - pause, applied.changed()).await;
+            }
             // Leadership can end without a change of the state.
             () = tokio::time::sleep(POLL_INTERVAL * 5) => continue,
         }
-        tokio::time::sleep(POLL_INTERVAL).await;
+        tokio::time::sleep(pause).await;
     }
 }
 
+/// The jobs that differ from what was sent, and the number of those that have not ended.
 fn look(
     leader: &Leader,
     ids: &[JobId],
     sent: &BTreeMap<JobId, rpc::Job>,
-) -> (Vec<(JobId, rpc::Job)>, bool) {
+) -> (Vec<(JobId, rpc::Job)>, u32) {
     let outlook = leader.outlook();
     leader.member().replica().read(|state| {
         let named: Vec<JobId> = if ids.is_empty() {
@@ -78,18 +86,19 @@ fn look(
             all.dedup();
             all
         } else {
-            ids.to_vec()
+            let is_open = |id: &&JobId| sent.get(*id).is_none_or(|job| job.ended_unix_ms == 0);
+            ids.iter().filter(is_open).copied().collect()
         };
-        let mut all_ended = !ids.is_empty();
+        let mut unfinished = 0;
         let mut changed = Vec::new();
         for id in named {
             let Some(job) = state.jobs.get(id) else { continue };
-            all_ended &= job.has_ended();
+            unfinished += u32::from(!job.has_ended());
             let shown = view::job(state, &outlook, job);
             if sent.get(&id) != Some(&shown) {
                 changed.push((id, shown));
             }
         }
-        (changed, all_ended)
+        (changed, unfinished)
     })
 }
