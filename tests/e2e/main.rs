@@ -4,6 +4,7 @@
 mod judges;
 
 mod backup;
+mod benchmarks;
 mod cli;
 mod compatibility;
 mod console;

@@ -1,0 +1,132 @@
+//! The benchmarks that run a fabric of processes, at sizes at which only their counts mean something.
+#![cfg(target_os = "linux")]
+
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::time::Duration;
+
+use outrider_disk::{DiskFormat, DiskKind, DiskWriter, NewDisk};
+use outrider_harness::fabric::wait_until;
+use outrider_tests::command::text;
+use outrider_tests::operator::run;
+use rustix::process::{Pid, Signal, kill_process};
+use serde_json::Value;
+
+const MIB: u64 = 1 << 20;
+
+fn folder() -> tempfile::TempDir {
+    tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a folder")
+}
+
+/// Runs a benchmark in a folder of its own, and returns its exit code and its answer.
+fn bench(arguments: &[&str]) -> (Option<i32>, Value) {
+    let dir = folder();
+    let outcome =
+        run(&[&["bench"], arguments, &["--json", "--dir", text(dir.path())]].concat(), &[]);
+    assert_nothing_left(dir.path());
+    (outcome.code, outcome.json())
+}
+
+/// The command lines of the processes that name a file below `dir`.
+fn processes_in(dir: &Path) -> Vec<String> {
+    let below = format!("{}/", text(&dir.canonicalize().expect("a folder")));
+    let all = std::fs::read_dir("/proc").expect("processes").flatten();
+    let lines =
+        all.filter_map(|process| std::fs::read_to_string(process.path().join("cmdline")).ok());
+    lines.filter(|line| line.contains(&below)).collect()
+}
+
+fn assert_nothing_left(dir: &Path) {
+    assert_eq!(processes_in(dir), [""; 0]);
+    assert_eq!(std::fs::read_dir(dir).expect("a folder").count(), 0, "files are left");
+}
+
+fn column<'a>(rows: &'a Value, key: &str) -> Vec<&'a Value> {
+    rows.as_array()
+        .unwrap_or_else(|| panic!("no list: {rows}"))
+        .iter()
+        .map(|row| &row[key])
+        .collect()
+}
+
+/// A disk of 8 MiB that has 1 MiB of data, and gets 12 KiB more on each later day.
+fn record_disk(folder: &Path, days: u64) {
+    std::fs::create_dir(folder).expect("a folder");
+    let new = NewDisk::of(DiskFormat::Vhdx, DiskKind::Dynamic, 8 * MIB);
+    let mut disk = DiskWriter::create(folder.join("day1.vhdx"), &new).expect("a disk");
+    disk.write_at(0, &vec![1; MIB as usize]).expect("written");
+    disk.close().expect("closed");
+    for day in 2..=days {
+        let json = serde_json::json!({ "ranges": [[4096, 4096], [day * MIB, 8192]] });
+        let delta: Vec<u8> = (0..12288).map(|_| rand::random::<u8>() | 1).collect();
+        std::fs::write(folder.join(format!("day{day}.json")), json.to_string()).expect("written");
+        std::fs::write(folder.join(format!("day{day}.delta")), delta).expect("written");
+    }
+}
+
+#[test]
+fn the_comparison_measures_each_process_and_frees_the_space_of_earlier_days() {
+    let (from, fast) = (folder(), folder());
+    let arguments = ["compare", "--size", "12MiB", "--from", text(from.path())];
+    assert_eq!(bench(&arguments).0, Some(3), "a folder with too few files is refused");
+    std::fs::write(from.path().join("file"), "outrider ".repeat(3 << 20)).expect("written");
+    let (code, answer) = bench(&[&arguments[..], &["--fast-target", text(fast.path())]].concat());
+    assert_eq!(code, Some(0), "{answer}");
+    assert_nothing_left(fast.path());
+    assert_eq!(answer["data_bytes"], 60 * MIB);
+    let work = column(&answer["rows"], "work");
+    assert_eq!(work[5..], ["day 4", "restore", "restore, fast target", "removing days 1 to 3"]);
+    let three = &answer["rows"][1]["processes"];
+    assert_eq!(column(three, "name").len(), 8, "the lab, an agent, and three of each other role");
+    assert!(column(three, "peak_bytes").iter().all(|peak| peak.as_u64() > Some(MIB)), "{three}");
+    assert!(answer["rows"][1]["cpu_seconds"].as_f64() > Some(0.0), "{answer}");
+    let [stored, left] = ["stored_bytes", "left_bytes"].map(|key| answer[key][0][1].as_u64());
+    assert!(Some(0) < left && left < stored && stored < Some(30 * MIB), "{answer}");
+}
+
+#[test]
+fn the_comparison_replays_recorded_disks_and_names_a_missing_day() {
+    let recording = folder();
+    let arguments = ["compare", "--data-set", text(recording.path())];
+    assert_eq!(bench(&arguments).0, Some(3), "an empty folder is refused");
+    record_disk(&recording.path().join("web"), 4);
+    let (code, answer) = bench(&arguments);
+    assert_eq!((code, answer["data_bytes"].as_u64()), (Some(0), Some(MIB)), "{answer}");
+    record_disk(&recording.path().join("short"), 1);
+    let (code, answer) = bench(&arguments);
+    assert!(code == Some(1) && answer.to_string().contains("short/day2.json"), "{answer}");
+}
+
+#[test]
+fn at_every_size_a_later_backup_reads_about_its_change() {
+    let sizes = ["--vms", "4", "--hosts", "2", "--disk-size", "50GiB", "--data", "32MiB"];
+    let (code, answer) = bench(&[&["scale"], &sizes[..]].concat());
+    assert_eq!(code, Some(0), "{answer}");
+    let rows = answer["rows"].as_array().expect("a list");
+    let of = |work: &'static str, key| {
+        let rows = rows.iter().filter(move |row| row["work"] == work);
+        rows.map(|row| row[key].as_u64().expect("a number")).collect::<Vec<_>>()
+    };
+    assert_eq!(of("first backup", "jobs"), [1, 1, 4, 1, 1, 1]);
+    assert_eq!(of("restore", "disk_bytes")[3..], [512 * MIB, 5 << 30, 50 << 30]);
+    assert!(of("first backup", "read_bytes")[5] >= 32 * MIB, "{answer}");
+    let small = of("small change", "read_bytes");
+    assert!(small.iter().all(|read| (128 << 10..8 * MIB).contains(read)), "{small:?}");
+}
+
+#[tokio::test]
+async fn an_interrupted_benchmark_leaves_no_process_and_no_file() {
+    let dir = folder();
+    let mut command = Command::new(outrider_tests::binary::outrider());
+    command.args(["bench", "scale", "--hosts", "2", "--dir"]).arg(dir.path());
+    let mut bench = command.stderr(Stdio::null()).spawn().expect("it starts");
+    let started = wait_until("the fabric runs", Duration::from_secs(120), async || {
+        let running = processes_in(dir.path());
+        Ok(if running.len() == 5 { Ok(()) } else { Err(format!("{running:?}")) })
+    })
+    .await;
+    kill_process(Pid::from_child(&bench), Signal::INT).expect("a signal");
+    assert_eq!(bench.wait().expect("it ends").code(), Some(130));
+    started.expect("a fabric");
+    assert_nothing_left(dir.path());
+}
