@@ -130,7 +130,12 @@ impl<'a> Comparison<'a> {
         vms: usize,
         replicas: u8,
     ) -> Result<(BenchFabric, ComparisonRow), CommandError> {
-        let settings = FabricSettings { replicas, hosts: 1, jobs_per_host: u32::try_from(vms)?, chunk_size: self.chunk_size };
+        let settings = FabricSettings {
+            replicas,
+            hosts: 1,
+            jobs_per_host: u32::try_from(vms)?,
+            chunk_size: self.chunk_size,
+        };
         let mut fabric =
             BenchFabric::start(self.dir, &self.volume, &self.disks[..vms], settings).await?;
         let row = self.back_up(&mut fabric, work, replicas).await?;
@@ -176,8 +181,10 @@ impl<'a> Comparison<'a> {
         work: &'static str,
         target: &Path,
     ) -> Result<ComparisonRow, CommandError> {
-        let (cost, jobs) = fabric.restore(target, &self.data.images).await?;
-        let limits = self.costs.of_restores(&jobs, self.data.bytes()?, target)?;
+        let before = fabric.served_bytes().await?;
+        let (cost, _) = fabric.restore(target, &self.data.images).await?;
+        let (served, written) = (fabric.served_bytes().await? - before, self.data.bytes()?);
+        let limits = self.costs.of_restores((served, &fabric.segments()), (written, target))?;
         let mut peers = Vec::new();
         for peer in &self.peers {
             let target = files::temporary_in(target)?;

@@ -3,6 +3,7 @@
 //! checkpoints.
 
 use std::collections::HashSet;
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -18,9 +19,12 @@ use toml::toml;
 
 use crate::cost::{CostMeter, WorkCost};
 use crate::files;
+use crate::http::Connection;
 
 const REALM: &str = "bench";
 const GROUP: &str = "all";
+/// The one whose replica is measured.
+const STORAGE_NODE: &str = "s1";
 /// Interval at which the processes are checked for unexpected exits.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const GC_TIMEOUT: Duration = Duration::from_secs(3600);
@@ -44,6 +48,8 @@ pub(super) struct BenchFabric {
     restore_target: Option<tempfile::TempDir>,
     pub(super) lab: LabControl,
     operator: Operator,
+    /// Where the first storage node serves its metrics.
+    storage_metrics: SocketAddr,
     /// Names of the VMs, in the order of their disks.
     pub(super) vms: Vec<String>,
     /// Number of restores so far, which keeps the names of restored VMs apart.
@@ -105,8 +111,22 @@ impl BenchFabric {
         }
         let operator = configs.connect()?;
         configs.discovered(&operator, vms.len()).await?;
-        operator.create_group(GROUP, keys, rpc::Policy { chunk_size, ..Default::default() }).await?;
-        Ok(Self { processes, dir, restore_target: None, lab, operator, vms, restores: 0 })
+        // No guest writes during a backup. By default, jobs wait for each other unless the volume has
+        // room for a share of each running one's disks.
+        let policy = rpc::Policy { chunk_size, checkpoint_space: 1 << 20, ..Default::default() };
+        operator.create_group(GROUP, keys, policy).await?;
+        let storage = configs.watch.iter().find(|(name, _)| *name == storage_name(STORAGE_NODE));
+        let storage_metrics = storage.ok_or_else(|| CommandError::new("no storage node"))?.1;
+        Ok(Self {
+            processes,
+            dir,
+            restore_target: None,
+            lab,
+            operator,
+            storage_metrics,
+            vms,
+            restores: 0,
+        })
     }
 
     /// Backs up the first `count` VMs at once. Returns the cost, and the statistics of each job.
@@ -200,14 +220,22 @@ impl BenchFabric {
         files::size_of(&self.segments())
     }
 
+    /// Bytes that the first storage node has read for its clients so far.
+    pub(super) async fn served_bytes(&self) -> Result<u64, CommandError> {
+        const METRIC: &str = "outrider_storage_read_bytes_total";
+        let value = Connection::plain(self.storage_metrics)?.metric(METRIC).await?;
+        Ok(value.ok_or_else(|| CommandError::new(format!("storage reports no {METRIC}")))? as u64)
+    }
+
     /// Stops the fabric. The disks of its VMs are closed, so that another fabric can use them.
     pub(super) async fn stop(mut self) -> Result<(), CommandError> {
         self.processes.truncate(1);
         Ok(self.processes[0].stop(WAIT_TIMEOUT).await.map(drop)?)
     }
 
-    fn segments(&self) -> PathBuf {
-        self.dir.path().join("data").join(storage_name("s1")).join("segments")
+    /// The folder with the chunks of one replica.
+    pub(super) fn segments(&self) -> PathBuf {
+        self.dir.path().join("data").join(storage_name(STORAGE_NODE)).join("segments")
     }
 
     /// Waits until the jobs have succeeded. Also returns when the data of the last one was safe.

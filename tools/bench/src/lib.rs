@@ -13,6 +13,7 @@ mod fabric;
 mod facts;
 mod files;
 mod gc;
+mod http;
 mod index;
 mod link;
 mod measure;

@@ -1,6 +1,7 @@
 //! The time that the processors and the disk of this machine need at least for a backup or a restore.
 
 use std::collections::HashSet;
+use std::io::Read;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -24,10 +25,12 @@ const SAMPLE_BYTES: u64 = 1 << 30;
 pub(super) struct WorkLimits {
     /// Hashing, compression and encryption, on all processors.
     pub(super) processor_seconds: Option<f64>,
-    /// Copying the disks from memory and sending each replica over QUIC, on all processors.
+    /// For backups, copying the disks from memory; and sending each replica over QUIC, on all processors.
     pub(super) transfer_seconds: Option<f64>,
     /// Writing the same number of bytes.
     pub(super) disk_seconds: f64,
+    /// Reading what a restore fetches. It adds to `disk_seconds` where the target is storage's disk.
+    pub(super) read_seconds: Option<f64>,
 }
 
 /// Seconds per byte of each stage when it has the machine to itself.
@@ -44,8 +47,6 @@ pub(super) struct StageCosts {
     quic: f64,
     /// Durable writes.
     disk: f64,
-    /// Sealed bytes for each byte of a disk.
-    sealed_share: f64,
 }
 
 impl StageCosts {
@@ -93,7 +94,6 @@ impl StageCosts {
             seal: seal.as_secs_f64() / bytes,
             open: open.as_secs_f64() / sealed,
             disk: disk.as_secs_f64() / sealed,
-            sealed_share: sealed / bytes,
         })
     }
 
@@ -108,26 +108,40 @@ impl StageCosts {
             processor_seconds: Some((hashed + stored) * self.hash + sealed * self.seal),
             transfer_seconds: Some(read * self.read + stored * self.quic),
             disk_seconds: stored * self.disk,
+            read_seconds: None,
         }
     }
 
-    /// For restores that have written `bytes` below `target`.
+    /// For restores that have fetched sealed bytes from `segments`, and written bytes below `target`.
     pub(super) fn of_restores(
         &self,
-        jobs: &[rpc::JobStats],
-        bytes: u64,
-        target: &Path,
+        (fetched, segments): (u64, &Path),
+        (written, target): (u64, &Path),
     ) -> Result<WorkLimits, CommandError> {
-        // A chunk that several restores need at the same time is fetched once.
-        let shared = jobs.iter().map(|job| job.known_bytes).sum();
-        let fetched = bytes.saturating_sub(shared) as f64 * self.sealed_share;
         Ok(WorkLimits {
-            // The storage node and the host both check the hash of a record.
-            processor_seconds: Some(fetched * (2.0 * self.hash + self.open)),
-            transfer_seconds: Some(bytes as f64 * self.read + fetched * self.quic),
-            disk_seconds: write_file(target, bytes)?,
+            // The storage node checks the hash of a record, and the host opens it.
+            processor_seconds: Some(fetched as f64 * (self.hash + self.open)),
+            transfer_seconds: Some(fetched as f64 * self.quic),
+            disk_seconds: write_file(target, written)?,
+            read_seconds: Some(read_files(segments, fetched)?),
         })
     }
+}
+
+/// The seconds that it takes to read this many bytes in order from the files below a folder, with
+/// none of them in the page cache.
+fn read_files(folder: &Path, bytes: u64) -> Result<f64, CommandError> {
+    files::forget(folder)?;
+    let (began, mut read, mut buffer) = (Instant::now(), 0, vec![0; 4 << 20]);
+    for path in files::below(folder) {
+        let mut file = std::fs::File::open(path)?;
+        while read < bytes
+            && let len @ 1.. = file.read(&mut buffer)?
+        {
+            read += len as u64;
+        }
+    }
+    Ok(began.elapsed().as_secs_f64() * bytes as f64 / read.max(1) as f64)
 }
 
 /// The seconds that it takes to write one durable file of this size, as a restore does.

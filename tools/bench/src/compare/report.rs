@@ -46,8 +46,9 @@ impl ComparisonRow {
         self
     }
 
-    fn times(&self) -> [String; 9] {
-        let WorkLimits { processor_seconds, transfer_seconds, disk_seconds } = self.limits;
+    fn times(&self) -> [String; 10] {
+        let WorkLimits { processor_seconds, transfer_seconds, disk_seconds, read_seconds } =
+            self.limits;
         let best = self.peers.iter().map(|(_, seconds)| *seconds).reduce(f64::min);
         let peers: Vec<_> =
             self.peers.iter().map(|(name, seconds)| format!("{name} {}", time(*seconds))).collect();
@@ -59,6 +60,7 @@ impl ComparisonRow {
             processor_seconds.map(time).unwrap_or_default(),
             transfer_seconds.map(time).unwrap_or_default(),
             if disk_seconds > 0.0 { time(disk_seconds) } else { String::new() },
+            read_seconds.map(time).unwrap_or_default(),
             peers.join(", "),
             best.map(|best| format!("{:.2}", best / self.cost.seconds)).unwrap_or_default(),
         ]
@@ -83,7 +85,8 @@ impl ComparisonReport {
             "busy cores",
             "cpu alone",
             "copy and quic",
-            "disk alone",
+            "writing alone",
+            "reading alone",
             "others",
             "times as fast",
         ];
