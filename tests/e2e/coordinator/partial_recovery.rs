@@ -214,7 +214,6 @@ async fn coordinators_of_before_a_recovery_are_refused_and_join_it_as_new_member
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_recovery_outranks_one_whose_clock_was_ahead_and_that_left_no_state_backup() {
     let mut fabric = Fabric::start(plan(1, "1h")).await;
-    let kit = fabric.recovery_kit().await;
     fabric.vm(VM, "alpha", 16 * MIB).await;
     let full = fabric.operator.backed_up(VM, BackupKind::Full).await;
     fabric.lose_coordinator(0);
@@ -223,13 +222,10 @@ async fn a_recovery_outranks_one_whose_clock_was_ahead_and_that_left_no_state_ba
     fabric.storage[0].kill();
     std::fs::write(fabric.storage_dir(0).join("generation"), "4102444800\n").expect("written");
     fabric.storage[0].restart();
-    let recovered = eventually("the storage node answers", async || {
-        let recovered = fabric.recover(&kit, 0);
-        if recovered.code == Some(0) { Ok(()) } else { Err(format!("{recovered:?}")) }
-    });
-    recovered.await;
-    fabric.coordinators[0].restart();
-    fabric.coordinators[0].ready().await;
+    let kit = fabric.recovery_kit().await;
+    let recovered = fabric.recover(&kit, 0);
+    assert_eq!(recovered.code, Some(0), "{recovered:?}");
+    fabric.start_coordinator(0).await;
     followed(&fabric.operator).await;
     fabric.assert_restores_exactly(&full, "beta").await;
 }
