@@ -49,7 +49,7 @@ fn column<'a>(rows: &'a Value, key: &str) -> Vec<&'a Value> {
         .collect()
 }
 
-/// A disk of 8 MiB that has 1 MiB of data, and gets 12 KiB more on each later day.
+/// A disk of 8 MiB that has 1 MiB of data. Each later day overwrites that, and adds 8 KiB.
 fn record_disk(folder: &Path, days: u64) {
     std::fs::create_dir(folder).expect("a folder");
     let new = NewDisk::of(DiskFormat::Vhdx, DiskKind::Dynamic, 8 * MIB);
@@ -57,15 +57,15 @@ fn record_disk(folder: &Path, days: u64) {
     disk.write_at(0, &vec![1; MIB as usize]).expect("written");
     disk.close().expect("closed");
     for day in 2..=days {
-        let json = serde_json::json!({ "ranges": [[4096, 4096], [day * MIB, 8192]] });
-        let delta: Vec<u8> = (0..12288).map(|_| rand::random::<u8>() | 1).collect();
+        let json = serde_json::json!({ "ranges": [[0, MIB], [day * MIB, 8192]] });
+        let delta: Vec<u8> = (0..MIB + 8192).map(|_| rand::random::<u8>() | 1).collect();
         std::fs::write(folder.join(format!("day{day}.json")), json.to_string()).expect("written");
         std::fs::write(folder.join(format!("day{day}.delta")), delta).expect("written");
     }
 }
 
 #[test]
-fn the_comparison_measures_each_process_and_frees_the_space_of_earlier_days() {
+fn the_comparison_measures_each_process_and_restores_to_both_targets() {
     let (from, fast) = (folder(), folder());
     let arguments = ["compare", "--size", "12MiB", "--from", text(from.path())];
     assert_eq!(bench(&arguments).0, Some(3), "a folder with too few files is refused");
@@ -80,18 +80,22 @@ fn the_comparison_measures_each_process_and_frees_the_space_of_earlier_days() {
     assert_eq!(column(three, "name").len(), 8, "the lab, an agent, and three of each other role");
     assert!(column(three, "peak_bytes").iter().all(|peak| peak.as_u64() > Some(MIB)), "{three}");
     assert!(answer["rows"][1]["cpu_seconds"].as_f64() > Some(0.0), "{answer}");
-    let [stored, left] = ["stored_bytes", "left_bytes"].map(|key| answer[key][0][1].as_u64());
-    assert!(Some(0) < left && left < stored && stored < Some(30 * MIB), "{answer}");
+    let [restore, fast] = [6, 7].map(|row| answer["rows"][row]["read_seconds"].as_f64());
+    assert!(restore > Some(0.0) && fast > Some(0.0), "{answer}");
+    let stored = answer["stored_bytes"][0][1].as_u64();
+    assert!(Some(0) < stored && stored < Some(30 * MIB), "{answer}");
 }
 
 #[test]
-fn the_comparison_replays_recorded_disks_and_names_a_missing_day() {
+fn the_comparison_replays_recorded_disks_frees_their_earlier_days_and_names_a_missing_day() {
     let recording = folder();
     let arguments = ["compare", "--data-set", text(recording.path())];
     assert_eq!(bench(&arguments).0, Some(3), "an empty folder is refused");
     record_disk(&recording.path().join("web"), 4);
     let (code, answer) = bench(&arguments);
     assert_eq!((code, answer["data_bytes"].as_u64()), (Some(0), Some(MIB)), "{answer}");
+    let mib = ["stored_bytes", "left_bytes"].map(|key| answer[key][0][1].as_u64().map(|n| n / MIB));
+    assert_eq!(mib, [Some(3), Some(1)], "three days of noise, and then the last");
     record_disk(&recording.path().join("short"), 1);
     let (code, answer) = bench(&arguments);
     assert!(code == Some(1) && answer.to_string().contains("short/day2.json"), "{answer}");

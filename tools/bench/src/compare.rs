@@ -181,9 +181,9 @@ impl<'a> Comparison<'a> {
         work: &'static str,
         target: &Path,
     ) -> Result<ComparisonRow, CommandError> {
-        let before = fabric.served_bytes().await?;
+        let before = fabric.served_bytes();
         let (cost, _) = fabric.restore(target, &self.data.images).await?;
-        let (served, written) = (fabric.served_bytes().await? - before, self.data.bytes()?);
+        let (served, written) = (fabric.served_bytes() - before, self.data.bytes()?);
         let limits = self.costs.of_restores((served, &fabric.segments()), (written, target))?;
         let mut peers = Vec::new();
         for peer in &self.peers {

@@ -9,6 +9,7 @@
 
 mod consoles;
 mod fleet;
+mod http;
 mod members;
 mod storage;
 

@@ -3,7 +3,6 @@
 //! checkpoints.
 
 use std::collections::HashSet;
-use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -19,7 +18,6 @@ use toml::toml;
 
 use crate::cost::{CostMeter, WorkCost};
 use crate::files;
-use crate::http::Connection;
 
 const REALM: &str = "bench";
 const GROUP: &str = "all";
@@ -48,8 +46,6 @@ pub(super) struct BenchFabric {
     restore_target: Option<tempfile::TempDir>,
     pub(super) lab: LabControl,
     operator: Operator,
-    /// Where the first storage node serves its metrics.
-    storage_metrics: SocketAddr,
     /// Names of the VMs, in the order of their disks.
     pub(super) vms: Vec<String>,
     /// Number of restores so far, which keeps the names of restored VMs apart.
@@ -115,18 +111,7 @@ impl BenchFabric {
         // room for a share of each running one's disks.
         let policy = rpc::Policy { chunk_size, checkpoint_space: 1 << 20, ..Default::default() };
         operator.create_group(GROUP, keys, policy).await?;
-        let storage = configs.watch.iter().find(|(name, _)| *name == storage_name(STORAGE_NODE));
-        let storage_metrics = storage.ok_or_else(|| CommandError::new("no storage node"))?.1;
-        Ok(Self {
-            processes,
-            dir,
-            restore_target: None,
-            lab,
-            operator,
-            storage_metrics,
-            vms,
-            restores: 0,
-        })
+        Ok(Self { processes, dir, restore_target: None, lab, operator, vms, restores: 0 })
     }
 
     /// Backs up the first `count` VMs at once. Returns the cost, and the statistics of each job.
@@ -220,11 +205,10 @@ impl BenchFabric {
         files::size_of(&self.segments())
     }
 
-    /// Bytes that the first storage node has read for its clients so far.
-    pub(super) async fn served_bytes(&self) -> Result<u64, CommandError> {
-        const METRIC: &str = "outrider_storage_read_bytes_total";
-        let value = Connection::plain(self.storage_metrics)?.metric(METRIC).await?;
-        Ok(value.ok_or_else(|| CommandError::new(format!("storage reports no {METRIC}")))? as u64)
+    /// Bytes that the first storage node has read from files so far. Its own metric lags by seconds.
+    pub(super) fn served_bytes(&self) -> u64 {
+        let node = self.processes.iter().find(|p| p.spec.name == storage_name(STORAGE_NODE));
+        node.and_then(Process::id).and_then(read_bytes).unwrap_or(0)
     }
 
     /// Stops the fabric. The disks of its VMs are closed, so that another fabric can use them.
@@ -273,4 +257,10 @@ async fn first_exit(processes: &mut [Process]) -> CommandError {
             }
         }
     }
+}
+
+/// Bytes that a process has read from files, if the system reports them (Linux).
+fn read_bytes(pid: u32) -> Option<u64> {
+    let counters = std::fs::read_to_string(format!("/proc/{pid}/io")).ok()?;
+    counters.lines().find_map(|line| line.strip_prefix("rchar: ")?.parse().ok())
 }

@@ -13,7 +13,6 @@ mod fabric;
 mod facts;
 mod files;
 mod gc;
-mod http;
 mod index;
 mod link;
 mod measure;

@@ -36,12 +36,6 @@ impl Connection {
         Ok(Self { client, origin: format!("https://{name}:{}", address.port()), headers })
     }
 
-    /// The value of a metric without labels, if the process has it.
-    pub(super) async fn metric(&self, name: &str) -> Result<Option<f64>, CommandError> {
-        let text = String::from_utf8(self.get("/metrics").await?)?;
-        Ok(text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok()))
-    }
-
     /// The body of a successful response.
     pub(super) async fn get(&self, path: &str) -> Result<Vec<u8>, CommandError> {
         Ok(self.open(path).await?.bytes().await?.into())
