@@ -58,7 +58,7 @@ fn record_disk(folder: &Path, days: u64) {
     disk.close().expect("closed");
     for day in 2..=days {
         let json = serde_json::json!({ "ranges": [[0, MIB], [day * MIB, 8192]] });
-        let delta: Vec<u8> = (0..MIB + 8192).map(|_| rand::random::<u8>() | 1).collect();
+        let delta: Vec<u8> = (0..MIB + 8192).map(|_| rand::random()).collect();
         std::fs::write(folder.join(format!("day{day}.json")), json.to_string()).expect("written");
         std::fs::write(folder.join(format!("day{day}.delta")), delta).expect("written");
     }
