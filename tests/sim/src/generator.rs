@@ -212,6 +212,12 @@ impl Generator {
             1 => return self.crash(format!("c{coordinator}")),
             2 => self.command(Command::ForceNew { coordinator }),
             _ => {
+                // An old state does harm by the changes that it lacks.
+                let missed: Family =
+                    self.pick(&[Self::layout, Self::group, Self::lock, Self::deletion]);
+                missed(self);
+                self.steps.push(Step::Wait(5_000));
+                self.backup();
                 // With a node away, the old state may get to work before it learns of the newer one.
                 if self.rng.random_ratio(1, 3) {
                     self.node_power();

@@ -244,11 +244,12 @@ impl Claims {
                 self.check_removal(ledger, *id);
             }
         }
-        for id in before.retention.removing.keys() {
-            let has_ended =
-                !after.retention.removing.contains_key(id) && !after.points.contains_key(id);
+        if let Some(Change::Retention(change)) = change
+            && let RetentionChange::Removed { points } = &**change
+        {
             // A disk that is set back, or that catches up, may have the root record again.
-            if has_ended && Some(ledger.losses) == ledger.history(*id).removal {
+            let losses = Some(ledger.losses);
+            for id in points.iter().filter(|id| ledger.history(**id).removal == losses) {
                 self.oracle.removed(id.to_bytes(), &after.storage.layout.nodes);
             }
         }
