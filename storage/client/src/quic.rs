@@ -193,8 +193,7 @@ impl QuicTransport {
                 found: peer.map_or_else(|e| e.to_string(), |p| format!("{p} of {}", p.fabric)),
             });
         }
-        let failed =
-            |e: crate::frame_io::FrameIoError| failure(&node.name, connection, &e);
+        let failed = |e: crate::frame_io::FrameIoError| failure(&node.name, connection, &e);
         let (mut send, recv) = connection
             .open_bi()
             .await
@@ -268,7 +267,7 @@ impl ChunkTransport for QuicTransport {
             match tokio::time::timeout(self.limits.connect, greeting).await {
                 Ok(Ok(opened)) => {
                     let connection = QuicConnection { connection, node: opened.node.clone() };
- let session = FrameSession::new(connection, opened, self.limits.clone());
+                    let session = FrameSession::new(connection, opened, self.limits.clone());
                     return Ok(Arc::new(session));
                 }
                 Ok(Err(error)) => {

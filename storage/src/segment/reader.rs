@@ -7,11 +7,11 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use outrider_process::io::buffers::BufferPool;
 use outrider_format::ReadAt;
 use outrider_format::entry::{EntryHead, MAX_ENTRY};
 use outrider_format::scan::{decode_entry, read_entry, read_head};
 use outrider_format::segment::{self, ALIGNMENT, SegmentNumber};
+use outrider_process::io::buffers::BufferPool;
 use outrider_process::io::uncached;
 use outrider_proto::record::Record;
 use parking_lot::{Mutex, MutexGuard};

@@ -12,8 +12,8 @@ use outrider_hypervisor::facts::{GuestKind, HyperVRelease, ServiceState};
 use outrider_hypervisor::lease::Lease;
 use outrider_hypervisor::{BootTest, FailoverCluster};
 use outrider_lab::{
-    CheckpointOnMigration, CreateVm, DiskSource, Fault, FaultKind, HoldSpec, HostShape, NetworkShape,
-    Relation, VmShape, WaitFor, When,
+    CheckpointOnMigration, CreateVm, DiskSource, Fault, FaultKind, HoldSpec, HostShape,
+    NetworkShape, Relation, VmShape, WaitFor, When,
 };
 use outrider_process::runtime::clock::{Clock, SystemClock};
 use outrider_proto::ids::{JobId, LeaseEpoch, VmGuid, VmRole};

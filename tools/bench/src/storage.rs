@@ -284,7 +284,8 @@ fn read_uncached(dir: &Path) -> Result<Option<Duration>, CommandError> {
     for entry in std::fs::read_dir(dir)? {
         let file = File::open(entry?.path())?;
         let len = file.metadata()?.len();
-        let read = |at: u64| uncached::read(&file, at, PART.min(len - at) as usize, &buffers).is_some();
+        let read =
+            |at: u64| uncached::read(&file, at, PART.min(len - at) as usize, &buffers).is_some();
         if !(0..len).step_by(PART as usize).all(read) {
             return Ok(None);
         }

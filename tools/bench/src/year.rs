@@ -28,8 +28,8 @@ use outrider_terminal::output::bytes;
 use outrider_terminal::{CommandError, CommandResult};
 
 use self::guest::{Contents, GC_WORKLOAD, Guest, SEEK_WORKLOAD, SeededRng, Workload};
-use self::seeks::RestoreCost;
 use self::meter::ResourceUse;
+use self::seeks::RestoreCost;
 use self::storage::{Backup, Point, Storage};
 use super::measure::{self, Measurement};
 use super::memory;
@@ -448,7 +448,10 @@ impl YearSimulation {
                 Facts::PeakMemory { bytes_by_quarter: peaks },
             )
             // Restores take more, and run only in the last quarter.
-            .goal(if self.restores.is_empty() { "flat" } else { "" }, flat || !self.restores.is_empty()),
+            .goal(
+                if self.restores.is_empty() { "flat" } else { "" },
+                flat || !self.restores.is_empty(),
+            ),
             Measurement::plain(
                 "restores that are exact",
                 format!("{} of {}", self.compared - self.different.len() as u64, self.compared),
@@ -474,7 +477,8 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn space_comes_back_and_restores_are_exact() {
-        let args = Args { vms: 2, days: 10, seeks: false, hdd: false, seed: 1, dir: None, check: true };
+        let args =
+            Args { vms: 2, days: 10, seeks: false, hdd: false, seed: 1, dir: None, check: true };
         let measures = Box::pin(simulate(&args)).await.expect("it runs");
         for name in ["stored for each byte of live data", "restores that are exact"] {
             let measure = measures.iter().find(|measure| measure.name == name).expect("measured");

@@ -25,7 +25,9 @@ impl FrameConnection for QuicConnection {
         for frame in request {
             match write_frame(&mut send, &frame).await {
                 Ok(()) => {}
-                Err(error) if error.is_connection() => return Err(failure(node, connection, &error)),
+                Err(error) if error.is_connection() => {
+                    return Err(failure(node, connection, &error));
+                }
                 // A node that stops reading gives the reason in its answer.
                 Err(_) => break,
             }

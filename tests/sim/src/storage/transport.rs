@@ -10,7 +10,9 @@ use outrider_proto::layout::StorageNode;
 use outrider_proto::role::Role;
 use outrider_storage::server::LocalSession;
 use outrider_storage_client::session::{FrameConnection, FrameSession};
-use outrider_storage_client::transport::{ChunkSession, ChunkTransport, SessionInfo, SessionRequest};
+use outrider_storage_client::transport::{
+    ChunkSession, ChunkTransport, SessionInfo, SessionRequest,
+};
 use outrider_storage_client::{Limits, TransportError};
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
@@ -63,8 +65,9 @@ impl Transport {
         })?;
         let (tier, client, ended) =
             (self.tier.clone(), self.client.name.clone(), listener.closed.child_token());
-        let connection = Connection { tier, client, node: node.to_owned(), listener, server, ended };
- Ok(FrameSession::new(Link(Arc::new(connection)), info, Limits::default()))
+        let connection =
+            Connection { tier, client, node: node.to_owned(), listener, server, ended };
+        Ok(FrameSession::new(Link(Arc::new(connection)), info, Limits::default()))
     }
 }
 
