@@ -63,15 +63,15 @@ pub(super) struct MarkCoverage {
     /// Pages by level.
     levels: Vec<PageSet>,
     manifests: BTreeSet<ChunkId>,
-    /// Pages that were missing or malformed. The content below them was not marked.
-    skipped: BTreeSet<ChunkId>,
+    /// Whether pages were missing or malformed. The content below them was not marked.
+    is_incomplete: bool,
     /// Manifests of the listed trees that have such pages. A shared page counts for one tree.
     pub(super) damaged: BTreeSet<ChunkId>,
 }
 
 impl MarkCoverage {
     fn skip(&mut self, entry: &PageEntry, trees: &[PointTree]) {
-        self.skipped.insert(entry.id);
+        self.is_incomplete = true;
         let PointTree { manifest, point, listed, .. } = trees[entry.tree as usize];
         let page = entry.id.short();
         if !listed {
@@ -113,6 +113,9 @@ impl Marker<'_> {
         mut trees: Vec<PointTree>,
         before: Option<&MarkCoverage>,
     ) -> Result<MarkCoverage, MarkError> {
+        // A page that was missing may be back, or its tree may have been committed meanwhile. The
+        // pages above it are the same, so only a complete walk reaches it again.
+        let before = before.filter(|before| !before.is_incomplete);
         if let Some(before) = before {
             trees.retain(|tree| !before.manifests.contains(&tree.manifest));
         }
@@ -143,19 +146,9 @@ impl Marker<'_> {
             let pages = gathered.finish();
             let old = before.and_then(|before| before.levels.get(usize::from(MAX_LEVEL - level)));
             let mut left = PageSetDifference::new(&pages, old.unwrap_or(&nothing));
-            // The content below pages that were missing in the earlier walk has not been marked
-            // yet.
-            let mut again = before.map(|before| before.skipped.clone()).unwrap_or_default();
-            let mut all = pages.reader();
             let mut part = Vec::with_capacity(PAGE_BATCH);
             loop {
-                let next = match left.next()? {
-                    Some(entry) => {
-                        again.remove(&entry.id);
-                        Some(entry)
-                    }
-                    None => next_of(&mut all, &mut again)?,
-                };
+                let next = left.next()?;
                 part.extend(next);
                 if part.len() < PAGE_BATCH && next.is_some() {
                     continue;
@@ -255,20 +248,4 @@ impl Marker<'_> {
         }
         Ok(records)
     }
-}
-
-/// Finds the next page of the set that is in `again`, and removes it from there.
-fn next_of(
-    all: &mut super::page_set::PageSetReader,
-    again: &mut BTreeSet<ChunkId>,
-) -> Result<Option<PageEntry>, MarkError> {
-    if again.is_empty() {
-        return Ok(None);
-    }
-    while let Some(entry) = all.next()? {
-        if again.remove(&entry.id) {
-            return Ok(Some(entry));
-        }
-    }
-    Ok(None)
 }
