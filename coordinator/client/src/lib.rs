@@ -10,7 +10,7 @@ mod storage;
 mod targets;
 mod users;
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -208,7 +208,8 @@ impl Operator {
     ) -> Result<Vec<rpc::Job>, Status> {
         let mut jobs: Vec<rpc::Job> = Vec::new();
         let mut positions = HashMap::new();
-        let mut awaited: Vec<String> = job_ids.to_vec();
+        let mut awaited: HashSet<String> =
+            job_ids.iter().map(|id| id.to_ascii_lowercase()).collect();
         let mut backoff =
             Backoff::new(Duration::from_millis(100), Duration::from_secs(2), Backoff::any_seed());
         let mut last_message = tokio::time::Instant::now();
@@ -226,7 +227,10 @@ impl Operator {
                                 backoff.reset();
                                 let follow = seen(&job);
                                 if has_ended(&job) {
-                                    awaited.retain(|id| !begins(&job.job_id, id));
+                                    // An awaited id may be a prefix.
+                                    let prefixes = (0..=job.job_id.len())
+                                        .filter_map(|end| job.job_id.get(..end));
+                                    prefixes.for_each(|prefix| _ = awaited.remove(prefix));
                                 }
                                 let at = *positions.entry(job.job_id.clone()).or_insert(jobs.len());
                                 match jobs.get_mut(at) {
