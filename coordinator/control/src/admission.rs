@@ -22,11 +22,17 @@ pub fn is_contested(cx: &Context<'_>) -> bool {
     objections(cx).any(|(_, objection)| objection.contests())
 }
 
+/// Why the state may be wrong, and what to do.
+pub fn contesting_objection(cx: &Context<'_>) -> Option<String> {
+    let (node, objection) = objections(cx).find(|(_, objection)| objection.contests())?;
+    let (what, next) = objection.describe(node);
+    Some(format!("{what}: {next}"))
+}
+
 /// Why nothing may expire, be removed or be garbage collected now.
-pub(crate) fn deletion_obstacle(cx: &Context<'_>) -> Option<String> {
-    if let Some((node, objection)) = objections(cx).find(|(_, objection)| objection.contests()) {
-        let (what, next) = objection.describe(node);
-        return Some(format!("{what}: {next}"));
+pub fn deletion_obstacle(cx: &Context<'_>) -> Option<String> {
+    if let Some(objection) = contesting_objection(cx) {
+        return Some(objection);
     }
     if !cx.backups.has_surveyed(cx.raft_term) {
         return Some(

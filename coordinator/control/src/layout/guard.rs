@@ -35,6 +35,11 @@ pub enum UnsafeLayoutChange {
         if *.drained { format!("`outrider storage drain {} --cancel` copies back what it still has. ", quote(.node)) } else { String::new() }
     )]
     Unconfirmed { node: String, groups: usize, replicas: Vec<String>, drained: bool },
+    #[error(
+        "the coordinators cannot tell which data storage node {node} holds, because their state may be outdated: {objection}. To give up \
+         what only {node} holds, use --force --lose-data"
+    )]
+    Contested { node: String, objection: String },
 }
 
 /// What the audits of the attached replicas leave open.

@@ -3,10 +3,12 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use outrider_control::admission::contesting_objection;
 use outrider_control::layout::guard::{
-    UnsafeLayoutChange, approval, check_copies, check_locks, shortfall,
+    StorageStatuses, UnsafeLayoutChange, approval, check_copies, check_locks, shortfall,
 };
 use outrider_proto::error_code;
+use outrider_proto::layout::StorageNode;
 use outrider_proto::status::status;
 use outrider_state::Refusal;
 use outrider_state::storage::StorageState;
@@ -43,8 +45,14 @@ impl OperatorService {
         let LayoutChange::Remove { node, force, lose_data: false } = change else { return Ok(()) };
         let deadline = tokio::time::Instant::now() + AUDIT_TIMEOUT;
         loop {
+            if let Some(objection) = self.leader.ask(|_, cx| contesting_objection(cx)) {
+                return Err(refuse(UnsafeLayoutChange::Contested {
+                    node: node.clone(),
+                    objection,
+                }));
+            }
             let storage = self.read(|state| state.storage.clone());
-            let statuses = self.leader.storage_statuses();
+            let statuses = self.current_statuses(&storage).await;
             let checked = check_copies(&storage, &statuses, node, *force);
             let may_change = shortfall(&storage, &statuses).unconfirmed > 0;
             if checked.is_ok() || !may_change || tokio::time::Instant::now() >= deadline {
@@ -52,6 +60,22 @@ impl OperatorService {
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
+    }
+
+    /// The statuses of the nodes that answer now. The session of a node that has failed, or restarted
+    /// with an empty disk, lasts until a timeout, and with it the audit of its former disk.
+    async fn current_statuses(&self, storage: &StorageState) -> StorageStatuses {
+        let mut statuses = self.leader.storage_statuses();
+        let attached = storage.nodes.values().filter(|node| statuses.contains_key(&node.name));
+        let attached: Vec<_> = attached.cloned().collect();
+        let nodes = StorageConnections::connect(&*self.leader.transport, &attached).await;
+        let answers = |node: &StorageNode| {
+            let mut opened = nodes.sessions().iter().map(|session| session.opened());
+            opened.any(|found| found.node == node.name && found.incarnation == node.incarnation)
+        };
+        statuses.retain(|name, _| storage.nodes.get(name).is_some_and(answers));
+        nodes.close();
+        statuses
     }
 
     /// The storage nodes that run. One that is not attached may only have missed a change of leader,
