@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 
-use outrider_proto::ids::{CleanupTaskId, JobId, PointId, VmKey};
+use outrider_proto::ids::{CleanupTaskId, JobId, NodeIncarnation, PointId, VmKey};
 use outrider_proto::model::legacy::NO_BASE_AFTER_RECOVERY;
 use serde::{Deserialize, Serialize};
 
@@ -84,6 +84,11 @@ impl State {
         self.unread_since_recovery = known.cloned().collect();
         let unread = self.unread_since_recovery.iter();
         self.missing_base_reasons.extend(unread.map(|vm| (vm.clone(), NO_BASE_REASON.to_owned())));
+        // A node that was emptied meanwhile may run with a lower incarnation, and would be refused as a
+        // replaced process. No job that has receipts of the earlier one can commit any more.
+        for node in self.storage.nodes.values_mut() {
+            node.incarnation = NodeIncarnation(0);
+        }
         // The former members are gone, and this fabric refuses what they promised because its
         // generation is newer. So their numbers are free.
         self.advertised.clear();
