@@ -209,7 +209,10 @@ impl GarbageCollector {
 
     async fn mark(&self, order: &GcOrder, work: &mut GcRun) -> Result<(), GcError> {
         self.phase("marking");
-        work.layout = self.layout.borrow().clone();
+        // The order may arrive before its layout, and marks under an earlier one are never swept.
+        let mut layouts = self.layout.clone();
+        let current = layouts.wait_for(|layout| layout.epoch >= order.layout).await;
+        work.layout = current.map(|layout| layout.clone()).map_err(|_| MarkError::Layout)?;
         // Records stored from now on are not affected.
         let boundary = self.store.boundary().await?;
         let ids = self.store.status().chunks;

@@ -368,6 +368,19 @@ impl World {
 }
 
 #[tokio::test]
+async fn marking_waits_for_the_layout_of_its_order() {
+    let mut world = World::new(IndexKind::Memory, u64::MAX / 2, 3000);
+    let (layouts, followed) = watch::channel(world.collector().layout.borrow().clone());
+    world.node.as_mut().expect("it runs").0.layout = followed;
+    let order = GcOrder { collection: 1, layout: LayoutEpoch(2), ..GcOrder::default() };
+    let mut work = GcRun::default();
+    let announce = async { layouts.send_modify(|layout| layout.epoch = order.layout) };
+    let (marked, ()) = tokio::join!(biased; world.collector().mark(&order, &mut work), announce);
+    marked.expect("marked");
+    world.collector().sweep(&order, &mut work).await.expect("swept");
+}
+
+#[tokio::test]
 async fn placement_groups_that_the_node_does_not_keep_are_left_alone() {
     let mut world = World::new(IndexKind::Memory, u64::MAX / 2, 3000);
     world.begin(None);
