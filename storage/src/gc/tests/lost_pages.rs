@@ -133,6 +133,21 @@ async fn a_page_that_is_lost_during_gc_keeps_its_chunks() {
 }
 
 #[tokio::test]
+async fn a_page_that_returns_between_the_marks_keeps_its_chunks() {
+    let mut world = world();
+    let removed = world.point_of(1, 0..10).await;
+    let damaged = world.point_of(2, 0..9).await;
+    world.remove_point(&removed).await;
+    let lost = world.lose(damaged.pages[0]).await;
+    // The first mark takes the shared chunks for those of the removed point.
+    world.collect().await;
+    world.bring_back(lost).await;
+    world.collect_all().await;
+    world.check().await;
+    assert_eq!(world.stored(9..10), 0);
+}
+
+#[tokio::test]
 async fn a_point_whose_clock_was_ahead_does_not_count_as_later_than_the_damaged_one() {
     let mut world = world();
     world.now = 100;
