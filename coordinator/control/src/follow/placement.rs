@@ -66,8 +66,9 @@ impl PlacementTracker {
         else {
             return;
         };
+        // A VM that was placed before, and has lost its host, is not the later of the two.
         if is_primary(key)
-            && known.is_none_or(|vm| vm.host.is_none())
+            && known.is_none_or(|vm| vm.host.is_none() && vm.placement.0 == 0)
             && let Some(original) = original_elsewhere(key, dead, state)
         {
             if !known.is_some_and(|vm| vm.duplicate) {

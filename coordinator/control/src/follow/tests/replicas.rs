@@ -117,6 +117,19 @@ fn f8_a_second_realm_with_the_same_vm_is_a_duplicate_until_the_first_is_gone() {
 }
 
 #[test]
+fn f8_a_vm_whose_host_was_removed_does_not_become_the_duplicate_of_its_copy() {
+    let mut l = Lead::new();
+    l.w.attach("far", "other");
+    let (vm, copy) = (key(1), elsewhere(&key(1)));
+    l.seen("hv1", clustered(&vm, "hv1"));
+    l.w.apply(Change::ForgetHost { host: "hv1".into(), by: "ann".into(), force: true });
+    l.hear(FollowEvent::Forgotten { host: "hv1".into() });
+    l.seen("far", alone(&copy));
+    l.seen("hv2", clustered(&vm, "hv2"));
+    assert_eq!((l.at(&vm), l.at(&copy)), (Some(("hv2", 2)), Some(("far", 1))));
+}
+
+#[test]
 fn f17_a_vm_in_another_realm_is_a_new_one_until_an_operator_joins_the_histories() {
     let mut l = Lead::new();
     l.w.apply(Change::RaiseLevel { level: levels::INHERITING });
