@@ -134,6 +134,7 @@ impl Groups for OperatorService {
                 Ok((vm, name, points, successor))
             })
             .map_err(named)?;
+        self.read(|state| state.check_no_clone_follows(&vm)).map_err(|why| refused(&why))?;
         self.propose(Change::ForgetVm { vm: vm.clone() }).await?;
         tracing::info!(operator = peer.name, %vm, name, "a VM that is gone was forgotten");
         let successor = successor.as_ref().map(Into::into);

@@ -2,7 +2,9 @@
 //! tasks.
 
 use outrider_proto::ids::{VmIncarnation, VmKey};
+use outrider_proto::shell::quote;
 
+use super::vms::Vm;
 use crate::jobs::Work;
 use crate::{Outcome, Refusal, State, levels};
 
@@ -23,6 +25,22 @@ impl State {
         }
         self.take_off_the_list(key);
         Outcome::Done
+    }
+
+    /// Refuses to forget a VM with points while a clone of it runs. Only the VM's images tell the two
+    /// apart, so the clone would continue its history.
+    pub fn check_no_clone_follows(&self, key: &VmKey) -> Result<(), Refusal> {
+        let runs = |(clone, vm): &(&VmKey, &Vm)| {
+            vm.gone_since_ms.is_none() && self.is_clone_of(clone, key)
+        };
+        let clone = self.vms.iter().find(runs).filter(|_| self.latest(key).is_some());
+        let Some((clone, Vm { name, .. })) = clone else { return Ok(()) };
+        let (clone, original) = (quote(clone), quote(key));
+        let why = format!(
+            "its clone {name:?} would continue its recovery points; start the clone with a -uuid of its own, or let it take over with \
+             `outrider vm inherit {clone} --from {original}`"
+        );
+        Err(kept(key, &why))
     }
 
     /// Why the VM cannot be taken off the list: it is there, or a job works on it.

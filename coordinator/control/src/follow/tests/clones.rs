@@ -75,6 +75,20 @@ fn f18_a_clone_never_takes_the_place_of_the_original_in_any_order_of_events() {
 }
 
 #[test]
+fn f18_a_vm_with_points_is_not_forgotten_while_its_clone_runs() {
+    let (mut l, vm) = (production(), key(1));
+    l.inventory("hv2", vec![with_images(&[20, 1], "clone")]);
+    assert_eq!(l.w.state.check_no_clone_follows(&vm), Ok(()), "there is no history to continue");
+    let (job, epoch) = l.w.leased(&vm, "hv1");
+    l.w.commit(job, epoch);
+    l.gone("hv1", &vm);
+    let refusal = l.w.state.check_no_clone_follows(&vm).expect_err("the clone runs");
+    assert!(refusal.to_string().contains("outrider vm inherit"), "{refusal}");
+    l.gone("hv2", &vm);
+    assert_eq!(l.w.state.check_no_clone_follows(&vm), Ok(()));
+}
+
+#[test]
 fn f18_other_images_are_those_of_a_clone_unless_something_explains_them() {
     let changed = |inodes: &[u64], change: fn(&mut VmInstance)| {
         let mut instance = with_images(inodes, "second");
