@@ -39,9 +39,12 @@ pub(crate) struct Losses {
     /// Pages above lost records: those found by this node, and those that other nodes have reported
     /// to the leader.
     doubted: RwLock<[HashSet<ChunkId>; 2]>,
-    /// Manifests of the coordinators' recovery points whose root records this node lacked at its
-    /// start. `None` until the leader has sent its catalogue.
+    /// Manifests of the coordinators' recovery points whose root records this node lacks. `None`
+    /// until the leader has sent its catalogue.
     rootless: Mutex<Option<BTreeMap<PointId, ChunkId>>>,
+    /// Number of root records that were found corrupt since the start, and before the last catalogue.
+    lost_roots: AtomicU64,
+    catalogued_roots: AtomicU64,
     noted: AtomicU64,
     revision: AtomicU64,
     changed: Notify,
@@ -156,6 +159,27 @@ impl Losses {
     pub(crate) fn set_rootless(&self, points: BTreeMap<PointId, ChunkId>) {
         *self.rootless.lock() = Some(points);
         self.changed.notify_one();
+    }
+
+    /// Records that a root record cannot be read. Only the leader's catalogue still names its tree.
+    pub(crate) fn note_lost_root(&self) {
+        self.lost_roots.fetch_add(1, Ordering::Release);
+        self.changed.notify_one();
+    }
+
+    pub(crate) fn lost_roots(&self) -> u64 {
+        self.lost_roots.load(Ordering::Acquire)
+    }
+
+    /// Records that [`Self::rootless`] covers this many lost root records.
+    pub(crate) fn set_catalogued_roots(&self, lost_roots: u64) {
+        self.catalogued_roots.store(lost_roots, Ordering::Release);
+    }
+
+    /// Whether each recovery point has its root record here, or is among [`Self::rootless`].
+    pub(crate) fn knows_all_points(&self) -> bool {
+        self.rootless.lock().is_some()
+            && self.catalogued_roots.load(Ordering::Acquire) == self.lost_roots()
     }
 
     /// Waits until an id is added or stored again.

@@ -129,7 +129,7 @@ pub enum FollowUp {
 /// the clock was checked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Scan {
-    /// All recovery points, for storage nodes that have started.
+    /// All recovery points, for storage nodes that may lack root records.
     Catalogue,
     /// Points that keep the retention policy of a former group.
     FormerPolicies {

@@ -40,14 +40,15 @@ struct Verification {
 struct SentOrders {
     orders: Vec<rpc::VerifyOrder>,
     doubted: BTreeSet<[u8; 32]>,
-    catalogue: bool,
+    /// The number of root records that it had lost when it got the catalogue.
+    catalogue: Option<u64>,
 }
 
 impl VerificationController {
-    /// Storage nodes that have started need the catalogue to notice recovery points of which they have
-    /// lost every trace.
+    /// Storage nodes that have started, or have lost a root record, need the catalogue to notice recovery
+    /// points of which they have lost every trace.
     pub(crate) fn check_catalogue(&self, sessions: &SessionController) -> Vec<Action> {
-        let is_needed = sessions.storage_nodes().any(|node| self.awaits_catalogue(node));
+        let is_needed = sessions.storage_nodes().any(|node| self.awaited_catalogue(node).is_some());
         Vec::from_iter(is_needed.then_some(Action::Scan(Scan::Catalogue)))
     }
 
@@ -58,18 +59,20 @@ impl VerificationController {
     ) -> Vec<Action> {
         let mut actions = Vec::new();
         for node in sessions.storage_nodes() {
-            if self.awaits_catalogue(node) {
-                self.sent.entry(&node.id).catalogue = true;
+            if let Some(lost_roots) = self.awaited_catalogue(node) {
+                self.sent.entry(&node.id).catalogue = Some(lost_roots);
                 actions.push(Action::to_storage(&node.id.name, What::Catalogue(catalogue.clone())));
             }
         }
         actions
     }
 
-    fn awaits_catalogue(&self, node: &StorageSession) -> bool {
-        let damage = node.status.as_ref().and_then(|status| status.harm.as_ref());
-        damage.is_some_and(|damage| damage.awaits_catalogue)
-            && self.sent.get(&node.id).is_none_or(|sent| !sent.catalogue)
+    /// The number of root records that a node has lost, if it needs the catalogue.
+    fn awaited_catalogue(&self, node: &StorageSession) -> Option<u64> {
+        let damage = node.status.as_ref()?.harm.as_ref()?;
+        let sent = self.sent.get(&node.id).and_then(|sent| sent.catalogue);
+        let is_needed = damage.awaits_catalogue || damage.lost_roots > 0;
+        (is_needed && sent != Some(damage.lost_roots)).then_some(damage.lost_roots)
     }
 
     /// Sends each storage node what all nodes together have lost, and what to verify.

@@ -71,6 +71,7 @@ pub(super) fn damage(damage: &DamageReport, revision: u64) -> Option<rpc::Harm> 
         points: points.collect(),
         lost: damage.lost,
         awaits_catalogue: !damage.catalogued,
+        lost_roots: damage.lost_roots,
         mending: damage.repairing.max(u64::from(damage.revision != revision)),
         doubted: damage.doubted.iter().take(MAX_DOUBTED_IDS).flat_map(|id| id.0).collect(),
     })

@@ -2,7 +2,8 @@
 //!
 //! - After a start, the node looks for the root records of the coordinators' recovery points. Its
 //!   disk may have been reset to an older state, together with those of the other nodes.
-//!   [`crate::catch_up::audit`] then looks for their data.
+//!   [`crate::catch_up::audit`] then looks for their data. The same follows when a root record is found
+//!   corrupt.
 //! - After an incremental backup, it reads a sample of the new point. If a record is bad, it reads
 //!   the whole point.
 //!
@@ -43,7 +44,7 @@ pub struct CheckRequests {
 }
 
 impl CheckRequests {
-    /// One catalogue is enough for each start, so later ones are ignored.
+    /// Does nothing while another catalogue is queued.
     pub(crate) fn take_stock(&self, catalogue: Catalogue) {
         self.catalogue.try_send(catalogue).ok();
     }
@@ -72,10 +73,10 @@ impl EarlyChecks {
         let token = tasks.token();
         tasks.spawn("early checks", async move {
             let stock = async {
-                let Some(catalogue) = catalogues.recv().await else { return };
-                drop(catalogues);
-                if let Err(error) = self.take_stock(catalogue).await {
-                    tracing::warn!(%error, "cannot look for missing records; the scrub does so later");
+                while let Some(catalogue) = catalogues.recv().await {
+                    if let Err(error) = self.take_stock(catalogue).await {
+                        tracing::warn!(%error, "cannot look for missing records; the scrub does so later");
+                    }
                 }
             };
             let samples = async {
@@ -91,7 +92,9 @@ impl EarlyChecks {
     }
 
     async fn take_stock(&self, catalogue: Catalogue) -> Result<(), StoreError> {
+        let lost_roots = self.store.losses().lost_roots();
         let rootless = self.without_roots(catalogue).await;
+        self.store.losses().set_catalogued_roots(lost_roots);
         // A node that stays away must not hide the loss of whole points.
         tokio::time::timeout(CATCH_UP, self.caught_up()).await.ok();
         let layout = self.layout.borrow().clone();

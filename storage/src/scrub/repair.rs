@@ -43,6 +43,8 @@ pub struct DamageReport {
     pub known: bool,
     /// Whether the search covered the recovery points in the leader's catalogue.
     pub(crate) catalogued: bool,
+    /// Number of root records that were found corrupt since the start.
+    pub(crate) lost_roots: u64,
     /// Revision of the losses that the search covered.
     pub(crate) revision: u64,
     /// Recovery points that cannot be fully restored, each with the number of positions at which a
@@ -190,13 +192,15 @@ impl Repairer {
         let losses = self.store.losses();
         let lost = losses.of(LossState::Lost);
         let catalogued = losses.rootless().is_some();
+        let (lost_roots, knows_all_points) = (losses.lost_roots(), losses.knows_all_points());
         let began = Instant::now();
         let trace = if lost.is_empty() {
             TraceResult::default()
         } else {
             LossTrace::new(&self.store, &self.peers, layout, &self.name, lost.clone()).all().await?
         };
-        if trace.complete && catalogued && !*self.incomplete.borrow() {
+        let is_complete = trace.complete && knows_all_points && lost_roots == losses.lost_roots();
+        if is_complete && !*self.incomplete.borrow() {
             // These records belonged only to points that have been removed.
             losses.forget(lost.difference(&trace.met).copied());
         }
@@ -204,6 +208,7 @@ impl Repairer {
         let damage = DamageReport {
             known: true,
             catalogued,
+            lost_roots,
             revision,
             lost: trace.met.len() as u64,
             points: trace.points,

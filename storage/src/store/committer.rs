@@ -13,6 +13,7 @@ use outrider_format::entry::Name;
 use outrider_format::segment::SegmentNumber;
 use outrider_process::io::fs::is_out_of_space;
 use outrider_process::runtime::blocking;
+use outrider_proto::frame::Space;
 use outrider_proto::ids::ChunkId;
 use outrider_proto::record::{self, Record};
 use outrider_proto::removal::REMOVAL_FENCE;
@@ -225,8 +226,12 @@ impl Committer {
         };
         if known.map_err(|e| shared.tables(&e))? {
             shared.damaged.fetch_add(1, Ordering::Relaxed);
-            if let FoundBy::Id(id) = found_by {
-                shared.losses.note(*id);
+            match found_by {
+                FoundBy::Id(id) => shared.losses.note(*id),
+                FoundBy::Name { space, .. } if *space == Space::Root as u8 => {
+                    shared.losses.note_lost_root();
+                }
+                FoundBy::Name { .. } => {}
             }
             tracing::error!(segment = %at.segment, offset = at.offset, why, ?found_by, "a durable record is damaged: this node no longer answers for it; it is repaired from another replica");
         }

@@ -127,6 +127,18 @@ fn damage_counts_only_after_the_node_has_compared_itself_with_the_catalogue() {
 }
 
 #[test]
+fn each_lost_root_record_brings_one_catalogue() {
+    let mut leader = TestLeader::with_storage();
+    let catalogues = [0, 1, 1, 3].map(|lost_roots| {
+        let harm = Some(rpc::Harm { lost_roots, ..Default::default() });
+        leader.report_status("s1", rpc::StorageStatus { harm, ..Default::default() });
+        let actions = leader.round(Round::Dispatch);
+        matches!(to_storage(&actions, "s1")[..], [storage_down::What::Catalogue(_)])
+    });
+    assert_eq!(catalogues, [false, true, false, true]);
+}
+
+#[test]
 fn a_verification_goes_to_its_node_and_ends_when_no_operator_polls_it() {
     let mut leader = TestLeader::with_storage();
     leader.round(Round::Announce);
