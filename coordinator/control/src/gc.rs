@@ -75,7 +75,7 @@ pub(crate) struct GcController {
     /// No GC run starts before this time, so that recovery points can be removed.
     not_before: Duration,
     /// Root records that may belong to recovery points that the catalogue lacks.
-    unlisted: BTreeMap<PointId, Root>,
+    pub(crate) unlisted: BTreeMap<PointId, Root>,
     /// How often storage nodes had attached when the search for them began, and the nodes that did not
     /// answer it. `None` before the first search has ended.
     root_search: Option<(u64, BTreeSet<String>)>,
@@ -90,6 +90,9 @@ pub struct RootSearch {
     pub attachments: u64,
     /// The records that may belong to recovery points.
     pub unlisted: Vec<Root>,
+    /// Points that have a removal record and no lock. A disk that was set back may have shown their root
+    /// records to an earlier search.
+    pub removed: BTreeSet<PointId>,
     /// Storage nodes that did not list their root records.
     pub silent: BTreeSet<String>,
 }
@@ -281,7 +284,8 @@ impl GcController {
     /// erase what lay below that page. After the coordinators have lost their state, it may be a
     /// recovery point whose page is on a disk that is not mounted.
     pub(crate) fn protect_unlisted(&mut self, search: RootSearch) {
-        let RootSearch { attachments, unlisted, mut silent } = search;
+        let RootSearch { attachments, unlisted, removed, mut silent } = search;
+        self.unlisted.retain(|id, _| !removed.contains(id));
         self.unlisted.extend(unlisted.into_iter().map(|root| (root.point, root)));
         if let Some((_, before)) = self.root_search.take().filter(|(at, _)| *at == attachments) {
             // The other nodes have answered an earlier search.

@@ -45,7 +45,7 @@ pub(crate) struct ReplicaCount {
     records: u64,
     /// Whether the time ran out.
     sampled: bool,
-    unreachable: BTreeSet<String>,
+    pub(crate) unreachable: BTreeSet<String>,
 }
 
 /// Counts the replicas of a point for an operator who waits for the answer.
@@ -53,27 +53,33 @@ pub(crate) async fn now(
     leader: &Leader,
     manifest: ChunkId,
 ) -> Result<rpc::CountCopiesReply, Status> {
-    let layout = leader.layout();
-    let wanted = layout.replicas.into();
-    let (_layout, seen) = watch::channel(layout);
+    let count = count_on_layout(leader, manifest, Some(INTERACTIVE_TIMEOUT)).await?;
+    Ok(rpc::CountCopiesReply {
+        reachable: count.fewest.unwrap_or(0).into(),
+        wanted: leader.layout().replicas.into(),
+        checked_records: count.records,
+        sampled: count.sampled,
+        unreachable: count.unreachable.into_iter().collect(),
+    })
+}
+
+/// [`count`] on the storage nodes of the leader's layout.
+pub(crate) async fn count_on_layout(
+    leader: &Leader,
+    manifest: ChunkId,
+    time_limit: Option<Duration>,
+) -> Result<ReplicaCount, Status> {
+    let (_layout, seen) = watch::channel(leader.layout());
     let client = StoreClient::over(Arc::clone(&leader.transport), seen, Limits::default());
     let store = client.open_job(JobAccess {
         job: JobId::random(),
         ticket: JobTicket::default(),
         lease_epoch: LeaseEpoch(0),
     });
-    let counted = count(&store, manifest, Some(INTERACTIVE_TIMEOUT)).await;
+    let counted = count(&store, manifest, time_limit).await;
     drop(store);
     client.shutdown(CLOSE_TIMEOUT).await;
-    let count =
-        counted.map_err(|error| status(&error_code::STORAGE_UNREACHABLE, with_causes(&error)))?;
-    Ok(rpc::CountCopiesReply {
-        reachable: count.fewest.unwrap_or(0).into(),
-        wanted,
-        checked_records: count.records,
-        sampled: count.sampled,
-        unreachable: count.unreachable.into_iter().collect(),
-    })
+    counted.map_err(|error| status(&error_code::STORAGE_UNREACHABLE, with_causes(&error)))
 }
 
 /// Walks the tree below a manifest; all of it unless there is a `time_limit`. Pages that disks and

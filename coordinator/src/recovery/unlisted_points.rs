@@ -17,10 +17,10 @@ use outrider_proto::record::Record;
 use outrider_proto::root::Root;
 use outrider_proto::seal::Sealer;
 use outrider_raft::ProposeError;
-use outrider_state::Change;
 use outrider_state::access::keys::WrappedKeys;
 use outrider_state::coordinators::recovery::RecoveryChange;
 use outrider_state::retention::{RetentionChange, moment};
+use outrider_state::{Change, levels};
 use outrider_storage_client::{JobAccess, JobTicket, Limits, StoreClient};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -103,6 +103,29 @@ impl UnlistedPointFinder {
             && layout.nodes.iter().any(|node| node.online)
     }
 
+    /// Removes root records that are left on nodes of the layout. These copy removal records only from
+    /// each other, and the only one may be on a drained node.
+    async fn finish_removals(
+        &self,
+        roots: Vec<(PointId, Record)>,
+        holders: &BTreeMap<PointId, BTreeSet<String>>,
+    ) -> Result<(), ProposeError> {
+        let replica = self.leader.member().replica();
+        if replica.read(|state| state.members.level) < levels::LOST_POINTS {
+            return Ok(());
+        }
+        let layout = self.leader.layout();
+        let is_left = |id| holders[id].iter().any(|node| layout.node(node).is_some());
+        let roots = roots.iter().filter(|(id, _)| is_left(id)).filter_map(|(id, record)| {
+            Root::decode(record.clear()).ok().filter(|root| root.point == *id)
+        });
+        for root in roots {
+            let change = replica.read(|state| RetentionChange::remove_lost(&root, state));
+            self.leader.propose(Change::Retention(Box::new(change))).await?;
+        }
+        Ok(())
+    }
+
     /// Compares once. Returns whether every root record could be judged.
     async fn compare(&self, rejected: &mut BTreeSet<PointId>) -> Result<bool, ProposeError> {
         let replica = self.leader.member().replica();
@@ -122,13 +145,23 @@ impl UnlistedPointFinder {
         whole &= nodes.failures.is_empty();
         let silent = all.into_iter().map(|node| node.name);
         let silent = silent.filter(|name| !nodes.listed_roots.contains(name)).collect();
-        let mut search = RootSearch { attachments, unlisted: Vec::new(), silent };
+        let mut search = RootSearch { attachments, silent, ..RootSearch::default() };
         nodes.close();
         let roots = match roots {
-            Ok(RootDifferences { mut unknown, partly_removed, mut removed }) => {
+            Ok(RootDifferences {
+                mut unknown,
+                partly_removed,
+                holders,
+                mut removed,
+                removal_records,
+            }) => {
                 // The nodes that enforce a lock have kept the point.
                 let locked = |id: &PointId| replica.read(|s| s.retention.locks.contains_key(id));
-                unknown.extend(partly_removed.into_iter().filter(|(id, _)| locked(id)));
+                let (kept, unfinished): (Vec<_>, _) =
+                    partly_removed.into_iter().partition(|(id, _)| locked(id));
+                unknown.extend(kept);
+                self.finish_removals(unfinished, &holders).await?;
+                search.removed = removal_records.into_iter().filter(|id| !locked(id)).collect();
                 // Only a state that was set back still lists them.
                 removed.retain(listed);
                 if whole && !removed.is_empty() {

@@ -54,8 +54,12 @@ pub(crate) struct RootDifferences {
     pub(crate) unknown: BTreeMap<PointId, Record>,
     /// The same for points that some nodes have removed.
     pub(crate) partly_removed: BTreeMap<PointId, Record>,
+    /// The nodes that have the root record of each of these points.
+    pub(crate) holders: BTreeMap<PointId, BTreeSet<String>>,
     /// Points in the catalogue that every storage node has removed.
     pub(crate) removed: Vec<PointId>,
+    /// All points of which any node has a removal record.
+    pub(crate) removal_records: BTreeSet<PointId>,
 }
 
 #[derive(Debug, Default)]
@@ -63,6 +67,7 @@ struct RootListing {
     records: BTreeMap<PointId, (u64, Record)>,
     removed: BTreeSet<PointId>,
     there: BTreeSet<PointId>,
+    holders: BTreeMap<PointId, BTreeSet<String>>,
 }
 
 impl RootListing {
@@ -71,15 +76,10 @@ impl RootListing {
     fn judged(self, known: impl Fn(&PointId) -> bool) -> RootDifferences {
         let records = self.records.into_iter().map(|(id, (_, record))| (id, record));
         let (partly_removed, unknown) = records.partition(|(id, _)| self.removed.contains(id));
-        RootDifferences {
-            unknown,
-            partly_removed,
-            removed: self
-                .removed
-                .into_iter()
-                .filter(|id| !self.there.contains(id) && known(id))
-                .collect(),
-        }
+        let removed = self.removed.iter().filter(|id| !self.there.contains(id) && known(id));
+        let removed = removed.copied().collect();
+        let (holders, removal_records) = (self.holders, self.removed);
+        RootDifferences { unknown, partly_removed, holders, removed, removal_records }
     }
 }
 
@@ -309,7 +309,11 @@ async fn roots_of(
                 continue;
             }
             roots.there.insert(id);
-            if known(&id) || roots.records.get(&id).is_some_and(|(seen, _)| *seen >= fence) {
+            if known(&id) {
+                continue;
+            }
+            roots.holders.entry(id).or_default().insert(session.opened().node.clone());
+            if roots.records.get(&id).is_some_and(|(seen, _)| *seen >= fence) {
                 continue;
             }
             let mut records = session.stream_named(Space::Root, key);

@@ -83,6 +83,8 @@ const KEY_ROTATION: u32 = 9;
 pub const UNUSUAL_CHANGE: u32 = 9;
 /// Since this level, recovery points are copied to off-site targets.
 pub const OFFSITE: u32 = 9;
+/// Since this level, points that the catalogue has lost can be removed.
+pub const LOST_POINTS: u32 = 9;
 /// Since this level, single VMs can be paused.
 const VM_PAUSES: u32 = 9;
 /// Since this level, hosts and groups have bandwidth limits.
@@ -187,6 +189,7 @@ pub fn level_of(change: &Change) -> u32 {
             RetentionChange::SetRule { rule, .. } if rule.quarterly > 0 || rule.cycles > 0 => {
                 GROUPS
             }
+            RetentionChange::RemoveLost { .. } => LOST_POINTS,
             RetentionChange::AdoptLocks { .. }
             | RetentionChange::EndLocks { .. }
             | RetentionChange::AcceptPolicy { .. }

@@ -14,7 +14,8 @@ pub mod policy;
 use std::collections::BTreeMap;
 
 use imbl::OrdMap;
-use outrider_proto::ids::{CleanupTaskId, GroupId, JobId, PointId, VmKey};
+use outrider_proto::ids::{CleanupTaskId, GroupId, JobId, PointId, VmKey, VmRole};
+use outrider_proto::root::Root;
 use outrider_settings::retention::RetentionRule;
 use serde::{Deserialize, Serialize};
 
@@ -134,6 +135,12 @@ pub enum RetentionChange {
     Remove {
         points: Vec<PointId>,
     },
+    /// Starts the removal of a point that the catalogue has lost, and that cannot return: its data
+    /// is incomplete, or a storage node has removed it.
+    RemoveLost {
+        point: PointId,
+        vm: VmKey,
+    },
     /// Records that no storage node has a root record of the points any more. Also used for points
     /// that only an old state still lists.
     Removed {
@@ -219,6 +226,14 @@ impl std::fmt::Display for PointProtection {
 }
 
 impl RetentionChange {
+    /// Removes the point of a root record. That has only the GUID of its VM, and the manifest may be lost.
+    pub fn remove_lost(root: &Root, state: &State) -> Self {
+        let is_its = |vm: &&VmKey| vm.guid == root.vm_guid && Root::vm_hash(vm) == root.vm_hash;
+        let unknown = VmKey { realm: String::new(), guid: root.vm_guid, role: VmRole::Primary };
+        let vm = state.vms.keys().find(is_its).cloned().unwrap_or(unknown);
+        Self::RemoveLost { point: root.point, vm }
+    }
+
     /// Action and object for the audit log.
     pub fn describe(&self, state: &State) -> (String, String) {
         let named = |id: &GroupId| state.groups.get(id).map(|g| g.name.clone()).unwrap_or_default();
@@ -236,6 +251,10 @@ impl RetentionChange {
             Self::Read { point, .. } => {
                 deleted = vec![*point];
                 ("open recovery point", &deleted)
+            }
+            Self::RemoveLost { point, .. } => {
+                deleted = vec![*point];
+                ("remove lost recovery point", &deleted)
             }
             Self::AdoptLocks { locks } => {
                 deleted = locks.iter().map(|lock| lock.point).collect();
@@ -398,6 +417,7 @@ impl State {
                 }
                 Outcome::Done
             }
+            RetentionChange::RemoveLost { point, vm } => self.remove_lost(point, vm, now),
             RetentionChange::Removed { points } => {
                 for id in points {
                     if let Some(point) = self.points.remove(&id) {
@@ -564,6 +584,20 @@ impl State {
             let Point { vm, vm_name, .. } = deleted.point;
             self.retention.removing.insert(id, PendingRemoval { vm, vm_name, at_ms: now, expired });
         }
+    }
+
+    fn remove_lost(&mut self, point: PointId, vm: VmKey, now: u64) -> Outcome {
+        let why = if self.points.contains_key(&point) || self.retention.has_ended(&point) {
+            "it is listed or deleted already; see `outrider point why`".to_owned()
+        } else if let Some(PointLock { by, until_ms, .. }) = self.lock_of(&point, now).cloned() {
+            PointProtection::Locked { by, until_ms, overdue: until_ms <= now }.to_string()
+        } else {
+            let vm_name = self.vms.get(&vm).map_or_else(|| vm.guid.to_string(), |v| v.name.clone());
+            let removal = PendingRemoval { vm, vm_name, at_ms: now, expired: false };
+            self.retention.removing.insert(point, removal);
+            return Outcome::Done;
+        };
+        Refusal::PointKept { point, why }.into()
     }
 
     /// Whether a deleted point is neither locked nor read any more.

@@ -80,7 +80,8 @@ pub(crate) async fn run(command: RetentionCommand, json: bool) -> CommandResult 
         RetentionCommand::Delete { points, last, why } => {
             let request = rpc::PointsRequest { last, why, ..request(&points) };
             let answer = points.connection.open()?.delete_points(request).await?;
-            (answer, "bring them back with `outrider point undelete`")
+            let is_pending = answer.points.iter().any(|point| point.state == "deleted");
+            (answer, if is_pending { "bring them back with `outrider point undelete`" } else { "" })
         }
         RetentionCommand::Undelete(points) => {
             let answer = points.connection.open()?.undelete_points(request(&points)).await?;

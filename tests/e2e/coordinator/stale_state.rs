@@ -243,7 +243,7 @@ async fn a_lost_point_that_lacks_its_pages_keeps_its_data() {
     let mut fabric = Fabric::start(plan(1, 1, 1)).await;
     fabric.vm("erp", "alpha", 8 * MIB).await;
     copy_coordinator(&mut fabric).await;
-    fabric.operator.backed_up("erp", BackupKind::Full).await;
+    let lost = fabric.operator.backed_up("erp", BackupKind::Full).await;
     fabric.storage[0].kill();
     put_coordinator_back(&mut fabric);
     let folder = fabric.storage_dir(0);
@@ -263,4 +263,20 @@ async fn a_lost_point_that_lacks_its_pages_keeps_its_data() {
     let end = done(&fabric, &["storage", "gc", "run", "--wait"]);
     assert!(corruption::intact_records(&folder).is_superset(&below), "{end}");
     assert!(end.to_string().contains("bring back the disk"), "{end}");
+
+    assert!(
+        end.to_string().contains(&format!("`outrider point delete {}`", lost.point_id)),
+        "{end}"
+    );
+    let deleted = done(&fabric, &["point", "delete", &lost.point_id]);
+    assert!(deleted.to_string().contains("erp"), "{deleted}");
+    eventually("its space comes back", async || {
+        let end = done(&fabric, &["storage", "gc", "run", "--wait"]);
+        if corruption::intact_records(&folder).is_disjoint(&below) {
+            Ok(())
+        } else {
+            Err(end.to_string())
+        }
+    })
+    .await;
 }

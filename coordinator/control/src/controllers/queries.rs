@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use outrider_proto::ids::{GroupId, JobId, PointId, TargetId};
 use outrider_proto::layout::Layout;
+use outrider_proto::root::Root;
 use outrider_proto::rpc;
 
 use super::Controllers;
@@ -118,6 +119,11 @@ impl Controllers {
         let is_old =
             |name: &&String| self.sessions.storage_node(name).is_some_and(|n| n.gc_version == 0);
         cx.state.storage.layout.nodes.iter().filter(is_old).cloned().collect()
+    }
+
+    /// The root record of a point that the catalogue has lost, and that has not returned.
+    pub fn unlisted_root(&self, point: &PointId) -> Option<Root> {
+        self.gc.unlisted.get(point).cloned()
     }
 
     pub fn gc_status(&self, cx: &Context<'_>) -> rpc::CollectionReply {

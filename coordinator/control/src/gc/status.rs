@@ -5,8 +5,10 @@ use std::time::Duration;
 
 use outrider_process::config::ByteSize;
 use outrider_proto::ids::GroupId;
+use outrider_proto::root::Root;
 use outrider_proto::rpc;
 use outrider_state::State;
+use outrider_state::retention::moment;
 
 use super::{GcController, GcNode, GcObstacle, GcStage, nodes, obstacle};
 use crate::alarm::{Alarm, AlarmCode};
@@ -20,7 +22,6 @@ use crate::time::{Now, millis};
 const ALARM_DELAY: Duration = Duration::from_secs(3600);
 
 const DAMAGED_REMEDY: &str = "`outrider point list` shows the damaged points: bring back the disk that had their pages, or delete them with `outrider point delete`";
-const UNLISTED_REMEDY: &str = "a recovery point that the coordinators have lost is incomplete on the storage nodes: bring back the disk that had its pages, and it is listed again";
 const CONFIRM_REMEDY: &str = "look at `outrider point list --deleted` for deletions that were not meant, then run `outrider storage gc confirm`";
 
 impl GcController {
@@ -53,8 +54,15 @@ impl GcController {
                 "a damaged recovery point has lost pages, and {} of unreferenced data is kept because it may belong to that point",
                 ByteSize(retained)
             );
-            let next = if self.unlisted.is_empty() { DAMAGED_REMEDY } else { UNLISTED_REMEDY };
-            reply.next = next.to_owned();
+            DAMAGED_REMEDY.clone_into(&mut reply.next);
+        }
+        let lost = self.unlisted.values().next();
+        if let Some(root) = lost.filter(|_| !matches!(self.stage, GcStage::Confirming(..))) {
+            if reply.reason.is_empty() {
+                "the data of a recovery point that is not listed is kept"
+                    .clone_into(&mut reply.reason);
+            }
+            reply.next = unlisted_remedy(root);
         }
         if let Some((_, why)) = &self.problem {
             reply.reason.clone_from(why);
@@ -122,6 +130,14 @@ pub fn group_space(
         own_bytes: own_bytes.get(&id).copied(),
     };
     groups.into_iter().map(view).collect()
+}
+
+fn unlisted_remedy(root: &Root) -> String {
+    let (point, vm, taken) = (root.point, root.vm_guid, moment(root.taken_unix_ms));
+    format!(
+        "the coordinators have lost a recovery point of VM {vm}, taken {taken}, and have not found all of its data: bring back the disk \
+         that had it, and it is listed again; or give it up for good with `outrider point delete {point}`"
+    )
 }
 
 fn unusual_share(permille: u32) -> String {

@@ -1,6 +1,7 @@
 //! Shows and changes the retention of recovery points, for operators.
 
 pub(super) mod effects;
+mod lost_points;
 mod unusual_change;
 mod verdicts;
 
@@ -155,6 +156,10 @@ impl Retention for OperatorService {
         let peer = self.enter(&request).await?;
         let r = request.into_inner();
         self.leader.wait_for_locks().await;
+        if let Some(root) = self.lost_point(&r.point_ids) {
+            self.remove_lost_point(&root, &peer.name).await?;
+            return Ok(Response::new(self.shown(&[root.point])));
+        }
         let points = self.read(|state| ids(state, &r))?;
         let change = RetentionChange::Delete {
             points: points.iter().map(|point| (*point, CleanupTaskId::random())).collect(),

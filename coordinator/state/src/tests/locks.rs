@@ -40,6 +40,18 @@ fn a_clock_that_is_ahead_ends_no_lock() {
 }
 
 #[test]
+fn a_lost_point_is_removed_only_if_it_is_neither_listed_nor_locked() {
+    let (mut w, vm) = current();
+    let (listed, locked, lost) = (back_up(&mut w, &vm, 1)[0], PointId::random(), PointId::random());
+    keep(&mut w, RetentionChange::AdoptLocks { locks: vec![found(locked, 30 * DAY)] });
+    for point in [listed, locked, lost] {
+        let outcome = keep(&mut w, RetentionChange::RemoveLost { point, vm: vm.clone() });
+        assert_eq!(outcome == Outcome::Done, point == lost, "{outcome:?}");
+    }
+    assert_eq!(Vec::from_iter(w.state.retention.removing.keys()), [&lost]);
+}
+
+#[test]
 fn log_entries_of_older_releases_end_locks_by_the_clock() {
     let mut w = World::new();
     w.apply(Change::RaiseLevel { level: levels::RETENTION - 1 });

@@ -84,8 +84,9 @@ fn an_offline_node_blocks_gc_and_raises_an_alarm() {
 #[test]
 fn an_unlisted_tree_is_marked_while_it_may_be_a_recovery_point() {
     let mut leader = TestLeader::with_storage();
+    let point = PointId::random();
     let root = Root {
-        point: PointId::random(),
+        point,
         job: JobId::random(),
         vm_hash: [0; 32],
         vm_guid: VmGuid::random(),
@@ -100,12 +101,32 @@ fn an_unlisted_tree_is_marked_while_it_may_be_a_recovery_point() {
     assert_eq!(order(&mut leader).map(|order| order.step()), Some(CollectionStep::None));
     for (attachments, silent) in [(0, "removed"), (1, "s2")] {
         let silent = [silent.to_owned()].into();
-        leader.controllers.protect_unlisted(RootSearch { attachments, silent, unlisted: vec![] });
+        leader.controllers.protect_unlisted(RootSearch {
+            attachments,
+            silent,
+            ..Default::default()
+        });
         assert_eq!(order(&mut leader), None, "the search was too early, or missed a node");
     }
     let status = leader.decide(|controllers, cx| controllers.gc_status(cx));
     assert!(status.reason.contains("root records of s2"), "{status:?}");
     let (unlisted, silent) = (vec![root], ["removed".to_owned()].into());
-    leader.controllers.protect_unlisted(RootSearch { attachments: 1, unlisted, silent });
+    leader.controllers.protect_unlisted(RootSearch {
+        attachments: 1,
+        unlisted,
+        silent,
+        ..Default::default()
+    });
     assert_eq!(order(&mut leader).expect("an order").manifests, [9; 32]);
+
+    let removed = [point].into();
+    leader.controllers.protect_unlisted(RootSearch {
+        attachments: 1,
+        removed,
+        ..Default::default()
+    });
+    assert!(
+        leader.controllers.unlisted_root(&point).is_none(),
+        "another node has its removal record"
+    );
 }
