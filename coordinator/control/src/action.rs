@@ -21,6 +21,8 @@ use crate::ids::SessionId;
 pub enum Action {
     /// Sends a message to the agent of a host.
     ToAgent(String, Box<agent_down::What>),
+    /// Closes the stream to the agent of a host.
+    CloseAgent(String),
     /// Sends a message to a storage node.
     ToStorage(String, Box<storage_down::What>),
     /// Has each storage node that is not busy read back a sample of the tree of this manifest.

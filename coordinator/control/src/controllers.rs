@@ -73,6 +73,7 @@ const DISPATCH: &[Step] = &[
     |c, cx| create_first(&c.sessions, cx),
     |c, cx| c.layout.check_nodes(&c.sessions, cx),
     |c, cx| c.layout.advance(&c.sessions, |node| c.gc.has_ordered(node), cx),
+    |c, cx| c.forget_unlisted_hosts(cx),
     |c, cx| c.leases.expire(cx),
     |c, cx| c.sessions.check_liveness(cx),
     |c, cx| c.follow.record_clones(cx),

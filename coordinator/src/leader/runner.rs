@@ -205,6 +205,7 @@ impl Leader {
     pub(super) fn carry_out_now(&self, term: &mut Term, action: Action) -> Option<Action> {
         match action {
             Action::ToAgent(host, message) => term.send_to_agent(&host, *message),
+            Action::CloseAgent(host) => term.close_agent(&host),
             Action::ToStorage(node, message) => term.send_to_storage(&node, *message),
             Action::Sample(manifest) => term.send_sample(manifest),
             Action::TryReport(event) => {

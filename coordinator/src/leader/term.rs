@@ -182,7 +182,6 @@ impl Leader {
     /// Disconnects a host that was removed from the fabric, and drops what its agent reported.
     pub(crate) async fn forget_host(&self, host: &str) {
         let forget = |term: &mut Term, _: &outrider_control::Context<'_>| -> Vec<Action> {
-            term.close_agent(host);
             term.controllers.forget_host(host)
         };
         // It proposes nothing, so it cannot fail.

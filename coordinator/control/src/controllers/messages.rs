@@ -107,7 +107,17 @@ impl Controllers {
     pub fn forget_host(&mut self, host: &str) -> Vec<Action> {
         self.sessions.forget_host(host);
         self.orphans.surveys.forget(host);
-        vec![Action::Report(Box::new(FollowEvent::Forgotten { host: host.to_owned() }))]
+        let forgotten = Box::new(FollowEvent::Forgotten { host: host.to_owned() });
+        vec![Action::CloseAgent(host.to_owned()), Action::Report(forgotten)]
+    }
+
+    /// Disconnects the hosts that the state lacks: after a removal whose proposal had no answer, or a
+    /// takeover. Their reports would be ignored.
+    pub(super) fn forget_unlisted_hosts(&mut self, cx: &Context<'_>) -> Vec<Action> {
+        let hosts = self.sessions.agents().map(|agent| &agent.id.name);
+        let hosts: Vec<_> =
+            hosts.filter(|host| !cx.state.hosts.contains_key(*host)).cloned().collect();
+        hosts.iter().flat_map(|host| self.forget_host(host)).collect()
     }
 
     /// Surveys a host now, after starting the VM in `start`. Returns the number that the answer will

@@ -139,6 +139,18 @@ fn each_lost_root_record_brings_one_catalogue() {
 }
 
 #[test]
+fn a_host_that_has_left_the_state_is_disconnected() {
+    let mut leader = TestLeader::with_storage();
+    leader.attach_agent("hv1");
+    let is_closed = |leader: &mut TestLeader| {
+        leader.round(Round::Dispatch).contains(&Action::CloseAgent("hv1".into()))
+    };
+    assert!(!is_closed(&mut leader));
+    leader.w.apply(Change::ForgetHost { host: "hv1".into(), by: "ann".into(), force: true });
+    assert_eq!([is_closed(&mut leader), is_closed(&mut leader)], [true, false]);
+}
+
+#[test]
 fn a_verification_goes_to_its_node_and_ends_when_no_operator_polls_it() {
     let mut leader = TestLeader::with_storage();
     leader.round(Round::Announce);
