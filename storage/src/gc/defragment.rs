@@ -149,6 +149,7 @@ impl Defragmenter<'_> {
             let moves = moves.await.map_err(std::io::Error::other)?;
             let from: Vec<Location> = moves.iter().map(|one| one.from).collect();
             let written = relocate(store, moves, began, self.rate, self.walk.throttle).await?;
+            tracing::debug!(records = from.len(), "defragmentation moved chunks together");
             from.iter().for_each(|at| live.remove(at));
             *budget = budget.saturating_sub(written);
         }

@@ -7,7 +7,7 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
 
-use crate::story::{Command, Fault, SPARE_NODES, Shape, Step, Story, VmEvent};
+use crate::story::{BUCKET, Command, Fault, SPARE_NODES, Shape, Step, Story, VmEvent};
 
 const HOUR: u32 = 60;
 const DAY: u32 = 24 * HOUR;
@@ -41,6 +41,9 @@ const OPTIONAL: &[Family] = &[
     Generator::deletion,
     Generator::lock,
     Generator::group,
+    Generator::retention,
+    Generator::offsite,
+    Generator::key,
     Generator::layout,
     Generator::node_removal,
     Generator::membership,
@@ -56,6 +59,8 @@ struct Generator {
     off: Vec<String>,
     /// Number of storage nodes that were ever switched on.
     nodes: u8,
+    /// Age of the point that the last command has named, if all backups since then succeed.
+    last_point: u8,
 }
 
 /// The story of a seed.
@@ -78,7 +83,8 @@ pub fn generate(seed: u64) -> Story {
     let mut families = COMMON.to_vec();
     let count = rng.random_range(2..=7);
     families.extend(OPTIONAL.choose_multiple(&mut rng, count).map(|family| (*family, 4)));
-    let mut generator = Generator { rng, shape, steps: Vec::new(), off: Vec::new(), nodes };
+    let mut generator =
+        Generator { rng, shape, steps: Vec::new(), off: Vec::new(), nodes, last_point: 0 };
     generator.snapshot_coordinators();
     generator.backup();
     for _ in 0..generator.rng.random_range(15..40) {
@@ -136,12 +142,14 @@ impl Generator {
             _ => Fault::Noise(self.pick(&[1, 3, 10])),
         };
         self.fault(fault);
+        self.maybe_operate();
     }
 
     fn clock(&mut self) {
         let machine = if self.rng.random() { self.any_coordinator() } else { self.any_machine() };
         let seconds = self.pick(&[5, 3_600, 40 * 86_400, 400 * 86_400]) * self.pick(&[1, 1, -1]);
         self.fault(Fault::Clock(machine, seconds));
+        self.maybe_operate();
     }
 
     fn node_disk(&mut self) {
@@ -213,8 +221,14 @@ impl Generator {
             2 => self.command(Command::ForceNew { coordinator }),
             _ => {
                 // An old state does harm by the changes that it lacks.
-                let missed: Family =
-                    self.pick(&[Self::layout, Self::group, Self::lock, Self::deletion]);
+                let missed: Family = self.pick(&[
+                    Self::layout,
+                    Self::group,
+                    Self::key,
+                    Self::offsite,
+                    Self::lock,
+                    Self::deletion,
+                ]);
                 missed(self);
                 self.steps.push(Step::Wait(5_000));
                 self.backup();
@@ -281,6 +295,51 @@ impl Generator {
             }
         };
         self.command(command);
+        self.backup();
+    }
+
+    /// A retention policy expires nothing before a VM has more than three points.
+    fn retention(&mut self) {
+        let (group, vm) = (self.rng.random_range(0..2), self.any_vm());
+        let (own_keys, lock_days) = (self.rng.random_ratio(1, 4), self.pick(&[0, 0, 30]));
+        self.command(Command::Group { group, vm, own_keys, lock_days, daily: false });
+        let (last, daily) = self.pick(&[(1, 0), (4, 0), (0, 2)]);
+        self.command(Command::Keep { group, last, daily, monthly: 0 });
+        self.backups(vm);
+    }
+
+    fn offsite(&mut self) {
+        let (group, vm, point) = (self.rng.random_range(0..2), self.any_vm(), self.any_point());
+        match self.rng.random_range(0..12) {
+            0 => self.command(Command::RemoveCopyPolicy { group }),
+            1 => self.command(Command::RemoveTarget),
+            2 => self.command(Command::DeleteCopy { point }),
+            3 => self.fault(Fault::Isolate(BUCKET.to_owned())),
+            4 | 5 => self.command(Command::MaintainTarget),
+            _ => {
+                self.command(Command::Group {
+                    group,
+                    vm,
+                    own_keys: false,
+                    lock_days: 0,
+                    daily: false,
+                });
+                let (last, latest) = (self.pick(&[0, 1, 1, 4]), self.rng.random_ratio(1, 4));
+                self.command(Command::CopyPolicy { group, last, latest });
+                self.backups(vm);
+            }
+        }
+    }
+
+    fn backups(&mut self, vm: u8) {
+        for _ in 0..self.rng.random_range(1..=3) {
+            self.command(Command::Backup { vm });
+            self.steps.push(Step::Wait(300));
+        }
+    }
+
+    fn key(&mut self) {
+        self.command(Command::RotateKey);
         self.backup();
     }
 
@@ -403,6 +462,15 @@ impl Generator {
         (1..=self.shape.coordinators).for_each(|n| self.fault(Fault::Snapshot(format!("c{n}"))));
     }
 
+    /// An operator works while a fault lasts. Other steps would often end it first.
+    fn maybe_operate(&mut self) {
+        if self.rng.random() {
+            let work: Family =
+                self.pick(&[Self::deletion, Self::deletion, Self::lock, Self::group]);
+            work(self);
+        }
+    }
+
     fn maybe_confirm(&mut self) {
         if self.rng.random_ratio(3, 4) {
             self.steps.push(Step::Wait(3_000));
@@ -424,6 +492,8 @@ impl Generator {
     }
 
     fn command(&mut self, command: Command) {
+        let is_backup = matches!(command, Command::Backup { .. } | Command::BackupClone { .. });
+        self.last_point = self.last_point.saturating_add(is_backup.into());
         self.steps.push(Step::Operator(command));
     }
 
@@ -451,7 +521,11 @@ impl Generator {
         self.rng.random_range(0..self.shape.vms)
     }
 
+    /// Commands do harm together if they name the same point.
     fn any_point(&mut self) -> u8 {
-        self.pick(&[0, 0, 1, 1, 2, 4])
+        if self.rng.random() {
+            self.last_point = self.pick(&[0, 0, 1, 1, 2, 4]);
+        }
+        self.last_point
     }
 }

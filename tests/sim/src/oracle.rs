@@ -58,6 +58,8 @@ struct CompletePoint {
     content: Arc<PointContent>,
     items: BTreeSet<Item>,
     is_deleted: bool,
+    /// Whether a node has removed it after its deletion. The removal record may reach the others much later.
+    was_removed: bool,
     locked_until_ms: u64,
     /// What faults have taken for good.
     lost: BTreeSet<Item>,
@@ -100,8 +102,14 @@ impl Oracle {
             facts.violate("complete means restorable", text);
         }
         items.insert(Item::Keys(content.domain));
-        let complete =
-            CompletePoint { content, items, is_deleted: false, locked_until_ms: 0, lost };
+        let complete = CompletePoint {
+            content,
+            items,
+            is_deleted: false,
+            was_removed: false,
+            locked_until_ms: 0,
+            lost,
+        };
         facts.points.insert(point, complete);
         facts.note_losses();
     }
@@ -119,10 +127,25 @@ impl Oracle {
         self.facts.lock().is_locked(point, (self.true_ms)())
     }
 
+    /// Whether a point was deleted, and no disk has its root record any more.
+    #[must_use]
+    pub fn is_removed(&self, point: [u8; 16]) -> bool {
+        let facts = self.facts.lock();
+        facts.points.get(&point).is_some_and(|known| known.was_removed)
+            && facts.copies(Item::Root(point)) == 0
+    }
+
     /// An operator or a retention policy has deleted a point. A lock still protects it.
     pub fn deleted(&self, point: [u8; 16]) {
         if let Some(point) = self.facts.lock().points.get_mut(&point) {
             point.is_deleted = true;
+        }
+    }
+
+    /// An operator has deleted a point without a delay, which is right only if these nodes lack a part.
+    pub fn given_up(&self, point: [u8; 16], nodes: &[String]) {
+        if self.must_be_readable(nodes).iter().all(|(id, _)| *id != point) {
+            self.deleted(point);
         }
     }
 
@@ -186,7 +209,13 @@ impl Oracle {
     pub fn unsettled(&self, members: &[String], replicas: usize) -> Option<String> {
         let (facts, now) = (self.facts.lock(), (self.true_ms)());
         for (id, point) in facts.needed(now).filter(|(_, point)| point.lost.is_empty()) {
-            for item in point.items.iter().filter(|item| !matches!(item, Item::Keys(_))) {
+            // A lock may bring back a point whose root record some nodes have replaced for good.
+            let is_replicated = |item: &&Item| match item {
+                Item::Record(_) => true,
+                Item::Root(_) => !point.was_removed,
+                Item::Keys(_) => false,
+            };
+            for item in point.items.iter().filter(is_replicated) {
                 let copies = facts.copies_on(members, *item);
                 if (1..replicas.min(members.len())).contains(&copies) {
                     return Some(format!(

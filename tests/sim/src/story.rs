@@ -47,6 +47,9 @@ pub struct Shape {
 /// Number of storage nodes that an operator can add.
 pub const SPARE_NODES: u8 = 2;
 
+/// Name of the off-site target, and of its machine.
+pub const BUCKET: &str = "bucket";
+
 /// Something that happens to the fabric.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -179,6 +182,20 @@ pub enum Command {
     AcceptRetention {
         group: u8,
     },
+    /// Creates or changes the group's copy policy, and the target. `last` is 0 to keep everything.
+    CopyPolicy {
+        group: u8,
+        last: u8,
+        latest: bool,
+    },
+    RemoveCopyPolicy {
+        group: u8,
+    },
+    RemoveTarget,
+    MaintainTarget,
+    DeleteCopy {
+        point: u8,
+    },
     ForgetVm {
         vm: u8,
     },
@@ -206,6 +223,8 @@ pub enum Command {
     Distrust {
         host: String,
     },
+    /// Installs a new key-encryption key on all coordinators, and activates it.
+    RotateKey,
     CollectGarbage,
     VerifyStorage,
     /// 0 leaves a number to the product.

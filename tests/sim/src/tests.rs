@@ -39,7 +39,7 @@ fn a_story_replays_exactly_from_its_text() {
 #[test]
 fn a_failure_shrinks_to_the_step_that_causes_it() {
     let Story { shape, mut steps } = generate(1);
-    let fatal = Step::Operator(Command::Backup { vm: shape.vms });
+    let fatal = Step::Operator(Command::Backup { vm: u8::MAX });
     steps.truncate(8);
     steps.insert(5, fatal.clone());
     let run = StoryRun::of(Story { shape, steps }).shrink();

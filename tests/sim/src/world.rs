@@ -1,6 +1,7 @@
 //! A whole fabric in one thread, and the steps of a story.
 
 mod agent;
+mod bucket;
 mod claims;
 mod clocks;
 mod coordinators;
@@ -24,6 +25,7 @@ use tokio::task::spawn_local;
 use tokio::time::sleep;
 
 use self::agent::Agent;
+use self::bucket::Bucket;
 use self::claims::Claims;
 use self::clocks::Clocks;
 use self::coordinators::Coordinators;
@@ -48,6 +50,7 @@ struct World {
     storage: StorageTier,
     coordinators: Coordinators,
     vms: Vms,
+    bucket: Bucket,
     /// The running agents, by host.
     agents: RefCell<BTreeMap<String, Rc<Agent>>>,
     /// Storage nodes that were switched on at some time, and not removed.
@@ -82,14 +85,10 @@ impl World {
         let claims = Arc::new(Claims::new(&shape, &clocks, &recorder, oracle.clone()));
         let (storage, mut attachments) =
             StorageTier::new(fabric, Arc::clone(&network) as _, oracle.clone());
-        let disk_type = if shape.hdd { DiskType::Hdd } else { DiskType::Ssd };
-        for number in 1..=shape.nodes + SPARE_NODES {
-            let name = format!("s{number}");
-            storage.add(&name, &name, disk_type, clocks.of(&name));
-        }
         let world = Rc::new(Self {
             coordinators: Coordinators::new(fabric, &shape, &network, &claims, &recorder),
             vms: Vms::new(&shape),
+            bucket: Bucket::default(),
             agents: RefCell::default(),
             nodes: RefCell::default(),
             removed: RefCell::default(),
@@ -101,6 +100,7 @@ impl World {
             claims,
             storage,
         });
+        (1..=world.shape.nodes + SPARE_NODES).for_each(|n| world.add_node(&format!("s{n}")));
         let own = Rc::clone(&world);
         spawn_local(async move {
             while let Some(attachment) = attachments.recv().await {
@@ -111,6 +111,11 @@ impl World {
         world.start_all().await;
         sleep(STARTUP_TIME).await;
         world
+    }
+
+    fn add_node(&self, name: &str) {
+        let disk_type = if self.shape.hdd { DiskType::Hdd } else { DiskType::Ssd };
+        self.storage.add(name, name, disk_type, self.clocks.of(name));
     }
 
     /// Checks the invariants that hold at all times. Returns when one is violated.

@@ -159,6 +159,13 @@ impl Facts {
     }
 
     fn erase(&mut self, node: &str, item: Item, now_ms: u64) {
+        if let Item::Root(point) = item
+            && let Some(point) = self.points.get_mut(&point)
+        {
+            // An outdated state lists it in the meantime.
+            point.is_deleted |= point.was_removed;
+            point.was_removed = point.is_deleted;
+        }
         if !self.removed.contains(node) {
             let is_needed = self.needed(now_ms).any(|(_, point)| point.items.contains(&item));
             let is_damaged = self.needed(now_ms).any(|(_, point)| !point.lost.is_empty());

@@ -15,6 +15,7 @@ use outrider_proto::rpc;
 use outrider_storage::node::Environment;
 use outrider_storage::registry::{LeaderLink, LeaderMessages};
 use outrider_storage::server::RequestContext;
+use outrider_storage::store::DiskType;
 use outrider_storage::{Config, StorageServer};
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
@@ -144,11 +145,13 @@ impl ProcessParts {
         }
     }
 
-    /// Segments are small, so that they are sealed and compacted.
+    /// Segments are small, so that they are sealed and compacted. On hard disks they are so small that
+    /// defragmentation finds work.
     fn config(&self) -> Config {
         let Hardware { name, zone, disk_type, .. } = &self.hardware;
         let (fabric, folder) = (self.tier.fabric, self.folder.display());
         let address = self.tier.address(name);
+        let segment_size = if *disk_type == DiskType::Hdd { 512 } else { 4096 };
         let text = format!(
             r#"
             name = "{name}"
@@ -159,7 +162,7 @@ impl ProcessParts {
             listen = "127.0.0.1:9700"
             advertise = ["{address}"]
             coordinators = ["leader:9600"]
-            segment_size = "4 KiB"
+            segment_size = "{segment_size} B"
             scrub_interval = "5m"
             [limits]
             min_free = "{MIN_FREE} B"

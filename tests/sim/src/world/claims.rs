@@ -22,6 +22,9 @@ use crate::story::Shape;
 /// The product trusts a clock that is up to ten minutes off, and two readings may be involved.
 const CLOCK_TOLERANCE_MS: u64 = 21 * 60_000;
 
+/// A node that returns to the layout may bring the root record of a removed point.
+const MAX_REPEATED_REMOVALS: usize = 3;
+
 pub(super) struct Claims {
     clocks: Arc<Clocks>,
     recorder: Arc<Recorder>,
@@ -61,6 +64,8 @@ struct PointHistory {
     is_deleted: bool,
     /// The losses until its removal began.
     removal: Option<Losses>,
+    /// How often it began again without a further loss.
+    repeats: usize,
     hold: Option<Promise>,
     /// With the true time of its end.
     lock: Option<(Promise, u64)>,
@@ -88,6 +93,12 @@ impl Ledger {
     fn label(&self, point: PointId) -> String {
         let number = self.committed.iter().position(|id| *id == point);
         number.map_or_else(|| point.to_string(), |number| format!("p{number}"))
+    }
+
+    /// The true identity of the VM that a point has read.
+    fn vm_of(&self, point: PointId) -> Option<usize> {
+        let instance = self.points.get(&point)?.checkpoints.last()?.instance;
+        Some(self.heirs.get(&instance).copied().unwrap_or(instance))
     }
 
     fn history(&mut self, point: PointId) -> &mut PointHistory {
@@ -160,8 +171,24 @@ impl Claims {
         ledger.history(point).hold = is_durable.map(|is_durable| Promise { made, is_durable });
     }
 
-    /// Records a lock that all storage nodes have confirmed.
+    /// Whether the state must know of a hold on the point.
+    pub(super) fn is_held(&self, point: PointId) -> bool {
+        let mut ledger = self.ledger.lock();
+        let losses = ledger.losses;
+        ledger.history(point).hold.is_some_and(|hold| hold.is_in_state(losses))
+    }
+
+    pub(super) fn is_same_vm(&self, a: PointId, b: PointId) -> bool {
+        let ledger = self.ledger.lock();
+        ledger.vm_of(a) == ledger.vm_of(b)
+    }
+
+    /// Records a lock that all storage nodes have confirmed. An outdated state lists a removed point for
+    /// a moment, and a lock does not bring that back.
     pub(super) fn locked(&self, point: PointId, until_ms: u64) {
+        if self.oracle.is_removed(point.to_bytes()) {
+            return;
+        }
         let mut ledger = self.ledger.lock();
         let made = ledger.losses;
         ledger.history(point).lock = Some((Promise { made, is_durable: true }, until_ms));
@@ -220,11 +247,19 @@ impl Claims {
         if std::mem::replace(&mut ledger.group, group) != group || is_takeover {
             ledger.losses.state += 1;
         }
-        if let Some(Change::Commit(commit)) = change
-            && after.points.contains_key(&commit.point)
-            && !ledger.committed.contains(&commit.point)
+        // A point that returns from its root record may never have been committed.
+        for point in after.points.values() {
+            if !ledger.committed.contains(&point.id) {
+                self.committed(ledger, point.id, after);
+            }
+        }
+        if let Some(Change::Retention(change)) = change
+            && let RetentionChange::RemoveLost { point, .. } = **change
+            && after.retention.removing.contains_key(&point)
         {
-            self.committed(ledger, commit.point, after);
+            self.recorder.reach("a lost point was given up");
+            ledger.history(point).hold = None;
+            self.oracle.given_up(point.to_bytes(), &after.storage.layout.nodes);
         }
         for (id, deleted) in &after.retention.deleted {
             if !is_takeover && !before.retention.deleted.contains_key(id) {
@@ -283,11 +318,7 @@ impl Claims {
         }
         // A state that has never seen the original cannot tell it from its clone.
         let history = state.points.of(&point.vm).filter(|_| ledger.losses.state <= 1);
-        let checkpoints =
-            history.filter_map(|other| ledger.points.get(&other.id)?.checkpoints.last());
-        let identity = |instance| ledger.heirs.get(&instance).copied().unwrap_or(instance);
-        let instances: Vec<usize> =
-            checkpoints.map(|checkpoint| identity(checkpoint.instance)).collect();
+        let instances: Vec<usize> = history.filter_map(|other| ledger.vm_of(other.id)).collect();
         if instances.iter().any(|instance| *instance != instances[0]) {
             let text = format!("the points of {} are of the VMs {instances:?}", point.vm_name);
             self.recorder.fail("one VM's history never holds another's disk", text);
@@ -320,7 +351,11 @@ impl Claims {
             (ledger.label(id), ledger.losses, ledger.has_wrong_witness);
         self.recorder.tell(format!("the removal of {label} begins"));
         let point = ledger.history(id);
-        point.removal = Some(losses);
+        point.repeats =
+            if point.removal.replace(losses) == Some(losses) { point.repeats + 1 } else { 0 };
+        if point.repeats > MAX_REPEATED_REMOVALS {
+            self.recorder.fail("a removal ends", format!("that of {label} begins again and again"));
+        }
         self.check_protection(
             point,
             |promise| promise.binds(losses),

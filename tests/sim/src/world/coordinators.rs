@@ -95,6 +95,13 @@ impl Coordinators {
         1..=self.shape.coordinators.into()
     }
 
+    /// Adds a key to the kit and to all key files, which no fault touches. Returns the ids of all keys.
+    pub(super) fn install_new_key(&self) -> Vec<String> {
+        let kek = &self.kit.kek;
+        kek.add_keys_of(&kek.with_new_key()).expect("keys of one fabric");
+        kek.ids()
+    }
+
     /// Returns whether it was running.
     pub(super) fn stop(&self, id: u64) -> bool {
         self.log.stop(id);

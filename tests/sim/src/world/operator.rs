@@ -1,12 +1,13 @@
 //! An operator's commands, through the product's gRPC services.
 
 mod inventory;
+mod offsite;
 
 use std::rc::Rc;
 
 use outrider_proto::ids::PointId;
 use outrider_proto::role::Role;
-use outrider_proto::rpc::groups_client::GroupsClient;
+use outrider_proto::rpc::keys_client::KeysClient;
 use outrider_proto::rpc::operator_client::OperatorClient;
 use outrider_proto::rpc::retention_client::RetentionClient;
 use outrider_proto::rpc::storage_layout_client::StorageLayoutClient;
@@ -44,6 +45,7 @@ impl World {
             Command::Restore { point }
             | Command::Delete { point, .. }
             | Command::Undelete { point }
+            | Command::DeleteCopy { point }
             | Command::Hold { point }
             | Command::Release { point }
             | Command::Lock { point, .. } => self.claims.point(point),
@@ -92,6 +94,7 @@ impl World {
                 }
                 result
             }
+            Command::DeleteCopy { .. } => self.delete_copy(point).await,
             Command::Undelete { .. } => {
                 self.ask(method!(RetentionClient::undelete_points), request).await.map(hold)
             }
@@ -124,7 +127,7 @@ impl World {
         };
         match command {
             Command::Backup { vm } => self.back_up(self.vms.key(vm).to_string()).await,
-            Command::BackupClone { vm } => self.back_up(self.clone_of(vm)?.1).await,
+            Command::BackupClone { vm } => self.back_up(self.clone_name(vm)?).await,
             Command::CancelJob => {
                 let state = self.coordinators.state();
                 let job = state.and_then(|state| Some(state.jobs.unfinished().next()?.id));
@@ -177,10 +180,13 @@ impl World {
                     rpc::AcceptRetentionRequest { group: group_name(group), vm: String::new() };
                 self.order(method!(RetentionClient::accept_retention), request).await
             }
-            Command::ForgetVm { vm } => {
-                let request = rpc::ForgetVmRequest { vm: self.vms.key(vm).to_string() };
-                self.order(method!(GroupsClient::forget_vm), request).await
+            Command::CopyPolicy { group, last, latest } => {
+                self.set_copy_policy(group_name(group), last, latest).await
             }
+            Command::RemoveCopyPolicy { group } => self.remove_copy_policy(group_name(group)).await,
+            Command::RemoveTarget => self.remove_target().await,
+            Command::MaintainTarget => self.maintain_target().await,
+            Command::ForgetVm { vm } => self.forget_vm(vm).await,
             Command::PauseVm { vm, paused } => {
                 let request = rpc::PauseVmRequest { vm: self.vms.key(vm).to_string(), paused };
                 self.order(method!(OperatorClient::pause_vm), request).await
@@ -190,6 +196,13 @@ impl World {
             Command::RetireHost { host, cancel } => self.retire_host(host, cancel).await,
             Command::ForgetHost { host, force } => self.forget_host(host, force).await,
             Command::Distrust { host } => self.distrust(host).await,
+            Command::RotateKey => {
+                let kit_keys = self.coordinators.install_new_key();
+                let request = rpc::RotateKeyRequest { kit_keys, dry_run: false };
+                self.order(method!(KeysClient::rotate_key), request).await?;
+                self.recorder.reach("a key was rotated");
+                Ok(())
+            }
             Command::CollectGarbage => self.gc_status(true).await.map(drop),
             Command::VerifyStorage => self.verify_storage(rand::random()).await.map(drop),
             Command::ApplyLayout { replicas, min_durable } => {
@@ -263,6 +276,7 @@ impl World {
             Command::Restore { .. }
             | Command::Delete { .. }
             | Command::Undelete { .. }
+            | Command::DeleteCopy { .. }
             | Command::Hold { .. }
             | Command::Release { .. }
             | Command::Lock { .. } => Err(Status::not_found("there is no point yet")),

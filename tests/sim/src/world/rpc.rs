@@ -8,18 +8,17 @@ use futures::future::LocalBoxFuture;
 use futures::{Stream, StreamExt};
 use outrider_process::identity::PeerName;
 use outrider_proto::role::Role;
-use outrider_proto::rpc::storage_registry_client::StorageRegistryClient;
 use outrider_raft::caller::InProcessCaller;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::spawn_local;
 use tokio::time::{sleep, timeout};
-use tokio_stream::wrappers::{ReceiverStream, UnboundedReceiverStream};
+use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::service::Routes;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::World;
 use super::coordinators::Server;
-use crate::storage::{Attachment, Delivery, Links};
+use crate::storage::{Delivery, Links};
 
 /// How long a caller waits for an answer.
 const CALL_TIMEOUT: Duration = Duration::from_secs(15);
@@ -146,13 +145,5 @@ impl World {
                 return;
             }
         }
-    }
-
-    pub(super) async fn attach_storage(
-        self: Rc<Self>,
-        Attachment { node, up, accept }: Attachment,
-    ) {
-        let (caller, up) = ((Role::Storage, node.as_str()), ReceiverStream::new(up));
-        let _ = accept.send(self.attach(caller, method!(StorageRegistryClient::attach), up).await);
     }
 }

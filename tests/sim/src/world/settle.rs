@@ -17,6 +17,7 @@ use outrider_state::jobs::Job;
 use outrider_storage_client::{JobAccess, Limits, StoreClient};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
+use tonic::Status;
 
 use super::World;
 use super::rpc::method;
@@ -33,8 +34,11 @@ const MAX_ROUNDS: u32 = 40;
 const ROUND_SKIP: Duration = Duration::from_secs(4 * 86_400);
 /// Time in which a leader reads the locks of a node that has attached.
 const LOCK_READ_BACK_TIME: Duration = Duration::from_secs(1);
-/// How long garbage collection may wait for a backup that waits for space.
-const MAX_DEADLOCK_TIME: Duration = Duration::from_secs(6);
+/// Time in which a healed fabric backs up a VM.
+const MAX_BACKUP_TIME: Duration = Duration::from_secs(60);
+/// How long garbage collection may wait for a backup that waits for space. The storage client repeats a
+/// refusal for some seconds without asking the node.
+const MAX_DEADLOCK_TIME: Duration = Duration::from_secs(14);
 
 impl World {
     pub(super) async fn settle(self: &Rc<Self>) {
@@ -43,6 +47,9 @@ impl World {
         let nodes = self.nodes.borrow().clone();
         for node in &nodes {
             self.storage.disk_fault(node, DiskFault::Free).await;
+        }
+        if nodes.is_empty() {
+            self.start_new_node().await;
         }
         self.start_all().await;
         let mut obstacle = ("the fabric heals", String::new());
@@ -78,14 +85,19 @@ impl World {
             self.claims.settled(&state);
             self.pause_groups(&state).await;
             match self.unsettled(&state) {
-                None => return self.read_all(&state).await,
+                None => {
+                    self.read_all(&state).await;
+                    return self.back_up_new_vm().await;
+                }
                 Some(found) => obstacle = found,
             }
             is_verified = !self.oracle.has_lost_data() || round % 4 != 0;
             if round % 2 == 0 {
                 self.skip(ROUND_SKIP + self.claims.excused_delay(&state));
             }
-            let _ = self.gc_status(true).await;
+            if let Ok(gc) = self.gc_status(true).await {
+                self.give_up_lost_point(&gc.next).await;
+            }
         }
         let alarms = self.status().await.map(|status| status.alarms).unwrap_or_default();
         let gc = self.gc_status(false).await.unwrap_or_default();
@@ -99,8 +111,16 @@ impl World {
         self.recorder.fail(obstacle.0, text);
     }
 
+    /// The operator sets up a machine that the story has not used.
+    async fn start_new_node(self: &Rc<Self>) {
+        let name = format!("s{}", self.storage.names().len() + 1);
+        self.recorder.tell(format!("operator: sets up {name}"));
+        self.add_node(&name);
+        self.switch_on(&name).await;
+    }
+
     /// The points that are not deleted, and of which the faults have left everything.
-    fn intact_points(&self) -> BTreeSet<PointId> {
+    pub(super) fn intact_points(&self) -> BTreeSet<PointId> {
         let nodes = Vec::from_iter(self.nodes.borrow().iter().cloned());
         self.oracle
             .must_be_readable(&nodes)
@@ -154,6 +174,10 @@ impl World {
         };
         if let Some(node) = self.nodes.borrow().iter().find(|node| !is_attached(node)) {
             return Err(format!("{node} does not attach"));
+        }
+        if has_alarm("no-layout") {
+            self.start_new_node().await;
+            return Err("there is no layout".to_owned());
         }
         if has_alarm("recovery-unconfirmed") {
             self.operate(Command::ConfirmRecovery).await;
@@ -215,13 +239,24 @@ impl World {
             self.recorder
                 .tell(format!("operator: deletes the damaged point {}", self.claims.label(point)));
             let _ = self.operate_on_point(point, Command::Release { point: 0 }).await;
-            if self.operate_on_point(point, Command::Delete { point: 0, last: true }).await.is_err()
-            {
-                // It is locked.
-                self.skip(ROUND_SKIP * 40);
-            }
+            self.delete_or_wait(point).await;
         }
         reply.nodes.iter().all(|node| node.state == "done" || node.state == "offline")
+    }
+
+    /// Follows the advice of `storage gc status`.
+    async fn give_up_lost_point(&self, advice: &str) {
+        let point = advice.split(['`', ' ']).rev().find_map(|word| word.parse::<PointId>().ok());
+        if let Some(point) = point {
+            self.delete_or_wait(point).await;
+        }
+    }
+
+    async fn delete_or_wait(&self, point: PointId) {
+        if self.operate_on_point(point, Command::Delete { point: 0, last: true }).await.is_err() {
+            // It may be locked.
+            self.skip(ROUND_SKIP * 40);
+        }
     }
 
     /// The invariant that the fabric does not meet yet, and why.
@@ -246,6 +281,10 @@ impl World {
         {
             let label = self.claims.label(id);
             return Some(("a complete point is readable", format!("{label} is not listed")));
+        }
+        if let Some(id) = self.bucket.lacks(state, &self.intact_points()) {
+            let text = format!("{} is due or listed as copied", self.claims.label(id));
+            return Some(("off-site copies are made", text));
         }
         let unsettled = self.oracle.unsettled(&layout.nodes, layout.replicas.into());
         unsettled.map(|why| ("copies return to their number, and space comes back", why))
@@ -300,6 +339,26 @@ impl World {
         }
     }
 
+    async fn back_up_new_vm(&self) {
+        let (vm, deadline) = (self.create_vm(), Instant::now() + MAX_BACKUP_TIME);
+        let mut request = Err(Status::not_found("no request"));
+        while Instant::now() < deadline {
+            sleep(Duration::from_millis(200)).await;
+            if request.is_err() {
+                request = self.back_up(vm.to_string()).await;
+            }
+            let point = self.coordinators.state().and_then(|state| Some(state.latest(&vm)?.id));
+            let Some(point) = point else { continue };
+            return match self.read(point).await {
+                Ok(disk) => _ = self.claims.check_disk(point, &disk),
+                Err(error) => self.recorder.fail("a complete point is readable", error.to_string()),
+            };
+        }
+        let alarms = self.status().await.map(|status| status.alarms).unwrap_or_default();
+        let text = format!("a new VM gets no recovery point: {request:?}\n{}", alarms.join("\n"));
+        self.recorder.fail("backups work again", text);
+    }
+
     /// Reads a point as `outrider export` does.
     async fn read(&self, point: PointId) -> Result<Vec<u64>, Box<dyn std::error::Error>> {
         let request = rpc::ReadAccessRequest { point_id: point.to_string() };
@@ -322,30 +381,22 @@ impl World {
             .await?)
     }
 
-    /// Called by a backup that waits for space: garbage collection, which would free it, must not wait
-    /// for this attempt in turn.
-    pub(super) async fn check_waiting_backup(&self, job: &str, lease_epoch: u64) {
+    /// Called each time that an attempt is refused for lack of space: garbage collection, which would
+    /// free some, must not wait for this attempt in turn. `since` tells how long it has.
+    pub(super) async fn check_waiting_backup(&self, job: &str, since: &mut Option<Instant>) {
         self.recorder.reach("a backup waited for space");
-        let began = Instant::now();
-        while let Ok(gc) = self.gc_status(false).await
-            && gc.state == "waiting for jobs"
-            && gc.waits_for.len() == 1
-            && gc.waits_for[0].contains(job)
+        let is_awaited = self.gc_status(false).await.is_ok_and(|gc| {
+            gc.state == "waiting for jobs"
+                && matches!(&gc.waits_for[..], [only] if only.contains(job))
+        });
+        let is_deadlocked = is_awaited
             && self.network.is_healthy()
-            && self
-                .status()
-                .await
-                .is_some_and(|status| status.storage.iter().any(|node| node.state == "full"))
             && self.nodes.borrow().iter().all(|node| self.storage.is_running(node))
-            && self.coordinators.log.leaders().len() == 1
-        {
-            if began.elapsed() > MAX_DEADLOCK_TIME {
-                let text = format!(
-                    "garbage collection waits for attempt {lease_epoch} of a backup that waits for space"
-                );
-                return self.recorder.fail("space comes back", text);
-            }
-            sleep(Duration::from_secs(1)).await;
+            && self.coordinators.log.leaders().len() == 1;
+        *since = is_deadlocked.then(|| since.unwrap_or_else(Instant::now));
+        if since.is_some_and(|since| since.elapsed() > MAX_DEADLOCK_TIME) {
+            let text = "garbage collection waits for a backup that waits for space";
+            self.recorder.fail("space comes back", text.to_owned());
         }
     }
 }

@@ -17,7 +17,9 @@ const HDD_BLOCKS: usize = 16;
 
 pub(super) struct Vms {
     is_clustered: bool,
-    /// The originals by their number, then the clones. The place in this list is a VM's true identity.
+    originals: usize,
+    /// The originals by their number, then a clone of each, which may never start. The place in this list
+    /// is a VM's true identity.
     instances: RefCell<Vec<Instance>>,
     /// All attempts of a backup read one checkpoint.
     checkpoints: RefCell<BTreeMap<(PointId, usize), Checkpoint>>,
@@ -79,8 +81,20 @@ impl Vms {
             disk: (0..blocks).map(|_| any_content(blocks)).collect(),
             is_encrypted: false,
         };
-        let instances = RefCell::new((0..shape.vms).map(instance).collect());
-        Self { is_clustered: shape.clustered, instances, checkpoints: RefCell::default() }
+        let originals: Vec<Instance> = (0..shape.vms).map(instance).collect();
+        let clone = |original: &Instance| Instance {
+            name: format!("{}-clone", original.name),
+            host: None,
+            ..original.clone()
+        };
+        let instances =
+            RefCell::new(originals.iter().cloned().chain(originals.iter().map(clone)).collect());
+        Self {
+            is_clustered: shape.clustered,
+            originals: originals.len(),
+            instances,
+            checkpoints: RefCell::default(),
+        }
     }
 
     pub(super) fn realm(&self, host: &str) -> &'static str {
@@ -102,13 +116,15 @@ impl Vms {
         self.key_on(HOSTS[0], self.instances.borrow()[usize::from(vm)].guid)
     }
 
-    /// The true identity and the name of an original's clone.
-    pub(super) fn clone_of(&self, vm: u8) -> Option<(usize, String)> {
-        let instances = self.instances.borrow();
-        let guid = instances[usize::from(vm)].guid;
-        let (instance, clone) =
-            instances.iter().enumerate().filter(|(_, vm)| vm.guid == guid).nth(1)?;
-        Some((instance, clone.name.clone()))
+    /// The true identity of an original's clone.
+    pub(super) fn clone_identity(&self, vm: u8) -> usize {
+        self.originals + usize::from(vm)
+    }
+
+    /// The name of an original's clone, if it has started.
+    pub(super) fn clone_name(&self, vm: u8) -> Option<String> {
+        let clone = &self.instances.borrow()[self.clone_identity(vm)];
+        clone.host.is_some().then(|| clone.name.clone())
     }
 
     fn key_on(&self, host: &str, guid: VmGuid) -> VmKey {
@@ -188,14 +204,24 @@ impl World {
             VmEvent::Migrate => self.place(instance, Some(HOSTS[usize::from(host == HOSTS[0])])),
             VmEvent::Delete => self.place(instance, None),
             VmEvent::Encrypt => vms.instances.borrow_mut()[instance].is_encrypted = true,
-            VmEvent::Clone if vms.clone_of(vm).is_some() => {}
+            VmEvent::Clone if vms.clone_name(vm).is_some() => {}
             VmEvent::Clone => {
-                let name = format!("{}-clone", original.name);
-                vms.instances.borrow_mut().push(Instance { host: None, name, ..original });
-                let clone = vms.instances.borrow().len() - 1;
+                let clone = vms.clone_identity(vm);
+                vms.instances.borrow_mut()[clone].disk = original.disk;
                 self.place(clone, Some(HOSTS[2]));
             }
         }
+    }
+
+    /// Starts a VM that has no history. Its disk shares chunks with the others.
+    pub(super) fn create_vm(&self) -> VmKey {
+        let (guid, mut instances) = (VmGuid::random(), self.vms.instances.borrow_mut());
+        let new = Instance { guid, name: "new".to_owned(), host: None, ..instances[0].clone() };
+        instances.push(new);
+        let instance = instances.len() - 1;
+        drop(instances);
+        self.place(instance, Some(HOSTS[0]));
+        self.vms.key_on(HOSTS[0], guid)
     }
 
     /// Writes a restored disk. A VM that was deleted comes back on this host.

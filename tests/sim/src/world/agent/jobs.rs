@@ -129,7 +129,7 @@ impl Attempt<'_> {
         };
         let stats = Some(checkpoint.stats());
         world.claims.backup_began(point, checkpoint);
-        let mut deadline = Instant::now() + RETRY_TIMEOUT;
+        let (mut deadline, mut awaited_since) = (Instant::now() + RETRY_TIMEOUT, None);
         loop {
             let stored = match upload(&self.store, &input, &world.oracle).await {
                 Ok(stored) => stored,
@@ -137,7 +137,7 @@ impl Attempt<'_> {
                     if matches!(&error, BarrierError::Store(error) if error.refusal() == Some(Refusal::Full))
                     {
                         deadline = Instant::now() + RETRY_TIMEOUT;
-                        self.wait_for_space().await;
+                        self.report_lack_of_space(&mut awaited_since).await;
                     } else if Instant::now() >= deadline {
                         return Err(error.into());
                     }
@@ -174,12 +174,12 @@ impl Attempt<'_> {
         }
     }
 
-    async fn wait_for_space(&self) {
+    async fn report_lack_of_space(&self, awaited_since: &mut Option<Instant>) {
         let (job_id, lease_epoch) = (self.lease.job_id.clone(), self.lease.lease_epoch);
         let waits = "storage is full".to_owned();
         let progress = rpc::JobProgress { job_id, lease_epoch, waits, ..Default::default() };
         self.agent.send(agent_up::What::Progress(progress));
-        self.agent.world.check_waiting_backup(&self.lease.job_id, lease_epoch).await;
+        self.agent.world.check_waiting_backup(&self.lease.job_id, awaited_since).await;
     }
 
     async fn restore(&self, work: &rpc::RestoreWork) -> Result<(), AttemptError> {

@@ -85,12 +85,14 @@ impl Consensus for LogMember {
     }
 
     async fn propose(&self, change: Change) -> Result<Outcome, ProposeError> {
-        let (term, command) = (self.leads(), Command { at_ms: self.clock.unix_millis(), change });
+        let term = self.leads();
         sleep(Duration::from_millis(rand::random_range(1..=MAX_WRITE_MS))).await;
         let mut members = self.lead().await?;
         if term != self.leads() {
             return Err(ProposeError::NotLeader { leader: None });
         }
+        // Dated only now, because no write lasts for the days that a story may have skipped meanwhile.
+        let command = Command { at_ms: self.clock.unix_millis(), change };
         let outcome = self.log.append(&mut members, self.id, EntryPayload::Normal(command));
         if self.log.network.is_disturbed() {
             self.log.recorder.reach("a proposal was applied without an answer");

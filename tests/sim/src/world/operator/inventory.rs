@@ -12,22 +12,34 @@ use crate::world::World;
 use crate::world::rpc::method;
 
 impl World {
-    pub(super) async fn back_up(&self, vm: String) -> Result<(), Status> {
+    pub(in crate::world) async fn back_up(&self, vm: String) -> Result<(), Status> {
         let request = rpc::RunBackupRequest { vm, ..Default::default() };
         self.order(method!(OperatorClient::run_backup), request).await
     }
 
-    pub(super) fn clone_of(&self, vm: u8) -> Result<(usize, String), Status> {
-        self.vms.clone_of(vm).ok_or_else(|| Status::not_found("the VM has no clone"))
+    pub(super) fn clone_name(&self, vm: u8) -> Result<String, Status> {
+        self.vms.clone_name(vm).ok_or_else(|| Status::not_found("the VM has no clone"))
     }
 
     pub(super) async fn inherit(&self, vm: u8) -> Result<(), Status> {
-        let (clone, name) = self.clone_of(vm)?;
-        self.claims.heir_declared(clone, vm.into());
+        let name = self.clone_name(vm)?;
+        self.claims.heir_declared(self.vms.clone_identity(vm), vm.into());
         let request = rpc::InheritVmRequest { vm: name, from: self.vms.key(vm).to_string() };
         self.order(method!(GroupsClient::inherit_vm), request).await?;
         self.recorder.reach("a VM inherited a history");
         Ok(())
+    }
+
+    /// Nothing tells a forgotten VM from a clone that is not known yet.
+    pub(super) async fn forget_vm(&self, vm: u8) -> Result<(), Status> {
+        let (clone, state) =
+            (self.vms.clone_name(vm), self.coordinators.state().unwrap_or_default());
+        let mut running = state.vms.values().filter(|vm| vm.gone_since_ms.is_none());
+        if !clone.is_some_and(|name| running.any(|vm| vm.name == name)) {
+            self.claims.heir_declared(self.vms.clone_identity(vm), vm.into());
+        }
+        let request = rpc::ForgetVmRequest { vm: self.vms.key(vm).to_string() };
+        self.order(method!(GroupsClient::forget_vm), request).await
     }
 
     pub(in crate::world) async fn clear_change(&self, vm: String) -> Result<(), Status> {

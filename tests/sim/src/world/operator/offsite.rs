@@ -1,0 +1,91 @@
+//! An operator's commands for the off-site target.
+
+use outrider_proto::ids::PointId;
+use outrider_proto::rpc;
+use outrider_proto::rpc::targets_client::TargetsClient;
+use tonic::Status;
+
+use crate::story::BUCKET;
+use crate::world::World;
+use crate::world::rpc::method;
+
+impl World {
+    /// Adds the target and the group's policy, as far as they are missing.
+    pub(super) async fn set_copy_policy(
+        &self,
+        group: String,
+        last: u8,
+        latest: bool,
+    ) -> Result<(), Status> {
+        let request = rpc::ListTargetsRequest::default();
+        let targets = self.ask(method!(TargetsClient::list_targets), request).await?.targets;
+        if targets.is_empty() {
+            self.add_target().await?;
+        }
+        let exists = targets.iter().flat_map(|target| &target.policies).any(|p| p.name == group);
+        let changes = rpc::CopyPolicyChanges {
+            select: Some(if latest { "latest" } else { "all" }.to_owned()),
+            keep: Some(rpc::RetentionRule { last: last.into(), ..Default::default() }),
+            ..Default::default()
+        };
+        let request = rpc::ChangeCopyPolicyRequest {
+            policy: group.clone(),
+            target: if exists { "" } else { BUCKET }.to_owned(),
+            group,
+            changes: Some(changes),
+            ..Default::default()
+        };
+        self.bucket.policy_set(last);
+        self.order(method!(TargetsClient::change_copy_policy), request).await
+    }
+
+    async fn add_target(&self) -> Result<(), Status> {
+        let credentials = rpc::TargetCredentials {
+            key_id: "id".into(),
+            secret: "secret".into(),
+            ..Default::default()
+        };
+        let request = rpc::ChangeTargetRequest {
+            target: BUCKET.to_owned(),
+            url: format!("s3://{BUCKET}/backups"),
+            changes: Some(rpc::TargetChanges {
+                credentials: Some(credentials),
+                ..Default::default()
+            }),
+            ..Default::default()
+        };
+        self.order(method!(TargetsClient::change_target), request).await
+    }
+
+    pub(super) async fn remove_copy_policy(&self, policy: String) -> Result<(), Status> {
+        let request = rpc::ChangeCopyPolicyRequest { policy, remove: true, ..Default::default() };
+        self.order(method!(TargetsClient::change_copy_policy), request).await
+    }
+
+    pub(super) async fn remove_target(&self) -> Result<(), Status> {
+        let request = rpc::ChangeTargetRequest {
+            target: BUCKET.to_owned(),
+            remove: true,
+            ..Default::default()
+        };
+        self.order(method!(TargetsClient::change_target), request).await
+    }
+
+    pub(super) async fn maintain_target(&self) -> Result<(), Status> {
+        let request = rpc::RunTargetRequest {
+            target: BUCKET.to_owned(),
+            maintain: true,
+            ..Default::default()
+        };
+        self.order(method!(TargetsClient::run_target), request).await
+    }
+
+    pub(super) async fn delete_copy(&self, point: PointId) -> Result<(), Status> {
+        self.bucket.copy_deleted(point);
+        let request = rpc::DeleteCopiesRequest {
+            target: BUCKET.to_owned(),
+            point_ids: vec![point.to_string()],
+        };
+        self.order(method!(TargetsClient::delete_copies), request).await
+    }
+}
