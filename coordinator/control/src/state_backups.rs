@@ -200,7 +200,7 @@ impl StateBackupController {
         let missed = MissedChanges {
             stamps: heads().filter_map(|head| head.stamp).collect(),
             position: damaged.last().map(BackupPosition::of).unwrap_or_default(),
-            layout: (is_foreign || epoch > state.storage.layout.epoch.next()).then_some(epoch),
+            layout: (is_foreign || epoch > state.storage.layout.epoch).then_some(epoch),
             domains,
         };
         (missed != MissedChanges::default()).then_some(missed)

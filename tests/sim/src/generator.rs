@@ -220,16 +220,7 @@ impl Generator {
             1 => return self.crash(format!("c{coordinator}")),
             2 => self.command(Command::ForceNew { coordinator }),
             _ => {
-                // An old state does harm by the changes that it lacks.
-                let missed: Family = self.pick(&[
-                    Self::layout,
-                    Self::group,
-                    Self::key,
-                    Self::offsite,
-                    Self::lock,
-                    Self::deletion,
-                ]);
-                missed(self);
+                self.change_state();
                 self.steps.push(Step::Wait(5_000));
                 self.backup();
                 // With a node away, the old state may get to work before it learns of the newer one.
@@ -243,12 +234,30 @@ impl Generator {
         self.maybe_confirm();
     }
 
+    /// An old state does harm by the changes that it lacks.
+    fn change_state(&mut self) {
+        let change: Family = self.pick(&[
+            Self::layout,
+            Self::group,
+            Self::key,
+            Self::offsite,
+            Self::lock,
+            Self::deletion,
+        ]);
+        change(self);
+    }
+
     fn lost_state(&mut self) {
         if self.rng.random_ratio(1, 3) {
             self.start_spare_node();
         }
         if self.rng.random_ratio(1, 3) {
             self.node_power();
+        }
+        // No state backup has recorded this yet.
+        if self.rng.random() {
+            let change: Family = self.pick(&[Self::layout, Self::change_state]);
+            change(self);
         }
         match self.rng.random_range(0..5) {
             0 => {
@@ -257,6 +266,10 @@ impl Generator {
             }
             1 | 2 => self.fault(Fault::LoseCoordinators),
             _ => self.command(Command::Recover),
+        }
+        if self.rng.random_ratio(1, 4) {
+            self.steps.push(Step::Wait(1_500));
+            self.node_disk();
         }
         self.maybe_confirm();
     }

@@ -96,7 +96,7 @@ impl LayoutController {
         }
         let (reports, layout) = (reports(sessions), &cx.state.storage.layout);
         let latest = reports.values().map(|report| report.epoch).max().unwrap_or_default();
-        if latest > layout.epoch {
+        if latest > layout.epoch || sessions.storage_nodes().any(|node| is_forgotten(node, cx)) {
             return overtake(latest, cx);
         }
         let due = cx.now.since(*self.last_step.get_or_insert(cx.now.monotonic)) >= STEP_INTERVAL;
@@ -147,13 +147,20 @@ fn change(change: LayoutChange) -> Vec<Action> {
     vec![Action::propose_then(Change::Layout(Box::new(change)), FollowUp::LayoutChanged)]
 }
 
-/// Raises the epoch above one that storage nodes know and the state does not.
+/// Whether a node has data although the state has never given it any. It has followed a layout that
+/// was lost, whose epoch the state may have passed while the node was down.
+fn is_forgotten(node: &StorageSession, cx: &Context<'_>) -> bool {
+    cx.state.members.level >= levels::STATE_BACKUPS
+        && cx.state.storage.waits_for_layout(&node.id.name)
+        && node.status.as_ref().is_some_and(|status| status.chunks > 0)
+}
+
+/// Takes over from a layout that storage nodes know and the state does not.
 fn overtake(latest: LayoutEpoch, cx: &Context<'_>) -> Vec<Action> {
     let current = cx.state.storage.layout.epoch;
-    tracing::warn!(current = current.0, found = latest.0, "storage nodes know a later layout");
-    // One step beyond a state backup leaves all data on the replicas that it names. After more steps,
-    // any node may hold the only replica.
-    if latest > current.next() && cx.state.members.level >= levels::STATE_BACKUPS {
+    tracing::warn!(current = current.0, found = latest.0, "storage nodes know another layout");
+    // Even one step copies data to other nodes, which have the only copy once a disk fails.
+    if cx.state.members.level >= levels::STATE_BACKUPS {
         let missed = MissedChanges { layout: Some(latest), ..MissedChanges::default() };
         return vec![Action::propose(Change::Takeover(Box::new(TakeoverStep::Missed(missed))))];
     }

@@ -189,7 +189,10 @@ impl StorageState {
     pub fn waits_for_layout(&self, name: &str) -> bool {
         let wish = self.desired.of(name);
         let decided = wish.joined || wish.leaving || wish.away || wish.removing;
-        !self.layout.pgs.is_empty() && !decided && !self.takes_part(name)
+        !self.layout.pgs.is_empty()
+            && self.nodes.contains_key(name)
+            && !decided
+            && !self.takes_part(name)
     }
 
     pub fn members(&self) -> Vec<String> {

@@ -65,7 +65,7 @@ fn no_step_is_taken_under_a_contested_state_or_ahead_of_the_state_backups() {
 }
 
 #[test]
-fn a_layout_that_is_more_than_one_step_ahead_is_a_takeover() {
+fn an_unknown_layout_is_a_takeover() {
     let after = |epoch| {
         let mut leader = TestLeader::with_storage();
         let layout = Some(LayoutSeen { epoch, ..Default::default() });
@@ -73,6 +73,30 @@ fn a_layout_that_is_more_than_one_step_ahead_is_a_takeover() {
         changes(&mut leader)
     };
     assert_eq!(after(1), []);
-    assert!(matches!(after(2)[..], [Change::Layout(_)]));
+    assert!(matches!(after(2)[..], [Change::Takeover(_)]));
     assert!(matches!(after(3)[..], [Change::Takeover(_)]));
+}
+
+#[test]
+fn a_node_with_data_from_a_lost_layout_becomes_a_source_once() {
+    let mut leader = TestLeader::with_storage();
+    leader.w.storage("s4", 1);
+    leader.attach_storage("s4");
+    leader.report_status("s4", StorageStatus { state_copies: 2, ..Default::default() });
+    assert_eq!(changes(&mut leader), []);
+    leader.report_status("s4", StorageStatus { chunks: 1, ..Default::default() });
+    assert!(matches!(changes(&mut leader)[..], [Change::Takeover(_)]));
+    assert!(leader.w.state.storage.groups_of("s4") > 0);
+    assert!(!changes(&mut leader).iter().any(|change| matches!(change, Change::Takeover(_))));
+}
+
+#[test]
+fn the_data_of_a_removed_node_that_is_still_attached_is_not_gathered() {
+    let mut leader = TestLeader::with_storage();
+    leader.w.storage("s4", 1);
+    leader.attach_storage("s4");
+    let remove = LayoutChange::Remove { node: "s4".into(), force: false, lose_data: false };
+    leader.w.apply(Change::Layout(Box::new(remove)));
+    leader.report_status("s4", StorageStatus { chunks: 1, ..Default::default() });
+    assert_eq!(changes(&mut leader), []);
 }
