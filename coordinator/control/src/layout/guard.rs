@@ -40,6 +40,11 @@ pub enum UnsafeLayoutChange {
          what only {node} holds, use --force --lose-data"
     )]
     Contested { node: String, objection: String },
+    #[error(
+        "storage node {node} is running, and has not reported yet which data it holds: wait until `outrider storage list` shows it \
+         as ready, and try again. To give up what only {node} holds, use --force --lose-data"
+    )]
+    Unreported { node: String },
 }
 
 /// What the audits of the attached replicas leave open.

@@ -53,8 +53,16 @@ impl OperatorService {
             }
             let storage = self.read(|state| state.storage.clone());
             let statuses = self.current_statuses(&storage).await;
-            let checked = check_copies(&storage, &statuses, node, *force);
-            let may_change = shortfall(&storage, &statuses).unconfirmed > 0;
+            // A state from before a layout change calls a node new although it holds data.
+            let is_unreported = storage.waits_for_layout(node)
+                && statuses.get(node).is_none_or(Option::is_none)
+                && self.alive(&storage).await.contains(node);
+            let checked = if is_unreported {
+                Err(UnsafeLayoutChange::Unreported { node: node.clone() })
+            } else {
+                check_copies(&storage, &statuses, node, *force)
+            };
+            let may_change = is_unreported || shortfall(&storage, &statuses).unconfirmed > 0;
             if checked.is_ok() || !may_change || tokio::time::Instant::now() >= deadline {
                 return checked.map_err(refuse);
             }
