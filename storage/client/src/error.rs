@@ -8,10 +8,11 @@ use outrider_proto::ids::{ChunkId, PgId};
 pub enum TransportError {
     /// The node cannot be reached.
     #[error(
-        "storage node {node} cannot be reached at {address}: {why}; check that it runs and that UDP to this port is not blocked"
+        "{} cannot be reached at {address}: {why}; check that it runs and that UDP to this port is not blocked",
+        if node.is_empty() { "a storage node".to_owned() } else { format!("storage node {node}") }
     )]
     Unreachable {
-        /// Name of the storage node.
+        /// Name of the storage node; empty if only its address is known.
         node: String,
         /// Addresses that were tried.
         address: String,
