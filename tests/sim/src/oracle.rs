@@ -7,6 +7,7 @@ mod copies;
 mod ledger;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::slice;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
@@ -149,6 +150,13 @@ impl Oracle {
         }
     }
 
+    /// A fault has taken the only record of a commit, so the root record looks like that of a failed job.
+    pub fn commit_lost(&self, point: [u8; 16]) {
+        if let Some(known) = self.facts.lock().points.get_mut(&point) {
+            known.lost.insert(Item::Root(point));
+        }
+    }
+
     /// A deleted point is listed again. An outdated state may list one that is gone.
     pub fn undeleted(&self, point: [u8; 16]) {
         let facts = &mut *self.facts.lock();
@@ -163,8 +171,9 @@ impl Oracle {
     /// The product has reported that these nodes have removed a point.
     pub fn removed(&self, point: [u8; 16], nodes: &[String]) {
         let facts = &mut *self.facts.lock();
-        if facts.copies_on(nodes, Item::Root(point)) > 0 {
-            let text = format!("a storage node still has the root record of {}", name(point));
+        let keeps = |node: &&String| facts.copies_on(slice::from_ref(node), Item::Root(point)) > 0;
+        if let Some(node) = nodes.iter().find(keeps) {
+            let text = format!("{node} still has the root record of {}", name(point));
             facts.violate("nothing is called removed that is not", text);
         }
     }

@@ -7,8 +7,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use outrider_proto::ids::PointId;
+use outrider_proto::ids::{JobId, PointId};
 use outrider_state::coordinators::takeover::TakeoverStep;
+use outrider_state::jobs::Job;
 use outrider_state::retention::RetentionChange;
 use outrider_state::{Change, State};
 use parking_lot::Mutex;
@@ -59,11 +60,15 @@ struct Losses {
 struct PointHistory {
     /// One for each VM that an attempt has read. More than one is an error in itself.
     checkpoints: Vec<Checkpoint>,
+    /// The job that has committed it.
+    job: Option<JobId>,
     /// True time of the first deletion.
     deleted_ms: Option<u64>,
     is_deleted: bool,
     /// The losses until its removal began.
     removal: Option<Losses>,
+    /// The nodes that have been in the layout since then. Others may join after the leader has decided.
+    removers: Vec<String>,
     /// How often it began again without a further loss.
     repeats: usize,
     hold: Option<Promise>,
@@ -259,7 +264,10 @@ impl Claims {
         {
             self.recorder.reach("a lost point was given up");
             ledger.history(point).hold = None;
-            self.oracle.given_up(point.to_bytes(), &after.storage.layout.nodes);
+            let storage = &after.storage;
+            let unused = storage.nodes.keys().filter(|node| storage.waits_for_layout(node));
+            let nodes = Vec::from_iter(storage.layout.nodes.iter().chain(unused).cloned());
+            self.oracle.given_up(point.to_bytes(), &nodes);
         }
         for (id, deleted) in &after.retention.deleted {
             if !is_takeover && !before.retention.deleted.contains_key(id) {
@@ -277,6 +285,7 @@ impl Claims {
         for id in after.retention.removing.keys() {
             if !is_takeover && !before.retention.removing.contains_key(id) {
                 self.check_removal(ledger, *id);
+                ledger.history(*id).removers.clone_from(&after.storage.layout.nodes);
             }
         }
         if let Some(Change::Retention(change)) = change
@@ -284,11 +293,19 @@ impl Claims {
         {
             // A disk that is set back, or that catches up, may have the root record again.
             let losses = Some(ledger.losses);
-            for id in points.iter().filter(|id| ledger.history(**id).removal == losses) {
-                self.oracle.removed(id.to_bytes(), &after.storage.layout.nodes);
+            for id in points {
+                let point = ledger.history(*id);
+                if point.removal == losses {
+                    self.oracle.removed(id.to_bytes(), &point.removers);
+                }
             }
         }
         for (id, point) in &mut ledger.points {
+            // Only a state that was set back into the job lets it end without its commit.
+            if !is_takeover && point.job.is_some_and(|job| ends_uncommitted(job, before, after)) {
+                self.oracle.commit_lost(id.to_bytes());
+            }
+            point.removers.retain(|node| after.storage.layout.nodes.contains(node));
             let is_back =
                 before.retention.deleted.contains_key(id) && after.points.contains_key(id);
             if is_back
@@ -305,6 +322,7 @@ impl Claims {
     fn committed(&self, ledger: &mut Ledger, id: PointId, state: &State) {
         let point = state.points.get(&id).expect("a listed point");
         ledger.committed.push(id);
+        ledger.history(id).job = Some(point.job);
         self.recorder.tell(format!("{} of {} is complete", ledger.label(id), point.vm_name));
         self.oracle.completed(id.to_bytes(), point.manifest.0);
         if point.hosts.len() > 1 {
@@ -412,4 +430,12 @@ impl Claims {
             _ => return,
         });
     }
+}
+
+/// Whether an entry other than a recovery has ended a job without a commit.
+fn ends_uncommitted(id: JobId, before: &State, after: &State) -> bool {
+    before.jobs.get(id).is_some_and(|job| !job.has_ended())
+        && after.jobs.get(id).is_some_and(Job::has_ended)
+        && after.jobs.committed(id).is_none()
+        && after.recovery == before.recovery
 }
