@@ -1,6 +1,8 @@
 //! The table of named records: their positions and fences. Like the chunk index, it is a cache of
 //! the segments.
 
+use std::collections::BTreeSet;
+
 use outrider_format::entry::Name;
 use outrider_format::segment::SegmentNumber;
 use outrider_proto::frame::MAX_KEY_LEN;
@@ -159,6 +161,13 @@ impl NamedTable {
         from: u64,
         to: u64,
     ) -> Result<Vec<(u8, NamedEntry)>, IndexError> {
+        self.located(|at| at.segment == segment && (from..to).contains(&at.offset))
+    }
+
+    fn located(
+        &self,
+        is_wanted: impl Fn(Location) -> bool,
+    ) -> Result<Vec<(u8, NamedEntry)>, IndexError> {
         let mut found = Vec::new();
         let mut first = Vec::new();
         loop {
@@ -168,8 +177,7 @@ impl NamedTable {
             for row in rows {
                 let Some(&space) = row.0.first() else { continue };
                 let entry = entry(row)?;
-                let at = entry.location;
-                if at.segment == segment && (from..to).contains(&at.offset) {
+                if is_wanted(entry.location) {
                     found.push((space, entry));
                 }
             }
@@ -182,6 +190,14 @@ impl NamedTable {
     /// [`IndexError`].
     pub fn cut(&self, segment: SegmentNumber, from: u64, to: u64) -> Result<(), IndexError> {
         for (space, entry) in self.within(segment, from, to)? {
+            self.remove(space, &entry.key, &entry.location)?;
+        }
+        Ok(())
+    }
+
+    /// Removes the names whose records are in other segments than these.
+    pub(crate) fn retain(&self, segments: &BTreeSet<SegmentNumber>) -> Result<(), IndexError> {
+        for (space, entry) in self.located(|at| !segments.contains(&at.segment))? {
             self.remove(space, &entry.key, &entry.location)?;
         }
         Ok(())

@@ -164,6 +164,20 @@ async fn names_and_chunks_come_back_whichever_of_their_tables_is_lost_or_damaged
     }
 }
 
+/// After a power cut, the table of names may be older than the index.
+#[tokio::test]
+async fn a_name_goes_with_its_segment_even_if_the_index_does_not_know_that_segment() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let open = || Store::open(dir.path(), config(IndexKind::Disk)).expect("opened");
+    let store = open();
+    let name = Name { space: Space::Journal as u8, key: vec![5; 20], fence: 3 };
+    store.put_named(name, append(record(1)).provenance, journal()).await.expect("kept");
+    store.close();
+    std::fs::remove_file(newest(dir.path(), "open")).expect("removed");
+    std::fs::remove_dir_all(dir.path().join("index")).expect("removed");
+    assert_eq!(open().list_named(Space::Journal, &[]).expect("listed"), []);
+}
+
 fn journal() -> Record {
     use outrider_proto::ids::{CheckpointId, LeaseEpoch};
     use outrider_proto::journal::{JournalClear, JournalEntry};

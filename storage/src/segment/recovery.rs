@@ -83,7 +83,8 @@ pub fn recover(
         next: SegmentNumber(1),
         report: RecoveryReport::default(),
     };
-    for (number, sealed) in segments_in(&place.dir).map_err(read_error(&place.dir))? {
+    let segments = segments_in(&place.dir).map_err(read_error(&place.dir))?;
+    for &(number, sealed) in &segments {
         let path = segment::path(&place.dir, number, sealed);
         recovered.next = SegmentNumber(number.0 + 1);
         let mut one = SegmentRecovery {
@@ -117,8 +118,9 @@ pub fn recover(
     }
     for (gone, _) in through {
         index.forget(gone).map_err(tables)?;
-        named.cut(gone, 0, u64::MAX).map_err(tables)?;
     }
+    // A power cut may undo changes of the names although the index has already forgotten a segment.
+    named.retain(&segments.iter().map(|(number, _)| *number).collect()).map_err(tables)?;
     // The number of a segment that is gone may be used again.
     index.flush().map_err(tables)?;
     Ok(recovered)
