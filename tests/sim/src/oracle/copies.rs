@@ -10,16 +10,18 @@ use super::{Facts, Oracle, name};
 const KEPT_STATE_BACKUPS: usize = 2;
 
 impl Oracle {
-    /// `storage remove` has succeeded. Unless the operator has accepted a loss, this counts as erasing
-    /// the node's copies. Corruption that no read has found yet is an excuse.
-    pub fn node_removed(&self, node: &str, accepts_loss: bool) {
+    /// `storage remove` has succeeded. This counts as erasing the node's copies; if the operator has accepted a
+    /// loss, only those of the `locked` points. Corruption that no read has found yet is an excuse.
+    pub fn node_removed(&self, node: &str, accepts_loss: bool, locked: &[[u8; 16]]) {
         let (facts, now) = (&mut *self.facts.lock(), (self.true_ms)());
         let before = facts.disk(node).clone();
-        if !accepts_loss {
-            for item in before.records() {
-                if matches!(item, Item::Record(_)) && !facts.has_corrupt(item) {
-                    facts.check_last_copy(node, item, "was removed with", now);
-                }
+        for item in before.records() {
+            let is_locked = locked.iter().any(|id| facts.points[id].items.contains(&item));
+            if (!accepts_loss || is_locked)
+                && matches!(item, Item::Record(_))
+                && !facts.has_corrupt(item)
+            {
+                facts.check_last_copy(node, item, "was removed with", now);
             }
         }
         facts.removed.insert(node.to_owned());
@@ -159,6 +161,7 @@ impl Facts {
     }
 
     fn erase(&mut self, node: &str, item: Item, now_ms: u64) {
+        let must_keep = matches!(item, Item::Root(point) if self.must_keep(node, point, now_ms));
         if let Item::Root(point) = item
             && let Some(point) = self.points.get_mut(&point)
         {
@@ -170,7 +173,7 @@ impl Facts {
             let is_needed = self.needed(now_ms).any(|(_, point)| point.items.contains(&item));
             let is_damaged = self.needed(now_ms).any(|(_, point)| !point.lost.is_empty());
             self.reached.insert(match item {
-                Item::Root(point) if self.is_locked(point, now_ms) => {
+                Item::Root(point) if must_keep => {
                     let text = format!("{node} has removed the locked {}", name(point));
                     return self.violate("a lock ends no sooner than its time", text);
                 }
@@ -182,6 +185,13 @@ impl Facts {
             self.check_last_copy(node, item, "has erased", now_ms);
         }
         self.disk(node).copies.remove(&item);
+    }
+
+    /// A lock may bring back a removed point. A node that does not know it follows the removal record.
+    fn must_keep(&self, node: &str, point: [u8; 16], now_ms: u64) -> bool {
+        self.is_locked(point, now_ms)
+            && (!self.points[&point].was_removed
+                || self.disks[node].locks.get(&point).is_some_and(|end| *end > now_ms))
     }
 
     /// Called before a node's copy goes.

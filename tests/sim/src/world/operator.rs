@@ -327,10 +327,10 @@ impl World {
     async fn remove_node(&self, request: rpc::ChangeLayoutRequest) -> Result<(), Status> {
         let node = request.node.clone();
         // Nobody may give up a locked point's last copy on a machine that works.
-        let is_protected = self.storage.is_running(&node)
-            && self.network.is_healthy()
-            && !self.claims.locked_points(true).is_empty();
-        let may_lose = request.lose_data && !is_protected;
+        let works = self.storage.is_running(&node) && self.network.is_healthy();
+        let locked = self.claims.locked_points(true).into_iter().filter(|_| works);
+        let locked: Vec<_> = locked.map(PointId::to_bytes).collect();
+        let accepts_loss = request.lose_data;
         let result = self.change_layout(request).await;
         let has_left = |state: outrider_state::State| {
             state.storage.desired.removed.contains_key(&node)
@@ -342,7 +342,7 @@ impl World {
             self.recorder.reach("a node was removed");
             self.removed.borrow_mut().insert(node.clone());
             self.claims.storage_lost();
-            self.oracle.node_removed(&node, may_lose);
+            self.oracle.node_removed(&node, accepts_loss, &locked);
             self.storage.crash(&node).await;
         }
         result
