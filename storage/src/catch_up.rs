@@ -96,6 +96,7 @@ impl CatchUp {
             return false;
         }
         let mut complete = true;
+        compared.lacks_names = false;
         for peer in layout.nodes.iter().filter(|n| n.name != self.name) {
             let shared: Vec<PgId> = (0..u16::try_from(layout.pgs.len()).unwrap_or(u16::MAX))
                 .map(PgId)
@@ -110,6 +111,7 @@ impl CatchUp {
         self.followed.send_modify(|now| {
             now.names = compared.through(&layout, &self.name);
             now.staying_names = compared.with_staying(&layout, &self.name);
+            now.lacks_names = compared.lacks_names;
             now.compared = layout.epoch;
         });
         complete &= self.take_over(&layout).await;
@@ -125,18 +127,27 @@ impl CatchUp {
         compared: &mut NameComparisons,
     ) -> Result<(), CatchUpError> {
         let session = self.peers.session(peer).await?;
-        self.pull_differences(&*session, layout, shared).await?;
+        // A full disk must not keep the audit from learning that names are missing, too.
+        let pulled = self.pull_differences(&*session, layout, shared).await;
+        if matches!(pulled, Err(CatchUpError::Peer(_))) {
+            return pulled;
+        }
         // Read before the comparison: damage that is found during it may affect names that have
         // already been compared.
         let damaged = self.store.status().damaged;
         // A node that leaves the layout may have names that no other node has.
         let leaves = |node: u16| !layout.stays(node);
         let parting = layout.moves.is_empty() && (0u16..).take(layout.nodes.len()).any(leaves);
-        if compared.is_due(&session, damaged, parting.then_some(layout.epoch)) {
-            self.named(&*session, layout).await?;
+        // The audit that follows a switch of replicas needs the root records from before it.
+        let switched = layout.moves.iter().filter(|m| m.switched && layout.keeps(&self.name, m.pg));
+        let asked = parting.then_some(layout.epoch).or(switched.map(|m| m.since).max());
+        if compared.is_due(&session, damaged, asked) {
+            let fetched = self.named(&*session, layout).await;
+            compared.lacks_names |= matches!(fetched, Err(CatchUpError::Store(_)));
+            fetched?;
             compared.note(&session, damaged, layout.epoch);
         }
-        Ok(())
+        pulled
     }
 
     /// Fetches all records of a PG that the other node has and this one lacks. `passed` receives

@@ -19,6 +19,8 @@ pub struct LayoutProgress {
     pub names: LayoutEpoch,
     /// The same for the named records of all nodes that stay in the layout.
     pub staying_names: LayoutEpoch,
+    /// Whether other nodes have named records that this one could not store.
+    pub lacks_names: bool,
     /// Number of PGs that are moving to this node.
     pub wanted: u32,
     /// Progress of these moves, in thousandths.

@@ -5,8 +5,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use outrider_proto::ids::PgId;
-use outrider_proto::layout::Source;
-use outrider_proto::rpc::{ReplicaAudit, StorageStatus};
+use outrider_proto::layout::{Move, Source};
+use outrider_proto::rpc::{LayoutSeen, ReplicaAudit, StorageStatus};
 use outrider_proto::shell::quote;
 use outrider_state::storage::StorageState;
 use outrider_state::storage::desired_layout::{DesiredNode, LayoutChange};
@@ -151,8 +151,11 @@ pub fn check_copies(
         let quorum = Source::new(layout.pgs[usize::from(pg.0)].clone(), layout.min_durable).enough;
         let needed = if force { quorum } else { quorum.max(layout.min_durable.into()) };
         let others = replicas.into_iter().filter(|name| *name != node);
-        let (complete, open): (Vec<_>, Vec<_>) =
-            others.partition(|name| is_complete(statuses, name, pg));
+        // Data from before a switch of replicas had another quorum, and an audit may be older still.
+        let switch = layout.moves.iter().find(|m| m.pg == pg && m.switched);
+        let (complete, open): (Vec<_>, Vec<_>) = others.partition(|name| {
+            is_complete(statuses, name, pg) && switch.is_none_or(|m| has_copied(statuses, name, m))
+        });
         if complete.len() < usize::from(needed) {
             groups += 1;
             silent.extend(open.into_iter().cloned());
@@ -180,8 +183,20 @@ fn is_complete(statuses: &StorageStatuses, node: &str, pg: PgId) -> bool {
         && audit(statuses, node).is_none_or(|audit| lists(&audit.complete_pg, pg))
 }
 
+/// Whether a node has all that the sources of a move hold.
+fn has_copied(statuses: &StorageStatuses, node: &str, m: &Move) -> bool {
+    seen(statuses, node).is_some_and(|seen| {
+        let mut copied = seen.pg.iter().zip(&seen.pg_epoch);
+        copied.any(|(pg, epoch)| *pg == u32::from(m.pg.0) && *epoch >= m.since.0)
+    })
+}
+
+fn seen<'a>(statuses: &'a StorageStatuses, node: &str) -> Option<&'a LayoutSeen> {
+    statuses.get(node)?.as_ref()?.layout.as_ref()
+}
+
 fn audit<'a>(statuses: &'a StorageStatuses, node: &str) -> Option<&'a ReplicaAudit> {
-    statuses.get(node)?.as_ref()?.layout.as_ref()?.audit.as_ref()
+    seen(statuses, node)?.audit.as_ref()
 }
 
 /// Nodes report PGs in ascending order.

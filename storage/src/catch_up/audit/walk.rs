@@ -85,8 +85,11 @@ impl AuditWalk<'_> {
     /// root records it lacks. Abandoned points are left out.
     async fn manifests(&mut self) -> Result<Vec<ChunkId>, StoreError> {
         let Auditor { store, followed, read_only, .. } = self.auditor;
-        // Too few nodes were reached to know all root records.
-        self.findings.partial |= !read_only && followed.borrow().names == LayoutEpoch(0);
+        // Too few nodes were reached to know all root records, or there was no space for some.
+        self.findings.partial |= {
+            let followed = followed.borrow();
+            !read_only && (followed.names == LayoutEpoch(0) || followed.lacks_names)
+        };
         let layout = self.layout;
         let is_needed = |point: &PointId| !layout.abandoned.contains(point);
         let (mut manifests, mut after) = (Vec::new(), Vec::new());

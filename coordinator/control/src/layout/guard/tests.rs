@@ -1,4 +1,4 @@
-use outrider_proto::rpc::LayoutSeen;
+use outrider_proto::ids::LayoutEpoch;
 use outrider_state::storage::StoredLayout;
 
 use super::*;
@@ -65,6 +65,20 @@ fn a_node_is_removed_only_when_enough_other_replicas_are_complete() {
         let storage = storage(nodes.len() as u8, durable);
         let found = check_copies(&storage, &statuses(nodes), node, force);
         assert_eq!(found.is_ok(), expected, "{node} of {nodes}, force: {force}: {found:?}");
+    }
+}
+
+#[test]
+fn after_a_switch_a_replica_counts_only_once_it_has_copied_from_the_sources() {
+    let mut storage = storage(2, 2);
+    let (pg, to, since) = (PgId(0), vec![0, 1], LayoutEpoch(7));
+    storage.layout.moves.push(Move { pg, sources: Vec::new(), to, switched: true, since });
+    for (epoch, expected) in [(6, false), (7, true)] {
+        let mut statuses = statuses("cc");
+        let seen = statuses.get_mut("s2").and_then(|status| status.as_mut()?.layout.as_mut());
+        let seen = seen.expect("attached");
+        (seen.pg, seen.pg_epoch) = (vec![0], vec![epoch]);
+        assert_eq!(check_copies(&storage, &statuses, "s1", true).is_ok(), expected, "{epoch}");
     }
 }
 

@@ -62,7 +62,9 @@ impl OperatorService {
             } else {
                 check_copies(&storage, &statuses, node, *force)
             };
-            let may_change = is_unreported || shortfall(&storage, &statuses).unconfirmed > 0;
+            let may_change = is_unreported
+                || !storage.layout.moves.is_empty()
+                || shortfall(&storage, &statuses).unconfirmed > 0;
             if checked.is_ok() || !may_change || tokio::time::Instant::now() >= deadline {
                 return checked.map_err(refuse);
             }
