@@ -263,7 +263,8 @@ impl Claims {
             && after.retention.removing.contains_key(&point)
         {
             self.recorder.reach("a lost point was given up");
-            ledger.history(point).hold = None;
+            let history = ledger.history(point);
+            (history.hold, history.deleted_ms) = (None, None);
             let storage = &after.storage;
             let unused = storage.nodes.keys().filter(|node| storage.waits_for_layout(node));
             let nodes = Vec::from_iter(storage.layout.nodes.iter().chain(unused).cloned());

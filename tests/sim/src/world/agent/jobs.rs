@@ -140,6 +140,8 @@ impl Attempt<'_> {
                         self.report_lack_of_space(&mut awaited_since).await;
                     } else if Instant::now() >= deadline {
                         return Err(error.into());
+                    } else {
+                        awaited_since = None;
                     }
                     sleep(RETRY_INTERVAL).await;
                     continue;
