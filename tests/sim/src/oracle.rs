@@ -213,9 +213,15 @@ impl Oracle {
     }
 
     /// Why the disks of these nodes are not as they should be some time after the last fault: a record
-    /// has too few copies, or that of a deleted point is still there.
+    /// has too few copies, or that of a deleted point is still there. A lock that a disk has brought back
+    /// makes a deleted point `listed` again.
     #[must_use]
-    pub fn unsettled(&self, members: &[String], replicas: usize) -> Option<String> {
+    pub fn unsettled(
+        &self,
+        members: &[String],
+        replicas: usize,
+        listed: &[[u8; 16]],
+    ) -> Option<String> {
         let (facts, now) = (self.facts.lock(), (self.true_ms)());
         for (id, point) in facts.needed(now).filter(|(_, point)| point.lost.is_empty()) {
             // A lock may bring back a point whose root record some nodes have replaced for good.
@@ -234,7 +240,7 @@ impl Oracle {
                 }
             }
         }
-        facts.garbage(members, now)
+        facts.garbage(members, listed, now)
     }
 
     /// The rare states that have occurred.
@@ -275,9 +281,11 @@ impl Facts {
 
     /// A record of a deleted point that nothing else refers to. While any tree is incomplete, the
     /// product may keep what could lie below its lost page.
-    fn garbage(&self, members: &[String], now_ms: u64) -> Option<String> {
+    fn garbage(&self, members: &[String], listed: &[[u8; 16]], now_ms: u64) -> Option<String> {
         let is_deleted = |id: &[u8; 16]| {
-            self.points.get(id).is_some_and(|p| p.is_deleted) && !self.is_locked(*id, now_ms)
+            self.points.get(id).is_some_and(|p| p.is_deleted)
+                && !self.is_locked(*id, now_ms)
+                && !listed.contains(id)
         };
         let mut referenced = BTreeSet::<[u8; 32]>::new();
         for ((id, _), content) in self.uploads.iter().filter(|((id, _), _)| !is_deleted(id)) {

@@ -95,7 +95,7 @@ impl Fixture {
     }
 
     fn unsettled(&self) -> Option<String> {
-        self.tier.oracle.unsettled(&self.tier.names(), 2)
+        self.tier.oracle.unsettled(&self.tier.names(), 2, &[])
     }
 
     fn must_be_readable(&self) -> bool {

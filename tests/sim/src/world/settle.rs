@@ -185,10 +185,8 @@ impl World {
         // An old state may list machines that were taken away.
         let listed = status.into_iter().flat_map(|status| status.storage).filter_map(|s| s.node);
         for node in listed.filter(|node| self.removed.borrow().contains(&node.name)) {
-            if self
-                .coordinators
-                .state()
-                .is_some_and(|state| !state.storage.desired.of(&node.name).removing)
+            if let Some(state) = self.coordinators.state()
+                && !state.storage.desired.of(&node.name).removing
             {
                 let remaining = self.nodes.borrow().clone();
                 for node in remaining {
@@ -196,7 +194,7 @@ impl World {
                 }
                 let replicas = u8::try_from(self.nodes.borrow().len()).unwrap_or(u8::MAX);
                 self.operate(Command::ApplyLayout {
-                    replicas: replicas.min(self.shape.replicas),
+                    replicas: replicas.min(state.storage.replicas().0),
                     min_durable: 0,
                 })
                 .await;
@@ -286,7 +284,8 @@ impl World {
             let text = format!("{} is due or listed as copied", self.claims.label(id));
             return Some(("off-site copies are made", text));
         }
-        let unsettled = self.oracle.unsettled(&layout.nodes, layout.replicas.into());
+        let listed = Vec::from_iter(state.points.values().map(|point| point.id.to_bytes()));
+        let unsettled = self.oracle.unsettled(&layout.nodes, layout.replicas.into(), &listed);
         unsettled.map(|why| ("copies return to their number, and space comes back", why))
     }
 
