@@ -32,11 +32,16 @@ fn outrider(args: &[&str]) -> Outcome {
     tokio::task::block_in_place(|| run(args, &[]))
 }
 
-/// Every file below a folder with its length.
+/// Every file below a folder with its length, except those that running processes write by themselves.
 fn files(dir: &Path) -> Vec<(PathBuf, u64)> {
     let mut found = Vec::new();
     for entry in std::fs::read_dir(dir).into_iter().flatten().flatten() {
         let path = entry.path();
+        if entry.file_name().to_string_lossy().starts_with("storage-")
+            || path.extension().is_some_and(|extension| extension == "log")
+        {
+            continue;
+        }
         if path.is_dir() {
             found.extend(files(&path));
         } else {
