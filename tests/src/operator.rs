@@ -92,6 +92,15 @@ impl Operator {
         reply.vms.into_iter().next().ok_or_else(|| Status::not_found(format!("no VM {name}")))
     }
 
+    /// Waits until the coordinators know that this host has the VM.
+    pub async fn placed_on(&self, name: &str, host: &str) {
+        eventually(&format!("{name} is known on {host}"), async || {
+            let vm = self.vm(name).await.map_err(|e| e.to_string())?;
+            if vm.host == host { Ok(()) } else { Err(format!("{vm:?}")) }
+        })
+        .await;
+    }
+
     /// All hosts.
     pub async fn hosts(&self) -> Result<Vec<rpc::Host>, Status> {
         Ok(self.call(async |mut c| c.list_hosts(rpc::ListHostsRequest {}).await).await?.hosts)

@@ -146,11 +146,7 @@ impl QemuFabric {
 
     /// Waits until the coordinators report that the VM is on this host.
     pub async fn known(&self, name: &str, host: &str) {
-        eventually(&format!("{name} is known on {host}"), async || {
-            let vm = self.operator.vm(name).await.map_err(|e| e.to_string())?;
-            if vm.host == host { Ok(()) } else { Err(format!("{vm:?}")) }
-        })
-        .await;
+        self.operator.placed_on(name, host).await;
     }
 
     /// Copies the current content of a VM's disks. Its guest must not be writing.

@@ -34,12 +34,12 @@ async fn deleted_in_mid_backup(fabric: &Fabric, vm: &str) -> String {
     let job = fabric.operator.backup(vm, BackupKind::Incremental).await;
     fabric.lab.wait(WaitFor::MethodHeld { hold }, DEADLINE).await.expect("it is made");
     fabric.lab.delete_vm(vm).await.expect("deleted");
-    fabric.lab.release(hold).await.expect("released");
     eventually("the VM is called gone", async || {
         let state = fabric.operator.vm(vm).await.map_err(|e| e.to_string())?.state;
         if state == "gone" { Ok(()) } else { Err(state) }
     })
     .await;
+    fabric.lab.release(hold).await.expect("released");
     job.job_id
 }
 

@@ -104,6 +104,7 @@ async fn after_a_move_the_host_that_ends_the_job_runs_the_command_after() {
     let job = fabric.operator.backup("web", BackupKind::Full).await;
     fabric.lab.wait(WaitFor::GateBlocked { gate }, DEADLINE).await.expect("it reads");
     fabric.lab.migrate("web", "beta", MigrationKind::Live).await.expect("moved");
+    fabric.operator.placed_on("web", "beta").await;
     fabric.lab.release_gate(gate).await.expect("released");
     let ended = fabric.operator.done(&job.job_id).await;
     assert_eq!(ended.host, "beta", "{ended:?}");

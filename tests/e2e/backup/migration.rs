@@ -53,6 +53,7 @@ async fn a_migration_in_a_backup_neither_reads_nor_sends_again_what_is_stored() 
     blocked(&fabric, gate).await;
     quiet(&fabric).await;
     fabric.lab.migrate(vm, "beta", MigrationKind::Live).await.expect("moves");
+    fabric.operator.placed_on(vm, "beta").await;
     fabric.lab.release_gate(gate).await.expect("open");
     let job = fabric.operator.done(&job.job_id).await;
 
@@ -96,6 +97,7 @@ async fn a_stale_agent_that_wakes_up_neither_commits_nor_calls_the_hypervisor() 
     blocked(&fabric, gate).await;
     fabric.agent("alpha").pause();
     fabric.lab.migrate(vm, "beta", MigrationKind::Live).await.expect("moves");
+    fabric.operator.placed_on(vm, "beta").await;
     // The gate is open for all hosts. The old agent is suspended, and would continue exactly here.
     fabric.lab.release_gate(gate).await.expect("open");
     let job = fabric.operator.ended(&job.job_id).await;

@@ -198,6 +198,7 @@ async fn the_map_and_the_job_show_a_backup_that_follows_its_vm() {
     browser.click(&format!("{}//progress", running_on("alpha"))).await;
     quiet(&fabric).await;
     fabric.lab.migrate("sql", "beta", MigrationKind::Live).await.expect("it moves");
+    fabric.operator.placed_on("sql", "beta").await;
     fabric.lab.release_gate(first).await.expect("open");
     browser.shows("did not have to be read or sent again").await;
     is_open_to_all(&browser, "map");

@@ -99,6 +99,7 @@ async fn follow_a_migration(fabric: &Fabric, browser: &Browser) {
     browser.visit("map");
     fabric.lab.wait(WaitFor::GateBlocked { gate: first }, DEADLINE).await.expect("it reads");
     fabric.lab.migrate("sql", "hv-2", MigrationKind::Live).await.expect("it moves");
+    fabric.operator.placed_on("sql", "hv-2").await;
     fabric.lab.release_gate(first).await.expect("open");
     fabric.lab.wait(WaitFor::GateBlocked { gate: second }, DEADLINE).await.expect("it reads");
     browser.shows("not sent again").await;

@@ -152,6 +152,7 @@ async fn prometheus_fills_the_dashboards_and_its_rules_see_real_failures() {
     prometheus.finds("outrider_coordinator_vm_protection{condition='protected'} == 1").await;
 
     fabric.lab.migrate("vm-good", "beta", MigrationKind::Live).await.expect("moves");
+    fabric.operator.placed_on("vm-good", "beta").await;
     for (panel, query) in panels.iter().filter(|(panel, _)| panel["type"] != "stat") {
         // Without a bandwidth limit and without test restores, these have no line.
         let is_empty = query.contains("_limit_bytes") || query.contains("proof_age");

@@ -31,6 +31,7 @@ async fn one_trace_follows_a_job_across_a_migration_and_its_logs_name_it() {
     let job = fabric.operator.backup("watched", BackupKind::Full).await;
     fabric.lab.wait(WaitFor::GateBlocked { gate }, DEADLINE).await.expect("the job reads");
     fabric.lab.migrate("watched", "beta", MigrationKind::Live).await.expect("moves");
+    fabric.operator.placed_on("watched", "beta").await;
     fabric.lab.release_gate(gate).await.expect("open");
     fabric.operator.done(&job.job_id).await;
 

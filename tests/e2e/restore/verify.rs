@@ -7,7 +7,7 @@ use outrider_tests::command::{cli, done, refused, text};
 use outrider_tests::corruption::corrupt_disk_chunks;
 use outrider_tests::fabric::MIB;
 use outrider_tests::operator::run;
-use outrider_tests::{Fabric, Plan};
+use outrider_tests::{Fabric, Plan, eventually};
 
 /// The levels at which a point was verified, with a `!` before those that failed.
 async fn results(fabric: &Fabric, point: &rpc::Point) -> Vec<String> {
@@ -44,7 +44,14 @@ async fn corruption_fails_content_verification_and_a_check_of_the_source_repairs
         .point("web", checked["points"][0]["point_id"].as_str().expect("an id"))
         .await;
     assert_eq!(results(&fabric, &new).await, ["source"]);
-    done(&fabric, &["verify", "restore", "--point", &point.point_id]);
+    // The storage node reports the repair some time after the backup.
+    eventually("the first point is intact again", async || {
+        let outcome = cli(&fabric, &["verify", "restore", "--point", &point.point_id]);
+        let is_damaged = outcome.stdout.contains("not checked");
+        assert!(is_damaged || outcome.code == Some(0), "{outcome:?}");
+        if is_damaged { Err(outcome.stdout) } else { Ok(()) }
+    })
+    .await;
     assert_eq!(results(&fabric, &point).await, ["!presence", "!content", "restore"]);
 
     fabric.storage[0].stop().await;
