@@ -47,7 +47,9 @@ impl State {
     pub(crate) fn stays_on_the_list(&self, key: &VmKey) -> Option<Refusal> {
         let Some(vm) = self.vms.get(key) else { return Some(Refusal::UnknownVm(key.clone())) };
         if vm.gone_since_ms.is_none() {
-            return Some(kept(key, "a host has it; only VMs that are gone can be forgotten"));
+            let why =
+                "a host has it; only a VM that is gone can be forgotten, or pass on its history";
+            return Some(kept(key, why));
         }
         let works =
             self.jobs.active(key).is_some() || self.jobs.open().any(|(job, _)| job.vm == *key);
