@@ -4,13 +4,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use outrider_proto::ids::{LayoutEpoch, PgId};
+use outrider_proto::ids::LayoutEpoch;
 use outrider_proto::rpc::{CollectionProgress, CollectionStep, StorageStatus};
 use outrider_state::coordinators::takeover::{MissedChanges, TakeoverStep};
 use outrider_state::storage::desired_layout::LayoutChange;
 use outrider_state::{Change, Outcome, levels};
 
-use super::steps::{LayoutProgress, ProgressByNode, next};
+use super::steps::{next, progress};
 use crate::action::{Action, FollowUp};
 use crate::admission;
 use crate::context::Context;
@@ -94,7 +94,8 @@ impl LayoutController {
         if !may_change(cx) {
             return Vec::new();
         }
-        let (reports, layout) = (reports(sessions), &cx.state.storage.layout);
+        let reports = progress(sessions.storage_nodes().map(|node| (&node.id.name, &node.status)));
+        let layout = &cx.state.storage.layout;
         let latest = reports.values().map(|report| report.epoch).max().unwrap_or_default();
         if latest > layout.epoch || sessions.storage_nodes().any(|node| is_forgotten(node, cx)) {
             return overtake(latest, cx);
@@ -165,24 +166,6 @@ fn overtake(latest: LayoutEpoch, cx: &Context<'_>) -> Vec<Action> {
         return vec![Action::propose(Change::Takeover(Box::new(TakeoverStep::Missed(missed))))];
     }
     change(LayoutChange::Overtake { epoch: latest })
-}
-
-fn reports(sessions: &SessionController) -> ProgressByNode {
-    let reports = sessions.storage_nodes().filter_map(|node| {
-        let seen = node.status.as_ref()?.layout.as_ref()?;
-        let looked =
-            seen.pg.iter().zip(&seen.pg_epoch).filter_map(|(pg, epoch)| {
-                Some((PgId(u16::try_from(*pg).ok()?), LayoutEpoch(*epoch)))
-            });
-        let report = LayoutProgress {
-            epoch: LayoutEpoch(seen.epoch),
-            compared: looked.collect(),
-            names: LayoutEpoch(seen.names_epoch),
-            staying_names: LayoutEpoch(seen.staying_names_epoch),
-        };
-        Some((node.id.name.clone(), report))
-    });
-    reports.collect()
 }
 
 /// Whether a storage node lists all of its records, also those that garbage collection may remove.

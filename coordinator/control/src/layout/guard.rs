@@ -5,11 +5,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use outrider_proto::ids::PgId;
-use outrider_proto::layout::{Move, Source};
-use outrider_proto::rpc::{LayoutSeen, ReplicaAudit, StorageStatus};
+use outrider_proto::layout::Source;
+use outrider_proto::rpc::{ReplicaAudit, StorageStatus};
 use outrider_proto::shell::quote;
 use outrider_state::storage::StorageState;
 use outrider_state::storage::desired_layout::{DesiredNode, LayoutChange};
+
+use super::steps::progress;
 
 /// The last status of each attached storage node, by name. `None` until it has sent one.
 pub type StorageStatuses = BTreeMap<String, Option<StorageStatus>>;
@@ -136,13 +138,19 @@ pub fn check_copies(
     let layout = &storage.layout;
     let place = layout.place(node);
     // A state from before a layout change calls a node new although it holds data.
-    let holds_data = statuses.get(node).and_then(Option::as_ref).is_some_and(|s| s.chunks > 0);
+    let holds_data = match statuses.get(node) {
+        Some(None) if storage.waits_for_layout(node) => {
+            return Err(UnsafeLayoutChange::Unreported { node: node.to_owned() });
+        }
+        status => status.and_then(Option::as_ref).is_some_and(|status| status.chunks > 0),
+    };
     let DesiredNode { joined, leaving, away, .. } = storage.desired.of(node);
     if place.is_none() && !(joined || leaving || away || holds_data) {
         return Ok(());
     }
     // Which PGs a drained node has held is not recorded.
     let drained = storage.groups_of(node) == 0;
+    let progress = progress(statuses.iter());
     let (mut groups, mut silent) = (0, BTreeSet::new());
     for (pg, replicas) in replicas(storage) {
         if !drained && !place.is_some_and(|place| layout.involves(place, usize::from(pg.0))) {
@@ -154,7 +162,8 @@ pub fn check_copies(
         // Data from before a switch of replicas had another quorum, and an audit may be older still.
         let switch = layout.moves.iter().find(|m| m.pg == pg && m.switched);
         let (complete, open): (Vec<_>, Vec<_>) = others.partition(|name| {
-            is_complete(statuses, name, pg) && switch.is_none_or(|m| has_copied(statuses, name, m))
+            let has_copied = |m| progress.get(*name).is_some_and(|node| node.has_copied(m));
+            is_complete(statuses, name, pg) && switch.is_none_or(has_copied)
         });
         if complete.len() < usize::from(needed) {
             groups += 1;
@@ -183,20 +192,8 @@ fn is_complete(statuses: &StorageStatuses, node: &str, pg: PgId) -> bool {
         && audit(statuses, node).is_none_or(|audit| lists(&audit.complete_pg, pg))
 }
 
-/// Whether a node has all that the sources of a move hold.
-fn has_copied(statuses: &StorageStatuses, node: &str, m: &Move) -> bool {
-    seen(statuses, node).is_some_and(|seen| {
-        let mut copied = seen.pg.iter().zip(&seen.pg_epoch);
-        copied.any(|(pg, epoch)| *pg == u32::from(m.pg.0) && *epoch >= m.since.0)
-    })
-}
-
-fn seen<'a>(statuses: &'a StorageStatuses, node: &str) -> Option<&'a LayoutSeen> {
-    statuses.get(node)?.as_ref()?.layout.as_ref()
-}
-
 fn audit<'a>(statuses: &'a StorageStatuses, node: &str) -> Option<&'a ReplicaAudit> {
-    seen(statuses, node)?.audit.as_ref()
+    statuses.get(node)?.as_ref()?.layout.as_ref()?.audit.as_ref()
 }
 
 /// Nodes report PGs in ascending order.

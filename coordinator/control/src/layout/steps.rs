@@ -14,6 +14,7 @@ use std::collections::BTreeMap;
 
 use outrider_proto::ids::{LayoutEpoch, PgId};
 use outrider_proto::layout::{Move, Source};
+use outrider_proto::rpc::StorageStatus;
 use outrider_state::storage::{StorageState, StoredLayout};
 
 use super::guard::{StorageStatuses, is_unconfirmed};
@@ -33,6 +34,34 @@ pub struct LayoutProgress {
     pub names: LayoutEpoch,
     /// The same for the named records of all nodes that stay.
     pub staying_names: LayoutEpoch,
+}
+
+impl LayoutProgress {
+    /// Whether the node has all that the sources of a move hold.
+    pub(super) fn has_copied(&self, m: &Move) -> bool {
+        self.compared.get(&m.pg).is_some_and(|epoch| *epoch >= m.since)
+    }
+}
+
+/// The progress of the nodes that have reported theirs.
+pub(super) fn progress<'a>(
+    statuses: impl Iterator<Item = (&'a String, &'a Option<StorageStatus>)>,
+) -> ProgressByNode {
+    let reports = statuses.filter_map(|(name, status)| {
+        let seen = status.as_ref()?.layout.as_ref()?;
+        let compared =
+            seen.pg.iter().zip(&seen.pg_epoch).filter_map(|(pg, epoch)| {
+                Some((PgId(u16::try_from(*pg).ok()?), LayoutEpoch(*epoch)))
+            });
+        let report = LayoutProgress {
+            epoch: LayoutEpoch(seen.epoch),
+            compared: compared.collect(),
+            names: LayoutEpoch(seen.names_epoch),
+            staying_names: LayoutEpoch(seen.staying_names_epoch),
+        };
+        Some((name.clone(), report))
+    });
+    reports.collect()
 }
 
 /// The next layout, if a step is possible. `due`: PGs that are ready no longer wait for the others.
@@ -143,8 +172,7 @@ fn advance(storage: &StorageState, reports: &ProgressByNode, due: bool) -> Optio
     let is_ready = |m: &Move| {
         let waits_for = |node: &&u16| m.switched || !now.pgs[usize::from(m.pg.0)].contains(node);
         m.to.iter().filter(waits_for).all(|node| {
-            let report = reports.get(&now.nodes[usize::from(*node)]);
-            report.and_then(|r| r.compared.get(&m.pg)).is_some_and(|epoch| *epoch >= m.since)
+            reports.get(&now.nodes[usize::from(*node)]).is_some_and(|report| report.has_copied(m))
         })
     };
     let ready = now.moves.iter().filter(|m| is_ready(m)).count();

@@ -1,5 +1,8 @@
 use outrider_proto::ids::LayoutEpoch;
+use outrider_proto::layout::Move;
+use outrider_proto::rpc::LayoutSeen;
 use outrider_state::storage::StoredLayout;
+use outrider_state::testing::World;
 
 use super::*;
 
@@ -65,6 +68,26 @@ fn a_node_is_removed_only_when_enough_other_replicas_are_complete() {
         let storage = storage(nodes.len() as u8, durable);
         let found = check_copies(&storage, &statuses(nodes), node, force);
         assert_eq!(found.is_ok(), expected, "{node} of {nodes}, force: {force}: {found:?}");
+    }
+}
+
+#[test]
+fn a_running_node_outside_the_layout_is_removed_only_when_it_has_no_data_of_its_own() {
+    let mut w = World::new();
+    w.storage("new", 1);
+    let storage = StorageState { nodes: w.state.storage.nodes, ..storage(1, 1) };
+    let reports = |chunks| Some(Some(StorageStatus { chunks, ..StorageStatus::default() }));
+    for (others, status, refusal) in [
+        ("c", Some(None), Some("has not reported yet")),
+        ("u", reports(1), Some("may hold the last replicas")),
+        ("c", reports(1), None),
+        ("u", reports(0), None),
+    ] {
+        let mut statuses = statuses(others);
+        statuses.extend(status.map(|status| ("new".to_owned(), status)));
+        let found = check_copies(&storage, &statuses, "new", false).err().map(|e| e.to_string());
+        assert_eq!(found.is_some(), refusal.is_some(), "{statuses:?}: {found:?}");
+        assert!(found.unwrap_or_default().contains(refusal.unwrap_or_default()), "{statuses:?}");
     }
 }
 

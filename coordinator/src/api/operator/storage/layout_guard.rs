@@ -52,17 +52,9 @@ impl OperatorService {
                 }));
             }
             let storage = self.read(|state| state.storage.clone());
-            let statuses = self.current_statuses(&storage).await;
-            // A state from before a layout change calls a node new although it holds data.
-            let is_unreported = storage.waits_for_layout(node)
-                && statuses.get(node).is_none_or(Option::is_none)
-                && self.alive(&storage).await.contains(node);
-            let checked = if is_unreported {
-                Err(UnsafeLayoutChange::Unreported { node: node.clone() })
-            } else {
-                check_copies(&storage, &statuses, node, *force)
-            };
-            let may_change = is_unreported
+            let statuses = self.current_statuses(&storage, node).await;
+            let checked = check_copies(&storage, &statuses, node, *force);
+            let may_change = matches!(checked, Err(UnsafeLayoutChange::Unreported { .. }))
                 || !storage.layout.moves.is_empty()
                 || shortfall(&storage, &statuses).unconfirmed > 0;
             if checked.is_ok() || !may_change || tokio::time::Instant::now() >= deadline {
@@ -74,16 +66,25 @@ impl OperatorService {
 
     /// The statuses of the nodes that answer now. The session of a node that has failed, or restarted
     /// with an empty disk, lasts until a timeout, and with it the audit of its former disk.
-    async fn current_statuses(&self, storage: &StorageState) -> StorageStatuses {
+    ///
+    /// If `removed` is new, any sign that it runs gives it an entry.
+    async fn current_statuses(&self, storage: &StorageState, removed: &str) -> StorageStatuses {
         let mut statuses = self.leader.storage_statuses();
-        let attached = storage.nodes.values().filter(|node| statuses.contains_key(&node.name));
-        let attached: Vec<_> = attached.cloned().collect();
-        let nodes = StorageConnections::connect(&*self.leader.transport, &attached).await;
+        let (is_new, is_attached) =
+            (storage.waits_for_layout(removed), statuses.contains_key(removed));
+        let is_called = |node: &&StorageNode| {
+            statuses.contains_key(&node.name) || is_new && node.name == removed
+        };
+        let called: Vec<_> = storage.nodes.values().filter(is_called).cloned().collect();
+        let nodes = StorageConnections::connect(&*self.leader.transport, &called).await;
         let answers = |node: &StorageNode| {
             let mut opened = nodes.sessions().iter().map(|session| session.opened());
             opened.any(|found| found.node == node.name && found.incarnation == node.incarnation)
         };
         statuses.retain(|name, _| storage.nodes.get(name).is_some_and(answers));
+        if is_new && (is_attached || nodes.names().contains(removed)) {
+            statuses.entry(removed.to_owned()).or_default();
+        }
         nodes.close();
         statuses
     }
