@@ -64,6 +64,9 @@ enum CatchUpError {
     Peer(#[from] TransportError),
     #[error(transparent)]
     Store(#[from] StoreError),
+    /// Named records could not be stored.
+    #[error(transparent)]
+    Names(StoreError),
 }
 
 impl CatchUp {
@@ -95,8 +98,7 @@ impl CatchUp {
         if layout.node(&self.name).is_none() {
             return false;
         }
-        let mut complete = true;
-        compared.lacks_names = false;
+        let (mut complete, mut lacks_names) = (true, false);
         for peer in layout.nodes.iter().filter(|n| n.name != self.name) {
             let shared: Vec<PgId> = (0..u16::try_from(layout.pgs.len()).unwrap_or(u16::MAX))
                 .map(PgId)
@@ -105,13 +107,14 @@ impl CatchUp {
                 .collect();
             if let Err(error) = self.look_at(&layout, peer, &shared, compared).await {
                 tracing::debug!(%error, peer = %peer.name, "could not catch up from this node");
+                lacks_names |= matches!(error, CatchUpError::Names(_));
                 complete = false;
             }
         }
         self.followed.send_modify(|now| {
             now.names = compared.through(&layout, &self.name);
             now.staying_names = compared.with_staying(&layout, &self.name);
-            now.lacks_names = compared.lacks_names;
+            now.lacks_names = lacks_names;
             now.compared = layout.epoch;
         });
         complete &= self.take_over(&layout).await;
@@ -142,9 +145,10 @@ impl CatchUp {
         let switched = layout.moves.iter().filter(|m| m.switched && layout.keeps(&self.name, m.pg));
         let asked = parting.then_some(layout.epoch).or(switched.map(|m| m.since).max());
         if compared.is_due(&session, damaged, asked) {
-            let fetched = self.named(&*session, layout).await;
-            compared.lacks_names |= matches!(fetched, Err(CatchUpError::Store(_)));
-            fetched?;
+            self.named(&*session, layout).await.map_err(|error| match error {
+                CatchUpError::Store(error) => CatchUpError::Names(error),
+                other => other,
+            })?;
             compared.note(&session, damaged, layout.epoch);
         }
         pulled

@@ -189,15 +189,16 @@ impl NamedTable {
     /// # Errors
     /// [`IndexError`].
     pub fn cut(&self, segment: SegmentNumber, from: u64, to: u64) -> Result<(), IndexError> {
-        for (space, entry) in self.within(segment, from, to)? {
-            self.remove(space, &entry.key, &entry.location)?;
-        }
-        Ok(())
+        self.remove_all(self.within(segment, from, to)?)
     }
 
     /// Removes the names whose records are in other segments than these.
     pub(crate) fn retain(&self, segments: &BTreeSet<SegmentNumber>) -> Result<(), IndexError> {
-        for (space, entry) in self.located(|at| !segments.contains(&at.segment))? {
+        self.remove_all(self.located(|at| !segments.contains(&at.segment))?)
+    }
+
+    fn remove_all(&self, names: Vec<(u8, NamedEntry)>) -> Result<(), IndexError> {
+        for (space, entry) in names {
             self.remove(space, &entry.key, &entry.location)?;
         }
         Ok(())

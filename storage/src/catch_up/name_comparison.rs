@@ -16,8 +16,6 @@ pub(super) const FULL_COMPARISON_EVERY: u32 = 20;
 #[derive(Default)]
 pub(super) struct NameComparisons {
     peers: HashMap<String, LastComparison>,
-    /// Whether this check has found names that it could not store.
-    pub(super) lacks_names: bool,
 }
 
 struct LastComparison {
