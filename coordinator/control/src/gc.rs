@@ -20,12 +20,12 @@ mod stages;
 mod status;
 #[cfg(test)]
 mod tests;
+mod unlisted;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use outrider_proto::ids::{GroupId, JobId, LayoutEpoch, LeaseEpoch, PointId};
-use outrider_proto::root::Root;
+use outrider_proto::ids::{GroupId, JobId, LayoutEpoch, LeaseEpoch};
 use outrider_proto::rpc::storage_down::What;
 use outrider_proto::rpc::{self, CollectionStep};
 use outrider_state::jobs::{Job, Work};
@@ -33,9 +33,11 @@ use outrider_state::points::imports::ImportChange;
 use outrider_state::{Change, State, levels};
 pub use stages::interval;
 pub use status::{group_space, point_counts};
+pub use unlisted::RootSearch;
 
 use self::payload::GcPayload;
 use self::stages::{GcStage, Transition};
+use self::unlisted::UnlistedRoots;
 use crate::action::{Action, FollowUp, Scan};
 use crate::admission;
 use crate::context::Context;
@@ -74,27 +76,9 @@ pub(crate) struct GcController {
     problem: Option<(Duration, String)>,
     /// No GC run starts before this time, so that recovery points can be removed.
     not_before: Duration,
-    /// Root records that may belong to recovery points that the catalogue lacks.
-    pub(crate) unlisted: BTreeMap<PointId, Root>,
-    /// How often storage nodes had attached when the search for them began, and the nodes that did not
-    /// answer it. `None` before the first search has ended.
-    root_search: Option<(u64, BTreeSet<String>)>,
+    pub(crate) unlisted: UnlistedRoots,
     /// The last GC run and step that were sent to each storage node.
     ordered: PerSession<Option<(u64, CollectionStep)>>,
-}
-
-/// The result of looking for root records that the catalogue lacks.
-#[derive(Debug, Default)]
-pub struct RootSearch {
-    /// How often storage nodes had attached when it began.
-    pub attachments: u64,
-    /// The records that may belong to recovery points.
-    pub unlisted: Vec<Root>,
-    /// Points that have a removal record and no lock. A disk that was set back may have shown their root
-    /// records to an earlier search.
-    pub removed: BTreeSet<PointId>,
-    /// Storage nodes that did not list their root records.
-    pub silent: BTreeSet<String>,
 }
 
 /// An attempt at a backup. The next attempt asks the storage nodes again for all that it relies on.
@@ -158,11 +142,7 @@ impl GcController {
         cx: &Context<'_>,
     ) -> Vec<Action> {
         let (state, now) = (cx.state, cx.now.monotonic);
-        self.unlisted.retain(|id, root| {
-            !state.points.contains_key(id)
-                && !state.retention.has_ended(id)
-                && state.may_be_of(root.job, *id, root.taken_unix_ms)
-        });
+        self.unlisted.prune(state);
         let nodes = nodes(sessions, state);
         let obstacle = obstacle(state, &nodes).or_else(|| self.unread_roots(&nodes));
         let is_moving = obstacle == Some(GcObstacle::DataMoving);
@@ -179,8 +159,7 @@ impl GcController {
         {
             return Vec::new();
         }
-        let searched = self.root_search.as_ref().map(|(attachments, _)| *attachments);
-        if self.is_idle() && searched != Some(cx.backups.attachments()) {
+        if self.is_idle() && !self.unlisted.is_current(cx.backups.attachments()) {
             // The node that attached last may have the root record of an unlisted point.
             return Vec::new();
         }
@@ -277,30 +256,14 @@ impl GcController {
         self.is_confirmed |= confirm && matches!(self.stage, GcStage::Confirming(..));
     }
 
-    /// Treats the trees of these root records like those of listed points, for as long as the records
-    /// may belong to points. No GC run starts before all nodes were searched.
-    ///
-    /// Storage nodes take an unlisted tree with a missing page for the remains of a failed job, and
-    /// erase what lay below that page. After the coordinators have lost their state, it may be a
-    /// recovery point whose page is on a disk that is not mounted.
-    pub(crate) fn protect_unlisted(&mut self, search: RootSearch) {
-        let RootSearch { attachments, unlisted, removed, mut silent } = search;
-        self.unlisted.retain(|id, _| !removed.contains(id));
-        self.unlisted.extend(unlisted.into_iter().map(|root| (root.point, root)));
-        if let Some((_, before)) = self.root_search.take().filter(|(at, _)| *at == attachments) {
-            // The other nodes have answered an earlier search.
-            silent.retain(|node| before.contains(node));
-        }
-        self.root_search = Some((attachments, silent));
-    }
-
+    /// No GC run starts before all nodes were searched for root records that the catalogue lacks.
     fn unread_roots(&self, nodes: &BTreeMap<String, GcNode>) -> Option<GcObstacle> {
-        let (_, silent) = self.root_search.as_ref().filter(|_| self.is_idle())?;
-        silent.iter().find(|node| nodes.contains_key(*node)).cloned().map(GcObstacle::RootsUnread)
+        let silent = self.unlisted.silent().find(|node| nodes.contains_key(*node));
+        silent.filter(|_| self.is_idle()).cloned().map(GcObstacle::RootsUnread)
     }
 
     fn set_payload(&mut self, mut payload: GcPayload) {
-        self.unlisted.values().for_each(|root| payload.add_unlisted(root));
+        self.unlisted.lost().for_each(|root| payload.add_unlisted(root));
         self.payload = payload;
     }
 

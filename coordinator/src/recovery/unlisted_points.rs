@@ -190,10 +190,15 @@ impl UnlistedPointFinder {
         // A running job will report its commit itself. A job that ended without a commit made no
         // point.
         roots.retain(|id, record| {
-            let root = Root::decode(record.clear()).ok().filter(|root| {
-                replica.read(|state| state.may_be_of(root.job, *id, root.taken_unix_ms))
-            });
-            root.map(|root| search.unlisted.push(root)).is_some()
+            let Ok(root) = Root::decode(record.clear()) else { return false };
+            let may_be_point =
+                replica.read(|state| state.may_be_of(root.job, *id, root.taken_unix_ms));
+            if may_be_point {
+                search.unlisted.push(root);
+            } else if root.point == *id && replica.read(|state| state.is_uncommitted(&root)) {
+                search.uncommitted.push(root);
+            }
+            may_be_point
         });
         self.leader.tell(|c, _| c.protect_unlisted(search));
         if roots.is_empty() {

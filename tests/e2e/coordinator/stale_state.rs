@@ -280,3 +280,48 @@ async fn a_lost_point_that_lacks_its_pages_keeps_its_data() {
     })
     .await;
 }
+
+/// The coordinator is set back to before a job's commit, and the job is then cancelled.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_uncommitted_backup_keeps_its_data_until_an_operator_deletes_it() {
+    let mut fabric = Fabric::start(plan(1, 1, 1)).await;
+    fabric.vm("erp", "alpha", 8 * MIB).await;
+    fabric.agents[0].kill();
+    let job = fabric.operator.backup("erp", BackupKind::Full).await.job_id;
+    copy_coordinator(&mut fabric).await;
+    fabric.agents[0].restart();
+    let point = fabric.operator.done(&job).await.point_id;
+    fabric.agents[0].kill();
+    fabric.storage[0].kill();
+    put_coordinator_back(&mut fabric);
+    let folder = fabric.storage_dir(0);
+    std::fs::remove_dir_all(folder.join("state-copies")).expect("removed");
+    let stored = corruption::intact_records(&folder);
+    fabric.start_coordinator(0).await;
+    eventually("the job is cancelled", async || {
+        fabric.operator.cancel(&job).await.map_err(|e| e.to_string())
+    })
+    .await;
+    fabric.operator.ended(&job).await;
+    fabric.start_storage(0..1).await;
+
+    let advice = format!("`outrider point delete {point}`");
+    let collect = || done(&fabric, &["storage", "gc", "run", "--wait"]);
+    eventually("garbage collection names it", async || {
+        let status = done(&fabric, &["storage", "gc", "status"]).to_string();
+        if status.contains(&advice) { Ok(()) } else { Err(status) }
+    })
+    .await;
+    assert!(fabric.operator.points("erp").await.is_empty());
+    let end = collect();
+    assert!(corruption::intact_records(&folder).is_superset(&stored), "{end}");
+
+    done(&fabric, &["point", "delete", &point]);
+    eventually("its space comes back", async || {
+        let end = collect();
+        // Its few pages may wait for compaction.
+        let is_free = corruption::intact_records(&folder).len() < stored.len() / 2;
+        if is_free && end["next"] == "" { Ok(()) } else { Err(end.to_string()) }
+    })
+    .await;
+}

@@ -240,7 +240,7 @@ impl Oracle {
                 }
             }
         }
-        facts.garbage(members, listed, now)
+        facts.garbage(members, listed, now).or_else(|| facts.uncommitted(members))
     }
 
     /// The rare states that have occurred.
@@ -283,9 +283,9 @@ impl Facts {
     /// product may keep what could lie below its lost page.
     fn garbage(&self, members: &[String], listed: &[[u8; 16]], now_ms: u64) -> Option<String> {
         let is_deleted = |id: &[u8; 16]| {
-            self.points.get(id).is_some_and(|p| p.is_deleted)
+            let is_back = |point: &CompletePoint| point.was_removed && listed.contains(id);
+            self.points.get(id).is_some_and(|point| point.is_deleted && !is_back(point))
                 && !self.is_locked(*id, now_ms)
-                && !listed.contains(id)
         };
         let mut referenced = BTreeSet::<[u8; 32]>::new();
         for ((id, _), content) in self.uploads.iter().filter(|((id, _), _)| !is_deleted(id)) {
@@ -306,6 +306,17 @@ impl Facts {
             let item = own.find(|item| self.copies_on(members, *item) > 0)?;
             Some(format!("{item} of the deleted {} still takes space", name(*id)))
         })
+    }
+
+    /// The root record of a backup that was never reported complete, which keeps its data. Without its
+    /// keys, the product cannot tell what it is.
+    fn uncommitted(&self, members: &[String]) -> Option<String> {
+        let (&(id, _), _) = self.uploads.iter().find(|((id, _), content)| {
+            !self.points.contains_key(id)
+                && !self.destroyed.contains(&Item::Keys(content.domain))
+                && self.copies_on(members, Item::Root(*id)) > 0
+        })?;
+        Some(format!("the uncommitted {} still has its root record", name(id)))
     }
 
     fn violate(&mut self, invariant: &str, text: String) {

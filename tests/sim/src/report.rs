@@ -34,6 +34,7 @@ pub(crate) const RARE_STATES: &[&str] = &[
     "a proposal was applied without an answer",
     "a recovery found points newer than the state backup",
     "an off-site copy expired",
+    "an uncommitted backup was given up",
     "an unusual change held a point",
     "force-new continued from an old state",
     "retention deleted a point",

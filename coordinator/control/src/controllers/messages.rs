@@ -174,7 +174,7 @@ impl Controllers {
 
     /// Protects the trees of root records that the catalogue lacks from garbage collection.
     pub fn protect_unlisted(&mut self, search: RootSearch) {
-        self.gc.protect_unlisted(search);
+        self.gc.unlisted.record(search);
     }
 
     /// Whether locks were adopted for points that the catalogue lacks, since the last call.

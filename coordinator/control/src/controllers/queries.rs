@@ -121,7 +121,8 @@ impl Controllers {
         cx.state.storage.layout.nodes.iter().filter(is_old).cloned().collect()
     }
 
-    /// The root record of a point that the catalogue has lost, and that has not returned.
+    /// The root record of a point that the catalogue has lost, and that has not returned, or of an
+    /// uncommitted backup.
     pub fn unlisted_root(&self, point: &PointId) -> Option<Root> {
         self.gc.unlisted.get(point).cloned()
     }

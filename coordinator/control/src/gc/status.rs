@@ -5,10 +5,8 @@ use std::time::Duration;
 
 use outrider_process::config::ByteSize;
 use outrider_proto::ids::GroupId;
-use outrider_proto::root::Root;
 use outrider_proto::rpc;
 use outrider_state::State;
-use outrider_state::retention::moment;
 
 use super::{GcController, GcNode, GcObstacle, GcStage, nodes, obstacle};
 use crate::alarm::{Alarm, AlarmCode};
@@ -56,13 +54,13 @@ impl GcController {
             );
             DAMAGED_REMEDY.clone_into(&mut reply.next);
         }
-        let lost = self.unlisted.values().next();
-        if let Some(root) = lost.filter(|_| !matches!(self.stage, GcStage::Confirming(..))) {
+        let lost = self.unlisted.lost_remedy();
+        if let Some(remedy) = lost.filter(|_| !matches!(self.stage, GcStage::Confirming(..))) {
             if reply.reason.is_empty() {
                 "the data of a recovery point that is not listed is kept"
                     .clone_into(&mut reply.reason);
             }
-            reply.next = unlisted_remedy(root);
+            reply.next = remedy;
         }
         if let Some((_, why)) = &self.problem {
             reply.reason.clone_from(why);
@@ -74,6 +72,11 @@ impl GcController {
             {
                 (reply.reason, reply.next) = (stalled.what, stalled.next);
             }
+        }
+        if let Some(remedy) = self.unlisted.uncommitted_remedy().filter(|_| reply.reason.is_empty())
+        {
+            (reply.reason, reply.next) =
+                ("the data of an uncommitted backup is kept".to_owned(), remedy);
         }
         if let Some(last) = self.last {
             (reply.last_unix_ms, reply.freed_bytes) = (last.at_ms, last.freed_bytes);
@@ -130,14 +133,6 @@ pub fn group_space(
         own_bytes: own_bytes.get(&id).copied(),
     };
     groups.into_iter().map(view).collect()
-}
-
-fn unlisted_remedy(root: &Root) -> String {
-    let (point, vm, taken) = (root.point, root.vm_guid, moment(root.taken_unix_ms));
-    format!(
-        "the coordinators have lost a recovery point of VM {vm}, taken {taken}, and have not found all of its data: bring back the disk \
-         that had it, and it is listed again; or give it up for good with `outrider point delete {point}`"
-    )
 }
 
 fn unusual_share(permille: u32) -> String {

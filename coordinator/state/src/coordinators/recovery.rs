@@ -8,10 +8,11 @@ use std::collections::BTreeSet;
 
 use outrider_proto::ids::{CleanupTaskId, JobId, NodeIncarnation, PointId, VmKey};
 use outrider_proto::model::legacy::NO_BASE_AFTER_RECOVERY;
+use outrider_proto::root::Root;
 use serde::{Deserialize, Serialize};
 
-use crate::jobs::JobEnd;
 use crate::jobs::cleanup::CleanupTask;
+use crate::jobs::{Job, JobEnd};
 use crate::points::Point;
 use crate::points::imports::job_of;
 use crate::{Outcome, State, levels};
@@ -172,6 +173,13 @@ impl State {
             None => taken_ms > self.jobs.pruned().ended_until_ms,
             Some(_) => self.recovery.as_ref().is_some_and(|r| r.voided.contains(&job)),
         }
+    }
+
+    /// Whether the job of a root record has ended without committing it.
+    pub fn is_uncommitted(&self, root: &Root) -> bool {
+        !self.may_be_of(root.job, root.point, root.taken_unix_ms)
+            && root.job != job_of(root.point)
+            && self.jobs.get(root.job).is_none_or(Job::has_ended)
     }
 }
 

@@ -262,11 +262,19 @@ impl Claims {
             && let RetentionChange::RemoveLost { point, .. } = **change
             && after.retention.removing.contains_key(&point)
         {
-            self.recorder.reach("a lost point was given up");
+            self.recorder.reach(if ledger.committed.contains(&point) {
+                "a lost point was given up"
+            } else {
+                "an uncommitted backup was given up"
+            });
             let history = ledger.history(point);
             (history.hold, history.deleted_ms) = (None, None);
             let storage = &after.storage;
-            let unused = storage.nodes.keys().filter(|node| storage.waits_for_layout(node));
+            let unused = storage.nodes.keys().filter(|node| {
+                let wish = storage.desired.nodes.get(*node);
+                !storage.layout.nodes.contains(node)
+                    && wish.is_none_or(|w| !(w.joined || w.leaving || w.away || w.removing))
+            });
             let nodes = Vec::from_iter(storage.layout.nodes.iter().chain(unused).cloned());
             self.oracle.given_up(point.to_bytes(), &nodes);
         }

@@ -1,6 +1,7 @@
 //! Garbage collection through whole rounds: state and reports in, orders out.
 
-use outrider_proto::ids::{ChunkId, VmGuid, VmIncarnation};
+use outrider_proto::ids::{ChunkId, PointId, VmGuid, VmIncarnation};
+use outrider_proto::root::Root;
 use outrider_proto::rpc::agent_up;
 use outrider_state::Outcome;
 
@@ -8,6 +9,20 @@ use super::*;
 use crate::Round;
 use crate::alarm::AlarmCode;
 use crate::testing::{HOUR, NODES, TestLeader, to_storage};
+
+fn root_of(point: PointId, job: JobId, taken_unix_ms: u64) -> Root {
+    Root {
+        point,
+        job,
+        vm_hash: [0; 32],
+        vm_guid: VmGuid::random(),
+        incarnation: VmIncarnation(1),
+        manifest: ChunkId([9; 32]),
+        taken_unix_ms,
+        lock_until_unix_ms: 0,
+        lease_epoch: LeaseEpoch(1),
+    }
+}
 
 /// Runs a round, and returns the order that `s1` gets in it.
 fn order(leader: &mut TestLeader) -> Option<rpc::CollectionOrder> {
@@ -85,17 +100,7 @@ fn an_offline_node_blocks_gc_and_raises_an_alarm() {
 fn an_unlisted_tree_is_marked_while_it_may_be_a_recovery_point() {
     let mut leader = TestLeader::with_storage();
     let point = PointId::random();
-    let root = Root {
-        point,
-        job: JobId::random(),
-        vm_hash: [0; 32],
-        vm_guid: VmGuid::random(),
-        incarnation: VmIncarnation(1),
-        manifest: ChunkId([9; 32]),
-        taken_unix_ms: leader.w.now,
-        lock_until_unix_ms: 0,
-        lease_epoch: LeaseEpoch(1),
-    };
+    let root = root_of(point, JobId::random(), leader.w.now);
     leader.backups.node_attached();
     leader.controllers.request_gc(true, false);
     assert_eq!(order(&mut leader).map(|order| order.step()), Some(CollectionStep::None));
@@ -129,4 +134,26 @@ fn an_unlisted_tree_is_marked_while_it_may_be_a_recovery_point() {
         leader.controllers.unlisted_root(&point).is_none(),
         "another node has its removal record"
     );
+}
+
+#[test]
+fn a_backup_is_called_uncommitted_only_when_its_job_has_ended_without_it() {
+    for commits in [false, true] {
+        let mut leader = TestLeader::with_storage();
+        let vm = leader.w.vm(1, "hv1");
+        let (job, epoch) = leader.w.leased(&vm, "hv1");
+        let point = leader.w.proposal(job, epoch).point;
+        let root = root_of(point, job, leader.w.now);
+        assert!(!leader.w.state.is_uncommitted(&root), "its job runs");
+        if commits {
+            assert_eq!(leader.w.commit(job, epoch), Outcome::Committed(point));
+        }
+        leader.w.finish(job, epoch, commits, None);
+        let uncommitted = vec![root];
+        leader.controllers.protect_unlisted(RootSearch { uncommitted, ..Default::default() });
+        order(&mut leader);
+        let status = leader.decide(|controllers, cx| controllers.gc_status(cx));
+        assert_eq!(status.next.contains(&format!("point delete {point}")), !commits, "{status:?}");
+        assert_eq!(leader.controllers.unlisted_root(&point).is_some(), !commits);
+    }
 }

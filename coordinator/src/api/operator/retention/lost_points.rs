@@ -1,6 +1,7 @@
-//! Gives up recovery points that the catalogue has lost, and whose data is incomplete.
+//! Gives up recovery points that the catalogue has lost, and whose data is incomplete, and backups that
+//! were never committed.
 //!
-//! Such a point cannot return from its root record, and garbage collection keeps all that may belong to
+//! Such a point does not return from its root record, and garbage collection keeps all that may belong to
 //! it. There is nothing to undelete, so its removal begins at once.
 
 use outrider_control::admission::deletion_obstacle;
@@ -36,7 +37,7 @@ impl OperatorService {
         Ok(())
     }
 
-    /// `None` if all storage nodes have answered that they lack one of its records.
+    /// `None` if all storage nodes have answered, and it is uncommitted or they lack one of its records.
     async fn reason_to_wait(&self, root: &Root) -> Result<Option<String>, Status> {
         if let Some(obstacle) = self.leader.ask(|_, cx| deletion_obstacle(cx)) {
             return Ok(Some(obstacle));
@@ -45,12 +46,11 @@ impl OperatorService {
         let offline = self.leader.layout().nodes.into_iter().filter(|node| !node.online);
         let mut silent = count.unreachable;
         silent.extend(offline.map(|node| node.name));
-        Ok(match (silent.first(), count.missing) {
-            (Some(node), _) => Some(format!("storage node {node} may have its data: start it")),
-            (None, None) => {
-                Some("it is complete: wait until `outrider point list` shows it".into())
-            }
-            (None, Some(_)) => None,
+        let may_return = count.missing.is_none() && !self.read(|state| state.is_uncommitted(root));
+        Ok(match silent.first() {
+            Some(node) => Some(format!("storage node {node} may have its data: start it")),
+            None => may_return
+                .then(|| "it is complete: wait until `outrider point list` shows it".into()),
         })
     }
 }

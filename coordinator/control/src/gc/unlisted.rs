@@ -1,0 +1,102 @@
+//! Root records that the catalogue lacks. Garbage collection keeps their data, and operators may give
+//! it up.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use outrider_proto::ids::PointId;
+use outrider_proto::root::Root;
+use outrider_state::State;
+use outrider_state::retention::moment;
+
+/// The result of looking for root records that the catalogue lacks.
+#[derive(Debug, Default)]
+pub struct RootSearch {
+    /// How often storage nodes had attached when it began.
+    pub attachments: u64,
+    /// The records that may belong to recovery points.
+    pub unlisted: Vec<Root>,
+    /// The records of jobs that have ended without committing them.
+    pub uncommitted: Vec<Root>,
+    /// Points that have a removal record and no lock. A disk that was set back may have shown their root
+    /// records to an earlier search.
+    pub removed: BTreeSet<PointId>,
+    /// Storage nodes that did not list their root records.
+    pub silent: BTreeSet<String>,
+}
+
+/// What the searches under this leader have found.
+#[derive(Debug, Default)]
+pub(crate) struct UnlistedRoots {
+    lost: BTreeMap<PointId, Root>,
+    uncommitted: BTreeMap<PointId, Root>,
+    /// How often storage nodes had attached when the last search began. `None` before the first has ended.
+    attachments: Option<u64>,
+    /// The nodes that have answered no search since then.
+    silent: BTreeSet<String>,
+}
+
+impl UnlistedRoots {
+    pub(crate) fn record(&mut self, search: RootSearch) {
+        let RootSearch { attachments, unlisted, uncommitted, removed, mut silent } = search;
+        for (known, found) in [(&mut self.lost, unlisted), (&mut self.uncommitted, uncommitted)] {
+            known.retain(|id, _| !removed.contains(id));
+            known.extend(found.into_iter().map(|root| (root.point, root)));
+        }
+        if self.attachments.replace(attachments) == Some(attachments) {
+            silent.retain(|node| self.silent.contains(node));
+        }
+        self.silent = silent;
+    }
+
+    /// Forgets the records that the state has accounted for since they were found.
+    pub(super) fn prune(&mut self, state: &State) {
+        let is_unknown =
+            |id: &PointId| !state.points.contains_key(id) && !state.retention.has_ended(id);
+        self.lost.retain(|id, root| {
+            is_unknown(id) && state.may_be_of(root.job, *id, root.taken_unix_ms)
+        });
+        self.uncommitted.retain(|id, root| is_unknown(id) && state.is_uncommitted(root));
+    }
+
+    pub(crate) fn get(&self, point: &PointId) -> Option<&Root> {
+        self.lost.get(point).or_else(|| self.uncommitted.get(point))
+    }
+
+    /// The records whose trees are marked like those of listed points.
+    ///
+    /// Storage nodes take an unlisted tree with a missing page for the remains of a failed job, and
+    /// erase what lay below that page. After the coordinators have lost their state, it may be a
+    /// recovery point whose page is on a disk that is not mounted.
+    pub(super) fn lost(&self) -> impl Iterator<Item = &Root> {
+        self.lost.values()
+    }
+
+    /// Whether a search began after the last storage node had attached.
+    pub(super) fn is_current(&self, attachments: u64) -> bool {
+        self.attachments == Some(attachments)
+    }
+
+    pub(super) fn silent(&self) -> impl Iterator<Item = &String> {
+        self.silent.iter()
+    }
+
+    /// What to do about a lost point, if there is one.
+    pub(super) fn lost_remedy(&self) -> Option<String> {
+        let root = self.lost().next()?;
+        let (point, vm, taken) = (root.point, root.vm_guid, moment(root.taken_unix_ms));
+        Some(format!(
+            "the coordinators have lost a recovery point of VM {vm}, taken {taken}, and have not found all of its data: bring back the disk \
+             that had it, and it is listed again; or give it up for good with `outrider point delete {point}`"
+        ))
+    }
+
+    /// What to do about an uncommitted backup, if there is one.
+    pub(super) fn uncommitted_remedy(&self) -> Option<String> {
+        let root = self.uncommitted.values().next()?;
+        let (point, vm, taken) = (root.point, root.vm_guid, moment(root.taken_unix_ms));
+        Some(format!(
+            "the coordinators know of no commit for the backup of VM {vm}, taken {taken}, so it is not a recovery point: free its space \
+             for good with `outrider point delete {point}`"
+        ))
+    }
+}
