@@ -4,7 +4,7 @@ use std::path::Path;
 
 use outrider_lab::{Comparison, DiskSource};
 use outrider_proto::rpc::{self, BackupKind};
-use outrider_tests::command::{done, refused};
+use outrider_tests::command::{cli, done, refused};
 use outrider_tests::fabric::MIB;
 use outrider_tests::restores::{in_place, report};
 use outrider_tests::{Fabric, Plan, eventually};
@@ -25,9 +25,18 @@ async fn an_excluded_disk_raises_nothing_survives_restores_and_comes_back_from_a
     fabric.write(VM, 4 * MIB, 1).await;
     let whole = fabric.operator.backed_up(VM, BackupKind::Full).await;
 
-    let shown = done(&fabric, &["vm", "exclude-disk", VM, "2"]);
+    // An agent that reads a VM while its checkpoint is merged reports disks without ids until its next read.
+    let exclude = async |disk| {
+        eventually("the disks have ids", async || {
+            let outcome = cli(&fabric, &["vm", "exclude-disk", VM, disk, "--json"]);
+            if outcome.stderr.contains("it has no id") { Err(outcome.stderr) } else { Ok(outcome) }
+        })
+        .await
+    };
+    let shown = exclude("2").await.json();
     assert_eq!(shown["vm"]["excluded_disks"][0]["disk_id"], whole.disks[1].disk_id.as_str());
-    refused(&fabric, &["vm", "exclude-disk", VM, "1"], "no disk would be left");
+    let last = exclude("1").await;
+    assert!(last.code != Some(0) && last.stderr.contains("no disk would be left"), "{last:?}");
     fabric.write(VM, 4 * MIB, 2).await;
     let job = fabric.operator.backup(VM, BackupKind::Incremental).await;
     let job = fabric.operator.done(&job.job_id).await;
