@@ -190,11 +190,7 @@ async fn a_host_that_is_removed_clean_leaves_nothing_and_its_name_is_free() {
     fabric.operator.backed_up("two", BackupKind::Full).await;
     // This VM migrates before the host leaves. Its base travels with it and stays.
     fabric.lab.migrate("two", "alpha", MigrationKind::Live).await.expect("moved");
-    eventually("it is followed", async || {
-        let vm = fabric.operator.vm("two").await.map_err(|e| e.to_string())?;
-        if vm.host == "alpha" { Ok(()) } else { Err(vm.host) }
-    })
-    .await;
+    fabric.operator.placed_on("two", "alpha").await;
 
     // Without coordinators nothing is removed.
     fabric.coordinators[0].kill();
@@ -231,11 +227,7 @@ async fn a_host_that_is_removed_clean_leaves_nothing_and_its_name_is_free() {
     // VM continues from its base.
     fabric.plan.hosts.retain(|h| h != "gamma");
     fabric.lab.migrate("one", "beta", MigrationKind::Live).await.expect("moved");
-    eventually("it is followed", async || {
-        let vm = fabric.operator.vm("one").await.map_err(|e| e.to_string())?;
-        if vm.host == "beta" { Ok(()) } else { Err(vm.host) }
-    })
-    .await;
+    fabric.operator.placed_on("one", "beta").await;
     let point = fabric.operator.backed_up("one", BackupKind::Incremental).await;
     assert_eq!(point.kind(), BackupKind::Full, "{point:?}");
     let reported = point.reasons.iter().any(|r| r.contains("gamma left the fabric"));
@@ -247,11 +239,7 @@ async fn a_host_that_is_removed_clean_leaves_nothing_and_its_name_is_free() {
     // and what could not be cleaned is listed.
     let mut agent = joined(&mut fabric, &root).await;
     fabric.lab.migrate("one", "gamma", MigrationKind::Live).await.expect("moved");
-    eventually("it is followed", async || {
-        let vm = fabric.operator.vm("one").await.map_err(|e| e.to_string())?;
-        if vm.host == "gamma" { Ok(()) } else { Err(vm.host) }
-    })
-    .await;
+    fabric.operator.placed_on("one", "gamma").await;
     fabric.coordinators[0].kill();
     let outcome = node(&root, &["uninstall", "--clean", "--force"]);
     assert_eq!(outcome.code, Some(0), "{outcome:?}");

@@ -15,11 +15,7 @@ async fn doubt_after_a_crash_ends_only_when_everything_was_read() {
     fabric.operator.backed_up(vm, BackupKind::Full).await;
     fabric.agent("alpha").kill();
     fabric.lab.crash_host("alpha").await.expect("crashed");
-    eventually("it runs on beta", async || {
-        let vm = fabric.operator.vm(vm).await.map_err(|e| e.to_string())?;
-        if vm.host == "beta" { Ok(()) } else { Err(format!("it is on {:?}", vm.host)) }
-    })
-    .await;
+    fabric.operator.placed_on(vm, "beta").await;
     for seed in [71, 72] {
         fabric.write(vm, MIB, seed).await;
         let point = fabric.operator.backed_up(vm, BackupKind::Incremental).await;
