@@ -32,18 +32,16 @@ fn outrider(args: &[&str]) -> Outcome {
     tokio::task::block_in_place(|| run(args, &[]))
 }
 
-/// Every file below a folder with its length, except those that running processes write by themselves.
-fn files(dir: &Path) -> Vec<(PathBuf, u64)> {
+/// Every file below a folder with its length, except logs and the folders that are `in_use`.
+fn files(dir: &Path, in_use: &[PathBuf]) -> Vec<(PathBuf, u64)> {
     let mut found = Vec::new();
     for entry in std::fs::read_dir(dir).into_iter().flatten().flatten() {
         let path = entry.path();
-        if entry.file_name().to_string_lossy().starts_with("storage-")
-            || path.extension().is_some_and(|extension| extension == "log")
-        {
+        if in_use.contains(&path) || path.extension().is_some_and(|extension| extension == "log") {
             continue;
         }
         if path.is_dir() {
-            found.extend(files(&path));
+            found.extend(files(&path, in_use));
         } else {
             found.push((path, entry.metadata().expect("a file").len()));
         }
@@ -96,7 +94,8 @@ async fn all_coordinators_are_lost_minutes_after_a_commit_and_everything_comes_b
     assert_eq!(compared, Comparison::Identical);
 
     // A recovery kit that is refused changes nothing.
-    let before = files(fabric.dir());
+    let in_use = [0, 1, 2].map(|place| fabric.storage_dir(place));
+    let before = files(fabric.dir(), &in_use);
     let sheet = std::fs::read_to_string(&kit).expect("a text");
     let bad = tempfile::tempdir().expect("a folder");
     let bad = bad.path().join("kit.txt");
@@ -119,7 +118,7 @@ async fn all_coordinators_are_lost_minutes_after_a_commit_and_everything_comes_b
     let refused = fabric.recover(&bad, 0);
     assert_eq!(refused.code, Some(3), "{refused:?}");
     assert!(refused.stdout.contains("take the kit of this fabric"), "{refused:?}");
-    assert_eq!(files(fabric.dir()), before, "nothing was written");
+    assert_eq!(files(fabric.dir(), &in_use), before, "nothing was written");
 
     let recovered = fabric.recover(&kit, 0);
     assert_eq!(recovered.code, Some(0), "{recovered:?}");

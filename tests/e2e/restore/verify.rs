@@ -47,7 +47,7 @@ async fn corruption_fails_content_verification_and_a_check_of_the_source_repairs
     // The storage node reports the repair some time after the backup.
     eventually("the first point is intact again", async || {
         let outcome = cli(&fabric, &["verify", "restore", "--point", &point.point_id]);
-        let is_damaged = outcome.stdout.contains("not checked");
+        let is_damaged = outcome.stdout.contains("not checked: it cannot be restored completely");
         assert!(is_damaged || outcome.code == Some(0), "{outcome:?}");
         if is_damaged { Err(outcome.stdout) } else { Ok(()) }
     })
