@@ -16,6 +16,11 @@ printf 'libvirt-qemu:x:65534:65534::/:/bin/false\n' | cat /etc/passwd - >passwd
 printf 'libvirt-qemu:x:65534:\n' | cat /etc/group - >group
 mount --bind passwd /etc/passwd
 mount --bind group /etc/group
+# Guests are emulated. Where only root may use KVM, libvirt offers it although QEMU cannot open it, and probes QEMU again at each call.
+if [ -e /dev/kvm ]; then
+    install -m 0 /dev/null no-kvm
+    mount --bind no-kvm /dev/kvm
+fi
 mount -t sysfs sysfs /sys
 hostname "$3"
 ip link set lo up
