@@ -274,6 +274,8 @@ fn configure(
                 "-master.telemetry=false",
                 "-master.volumeSizeLimitMB=64",
                 "-volume.max=40",
+                // The default is 1% of the disk, however large that is.
+                "-volume.minFreeSpace=256MiB",
             ]);
             command.args(["-s3", "-s3.config=s3.json", "-s3.port.iceberg=0", "-s3.port", &port]);
             for service in ["s3", "filer"] {
