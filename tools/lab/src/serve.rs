@@ -274,6 +274,9 @@ impl Session {
         let cluster = &self.cluster;
         self.answers(host)?;
         schema::check_request(host, &ask)?;
+        if let Ask::Query { wql: read, .. } | Ask::Associators { assoc_class: read, .. } = &ask {
+            methods::wait_if_held(cluster, read, None, host, &self.gone).await?;
+        }
         match ask {
             Ask::Query { namespace, wql } => {
                 cluster.read(|s| classes::query(s, host, &namespace, &wql)).map(Answer::Objects)

@@ -154,7 +154,8 @@ pub enum When {
 /// Holds one call of a method.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct HoldSpec {
-    /// Method name.
+    /// Method name. Reads can be held before they run, by the text of a query or the class of an
+    /// association.
     pub method: String,
     /// Restricts the hold to this VM (name or GUID).
     pub vm: Option<String>,

@@ -89,16 +89,7 @@ pub(crate) async fn exec(
     caller_gone: &CancellationToken,
 ) -> Result<Object, Refusal> {
     let vm = cluster.read(|s| args::vm_of(s, &call));
-    if let Some(hold) = cluster.change(|s| s.catch(&call.method, vm, &call.host, When::Before)) {
-        cluster.change(|s| s.hold_now(hold));
-        let _ends_with_caller = EndHold { cluster, hold };
-        tokio::select! {
-            () = released(cluster, hold) => {}
-            () = caller_gone.cancelled() => {
-                return Err(invalid(&call.method, "the caller disappeared before the call happened"));
-            }
-        }
-    }
+    wait_if_held(cluster, &call.method, vm, &call.host, caller_gone).await?;
     let inner = cluster.clone();
     let work = cluster.tasks.spawn(async move { perform(&inner, call, vm).await });
     work.await.unwrap_or_else(|_| Err(invalid("the call", "the lab is ending")))
@@ -175,6 +166,31 @@ async fn perform(cluster: &Arc<Cluster>, call: Call, vm: Option<Uuid>) -> Result
     }
     let with_code = !cluster.read(|s| s.has_quirk(Quirk::ClusterErrorsLackCodes));
     super::schema::finish_method(&call.path, &call.method, &outcome.out, with_code)
+}
+
+/// Blocks a call or a read while a hold for its `name` lasts.
+pub(crate) async fn wait_if_held(
+    cluster: &Arc<Cluster>,
+    name: &str,
+    vm: Option<Uuid>,
+    host: &str,
+    caller_gone: &CancellationToken,
+) -> Result<(), Refusal> {
+    // A change wakes everything that waits for the state.
+    if cluster.read(|s| s.holds.is_empty()) {
+        return Ok(());
+    }
+    let Some(hold) = cluster.change(|s| s.catch(name, vm, host, When::Before)) else {
+        return Ok(());
+    };
+    cluster.change(|s| s.hold_now(hold));
+    let _ends_with_caller = EndHold { cluster, hold };
+    tokio::select! {
+        () = released(cluster, hold) => Ok(()),
+        () = caller_gone.cancelled() => {
+            Err(invalid(name, "the caller disappeared before the call happened"))
+        }
+    }
 }
 
 /// Waits for the job of a call, and returns its result instead.
