@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::hyperv::fixture::{DEADLINE, World, times};
 use outrider_hypervisor::config::JobTimes;
 use outrider_hypervisor::{HostInventory, InventoryEvent, VmSummary};
-use outrider_lab::{Fault, FaultKind, HostShape, MigrationKind};
+use outrider_lab::{Fault, FaultKind, HoldSpec, HostShape, MigrationKind, WaitFor, When};
 use outrider_proto::ids::VmGuid;
 use tokio::sync::mpsc::Receiver;
 
@@ -87,6 +87,17 @@ impl World {
 
     async fn late(&self, kind: FaultKind) -> u64 {
         self.lab.set_fault(Fault::new(kind).on_vm(&self.name())).await.expect("in force")
+    }
+
+    async fn hold_read(&self, read: &str) -> u64 {
+        let hold = HoldSpec { method: read.into(), vm: None, host: None, when: When::Before };
+        self.lab.hold(hold).await.expect("held")
+    }
+
+    async fn delete_vm_during(&self, hold: u64) {
+        self.lab.wait(WaitFor::MethodHeld { hold }, DEADLINE).await.expect("the agent reads");
+        self.lab.delete_vm(&self.name()).await.expect("deleted");
+        self.lab.release(hold).await.expect("released");
     }
 
     async fn clear(&self, fault: u64) {
@@ -267,4 +278,46 @@ async fn an_isolated_host_is_neither_up_nor_down_and_claims_nothing() {
     world.lab.drain_host("alpha").await.expect("drained");
     beta.until(realized(vm)).await;
     beta.nothing_yet(|c| matches!(c, InventoryEvent::HostChanged { up: false, .. }));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn disks_keep_their_ids_when_a_merge_ends_during_a_read() {
+    let world = World::small().await;
+    let (lab, vm) = (&world.lab, world.name());
+    let checkpoint = lab.user_checkpoint(&vm, "before").await.expect("made");
+    let mut watch = Watch::begin(&world, "alpha").await;
+    let hold = world.hold_read("GetVirtualHardDiskSettingData").await;
+    lab.pause_vm(&vm).await.expect("paused");
+    lab.wait(WaitFor::MethodHeld { hold }, DEADLINE).await.expect("the agent reads a disk");
+    lab.delete_checkpoint(&vm, checkpoint).await.expect("deleted");
+    lab.wait(WaitFor::NoMerge { vm }, DEADLINE).await.expect("merged");
+    lab.release(hold).await.expect("released");
+
+    let changes = watch.until(realized(world.guid())).await;
+    let Some(InventoryEvent::VmChanged(seen)) = changes.last() else { panic!("{changes:?}") };
+    assert_eq!(seen.disks.len(), world.vm.disks.len());
+    assert!(seen.disks.iter().all(|disk| disk.disk_id.is_some()), "{seen:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_vm_that_leaves_during_a_read_is_not_reported_without_its_disks() {
+    let world = World::small().await;
+    let mut watch = Watch::begin(&world, "alpha").await;
+    let hold = world.hold_read("Msvm_VirtualSystemSettingDataComponent").await;
+    world.lab.stop_vm(&world.name()).await.expect("off");
+    world.delete_vm_during(hold).await;
+    for change in watch.until(gone(world.guid())).await {
+        let is_bare = matches!(&change, InventoryEvent::VmChanged(vm) if vm.disks.is_empty());
+        assert!(!is_bare, "{change:?}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_vm_that_leaves_during_an_inventory_is_not_listed() {
+    let world = World::small().await;
+    world.lab.stop_vm(&world.name()).await.expect("off");
+    let hypervisor = world.hypervisor("alpha").await;
+    let hold = world.hold_read("SELECT * FROM Msvm_StorageAllocationSettingData").await;
+    let (inventory, ()) = tokio::join!(hypervisor.inventory(), world.delete_vm_during(hold));
+    assert_eq!(inventory.expect("an inventory").vms, []);
 }

@@ -25,7 +25,7 @@ async fn an_excluded_disk_raises_nothing_survives_restores_and_comes_back_from_a
     fabric.write(VM, 4 * MIB, 1).await;
     let whole = fabric.operator.backed_up(VM, BackupKind::Full).await;
 
-    // An agent that reads a VM while its checkpoint is merged reports disks without ids until its next read.
+    // If a merge also ends during the agent's second read, a disk lacks its id until the next one.
     let exclude = async |disk| {
         eventually("the disks have ids", async || {
             let outcome = cli(&fabric, &["vm", "exclude-disk", VM, disk, "--json"]);

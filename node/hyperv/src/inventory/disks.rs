@@ -43,10 +43,7 @@ impl HyperV {
     /// The disks among a VM's components, in slot order.
     pub(crate) async fn disks(&self, parts: &[Object], remembered: bool) -> Vec<VmDisk> {
         let mut disks = described(parts);
-        for disk in disks
-            .iter_mut()
-            .filter(|d| matches!(d.format, DiskFileFormat::Vhdx | DiskFileFormat::Vhd))
-        {
+        for disk in disks.iter_mut().filter(|disk| is_image(disk)) {
             let known = if remembered { self.disk_cache.get(&disk.path) } else { None };
             let facts = match known {
                 Some(facts) => Some(facts),
@@ -58,6 +55,25 @@ impl HyperV {
             }
         }
         disks
+    }
+
+    /// The disks of a VM. A merge may remove a file after the settings have named it; the VM then has
+    /// another file, which is read instead.
+    pub(crate) async fn current_disks(
+        &self,
+        settings: &Object,
+    ) -> Result<Vec<VmDisk>, HypervisorError> {
+        let disks = self.disks(&self.components(settings).await?, false).await;
+        if disks.iter().all(|disk| disk.disk_id.is_some() || !is_image(disk)) {
+            return Ok(disks);
+        }
+        let parts = self.components(settings).await?;
+        let is_new = |now: &VmDisk| disks.iter().all(|disk| disk.path != now.path);
+        Ok(if described(&parts).iter().any(is_new) {
+            self.disks(&parts, false).await
+        } else {
+            disks
+        })
     }
 
     /// What the image service reports of a disk file.
@@ -80,6 +96,10 @@ impl HyperV {
         let id = facts.str("VirtualDiskId").and_then(|t| t.trim_matches(['{', '}']).parse().ok());
         Some((id, facts.u64("MaxInternalSize").unwrap_or(0)))
     }
+}
+
+fn is_image(disk: &VmDisk) -> bool {
+    matches!(disk.format, DiskFileFormat::Vhdx | DiskFileFormat::Vhd)
 }
 
 /// Whether a VM's components include a SCSI controller.

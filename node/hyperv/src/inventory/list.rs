@@ -57,7 +57,7 @@ impl HyperV {
             }
             seen.disks = self.disks(parts.get(&vm.0).unwrap_or(&nothing), true).await;
             seen.volumes = self.cluster.usual.volumes(&seen.disks);
-            vms.push(seen);
+            vms.extend(self.if_still_here(seen).await?);
         }
         for system in &planned {
             let Some(vm) = wql::named_guid(system) else { continue };
@@ -79,11 +79,17 @@ impl HyperV {
         seen.replica = role(&seen, &self.replications(std::slice::from_ref(&system)).await?);
         if let Some(settings) = self.active_settings(vm).await? {
             configured(&mut seen, &settings);
-            let parts = self.components(&settings).await?;
-            seen.disks = self.disks(&parts, false).await;
+            seen.disks = self.current_disks(&settings).await?;
             seen.volumes = self.cluster.usual.volumes(&seen.disks);
         }
-        Ok(Some(seen))
+        self.if_still_here(seen).await
+    }
+
+    /// A VM that leaves during a read seems to have no disks. Reported like that, it would not be
+    /// recognised by them in another cluster.
+    async fn if_still_here(&self, seen: VmSummary) -> Result<Option<VmSummary>, HypervisorError> {
+        let is_here = !seen.disks.is_empty() || self.system(seen.guid).await?.is_some();
+        Ok(is_here.then_some(seen))
     }
 
     pub(crate) async fn system(&self, vm: VmGuid) -> Result<Option<Object>, HypervisorError> {

@@ -33,7 +33,7 @@ pub(crate) fn exclusion(
         )
     } else if !is_real(disk) {
         Some(
-            "it has no id; for pass-through and shared disks, use `outrider group edit --accept-incomplete`",
+            "it has no id; if a checkpoint is being merged, try again afterwards; for pass-through and shared disks, use `outrider group edit --accept-incomplete`",
         )
     } else if vm.disks.iter().filter(|other| other.id == disk.id).count() > 1 {
         Some(
