@@ -91,7 +91,7 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
                 }
                 return Ok(ExitCode::SUCCESS);
             }
-            job::follow(&operator, &ids, &[], timeout, json).await
+            job::follow(&operator, &ids, timeout, json).await
         }
         Command::Discard { vm, connection } => {
             let operator = connection.open()?;

@@ -2,6 +2,7 @@
 
 mod details;
 mod progress;
+mod restored_vms;
 mod wait;
 
 use std::process::ExitCode;
@@ -15,7 +16,7 @@ use outrider_proto::rpc;
 use outrider_terminal::output::{self, bytes};
 use outrider_terminal::{CommandError, CommandResult};
 use serde::Serialize;
-pub(super) use wait::{Watched, follow, report, wait, watch};
+pub(super) use wait::{Watched, follow, report, wait, watch, watch_started};
 
 use super::connect::Connection;
 
@@ -118,7 +119,7 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
         }
         Command::Export(args) => super::history::export_jobs(args, json).await,
         Command::Watch { jobs, timeout, connection } => {
-            follow(&connection.open()?, &jobs, &[], timeout, json).await
+            follow(&connection.open()?, &jobs, timeout, json).await
         }
         Command::Show { job, connection } => show_one(&connection.open()?, job, json).await,
         Command::Cancel { job, connection } => {

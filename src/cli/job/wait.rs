@@ -1,7 +1,7 @@
 //! Waits for jobs until they end, until a timeout, or until Ctrl-C. The jobs continue in any case.
 
 use std::process::ExitCode;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use outrider_api::jobs::JobList;
 use outrider_client::{Follow, Operator, has_ended, has_succeeded};
@@ -10,7 +10,7 @@ use outrider_proto::rpc;
 use outrider_terminal::{CommandError, CommandResult, Exit, INTERRUPTED, output};
 
 use super::progress::Progress;
-use super::{StartedJobs, details, started};
+use super::{StartedJobs, details, restored_vms, started};
 use crate::cli::wait::{WaitArgs, elapsed};
 
 /// Prints the created jobs, or waits for them.
@@ -31,18 +31,22 @@ pub(in crate::cli) async fn wait(
     json: bool,
 ) -> CommandResult {
     let ids: Vec<_> = began.jobs.into_iter().map(|job| job.job_id).collect();
-    follow(operator, &ids, &began.skipped, timeout, json).await
+    let watched = watch_started(operator, &ids, timeout, json).await?;
+    Ok(print_results(watched, &began.skipped, json))
 }
 
 /// Follows jobs and reports their results.
 pub(in crate::cli) async fn follow(
     operator: &Operator,
     ids: &[String],
-    skipped: &[rpc::SkippedVm],
     timeout: Option<Duration>,
     json: bool,
 ) -> CommandResult {
-    let Watched { mut seen, stopped } = watch(operator, ids, timeout, json).await?;
+    Ok(print_results(watch(operator, ids, timeout, json).await?, &[], json))
+}
+
+fn print_results(watched: Watched, skipped: &[rpc::SkippedVm], json: bool) -> ExitCode {
+    let Watched { mut seen, stopped } = watched;
     let gone = take_skipped(&mut seen);
     for vm in gone.iter().filter(|_| !json) {
         eprintln!("{} is skipped: {}", output::plain(&vm.name), vm.reason);
@@ -71,11 +75,11 @@ pub(in crate::cli) async fn follow(
             eprintln!("error: this run did not back up {}", names.join(", "));
         }
     }
-    Ok(match stopped {
+    match stopped {
         Some(code) => ExitCode::from(code),
         None if ok => ExitCode::SUCCESS,
         None => ExitCode::FAILURE,
-    })
+    }
 }
 
 /// Takes out the backups of VMs that turned out to be off or gone, unless there are no others. They
@@ -127,6 +131,22 @@ pub(in crate::cli) async fn watch(
     };
     progress.finish();
     Ok(Watched { seen, stopped })
+}
+
+/// Follows the jobs that a command has started, until the next command can use their restored VMs.
+pub(in crate::cli) async fn watch_started(
+    operator: &Operator,
+    ids: &[String],
+    timeout: Option<Duration>,
+    json: bool,
+) -> Result<Watched, CommandError> {
+    let start = Instant::now();
+    let watched = watch(operator, ids, timeout, json).await?;
+    if watched.stopped.is_none() {
+        let left = timeout.map(|timeout| timeout.saturating_sub(start.elapsed()));
+        restored_vms::until_listed(operator, &watched.seen, left).await;
+    }
+    Ok(watched)
 }
 
 /// Describes a job that continues after the command has stopped waiting.

@@ -167,7 +167,7 @@ async fn follow(
     // Without ids, all jobs of the fabric would be followed.
     let watched = match ids.is_empty() {
         true => job::Watched::default(),
-        false => job::watch(operator, &ids, timeout, json).await?,
+        false => job::watch_started(operator, &ids, timeout, json).await?,
     };
     for restore in &mut plan.restores {
         let Some(job) = &mut restore.job else { continue };

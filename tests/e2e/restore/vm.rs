@@ -7,6 +7,7 @@ use outrider_lab::{
     DiskSource, Fault, FaultKind, HoldSpec, HostSetup, NicSetup, VmSetup, VmState, WaitFor, When,
 };
 use outrider_proto::rpc::{self, BackupKind};
+use outrider_tests::command::done;
 use outrider_tests::fabric::MIB;
 use outrider_tests::restores::{
     copy_to, files_of_restores, group, in_place, planned, report, restored,
@@ -440,4 +441,19 @@ async fn a_rollback_in_place_fetches_only_what_has_changed() {
     // A test restore shows that storage has everything, so the VM's own disks do not count.
     let copy = restored(&fabric, copy_to(&point, "alpha", "copy")).await;
     assert_eq!(copy.stats.expect("figures").known_bytes, 0, "{copy:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_command_after_a_restore_knows_the_vm_although_its_event_is_lost() {
+    let fabric = Fabric::start(Plan { inventory_interval: "3s", ..Plan::default() }).await;
+    fabric.vm(VM, "alpha", 4 * MIB).await;
+    fabric.operator.backed_up(VM, BackupKind::Full).await;
+    fabric.lab.set_fault(Fault::new(FaultKind::DropEvents)).await.expect("in force");
+    // With several hosts, it is a restore of many VMs.
+    let hosts = ["--to-host", "alpha", "--to-host", "beta"];
+    for (pattern, name, hosts) in [("copy", "copy", &[][..]), ("*-2", "ledger-2", &hosts)] {
+        done(&fabric, &[&["restore", "--vm", VM, "--name", pattern, "--wait"], hosts].concat());
+        done(&fabric, &["vm", "start", name]);
+        assert_eq!(fabric.seen(name).await.enabled_state, 2, "{name} runs");
+    }
 }
