@@ -26,14 +26,16 @@ impl OperatorService {
         let point = root.point;
         let change = self.read(|state| RetentionChange::remove_lost(root, state));
         self.check(&change)?;
+        let is_uncommitted = self.read(|state| state.is_uncommitted(root));
+        let kind = if is_uncommitted { "uncommitted backup" } else { "lost recovery point" };
         if let Some(why) = self.reason_to_wait(root).await? {
-            return Err(status(&BUSY, format!("the lost recovery point {point} stays: {why}")));
+            return Err(status(&BUSY, format!("the {kind} {point} stays: {why}")));
         }
         let what = format!("delete {point}");
         self.approved(&what, by).await?;
         self.keep(change).await?;
         self.settled(&what).await?;
-        tracing::warn!(operator = by, point_id = %point, "a lost recovery point was given up");
+        tracing::warn!(operator = by, point_id = %point, "the {kind} was given up");
         Ok(())
     }
 
