@@ -321,3 +321,16 @@ async fn a_vm_that_leaves_during_an_inventory_is_not_listed() {
     let (inventory, ()) = tokio::join!(hypervisor.inventory(), world.delete_vm_during(hold));
     assert_eq!(inventory.expect("an inventory").vms, []);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_vm_that_migrates_during_an_inventory_is_not_listed() {
+    let world = World::small().await;
+    let hypervisor = world.hypervisor("alpha").await;
+    let hold = world.hold_read("SELECT * FROM Msvm_StorageAllocationSettingData").await;
+    let (inventory, ()) = tokio::join!(hypervisor.inventory(), async {
+        world.lab.wait(WaitFor::MethodHeld { hold }, DEADLINE).await.expect("the agent reads");
+        world.moves("beta").await;
+        world.lab.release(hold).await.expect("released");
+    });
+    assert_eq!(inventory.expect("an inventory").vms, []);
+}

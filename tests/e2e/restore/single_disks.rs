@@ -33,7 +33,9 @@ async fn an_excluded_disk_raises_nothing_survives_restores_and_comes_back_from_a
         })
         .await
     };
-    let shown = exclude("2").await.json();
+    let first = exclude("2").await;
+    assert_eq!(first.code, Some(0), "{first:?}");
+    let shown = first.json();
     assert_eq!(shown["vm"]["excluded_disks"][0]["disk_id"], whole.disks[1].disk_id.as_str());
     let last = exclude("1").await;
     assert!(last.code != Some(0) && last.stderr.contains("no disk would be left"), "{last:?}");
