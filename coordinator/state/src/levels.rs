@@ -20,7 +20,7 @@ use crate::jobs::{Restore, RestoreKind, Work};
 use crate::retention::RetentionChange;
 
 /// The highest level that this release understands. Raise it with the first new command after a release.
-pub const LEVEL: u32 = 9;
+pub const LEVEL: u32 = 10;
 
 /// Since this level, the state has fields for the facts that earlier levels mark only by a text.
 pub const TYPED_FACTS: u32 = 8;
