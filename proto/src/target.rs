@@ -91,9 +91,9 @@ impl Usage {
     /// Estimates the copy of a point of which the target lacks `new_bytes` of sealed records.
     #[must_use]
     pub fn estimate_copy(new_bytes: u64) -> Self {
-        // Besides the packs: the lease and the root; listings of roots, leases and packs.
+        // Besides the packs: the lease and the root; listings of roots, leases, packs and damage.
         let writes = new_bytes.div_ceil(PACK_BYTES) + 2;
-        Self { writes, lists: 3, deletes: 1, sent_bytes: new_bytes, ..Self::default() }
+        Self { writes, lists: 5, deletes: 1, sent_bytes: new_bytes, ..Self::default() }
     }
 
     /// Estimates a restore of `bytes` of sealed records. A verification needs fewer requests.

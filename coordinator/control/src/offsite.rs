@@ -262,6 +262,7 @@ fn access(
         min_billed_age_ms: settings.min_billed_age_ms,
         repositories: repositories.into_iter().filter(|identity| !identity.is_empty()).collect(),
         pull: pull_source(settings),
+        suspect_objects: Vec::new(),
     }
 }
 

@@ -72,7 +72,7 @@ impl Planner<'_> {
         if !target.settings.pulls() {
             self.copy(repository);
         } else if !target.policies.is_empty() && self.may_start(JobKind::Pull) {
-            self.start(JobKind::Pull, Work::Pull(rpc::PullWork {}));
+            self.start(JobKind::Pull, Work::Pull(rpc::PullWork::default()));
         }
         // A verification would take the packs that a maintenance removes for lost.
         if self.count(|kind| matches!(kind, JobKind::Maintenance | JobKind::Verification)) == 0
@@ -159,7 +159,10 @@ impl Planner<'_> {
                 self.count(|kind| kind == JobKind::Copy(*id) || kind == JobKind::Repair(*id)) == 0
             });
         }
-        let work = rpc::MaintainWork { expired: expired.iter().map(ToString::to_string).collect() };
+        let work = rpc::MaintainWork {
+            expired: expired.iter().map(ToString::to_string).collect(),
+            repair: Vec::new(),
+        };
         self.start(JobKind::Maintenance, Work::Maintain(work)).expired = expired;
         true
     }
