@@ -19,6 +19,8 @@ pub const MAX_LOCK_PERIOD: Duration = DAY.saturating_mul(400);
 const MAX_GENERATION: Duration = DAY.saturating_mul(10);
 /// Size at which a pack is closed.
 pub const PACK_BYTES: u64 = 32 << 20;
+/// Number of cached lock dates that each copy compares with the target's.
+pub const LOCK_CHECKS_PER_COPY: usize = 4;
 /// Typical size of one ranged read of a restore.
 const READ_BYTES: u64 = 4 << 20;
 
@@ -93,7 +95,8 @@ impl Usage {
     pub fn estimate_copy(new_bytes: u64) -> Self {
         // Besides the packs: the lease and the root; listings of roots, leases, packs and damage.
         let writes = new_bytes.div_ceil(PACK_BYTES) + 2;
-        Self { writes, lists: 5, deletes: 1, sent_bytes: new_bytes, ..Self::default() }
+        let reads = LOCK_CHECKS_PER_COPY as u64;
+        Self { writes, reads, lists: 5, deletes: 1, sent_bytes: new_bytes, received_bytes: 0 }
     }
 
     /// Estimates a restore of `bytes` of sealed records. A verification needs fewer requests.
