@@ -2,6 +2,7 @@
 //! task per request.
 
 mod access;
+mod handshake;
 mod local;
 mod named;
 mod read;
@@ -17,13 +18,10 @@ use outrider_process::identity::{Identity, key_of_connection, peer_of_connection
 use outrider_process::runtime::clock::Clock;
 use outrider_process::runtime::tasks::{TaskGroup, TaskSpawner};
 use outrider_process::telemetry::set_parent;
-use outrider_proto::frame::{
-    ALPN, Frame, OLDEST_VERSION, PROTOCOL_VERSION, Refusal, close, common_version,
-};
+use outrider_proto::frame::{ALPN, Frame, Refusal, close};
 use outrider_proto::ids::FabricId;
 use outrider_proto::layout::Layout;
-use outrider_proto::role::Role;
-use outrider_storage_client::frame_io::{FrameIoError, FrameReader, finish_with, write_frame};
+use outrider_storage_client::frame_io::{FrameIoError, FrameReader, finish_with};
 use outrider_storage_client::quic::tuning;
 use quinn::{Connection, Endpoint, SendStream};
 use tokio::sync::watch;
@@ -231,76 +229,16 @@ async fn greet(
 ) -> Result<SessionAccess, RequestError> {
     let lost = |e: quinn::ConnectionError| RequestError::Broken(FrameIoError::Broken(e.into()));
     let (mut send, recv) = connection.accept_bi().await.map_err(lost)?;
-    let mut recv = FrameReader::new(recv);
-    let access = match open(context, connection, &mut send, &mut recv).await {
-        Ok(access) => access,
-        Err(RequestError::Refused(refusal, message)) => {
-            let refused = Frame::Refused { refusal, message: message.clone() };
-            finish_with(&mut send, &refused).await?;
-            return Err(RequestError::Refused(refusal, message));
-        }
-        Err(broken) => return Err(broken),
-    };
-    let opened = Frame::Opened {
-        fabric: context.fabric,
-        node: context.name.clone(),
-        incarnation: context.store.incarnation(),
-        layout_epoch: context.layout.borrow().epoch,
-    };
-    finish_with(&mut send, &opened).await?;
-    Ok(access)
-}
-
-async fn open(
-    context: &RequestContext,
-    connection: &Connection,
-    send: &mut SendStream,
-    recv: &mut FrameReader,
-) -> Result<SessionAccess, RequestError> {
-    let Frame::Hello { version, oldest, role } = recv.expect("Hello").await? else {
-        return refuse(Refusal::Protocol, "a session begins with Hello");
-    };
-    let own_hello = Frame::Hello { version: PROTOCOL_VERSION, oldest: OLDEST_VERSION, role: 2 };
-    write_frame(send, &own_hello).await?;
-    if common_version(version, oldest).is_none() {
-        return refuse(
-            Refusal::Protocol,
-            format!(
-                "this node speaks versions {OLDEST_VERSION} to {PROTOCOL_VERSION}, the client {oldest} to {version}: upgrade the older one"
-            ),
-        );
+    let certified = key_of_connection(connection)
+        .and_then(|key| Ok((peer_of_connection(connection)?, key)))
+        .or_else(|error| refuse(Refusal::Denied, error.to_string()));
+    let opened =
+        handshake::answer(context, certified, &mut FrameReader::new(recv), &mut send).await;
+    if let Err(RequestError::Refused(refusal, message)) = &opened {
+        finish_with(&mut send, &Frame::Refused { refusal: *refusal, message: message.clone() })
+            .await?;
     }
-    let key = key_of_connection(connection)
-        .or_else(|error| refuse(Refusal::Denied, error.to_string()))?;
-    let peer = match peer_of_connection(connection) {
-        Ok(peer) if peer.fabric == context.fabric.to_string() => peer,
-        Ok(peer) => {
-            return refuse(
-                Refusal::Denied,
-                format!(
-                    "{peer} belongs to fabric {}, this node to {}",
-                    peer.fabric, context.fabric
-                ),
-            );
-        }
-        Err(error) => return refuse(Refusal::Denied, error.to_string()),
-    };
-    let certified = match peer.role {
-        Role::Node => 1,
-        Role::Storage => 2,
-        Role::Operator | Role::Reader => 3,
-        Role::Coordinator => 4,
-    };
-    if certified != role {
-        return refuse(
-            Refusal::Denied,
-            format!("{peer} sent Hello as role {role}, but its certificate has role {certified}"),
-        );
-    }
-    let Frame::Open { session, ticket, .. } = recv.expect("Open").await? else {
-        return refuse(Refusal::Protocol, "Hello is followed by Open");
-    };
-    SessionAccess::check(context, peer, key, session, &ticket)
+    opened
 }
 
 async fn answer(
@@ -332,7 +270,7 @@ async fn dispatch(
     recv: &mut impl FrameSource,
     send: &mut impl FrameSink,
 ) -> Result<(), RequestError> {
-    let request = recv.next().await?.ok_or(FrameIoError::Ended { expected: "a request" })?;
+    let request = recv.expect("a request").await?;
     access.is_accepted(context)?;
     match request {
         Frame::Put { job, session, window, layout_epoch } => {

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use outrider_process::identity::{Identity, peer_of_connection};
 use outrider_process::net::network::{Network, NetworkError};
-use outrider_proto::frame::{ALPN, Frame, OLDEST_VERSION, PROTOCOL_VERSION, close, common_version};
+use outrider_proto::frame::{ALPN, close};
 use outrider_proto::ids::FabricId;
 use outrider_proto::layout::StorageNode;
 use outrider_proto::role::Role;
@@ -22,12 +22,11 @@ use parking_lot::Mutex;
 use quinn::{Connection, Endpoint};
 
 use crate::error::TransportError;
-use crate::frame_io::{FrameReader, write_frame};
 use crate::limits::Limits;
-use crate::session::{self, FrameSession};
-use crate::transport::{ChunkSession, ChunkTransport, ClientRole, SessionInfo, SessionRequest};
+use crate::session::{FrameSession, Handshake};
+use crate::transport::{ChunkSession, ChunkTransport, ClientRole, SessionRequest};
 
-use self::connection::{QuicConnection, failure};
+use self::connection::QuicConnection;
 pub use self::socket::{endpoint, enlarge_buffers};
 
 /// Connects to storage nodes over QUIC. All connections share one UDP socket, unless the operator
@@ -177,7 +176,7 @@ impl QuicTransport {
         node: &StorageNode,
         address: &str,
         opening: SessionRequest,
-    ) -> Result<SessionInfo, TransportError> {
+    ) -> Result<FrameSession<QuicConnection>, TransportError> {
         let peer = peer_of_connection(connection);
         // If only an address is known, as in a recovery kit, any storage node of the fabric is
         // accepted.
@@ -193,53 +192,11 @@ impl QuicTransport {
                 found: peer.map_or_else(|e| e.to_string(), |p| format!("{p} of {}", p.fabric)),
             });
         }
-        let failed = |e: crate::frame_io::FrameIoError| failure(&node.name, connection, &e);
-        let (mut send, recv) = connection
-            .open_bi()
-            .await
-            .map_err(|e| TransportError::Lost { node: node.name.clone(), why: e.to_string() })?;
-        let mut recv = FrameReader::new(recv);
-        let hello = Frame::Hello {
-            version: PROTOCOL_VERSION,
-            oldest: OLDEST_VERSION,
-            role: self.role as u8,
-        };
-        write_frame(&mut send, &hello).await.map_err(failed)?;
-        let version = match recv.expect("Hello").await.map_err(failed)? {
-            Frame::Hello { version, oldest, .. } => {
-                common_version(version, oldest).ok_or_else(|| TransportError::Protocol {
-                    node: node.name.clone(),
-                    what: format!(
-                        "it speaks versions {oldest} to {version}, this process {OLDEST_VERSION} to {PROTOCOL_VERSION}"
-                    ),
-                })?
-            }
-            other => return Err(session::unexpected(&node.name, "Hello", other)),
-        };
-        let open = Frame::Open {
-            session: opening.session,
-            layout_epoch: opening.layout_epoch,
-            ticket: opening.ticket,
-        };
-        // A node that refuses the session stops reading. Its answer contains the reason.
-        match write_frame(&mut send, &open).await {
-            Err(error) if error.is_connection() => return Err(failed(error)),
-            _ => crate::frame_io::finish(&mut send),
-        }
-        match recv.expect("Opened").await.map_err(failed)? {
-            Frame::Opened { fabric, node: name, incarnation, layout_epoch } => {
-                let other = !node.name.is_empty() && name != node.name;
-                if fabric != self.fabric || other {
-                    return Err(TransportError::WrongPeer {
-                        node: node.name.clone(),
-                        address: address.to_owned(),
-                        found: format!("{name} of fabric {fabric}"),
-                    });
-                }
-                Ok(SessionInfo { fabric, node: name, incarnation, layout_epoch, version })
-            }
-            other => Err(session::unexpected(&node.name, "Opened", other)),
-        }
+        let name = peer.map(|peer| peer.name).unwrap_or_default();
+        let connection = QuicConnection { connection: connection.clone(), node: name };
+        let handshake =
+            Handshake { fabric: self.fabric, role: self.role, node: &node.name, address };
+        handshake.open(connection, opening, self.limits.clone()).await
     }
 }
 
@@ -265,11 +222,7 @@ impl ChunkTransport for QuicTransport {
             };
             let greeting = self.greet(&connection, node, address, opening.clone());
             match tokio::time::timeout(self.limits.connect, greeting).await {
-                Ok(Ok(opened)) => {
-                    let connection = QuicConnection { connection, node: opened.node.clone() };
-                    let session = FrameSession::new(connection, opened, self.limits.clone());
-                    return Ok(Arc::new(session));
-                }
+                Ok(Ok(session)) => return Ok(Arc::new(session)),
                 Ok(Err(error)) => {
                     connection.close(close::DONE.into(), b"");
                     last = error;

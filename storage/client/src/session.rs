@@ -1,5 +1,7 @@
 //! Turns the requests of a session into frames, and checks the frames of their answers.
 
+mod handshake;
+
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -11,6 +13,7 @@ use outrider_proto::frame::{Frame, Presence, Space};
 use outrider_proto::ids::{ChunkId, LayoutEpoch, PgId};
 use outrider_proto::record::Record;
 
+pub use self::handshake::Handshake;
 use crate::error::TransportError;
 use crate::limits::Limits;
 use crate::transport::{
@@ -51,11 +54,6 @@ pub struct FrameSession<C> {
 }
 
 impl<C: FrameConnection> FrameSession<C> {
-    /// The session on a connection whose node has answered with `opened`.
-    pub fn new(connection: C, opened: SessionInfo, limits: Limits) -> Self {
-        Self { connection, opened, limits }
-    }
-
     /// Sends a request that consists of one frame.
     async fn ask(&self, frame: Frame) -> Result<C::Answer, TransportError> {
         self.connection.send(vec![frame]).await
@@ -123,7 +121,7 @@ enum Listing<A> {
     Answered(A),
 }
 
-pub(crate) fn unexpected(node: &str, expected: &'static str, found: Frame) -> TransportError {
+fn unexpected(node: &str, expected: &'static str, found: Frame) -> TransportError {
     match found {
         Frame::Refused { refusal, message } => {
             TransportError::Refused { node: node.to_owned(), refusal, message }

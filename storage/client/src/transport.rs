@@ -13,6 +13,7 @@ use outrider_proto::ids::{
 };
 use outrider_proto::layout::StorageNode;
 use outrider_proto::record::Record;
+use outrider_proto::role::Role;
 
 use crate::error::TransportError;
 
@@ -28,6 +29,17 @@ pub enum ClientRole {
     Operator = 3,
     /// A coordinator that stores state backups.
     Coordinator = 4,
+}
+
+impl From<Role> for ClientRole {
+    fn from(certified: Role) -> Self {
+        match certified {
+            Role::Node => Self::Agent,
+            Role::Storage => Self::Storage,
+            Role::Operator | Role::Reader => Self::Operator,
+            Role::Coordinator => Self::Coordinator,
+        }
+    }
 }
 
 /// Parameters for opening a session.

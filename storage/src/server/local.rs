@@ -1,38 +1,38 @@
 //! Sessions within the process. They have the permissions and the answers of those over QUIC.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use outrider_process::identity::PeerName;
-use outrider_proto::frame::{Frame, Refusal};
-use outrider_proto::ids::SessionId;
+use outrider_proto::frame::Frame;
 
 use super::access::SessionAccess;
-use super::{RequestContext, RequestError, dispatch};
+use super::{RequestContext, dispatch, handshake};
 
 /// A session of a client whose identity the caller vouches for.
 pub struct LocalSession {
-    access: SessionAccess,
+    client: PeerName,
+    access: OnceLock<SessionAccess>,
 }
 
 impl LocalSession {
-    /// Checks the client's ticket.
-    ///
-    /// # Errors
-    /// The refusal with its message.
-    pub fn open(
-        context: &RequestContext,
-        client: PeerName,
-        session: SessionId,
-        ticket: &[u8],
-    ) -> Result<Self, (Refusal, String)> {
-        let access = SessionAccess::check(context, client, [0; 32], session, ticket);
-        access.map(|access| Self { access }).map_err(RequestError::into_refusal)
+    /// A connection on which the client has sent nothing yet.
+    #[must_use]
+    pub fn new(client: PeerName) -> Self {
+        Self { client, access: OnceLock::new() }
     }
 
-    /// The frames that answer those of a request.
+    /// The frames that answer those of a request. The first request is the handshake.
     pub async fn answer(&self, context: Arc<RequestContext>, request: Vec<Frame>) -> Vec<Frame> {
-        let mut answer = Vec::new();
-        let outcome = dispatch(&context, &self.access, &mut request.into_iter(), &mut answer).await;
+        let (mut request, mut answer) = (request.into_iter(), Vec::new());
+        let outcome = match self.access.get() {
+            Some(access) => dispatch(&context, access, &mut request, &mut answer).await,
+            None => {
+                let certified = Ok((self.client.clone(), [0; 32]));
+                let opened =
+                    handshake::answer(&context, certified, &mut request, &mut answer).await;
+                opened.map(|access| drop(self.access.set(access)))
+            }
+        };
         if let Err(error) = outcome {
             let (refusal, message) = error.into_refusal();
             answer.push(Frame::Refused { refusal, message });

@@ -8,6 +8,14 @@ use quinn::SendStream;
 pub(super) trait FrameSource: Send {
     /// `None` at the end.
     fn next(&mut self) -> impl Future<Output = Result<Option<Frame>, FrameIoError>> + Send;
+
+    /// The next frame. `expected` names it in the error if there is none.
+    fn expect(
+        &mut self,
+        expected: &'static str,
+    ) -> impl Future<Output = Result<Frame, FrameIoError>> + Send {
+        async move { self.next().await?.ok_or(FrameIoError::Ended { expected }) }
+    }
 }
 
 /// Takes the frames of an answer.

@@ -7,7 +7,7 @@ use crate::error::TransportError;
 use crate::frame_io::{FrameIoError, FrameReader, finish, write_frame};
 use crate::session::FrameConnection;
 
-/// A connection on which a session is open.
+/// A connection whose certificate has been checked.
 pub(super) struct QuicConnection {
     pub(super) connection: Connection,
     /// Name of the storage node.
@@ -54,7 +54,7 @@ impl FrameConnection for QuicConnection {
 }
 
 /// Converts an error of a stream.
-pub(super) fn failure(node: &str, connection: &Connection, error: &FrameIoError) -> TransportError {
+fn failure(node: &str, connection: &Connection, error: &FrameIoError) -> TransportError {
     let node = node.to_owned();
     if error.is_protocol() && connection.close_reason().is_none() {
         return TransportError::Protocol { node, what: error.to_string() };

@@ -5,14 +5,12 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use outrider_process::identity::PeerName;
-use outrider_proto::frame::{Frame, PROTOCOL_VERSION, Space};
+use outrider_proto::frame::{Frame, Space};
 use outrider_proto::layout::StorageNode;
 use outrider_proto::role::Role;
 use outrider_storage::server::LocalSession;
-use outrider_storage_client::session::{FrameConnection, FrameSession};
-use outrider_storage_client::transport::{
-    ChunkSession, ChunkTransport, SessionInfo, SessionRequest,
-};
+use outrider_storage_client::session::{FrameConnection, Handshake};
+use outrider_storage_client::transport::{ChunkSession, ChunkTransport, SessionRequest};
 use outrider_storage_client::{Limits, TransportError};
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
@@ -36,38 +34,23 @@ impl Transport {
         Self { tier, client }
     }
 
-    async fn connect(
-        &self,
-        node: &str,
-        opening: SessionRequest,
-    ) -> Result<FrameSession<Link>, TransportError> {
-        travel(&self.tier, &self.client.name, node).await;
-        let listener = self.tier.machines.lock().get(node).and_then(|machine| {
-            let listener = machine.process.as_ref().and_then(Process::listener)?;
-            Some((listener.context.upgrade()?, listener))
-        });
-        let Some((context, listener)) = listener else { return std::future::pending().await };
-        let opened =
-            LocalSession::open(&context, self.client.clone(), opening.session, &opening.ticket);
-        let info = SessionInfo {
-            fabric: context.fabric,
-            node: node.to_owned(),
-            incarnation: context.store.incarnation(),
-            layout_epoch: context.layout.borrow().epoch,
-            version: PROTOCOL_VERSION,
-        };
-        drop(context);
-        travel(&self.tier, node, &self.client.name).await;
-        let server = opened.map_err(|(refusal, message)| TransportError::Refused {
-            node: node.to_owned(),
-            refusal,
-            message,
-        })?;
-        let (tier, client, ended) =
-            (self.tier.clone(), self.client.name.clone(), listener.closed.child_token());
-        let connection =
-            Connection { tier, client, node: node.to_owned(), listener, server, ended };
-        Ok(FrameSession::new(Link(Arc::new(connection)), info, Limits::default()))
+    /// Never returns unless a node listens on this machine.
+    async fn connect(&self, machine: &str) -> Link {
+        let listener = self
+            .tier
+            .machines
+            .lock()
+            .get(machine)
+            .and_then(|machine| machine.process.as_ref().and_then(Process::listener));
+        let Some(listener) = listener else { return std::future::pending().await };
+        Link(Arc::new(Connection {
+            tier: self.tier.clone(),
+            client: self.client.name.clone(),
+            node: machine.to_owned(),
+            server: LocalSession::new(self.client.clone()),
+            ended: listener.closed.child_token(),
+            listener,
+        }))
     }
 }
 
@@ -80,7 +63,12 @@ impl ChunkTransport for Transport {
     ) -> Result<Arc<dyn ChunkSession>, TransportError> {
         let address = node.addresses.first().cloned().unwrap_or_default();
         let machine = address.split(':').next().unwrap_or_default();
-        match timeout(CONNECT_TIMEOUT, self.connect(machine, opening)).await {
+        let (fabric, role) = (self.tier.fabric, self.client.role.into());
+        let handshake = Handshake { fabric, role, node: &node.name, address: &address };
+        let open =
+            async { handshake.open(self.connect(machine).await, opening, Limits::default()).await };
+        let opened = timeout(CONNECT_TIMEOUT, open).await;
+        match opened {
             Ok(session) => Ok(Arc::new(session?)),
             Err(_) => {
                 let (node, why) = (node.name.clone(), "no answer".to_owned());

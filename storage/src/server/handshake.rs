@@ -1,0 +1,58 @@
+//! The first request on a connection: agrees on a version, and checks the client's role and ticket.
+
+use outrider_process::identity::PeerName;
+use outrider_proto::frame::{Frame, OLDEST_VERSION, PROTOCOL_VERSION, Refusal, common_version};
+use outrider_storage_client::ClientRole;
+
+use super::access::SessionAccess;
+use super::streams::{FrameSink, FrameSource};
+use super::{RequestContext, RequestError, refuse};
+
+/// `certified` is the name and the key of the client's certificate. The caller sends a refusal.
+pub(super) async fn answer(
+    context: &RequestContext,
+    certified: Result<(PeerName, [u8; 32]), RequestError>,
+    recv: &mut impl FrameSource,
+    send: &mut impl FrameSink,
+) -> Result<SessionAccess, RequestError> {
+    let Frame::Hello { version, oldest, role } = recv.expect("Hello").await? else {
+        return refuse(Refusal::Protocol, "a session begins with Hello");
+    };
+    let own = ClientRole::Storage as u8;
+    send.write(Frame::Hello { version: PROTOCOL_VERSION, oldest: OLDEST_VERSION, role: own })
+        .await?;
+    if common_version(version, oldest).is_none() {
+        return refuse(
+            Refusal::Protocol,
+            format!(
+                "this node speaks versions {OLDEST_VERSION} to {PROTOCOL_VERSION}, the client {oldest} to {version}: upgrade the older one"
+            ),
+        );
+    }
+    let (peer, key) = certified?;
+    if peer.fabric != context.fabric.to_string() {
+        return refuse(
+            Refusal::Denied,
+            format!("{peer} belongs to fabric {}, this node to {}", peer.fabric, context.fabric),
+        );
+    }
+    let certified = ClientRole::from(peer.role) as u8;
+    if certified != role {
+        return refuse(
+            Refusal::Denied,
+            format!("{peer} sent Hello as role {role}, but its certificate has role {certified}"),
+        );
+    }
+    let Frame::Open { session, ticket, .. } = recv.expect("Open").await? else {
+        return refuse(Refusal::Protocol, "Hello is followed by Open");
+    };
+    let access = SessionAccess::check(context, peer, key, session, &ticket)?;
+    let opened = Frame::Opened {
+        fabric: context.fabric,
+        node: context.name.clone(),
+        incarnation: context.store.incarnation(),
+        layout_epoch: context.layout.borrow().epoch,
+    };
+    send.end_with(opened).await?;
+    Ok(access)
+}
