@@ -3,6 +3,7 @@
 //! | file | job |
 //! | --- | --- |
 //! | `session` | the stream: what goes up, what comes down, finding the leader again |
+//! | `leader_link` | how the stream is opened |
 //! | `watcher` | what the hypervisor reports: a full inventory, then differences |
 //! | `free_space` | free space for restored VMs, when the leader asks |
 //! | `survey` | backup artifacts on this host, when the leader asks |
@@ -14,6 +15,7 @@
 pub mod attempt;
 mod free_space;
 mod jobs;
+mod leader_link;
 mod messages;
 mod queries;
 mod session;
@@ -42,10 +44,12 @@ use outrider_storage_client::{ClientRole, Limits as StoreLimits, StoreClient};
 use tokio::sync::{oneshot, watch};
 use tokio_util::sync::CancellationToken;
 
+pub use self::leader_link::{LeaderLink, LeaderMessages};
+pub use self::session::serve;
 use crate::backend::Backends;
 use crate::bandwidth::Bandwidth;
 use crate::config::Config;
-use crate::coordinator_client::GrpcCoordinator;
+use crate::coordinator_client::{Coordinator, GrpcCoordinator};
 use crate::error::{BoundAddresses, NodeError};
 use crate::hooks;
 use crate::metrics::NodeMetrics;
@@ -57,12 +61,12 @@ const SHUTDOWN_GRACE: Duration = Duration::from_secs(10);
 const ORPHAN_SCAN_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// State that all parts of the agent share.
-pub(crate) struct Agent {
+pub struct Agent {
     pub(crate) config: Config,
     pub(crate) fabric: FabricId,
     pub(crate) hypervisor: Arc<dyn Hypervisor>,
-    pub(crate) coordinator: Arc<GrpcCoordinator>,
-    pub(crate) leader: Arc<LeaderClient>,
+    pub(crate) coordinator: Arc<dyn Coordinator>,
+    pub(crate) leader: Arc<dyn LeaderLink>,
     pub(crate) storage: StoreClient,
     pub(crate) layout: watch::Sender<Layout>,
     pub(crate) clock: Arc<dyn Clock>,
@@ -79,6 +83,62 @@ pub(crate) struct Agent {
     pub(crate) commands: Arc<hooks::HookTable>,
     /// Coordinators of an older generation (from before a recovery) are ignored.
     pub(crate) generation: Generation,
+}
+
+/// What connects an agent to the world. The simulator supplies its own.
+pub struct Environment {
+    /// The hypervisor of this host.
+    pub hypervisor: Arc<dyn Hypervisor>,
+    /// Takes the calls of jobs.
+    pub coordinator: Arc<dyn Coordinator>,
+    /// Opens the stream to the leader.
+    pub leader: Arc<dyn LeaderLink>,
+    /// Client of the storage nodes.
+    pub storage: StoreClient,
+    /// Passes the leader's layouts to `storage`.
+    pub layout: watch::Sender<Layout>,
+    /// Dates recovery points, and measures leases.
+    pub clock: Arc<dyn Clock>,
+    /// The networks that connections may use.
+    pub network: Network,
+}
+
+impl Agent {
+    /// An agent that does nothing until it is passed to [`serve`].
+    ///
+    /// # Errors
+    /// [`NodeError`]: the fabric's id or the recorded generation is invalid.
+    pub fn assemble(
+        config: Config,
+        environment: Environment,
+        metrics: NodeMetrics,
+    ) -> Result<Arc<Self>, NodeError> {
+        let Environment { hypervisor, coordinator, leader, storage, layout, clock, network } =
+            environment;
+        let bandwidth = Arc::new(Bandwidth::new(&config.bandwidth, clock.clone(), &metrics));
+        let pool =
+            WorkerPool::new(config.limits.worker_count(), config.limits.in_flight.as_usize());
+        Ok(Arc::new(Self {
+            fabric: fabric_of(&config)?,
+            generation: Generation::open(&config.identity_dir)?,
+            hypervisor,
+            coordinator,
+            leader,
+            storage,
+            layout,
+            clock,
+            // Once for what is being fetched, and again for what waits for the disk.
+            restore_pool: pool.with_own_budget(2 * pool.bytes()),
+            share_pool: pool.with_own_budget(pool.bytes()),
+            pool,
+            bandwidth,
+            metrics,
+            network,
+            boot_id: rand::random(),
+            commands: Arc::new(config.commands.clone()),
+            config,
+        }))
+    }
 }
 
 /// Runs a node agent until `token` is cancelled. Once it works, `ready` receives its addresses.
@@ -132,36 +192,23 @@ pub async fn run(
         LeaderClient::new(config.coordinators.clone(), Arc::clone(&identity)).over(network.clone()),
     );
     tasks.spawn("renewal", keep_fresh(identity, Arc::clone(&leader), tasks.token()));
-    let clock: Arc<dyn Clock> = Arc::new(SystemClock::new());
-    let bandwidth = Arc::new(Bandwidth::new(&config.bandwidth, clock.clone(), &metrics));
-    tasks.spawn("bandwidth", bandwidth.clone().watch(tasks.token()));
-    let pool = WorkerPool::new(config.limits.worker_count(), config.limits.in_flight.as_usize());
-    let agent = Arc::new(Agent {
-        fabric,
-        generation: Generation::open(&config.identity_dir)?,
+    let environment = Environment {
         hypervisor,
         coordinator: Arc::new(GrpcCoordinator::new(leader.clone(), config.jobs.coordinator_wait)),
         leader,
         storage,
         layout,
-        clock,
-        // Once for what is being fetched, and again for what waits for the disk.
-        restore_pool: pool.with_own_budget(2 * pool.bytes()),
-        share_pool: pool.with_own_budget(pool.bytes()),
-        pool,
-        bandwidth,
-        metrics,
+        clock: Arc::new(SystemClock::new()),
         network,
-        boot_id: rand::random(),
-        commands: Arc::new(config.commands.clone()),
-        config,
-    });
+    };
+    let agent = Agent::assemble(config, environment, metrics)?;
+    tasks.spawn("bandwidth", agent.bandwidth.clone().watch(tasks.token()));
     // Before the first connection, if the hypervisor already answers.
     watcher::exclude_cluster_networks(&agent).await;
     // The caller may have dropped the receiver: it does not need the address.
     let _ = ready.send(bound);
     let served = tokio::select! {
-        () = session::serve(&agent, &tasks, &readiness) => Ok(()),
+        () = serve(&agent, &tasks, &readiness) => Ok(()),
         () = token.cancelled() => Ok(()),
     };
     readiness.send_replace(Readiness::NotReady("ending".into()));

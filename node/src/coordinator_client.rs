@@ -113,7 +113,9 @@ impl GrpcCoordinator {
     }
 }
 
-fn classify(doing: &'static str, failure: &Status) -> CoordinatorError {
+/// What the status of a failed call means for a job.
+#[must_use]
+pub fn classify(doing: &'static str, failure: &Status) -> CoordinatorError {
     let reason = failure.message().to_owned();
     let class = status::detail(failure).and_then(|d| error_code::find(&d.code)).map(|c| c.class);
     match (class, failure.code()) {

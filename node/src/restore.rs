@@ -336,5 +336,7 @@ async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, PoolError> {
     let span = tracing::Span::current();
-    tokio::task::spawn_blocking(move || span.in_scope(work)).await.map_err(|_| PoolError)
+    outrider_process::runtime::blocking::spawn(move || span.in_scope(work))
+        .await
+        .map_err(|_| PoolError)
 }

@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use outrider_process::io::fs::free_space;
+use outrider_process::runtime::blocking;
 use outrider_proto::rpc;
 
 use super::Agent;
@@ -29,7 +30,7 @@ pub(super) async fn answer(agent: Arc<Agent>, question: rpc::RoomQuestion) -> rp
     let folders = question.folders.into_iter().take(MAX_FOLDERS);
     let look = move || folders.map(|folder| measure(folder, &roots)).collect();
     // On another thread, because a folder may be on a server that does not answer.
-    let folders = tokio::task::spawn_blocking(look).await.unwrap_or_default();
+    let folders = blocking::spawn(look).await.unwrap_or_default();
     rpc::RoomAnswer { number: question.number, volumes: listed, folders }
 }
 

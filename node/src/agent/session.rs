@@ -7,19 +7,15 @@ use std::time::Duration;
 use futures::FutureExt;
 use outrider_process::identity::generation::GenerationError;
 use outrider_process::runtime::backoff::Backoff;
-use outrider_process::runtime::clock::{Clock, SystemClock};
 use outrider_process::runtime::tasks::TaskGroup;
 use outrider_process::telemetry::host_events;
 use outrider_process::telemetry::observability::Readiness;
-use outrider_process::telemetry::propagate::InjectTrace;
 use outrider_proto::ids::LayoutEpoch;
 use outrider_proto::layout::Layout;
-use outrider_proto::rpc::agent_client::AgentClient;
 use outrider_proto::rpc::{self, AgentUp, agent_down, agent_up::What};
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 use tokio_stream::StreamExt;
-use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
 use super::jobs::JobTable;
@@ -42,12 +38,8 @@ const NO_LEADER_WARNING_AFTER: Duration = Duration::from_secs(30);
 /// How often progress is sent.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Keeps a stream to the leader open, forever.
-pub(super) async fn serve(
-    agent: &Arc<Agent>,
-    tasks: &TaskGroup,
-    readiness: &watch::Sender<Readiness>,
-) {
+/// Keeps a stream to the leader open, forever. Jobs run in `tasks`.
+pub async fn serve(agent: &Arc<Agent>, tasks: &TaskGroup, readiness: &watch::Sender<Readiness>) {
     let mut jobs = JobTable::new(agent.clone(), tasks.child("jobs"));
     let mut backoff = Backoff::new(MIN_BACKOFF, MAX_BACKOFF, Backoff::any_seed());
     let mut lost: Option<Instant> = None;
@@ -65,7 +57,7 @@ pub(super) async fn serve(
                 "no coordinator has been reached for 30 seconds; running jobs stop when their leases end"
             );
         }
-        agent.leader.learn_from_stream(&failure);
+        agent.leader.stream_ended(&failure);
         readiness.send_replace(Readiness::NotReady(format!(
             "not attached to a coordinator: {}",
             failure.message()
@@ -82,10 +74,6 @@ async fn attach(
     readiness: &watch::Sender<Readiness>,
     backoff: &mut Backoff,
 ) -> Status {
-    let channel = match agent.leader.channel().await {
-        Ok(channel) => channel,
-        Err(status) => return status,
-    };
     // The leader needs the host's start time before it assigns work. If the hypervisor does not
     // answer yet, the agent connects again later.
     let host_started = match agent.hypervisor.host_started().await {
@@ -107,9 +95,8 @@ async fn attach(
     if stream_in.send(AgentUp { what: Some(hello) }).await.is_err() {
         return Status::internal("the stream closed before it began");
     }
-    let mut client = AgentClient::with_interceptor(channel, InjectTrace);
-    let mut down = match client.attach(ReceiverStream::new(stream_out)).await {
-        Ok(response) => response.into_inner(),
+    let mut down = match agent.leader.attach(stream_out).await {
+        Ok(down) => down,
         Err(status) => return status,
     };
     // Ends with this function, because its channel closes.
@@ -232,7 +219,7 @@ async fn attach(
                 Some(agent_down::What::Clock(question)) => {
                     let answer = rpc::ClockAnswer {
                         number: question.number,
-                        unix_ms: SystemClock::new().unix_millis(),
+                        unix_ms: agent.clock.unix_millis(),
                     };
                     if send(&stream_in, What::Clock(answer)).await.is_err() {
                         return gone();

@@ -9,6 +9,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use outrider_process::io::buffers::BufferPool;
+use outrider_process::runtime::{background, blocking};
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
@@ -137,7 +138,7 @@ impl WorkerPool {
         let worker =
             self.workers.clone().acquire_owned().await.expect("the semaphore is never closed");
         let span = tracing::Span::current();
-        let mut running = tokio::task::spawn_blocking(move || span.in_scope(work));
+        let mut running = blocking::spawn(move || span.in_scope(work));
         if let Ok(done) = tokio::time::timeout(self.stands, &mut running).await {
             return Ok((done.map_err(|_| PoolError)?, budget));
         }
@@ -158,7 +159,7 @@ impl WorkerPool {
         &self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, PoolError> {
-        tokio::task::spawn_blocking(self.as_worker(work).await).await.map_err(|_| PoolError)
+        blocking::spawn(self.as_worker(work).await).await.map_err(|_| PoolError)
     }
 
     /// Like [`WorkerPool::run`], but the work gives way to other processes.
@@ -166,9 +167,10 @@ impl WorkerPool {
         &self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, PoolError> {
-        outrider_process::runtime::background::spawn(self.as_worker(work).await)
-            .await
-            .map_err(|_| PoolError)
+        if blocking::is_single_threaded() {
+            return self.run(work).await;
+        }
+        background::spawn(self.as_worker(work).await).await.map_err(|_| PoolError)
     }
 
     /// Waits for a free worker, which the returned work occupies until it ends.

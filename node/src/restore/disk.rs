@@ -23,7 +23,6 @@ use tokio::sync::{mpsc, watch};
 
 use self::fetch::PartFetcher;
 use self::leaves::LeafCursor;
-use self::writer::write_all;
 use super::old_disk::OldDisk;
 use super::{RestoreError, RestoreReader, remove_file};
 use crate::pipeline::{JobCounters, PoolError};
@@ -93,10 +92,7 @@ pub(super) async fn write_rest(
     let (begun, from) = reader.pool.run(begin).await??;
     let guard = PartialFileGuard { path: path.to_owned(), whole: false };
     let (sender, receiver) = mpsc::channel(PARTS_IN_FLIGHT);
-    let file = path.to_owned();
-    // Not on the pool: the writer waits for chunks that the pool decrypts, which could deadlock.
-    let writing =
-        tokio::task::spawn_blocking(move || write_all(begun, &file, receiver, more.marks));
+    let writing = writer::start(begun, path.to_owned(), receiver, more.marks);
     let leaves = LeafCursor::new(reader, disk.size, chunk_size, layer.root, below);
     let fetcher = PartFetcher::new(reader, more.old);
     let fetched = tokio::select! {

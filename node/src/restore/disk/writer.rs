@@ -1,12 +1,14 @@
 //! The thread that writes the fetched parts of a disk to its file.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Instant;
 
 use outrider_disk::DiskError;
 use outrider_hypervisor::NewDisk;
 use outrider_process::io::uncached;
+use outrider_process::runtime::blocking;
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
+use tokio::task::JoinHandle;
 
 use super::DurabilityMarks;
 use super::leaves::DiskPart;
@@ -26,9 +28,25 @@ pub(super) struct FetchedPart {
     pub(super) _budget: OwnedSemaphorePermit,
 }
 
+/// Runs [`write_all`] on a thread of its own, or as a task of a simulation. On the worker pool it could
+/// deadlock, because it waits for chunks that the pool decrypts.
+pub(super) fn start(
+    disk: Box<dyn NewDisk>,
+    path: PathBuf,
+    queue: mpsc::Receiver<QueuedPart>,
+    marks: Option<DurabilityMarks>,
+) -> JoinHandle<Result<Option<u64>, DiskError>> {
+    let writing = async move { write_all(disk, &path, queue, marks).await };
+    if blocking::is_single_threaded() {
+        tokio::spawn(writing)
+    } else {
+        blocking::spawn(|| futures::executor::block_on(writing))
+    }
+}
+
 /// Writes parts until their queue is closed, and finishes the disk. Returns the number of bytes
 /// written, or `None` if a part did not arrive. Blocks.
-pub(super) fn write_all(
+async fn write_all(
     mut disk: Box<dyn NewDisk>,
     path: &Path,
     mut queue: mpsc::Receiver<QueuedPart>,
@@ -42,8 +60,8 @@ pub(super) fn write_all(
         || file.iter().for_each(|file| outrider_process::io::fs::forget_cached(file, 0, 0));
     let (mut written, mut buffer) = (0, Vec::new());
     let mut last = Instant::now();
-    while let Some(queued) = queue.blocking_recv() {
-        let Ok(FetchedPart { part, contents, _budget }) = queued.blocking_recv() else {
+    while let Some(queued) = queue.recv().await {
+        let Ok(FetchedPart { part, contents, _budget }) = queued.await else {
             return Ok(None);
         };
         for &(offset, len) in &part.zeros {
