@@ -77,6 +77,8 @@ pub const IMAGES: u32 = 8;
 pub const CAPABILITIES: u32 = 9;
 /// Since this level, a VM that moves to another realm stays in its group.
 pub const RELOCATIONS: u32 = 9;
+/// Since this level, a group can keep libvirt's secrets out of its recovery points.
+const SECRETS: u32 = 10;
 /// Since this level, the key-encryption key can be rotated.
 const KEY_ROTATION: u32 = 9;
 /// Since this level, backups are compared with the history of their VMs.
@@ -236,7 +238,9 @@ fn of_restore(restore: &Restore) -> u32 {
 
 /// The level of a command that sets this policy.
 fn of_policy(policy: &BackupPolicy) -> u32 {
-    if policy.bandwidth_limit > 0 {
+    if policy.options.skip_secrets {
+        SECRETS
+    } else if policy.bandwidth_limit > 0 {
         BANDWIDTH
     } else if policy.options.keep_guardians {
         GUARDIANS

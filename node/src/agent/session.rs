@@ -147,7 +147,7 @@ async fn attach(
                 }
             };
             match message {
-                None => {}
+                None | Some(agent_down::What::RestorePreview(_)) => {}
                 Some(agent_down::What::Welcome(welcome)) => {
                     match agent.generation.admit(welcome.generation) {
                         Ok(()) => {}

@@ -75,6 +75,7 @@ impl From<RestoreRequest> for rpc::RestoreRequest {
             power_on: request.power_on,
             instant: request.instant,
             boot_check: (request.boot_check_seconds > 0).then_some(boot_check),
+            skip_preview: false,
         }
     }
 }
@@ -93,6 +94,48 @@ view! {
         /// Why it would fail or wait.
         obstacles: Vec<String>,
         remarks: Vec<String>,
+        /// Null: the host has not checked the plan.
+        effects: Option<RestoreEffects>,
+    }
+}
+
+view! {
+    /// What a restore would do on its host.
+    RestoreEffects from |effects: rpc::RestoreEffects| {
+        files: Vec<PlannedFile>,
+        conversions: Vec<DiskConversion>,
+        missing: Vec<MissingResource>,
+    }
+}
+
+view! {
+    /// An existing file, device or network disk.
+    PlannedFile from |file: rpc::PlannedFile| {
+        path: String,
+        /// `delete`, `replace` or `keep`.
+        action: String,
+        reason: String,
+    }
+}
+
+view! {
+    /// A disk that is restored as another kind of disk.
+    DiskConversion from |conversion: rpc::DiskConversion| {
+        disk: String,
+        from: String,
+        to: String,
+    }
+}
+
+view! {
+    /// Something that the VM used and the host lacks.
+    MissingResource from |missing: rpc::MissingResource| {
+        /// Such as `secret`, `kernel`, `firmware`, `medium` or `network`.
+        kind: String,
+        name: String,
+        prevents_start: bool,
+        /// What the restore does about it, or what the operator has to do.
+        remedy: String,
     }
 }
 
@@ -191,6 +234,8 @@ view! {
         obstacles: Vec<String>,
         remarks: Vec<String>,
         job: Option<Job>,
+        /// Null: the host has not checked the plan.
+        effects: Option<RestoreEffects>,
     }
 }
 

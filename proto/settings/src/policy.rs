@@ -211,6 +211,8 @@ backup_options! {
         skip_page_files,
         /// Keep the private keys that open virtual TPMs in the recovery points; whoever can restore a point can read them
         keep_guardians,
+        /// Leave libvirt's secrets of TPMs and encrypted disks out of the recovery points; you keep them elsewhere
+        skip_secrets,
     }
     values {
         /// Free space that each volume must have before a checkpoint is created; 0 for what the VM changes during a backup, as

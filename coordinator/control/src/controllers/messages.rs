@@ -70,7 +70,11 @@ impl Controllers {
                 Vec::new()
             }
             // The runner asks for free space, and takes the answer.
-            What::Clock(_) | What::Hello(_) | What::Room(_) | What::Screenshot(_) => Vec::new(),
+            What::Clock(_)
+            | What::Hello(_)
+            | What::Room(_)
+            | What::Screenshot(_)
+            | What::RestorePreview(_) => Vec::new(),
         })
     }
 

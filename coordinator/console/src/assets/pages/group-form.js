@@ -26,7 +26,7 @@ const CONDITIONS = {
   cluster_group_patterns: "SQL *",
 };
 const LEVELS = ["crash", "file system", "application", "saved state"];
-const SWITCHES = ["skip_page_files", "require_all_disks", "accept_incomplete", "truncate_logs", "no_quiesce", "allow_offline", "no_change_tracking", "keep_guardians"];
+const SWITCHES = ["skip_page_files", "require_all_disks", "accept_incomplete", "truncate_logs", "no_quiesce", "allow_offline", "no_change_tracking", "keep_guardians", "skip_secrets"];
 
 export const groupForm = {
   async load({ group }, query) {

@@ -76,6 +76,7 @@ addTexts({
   "hint.prove": ["A test restore that is removed afterwards. Empty: never.", "Eine Testwiederherstellung, die danach entfernt wird. Leer: nie.", "执行测试恢复，之后自动移除。留空：从不。"],
   "field.skip_page_files": ["Leave out page and swap files", "Auslagerungsdateien auslassen", "略过页面文件和交换文件"],
   "field.keep_guardians": ["Keep the keys of virtual TPMs in recovery points", "Schlüssel virtueller TPMs in Wiederherstellungspunkten aufbewahren", "在恢复点中保存虚拟 TPM 的密钥"],
+  "field.skip_secrets": ["Leave libvirt secrets out of recovery points", "libvirt-Secrets nicht in Wiederherstellungspunkten speichern", "不在恢复点中保存 libvirt 密钥"],
   "field.require_all_disks": ["Fail if a disk cannot be backed up", "Fehlschlagen, wenn ein Datenträger nicht gesichert werden kann", "任一磁盘无法备份即失败"],
   "field.accept_incomplete": ["No alarm if a disk is left out, or only disks can be restored", "Kein Alarm, wenn ein Datenträger fehlt oder nur Datenträger wiederherstellbar sind", "缺少磁盘或只能恢复磁盘时不告警"],
   "field.truncate_logs": ["Let applications in guests truncate their logs", "Anwendungen in Gästen dürfen ihre Protokolle kürzen", "允许客户机应用截断日志"],

@@ -77,6 +77,7 @@ pub(crate) fn plan(
         host: restore.host,
         name: restore.name,
         folder: restore.folder,
+        effects: None,
     })
 }
 
