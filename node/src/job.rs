@@ -2,6 +2,7 @@
 //! of an attempt.
 
 mod error;
+pub(crate) mod record_file;
 pub mod sources;
 
 use std::path::PathBuf;

@@ -23,6 +23,7 @@
 //! | `planned_vms` | what an interrupted definition of a VM left |
 //! | `private_folder` | folders on the host for what was read from a guest |
 //! | `progress_file` | the progress of a restore, for a later attempt after a crash |
+//! | `host_record` | keeps a restore from starting over when its progress file is out of reach, or already removed |
 
 mod boot;
 mod cleanup;
@@ -33,6 +34,7 @@ mod error;
 mod export;
 mod guardians;
 pub(crate) mod guest_files;
+pub(crate) mod host_record;
 mod instant_recovery;
 mod old_disk;
 mod plan;
@@ -112,13 +114,16 @@ pub(crate) async fn run(
 ) -> JobOutcome {
     match work.discard {
         true => test_restore::run(context, message, vm, work, stats).await,
-        false => restore(context, message, vm, work, stats).await,
+        false => {
+            let attempt = Box::pin(restore(context, message, vm, work, stats));
+            host_record::restore_once(context, work, attempt).await
+        }
     }
 }
 
 /// Removes what earlier attempts of a restore wrote, which was given up.
 pub(crate) async fn undo(context: &JobContext, vm: &VmKey, work: &rpc::RestoreWork) -> JobOutcome {
-    undo::run(context, vm, work).await
+    host_record::undo_once(context, Box::pin(undo::run(context, vm, work))).await
 }
 
 async fn restore(

@@ -165,7 +165,6 @@ impl InstantRecovery for HyperV {
         &self,
         lease: &Lease,
         vm: VmGuid,
-        _images: &[PathBuf],
         left: &(dyn Fn(u64) + Sync),
     ) -> Result<(), HypervisorError> {
         let export = self.active_export(lease).await?;

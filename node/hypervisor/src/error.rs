@@ -161,6 +161,12 @@ pub enum HypervisorError {
         /// Id of the VM.
         vm: VmGuid,
     },
+    /// A VM runs on an image that was detached from its recovery point before it had all data.
+    #[error("{} was detached from the recovery point before it was complete, and the VM has run on it since", image.display())]
+    IncompleteDisk {
+        /// Path of the image.
+        image: PathBuf,
+    },
     /// An error that is specific to one hypervisor.
     #[error(transparent)]
     Backend(Arc<dyn BackendError>),

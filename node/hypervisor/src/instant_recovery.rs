@@ -41,8 +41,8 @@ pub trait InstantRecovery: Send + Sync {
         Ok(())
     }
 
-    /// Copies what the images lack, whether the VM runs or not. Returns when it needs the export no
-    /// more. `left` gets the number of bytes that are still to be looked at.
+    /// Copies what the images lack, whether the VM runs or not. Returns when they are complete
+    /// and durable. `left` gets the number of bytes that are still to be looked at.
     ///
     /// # Errors
     /// Also when the VM was removed meanwhile.
@@ -50,7 +50,6 @@ pub trait InstantRecovery: Send + Sync {
         &self,
         lease: &Lease,
         vm: VmGuid,
-        images: &[PathBuf],
         left: &(dyn Fn(u64) + Sync),
     ) -> Result<(), HypervisorError>;
 

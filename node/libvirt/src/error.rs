@@ -55,9 +55,9 @@ pub(crate) enum LibvirtError {
     )]
     NotConvertible { reason: &'static str },
     #[error(
-        "disk {target} could not be copied from the recovery point; check the free space of its volume and libvirt's log"
+        "disk {target} could not be copied from the recovery point: {reason}; check the free space of its volume and libvirt's log"
     )]
-    PullFailed { target: String },
+    PullFailed { target: String, reason: &'static str },
 }
 
 impl LibvirtError {

@@ -1,6 +1,8 @@
 //! Reads and writes disk images through NBD.
 
+pub mod hydration;
 pub mod nbd_disk;
 pub mod overlay;
 pub mod reader;
+pub mod stream;
 pub mod writer;

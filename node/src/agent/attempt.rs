@@ -88,9 +88,21 @@ pub async fn run(context: JobContext, message: rpc::JobLease) -> bool {
         restored_vm: outcome.restored_vm.as_ref().map(Into::into),
         commands: context.command_reports.reports(),
     };
+    let ends_restore = !request.retry
+        && matches!(
+            message.work,
+            Some(
+                Work::Restore(_)
+                    | Work::ExtendedRestore(_)
+                    | Work::UndoRestore(_)
+                    | Work::DiscardRestore(_)
+            )
+        );
     context.phase("finishing");
     if let Err(e) = context.coordinator.finish(request).await {
         tracing::warn!(error = %e, "cannot report the result of the attempt; its lease will expire");
+    } else if ends_restore {
+        restore::host_record::forget(&context).await;
     }
     good
 }

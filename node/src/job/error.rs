@@ -24,6 +24,16 @@ use crate::restore::RestoreError;
 /// Why an attempt failed.
 #[derive(Debug, thiserror::Error)]
 pub enum JobError {
+    /// The error of an earlier attempt, or one that is retried although its kind is not.
+    #[error("{message}")]
+    Restated {
+        /// The code of the original error.
+        code: ErrorCode,
+        /// Its message.
+        message: String,
+        /// Whether another attempt follows.
+        retry: bool,
+    },
     /// The lease has ended.
     #[error(transparent)]
     Lease(#[from] LeaseLost),
@@ -248,6 +258,7 @@ impl JobError {
             Self::Coordinator(CoordinatorError::Superseded { .. }) => error_code::SUPERSEDED,
             Self::Coordinator(_) => error_code::NO_LEADER,
             Self::Precheck(obstacle) => obstacle.code,
+            Self::Restated { code, .. } => *code,
             Self::Consistency(_) => error_code::CONSISTENCY_UNREACHABLE,
             Self::CheckpointGone { .. } | Self::VmEnded { .. } | Self::OtherImages { .. } => {
                 error_code::CHECKPOINT_GONE
@@ -283,6 +294,7 @@ impl JobError {
     pub fn retry(&self) -> bool {
         match self {
             Self::Precheck(obstacle) => obstacle.temporary,
+            Self::Restated { retry, .. } => *retry,
             Self::Panicked(_) => true,
             Self::Hypervisor(
                 HypervisorError::NoSuchVm { .. } | HypervisorError::CheckpointGone { .. },

@@ -4,7 +4,7 @@
 use std::io::{self, ErrorKind};
 use std::path::Path;
 
-use super::progress_file::{PROGRESS_FILE, ProgressFile, REPLACED_FOLDER};
+use super::progress_file::{PARTIAL_PROGRESS_FILE, PROGRESS_FILE, ProgressFile, REPLACED_FOLDER};
 use super::{CHECKPOINTS_FOLDER, DEFINITION_FOLDER, DISKS_FOLDER};
 use crate::job::JobError;
 
@@ -26,8 +26,9 @@ pub(super) fn remove(folder: &Path, progress: &ProgressFile) -> Result<bool, Job
             None => gone(&part, std::fs::remove_dir_all(&part))?,
         }
     }
-    let trail = folder.join(PROGRESS_FILE);
-    gone(&trail, std::fs::remove_file(&trail))?;
+    for file in [PARTIAL_PROGRESS_FILE, PROGRESS_FILE].map(|name| folder.join(name)) {
+        gone(&file, std::fs::remove_file(&file))?;
+    }
     Ok(std::fs::remove_dir(folder).is_ok() || matches!(folder.try_exists(), Ok(false)))
 }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use outrider_hypervisor::lease::Lease;
-use outrider_hypervisor::{ExportedDisk, Hypervisor, HypervisorError, InstantRecovery};
+use outrider_hypervisor::{ExportedDisk, Hypervisor, HypervisorError, InstantRecovery, PowerState};
 use outrider_proto::frame::Presence;
 use outrider_proto::ids::{ChunkId, VmGuid};
 use outrider_proto::manifest::Manifest;
@@ -24,8 +24,9 @@ use crate::pipeline::JobCounters;
 const CACHE_BYTES: usize = 64 << 20;
 /// Pause before a read is repeated that storage could not answer.
 const READ_RETRY_INTERVAL: Duration = Duration::from_millis(100);
-/// Pause before a failed copy is tried again.
-const HYDRATION_RETRY_INTERVAL: Duration = Duration::from_secs(10);
+/// Pauses before a failed copy is tried again. They double from the first to the longest.
+const FIRST_RETRY_INTERVAL: Duration = Duration::from_millis(500);
+const MAX_RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Rejects what this host cannot do, before anything is written.
 pub(super) fn check_supported(
@@ -112,7 +113,28 @@ impl VmRestore<'_> {
         // It can join its cluster now.
         self.finish(vm).await?;
         self.finish_export().await?;
-        started
+        match started {
+            Ok(()) => self.note_if_off(vm).await,
+            // The export, or a crash, may have been the obstacle.
+            Err(JobError::Hypervisor(error)) => {
+                self.start(vm).await?;
+                self.notes.push(format!(
+                    "the VM was started only after its disks were complete, because its first start failed: {error}"
+                ));
+            }
+            Err(error) => return Err(error),
+        }
+        Ok(())
+    }
+
+    async fn note_if_off(&mut self, vm: VmGuid) {
+        let state = self.context.hypervisor.vm(vm).await;
+        if state.map_or_else(|e| e.is_absent(), |state| state.vm.power == PowerState::Off) {
+            self.notes.push(format!(
+                "VM {:?} stopped running on this host while its disks were copied; they are complete, so it can be started",
+                self.target.name
+            ));
+        }
     }
 
     /// Ends the export of complete disks, and removes its files.
@@ -152,12 +174,12 @@ impl VmRestore<'_> {
     /// then, so a copy that fails is repeated and not given up.
     async fn hydrate(&mut self, vm: VmGuid) -> Result<(), JobError> {
         let (hypervisor, lease) = (supported(&*self.context.hypervisor)?, &self.context.lease);
-        let images = self.images();
+        let mut pause = FIRST_RETRY_INTERVAL;
         let (stats, total) = (&self.reader.stats, self.manifest.disks.iter().map(|d| d.size).sum());
         JobCounters::set(&stats.changed_bytes, total);
         let left = |left: u64| JobCounters::set(&stats.read_bytes, total.saturating_sub(left));
         loop {
-            match hypervisor.hydrate(lease, vm, &images, &left).await {
+            match hypervisor.hydrate(lease, vm, &left).await {
                 Ok(()) => break,
                 Err(HypervisorError::Lease(lost)) => return Err(lost.into()),
                 Err(HypervisorError::NoSuchVm { .. }) => return Err(self.removed()),
@@ -165,16 +187,19 @@ impl VmRestore<'_> {
                     self.progress.hydrated = true;
                     self.progress.keep(&self.target.folder).await?;
                     self.finish_export().await?;
-                    let replaced = self.progress.replaced.as_ref();
-                    self.notes.extend(replaced.map(|old| {
-                        format!(
-                            "the files of the VM that it replaced stay, too: {}",
-                            super::replace::listed(&old.disks)
-                        )
-                    }));
+                    self.note_replaced_files();
                     return Err(JobError::HostUnsuitable(format!(
                         "{e}. Its disks are complete, with all that it wrote, and stay in {}: make a VM with them, or remove the folder",
                         self.target.folder.display()
+                    )));
+                }
+                Err(e @ HypervisorError::IncompleteDisk { .. }) => {
+                    // Not recorded: after a crash, the next attempt has to examine the disk again.
+                    self.progress.hydrated = true;
+                    self.finish_export().await?;
+                    self.note_replaced_files();
+                    return Err(JobError::HostUnsuitable(format!(
+                        "{e}. The VM stays: save what it has written, and restore the recovery point again"
                     )));
                 }
                 Err(e) => {
@@ -182,12 +207,20 @@ impl VmRestore<'_> {
                     lease.report_wait(&format!(
                         "{e}; the VM continues reading from the recovery point, and the copy is repeated"
                     ));
-                    tokio::time::sleep(HYDRATION_RETRY_INTERVAL).await;
+                    tokio::time::sleep(pause).await;
+                    pause = (2 * pause).min(MAX_RETRY_INTERVAL);
                 }
             }
         }
         left(0);
         Ok(())
+    }
+
+    fn note_replaced_files(&mut self) {
+        if let Some(old) = &self.progress.replaced {
+            let files = super::replace::listed(&old.disks);
+            self.notes.push(format!("the files of the VM that it replaced stay, too: {files}"));
+        }
     }
 
     /// An operator removed the VM, so its files are removed as after a failed restore.

@@ -9,15 +9,19 @@ use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 
 use outrider_hypervisor::NewVm;
+use outrider_process::io::fs::{sync_dir, write_atomic};
 use outrider_proto::ids::{JobId, PointId, VmGuid};
 use outrider_proto::manifest::ClusterGroup;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
+use super::{CHECKPOINTS_FOLDER, DEFINITION_FOLDER, DISKS_FOLDER};
 use crate::job::JobError;
 
 /// Name of the file in the folder of the restored VM.
 pub(crate) const PROGRESS_FILE: &str = "outrider-restore.json";
+/// What a crash leaves while the file is written.
+pub(super) const PARTIAL_PROGRESS_FILE: &str = "outrider-restore.json.tmp";
 /// Subfolder of the restored VM's folder, for the definition of the VM that it replaces.
 pub(super) const REPLACED_FOLDER: &str = "Replaced VM";
 
@@ -174,13 +178,18 @@ impl ProgressFile {
         super::blocking(move || progress.save(&folder)).await?
     }
 
-    /// Writes the file durably. Blocks.
+    /// Writes the file durably, after the names of the files that it may call complete. Blocks.
     pub(super) fn save(&self, folder: &Path) -> Result<(), JobError> {
         let path = folder.join(PROGRESS_FILE);
         let failed = |e: std::io::Error| JobError::file("write", &path)(e);
         let text = serde_json::to_vec_pretty(self).map_err(|e| failed(e.into()))?;
-        outrider_process::io::fs::write_atomic(&path, &text)
-            .map_err(|e| failed(std::io::Error::other(e)))
+        for part in [DISKS_FOLDER, DEFINITION_FOLDER, CHECKPOINTS_FOLDER, REPLACED_FOLDER, "."] {
+            let part = folder.join(part);
+            if part.is_dir() {
+                sync_dir(&part).map_err(|e| failed(std::io::Error::other(e)))?;
+            }
+        }
+        write_atomic(&path, &text).map_err(|e| failed(std::io::Error::other(e)))
     }
 
     /// Removes the file at the end of the restore.

@@ -19,7 +19,7 @@ use super::progress_file::ProgressFile;
 use super::target::RestoreLocation;
 use super::{
     CHECKPOINTS_FOLDER, DEFINITION_FOLDER, DISKS_FOLDER, RestoreError, RestoreReader, blocking,
-    cleanup, disk, disk_files, planned_vms, safe_name,
+    cleanup, disk, disk_files, host_record, planned_vms, safe_name,
 };
 use crate::job::{JobContext, JobError};
 
@@ -106,6 +106,9 @@ impl<'a> VmRestore<'a> {
             }
             None => self.make().await?,
         };
+        if !self.work.discard {
+            host_record::vm_defined(self.context, &self.target.folder).await;
+        }
         self.reattach_excluded(vm).await?;
         match self.work.instant {
             true => self.run_exported(vm).await?,
@@ -114,7 +117,7 @@ impl<'a> VmRestore<'a> {
         self.remove_replaced(vm).await;
         // The removal of a test VM needs the file.
         if !self.work.discard {
-            ProgressFile::remove(&self.target.folder).await;
+            host_record::end(self.context, &self.target.folder).await;
         }
         Ok(vm)
     }
@@ -349,8 +352,11 @@ impl<'a> VmRestore<'a> {
                 }
             }
         }
-        if !error.retry() {
-            ProgressFile::remove(&self.target.folder).await;
+        if self.work.instant && !self.progress.hydrated {
+            // The VM has no disks without this job, so the job goes on.
+            host_record::vm_defined(self.context, &self.target.folder).await;
+        } else if !error.retry() {
+            host_record::end(self.context, &self.target.folder).await;
         }
     }
 

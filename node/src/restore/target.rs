@@ -10,7 +10,7 @@ use outrider_proto::rpc::RestoreWork;
 
 use super::cleanup;
 use super::disk_files;
-use super::progress_file::ProgressFile;
+use super::progress_file::{PARTIAL_PROGRESS_FILE, ProgressFile};
 use crate::job::JobError;
 
 /// Highest number of a folder that is used, or searched for the files of an earlier attempt.
@@ -253,7 +253,9 @@ fn folders(root: &Path, name: &str) -> impl Iterator<Item = PathBuf> + use<> {
 
 fn has_content(folder: &Path) -> Result<bool, JobError> {
     match std::fs::read_dir(folder) {
-        Ok(mut entries) => Ok(entries.next().is_some()),
+        Ok(mut entries) => {
+            Ok(entries.any(|entry| !entry.is_ok_and(|e| e.file_name() == PARTIAL_PROGRESS_FILE)))
+        }
         Err(e) if e.kind() == ErrorKind::NotFound => Ok(false),
         Err(e) => Err(JobError::file("look into", folder)(e)),
     }
@@ -314,7 +316,8 @@ fn make(folder: &Path, chosen_by_operator: bool) -> Result<(), JobError> {
     let parent = folder.parent().unwrap_or(folder);
     std::fs::create_dir_all(parent).map_err(JobError::file("make the folder", parent))?;
     match std::fs::create_dir(folder) {
-        Ok(()) => Ok(()),
+        Ok(()) => outrider_process::io::fs::sync_dir(&folder.join(".."))
+            .map_err(|e| JobError::file("sync", parent)(std::io::Error::other(e))),
         Err(e) if e.kind() == ErrorKind::AlreadyExists => {
             if !chosen_by_operator || has_content(folder)? {
                 return Err(not_empty(folder));

@@ -83,7 +83,7 @@ async fn undo(
     }
     if let Some(vm) = made.filter(|_| !work.instant || progress.hydrated) {
         notes.push(stays(work, &folder, vm, progress.replaced.as_ref()));
-        ProgressFile::remove(&folder).await;
+        super::host_record::end(context, &folder).await;
         return Ok(Some(vm));
     }
     bring_back(context, &progress, notes).await?;

@@ -190,7 +190,6 @@ impl Qualification {
                 source: Arc::new(FileSource(source)),
             });
         }
-        let images: Vec<PathBuf> = served.iter().map(|disk| disk.image.clone()).collect();
         hyperv.serve(lease, &new.folder, served).await?;
         let vm = hyperv.define_vm(lease, &new).await?.vm;
         hyperv.attach(lease, vm).await?;
@@ -209,7 +208,7 @@ impl Qualification {
             .await?
             .ok_or_else(|| Failure::error("the guest's write did not arrive"))?;
         hyperv.turn_off(lease, vm).await?;
-        hyperv.hydrate(lease, vm, &images, &|_| {}).await?;
+        hyperv.hydrate(lease, vm, &|_| {}).await?;
         hyperv.end_export(lease).await?;
         let snapshot = self.snapshot(vm).await?;
         let has_files =

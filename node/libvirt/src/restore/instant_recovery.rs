@@ -1,8 +1,12 @@
 //! Domains that run from their recovery point. Their qcow2 images have an NBD export of this agent as
-//! backing image, and a block pull of libvirt copies the missing data while the domain runs.
+//! backing image.
+//!
+//! libvirt's block pull detaches an image from its backing file without a flush. So a stream job in QEMU
+//! copies the data first, and is cancelled after a flush. The block pull then has nothing to copy, and
+//! keeps libvirt's view of the backing chain right.
 
-use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
+use std::collections::BTreeMap;
+use std::path::Path;
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -12,16 +16,30 @@ use outrider_hypervisor::{
 };
 use outrider_proto::ids::VmGuid;
 use outrider_proto::manifest::DiskManifest;
-use outrider_qemu::image::overlay::hydrate_offline;
+use outrider_qemu::image::hydration::ExportedImages;
+use outrider_qemu::image::stream::{StreamJob, StreamStatus};
 use serde_json::json;
 
 use crate::client::{DomainState, OPERATION_INVALID};
-use crate::domain::Image;
+use crate::domain::Disk;
 use crate::error::LibvirtError;
 use crate::image::ImageHeader;
 use crate::{Host, Libvirt, STATE_DIR, blocking};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// How far a disk is in one run of its domain. A new attempt starts over, and finds the copied data.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+enum DiskStage {
+    #[default]
+    Copying,
+    Flushed,
+    Detaching,
+    Detached,
+}
+
+/// By the disk's target and the run of its domain.
+type DiskStages = BTreeMap<(String, Option<u32>), DiskStage>;
 
 #[async_trait]
 impl InstantRecovery for Libvirt {
@@ -40,7 +58,8 @@ impl InstantRecovery for Libvirt {
         _folder: &Path,
         disks: Vec<ExportedDisk>,
     ) -> Result<ExportGuard, HypervisorError> {
-        // The images name this path, so it is the same in each attempt of the job.
+        // The images name this path, so it is the same in each attempt of the job. The rule in
+        // `packaging/apparmor/outrider` has to match it.
         let socket = Path::new(STATE_DIR).join(format!("qemu/outrider-{}.nbd", lease.job()));
         let (user, group) = self.host.target_host().await?.qemu_owner.unzip();
         let guard = self.host.exports.serve(lease, &socket, disks).await?;
@@ -49,64 +68,56 @@ impl InstantRecovery for Libvirt {
         Ok(guard)
     }
 
+    async fn attach(&self, lease: &Lease, vm: VmGuid) -> Result<(), HypervisorError> {
+        if self.host.present(vm).await?.state == DomainState::Off {
+            lease.may_mutate()?;
+            self.host.exports.images(lease.job())?.reattach().await?;
+        }
+        Ok(())
+    }
+
     async fn hydrate(
         &self,
         lease: &Lease,
         vm: VmGuid,
-        images: &[PathBuf],
         left: &(dyn Fn(u64) + Sync),
     ) -> Result<(), HypervisorError> {
-        let mut pulled = BTreeSet::new();
+        let images = self.host.exports.images(lease.job())?;
+        let mut stages = DiskStages::new();
+        let was_turned_off =
+            |error: &LibvirtError| error.code() == Some(OPERATION_INVALID) || error.is_absent();
         loop {
             lease.may_mutate()?;
-            let is_complete = match self.host.present(vm).await {
+            let is_detached = match self.host.present(vm).await {
                 Ok(status) if status.state == DomainState::Off => {
-                    pulled.clear();
-                    hydrate_offline(images).await?
+                    return Ok(images.hydrate_offline().await?);
                 }
-                Ok(_) => match self.host.pull(vm, &mut pulled, left).await {
-                    // It was turned off meanwhile.
-                    Err(error) if error.code() == Some(OPERATION_INVALID) || error.is_absent() => {
-                        false
-                    }
-                    is_complete => is_complete?,
+                Ok(_) => match self.host.hydrate_online(vm, &images, &mut stages, left).await {
+                    Err(error) if error.backend().is_some_and(was_turned_off) => false,
+                    is_detached => is_detached?,
                 },
-                // The restore would remove the images. Complete ones may be in use on another host.
-                Err(error) if error.is_absent() && are_complete(images).await => true,
+                // The restore would remove the images. Detached ones may be in use on another host.
+                Err(error) if error.is_absent() && images.are_detached().await => true,
                 Err(error) if error.is_absent() => return Err(HypervisorError::NoSuchVm { vm }),
                 Err(error) => return Err(error.into()),
             };
-            if is_complete {
-                return Ok(());
+            if is_detached {
+                return images.confirm_complete().await;
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 }
 
-/// False if an image still reads from the recovery point, or cannot be read.
-async fn are_complete(images: &[PathBuf]) -> bool {
-    let image = |path: &PathBuf| Image {
-        path: path.display().to_string(),
-        format: "qcow2".into(),
-        ..Image::default()
-    };
-    let images: Vec<Image> = images.iter().map(image).collect();
-    blocking(move || {
-        images.iter().map(ImageHeader::read).all(|header| header.size > 0 && !header.is_hydrating)
-    })
-    .await
-}
-
 impl Host {
-    /// Starts block pulls for the disks that need one; returns whether all are complete. `pulled` has
-    /// the disks whose pull was started before, with the run of the domain.
-    async fn pull(
+    /// Returns whether all disks of a running domain are detached from the export and flushed.
+    async fn hydrate_online(
         &self,
         vm: VmGuid,
-        pulled: &mut BTreeSet<(String, Option<u32>)>,
+        images: &ExportedImages,
+        stages: &mut DiskStages,
         left: &(dyn Fn(u64) + Sync),
-    ) -> Result<bool, LibvirtError> {
+    ) -> Result<bool, HypervisorError> {
         match self.client.state(vm).await? {
             DomainState::InTransit => return Ok(false),
             // The export was away while the agent restarted.
@@ -114,36 +125,66 @@ impl Host {
             _ => {}
         }
         let domain = self.read_domain(vm).await?;
-        let mut remaining = None;
+        let (mut remaining, mut is_detached) = (0, true);
         for disk in domain.captured_disks() {
-            let job = self.client.block_job_remaining(vm, &disk.target).await?;
-            let images: Vec<_> = disk.images().cloned().collect();
-            let hydrating = blocking(move || {
-                images.iter().map(ImageHeader::read).find(|header| header.is_hydrating)
-            })
-            .await;
-            let key = (disk.target.clone(), domain.run_id);
-            let bytes = match (job, hydrating) {
-                (Some(bytes), hydrating) if hydrating.is_some() || pulled.contains(&key) => bytes,
-                (_, Some(header)) => {
-                    if !pulled.insert(key) {
-                        return Err(LibvirtError::PullFailed { target: disk.target.clone() });
-                    }
-                    self.client.block_pull(vm, &disk.target).await?;
-                    header.size
-                }
-                (_, None) => {
-                    // QEMU keeps tables of the image in memory, and nothing else has the data now.
-                    if let Some(index) = disk.top.index.filter(|_| pulled.remove(&key)) {
-                        let flush = json!({ "command-line": format!("qemu-io libvirt-{index}-format flush") });
-                        self.client.qmp(vm, "human-monitor-command", flush).await?;
-                    }
-                    continue;
-                }
-            };
-            *remaining.get_or_insert(0) += bytes;
+            let stage = stages.entry((disk.target.clone(), domain.run_id)).or_default();
+            if *stage != DiskStage::Detached {
+                remaining += self.advance_disk(vm, disk, images, stage).await?;
+            }
+            is_detached &= *stage == DiskStage::Detached;
         }
-        left(remaining.unwrap_or(0));
-        Ok(remaining.is_none())
+        left(remaining);
+        Ok(is_detached)
+    }
+
+    /// Takes the next step for a disk; returns the bytes that are still to be copied.
+    async fn advance_disk(
+        &self,
+        vm: VmGuid,
+        disk: &Disk,
+        images: &ExportedImages,
+        stage: &mut DiskStage,
+    ) -> Result<u64, HypervisorError> {
+        let (client, target) = (&self.client, &disk.target);
+        // Only a domain that is off has none.
+        let Some(index) = disk.top.index else { return Ok(0) };
+        if let Some(bytes) = client.block_job_remaining(vm, target).await? {
+            return Ok(if *stage == DiskStage::Copying { bytes } else { 0 });
+        }
+        let job = StreamJob::new(target, &format!("libvirt-{index}-format"));
+        let chain: Vec<_> = disk.images().cloned().collect();
+        let attached =
+            move || chain.iter().map(ImageHeader::read).find(|header| header.is_hydrating);
+        let Some(header) = blocking(attached).await else {
+            client.qmp(vm, "human-monitor-command", job.flush()).await?;
+            *stage = DiskStage::Detached;
+            return Ok(0);
+        };
+        let failed = |reason| LibvirtError::PullFailed { target: target.clone(), reason }.into();
+        match (job.status(&client.qmp(vm, "query-block-jobs", json!({})).await?), *stage) {
+            (StreamStatus::Absent, DiskStage::Copying) => {
+                client.qmp(vm, "block-stream", job.start()).await?;
+                return Ok(header.size);
+            }
+            (StreamStatus::Copying(bytes), _) => return Ok(bytes),
+            (StreamStatus::Stopped(reason), _) => {
+                client.qmp(vm, "job-resume", job.id()).await?;
+                return Err(failed(reason));
+            }
+            (StreamStatus::Copied, _) => {
+                client.qmp(vm, "human-monitor-command", job.flush()).await?;
+                images.confirm_flushed(Path::new(&disk.top.path)).await?;
+                client.qmp(vm, "job-cancel", job.id()).await?;
+                *stage = DiskStage::Flushed;
+            }
+            (StreamStatus::Absent, DiskStage::Flushed) => {
+                client.block_pull(vm, target).await?;
+                *stage = DiskStage::Detaching;
+            }
+            (StreamStatus::Absent, DiskStage::Detaching | DiskStage::Detached) => {
+                return Err(failed("its block pull failed"));
+            }
+        }
+        Ok(0)
     }
 }

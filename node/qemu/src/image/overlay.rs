@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::ffi::OsStr;
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Stdio;
 use std::sync::Arc;
 
@@ -12,10 +12,11 @@ use outrider_hypervisor::lease::Lease;
 use outrider_hypervisor::{ExportGuard, ExportedDisk, HypervisorError};
 use outrider_proto::ids::JobId;
 use parking_lot::Mutex;
-use serde_json::{Value, json};
+use serde_json::json;
 use tokio::process::Command;
 
 use crate::error::QemuError;
+use crate::image::hydration::{ExportedImage, ExportedImages};
 use crate::image::writer::missing;
 
 /// Begins the names of exports, by which disks are recognized that still need theirs.
@@ -27,7 +28,7 @@ pub(crate) const MAX_SOCKET_PATH: usize = 107;
 
 /// The servers of exported disks, by job.
 #[derive(Clone, Default)]
-pub struct ExportServers(Arc<Mutex<HashMap<JobId, NbdServer>>>);
+pub struct ExportServers(Arc<Mutex<HashMap<JobId, (NbdServer, ExportedImages)>>>);
 
 impl ExportServers {
     /// Serves disks of a recovery point at `socket`, and creates the images that read from them.
@@ -59,6 +60,12 @@ impl ExportServers {
             let made = create(&disk.image, size, socket, &name(at)).await;
             made.map_err(|e| failed("create", &disk.image, e.to_string()))?;
         }
+        let images = disks.iter().enumerate().map(|(at, disk)| ExportedImage {
+            path: disk.image.clone(),
+            backing: backing_file(socket, &name(at)),
+            source: disk.source.clone(),
+        });
+        let images = ExportedImages(images.collect());
         let exports = disks.into_iter().enumerate().map(|(at, disk)| NbdExport {
             name: name(at),
             disk: disk.source,
@@ -68,8 +75,17 @@ impl ExportServers {
         self.end(job);
         let server = server::serve(socket, exports.collect());
         let server = server.map_err(|e| failed("listen at", socket, e.to_string()))?;
-        self.0.lock().insert(job, server);
+        self.0.lock().insert(job, (server, images));
         Ok(ExportGuard::new(ServerGuard { servers: self.clone(), lease: lease.clone(), job }))
+    }
+
+    /// The images that read from the server of a job.
+    ///
+    /// # Errors
+    /// The job has no server.
+    pub fn images(&self, job: JobId) -> Result<ExportedImages, HypervisorError> {
+        let images = self.0.lock().get(&job).map(|(_, images)| images.clone());
+        images.ok_or_else(|| HypervisorError::Export { reason: "the disks are not served".into() })
     }
 
     /// Ends the server of a job, if it has one.
@@ -98,56 +114,27 @@ impl Drop for ServerGuard {
 
 /// Creates an image over an export.
 pub(crate) async fn create(image: &Path, size: u64, socket: &Path, export: &str) -> io::Result<()> {
-    let below = json!({
-        "driver": "raw",
-        "file": {
-            "driver": "nbd", "server": { "type": "unix", "path": socket }, "export": export, "reconnect-delay": RECONNECT_TIMEOUT_SECS,
-        },
-    });
     // `-u`: the export is served only after the image exists.
-    let (below, size) = (format!("json:{below}"), size.to_string());
+    let (below, size) = (backing_file(socket, export), size.to_string());
     let create = ["create", "-q", "-f", "qcow2", "-u", "-F", "raw", "-b", &below].map(OsStr::new);
     qemu_img(create.into_iter().chain([image.as_os_str(), size.as_ref()])).await?;
     tokio::fs::File::open(image).await?.sync_all().await
 }
 
-/// Completes the images of a VM that is off. Returns false if it was started meanwhile.
-///
-/// # Errors
-/// An image cannot be written.
-pub async fn hydrate_offline(images: &[PathBuf]) -> Result<bool, QemuError> {
-    for image in images {
-        if !reads_from_export(image).await.unwrap_or(true) {
-            continue;
-        }
-        // Written through: the image stops referring to the recovery point only after its own
-        // data is durable.
-        let rebase =
-            ["rebase", "-q", "-f", "qcow2", "-t", "writethrough", "-b", ""].map(OsStr::new);
-        match qemu_img(rebase.into_iter().chain([image.as_os_str()])).await {
-            Ok(_) => {}
-            // A QEMU that has the image open holds its lock.
-            Err(e) if e.to_string().contains("lock") => return Ok(false),
-            Err(e) => {
-                let (path, reason) = (image.clone(), e.to_string());
-                return Err(QemuError::File { doing: "complete", path, reason });
-            }
-        }
-    }
-    Ok(true)
+fn backing_file(socket: &Path, export: &str) -> String {
+    let options = json!({
+        "driver": "raw",
+        "file": {
+            "driver": "nbd", "server": { "type": "unix", "path": socket }, "export": export, "reconnect-delay": RECONNECT_TIMEOUT_SECS,
+        },
+    });
+    format!("json:{options}")
 }
 
 /// Whether an image with this backing file still reads from a recovery point.
 #[must_use]
 pub fn is_export(backing_file: &str) -> bool {
     backing_file.contains(EXPORT_PREFIX)
-}
-
-async fn reads_from_export(image: &Path) -> io::Result<bool> {
-    let info = ["info", "-U", "-f", "qcow2", "--output=json"].map(OsStr::new);
-    let info: Value =
-        serde_json::from_slice(&qemu_img(info.into_iter().chain([image.as_os_str()])).await?)?;
-    Ok(info["backing-filename"].as_str().is_some_and(is_export))
 }
 
 /// Runs `qemu-img` and returns its output.

@@ -198,6 +198,39 @@ async fn a_vm_that_is_discarded_while_it_waits_for_data_leaves_nothing() {
     assert_eq!(left, [notes], "only what the restore wrote is gone");
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn after_a_host_crash_a_recovery_waits_for_its_volume_and_trusts_no_header() {
+    if qemu_is_missing() {
+        return;
+    }
+    let stored = Stored::new().await;
+    let (world, job) = (&stored.world, JobId::random());
+    world.store.withhold(stored.later.clone());
+    let first = world.attempt_at(&stored.agent, job, 2, stored.work());
+    let vm = stored.running().await;
+    first.moved().await;
+    stored.agent.kill(vm).await.expect("killed");
+    world.store.withhold([]);
+
+    std::fs::rename(world.path("copy"), world.path("unmounted")).expect("moved");
+    let second = world.attempt_at(&stored.agent, job, 3, stored.work());
+    assert!(!second.task.await.expect("no panic"));
+    let ended = world.coordinator.with(|d| d.finished.last().cloned()).expect("it ended");
+    assert!(ended.retry && ended.message.contains("make its volume available"), "{ended:?}");
+    std::fs::rename(world.path("unmounted"), world.path("copy")).expect("moved");
+
+    // A refusal that would be final before the VM exists.
+    let refused = RestoreWork { checkpoint: "unknown".into(), ..stored.work.clone() };
+    let third = world.attempt_at(&stored.agent, job, 4, Work::Restore(refused));
+    assert!(!third.task.await.expect("no panic"));
+    assert!(world.coordinator.with(|d| d.finished.last().is_some_and(|ended| ended.retry)));
+
+    said("rebase", &["-u", "-b", ""], &[&stored.images()[0]]);
+    world.ends_well(world.attempt_at(&stored.agent, job, 5, stored.work())).await;
+    stored.agent.stop_vm(&lease(), vm).await.expect("it ends");
+    stored.judge();
+}
+
 fn files_below(folder: &Path) -> Vec<PathBuf> {
     let entries = std::fs::read_dir(folder).into_iter().flatten().flatten();
     let paths = entries.map(|entry| entry.path());
@@ -231,11 +264,15 @@ async fn disks_of_a_vm_that_is_off_are_completed_and_those_of_a_removed_one_go()
         ..NewVm::default()
     };
     let vm = agent.define_vm(&lease, &new).await.expect("defined").vm;
-    agent.hydrate(&lease, vm, &images, &|_| {}).await.expect("complete");
+    // As a crash at the end of an administrator's block pull leaves it.
+    said("rebase", &["-u", "-b", ""], &[&images[0]]);
+    let in_use = agent.export_servers.images(lease.job()).expect("served").confirm_complete().await;
+    assert!(matches!(in_use, Err(HypervisorError::IncompleteDisk { .. })), "{in_use:?}");
+    agent.hydrate(&lease, vm, &|_| {}).await.expect("complete");
     drop(loan);
     stored.judge();
     agent.remove_vm(&lease, vm).await.expect("removed");
-    let gone = agent.hydrate(&lease, vm, &images, &|_| {}).await;
+    let gone = agent.hydrate(&lease, vm, &|_| {}).await;
     assert!(matches!(gone, Err(HypervisorError::NoSuchVm { .. })), "{gone:?}");
     std::fs::remove_dir_all(world.path("copy")).expect("removed");
 
