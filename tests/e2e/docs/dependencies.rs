@@ -146,6 +146,10 @@ const ALLOWED: &[(&str, &[&str])] = &[
     (
         "outrider-sim",
         &[
+            "outrider-node",
+            "outrider-hypervisor",
+            "outrider-disk",
+            "outrider-wmi",
             "outrider-coordinator",
             "outrider-control",
             "outrider-raft",

@@ -3,6 +3,8 @@
 //! Each story draws on a few families of steps only (swarm testing). With all of them in every story,
 //! no fabric would live long enough for three rare events of one family to meet.
 
+mod jobs;
+
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
@@ -48,6 +50,8 @@ const OPTIONAL: &[Family] = &[
     Generator::node_removal,
     Generator::membership,
     Generator::vm,
+    Generator::interrupted_job,
+    Generator::interrupted_job,
     Generator::host,
 ];
 
@@ -432,7 +436,7 @@ impl Generator {
             8 => self.command(Command::ClearChange { vm }),
             event => {
                 self.command(Command::Backup { vm });
-                let running = Step::Wait(self.rng.random_range(0..120));
+                let running = Step::Wait(self.rng.random_range(0..jobs::JOB_MS));
                 let interruption = if event == 9 {
                     Step::Operator(Command::CancelJob)
                 } else {

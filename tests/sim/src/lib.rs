@@ -1,4 +1,4 @@
-//! Runs the product's coordinators and storage nodes through random faults, from a seed.
+//! Runs the product's coordinators, storage nodes and agents through random faults, from a seed.
 
 #![cfg(target_os = "linux")]
 #![expect(

@@ -5,6 +5,7 @@
 
 mod copies;
 mod ledger;
+mod trees;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::slice;
@@ -25,12 +26,12 @@ pub struct Violation {
 }
 
 /// What an upload stores.
-pub(crate) struct PointContent {
-    pub(crate) disk: Vec<u64>,
-    pub(crate) domain: [u8; 16],
+#[derive(Default)]
+struct PointContent {
+    domain: [u8; 16],
     /// Pages and the manifest.
-    pub(crate) pages: Vec<[u8; 32]>,
-    pub(crate) chunks: Vec<[u8; 32]>,
+    pages: Vec<[u8; 32]>,
+    chunks: Vec<[u8; 32]>,
 }
 
 /// The oracle. Cheap to clone.
@@ -42,6 +43,8 @@ pub struct Oracle {
 
 #[derive(Default)]
 struct Facts {
+    /// The children of each page and manifest.
+    links: BTreeMap<[u8; 32], Vec<trees::Link>>,
     /// By point and manifest, because each attempt of a job may store another disk.
     uploads: BTreeMap<([u8; 16], [u8; 32]), Arc<PointContent>>,
     points: BTreeMap<[u8; 16], CompletePoint>,
@@ -145,7 +148,7 @@ impl Oracle {
 
     /// An operator has deleted a point without a delay, which is right only if these nodes lack a part.
     pub fn given_up(&self, point: [u8; 16], nodes: &[String]) {
-        if self.must_be_readable(nodes).iter().all(|(id, _)| *id != point) {
+        if !self.must_be_readable(nodes).contains(&point) {
             self.deleted(point);
         }
     }
@@ -180,7 +183,7 @@ impl Oracle {
 
     /// The coordinators have read all these nodes, and have the keys of these dedup domains.
     pub fn keys_known(&self, members: &[String], domains: &[[u8; 16]]) {
-        for (id, _) in self.must_be_readable(members) {
+        for id in self.must_be_readable(members) {
             let facts = &mut *self.facts.lock();
             if !domains.contains(&facts.points[&id].content.domain) {
                 facts.violate("keys are kept", format!("no key decrypts {}", name(id)));
@@ -200,16 +203,15 @@ impl Oracle {
         self.facts.lock().violations.clone()
     }
 
-    /// The points that are not deleted, and of which the faults have left everything on these nodes,
-    /// each with its disk.
+    /// The points that are not deleted, and of which the faults have left everything on these nodes.
     #[must_use]
-    pub fn must_be_readable(&self, members: &[String]) -> Vec<([u8; 16], Vec<u64>)> {
+    pub fn must_be_readable(&self, members: &[String]) -> Vec<[u8; 16]> {
         let facts = self.facts.lock();
         let is_there =
             |item: &Item| matches!(item, Item::Keys(_)) || facts.copies_on(members, *item) > 0;
         let needed = facts.needed((self.true_ms)());
         let intact = needed.filter(|(_, p)| p.lost.is_empty() && p.items.iter().all(is_there));
-        intact.map(|(id, point)| (*id, point.content.disk.clone())).collect()
+        intact.map(|(id, _)| *id).collect()
     }
 
     /// Why the disks of these nodes are not as they should be some time after the last fault: a record
@@ -251,10 +253,6 @@ impl Oracle {
 
     pub(crate) fn reach(&self, state: &'static str) {
         self.facts.lock().reached.insert(state);
-    }
-
-    pub(crate) fn upload_began(&self, point: [u8; 16], manifest: [u8; 32], content: PointContent) {
-        self.facts.lock().uploads.insert((point, manifest), Arc::new(content));
     }
 
     /// The pages and manifests of the points that are not deleted.

@@ -7,13 +7,15 @@ use serde::{Deserialize, Serialize};
 
 use crate::oracle::Oracle;
 
-const YEAR_MS: f64 = 365.25 * 86_400_000.0;
+const HOUR_MS: f64 = 3_600_000.0;
 
 /// What the coordinators, agents and operators must get into for a set of runs to prove anything.
 pub(crate) const RARE_STATES: &[&str] = &[
     "a VM inherited a history",
     "a VM was called protected",
+    "a backup continued from its journal",
     "a backup continued on another host",
+    "a backup reused pages of its base",
     "a backup waited for space",
     "a commit lacked receipts",
     "a distrusted host caused new keys",
@@ -33,7 +35,9 @@ pub(crate) const RARE_STATES: &[&str] = &[
     "a point was restored",
     "a proposal was applied without an answer",
     "a recovery found points newer than the state backup",
+    "a replaced VM was brought back",
     "an off-site copy expired",
+    "an orphaned checkpoint was removed",
     "an uncommitted backup was given up",
     "an unusual change held a point",
     "force-new continued from an old state",
@@ -67,9 +71,9 @@ pub struct Report {
     pub reached: BTreeSet<String>,
     /// Number of injected faults. Lost, late and repeated messages are not counted one by one.
     pub faults: u64,
-    /// Time that passed on the clocks, milliseconds.
-    pub elapsed_ms: u64,
-    /// The part of it in which all timers ran. The rest was skipped.
+    /// Number of recovery points that were committed.
+    pub backups: u64,
+    /// Time in which all machines worked, milliseconds. Skips of the clocks do not count.
     pub active_ms: u64,
 }
 
@@ -78,7 +82,7 @@ pub struct Report {
 pub struct Coverage {
     runs: u64,
     faults: u64,
-    elapsed_ms: u64,
+    backups: u64,
     active_ms: u64,
     /// The number of runs that reached each rare state.
     reached: BTreeMap<String, u64>,
@@ -88,7 +92,7 @@ impl Coverage {
     pub(crate) fn add(&mut self, report: &Report) {
         self.runs += 1;
         self.faults += report.faults;
-        self.elapsed_ms += report.elapsed_ms;
+        self.backups += report.backups;
         self.active_ms += report.active_ms;
         for state in &report.reached {
             *self.reached.entry(state.clone()).or_default() += 1;
@@ -104,11 +108,11 @@ impl Coverage {
 
 impl fmt::Display for Coverage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { runs, faults, .. } = self;
-        let (years, hours) = (self.elapsed_ms as f64 / YEAR_MS, self.active_ms as f64 / 3.6e6);
+        let Self { runs, faults, backups, .. } = self;
+        let hours = self.active_ms as f64 / HOUR_MS;
         writeln!(
             f,
-            "{runs} runs, {faults} faults, {years:.0} fabric-years, of which {hours:.1} hours were not skipped"
+            "{runs} runs, {hours:.1} simulated hours of work, {faults} faults, {backups} backups"
         )?;
         self.reached.iter().try_for_each(|(state, runs)| writeln!(f, "{runs:>7}  {state}"))?;
         self.missed().iter().try_for_each(|state| writeln!(f, "  NEVER  {state}"))

@@ -16,6 +16,9 @@ const STACK_BYTES: usize = 32 << 20;
 /// File in which the child leaves its result.
 const RESULT_FILE: &str = "result";
 
+/// A path of [`folder`] that is the same in every run, for files whose paths the product stores.
+pub(crate) const FOLDER_ALIAS: &str = "/proc/self/cwd";
+
 static FOLDER: OnceLock<PathBuf> = OnceLock::new();
 
 /// A run that gave no result.
@@ -43,6 +46,7 @@ pub fn run<T: Serialize + DeserializeOwned, F: Future<Output = T>>(
     let child = || {
         FOLDER.get_or_init(|| folder.path().to_owned());
         std::panic::set_hook(Box::new(|panic| end::<()>(&Err(panic.to_string()))));
+        std::env::set_current_dir(&folder).expect("the folder exists");
         end(&Ok(block_on(simulation)));
     };
     // A new thread has not drawn the keys of its hash maps yet.

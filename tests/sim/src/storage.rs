@@ -6,7 +6,7 @@
 //! | `tables` | the databases of the index and the names |
 //! | `transport` | QUIC and TLS |
 //! | `process` | the process around a node, and gRPC |
-//! | [`backup`] | the agent's pipeline |
+//! | [`backup`] | `outrider export` |
 
 pub mod backup;
 mod disk;

@@ -114,6 +114,10 @@ pub enum VmEvent {
     Clone,
     /// Ransomware rewrites its disk.
     Encrypt,
+    /// An administrator removes the checkpoint of a running backup.
+    RemoveCheckpoint,
+    /// Its reference points or dirty bitmaps are lost.
+    ResetTracking,
     /// The VM is deleted.
     Delete,
 }

@@ -5,6 +5,7 @@ mod bucket;
 mod claims;
 mod clocks;
 mod coordinators;
+mod hypervisor;
 mod log;
 mod network;
 mod operator;
@@ -49,7 +50,7 @@ struct World {
     claims: Arc<Claims>,
     storage: StorageTier,
     coordinators: Coordinators,
-    vms: Vms,
+    vms: Arc<Vms>,
     bucket: Bucket,
     /// The running agents, by host.
     agents: RefCell<BTreeMap<String, Rc<Agent>>>,
@@ -87,7 +88,7 @@ impl World {
             StorageTier::new(fabric, Arc::clone(&network) as _, oracle.clone());
         let world = Rc::new(Self {
             coordinators: Coordinators::new(fabric, &shape, &network, &claims, &recorder),
-            vms: Vms::new(&shape),
+            vms: Arc::new(Vms::new(&shape, &recorder)),
             bucket: Bucket::default(),
             agents: RefCell::default(),
             nodes: RefCell::default(),
@@ -142,14 +143,14 @@ impl World {
             }
             Step::Heal => self.heal(),
             Step::Fault(fault) => self.inject(fault).await,
-            Step::Vm(vm, event) => self.change_vm(vm, event),
+            Step::Vm(vm, event) => self.vms.change(vm, event),
             Step::Operator(command) => self.operate(command).await,
         }
     }
 
     fn skip(&self, time: Duration) {
         self.clocks.skip(time);
-        self.agents.borrow().values().for_each(|agent| agent.heartbeat());
+        self.agents.borrow().values().for_each(|agent| agent.skipped(time));
     }
 
     fn heal(&self) {

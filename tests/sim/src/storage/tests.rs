@@ -1,5 +1,7 @@
 //! Tests of the simulated machines and the oracle, with a fixed layout instead of a leader.
 
+mod upload;
+
 use outrider_process::runtime::clock::ManualClock;
 use outrider_proto::ids::{
     ChunkId, DomainId, JobId, KeyEpoch, LayoutEpoch, LeaseEpoch, PointId, VmGuid, VmIncarnation,
@@ -13,7 +15,8 @@ use outrider_storage_client::{JobAccess, JobStore, Limits, StoreClient};
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-use super::backup::{BackupInput, read_back, upload};
+use self::upload::{BackupInput, upload};
+use super::backup::{chunk_of, read_back};
 use super::*;
 use crate::runtime;
 
@@ -89,7 +92,7 @@ impl Fixture {
         let client = StoreClient::over(transport, watch::channel(layout).1, Limits::default());
         let (job, ticket) = (input.job, ticket.sign(key.pair()).into());
         let store = client.open_job(JobAccess { job, ticket, lease_epoch: input.lease_epoch });
-        let manifest = upload(&store, &input, &tier.oracle).await.expect("stored").manifest_id;
+        let manifest = upload(&store, &input).await;
         tier.oracle.completed(input.point.to_bytes(), manifest.0);
         Self { tier, store, input, manifest, _client: client }
     }
@@ -152,7 +155,7 @@ fn a_loss_by_faults_is_excused_and_one_by_the_product_is_not() {
         fabric.tier.lose_page(0);
         assert!(!fabric.must_be_readable() && oracle.violations().is_empty());
         assert!(read_back(&fabric.store, &fabric.input.sealer, fabric.manifest).await.is_err());
-        let key = [&b"i"[..], &fabric.input.sealer.chunk_id(&1u64.to_le_bytes()).0].concat();
+        let key = [&b"i"[..], &fabric.input.sealer.chunk_id(&chunk_of(1)).0].concat();
         NODES.iter().for_each(|node| oracle.row_changed(node, "chunks", &key, None));
         oracle.violations()
     };

@@ -128,6 +128,13 @@ impl FrameConnection for Link {
     /// Returns when the whole answer has arrived.
     async fn send(&self, request: Vec<Frame>) -> Result<Self::Answer, TransportError> {
         let Connection { tier, client, node, ended, .. } = &*self.0;
+        for frame in &request {
+            if let Frame::Chunk { record, .. }
+            | Frame::PutNamed { space: Space::Root, record, .. } = frame
+            {
+                tier.oracle.record_sent(record);
+            }
+        }
         let round_trip = async {
             let answer = match tier.links.delivery(client, node) {
                 Delivery::After(delay) => self.0.deliver(delay, request),

@@ -58,7 +58,7 @@ struct Losses {
 
 #[derive(Default)]
 struct PointHistory {
-    /// One for each VM that an attempt has read. More than one is an error in itself.
+    /// Those that its job has made.
     checkpoints: Vec<Checkpoint>,
     /// The job that has committed it.
     job: Option<JobId>,
@@ -137,6 +137,11 @@ impl Claims {
 
     pub(super) fn state_lost(&self) {
         self.ledger.lock().losses.state += 1;
+    }
+
+    /// Whether jobs and their cleanup tasks may have gone with a state. The first group counts as a loss.
+    pub(super) fn may_have_forgotten_jobs(&self) -> bool {
+        self.ledger.lock().losses.state > 1
     }
 
     pub(super) fn storage_lost(&self) {
@@ -332,7 +337,7 @@ impl Claims {
         let point = state.points.get(&id).expect("a listed point");
         ledger.committed.push(id);
         ledger.history(id).job = Some(point.job);
-        self.recorder.tell(format!("{} of {} is complete", ledger.label(id), point.vm_name));
+        self.recorder.backup(&ledger.label(id), &point.vm_name);
         self.oracle.completed(id.to_bytes(), point.manifest.0);
         if point.hosts.len() > 1 {
             self.recorder.reach("a backup continued on another host");

@@ -82,6 +82,7 @@ impl World {
                     point_id,
                     overwrite: true,
                     keep_guid: true,
+                    power_on: true,
                     ..Default::default()
                 };
                 self.order(method!(OperatorClient::restore), request).await

@@ -37,6 +37,11 @@ impl Recorder {
         self.tell(fault.to_string());
     }
 
+    pub(super) fn backup(&self, point: &str, vm: &str) {
+        self.report.lock().backups += 1;
+        self.tell(format!("{point} of {vm} is complete"));
+    }
+
     pub(super) fn reach(&self, state: &'static str) {
         assert!(RARE_STATES.contains(&state), "{state:?} is not listed as a rare state");
         if self.report.lock().reached.insert(state.to_owned()) {
@@ -56,7 +61,6 @@ impl Recorder {
     pub(super) fn report(&self, of_storage: BTreeSet<&'static str>) -> Report {
         let mut report = self.report.lock().clone();
         report.reached.extend(of_storage.into_iter().map(str::to_owned));
-        report.elapsed_ms = super::clocks::millis(self.clocks.elapsed());
         report.active_ms = super::clocks::millis(self.clocks.active());
         report
     }

@@ -1,6 +1,8 @@
 //! The end of every story: the faults stop, an operator does what the alarms say, and the fabric has to
 //! heal. Then every point is read back.
 
+mod hosts;
+
 use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -17,7 +19,6 @@ use outrider_state::jobs::Job;
 use outrider_storage_client::{JobAccess, Limits, StoreClient};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
-use tonic::Status;
 
 use super::World;
 use super::rpc::method;
@@ -34,8 +35,6 @@ const MAX_ROUNDS: u32 = 40;
 const ROUND_SKIP: Duration = Duration::from_secs(4 * 86_400);
 /// Time in which a leader reads the locks of a node that has attached.
 const LOCK_READ_BACK_TIME: Duration = Duration::from_secs(1);
-/// Time in which a healed fabric backs up a VM.
-const MAX_BACKUP_TIME: Duration = Duration::from_secs(60);
 /// How long garbage collection may wait for a backup that waits for space. The storage client repeats a
 /// refusal for some seconds without asking the node.
 const MAX_DEADLOCK_TIME: Duration = Duration::from_secs(14);
@@ -70,6 +69,7 @@ impl World {
             let domains = state.keys.iter().flat_map(|keys| keys.domains.keys());
             let domains: Vec<_> = domains.map(|domain| domain.to_bytes()).collect();
             self.oracle.keys_known(&Vec::from_iter(self.nodes.borrow().iter().cloned()), &domains);
+            self.reset_newer_generations(&state);
             self.cancel_jobs_of_stopped_vms(&state).await;
             if !is_verified {
                 self.end_retirements_and_changes().await;
@@ -87,7 +87,7 @@ impl World {
             match self.unsettled(&state) {
                 None => {
                     self.read_all(&state).await;
-                    return self.back_up_new_vm().await;
+                    return self.check_hosts(&state).await;
                 }
                 Some(found) => obstacle = found,
             }
@@ -122,11 +122,7 @@ impl World {
     /// The points that are not deleted, and of which the faults have left everything.
     pub(super) fn intact_points(&self) -> BTreeSet<PointId> {
         let nodes = Vec::from_iter(self.nodes.borrow().iter().cloned());
-        self.oracle
-            .must_be_readable(&nodes)
-            .into_iter()
-            .map(|(id, _)| PointId::from_bytes(id))
-            .collect()
+        self.oracle.must_be_readable(&nodes).into_iter().map(PointId::from_bytes).collect()
     }
 
     async fn status(&self) -> Option<rpc::StatusReply> {
@@ -336,26 +332,6 @@ impl World {
                 Err(_) => {}
             }
         }
-    }
-
-    async fn back_up_new_vm(&self) {
-        let (vm, deadline) = (self.create_vm(), Instant::now() + MAX_BACKUP_TIME);
-        let mut request = Err(Status::not_found("no request"));
-        while Instant::now() < deadline {
-            sleep(Duration::from_millis(200)).await;
-            if request.is_err() {
-                request = self.back_up(vm.to_string()).await;
-            }
-            let point = self.coordinators.state().and_then(|state| Some(state.latest(&vm)?.id));
-            let Some(point) = point else { continue };
-            return match self.read(point).await {
-                Ok(disk) => _ = self.claims.check_disk(point, &disk),
-                Err(error) => self.recorder.fail("a complete point is readable", error.to_string()),
-            };
-        }
-        let alarms = self.status().await.map(|status| status.alarms).unwrap_or_default();
-        let text = format!("a new VM gets no recovery point: {request:?}\n{}", alarms.join("\n"));
-        self.recorder.fail("backups work again", text);
     }
 
     /// Reads a point as `outrider export` does.

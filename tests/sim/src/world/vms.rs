@@ -1,39 +1,70 @@
-//! The hypervisors: which VM runs where, and what its disk holds.
+//! The VMs: which runs where, what its disk holds, and what backups have left on it.
 
-use std::cell::RefCell;
 use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
-use outrider_proto::ids::{PointId, VmGuid, VmKey, VmRole};
-use outrider_proto::rpc::{self, agent_up, vm_change};
+use outrider_hypervisor::{InventoryEvent, ReplicaRole};
+use outrider_proto::ids::{CheckpointId, DiskId, VmGuid, VmKey, VmRole};
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use tokio::sync::mpsc;
 
-use super::World;
+use super::recorder::Recorder;
+use crate::runtime;
 use crate::story::{Shape, VmEvent};
 
 /// VMs migrate between the first two. Clones run on the third.
 pub(super) const HOSTS: [&str; 3] = ["h1", "h2", "h3"];
+/// Name of the file that holds a [`Definition`].
+pub(super) const DEFINITION_FILE: &str = "definition.json";
 const BLOCKS: usize = 5;
 /// Defragmentation leaves a disk alone while its chunks on a node are in at most four places.
 const HDD_BLOCKS: usize = 16;
 
 pub(super) struct Vms {
-    is_clustered: bool,
+    pub(super) is_clustered: bool,
     originals: usize,
-    /// The originals by their number, then a clone of each, which may never start. The place in this list
-    /// is a VM's true identity.
-    instances: RefCell<Vec<Instance>>,
-    /// All attempts of a backup read one checkpoint.
-    checkpoints: RefCell<BTreeMap<(PointId, usize), Checkpoint>>,
+    recorder: Arc<Recorder>,
+    /// The originals by their number, then a clone of each, which may never start, then all others.
+    pub(super) instances: Mutex<Vec<Instance>>,
+    /// Every checkpoint that was ever made.
+    pub(super) checkpoints: Mutex<BTreeMap<CheckpointId, Checkpoint>>,
+    /// The subscriptions of the agents, by host.
+    pub(super) watchers: Mutex<BTreeMap<String, mpsc::Sender<InventoryEvent>>>,
+}
+
+/// What a VM keeps when it is restored.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct Definition {
+    /// The true identity of the VM: the place of its first instance.
+    pub(super) identity: usize,
+    pub(super) guid: VmGuid,
+    pub(super) disk_id: DiskId,
 }
 
 #[derive(Clone)]
-struct Instance {
-    guid: VmGuid,
-    name: String,
-    /// `None` if the VM was deleted.
-    host: Option<String>,
-    disk: Vec<u64>,
+pub(super) struct Instance {
+    pub(super) definition: Definition,
+    pub(super) name: String,
+    /// `None` if the VM does not exist.
+    pub(super) host: Option<String>,
+    pub(super) is_running: bool,
+    /// Whether a restore has removed the VM, and so has to define it again.
+    pub(super) is_being_replaced: bool,
+    pub(super) definition_file: PathBuf,
+    /// A real file, which restores write and remove. It holds `disk` as of the VM's last removal.
+    pub(super) image: PathBuf,
+    /// A number for each block.
+    pub(super) disk: Vec<u64>,
+    /// The blocks that the guest has written to, oldest first.
+    pub(super) writes: Vec<usize>,
     /// Whether ransomware has run since the last checkpoint.
-    is_encrypted: bool,
+    pub(super) is_encrypted: bool,
+    /// The open checkpoints, with their names.
+    pub(super) checkpoints: BTreeMap<CheckpointId, String>,
+    /// Outrider's reference points, each with the number of writes before it.
+    pub(super) reference_points: BTreeMap<String, usize>,
 }
 
 #[derive(Clone)]
@@ -41,29 +72,18 @@ pub(super) struct Checkpoint {
     /// The true identity of the VM.
     pub(super) instance: usize,
     pub(super) disk: Vec<u64>,
-    pub(super) taken_ms: u64,
-    is_encrypted: bool,
+    /// Number of writes before it.
+    pub(super) writes: usize,
+    pub(super) is_encrypted: bool,
 }
 
-impl Checkpoint {
-    /// What a backup would report if the disk had a real size.
-    pub(super) fn stats(&self) -> rpc::JobStats {
-        let disk_bytes = 1 << 30;
-        let (new, sent_bytes) =
-            if self.is_encrypted { (disk_bytes, disk_bytes) } else { (1 << 20, 1 << 19) };
-        rpc::JobStats {
-            disk_bytes,
-            read_bytes: disk_bytes,
-            known_bytes: disk_bytes - new,
-            sent_bytes,
-            chunks_new: 1,
-            ..Default::default()
-        }
-    }
+/// The volume that all hosts share.
+pub(super) fn volume() -> PathBuf {
+    Path::new(runtime::FOLDER_ALIAS).join("volume")
 }
 
-fn image(instance: usize) -> String {
-    format!("/images/{instance}.qcow2")
+pub(super) fn write_json(path: &Path, value: &impl Serialize) -> std::io::Result<()> {
+    std::fs::write(path, serde_json::to_vec(value)?)
 }
 
 /// There are so few different contents that new backups rely on chunks of deleted ones.
@@ -71,30 +91,85 @@ fn any_content(blocks: usize) -> u64 {
     rand::random_range(1..=blocks as u64 * 5 / 2)
 }
 
-impl Vms {
-    pub(super) fn new(shape: &Shape) -> Self {
-        let blocks = if shape.hdd { HDD_BLOCKS } else { BLOCKS };
-        let instance = |number| Instance {
-            guid: VmGuid::random(),
-            name: format!("vm{number}"),
-            host: Some(HOSTS[0].to_owned()),
-            disk: (0..blocks).map(|_| any_content(blocks)).collect(),
-            is_encrypted: false,
-        };
-        let originals: Vec<Instance> = (0..shape.vms).map(instance).collect();
-        let clone = |original: &Instance| Instance {
-            name: format!("{}-clone", original.name),
-            host: None,
-            ..original.clone()
-        };
-        let instances =
-            RefCell::new(originals.iter().cloned().chain(originals.iter().map(clone)).collect());
+impl Instance {
+    /// A VM that is on no host yet, and has never been backed up.
+    pub(super) fn new(
+        name: String,
+        (definition, definition_file): (Definition, PathBuf),
+        (disk, image): (Vec<u64>, PathBuf),
+    ) -> Self {
         Self {
-            is_clustered: shape.clustered,
-            originals: originals.len(),
-            instances,
-            checkpoints: RefCell::default(),
+            definition,
+            name,
+            host: None,
+            is_running: true,
+            is_being_replaced: false,
+            definition_file,
+            image,
+            disk,
+            writes: Vec::new(),
+            is_encrypted: false,
+            checkpoints: BTreeMap::new(),
+            reference_points: BTreeMap::new(),
         }
+    }
+
+    pub(super) fn is_on(&self, host: &str) -> bool {
+        self.host.as_deref() == Some(host)
+    }
+
+    /// The guest overwrites one block.
+    pub(super) fn write(&mut self) {
+        let blocks = self.disk.len();
+        let block = rand::random_range(..blocks);
+        self.disk[block] = any_content(blocks);
+        self.writes.push(block);
+    }
+}
+
+impl Vms {
+    pub(super) fn new(shape: &Shape, recorder: &Arc<Recorder>) -> Self {
+        let vms = Self {
+            is_clustered: shape.clustered,
+            originals: shape.vms.into(),
+            recorder: Arc::clone(recorder),
+            instances: Mutex::default(),
+            checkpoints: Mutex::default(),
+            watchers: Mutex::default(),
+        };
+        let blocks = if shape.hdd { HDD_BLOCKS } else { BLOCKS };
+        for number in 0..vms.originals {
+            let disk = (0..blocks).map(|_| any_content(blocks)).collect();
+            vms.add(format!("vm{number}"), VmGuid::random(), disk);
+            vms.instances.lock()[number].host = Some(HOSTS[0].to_owned());
+        }
+        for number in 0..vms.originals {
+            let Instance { name, definition, disk, .. } = vms.get(number);
+            vms.add(format!("{name}-clone"), definition.guid, disk);
+        }
+        vms
+    }
+
+    /// Creates the files of a VM, and returns its place.
+    fn add(&self, name: String, guid: VmGuid, disk: Vec<u64>) -> usize {
+        let mut instances = self.instances.lock();
+        let (identity, folder) = (instances.len(), volume().join(&name));
+        let definition = Definition { identity, guid, disk_id: DiskId(guid.0) };
+        let (settings, image) = (folder.join("Virtual Machines"), folder.join("disk.img"));
+        std::fs::create_dir_all(&settings).expect("created");
+        let file = settings.join(DEFINITION_FILE);
+        write_json(&file, &definition).and_then(|()| write_json(&image, &disk)).expect("written");
+        instances.push(Instance::new(name, (definition, file), (disk, image)));
+        identity
+    }
+
+    pub(super) fn get(&self, place: usize) -> Instance {
+        self.instances.lock()[place].clone()
+    }
+
+    /// The place of the VM that has this GUID on this host.
+    pub(super) fn find(&self, host: &str, guid: VmGuid) -> Option<usize> {
+        self.instances.lock().iter().position(|vm| vm.is_on(host) && vm.definition.guid == guid)
     }
 
     pub(super) fn realm(&self, host: &str) -> &'static str {
@@ -107,13 +182,13 @@ impl Vms {
         HOSTS[..2].iter().filter(|_| is_member).map(|host| (*host).to_owned()).collect()
     }
 
-    pub(super) fn hypervisor(&self) -> &'static str {
-        if self.is_clustered { "hyperv" } else { "qemu" }
-    }
-
     /// The key of an original.
     pub(super) fn key(&self, vm: u8) -> VmKey {
-        self.key_on(HOSTS[0], self.instances.borrow()[usize::from(vm)].guid)
+        self.key_on(HOSTS[0], self.get(vm.into()).definition.guid)
+    }
+
+    pub(super) fn key_on(&self, host: &str, guid: VmGuid) -> VmKey {
+        VmKey { realm: self.realm(host).to_owned(), guid, role: VmRole::Primary }
     }
 
     /// The true identity of an original's clone.
@@ -123,136 +198,76 @@ impl Vms {
 
     /// The name of an original's clone, if it has started.
     pub(super) fn clone_name(&self, vm: u8) -> Option<String> {
-        let clone = &self.instances.borrow()[self.clone_identity(vm)];
-        clone.host.is_some().then(|| clone.name.clone())
+        let clone = self.get(self.clone_identity(vm));
+        clone.host.map(|_| clone.name)
     }
 
-    fn key_on(&self, host: &str, guid: VmGuid) -> VmKey {
-        VmKey { realm: self.realm(host).to_owned(), guid, role: VmRole::Primary }
-    }
-
-    pub(super) fn inventory(&self, host: &str) -> Vec<rpc::VmFacts> {
-        let count = self.instances.borrow().len();
-        (0..count).filter_map(|instance| self.facts(instance, host)).collect()
-    }
-
-    /// Whether the host, or its cluster, has a VM with this GUID.
-    pub(super) fn knows(&self, host: &str, guid: &str) -> bool {
-        let hosts = [self.cluster(host), vec![host.to_owned()]].concat();
-        let is_there = |vm: &Instance| vm.host.as_ref().is_some_and(|host| hosts.contains(host));
-        self.instances.borrow().iter().any(|vm| is_there(vm) && vm.guid.to_string() == guid)
-    }
-
-    /// `None` unless the VM runs on this host.
-    fn facts(&self, instance: usize, host: &str) -> Option<rpc::VmFacts> {
-        let vm = self.instances.borrow()[instance].clone();
-        vm.host.filter(|own| own == host)?;
-        let clustered = !self.cluster(host).is_empty();
-        let file = rpc::ImageFile {
-            path: image(instance),
-            inode: instance as u64 + 1,
-            ..Default::default()
+    pub(super) fn change(&self, vm: u8, event: VmEvent) {
+        let place = usize::from(vm);
+        let Instance { host: Some(host), name, definition, disk, is_running, .. } = self.get(place)
+        else {
+            return;
         };
-        let images = rpc::VmImages {
-            files: vec![file],
-            process: format!("{instance}"),
-            ..Default::default()
-        };
-        Some(rpc::VmFacts {
-            vm: Some((&self.key_on(host, vm.guid)).into()),
-            name: vm.name,
-            state: "running".to_owned(),
-            clustered,
-            cluster_owner: if clustered { host.to_owned() } else { String::new() },
-            realized: true,
-            images: (!self.is_clustered).then_some(images),
-            ..Default::default()
-        })
-    }
-
-    /// The checkpoint of a backup. Before it is created, the guest writes. `None` if the host has no VM
-    /// with this GUID and one of these images.
-    pub(super) fn checkpoint(
-        &self,
-        (host, guid, images): (&str, VmGuid, &[String]),
-        point: PointId,
-        taken_ms: u64,
-    ) -> Option<Checkpoint> {
-        let mut instances = self.instances.borrow_mut();
-        let (instance, vm) = instances.iter_mut().enumerate().find(|(instance, vm)| {
-            (vm.host.as_deref(), vm.guid) == (Some(host), guid)
-                && (images.is_empty() || images.contains(&image(*instance)))
-        })?;
-        let create = || {
-            let blocks = vm.disk.len();
-            for _ in 0..2 {
-                vm.disk[rand::random_range(..blocks)] = any_content(blocks);
-            }
-            let is_encrypted = std::mem::take(&mut vm.is_encrypted);
-            Checkpoint { instance, disk: vm.disk.clone(), taken_ms, is_encrypted }
-        };
-        Some(self.checkpoints.borrow_mut().entry((point, instance)).or_insert_with(create).clone())
-    }
-}
-
-impl World {
-    pub(super) fn change_vm(&self, vm: u8, event: VmEvent) {
-        let (instance, vms) = (usize::from(vm), &self.vms);
-        let original = vms.instances.borrow()[instance].clone();
-        let Some(host) = &original.host else { return };
+        let is_free = |host| self.find(host, definition.guid).is_none();
+        let other = HOSTS[usize::from(host == HOSTS[0])];
         match event {
-            VmEvent::Migrate => self.place(instance, Some(HOSTS[usize::from(host == HOSTS[0])])),
-            VmEvent::Delete => self.place(instance, None),
-            VmEvent::Encrypt => vms.instances.borrow_mut()[instance].is_encrypted = true,
-            VmEvent::Clone if vms.clone_name(vm).is_some() => {}
-            VmEvent::Clone => {
-                let clone = vms.clone_identity(vm);
-                vms.instances.borrow_mut()[clone].disk = original.disk;
-                self.place(clone, Some(HOSTS[2]));
+            VmEvent::Migrate if is_running && is_free(other) => {
+                // QEMU's checkpoints end with its process, while its bitmaps travel.
+                if !self.is_clustered {
+                    self.instances.lock()[place].checkpoints.clear();
+                }
+                self.place(place, Some(other));
+            }
+            VmEvent::Clone if self.clone_name(vm).is_none() && is_free(HOSTS[2]) => {
+                let clone = self.clone_identity(vm);
+                if self.get(clone).definition_file.exists() {
+                    self.instances.lock()[clone].disk = disk;
+                    self.place(clone, Some(HOSTS[2]));
+                }
+            }
+            VmEvent::Migrate | VmEvent::Clone => {}
+            VmEvent::Delete => self.place(place, None),
+            VmEvent::Encrypt => self.instances.lock()[place].is_encrypted = true,
+            VmEvent::RemoveCheckpoint => {
+                self.recorder.tell(format!("{name} loses its checkpoints"));
+                self.instances.lock()[place].checkpoints.clear();
+            }
+            VmEvent::ResetTracking => {
+                self.recorder.tell(format!("{name} loses its change tracking"));
+                self.instances.lock()[place].reference_points.clear();
             }
         }
     }
 
     /// Starts a VM that has no history. Its disk shares chunks with the others.
-    pub(super) fn create_vm(&self) -> VmKey {
-        let (guid, mut instances) = (VmGuid::random(), self.vms.instances.borrow_mut());
-        let new = Instance { guid, name: "new".to_owned(), host: None, ..instances[0].clone() };
-        instances.push(new);
-        let instance = instances.len() - 1;
-        drop(instances);
-        self.place(instance, Some(HOSTS[0]));
-        self.vms.key_on(HOSTS[0], guid)
+    pub(super) fn create(&self) -> VmKey {
+        let guid = VmGuid::random();
+        self.place(self.add("new".to_owned(), guid, self.get(0).disk), Some(HOSTS[0]));
+        self.key_on(HOSTS[0], guid)
     }
 
-    /// Writes a restored disk. A VM that was deleted comes back on this host.
-    pub(super) fn restore_vm(&self, instance: usize, host: &str, disk: Vec<u64>) {
-        self.vms.instances.borrow_mut()[instance].disk = disk;
-        if self.vms.instances.borrow()[instance].host.is_none() {
-            self.place(instance, Some(host));
-        }
-    }
-
-    /// Moves a VM, and has the agents report it.
-    fn place(&self, instance: usize, to: Option<&str>) {
-        let Instance { guid, name, host: from, .. } = self.vms.instances.borrow()[instance].clone();
-        self.vms.instances.borrow_mut()[instance].host = to.map(str::to_owned);
+    /// Moves a VM, and tells the agents.
+    pub(super) fn place(&self, place: usize, to: Option<&str>) {
+        let Instance { definition: Definition { guid, .. }, name, host: from, .. } =
+            self.get(place);
+        self.instances.lock()[place].host = to.map(str::to_owned);
         self.recorder
-            .tell(to.map_or(format!("{name} is deleted"), |to| format!("{name} runs on {to}")));
-        let report = |host: &str, what| {
-            if let Some(agent) = self.agents.borrow().get(host) {
-                agent.send(agent_up::What::Change(rpc::VmChange { what: Some(what) }));
-            }
-        };
+            .tell(to.map_or(format!("{name} is deleted"), |to| format!("{name} is on {to}")));
         if let Some(from) = from {
-            report(&from, vm_change::What::Gone((&self.vms.key_on(&from, guid)).into()));
+            self.report(&from, InventoryEvent::VmRemoved(guid, ReplicaRole::None));
         }
-        let Some((to, facts)) = to.and_then(|to| Some((to, self.vms.facts(instance, to)?))) else {
-            return;
-        };
-        for member in self.vms.cluster(to) {
-            let owner = rpc::OwnerChange { vm: facts.vm.clone(), owner: to.to_owned() };
-            report(&member, vm_change::What::Owner(owner));
+        let Some(to) = to else { return };
+        for member in self.cluster(to) {
+            self.report(&member, InventoryEvent::OwnerChanged(guid, to.to_owned()));
         }
-        report(to, vm_change::What::Seen(facts));
+        self.report(to, InventoryEvent::VmChanged(Box::new(self.summary(&self.get(place), to))));
+    }
+
+    /// An agent that does not take the event has to subscribe again.
+    pub(super) fn report(&self, host: &str, event: InventoryEvent) {
+        let mut watchers = self.watchers.lock();
+        if watchers.get(host).is_some_and(|watcher| watcher.try_send(event).is_err()) {
+            watchers.remove(host);
+        }
     }
 }

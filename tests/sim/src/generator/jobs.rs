@@ -1,0 +1,44 @@
+//! Steps that hit a job of an agent while it runs.
+
+use rand::Rng;
+
+use super::{Family, Generator};
+use crate::story::{Command, Fault, Step, VmEvent};
+
+/// Time that a backup or a restore takes without faults, milliseconds.
+pub(super) const JOB_MS: u32 = 300;
+
+impl Generator {
+    pub(super) fn interrupted_job(&mut self) {
+        let (vm, point) = (self.any_vm(), self.any_point());
+        let is_restore = self.rng.random_ratio(1, 4);
+        self.command(if is_restore { Command::Restore { point } } else { Command::Backup { vm } });
+        // The second one hits the attempt that continues or cleans up.
+        for _ in 0..self.rng.random_range(1..=2) {
+            self.steps.push(Step::Wait(self.rng.random_range(0..JOB_MS)));
+            self.interrupt(vm);
+        }
+        self.steps.push(Step::Wait(2 * JOB_MS));
+    }
+
+    fn interrupt(&mut self, vm: u8) {
+        match self.rng.random_range(0..10) {
+            0..=2 => self.steps.push(Step::Vm(vm, VmEvent::Migrate)),
+            3 | 4 => {
+                for host in ["h1", "h2"].map(str::to_owned) {
+                    self.steps.extend([Step::Fault(Fault::Crash(host.clone())), Step::Start(host)]);
+                }
+            }
+            5 | 6 => self.command(Command::CancelJob),
+            7 => {
+                let event = self.pick(&[VmEvent::RemoveCheckpoint, VmEvent::ResetTracking]);
+                self.steps.push(Step::Vm(vm, event));
+            }
+            _ => {
+                let fault: Family =
+                    self.pick(&[Self::node_power, Self::node_disk, Self::network, Self::power]);
+                fault(self);
+            }
+        }
+    }
+}

@@ -1,0 +1,62 @@
+//! Learns what each recovery point needs from the pages and root records on the network.
+
+use std::sync::Arc;
+
+use super::{Facts, Oracle, PointContent};
+
+const HEADER_LEN: usize = 136;
+const PAGE: u8 = 2;
+const ROOT: u8 = 3;
+const HOLE: [u8; 32] = [0; 32];
+
+/// The level and the id of a child. Data has level 0.
+pub(super) type Link = (u8, [u8; 32]);
+
+impl Oracle {
+    /// A machine sends this sealed record to a storage node.
+    pub(crate) fn record_sent(&self, record: &[u8]) {
+        let (facts, clear) = (&mut *self.facts.lock(), &record[HEADER_LEN..]);
+        match record[5] {
+            PAGE => _ = facts.links.entry(field(record, 24)).or_insert_with(|| links(clear)),
+            ROOT => {
+                let (point, manifest) = (field(clear, 8), field(clear, 96));
+                let mut content =
+                    PointContent { domain: field(record, 56), ..PointContent::default() };
+                facts.walk(manifest, &mut content);
+                facts.uploads.entry((point, manifest)).or_insert_with(|| Arc::new(content));
+            }
+            _ => {}
+        }
+    }
+
+    /// The data chunks below a root record that was sent, in their order.
+    pub(crate) fn chunks(&self, point: [u8; 16], manifest: [u8; 32]) -> Vec<[u8; 32]> {
+        self.facts.lock().uploads[&(point, manifest)].chunks.clone()
+    }
+}
+
+impl Facts {
+    fn walk(&self, page: [u8; 32], content: &mut PointContent) {
+        content.pages.push(page);
+        for (level, id) in self.links.get(&page).into_iter().flatten() {
+            match level {
+                0 => content.chunks.push(*id),
+                _ => self.walk(*id, content),
+            }
+        }
+    }
+}
+
+/// A manifest has level 0, and a level in front of each id.
+fn links(clear: &[u8]) -> Vec<Link> {
+    let count = u32::from_le_bytes(field(clear, 4)) as usize;
+    let link = |index: usize| match clear[2] {
+        0 => (clear[8 + index * 33], field(clear, 9 + index * 33)),
+        level => (level - 1, field(clear, 8 + index * 32)),
+    };
+    (0..count).map(link).filter(|(_, id)| *id != HOLE).collect()
+}
+
+fn field<const LEN: usize>(bytes: &[u8], offset: usize) -> [u8; LEN] {
+    *bytes[offset..].first_chunk().expect("a whole record")
+}

@@ -1,0 +1,103 @@
+//! Stores a recovery point without an agent.
+
+use std::collections::BTreeMap;
+
+use outrider_proto::frame::Space;
+use outrider_proto::ids::{
+    CheckpointId, ChunkId, DiskId, JobId, LeaseEpoch, PointId, VmIncarnation, VmKey,
+};
+use outrider_proto::manifest::{DiskManifest, Layer, Manifest};
+use outrider_proto::page::{FANOUT, Links};
+use outrider_proto::record::{Kind, Record};
+use outrider_proto::root::Root;
+use outrider_proto::seal::Sealer;
+use outrider_storage_client::JobStore;
+
+use crate::storage::backup::{CHUNK_SIZE, CHUNKS_PER_LEAF, chunk_of};
+
+/// What a backup stores.
+pub(super) struct BackupInput {
+    pub(super) job: JobId,
+    pub(super) point: PointId,
+    pub(super) vm: VmKey,
+    pub(super) incarnation: VmIncarnation,
+    pub(super) lease_epoch: LeaseEpoch,
+    pub(super) taken_unix_ms: u64,
+    pub(super) disk: Vec<u64>,
+    pub(super) sealer: Sealer,
+}
+
+/// Returns the id of the manifest.
+pub(super) async fn upload(store: &JobStore, input: &BackupInput) -> ChunkId {
+    let (manifest, id, records) = seal_tree(input);
+    for record in records.into_values() {
+        store.put(record).await.expect("stored");
+    }
+    store.barrier().await.expect("durable");
+    let root = Root::of_import(&manifest, id, input.job, input.lease_epoch).seal(&input.sealer);
+    let key = input.point.to_bytes().to_vec();
+    store
+        .put_named(Space::Root, key, input.lease_epoch.0, root.expect("sealed"))
+        .await
+        .expect("stored");
+    id
+}
+
+/// The manifest, its id, and all records.
+fn seal_tree(input: &BackupInput) -> (Manifest, ChunkId, BTreeMap<ChunkId, Record>) {
+    let (sealer, mut records) = (&input.sealer, BTreeMap::new());
+    let mut seal = |kind, id, clear: &[u8], plain: &[u8]| {
+        records.insert(id, sealer.seal(kind, id, clear, plain).expect("sealed"));
+        id
+    };
+    let plain = input.disk.iter().map(|content| chunk_of(*content));
+    let chunks: Vec<_> = plain.map(|p| seal(Kind::Data, sealer.chunk_id(&p), &[], &p)).collect();
+    let mut page = |level, children: &[ChunkId]| {
+        let clear = Links::Page { level, children: children.to_vec() }.encode();
+        seal(Kind::Page, sealer.id_of(Kind::Page, &clear, &[]), &clear, &[])
+    };
+    let leaves: Vec<_> = chunks.chunks(CHUNKS_PER_LEAF).map(|leaf| page(1, leaf)).collect();
+    let manifest = manifest(input, page(2, &leaves));
+    let record = manifest.seal(sealer).expect("sealed");
+    let id = record.id();
+    records.insert(id, record);
+    (manifest, id, records)
+}
+
+fn manifest(input: &BackupInput, root: ChunkId) -> Manifest {
+    let disk = DiskManifest {
+        disk_id: DiskId::from_bytes([1; 16]),
+        slot: "SCSI 0:0".to_owned(),
+        file_name: "disk.vhdx".to_owned(),
+        size: (FANOUT * FANOUT) as u64 * u64::from(CHUNK_SIZE),
+        logical_sector: 512,
+        physical_sector: 4096,
+        block_size: 32 << 20,
+        fixed: false,
+        layers: vec![Layer { root_level: 2, root }],
+        excluded: Vec::new(),
+        format: Default::default(),
+    };
+    Manifest {
+        point: input.point,
+        job: input.job,
+        vm: input.vm.clone(),
+        vm_name: input.vm.guid.to_string(),
+        incarnation: input.incarnation,
+        checkpoint: CheckpointId::from_bytes(input.point.to_bytes()),
+        taken_unix_ms: input.taken_unix_ms,
+        chunk_size: CHUNK_SIZE,
+        consistency: "CRASH".to_owned(),
+        reasons: Vec::new(),
+        tracking_unproven: false,
+        config: Vec::new(),
+        disks: vec![disk],
+        machine: Default::default(),
+        tree: Default::default(),
+        omitted: Vec::new(),
+        disks_only: String::new(),
+        tracking: Vec::new(),
+        excluded_disks: Vec::new(),
+        guardian_keys: Vec::new(),
+    }
+}

@@ -1,0 +1,227 @@
+//! The hypervisor of one host, as the agent sees it: a member of a Hyper-V cluster, or a QEMU host.
+
+mod backup;
+mod disk;
+mod restore;
+
+use std::collections::BTreeMap;
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use outrider_hypervisor::facts::{DiskFileFormat, GuestFacts, GuestKind, ServiceState, VmFacts};
+use outrider_hypervisor::history::ImageFile;
+use outrider_hypervisor::lease::Lease;
+use outrider_hypervisor::orphans::{
+    CheckpointArtifact, CheckpointKind, TrackingArtifact, VmArtifacts,
+};
+use outrider_hypervisor::{
+    DirtyBitmaps, FailoverCluster, HostInventory, Hypervisor, HypervisorError, Inventory,
+    InventoryEvent, PowerState, ReplicaRole, VmDisk, VmImages, VmOperation, VmSearchResult,
+    VmState, VmSummary,
+};
+use outrider_process::net::network::Subnet;
+use outrider_proto::ids::{JobId, PointId, VmGuid};
+use outrider_proto::model::Capabilities;
+use outrider_wmi::files::{HostFiles, PlainFiles};
+use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
+use tokio::sync::mpsc;
+use tokio::time::sleep;
+
+use super::claims::Claims;
+use super::recorder::Recorder;
+use super::vms::{Instance, Vms, volume};
+
+const SLOT: &str = "SCSI 0:0";
+const EVENT_QUEUE_CAPACITY: usize = 16;
+/// The longest time from a call to its effect, and from there to its answer, milliseconds.
+const MAX_CALL_DELAY_MS: u64 = 15;
+
+pub(super) struct Host {
+    pub(super) name: String,
+    /// By its own clock, Unix milliseconds.
+    pub(super) started_ms: u64,
+    pub(super) vms: Arc<Vms>,
+    pub(super) claims: Arc<Claims>,
+    pub(super) recorder: Arc<Recorder>,
+    /// The recovery point that each job of this host creates or restores.
+    pub(super) points: Mutex<BTreeMap<JobId, PointId>>,
+}
+
+impl Host {
+    fn place_of(&self, vm: VmGuid) -> Result<usize, HypervisorError> {
+        self.vms.find(&self.name, vm).ok_or(HypervisorError::NoSuchVm { vm })
+    }
+
+    fn instance(&self, vm: VmGuid) -> Result<MappedMutexGuard<'_, Instance>, HypervisorError> {
+        let place = self.place_of(vm)?;
+        Ok(MutexGuard::map(self.vms.instances.lock(), |all| &mut all[place]))
+    }
+
+    /// A call that changes something. An agent that stops meanwhile does not learn whether it did.
+    async fn mutate<T>(
+        &self,
+        lease: &Lease,
+        effect: impl FnOnce() -> Result<T, HypervisorError>,
+    ) -> Result<T, HypervisorError> {
+        let delay = || sleep(Duration::from_millis(rand::random_range(1..=MAX_CALL_DELAY_MS)));
+        lease.wait_to_mutate().await?;
+        delay().await;
+        let result = effect();
+        delay().await;
+        result
+    }
+
+    fn owner(&self, vm: VmGuid) -> Option<String> {
+        self.vms.cluster(&self.name).into_iter().find(|host| self.vms.find(host, vm).is_some())
+    }
+}
+
+impl Hypervisor for Host {
+    fn dirty_bitmaps(&self) -> Option<&dyn DirtyBitmaps> {
+        if self.vms.is_clustered { None } else { Some(self) }
+    }
+
+    fn cluster(&self) -> Option<&dyn FailoverCluster> {
+        if self.vms.is_clustered { Some(self) } else { None }
+    }
+}
+
+#[async_trait]
+impl HostInventory for Host {
+    fn name(&self) -> &'static str {
+        if self.vms.is_clustered { "hyperv" } else { "qemu" }
+    }
+
+    fn capabilities(&self) -> Capabilities {
+        Capabilities {
+            stable_disk_ids: self.vms.is_clustered,
+            ..Capabilities::of_legacy_agent(self.name())
+        }
+    }
+
+    fn files(&self) -> Arc<dyn HostFiles> {
+        Arc::new(PlainFiles)
+    }
+
+    async fn host_started(&self) -> Result<Option<u64>, HypervisorError> {
+        Ok(self.vms.is_clustered.then_some(self.started_ms))
+    }
+
+    async fn inventory(&self) -> Result<Inventory, HypervisorError> {
+        let instances = self.vms.instances.lock();
+        let here = instances.iter().filter(|vm| vm.is_on(&self.name));
+        let vms = here.map(|vm| self.vms.summary(vm, &self.name)).collect();
+        Ok(Inventory { vms, nodes_up: self.vms.cluster(&self.name), ..Inventory::default() })
+    }
+
+    async fn watch(&self) -> Result<mpsc::Receiver<InventoryEvent>, HypervisorError> {
+        let (watcher, events) = mpsc::channel(EVENT_QUEUE_CAPACITY);
+        self.vms.watchers.lock().insert(self.name.clone(), watcher);
+        Ok(events)
+    }
+
+    async fn artifacts(&self) -> Result<Vec<VmArtifacts>, HypervisorError> {
+        let artifacts = |vm: &Instance| {
+            let checkpoints = vm.checkpoints.iter().map(|(id, name)| CheckpointArtifact {
+                id: id.to_string(),
+                name: name.clone(),
+                kind: CheckpointKind::Recovery,
+                created_unix_ms: None,
+                ours: true,
+            });
+            let points = vm.reference_points.keys().map(|id| TrackingArtifact {
+                id: id.clone(),
+                name: String::new(),
+                ours: (!self.vms.is_clustered).then_some(true),
+            });
+            VmArtifacts {
+                checkpoints: checkpoints.collect(),
+                points: points.collect(),
+                ..VmArtifacts::of(vm.definition.guid, &vm.name, ReplicaRole::None)
+            }
+        };
+        let instances = self.vms.instances.lock();
+        let here = instances.iter().filter(|vm| vm.is_on(&self.name));
+        Ok(here.map(artifacts).filter(|found| !found.is_empty()).collect())
+    }
+
+    async fn vm(&self, vm: VmGuid) -> Result<VmState, HypervisorError> {
+        let guest = GuestFacts {
+            kind: GuestKind::Windows,
+            backup: ServiceState::Running,
+            ..GuestFacts::default()
+        };
+        Ok(VmState {
+            vm: self.vms.summary(&*self.instance(vm)?, &self.name),
+            busy: false,
+            operation: VmOperation::None,
+            facts: VmFacts { guest, ..VmFacts::default() },
+            volumes: Vec::new(),
+        })
+    }
+
+    async fn storage_roots(&self) -> Result<Vec<(PathBuf, u64)>, HypervisorError> {
+        Ok(vec![(volume(), 1 << 40)])
+    }
+}
+
+#[async_trait]
+impl FailoverCluster for Host {
+    async fn search(&self, vms: &[VmGuid]) -> Result<Option<VmSearchResult>, HypervisorError> {
+        let is_known = |vm: &VmGuid| self.place_of(*vm).is_ok() || self.owner(*vm).is_some();
+        let vms = vms.iter().copied().filter(is_known).collect();
+        Ok(Some(VmSearchResult { vms, cluster_hosts: self.vms.cluster(&self.name) }))
+    }
+
+    async fn cluster_only_networks(&self) -> Result<Vec<Subnet>, HypervisorError> {
+        Ok(Vec::new())
+    }
+
+    async fn owner_of(&self, vm: VmGuid) -> Result<Option<String>, HypervisorError> {
+        Ok(self.owner(vm))
+    }
+}
+
+impl Vms {
+    /// A VM as the hypervisor of its host reports it.
+    pub(super) fn summary(&self, vm: &Instance, host: &str) -> VmSummary {
+        let (clustered, image) = (!self.cluster(host).is_empty(), image_file(&vm.image));
+        let disk = VmDisk {
+            disk_id: Some(vm.definition.disk_id),
+            size: disk::size(vm.disk.len()),
+            slot: SLOT.to_owned(),
+            path: image.path.clone(),
+            format: DiskFileFormat::Image,
+            uncapturable: None,
+        };
+        let images =
+            VmImages { process: image.inode.to_string(), top: vec![image], ..VmImages::default() };
+        VmSummary {
+            guid: vm.definition.guid,
+            name: vm.name.clone(),
+            power: if vm.is_running { PowerState::Running } else { PowerState::Off },
+            replica: ReplicaRole::None,
+            realized: true,
+            clustered,
+            cluster_owner: clustered.then(|| host.to_owned()),
+            cluster_group: None,
+            generation: 2,
+            version: String::new(),
+            disks: vec![disk],
+            volumes: Vec::new(),
+            notes: String::new(),
+            blocker: None,
+            images: (!self.is_clustered).then_some(images),
+        }
+    }
+}
+
+/// The real inode number would differ from run to run.
+fn image_file(path: &Path) -> ImageFile {
+    let mut inode = DefaultHasher::new();
+    path.hash(&mut inode);
+    ImageFile { path: path.display().to_string(), inode: inode.finish(), ..ImageFile::default() }
+}

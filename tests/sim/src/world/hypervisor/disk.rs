@@ -1,0 +1,102 @@
+//! Virtual disks. Each block is one chunk. The disk is sparse, so that a few blocks need several leaf pages.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use outrider_disk::{ByteRange, DiskError, DiskInfo, RangeSet, ReadDisk};
+use outrider_hypervisor::{FrozenSource, NewDisk};
+use outrider_proto::ids::CheckpointId;
+use outrider_proto::page::FANOUT;
+
+use crate::storage::backup::{CHUNK_SIZE, CHUNKS_PER_LEAF, content_of};
+use crate::world::vms::{Vms, write_json};
+
+const BLOCK_BYTES: u64 = CHUNK_SIZE as u64;
+
+fn offset_of(block: usize) -> u64 {
+    (block / CHUNKS_PER_LEAF * FANOUT + block % CHUNKS_PER_LEAF) as u64 * BLOCK_BYTES
+}
+
+/// Size of a disk with so many blocks, bytes.
+pub(super) fn size(blocks: usize) -> u64 {
+    offset_of(blocks - 1) + BLOCK_BYTES
+}
+
+pub(super) fn ranges(blocks: impl Iterator<Item = usize>) -> RangeSet {
+    blocks.map(|block| ByteRange::new(offset_of(block), BLOCK_BYTES)).collect()
+}
+
+pub(super) fn missing(path: &Path) -> DiskError {
+    DiskError::Io { path: path.to_owned(), op: "read", source: io::ErrorKind::NotFound.into() }
+}
+
+/// A disk that is open for reading.
+pub(super) struct OpenDisk {
+    pub(super) image: PathBuf,
+    pub(super) info: DiskInfo,
+    pub(super) blocks: Vec<u64>,
+    /// Reads fail once this checkpoint is gone.
+    pub(super) checkpoint: Option<(Arc<Vms>, CheckpointId)>,
+}
+
+impl ReadDisk for OpenDisk {
+    fn info(&self) -> &DiskInfo {
+        &self.info
+    }
+
+    fn read_at(&self, offset: u64, buf: &mut [u8]) -> Result<(), DiskError> {
+        if let Some((vms, id)) = &self.checkpoint
+            && !vms.instances.lock().iter().any(|vm| vm.checkpoints.contains_key(id))
+        {
+            return Err(missing(&self.image));
+        }
+        assert_eq!(offset % BLOCK_BYTES, 0, "reads begin at a chunk");
+        buf.fill(0);
+        for (block, content) in self.blocks.iter().enumerate() {
+            let start =
+                offset_of(block).checked_sub(offset).and_then(|at| usize::try_from(at).ok());
+            if let Some(head) = start.and_then(|start| buf.get_mut(start..)?.first_chunk_mut()) {
+                *head = content.to_le_bytes();
+            }
+        }
+        Ok(())
+    }
+
+    fn allocated(&self) -> Result<RangeSet, DiskError> {
+        Ok(ranges(0..self.blocks.len()))
+    }
+}
+
+impl FrozenSource for OpenDisk {
+    fn files(&self) -> Vec<PathBuf> {
+        vec![self.image.clone()]
+    }
+}
+
+/// A disk that a restore writes. Its file is empty until it is finished.
+pub(super) struct RestoredDisk {
+    pub(super) path: PathBuf,
+    pub(super) blocks: Vec<u64>,
+}
+
+impl NewDisk for RestoredDisk {
+    fn write_at(&mut self, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {
+        assert_eq!(
+            offset,
+            offset_of(self.blocks.len()),
+            "blocks are restored in order, to their places"
+        );
+        self.blocks.extend(bytes.chunks(CHUNK_SIZE as usize).map(content_of));
+        Ok(())
+    }
+
+    fn finish(self: Box<Self>) -> Result<(), DiskError> {
+        let Self { path, blocks } = *self;
+        // Writing to an open file that was removed does not bring it back.
+        if !path.exists() {
+            return Ok(());
+        }
+        write_json(&path, &blocks).map_err(|source| DiskError::Io { path, op: "write", source })
+    }
+}
