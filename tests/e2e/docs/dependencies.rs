@@ -143,6 +143,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("outrider-lab", &["outrider-disk", "outrider-wmi", "outrider-process"]),
     ("outrider-qemulab", &["outrider-prerequisites"]),
     ("outrider-prerequisites", &[]),
+    ("outrider-mutate", &[]),
     (
         "outrider-sim",
         &[

@@ -2,14 +2,12 @@
 
 use std::error::Error;
 use std::num::NonZero;
-use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use clap::Parser;
 
 use crate::generator::generate;
-use crate::mutants::Mutants;
 use crate::search::{SearchLimits, StoryRun, search};
 
 /// The exit code of a run that violated an invariant, as opposed to an error of the command.
@@ -47,18 +45,12 @@ enum Command {
         #[arg(long)]
         shrink: bool,
     },
-    /// Edits a copy of the source tree so that it contains all mutants, and lists them with
-    /// the invariants that they have to violate
-    Mutate {
-        /// The copy
-        tree: PathBuf,
-    },
 }
 
 /// Runs the command of this process's arguments.
 ///
 /// # Errors
-/// A file cannot be read or written, or a search has never reached one of the rare states.
+/// A file cannot be read, or a search has never reached one of the rare states.
 pub fn main() -> Result<ExitCode, Box<dyn Error>> {
     let has_failed = match Command::parse() {
         Command::Search { from, runs, seconds, failures, invariant, threads } => {
@@ -90,12 +82,6 @@ pub fn main() -> Result<ExitCode, Box<dyn Error>> {
             let run = if shrink { run.shrink() } else { run };
             print!("{run}");
             run.report.failure.is_some()
-        }
-        Command::Mutate { tree } => {
-            let Mutants { invariants, files } = Mutants::read(&tree)?;
-            files.into_iter().try_for_each(|(path, text)| std::fs::write(path, text))?;
-            invariants.iter().for_each(|(name, invariant)| println!("{name} {invariant}"));
-            false
         }
     };
     Ok(ExitCode::from(if has_failed { VIOLATED } else { 0 }))

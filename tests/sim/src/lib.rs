@@ -8,7 +8,6 @@
 
 pub mod cli;
 pub mod generator;
-pub mod mutants;
 pub mod oracle;
 pub mod report;
 pub mod runtime;

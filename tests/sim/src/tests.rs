@@ -2,7 +2,6 @@ use std::path::Path;
 use std::time::Duration;
 
 use crate::generator::generate;
-use crate::mutants::Mutants;
 use crate::search::{SearchLimits, StoryRun, search};
 use crate::story::{Command, Step, Story};
 
@@ -45,13 +44,6 @@ fn a_failure_shrinks_to_the_step_that_causes_it() {
     let run = StoryRun::of(Story { shape, steps }).shrink();
     assert_eq!(run.story.steps, [fatal]);
     assert!(run.to_string().contains("VIOLATED: nothing panics or hangs"), "{run}");
-}
-
-#[test]
-fn every_mutant_still_applies() {
-    let mutants =
-        Mutants::read(&Path::new(CRATE).join("../..")).unwrap_or_else(|error| panic!("{error}"));
-    assert!(mutants.invariants.contains_key("finding-1"));
 }
 
 #[test]
