@@ -186,6 +186,11 @@ impl Generator {
         self.steps.extend([Step::Skip(4 * DAY), Step::Wait(removed)]);
         let machine = if self.rng.random() { "h1".to_owned() } else { self.any_node() };
         let delay = self.pick(&[100, 400]);
+        // A backup that is slow from its start would not get to its data in time.
+        if self.rng.random_ratio(2, 3) {
+            self.command(Command::Backup { vm: 0 });
+            self.steps.push(Step::Wait(self.rng.random_range(jobs::UPLOAD_MS)));
+        }
         self.fault(Fault::Slow(machine, delay));
         self.command(Command::CollectGarbage);
         for vm in 0..self.shape.vms {

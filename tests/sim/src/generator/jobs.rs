@@ -1,12 +1,16 @@
 //! Steps that hit a job of an agent while it runs.
 
+use std::ops::Range;
+
 use rand::Rng;
 
 use super::{Family, Generator};
 use crate::story::{Command, Fault, Step, VmEvent};
 
 /// Time that a backup or a restore takes without faults, milliseconds.
-pub(super) const JOB_MS: u32 = 300;
+pub(super) const JOB_MS: u32 = 250;
+/// The part of it in which a backup asks for chunks and sends them.
+pub(super) const UPLOAD_MS: Range<u32> = 50..150;
 
 impl Generator {
     pub(super) fn interrupted_job(&mut self) {

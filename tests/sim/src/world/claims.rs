@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use outrider_proto::ids::{JobId, PointId};
 use outrider_state::coordinators::takeover::TakeoverStep;
-use outrider_state::jobs::Job;
+use outrider_state::jobs::{Job, Work};
 use outrider_state::retention::RetentionChange;
 use outrider_state::{Change, State};
 use parking_lot::Mutex;
@@ -47,6 +47,9 @@ struct Ledger {
     has_retention_rule: bool,
     /// Clones that an operator has declared to be their originals.
     heirs: BTreeMap<usize, usize>,
+    is_cleanup_waived: bool,
+    /// Whether a restore has ended with the report that its host needs an operator.
+    has_unclean_restore: bool,
 }
 
 /// How often the coordinators' state, and anything on a storage node, may have been lost.
@@ -139,9 +142,19 @@ impl Claims {
         self.ledger.lock().losses.state += 1;
     }
 
-    /// Whether jobs and their cleanup tasks may have gone with a state. The first group counts as a loss.
+    /// An operator has the fabric forget a VM or a host, and with it what is left there.
+    pub(super) fn cleanup_waived(&self) {
+        self.ledger.lock().is_cleanup_waived = true;
+    }
+
+    /// Whether jobs or cleanup tasks may have been waived, or lost. The first group counts as a loss.
     pub(super) fn may_have_forgotten_jobs(&self) -> bool {
-        self.ledger.lock().losses.state > 1
+        let ledger = self.ledger.lock();
+        ledger.losses.state > 1 || ledger.is_cleanup_waived
+    }
+
+    pub(super) fn has_unclean_restore(&self) -> bool {
+        self.ledger.lock().has_unclean_restore
     }
 
     pub(super) fn storage_lost(&self) {
@@ -257,6 +270,10 @@ impl Claims {
         if std::mem::replace(&mut ledger.group, group) != group || is_takeover {
             ledger.losses.state += 1;
         }
+        ledger.has_unclean_restore |= after
+            .jobs
+            .iter()
+            .any(|job| matches!(job.work, Work::Restore(_)) && job.has_ended() && !job.host_clean);
         // A point that returns from its root record may never have been committed.
         for point in after.points.values() {
             if !ledger.committed.contains(&point.id) {

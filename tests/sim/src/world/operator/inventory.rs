@@ -38,6 +38,7 @@ impl World {
         if !clone.is_some_and(|name| running.any(|vm| vm.name == name)) {
             self.claims.heir_declared(self.vms.clone_identity(vm), vm.into());
         }
+        self.claims.cleanup_waived();
         let request = rpc::ForgetVmRequest { vm: self.vms.key(vm).to_string() };
         self.order(method!(GroupsClient::forget_vm), request).await
     }
@@ -109,6 +110,7 @@ impl World {
     }
 
     pub(super) async fn forget_host(&self, host: String, force: bool) -> Result<(), Status> {
+        self.claims.cleanup_waived();
         let request = rpc::ForgetHostRequest { host: host.clone(), force };
         self.order(method!(OperatorClient::forget_host), request).await?;
         self.stop_agent(&host);
@@ -116,6 +118,7 @@ impl World {
     }
 
     pub(super) async fn distrust(&self, host: String) -> Result<(), Status> {
+        self.claims.cleanup_waived();
         let since_unix_ms = self.clocks.true_ms() - DAY_MS;
         let request =
             rpc::DistrustHostRequest { host: host.clone(), since_unix_ms, dry_run: false };

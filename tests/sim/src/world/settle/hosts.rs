@@ -36,7 +36,7 @@ impl World {
     pub(super) async fn check_hosts(&self, state: &State) {
         let instances = self.vms.instances.lock().clone();
         for (place, vm) in instances.iter().enumerate() {
-            self.check_is_unharmed(vm);
+            self.check_is_unharmed(vm, state);
             let Some(host) = &vm.host else { continue };
             let key = self.vms.key_on(host, vm.definition.guid);
             // The others are held back as clones, or were forgotten.
@@ -52,7 +52,7 @@ impl World {
         self.check_backup(&self.vms.create(), "a new VM").await;
     }
 
-    fn check_is_unharmed(&self, vm: &Instance) {
+    fn check_is_unharmed(&self, vm: &Instance, state: &State) {
         let (name, exists) = (&vm.name, vm.host.is_some());
         if (exists || vm.is_being_replaced) && !vm.image.exists() {
             self.recorder
@@ -61,13 +61,14 @@ impl World {
         if self.claims.may_have_forgotten_jobs() {
             return;
         }
-        if vm.is_being_replaced {
+        if vm.is_being_replaced && !self.claims.has_unclean_restore() {
             self.recorder
                 .fail("a restore leaves the old VM or the new one", format!("{name} is gone"));
         }
-        if exists && !vm.checkpoints.is_empty() {
+        let is_owed = state.cleanup_tasks.values().any(|task| task.vm.guid == vm.definition.guid);
+        if exists && !is_owed && !vm.checkpoints.is_empty() {
             self.recorder
-                .fail(CLEAN, format!("all jobs have ended, and {name} has {:?}", vm.checkpoints));
+                .fail(CLEAN, format!("no cleanup task covers {:?} of {name}", vm.checkpoints));
         }
     }
 
