@@ -162,7 +162,8 @@ async fn abandon(
 ) -> Result<(), JobError> {
     let known = ask(context, message).await?;
     let bound = known.binding.as_ref();
-    cleanup::clear(context, vm.guid, &known.duties, bound, OnMissingCheckpoint::End, None).await
+    cleanup::clear(context, vm.guid, &known.duties, bound, OnMissingCheckpoint::End, None).await?;
+    Ok(())
 }
 
 async fn ask(context: &JobContext, message: &rpc::JobLease) -> Result<rpc::AskReply, JobError> {
@@ -186,7 +187,7 @@ async fn steps(
             context.phase("finishing the hand-over");
             let untracked = untracked_now(context, vm, work).await;
             let handed = handover::resume(context, vm, &known, &journal, untracked).await;
-            match handed_over(context, vm, handed).await? {
+            match handed_over(context, vm, handed, warnings).await? {
                 HandOverResult::Again => continue,
                 HandOverResult::Ended(why) => return Ok(why),
             }
@@ -264,7 +265,9 @@ async fn steps(
                     untracked_now(context, vm, work).await,
                 )
                 .await;
-                if let HandOverResult::Ended(why) = handed_over(context, vm, handed).await? {
+                if let HandOverResult::Ended(why) =
+                    handed_over(context, vm, handed, warnings).await?
+                {
                     return Ok(why);
                 }
             }
@@ -318,9 +321,10 @@ enum HandOverResult {
 async fn handed_over(
     context: &JobContext,
     vm: &VmKey,
-    handed: Result<(), JobError>,
+    handed: Result<Vec<String>, JobError>,
+    warnings: &mut Vec<String>,
 ) -> Result<HandOverResult, JobError> {
-    match handed {
+    match handed.map(|more| warnings.extend(more)) {
         Err(JobError::Hypervisor(HypervisorError::NoSuchVm { .. })) => {
             tracing::info!("the VM left this host during the hand-over");
             match checkpoint::wait_for_vm(context, vm.guid).await {

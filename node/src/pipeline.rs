@@ -15,6 +15,7 @@
 //! | `sample` | checks a sample of the ranges that change tracking reports as unchanged |
 //! | `coverage` | when each range of a disk was last read, and which slice is compared next (pure) |
 //! | `compare` | compares ranges of a disk with the parent's tree, and two trees with each other |
+//! | `erased` | finds data that was deallocated or cut off without a trace in change tracking |
 //! | `adopt` | leaves that an earlier attempt on the same checkpoint has stored |
 //! | `plain_chunk` | decrypted chunks in shared buffers |
 //! | `stats` | counters |
@@ -24,6 +25,7 @@ pub mod compare;
 mod compression;
 pub mod coverage;
 mod downloads;
+pub mod erased;
 pub mod journal;
 mod leaf;
 mod plain_chunk;

@@ -17,8 +17,8 @@ use outrider_disk::{DiskError, RangeSet};
 use outrider_hypervisor::history::DiskHistory;
 use outrider_hypervisor::lease::Lease;
 use outrider_hypervisor::{
-    BackupSource, Checkpoint, CheckpointRequest, CheckpointTrees, FrozenDisk, FrozenSource,
-    HypervisorError, NewDisk, ReferencePoint, UserCheckpoints, new_child,
+    BackupSource, Checkpoint, CheckpointRequest, CheckpointTrees, DependentDisk, FrozenDisk,
+    FrozenSource, HypervisorError, NewDisk, ReferencePoint, UserCheckpoints, VmSummary, new_child,
 };
 use outrider_proto::ids::VmGuid;
 use outrider_proto::manifest::{Machine, Security};
@@ -50,6 +50,13 @@ impl BackupSource for HyperV {
             tracing::warn!(%vm, %error, "cannot export the VM's definition; the backup takes the files of its checkpoint");
         }
         Ok(checkpoint)
+    }
+
+    async fn dependent_disk(
+        &self,
+        vm: &VmSummary,
+    ) -> Result<Option<DependentDisk>, HypervisorError> {
+        self.find_dependent_disk(vm).await
     }
 
     async fn checkpoint_disks(

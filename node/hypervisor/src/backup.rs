@@ -11,6 +11,7 @@ use outrider_proto::manifest::Machine;
 use super::HypervisorError;
 use super::frozen::FrozenSource;
 use super::history::DiskHistory;
+use crate::VmSummary;
 use crate::lease::Lease;
 
 /// Whether a VM of this configuration version can be captured with production checkpoints and
@@ -42,6 +43,15 @@ pub struct Checkpoint {
     pub name: String,
     /// The hypervisor's handle to it.
     pub path: String,
+}
+
+/// A differencing disk that builds on a disk of another VM.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct DependentDisk {
+    /// The differencing disk.
+    pub path: String,
+    /// The other VM's disk.
+    pub parent: String,
 }
 
 /// A frozen disk of a checkpoint.
@@ -96,6 +106,14 @@ pub trait BackupSource: Send + Sync {
         name: &str,
         request: CheckpointRequest,
     ) -> Result<Checkpoint, HypervisorError>;
+
+    /// A disk of another VM whose parent a checkpoint of this VM would write to.
+    async fn dependent_disk(
+        &self,
+        _vm: &VmSummary,
+    ) -> Result<Option<DependentDisk>, HypervisorError> {
+        Ok(None)
+    }
 
     /// The frozen disks of a checkpoint, in slot order.
     async fn checkpoint_disks(

@@ -19,6 +19,11 @@ pub trait DirtyBitmaps: Send + Sync {
     /// the checkpoint was lost: it records changes from the checkpoint's moment on.
     fn point_of(&self, checkpoint: CheckpointId) -> String;
 
+    /// Why this disk of an open checkpoint got no bitmap, if its format could have one.
+    fn why_untracked(&self, _disk: &Path) -> Option<String> {
+        None
+    }
+
     /// Like [`crate::BackupSource::changes`], when `overlays` images were added above the one that tracks changes.
     ///
     /// # Errors

@@ -133,6 +133,18 @@ pub enum HypervisorError {
         /// The reason, for the operator.
         reason: String,
     },
+    /// A dirty bitmap that is no longer needed cannot be removed. It does no harm to later backups.
+    #[error("the unused dirty bitmap {bitmap} stays in {}: {reason}; each backup of the VM tries to remove it", image.display())]
+    BitmapKept {
+        /// Its name.
+        bitmap: String,
+        /// The image that has it.
+        image: PathBuf,
+        /// The reason, for the operator.
+        reason: String,
+        /// Whether the image must not be written to, so that there is nothing to repair.
+        is_protected: bool,
+    },
     /// The provider's answer lacks required data.
     #[error("could not {doing}: unexpected response from the hypervisor: {detail}")]
     UnexpectedResponse {

@@ -37,6 +37,8 @@ pub struct VmFacts {
     pub group: Option<ClusterGroupState>,
     /// Why changes of its disks cannot be tracked now, as a sentence for the recovery point.
     pub untracked: Option<&'static str>,
+    /// A side effect of backups on this VM, with its remedy. Each backup warns of it.
+    pub caveat: Option<&'static str>,
     /// The host it runs on.
     pub host: HostState,
 }

@@ -32,7 +32,8 @@ mod user_checkpoints;
 
 pub use attachment::DiskAttachment;
 pub use backup::{
-    BackupSource, Checkpoint, CheckpointRequest, FrozenDisk, ReferencePoint, tracks_changes,
+    BackupSource, Checkpoint, CheckpointRequest, DependentDisk, FrozenDisk, ReferencePoint,
+    tracks_changes,
 };
 pub use boot::{BootCheck, BootEvidence, BootReport, BootTest, CONSOLE_LINES};
 pub use cluster::{FailoverCluster, VmSearchResult};

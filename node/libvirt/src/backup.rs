@@ -1,5 +1,6 @@
 //! Checkpoints and change tracking of domains.
 
+mod bitmap_guard;
 mod bitmaps;
 pub(crate) mod chain;
 mod checkpoint;
@@ -89,7 +90,7 @@ impl Libvirt {
                 let select = |_: &_, ours| {
                     ours == OwnBitmap::Since(id) || matches!(ours, OwnBitmap::Changes(_))
                 };
-                return Ok(self.host.remove_bitmaps(vm, select).await?);
+                return self.host.remove_bitmaps(vm, select).await;
             }
             drop(lock);
             if Instant::now() > deadline {
@@ -229,6 +230,11 @@ impl DirtyBitmaps for Libvirt {
 
     fn point_of(&self, checkpoint: CheckpointId) -> String {
         checkpoint.to_string()
+    }
+
+    fn why_untracked(&self, disk: &Path) -> Option<String> {
+        let (open, index) = self.open_disk_at(disk).ok()?;
+        open.untracked.get(index)?.clone()
     }
 
     async fn changes_below(

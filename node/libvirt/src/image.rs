@@ -10,6 +10,9 @@ use crate::domain::Image;
 
 /// The byte that QEMU locks while it may write to an image.
 const WRITER_LOCK_OFFSET: libc::off_t = 101;
+/// The byte that QEMU locks while no other process may write to an image.
+const NO_WRITERS_LOCK_OFFSET: libc::off_t = 201;
+const QCOW2_MAGIC: &[u8] = b"QFI\xfb";
 /// The qcow2 specification's bound on the name of a backing file.
 const MAX_BACKING_NAME_BYTES: u64 = 1023;
 
@@ -23,6 +26,8 @@ pub(crate) struct ImageHeader {
     pub(crate) has_stored_bitmaps: bool,
     /// Whether the image still reads from a recovery point.
     pub(crate) is_hydrating: bool,
+    /// The name of its backing file, which may be relative to the image.
+    pub(crate) backing: Option<String>,
 }
 
 impl ImageHeader {
@@ -43,6 +48,9 @@ impl ImageHeader {
         let file = File::open(path)?;
         let mut header = [0_u8; 96];
         file.read_exact_at(&mut header, 0)?;
+        if !header.starts_with(QCOW2_MAGIC) {
+            return Err(io::ErrorKind::InvalidData.into());
+        }
         let number = |offset: usize, length: usize| {
             header[offset..offset + length].iter().fold(0, |n, byte| n << 8 | u64::from(*byte))
         };
@@ -50,6 +58,7 @@ impl ImageHeader {
         file.read_exact_at(&mut backing, number(8, 8))?;
         Ok(Self {
             size: number(24, 8),
+            backing: (!backing.is_empty()).then(|| String::from_utf8_lossy(&backing).into_owned()),
             has_internal_snapshots: number(60, 4) > 0,
             has_stored_bitmaps: number(4, 4) >= 3 && number(88, 8) & 1 != 0,
             is_hydrating: outrider_qemu::image::overlay::is_export(&String::from_utf8_lossy(
@@ -72,7 +81,7 @@ impl FileStamp {
     /// Opens the file, so that a network file system asks its server. Takes no lock.
     pub(crate) fn read(path: &str) -> io::Result<Self> {
         let file = File::open(path)?;
-        let has_writer = has_writer(&file);
+        let has_writer = is_locked(&file, WRITER_LOCK_OFFSET);
         let metadata = file.metadata()?;
         Ok(Self {
             inode: metadata.ino(),
@@ -83,12 +92,19 @@ impl FileStamp {
     }
 }
 
-/// Whether QEMU holds its lock for writing. False where the file system has no locks.
+/// Whether a QEMU on any host reads the image, and relies on it not to change.
+pub(crate) fn is_open_as_backing(path: &str) -> bool {
+    File::open(path).is_ok_and(|file| {
+        is_locked(&file, NO_WRITERS_LOCK_OFFSET) && !is_locked(&file, WRITER_LOCK_OFFSET)
+    })
+}
+
+/// Whether QEMU holds its lock on this byte. False where the file system has no locks.
 #[expect(unsafe_code, reason = "rustix panics on QEMU's locks, which belong to no process")]
-fn has_writer(file: &File) -> bool {
+fn is_locked(file: &File, offset: libc::off_t) -> bool {
     // SAFETY: `flock` consists of integers, for which zero is valid.
     let mut lock: libc::flock = unsafe { std::mem::zeroed() };
-    (lock.l_type, lock.l_start, lock.l_len) = (libc::F_WRLCK as _, WRITER_LOCK_OFFSET, 1);
+    (lock.l_type, lock.l_start, lock.l_len) = (libc::F_WRLCK as _, offset, 1);
     // SAFETY: the descriptor is open, and `F_GETLK` writes only to `lock`.
     let result = unsafe { libc::fcntl(file.as_raw_fd(), libc::F_GETLK, &raw mut lock) };
     result == 0 && lock.l_type != libc::F_UNLCK as libc::c_short

@@ -226,7 +226,12 @@ impl Host {
 
     /// A domain's current XML, with the paths of its storage volumes.
     pub(crate) async fn read_domain(&self, vm: VmGuid) -> Result<Domain, LibvirtError> {
-        let mut domain = Domain::parse(&self.client.xml(vm).await?)?;
+        self.resolve_domain(&self.client.xml(vm).await?).await
+    }
+
+    /// Parses a domain's XML, and looks up the paths of its storage volumes.
+    pub(crate) async fn resolve_domain(&self, xml: &str) -> Result<Domain, LibvirtError> {
+        let mut domain = Domain::parse(xml)?;
         for disk in &mut domain.disks {
             for image in std::iter::once(&mut disk.top).chain(&mut disk.backing) {
                 let Some((pool, volume)) = &image.volume else { continue };

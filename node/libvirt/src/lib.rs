@@ -5,6 +5,7 @@
 //! | `rpc`, `client` | libvirt's protocol, and the calls that the agent uses |
 //! | `xml`, `domain`, `image` | the facts in a domain's XML and in the headers of its images |
 //! | `inventory` | the domains of this host, and how they change |
+//! | `shared_images` | which domains use an image, and whether a backup may write to it |
 //! | `backup` | checkpoints, dirty bitmaps, and how both yield to the administrator |
 //! | `definition` | a domain's files in a recovery point, and the XML of a restored domain |
 //! | `restore` | defines and replaces domains; instant recovery; boot tests |
@@ -22,6 +23,7 @@ mod image;
 mod inventory;
 mod restore;
 mod rpc;
+mod shared_images;
 mod xml;
 
 use std::collections::BTreeSet;

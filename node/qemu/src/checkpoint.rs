@@ -22,6 +22,7 @@ pub(crate) mod build;
 pub(crate) mod exports;
 pub(crate) mod freeze;
 pub(crate) mod removal;
+pub(crate) mod reverts;
 pub(crate) mod scratch;
 pub(crate) mod upkeep;
 

@@ -8,6 +8,7 @@ use outrider_hypervisor::config::QemuConfig;
 use outrider_process::doctor::{Finding, Verdict, folder};
 use outrider_process::runtime::tasks::TaskGroup;
 
+use crate::checkpoint::reverts::{REVERT_WARNING, is_libvirt_domain};
 use crate::definition::network;
 use crate::definition::options::Options;
 use crate::definition::passable;
@@ -152,7 +153,10 @@ impl QemuProcess {
     fn disks_only(&self) -> Option<Finding> {
         let why = passable(&network::disconnected(&self.arguments)).err()?;
         let what = format!("{} (process {})", self.name().as_deref().unwrap_or("VM"), self.pid);
-        let detail = format!("can be restored as disks only: {why}");
+        let mut detail = format!("can be restored as disks only: {why}");
+        if is_libvirt_domain(&self.arguments) {
+            detail = format!("{detail}. Also, {REVERT_WARNING}");
+        }
         Some(Finding::new(AREA, what, Verdict::Differs, detail))
     }
 }
@@ -246,7 +250,10 @@ mod tests {
         assert_eq!(found.verdict, Verdict::Stops);
         assert_eq!(web.disks_only(), None);
         let managed = process("qemu-kvm -name db -chardev socket,id=charmonitor,fd=30");
-        assert!(managed.disks_only().is_some_and(|found| found.detail.contains("libvirt")));
+        assert!(
+            managed.disks_only().is_some_and(|found| found.detail.contains("libvirt")
+                && found.detail.contains("snapshot-revert"))
+        );
         assert!(found.detail.contains("-qmp unix:/run/vms/db.qmp,server=on"), "{found:?}");
         assert!(!process("qemu-img create a.qcow2").is_vm());
     }

@@ -96,8 +96,7 @@ pub(super) async fn run(
             context.phase("querying changes");
             let reused = match reusable {
                 Some(reusable) => {
-                    reuse(attempt, open, binding, how, reusable, &disks, &tracking.histories)
-                        .await?
+                    reuse(attempt, open, binding, how, reusable, &disks, &tracking).await?
                 }
                 None => None,
             };

@@ -96,6 +96,9 @@ pub(super) async fn make(
         let space = SpaceRequirement::of(work.checkpoint_space, message.expected_change);
         let (state, warnings) =
             wait_for_prechecks(context, vm, work.require_all_disks, space, late).await?;
+        if let Some(disk) = context.hypervisor.dependent_disk(&state.vm).await? {
+            return Err(JobError::Precheck(precheck::shared_parent(&state, &disk)));
+        }
         let plan = consistency::plan(&state, wanted)?;
         let checkpoint_name = name(context, message.attempt, &plan);
         let duty = context

@@ -45,7 +45,10 @@ pub(crate) async fn run(
     };
     let bound = known.binding.as_ref();
     match clear(context, vm.guid, &known.duties, bound, OnMissingCheckpoint::End, None).await {
-        Ok(()) => JobOutcome { data_safe: true, host_clean: true, ..JobOutcome::default() },
+        Ok(kept) => {
+            let warnings = kept.iter().map(ToString::to_string).collect();
+            JobOutcome { data_safe: true, host_clean: true, warnings, ..JobOutcome::default() }
+        }
         Err(e) => JobOutcome::failed(e, false),
     }
 }
@@ -61,7 +64,7 @@ pub(super) enum OnMissingCheckpoint {
 
 /// Removes the checkpoints and reference points that `duties` or Outrider's names identify, and
 /// ends the cleanup tasks. If the hypervisor can identify Outrider's reference points, this removes
-/// all of them except the bound one and `spare`.
+/// all of them except the bound one and `spare`. Returns why some of these dirty bitmaps stay.
 pub(super) async fn clear(
     context: &JobContext,
     vm: VmGuid,
@@ -69,7 +72,7 @@ pub(super) async fn clear(
     binding: Option<&rpc::Binding>,
     recorded: OnMissingCheckpoint,
     spare: Option<&str>,
-) -> Result<(), JobError> {
+) -> Result<Vec<HypervisorError>, JobError> {
     context.lease.wait_to_mutate().await?;
     let open: Vec<&rpc::Duty> = duties.iter().filter(|d| d.state() != DutyState::Done).collect();
     if recorded == OnMissingCheckpoint::End && open.iter().any(|d| d.state() == DutyState::Recorded)
@@ -95,13 +98,16 @@ pub(super) async fn clear(
     if nameless.len() > 1 && open.iter().any(|d| d.state() == DutyState::Recorded) {
         tracing::warn!(%vm, count = nameless.len(), "several recovery checkpoints without one of Outrider's names: none is touched");
     }
+    let mut kept_bitmaps = Vec::new();
     for checkpoint in &checkpoints {
         if is_own(checkpoint) || named_by(checkpoint, &open) || unnamed_is_ours {
             tracing::warn!(
                 checkpoint = checkpoint.name,
                 "removing a checkpoint that an earlier attempt left"
             );
-            context.hypervisor.destroy_checkpoint(&context.lease, vm, checkpoint).await?;
+            kept_bitmaps.extend(kept_bitmap(
+                context.hypervisor.destroy_checkpoint(&context.lease, vm, checkpoint).await,
+            )?);
         }
     }
     let bitmaps = context.hypervisor.dirty_bitmaps();
@@ -109,7 +115,7 @@ pub(super) async fn clear(
     for point in points.iter().filter(|p| is_owned(p)) {
         let kept = [Some(bound), spare].into_iter().flatten();
         if !kept.into_iter().any(|id| point.id.eq_ignore_ascii_case(id)) {
-            remove_point(context, vm, &points, &point.id).await?;
+            kept_bitmaps.extend(remove_point(context, vm, &points, &point.id).await?);
         }
     }
     // The loop above has handled the reference points that the hypervisor identifies as Outrider's.
@@ -152,7 +158,7 @@ pub(super) async fn clear(
         }
         update_duty(context, duty, DutyState::Done, None, None).await?;
     }
-    Ok(())
+    Ok(kept_bitmaps)
 }
 
 /// Waits while the hypervisor is busy with the VM: it may be making the checkpoint of an attempt
@@ -271,22 +277,34 @@ pub(super) fn names(duty: &rpc::Duty, checkpoint: &Checkpoint) -> bool {
         || (!duty.checkpoint_name.is_empty() && duty.checkpoint_name == checkpoint.name)
 }
 
-/// Removes one of Outrider's reference points by its id, if it still exists.
+/// Removes one of Outrider's reference points by its id, if it still exists. Returns as
+/// [`kept_bitmap`].
 pub(super) async fn remove_point(
     context: &JobContext,
     vm: VmGuid,
     points: &[ReferencePoint],
     id: &str,
-) -> Result<(), HypervisorError> {
+) -> Result<Option<HypervisorError>, HypervisorError> {
     match points.iter().find(|p| p.id.eq_ignore_ascii_case(id)) {
         Some(point) => {
             tracing::info!(
                 reference_point = point.id,
                 "removing an unbound reference point of Outrider"
             );
-            context.hypervisor.destroy_reference_point(&context.lease, vm, point).await
+            kept_bitmap(context.hypervisor.destroy_reference_point(&context.lease, vm, point).await)
         }
-        None => Ok(()),
+        None => Ok(None),
+    }
+}
+
+/// Separates a dirty bitmap that cannot be removed from the errors that stop a job. It needs no cleanup
+/// task: its name identifies it, so each [`clear`] tries again and reports it.
+pub(super) fn kept_bitmap(
+    removal: Result<(), HypervisorError>,
+) -> Result<Option<HypervisorError>, HypervisorError> {
+    match removal {
+        Err(kept @ HypervisorError::BitmapKept { .. }) => Ok(Some(kept)),
+        removal => removal.map(|()| None),
     }
 }
 

@@ -38,7 +38,7 @@ struct HandOver<'a> {
     untracked: bool,
 }
 
-/// The hand-over right after the commit, by the same attempt.
+/// The hand-over right after the commit, by the same attempt. Returns warnings.
 pub(super) async fn after_commit(
     context: &JobContext,
     vm: &VmKey,
@@ -47,7 +47,7 @@ pub(super) async fn after_commit(
     binding: Option<&Binding>,
     known: &rpc::AskReply,
     untracked: bool,
-) -> Result<(), JobError> {
+) -> Result<Vec<String>, JobError> {
     let CommittedPoint { point, manifest_id, manifest, journal } = committed;
     let mut journal = journal.lock().await;
     let work = HandOver {
@@ -64,13 +64,14 @@ pub(super) async fn after_commit(
 }
 
 /// The hand-over by a later attempt: the job has committed, and the rest has to be determined.
+/// Returns warnings.
 pub(super) async fn resume(
     context: &JobContext,
     vm: &VmKey,
     known: &rpc::AskReply,
     journal: &Journal,
     untracked: bool,
-) -> Result<(), JobError> {
+) -> Result<Vec<String>, JobError> {
     context.lease.wait_to_mutate().await?;
     let job = context.lease.job().to_string();
     let point: PointId = parse("AskReply", "committed_point_id", &known.committed_point_id)?;
@@ -220,7 +221,9 @@ async fn remove_unknown(
                 reference_point = point.id,
                 "removing an unbound reference point of an interrupted hand-over"
             );
-            context.hypervisor.destroy_reference_point(&context.lease, vm.guid, point).await?;
+            cleanup::kept_bitmap(
+                context.hypervisor.destroy_reference_point(&context.lease, vm.guid, point).await,
+            )?;
         }
         several => tracing::warn!(
             count = several.len(),
@@ -240,7 +243,9 @@ async fn convert_and_bind(
     if work.untracked {
         // The older reference point stays bound: it can serve as a base when change tracking is
         // used again.
-        context.hypervisor.destroy_checkpoint(&context.lease, work.vm.guid, checkpoint).await?;
+        cleanup::kept_bitmap(
+            context.hypervisor.destroy_checkpoint(&context.lease, work.vm.guid, checkpoint).await,
+        )?;
         return Ok(());
     }
     let existing = context.hypervisor.reference_points(work.vm.guid).await?;
@@ -309,7 +314,9 @@ async fn bind(
             reason = reply.reason,
             "the new reference point was not bound; it is removed"
         );
-        context.hypervisor.destroy_reference_point(&context.lease, work.vm.guid, point).await?;
+        cleanup::kept_bitmap(
+            context.hypervisor.destroy_reference_point(&context.lease, work.vm.guid, point).await,
+        )?;
         return Ok(());
     }
     if let Some(older) = work.older.as_deref().filter(|o| !o.eq_ignore_ascii_case(&point.id)) {
@@ -320,8 +327,12 @@ async fn bind(
 }
 
 /// Ends all open cleanup tasks of the VM, and waits until nothing of Outrider's is left and the
-/// merge is done.
-async fn clean(context: &JobContext, vm: &VmKey, known: &[rpc::Duty]) -> Result<(), JobError> {
+/// merge is done. Returns a warning for each dirty bitmap that should be gone, and is not.
+async fn clean(
+    context: &JobContext,
+    vm: &VmKey,
+    known: &[rpc::Duty],
+) -> Result<Vec<String>, JobError> {
     context.phase("verifying that the host is clean");
     let ask = rpc::AskRequest { job_id: context.lease.job().to_string(), vm: Some(vm.into()) };
     let now = context.coordinator.ask(ask).await?;
@@ -333,5 +344,8 @@ async fn clean(context: &JobContext, vm: &VmKey, known: &[rpc::Duty]) -> Result<
     let bound = now.binding.as_ref();
     cleanup::clear(context, vm.guid, &others, bound, OnMissingCheckpoint::End, None).await?;
     cleanup::wait_for_merge(context, vm.guid).await?;
-    cleanup::clear(context, vm.guid, &mine, bound, OnMissingCheckpoint::End, None).await
+    let mut kept =
+        cleanup::clear(context, vm.guid, &mine, bound, OnMissingCheckpoint::End, None).await?;
+    kept.retain(|why| !matches!(why, HypervisorError::BitmapKept { is_protected: true, .. }));
+    Ok(kept.iter().map(ToString::to_string).collect())
 }

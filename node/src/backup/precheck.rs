@@ -8,7 +8,7 @@ pub(crate) mod replica;
 
 use outrider_hypervisor::facts::{DiskFileFormat, HyperVRelease, UserCheckpointType, VolumeAccess};
 use outrider_hypervisor::paths::server_of;
-use outrider_hypervisor::{Checkpoint, VmDisk, VmOperation, VmState};
+use outrider_hypervisor::{Checkpoint, DependentDisk, VmDisk, VmOperation, VmState};
 use outrider_proto::error_code::{self, ErrorCode};
 use outrider_proto::model::OmittedDisk;
 
@@ -339,6 +339,16 @@ pub(crate) fn vhd_set_refusal(state: &VmState, refusal: &str) -> Option<Obstacle
     )
 }
 
+/// The refusal of a checkpoint whose merge would write to the parent of another VM's disk.
+pub(crate) fn shared_parent(state: &VmState, disk: &DependentDisk) -> Obstacle {
+    let (vm, DependentDisk { path, parent }) = (&state.vm.name, disk);
+    let message = format!(
+        "{parent} of VM {vm:?} is the parent of {path}, which another VM uses, and merging a backup's checkpoint into it could break \
+         that disk; give VM {vm:?} a checkpoint (Checkpoint-VM) and keep it, so that backups leave the parent unchanged"
+    );
+    Obstacle { code: error_code::DISK_UNSUPPORTED, message, temporary: false }
+}
+
 /// The disks that a checkpoint of the VM lacks.
 pub(crate) fn omitted_disks(state: &VmState) -> Vec<OmittedDisk> {
     let omitted = |disk: &VmDisk| {
@@ -359,7 +369,7 @@ fn uncapturable(vm: &str, disk: &VmDisk) -> Option<String> {
 /// Warnings for the operator about a run that continues.
 fn remarks(state: &VmState) -> Vec<String> {
     let vm = &state.vm.name;
-    let mut out = Vec::new();
+    let mut out = Vec::from_iter(state.facts.caveat.map(str::to_owned));
     if state.facts.user_snapshots == UserCheckpointType::Disabled {
         out.push(format!(
             "checkpoints are disabled for VM {vm:?} (Set-VM -CheckpointType Disabled): it is not documented whether that keeps Hyper-V from making backup checkpoints, too; if the run fails, enable them"

@@ -82,7 +82,7 @@ impl DiskPlan {
         start..start.saturating_add(width).min(self.leaf_count())
     }
 
-    fn leaf_bytes(&self) -> u64 {
+    pub(super) fn leaf_bytes(&self) -> u64 {
         FANOUT as u64 * u64::from(self.chunk_size)
     }
 

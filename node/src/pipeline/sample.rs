@@ -50,6 +50,10 @@ pub async fn compare(
 ) -> Result<SampleResult, PipelineError> {
     let (parent, turns, buffers) =
         (&tokio::sync::Mutex::new(parent), &pool.turns(), &pool.buffers.get());
+    let runs = choose(plan, allocated);
+    // The chunk that the search for erased data reads counts towards a sample that is not complete.
+    let sampled = runs.len() as u64 * CHUNKS_PER_RUN * u64::from(plan.chunk_size());
+    let shortened = runs.first().copied().filter(|_| plan.unread(allocated).total_len() > sampled);
     let compare_run = |run: u64| async move {
         let (leaf, first) =
             (run * CHUNKS_PER_RUN / FANOUT as u64, (run * CHUNKS_PER_RUN % FANOUT as u64) as usize);
@@ -57,8 +61,8 @@ pub async fn compare(
         let expected = parent.lock().await.leaf(leaf, wanted.len()).await;
         // Skip pages that storage has lost: their ranges are read anyway.
         let Some(expected) = readable(expected)? else { return Ok(SampleResult::default()) };
-        let children =
-            (first..wanted.len()).take(CHUNKS_PER_RUN as usize).filter(|&child| !wanted[child]);
+        let count = CHUNKS_PER_RUN as usize - usize::from(shortened == Some(run));
+        let children = (first..wanted.len()).take(count).filter(|&child| !wanted[child]);
         let (ranges, expected): (Vec<_>, Vec<_>) =
             children.map(|child| (plan.chunk_range(leaf, child), expected[child])).unzip();
         let (chunks, bytes) = (ranges.len() as u64, ranges.iter().map(|(_, len)| len).sum());
@@ -73,7 +77,7 @@ pub async fn compare(
         let mismatch = pool.read(bytes, first_difference).await?.0?;
         Ok::<_, PipelineError>(SampleResult { chunks, bytes: bytes as u64, mismatch })
     };
-    let runs = futures::stream::iter(choose(plan, allocated));
+    let runs = futures::stream::iter(runs);
     let mut runs = runs.map(|run| compare_run(run).boxed()).buffered(MAX_CONCURRENT_RUNS);
     let mut found = SampleResult::default();
     while found.mismatch.is_none()

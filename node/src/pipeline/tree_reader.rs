@@ -50,6 +50,15 @@ impl TreeReader {
     /// [`PipelineError`].
     pub async fn leaf(&mut self, leaf: u64, len: usize) -> Result<Vec<ChunkId>, PipelineError> {
         let id = self.page_id(1, leaf).await?;
+        self.leaf_by_id(id, len).await
+    }
+
+    /// Like [`Self::leaf`], for a page whose id is known.
+    pub(super) async fn leaf_by_id(
+        &self,
+        id: ChunkId,
+        len: usize,
+    ) -> Result<Vec<ChunkId>, PipelineError> {
         if id.is_hole() {
             return Ok(vec![ChunkId::HOLE; len]);
         }

@@ -1,14 +1,11 @@
 //! Reference points are dirty bitmaps, named as on hosts without libvirt.
 //!
 //! They are not libvirt checkpoints: while libvirt knows one, it refuses to undefine the domain, and
-//! its metadata does not follow a migration. QEMU cannot revert an image with a bitmap to an
-//! internal snapshot, so an image with such snapshots has none of Outrider's. Nor can it resize an
-//! image with a bitmap that a crash left inconsistent, so those are removed when the domain starts.
+//! its metadata does not follow a migration.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
 
 use outrider_disk::RangeSet;
 use outrider_export::nbd::{DIRTY, NbdClient};
@@ -18,21 +15,17 @@ use outrider_qemu::OwnBitmap;
 use outrider_qemu::image::nbd_disk::extents;
 use outrider_qemu::image::overlay::qemu_img;
 use outrider_qemu::image::reader::serve_shared;
-use outrider_qemu::{BITMAP_GRANULARITY, DirtyBitmap};
+use outrider_qemu::{BITMAP_GRANULARITY, DirtyBitmap, bitmap_granularity};
 use serde_json::{Value, json};
 
 use super::chain::{Chain, Layer};
 use super::checkpoint::OpenCheckpoint;
-use crate::client::DomainState;
 use crate::error::LibvirtError;
-use crate::image::ImageHeader;
+use crate::shared_images::ImageUsers;
 use crate::{Host, blocking};
 
 /// Ends the path of a reference point that is in read-only images alone.
 pub(super) const IN_BACKING_FILE: &str = "/backing";
-/// Interval of the search for new internal snapshots, for which libvirt has no event.
-const SNAPSHOT_POLL_INTERVAL: Duration = Duration::from_millis(200);
-const SAVE_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// An NBD metadata context, and the extents that are wanted of it.
 enum ExtentQuery {
@@ -42,33 +35,33 @@ enum ExtentQuery {
     Overlays(usize),
 }
 
-/// The facts about a domain whose change can turn its bitmaps into obstacles.
-#[derive(PartialEq)]
-struct GuardedState {
-    run_id: Option<u32>,
-    images_with_snapshots: Vec<String>,
-}
-
 impl Host {
     /// Begins a bitmap on a disk. A disk that cannot have one is still backed up, each time in full.
-    pub(super) async fn add_bitmap(&self, vm: VmGuid, top: &Layer, id: CheckpointId) {
-        let name = self.bitmaps.since(id);
-        let added = match &top.node {
+    /// Returns the reason, unless the disk's format or its internal snapshots explain it.
+    pub(super) async fn add_bitmap(
+        &self,
+        vm: VmGuid,
+        top: &Layer,
+        id: CheckpointId,
+        users: &ImageUsers,
+    ) -> Option<String> {
+        let (name, granularity) = (self.bitmaps.since(id), bitmap_granularity(top.cluster_size()));
+        let added = match (&top.node, users.write_protection(vm, &top.path).await) {
             _ if top.has_internal_snapshots() => Ok(()),
-            Some(node) => {
-                let bitmap = json!({
-                    "node": node, "name": name, "granularity": BITMAP_GRANULARITY, "persistent": top.stores_bitmaps(),
-                });
+            (Some(node), protection) => {
+                let persistent = top.stores_bitmaps() && protection.is_none();
+                let bitmap = json!({ "node": node, "name": name, "granularity": granularity, "persistent": persistent });
                 self.client.qmp(vm, "block-dirty-bitmap-add", bitmap).await.map(drop)
             }
-            None if top.stores_bitmaps() => {
-                change_stored(top, &["--add", "-g", &BITMAP_GRANULARITY.to_string()], &name).await
+            _ if !top.stores_bitmaps() => Ok(()),
+            (None, Some(protection)) => return Some(protection.to_string()),
+            (None, None) => {
+                change_stored(top, &["--add", "-g", &granularity.to_string()], &name).await
             }
-            None => Ok(()),
         };
-        if let Err(error) = added {
-            tracing::warn!(%vm, image = top.path, %error, "no change tracking for this disk");
-        }
+        let error = added.err()?;
+        tracing::warn!(%vm, image = top.path, %error, "no change tracking for this disk");
+        Some(error.to_string())
     }
 
     /// Removes the selected ones of Outrider's bitmaps from the top images. Those in backing files
@@ -77,31 +70,47 @@ impl Host {
         &self,
         vm: VmGuid,
         select: impl Fn(&Layer, OwnBitmap) -> bool,
-    ) -> Result<(), LibvirtError> {
+    ) -> Result<(), HypervisorError> {
         self.remove_from(vm, self.current_chains(vm).await?, select).await
     }
 
-    async fn remove_from(
+    /// A bitmap that stays is reported after all others are removed.
+    pub(super) async fn remove_from(
         &self,
         vm: VmGuid,
         chains: Vec<Chain>,
         select: impl Fn(&Layer, OwnBitmap) -> bool,
-    ) -> Result<(), LibvirtError> {
+    ) -> Result<(), HypervisorError> {
+        let mut result = Ok(());
         for Chain { top, .. } in chains {
             for DirtyBitmap { name, .. } in &top.bitmaps {
                 if !self.bitmaps.parse(name).is_some_and(|ours| select(&top, ours)) {
                     continue;
                 }
-                match &top.node {
-                    Some(node) => {
-                        let bitmap = json!({ "node": node, "name": name });
-                        self.client.qmp(vm, "block-dirty-bitmap-remove", bitmap).await?;
+                let kept = |reason, is_protected| {
+                    let (bitmap, image) = (name.clone(), top.path.clone().into());
+                    Err(HypervisorError::BitmapKept { bitmap, image, reason, is_protected })
+                };
+                let removed = if let Some(node) = &top.node {
+                    let bitmap = json!({ "node": node, "name": name });
+                    self.client.qmp(vm, "block-dirty-bitmap-remove", bitmap).await.map(drop)
+                } else if let Some(why) =
+                    self.image_users().await?.write_protection(vm, &top.path).await
+                {
+                    result = result.and(kept(why.to_string(), true));
+                    continue;
+                } else {
+                    change_stored(&top, &["--remove"], name).await
+                };
+                match removed {
+                    Err(error @ (LibvirtError::Monitor { .. } | LibvirtError::File { .. })) => {
+                        result = kept(error.to_string(), false);
                     }
-                    None => change_stored(&top, &["--remove"], name).await?,
+                    removed => removed?,
                 }
             }
         }
-        Ok(())
+        result
     }
 
     /// The chains of a domain that may be starting or stopping.
@@ -252,98 +261,6 @@ impl Host {
         let read = blocking(move || query.run(&socket, &name)).await;
         self.client.qmp(open.vm, "block-export-del", json!({ "id": id, "mode": "hard" })).await?;
         read.map_err(failed)
-    }
-
-    /// Removes the bitmaps that would make a revert or a resize fail.
-    pub(crate) async fn guard_bitmaps(self: Arc<Self>) {
-        // By domain: its state when such bitmaps were last removed.
-        let mut released: BTreeMap<VmGuid, GuardedState> = BTreeMap::new();
-        self.until_stopped(async {
-            loop {
-                let host = self.clone();
-                let found = blocking(move || host.guarded_states()).await;
-                released.retain(|vm, state| found.get(vm) == Some(state));
-                for (vm, state) in found {
-                    if released.contains_key(&vm) {
-                        continue;
-                    }
-                    match self.remove_obstacles(vm, &state).await {
-                        Ok(true) => drop(released.insert(vm, state)),
-                        Ok(false) => {}
-                        Err(error) => tracing::debug!(%vm, %error, "cannot remove bitmaps yet"),
-                    }
-                }
-                let _ = tokio::time::timeout(SNAPSHOT_POLL_INTERVAL, self.domains.event.notified())
-                    .await;
-            }
-        })
-        .await;
-    }
-
-    /// Removes the bitmaps as soon as a running domain's snapshot is written. The query waits in libvirt
-    /// until then, so that it comes before a revert that follows at once.
-    pub(crate) async fn await_snapshot(self: Arc<Self>, vm: VmGuid) {
-        self.until_stopped(async {
-            let _lock = self.checkpoints.lock_of(vm).lock_owned().await;
-            let Ok(domain) = self.read_domain(vm).await else { return };
-            loop {
-                let state = self.client.state(vm).await;
-                let Ok(chains) = self.chains(&domain).await else { return };
-                // After an error, `guard_bitmaps` tries again.
-                let removed =
-                    self.remove_from(vm, chains, |top, _| top.has_internal_snapshots()).await;
-                if removed.is_err() || !matches!(state, Ok(DomainState::Saving)) {
-                    return;
-                }
-                tokio::time::sleep(SAVE_POLL_INTERVAL).await;
-            }
-        })
-        .await;
-    }
-
-    /// The tracked domains that run or have internal snapshots. Blocks.
-    fn guarded_states(&self) -> BTreeMap<VmGuid, GuardedState> {
-        let mut found = BTreeMap::new();
-        for status in self.domains.all().into_iter().filter(|status| self.may_be_tracked(status)) {
-            let images_with_snapshots: Vec<String> = status
-                .domain
-                .captured_disks()
-                .filter(|disk| disk.top.format == "qcow2")
-                .filter(|disk| ImageHeader::read(&disk.top).has_internal_snapshots)
-                .map(|disk| disk.top.path.clone())
-                .collect();
-            let run_id = status.domain.run_id;
-            if run_id.is_some() || !images_with_snapshots.is_empty() {
-                found.insert(status.domain.vm, GuardedState { run_id, images_with_snapshots });
-            }
-        }
-        found
-    }
-
-    /// Returns false if the domain is busy.
-    async fn remove_obstacles(
-        &self,
-        vm: VmGuid,
-        state: &GuardedState,
-    ) -> Result<bool, LibvirtError> {
-        let Ok(_lock) = self.checkpoints.lock_of(vm).try_lock_owned() else { return Ok(false) };
-        if !self.may_change_images(vm).await? {
-            return Ok(false);
-        }
-        // Only QEMU can tell: in a file, a bitmap that another host is using looks the same.
-        let is_inconsistent = |top: &Layer, ours: OwnBitmap| {
-            let mut broken = top.bitmaps.iter().filter(|bitmap| bitmap.inconsistent);
-            top.node.is_some()
-                && broken.any(|bitmap| self.bitmaps.parse(&bitmap.name) == Some(ours))
-        };
-        self.remove_bitmaps(vm, |top, ours| {
-            top.has_internal_snapshots() || is_inconsistent(top, ours)
-        })
-        .await?;
-        if !state.images_with_snapshots.is_empty() {
-            tracing::info!(%vm, "change tracking is off while the VM has internal snapshots");
-        }
-        Ok(true)
     }
 }
 

@@ -117,6 +117,7 @@ impl Layer {
                 name: text(&bitmap["name"]),
                 recording: has("auto"),
                 inconsistent: has("in-use"),
+                persistent: true,
             }
         });
         Self {

@@ -50,6 +50,8 @@ pub(crate) struct OpenCheckpoint {
     pub(crate) vm: VmGuid,
     pub(crate) handle: Checkpoint,
     pub(crate) chains: Vec<Chain>,
+    /// For each chain, why it got no bitmap.
+    pub(crate) untracked: Vec<Option<String>>,
     /// The domain's definition at the checkpoint.
     pub(crate) files: Vec<PathBuf>,
     pub(crate) limits: ReadLimits,
@@ -177,8 +179,9 @@ impl Host {
         if before.run_id.is_none() {
             stamps(before, &chains).await?;
         }
+        let (users, mut untracked) = (self.image_users().await?, Vec::new());
         for chain in &chains {
-            self.add_bitmap(vm, &chain.top, handle.id).await;
+            untracked.push(self.add_bitmap(vm, &chain.top, handle.id, &users).await);
         }
         let (job, stamps) = match before.run_id {
             Some(_) => (Some(self.begin_job(before, handle.id, quiesce).await?), Vec::new()),
@@ -196,6 +199,7 @@ impl Host {
             vm,
             handle,
             chains: self.chains(&domain).await?,
+            untracked,
             files: self.save_definition(&domain).await?,
             limits: ReadLimits::of(&self.config),
             job,

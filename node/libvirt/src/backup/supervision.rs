@@ -13,6 +13,7 @@ use outrider_proto::ids::VmGuid;
 use outrider_qemu::OwnBitmap;
 use tokio::time::Instant;
 
+use super::chain::Chain;
 use super::checkpoint::OpenCheckpoint;
 use super::contention::{AdminClient, WorkerSample};
 use crate::client::{DomainState, NO_DOMAIN, OPERATION_INVALID};
@@ -234,9 +235,9 @@ impl Host {
         Ok(())
     }
 
-    /// The backup jobs of all products, and Outrider's bitmaps.
+    /// The backup jobs of all products, and those of Outrider's bitmaps that it may remove.
     pub(crate) async fn artifacts(&self) -> Result<Vec<VmArtifacts>, LibvirtError> {
-        let mut all = Vec::new();
+        let (mut all, users) = (Vec::new(), self.image_users().await?);
         for status in self.domains.all() {
             let vm = status.domain.vm;
             let mut found = VmArtifacts::of(vm, &status.domain.name, ReplicaRole::None);
@@ -257,8 +258,13 @@ impl Host {
             }
             // A domain that cannot be inspected right now is listed without its bitmaps.
             if self.may_be_tracked(&status) && status.state != DomainState::InTransit {
-                let chains = self.chains(&status.domain).await.unwrap_or_default();
-                for bitmap in chains.iter().flat_map(|chain| &chain.top.bitmaps) {
+                let mut removable = Vec::new();
+                for Chain { top, .. } in self.chains(&status.domain).await.unwrap_or_default() {
+                    if top.node.is_some() || users.write_protection(vm, &top.path).await.is_none() {
+                        removable.extend(top.bitmaps);
+                    }
+                }
+                for bitmap in &removable {
                     if let Some(OwnBitmap::Since(id)) = self.bitmaps.parse(&bitmap.name)
                         && open.as_ref().is_none_or(|open| open.handle.id != id)
                         && found.points.iter().all(|point| point.name != bitmap.name)

@@ -149,8 +149,7 @@ impl BackupSource for Qemu {
         lease.may_mutate()?;
         let machine = self.machine(vm)?;
         self.end(&machine, checkpoint.id).await?;
-        let removed = self.checkpoints_of().remove_bitmap(&machine, checkpoint.id).await;
-        Ok(removed?)
+        self.checkpoints_of().remove_bitmap(&machine, checkpoint.id).await
     }
 
     async fn destroy_reference_point(
@@ -162,8 +161,7 @@ impl BackupSource for Qemu {
         lease.may_mutate()?;
         let Ok(id) = point.id.parse::<CheckpointId>() else { return Ok(()) };
         let machine = self.machine(vm)?;
-        let removed = self.checkpoints_of().remove_bitmap(&machine, id).await;
-        Ok(removed?)
+        self.checkpoints_of().remove_bitmap(&machine, id).await
     }
 }
 

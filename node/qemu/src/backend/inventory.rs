@@ -16,6 +16,7 @@ use outrider_wmi::files::{HostFiles, PlainFiles};
 use tokio::sync::mpsc;
 
 use crate::Qemu;
+use crate::checkpoint::reverts::REVERT_WARNING;
 use crate::checkpoint::scratch::free_bytes;
 use crate::error::QemuError;
 
@@ -101,7 +102,11 @@ impl HostInventory for Qemu {
                 false if is_lent => VmOperation::Hydrating,
                 false => VmOperation::None,
             },
-            facts: VmFacts { guest: guest(machine.agent_socket().is_some()), ..VmFacts::default() },
+            facts: VmFacts {
+                guest: guest(machine.agent_socket().is_some()),
+                caveat: machine.is_libvirt_domain.then_some(REVERT_WARNING),
+                ..VmFacts::default()
+            },
             volumes: vec![StorageVolume {
                 folder: self.scratch.clone(),
                 free,

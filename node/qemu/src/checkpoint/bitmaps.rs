@@ -18,7 +18,7 @@ use crate::error::QemuError;
 use crate::image::nbd_disk::extents;
 use crate::inventory::chain::{blocking, modified_ns};
 use crate::inventory::machine::Machine;
-use crate::monitor::blocks::{BITMAP_GRANULARITY, BlockDisk};
+use crate::monitor::blocks::{BITMAP_GRANULARITY, BlockDisk, bitmap_granularity};
 use crate::monitor::qmp::QmpError;
 use crate::names::{self, NodeRole, OwnBitmap};
 
@@ -31,8 +31,10 @@ impl Checkpoints {
         disk: &BlockDisk,
         id: CheckpointId,
     ) -> Result<(), QemuError> {
+        let blocks_reverts = machine.is_libvirt_domain && disk.has_internal_snapshots;
         let bitmap = json!({
-            "node": disk.base, "name": self.bitmaps.since(id), "granularity": BITMAP_GRANULARITY, "persistent": disk.persistent,
+            "node": disk.base, "name": self.bitmaps.since(id), "granularity": bitmap_granularity(disk.cluster),
+            "persistent": disk.persistent && !blocks_reverts,
         });
         match machine.qmp.execute("block-dirty-bitmap-add", bitmap).await {
             Ok(_) => Ok(()),
@@ -201,33 +203,62 @@ impl Checkpoints {
         self.exports_gone(machine, &[id.to_owned()]).await
     }
 
-    /// Removes the bitmaps that began with a checkpoint, from all disks.
+    /// Removes the bitmaps that began with a checkpoint, from all disks that allow it.
     pub(crate) async fn remove_bitmap(
         &self,
         machine: &Machine,
         id: CheckpointId,
-    ) -> Result<(), QemuError> {
-        self.remove_bitmaps(machine, &|name| name == self.bitmaps.since(id)).await
-    }
-
-    pub(crate) async fn remove_bitmaps(
-        &self,
-        machine: &Machine,
-        wanted: &(dyn Fn(&str) -> bool + Sync),
-    ) -> Result<(), QemuError> {
-        for disk in machine.disks().await? {
-            for bitmap in disk.bitmaps.iter().filter(|b| wanted(&b.name)) {
-                Self::check_active(machine, std::slice::from_ref(&disk))?;
-                let named = json!({ "node": disk.base, "name": bitmap.name });
-                machine.qmp.execute("block-dirty-bitmap-remove", named).await?;
-            }
-        }
-        Ok(())
+    ) -> Result<(), HypervisorError> {
+        let kept = self.remove_bitmaps(machine, |ours| ours == OwnBitmap::Since(id)).await?;
+        kept.map_or(Ok(()), Err)
     }
 
     /// Removes copies that an interrupted read left.
     pub(crate) async fn remove_copies(&self, machine: &Machine) -> Result<(), QemuError> {
-        let copy = |name: &str| matches!(self.bitmaps.parse(name), Some(OwnBitmap::Changes(_)));
-        self.remove_bitmaps(machine, &copy).await
+        let is_copy = |ours| matches!(ours, OwnBitmap::Changes(_));
+        if let Some(error) = self.remove_bitmaps(machine, is_copy).await? {
+            tracing::warn!(vm = machine.name, %error, "cannot remove a temporary bitmap");
+        }
+        Ok(())
+    }
+
+    /// Returns why one of them stays, if QEMU refuses to remove it.
+    async fn remove_bitmaps(
+        &self,
+        machine: &Machine,
+        select: impl Fn(OwnBitmap) -> bool,
+    ) -> Result<Option<HypervisorError>, QemuError> {
+        let mut kept = None;
+        for disk in machine.disks().await? {
+            for bitmap in &disk.bitmaps {
+                if !self.bitmaps.parse(&bitmap.name).is_some_and(&select) {
+                    continue;
+                }
+                match Self::remove_from(machine, &disk, &bitmap.name).await {
+                    // A migration holds bitmaps only until it ends.
+                    Err(QemuError::Qmp(e)) if e.is_refusal() && !machine.is_migrating() => {
+                        kept = Some(HypervisorError::BitmapKept {
+                            bitmap: bitmap.name.clone(),
+                            image: disk.image.clone(),
+                            reason: e.to_string(),
+                            is_protected: false,
+                        });
+                    }
+                    removed => removed?,
+                }
+            }
+        }
+        Ok(kept)
+    }
+
+    pub(super) async fn remove_from(
+        machine: &Machine,
+        disk: &BlockDisk,
+        bitmap: &str,
+    ) -> Result<(), QemuError> {
+        Self::check_active(machine, std::slice::from_ref(disk))?;
+        let named = json!({ "node": disk.base, "name": bitmap });
+        machine.qmp.execute("block-dirty-bitmap-remove", named).await?;
+        Ok(())
     }
 }

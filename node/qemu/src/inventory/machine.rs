@@ -16,11 +16,13 @@ use serde_json::{Value, json};
 use tokio::sync::mpsc;
 use uuid::Uuid;
 
+use crate::checkpoint::reverts::is_libvirt_domain;
 use crate::error::QemuError;
 use crate::inventory::mounts;
 use crate::monitor::blocks::{self, BlockDisk};
 use crate::monitor::qmp::{Qmp, QmpError, QmpEvent};
 use crate::names;
+use crate::restore::process::started_with;
 
 const SAME_UUID: &str = "the VM was started with the UUID of another one";
 
@@ -32,6 +34,7 @@ pub(crate) struct Machine {
     /// The UUID that the VM was started with.
     pub(crate) uuid: VmGuid,
     pub(crate) name: String,
+    pub(crate) is_libvirt_domain: bool,
     /// Held during changes of the block graph, so that there is only one at a time.
     pub(crate) graph: tokio::sync::Mutex<()>,
     /// Held while the VM is stopped for a short time, until it runs again.
@@ -88,6 +91,7 @@ impl Machine {
         let name = name.map_or_else(|| stem(socket), str::to_owned);
         let machine = Self {
             process: qmp.peer().and_then(process_id).unwrap_or_default(),
+            is_libvirt_domain: is_libvirt_domain(&started_with(qmp.peer()).0),
             qmp,
             vm: VmGuid(vm),
             uuid: VmGuid(vm),

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use outrider_hypervisor::BackupBlocker;
 
+use crate::checkpoint::reverts::is_libvirt_domain;
 use crate::definition::options::Options;
 use crate::inventory::machine::stem;
 use crate::restore::process::started_with;
@@ -110,7 +111,7 @@ fn parse(pid: i32, arguments: &[String], folder: &Path) -> Option<UnmonitoredPro
         return Some(UnmonitoredProcess { pid, name, socket, has_monitor: true });
     }
     let has = |text: &str| arguments.iter().any(|argument| argument.contains(text));
-    let name = name.filter(|_| has("id=charmonitor") && !has(".qmp"))?;
+    let name = name.filter(|_| is_libvirt_domain(arguments) && !has(".qmp"))?;
     Some(UnmonitoredProcess {
         pid,
         socket: folder.join(format!("{name}.qmp")),

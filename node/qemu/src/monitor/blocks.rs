@@ -7,8 +7,14 @@ use serde_json::Value;
 
 use crate::image::overlay::is_export;
 
-/// Granularity of Outrider's bitmaps and their copies, in bytes.
+/// The finest granularity of Outrider's bitmaps, and that of their copies, in bytes.
 pub const BITMAP_GRANULARITY: u64 = 64 << 10;
+
+/// The granularity for an image with clusters of this size. Shrinking an image keeps the data of its
+/// last cluster, but would drop finer bits beyond the new end.
+pub fn bitmap_granularity(cluster_bytes: Option<u32>) -> u64 {
+    BITMAP_GRANULARITY.max(cluster_bytes.filter(|n| n.is_power_of_two()).map_or(0, u64::from))
+}
 
 /// A dirty bitmap of a block node.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -19,6 +25,8 @@ pub struct DirtyBitmap {
     pub recording: bool,
     /// Whether it was not stored when QEMU last ended. Its bits are then meaningless.
     pub inconsistent: bool,
+    /// Whether QEMU stores it in the image.
+    pub persistent: bool,
 }
 
 /// A disk of a VM.
@@ -40,6 +48,7 @@ pub(crate) struct BlockDisk {
     pub(crate) cluster: Option<u32>,
     /// Whether the image can store bitmaps.
     pub(crate) persistent: bool,
+    pub(crate) has_internal_snapshots: bool,
     pub(crate) bitmaps: Vec<DirtyBitmap>,
     /// Whether this QEMU has activated the image. It has not while a VM that arrived by migration
     /// has not resumed yet. QEMU reports this since 10.0; older versions do not.
@@ -137,6 +146,7 @@ fn one(device: &Value, node: &Value, root: String, base: String) -> BlockDisk {
         size: image["virtual-size"].as_u64().unwrap_or(0),
         cluster: image["cluster-size"].as_u64().and_then(|c| u32::try_from(c).ok()),
         persistent: format == "qcow2" && compat != "0.10",
+        has_internal_snapshots: image["snapshots"].as_array().is_some_and(|all| !all.is_empty()),
         bitmaps: bitmaps(node),
         active: node["active"].as_bool() != Some(false),
         lent: node["backing_file"].as_str().is_some_and(is_export),
@@ -172,6 +182,7 @@ pub fn bitmaps(node: &Value) -> Vec<DirtyBitmap> {
         Some(DirtyBitmap {
             name: b["name"].as_str()?.to_owned(),
             recording: b["recording"].as_bool() == Some(true),
+            persistent: b["persistent"].as_bool() == Some(true),
             inconsistent: b["inconsistent"].as_bool() == Some(true),
         })
     };

@@ -3,20 +3,21 @@
 
 use std::sync::Arc;
 
-use outrider_disk::{RangeSet, ReadDisk};
+use outrider_disk::{ByteRange, RangeSet, ReadDisk};
 use outrider_hypervisor::HypervisorError;
-use outrider_hypervisor::history::{DiskHistory, TrackingContinuity};
+use outrider_hypervisor::history::TrackingContinuity;
 use outrider_proto::ids::{ChunkId, DiskId};
 use outrider_proto::journal::{JournalDisk, JournalStart};
 use outrider_proto::manifest::Manifest;
 use outrider_proto::model::Binding;
+use outrider_proto::page::FANOUT;
 use outrider_proto::rpc::{self, BackupKind};
 use tokio::time::Instant;
 
 use super::disks::SourceFacts;
-use super::pairs;
 use super::small_writes::{ChangeVolume, chunk_size_advice};
-use super::tracking::{DiskBase, TrackingCheck, allocated, tree};
+use super::tracking::{DiskBase, TrackingCheck, allocated, comparer};
+use super::{pairs, ranges};
 use crate::backup::base::{BaseDecision, BaseInputs, DiskFacts, plan_base};
 use crate::backup::checkpoint::CheckpointDetails;
 use crate::backup::exclude::{self, Exclusion};
@@ -24,6 +25,7 @@ use crate::backup::{BackupAttempt, OpenCheckpoint, consistency, reuse_after_loss
 use crate::job::{JobContext, JobError};
 use crate::pipeline::compare::Comparer;
 use crate::pipeline::coverage::CoverageTiming;
+use crate::pipeline::erased::{ErasedData, LeafPages};
 use crate::pipeline::{DiskPlan, JobCounters, sample};
 
 /// The data of a lost checkpoint that this one reuses. `None` when there is none; the reason is
@@ -35,7 +37,7 @@ pub(super) async fn reuse(
     how: &CheckpointDetails,
     reusable: &reuse_after_loss::ReusableData,
     disks: &[SourceFacts],
-    histories: &[DiskHistory],
+    tracking: &TrackingCheck,
 ) -> Result<Option<reuse_after_loss::ReusedState>, JobError> {
     let BackupAttempt { context, message, work, .. } = attempt;
     let excluded = exclusion(context, work, open, how, disks).await?;
@@ -49,7 +51,13 @@ pub(super) async fn reuse(
         binding,
         disks: disks.iter().map(|d| (&d.facts, d.path.as_path())).collect(),
     };
-    match reuse_after_loss::reuse(context, reusable, &new, histories).await? {
+    match reuse_after_loss::reuse(context, reusable, &new, &tracking.histories).await? {
+        Ok(reused) if has_erased_data(attempt, &reused, disks, &excluded, tracking).await? => {
+            tracing::warn!(
+                "no data of the lost checkpoint can be reused: a disk has changed behind change tracking"
+            );
+            Ok(None)
+        }
         Ok(reused) => {
             tracing::info!(
                 pages = reused.leaves.len(),
@@ -62,6 +70,37 @@ pub(super) async fn reuse(
             Ok(None)
         }
     }
+}
+
+/// Whether something that would be taken from a lost checkpoint or its base has been erased since.
+async fn has_erased_data(
+    attempt: BackupAttempt<'_>,
+    reused: &reuse_after_loss::ReusedState,
+    disks: &[SourceFacts],
+    exclusion: &Exclusion,
+    tracking: &TrackingCheck,
+) -> Result<bool, JobError> {
+    let chunk_size = reused.start.chunk_size;
+    for (i, (disk, list)) in disks.iter().zip(&reused.start.disks).enumerate() {
+        let root = match list.incremental {
+            true => tracking.bound.as_ref().and_then(|base| parent_root(base, list.disk_id)),
+            false => Some(ChunkId::HOLE),
+        };
+        let Some(root) = root else { return Ok(true) };
+        let own = reused.leaves.iter().filter(|((disk, _), _)| *disk == i);
+        let pages: LeafPages = own.map(|((_, leaf), page)| (*leaf, *page)).collect();
+        let leaf_bytes = FANOUT as u64 * u64::from(chunk_size);
+        let stored = pages.keys().map(|leaf| ByteRange::new(leaf * leaf_bytes, leaf_bytes));
+        let to_read = ranges(&list.to_read).subtract(&stored.collect());
+        let plan = DiskPlan::incremental(list.size, chunk_size, &to_read, root);
+        let excluded = &exclusion.ranges[i];
+        let allocated = allocated(attempt, disk, excluded).await?;
+        let mut comparer = comparer(attempt, disk, excluded, &plan, &allocated);
+        if comparer.find_erased(&pages).await? != ErasedData::default() {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// Decides which ranges of each disk are read.
@@ -81,6 +120,15 @@ pub(super) async fn plan_reads(
     let plan = plan_base(known, &facts);
     let mut reasons = vec![how.way.reason.clone()];
     reasons.extend(plan.reasons.iter().cloned());
+    if let Some(bitmaps) = context.hypervisor.dirty_bitmaps() {
+        reasons.extend(disks.iter().filter_map(|disk| {
+            let why = bitmaps.why_untracked(&disk.path)?;
+            Some(format!(
+                "changes of disk {} are not tracked, so the next backup reads it in full: {why}",
+                disk.facts.slot
+            ))
+        }));
+    }
     // Warnings about omitted disks or a weaker consistency are kept, because they matter when the
     // point is restored.
     reasons.extend(warnings.iter().cloned());
@@ -197,20 +245,7 @@ async fn checked_changes(
     let allocated = allocated(attempt, disk, excluded).await?;
     base.volume = ChangeVolume::new(&tracked, allocated.total_len(), size, chunk_size);
     drop(tracked);
-    // Ranges that the parent excluded are zeros in its tree. Where the exclusions differ from the
-    // current ones, the range is read anyway.
-    let source = exclude::masked(disk.disk.clone(), &pairs(excluded));
-    let mut comparer = Comparer {
-        source: source.clone(),
-        plan: &plan,
-        allocated: &allocated,
-        parent: tree(context, base.root, &plan),
-        sealer: &context.sealer,
-        pool: &context.pool,
-        lease: &context.lease,
-        stats,
-        rate: 0,
-    };
+    let mut comparer = comparer(attempt, disk, excluded, &plan, &allocated);
     if let TrackingContinuity::Merged(held) = &base.continuity {
         let found = comparer.compare(&held.align_out(chunk_size.into(), size), None).await?;
         if found.mismatch.is_some() || !found.stale.is_empty() {
@@ -219,12 +254,16 @@ async fn checked_changes(
             );
         }
     }
-    let parent = &mut comparer.parent;
+    let erased = comparer.find_erased(&LeafPages::new()).await?;
+    changed = changed.union(&erased.ranges);
+    let plan = DiskPlan::incremental(size, chunk_size, &changed, base.root);
+    let mut comparer = Comparer { plan: &plan, ..comparer };
+    let (source, parent) = (&comparer.source, &mut comparer.parent);
     let sampled =
-        sample::compare(&source, &plan, &allocated, parent, &context.sealer, &context.pool).await?;
+        sample::compare(source, &plan, &allocated, parent, &context.sealer, &context.pool).await?;
     JobCounters::add(&stats.sampled_chunks, sampled.chunks);
     JobCounters::add(&stats.read_bytes, sampled.bytes);
-    base.mismatch = sampled.mismatch;
+    base.mismatch = erased.mismatch.or(sampled.mismatch);
     let slice = base.coverage.slice(&allocated, chunk_size, timing);
     if base.mismatch.is_none() && !slice.is_empty() {
         context.phase("comparing unchanged data");

@@ -23,7 +23,9 @@ use super::{fetch_manifest, ranges};
 use crate::backup::base::{BaseDecision, BaseInputs, DiskFacts, plan_base};
 use crate::backup::{BackupAttempt, OpenCheckpoint, exclude};
 use crate::job::{JobContext, JobError};
+use crate::pipeline::compare::Comparer;
 use crate::pipeline::coverage::{Coverage, CoverageTiming};
+use crate::pipeline::erased::LeafPages;
 use crate::pipeline::{DiskPlan, TreeReader, TreeRoot, compare, plan};
 
 /// What a manifest records about a disk for the next backup.
@@ -233,11 +235,18 @@ impl DiskBase {
             // Tracking that reports its own loss has misled no backup.
             Err(_) => return Ok(found),
         };
-        let unchanged = allocated(attempt, disk, excluded).await?.subtract(&changed);
-        let plan = DiskPlan::full(disk.facts.size, attempt.message.chunk_size, &changed);
-        let mut old = tree(attempt.context, self.root, &plan);
+        let allocated = allocated(attempt, disk, excluded).await?;
+        let plan =
+            DiskPlan::incremental(disk.facts.size, attempt.message.chunk_size, &changed, self.root);
+        let mut old = comparer(attempt, disk, excluded, &plan, &allocated);
         let mut new = tree(attempt.context, root, &plan);
-        Ok(compare::differences(&plan, &unchanged, &mut old, &mut new).await?.union(&found))
+        let unchanged = allocated.subtract(&changed);
+        let mut missed = compare::differences(&plan, &unchanged, &mut old.parent, &mut new).await?;
+        if !missed.is_empty() {
+            // Each incremental finds these, so no earlier point lacks them.
+            missed = missed.subtract(&old.find_erased(&LeafPages::new()).await?.ranges);
+        }
+        Ok(missed.union(&found))
     }
 }
 
@@ -261,7 +270,31 @@ pub(super) async fn allocated(
     Ok(allocated.align_out(attempt.message.chunk_size.into(), disk.facts.size))
 }
 
-pub(super) fn tree(context: &JobContext, root: ChunkId, plan: &DiskPlan) -> TreeReader {
+/// Compares a disk with the parent of `plan`, without a rate limit.
+pub(super) fn comparer<'a>(
+    attempt: BackupAttempt<'a>,
+    disk: &SourceFacts,
+    excluded: &RangeSet,
+    plan: &'a DiskPlan,
+    allocated: &'a RangeSet,
+) -> Comparer<'a> {
+    let BackupAttempt { context, stats, .. } = attempt;
+    Comparer {
+        // Ranges that the parent excluded are zeros in its tree. Where the exclusions differ from the
+        // current ones, the range is read anyway.
+        source: exclude::masked(disk.disk.clone(), &super::pairs(excluded)),
+        plan,
+        allocated,
+        parent: tree(context, plan.parent_root(), plan),
+        sealer: &context.sealer,
+        pool: &context.pool,
+        lease: &context.lease,
+        stats,
+        rate: 0,
+    }
+}
+
+fn tree(context: &JobContext, root: ChunkId, plan: &DiskPlan) -> TreeReader {
     TreeReader::new(context.store.clone(), context.sealer.clone(), root, plan.root_level())
 }
 

@@ -12,6 +12,10 @@ use crate::monitor::qmp::QmpEvent;
 
 /// How often the scratch files of an open checkpoint are checked.
 const SCRATCH_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// libvirt pauses a VM for an internal snapshot. QEMU answers a query only when the snapshot is written,
+/// so asking this often after a pause finds the snapshot before libvirt reports it.
+const SNAPSHOT_POLL_INTERVAL: Duration = Duration::from_millis(5);
+const MAX_SNAPSHOT_POLLS: u32 = 200;
 
 impl Fleet {
     /// Handles one QEMU from its greeting until its monitor closes.
@@ -39,15 +43,27 @@ impl Fleet {
         let mut is_arriving = !is_here();
         let mut tick = tokio::time::interval(SCRATCH_CHECK_INTERVAL);
         tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let mut snapshot_polls = 0;
         loop {
             tokio::select! {
                 // The agent shuts down, not the VM, so no change is reported.
                 () = stop.cancelled() => return,
                 event = events.recv() => match event {
-                    Some(event) => self.handle_event(machine, event).await,
+                    Some(event) => {
+                        if machine.is_libvirt_domain && matches!(event.name.as_str(), "STOP" | "RESUME") {
+                            snapshot_polls = if event.name == "STOP" { MAX_SNAPSHOT_POLLS } else { 0 };
+                            self.allow_reverts(machine).await;
+                        }
+                        self.handle_event(machine, event).await;
+                    }
                     None => break,
                 },
+                () = tokio::time::sleep(SNAPSHOT_POLL_INTERVAL), if snapshot_polls > 0 => {
+                    snapshot_polls -= 1;
+                    self.allow_reverts(machine).await;
+                }
                 _ = tick.tick() => {
+                    self.allow_reverts(machine).await;
                     // A VM that arrives by migration can be distinguished from a clone only afterwards.
                     if is_arriving && is_here() {
                         is_arriving = false;
@@ -65,6 +81,15 @@ impl Fleet {
             }
         }
         self.inner.machines.lock().remove(&socket);
+    }
+
+    async fn allow_reverts(&self, machine: &Machine) {
+        if machine.is_libvirt_domain
+            && !machine.is_migrating()
+            && let Err(error) = self.inner.checkpoints.allow_reverts(machine).await
+        {
+            tracing::debug!(vm = machine.name, %error, "cannot remove bitmaps yet");
+        }
     }
 
     async fn handle_event(&self, machine: &Arc<Machine>, event: QmpEvent) {
