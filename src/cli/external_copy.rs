@@ -142,9 +142,15 @@ impl ExternalCopy {
                 "warning: someone has hidden or overwritten objects in {name}; their locked versions are read. --as-of TIME also ignores recovery points that were added after the intrusion"
             );
         }
+        if list.archived > 0 {
+            eprintln!(
+                "warning: {} recovery points in {name} are in an archive tier; restore its objects to an online tier at the provider",
+                list.archived
+            );
+        }
         for point in &list.unreadable {
             eprintln!(
-                "warning: recovery point {point} is left out, and may be the latest of its VM: its root is damaged"
+                "warning: recovery point {point} is left out, and may be the latest of its VM: its root is damaged or cannot be read"
             );
         }
         let reader = repository.reader(&[]).await?;

@@ -3,6 +3,7 @@
 //!
 //! The jobs of a stream end with it, because the next leader may give them to another node.
 
+mod environment;
 mod error;
 mod jobs;
 mod pull;
@@ -17,9 +18,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures::FutureExt;
-use outrider_process::causes::with_causes;
-use outrider_process::identity::Identity;
-use outrider_process::net::leader::LeaderClient;
 use outrider_process::runtime::tasks::panic_text;
 use outrider_proto::ids::FabricId;
 use outrider_proto::layout::Layout;
@@ -28,6 +26,8 @@ use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 use tokio::task::{AbortHandle, JoinSet};
 
+pub(crate) use self::environment::NetworkEnvironment;
+pub use self::environment::TargetEnvironment;
 use self::error::TargetJobError;
 use self::repositories::OpenTarget;
 
@@ -40,8 +40,9 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// What all jobs of a node share.
 pub struct TargetWorker {
     fabric: FabricId,
-    identity: Arc<Identity>,
-    leader: Arc<LeaderClient>,
+    /// Of the storage node.
+    name: String,
+    environment: Box<dyn TargetEnvironment>,
     layout: watch::Receiver<Layout>,
     /// Holds a cache of each target's indexes.
     cache_dir: PathBuf,
@@ -65,14 +66,16 @@ struct JobReporter {
 }
 
 impl TargetWorker {
-    pub(crate) fn new(
+    /// A worker that has no target open.
+    #[must_use]
+    pub fn new(
         config: &crate::Config,
-        identity: Arc<Identity>,
-        leader: Arc<LeaderClient>,
+        environment: Box<dyn TargetEnvironment>,
         layout: watch::Receiver<Layout>,
     ) -> Self {
         let (fabric, cache_dir) = (config.fabric, config.data_dir.join("offsite"));
-        Self { fabric, identity, leader, layout, cache_dir, targets: Mutex::default() }
+        let name = config.name.clone();
+        Self { fabric, name, environment, layout, cache_dir, targets: Mutex::default() }
     }
 
     fn target(&self, id: &str) -> Arc<OpenTarget> {
@@ -95,11 +98,7 @@ impl TargetWorker {
         };
         let result = result
             .unwrap_or_else(|panic| Err(TargetJobError::Panic(panic_text(&*panic).to_owned())));
-        let mut outcome = result.unwrap_or_else(|error| rpc::TargetJobOutcome {
-            failure: with_causes(&error),
-            is_transient: error.is_transient(),
-            ..rpc::TargetJobOutcome::default()
-        });
+        let mut outcome = result.unwrap_or_else(Into::into);
         outcome.usage = Some(self.target(&access.target_id).take_usage().into());
         reporter.send(Vec::new(), Some(outcome)).await;
     }

@@ -76,6 +76,10 @@ codes! {
     TargetFailing = "target-failing",
     /// Objects on a target were hidden or overwritten.
     TargetTampered = "target-tampered",
+    /// Objects of a target are in an archive tier.
+    TargetArchived = "target-archived",
+    /// A target fails to read some of its objects.
+    TargetUnreadable = "target-unreadable",
     /// Off-site copies have been due for longer than their policy allows.
     CopyLate = "copy-late",
     /// Recovery points may expire, or have expired, before they are copied.

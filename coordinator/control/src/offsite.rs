@@ -6,6 +6,7 @@
 //! stopped, so a new leader or another node simply starts them again.
 
 mod alarms;
+mod findings;
 mod outcome;
 mod plan;
 mod status;
@@ -55,6 +56,10 @@ struct TargetWorker {
     failures: BTreeMap<JobKind, JobFailure>,
     /// For points that are still damaged after a repair, the pause after the next one.
     repair_pauses: BTreeMap<PointId, Duration>,
+    /// When a job last reported objects as newly damaged.
+    damage_found: Option<Duration>,
+    /// The damaged copies that the last maintenance was to rebuild.
+    rebuilt: BTreeSet<PointId>,
     /// Jobs have ended, and the state may not have their outcomes yet.
     is_recording: bool,
 }
@@ -205,6 +210,8 @@ impl TargetWorker {
             copies_resume: Duration::ZERO,
             failures: BTreeMap::new(),
             repair_pauses: BTreeMap::new(),
+            damage_found: None,
+            rebuilt: BTreeSet::new(),
             is_recording: false,
         }
     }
@@ -260,9 +267,12 @@ fn access(
         proxy: settings.proxy.clone(),
         immutable_for_ms: settings.immutable_for_ms,
         min_billed_age_ms: settings.min_billed_age_ms,
+        suspect_objects: findings::suspect_objects(
+            cx.state.offsite.targets.get(&id),
+            &repositories,
+        ),
         repositories: repositories.into_iter().filter(|identity| !identity.is_empty()).collect(),
         pull: pull_source(settings),
-        suspect_objects: Vec::new(),
     }
 }
 

@@ -17,6 +17,7 @@ use crate::Change;
 use crate::access::users::UserChange;
 use crate::groups::BackupPolicy;
 use crate::jobs::{Restore, RestoreKind, Work};
+use crate::offsite::{CopyUpdate, TargetChange};
 use crate::retention::RetentionChange;
 
 /// The highest level that this release understands. Raise it with the first new command after a release.
@@ -87,6 +88,8 @@ pub const UNUSUAL_CHANGE: u32 = 9;
 pub const OFFSITE: u32 = 9;
 /// Since this level, points that the catalogue has lost can be removed.
 pub const LOST_POINTS: u32 = 9;
+/// Since this level, the state records the condition of the objects on targets.
+pub const TARGET_FINDINGS: u32 = 10;
 /// Since this level, single VMs can be paused.
 const VM_PAUSES: u32 = 9;
 /// Since this level, hosts and groups have bandwidth limits.
@@ -199,7 +202,13 @@ pub fn level_of(change: &Change) -> u32 {
             _ => HOLDS,
         },
         Change::BeginStateBackup { .. } | Change::Takeover(_) => STATE_BACKUPS,
-        Change::Offsite(_) => OFFSITE,
+        Change::Offsite(command) => match &command.change {
+            TargetChange::Update {
+                update: CopyUpdate::Intact(_) | CopyUpdate::Findings(_),
+                ..
+            } => TARGET_FINDINGS,
+            _ => OFFSITE,
+        },
         Change::Import(_) => IMPORTS,
         Change::CancelWithCode { .. } => TYPED_FACTS,
         Change::Verified { .. } => VERIFIED,

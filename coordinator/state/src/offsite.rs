@@ -5,6 +5,7 @@
 
 pub mod bandwidth;
 mod change;
+mod findings;
 mod queue;
 mod retention;
 #[cfg(test)]
@@ -20,6 +21,7 @@ use outrider_settings::target::CopySelection;
 use serde::{Deserialize, Serialize};
 
 pub use self::change::{CopyUpdate, OffsiteChange, OffsiteRefusal, TargetChange};
+pub use self::findings::TargetFindings;
 use crate::State;
 use crate::access::secrets::SealedSecret;
 use crate::facts::BackupKind;
@@ -86,6 +88,8 @@ pub struct Repository {
     pub copies: OrdMap<PointId, OffsiteCopy>,
     /// Copies that are incomplete or missing on the target.
     pub damaged: BTreeSet<PointId>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub findings: Option<TargetFindings>,
     pub maintenance: Option<Maintenance>,
     /// End of the last verification, or else when the repository was added.
     pub verified_ms: u64,

@@ -18,7 +18,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{RENEWED_CERTIFICATE_DIR, SHUTDOWN_TIMEOUT, StorageError, StorageServer};
 use crate::config::Config;
-use crate::targets::TargetWorker;
+use crate::targets::{NetworkEnvironment, TargetWorker};
 
 /// Pause between two attempts to reopen the node. Its port and its files may still be closing.
 const REOPEN_PAUSE: Duration = Duration::from_millis(500);
@@ -110,8 +110,9 @@ async fn serve(
     let leader = Arc::new(LeaderClient::new(config.coordinators.clone(), Arc::clone(&identity)));
     let renewal = keep_fresh(Arc::clone(&identity), Arc::clone(&leader), tasks.token());
     tasks.spawn("renewal", renewal);
-    let targets =
-        TargetWorker::new(config, identity, Arc::clone(&leader), server.layout.subscribe());
+    let environment =
+        NetworkEnvironment { fabric: config.fabric, identity, leader: Arc::clone(&leader) };
+    let targets = TargetWorker::new(config, Box::new(environment), server.layout.subscribe());
     let mut outranked_by = server.attach(leader, Some(Arc::new(targets)), config, &tasks);
     let catching_up =
         (config.ready_after_catch_up && !config.read_only).then(|| server.incomplete.clone());

@@ -1,10 +1,12 @@
 //! Errors of jobs against a target.
 
 use outrider_offsite::OffsiteError;
+use outrider_process::causes::with_causes;
 use outrider_process::identity::IdentityError;
 use outrider_proto::error_code::{self, ErrorClass};
 use outrider_proto::ids::ParseIdError;
 use outrider_proto::model::FieldError;
+use outrider_proto::rpc::TargetJobOutcome;
 use outrider_proto::target::TargetError;
 use outrider_repository::BackendError;
 use outrider_repository::import::ImportError;
@@ -48,6 +50,12 @@ impl From<ImportError> for TargetJobError {
 impl From<Status> for TargetJobError {
     fn from(status: Status) -> Self {
         Self::Coordinators(Box::new(status))
+    }
+}
+
+impl From<TargetJobError> for TargetJobOutcome {
+    fn from(error: TargetJobError) -> Self {
+        Self { failure: with_causes(&error), is_transient: error.is_transient(), ..Self::default() }
     }
 }
 

@@ -2,16 +2,14 @@
 
 use std::time::Duration;
 
-use outrider_offsite::{
-    CopyProgress, PointSource, Repository, StoredPoint, TargetConfig, initialize,
-};
+use outrider_offsite::{CopyProgress, PointSource, Repository, StoredPoint, Survey, TargetConfig};
 use outrider_process::runtime::backoff::Backoff;
 use outrider_proto::ids::{JobId, LeaseEpoch, PointId};
 use outrider_proto::model::parse;
 use outrider_proto::rpc::target_job::Work;
 use outrider_proto::rpc::{self, TargetJobOutcome};
 use outrider_repository::ReadBackend;
-use outrider_storage_client::{ClientRole, JobAccess, JobTicket, Limits, StoreClient};
+use outrider_storage_client::{JobAccess, JobTicket, StoreClient};
 
 use super::error::TargetJobError;
 use super::{JobReporter, TargetWorker, pull};
@@ -19,6 +17,8 @@ use super::{JobReporter, TargetWorker, pull};
 /// An operator waits for a test, so it gives up early.
 const PROBE_ATTEMPTS: u32 = 2;
 const PROBE_STALL_TIMEOUT: Duration = Duration::from_secs(4);
+/// Bounds the replicated state. Further damage is known by its marks on the target.
+const MAX_REPORTED_OBJECTS: usize = 10_000;
 
 impl TargetWorker {
     pub(super) async fn work(
@@ -40,23 +40,27 @@ impl TargetWorker {
             Work::Copy(point) => {
                 let (repository, client) = (self.open(access).await?, self.client()?);
                 let home = client.open_job(without_ticket());
-                reporter.copies(&[copy(&repository, point, &home, reporter).await?]).await;
-                Ok(done)
+                let copied = copy(&repository, point, &home, reporter).await;
+                if let Ok(stored) = &copied {
+                    reporter.copies(std::slice::from_ref(stored)).await;
+                }
+                Ok(outcome_of_copies(&repository, copied.map(drop)))
             }
             Work::Maintain(work) => self.maintain(access, &work, reporter).await,
             Work::Verify(work) => {
                 let (repository, percent) = (self.open(access).await?, work.percent.min(100) as u8);
                 let report = repository.verify(percent, Backoff::any_seed()).await?;
-                list(&repository, reporter).await?;
-                Ok(TargetJobOutcome { damaged: texts(&report.damaged_points), ..done })
+                Ok(report_survey(report.survey, done, reporter).await)
             }
             Work::Retrieve(work) => Ok(TargetJobOutcome {
                 retrieved_as: self.retrieve(access, work, reporter).await?,
                 ..done
             }),
-            Work::Pull(_) => {
+            Work::Pull(work) => {
                 let source = access.pull.as_ref().ok_or(TargetJobError::UnknownWork)?;
-                pull::pull(source, &*self.open(access).await?, reporter).await.map(|()| done)
+                let repository = self.open(access).await?;
+                let pulled = pull::pull(source, &work.damaged, &repository, reporter).await;
+                Ok(outcome_of_copies(&repository, pulled))
             }
         }
     }
@@ -65,9 +69,9 @@ impl TargetWorker {
         let mut config = TargetConfig { cache_dir: None, ..self.config(access)? };
         (config.tuning.max_attempts, config.tuning.stall_timeout) =
             (PROBE_ATTEMPTS, PROBE_STALL_TIMEOUT);
-        let report = initialize(&config).await?;
+        let report = self.environment.probe(config).await?;
         let probe = rpc::TargetProbe {
-            node: self.identity.peer().name.clone(),
+            node: self.name.clone(),
             versioned: report.versioned,
             locks_enforced: report.locks_enforced,
             clock_skew_ms: report.clock_skew_ms,
@@ -83,27 +87,38 @@ impl TargetWorker {
         work: &rpc::MaintainWork,
         reporter: &JobReporter,
     ) -> Result<TargetJobOutcome, TargetJobError> {
-        let expired = work.expired.iter().map(|id| parse("MaintainWork", "expired", id));
-        let expired = expired.collect::<Result<Vec<PointId>, _>>()?;
+        let ids = |field, texts: &[String]| -> Result<Vec<PointId>, _> {
+            texts.iter().map(|id| parse("MaintainWork", field, id)).collect()
+        };
+        let (expired, damaged) = (ids("expired", &work.expired)?, ids("repair", &work.repair)?);
         let (repository, client) = (self.open(access).await?, self.client()?);
-        // Repacking reads from the fabric where it can, which costs no egress.
+        // Repairs and repacking read from the fabric where they can, which costs no egress.
         let home = client.open_job(without_ticket());
         let home = access.pull.is_none().then_some(&home as &dyn ReadBackend);
-        let report = repository.maintain(&expired, home).await?;
-        list(&repository, reporter).await?;
-        Ok(TargetJobOutcome {
-            damaged: texts(&report.incomplete),
-            tampered_objects: report.tampered_objects,
-            stored_bytes: report.stored_bytes,
-            immutable_until_unix_ms: report.immutable_until_unix_ms.unwrap_or(0),
-            ..TargetJobOutcome::default()
-        })
+        // First, because an expired point may hold the last intact copy of a record.
+        let repaired = match Box::pin(repository.repair(&damaged, &expired, home)).await {
+            Err(error) if error.is_full() => Ok(0),
+            repaired => repaired,
+        };
+        let outcome =
+            match repository.maintain(&expired, home).await.and_then(|it| repaired.and(Ok(it))) {
+                Ok(report) => TargetJobOutcome {
+                    stored_bytes: report.stored_bytes,
+                    immutable_until_unix_ms: report.immutable_until_unix_ms.unwrap_or(0),
+                    ..TargetJobOutcome::default()
+                },
+                Err(error) => TargetJobError::from(error).into(),
+            };
+        // Also after a failure: a target that refuses locks may have lost the earlier ones.
+        match repository.survey().await {
+            Ok(survey) => Ok(report_survey(survey, outcome, reporter).await),
+            Err(error) if outcome.failure.is_empty() => Err(error.into()),
+            Err(_) => Ok(outcome),
+        }
     }
 
-    /// A client of the fabric's storage nodes, this one included.
     pub(super) fn client(&self) -> Result<StoreClient, TargetJobError> {
-        let (role, layout) = (ClientRole::Storage, self.layout.clone());
-        Ok(StoreClient::new(&self.identity, self.fabric, layout, role, Limits::default())?)
+        Ok(self.environment.client(self.layout.clone())?)
     }
 }
 
@@ -131,11 +146,34 @@ pub(super) async fn copy(
     Ok(stored_copy(report.point))
 }
 
-/// Reports all points whose entries can be read.
-async fn list(repository: &Repository, reporter: &JobReporter) -> Result<(), TargetJobError> {
-    let points = repository.points().await?.points;
-    reporter.copies(&points.into_iter().map(stored_copy).collect::<Vec<_>>()).await;
-    Ok(())
+fn outcome_of_copies(
+    repository: &Repository,
+    result: Result<(), TargetJobError>,
+) -> TargetJobOutcome {
+    let outcome = result.err().map(TargetJobOutcome::from).unwrap_or_default();
+    TargetJobOutcome { needs_maintenance: repository.needs_survey(), ..outcome }
+}
+
+/// Reports all points, and adds the findings to an outcome.
+async fn report_survey(
+    mut survey: Survey,
+    outcome: TargetJobOutcome,
+    reporter: &JobReporter,
+) -> TargetJobOutcome {
+    reporter.copies(&survey.points.into_iter().map(stored_copy).collect::<Vec<_>>()).await;
+    survey.damaged_objects.truncate(MAX_REPORTED_OBJECTS);
+    let findings = rpc::TargetFindings {
+        damaged_objects: survey.damaged_objects,
+        archived_objects: survey.archived_objects,
+        unreadable_objects: survey.unreadable_objects.len() as u64,
+        first_unreadable: survey.unreadable_objects.into_iter().next().unwrap_or_default(),
+    };
+    TargetJobOutcome {
+        damaged: survey.damaged_points.iter().map(ToString::to_string).collect(),
+        tampered_objects: survey.tampered_objects,
+        findings: Some(findings),
+        ..outcome
+    }
 }
 
 fn stored_copy(stored: StoredPoint) -> rpc::StoredCopy {
@@ -152,8 +190,4 @@ fn stored_copy(stored: StoredPoint) -> rpc::StoredCopy {
         stored_bytes: stored.stored_bytes,
         vm: None,
     }
-}
-
-fn texts(points: &[PointId]) -> Vec<String> {
-    points.iter().map(ToString::to_string).collect()
 }

@@ -30,23 +30,26 @@ pub(super) fn reader(source: &rpc::PullSource) -> Result<Identity, TargetJobErro
 }
 
 /// Copies what the other fabric offers. The last request only tells it what has arrived.
+/// `damaged` points do not count as held, so it offers them again if it still has them.
 pub(super) async fn pull(
     source: &rpc::PullSource,
+    damaged: &[String],
     repository: &Repository,
     reporter: &JobReporter,
 ) -> Result<(), TargetJobError> {
     let identity = Arc::new(reader(source)?);
     let leader = LeaderClient::new(source.coordinators.clone(), Arc::clone(&identity));
-    let mut failure = None;
+    let (mut failure, mut damaged) = (None, damaged.to_vec());
     loop {
-        let request =
-            rpc::PullRequest { held: repository.points().await?.points.iter().map(held).collect() };
+        let points = repository.points().await?.points;
+        let intact = points.iter().map(held).filter(|held| !damaged.contains(&held.point_id));
+        let request = rpc::PullRequest { held: intact.collect() };
         let ask = |channel| {
             let request = request.clone();
             async move { PullsClient::new(channel).pull(request).await }
         };
         let mut reply = leader.call(CALL_TIMEOUT, ask).await?.into_inner();
-        // A point that is here already is never written again.
+        // A point that is intact here is never written again.
         let is_held = |point: &rpc::SealedPoint| {
             request.held.iter().any(|held| held.point_id == point.point_id)
         };
@@ -65,10 +68,22 @@ pub(super) async fn pull(
                 ticket: offer.ticket.into(),
                 lease_epoch: LeaseEpoch(0),
             });
-            match copy(repository, required("PullOffer", "point", offer.point)?, &store, reporter)
-                .await
+            let mut point = required("PullOffer", "point", offer.point)?;
+            let id = point.point_id.parse();
+            // A repair takes only records from the other fabric, not its word on what the point is.
+            if let Some(StoredPoint { source, .. }) =
+                points.iter().find(|it| id == Ok(it.source.id))
             {
-                Ok(stored) => reporter.copies(&[rpc::StoredCopy { vm: offer.vm, ..stored }]).await,
+                (point.manifest_id, point.taken_unix_ms) =
+                    (source.manifest.to_string(), source.taken_unix_ms);
+                point.description.clone_from(&source.description);
+                point.wrapped_keys.clone_from(&source.wrapped_keys);
+            }
+            match copy(repository, point, &store, reporter).await {
+                Ok(stored) => {
+                    damaged.retain(|text| text.parse() != id);
+                    reporter.copies(&[rpc::StoredCopy { vm: offer.vm, ..stored }]).await;
+                }
                 Err(error) if error.is_transient() => return Err(error),
                 // One damaged point does not stop the others.
                 Err(error) => failure = Some(error),

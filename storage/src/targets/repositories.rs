@@ -45,15 +45,18 @@ impl TargetWorker {
         access: &rpc::TargetAccess,
     ) -> Result<Arc<Repository>, TargetJobError> {
         let target = self.target(&access.target_id);
-        if let Some((_, open)) = target.bucket.lock().as_ref().filter(|(known, _)| known == access)
+        let settings = rpc::TargetAccess { suspect_objects: Vec::new(), ..access.clone() };
+        if let Some((_, open)) =
+            target.bucket.lock().as_ref().filter(|(known, _)| *known == settings)
         {
+            open.suspect(&access.suspect_objects);
             return Ok(Arc::clone(open));
         }
         let config = TargetConfig { bandwidth: target.bandwidth.clone(), ..self.config(access)? };
         // The disk behind a folder may change between two jobs.
         let is_bucket = matches!(config.url, TargetUrl::S3(_) | TargetUrl::Azure(_));
         let repository = self.open_with(access, config).await?;
-        *target.bucket.lock() = is_bucket.then(|| (access.clone(), Arc::clone(&repository)));
+        *target.bucket.lock() = is_bucket.then(|| (settings, Arc::clone(&repository)));
         Ok(repository)
     }
 
@@ -62,9 +65,13 @@ impl TargetWorker {
         access: &rpc::TargetAccess,
         config: TargetConfig,
     ) -> Result<Arc<Repository>, TargetJobError> {
-        let repository = Arc::new(Repository::open(config).await?);
-        let counted = (Arc::clone(&repository), Usage::default());
-        self.target(&access.target_id).counted.lock().push(counted);
+        let mut repository = self.environment.open(config).await?;
+        let target = self.target(&access.target_id);
+        let mut counted = target.counted.lock();
+        counted.iter().for_each(|(other, _)| repository.share_cache(other));
+        repository.suspect(&access.suspect_objects);
+        let repository = Arc::new(repository);
+        counted.push((Arc::clone(&repository), Usage::default()));
         Ok(repository)
     }
 

@@ -2,14 +2,13 @@
 
 use outrider_proto::ids::LeaseEpoch;
 use outrider_proto::model::parse;
-use outrider_proto::rpc::retrievals_client::RetrievalsClient;
 use outrider_proto::rpc::{self, CommitOutcome};
 use outrider_repository::get_one;
 use outrider_repository::import::{ImportError, import_sealed};
 use outrider_storage_client::JobAccess;
 
 use super::error::TargetJobError;
-use super::{CALL_TIMEOUT, JobReporter, PROGRESS_INTERVAL, TargetWorker};
+use super::{JobReporter, PROGRESS_INTERVAL, TargetWorker};
 
 impl TargetWorker {
     /// Returns the id of the point in the fabric.
@@ -29,11 +28,7 @@ impl TargetWorker {
             point_id: work.point_id.clone(),
             manifest: manifest.bytes().to_vec(),
         };
-        let begin = |channel| {
-            let request = begin.clone();
-            async move { RetrievalsClient::new(channel).begin_retrieval(request).await }
-        };
-        let access = self.leader.call(CALL_TIMEOUT, begin).await?.into_inner();
+        let access = self.environment.begin_retrieval(begin).await?;
         let (client, point_id) = (self.client()?, access.point_id.clone());
         let store = client.open_job(JobAccess {
             job: parse("RetrievalAccess", "job_id", &access.job_id)?,
@@ -50,11 +45,7 @@ impl TargetWorker {
         let Some(commit) = commit else { return Ok(point_id) };
         let source = Some(rpc::Point { point_id: work.point_id, ..rpc::Point::default() });
         let commit = rpc::CommitImportRequest { source, ..commit };
-        let commit = |channel| {
-            let request = commit.clone();
-            async move { RetrievalsClient::new(channel).commit_retrieval(request).await }
-        };
-        let reply = self.leader.call(CALL_TIMEOUT, commit).await?.into_inner();
+        let reply = self.environment.commit_retrieval(commit).await?;
         match reply.outcome() {
             CommitOutcome::Committed => Ok(reply.point_id),
             _ => Err(ImportError::NotCommitted { reason: reply.reason }.into()),

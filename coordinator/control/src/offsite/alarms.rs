@@ -1,10 +1,11 @@
 //! Alarms about targets that fail, fall behind, or lose copies or their locks.
 
 use outrider_proto::shell::quote;
-use outrider_state::offsite::{CopyPolicy, Repository, Target};
+use outrider_state::offsite::{CopyPolicy, Repository, Target, TargetFindings};
 use outrider_state::retention::moment;
 
 use super::OffsiteController;
+use super::findings::wanted_damaged;
 use crate::alarm::{Alarm, AlarmCode};
 use crate::context::Context;
 use crate::sessions::SessionController;
@@ -73,26 +74,28 @@ fn backlog(target: &str, name: &str, policy: &CopyPolicy, now_ms: u64) -> Option
 fn integrity(target: &Target, repository: &Repository, now_ms: u64) -> Vec<Condition> {
     let (name, mut conditions) = (&target.settings.name, Vec::new());
     let quoted = quote(name);
-    if !repository.damaged.is_empty() {
+    let damaged = wanted_damaged(repository).count();
+    if damaged > 0 {
         conditions.push((
             AlarmCode::CopyDamaged,
-            format!("{} recovery points on target {name:?} are incomplete or missing", repository.damaged.len()),
+            format!("{damaged} recovery points on target {name:?} are incomplete or missing"),
             format!(
-                "those that the fabric still has are copied again; `outrider target points {quoted}` lists the others, and \
+                "those whose data the fabric or the target still has are repaired; `outrider target points {quoted}` lists the others, and \
                  `outrider target delete` gives them up"
             ),
         ));
     }
-    if let Some(last) = repository.maintenance.filter(|last| last.tampered_objects > 0) {
+    if repository.tampered_objects() > 0 {
         conditions.push((
             AlarmCode::TargetTampered,
-            format!("{} objects on target {name:?} were hidden or overwritten", last.tampered_objects),
+            format!("{} objects on target {name:?} were hidden or overwritten", repository.tampered_objects()),
             format!(
                 "another party has its credentials: revoke them at the provider, and set new ones with `outrider target edit \
                  {quoted} --credentials FILE`"
             ),
         ));
     }
+    conditions.extend(repository.findings.iter().flat_map(|findings| objects(target, findings)));
     // Renewal keeps at least the whole period ahead, so it has been failing for half of it.
     let (until_ms, period_ms) = (repository.immutable_until_ms, target.settings.immutable_for_ms);
     if period_ms > 0 && until_ms > 0 && until_ms < now_ms.saturating_add(period_ms / 2) {
@@ -103,6 +106,45 @@ fn integrity(target: &Target, repository: &Repository, now_ms: u64) -> Vec<Condi
                 moment(until_ms)
             ),
             format!("run `outrider target maintain {quoted} --wait`, which reports why"),
+        ));
+    }
+    conditions
+}
+
+fn objects(target: &Target, findings: &TargetFindings) -> Vec<Condition> {
+    let (name, mut conditions) = (&target.settings.name, Vec::new());
+    let maintain = format!("run `outrider target maintain {} --wait`", quote(name));
+    let TargetFindings {
+        archived_objects,
+        unreadable_objects,
+        first_unreadable,
+        unlocked_copies,
+        ..
+    } = findings;
+    if *archived_objects > 0 {
+        conditions.push((
+            AlarmCode::TargetArchived,
+            format!("{archived_objects} objects on target {name:?} are in an archive tier, where no restore can read them"),
+            format!(
+                "remove the lifecycle rule that archives them, or their data is uploaded again and again; bring back those \
+                 that damaged copies need, then {maintain}"
+            ),
+        ));
+    }
+    if *unreadable_objects > 0 {
+        conditions.push((
+            AlarmCode::TargetUnreadable,
+            format!("target {name:?} fails to read {unreadable_objects} objects, such as {first_unreadable}"),
+            format!("check its disks and the objects' permissions, then {maintain}"),
+        ));
+    }
+    if *unlocked_copies > 0 && target.settings.immutable_for_ms > 0 {
+        conditions.push((
+            AlarmCode::CopyLockExpiring,
+            format!(
+                "{unlocked_copies} recovery points on target {name:?} have objects without a lock"
+            ),
+            format!("{maintain}, which locks them or reports why it cannot"),
         ));
     }
     conditions

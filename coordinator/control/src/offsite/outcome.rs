@@ -10,7 +10,7 @@ use outrider_state::offsite::{
     CopyUpdate, OffsiteCopy, Repository, RetrievalEnd, Target, TargetChange,
 };
 
-use super::{JobFailure, JobKind, OffsiteController, RunningJob, TargetWorker};
+use super::{JobFailure, JobKind, OffsiteController, RunningJob, TargetWorker, findings};
 use crate::action::Action;
 use crate::context::Context;
 
@@ -29,9 +29,11 @@ impl OffsiteController {
         let mut actions = Vec::new();
         for (id, worker) in &mut self.targets {
             let Some(target) = cx.state.offsite.targets.get(id) else { continue };
-            let ended: Vec<_> =
+            let mut ended: Vec<_> =
                 worker.jobs.extract_if(.., |_, job| job.outcome.is_some()).collect();
             worker.is_recording = !ended.is_empty();
+            // Findings first, because they concern the copies that end with them.
+            ended.sort_by_key(|(_, job)| std::cmp::Reverse(job.kind));
             for (_, mut job) in ended {
                 let outcome = job.outcome.take().unwrap_or_default();
                 let changes = worker.job_ended(target, &job, &outcome, cx);
@@ -77,7 +79,7 @@ impl TargetWorker {
                 updates(&repository, &stored(target, job), CopyUpdate::Stored)
             }
             (JobKind::Maintenance, Some(known)) if !failed => {
-                let mut changes = reconcile(known, job, outcome, cx).0;
+                let mut changes = reconcile(target, known, job, outcome, cx).0;
                 let maintained = TargetChange::Maintained {
                     repository,
                     stored_bytes: outcome.stored_bytes,
@@ -90,14 +92,22 @@ impl TargetWorker {
                 changes
             }
             (JobKind::Verification, Some(known)) if !failed => {
-                let (mut changes, damaged) = reconcile(known, job, outcome, cx);
+                let (mut changes, damaged) = reconcile(target, known, job, outcome, cx);
                 let damaged = job.reads_everything.then_some(damaged);
                 let counts = job.meets_request || target.verification_requested.is_none();
                 changes.extend(counts.then_some(TargetChange::Verified { repository, damaged }));
                 changes
             }
+            (JobKind::Maintenance, Some(known)) if outcome.findings.is_some() => {
+                reconcile(target, known, job, outcome, cx).0
+            }
             (JobKind::Repair(_) | JobKind::Maintenance | JobKind::Verification, _) => Vec::new(),
         };
+        if self.needs_maintenance(target, job, outcome, cx) {
+            let running = self.jobs.values_mut().filter(|job| job.kind == JobKind::Maintenance);
+            running.for_each(|job| job.meets_request = false);
+            changes.push(TargetChange::Request { maintenance: true, verify_percent: None });
+        }
         // First, so that whoever waits for the job's end sees its cost.
         changes.splice(..0, (usage != Usage::default()).then_some(TargetChange::Used(usage)));
         changes
@@ -199,6 +209,7 @@ fn as_stored(copy: OffsiteCopy, stored: &rpc::StoredCopy) -> OffsiteCopy {
 ///
 /// Points that the state lacks are listed without a policy, so they never expire by themselves.
 fn reconcile(
+    target: &Target,
     known: &Repository,
     job: &RunningJob,
     outcome: &rpc::TargetJobOutcome,
@@ -211,7 +222,7 @@ fn reconcile(
     for (id, stored) in &listed {
         match known.copies.get(id) {
             None => found.extend(described(*id, stored, cx).map(|copy| (*id, copy))),
-            Some(copy) if copy.immutable_until_ms < stored.immutable_until_unix_ms => {
+            Some(copy) if copy.immutable_until_ms != stored.immutable_until_unix_ms => {
                 locks.push((*id, stored.immutable_until_unix_ms));
             }
             Some(_) => {}
@@ -219,14 +230,17 @@ fn reconcile(
     }
     let mut damaged: BTreeSet<PointId> = outcome.damaged.iter().flat_map(|id| id.parse()).collect();
     for (id, copy) in known.copies.iter().filter(|(id, _)| !listed.contains_key(id)) {
-        if job.expired.contains(id) {
+        // A root that cannot be read is still there.
+        if job.expired.contains(id) && !damaged.contains(id) {
             removed.push(*id);
         } else if copy.sequence <= job.sequence {
             damaged.insert(*id);
+            locks.extend((copy.immutable_until_ms > 0).then_some((*id, 0)));
         }
     }
     let newly_damaged: Vec<_> = damaged.difference(&known.damaged).copied().collect();
     let changes = [
+        findings::record(target, job, outcome, &damaged, cx),
         updates(&job.repository, &found, CopyUpdate::Stored),
         updates(&job.repository, &locks, CopyUpdate::Locked),
         updates(&job.repository, &removed, CopyUpdate::Removed),

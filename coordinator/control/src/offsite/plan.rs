@@ -72,7 +72,8 @@ impl Planner<'_> {
         if !target.settings.pulls() {
             self.copy(repository);
         } else if !target.policies.is_empty() && self.may_start(JobKind::Pull) {
-            self.start(JobKind::Pull, Work::Pull(rpc::PullWork::default()));
+            let damaged = repository.damaged.iter().map(ToString::to_string).collect();
+            self.start(JobKind::Pull, Work::Pull(rpc::PullWork { damaged }));
         }
         // A verification would take the packs that a maintenance removes for lost.
         if self.count(|kind| matches!(kind, JobKind::Maintenance | JobKind::Verification)) == 0
@@ -144,7 +145,12 @@ impl Planner<'_> {
             expiry != Expiry::Undecided
                 && (target.maintenance_requested || self.has_passed(last.at_ms, millis(interval)))
         });
-        if !is_due || !self.may_start(JobKind::Maintenance) {
+        let damaged = self.worker.copies_to_rebuild(repository, cx.state);
+        self.worker.rebuilt.retain(|id| repository.damaged.contains(id));
+        let has_failed = self.worker.failures.contains_key(&JobKind::Maintenance);
+        let rebuilds =
+            expiry != Expiry::Undecided && (has_failed || !damaged.is_subset(&self.worker.rebuilt));
+        if !(is_due || rebuilds) || !self.may_start(JobKind::Maintenance) {
             return false;
         }
         // A shorter retention applies after the time in which a deleted point can be undeleted.
@@ -161,8 +167,9 @@ impl Planner<'_> {
         }
         let work = rpc::MaintainWork {
             expired: expired.iter().map(ToString::to_string).collect(),
-            repair: Vec::new(),
+            repair: damaged.iter().map(ToString::to_string).collect(),
         };
+        self.worker.rebuilt = damaged;
         self.start(JobKind::Maintenance, Work::Maintain(work)).expired = expired;
         true
     }

@@ -1,3 +1,5 @@
+mod findings;
+
 use outrider_proto::ids::VmKey;
 use outrider_proto::rpc::storage_up;
 use outrider_proto::rpc::target_job::Work;
@@ -26,6 +28,7 @@ struct StartedJob {
     node: String,
     id: String,
     work: Work,
+    suspects: Vec<String>,
 }
 
 impl Scene {
@@ -83,7 +86,12 @@ impl Scene {
             let Action::ToStorage(node, message) = action else { return None };
             let storage_down::What::Target(order) = *message else { return None };
             let target_order::What::Start(job) = order.what? else { return None };
-            Some(StartedJob { node, id: job.job_id, work: job.work? })
+            Some(StartedJob {
+                node,
+                id: job.job_id,
+                work: job.work?,
+                suspects: job.target?.suspect_objects,
+            })
         });
         let started: Vec<_> = started.collect();
         let works: Vec<_> = started.iter().map(|job| job.work.clone()).collect();

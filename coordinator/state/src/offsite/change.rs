@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     CopyPolicySettings, Maintenance, OffsiteCopy, Repository, Retrieval, RetrievalEnd, Target,
-    TargetSettings,
+    TargetFindings, TargetSettings,
 };
 use crate::{Change, Outcome, Refusal, State};
 
@@ -91,6 +91,9 @@ pub enum CopyUpdate {
     /// The locks of these copies end at these times.
     Locked(Vec<(PointId, u64)>),
     Damaged(Vec<PointId>),
+    /// These copies were damaged, and have been repaired or have become readable again.
+    Intact(Vec<PointId>),
+    Findings(TargetFindings),
     Removed(Vec<PointId>),
 }
 
@@ -372,6 +375,10 @@ impl Target {
                 let known = points.into_iter().filter(|id| repository.copies.contains_key(id));
                 repository.damaged.extend(known);
             }
+            CopyUpdate::Intact(points) => {
+                points.iter().for_each(|id| _ = repository.damaged.remove(id))
+            }
+            CopyUpdate::Findings(findings) => repository.set_findings(findings),
             CopyUpdate::Removed(points) => {
                 for id in points {
                     repository.copies.remove(&id);

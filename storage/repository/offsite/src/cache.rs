@@ -9,23 +9,32 @@ use std::sync::Arc;
 use bytes::Bytes;
 use outrider_process::io::fs::{self, FsError};
 use parking_lot::{Mutex, MutexGuard};
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use tokio::sync::RwLock;
 
 use crate::blocking;
+use crate::damage::Defect;
 use crate::format::Digest;
 
-const FACTS_FILE: &str = "facts-1";
+const FACTS_FILE: &str = "facts-2";
+/// Written by version 0.2.0, which kept damage nowhere else.
+const LEGACY_FACTS_FILE: &str = "facts-1";
 const OBJECTS_DIR: &str = "objects";
 
 /// Facts that this machine has seen for itself.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct LocalFacts {
-    /// Lock dates that the target has confirmed.
-    pub(crate) locks: BTreeMap<Digest, u64>,
+    /// Lock dates that the target has confirmed, each with the id of its version. 0: no lock.
+    pub(crate) locks: BTreeMap<Digest, (Option<String>, u64)>,
+    /// The stamp that each pack had when it was last listed.
+    pub(crate) stamps: BTreeMap<Digest, Digest>,
+    /// For objects with several versions: the stamp of all, and whether their contents differ.
+    pub(crate) comparisons: BTreeMap<Digest, (Digest, bool)>,
     /// Packs that this machine has uploaded.
     pub(crate) uploaded: BTreeSet<Digest>,
-    /// Objects that failed their verification.
-    pub(crate) damaged: BTreeSet<Digest>,
+    /// Objects that a damage mark, the coordinators or a failed read call damaged.
+    pub(crate) damaged: BTreeMap<Digest, Defect>,
     /// Packs whose live records were, or are being, repacked.
     pub(crate) retired: BTreeSet<Digest>,
     /// Packs of removed roots. They need no grace period.
@@ -34,13 +43,31 @@ pub(crate) struct LocalFacts {
     pub(crate) superseded: BTreeMap<Digest, Digest>,
     /// Whether no pack can have become sparse since the last repacking.
     pub(crate) is_repacked: bool,
+    /// Whether the last upload of a pack was refused for lack of space.
+    pub(crate) was_full: bool,
+    /// Whether an object has turned out lost, damaged, replaced or unlocked since the last survey.
+    #[serde(skip)]
+    pub(crate) needs_survey: bool,
 }
 
 impl LocalFacts {
-    /// Whether a new root may name a pack.
-    pub(crate) fn is_usable(&self, pack: &Digest) -> bool {
-        !self.damaged.contains(pack) && !self.retired.contains(pack)
+    /// `None` if no file is intact. Blocks.
+    fn load(dir: &Path) -> Option<Self> {
+        read_checked(&dir.join(FACTS_FILE)).or_else(|| {
+            type Digests = BTreeSet<Digest>;
+            let legacy: (BTreeMap<Digest, u64>, _, Digests, _, _, _) =
+                read_checked(&dir.join(LEGACY_FACTS_FILE))?;
+            let (_locks_by_name, uploaded, damaged, retired, released, superseded) = legacy;
+            let damaged = damaged.into_iter().map(|digest| (digest, Defect::Corrupt)).collect();
+            Some(Self { uploaded, damaged, retired, released, superseded, ..Self::default() })
+        })
     }
+}
+
+fn read_checked<T: DeserializeOwned>(path: &Path) -> Option<T> {
+    let file = std::fs::read(path).ok()?;
+    let (digest, content) = file.split_first_chunk()?;
+    (Digest::of(content).0 == *digest).then(|| postcard::from_bytes(content).ok())?
 }
 
 /// The facts, and copies of pack indexes and roots, which their readers check against their names.
@@ -49,6 +76,8 @@ pub(crate) struct Cache {
     dir: Option<PathBuf>,
     facts: Arc<Mutex<LocalFacts>>,
     saving: Arc<Mutex<()>>,
+    /// Shared by copies that write their roots; exclusive for a deletion without a lease.
+    pub(crate) publishing: Arc<RwLock<()>>,
 }
 
 impl Cache {
@@ -57,13 +86,14 @@ impl Cache {
         let mut facts = None;
         if let Some(dir) = &dir {
             fs::create_dir_durable(&dir.join(OBJECTS_DIR))?;
-            facts = std::fs::read(dir.join(FACTS_FILE)).ok().and_then(|file| {
-                let (digest, content) = file.split_first_chunk()?;
-                (Digest::of(content).0 == *digest).then(|| postcard::from_bytes(content).ok())?
-            });
+            facts = LocalFacts::load(dir);
         }
         let facts = Arc::new(Mutex::new(facts.unwrap_or_default()));
-        Ok(Self { dir, facts, saving: Arc::default() })
+        Ok(Self { dir, facts, saving: Arc::default(), publishing: Arc::default() })
+    }
+
+    pub(crate) fn has_folder_of(&self, other: &Self) -> bool {
+        self.dir.is_some() && self.dir == other.dir
     }
 
     /// A folder for temporary files.
@@ -103,6 +133,8 @@ impl Cache {
             let mut facts = self.facts();
             for digest in &gone {
                 facts.locks.remove(digest);
+                facts.stamps.remove(digest);
+                facts.comparisons.remove(digest);
                 facts.uploaded.remove(digest);
                 facts.damaged.remove(digest);
                 facts.retired.remove(digest);
@@ -130,4 +162,20 @@ impl Cache {
 
 fn path(dir: &Path, digest: Digest) -> PathBuf {
     dir.join(OBJECTS_DIR).join(digest.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_legacy_file_keeps_its_damage_but_not_its_lock_dates() {
+        let (dir, pack) = (tempfile::tempdir().unwrap(), Digest([7; 16]));
+        // One lock until 9, no upload, one damaged pack, and nothing else.
+        let content = [&[1][..], &pack.0, &[9, 0, 1], &pack.0, &[0, 0, 0, 1]].concat();
+        let file = [&Digest::of(&content).0[..], &content].concat();
+        std::fs::write(dir.path().join(LEGACY_FACTS_FILE), file).unwrap();
+        let facts = LocalFacts::load(dir.path()).unwrap();
+        assert!(facts.damaged.contains_key(&pack) && facts.locks.is_empty());
+    }
 }

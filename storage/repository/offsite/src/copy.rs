@@ -6,15 +6,18 @@ use bytes::Bytes;
 use futures::StreamExt;
 use outrider_proto::ids::ChunkId;
 use outrider_proto::record::{HEADER_LEN, MAX_PAYLOAD, Record};
+use outrider_proto::target::LOCK_CHECKS_PER_COPY;
 use outrider_proto::tree::TreeWalk;
 use outrider_repository::{BackendError, ReadBackend};
 use tokio::task::JoinSet;
 
+use crate::damage::Defect;
 use crate::format::pack::{PackBuilder, PackIndex};
 use crate::format::root::Root;
 use crate::format::{self, Digest, ObjectKind};
 use crate::leases::{Lease, LeaseKind};
 use crate::objects::StoredObject;
+use crate::packs::PackListing;
 use crate::repository::in_parallel;
 use crate::store::PARALLEL_REQUESTS;
 use crate::{OffsiteError, PointSource, Repository, StoredPoint, joined};
@@ -58,8 +61,8 @@ pub(crate) enum Replacement {
 
 /// The result of an attempt to write a root.
 pub(crate) enum Publication {
-    Done(StoredObject),
-    /// These packs are gone or are being deleted. Empty if the attempt has outlasted its lease.
+    Done(StoredObject, PackListing),
+    /// These packs are gone, damaged or being deleted. Empty if the attempt has outlasted its lease.
     Conflict(Vec<Digest>),
 }
 
@@ -76,7 +79,11 @@ impl Repository {
         progress: &(dyn Fn(CopyProgress) + Sync),
     ) -> Result<CopyReport, OffsiteError> {
         let source = RecordSource { preferred: None, fallback: source };
-        self.copy_from(point, source, Replacement::All, progress).await
+        let outcome = self.copy_from(point, source, Replacement::All, progress).await;
+        if outcome.is_err() {
+            self.cache.save_facts().await;
+        }
+        outcome
     }
 
     pub(crate) async fn copy_from(
@@ -86,6 +93,7 @@ impl Repository {
         replacement: Replacement,
         progress: &(dyn Fn(CopyProgress) + Sync),
     ) -> Result<CopyReport, OffsiteError> {
+        self.load_marks().await?;
         self.load_packs_once().await?;
         let (mut avoided, mut totals) = (BTreeSet::new(), CopyProgress::default());
         for _ in 0..MAX_PASSES {
@@ -95,8 +103,10 @@ impl Repository {
             totals = pass.totals;
             let root = Root::new(point, &pass.packs, pass.stored_bytes, format::salt());
             match Box::pin(self.publish(&root, replacement)).await? {
-                Publication::Done(object) => {
-                    let immutable_until = self.immutable_until(&object).await?;
+                Publication::Done(object, listed) => {
+                    let lock = self.immutable_until(&object).await?;
+                    let immutable_until =
+                        self.weakest_lock(lock, &root.packs, &listed, &mut HashSet::new()).await?;
                     if self.config.immutability.is_some() && immutable_until.is_none() {
                         let finding = format!("it reports no lock of {}", object.name);
                         return Err(OffsiteError::LocksNotEnforced {
@@ -107,7 +117,14 @@ impl Repository {
                     let point = StoredPoint::new(&object, root.header, immutable_until);
                     return Ok(CopyReport { progress: totals, point });
                 }
-                Publication::Conflict(packs) => avoided.extend(packs),
+                Publication::Conflict(packs) => {
+                    if let Some(own) = packs.iter().find(|pack| pass.uploaded.contains(pack)) {
+                        // If the target archives what it gets, another upload is wasted.
+                        let listed = self.load_packs(None).await?;
+                        listed.get(own).and_then(|pack| self.refusal(pack)).map_or(Ok(()), Err)?;
+                    }
+                    avoided.extend(packs);
+                }
             }
         }
         Err(OffsiteError::Contended { target: self.target(), point: point.id })
@@ -120,11 +137,12 @@ impl Repository {
         replacement: Replacement,
     ) -> Result<Publication, OffsiteError> {
         self.checked_now()?;
+        let _publishing = self.cache.publishing.read().await;
         let lease = self.take_lease(LeaseKind::Copy, &root.packs).await?;
         let outcome = self.publish_under(&lease, root, replacement).await;
         self.cache.save_facts().await;
-        // After an error the root may still arrive, so its packs stay leased.
-        if outcome.is_ok() {
+        // After any other error the root may still arrive, so its packs stay leased.
+        if outcome.as_ref().err().is_none_or(OffsiteError::is_full) {
             self.release(lease).await;
         }
         outcome
@@ -138,37 +156,36 @@ impl Repository {
     ) -> Result<Publication, OffsiteError> {
         // In this order: garbage collection releases its lease after its last deletion.
         let condemned = self.leased_packs(LeaseKind::Delete).await?;
+        self.load_marks().await?;
         let listed = self.load_packs(None).await?;
         let mut lost = root.packs.clone();
-        lost.retain(|pack| condemned.contains(pack) || listed.get(pack).is_none());
+        lost.retain(|pack| condemned.contains(pack) || !self.has_sound(&listed, pack));
         if !lost.is_empty() {
             return Ok(Publication::Conflict(lost));
         }
         let lock_date = self.lock_date()?;
+        let packs: Vec<_> = root.packs.iter().filter_map(|it| Some(&**listed.get(it)?)).collect();
+        self.check_cached_locks(packs.clone(), LOCK_CHECKS_PER_COPY).await?;
         if let Some(until) = lock_date {
-            let packs: Vec<_> = root.packs.iter().filter_map(|pack| listed.get(pack)).collect();
             in_parallel(PARALLEL_REQUESTS, packs, |pack| self.lock(pack, until)).await?;
         }
 
         let mut earlier = Vec::new();
         for object in self.list(ObjectKind::Root, &root.name.label).await?.objects {
-            if replacement == Replacement::All
-                || self
-                    .read_root(&object)
-                    .await?
-                    .is_some_and(|it| it.header.source == root.header.source)
-            {
+            if replacement == Replacement::All || self.may_replace(&object, root).await? {
                 earlier.push(object);
             }
         }
         if let [only] = self.current_roots(&earlier)[..]
             && let Some(existing) = self.read_root(only).await?
             && existing.header.is_equivalent(&root.header)
+            && self.is_sound(only)
+            && self.read_intact(only, only.original()).await?.is_some()
         {
             if let Some(until) = lock_date {
                 self.lock(only, until).await?;
             }
-            return Ok(Publication::Done(only.clone()));
+            return Ok(Publication::Done(only.clone(), listed));
         }
         let write = self.write(root.name.clone(), root.bytes.clone(), lock_date);
         let Some(object) = self.during(lease, write).await.transpose()? else {
@@ -177,7 +194,15 @@ impl Repository {
         self.cache.put(root.name.digest, root.bytes.clone()).await;
         let older = earlier.iter().filter(|older| older.name != root.name);
         self.cache.facts().superseded.extend(older.map(|it| (it.name.digest, root.name.digest)));
-        Ok(Publication::Done(object))
+        Ok(Publication::Done(object, listed))
+    }
+
+    /// Whether an older root has the same source, or is so corrupt that it has none.
+    async fn may_replace(&self, older: &StoredObject, new: &Root) -> Result<bool, OffsiteError> {
+        Ok(match self.source_of(older).await? {
+            Some(source) => source == new.header.source,
+            None => self.defect(older) == Some(Defect::Corrupt),
+        })
     }
 }
 
@@ -192,6 +217,8 @@ struct CopyPass<'a> {
     pending: HashSet<ChunkId>,
     /// The packs that the root has to name.
     packs: BTreeSet<Digest>,
+    /// Those of them that this pass has sent.
+    uploaded: BTreeSet<Digest>,
     stored_bytes: u64,
 }
 
@@ -201,8 +228,8 @@ impl<'a> CopyPass<'a> {
         totals: CopyProgress,
         progress: &'a (dyn Fn(CopyProgress) + Sync),
     ) -> Self {
-        let (open, uploads, pending, packs, stored_bytes) = Default::default();
-        Self { repository, progress, totals, open, uploads, pending, packs, stored_bytes }
+        let (open, uploads, pending, packs, uploaded, stored_bytes) = Default::default();
+        Self { repository, progress, totals, open, uploads, pending, packs, uploaded, stored_bytes }
     }
 
     async fn run(
@@ -292,6 +319,7 @@ impl<'a> CopyPass<'a> {
                 self.pending.remove(&entry.id);
             }
             self.packs.insert(digest);
+            self.uploaded.insert(digest);
             self.totals.sent_bytes += index.pack_bytes;
             self.totals.sent_records += index.entries.len() as u64;
             (self.progress)(self.totals);
@@ -311,12 +339,23 @@ pub(crate) struct RecordSource<'a> {
 impl RecordSource<'_> {
     /// Reads exactly these records.
     pub(crate) async fn fetch(self, ids: Vec<ChunkId>) -> Result<Vec<Record>, OffsiteError> {
-        if let Some(preferred) = self.preferred
-            && let Ok(records) = get_exactly(preferred, &ids).await
-        {
-            return Ok(records);
+        let Some(preferred) = self.preferred else {
+            return Ok(get_exactly(self.fallback, &ids).await?);
+        };
+        for backend in [preferred, self.fallback] {
+            if let Ok(records) = get_exactly(backend, &ids).await {
+                return Ok(records);
+            }
         }
-        Ok(get_exactly(self.fallback, &ids).await?)
+        // Each may have what the other lacks.
+        let mut records = Vec::new();
+        for id in ids {
+            records.extend(match get_exactly(preferred, &[id]).await {
+                Ok(record) => record,
+                Err(_) => get_exactly(self.fallback, &[id]).await?,
+            });
+        }
+        Ok(records)
     }
 }
 

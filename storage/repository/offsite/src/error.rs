@@ -22,9 +22,17 @@ pub enum OffsiteError {
     )]
     Denied { target: String, reason: String },
     #[error(
-        "{target} is full ({reason}); add space, raise its quota, or keep fewer recovery points"
+        "{target} is full ({reason}); add space, raise its quota, or remove copies with `outrider target delete`"
     )]
     Full { target: String, reason: String },
+    #[error(
+        "{target} holds data in an archive tier, where it cannot be read ({reason}); restore the objects to an online tier at the provider, and remove the lifecycle rule that archives them"
+    )]
+    Archived { target: String, reason: String },
+    #[error(
+        "{target} answers, but fails to read {object}; check its disks and the object's permissions, or use another copy"
+    )]
+    Unreadable { target: String, object: String },
     #[error(
         "{target} refused a request ({reason}); check its address and region, and that the bucket exists"
     )]

@@ -54,10 +54,11 @@ pub(crate) enum ObjectKind {
     Root,
     Lease,
     Probe,
+    DamageMark,
 }
 
 impl ObjectKind {
-    const ALL: [Self; 4] = [Self::Pack, Self::Root, Self::Lease, Self::Probe];
+    const ALL: [Self; 5] = [Self::Pack, Self::Root, Self::Lease, Self::Probe, Self::DamageMark];
 
     pub(crate) fn folder(self) -> &'static str {
         match self {
@@ -65,6 +66,7 @@ impl ObjectKind {
             Self::Root => "points",
             Self::Lease => "leases",
             Self::Probe => "probes",
+            Self::DamageMark => "damage",
         }
     }
 }
@@ -73,7 +75,7 @@ impl ObjectKind {
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct ObjectName {
     pub(crate) kind: ObjectKind,
-    /// The point of a root, the purpose of a lease; otherwise empty.
+    /// The point of a root, the purpose of a lease, the subject of a damage mark; otherwise empty.
     pub(crate) label: String,
     pub(crate) digest: Digest,
 }

@@ -5,12 +5,14 @@
 //! | module | purpose |
 //! | --- | --- |
 //! | `format` | names and bytes of the objects; pure |
-//! | `store` | S3, Azure Blob Storage and folders behind one trait |
-//! | `repository`, `objects` | [`Repository`]; listing, reading, locking and deleting objects by version |
+//! | [`store`] | S3, Azure Blob Storage and folders behind one trait |
+//! | `repository`, `objects` | [`Repository`]; listing, reading and deleting objects by version |
+//! | `locks`, `damage`, `tampering` | the condition of each object |
+//! | `survey` | the condition of each point, derived from that of its objects |
 //! | `packs`, [`locations`], `cache` | which pack has a record; what this machine remembers |
 //! | `copy`, `leases` | copies a point, beside garbage collection |
 //! | `points`, `reader` | lists points and reads their records |
-//! | `maintenance`, `repack` | lock renewal, retention, garbage collection |
+//! | `maintenance`, `sweep`, `repack`, `repair` | lock renewal, retention, garbage collection; rebuilds points |
 //! | `probe`, `verify` | tests a target, and what it holds |
 //! | `stream` | the same objects as one tar stream |
 
@@ -18,10 +20,12 @@ mod bandwidth;
 mod cache;
 mod config;
 mod copy;
+mod damage;
 mod error;
 mod format;
 mod leases;
 pub mod locations;
+mod locks;
 mod maintenance;
 mod objects;
 mod packs;
@@ -29,9 +33,13 @@ mod points;
 mod probe;
 mod reader;
 mod repack;
+mod repair;
 mod repository;
-mod store;
+pub mod store;
 mod stream;
+mod survey;
+mod sweep;
+mod tampering;
 mod verify;
 
 pub use bandwidth::Bandwidth;
@@ -45,6 +53,7 @@ pub use probe::{ProbeReport, initialize};
 pub use reader::PackReader;
 pub use repository::Repository;
 pub use stream::StreamReport;
+pub use survey::Survey;
 pub use verify::VerifyReport;
 
 /// Runs file I/O or hashing outside the runtime's workers.

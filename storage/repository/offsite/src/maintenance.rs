@@ -6,17 +6,12 @@ use outrider_process::causes::with_causes;
 use outrider_proto::ids::PointId;
 use outrider_repository::ReadBackend;
 
-use crate::format::{Digest, ObjectKind};
-use crate::leases::{LEASE_LIFETIME_MS, Lease, LeaseKind};
+use crate::format::Digest;
+use crate::locks::{LOCK_CHECKS_PER_RUN, Renewal};
 use crate::objects::StoredObject;
 use crate::packs::PackListing;
 use crate::points::PointRoots;
-use crate::repository::in_parallel;
-use crate::store::PARALLEL_REQUESTS;
 use crate::{OffsiteError, Repository};
-
-/// Number of packs that are deleted between two checks of the lease.
-const DELETE_BATCH: usize = 500;
 
 /// What a maintenance run did and found.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -44,8 +39,6 @@ pub struct MaintenanceReport {
     pub failed_deletes: u64,
     /// Size of all versions of the packs and roots that remain.
     pub stored_bytes: u64,
-    /// Number of packs and roots that were hidden or overwritten.
-    pub tampered_objects: u64,
 }
 
 /// The roots, sorted by what happens to them.
@@ -56,6 +49,7 @@ struct RootPlan<'a> {
     obsolete: Vec<&'a StoredObject>,
     /// The packs that kept roots name.
     live_packs: HashSet<Digest>,
+    has_unknown_packs: bool,
 }
 
 impl Repository {
@@ -79,19 +73,24 @@ impl Repository {
         expired: &[PointId],
         home: Option<&dyn ReadBackend>,
     ) -> Result<MaintenanceReport, OffsiteError> {
+        let marks = self.load_marks().await?;
         // In this order, so that the packs of a root that is written meanwhile are not missed.
         let points = self.list_roots().await?;
         let packs = self.load_packs(None).await?;
         let mut report = MaintenanceReport::default();
-        let roots = points.iter().flat_map(|point| &point.roots);
-        for object in roots.chain(packs.0.iter().map(AsRef::as_ref)) {
+        let mut present = HashSet::new();
+        for object in points.iter().flat_map(|point| &point.roots).chain(packs.objects()) {
             report.stored_bytes += object.stored_bytes();
-            report.tampered_objects += u64::from(object.is_tampered());
+            present.insert(object.name.digest);
         }
+        self.check_cached_locks(packs.objects(), LOCK_CHECKS_PER_RUN).await?;
 
         let expired: BTreeSet<_> = expired.iter().copied().collect();
         let plan = self.plan(&points, &expired, &packs, &mut report).await?;
-        self.renew(&plan, &packs, &mut report).await?;
+        let lacks_space = match self.renew(&plan, &packs, &mut report).await {
+            Err(error) if error.is_full() => true,
+            renewed => renewed.map(|()| false)?,
+        };
         let gone = self.remove_roots(&plan.obsolete, &mut report).await?;
         let remaining = points.iter().filter(|point| expired.contains(&point.id));
         let remaining =
@@ -101,6 +100,11 @@ impl Repository {
             expired.into_iter().filter(|id| !report.still_locked.contains(id)).collect();
         self.sweep(&plan.live_packs, &packs, &mut report).await?;
         self.remove_orphans().await?;
+        self.prune_marks(&marks, |it| !present.contains(it) && !plan.live_packs.contains(it))
+            .await?;
+        if lacks_space {
+            self.renew(&plan, &packs, &mut report).await?;
+        }
 
         let complete: Vec<_> = points
             .iter()
@@ -133,14 +137,17 @@ impl Repository {
                 continue;
             }
             let current = self.current_roots(&point.roots);
-            let mut complete = 0;
+            let (mut complete, mut has_unread_root) = (0, false);
             for object in &current {
-                let Some(root) = self.read_root(object).await? else { continue };
-                let facts = self.cache.facts();
-                let is_intact = !root.packs.iter().any(|pack| facts.damaged.contains(pack));
-                complete += usize::from(is_intact && packs.has_all(&root.packs));
+                let Some(root) = self.read_root(object).await? else {
+                    has_unread_root |= self.refusal(object).is_some();
+                    continue;
+                };
+                complete += usize::from(self.is_complete(object, &root, packs));
                 plan.live_packs.extend(root.packs);
             }
+            // Until such a root can be read again, any pack may be one of its own.
+            plan.has_unknown_packs |= complete == 0 && has_unread_root;
             report.kept.push(point.id);
             report.incomplete.extend((complete == 0).then_some(point.id));
             for object in &point.roots {
@@ -166,16 +173,23 @@ impl Repository {
         report: &mut MaintenanceReport,
     ) -> Result<(), OffsiteError> {
         let Some(until) = self.lock_date()? else { return Ok(()) };
-        let live = plan.live_packs.iter().filter_map(|pack| Some(&**packs.get(pack)?)).collect();
-        let mut roots = plan.kept.clone();
-        roots.retain(|root| root.candidates().next().is_some());
-        for objects in [live, roots] {
-            let renewed =
-                in_parallel(PARALLEL_REQUESTS, objects, |it| self.lock(it, until)).await?;
-            report.renewed_objects += renewed.into_iter().map(u64::from).sum::<u64>();
+        let mut live = packs.objects();
+        live.retain(|pack| plan.has_unknown_packs || plan.live_packs.contains(&pack.name.digest));
+        let (mut renewal, mut roots) = (Renewal::default(), Vec::new());
+        self.lock_all(live, until, &mut renewal).await?;
+        for &object in &plan.kept {
+            // A root's date stands for all its packs that are still of use.
+            let lags = |pack: &Digest| renewal.failed.contains(pack) && self.has_sound(packs, pack);
+            let has_lagging_pack = !renewal.errors.is_empty()
+                && self.read_root(object).await?.is_some_and(|it| it.packs.iter().any(lags));
+            if !has_lagging_pack && object.candidates().next().is_some() {
+                roots.push(object);
+            }
         }
+        self.lock_all(roots, until, &mut renewal).await?;
+        report.renewed_objects += renewal.extended;
         report.immutable_until_unix_ms = Some(until);
-        Ok(())
+        renewal.errors.pop().map_or(Ok(()), Err)
     }
 
     async fn remove_roots(
@@ -190,99 +204,9 @@ impl Repository {
             facts.released.extend(packs);
             facts.is_repacked = false;
         }
+        if !unlocked.is_empty() {
+            self.cache.save_facts().await;
+        }
         self.delete_counted(&unlocked, report).await
-    }
-
-    /// Deletes the packs that no root names.
-    async fn sweep(
-        &self,
-        live_packs: &HashSet<Digest>,
-        packs: &PackListing,
-        report: &mut MaintenanceReport,
-    ) -> Result<(), OffsiteError> {
-        let now = self.checked_now()?;
-        let is_due = |pack: &&StoredObject| {
-            let (digest, age) = (pack.name.digest, u128::from(pack.age_ms(now)));
-            let is_released = self.cache.facts().released.contains(&digest);
-            !live_packs.contains(&digest)
-                && age >= self.config.min_billed_age.as_millis()
-                && (is_released || age >= self.config.tuning.orphan_grace.as_millis())
-        };
-        let due = packs.0.iter().map(AsRef::as_ref).filter(is_due).collect();
-        let candidates = self.unlocked(due).await?;
-        if candidates.is_empty() {
-            return Ok(());
-        }
-        let digests: Vec<_> = candidates.iter().map(|pack| pack.name.digest).collect();
-        let lease = self.take_lease(LeaseKind::Delete, &digests).await?;
-        // After an error a deletion may still arrive, so the packs stay leased.
-        self.sweep_under(&lease, candidates, report).await?;
-        self.release(lease).await;
-        Ok(())
-    }
-
-    async fn sweep_under(
-        &self,
-        lease: &Lease,
-        mut candidates: Vec<&StoredObject>,
-        report: &mut MaintenanceReport,
-    ) -> Result<(), OffsiteError> {
-        // In this order: a copy releases its lease after it has written its root.
-        let mut needed = self.leased_packs(LeaseKind::Copy).await?;
-        for object in self.list(ObjectKind::Root, "").await?.objects {
-            let Some(root) = self.read_root(&object).await? else {
-                tracing::warn!(root = %object.name, "no pack is deleted while a root is unreadable");
-                return Ok(());
-            };
-            needed.extend(root.packs);
-        }
-        candidates.retain(|pack| !needed.contains(&pack.name.digest));
-        for batch in candidates.chunks(DELETE_BATCH) {
-            self.during(lease, self.delete_counted(batch, report)).await.transpose()?;
-        }
-        Ok(())
-    }
-
-    /// Removes expired leases, the objects of probes, and files that a crash left incomplete.
-    async fn remove_orphans(&self) -> Result<(), OffsiteError> {
-        let mut kinds = vec![ObjectKind::Lease, ObjectKind::Probe];
-        if !self.config.url.needs_credentials() {
-            kinds.extend([ObjectKind::Pack, ObjectKind::Root]);
-        }
-        for kind in kinds {
-            let (listing, now) = (self.list(kind, "").await?, self.checked_now()?);
-            if matches!(kind, ObjectKind::Lease | ObjectKind::Probe) {
-                let old = listing.objects.iter().filter(|it| it.age_ms(now) >= LEASE_LIFETIME_MS);
-                self.delete(&old.collect::<Vec<_>>()).await?;
-            }
-            for (file, written) in listing.temporary {
-                if now.saturating_sub(written) >= LEASE_LIFETIME_MS {
-                    self.store.delete(&[file]).await?;
-                }
-            }
-        }
-        Ok(())
-    }
-
-    async fn unlocked<'a>(
-        &self,
-        objects: Vec<&'a StoredObject>,
-    ) -> Result<Vec<&'a StoredObject>, OffsiteError> {
-        let now = self.checked_now()?;
-        let locked =
-            in_parallel(PARALLEL_REQUESTS, objects.clone(), |it| self.is_locked(it, now)).await?;
-        Ok(objects.into_iter().zip(locked).filter(|(_, locked)| !locked).map(|it| it.0).collect())
-    }
-
-    async fn delete_counted(
-        &self,
-        objects: &[&StoredObject],
-        report: &mut MaintenanceReport,
-    ) -> Result<HashSet<Digest>, OffsiteError> {
-        let gone = self.delete(objects).await?;
-        report.deleted_objects += gone.len() as u64;
-        report.deleted_bytes += gone.iter().map(|object| object.stored_bytes()).sum::<u64>();
-        report.failed_deletes += (objects.len() - gone.len()) as u64;
-        Ok(gone.iter().map(|object| object.name.digest).collect())
     }
 }

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
-use crate::format::{MAX_OBJECT_BYTES, ObjectKind, ObjectName};
+use crate::format::{Digest, MAX_OBJECT_BYTES, ObjectKind, ObjectName};
 use crate::store::folder::TEMPORARY_SUFFIX;
 use crate::store::{Cursor, Version, VersionKey};
 use crate::{OffsiteError, Repository, blocking};
@@ -19,7 +19,7 @@ const MAX_DELETE_BATCH: usize = 1000;
 pub(crate) struct StoredObject {
     pub(crate) name: ObjectName,
     /// Oldest first, with delete markers; never empty.
-    versions: Vec<Version>,
+    pub(crate) versions: Vec<Version>,
 }
 
 impl StoredObject {
@@ -37,9 +37,9 @@ impl StoredObject {
         VersionKey { key: self.name.to_string(), version: version.id.clone() }
     }
 
-    /// Whether it was hidden, or overwritten with something of another size.
-    pub(crate) fn is_tampered(&self) -> bool {
-        self.versions.iter().any(|it| it.is_delete_marker || it.size != self.original().size)
+    /// Changes when the original is replaced, moved to another server, or archived.
+    pub(crate) fn stamp(&self) -> Digest {
+        stamp_of([self.original()])
     }
 
     pub(crate) fn stored_bytes(&self) -> u64 {
@@ -49,6 +49,15 @@ impl StoredObject {
     pub(crate) fn age_ms(&self, now_unix_ms: u64) -> u64 {
         now_unix_ms.saturating_sub(self.original().written_unix_ms)
     }
+}
+
+/// A digest of all that a listing shows of these versions.
+pub(crate) fn stamp_of<'a>(versions: impl IntoIterator<Item = &'a Version>) -> Digest {
+    let line = |Version { id, size, written_unix_ms, etag, is_archived, .. }: &Version| {
+        let [id, etag] = [id, etag].map(|text| text.as_deref().unwrap_or_default());
+        format!("{id} {size} {written_unix_ms} {etag} {is_archived}\n")
+    };
+    Digest::of(versions.into_iter().map(line).collect::<String>().as_bytes())
 }
 
 /// The objects below a prefix.
@@ -124,61 +133,11 @@ impl Repository {
     ) -> Result<StoredObject, OffsiteError> {
         let size = content.len() as u64;
         let id = self.store.put(&name.to_string(), content, lock_until_unix_ms).await?;
-        self.cache.facts().locks.extend(lock_until_unix_ms.map(|until| (name.digest, until)));
+        let lock = lock_until_unix_ms.map(|until| (name.digest, (id.clone(), until)));
+        self.cache.facts().locks.extend(lock);
         let written_unix_ms = self.store.now_unix_ms();
-        let version = Version { id, size, written_unix_ms, is_delete_marker: false };
+        let version = Version { id, size, written_unix_ms, ..Version::default() };
         Ok(StoredObject { name, versions: vec![version] })
-    }
-
-    /// Until when nobody can delete an object, as the target reports it.
-    pub(crate) async fn immutable_until(
-        &self,
-        object: &StoredObject,
-    ) -> Result<Option<u64>, OffsiteError> {
-        if !object.original().is_versioned() {
-            return Ok(None);
-        }
-        match self.store.lock_of(&object.key(object.original())).await {
-            // A key that only restores may lack this permission.
-            Err(OffsiteError::Denied { .. }) if self.config.immutability.is_none() => Ok(None),
-            lock => Ok(lock?.filter(|lock| lock.is_compliance).map(|lock| lock.until_unix_ms)),
-        }
-    }
-
-    /// Whether the lock of an object lasts beyond `now_unix_ms`.
-    pub(crate) async fn is_locked(
-        &self,
-        object: &StoredObject,
-        now_unix_ms: u64,
-    ) -> Result<bool, OffsiteError> {
-        let lasts = |until: Option<u64>| until.is_some_and(|until| until >= now_unix_ms);
-        let known = self.cache.facts().locks.get(&object.name.digest).copied();
-        Ok(lasts(known) || lasts(self.immutable_until(object).await?))
-    }
-
-    /// Locks an object until at least this date, and returns whether that needed a request.
-    pub(crate) async fn lock(
-        &self,
-        object: &StoredObject,
-        until_unix_ms: u64,
-    ) -> Result<bool, OffsiteError> {
-        let digest = object.name.digest;
-        if self.cache.facts().locks.get(&digest).is_some_and(|known| *known >= until_unix_ms) {
-            return Ok(false);
-        }
-        let confirmed =
-            match self.store.set_lock(&object.key(object.original()), until_unix_ms).await {
-                Ok(()) => until_unix_ms,
-                // Servers refuse to shorten a lock, each with another error.
-                Err(error @ (OffsiteError::Denied { .. } | OffsiteError::Refused { .. })) => self
-                    .immutable_until(object)
-                    .await?
-                    .filter(|it| *it >= until_unix_ms)
-                    .ok_or(error)?,
-                Err(error) => return Err(error),
-            };
-        self.cache.facts().locks.insert(digest, confirmed);
-        Ok(true)
     }
 
     /// Deletes all versions and delete markers of the objects, and returns those that are gone.

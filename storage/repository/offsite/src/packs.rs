@@ -8,7 +8,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use outrider_proto::ids::ChunkId;
 
-use crate::format::pack::PackIndex;
+use crate::damage::Defect;
+use crate::format::pack::{self, IndexEntry, PackIndex};
 use crate::format::{Digest, ObjectKind, ObjectName};
 use crate::locations::{Location, LocationTable};
 use crate::objects::StoredObject;
@@ -17,7 +18,7 @@ use crate::store::PARALLEL_REQUESTS;
 use crate::{OffsiteError, Repository, blocking};
 
 /// The end of a pack that is read first. It holds the index of 450 records.
-const TAIL_BYTES: u64 = 16 << 10;
+pub(crate) const TAIL_BYTES: u64 = 16 << 10;
 
 /// A record in a pack that the target had at the last listing.
 #[derive(Debug, Clone)]
@@ -45,7 +46,7 @@ impl PackCatalogue {
         Self { packs: Vec::new(), numbers: HashMap::new(), locations }
     }
 
-    fn add(&mut self, pack: Arc<StoredObject>, index: &PackIndex) -> io::Result<()> {
+    fn add(&mut self, pack: Arc<StoredObject>, entries: &[IndexEntry]) -> io::Result<()> {
         if let Some(number) = self.numbers.get(&pack.name.digest) {
             self.packs[*number as usize] = Some(pack);
             return Ok(());
@@ -53,7 +54,7 @@ impl PackCatalogue {
         // The number is used up even if only some of the records can be added.
         let number = self.packs.len() as u32;
         self.packs.push(None);
-        for (entry, ordinal) in index.entries.iter().zip(0..) {
+        for (entry, ordinal) in entries.iter().zip(0..) {
             let location = Location { pack: number, ordinal, offset: entry.offset, len: entry.len };
             self.locations.insert(entry.id, location)?;
         }
@@ -97,26 +98,91 @@ impl PackListing {
         Some(&self.0[at])
     }
 
+    pub(crate) fn objects(&self) -> Vec<&StoredObject> {
+        self.0.iter().map(AsRef::as_ref).collect()
+    }
+
     pub(crate) fn has_all<'a>(&self, digests: impl IntoIterator<Item = &'a Digest>) -> bool {
         digests.into_iter().all(|digest| self.get(digest).is_some())
     }
 }
 
 impl Repository {
-    /// Lists the packs, and adds the indexes of the `wanted` ones (`None`: all) to the catalogue.
+    /// Lists the packs, and adds the indexes of the `wanted` ones to the catalogue. `None` stands for
+    /// all that a copy may use.
     pub(crate) async fn load_packs(
         &self,
         wanted: Option<&HashSet<Digest>>,
     ) -> Result<PackListing, OffsiteError> {
         let known_before = self.with_catalogue(|catalogue| Ok(catalogue.packs.len())).await?;
+        let mut vanished: Vec<_> = self.cache.facts().stamps.keys().copied().collect();
         let mut objects = self.list(ObjectKind::Pack, "").await?.objects;
         objects.retain(|pack| pack.candidates().next().is_some());
         let listed = PackListing(objects.into_iter().map(Arc::new).collect());
         let copy = listed.clone();
         let mut new = self.with_catalogue(move |it| Ok(it.update(&copy, known_before))).await?;
         new.retain(|pack| wanted.is_none_or(|wanted| wanted.contains(&pack.name.digest)));
-        in_parallel(PARALLEL_REQUESTS, new, |pack| self.load_pack(pack)).await?;
+        let skips_archived = wanted.is_none();
+        in_parallel(PARALLEL_REQUESTS, new, |pack| self.load_pack(pack, skips_archived)).await?;
+        if wanted.is_none() {
+            vanished.retain(|digest| listed.get(digest).is_none());
+            self.check_replaced(&listed, &vanished).await?;
+        }
         Ok(listed)
+    }
+
+    /// Reads the index of each pack again that is no longer the version whose index was cached.
+    async fn check_replaced(
+        &self,
+        listed: &PackListing,
+        vanished: &[Digest],
+    ) -> Result<(), OffsiteError> {
+        let mut replaced = listed.objects();
+        {
+            let facts = &mut *self.cache.facts();
+            for digest in vanished {
+                facts.needs_survey |= facts.stamps.remove(digest).is_some();
+            }
+            replaced.retain(|pack| {
+                let stamp = pack.stamp();
+                facts.needs_survey |=
+                    pack.original().is_archived && !facts.stamps.contains_key(&pack.name.digest);
+                *facts.stamps.entry(pack.name.digest).or_insert(stamp) != stamp
+            });
+            facts.needs_survey |= !replaced.is_empty();
+        }
+        in_parallel(PARALLEL_REQUESTS, replaced, |pack| self.check_index(pack)).await.map(drop)
+    }
+
+    async fn check_index(&self, pack: &StoredObject) -> Result<(), OffsiteError> {
+        if !pack.original().is_archived {
+            self.read_index(pack).await?;
+        }
+        self.cache.facts().stamps.insert(pack.name.digest, pack.stamp());
+        Ok(())
+    }
+
+    /// The listed packs whose records are not in the catalogue.
+    pub(crate) async fn unindexed(
+        &self,
+        listed: &PackListing,
+    ) -> Result<Vec<Arc<StoredObject>>, OffsiteError> {
+        let mut packs = listed.0.clone();
+        self.with_catalogue(move |catalogue| {
+            packs.retain(|pack| !catalogue.numbers.contains_key(&pack.name.digest));
+            Ok(packs)
+        })
+        .await
+    }
+
+    /// Adds the intact records of a pack whose index is corrupt to the catalogue.
+    pub(crate) async fn scan_pack(&self, pack: Arc<StoredObject>) -> Result<(), OffsiteError> {
+        let version = pack.original();
+        let Some(content) = self.read_part(&pack, version, 0..version.size).await? else {
+            return Ok(());
+        };
+        let entries = blocking(move || pack::scan(&content)).await;
+        self.with_catalogue(move |catalogue| catalogue.add(pack, &entries)).await
     }
 
     /// Loads all packs, unless that has been done.
@@ -133,11 +199,15 @@ impl Repository {
     ) -> Result<PackIndex, OffsiteError> {
         let name = ObjectName::pack(digest);
         let index = PackIndex::decode(digest, &content).ok_or_else(|| self.damaged(&name))?;
-        let pack = self.write(name, content, self.lock_date()?).await?;
+        let written = self.write(name, content, self.lock_date()?).await;
+        self.cache.facts().was_full = written.as_ref().is_err_and(OffsiteError::is_full);
+        let pack = written?;
         self.cache.facts().uploaded.insert(digest);
         self.cache.put(digest, index.bytes.clone()).await;
-        self.with_catalogue(move |catalogue| catalogue.add(Arc::new(pack), &index).map(|()| index))
-            .await
+        self.with_catalogue(move |catalogue| {
+            catalogue.add(Arc::new(pack), &index.entries).map(|()| index)
+        })
+        .await
     }
 
     /// Keeps copies from counting on packs that were deleted.
@@ -168,48 +238,59 @@ impl Repository {
         avoided: &BTreeSet<Digest>,
     ) -> Result<Vec<Option<PackedRecord>>, OffsiteError> {
         let located = self.locate(ids).await?;
-        let facts = self.cache.facts();
-        let is_usable =
-            |it: &PackedRecord| facts.is_usable(&it.digest()) && !avoided.contains(&it.digest());
+        let is_usable = |it: &PackedRecord| {
+            let is_retired = self.cache.facts().retired.contains(&it.digest());
+            self.is_sound(&it.pack) && !is_retired && !avoided.contains(&it.digest())
+        };
         let choose = |places: Vec<PackedRecord>| {
-            let own = places.iter().filter(|it| facts.uploaded.contains(&it.digest()));
+            let own = places.iter().filter(|it| self.has_uploaded(it));
             own.chain(places.first()).find(|it| is_usable(it)).cloned()
         };
         Ok(located.into_iter().map(choose).collect())
+    }
+
+    pub(crate) fn has_uploaded(&self, record: &PackedRecord) -> bool {
+        self.cache.facts().uploaded.contains(&record.digest())
     }
 
     pub(crate) fn damaged(&self, name: &ObjectName) -> OffsiteError {
         OffsiteError::Damaged { target: self.target(), object: name.to_string() }
     }
 
-    async fn load_pack(&self, pack: Arc<StoredObject>) -> Result<(), OffsiteError> {
-        match self.index_of(&pack).await? {
-            Some(index) => self.with_catalogue(move |catalogue| catalogue.add(pack, &index)).await,
-            None => {
-                tracing::warn!(pack = %pack.name, "the index of an off-site pack is damaged");
-                Ok(())
-            }
-        }
-    }
-
-    async fn index_of(&self, pack: &StoredObject) -> Result<Option<PackIndex>, OffsiteError> {
+    async fn load_pack(
+        &self,
+        pack: Arc<StoredObject>,
+        skips_archived: bool,
+    ) -> Result<(), OffsiteError> {
         let digest = pack.name.digest;
         let cached = self.cache.get(digest).await.and_then(|it| PackIndex::decode(digest, &it));
-        if cached.as_ref().is_some_and(|index| index.pack_bytes == pack.original().size) {
-            return Ok(cached);
-        }
+        let index = match cached.filter(|index| index.pack_bytes == pack.original().size) {
+            None if !(skips_archived && pack.original().is_archived) => {
+                self.read_index(&pack).await?
+            }
+            cached => cached,
+        };
+        let Some(index) = index else { return Ok(()) };
+        self.with_catalogue(move |catalogue| catalogue.add(pack, &index.entries)).await
+    }
+
+    async fn read_index(&self, pack: &StoredObject) -> Result<Option<PackIndex>, OffsiteError> {
+        let digest = pack.name.digest;
         for version in pack.candidates() {
-            let (key, size) = (pack.key(version), version.size);
-            let read_tail = |len| self.store.get(&key, size.saturating_sub(len)..size);
+            let size = version.size;
+            let read_tail = |len| self.read_part(pack, version, size.saturating_sub(len)..size);
             let Some(mut tail) = read_tail(TAIL_BYTES).await? else { continue };
             if let Some(len) = PackIndex::len_from_tail(&tail).filter(|len| *len > tail.len()) {
-                tail = read_tail(len as u64).await?.unwrap_or_default();
+                let Some(longer) = read_tail(len as u64).await? else { continue };
+                tail = longer;
             }
             if let Some(index) = PackIndex::decode(digest, &tail).filter(|it| it.pack_bytes == size)
             {
                 self.cache.put(digest, index.bytes.clone()).await;
                 return Ok(Some(index));
             }
+            tracing::warn!(pack = %pack.name, "the index of an off-site pack is damaged");
+            self.note_defect(pack, version, Defect::Corrupt);
         }
         Ok(None)
     }

@@ -2,6 +2,7 @@
 
 use outrider_proto::ids::PointId;
 
+use crate::damage::Defect;
 use crate::format::ObjectKind;
 use crate::format::root::{Root, RootHeader};
 use crate::objects::StoredObject;
@@ -20,7 +21,8 @@ pub struct StoredPoint {
     pub source: PointSource,
     /// When its root was written, by the target's clock.
     pub copied_unix_ms: u64,
-    /// The lock date of its root, as the target reports it. Its packs are locked at least as long.
+    /// The earliest lock date among its root and its packs. [`Repository::points`] asks only for that
+    /// of the root, which is locked last.
     pub immutable_until_unix_ms: Option<u64>,
     /// Number of packs that hold its records.
     pub packs: u64,
@@ -54,6 +56,8 @@ pub struct PointList {
     pub alternatives: Vec<PointSource>,
     /// Points of which no root can be read.
     pub unreadable: Vec<PointId>,
+    /// Number of those whose roots are in an archive tier.
+    pub archived: u64,
     /// Number of roots that were hidden or overwritten. Outrider does neither.
     pub tampered_objects: u64,
 }
@@ -75,12 +79,13 @@ impl Repository {
             in_parallel(PARALLEL_REQUESTS, &listed, |point| self.describe(point)).await?;
         for (point, (description, alternatives)) in listed.iter().zip(described) {
             list.alternatives.extend(alternatives);
-            list.tampered_objects +=
-                point.roots.iter().filter(|it| it.is_tampered()).count() as u64;
-            match description {
-                Some(description) => list.points.push(description),
-                None => list.unreadable.push(point.id),
+            list.tampered_objects += self.count_tampered(Vec::from_iter(&point.roots)).await?;
+            if description.is_none() {
+                let is_archived = |root| self.defect(root) == Some(Defect::Archived);
+                list.archived += u64::from(point.roots.iter().any(is_archived));
+                list.unreadable.push(point.id);
             }
+            list.points.extend(description);
         }
         Ok(list)
     }
@@ -97,32 +102,32 @@ impl Repository {
 
     /// Those of a point's roots that this machine has not replaced by another one of them.
     pub(crate) fn current_roots<'a>(&self, roots: &'a [StoredObject]) -> Vec<&'a StoredObject> {
-        let facts = self.cache.facts();
-        let is_sound = |digest| {
-            !facts.damaged.contains(digest) && roots.iter().any(|root| root.name.digest == *digest)
+        let is_replaced = |root: &StoredObject| {
+            let later = self.cache.facts().superseded.get(&root.name.digest).copied();
+            roots.iter().any(|it| Some(it.name.digest) == later && self.is_sound(it))
         };
-        roots
-            .iter()
-            .filter(|root| !facts.superseded.get(&root.name.digest).is_some_and(is_sound))
-            .collect()
+        roots.iter().filter(|root| !is_replaced(root)).collect()
     }
 
-    /// Reads a root, from the cache if it is there. `None` if it is damaged or gone.
+    /// The content of a root, from the cache if it is there; so the target's copy may be damaged.
     pub(crate) async fn read_root(
         &self,
         object: &StoredObject,
     ) -> Result<Option<Root>, OffsiteError> {
         let (name, digest) = (&object.name, object.name.digest);
-        let is_suspect = self.cache.facts().damaged.contains(&digest);
-        let cached = self.cache.get(digest).await.and_then(|bytes| Root::decode(name, &bytes));
-        if let Some(root) = cached.filter(|root| root.bytes.len() as u64 == object.original().size)
-            && !is_suspect
-        {
+        if let Some(root) = self.cache.get(digest).await.and_then(|it| Root::decode(name, &it)) {
+            if root.bytes.len() as u64 != object.original().size {
+                self.note_defect(object, object.original(), Defect::Corrupt);
+            }
             return Ok(Some(root));
         }
-        let Some(bytes) = self.read(object).await? else { return Ok(None) };
-        self.cache.put(digest, bytes.clone()).await;
-        Ok(Root::decode(name, &bytes))
+        for version in object.candidates() {
+            if let Some(bytes) = self.read_intact(object, version).await? {
+                self.cache.put(digest, bytes.clone()).await;
+                return Ok(Root::decode(name, &bytes));
+            }
+        }
+        Ok(None)
     }
 
     /// The oldest readable root describes the point; later ones can only extend its lock.
@@ -144,16 +149,27 @@ impl Repository {
         Ok((described, alternatives))
     }
 
-    async fn read_header(&self, root: &StoredObject) -> Result<Option<RootHeader>, OffsiteError> {
+    /// Reads the start of a root from the target.
+    pub(crate) async fn read_header(
+        &self,
+        root: &StoredObject,
+    ) -> Result<Option<RootHeader>, OffsiteError> {
+        if root.candidates().next().is_none() {
+            self.note_defect(root, root.original(), Defect::Corrupt);
+        }
         for version in root.candidates() {
-            let key = root.key(version);
-            let read_head = |len: u64| self.store.get(&key, 0..len.min(version.size));
+            let read_head = |len: u64| self.read_part(root, version, 0..len.min(version.size));
             let Some(mut head) = read_head(HEAD_BYTES).await? else { continue };
             if let Some(len) = RootHeader::len_from_start(&head).filter(|len| *len > head.len()) {
-                head = read_head(len as u64).await?.unwrap_or_default();
+                let Some(longer) = read_head(len as u64).await? else { continue };
+                head = longer;
             }
-            if let Some(header) = RootHeader::decode(&root.name, &head) {
-                return Ok(Some(header));
+            let header = RootHeader::decode(&root.name, &head);
+            if header.is_none() || head.len() as u64 == version.size && !root.name.matches(&head) {
+                self.note_defect(root, version, Defect::Corrupt);
+            }
+            if header.is_some() {
+                return Ok(header);
             }
         }
         Ok(None)

@@ -49,7 +49,11 @@ pub async fn initialize(config: &TargetConfig) -> Result<ProbeReport, OffsiteErr
 }
 
 impl Repository {
-    async fn probe(&self) -> Result<ProbeReport, OffsiteError> {
+    /// The test of [`initialize`], for a target that is open.
+    ///
+    /// # Errors
+    /// As [`initialize`].
+    pub async fn probe(&self) -> Result<ProbeReport, OffsiteError> {
         // The first response brings the target's time.
         self.list(ObjectKind::Probe, "").await?;
         let (now, clock) = (self.checked_now()?, &self.config.tuning.clock);
@@ -81,7 +85,10 @@ impl Repository {
     }
 
     /// Writes a small object, and returns it as the listing shows it.
-    async fn write_probe(&self, lock_until: Option<u64>) -> Result<StoredObject, OffsiteError> {
+    pub(crate) async fn write_probe(
+        &self,
+        lock_until: Option<u64>,
+    ) -> Result<StoredObject, OffsiteError> {
         let content = Bytes::copy_from_slice(&format::salt());
         let name = ObjectName::of(ObjectKind::Probe, "", &content);
         self.write(name.clone(), content, lock_until).await?;

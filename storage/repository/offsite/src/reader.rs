@@ -9,9 +9,11 @@ use outrider_proto::ids::{ChunkId, DomainId, PointId};
 use outrider_proto::record::Record;
 use outrider_proto::seal::Sealer;
 use outrider_repository::{BackendError, ReadBackend};
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
+use tokio::sync::OnceCell;
 
-use crate::format::pack;
+use crate::format::{Digest, pack};
+use crate::objects::StoredObject;
 use crate::packs::PackedRecord;
 use crate::repository::in_parallel;
 use crate::store::{PARALLEL_REQUESTS, Version};
@@ -26,11 +28,17 @@ const MAX_RANGE_BYTES: u32 = 4 << 20;
 pub struct PackReader {
     repository: Repository,
     keys: RwLock<HashMap<DomainId, Sealer>>,
+    /// Packs that the target has failed to read. They are tried last.
+    failing: Mutex<HashSet<Digest>>,
+    /// Set once all packs were searched for a record: those whose indexes cannot be read.
+    unindexed: OnceCell<Vec<Arc<StoredObject>>>,
+    /// Whether its records go into new packs, without being authenticated.
+    is_for_rewrite: bool,
 }
 
 impl Repository {
-    /// Loads the indexes of the packs of these points, and of no others. All readers of a
-    /// repository share what it has loaded.
+    /// Loads the indexes of the packs of these points; the others only when these lack a record. All
+    /// readers of a repository share what it has loaded.
     ///
     /// # Errors
     /// [`OffsiteError::NoSuchPoint`], or the target does not answer.
@@ -41,14 +49,18 @@ impl Repository {
         }
         let (listed, mut packs) = (self.list_roots().await?, HashSet::new());
         for &id in points {
-            let mut is_readable = false;
+            let (mut is_readable, mut refusal) = (false, None);
             for object in listed.iter().filter(|point| point.id == id).flat_map(|it| &it.roots) {
-                let Some(root) = self.read_root(object).await? else { continue };
+                let Some(root) = self.read_root(object).await? else {
+                    refusal = refusal.or(self.refusal(object));
+                    continue;
+                };
                 is_readable = true;
                 packs.extend(root.packs);
             }
             if !is_readable {
-                return Err(OffsiteError::NoSuchPoint { target: self.target(), point: id });
+                let absent = OffsiteError::NoSuchPoint { target: self.target(), point: id };
+                return Err(refusal.unwrap_or(absent));
             }
         }
         self.load_packs(Some(&packs)).await?;
@@ -61,24 +73,22 @@ impl ReadBackend for PackReader {
     async fn have(&self, ids: &[ChunkId]) -> Result<Vec<Presence>, BackendError> {
         let presence =
             |places: &Vec<_>| if places.is_empty() { Presence::No } else { Presence::Yes };
-        Ok(self.repository.locate(ids).await?.iter().map(presence).collect())
+        Ok(self.locate(ids).await?.iter().map(presence).collect())
     }
 
     async fn get(&self, ids: &[ChunkId]) -> Result<Vec<Record>, BackendError> {
-        let located = self.repository.locate(ids).await?;
+        let located = self.locate(ids).await?;
         let first =
             |(id, places): (&ChunkId, &Vec<PackedRecord>)| Some((*id, places.first()?.clone()));
         let runs = runs(ids.iter().zip(&located).filter_map(first).collect());
-        let read = in_parallel(PARALLEL_REQUESTS, &runs, |run| {
-            self.read_run(run, run[0].1.pack.original())
-        });
+        let read = in_parallel(PARALLEL_REQUESTS, &runs, |run| self.try_run(run));
         let read: HashMap<_, _> =
             read.await?.into_iter().flatten().map(|it| (it.id(), it)).collect();
         let mut records = Vec::with_capacity(ids.len());
-        for (id, places) in ids.iter().zip(&located) {
+        for id in ids {
             records.push(match read.get(id) {
                 Some(record) => record.clone(),
-                None => self.read_anywhere(*id, places).await?,
+                None => Box::pin(self.search(*id)).await?,
             });
         }
         Ok(records)
@@ -86,8 +96,14 @@ impl ReadBackend for PackReader {
 }
 
 impl PackReader {
-    pub(crate) fn new(repository: Repository) -> Self {
-        Self { repository, keys: RwLock::default() }
+    fn new(repository: Repository) -> Self {
+        let (keys, failing, unindexed) = Default::default();
+        Self { repository, keys, failing, unindexed, is_for_rewrite: false }
+    }
+
+    /// A reader for repairs and repacking, which have loaded all packs.
+    pub(crate) fn for_rewrite(repository: Repository) -> Self {
+        Self { is_for_rewrite: true, unindexed: Vec::new().into(), ..Self::new(repository) }
     }
 
     /// From now on, returns only records that given keys authenticate. So a forged pack cannot hide
@@ -102,20 +118,67 @@ impl PackReader {
             || keys.get(&record.header().domain).is_some_and(|it| it.is_authentic(record))
     }
 
-    /// Tries every version of every pack that has the record.
-    async fn read_anywhere(
-        &self,
-        id: ChunkId,
-        places: &[PackedRecord],
-    ) -> Result<Record, BackendError> {
-        for place in places {
+    /// The places of each record, in the order in which they are tried.
+    async fn locate(&self, ids: &[ChunkId]) -> Result<Vec<Vec<PackedRecord>>, OffsiteError> {
+        let mut located = self.repository.locate(ids).await?;
+        if located.iter().any(Vec::is_empty) {
+            Box::pin(self.load_all_packs()).await?;
+            located = self.repository.locate(ids).await?;
+        }
+        for places in &mut located {
+            // A later pack may be forged, and must not replace one that may be intact.
+            if self.is_for_rewrite
+                && let Some(at) = places.iter().position(|it| self.is_failing(it))
+            {
+                let later = places.split_off(at + 1);
+                places.extend(later.into_iter().filter(|it| self.repository.has_uploaded(it)));
+            }
+            places.sort_by_cached_key(|place| self.is_failing(place));
+        }
+        Ok(located)
+    }
+
+    fn is_failing(&self, place: &PackedRecord) -> bool {
+        self.failing.lock().contains(&place.digest())
+            || self.repository.refusal(&place.pack).is_some()
+    }
+
+    /// Returns the packs whose indexes cannot be read.
+    async fn load_all_packs(&self) -> Result<&[Arc<StoredObject>], OffsiteError> {
+        let load =
+            || async { self.repository.unindexed(&self.repository.load_packs(None).await?).await };
+        Ok(self.unindexed.get_or_try_init(load).await?)
+    }
+
+    /// Tries every version of every pack that has the record: the point's own, then all others.
+    async fn search(&self, id: ChunkId) -> Result<Record, BackendError> {
+        let (mut tried, mut failure) = (HashSet::new(), None);
+        loop {
+            let has_all_packs = self.unindexed.initialized();
+            let places = self.locate(&[id]).await?.concat();
+            let Some(place) = places.into_iter().find(|place| tried.insert(place.digest())) else {
+                let unindexed = self.load_all_packs().await?;
+                if !has_all_packs {
+                    continue;
+                }
+                let refusal = || unindexed.iter().find_map(|pack| self.repository.refusal(pack));
+                let missing =
+                    BackendError::MissingInCopy { id, location: self.repository.target() };
+                return Err(failure.or_else(refusal).map_or(missing, BackendError::from));
+            };
             for version in place.pack.candidates() {
-                if let Some(record) = self.read_run(&[(id, place.clone())], version).await?.pop() {
-                    return Ok(record);
+                match self.read_run(&[(id, place.clone())], version).await.map(|mut it| it.pop()) {
+                    Ok(Some(record)) => return Ok(record),
+                    Ok(None) => {}
+                    Err(error) => failure = failure.or(Some(error)),
                 }
             }
         }
-        Err(BackendError::MissingInCopy { id, location: self.repository.target() })
+    }
+
+    /// What fails here is searched for record by record, which reports the error.
+    async fn try_run(&self, run: &[(ChunkId, PackedRecord)]) -> Result<Vec<Record>, OffsiteError> {
+        Ok(self.read_run(run, run[0].1.pack.original()).await.unwrap_or_default())
     }
 
     /// The intact ones of some neighbouring records.
@@ -128,13 +191,18 @@ impl PackReader {
             return Ok(Vec::new());
         };
         let (start, end) = (first.location.offset, last.location.offset + last.location.len);
-        let key = first.pack.key(version);
-        let bytes = if start < end {
-            self.repository.store.get(&key, start.into()..end.into()).await?
-        } else {
-            None
+        let (key, range) = (first.pack.key(version), u64::from(start)..u64::from(end));
+        let outcome = match self.is_failing(first) {
+            _ if range.is_empty() => Ok(None),
+            true => self.repository.store.try_get(&key, range).await,
+            false => self.repository.store.get(&key, range).await,
         };
-        let Some(bytes) = bytes else { return Ok(Vec::new()) };
+        match outcome {
+            Ok(_) if version != first.pack.original() => {}
+            Ok(_) => _ = self.failing.lock().remove(&first.digest()),
+            Err(_) => _ = self.failing.lock().insert(first.digest()),
+        }
+        let Some(bytes) = outcome? else { return Ok(Vec::new()) };
         let record = |(id, place): &(ChunkId, PackedRecord)| {
             let offset = (place.location.offset - start) as usize;
             pack::record(*id, bytes.slice(offset..offset + place.location.len as usize))

@@ -54,7 +54,7 @@ impl Repository {
             manifests.push(root.header.source.manifest);
             named.extend(root.packs);
         }
-        let target = PackReader::new(self.clone());
+        let target = PackReader::for_rewrite(self.clone());
         let source = RecordSource { preferred: home, fallback: &target };
         let marks = self.mark(manifests, source).await?;
 

@@ -39,19 +39,47 @@ impl Repository {
     pub async fn open(config: TargetConfig) -> Result<Self, OffsiteError> {
         let meter = Meter::default();
         let (store, identity) = store::open(&config, &meter).await?;
+        Self::assemble(config, store.into(), identity, meter).await
+    }
+
+    /// Opens a bucket whose requests `store` answers. They are not counted.
+    ///
+    /// # Errors
+    /// The folder of the cache cannot be created.
+    pub async fn over(
+        config: TargetConfig,
+        store: Arc<dyn ObjectStore>,
+    ) -> Result<Self, OffsiteError> {
+        Self::assemble(config, store, None, Meter::default()).await
+    }
+
+    async fn assemble(
+        config: TargetConfig,
+        store: Arc<dyn ObjectStore>,
+        identity: Option<RepositoryId>,
+        meter: Meter,
+    ) -> Result<Self, OffsiteError> {
         let disk = identity.map_or_else(|| config.url.to_string(), |id| id.to_string());
         let name = Digest::of(format!("{} {disk}", config.fabric).as_bytes()).to_string();
         let dir = config.cache_dir.as_ref().map(|dir| dir.join(name));
         let cache = blocking(move || Cache::open(dir)).await?;
         Ok(Self {
             config: Arc::new(config),
-            store: store.into(),
+            store,
             catalogue: Arc::new(Mutex::new(PackCatalogue::new(cache.scratch_dir()))),
             catalogue_loaded: Arc::default(),
             cache,
             identity,
             meter,
         })
+    }
+
+    /// Uses the cache of `other`, if both have the same one on disk. A process that opens a target
+    /// twice has to call this: it is how copies and the emptying of a full target take turns.
+    pub fn share_cache(&mut self, other: &Self) {
+        if self.cache.has_folder_of(&other.cache) {
+            self.cache = other.cache.clone();
+        }
     }
 
     /// Which folder or disk this is; `None` for a bucket.

@@ -27,15 +27,20 @@ pub(crate) const PARALLEL_REQUESTS: usize = 32;
 pub(crate) type Meter = Arc<Mutex<Usage>>;
 
 /// One version of an object.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Version {
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Version {
     /// `None` where the target has no versions.
-    pub(crate) id: Option<String>,
-    pub(crate) size: u64,
+    pub id: Option<String>,
+    /// Bytes.
+    pub size: u64,
     /// By the target's clock.
-    pub(crate) written_unix_ms: u64,
+    pub written_unix_ms: u64,
+    /// Equal tags mean equal content. Different ones prove nothing: encryption changes them.
+    pub etag: Option<String>,
     /// A delete marker hides the earlier versions from ordinary clients.
-    pub(crate) is_delete_marker: bool,
+    pub is_delete_marker: bool,
+    /// Whether its storage class needs a recall before a read.
+    pub is_archived: bool,
 }
 
 impl Version {
@@ -47,32 +52,37 @@ impl Version {
 
 /// The address of a version in requests.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct VersionKey {
-    pub(crate) key: String,
-    pub(crate) version: Option<String>,
+pub struct VersionKey {
+    /// Name of the object.
+    pub key: String,
+    /// As [`Version::id`].
+    pub version: Option<String>,
 }
 
 /// A page of a listing. The versions of a key come newest first.
 #[derive(Debug, Default)]
-pub(crate) struct ListPage {
-    pub(crate) versions: Vec<(String, Version)>,
+pub struct ListPage {
+    /// Each with its key.
+    pub versions: Vec<(String, Version)>,
     /// Query parameters for the next page; empty after the last one.
-    pub(crate) next: Cursor,
+    pub next: Cursor,
 }
 
-pub(crate) type Cursor = Vec<(&'static str, String)>;
+/// The position in a listing; empty at its start.
+pub type Cursor = Vec<(&'static str, String)>;
 
 /// The lock of a version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Lock {
-    pub(crate) until_unix_ms: u64,
+pub struct Lock {
+    /// By the target's clock.
+    pub until_unix_ms: u64,
     /// Whether not even an administrator can lift it.
-    pub(crate) is_compliance: bool,
+    pub is_compliance: bool,
 }
 
 /// A bucket or folder. Each call retries what may be retried.
 #[async_trait]
-pub(crate) trait ObjectStore: Send + Sync {
+pub trait ObjectStore: Send + Sync {
     /// Writes an object durably, and returns the id of its version.
     async fn put(
         &self,
@@ -84,12 +94,22 @@ pub(crate) trait ObjectStore: Send + Sync {
     /// Reads a range that is not empty; `None` if the version does not have all of it.
     async fn get(&self, at: &VersionKey, range: Range<u64>) -> Result<Option<Bytes>, OffsiteError>;
 
+    /// Like [`Self::get`] with hardly any retries, for a read that is likely to fail.
+    async fn try_get(
+        &self,
+        at: &VersionKey,
+        range: Range<u64>,
+    ) -> Result<Option<Bytes>, OffsiteError> {
+        self.get(at, range).await
+    }
+
     /// Lists versions and delete markers. `prefix` contains a slash.
     async fn list(&self, prefix: &str, cursor: Cursor) -> Result<ListPage, OffsiteError>;
 
     /// Deletes up to 1,000 versions, and returns those that remain.
     async fn delete(&self, versions: &[VersionKey]) -> Result<Vec<VersionKey>, OffsiteError>;
 
+    /// The lock of a version, also one that has ended.
     async fn lock_of(&self, at: &VersionKey) -> Result<Option<Lock>, OffsiteError>;
 
     /// Sets a lock in compliance mode.

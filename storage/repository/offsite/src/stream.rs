@@ -13,6 +13,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use crate::copy::{Publication, Replacement};
 use crate::format::root::Root;
 use crate::format::{MAX_OBJECT_BYTES, ObjectKind, ObjectName};
+use crate::objects::StoredObject;
 use crate::packs::PackListing;
 use crate::points::PointRoots;
 use crate::{OffsiteError, Repository, blocking};
@@ -40,6 +41,7 @@ impl Repository {
         points: &[PointId],
         out: &mut (dyn AsyncWrite + Send + Unpin),
     ) -> Result<StreamReport, OffsiteError> {
+        self.load_marks().await?;
         let (roots, mut written) = (self.list_roots().await?, HashSet::new());
         let (listed, mut report) =
             (self.load_packs(Some(&written)).await?, StreamReport::default());
@@ -107,7 +109,7 @@ impl Repository {
         Ok(report)
     }
 
-    /// The roots of a point whose packs all exist. Without keys, none can be told from a forgery.
+    /// The roots of a point without a lost pack. Without keys, none can be told from a forgery.
     async fn complete_roots(
         &self,
         points: &[PointRoots],
@@ -116,13 +118,35 @@ impl Repository {
     ) -> Result<Vec<Root>, OffsiteError> {
         let roots = points.iter().find(|point| point.id == id).map_or(&[][..], |it| &it.roots);
         let mut complete = Vec::new();
+        let mut failure = OffsiteError::NoSuchPoint { target: self.target(), point: id };
         for object in self.current_roots(roots) {
-            complete.extend(self.read_root(object).await?.filter(|it| packs.has_all(&it.packs)));
+            let root = self.read_root(object).await?.filter(|it| packs.has_all(&it.packs));
+            let Some(root) = root else { continue };
+            match self.first_damaged(&root, packs).await? {
+                Some(pack) => {
+                    failure = self.refusal(pack).unwrap_or_else(|| self.damaged(&pack.name));
+                }
+                None => complete.push(root),
+            }
         }
-        if complete.is_empty() {
-            return Err(OffsiteError::NoSuchPoint { target: self.target(), point: id });
+        if complete.is_empty() { Err(failure) } else { Ok(complete) }
+    }
+
+    /// A mark may be forged, so it only tells which packs to read.
+    async fn first_damaged<'a>(
+        &self,
+        root: &Root,
+        packs: &'a PackListing,
+    ) -> Result<Option<&'a StoredObject>, OffsiteError> {
+        for digest in &root.packs {
+            if let Some(pack) = packs.get(digest)
+                && !self.is_sound(pack)
+                && self.read_intact(pack, pack.original()).await?.is_none()
+            {
+                return Ok(Some(pack));
+            }
         }
-        Ok(complete)
+        Ok(None)
     }
 }
 

@@ -7,7 +7,7 @@
 
 use bytes::Bytes;
 use outrider_proto::ids::ChunkId;
-use outrider_proto::record::Record;
+use outrider_proto::record::{Header, MAGIC as RECORD_MAGIC, Record};
 use outrider_proto::wire::{Put, Reader};
 
 use super::{Digest, MAX_OBJECT_BYTES};
@@ -103,6 +103,26 @@ impl PackBuilder {
 /// The record `id`, if these bytes are an intact one.
 pub(crate) fn record(id: ChunkId, bytes: Bytes) -> Option<Record> {
     Record::decode(bytes).ok().filter(|record| record.id() == id)
+}
+
+/// Finds the intact records of a pack without its index.
+pub(crate) fn scan(content: &Bytes) -> Vec<IndexEntry> {
+    let record_at = |offset: usize| {
+        let rest = Some(&content[offset..]).filter(|rest| rest.starts_with(&RECORD_MAGIC))?;
+        let header = Header::decode(rest).ok().filter(|it| it.record_len() <= rest.len())?;
+        record(header.id, content.slice(offset..offset + header.record_len()))
+    };
+    let (mut entries, mut offset) = (Vec::new(), 0);
+    while offset < content.len() {
+        let Some(record) = record_at(offset) else {
+            offset += 1;
+            continue;
+        };
+        let len = record.bytes().len();
+        entries.push(IndexEntry { id: record.id(), offset: offset as u32, len: len as u32 });
+        offset += len;
+    }
+    entries
 }
 
 /// Whether the index and all records of a pack are intact.

@@ -71,7 +71,10 @@ impl AzureStore {
                 id: id.map(str::to_owned),
                 size: xml::text(properties, "Content-Length")?.parse().ok()?,
                 written_unix_ms: xml::unix_ms(written)?,
+                // Not `Content-MD5`, which a client can set to any value.
+                etag: xml::text(properties, "Etag").map(str::to_owned),
                 is_delete_marker: false,
+                is_archived: xml::text(properties, "AccessTier") == Some("Archive"),
             };
             // A foreign name may be percent-encoded as a whole.
             let key = xml::text(blob, "Name")?.strip_prefix(&self.prefix);
@@ -123,6 +126,15 @@ impl ObjectStore for AzureStore {
     async fn get(&self, at: &VersionKey, range: Range<u64>) -> Result<Option<Bytes>, OffsiteError> {
         let request = self.blob_request(RequestClass::Read, Method::GET, at);
         self.http.read(request.range("x-ms-range", &range)).await
+    }
+
+    async fn try_get(
+        &self,
+        at: &VersionKey,
+        range: Range<u64>,
+    ) -> Result<Option<Bytes>, OffsiteError> {
+        let request = self.blob_request(RequestClass::Read, Method::GET, at);
+        self.http.read(request.range("x-ms-range", &range).with_one_retry()).await
     }
 
     async fn list(&self, prefix: &str, cursor: Cursor) -> Result<ListPage, OffsiteError> {

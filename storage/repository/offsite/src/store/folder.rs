@@ -224,8 +224,7 @@ fn files(dir: &Path, start: &str) -> io::Result<Vec<(String, Version)>> {
         if metadata.is_file() {
             let written = metadata.modified()?.duration_since(UNIX_EPOCH).unwrap_or_default();
             let (size, written_unix_ms) = (metadata.len(), written.as_millis() as u64);
-            files
-                .push((name, Version { id: None, size, written_unix_ms, is_delete_marker: false }));
+            files.push((name, Version { size, written_unix_ms, ..Version::default() }));
         }
     }
     Ok(files)

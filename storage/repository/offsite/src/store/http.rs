@@ -35,6 +35,7 @@ const MAX_REASON_CHARS: usize = 200;
 /// Error codes below status 500 that a new attempt can cure.
 const TRANSIENT_CODES: [&str; 3] = ["RequestTimeout", "IncompleteBody", "OperationAborted"];
 const CHECKSUM_CODES: [&str; 3] = ["BadDigest", "Md5Mismatch", "XAmzContentChecksumMismatch"];
+const ARCHIVE_CODES: [&str; 3] = ["InvalidObjectState", "BlobArchived", "BlobBeingRehydrated"];
 const DENIAL_CODES: [&str; 3] = ["ExpiredToken", "InvalidToken", "TokenRefreshRequired"];
 
 /// The class by which a request is billed.
@@ -57,6 +58,7 @@ pub(super) struct Request {
     pub(super) headers: BTreeMap<&'static str, String>,
     pub(super) body: Bytes,
     range_bytes: usize,
+    max_attempts: u32,
     /// Whether its checksum is wrong on purpose, so that a refusal is not retried.
     pub(super) is_checksum_test: bool,
 }
@@ -72,6 +74,7 @@ impl Request {
             headers,
             body: Bytes::new(),
             range_bytes: 0,
+            max_attempts: u32::MAX,
             is_checksum_test: false,
         }
     }
@@ -92,6 +95,10 @@ impl Request {
     pub(super) fn range(self, header: &'static str, range: &Range<u64>) -> Self {
         Self { range_bytes: (range.end - range.start) as usize, ..self }
             .header(header, format!("bytes={}-{}", range.start, range.end - 1))
+    }
+
+    pub(super) fn with_one_retry(self) -> Self {
+        Self { max_attempts: 2, ..self }
     }
 
     /// Adds a body with its MD5, the one checksum that all providers check.
@@ -276,7 +283,7 @@ impl HttpClient {
                 None => format!("no progress for {:?}", self.tuning.stall_timeout),
             };
             attempts += 1;
-            if attempts >= self.tuning.max_attempts {
+            if attempts >= self.tuning.max_attempts.min(request.max_attempts) {
                 return Err(OffsiteError::Unavailable { target: self.target.clone(), reason });
             }
             tracing::debug!(path = request.path, reason, "request failed; will retry");
@@ -294,6 +301,8 @@ impl HttpClient {
             matches!(response.status, 401 | 403) || DENIAL_CODES.contains(&&*response.code());
         Err(if response.is_full() {
             OffsiteError::Full { target, reason }
+        } else if ARCHIVE_CODES.contains(&&*response.code()) {
+            OffsiteError::Archived { target, reason }
         } else if is_denied {
             OffsiteError::Denied { target, reason }
         } else {

@@ -23,6 +23,8 @@ use crate::{Credentials, OffsiteError, TargetConfig, blocking};
 const DEFAULT_REGION: &str = "us-east-1";
 /// From this size on, the time that MD5 takes matters.
 const MIN_CRC_BYTES: usize = 1 << 20;
+/// `GLACIER_IR` is online. Other archive tiers are recognised when a read is refused.
+const ARCHIVE_CLASSES: [&str; 2] = ["GLACIER", "DEEP_ARCHIVE"];
 const NAMESPACE: &str = "http://s3.amazonaws.com/doc/2006-03-01/";
 
 pub(super) struct S3Store {
@@ -115,7 +117,10 @@ impl S3Store {
                 id: xml::text(entry, "VersionId").map(str::to_owned),
                 size: if is_delete_marker { 0 } else { xml::text(entry, "Size")?.parse().ok()? },
                 written_unix_ms: xml::unix_ms(xml::text(entry, "LastModified")?)?,
+                etag: xml::text(entry, "ETag").map(str::to_owned),
                 is_delete_marker,
+                is_archived: xml::text(entry, "StorageClass")
+                    .is_some_and(|class| ARCHIVE_CLASSES.contains(&class)),
             };
             let key = decode(xml::text(entry, "Key")?);
             page.versions.push((key.strip_prefix(&self.prefix)?.to_owned(), version));
@@ -157,6 +162,15 @@ impl ObjectStore for S3Store {
     async fn get(&self, at: &VersionKey, range: Range<u64>) -> Result<Option<Bytes>, OffsiteError> {
         let request = self.object_request(RequestClass::Read, Method::GET, at);
         self.http.read(request.range("range", &range)).await
+    }
+
+    async fn try_get(
+        &self,
+        at: &VersionKey,
+        range: Range<u64>,
+    ) -> Result<Option<Bytes>, OffsiteError> {
+        let request = self.object_request(RequestClass::Read, Method::GET, at);
+        self.http.read(request.range("range", &range).with_one_retry()).await
     }
 
     async fn list(&self, prefix: &str, cursor: Cursor) -> Result<ListPage, OffsiteError> {

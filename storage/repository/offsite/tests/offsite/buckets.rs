@@ -8,7 +8,7 @@ use outrider_offsite::TargetConfig;
 
 use crate::fixture::{self, FABRIC};
 use crate::proxy::Proxy;
-use crate::{faults, locks};
+use crate::{damage, faults, locks};
 
 pub(crate) struct Case {
     pub(crate) server: Arc<ObjectServer>,
@@ -58,6 +58,19 @@ async fn faults_of_s3(kind: ServerKind) {
     );
 }
 
+async fn damage_of_s3(kind: ServerKind) {
+    run!(kind;
+        damage::archived_packs_are_not_reused,
+        damage::a_verification_ends_around_an_unreadable_pack,
+        damage::an_outage_of_reads_is_not_damage,
+        damage::a_full_target_is_emptied,
+        damage::damage_in_a_full_target_is_known_through_the_caller,
+        damage::a_locked_mark_is_revoked,
+        damage::an_overwrite_of_the_same_size_is_found,
+        damage::a_moved_bucket_is_locked_again,
+    );
+}
+
 async fn locks_of_s3(kind: ServerKind) {
     run!(kind;
         locks::a_stolen_key_destroys_nothing,
@@ -72,6 +85,16 @@ async fn locks_of_s3(kind: ServerKind) {
 #[tokio::test]
 async fn minio_with_faults() {
     faults_of_s3(ServerKind::Minio).await;
+}
+
+#[tokio::test]
+async fn minio_with_damage() {
+    damage_of_s3(ServerKind::Minio).await;
+}
+
+#[tokio::test]
+async fn seaweedfs_with_damage() {
+    damage_of_s3(ServerKind::SeaweedFs).await;
 }
 
 #[tokio::test]
@@ -97,6 +120,10 @@ async fn azurite_with_faults() {
         faults::bad_keys_and_a_full_target_are_not_retried,
         faults::a_cut_listing_is_never_taken_for_a_whole_one,
         faults::two_fabrics_share_a_bucket,
+        damage::archived_packs_are_not_reused,
+        damage::a_verification_ends_around_an_unreadable_pack,
+        damage::an_outage_of_reads_is_not_damage,
+        damage::a_full_target_is_emptied,
         faults::a_shared_access_signature_is_enough_but_locks_are_refused,
     );
 }

@@ -35,10 +35,14 @@ async fn copy_expire_and_restore(config: &TargetConfig) {
     let report = repository.maintain(&[old.id()], None).await.unwrap();
     assert!(report.deleted_objects >= 3, "{report:?}");
     assert_eq!(
-        (report.removed, report.failed_deletes, report.tampered_objects),
+        (
+            report.removed,
+            report.failed_deletes,
+            repository.survey().await.unwrap().tampered_objects
+        ),
         (vec![old.id()], 0, 0)
     );
-    assert_eq!(repository.verify(100, 0).await.unwrap().damaged_points, []);
+    assert_eq!(repository.verify(100, 0).await.unwrap().survey.damaged_points, []);
     assert_eq!(point_ids(config).await, [new.id()]);
     new.assert_restores(config).await;
 }

@@ -10,7 +10,7 @@ use tempfile::TempDir;
 
 use crate::fixture::{DAY, SkewedClock, TestPoint, config, files, locked, open, point_ids};
 
-async fn folder() -> (TempDir, TargetConfig) {
+pub(crate) async fn folder() -> (TempDir, TargetConfig) {
     let dir = tempfile::tempdir().unwrap();
     let mut config = config(dir.path().to_str().unwrap());
     config.cache_dir = Some(dir.path().join("cache"));
@@ -18,7 +18,7 @@ async fn folder() -> (TempDir, TargetConfig) {
     (dir, config)
 }
 
-fn flip_byte(file: &Path, position: impl FnOnce(usize) -> usize) {
+pub(crate) fn flip_byte(file: &Path, position: impl FnOnce(usize) -> usize) {
     let mut content = std::fs::read(file).unwrap();
     let at = position(content.len());
     content[at] ^= 1;
@@ -146,10 +146,14 @@ async fn verification_finds_damage_and_another_copy_repairs_it() {
         let (repository, point) = (open(&config).await, TestPoint::range(0..95));
         let packs = point.copy(&repository).await.point.packs;
         assert_eq!(repository.verify(20, 1).await.unwrap().packs_read, packs.div_ceil(5));
-        assert_eq!(repository.verify(100, 1).await.unwrap().damaged_points, []);
+        assert_eq!(repository.verify(100, 1).await.unwrap().survey.damaged_points, []);
         damage(dir.path());
         point.restore(&config).await.expect_err("damaged");
-        assert_eq!(repository.verify(100, 1).await.unwrap().damaged_points, [point.id()], "{case}");
+        assert_eq!(
+            repository.verify(100, 1).await.unwrap().survey.damaged_points,
+            [point.id()],
+            "{case}"
+        );
         assert_eq!(
             repository.maintain(&[], None).await.unwrap().incomplete,
             [point.id()],
@@ -159,7 +163,7 @@ async fn verification_finds_damage_and_another_copy_repairs_it() {
         assert!(point.copy(&open(&config).await).await.progress.sent_records <= 11);
         point.assert_restores(&config).await;
         let repository = open(&config).await;
-        assert_eq!(repository.verify(100, 1).await.unwrap().damaged_points, [], "{case}");
+        assert_eq!(repository.verify(100, 1).await.unwrap().survey.damaged_points, [], "{case}");
         assert_eq!(repository.maintain(&[], None).await.unwrap().incomplete, []);
         assert_eq!(files(dir.path(), "points").len(), 1);
         point.assert_restores(&config).await;

@@ -47,10 +47,10 @@ pub(crate) async fn a_stolen_key_destroys_nothing(case: Case) {
     point.assert_restores(&case.config()).await;
     let repository = open(&config).await;
     assert_eq!(repository.points().await.unwrap().tampered_objects, 1);
-    assert_eq!(repository.verify(100, 0).await.unwrap().damaged_points, []);
+    assert_eq!(repository.verify(100, 0).await.unwrap().survey.damaged_points, []);
     let report = repository.maintain(&[point.id()], None).await.unwrap();
     assert_eq!((report.still_locked, report.deleted_objects), (vec![point.id()], 0));
-    assert_eq!(report.tampered_objects, stored.packs + 1);
+    assert_eq!(repository.survey().await.unwrap().tampered_objects, stored.packs + 1);
 
     let earlier = TargetConfig { as_of_unix_ms: Some(before), ..case.config() };
     assert_eq!(point_ids(&earlier).await, [point.id()]);

@@ -2,9 +2,11 @@
 
 mod azure_mock;
 mod buckets;
+mod damage;
 mod faults;
 mod fixture;
 mod folders;
 mod golden;
 mod locks;
 mod proxy;
+mod repairs;

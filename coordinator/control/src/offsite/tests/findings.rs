@@ -1,0 +1,77 @@
+use super::*;
+
+/// A survey by which a pack and these points are damaged, or nothing if there are none.
+fn surveyed(damaged: &[PointId]) -> rpc::TargetJobOutcome {
+    let damaged_objects = Vec::from_iter(damaged.first().map(|_| "pack".to_owned()));
+    rpc::TargetJobOutcome {
+        damaged: damaged.iter().map(ToString::to_string).collect(),
+        findings: Some(rpc::TargetFindings { damaged_objects, ..Default::default() }),
+        ..Default::default()
+    }
+}
+
+#[test]
+fn a_copy_that_the_fabric_cannot_make_again_is_rebuilt_and_only_explained_damage_is_cleared() {
+    for is_explained in [true, false] {
+        let mut s = Scene::new();
+        let points = s.copied::<1>();
+        let (job, _) = s.maintain();
+        let mut outcome = surveyed(&points);
+        outcome.findings.take_if(|_| !is_explained);
+        s.end(&job, &points, outcome);
+        let [copy] = s.round();
+        assert_eq!(copy.suspects.len(), usize::from(is_explained));
+        s.end(&copy, &[], failure(false));
+        let [job] = s.round();
+        assert!(
+            matches!(&job.work, Work::Maintain(work) if work.repair == [points[0].to_string()])
+        );
+        s.end(&job, &points, surveyed(&[]));
+        let [] = s.round();
+        assert_eq!(s.has_alarm(AlarmCode::CopyDamaged), !is_explained);
+    }
+}
+
+#[test]
+fn a_copy_that_ran_while_damage_was_found_is_judged_again() {
+    let mut s = Scene::new();
+    let point = s.back_up();
+    let [copy] = s.round();
+    let (job, _) = s.maintain();
+    s.leader.pass(SECOND);
+    s.end(&job, &[], rpc::TargetJobOutcome { damaged: Vec::new(), ..surveyed(&[point]) });
+    let [] = s.round();
+    s.end(&copy, &[point], Default::default());
+    let [next] = s.round();
+    assert!(matches!(next.work, Work::Maintain(_)));
+}
+
+#[test]
+fn a_failed_maintenance_still_reports_lost_locks_and_unreadable_objects() {
+    let mut s = Scene::new();
+    let point = s.back_up();
+    let [copy] = s.round();
+    s.end(&copy, &[point], rpc::TargetJobOutcome { needs_maintenance: true, ..Default::default() });
+    let [job] = s.round();
+    assert!(s.repository().copies[&point].immutable_until_ms > 0);
+
+    let sealed = rpc::SealedPoint { point_id: point.to_string(), ..Default::default() };
+    let findings =
+        rpc::TargetFindings { archived_objects: 1, unreadable_objects: 1, ..Default::default() };
+    let report = rpc::TargetJobReport {
+        job_id: job.id,
+        done_bytes: 0,
+        copies: vec![rpc::StoredCopy { point: Some(sealed), ..Default::default() }],
+        outcome: Some(rpc::TargetJobOutcome { findings: Some(findings), ..failure(false) }),
+    };
+    s.leader.storage_sends(&job.node, storage_up::What::TargetJob(Box::new(report)));
+    let [] = s.round();
+    let repository = s.repository();
+    assert_eq!(
+        (repository.copies[&point].immutable_until_ms, repository.immutable_until_ms),
+        (0, 0)
+    );
+    let codes =
+        [AlarmCode::CopyLockExpiring, AlarmCode::TargetArchived, AlarmCode::TargetUnreadable];
+    assert_eq!(codes.map(|code| s.has_alarm(code)), [true; 3]);
+}
