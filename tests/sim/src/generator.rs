@@ -4,12 +4,13 @@
 //! no fabric would live long enough for three rare events of one family to meet.
 
 mod jobs;
+mod offsite;
 
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
 
-use crate::story::{BUCKET, Command, Fault, SPARE_NODES, Shape, Step, Story, VmEvent};
+use crate::story::{Command, Fault, SPARE_NODES, Shape, Step, Story, VmEvent};
 
 const HOUR: u32 = 60;
 const DAY: u32 = 24 * HOUR;
@@ -328,29 +329,6 @@ impl Generator {
         let (last, daily) = self.pick(&[(1, 0), (4, 0), (0, 2)]);
         self.command(Command::Keep { group, last, daily, monthly: 0 });
         self.backups(vm);
-    }
-
-    fn offsite(&mut self) {
-        let (group, vm, point) = (self.rng.random_range(0..2), self.any_vm(), self.any_point());
-        match self.rng.random_range(0..12) {
-            0 => self.command(Command::RemoveCopyPolicy { group }),
-            1 => self.command(Command::RemoveTarget),
-            2 => self.command(Command::DeleteCopy { point }),
-            3 => self.fault(Fault::Isolate(BUCKET.to_owned())),
-            4 | 5 => self.command(Command::MaintainTarget),
-            _ => {
-                self.command(Command::Group {
-                    group,
-                    vm,
-                    own_keys: false,
-                    lock_days: 0,
-                    daily: false,
-                });
-                let (last, latest) = (self.pick(&[0, 1, 1, 4]), self.rng.random_ratio(1, 4));
-                self.command(Command::CopyPolicy { group, last, latest });
-                self.backups(vm);
-            }
-        }
     }
 
     fn backups(&mut self, vm: u8) {

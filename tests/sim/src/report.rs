@@ -14,6 +14,7 @@ pub(crate) const RARE_STATES: &[&str] = &[
     "a VM inherited a history",
     "a VM was called protected",
     "a backup continued from its journal",
+    "a VM was no longer copied",
     "a backup continued on another host",
     "a backup reused pages of its base",
     "a backup waited for space",

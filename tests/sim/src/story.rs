@@ -163,6 +163,10 @@ pub enum Command {
         lock_days: u16,
         daily: bool,
     },
+    /// Creates or changes the group, and gives it the pattern `*`.
+    GroupOfAll {
+        group: u8,
+    },
     LeaveGroup {
         group: u8,
         vm: u8,
@@ -186,14 +190,12 @@ pub enum Command {
     AcceptRetention {
         group: u8,
     },
-    /// Creates or changes the group's copy policy, and the target. `last` is 0 to keep everything.
-    CopyPolicy {
-        group: u8,
-        last: u8,
-        latest: bool,
-    },
+    /// Creates or changes a copy policy, and adds the target if it is missing.
+    CopyPolicy(CopyRules),
     RemoveCopyPolicy {
         group: u8,
+        #[serde(default)]
+        second: bool,
     },
     RemoveTarget,
     MaintainTarget,
@@ -273,6 +275,24 @@ pub enum Command {
         coordinator: u8,
     },
     TransferLeader,
+}
+
+/// A copy policy. Without `last` and `daily`, it keeps everything.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct CopyRules {
+    /// `--group`.
+    pub group: u8,
+    /// Which of the group's two policies it is.
+    pub second: bool,
+    /// `--keep-last`.
+    pub last: u8,
+    /// `--keep-daily`.
+    pub daily: u8,
+    /// `--select latest`.
+    pub latest: bool,
+    /// Whether it has a daily `--schedule`.
+    pub nightly: bool,
 }
 
 impl fmt::Display for Story {

@@ -5,6 +5,7 @@ mod bucket;
 mod claims;
 mod clocks;
 mod coordinators;
+mod copy_policies;
 mod hypervisor;
 mod log;
 mod network;
@@ -123,6 +124,7 @@ impl World {
     async fn watch(self: &Rc<Self>) {
         while !self.recorder.has_failed() {
             sleep(Duration::from_millis(500)).await;
+            self.forget_destroyed_copies();
             self.consult_oracle();
         }
     }

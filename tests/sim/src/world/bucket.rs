@@ -1,6 +1,6 @@
-//! A model of an off-site bucket, and of the storage nodes' jobs on it. It judges what the leader expires.
+//! A model of an off-site bucket, and of the storage nodes' jobs on it.
 
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
@@ -29,23 +29,13 @@ const MAX_JOB_MS: u64 = 600;
 #[derive(Default)]
 pub(super) struct Bucket {
     copies: RefCell<BTreeMap<PointId, rpc::SealedPoint>>,
-    /// The copies that an operator has tried to delete.
-    given_up: RefCell<BTreeSet<PointId>>,
-    /// The fewest copies of a VM that any policy was to keep. `None`: all.
-    least_kept: Cell<Option<usize>>,
 }
 
 type Reports = mpsc::UnboundedSender<rpc::StorageUp>;
 
 impl Bucket {
-    /// `last` is 0 for a policy that keeps everything.
-    pub(super) fn policy_set(&self, last: u8) {
-        let kept = (last > 0).then(|| usize::from(last).max(3));
-        self.least_kept.set(kept.into_iter().chain(self.least_kept.get()).min());
-    }
-
-    pub(super) fn copy_deleted(&self, point: PointId) {
-        self.given_up.borrow_mut().insert(point);
+    pub(super) fn points(&self) -> BTreeSet<PointId> {
+        self.copies.borrow().keys().copied().collect()
     }
 
     /// A point that should be on the bucket by the state, and is not.
@@ -104,7 +94,7 @@ impl World {
     async fn run_job(self: Rc<Self>, node: String, job: rpc::TargetJob, reports: Reports) {
         let is_probe = matches!(job.work, Some(Work::Probe(_)));
         if let Some(Work::Maintain(work)) = &job.work {
-            self.check_holds(&work.expired);
+            self.check_expiry(&work.expired);
         }
         sleep(Duration::from_millis(if is_probe { 1 } else { rand::random_range(..MAX_JOB_MS) }))
             .await;
@@ -143,39 +133,11 @@ impl World {
                 return Some(vec![point]);
             }
             Work::Maintain(work) => {
-                work.expired
-                    .iter()
-                    .for_each(|id| self.expire(id.parse().expect("the id of a point")));
+                copies.borrow_mut().retain(|id, _| !work.expired.contains(&id.to_string()));
             }
             Work::Verify(_) => {}
             Work::Retrieve(_) | Work::Connect(_) | Work::Pull(_) => return None,
         }
         Some(copies.borrow().values().cloned().collect())
-    }
-
-    fn check_holds(&self, expired: &[String]) {
-        let given_up = self.bucket.given_up.borrow();
-        for id in expired.iter().flat_map(|id| id.parse()).filter(|id| !given_up.contains(id)) {
-            if self.claims.is_held(id) && self.network.is_healthy() {
-                let text = format!("the off-site copy of {} expires", self.claims.label(id));
-                self.recorder.fail("a hold lasts until it is released", text);
-            }
-        }
-    }
-
-    fn expire(&self, id: PointId) {
-        let Bucket { copies, given_up, least_kept } = &self.bucket;
-        let (mut copies, given_up) = (copies.borrow_mut(), given_up.borrow());
-        if copies.remove(&id).is_none() || given_up.contains(&id) {
-            return;
-        }
-        self.recorder.tell(format!("the off-site copy of {} expires", self.claims.label(id)));
-        self.recorder.reach("an off-site copy expired");
-        let others: BTreeSet<_> = copies.keys().chain(&*given_up).collect();
-        let left = others.into_iter().filter(|other| self.claims.is_same_vm(id, **other)).count();
-        if least_kept.get().is_none_or(|least| left < least) {
-            let text = format!("the VM of {} has {left} copies left", self.claims.label(id));
-            self.recorder.fail("off-site copies expire only by their policy", text);
-        }
     }
 }

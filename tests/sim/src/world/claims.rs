@@ -15,6 +15,7 @@ use outrider_state::{Change, State};
 use parking_lot::Mutex;
 
 use super::clocks::Clocks;
+use super::copy_policies::CopyLedger;
 use super::recorder::Recorder;
 use super::vms::Checkpoint;
 use crate::oracle::Oracle;
@@ -32,6 +33,7 @@ pub(super) struct Claims {
     oracle: Oracle,
     delete_delay_ms: u64,
     ledger: Mutex<Ledger>,
+    pub(super) copies: Mutex<CopyLedger>,
 }
 
 #[derive(Default)]
@@ -135,6 +137,7 @@ impl Claims {
             oracle,
             delete_delay_ms: u64::from(shape.delete_delay_minutes) * 60_000,
             ledger: Mutex::default(),
+            copies: Mutex::default(),
         }
     }
 
@@ -174,6 +177,7 @@ impl Claims {
     }
 
     pub(super) fn backup_began(&self, point: PointId, checkpoint: Checkpoint) {
+        self.copies.lock().backup_began(point, self.clocks.true_ms());
         self.ledger.lock().history(point).checkpoints.push(checkpoint);
     }
 
@@ -199,11 +203,6 @@ impl Claims {
         let mut ledger = self.ledger.lock();
         let losses = ledger.losses;
         ledger.history(point).hold.is_some_and(|hold| hold.is_in_state(losses))
-    }
-
-    pub(super) fn is_same_vm(&self, a: PointId, b: PointId) -> bool {
-        let ledger = self.ledger.lock();
-        ledger.vm_of(a) == ledger.vm_of(b)
     }
 
     /// Records a lock that all storage nodes have confirmed. An outdated state lists a removed point for
@@ -274,6 +273,7 @@ impl Claims {
             .jobs
             .iter()
             .any(|job| matches!(job.work, Work::Restore(_)) && job.has_ended() && !job.host_clean);
+        self.copies.lock().applied(change, (before, after), ledger.losses.state);
         // A point that returns from its root record may never have been committed.
         for point in after.points.values() {
             if !ledger.committed.contains(&point.id) {

@@ -148,6 +148,11 @@ impl World {
                 };
                 self.create_or_edit_group(group_name(group), changes).await
             }
+            Command::GroupOfAll { group } => {
+                let name_patterns = Some(rpc::Texts { texts: vec!["*".to_owned()] });
+                let changes = rpc::GroupChanges { name_patterns, ..Default::default() };
+                self.create_or_edit_group(group_name(group), changes).await
+            }
             Command::LeaveGroup { group, vm } => {
                 let remove_vms = vec![self.vms.key(vm).to_string()];
                 self.edit_group(
@@ -181,10 +186,12 @@ impl World {
                     rpc::AcceptRetentionRequest { group: group_name(group), vm: String::new() };
                 self.order(method!(RetentionClient::accept_retention), request).await
             }
-            Command::CopyPolicy { group, last, latest } => {
-                self.set_copy_policy(group_name(group), last, latest).await
+            Command::CopyPolicy(rules) => {
+                self.set_copy_policy(group_name(rules.group), rules).await
             }
-            Command::RemoveCopyPolicy { group } => self.remove_copy_policy(group_name(group)).await,
+            Command::RemoveCopyPolicy { group, second } => {
+                self.remove_copy_policy(&group_name(group), second).await
+            }
             Command::RemoveTarget => self.remove_target().await,
             Command::MaintainTarget => self.maintain_target().await,
             Command::ForgetVm { vm } => self.forget_vm(vm).await,

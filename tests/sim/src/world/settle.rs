@@ -84,7 +84,7 @@ impl World {
             }
             self.claims.settled(&state);
             self.pause_groups(&state).await;
-            match self.unsettled(&state) {
+            match self.unsettled(&state).or(self.unmet_copy_policy(&state).await) {
                 None => {
                     self.read_all(&state).await;
                     return self.check_hosts(&state).await;

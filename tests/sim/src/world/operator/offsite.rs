@@ -5,7 +5,7 @@ use outrider_proto::rpc;
 use outrider_proto::rpc::targets_client::TargetsClient;
 use tonic::Status;
 
-use crate::story::BUCKET;
+use crate::story::{BUCKET, CopyRules};
 use crate::world::World;
 use crate::world::rpc::method;
 
@@ -14,28 +14,34 @@ impl World {
     pub(super) async fn set_copy_policy(
         &self,
         group: String,
-        last: u8,
-        latest: bool,
+        CopyRules { second, last, daily, latest, nightly, .. }: CopyRules,
     ) -> Result<(), Status> {
         let request = rpc::ListTargetsRequest::default();
         let targets = self.ask(method!(TargetsClient::list_targets), request).await?.targets;
         if targets.is_empty() {
             self.add_target().await?;
         }
-        let exists = targets.iter().flat_map(|target| &target.policies).any(|p| p.name == group);
+        let policy = policy_name(&group, second);
+        let exists = targets.iter().flat_map(|target| &target.policies).any(|p| p.name == policy);
         let changes = rpc::CopyPolicyChanges {
+            schedule: Some(rpc::Texts {
+                texts: Vec::from_iter(nightly.then(|| "daily at 01:00".to_owned())),
+            }),
             select: Some(if latest { "latest" } else { "all" }.to_owned()),
-            keep: Some(rpc::RetentionRule { last: last.into(), ..Default::default() }),
+            keep: Some(rpc::RetentionRule {
+                last: last.into(),
+                daily: daily.into(),
+                ..Default::default()
+            }),
             ..Default::default()
         };
         let request = rpc::ChangeCopyPolicyRequest {
-            policy: group.clone(),
+            policy,
             target: if exists { "" } else { BUCKET }.to_owned(),
             group,
             changes: Some(changes),
             ..Default::default()
         };
-        self.bucket.policy_set(last);
         self.order(method!(TargetsClient::change_copy_policy), request).await
     }
 
@@ -57,7 +63,8 @@ impl World {
         self.order(method!(TargetsClient::change_target), request).await
     }
 
-    pub(super) async fn remove_copy_policy(&self, policy: String) -> Result<(), Status> {
+    pub(super) async fn remove_copy_policy(&self, group: &str, second: bool) -> Result<(), Status> {
+        let policy = policy_name(group, second);
         let request = rpc::ChangeCopyPolicyRequest { policy, remove: true, ..Default::default() };
         self.order(method!(TargetsClient::change_copy_policy), request).await
     }
@@ -81,11 +88,14 @@ impl World {
     }
 
     pub(super) async fn delete_copy(&self, point: PointId) -> Result<(), Status> {
-        self.bucket.copy_deleted(point);
         let request = rpc::DeleteCopiesRequest {
             target: BUCKET.to_owned(),
             point_ids: vec![point.to_string()],
         };
         self.order(method!(TargetsClient::delete_copies), request).await
     }
+}
+
+fn policy_name(group: &str, second: bool) -> String {
+    format!("{group}-{}", if second { "b" } else { "a" })
 }
