@@ -17,6 +17,7 @@ use outrider_terminal::{CommandError, CommandResult, output};
 use serde::Serialize;
 
 use super::connect::Connection;
+use super::targets::losses;
 use options::GroupOptions;
 use shown::changed;
 
@@ -119,6 +120,9 @@ pub(super) enum Command {
         /// Delete the recovery points of its VMs, too, even the last ones. They can be undeleted like other deleted points
         #[arg(long, conflicts_with = "keep_points")]
         delete_points: bool,
+        /// Show what becomes of its VMs and their off-site copies, and change nothing
+        #[arg(long)]
+        dry_run: bool,
         #[command(flatten)]
         connection: Connection,
     },
@@ -148,7 +152,7 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
             if dry_run {
                 return preview(&operator, request, PREVIEW_DAYS, rule, json).await;
             }
-            let reply = operator.change_group(request).await?;
+            let reply = apply(&operator, request, json).await?;
             let group = reply.group.clone().unwrap_or_default();
             let name = &group.name;
             if rule.is_some() {
@@ -215,7 +219,7 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
             if dry_run {
                 return preview(&operator, request, PREVIEW_DAYS, None, json).await;
             }
-            let reply = operator.change_group(request).await?;
+            let reply = apply(&operator, request, json).await?;
             changed(&reply, json);
             if !json && reply.unchanged {
                 eprintln!("unchanged; the group has these settings already");
@@ -246,7 +250,7 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
         Command::Retention(command) => return retention::run(command, json).await,
         Command::Pause { group, connection } => pause(&connection, group, true, json).await?,
         Command::Resume { group, connection } => pause(&connection, group, false, json).await?,
-        Command::Delete { group, keep_points, delete_points, connection } => {
+        Command::Delete { group, keep_points, delete_points, dry_run, connection } => {
             let operator = connection.open()?;
             let request = |preview| rpc::ChangeGroupRequest {
                 group: group.clone(),
@@ -254,7 +258,13 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
                 preview,
                 ..Default::default()
             };
-            let points = operator.change_group(request(true)).await?.points;
+            let plan = operator.change_group(request(true)).await?;
+            losses::warn(plan.copy_loss.as_ref().filter(|_| !json));
+            if dry_run {
+                shown::planned_deletion(&plan, json);
+                return Ok(ExitCode::SUCCESS);
+            }
+            let points = plan.points;
             if points > 0 && !keep_points && !delete_points {
                 return Err(CommandError::refused(format!(
                     "there are recovery points ({points}) of the VMs of protection group {group:?}"
@@ -286,6 +296,19 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
     Ok(ExitCode::SUCCESS)
 }
 
+/// Creates or changes a group, after a warning about the off-site copies that this stops.
+async fn apply(
+    operator: &Operator,
+    request: rpc::ChangeGroupRequest,
+    json: bool,
+) -> Result<rpc::ChangeGroupReply, CommandError> {
+    if !json {
+        let preview = rpc::ChangeGroupRequest { preview: true, ..request.clone() };
+        losses::warn(operator.change_group(preview).await?.copy_loss.as_ref());
+    }
+    Ok(operator.change_group(request).await?)
+}
+
 /// Shows a group as it would be after `request`. `rule`: its retention policy, if that is to change.
 async fn preview(
     operator: &Operator,
@@ -298,6 +321,7 @@ async fn preview(
         operator.change_group(rpc::ChangeGroupRequest { preview: true, days, ..request }).await?;
     shown::preview(&reply, &operator.vms("").await?, json);
     if !json {
+        losses::warn(reply.copy_loss.as_ref());
         let id = reply.group.unwrap_or_default().group_id;
         let stored =
             operator.retention_rules().await?.into_iter().find(|group| group.group_id == id);

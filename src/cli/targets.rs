@@ -1,6 +1,7 @@
 //! `outrider target`
 
 mod copies;
+pub(super) mod losses;
 mod policy;
 mod run;
 mod text;
@@ -19,6 +20,7 @@ use outrider_proto::shell::quote;
 use outrider_settings::target::{TargetChanges, TargetCredentials};
 use outrider_terminal::{CommandError, CommandResult, output};
 
+use self::losses::PlannedChange;
 pub(super) use self::text::point_copies;
 use super::connect::Connection;
 use super::show;
@@ -60,6 +62,8 @@ pub(super) enum Command {
     /// Copy policies: which recovery points are copied to a target, when, and for how long
     #[command(subcommand)]
     Policy(policy::Command),
+    /// Confirm that VMs are no longer copied to a target, also to a removed one. This ends their alarm
+    ConfirmStop(losses::ConfirmArgs),
     /// Copy now: all queued recovery points, and the latest one of each VM
     Copy(run::RunArgs),
     /// Renew locks, apply retention and collect garbage now
@@ -119,6 +123,7 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
         }
         Command::Remove { target, dry_run } => remove(target, dry_run, json).await,
         Command::Policy(command) => policy::run(command, json).await,
+        Command::ConfirmStop(args) => losses::confirm(args, json).await,
         Command::Copy(args) => run::copy(args, json).await,
         Command::Maintain(args) => run::maintain(args, json).await,
         Command::Verify(args) => run::verify(args, json).await,
@@ -195,9 +200,11 @@ async fn remove(
     dry_run: bool,
     json: bool,
 ) -> CommandResult {
+    let operator = connection.open()?;
+    losses::warn_before(&operator, PlannedChange::RemoveTarget(name.clone()), json).await?;
     let request =
         rpc::ChangeTargetRequest { target: name, remove: true, dry_run, ..Default::default() };
-    let reply = connection.open()?.change_target(request).await?;
+    let reply = operator.change_target(request).await?;
     if json {
         output::result(true, &TargetChange::from(&reply));
         return Ok(ExitCode::SUCCESS);

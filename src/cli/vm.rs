@@ -16,6 +16,7 @@ use serde::Serialize;
 
 use super::connect::Connection;
 use super::show;
+use super::targets::losses::{self, PlannedChange};
 
 /// How long a host has to remove change tracking, and how often the command looks.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -150,7 +151,9 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
         Command::Pause { vm, connection } => pause(&vm, true, &connection, json).await,
         Command::Resume { vm, connection } => pause(&vm, false, &connection, json).await,
         Command::Forget { vm, connection } => {
-            let forgotten = connection.open()?.forget_vm(&vm).await?;
+            let operator = connection.open()?;
+            losses::warn_before(&operator, PlannedChange::ForgetVm(vm.clone()), json).await?;
+            let forgotten = operator.forget_vm(&vm).await?;
             let (name, points) = (&forgotten.name, forgotten.points);
             if json {
                 output::result(true, &ForgottenVm::from(&forgotten));
@@ -166,7 +169,10 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
             Ok(ExitCode::SUCCESS)
         }
         Command::Inherit { vm, from, connection } => {
-            let heir = connection.open()?.inherit_vm(&vm, &from).await?;
+            let operator = connection.open()?;
+            let request = rpc::InheritVmRequest { vm: vm.clone(), from: from.clone() };
+            losses::warn_before(&operator, PlannedChange::InheritVm(request), json).await?;
+            let heir = operator.inherit_vm(&vm, &from).await?;
             let (name, points, group) = (&heir.name, heir.points, &heir.group);
             if json {
                 output::result(true, &InheritedHistory::from(&heir));

@@ -2,7 +2,7 @@
 
 use outrider_proto::rpc;
 use outrider_proto::rpc::targets_client::TargetsClient;
-use tonic::Status;
+use tonic::{Code, Status};
 
 use super::Operator;
 use crate::call::ask;
@@ -37,6 +37,26 @@ impl Operator {
         request: rpc::ChangeCopyPolicyRequest,
     ) -> Result<rpc::ChangeCopyPolicyReply, Status> {
         ask!(self, TargetsClient, change_copy_policy, request)
+    }
+
+    /// The copies that a change would stop. A leader of an older release reports none.
+    pub async fn preview_copy_loss(
+        &self,
+        change: rpc::preview_copy_loss_request::Change,
+    ) -> Result<rpc::CopyLoss, Status> {
+        let request = rpc::PreviewCopyLossRequest { change: Some(change) };
+        match ask!(self, TargetsClient, preview_copy_loss, request) {
+            Err(status) if status.code() == Code::Unimplemented => Ok(rpc::CopyLoss::default()),
+            result => result,
+        }
+    }
+
+    /// Confirms that VMs are no longer copied to a target.
+    pub async fn confirm_copy_stop(
+        &self,
+        request: rpc::ConfirmCopyStopRequest,
+    ) -> Result<rpc::CopyLoss, Status> {
+        ask!(self, TargetsClient, confirm_copy_stop, request)
     }
 
     /// Starts copies, a maintenance or a verification.

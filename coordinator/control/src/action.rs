@@ -145,6 +145,10 @@ pub enum Scan {
     ExpiredPoints {
         now_ms: u64,
     },
+    /// Points that copy policies ask for, and have not queued.
+    UnqueuedPoints {
+        began: Duration,
+    },
     /// The trees to mark, for a garbage collection under this layout.
     GcMark {
         layout: LayoutEpoch,

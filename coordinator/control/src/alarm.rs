@@ -84,6 +84,8 @@ codes! {
     CopyLate = "copy-late",
     /// Recovery points may expire, or have expired, before they are copied.
     CopyMissed = "copy-missed",
+    /// A VM is no longer copied to a target, or a copy policy has lost its group.
+    CopyStopped = "copy-stopped",
     /// Recovery points on a target are incomplete or missing.
     CopyDamaged = "copy-damaged",
     /// The locks on a target were not renewed.

@@ -6,6 +6,7 @@ pub mod damage;
 pub mod fabric;
 pub mod guardians;
 pub mod retention;
+pub mod stopped_copies;
 pub mod test_restores;
 pub mod unusual_change;
 
@@ -22,5 +23,6 @@ pub fn of_vms(state: &State, overview: &ProtectionOverview, now_ms: u64) -> Vec<
     alarms.extend(comparisons::alarms(state));
     alarms.extend(unusual_change::alarms(state));
     alarms.extend(guardians::alarms(state));
+    alarms.extend(stopped_copies::alarms(state));
     alarms
 }

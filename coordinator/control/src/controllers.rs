@@ -109,6 +109,7 @@ const RETENTION: &[Step] = &[
     |c, _| c.gc.send_orders(&c.sessions),
     |c, cx| c.offsite.record_outcomes(cx),
     |c, cx| c.offsite.assign(&c.sessions, cx),
+    |c, cx| c.offsite.review_backlog(cx),
     |_, cx| offsite::run_schedules(cx),
     |c, cx| c.offsite.start_jobs(c.offsite_expiry(cx), cx),
 ];

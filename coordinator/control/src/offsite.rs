@@ -6,6 +6,7 @@
 //! stopped, so a new leader or another node simply starts them again.
 
 mod alarms;
+mod backlog;
 mod findings;
 mod outcome;
 mod plan;
@@ -20,7 +21,8 @@ use outrider_proto::ids::{JobId, PointId, TargetId};
 use outrider_proto::rpc::{self, storage_down, target_job, target_order};
 use outrider_state::offsite::{OffsiteCopy, Target, TargetChange, TargetSettings};
 
-pub use self::outcome::updates;
+pub(crate) use self::backlog::spare_unqueued;
+pub use self::outcome::{MAX_BATCH, updates};
 pub(crate) use self::plan::Expiry;
 pub use self::status::TargetActivity;
 use crate::action::Action;
@@ -36,6 +38,8 @@ pub(crate) struct OffsiteController {
     targets: BTreeMap<TargetId, TargetWorker>,
     /// Tests of targets, which need not be in the state, with the time at which each began.
     probes: BTreeMap<JobId, (Duration, Option<rpc::TargetJobOutcome>)>,
+    /// When the queues are next compared with what the policies ask for.
+    next_review: Duration,
 }
 
 /// The storage node that works on a target, and what it does there.

@@ -187,6 +187,6 @@ fn keep(change: RetentionChange) -> Change {
 }
 
 /// When to repeat a scan of all points or locks that ran from `began` until `now`.
-fn next_scan(began: Duration, now: Now) -> Duration {
+pub(crate) fn next_scan(began: Duration, now: Now) -> Duration {
     now.monotonic + MIN_SCAN_PAUSE.max(now.since(began) * SCAN_SHARE)
 }

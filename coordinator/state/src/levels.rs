@@ -86,6 +86,9 @@ const KEY_ROTATION: u32 = 9;
 pub const UNUSUAL_CHANGE: u32 = 9;
 /// Since this level, recovery points are copied to off-site targets.
 pub const OFFSITE: u32 = 9;
+/// Since this level, the leader queues whatever copy policies lack, no policy takes over a copy that was
+/// found or detached, and the state knows which VMs each target has held.
+pub const RECONCILED_COPIES: u32 = 10;
 /// Since this level, points that the catalogue has lost can be removed.
 pub const LOST_POINTS: u32 = 9;
 /// Since this level, the state records the condition of the objects on targets.
@@ -207,6 +210,9 @@ pub fn level_of(change: &Change) -> u32 {
                 update: CopyUpdate::Intact(_) | CopyUpdate::Findings(_),
                 ..
             } => TARGET_FINDINGS,
+            TargetChange::Queue { .. }
+            | TargetChange::GiveUp { .. }
+            | TargetChange::ConfirmStop { .. } => RECONCILED_COPIES,
             _ => OFFSITE,
         },
         Change::Import(_) => IMPORTS,

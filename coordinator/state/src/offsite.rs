@@ -3,10 +3,14 @@
 //! The target is the truth about its copies: the lists here follow what storage nodes find there.
 //! A copy expires only by the policies that made it, so a state that lacks it deletes nothing.
 
+mod backlog;
 pub mod bandwidth;
 mod change;
+mod coverage;
 mod findings;
+mod history;
 mod queue;
+mod recovery;
 mod retention;
 #[cfg(test)]
 mod tests;
@@ -20,8 +24,11 @@ use outrider_settings::retention::RetentionRule;
 use outrider_settings::target::CopySelection;
 use serde::{Deserialize, Serialize};
 
+pub use self::backlog::UnqueuedPoints;
 pub use self::change::{CopyUpdate, OffsiteChange, OffsiteRefusal, TargetChange};
+pub use self::coverage::StoppedCopy;
 pub use self::findings::TargetFindings;
+pub use self::history::{CopyExpectation, TargetHistory};
 use crate::State;
 use crate::access::secrets::SealedSecret;
 use crate::facts::BackupKind;
@@ -35,6 +42,9 @@ pub const READER_SCHEME: &str = "reader:";
 #[serde(default)]
 pub struct OffsiteState {
     pub targets: BTreeMap<TargetId, Target>,
+    /// Also of removed targets, but not of those that pull.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub histories: BTreeMap<TargetId, TargetHistory>,
     /// The last [`OffsiteCopy::sequence`].
     pub sequence: u64,
 }
@@ -91,6 +101,9 @@ pub struct Repository {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub findings: Option<TargetFindings>,
     pub maintenance: Option<Maintenance>,
+    /// The state was recovered since that maintenance, and may lack copies.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_outdated: bool,
     /// End of the last verification, or else when the repository was added.
     pub verified_ms: u64,
     pub was_verified: bool,
@@ -122,7 +135,8 @@ pub struct OffsiteCopy {
     pub stored_bytes: u64,
     /// 0: not locked.
     pub immutable_until_ms: u64,
-    /// The policies that may expire it, when all of them agree. Without any, it is kept.
+    /// The policies that may expire it, when all of them agree. Without any, it was found or detached:
+    /// it is kept, and no policy takes it over.
     pub policies: BTreeSet<String>,
     /// Orders the copies as they were first recorded, independently of clocks.
     pub sequence: u64,
@@ -191,23 +205,6 @@ impl OffsiteState {
     pub fn find_policy(&self, name: &str) -> Option<(TargetId, &Target, &CopyPolicy)> {
         self.targets.iter().find_map(|(id, target)| Some((*id, target, target.policies.get(name)?)))
     }
-
-    /// Adds the targets of a state that went on separately, and keeps the longer of two retention
-    /// policies, because either may be the later one.
-    pub(crate) fn merge(&mut self, other: Self) {
-        self.sequence = self.sequence.max(other.sequence);
-        for (id, theirs) in other.targets {
-            if let Some(own) = self.targets.get_mut(&id) {
-                for (name, policy) in &mut own.policies {
-                    let keep = theirs.policies.get(name).map(|policy| policy.settings.keep);
-                    let longer = keep.filter(|keep| policy.settings.keep.keeps_less_than(*keep));
-                    policy.settings.keep = longer.unwrap_or(policy.settings.keep);
-                }
-            } else if self.find(&theirs.settings.name).is_none() {
-                self.targets.insert(id, theirs);
-            }
-        }
-    }
 }
 
 impl Target {
@@ -221,6 +218,18 @@ impl Target {
         })
     }
 
+    /// Whether a target with these settings and repositories is in the same place.
+    fn has_address<'i>(
+        &self,
+        other: &TargetSettings,
+        repositories: impl IntoIterator<Item = &'i String>,
+    ) -> bool {
+        let is_same_bucket =
+            other.url == self.settings.url && other.pull_from == self.settings.pull_from;
+        let mut shared = repositories.into_iter().filter(|id| self.repositories.contains_key(*id));
+        shared.any(|identity| !identity.is_empty() || is_same_bucket)
+    }
+
     pub fn is_queued(&self, point: &PointId) -> bool {
         self.policies.values().any(|policy| policy.queue.contains_key(point))
     }
@@ -230,6 +239,13 @@ impl Target {
         let is_due = |policy: &CopyPolicy| policy.queue.get(point).is_some_and(Option::is_some);
         let due = self.policies.iter().filter(|(_, policy)| is_due(policy));
         due.map(|(name, _)| name.clone()).collect()
+    }
+}
+
+impl Repository {
+    /// Whether the state knows all copies that were there before it made any.
+    pub fn is_listed(&self) -> bool {
+        self.maintenance.is_some() && !self.is_outdated
     }
 }
 
@@ -292,6 +308,11 @@ impl OffsiteCopy {
             sequence: 0,
             deleted: false,
         }
+    }
+
+    /// Whether it stays for at least as long as this policy wants.
+    fn counts_for(&self, policy: &str) -> bool {
+        !self.deleted && (self.policies.is_empty() || self.policies.contains(policy))
     }
 
     /// The copy of a listed point, for the policies of a target that have it due.

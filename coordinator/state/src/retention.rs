@@ -428,6 +428,7 @@ impl State {
                     self.retention.deleted.remove(&id);
                     self.retention.holds.remove(&id);
                     self.changes.unusual.remove(&id);
+                    self.offsite.forget_point(&id);
                     self.verifications.points.remove(&id);
                     self.retention.locks.remove(&id);
                 }

@@ -6,6 +6,7 @@ use outrider_settings::retention::RetentionRule;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use crate::copy_loss::CopyLoss;
 use crate::text;
 use crate::view::view;
 
@@ -84,6 +85,7 @@ pub struct SavedGroup {
     pub group: GroupWithRetention,
     /// Recovery points that expire now.
     pub expiring: u64,
+    pub copy_loss: Option<CopyLoss>,
     /// Why no state backup on the storage nodes contains the change yet.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub not_durable: Option<String>,
@@ -106,6 +108,7 @@ pub struct GroupPreview {
     pub members: Vec<GroupMember>,
     pub total: usize,
     pub moved: Vec<PreviewedMove>,
+    pub copy_loss: Option<CopyLoss>,
     pub runs: Vec<PlannedRun>,
     pub zone: String,
     pub retention: ExpiryCount,
@@ -178,4 +181,5 @@ pub enum PointDisposal {
 pub struct DeletedGroup {
     pub points_deleted: usize,
     pub points_kept: usize,
+    pub copy_loss: Option<CopyLoss>,
 }

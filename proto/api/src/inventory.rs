@@ -4,6 +4,7 @@ use outrider_proto::rpc;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use crate::copy_loss::CopyLoss;
 use crate::general::ListFilters;
 use crate::jobs::Job;
 use crate::points::{Disk, RecoveryPoint};
@@ -157,6 +158,7 @@ view! {
         points: u64,
         /// A VM that was restored from it, and takes its place in the group.
         successor: String,
+        copy_loss: Option<CopyLoss>,
     }
 }
 
@@ -179,6 +181,7 @@ view! {
         name: String,
         points: u64,
         group: String,
+        copy_loss: Option<CopyLoss>,
         #[serde(flatten)]
         effect: RetentionEffect = reply.retention.as_ref().into(),
     }

@@ -11,6 +11,7 @@
 pub mod access;
 pub mod alerts;
 pub mod coordinators;
+pub mod copy_loss;
 pub mod enrolment;
 pub mod files;
 pub mod general;

@@ -6,6 +6,7 @@ use outrider_settings::target::{CopyPolicyChanges, TargetChanges};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use crate::copy_loss::CopyLoss;
 use crate::view::view;
 
 view! {
@@ -34,6 +35,8 @@ view! {
         /// The bucket or folder, or each removable disk.
         repositories: Vec<TargetRepository>,
         policies: Vec<CopyPolicy>,
+        /// What has stopped, unless an operator has confirmed it.
+        copy_loss: Option<CopyLoss>,
         jobs: Vec<TargetJob>,
         retrievals: Vec<Retrieval>,
         /// Since it was added.
@@ -175,6 +178,7 @@ view! {
         target: Option<Target>,
         /// Absent if the change needed no test.
         probe: Option<TargetProbe>,
+        copy_loss: Option<CopyLoss>,
     }
 }
 
@@ -187,6 +191,7 @@ view! {
         first_copy: Option<TargetUsage>,
         /// An estimate from the group's backups of the last week.
         daily: Option<TargetUsage>,
+        copy_loss: Option<CopyLoss>,
     }
 }
 

@@ -77,6 +77,9 @@ pub struct TargetCredentials {
 #[derive(Debug, Clone, Default, Args, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct CopyPolicyChanges {
+    /// The protection group whose points are copied; none if the target pulls from another fabric
+    #[arg(long)]
+    pub group: Option<String>,
     /// When to copy, such as `daily at 01:00` or `monthly on last sun at 06:00`; may be given several times. Without it, or with
     /// an empty text: after each backup
     #[arg(long, value_name = "RULE")]
@@ -167,6 +170,7 @@ impl CopyPolicyChanges {
     #[must_use]
     pub fn into_request(self, keep: RetentionRule) -> rpc::CopyPolicyChanges {
         rpc::CopyPolicyChanges {
+            group: self.group,
             schedule: texts(self.schedule),
             select: self.select.map(|select| select.as_str().to_owned()),
             keep: self.keep.map(|changes| changes.applied_to(keep).into()),

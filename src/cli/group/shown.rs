@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use outrider_api::copy_loss::CopyLoss;
 use outrider_api::groups::{Group, GroupMove, PlannedRun};
 use outrider_api::retention::RetentionEffect;
 use outrider_api::text;
@@ -16,6 +17,7 @@ const MAX_PRINTED_RUNS: usize = 40;
 struct GroupOutput {
     group: Group,
     moved: Vec<GroupMove>,
+    copy_loss: Option<CopyLoss>,
     #[serde(skip_serializing_if = "Option::is_none")]
     changed: Option<bool>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -27,7 +29,8 @@ struct GroupOutput {
 impl GroupOutput {
     fn new(group: &rpc::Group, reply: &rpc::ChangeGroupReply) -> Self {
         let (moved, effect) = (outrider_api::list(&reply.moves), reply.retention.as_ref().into());
-        Self { group: group.into(), moved, changed: None, runs: None, effect }
+        let copy_loss = reply.copy_loss.as_ref().map(Into::into);
+        Self { group: group.into(), moved, copy_loss, changed: None, runs: None, effect }
     }
 }
 
@@ -46,6 +49,20 @@ pub(super) fn changed(reply: &rpc::ChangeGroupReply, json: bool) {
         eprintln!("{}", moved(vm));
     }
     super::effect::print(reply.retention.as_ref());
+}
+
+pub(super) fn planned_deletion(reply: &rpc::ChangeGroupReply, json: bool) {
+    let Some(group) = &reply.group else { return };
+    if json {
+        return output::result(true, &GroupOutput::new(group, reply));
+    }
+    for vm in &reply.moves {
+        match vm.to.as_str() {
+            "" => println!("{:?} would be in no group", vm.name),
+            to => println!("{:?} would move to group {to:?}", vm.name),
+        }
+    }
+    eprintln!("nothing was changed; its VMs have {} recovery points", reply.points);
 }
 
 pub(super) fn list(groups: &[rpc::Group]) {

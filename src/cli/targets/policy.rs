@@ -11,6 +11,7 @@ use outrider_settings::target::CopyPolicyChanges;
 use outrider_terminal::{CommandError, CommandResult, output};
 use serde::Serialize;
 
+use super::losses::{self, PlannedChange};
 use super::text;
 use crate::cli::connect::Connection;
 use crate::cli::show;
@@ -21,9 +22,6 @@ pub(in crate::cli) enum Command {
     Add {
         #[command(flatten)]
         policy: PolicyArgs,
-        /// The protection group; none if the target pulls from another fabric
-        #[arg(long)]
-        group: Option<String>,
         /// The target
         #[arg(long, value_name = "TARGET", value_parser = clap::builder::NonEmptyStringValueParser::new())]
         to: String,
@@ -68,9 +66,11 @@ struct PolicyList {
 
 pub(super) async fn run(command: Command, json: bool) -> CommandResult {
     let (policy, request) = match command {
-        Command::Add { policy, group, to: target, settings } => {
-            let (group, changes) =
-                (group.unwrap_or_default(), settings.into_request(RetentionRule::default()));
+        Command::Add { policy, to: target, mut settings } => {
+            let (group, changes) = (
+                settings.group.take().unwrap_or_default(),
+                settings.into_request(RetentionRule::default()),
+            );
             (
                 policy,
                 rpc::ChangeCopyPolicyRequest {
@@ -107,7 +107,20 @@ async fn change(
 ) -> CommandResult {
     let (PolicyArgs { name, dry_run, connection }, remove) = (args, request.remove);
     let request = rpc::ChangeCopyPolicyRequest { policy: name.clone(), dry_run, ..request };
-    let reply = connection.open()?.change_copy_policy(request).await?;
+    let operator = connection.open()?;
+    let group = request.changes.as_ref().and_then(|changes| changes.group.clone());
+    let moved = group.map(|group| rpc::CopyPolicyMove { policy: name.clone(), group });
+    let removal = remove.then(|| PlannedChange::RemovePolicy(name.clone()));
+    let is_move = moved.is_some();
+    if let Some(change) = removal.or(moved.map(PlannedChange::MovePolicy)) {
+        losses::warn_before(&operator, change, json).await?;
+    }
+    let reply = operator.change_copy_policy(request).await?;
+    if is_move && reply.copy_loss.is_none() {
+        return Err(CommandError::refused(format!("copy policy {name:?} keeps its group"))
+            .because("the leader runs an older release, which applies only the other options")
+            .hint("Upgrade the coordinators, or add a new policy for the group."));
+    }
     if json {
         output::result(true, &CopyPolicyChange::from(&reply));
     } else if remove {

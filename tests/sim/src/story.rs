@@ -197,6 +197,7 @@ pub enum Command {
         #[serde(default)]
         second: bool,
     },
+    ConfirmCopyStop,
     RemoveTarget,
     MaintainTarget,
     DeleteCopy {

@@ -113,6 +113,7 @@ async fn preview(call: Call, mut settings: GroupSettings) -> ApiResult<GroupPrev
         members: members(&state, &vms),
         total: vms.len(),
         moved: moved.collect(),
+        copy_loss: reply.copy_loss.as_ref().map(Into::into),
         runs: outrider_api::list(reply.runs.iter().take(MAX_LISTED)),
         retention: count_expiring(&state, &vms, rule, &after, call.console.now_ms()),
         zone: after.zone,
@@ -172,8 +173,12 @@ async fn delete(
     };
     let request =
         rpc::ChangeGroupRequest { group: id.to_string(), delete: true, ..Default::default() };
-    call.operator().change_group(call.request(request)).await?;
-    Ok(DeletedGroup { points_deleted, points_kept: count - points_deleted })
+    let reply = call.operator().change_group(call.request(request)).await?.into_inner();
+    Ok(DeletedGroup {
+        points_deleted,
+        points_kept: count - points_deleted,
+        copy_loss: reply.copy_loss.as_ref().map(Into::into),
+    })
 }
 
 /// Carries out the changes, then sets the retention policy.
@@ -201,6 +206,7 @@ async fn save(call: &Call, group: String, settings: GroupSettings) -> ApiResult<
     Ok(SavedGroup {
         group: call.console.read(|state| with_retention(state, &saved)),
         expiring,
+        copy_loss: reply.copy_loss.as_ref().map(Into::into),
         not_durable: (!not_durable.is_empty()).then_some(not_durable),
     })
 }

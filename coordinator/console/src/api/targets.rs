@@ -1,5 +1,6 @@
 //! Off-site targets, copy policies, and the recovery points on targets.
 
+use outrider_api::copy_loss::{ConfirmCopyStopRequest, CopyLoss, CopyLossRequest};
 use outrider_api::general::Empty;
 use outrider_api::retention::PointIds;
 use outrider_api::targets::{
@@ -61,6 +62,12 @@ pub(super) fn routes() -> Vec<Route> {
             .example(r#"{"schedule": ["daily at 01:00"]}"#),
         Route::delete("/copy-policies/{policy}", "remove a copy policy; its copies no longer expire", remove_policy)
             .grpc(CHANGE_POLICY),
+        Route::post("/copy-loss/preview", "the off-site copies that a change would stop", preview_loss)
+            .grpc(&["Targets.PreviewCopyLoss"])
+            .example(r#"{"delete_group": "nightly"}"#),
+        Route::post("/targets/{target}/confirm-stop", "confirm that VMs are no longer copied to a target", confirm_stop)
+            .grpc(&["Targets.ConfirmCopyStop"])
+            .example(r#"{"vms": ["web01"]}"#),
     ]
 }
 
@@ -164,4 +171,16 @@ async fn change_policy(
     request: rpc::ChangeCopyPolicyRequest,
 ) -> ApiResult<CopyPolicyChange> {
     Ok(call.operator().change_copy_policy(call.request(request)).await?.get_ref().into())
+}
+
+async fn preview_loss(call: Call, change: CopyLossRequest) -> ApiResult<CopyLoss> {
+    Ok(call.operator().preview_copy_loss(call.request(change.into())).await?.get_ref().into())
+}
+
+async fn confirm_stop(
+    call: Call,
+    ConfirmCopyStopRequest { vms }: ConfirmCopyStopRequest,
+) -> ApiResult<CopyLoss> {
+    let request = rpc::ConfirmCopyStopRequest { target: call.parameter("target"), vms };
+    Ok(call.operator().confirm_copy_stop(call.request(request)).await?.get_ref().into())
 }

@@ -10,7 +10,7 @@ use crate::alarm::{Alarm, AlarmCode};
 use crate::protection::{Condition, ProtectionOverview};
 
 /// If more VMs than this have an alarm of one code, there is one alarm per group instead.
-const MAX_SEPARATE_ALARMS: usize = 50;
+pub(super) const MAX_SEPARATE_ALARMS: usize = 50;
 /// Number of VMs that such an alarm names.
 const MAX_NAMED: usize = 5;
 
@@ -50,9 +50,7 @@ pub fn alarms(state: &State, overview: &ProtectionOverview) -> Vec<Alarm> {
 fn of_group(state: &State, code: AlarmCode, id: Option<GroupId>, names: &[&str]) -> Alarm {
     let group = id.and_then(|id| state.groups.get(&id));
     let name = group.map_or("", |group| group.name.as_str());
-    let first: Vec<_> = names.iter().take(MAX_NAMED).map(|name| format!("{name:?}")).collect();
-    let listed =
-        format!("{}{}", first.join(", "), if names.len() > MAX_NAMED { ", ..." } else { "" });
+    let listed = some_names(names);
     let object = format!("group/{name}");
     let paused = group.and_then(|group| group.paused.as_ref());
     if let Some(paused) = paused.filter(|_| code == AlarmCode::BackupStopped) {
@@ -84,4 +82,9 @@ fn of_group(state: &State, code: AlarmCode, id: Option<GroupId>, names: &[&str])
     };
     let what = format!("{} VMs {of} {what}: {listed}", names.len());
     Alarm::new(code, object, what, "`outrider vm list` shows why for each")
+}
+
+pub(super) fn some_names(names: &[&str]) -> String {
+    let first: Vec<_> = names.iter().take(MAX_NAMED).map(|name| format!("{name:?}")).collect();
+    format!("{}{}", first.join(", "), if names.len() > MAX_NAMED { ", ..." } else { "" })
 }

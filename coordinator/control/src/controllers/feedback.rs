@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use outrider_proto::ids::{LayoutEpoch, PointId};
 use outrider_proto::rpc;
+use outrider_state::offsite::UnqueuedPoints;
 use outrider_state::pruning::{PruneBatch, outdated};
 use outrider_state::retention::locks::PointLock;
 use outrider_state::{Outcome, State};
@@ -17,7 +18,7 @@ use crate::events::FollowEvent;
 use crate::gc::payload::{GcPayload, payload};
 use crate::layout::controller::was_applied;
 use crate::protection::ProtectionOverview;
-use crate::{alarm_rules, leases, pruning, retention, test_restores, verification};
+use crate::{alarm_rules, leases, offsite, pruning, retention, test_restores, verification};
 
 /// The result of an action.
 #[derive(Debug)]
@@ -40,6 +41,7 @@ enum Findings {
     FormerPolicies(Vec<Alarm>, Duration),
     ExpiredLocks(Vec<(PointId, PointLock)>, Duration),
     ExpiredPoints(Vec<PointId>),
+    UnqueuedPoints(Vec<UnqueuedPoints>, Duration),
     GcMark(Box<GcPayload>, LayoutEpoch),
     GcSweep(Box<GcPayload>),
     Outdated(Box<PruneBatch>),
@@ -55,7 +57,10 @@ pub fn scan(scan: Scan, state: &State) -> ScanResult {
         Scan::ExpiredLocks { began, now_ms } => {
             Findings::ExpiredLocks(retention::locks::expired(state, now_ms), began)
         }
-        Scan::ExpiredPoints { now_ms } => Findings::ExpiredPoints(state.expired(now_ms)),
+        Scan::ExpiredPoints { now_ms } => {
+            Findings::ExpiredPoints(offsite::spare_unqueued(state.expired(now_ms), state))
+        }
+        Scan::UnqueuedPoints { began } => Findings::UnqueuedPoints(state.unqueued_points(), began),
         Scan::GcMark { layout, now_ms } => {
             Findings::GcMark(Box::new(payload(state, now_ms)), layout)
         }
@@ -169,6 +174,9 @@ impl Controllers {
                 });
             }
             Findings::ExpiredPoints(points) => return retention::delete_expired(&points, cx),
+            Findings::UnqueuedPoints(unqueued, began) => {
+                return self.offsite.backlog_reviewed(unqueued, began, cx.now);
+            }
             Findings::GcMark(payload, layout) => {
                 self.gc.begin_marking(*payload, layout, cx.now.unix_ms);
             }

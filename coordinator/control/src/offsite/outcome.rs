@@ -15,7 +15,7 @@ use crate::action::Action;
 use crate::context::Context;
 
 /// Maximum number of copies in one command.
-const MAX_BATCH: usize = 500;
+pub const MAX_BATCH: usize = 500;
 /// Pause between two searches for a removable disk.
 const CONNECT_INTERVAL: Duration = Duration::from_secs(30);
 const PULL_INTERVAL: Duration = Duration::from_secs(300);
@@ -221,6 +221,8 @@ fn reconcile(
     let (mut found, mut locks, mut removed) = (Vec::new(), Vec::new(), Vec::new());
     for (id, stored) in &listed {
         match known.copies.get(id) {
+            // Its copy is under way, or will be repeated, and then has its policies.
+            None if known.is_listed() && !target.policies_due(id).is_empty() => {}
             None => found.extend(described(*id, stored, cx).map(|copy| (*id, copy))),
             Some(copy) if copy.immutable_until_ms != stored.immutable_until_unix_ms => {
                 locks.push((*id, stored.immutable_until_unix_ms));

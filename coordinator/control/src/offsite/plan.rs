@@ -110,6 +110,10 @@ impl Planner<'_> {
         if is_full(self) || self.cx.now.monotonic < self.worker.copies_resume {
             return;
         }
+        // A policy must not take a copy for its own that was there before.
+        if !repository.is_listed() {
+            return;
+        }
         let (state, keys) = (self.cx.state, self.cx.keys);
         let due = self.target.policies.values().flat_map(CopyPolicy::due).map(|(id, _)| id);
         let is_kept = |id: &PointId| repository.copies.get(id).is_some_and(|copy| !copy.deleted);
@@ -150,7 +154,8 @@ impl Planner<'_> {
         let has_failed = self.worker.failures.contains_key(&JobKind::Maintenance);
         let rebuilds =
             expiry != Expiry::Undecided && (has_failed || !damaged.is_subset(&self.worker.rebuilt));
-        if !(is_due || rebuilds) || !self.may_start(JobKind::Maintenance) {
+        if !(is_due || rebuilds || repository.is_outdated) || !self.may_start(JobKind::Maintenance)
+        {
             return false;
         }
         // A shorter retention applies after the time in which a deleted point can be undeleted.

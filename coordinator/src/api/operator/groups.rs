@@ -24,6 +24,7 @@ use tonic::{Request, Response, Status};
 use super::names::NameError;
 use super::refusals::named;
 use super::retention::effects;
+use super::targets::losses;
 use super::{OperatorService, names, no_keys, view};
 use crate::api::refused;
 use crate::leader::Leader;
@@ -116,6 +117,7 @@ impl Groups for OperatorService {
                 .collect(),
             points,
             retention: Some(retention),
+            copy_loss: Some(losses::between(&before, &after)),
         }))
     }
 
@@ -135,10 +137,12 @@ impl Groups for OperatorService {
             })
             .map_err(named)?;
         self.read(|state| state.check_no_clone_follows(&vm)).map_err(|why| refused(&why))?;
-        self.propose(Change::ForgetVm { vm: vm.clone() }).await?;
+        let change = Change::ForgetVm { vm: vm.clone() };
+        let copy_loss = self.copy_loss(change.clone()).ok();
+        self.propose(change).await?;
         tracing::info!(operator = peer.name, %vm, name, "a VM that is gone was forgotten");
         let successor = successor.as_ref().map(Into::into);
-        Ok(Response::new(rpc::ForgetVmReply { name, points, successor }))
+        Ok(Response::new(rpc::ForgetVmReply { name, points, successor, copy_loss }))
     }
 
     async fn inherit_vm(
@@ -156,6 +160,7 @@ impl Groups for OperatorService {
         let (mut after, at_ms) = (self.read(State::clone), self.now());
         after.apply(Command { at_ms, change: change.clone() });
         let retention = effects::of_vms(&after, std::slice::from_ref(heir), at_ms);
+        let copy_loss = self.copy_loss(change.clone()).ok();
         self.propose(change).await?;
         let retention = Some(self.made_durable(retention).await);
         tracing::info!(operator = peer.name, %vm, %from, "a VM continues the history of another one");
@@ -164,6 +169,7 @@ impl Groups for OperatorService {
             points: state.points.of(heir).count() as u64,
             group: state.group_of(heir).map(|(_, group)| group.name.clone()).unwrap_or_default(),
             retention,
+            copy_loss,
         })))
     }
 }

@@ -1,6 +1,7 @@
 //! Shows and changes off-site targets, their policies and their copies, for operators.
 
 mod copies;
+pub(super) mod losses;
 mod policies;
 mod pulls;
 mod settings;
@@ -123,11 +124,12 @@ impl OperatorService {
     ) -> Result<rpc::ChangeTargetReply, Status> {
         let (id, _) = self.target(&r.target)?;
         let target = self.show_target(&self.read(State::clone), id);
+        let copy_loss = Some(self.copy_loss(TargetChange::Remove.of(id))?);
         if !r.dry_run {
             self.change(id, TargetChange::Remove, Some((&format!("remove target {id}"), by)))
                 .await?;
         }
-        Ok(rpc::ChangeTargetReply { target, probe: None })
+        Ok(rpc::ChangeTargetReply { target, probe: None, copy_loss })
     }
 }
 
@@ -180,7 +182,11 @@ impl Targets for OperatorService {
         if !r.dry_run {
             self.change(id, change, what.as_deref().map(|what| (what, peer.name.as_str()))).await?;
         }
-        Ok(Response::new(rpc::ChangeTargetReply { target: self.show_target(&state, id), probe }))
+        Ok(Response::new(rpc::ChangeTargetReply {
+            target: self.show_target(&state, id),
+            probe,
+            copy_loss: None,
+        }))
     }
 
     async fn test_target(
@@ -202,6 +208,24 @@ impl Targets for OperatorService {
     ) -> Result<Response<rpc::ChangeCopyPolicyReply>, Status> {
         let peer = self.enter(&request).await?;
         self.change_policy(request.into_inner(), &peer.name).await.map(Response::new)
+    }
+
+    async fn preview_copy_loss(
+        &self,
+        request: Request<rpc::PreviewCopyLossRequest>,
+    ) -> Result<Response<rpc::CopyLoss>, Status> {
+        self.enter(&request).await?;
+        let planned = request.into_inner().change;
+        let planned = planned.ok_or_else(|| settings::invalid("name exactly one change"))?;
+        self.copy_loss(self.read(|state| losses::command(state, planned))?).map(Response::new)
+    }
+
+    async fn confirm_copy_stop(
+        &self,
+        request: Request<rpc::ConfirmCopyStopRequest>,
+    ) -> Result<Response<rpc::CopyLoss>, Status> {
+        let peer = self.enter(&request).await?;
+        self.confirm_stop(request.into_inner(), &peer.name).await.map(Response::new)
     }
 
     async fn run_target(

@@ -22,6 +22,9 @@ impl State {
         if self.members.level < levels::RETENTION && level >= levels::RETENTION {
             self.assign_points_to_groups();
         }
+        if !self.reconciles_copies() && level >= levels::RECONCILED_COPIES {
+            self.complete_target_histories();
+        }
         self.members.level = self.members.level.max(level);
         Outcome::Done
     }

@@ -66,6 +66,7 @@ impl State {
         let voided = earlier.chain(running.iter().copied()).collect();
         self.generation = generation;
         self.imports.clear();
+        self.doubt_copy_lists();
         self.recovery = Some(Recovery { at_ms: now, state_ms, voided, confirmed_by: None });
         for id in running {
             if let Some(job) = self.jobs.get_mut(id) {

@@ -98,6 +98,7 @@ impl State {
         };
         self.state_backups.floor = self.state_backups.floor.max(position);
         self.state_backups.taken_over_ms = Some(now);
+        self.doubt_copy_lists();
         let (state_ms, voided) =
             self.recovery.take().map_or((now, [].into()), |last| (last.state_ms, last.voided));
         self.recovery = Some(Recovery { at_ms: now, state_ms, voided, confirmed_by: None });
@@ -165,7 +166,7 @@ impl State {
         }
         self.spare_points_of_longer_rules(&other);
         self.add_keys(other.keys);
-        self.offsite.merge(other.offsite);
+        self.merge_offsite(other.offsite);
         self.adopt_unusual_changes(other.changes);
         for (entry, revoked) in other.enrolment.revoked {
             self.enrolment.revoked.entry(entry).or_insert(revoked);

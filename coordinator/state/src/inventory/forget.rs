@@ -79,6 +79,7 @@ impl State {
     /// other one stays in its group, too: if it returns, it is protected as before.
     pub(crate) fn stand_in(&mut self, key: &VmKey, restored: &VmKey) {
         self.pass_exclusions(key, restored);
+        self.offsite.pass_expectations(key, restored);
         if !self.is_listed(restored) {
             for group in self.groups.values_mut().filter(|group| group.vms.contains(key)) {
                 group.vms.insert(restored.clone());

@@ -2,13 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use outrider_proto::ids::{PointId, TargetId};
+use outrider_proto::ids::{PointId, TargetId, VmKey};
 use outrider_proto::target::Usage;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    CopyPolicySettings, Maintenance, OffsiteCopy, Repository, Retrieval, RetrievalEnd, Target,
-    TargetFindings, TargetSettings,
+    CopyExpectation, CopyPolicySettings, Maintenance, OffsiteCopy, Repository, Retrieval,
+    RetrievalEnd, Target, TargetFindings, TargetSettings,
 };
 use crate::{Change, Outcome, Refusal, State};
 
@@ -46,6 +46,19 @@ pub enum TargetChange {
         name: String,
         points: Vec<PointId>,
         next_run_ms: Option<u64>,
+    },
+    /// Queues the points that a policy asks for and still lacks. They are due with its next run.
+    Queue {
+        name: String,
+        points: Vec<PointId>,
+    },
+    /// The fabric that pulls has expired its copies of these points, so they are not offered again.
+    GiveUp {
+        points: Vec<PointId>,
+    },
+    /// An operator confirms that these VMs are no longer copied to the target, which may have been removed.
+    ConfirmStop {
+        vms: Vec<VmKey>,
     },
     /// An operator wants a maintenance or a verification now.
     Request {
@@ -150,7 +163,19 @@ impl OffsiteChange {
             TargetChange::Retrieve { point } => {
                 ("retrieve recovery point", format!("{point} from {name}"))
             }
-            TargetChange::Update { .. }
+            TargetChange::ConfirmStop { vms } => {
+                let name =
+                    state.offsite.histories.get(&self.target).map_or(&name, |past| &past.name);
+                let vms =
+                    vms.iter().take(20).filter_map(|vm| Some(state.vms.get(vm)?.name.as_str()));
+                (
+                    "confirm stopped off-site copies",
+                    format!("{} to {name}", Vec::from_iter(vms).join(", ")),
+                )
+            }
+            TargetChange::Queue { .. }
+            | TargetChange::GiveUp { .. }
+            | TargetChange::Update { .. }
             | TargetChange::Maintained { .. }
             | TargetChange::Verified { .. }
             | TargetChange::Retrieved { .. }
@@ -161,10 +186,23 @@ impl OffsiteChange {
 
 impl State {
     pub(crate) fn change_offsite(&mut self, change: OffsiteChange, now: u64) -> Outcome {
-        match self.change_target(change.target, change.change, now) {
-            Ok(()) => Outcome::Done,
-            Err(refusal) => Refusal::Offsite(refusal).into(),
+        let OffsiteChange { target: id, change } = change;
+        if let TargetChange::ConfirmStop { vms } = &change {
+            for vm in vms {
+                self.offsite.expect(id, vm, CopyExpectation::StopConfirmed);
+            }
+            return Outcome::Done;
         }
+        let is_new = !self.offsite.targets.contains_key(&id);
+        let history = self.history_after(id, &change);
+        if let Err(refusal) = self.change_target(id, change, now) {
+            return Refusal::Offsite(refusal).into();
+        }
+        self.offsite.histories.extend(history.map(|history| (id, history)));
+        if is_new && self.reconciles_copies() {
+            self.complete_target_histories();
+        }
+        Outcome::Done
     }
 
     fn change_target(
@@ -177,6 +215,7 @@ impl State {
         if matches!(change, TargetChange::Set { .. }) {
             self.offsite.targets.entry(id).or_default();
         }
+        let protects_found = self.reconciles_copies();
         let unknown = || OffsiteRefusal::UnknownTarget(id.to_string());
         let target = self.offsite.targets.get_mut(&id).ok_or_else(unknown)?;
         let listed =
@@ -197,6 +236,15 @@ impl State {
                 policy.release_queue(now);
                 policy.next_run_ms = next_run_ms.or(policy.next_run_ms);
             }
+            TargetChange::Queue { name, points } => {
+                for point in points {
+                    if !self.is_accounted_for(id, &name, point) {
+                        self.queue_copy(id, &name, point, now);
+                    }
+                }
+            }
+            // These change only its history.
+            TargetChange::GiveUp { .. } | TargetChange::ConfirmStop { .. } => {}
             TargetChange::Request { maintenance, verify_percent } => {
                 target.maintenance_requested |= maintenance;
                 target.verification_requested = target.verification_requested.max(verify_percent);
@@ -204,7 +252,7 @@ impl State {
             TargetChange::DeleteCopies { points } => target.delete_copies(&points)?,
             TargetChange::Retrieve { point } => target.retrieve(point, now)?,
             TargetChange::Update { repository, update } => {
-                target.update(&repository, update, &mut self.offsite.sequence, now);
+                target.update(&repository, update, &mut self.offsite.sequence, protects_found, now);
             }
             TargetChange::Maintained {
                 repository,
@@ -216,6 +264,7 @@ impl State {
                 if let Some(repository) = target.repositories.get_mut(&repository) {
                     let maintenance = Maintenance { at_ms: now, stored_bytes, tampered_objects };
                     repository.maintenance = Some(maintenance);
+                    repository.is_outdated = false;
                     repository.immutable_until_ms = immutable_until_ms;
                 }
             }
@@ -247,16 +296,10 @@ impl State {
                 TargetChange::Set { settings, .. } if settings.name == other.settings.name => {
                     return Err(OffsiteRefusal::TargetExists(name()));
                 }
-                TargetChange::Set { settings, repositories } => {
-                    let is_same = |identity: &String| {
-                        other.repositories.contains_key(identity)
-                            && (!identity.is_empty()
-                                || settings.url == other.settings.url
-                                    && settings.pull_from == other.settings.pull_from)
-                    };
-                    if repositories.iter().any(is_same) {
-                        return Err(OffsiteRefusal::AddressTaken(name()));
-                    }
+                TargetChange::Set { settings, repositories }
+                    if other.has_address(settings, repositories) =>
+                {
+                    return Err(OffsiteRefusal::AddressTaken(name()));
                 }
                 TargetChange::SetPolicy { name, .. } if other.policies.contains_key(name) => {
                     return Err(OffsiteRefusal::PolicyExists(name.clone()));
@@ -349,7 +392,14 @@ impl Target {
         Ok(())
     }
 
-    fn update(&mut self, identity: &str, update: CopyUpdate, sequence: &mut u64, now: u64) {
+    fn update(
+        &mut self,
+        identity: &str,
+        update: CopyUpdate,
+        sequence: &mut u64,
+        protects_found: bool,
+        now: u64,
+    ) {
         let Some(repository) = self.repositories.get_mut(identity) else { return };
         match update {
             CopyUpdate::Stored(copies) => {
@@ -360,6 +410,11 @@ impl Target {
                     {
                         policy.queue.remove(&id);
                         (policy.last_copy_ms, policy.missed) = (now, 0);
+                    }
+                    let is_found =
+                        |known: &OffsiteCopy| known.policies.is_empty() && !known.deleted;
+                    if protects_found && repository.copies.get(&id).is_some_and(is_found) {
+                        copy.policies.clear();
                     }
                     *sequence += 1;
                     repository.store(id, OffsiteCopy { sequence: *sequence, ..copy });

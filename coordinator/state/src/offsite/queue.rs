@@ -1,9 +1,12 @@
 //! The points that copy policies have selected, and how long they are exempt from retention for it.
+//!
+//! A queue records since when a point waits. A commit adds its point at once; the leader adds whatever else
+//! [`State::unqueued_points`] finds.
 
-use outrider_proto::ids::{GroupId, PointId};
+use outrider_proto::ids::{GroupId, PointId, TargetId};
 use outrider_settings::target::CopySelection;
 
-use super::{CopyPolicy, Target};
+use super::{CopyExpectation, CopyPolicy, Target};
 use crate::State;
 use crate::points::{Point, order};
 use crate::retention::PointProtection;
@@ -15,20 +18,30 @@ impl State {
             return;
         };
         let Some((group, _)) = self.group_of(&point.vm) else { return };
-        let policies = self.offsite.targets.values_mut().flat_map(|t| t.policies.values_mut());
-        for policy in policies.filter(|policy| policy.settings.group == Some(group)) {
-            let is_continuous = policy.settings.schedule.is_empty();
-            if policy.settings.select == CopySelection::Latest {
-                let queued = self.points.of(&point.vm).filter(|p| policy.queue.contains_key(&p.id));
-                // The oldest may be on its way. If each backup replaced it, a slow copy would never end.
-                for earlier in order::sorted(queued).into_iter().skip(usize::from(is_continuous)) {
-                    if is_continuous || policy.queue.get(&earlier.id) == Some(&None) {
-                        policy.queue.remove(&earlier.id);
-                    }
+        let policies = self.offsite.targets.iter().flat_map(|(target, Target { policies, .. })| {
+            let own = policies.iter().filter(|(_, policy)| policy.settings.group == Some(group));
+            own.map(|(name, _)| (*target, name.clone()))
+        });
+        for (target, name) in policies.collect::<Vec<_>>() {
+            self.queue_copy(target, &name, id, now);
+        }
+    }
+
+    pub(super) fn queue_copy(&mut self, target: TargetId, name: &str, id: PointId, now: u64) {
+        let policy = self.offsite.targets.get_mut(&target).and_then(|t| t.policies.get_mut(name));
+        let (Some(policy), Some(point)) = (policy, self.points.get(&id)) else { return };
+        let is_continuous = policy.settings.schedule.is_empty();
+        if policy.settings.select == CopySelection::Latest {
+            let queued = self.points.of(&point.vm).filter(|p| policy.queue.contains_key(&p.id));
+            // The oldest may be on its way. If each backup replaced it, a slow copy would never end.
+            for earlier in order::sorted(queued).into_iter().skip(usize::from(is_continuous)) {
+                if is_continuous || policy.queue.get(&earlier.id) == Some(&None) {
+                    policy.queue.remove(&earlier.id);
                 }
             }
-            policy.queue.insert(id, is_continuous.then_some(now));
         }
+        policy.queue.insert(id, is_continuous.then_some(now));
+        self.offsite.expect(target, &point.vm, CopyExpectation::Expected);
     }
 
     /// Takes a point that has left the catalogue out of all queues.
@@ -51,7 +64,7 @@ impl State {
     }
 
     /// The latest point of each VM of a group.
-    pub fn latest_points(&self, group: GroupId) -> Vec<&Point> {
+    fn latest_points(&self, group: GroupId) -> Vec<&Point> {
         self.members(group).iter().filter_map(|vm| self.latest(vm)).collect()
     }
 
@@ -64,7 +77,9 @@ impl State {
         let copies = target.repositories.get(repository).map(|repository| &repository.copies);
         let of_policy = |(name, policy): (&String, &CopyPolicy)| {
             let has = |id: &PointId| {
-                copies.and_then(|copies| copies.get(id)).is_some_and(|c| c.policies.contains(name))
+                copies
+                    .and_then(|copies| copies.get(id))
+                    .is_some_and(|c| c.deleted || c.counts_for(name))
             };
             let latest = self.latest_points(policy.settings.group?).into_iter().map(|p| p.id);
             Some((name.clone(), latest.filter(|id| !has(id)).collect()))

@@ -26,11 +26,16 @@ impl State {
             }
         }
         let zone = target.settings.time_zone();
+        // Copies stay with the VM that was backed up when its points go to an heir.
+        let held = self.retention.holds.keys().chain(self.changes.unusual.keys());
+        let inherited: Vec<_> =
+            held.filter_map(|id| self.points.get(id)).filter(|p| p.taken_of.is_some()).collect();
         let mut kept = BTreeSet::new();
         for ((name, vm), mut history) in histories {
             // A held point may be the last clean one, and may have no copy itself.
             let is_held = |p: &&Point| self.hold_of(&p.id).is_some() || self.precedes_rise(p);
-            for held in self.points.of(vm).filter(is_held) {
+            let passed_on = inherited.iter().copied().filter(|point| point.origin() == vm);
+            for held in self.points.of(vm).filter(is_held).chain(passed_on) {
                 let earlier = history.iter().filter(|(_, copy)| copy.taken_ms <= held.taken_ms);
                 kept.extend(earlier.max_by_key(|(_, copy)| copy.taken_ms).map(|(id, _)| *id));
             }

@@ -9,7 +9,7 @@ impl Generator {
     pub(super) fn offsite(&mut self) {
         let (group, vm, point) = (self.rng.random_range(0..2), self.any_vm(), self.any_point());
         let second = self.rng.random_ratio(1, 4);
-        match self.rng.random_range(0..14) {
+        match self.rng.random_range(0..15) {
             0 => self.command(Command::RemoveCopyPolicy { group, second }),
             1 => self.command(Command::RemoveTarget),
             2 => self.command(Command::DeleteCopy { point }),
@@ -19,6 +19,7 @@ impl Generator {
                 let change: Family = self.pick(&[Self::group, Self::vm]);
                 change(self);
             }
+            7 => self.command(Command::ConfirmCopyStop),
             _ => self.copy_policy(group, second, vm),
         }
     }

@@ -192,6 +192,7 @@ impl World {
             Command::RemoveCopyPolicy { group, second } => {
                 self.remove_copy_policy(&group_name(group), second).await
             }
+            Command::ConfirmCopyStop => self.confirm_copy_stop().await,
             Command::RemoveTarget => self.remove_target().await,
             Command::MaintainTarget => self.maintain_target().await,
             Command::ForgetVm { vm } => self.forget_vm(vm).await,

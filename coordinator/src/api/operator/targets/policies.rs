@@ -7,15 +7,13 @@ use outrider_settings::target::CopySelection;
 use outrider_state::State;
 use outrider_state::facts::RunStats;
 use outrider_state::offsite::{
-    CopyPolicy, CopyPolicySettings, OffsiteRefusal, Target, TargetChange,
+    CopyPolicy, CopyPolicySettings, OffsiteRefusal, Target, TargetChange, UnqueuedPoints,
 };
 use outrider_state::points::Point;
-use outrider_state::retention::assignment::RetentionPolicy;
-use outrider_state::retention::policy::RetentionVerdict;
 use tonic::Status;
 
 use super::settings::{invalid, non_empty};
-use super::{refusal, view};
+use super::{losses, refusal, view};
 use crate::api::operator::refusals::named;
 use crate::api::operator::{OperatorService, names};
 
@@ -44,26 +42,24 @@ impl OperatorService {
                 Some(format!("remove copy policy {name:?}")),
             )
         } else {
-            let base = old.map_or_else(
-                || new(&before, &name, &target, &r.group),
-                |p| Ok(p.settings.clone()),
-            )?;
-            let settings = changed(base, r.changes.unwrap_or_default(), &target, now)?;
-            let is_weaker = old.is_some_and(|old| is_weaker(&settings, &old.settings));
+            let changes = r.changes.unwrap_or_default();
+            let mut base = old.map_or_else(|| new(&name), |p| Ok(p.settings.clone()))?;
+            if let Some(group) = changes.group.as_ref().or(old.is_none().then_some(&r.group)) {
+                base.group = find_group(&before, &target, group)?;
+            }
+            let settings = changed(base, changes, &target, now)?;
+            let is_weaker = old.is_some_and(|old| is_weaker(&settings, &old.settings, &before));
             let what = format!(
                 "change copy policy {name:?} to {:?}",
                 CopyPolicySettings { from_ms: 0, ..settings.clone() }
             );
-            let points = if old.is_none() {
-                first_points(&before, &target, &settings, now)
-            } else {
-                Vec::new()
-            };
             let next_run_ms = next_run(&settings, &target, now)?;
-            (
-                TargetChange::SetPolicy { name: name.clone(), settings, next_run_ms, points },
-                is_weaker.then_some(what),
-            )
+            let set = |points| {
+                let (name, settings) = (name.clone(), settings.clone());
+                TargetChange::SetPolicy { name, settings, next_run_ms, points }
+            };
+            let unqueued = self.preview(id, &set(Vec::new()))?.unqueued_points();
+            (set(unqueued_of(&unqueued, id, &name)), is_weaker.then_some(what))
         };
         let after = self.preview(id, &change)?;
         if !r.dry_run {
@@ -81,20 +77,29 @@ impl OperatorService {
             expiring: target.repositories.values().map(expiring).sum(),
             first_copy: Some(estimate_queue(state, target, policy).into()),
             daily: Some(estimate_day(state, policy.settings.group, now).into()),
+            copy_loss: Some(losses::between(&before, &after)),
         })
     }
 
-    /// Makes all queues due, with the latest point of each VM that the target lacks.
+    /// Makes all queues due, with all that the policies ask for and the latest point of each VM.
     pub(super) async fn run_policies(&self, id: TargetId, target: &Target) -> Result<(), Status> {
         if target.policies.is_empty() {
             return Err(Status::failed_precondition(
                 "the target has no copy policy; add one with `outrider target policy add`",
             ));
         }
+        let state = self.read(State::clone);
+        if state.orphaned_policies(target).len() == target.policies.len() {
+            return Err(Status::failed_precondition(
+                "the protection groups of the target's copy policies were deleted; name others with `outrider target policy edit NAME --group GROUP`",
+            ));
+        }
         let connected = self.leader.ask(|c, cx| c.target_activity(id, cx)).connected;
         let only = target.repositories.keys().next().filter(|_| !target.settings.has_disks());
         let repository = connected.or(only.cloned()).unwrap_or_default();
-        for (name, points) in self.read_copy(|state| state.uncopied_latest(target, &repository)) {
+        let unqueued = state.unqueued_points();
+        for (name, mut points) in state.uncopied_latest(target, &repository) {
+            points.extend(unqueued_of(&unqueued, id, &name));
             self.propose(TargetChange::RunPolicy { name, points, next_run_ms: None }.of(id))
                 .await?;
         }
@@ -102,31 +107,24 @@ impl OperatorService {
     }
 }
 
-fn new(
-    state: &State,
-    name: &str,
-    target: &Target,
-    group: &str,
-) -> Result<CopyPolicySettings, Status> {
+fn new(name: &str) -> Result<CopyPolicySettings, Status> {
     names::check_name("copy policy", name).map_err(named)?;
-    let group = match (group, target.settings.pulls()) {
-        ("", true) => None,
-        ("", false) => {
-            return Err(invalid("name the protection group whose points are copied: --group"));
-        }
-        (_, true) => {
-            return Err(invalid(
-                "the target holds the points of another fabric, so its policies have no group",
-            ));
-        }
-        (group, false) => Some(names::group(state, group).map_err(named)?),
-    };
     Ok(CopyPolicySettings {
-        group,
         alarm_after_ms: DEFAULT_ALARM_AFTER_MS,
         hold_for_ms: DEFAULT_HOLD_MS,
         ..CopyPolicySettings::default()
     })
+}
+
+fn find_group(state: &State, target: &Target, group: &str) -> Result<Option<GroupId>, Status> {
+    match (group, target.settings.pulls()) {
+        ("", true) => Ok(None),
+        ("", false) => Err(invalid("name the protection group whose points are copied: --group")),
+        (_, true) => Err(invalid(
+            "the target holds the points of another fabric, so its policies have no group",
+        )),
+        (group, false) => names::group(state, group).map(Some).map_err(named),
+    }
 }
 
 fn changed(
@@ -165,8 +163,9 @@ fn changed(
 }
 
 /// Whether fewer points may reach the target or stay there. Schedules cannot be compared.
-fn is_weaker(new: &CopyPolicySettings, old: &CopyPolicySettings) -> bool {
+fn is_weaker(new: &CopyPolicySettings, old: &CopyPolicySettings, state: &State) -> bool {
     new.keep.keeps_less_than(old.keep)
+        || new.group != old.group && old.group.is_some_and(|id| state.groups.contains_key(&id))
         || new.hold_for_ms < old.hold_for_ms
         || new.select != old.select && new.select == CopySelection::Latest
         || new.schedule != old.schedule && !new.schedule.is_empty()
@@ -191,29 +190,9 @@ fn next_run(
     Ok(calendar.next(now).map(|run| run.at_ms))
 }
 
-/// The existing points that a new policy selects and would keep.
-fn first_points(
-    state: &State,
-    target: &Target,
-    settings: &CopyPolicySettings,
-    now: u64,
-) -> Vec<PointId> {
-    let Some(group) = settings.group else { return Vec::new() };
-    let mut points: Vec<&Point> = state.latest_points(group);
-    if settings.select == CopySelection::All {
-        let policy = RetentionPolicy {
-            group: Some(group),
-            rule: settings.keep,
-            zone: target.settings.zone.clone(),
-        };
-        let verdicts = state
-            .members(group)
-            .into_iter()
-            .flat_map(|vm| state.verdicts(&vm, &policy, false, now));
-        let kept = verdicts.filter(|(_, verdict)| *verdict != RetentionVerdict::Expire);
-        points = kept.filter_map(|(id, _)| state.points.get(&id)).collect();
-    }
-    points.iter().filter(|point| state.missing(&point.id) == 0).map(|point| point.id).collect()
+fn unqueued_of(unqueued: &[UnqueuedPoints], target: TargetId, policy: &str) -> Vec<PointId> {
+    let own = unqueued.iter().find(|own| own.target == target && own.policy == policy);
+    own.map(|own| own.points.clone()).unwrap_or_default()
 }
 
 /// A VM's first copy takes what its backups have sent, but not more than its disks hold. A later one

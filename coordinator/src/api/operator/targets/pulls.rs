@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use outrider_control::FabricKeys;
-use outrider_control::offsite::updates;
+use outrider_control::offsite::{MAX_BATCH, updates};
 use outrider_control::sessions::wire_layout;
 use outrider_process::runtime::tasks::TaskSpawner;
 use outrider_proto::ids::PointId;
@@ -14,9 +14,11 @@ use outrider_proto::rpc::pulls_server::{Pulls, PullsServer};
 use outrider_proto::status::status;
 use outrider_proto::{error_code, rpc};
 use outrider_raft::caller;
-use outrider_state::State;
-use outrider_state::offsite::{CopyPolicy, CopyUpdate, OffsiteCopy, Target, TargetChange};
+use outrider_state::offsite::{
+    CopyPolicy, CopyUpdate, OffsiteCopy, Repository, Target, TargetChange,
+};
 use outrider_state::points::order;
+use outrider_state::{State, levels};
 use tonic::{Request, Response, Status};
 
 use crate::api::operator::{OperatorService, no_keys};
@@ -107,10 +109,29 @@ fn record(
     }
     let removed: Vec<_> =
         known.copies.keys().copied().filter(|id| !held.contains_key(id)).collect();
+    let expired = superseded(known, held);
+    let given_up =
+        expired.chunks(MAX_BATCH).filter(|_| state.members.level >= levels::RECONCILED_COPIES);
     [
         updates("", &stored, CopyUpdate::Stored),
         updates("", &locks, CopyUpdate::Locked),
+        given_up.map(|points| TargetChange::GiveUp { points: points.to_vec() }).collect(),
         updates("", &removed, CopyUpdate::Removed),
     ]
     .concat()
+}
+
+/// The copies that the reader has dropped in favour of newer ones. Retention never takes the newest copy
+/// of a VM, so the others were lost, and are offered again.
+fn superseded(known: &Repository, held: &BTreeMap<PointId, &rpc::PulledPoint>) -> Vec<PointId> {
+    let (kept, dropped): (Vec<_>, Vec<_>) =
+        known.copies.iter().partition(|(id, _)| held.contains_key(id));
+    let mut newest = BTreeMap::new();
+    for (_, copy) in kept {
+        let taken_ms = newest.entry(&copy.vm).or_insert(0);
+        *taken_ms = copy.taken_ms.max(*taken_ms);
+    }
+    let has_newer =
+        |copy: &OffsiteCopy| newest.get(&copy.vm).is_some_and(|ms| *ms >= copy.taken_ms);
+    dropped.into_iter().filter(|(_, copy)| has_newer(copy)).map(|(id, _)| *id).collect()
 }

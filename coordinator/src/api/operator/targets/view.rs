@@ -55,6 +55,7 @@ pub(super) fn target(
         pull: pull_source(settings),
         repositories: repositories.collect(),
         policies: target.policies.iter().map(|(name, p)| policy(state, target, name, p)).collect(),
+        copy_loss: Some(super::losses::of_target(state, id)),
         retrievals: target.retrievals.iter().map(|(id, r)| retrieval(*id, r)).collect(),
         usage: Some(target.usage.into()),
         maintenance_requested: target.maintenance_requested,

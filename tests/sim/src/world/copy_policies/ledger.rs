@@ -70,6 +70,9 @@ impl CopyLedger {
                     self.detached.extend(copies(before).filter(made));
                 }
                 TargetChange::DeleteCopies { points } => self.deleted.extend(points),
+                TargetChange::ConfirmStop { vms } => {
+                    self.confirmed.extend(vms.iter().map(|vm| (vm.clone(), false)));
+                }
                 _ => {}
             }
         }

@@ -24,6 +24,7 @@ impl World {
         let policy = policy_name(&group, second);
         let exists = targets.iter().flat_map(|target| &target.policies).any(|p| p.name == policy);
         let changes = rpc::CopyPolicyChanges {
+            group: Some(group),
             schedule: Some(rpc::Texts {
                 texts: Vec::from_iter(nightly.then(|| "daily at 01:00".to_owned())),
             }),
@@ -38,7 +39,6 @@ impl World {
         let request = rpc::ChangeCopyPolicyRequest {
             policy,
             target: if exists { "" } else { BUCKET }.to_owned(),
-            group,
             changes: Some(changes),
             ..Default::default()
         };
@@ -67,6 +67,11 @@ impl World {
         let policy = policy_name(group, second);
         let request = rpc::ChangeCopyPolicyRequest { policy, remove: true, ..Default::default() };
         self.order(method!(TargetsClient::change_copy_policy), request).await
+    }
+
+    pub(super) async fn confirm_copy_stop(&self) -> Result<(), Status> {
+        let request = rpc::ConfirmCopyStopRequest { target: BUCKET.to_owned(), vms: Vec::new() };
+        self.order(method!(TargetsClient::confirm_copy_stop), request).await
     }
 
     pub(super) async fn remove_target(&self) -> Result<(), Status> {

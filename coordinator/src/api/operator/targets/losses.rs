@@ -1,0 +1,125 @@
+//! Tells operators which off-site copies a change stops, and takes their word that it is intended.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use outrider_proto::ids::{TargetId, VmKey};
+use outrider_proto::rpc;
+use outrider_proto::rpc::preview_copy_loss_request::Change as PlannedChange;
+use outrider_state::groups::change::GroupChange;
+use outrider_state::offsite::{CopyPolicySettings, OffsiteRefusal, StoppedCopy, TargetChange};
+use outrider_state::{Change, Command, Outcome, State};
+use tonic::Status;
+
+use super::refusal;
+use crate::api::operator::refusals::named;
+use crate::api::operator::{OperatorService, names};
+use crate::api::refused;
+
+impl OperatorService {
+    /// What a change would stop.
+    pub(in crate::api::operator) fn copy_loss(
+        &self,
+        change: Change,
+    ) -> Result<rpc::CopyLoss, Status> {
+        let before = self.read(State::clone);
+        let mut after = before.clone();
+        match after.apply(Command { at_ms: self.now(), change }) {
+            Outcome::Refused(refusal) => Err(refused(&refusal)),
+            _ => Ok(between(&before, &after)),
+        }
+    }
+
+    pub(super) async fn confirm_stop(
+        &self,
+        r: rpc::ConfirmCopyStopRequest,
+        by: &str,
+    ) -> Result<rpc::CopyLoss, Status> {
+        let state = self.read(State::clone);
+        if state.offsite.histories.values().all(|history| history.name != r.target) {
+            self.target(&r.target)?;
+        }
+        let vms = r.vms.iter().map(|vm| names::vm(&state, vm).map_err(named));
+        let vms = vms.collect::<Result<BTreeSet<_>, _>>()?;
+        let mut stopped = state.stopped_copies();
+        stopped.retain(|copy| {
+            (copy.target_name == r.target || r.target.parse() == Ok(copy.target))
+                && (vms.is_empty() || vms.contains(&copy.vm))
+        });
+        // Removed targets may have had the same name.
+        let mut by_target: BTreeMap<TargetId, Vec<VmKey>> = BTreeMap::new();
+        for copy in &stopped {
+            by_target.entry(copy.target).or_default().push(copy.vm.clone());
+        }
+        let which = Vec::from_iter(vms.iter().map(ToString::to_string));
+        let which = if which.is_empty() { "all VMs".to_owned() } else { which.join(", ") };
+        for (id, vms) in by_target {
+            let what = format!("confirm the stopped copies of {which} on target {id}");
+            self.change(id, TargetChange::ConfirmStop { vms }, Some((&what, by))).await?;
+        }
+        Ok(message(stopped, []))
+    }
+}
+
+/// The command behind a change, as far as it decides which VMs are copied.
+pub(super) fn command(state: &State, planned: PlannedChange) -> Result<Change, Status> {
+    let policy = |name: &str| {
+        let unknown = || refusal(OffsiteRefusal::UnknownPolicy(name.to_owned()));
+        state.offsite.find_policy(name).ok_or_else(unknown)
+    };
+    Ok(match planned {
+        PlannedChange::DeleteGroup(group) => {
+            let id = names::group(state, &group).map_err(named)?;
+            Change::Group(Box::new(GroupChange::Delete { id }))
+        }
+        PlannedChange::RemoveTarget(name) => {
+            let target = state.offsite.find(&name);
+            let (id, _) = target.ok_or_else(|| refusal(OffsiteRefusal::UnknownTarget(name)))?;
+            TargetChange::Remove.of(id)
+        }
+        PlannedChange::RemovePolicy(name) => {
+            let (id, ..) = policy(&name)?;
+            TargetChange::RemovePolicy { name }.of(id)
+        }
+        PlannedChange::MovePolicy(rpc::CopyPolicyMove { policy: name, group }) => {
+            let (id, _, old) = policy(&name)?;
+            let group = Some(names::group(state, &group).map_err(named)?);
+            let settings = CopyPolicySettings { group, ..old.settings.clone() };
+            TargetChange::SetPolicy { name, settings, next_run_ms: None, points: Vec::new() }.of(id)
+        }
+        PlannedChange::ForgetVm(vm) => {
+            Change::ForgetVm { vm: names::vm_to_forget(state, &vm).map_err(named)? }
+        }
+        PlannedChange::InheritVm(r) => Change::InheritVm {
+            vm: names::vm(state, &r.vm).map_err(named)?,
+            from: names::former_vm(state, &r.from).map_err(named)?,
+        },
+    })
+}
+
+/// What stops when one state changes into the other.
+pub(in crate::api::operator) fn between(before: &State, after: &State) -> rpc::CopyLoss {
+    let [old, new] = [before, after].map(|state| {
+        let targets = state.offsite.targets.values();
+        targets.flat_map(|target| state.orphaned_policies(target)).collect::<BTreeSet<_>>()
+    });
+    message(before.copies_stopped_by(after), &new - &old)
+}
+
+/// What has stopped on a target.
+pub(super) fn of_target(state: &State, id: TargetId) -> rpc::CopyLoss {
+    let orphaned = state.offsite.targets.get(&id).map(|target| state.orphaned_policies(target));
+    let stopped = state.stopped_copies().into_iter().filter(|copy| copy.target == id);
+    message(stopped, orphaned.unwrap_or_default())
+}
+
+fn message<'s>(
+    stopped: impl IntoIterator<Item = StoppedCopy>,
+    orphaned: impl IntoIterator<Item = &'s String>,
+) -> rpc::CopyLoss {
+    let vms = stopped.into_iter().map(|copy| rpc::StoppedCopy {
+        vm: Some((&copy.vm).into()),
+        name: copy.vm_name,
+        target: copy.target_name,
+    });
+    rpc::CopyLoss { vms: vms.collect(), orphaned_policies: orphaned.into_iter().cloned().collect() }
+}
