@@ -4,4 +4,5 @@ pub(crate) mod benchmark;
 pub(crate) mod empty_machine;
 pub(crate) mod folder_copies;
 pub(crate) mod imports;
+mod stopped_copies;
 mod targets;

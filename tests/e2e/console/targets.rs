@@ -47,10 +47,32 @@ async fn a_target_is_added_filled_by_a_policy_and_removed_by_clicking() {
     picture(&browser, "target");
     is_open_to_all(&browser, "target");
 
+    let warning = format!("No more off-site copies to nas: {VM}");
+    browser.visit("groups/new?vm=web%20%3Cb%3E");
+    browser.shows(&warning).await;
+    browser.fill("name", "prod").await;
+    for _ in 0..3 {
+        browser.press("Next").await;
+    }
+    browser.press("Save").await;
+    browser.shows("Stop off-site copies?").await;
+    browser.press("Cancel").await;
+    browser.select("nas").await;
+    browser.press("Save").await;
+    browser.shows("Run now").await;
+    browser.visit("targets/nas");
+    browser.shows("prod-nas").await;
+
     browser.press("Remove").await;
+    browser.shows(&warning).await;
     browser.fill("confirm", "nas").await;
     browser.press("Remove").await;
     browser.shows("No copies are kept off-site yet").await;
     assert!(std::fs::read_dir(folder).expect("a folder").next().is_some(), "its copies stay");
+    browser.visit("alarms");
+    browser.shows("is no longer copied").await;
+    browser.press("Confirm the stop").await;
+    browser.click("//dialog//button[@type='submit']").await;
+    browser.shows("Done").await;
     assert_eq!(browser.complaints(), Vec::<String>::new());
 }

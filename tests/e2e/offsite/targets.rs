@@ -31,7 +31,7 @@ fn issue(fabric: &Fabric, role: Role, name: &str) -> PathBuf {
 }
 
 /// A VM in the group `nightly`, with one recovery point.
-async fn backed_up(fabric: &Fabric, size: u64) -> rpc::Point {
+pub(super) async fn backed_up(fabric: &Fabric, size: u64) -> rpc::Point {
     fabric.vm(VM, "alpha", size).await;
     eventually("the VM is known", async || fabric.operator.vm(VM).await.map_err(|e| e.to_string()))
         .await;
@@ -39,14 +39,14 @@ async fn backed_up(fabric: &Fabric, size: u64) -> rpc::Point {
     fabric.operator.backed_up(VM, BackupKind::Full).await
 }
 
-async fn next_point(fabric: &Fabric, seed: u64) -> rpc::Point {
+pub(super) async fn next_point(fabric: &Fabric, seed: u64) -> rpc::Point {
     fabric.write(VM, MIB, seed).await;
     fabric.operator.backed_up(VM, BackupKind::Incremental).await
 }
 
 /// Runs `outrider target` with the words of `command`, followed by `more`.
 #[track_caller]
-fn target(fabric: &Fabric, command: &str, more: &[&str]) -> Value {
+pub(super) fn target(fabric: &Fabric, command: &str, more: &[&str]) -> Value {
     done(fabric, &words(command, more))
 }
 
@@ -54,7 +54,7 @@ fn words<'a>(command: &'a str, more: &[&'a str]) -> Vec<&'a str> {
     ["target"].into_iter().chain(command.split(' ')).chain(more.iter().copied()).collect()
 }
 
-fn listed(fabric: &Fabric, name: &str) -> Vec<String> {
+pub(super) fn listed(fabric: &Fabric, name: &str) -> Vec<String> {
     let points = target(fabric, "points", &[name])["points"].take();
     let id = |point: &Value| point["point_id"].as_str().expect("an id").to_owned();
     points.as_array().expect("a list").iter().map(id).collect()
@@ -278,6 +278,21 @@ async fn a_second_fabric_pulls_with_an_identity_that_can_do_nothing_else() {
     target(&home, "policy add p --group nightly --to vault", &[]);
     done(&vault, &pull);
     assert_eq!(home.operator.point(VM, &point.point_id).await.copies[0].state, "copied");
+    // The second fabric may drop an older point, but gets the newest one again.
+    let newer = next_point(&home, 2).await;
+    let newest = next_point(&home, 3).await;
+    done(&vault, &pull);
+    for dropped in [&newer, &newest] {
+        target(&vault, "delete home", &[&dropped.point_id]);
+        target(&vault, "maintain home --wait --timeout 2m", &[]);
+        done(&vault, &pull);
+        target(&home, "copy vault", &[]);
+        done(&vault, &pull);
+        assert_eq!(listed(&vault, "home"), [&point, &newest].map(|p| p.point_id.clone()));
+    }
+    done(&home, &["point", "delete", &newest.point_id]);
+    target(&vault, "delete home", &[&newest.point_id]);
+
     refused(&home, &words("delete vault", &[&point.point_id]), "has no access");
     done(&home, &["point", "delete", "--last", &point.point_id]);
     done(&vault, &pull);
@@ -307,6 +322,7 @@ async fn weakening_or_removing_needs_a_second_operator() {
         "policy edit p --keep-last 4",
         "policy edit p --select latest",
         "policy remove p",
+        "confirm-stop nas",
         &delete,
         "remove nas",
     ] {

@@ -1,6 +1,7 @@
 // The coordinator's hints propose commands. Those that the console can carry out become buttons.
 
 import { ask } from "./api.js";
+import { changeGroup, previewLoss } from "./copy-loss.js";
 import { confirm } from "./dialog.js";
 import { h } from "./dom.js";
 import { action, may } from "./parts.js";
@@ -18,8 +19,8 @@ function button(text, run, done = t("remedy.done")) {
 }
 
 /** For what cannot be undone by a click. The dialog shows the command, which names its object. */
-function confirmed(text, command, submit) {
-  return button(text, () => confirm({ title: text, content: h("pre", null, command), yes: text, submit }));
+function confirmed(text, command, submit, warnings = () => null) {
+  return button(text, async () => confirm({ title: text, content: [h("pre", null, command), await warnings()], yes: text, submit }));
 }
 
 /** A function of vm-actions.js, which is fetched when it is needed. */
@@ -50,7 +51,7 @@ const REMEDIES = [
   ["vm resume", "operator", ({ name }) => name && button(t("resume"), () => ask("POST", `/vms/${path(name)}/pause`, { paused: false }), t("resumed"))],
   ["vm clear-change", "admin", ({ name }) => name && vmAction(t("clearChange"), "clearChange", name)],
   ["vm forget", "admin", ({ name }) => name && vmAction(t("forget"), "forget", name)],
-  ["vm inherit", "admin", ({ name, from, command }) => from && confirmed(t("remedy.inherit"), command, () => ask("POST", `/vms/${path(name)}/inherit`, { from }))],
+  ["vm inherit", "admin", ({ name, from, command }) => from && confirmed(t("remedy.inherit"), command, () => ask("POST", `/vms/${path(name)}/inherit`, { from }), () => previewLoss({ inherit_vm: name, from }))],
   ["vm settle", "admin", ({ name, command }) => name && confirmed(t("remedy.settle"), command, () => ask("POST", `/vms/${path(name)}/settle`))],
   ["vm confirm-guardians", "admin", ({ name, command }) => name && confirmed(t("remedy.guardians"), command, () => ask("POST", `/vms/${path(name)}/guardians/confirmation`))],
   ["fabric confirm-recovery", "admin", ({ command }) => confirmed(t("remedy.confirmRecovery"), command, () => ask("POST", "/recovery/confirm"))],
@@ -58,12 +59,13 @@ const REMEDIES = [
   ["storage", "viewer", () => link(t("storage"), "#/storage")],
   ["host", "viewer", () => link(t("hosts"), "#/hosts")],
   ["notification", "admin", () => link(t("notifications"), "#/notifications")],
+  ["target confirm-stop", "admin", ({ name, vm, command }) => name && confirmed(t("remedy.confirmStop"), command, () => ask("POST", `/targets/${path(name)}/confirm-stop`, { vms: vm ? [vm] : [] }))],
   ["target", "viewer", () => link(t("targets"), "#/targets")],
 ];
 
 function groupChange({ name, vm, command, ...flags }) {
   if (!name || name === "GROUP") return vm ? vmAction(t("protect"), "addToGroup", [vm]) : link(t("groups"), "#/groups");
-  const change = (body) => () => ask("PATCH", `/groups/${path(name)}`, body);
+  const change = (body) => () => changeGroup(name, body);
   if (vm) return button(t("remedy.addTo", { group: name }), change({ add_vms: [vm] }));
   if (flags["remove-vm"]) return confirmed(t("remedy.hasLeft"), command, change({ remove_vms: [flags["remove-vm"]] }));
   if (flags["accept-incomplete"] && flags["only-for"]) return confirmed(t("remedy.acceptIncomplete"), command, change({ only_for: flags["only-for"], policy: { accept_incomplete: true } }));

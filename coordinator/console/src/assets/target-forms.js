@@ -1,6 +1,7 @@
 // The forms for off-site targets and their copy policies.
 
 import { ask } from "./api.js";
+import { acceptsLoss, previewLoss } from "./copy-loss.js";
 import { confirm, dialog } from "./dialog.js";
 import { fill, h } from "./dom.js";
 import { alternatives, certificate, pair, secret } from "./fieldsets.js";
@@ -93,8 +94,9 @@ export function scheduleText(rules) {
 
 /** Adds a copy policy to a target, or changes `policy`. */
 export async function editPolicy(target, policy = null) {
-  const groups = policy ? [] : (await ask("GET", "/groups")).groups.map(({ name }) => [name, name]);
-  const group = !policy && target.pull_from.length === 0 && choice("group", t("group"), null, groups);
+  const groups = (await ask("GET", "/groups")).groups.map(({ name }) => [name, name]);
+  if (policy?.group === "") groups.unshift(["", t("targets.groupDeleted")]);
+  const group = target.pull_from.length === 0 && choice(policy ? "settings.group" : "group", t("group"), policy?.group, groups);
   const name = !policy && text("name", t("name"), `${target.name} ${target.policies.length + 1}`, { required: true });
   const now = policy?.schedule.join("; ") ?? "";
   const rules = choice("settings.schedule", t("targets.when"), now, [...new Set([...Object.keys(SCHEDULES), now])].map((rule) => [rule, scheduleText([rule])]));
@@ -110,7 +112,11 @@ export async function editPolicy(target, policy = null) {
       ({ first_copy: first, daily }) => fill(estimate, t("targets.estimate", { bytes: bytes(first?.sent_bytes) }), " ", daily?.sent_bytes > 0 && t("targets.estimateDaily", { bytes: bytes(daily.sent_bytes) })),
       () => fill(estimate),
     );
-  const change = () => ask("PATCH", `/copy-policies/${encodeURIComponent(policy.name)}`, request(fields, false).settings);
+  const change = async () => {
+    const { settings } = request(fields, false);
+    const warnings = settings?.group ? await previewLoss({ move_policy: policy.name, group: settings.group }) : [];
+    return (await acceptsLoss(warnings)) && ask("PATCH", `/copy-policies/${encodeURIComponent(policy.name)}`, settings);
+  };
   const retention = h("fieldset", null, h("legend", null, t("targets.keep")), keep.element, policy && h("small", { class: "quiet" }, t("targets.keepChangeHint")));
   const content = h("fieldset", { class: "bare", onchange: !policy && preview }, pair(...[name, group].filter(Boolean)), pair(schedule, select), retention, estimate);
   if (!policy) preview();
@@ -118,6 +124,7 @@ export async function editPolicy(target, policy = null) {
   if (saved?.expiring > 0) say(t("targets.expiring", { n: saved.expiring }));
 }
 
-export function removePolicy({ name }) {
-  return confirm({ title: t("targets.removeTitle", { name }), text: t("targets.removePolicyText"), name, yes: t("targets.remove"), submit: () => ask("DELETE", `/copy-policies/${encodeURIComponent(name)}`) });
+export async function removePolicy({ name }) {
+  const content = await previewLoss({ remove_policy: name });
+  return confirm({ title: t("targets.removeTitle", { name }), text: t("targets.removePolicyText"), content, name, yes: t("targets.remove"), submit: () => ask("DELETE", `/copy-policies/${encodeURIComponent(name)}`) });
 }

@@ -1,6 +1,7 @@
 // What can be done with VMs and their recovery points. Each gives false if the person changed their mind.
 
 import { ask } from "./api.js";
+import { changeGroup, previewLoss } from "./copy-loss.js";
 import { confirm, dialog } from "./dialog.js";
 import { fill, h } from "./dom.js";
 import { bytes, day, moment } from "./format.js";
@@ -52,14 +53,15 @@ export async function addToGroup(vms) {
     title: t("action.protect", { n: vms.length }),
     content: [field(t("group"), group), h("p", null, h("a", { href: fresh }, t("newGroup")))],
     yes: t("action.add"),
-    submit: () => ask("PATCH", `/groups/${group.value}`, { add_vms: vms, move: true }),
+    submit: () => changeGroup(group.value, { add_vms: vms, move: true }),
   });
   return report(answer, t("action.added", { group: answer.group?.name }));
 }
 
 export async function forget(wanted) {
   const { vm } = await ask("GET", vmPath(wanted));
-  const answer = await confirm({ title: t("action.forgetVm", { vm: vm?.name ?? wanted }), text: t("action.forgetNote"), yes: t("forget"), submit: () => ask("DELETE", vmPath(wanted)) });
+  const content = await previewLoss({ forget_vm: wanted });
+  const answer = await confirm({ title: t("action.forgetVm", { vm: vm?.name ?? wanted }), text: t("action.forgetNote"), content, yes: t("forget"), submit: () => ask("DELETE", vmPath(wanted)) });
   return report(answer, t("action.forgotten"));
 }
 

@@ -207,6 +207,47 @@ fn copies_that_the_state_lacks_are_listed_and_never_expire() {
 }
 
 #[test]
+fn after_a_recovery_the_target_is_listed_first_and_then_gets_what_it_lacks() {
+    let mut s = Scene::new();
+    let backup = s.leader.w.state.offsite.clone();
+    let ([found], lacking) = (s.copied(), s.back_up());
+    s.leader.w.state.offsite = backup;
+    s.leader.w.state.recover(2, 0, s.leader.w.now);
+    s.leader.pass(SECOND);
+    let [listing] = s.round();
+    assert!(matches!(listing.work, Work::Maintain(_)));
+    s.end(&listing, &[found], Default::default());
+    for point in [found, lacking] {
+        let [job] = s.round();
+        assert!(job.copies(point));
+        s.end(&job, &[point], Default::default());
+    }
+    let [] = s.round();
+    assert_eq!([found, lacking].map(|id| s.repository().copies[&id].policies.len()), [0, 1]);
+}
+
+#[test]
+fn a_copy_that_a_listing_shows_before_its_job_ends_belongs_to_its_policy() {
+    let mut s = Scene::new();
+    let point = s.back_up();
+    let [copy] = s.round();
+    for job in [s.maintain().0, copy] {
+        s.end(&job, &[point], Default::default());
+        let [] = s.round();
+    }
+    assert_eq!(s.repository().copies[&point].policies.len(), 1);
+}
+
+#[test]
+fn retention_spares_a_point_that_is_not_queued_yet() {
+    let mut s = Scene::new();
+    let backup = s.leader.w.state.offsite.clone();
+    let points = [(); 4].map(|()| s.back_up());
+    s.leader.w.state.offsite = backup;
+    assert_eq!(spare_unqueued(points.to_vec(), &s.leader.w.state), points[..1]);
+}
+
+#[test]
 fn a_copy_that_vanished_is_made_again_and_a_younger_one_is_not_missed() {
     let mut s = Scene::new();
     let [expired, lost, kept @ ..] = s.copied::<4>();

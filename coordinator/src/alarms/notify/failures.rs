@@ -17,7 +17,7 @@ use outrider_state::inventory::guardians::GuardianReport;
 use outrider_state::inventory::vms::VmReport;
 use outrider_state::jobs::{AttemptReport, Work};
 use outrider_state::points::unusual_change;
-use outrider_state::testing::{attempt, sighting};
+use outrider_state::testing::{add_target, attempt, sighting, store_copy};
 use scene::{DAY, HOUR, Scene};
 
 type Harm = fn(&mut Scene);
@@ -124,6 +124,10 @@ const OF_PROTECTION: &[(&str, AlarmCode, Harm)] = &[
 const OF_THE_FABRIC: &[(&str, AlarmCode, Harm)] = &[
     ("an older point is damaged", PointDamaged, |s| { s.back_up(); s.damage(&[s.point]); }),
     ("test restores do not run", ProofLate, |s| { s.w.now += 61 * DAY; s.back_up(); }),
+    ("a VM is no longer copied off-site", CopyStopped, |s| {
+        let target = add_target(&mut s.w, Default::default());
+        store_copy(&mut s.w, target, s.point);
+    }),
     ("a cleanup fails", HostNotClean, |s| {
         s.leave_checkpoint();
         let job = s.w.create(&s.vm, Work::Cleanup { why: String::new() }).expect("created");

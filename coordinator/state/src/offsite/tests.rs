@@ -1,9 +1,13 @@
+mod backlog;
+mod coverage;
+
 use outrider_proto::ids::CleanupTaskId;
 
 use super::*;
+use crate::groups::change::{GroupChange, GroupEdit, MemberFilters};
 use crate::retention::{DeleteMode, RetentionChange};
-use crate::testing::{World, add_target, back_up_compared, store_copy};
-use crate::{Change, levels};
+use crate::testing::{World, add_target, back_up_compared, backed_up, sighting, store_copy};
+use crate::{Change, Outcome, levels};
 
 const HOUR_MS: u64 = 3_600_000;
 
@@ -38,6 +42,28 @@ impl Scene {
             points: vec![],
         };
         self.w.apply(set.of(self.target));
+    }
+
+    fn change(&mut self, change: TargetChange) {
+        assert_eq!(self.w.apply(change.of(self.target)), Outcome::Done);
+    }
+
+    fn add_target_again(&mut self) {
+        self.change(TargetChange::Remove);
+        self.target = add_target(&mut self.w, TargetSettings::default());
+    }
+
+    fn edit_group(&mut self, edit: GroupEdit) {
+        let edit = GroupChange::Edit { id: self.group, edit: Box::new(edit) };
+        self.w.apply(Change::Group(Box::new(edit)));
+    }
+
+    fn inherit(&mut self, heir: &VmKey, from: &VmKey) {
+        let name = self.w.state.vms[from].name.clone();
+        self.w.apply(Change::VmGone { vm: from.clone() });
+        self.w.apply(Change::VmSeen(sighting(heir, &name).into()));
+        let inherit = Change::InheritVm { vm: heir.clone(), from: from.clone() };
+        assert_eq!(self.w.apply(inherit), Outcome::Done);
     }
 
     fn back_up(&mut self) -> PointId {

@@ -1,6 +1,7 @@
 // A new group in four steps, or changes of one. What it would lead to is shown beside them, and nothing is done before it is saved.
 
 import { ask } from "../api.js";
+import { acceptsLoss, previewGroupLoss } from "../copy-loss.js";
 import { fill, h } from "../dom.js";
 import { check, choice, editableList, latest, lines, number, part, request, text } from "../form.js";
 import { failure, folded, may, option, pageTitle, say } from "../parts.js";
@@ -37,7 +38,8 @@ export const groupForm = {
     // The first group protects everything, unless it is made for some VMs.
     const patterns = found.groups.length === 0 && ticked.length === 0 ? ["*"] : [];
     const fresh = { name: "", name_patterns: patterns, zone: Intl.DateTimeFormat().resolvedOptions().timeZone, schedule: { rules: ["daily at 22:00"] }, keep: PRESETS.standard, policy: { minimum: "crash" } };
-    return { group: fresh, listed: [], hosts, ticked };
+    const { targets } = may("admin") ? await ask("GET", "/targets") : { targets: [] };
+    return { group: fresh, listed: [], hosts, ticked, targets: targets.filter((target) => target.pull_from.length === 0) };
   },
   render(data, { group: wanted }) {
     const { group } = data;
@@ -45,13 +47,14 @@ export const groupForm = {
     const title = pageTitle(isNew ? t("newGroup") : t("changeGroup", { name: group.name }));
     if (!may("admin")) return [title, h("p", null, t("notAllowed"))];
 
-    const steps = [memberStep(data), scheduleStep(group), retentionStep(group), optionStep(group)];
+    const copies = copyChoice(data.targets);
+    const steps = [memberStep(data), scheduleStep(group), retentionStep(group), optionStep(group, copies)];
     const body = () => request(steps.flatMap((step) => step.fields), isNew);
     const outcome = h("section", { class: "card plan", "aria-live": "polite" });
     const refused = h("div", { class: "refused" });
     const save = h("button", { type: "submit", class: "primary" }, t("save"));
     const preview = latest(
-      () => (steps[0].isEmpty() ? h("p", { class: "quiet" }, t("form.chooseSome")) : ask("POST", "/groups/preview", { ...body(), group: wanted ?? "" }).then(effect, failure)),
+      () => (steps[0].isEmpty() ? h("p", { class: "quiet" }, t("form.chooseSome")) : ask("POST", "/groups/preview", { ...body(), group: wanted ?? "" }).then((plan) => effect(plan, copies.read()), failure)),
       (content) => fill(outcome, h("h2", null, t("outcome")), content),
     );
     const changed = () => {
@@ -62,9 +65,11 @@ export const groupForm = {
       event.preventDefault();
       save.disabled = true;
       try {
+        if (!(await acceptsLoss(await previewGroupLoss(wanted ?? "", body(), copies.read())))) return;
         const { group: saved, not_durable: why } = await ask(isNew ? "POST" : "PATCH", isNew ? "/groups" : `/groups/${encodeURIComponent(wanted)}`, body());
+        const notices = [why && `${t("notDurable")} (${why})`, await copies.addPolicy(saved)].filter(Boolean);
         // The next page clears all notices first.
-        if (why) addEventListener("hashchange", () => say(`${t("notDurable")} (${why})`), { once: true });
+        if (notices.length > 0) addEventListener("hashchange", () => say(notices.join(" ")), { once: true });
         location.hash = groupPage(saved);
       } catch (error) {
         fill(refused, failure(error));
@@ -147,7 +152,19 @@ function retentionStep(group) {
   return { title: t("keepsTitle"), fields: [keep, lock], content: [keep.element, lock.element] };
 }
 
-function optionStep(group) {
+/** Offers a new group a copy policy. `addPolicy` gives a notice if it fails, because the group exists by then. */
+function copyChoice(targets = []) {
+  const { element, read } = choice("target", t("form.copyTo"), "", [["", t("form.noCopies")], ...targets.map(({ name }) => [name, name])], { hint: t("form.copyHint") });
+  const addPolicy = async ({ name, group_id: group, keep }) => {
+    const target = targets.find((one) => one.name === read());
+    // A fabric that pulls has its own retention.
+    const add = () => ask("POST", "/copy-policies", { name: `${name}-${target.name}`, group, target: target.name, settings: target.kind === "reader" ? {} : { keep } });
+    return target && add().then(() => null, (error) => t("form.noPolicy", { why: error.message }));
+  };
+  return { element: targets.length > 0 && element, read, addPolicy };
+}
+
+function optionStep(group, copies) {
   const policy = group.policy ?? {};
   const common = [
     number("policy.prove.every_ms", t("field.prove"), policy.prove?.every_ms, { unit: DAY, hint: t("hint.prove") }),
@@ -161,5 +178,5 @@ function optionStep(group) {
     number("order", t("field.order"), group.order, { hint: t("hint.order") }),
   ];
   const shown = (fields) => fields.map((one) => one.element);
-  return { title: t("options"), fields: [...common, ...rare], content: [shown(common), folded(t("advanced"), shown(rare))] };
+  return { title: t("options"), fields: [...common, ...rare], content: [copies.element, shown(common), folded(t("advanced"), shown(rare))] };
 }

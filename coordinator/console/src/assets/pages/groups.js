@@ -1,6 +1,7 @@
 // Protection groups: who is in them as they match now, and their next runs.
 
 import { ask, query as toQuery } from "../api.js";
+import { lossWarnings, previewLoss } from "../copy-loss.js";
 import { confirm } from "../dialog.js";
 import { h } from "../dom.js";
 import { duration, zoned } from "../format.js";
@@ -92,7 +93,8 @@ async function remove(group, points) {
   const drop = h("input", { type: "radio", name: "points", value: "delete" });
   const question = points > 0 && h("fieldset", null, h("legend", null, t("pointsOfGroup", { n: points })), option(keep, t("keepPoints")), option(drop, t("deletePoints")));
   const submit = () => ask("DELETE", `/groups/${encodeURIComponent(group.group_id)}`, { points: drop.checked ? "delete" : "keep" });
-  if (await confirm({ title: t("deleteGroup", { name: group.name }), text: t("deleteGroupNote"), content: question, name: group.name, yes: t("deleteNow"), submit })) location.hash = "#/groups";
+  const warnings = await previewLoss({ delete_group: group.group_id });
+  if (await confirm({ title: t("deleteGroup", { name: group.name }), text: t("deleteGroupNote"), content: [warnings, question], name: group.name, yes: t("deleteNow"), submit })) location.hash = "#/groups";
 }
 
 function pause(group) {
@@ -168,8 +170,8 @@ function runList(runs, zone) {
   return h("ul", { class: "plain" }, runs.slice(0, LISTED).map((run) => h("li", null, zoned(run.at_unix_ms, zone), kind(run))));
 }
 
-/** What a group with other settings would be: members, moves, runs, and what retention would remove. */
-export function effect({ members, total, moved, runs, zone, retention }) {
+/** What a group with other settings would be: members, moves, runs, and what retention would remove. `continued`: the target that it gets a policy for. */
+export function effect({ members, total, moved, runs, zone, retention, copy_loss: loss }, continued) {
   const leaves = moved.filter((vm) => !vm.joins);
   const joins = moved.filter((vm) => vm.joins);
   return [
@@ -178,6 +180,7 @@ export function effect({ members, total, moved, runs, zone, retention }) {
     total > 0 && h("p", { class: "names" }, members.slice(0, LISTED).map((vm) => vm.name).join(", "), total > LISTED && ` ${t("andMore", { n: total - LISTED })}`),
     joins.length > 0 && h("ul", null, joins.slice(0, LISTED).map((vm) => h("li", null, t("takenFrom", { vm: vm.name, group: vm.from })))),
     leaves.length > 0 && h("ul", null, leaves.slice(0, LISTED).map((vm) => h("li", null, vm.to ? t("goesTo", { vm: vm.name, group: vm.to }) : badge("warn", t("leftAlone", { vm: vm.name }))))),
+    lossWarnings(loss, { continued, members }),
     h("h3", null, t("nextRuns")),
     runList(runs, zone),
     h("h3", null, t("points")),

@@ -1,6 +1,7 @@
 // Off-site targets: their copy policies, what they hold, and getting a recovery point back.
 
 import { ask, query } from "../api.js";
+import { lossWarnings, previewLoss } from "../copy-loss.js";
 import { confirm, dialog } from "../dialog.js";
 import { h } from "../dom.js";
 import { bytes, duration, moment } from "../format.js";
@@ -42,6 +43,7 @@ export const targets = {
     return [
       pageTitle(t("targets"), may("admin") && action(t("targets.add"), add, { kind: "primary" })),
       all.map(({ name, failure }) => failure && problem({ level: "bad", what: `${name}: ${failure}` })),
+      all.map((one) => lossWarnings(one.copy_loss)),
       all.length ? table(columns, all, { label: t("targets"), key: (one) => one.name }) : empty(t("targets.none"), t("targets.noneText")),
     ];
   },
@@ -133,7 +135,8 @@ function copies(target, points, vm) {
 }
 
 async function remove({ name }) {
-  if (await confirm({ title: t("targets.removeTitle", { name }), text: t("targets.removeText"), name, yes: t("targets.remove"), submit: () => ask("DELETE", targetPath(name)) })) location.hash = "#/targets";
+  const content = await previewLoss({ remove_target: name });
+  if (await confirm({ title: t("targets.removeTitle", { name }), text: t("targets.removeText"), content, name, yes: t("targets.remove"), submit: () => ask("DELETE", targetPath(name)) })) location.hash = "#/targets";
 }
 
 function operations(target) {
@@ -165,6 +168,7 @@ export const target = {
   render: ({ target: shown, points, alarms }, _, search) => [
     pageTitle(shown.name, operations(shown)),
     alarms.length ? alarms.map(({ what, next }) => problem({ level: "bad", what, next })) : shown.failure && problem({ level: "bad", what: shown.failure }),
+    lossWarnings(shown.copy_loss),
     facts([
       [t("state"), state(shown)],
       [word("targets.kind", shown.kind), h("code", { class: "names" }, shown.url)],

@@ -178,6 +178,7 @@ addTexts({
   "remedy.showJob": ["Show the job", "Auftrag anzeigen", "查看任务"],
   "remedy.acceptRetention": ["Apply the retention policy", "Aufbewahrungsregel anwenden", "应用保留策略"],
   "remedy.release": ["Release the hold", "Aufbewahrungssperre aufheben", "解除保留"],
+  "remedy.confirmStop": ["Confirm the stop", "Ende bestätigen", "确认停止"],
   "remedy.inherit": ["Continue its history", "Verlauf fortführen", "延续其历史"],
   "remedy.settle": ["Dismiss the cleanup", "Bereinigung verwerfen", "取消清理"],
   "remedy.guardians": ["The keys are saved elsewhere", "Die Schlüssel sind anderswo gesichert", "密钥已另行保存"],

@@ -3,6 +3,10 @@
 import { addTexts } from "../texts.js";
 
 addTexts({
+  "form.copyTo": ["Off-site copies", "Externe Kopien", "异地副本"],
+  "form.noCopies": ["No copies", "Keine Kopien", "不复制"],
+  "form.copyHint": ["Copies each backup to this target, with the group's retention. The target's page changes that.", "Kopiert jede Sicherung auf dieses Ziel, mit der Aufbewahrung der Gruppe. Das lässt sich auf der Seite des Ziels ändern.", "将每次备份复制到此目标，并沿用该组的保留策略。可在目标页面中更改。"],
+  "form.noPolicy": ["The group is saved, but is not copied off-site ({why}). Add a copy policy on the target's page.", "Die Gruppe ist gespeichert, wird aber nicht extern kopiert ({why}). Legen Sie auf der Seite des Ziels eine Kopierrichtlinie an.", "组已保存，但不会复制到异地（{why}）。请在目标页面中添加复制策略。"],
   "members.all": ["All VMs", "Alle VMs", "所有虚拟机"],
   "membersHint.all": ["also those that are created later", "auch später angelegte", "包括以后创建的"],
   "members.tick": ["Pick VMs", "VMs auswählen", "选择虚拟机"],

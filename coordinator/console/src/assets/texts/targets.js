@@ -3,6 +3,7 @@
 import { addTexts } from "../texts.js";
 
 addTexts({
+  "targets.groupDeleted": ["deleted", "gelöscht", "已删除"],
   "targets.none": ["No copies are kept off-site yet", "Noch werden keine Kopien extern aufbewahrt", "还没有异地副本"],
   "targets.noneText": ["A target keeps encrypted copies of recovery points in S3, Azure, a folder or on removable disks. With immutability, not even an administrator can delete them early.", "Ein Ziel bewahrt verschlüsselte Kopien von Wiederherstellungspunkten in S3, Azure, einem Ordner oder auf Wechseldatenträgern auf. Mit Unveränderlichkeit kann nicht einmal ein Administrator sie vorzeitig löschen.", "目标把恢复点的加密副本保存在 S3、Azure、文件夹或可移动磁盘上。启用不可变后，即使管理员也无法提前删除。"],
   "targets.add": ["Add a target", "Ziel hinzufügen", "添加目标"],

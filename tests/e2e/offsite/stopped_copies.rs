@@ -1,0 +1,71 @@
+//! Commands warn before they stop off-site copies, an alarm follows, and a policy catches up.
+
+use outrider_tests::command::{cli, done, refused, text};
+use outrider_tests::fabric::MIB;
+use outrider_tests::{Fabric, Plan, eventually};
+
+use super::targets::{backed_up, listed, next_point, target};
+
+#[track_caller]
+fn assert_warns(fabric: &Fabric, command: &str) {
+    let result = cli(fabric, &Vec::from_iter(command.split(' ')));
+    let warning = r#"warning: this stops the off-site copies of "ledger" to target "nas""#;
+    assert!(result.code == Some(0) && result.stderr.starts_with(warning), "{result:?}");
+}
+
+/// Waits for one alarm with each of these texts, and no other.
+async fn alarms_say(fabric: &Fabric, texts: &[&str]) {
+    eventually("the alarms are as expected", async || {
+        let mut alarms = fabric.operator.status().await.expect("a status").alarm_list;
+        alarms.retain(|alarm| alarm.code == "copy-stopped");
+        let is_said = |text: &&str| alarms.iter().any(|alarm| alarm.what.contains(text));
+        let fits = alarms.len() == texts.len() && texts.iter().all(is_said);
+        if fits { Ok(()) } else { Err(format!("{alarms:?}")) }
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn copies_stop_only_with_a_warning_and_an_alarm_and_catch_up_afterwards() {
+    let fabric = Fabric::start(Plan::default()).await;
+    backed_up(&fabric, 4 * MIB).await;
+    target(&fabric, "add nas", &[text(&fabric.dir().join("nas"))]);
+    target(&fabric, "policy add p --group nightly --to nas", &[]);
+    target(&fabric, "copy nas --wait --timeout 2m", &[]);
+    for command in [
+        "group delete nightly",
+        "group edit nightly --remove-vm ledger",
+        "target policy remove p",
+        "target remove nas",
+    ] {
+        let command = format!("{command} --dry-run");
+        assert_warns(&fabric, &command);
+        let answer = done(&fabric, &Vec::from_iter(command.split(' ')));
+        assert_eq!(answer["copy_loss"]["vms"][0]["target"], "nas", "{command}");
+    }
+    alarms_say(&fabric, &[]).await;
+
+    assert_warns(&fabric, "group create prod --vm ledger --move");
+    alarms_say(&fabric, &[r#"group "prod" has no copy policy"#]).await;
+    let meanwhile = next_point(&fabric, 2).await;
+    done(&fabric, &["group", "edit", "nightly", "--vm", "ledger", "--move"]);
+    eventually("the point is copied without a command", async || {
+        let copies = listed(&fabric, "nas");
+        if copies.contains(&meanwhile.point_id) { Ok(()) } else { Err(format!("{copies:?}")) }
+    })
+    .await;
+
+    assert_warns(&fabric, "group delete nightly --keep-points");
+    done(&fabric, &["group", "create", "nightly", "--vm", "ledger"]);
+    alarms_say(&fabric, &["has no copy policy", "its protection group was deleted"]).await;
+    refused(&fabric, &["target", "copy", "nas", "--wait"], "were deleted");
+    target(&fabric, "policy edit p --group nightly", &[]);
+    alarms_say(&fabric, &[]).await;
+    assert_warns(&fabric, "target policy edit p --group prod --dry-run");
+
+    assert_warns(&fabric, "target remove nas");
+    alarms_say(&fabric, &["the target was removed"]).await;
+    refused(&fabric, &["target", "confirm-stop", "tape"], "no target");
+    assert_eq!(target(&fabric, "confirm-stop nas --vm ledger", &[])["vms"][0]["name"], "ledger");
+    alarms_say(&fabric, &[]).await;
+}
