@@ -152,6 +152,22 @@ async fn each_call_refuses_strangers_bad_input_and_roles_that_are_too_low() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_api_answers_with_the_protocol_cipher_and_curve_of_windows_server_2016() {
+    if !outrider_prerequisites::have(&["curl"]) {
+        return;
+    }
+    let mut fabric = Fabric::start(Plan::default()).await;
+    let client = Client::new(console(&mut fabric, 0).await, &fabric.identity(Role::Operator, "op"));
+    for (cipher, is_accepted) in
+        [("ECDHE-ECDSA-AES256-GCM-SHA384", true), ("ECDHE-ECDSA-AES128-SHA", false)]
+    {
+        let options = ["--tls-max", "1.2", "--curves", "P-256", "--ciphers", cipher];
+        let output = client.start("GET", "/", &options).wait_with_output().expect("curl runs");
+        assert_eq!(output.stdout.starts_with(b"HTTP/1.1 200"), is_accepted, "{cipher}: {output:?}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn only_the_console_takes_connections_without_a_client_certificate() {
     if !outrider_prerequisites::have(&["curl"]) {
         return;

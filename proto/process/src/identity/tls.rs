@@ -1,5 +1,5 @@
-//! TLS configurations for an identity: version 1.3 only, mutual authentication, and trust only in
-//! the fabric's CA.
+//! TLS configurations for an identity. Between members: version 1.3 only, mutual authentication,
+//! and trust only in the fabric's CA.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 use rustls::server::{ResolvesServerCert, WebPkiClientVerifier};
 use rustls::sign::CertifiedKey;
-use rustls::version::TLS13;
+use rustls::version::{TLS12, TLS13};
 use rustls::{ClientConfig, RootCertStore, ServerConfig, SupportedCipherSuite};
 
 use super::peer::name_of;
@@ -41,7 +41,8 @@ impl Identity {
     }
 
     /// A server configuration for browsers and scripts, which have no client certificate. It
-    /// presents the given certificate, or this process's own.
+    /// presents the given certificate, or this process's own. It accepts TLS 1.2, because Schannel
+    /// has no TLS 1.3 before Windows Server 2022.
     ///
     /// # Errors
     /// [`IdentityError::Tls`].
@@ -50,8 +51,8 @@ impl Identity {
         shown: Option<Arc<dyn ResolvesServerCert>>,
         alpn: &[&[u8]],
     ) -> Result<Arc<ServerConfig>, IdentityError> {
-        let mut config = ServerConfig::builder_with_provider(provider())
-            .with_protocol_versions(&[&TLS13])
+        let mut config = ServerConfig::builder_with_provider(Arc::new(ring_provider()))
+            .with_protocol_versions(&[&TLS13, &TLS12])
             .map_err(IdentityError::Tls)?
             .with_no_client_auth()
             .with_cert_resolver(shown.unwrap_or_else(|| self.current.clone()));
