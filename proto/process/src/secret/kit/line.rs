@@ -9,6 +9,9 @@ const DIGITS: &[u8; 32] = b"0123456789ABCDEFGHJKMNPQRSTVWXYZ";
 /// Length of a checksum in characters: 20 bits, so that one typing error in a million is missed.
 const CHECK_LEN: usize = 4;
 const END: &str = "end";
+/// The words of this release. None begins with another, so they need no space after them.
+const WORDS: [&str; 7] = ["fabric", "made", "authority", "key", "signer", "storage", END];
+const DATE_LEN: usize = "YYYY-MM-DD".len();
 
 /// Content of a line.
 #[derive(Clone, PartialEq, Eq)]
@@ -75,6 +78,10 @@ impl Line {
 
     /// Parses a numbered line; `None` for any other text.
     pub(super) fn read(text: &str) -> Option<Self> {
+        Self::read_words(&respaced(text).unwrap_or_else(|| text.to_owned()))
+    }
+
+    fn read_words(text: &str) -> Option<Self> {
         let mut words = text.split_whitespace();
         // The reader lists all missing lines before this one, so the number has to be small.
         let number: u16 = words.next()?.trim_end_matches(['.', ')', ':']).parse().ok()?;
@@ -127,6 +134,19 @@ impl fmt::Display for Line {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:>2} {:<9} {:<40} : {}", self.number, self.word, self.value, self.check)
     }
+}
+
+/// A numbered line with spaces where its checksum expects them, wherever they were typed. `None` if
+/// it has none of the [`WORDS`].
+fn respaced(typed: &str) -> Option<String> {
+    let text = typed.split_whitespace().collect::<String>().to_lowercase();
+    let (number, rest) = text.split_at(text.find(|c: char| !c.is_ascii_digit())?);
+    let rest = rest.trim_start_matches(['.', ')', ':']);
+    let (word, value) = WORDS.iter().find_map(|word| Some((*word, rest.strip_prefix(word)?)))?;
+    Some(match value.split_at_checked(DATE_LEN) {
+        Some((from, until)) if word == "authority" => format!("{number} {word} {from} {until}"),
+        _ => format!("{number} {word} {value}"),
+    })
 }
 
 /// Normalises typed text: upper case, without spaces and dashes, and with digits instead of letters

@@ -49,6 +49,15 @@ fn a_kit_comes_back_from_what_a_tired_person_types() {
 }
 
 #[test]
+fn spaces_make_no_difference_anywhere() {
+    let sheet = text(&kit());
+    let everywhere = sheet.chars().flat_map(|c| [c, ' ']).collect();
+    for typed in [sheet.replace(' ', ""), everywhere] {
+        assert_eq!(text(&parse(&typed).expect("the same kit")), sheet);
+    }
+}
+
+#[test]
 fn a_kit_is_read_from_a_file_that_powershell_or_an_editor_saved() {
     let dir = tempfile::tempdir().expect("a folder");
     let file = dir.path().join("kit.txt");
