@@ -18,6 +18,8 @@ pub use humantime_serde as time;
 use serde::de::{DeserializeOwned, Error as _};
 use serde::{Deserialize, Deserializer};
 
+const BACKSLASH_PROBLEM: &str = r"a backslash in double quotes begins an escape; write Windows paths in single quotes: 'C:\Backup'";
+
 /// A configuration file that cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
@@ -139,9 +141,7 @@ fn refuse_mistyped_paths(path: &Path, text: &str) -> Result<(), ConfigError> {
         if key.ends_with("dir") || key.ends_with("file") {
             let problem = String::from(match is_home {
                 true => "`~` has no meaning here: write the full path",
-                false => {
-                    r"a backslash in double quotes begins an escape; write Windows paths in single quotes: 'C:\Backup'"
-                }
+                false => BACKSLASH_PROBLEM,
             });
             return Err(ConfigError::Value {
                 path: path.to_owned(),
@@ -234,18 +234,20 @@ fn locate(path: &Path, text: &str, error: &toml::de::Error) -> ConfigError {
         return ConfigError::UnknownKey { path, line, key, nearest, known };
     }
     let key = if key.is_empty() { "the file".to_owned() } else { key };
-    let problem = message.replace('\n', " ") + invisible_cause(text, line);
-    ConfigError::Value { path, line, key, problem }
+    ConfigError::Value { path, line, key, problem: explain(message, text, line) }
 }
 
-/// A clause to add to an error in this line (counted from 1) if an editor does not show its cause.
+/// The parser's message about a line (counted from 1), with the cause if that is hard to see.
 #[must_use]
-pub fn invisible_cause(text: &str, line: usize) -> &'static str {
-    match text.lines().nth(line.saturating_sub(1)) {
-        Some(line) if line.contains('\u{a0}') => {
-            "; the line has a no-break space, as text from web pages does: type it again"
-        }
-        _ => "",
+pub fn explain(message: &str, text: &str, line: usize) -> String {
+    let line = text.lines().nth(line.saturating_sub(1)).unwrap_or_default();
+    let message = message.replace('\n', " ");
+    if line.contains('\\') && (message.contains("escape") || message.contains("unicode")) {
+        BACKSLASH_PROBLEM.to_owned()
+    } else if line.contains('\u{a0}') {
+        message + "; the line has a no-break space, as text from web pages does: type it again"
+    } else {
+        message
     }
 }
 

@@ -6,7 +6,7 @@
 use std::ops::Range;
 use std::path::Path;
 
-use outrider_process::config::{ConfigError, folder_of, parse, substitute, variable};
+use outrider_process::config::{ConfigError, explain, folder_of, parse, substitute, variable};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use toml::de::{DeTable, DeValue};
@@ -58,6 +58,7 @@ fn search<T: DeserializeOwned>(role: ProcessRole, path: &Path, text: &str) -> Ve
     let (document, errors) = DeTable::parse_recoverable(&text);
     if !errors.is_empty() {
         problems.extend(errors.iter().take(MAX_PROBLEMS + 1).map(|error| syntax(&text, error)));
+        problems.dedup();
         return problems;
     }
     let Ok(table) = toml::from_str::<Table>(&text) else { return problems };
@@ -111,12 +112,7 @@ fn replaced(path: &Path, text: &str, problems: &mut Vec<ConfigProblem>) -> Strin
 
 fn syntax(text: &str, error: &toml::de::Error) -> ConfigProblem {
     let line = error.span().map(|span| line_at(text, &span));
-    let mut message = error.message().replace('\n', " ");
-    if message.contains("escape") {
-        message.push_str("; write Windows paths in single quotes: 'C:\\Backup'");
-    }
-    message.extend(line.map(|line| outrider_process::config::invisible_cause(text, line)));
-    ConfigProblem { line, message }
+    ConfigProblem { line, message: explain(error.message(), text, line.unwrap_or(1)) }
 }
 
 fn line_at(text: &str, span: &Range<usize>) -> usize {
@@ -152,6 +148,11 @@ impl Reference {
     /// The valid file with one part of another file.
     fn with(&self, part: &Fragment<'_>) -> String {
         let mut table = self.good.clone();
+        // The part may have the former name of one of these sections.
+        table.retain(|name, value| {
+            part.path.first().is_some_and(|own| own == name)
+                || !value.as_table().is_some_and(Table::is_empty)
+        });
         match part.path.as_slice() {
             [section, key] => {
                 if let Some(Value::Table(section)) = table.get_mut(section) {
@@ -289,6 +290,36 @@ mod tests {
                 "{:?}",
                 problems.last()
             );
+        }
+    }
+
+    #[test]
+    fn sections_are_checked_under_their_former_names_too() {
+        let checked = |text: &str| {
+            check::<outrider_coordinator::Config>(ProcessRole::Coordinator, Path::new("c"), text)
+        };
+        let file = ProcessRole::Coordinator.file("", &[]);
+        for (name, former) in [
+            ("[orphans]", "[leftovers]"),
+            ("[orphans]", "[traces]"),
+            ("[state_backups]", "[copies]"),
+        ] {
+            let with =
+                |value| file.replace(&format!("\n{name}"), &format!("\n{former}\nevery = {value}"));
+            assert_eq!(checked(&with("'5m'")), [], "{former}");
+            let found = checked(&with("'often'"));
+            assert!(found.len() == 1 && found[0].message.contains("every"), "{found:?}");
+        }
+    }
+
+    #[test]
+    fn a_windows_path_in_double_quotes_is_one_problem_with_its_remedy() {
+        for folder in [r"C:\Users\ann", r"D:\xfer\user", r"C:\Program Files\Outrider"] {
+            let (path, text) = (Path::new("node.toml"), format!("scratch_dir = \"{folder}\"\n"));
+            let found = check::<outrider_node::Config>(ProcessRole::Node, path, &text);
+            assert!(found.len() == 1 && found[0].message.contains("single quotes"), "{found:?}");
+            let at_start = parse::<Table>(path, &text, |_| None).expect_err("not TOML");
+            assert!(at_start.to_string().contains("single quotes"), "{at_start}");
         }
     }
 }
