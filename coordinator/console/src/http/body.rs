@@ -6,8 +6,12 @@ use serde_json::{Error, Value};
 
 use crate::error::{ApiError, ApiResult};
 
+/// Also reads what Windows PowerShell saves: a byte order mark, and UTF-16.
 pub(super) fn parse<T: DeserializeOwned>(body: &[u8]) -> ApiResult<T> {
-    let parsed = serde_json::from_slice(body).and_then(|json| T::deserialize(StrictJson(json)));
+    let body = outrider_process::io::text::decode(body.to_vec()).map_err(|_| {
+        ApiError::bad_request("the body is not Unicode text: send it with the encoding UTF-8")
+    })?;
+    let parsed = serde_json::from_str(&body).and_then(|json| T::deserialize(StrictJson(json)));
     parsed.map_err(|error| {
         ApiError::bad_request(format!("the body is not the JSON that this call takes: {error}"))
     })
@@ -88,5 +92,18 @@ mod tests {
         for body in ["[]", r#"{"keep": [7]}"#, r#"{"policy": {"prove": []}}"#] {
             assert!(parsed(body).is_err(), "{body}");
         }
+    }
+
+    #[test]
+    fn a_body_is_read_in_each_unicode_encoding_and_others_are_named() {
+        for text in ["\"größe\"", "\u{feff}\"größe\""] {
+            let utf16 = |unit: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(unit).collect();
+            for body in [text.as_bytes().to_vec(), utf16(u16::to_le_bytes), utf16(u16::to_be_bytes)]
+            {
+                assert_eq!(parse::<String>(&body).expect("valid"), "größe");
+            }
+        }
+        let refusal = parse::<String>(b"\"gr\xF6\xDFe\"").expect_err("Windows-1252");
+        assert!(format!("{refusal:?}").contains("UTF-8"), "{refusal:?}");
     }
 }
