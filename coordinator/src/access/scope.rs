@@ -91,11 +91,12 @@ impl Scope {
 #[cfg(test)]
 mod tests {
     use outrider_control::protection::ProtectionOverview;
-    use outrider_proto::ids::JobId;
+    use outrider_proto::ids::{JobId, TargetId};
     use outrider_state::facts::BackupKind;
     use outrider_state::groups::change::PauseChange;
     use outrider_state::jobs::NewJob;
     use outrider_state::levels;
+    use outrider_state::offsite::OffsiteCopy;
     use outrider_state::testing::{World, backed_up};
 
     use super::*;
@@ -114,6 +115,11 @@ mod tests {
             let (running, epoch) = w.leased(vm, "hv2");
             w.cleanup_task(running, epoch, "checkpoint");
         }
+        let copies = w.state.points.values();
+        let copies =
+            copies.map(|p| (p.id, OffsiteCopy::new(p.vm.clone(), p.manifest, 0))).collect();
+        let target = w.state.offsite.targets.entry(TargetId::random()).or_default();
+        target.repositories.entry(String::new()).or_default().copies = copies;
         let excerpt = w.state.excerpt(&[mine].into());
         let judged = |state| ProtectionOverview::of(state, w.now).vms.remove(&own);
         assert_eq!(judged(&excerpt), judged(&w.state));

@@ -43,6 +43,11 @@ impl State {
             },
             ..Self::default()
         };
+        let targets = excerpt.offsite.targets.values_mut();
+        for repository in targets.flat_map(|target| target.repositories.values_mut()) {
+            let own = repository.copies.iter().filter(|(_, copy)| keys.contains(&copy.vm));
+            repository.copies = own.map(|(point, copy)| (*point, copy.clone())).collect();
+        }
         excerpt.comparisons.marked = self.comparisons.marked.clone();
         excerpt.changes.unusual.clone_from(&self.changes.unusual);
         excerpt.guardians.confirmed.clone_from(&self.guardians.confirmed);
