@@ -4,6 +4,7 @@ mod stream;
 
 use std::future::Future;
 use std::sync::Arc;
+use std::time::Duration;
 
 use outrider_control::clocks::taken_ms;
 use outrider_control::verification::sample_point_of;
@@ -30,6 +31,9 @@ use tracing::Instrument;
 use super::departures;
 use crate::leader::Leader;
 use crate::points::commit;
+
+/// How long the end of a restore waits for the hypervisor's event about the new VM, which may be lost.
+const LISTING_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(crate) struct AgentService {
     leader: Arc<Leader>,
@@ -358,6 +362,9 @@ impl Agent for AgentService {
                 restored_vm: r.restored_vm.as_ref().map(VmKey::try_from).transpose()?,
                 hooks: r.commands.into_iter().map(wire::to_command).collect(),
             };
+            if let Some(vm) = report.restored_vm.as_ref().filter(|_| report.data_safe) {
+                self.until_listed(vm).await;
+            }
             let report = Box::new(report);
             self.propose(Change::Finish { job, epoch, report, retry_at_ms }).await?;
             Ok(rpc::FinishReply {})
@@ -375,6 +382,16 @@ fn restored_manifest(state: &State, job: JobId) -> Option<ChunkId> {
 }
 
 impl AgentService {
+    /// Lets a client that sees a restore end use its VM in the next call.
+    async fn until_listed(&self, vm: &VmKey) {
+        let mut changes = self.leader.member().replica().changes();
+        let is_listed = |state: &State| state.vms.get(vm).is_some_and(|vm| vm.host.is_some());
+        let listed = async { while !self.read(is_listed) && changes.changed().await.is_ok() {} };
+        if tokio::time::timeout(LISTING_TIMEOUT, listed).await.is_err() {
+            tracing::info!(%vm, "the host has not reported the restored VM yet");
+        }
+    }
+
     /// Progress of draining a host.
     fn retired(&self, host: &str) -> rpc::RetireReply {
         self.read(|state| {

@@ -1,5 +1,5 @@
-//! Waits until the coordinators list restored VMs. An agent reports a new VM when it gets the
-//! hypervisor's event, which may be seconds after the end of the job.
+//! Waits until the coordinators list restored VMs. A job ends before that if the hypervisor's event
+//! is late or lost, or if the leader runs an earlier release.
 
 use std::time::Duration;
 
