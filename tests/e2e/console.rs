@@ -4,6 +4,7 @@
 pub(crate) mod browser;
 #[cfg(target_os = "linux")]
 mod daily_work;
+mod extreme_numbers;
 #[cfg(target_os = "linux")]
 mod first_day;
 mod guards;

@@ -3,7 +3,6 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::SystemTime;
 
 use outrider_control::state_backups::history::{BackupRelation, includes, judge, rank};
 use outrider_control::state_backups::holdings::Holdings;
@@ -418,6 +417,5 @@ fn list(nodes: &StorageConnections) -> String {
 }
 
 fn moment(name: &StateBackupName) -> String {
-    let time = SystemTime::UNIX_EPOCH + std::time::Duration::from_millis(name.at_unix_ms);
-    humantime::format_rfc3339_seconds(time).to_string()
+    outrider_state::retention::moment(name.at_unix_ms)
 }

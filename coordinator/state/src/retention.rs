@@ -609,9 +609,10 @@ impl State {
     }
 }
 
-/// Formats a time for display.
+/// Formats any time for display, also one beyond the calendar.
 pub fn moment(unix_ms: u64) -> String {
-    let time = std::time::UNIX_EPOCH + std::time::Duration::from_millis(unix_ms);
-    let text = humantime::format_rfc3339_seconds(time).to_string();
-    text.replace('T', " ").replace('Z', " UTC")
+    match i64::try_from(unix_ms).map(jiff::Timestamp::from_millisecond) {
+        Ok(Ok(time)) => time.strftime("%F %T UTC").to_string(),
+        _ => "a time after the year 9999".to_owned(),
+    }
 }

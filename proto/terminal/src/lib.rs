@@ -20,5 +20,12 @@ pub type CommandResult = Result<ExitCode, CommandError>;
 /// # Errors
 /// The message for clap to show.
 pub fn duration(text: &str) -> Result<Duration, String> {
-    humantime::parse_duration(text).map_err(|e| format!("{e}; write for example 15m or 4h"))
+    /// Up to this, a duration can be added to any clock, and gives a date that certificates can hold.
+    const MAX_YEARS: u64 = 5000;
+    let problem = match humantime::parse_duration(text) {
+        Ok(duration) if duration.as_secs() / (366 * 24 * 3600) < MAX_YEARS => return Ok(duration),
+        Ok(_) => format!("that is more than {MAX_YEARS} years"),
+        Err(error) => error.to_string(),
+    };
+    Err(format!("{problem}; write for example 15m or 4h"))
 }

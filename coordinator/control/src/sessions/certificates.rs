@@ -1,6 +1,6 @@
 //! Tracks when the certificates of hosts and storage nodes expire.
 
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
 use outrider_process::identity::{PeerName, Validity};
 use outrider_proto::role::Role;
@@ -40,7 +40,7 @@ impl SessionController {
 /// The alarm about a certificate that was not renewed. Times count from the Unix epoch.
 pub fn expiry_alarm(object: &str, expiry: Duration, now: Duration, remedy: &str) -> Alarm {
     let verb = if expiry <= now { "expired" } else { "expires" };
-    let day = humantime::format_rfc3339_seconds(UNIX_EPOCH + expiry);
+    let day = outrider_state::retention::moment(expiry.as_secs().saturating_mul(1000));
     let what = format!("the certificate of {object} {verb} on {day} and was not renewed");
     Alarm::new(AlarmCode::CertificateEnds, object, what, remedy)
 }

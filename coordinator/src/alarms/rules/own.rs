@@ -1,6 +1,6 @@
 //! Alarms about this coordinator.
 
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
 use outrider_control::alarm::{Alarm, AlarmCode};
 use outrider_control::sessions::expiry_alarm;
@@ -30,7 +30,7 @@ pub(crate) fn certificates(own: &MemberFacts, state: &State, now: Now) -> Vec<Al
             Validity::of(&CertificateDer::from_pem_slice(ca.cert_pem.as_bytes()).ok()?)
         });
     if let Some(life) = ca.filter(|life| life.expires_soon(now)) {
-        let day = humantime::format_rfc3339_seconds(UNIX_EPOCH + life.end());
+        let day = outrider_state::retention::moment(life.end().as_secs().saturating_mul(1000));
         let what = format!("the CA that signs hosts and storage nodes expires on {day}");
         alarms.push(Alarm::new(AlarmCode::AuthorityEnds, "fabric", what, RENEW_REMEDY));
     }
