@@ -118,8 +118,12 @@ fn folder_of(partition: &Object, volumes: &[Object]) -> Option<PathBuf> {
     if let Some(volume) = volumes.iter().find(is) {
         return volume.str("Name").map(PathBuf::from);
     }
-    // A partition with a drive letter or a folder.
-    partition.str("Path").filter(|path| volume_guid(path).is_none()).map(PathBuf::from)
+    // The class also lists the witness and the disks of other roles, which only their owner reaches.
+    let is_shared = plain(partition.str("FileSystem")?).starts_with("csvfs");
+    partition
+        .str("Path")
+        .filter(|path| is_shared && !path.is_empty() && volume_guid(path).is_none())
+        .map(PathBuf::from)
 }
 
 /// The failover cluster of a host. A stand-alone host has one without members.
@@ -260,7 +264,13 @@ mod tests {
         assert_eq!(reported(partition().with("Path", r"c:\clusterstorage\volume1\")), shared);
         let mounted = partition().with("MountPoints", vec![r"C:\ClusterStorage\Volume1\"]);
         assert_eq!(reported(mounted), shared);
-        assert_eq!(reported(partition().with("Path", "Q:")), Some("Q:".to_owned()));
+        let drive = || partition().with("Path", "Q:");
+        assert_eq!(reported(drive()), None);
+        for (system, shared) in
+            [("NTFS", false), ("ReFS", false), ("CSVFS", true), ("CSVFS_ReFS", true)]
+        {
+            assert_eq!(reported(drive().with("FileSystem", system)).is_some(), shared, "{system}");
+        }
         let other = r"\\?\Volume{00000000-0000-11ee-8000-806e6f6e6963}";
         assert_eq!(reported(partition().with("Path", other)), None);
     }

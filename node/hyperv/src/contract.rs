@@ -135,7 +135,7 @@ pub const CLASSES: &[Class] = &[
         remark: "networks of role 1 (cluster only) are not used; which ones live migration prefers is not read", source: "B" },
     Class { namespace: NS_CLUSTER, name: "MSCluster_ClusterSharedVolume", need: Optional,
         properties: &[("Name", Text), ("VolumeName", Text), ("FaultState", Number)], remark: "redirected or not; FaultState speaks of the whole cluster and not of block redirection: a volume that only another node cannot reach counts as away here, too, and is waited for", source: "C B" },
-    Class { namespace: NS_CLUSTER, name: "MSCluster_DiskPartition", need: Optional, properties: &[("Path", Text), ("FreeSpace", Number)], remark: "free space, in MiB; Path, VolumeGuid or MountPoints are matched with the names of shared volumes, for which of them such a volume has is not documented", source: "C B" },
+    Class { namespace: NS_CLUSTER, name: "MSCluster_DiskPartition", need: Optional, properties: &[("Path", Text), ("FreeSpace", Number)], remark: "free space, in MiB; Path, VolumeGuid or MountPoints are matched with the names of shared volumes, for which of them such a volume has is not documented; without a match, only the FileSystem CSVFS counts", source: "C B" },
 ];
 
 /// All methods, in the order of the document.
