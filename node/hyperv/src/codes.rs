@@ -166,6 +166,23 @@ pub const ALL: &[KnownCode] = table! {
         5979 Wait "pausing the volume's I/O timed out", "a Cluster Shared Volume under load or losing paths (event 5120)", "check the volume's storage paths";
         5984 Wait "the node is isolated from the cluster", "it lost the cluster's network", "check the cluster's networks; its VMs move when it stays away";
         5985 Wait "the node is in quarantine", "it lost the cluster too often in an hour", "find out why; Start-ClusterNode -ClearQuarantine brings it back";
+        5005 Wait "a node is not available", "a node starts, stops or has lost contact", "wait for it; if it lasts, check the nodes with Get-ClusterNode";
+        5008 Wait "the cluster is being shut down", "a node starts, stops or has lost contact", "wait for it; if it lasts, check the nodes with Get-ClusterNode";
+        5022 Wait "the cluster service is shutting down", "a node starts, stops or has lost contact", "wait for it; if it lasts, check the nodes with Get-ClusterNode";
+        5036 Wait "a node is not available", "a node starts, stops or has lost contact", "wait for it; if it lasts, check the nodes with Get-ClusterNode";
+        5037 Wait "not all nodes are running", "a node starts, stops or has lost contact", "wait for it; if it lasts, check the nodes with Get-ClusterNode";
+        5041 Wait "a node is joining", "a node starts, stops or has lost contact", "wait for it; if it lasts, check the nodes with Get-ClusterNode";
+        5050 Wait "the node is down", "a node starts, stops or has lost contact", "wait for it; if it lasts, check the nodes with Get-ClusterNode";
+        5051 Wait "the node is unreachable", "a node starts, stops or has lost contact", "wait for it; if it lasts, check the nodes with Get-ClusterNode";
+        5072 Wait "the node is not ready", "a node starts, stops or has lost contact", "wait for it; if it lasts, check the nodes with Get-ClusterNode";
+        5073 Wait "the node is shutting down", "a node starts, stops or has lost contact", "wait for it; if it lasts, check the nodes with Get-ClusterNode";
+        5083 Wait "the cluster database changed meanwhile", "a busy cluster service", "wait for it; if it lasts, check the nodes with Get-ClusterNode";
+        5890 Wait "the membership is changing", "a node starts, stops or has lost contact", "wait for it; if it lasts, check the nodes with Get-ClusterNode";
+        5909 Wait "the resource type is busy", "a busy cluster service", "wait for it; if it lasts, check the nodes with Get-ClusterNode";
+        5910 Inspect "a call to a resource timed out", "a busy cluster service", "wait for it; if it lasts, check the nodes with Get-ClusterNode";
+        5918 Wait "the cluster database is being updated", "a busy cluster service", "wait for it; if it lasts, check the nodes with Get-ClusterNode";
+        5925 Wait "the cluster has no quorum", "a node starts, stops or has lost contact", "wait for it; if it lasts, check the nodes with Get-ClusterNode";
+        5980 Wait "the node is not an active member", "a node starts, stops or has lost contact", "wait for it; if it lasts, check the nodes with Get-ClusterNode";
         5990 Follow "only the volume's coordinator may do that", "the Cluster Shared Volume is coordinated elsewhere", "nothing: it is asked for elsewhere";
     }
     Disk {
@@ -348,5 +365,24 @@ mod tests {
             let _ = in_text(unexpected);
         }
         assert!(in_text("0x800423F40").is_none(), "nine digits are no code");
+    }
+
+    /// The cluster's provider reports a code as a method's result or as the status of the call.
+    #[test]
+    fn a_transient_code_of_the_cluster_is_retried_however_it_arrives() {
+        use outrider_wmi::com::status::{self, Operation};
+        for code in 5000..6000 {
+            let call = Operation {
+                namespace: "n".into(),
+                what: "w".into(),
+                waited: std::time::Duration::ZERO,
+            };
+            let is_transient = status::error(status::from_win32(code), "", call).is_transient();
+            match find(code).map(|known| known.next.retry()) {
+                Some(RetryHint::Later) => assert!(is_transient, "{code}"),
+                Some(RetryHint::Inspect) => {}
+                _ => assert!(!is_transient, "{code}"),
+            }
+        }
     }
 }

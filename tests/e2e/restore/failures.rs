@@ -69,6 +69,28 @@ async fn a_vm_whose_creation_was_not_reported_keeps_its_files() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn jobs_outlast_a_cluster_service_that_is_not_ready() {
+    let fabric = Fabric::start(Plan::default()).await;
+    fabric.vm(VM, "alpha", 4 * MIB).await;
+    for (class, code) in [
+        ("MSCluster_DiskPartition", 0x8007_13D0),
+        ("MSCluster_Node", 0x8007_13D1),
+        ("MSCluster_Resource", 5925),
+    ] {
+        let fail_on = async |host| {
+            let kind = FaultKind::ClusterFails { class: class.into(), code };
+            fabric.lab.set_fault(Fault::new(kind).on_host(host).times(2)).await.expect("in force");
+        };
+        fail_on("alpha").await;
+        let point = fabric.operator.backed_up(VM, BackupKind::Full).await;
+        fail_on("beta").await;
+        let job = restored(&fabric, copy_to(&point, "beta", class)).await;
+        assert!(job.state.starts_with("completed") && job.host_clean, "{job:?}");
+        fabric.assert_disks_are(&fabric.seen(class).await, &point).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_planned_vm_that_cannot_be_removed_is_reported_with_its_files() {
     let fabric = Fabric::start(Plan::default()).await;
     fabric.vm(VM, "alpha", 16 * MIB).await;

@@ -273,6 +273,17 @@ impl Session {
     async fn ask(&self, host: &str, ask: Ask) -> Result<Answer, Refusal> {
         let cluster = &self.cluster;
         self.answers(host)?;
+        if let Ask::Query { namespace, wql } = &ask
+            && namespace == outrider_wmi::NS_CLUSTER
+        {
+            let fails = |kind: &FaultKind| match kind {
+                FaultKind::ClusterFails { class, code } if wql.contains(class) => Some(*code),
+                _ => None,
+            };
+            if let Some(code) = self.cluster.change(|s| s.trigger_fault(None, Some(host), fails)) {
+                return Err(Refusal::Paused { what: wql.clone(), code });
+            }
+        }
         schema::check_request(host, &ask)?;
         if let Ask::Query { wql: read, .. } | Ask::Associators { assoc_class: read, .. } = &ask {
             methods::wait_if_held(cluster, read, None, host, &self.gone).await?;

@@ -59,7 +59,41 @@ const STATUS_CODES: &[StatusCode] = &[
     known(0x8001_0105, "RPC_E_SERVERFAULT", Meaning::Broken),
     known(0x8001_0108, "RPC_E_DISCONNECTED", Meaning::Broken),
     known(0x8000_4021, "CO_E_OBJNOTREG", Meaning::Broken),
+    // The cluster service (winerror.h).
+    known(from_win32(5005), "ERROR_HOST_NODE_NOT_AVAILABLE", Meaning::Unavailable),
+    known(from_win32(5008), "ERROR_SHUTDOWN_CLUSTER", Meaning::Unavailable),
+    known(from_win32(5022), "ERROR_CLUSTER_SHUTTING_DOWN", Meaning::Unavailable),
+    known(from_win32(5023), "ERROR_INVALID_STATE", Meaning::Unavailable),
+    known(from_win32(5036), "ERROR_NODE_NOT_AVAILABLE", Meaning::Unavailable),
+    known(from_win32(5037), "ERROR_ALL_NODES_NOT_AVAILABLE", Meaning::Unavailable),
+    known(from_win32(5041), "ERROR_CLUSTER_JOIN_IN_PROGRESS", Meaning::Unavailable),
+    known(from_win32(5050), "ERROR_CLUSTER_NODE_DOWN", Meaning::Unavailable),
+    known(from_win32(5051), "ERROR_CLUSTER_NODE_UNREACHABLE", Meaning::Unavailable),
+    known(from_win32(5072), "ERROR_CLUSTER_NODE_NOT_READY", Meaning::Unavailable),
+    known(from_win32(5073), "ERROR_CLUSTER_NODE_SHUTTING_DOWN", Meaning::Unavailable),
+    known(from_win32(5083), "ERROR_CLUSTER_DATABASE_SEQMISMATCH", Meaning::Unavailable),
+    known(from_win32(5890), "ERROR_CLUSTER_MEMBERSHIP_INVALID_STATE", Meaning::Unavailable),
+    known(from_win32(5908), "ERROR_CLUSTER_GROUP_MOVING", Meaning::Unavailable),
+    known(from_win32(5909), "ERROR_CLUSTER_RESOURCE_TYPE_BUSY", Meaning::Unavailable),
+    known(from_win32(5910), "ERROR_RESOURCE_CALL_TIMED_OUT", Meaning::Unavailable),
+    known(from_win32(5918), "ERROR_CLUSTER_DATABASE_TRANSACTION_IN_PROGRESS", Meaning::Unavailable),
+    known(from_win32(5925), "ERROR_CLUSTER_NO_QUORUM", Meaning::Unavailable),
+    known(from_win32(5944), "ERROR_CLUSTER_GROUP_BUSY", Meaning::Unavailable),
+    known(from_win32(5949), "ERROR_CLUSTER_BACKUP_IN_PROGRESS", Meaning::Unavailable),
+    known(from_win32(5959), "ERROR_CLUSTER_GROUP_QUEUED", Meaning::Unavailable),
+    known(from_win32(5960), "ERROR_CLUSTER_RESOURCE_LOCKED_STATUS", Meaning::Unavailable),
+    known(from_win32(5962), "ERROR_CLUSTER_NODE_DRAIN_IN_PROGRESS", Meaning::Unavailable),
+    known(from_win32(5979), "ERROR_CLUSTER_CSV_IO_PAUSE_TIMEOUT", Meaning::Unavailable),
+    known(from_win32(5980), "ERROR_NODE_NOT_ACTIVE_CLUSTER_MEMBER", Meaning::Unavailable),
+    known(from_win32(5984), "ERROR_CLUSTER_NODE_ISOLATED", Meaning::Unavailable),
+    known(from_win32(5985), "ERROR_CLUSTER_NODE_QUARANTINED", Meaning::Unavailable),
 ];
+
+/// The HRESULT of a Windows error. An HRESULT stays as it is.
+#[must_use]
+pub const fn from_win32(code: u32) -> u32 {
+    if code > 0xFFFF { code } else { 0x8007_0000 | code }
+}
 
 const fn known(code: u32, name: &'static str, meaning: Meaning) -> StatusCode {
     StatusCode { code, name, meaning }
@@ -143,6 +177,8 @@ mod tests {
             0x8007_06BA,
             0x8007_06D9,
             0x8007_0046,
+            0x8007_13D0,
+            0x8007_13D1,
         ] {
             assert!(kind(transient).is_transient(), "0x{transient:08X}");
         }

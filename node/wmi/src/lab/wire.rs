@@ -11,6 +11,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
+use crate::com::status::{self, Operation};
 use crate::{Object, Value, WmiError};
 
 /// Maximum frame length in bytes that either side accepts.
@@ -212,20 +213,25 @@ pub enum Refusal {
 }
 
 impl Refusal {
+    /// The error that the COM transport makes of the status with which Windows refuses the same.
     pub(crate) fn into_wmi(self, endpoint: &str) -> WmiError {
-        match self {
-            Self::NotFound { namespace, path } => WmiError::NotFound { namespace, path },
-            Self::NoNamespace(namespace) => WmiError::NoNamespace { namespace },
-            Self::Invalid { what, reason } => WmiError::Invalid { what, reason },
-            Self::Sharing { ref path } => {
-                WmiError::Invalid { what: path.clone(), reason: self.to_string() }
-            }
-            Self::HostDown(_) | Self::Paused { .. } => WmiError::Unreachable {
-                endpoint: endpoint.to_owned(),
-                waited: std::time::Duration::ZERO,
-                reason: self.to_string(),
-            },
-        }
+        const WBEM_E_NOT_FOUND: u32 = 0x8004_1002;
+        const WBEM_E_INVALID_PARAMETER: u32 = 0x8004_1008;
+        const WBEM_E_INVALID_NAMESPACE: u32 = 0x8004_100E;
+        const ERROR_SHARING_VIOLATION: u32 = 32;
+        const RPC_S_SERVER_UNAVAILABLE: u32 = 1722;
+
+        let (endpoint, text) = (endpoint.to_owned(), self.to_string());
+        let (code, namespace, what, message) = match self {
+            Self::NotFound { namespace, path } => (WBEM_E_NOT_FOUND, namespace, path, text),
+            Self::NoNamespace(name) => (WBEM_E_INVALID_NAMESPACE, name.clone(), name, text),
+            Self::Invalid { what, reason } => (WBEM_E_INVALID_PARAMETER, endpoint, what, reason),
+            Self::Sharing { path } => (ERROR_SHARING_VIOLATION, endpoint, path, text),
+            Self::Paused { what, code } => (code, endpoint, what, text),
+            Self::HostDown(host) => (RPC_S_SERVER_UNAVAILABLE, endpoint, host, text),
+        };
+        let operation = Operation { namespace, what, waited: std::time::Duration::ZERO };
+        status::error(status::from_win32(code), &message, operation)
     }
 }
 

@@ -123,6 +123,13 @@ pub enum FaultKind {
     EndSubscriptions,
     /// WMI does not answer, as for some time after its service or the host has started.
     WmiAway,
+    /// Queries of the cluster's provider fail.
+    ClusterFails {
+        /// The class that they name.
+        class: String,
+        /// The Windows error or HRESULT.
+        code: u32,
+    },
     /// Reads from a CSV block.
     CsvPaused {
         /// Name of the CSV.
