@@ -47,3 +47,24 @@ async fn an_administrator_protects_and_restores_vms_with_pipelines() {
     assert!(printed.contains(passed), "{printed}{}", String::from_utf8_lossy(&output.stderr));
     fabric.seen("web-copy").await;
 }
+
+#[test]
+fn the_host_test_fails_without_hyperv_keeps_its_results_and_removes_its_folder() {
+    let Some(pwsh) = outrider_prerequisites::cached("powershell/bin/pwsh") else { return };
+    let [home, work] = [(); 2].map(|()| tempfile::tempdir().expect("a folder"));
+    let output = Command::new(pwsh)
+        .args(["-NoProfile", "-NonInteractive", "-File"])
+        .arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("packaging/windows/Test-HyperVHost.ps1"))
+        .args(["-Program", env!("CARGO_BIN_EXE_outrider"), "-WorkDir"])
+        .arg(work.path())
+        .envs([("POWERSHELL_TELEMETRY_OPTOUT", "1"), ("POWERSHELL_UPDATECHECK", "Off")])
+        .env("HOME", home.path())
+        .current_dir(home.path())
+        .output()
+        .expect("PowerShell runs");
+    assert_eq!(output.status.code(), Some(1), "{output:?}");
+    let log = std::fs::read_to_string(home.path().join("outrider-results/transcript.txt"))
+        .expect("a transcript");
+    assert!(log.contains("FAILED: Start Hyper-V") && log.contains("Failed steps: 1."), "{log}");
+    assert_eq!(work.path().read_dir().expect("a folder").count(), 0);
+}
