@@ -12,7 +12,7 @@ export class Failure extends Error {
 }
 
 /** Called with each answer: since when its data may be old (milliseconds), or null; and when a person has looked at failed runs. */
-export const watchers = { stale: () => {}, loggedOut: () => {}, looked: () => {} };
+export const watchers = { stale: (_since) => {}, loggedOut: () => {}, looked: () => {} };
 
 /** Keeps the session's CSRF token, which every change must carry. */
 export function setCsrfToken(session) {

@@ -42,7 +42,7 @@ function chart({ label, most, unit = COUNT, shapes, labels, classes = false, leg
 }
 
 /** Stacked columns. Each has a `title` and one of `values` for each entry of the legend, the lowest first. */
-function columnChart(columns, { gap = 0.2, legend, ...options }) {
+function columnChart(columns, { gap = 0.2, legend, label, labels, ...options }) {
   const width = WIDTH / Math.max(1, columns.length);
   const total = ({ values }) => values.reduce((sum, value) => sum + value, 0);
   const column = (y) => (one, n) => {
@@ -55,7 +55,7 @@ function columnChart(columns, { gap = 0.2, legend, ...options }) {
     });
     return svg("g", {}, svg("title", {}, one.title), ...parts);
   };
-  return chart({ ...options, legend, most: Math.max(0, ...columns.map(total)), shapes: (y) => columns.map(column(y)) });
+  return chart({ ...options, label, labels, legend, most: Math.max(0, ...columns.map(total)), shapes: (y) => columns.map(column(y)) });
 }
 
 function timeLabels(from, to) {

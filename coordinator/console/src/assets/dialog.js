@@ -8,6 +8,8 @@ import { t } from "./texts.js";
  * Opens a dialog. `yes` is the text of its button; without it the dialog only shows `text` and `content`.
  * `submit()` makes the call: if that fails, the dialog stays open and shows why. With `name`, a person must type that name first.
  * Resolves with the answer of `submit`, or true; with false if the dialog was closed.
+ * @typedef {{ title: string, text?: unknown, content?: unknown, yes?: string, no?: string, name?: string, kind?: string, wide?: boolean, submit?: () => unknown }} DialogOptions
+ * @param {DialogOptions} options
  */
 export function dialog({ title, text, content, yes, no = t(yes ? "cancel" : "close"), name = null, kind = "primary", wide = false, submit = () => true }) {
   return new Promise((resolve) => {
@@ -44,7 +46,7 @@ export function dialog({ title, text, content, yes, no = t(yes ? "cancel" : "clo
   });
 }
 
-/** Asks before something is lost. Takes the options of `dialog`. */
+/** Asks before something is lost. @param {DialogOptions} options */
 export function confirm(options) {
   return dialog({ kind: "danger", ...options });
 }

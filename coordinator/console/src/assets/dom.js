@@ -53,7 +53,7 @@ export function morph(old, fresh) {
     if (old.nodeValue !== fresh.nodeValue) old.nodeValue = fresh.nodeValue;
     return;
   }
-  for (const { name } of [...old.attributes]) if (!fresh.hasAttribute(name) && !USER_STATE.has(name)) old.removeAttribute(name);
+  for (const { name } of Array.from(old.attributes)) if (!fresh.hasAttribute(name) && !USER_STATE.has(name)) old.removeAttribute(name);
   for (const { name, value } of fresh.attributes) if (old.getAttribute(name) !== value && !(USER_STATE.has(name) && old.hasAttribute(name))) old.setAttribute(name, value);
   for (const handler of HANDLERS) old[handler] = fresh[handler];
   if (old.disabled !== undefined && old.disabled !== fresh.disabled) old.disabled = fresh.disabled;

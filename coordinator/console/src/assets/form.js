@@ -19,12 +19,18 @@ export function lines(path, label, value = [], { placeholder = "", hint = null }
   return { ...part(path, labelled(label, input, hint), read), input };
 }
 
+/** @typedef {{ hint?: unknown, [attribute: string]: unknown }} InputOptions */
+
+/** @type {(path: string, label: string, value?: string, options?: InputOptions) => ReturnType<typeof lines>} */
 export function text(path, label, value = "", { hint = null, ...attributes } = {}) {
   const input = h("input", { name: path, autocomplete: "off", ...attributes, value });
   return { ...part(path, labelled(label, input, hint), () => input.value.trim()), input };
 }
 
-/** A whole number; empty is 0. `unit` is what one counts for in the request. */
+/**
+ * A whole number; empty is 0. `unit` is what one counts for in the request.
+ * @type {(path: string, label: string, value?: number, options?: InputOptions & { unit?: number }) => ReturnType<typeof part>}
+ */
 export function number(path, label, value = 0, { unit = 1, hint = null, ...attributes } = {}) {
   const input = h("input", { name: path, type: "number", min: 0, max: 10000, step: 1, ...attributes, value: value ? Math.round(value / unit) : "" });
   return part(path, labelled(label, input, hint), () => Math.round(Number(input.value) || 0) * unit);

@@ -66,6 +66,7 @@ export function clock(at) {
 /** A time on an axis that is `span` milliseconds long. */
 export function timeLabel(at, span) {
   if (span < 3600000) return clock(at);
+  /** @type {Intl.DateTimeFormatOptions} */
   const parts = span < 3 * 86400000 ? { weekday: "short", hour: "2-digit", minute: "2-digit", hourCycle: "h23" } : { month: "short", day: "numeric" };
   return new Date(at).toLocaleString(language, parts);
 }

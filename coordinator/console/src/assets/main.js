@@ -59,7 +59,7 @@ function showFrame() {
 }
 
 function closeMenus(except) {
-  for (const menu of document.querySelectorAll(".menu[open]")) menu.open = menu === except;
+  for (const menu of document.querySelectorAll(".menu[open]")) menu.toggleAttribute("open", menu === except);
 }
 
 function skip(event) {
@@ -81,7 +81,7 @@ async function go(filtering = false) {
   const moved = current?.hash !== location.hash && !filtering;
   current = { hash: location.hash, route, parameters, query, data: null };
   for (const link of document.querySelectorAll("nav a")) {
-    const open = link.dataset.path === route.path.split("/")[0];
+    const open = link.getAttribute("data-path") === route.path.split("/")[0];
     if (open) link.setAttribute("aria-current", "page");
     else link.removeAttribute("aria-current");
   }
@@ -218,14 +218,14 @@ watchers.loggedOut = () => {
 document.documentElement.lang = language;
 addEventListener("hashchange", () => current && go());
 document.addEventListener("visibilitychange", () => !document.hidden && changed(["everything"]));
-addEventListener("click", (event) => closeMenus(event.target.closest("summary")?.parentElement));
+addEventListener("click", (event) => closeMenus(/** @type {Element} */ (event.target).closest("summary")?.parentElement));
 addEventListener("keydown", (event) => {
   if (event.key === "Escape") closeMenus();
-  const typing = event.target.closest?.("input, select, textarea, dialog");
+  const typing = event.target instanceof Element && event.target.closest("input, select, textarea, dialog");
   if (event.key !== "/" || typing || !current) return;
   event.preventDefault();
   const search = document.querySelector("input[type=search]");
-  if (search) search.focus();
+  if (search instanceof HTMLElement) search.focus();
   else location.hash = "#/vms";
 });
 // Relative times grow old without an event.

@@ -29,7 +29,7 @@ const SEVERITY = { ok: "good", info: "plain", warning: "warn", critical: "bad" }
 const SIGNS = { bad: "✕", warn: "!", good: "✓", busy: "↻", plain: "·" };
 
 /** The colour of a virtual machine, or of all. The coordinator decides; one of an older release does not say. */
-export function severity({ condition, condition_severity: level }) {
+export function severity({ condition = undefined, condition_severity: level }) {
   return SEVERITY[level] ?? (condition === "protected" ? "good" : "warn");
 }
 
@@ -140,7 +140,7 @@ export function filesLink(vm, point) {
 }
 
 /** A button that makes a call, and says what came of it, unless `run` gives false. */
-export function action(text, run, { kind = "", done } = {}) {
+export function action(text, run, { kind = "", done = undefined } = {}) {
   const click = async (event) => {
     const button = event.currentTarget;
     button.disabled = true;

@@ -32,6 +32,7 @@ function vmAction(text, name, ...values) {
  * The first words of a command, the least role, and its button. That gets the command's arguments as `names`, the first as `name`,
  * its flags by their names, and its whole text as `command`. It may give null.
  */
+/** @type {[words: string, role: string, button: (command: any) => Element][]} */
 const REMEDIES = [
   ["job show", "viewer", ({ name }) => name && link(t("remedy.showJob"), `#/jobs/${path(name)}`)],
   ["job cancel", "viewer", ({ name }) => link(t("remedy.showJob"), name ? `#/jobs/${path(name)}` : "#/jobs?state=running")],

@@ -62,4 +62,4 @@ export async function pageOf(route) {
 }
 
 /** What a page may ask of the frame: to `reload` its data, to `redraw` it from the data that it has, to `refilter` it by the query, to `begin` a session. */
-export const frame = { reload: () => {}, redraw: () => {}, refilter: () => {}, begin: () => {} };
+export const frame = { reload: (_anew) => {}, redraw: () => {}, refilter: () => {}, begin: (_session) => {} };

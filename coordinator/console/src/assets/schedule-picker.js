@@ -12,7 +12,7 @@ const ORDINALS = ["first", "second", "third", "fourth", "last"];
 const INTERVALS = ["15m", "30m", "1h", "2h", "3h", "4h", "6h", "8h", "12h"];
 const NEW_RULE = "daily at 22:00";
 
-/** 1 January 2024 was a Monday. */
+/** 1 January 2024 was a Monday. @param {"short" | "long"} weekday */
 function dayName(name, weekday = "short") {
   return new Date(2024, 0, 1 + DAYS.indexOf(name)).toLocaleDateString(language, { weekday });
 }

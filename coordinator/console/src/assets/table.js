@@ -18,6 +18,10 @@ export function resetTables() {
  * Options: `label`, unique on the page; `key(row)`; `search(row)`, the text that a filter box looks at;
  * `actions(rows)`, the buttons for the selected rows, with `name(row)` for their check boxes;
  * `order: { by, descending, change(by, descending) }` if the coordinator sorts, and then a column's `sort` is its name there.
+ * @param {any[]} columns
+ * @param {any[]} rows
+ * @param {{ label?: string, key?: (row: any) => unknown, search?: (row: any) => string, actions?: (rows: any[]) => unknown, name?: (row: any) => unknown,
+ *   order?: { by: string, descending: boolean, change: (by: string, descending: boolean) => void } }} options
  */
 export function table(columns, rows, { label, key, search, actions, name = key, order } = {}) {
   if (!views.has(label)) views.set(label, { by: null, descending: false, filter: "", selected: new Map() });

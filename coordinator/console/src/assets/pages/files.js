@@ -106,7 +106,7 @@ export const files = {
     const name = found?.name ?? points[0]?.vm_name ?? vm;
     if (!may("restore-operator") || points.length === 0) return { name, points };
     const place = { point: latest_point_id, ...Object.fromEntries(query) };
-    const call = place.name ? "/files/search" : "/files";
+    const call = query.get("name") ? "/files/search" : "/files";
     let looked = await ask("GET", `${call}${toQuery(place)}`);
     const readable = looked.volumes?.filter((one) => one.file_system) ?? [];
     // There is nothing to choose.

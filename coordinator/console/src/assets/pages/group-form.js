@@ -128,6 +128,7 @@ function conditionRow([key, pattern] = ["except_patterns", ""]) {
 
 /** An interval as a rule, as "every 4h". */
 function everyRule(milliseconds) {
+  /** @type {[string, number][]} */
   const units = [["h", 3600000], ["m", 60000], ["s", 1000]];
   const [unit, length] = units.find(([, size]) => milliseconds % size === 0) ?? ["ms", 1];
   return `every ${milliseconds / length}${unit}`;

@@ -113,7 +113,7 @@ export const group = {
   render(data) {
     const { group: shown, members, runs, retention, vms, jobs } = data;
     const { policy } = shown;
-    const running = jobs.filter(isOpen).sort((a, b) => (a.state === "pending") - (b.state === "pending"));
+    const running = jobs.filter(isOpen).sort((a, b) => Number(a.state === "pending") - Number(b.state === "pending"));
     const latest = [...running, ...jobs.filter((job) => !isOpen(job))].slice(0, JOBS);
     const jobCard = latest.length > 0 && card(h("a", { href: `#/jobs${toQuery({ group: shown.name })}` }, t("latestJobs")), jobTable(latest, { label: t("latestJobs") }));
     const more = menu(t("more"), [

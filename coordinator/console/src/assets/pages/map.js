@@ -79,7 +79,7 @@ function moveTable(moves, jobs) {
 /** Lets the tiles that the coming redraw puts on another host glide there. */
 function animateMoves() {
   if (matchMedia("(prefers-reduced-motion: reduce)").matches) return;
-  const tiles = () => [...document.querySelectorAll(".tiles > li")].map((element) => ({ element, vm: element.dataset.key, host: element.closest(".host").dataset.key }));
+  const tiles = () => [...document.querySelectorAll(".tiles > li")].map((element) => ({ element, vm: element.getAttribute("data-key"), host: element.closest(".host").getAttribute("data-key") }));
   const before = new Map(tiles().map(({ element, vm, host }) => [vm, { host, box: element.getBoundingClientRect() }]));
   queueMicrotask(() => {
     for (const { element, vm, host } of tiles()) {

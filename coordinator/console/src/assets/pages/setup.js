@@ -81,6 +81,7 @@ function restore({ restore_tested: done, overview }, main) {
   return { done, content: [!done && note(t("setup.restoreWhy")), offer] };
 }
 
+/** @type {[title: string, describe: (data: any, buttonKind: string) => { done?: boolean }][]} */
 const STEPS = [
   ["setup.administrator", () => ({ done: true, aside: me.name })],
   ["setup.kit", kit],

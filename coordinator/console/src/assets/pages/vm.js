@@ -75,7 +75,7 @@ function moreMenu({ vm: found, points }, wanted, present) {
 
 function calendarCard(points, query) {
   const back = Math.max(0, Number(query.get("back")) || 0);
-  const hasOlder = Math.min(...points.map((point) => point.taken_unix_ms)) < firstDay(back);
+  const hasOlder = Math.min(...points.map((point) => point.taken_unix_ms)) < firstDay(back).getTime();
   const turn = (to, text, possible) => h("button", { type: "button", disabled: !possible, onclick: () => filter({ back: to, day: "" }) }, text);
   const turns = (back > 0 || hasOlder) && h("p", { class: "buttons" }, turn(back + 1, t("earlier"), hasOlder), turn(back - 1, t("later"), back > 0));
   return card(t("calendar"), calendar(points, query.get("day"), (chosen) => filter({ day: chosen }), back), turns);
