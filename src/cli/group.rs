@@ -171,6 +171,12 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
             changed(&reply, json);
             if !json {
                 eprintln!("it keeps {}", retention::describe(rule));
+                if rule.is_none() {
+                    eprintln!(
+                        "warning: without a retention policy, its recovery points will fill the storage. Set one with `outrider group retention set {} --keep-daily 14`",
+                        quote(&group.name)
+                    );
+                }
             }
             if !json && group.vms.is_empty() {
                 eprintln!(

@@ -25,7 +25,8 @@ use outrider_setup::fabric::KIT_FILE;
 use outrider_setup::join::host_name;
 use outrider_setup::member::{MemberSpec, member};
 use outrider_setup::site::{
-    FABRIC_FOLDER, FirstStart, LocalSite, SiteOptions, check_storage_dirs, prepare,
+    FABRIC_FOLDER, FirstStart, LocalSite, SiteOptions, check_storage_dirs, neighbouring_site,
+    prepare,
 };
 use outrider_terminal::{CommandError, CommandResult};
 use tokio::sync::{mpsc, oneshot};
@@ -102,7 +103,14 @@ impl SiteArgs {
             address: &address,
             libvirt: !self.no_libvirt && outrider_backends::has_libvirt(),
         };
-        Ok(prepare(&site_options)?)
+        let (site, first_start) = prepare(&site_options)?;
+        if let Some(other) = first_start.as_ref().and_then(|_| neighbouring_site(dir)) {
+            eprintln!(
+                "warning: this is a new, empty fabric, but {0} already has one. To use that, stop this one and start with --dir {0}",
+                other.display()
+            );
+        }
+        Ok((site, first_start))
     }
 }
 

@@ -119,6 +119,14 @@ pub fn prepare(options: &SiteOptions<'_>) -> Result<(LocalSite, Option<FirstStar
     Ok((load(&folder)?, None))
 }
 
+/// A site in a folder above `dir` or directly below it, which the operator may have meant.
+pub fn neighbouring_site(dir: &Path) -> Option<PathBuf> {
+    let dir = absolute(dir);
+    let below = dir.read_dir().into_iter().flatten().flatten().map(|entry| entry.path());
+    let mut folders = dir.ancestors().skip(1).map(Path::to_owned).chain(below);
+    folders.find(|folder| folder.join(FABRIC_FOLDER).join(SITE_FILE).exists())
+}
+
 fn create(
     options: &SiteOptions<'_>,
     folder: &Path,
@@ -244,6 +252,10 @@ mod tests {
         first.expect("it is new").succeeded();
         let (found, first) = prepare(&SiteOptions { storage: &[], ..options }).expect("found");
         assert_eq!((found, first.is_some()), (made.clone(), false));
+        assert_eq!(neighbouring_site(&base), None);
+        for mistaken in [&base.join("below"), dir.path()] {
+            assert_eq!(neighbouring_site(mistaken), Some(base.clone()));
+        }
 
         let load =
             |path: &Path| -> outrider_storage::Config { config::load(path).expect("a file") };
