@@ -118,7 +118,7 @@ fn exported(fabric: &Fabric, point: &str, source: &str) -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "writes the archive for the release in OUTRIDER_BIN; see docs/internals/formats/golden.md"]
+#[ignore = "writes the archive for the release in OUTRIDER_BIN; see docs/internals/releases.md"]
 async fn write_the_archive_of_a_release() {
     let mut fabric = Fabric::start(plan()).await;
     let disk = DiskSource::Empty { size: 2 * MIB, block_size: 1 << 20 };
