@@ -55,6 +55,8 @@ pub const REVOCATION: u32 = 7;
 pub const PLACES: u32 = 7;
 /// Since this level, a restore that is given up ends only when its host has removed what it wrote.
 pub const ROLLBACKS: u32 = 7;
+/// Since this level, a new base leaves a cleanup task for the reference point of the one before.
+pub const RETIRED_BASES: u32 = 10;
 /// Since this level, recovery points can be imported from folders.
 pub const IMPORTS: u32 = 7;
 /// Since this level, the state records verifications of recovery points and restore times.

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::jobs::cleanup::CleanupTask;
 use crate::jobs::{Job, Work};
-use crate::{Outcome, Refusal, State};
+use crate::{Outcome, Refusal, State, levels};
 
 /// The base of a VM's next incremental backup.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -80,8 +80,23 @@ impl State {
         let vm = job.vm.clone();
         self.missing_base_reasons.remove(&vm);
         self.unread_since_recovery.remove(&vm);
-        self.bases.insert(vm, base);
+        let reference_point = base.binding.reference_point.clone();
+        if let Some(older) = self.bases.insert(vm.clone(), base) {
+            self.retire_base(&vm, older, &reference_point);
+        }
         Outcome::Bound
+    }
+
+    /// The cleanup task of a hand-over names only the new reference point. The older one gets a task, too,
+    /// because the job may end before it has removed it, and Hyper-V does not show whose it is.
+    fn retire_base(&mut self, vm: &VmKey, older: IncrementalBase, successor: &str) {
+        if self.members.level >= levels::RETIRED_BASES
+            && older.binding.reference_point != successor
+            && self.open_cleanup_tasks(vm).any(|task| task.reference_point == successor)
+        {
+            let task = CleanupTask::to_remove_base(CleanupTaskId(older.job.0), vm, older);
+            self.cleanup_tasks.insert(task.id, task);
+        }
     }
 
     /// Gives up the base at an operator's request. The next backup reads everything.
