@@ -1,6 +1,8 @@
 //! Writes the manifest and the root record, and commits the recovery point. Sends chunks again if
 //! the coordinator lacks their receipts.
 
+use std::time::Duration;
+
 use futures::FutureExt;
 use outrider_proto::frame::Space;
 use outrider_proto::ids::{ChunkId, PgId, PointId, VmIncarnation, VmKey};
@@ -18,6 +20,9 @@ use crate::pipeline::{JobCounters, TreeRoot};
 
 /// Maximum number of rounds of sending again.
 const MAX_RESEND_ROUNDS: u32 = 20;
+/// Each round waits this much longer than the one before. The receipts of a storage node that has restarted
+/// count only after it has reached the leader.
+const ROUND_BACKOFF: Duration = Duration::from_millis(250);
 
 /// A recovery point whose commit the coordinator has acknowledged.
 pub(super) struct CommittedPoint {
@@ -35,7 +40,7 @@ pub(super) async fn run(
     let BackupAttempt { context, message, vm, work, stats, .. } = attempt;
     let point = capture::point_of(work)?;
     let mut lacking = String::new();
-    for _ in 0..MAX_RESEND_ROUNDS {
+    for round in 0..MAX_RESEND_ROUNDS {
         context.phase("committing");
         let roots = captured.pipeline.capture().boxed().await?;
         captured.sets.capture().boxed().await?;
@@ -118,6 +123,10 @@ pub(super) async fn run(
                     "receipts are missing; querying storage again"
                 );
                 lacking = reply.reason;
+                context.lease.report_wait(&format!(
+                    "{lacking}; check that the storage nodes reach the coordinators"
+                ));
+                tokio::time::sleep(ROUND_BACKOFF * round).await;
                 context.store.drop_claims(&pgs);
                 captured.pipeline.recheck(&pgs).boxed().await?;
                 // Each pipeline resends its own chunks, so none is left for the barrier of the next

@@ -26,6 +26,14 @@ fn the_first_seeds_and_the_stories_keep_all_invariants_and_reach_all_rare_states
 }
 
 #[test]
+fn a_backup_keeps_its_checkpoint_until_a_restarted_node_has_reached_the_leader() {
+    let story = include_str!("../stories/a-commit-waits-for-a-restarted-node.jsonl");
+    let run = StoryRun::of(story.parse().unwrap());
+    assert!(run.report.reached.contains("a commit lacked receipts"), "{run}");
+    assert!(!run.report.reached.contains("an orphaned checkpoint was removed"), "{run}");
+}
+
+#[test]
 fn a_story_replays_exactly_from_its_text() {
     for seed in 0..3 {
         let first = StoryRun::of(generate(seed));
