@@ -208,7 +208,9 @@ impl Facts {
         });
         let owner = needed.into_iter().find(|id| {
             let point = &self.points[id];
-            point.items.contains(&item) && (point.lost.is_empty() || !is_shared)
+            let lacks_page =
+                point.content.pages.iter().any(|page| point.lost.contains(&Item::Record(*page)));
+            point.items.contains(&item) && !(lacks_page && is_shared)
         });
         if let Some(point) = owner {
             let text = format!("{node} {action} the last copy of {item} of {}", name(point));
