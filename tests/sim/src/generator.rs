@@ -182,7 +182,8 @@ impl Generator {
 
     /// Backups run during garbage collection. A slow machine stretches both.
     fn busy_collection(&mut self) {
-        let (point, removed) = (self.any_point(), self.pick(&[300, 1_500]));
+        // The removal starts a collection, whose stages take a second together.
+        let (point, removed) = (self.any_point(), self.rng.random_range(200..1_200));
         self.command(Command::Delete { point, last: true });
         self.steps.extend([Step::Skip(4 * DAY), Step::Wait(removed)]);
         let machine = if self.rng.random() { "h1".to_owned() } else { self.any_node() };

@@ -96,12 +96,12 @@ impl Agent {
             let text = format!("{host} commits a tree that differs from {:?}", checkpoint.disk);
             recorder.fail("a point restores to the bytes of its checkpoint", text);
         }
-        // On so small a disk, the agent's sample would make up for a wrong base.
+        // On so small a disk, the agent's sample would make up for a wrong base or a dropped change.
         if let Some(mismatch) =
             request.comparison.as_ref().and_then(|found| found.mismatch.as_ref())
         {
             let text = format!("{host} blames exact change tracking for {mismatch:?}");
-            recorder.fail("a base belongs to its reference point", text);
+            recorder.fail("exact change tracking is never blamed", text);
         }
         let stats =
             request.stats.replace(scaled_stats(checkpoint.is_encrypted)).unwrap_or_default();
