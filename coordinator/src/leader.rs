@@ -11,6 +11,7 @@ mod introduction;
 mod protection;
 mod queries;
 mod requests;
+mod restore_previews;
 mod runner;
 mod screenshots;
 mod term;

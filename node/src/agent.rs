@@ -6,6 +6,7 @@
 //! | `leader_link` | how the stream is opened |
 //! | `watcher` | what the hypervisor reports: a full inventory, then differences |
 //! | `free_space` | free space for restored VMs, when the leader asks |
+//! | `restore_preview` | what a restore would do here, when the leader asks |
 //! | `survey` | backup artifacts on this host, when the leader asks |
 //! | `jobs` | the leases that this host holds, and their tasks |
 //! | `attempt` | one attempt at the work of a lease, and its report |
@@ -18,6 +19,7 @@ mod jobs;
 mod leader_link;
 mod messages;
 mod queries;
+mod restore_preview;
 mod session;
 pub mod status;
 mod survey;

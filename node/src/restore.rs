@@ -9,6 +9,9 @@
 //! | `takeover` | lets another host continue if this one goes down meanwhile |
 //! | `disk_files` | which disk files are written, and which are children of which (pure) |
 //! | `plan` | obstacles on this host, found before anything is written (pure) |
+//! | `preflight`, `preview` | the checks before anything is changed, and a plan made of them |
+//! | `new_vm` | describes the restored VM to the hypervisor (pure) |
+//! | `deletion` | decides which files of a replaced VM are deleted |
 //! | `target` | the place of a restored VM, and what is in its way |
 //! | `steps` | the steps of a restore |
 //! | `guardians` | sees that this host can open the VM's virtual TPM |
@@ -27,6 +30,7 @@
 
 mod boot;
 mod cleanup;
+mod deletion;
 mod disk;
 mod disk_files;
 mod disks;
@@ -36,9 +40,12 @@ mod guardians;
 pub(crate) mod guest_files;
 pub(crate) mod host_record;
 mod instant_recovery;
+mod new_vm;
 mod old_disk;
 mod plan;
 mod planned_vms;
+mod preflight;
+pub(crate) mod preview;
 mod private_folder;
 mod progress_file;
 mod replace;
@@ -56,14 +63,14 @@ use std::sync::Arc;
 pub use error::RestoreError;
 pub use export::{TreeFile, export_disk, export_disks, export_tree};
 pub use outrider_hypervisor::ImageKind;
-use outrider_hypervisor::{CheckpointTrees, Hypervisor, Inventory, paths};
+use outrider_hypervisor::paths;
 use outrider_proto::ids::{ChunkId, VmGuid, VmKey, VmRole};
 use outrider_proto::manifest::Manifest;
-use outrider_proto::model::parse;
 use outrider_proto::rpc;
 use outrider_proto::seal::Sealer;
 use outrider_repository::{ReadBackend, get_one};
 
+use self::preflight::RestoreInputs;
 use crate::job::{JobContext, JobError, JobOutcome};
 use crate::pipeline::{JobCounters, PoolError, WorkerPool};
 
@@ -190,53 +197,29 @@ async fn restore_vm(
     warnings: &mut Vec<String>,
 ) -> Result<RestoreResult, RestoreFailure> {
     context.phase("reading the manifest");
-    let manifest_id: ChunkId = parse("RestoreWork", "manifest_id", &work.manifest_id)?;
-    let manifest = fetch_manifest(reader, manifest_id).await?;
-    if manifest.point.to_string() != work.point_id {
-        return Err(JobError::Unrestorable(format!(
-            "manifest {} describes recovery point {}, not {}",
-            manifest_id.short(),
-            manifest.point,
-            work.point_id
-        ))
-        .into());
-    }
-    let manifest = match work.checkpoint.as_str() {
-        "" => manifest,
-        wanted => manifest.at(wanted).map_err(|e| JobError::HostUnsuitable(e.to_string()))?,
-    };
+    let manifest = preflight::manifest(reader, work).await?;
+    let inputs = RestoreInputs::of(context, reader, &manifest, work);
     context.phase("planning");
     let facts = context.hypervisor.host_facts().await?;
-    warnings.extend(plan::check(&manifest, work, &facts, &context.host)?);
-    boot::check_supported(context.hypervisor.as_ref(), work)?;
-    instant_recovery::check_supported(context.hypervisor.as_ref(), &manifest, work)?;
-    if work.with_checkpoints && !manifest.tree.checkpoints.is_empty() {
-        checkpoint_trees(context.hypervisor.as_ref())?;
-    }
-    if let Some(why) = context.hypervisor.path_obstacle(Path::new(&work.target_folder)) {
-        return Err(JobError::HostUnsuitable(why).into());
-    }
+    warnings.extend(inputs.check_options(&facts)?);
     let roots = context.hypervisor.storage_roots().await?;
     if message.attempt > 1 {
         remove_planned(context, &manifest, work, &roots).await?;
     }
     let inventory = context.hypervisor.inventory().await?;
-    if work.keep_guid {
-        check_guid_is_free(context, &manifest, &inventory).await?;
-    }
-    let target = {
-        let (manifest, work, job) = (manifest.clone(), work.clone(), context.lease.job());
-        let roots = roots.clone();
-        let choose = move || target::choose(&manifest, &work, &inventory, &roots, job);
-        blocking(choose).await??
-    };
-    let files = target.files(&manifest, work, |disk| steps::extension(context, work, disk));
-    if let Some(why) = files.iter().find_map(|file| context.hypervisor.path_obstacle(file)) {
-        return Err(JobError::HostUnsuitable(why).into());
-    }
+    let target = inputs.locate(inventory, &roots, context.lease.job()).await?;
     warnings.extend(context.hypervisor.folder_warning(&target.folder));
-    let replaces = target.replaces.is_some();
-    warnings.extend(guardians::provide(context, &manifest, work, &facts, replaces).await?);
+    // An attempt that finds the old VM stopped has to go on, whatever the host lacks.
+    let has_begun = target
+        .progress
+        .as_ref()
+        .is_some_and(|progress| progress.stopped.is_some() || progress.replaced.is_some());
+    let replaces = target.replaces.is_some() && !has_begun;
+    let new = inputs.new_vm(&target, inputs.config().await?);
+    if replaces {
+        inputs.check_startable(&context.hypervisor.restore_effects(&new).await?.missing, true)?;
+    }
+    warnings.extend(guardians::provide(inputs, Some(&context.lease), &facts, replaces).await?);
     if work.keep_guid || target.replaces == Some(manifest.vm.guid) {
         // Existing change tracking of these disks does not record what is written now.
         context
@@ -249,7 +232,7 @@ async fn restore_vm(
             })
             .await?;
     }
-    let mut restore = steps::VmRestore::new(context, reader, &manifest, target, work);
+    let mut restore = steps::VmRestore::new(context, inputs, target, new);
     restore.on_shared_volume = context.hypervisor.capabilities().shared_storage
         && roots.iter().any(|(root, _)| paths::is_within(&restore.target.folder, root));
     let made = restore.run().await;
@@ -265,14 +248,6 @@ async fn restore_vm(
         error,
         made: vm,
         clean,
-    })
-}
-
-fn checkpoint_trees(hypervisor: &dyn Hypervisor) -> Result<&dyn CheckpointTrees, JobError> {
-    hypervisor.checkpoint_trees().ok_or_else(|| {
-        JobError::HostUnsuitable(
-            "this host's hypervisor cannot restore checkpoints: restore the VM without them".into(),
-        )
     })
 }
 
@@ -295,27 +270,6 @@ async fn remove_planned(
         planned_vms::remove(context, &folder).await?;
     }
     Ok(())
-}
-
-/// Refuses a GUID that a VM on another host has: the cluster and all tools would take the two for
-/// one VM.
-async fn check_guid_is_free(
-    context: &JobContext,
-    manifest: &Manifest,
-    inventory: &Inventory,
-) -> Result<(), JobError> {
-    let guid = manifest.vm.guid;
-    let here = inventory.vms.iter().any(|vm| vm.guid == guid && vm.realized);
-    let Some(cluster) = context.hypervisor.cluster() else { return Ok(()) };
-    match cluster.owner_of(guid).await? {
-        Some(owner) if !here && !owner.eq_ignore_ascii_case(&context.host) => {
-            Err(JobError::TargetTaken(format!(
-                "VM {:?} ({guid}) runs on host {owner}: restore it there, or with a new GUID here",
-                manifest.vm_name
-            )))
-        }
-        _ => Ok(()),
-    }
 }
 
 /// The file name, without any folder that the manifest might contain.

@@ -302,7 +302,9 @@ async fn choose_point(
     operator: &Operator,
     mut request: rpc::RestoreRequest,
 ) -> Result<rpc::RestoreRequest, CommandError> {
-    let plan = operator.plan_restore(request.clone()).await?;
+    let plan = operator
+        .plan_restore(rpc::RestoreRequest { skip_preview: true, ..request.clone() })
+        .await?;
     announce(plan.point.as_ref());
     if let Some(point) = plan.point {
         request.point_id = point.point_id;
@@ -324,11 +326,31 @@ fn show(plan: &rpc::RestorePlan, json: bool) {
     if plan.expected_ms > 0 {
         println!("takes     about {}", output::millis(plan.expected_ms));
     }
+    if let Some(effects) = &plan.effects {
+        show_effects(effects, "");
+    }
     for remark in &plan.remarks {
         println!("note      {remark}");
     }
     for obstacle in &plan.obstacles {
         println!("obstacle  {obstacle}");
+    }
+}
+
+/// Prints what the host would do, with `prefix` before each subject.
+fn show_effects(effects: &rpc::RestoreEffects, prefix: &str) {
+    let line = |label: &str, text: String| {
+        println!("{}", output::plain(&format!("{label:<9} {prefix}{text}")));
+    };
+    for rpc::PlannedFile { path, action, reason } in &effects.files {
+        line(action, format!("{path}: {reason}"));
+    }
+    for rpc::DiskConversion { disk, from, to } in &effects.conversions {
+        line("convert", format!("disk {disk}, the {from}, becomes a {to}"));
+    }
+    for rpc::MissingResource { kind, name, prevents_start, remedy } in &effects.missing {
+        let effect = if *prevents_start { ", without which the VM cannot start" } else { "" };
+        line("missing", format!("{kind} {name}{effect}: {remedy}"));
     }
 }
 

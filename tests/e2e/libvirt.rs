@@ -6,6 +6,7 @@ mod boot_disk;
 mod daemon;
 mod fixture;
 mod hyperv_points;
+mod in_place;
 mod migration;
 mod restore;
 mod tracked_vm;

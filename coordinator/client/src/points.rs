@@ -1,5 +1,7 @@
 //! Recovery points: lists, restores, imports and verifications.
 
+use std::time::Duration;
+
 use outrider_proto::rpc;
 use outrider_proto::rpc::imports_client::ImportsClient;
 use outrider_proto::rpc::operator_client::OperatorClient;
@@ -10,6 +12,9 @@ use tonic::Status;
 
 use super::Operator;
 use crate::call::ask;
+
+/// How long the leader may wait for the hosts that check a plan.
+const PREVIEW_TIME: Duration = Duration::from_secs(20);
 
 impl Operator {
     /// Recovery points of one VM, or of all if `vm` is empty.
@@ -23,11 +28,12 @@ impl Operator {
         &self,
         request: rpc::RestoreRequest,
     ) -> Result<rpc::RestorePlan, Status> {
+        let timeout = self.plan_timeout(Some(&request));
         let call = |channel| {
-            let request = request.clone();
+            let request = with_deadline(request.clone(), timeout);
             async move { PlansClient::new(channel).plan_restore(request).await }
         };
-        Ok(self.leader.call(self.timeout, call).await?.into_inner())
+        Ok(self.leader.call(timeout, call).await?.into_inner())
     }
 
     /// Starts the restore of a VM.
@@ -53,7 +59,21 @@ impl Operator {
         &self,
         request: rpc::RestoresRequest,
     ) -> Result<rpc::RestoresPlan, Status> {
-        ask!(self, RestoresClient, plan_restores, request)
+        let timeout = self.plan_timeout(request.options.as_ref());
+        let call = |channel| {
+            let request = with_deadline(request.clone(), timeout);
+            let mut client =
+                RestoresClient::new(channel).max_decoding_message_size(crate::MAX_REPLY_BYTES);
+            async move { client.plan_restores(request).await }
+        };
+        Ok(self.leader.call(timeout, call).await?.into_inner())
+    }
+
+    fn plan_timeout(&self, options: Option<&rpc::RestoreRequest>) -> Duration {
+        match options.is_some_and(|options| !options.skip_preview) {
+            true => self.timeout.saturating_add(PREVIEW_TIME),
+            false => self.timeout,
+        }
     }
 
     /// Starts the restores of many VMs. Repeating the call restores nothing twice.
@@ -101,4 +121,10 @@ impl Operator {
         let request = rpc::ReadAccessRequest { point_id: point_id.to_owned() };
         ask!(self, read_access, request)
     }
+}
+
+fn with_deadline<T>(message: T, timeout: Duration) -> tonic::Request<T> {
+    let mut request = tonic::Request::new(message);
+    request.set_timeout(timeout);
+    request
 }

@@ -187,6 +187,9 @@ impl AgentConnection {
                     .remove(&answer.number)
                     .map(|caller| caller.send(answer.clone()).ok());
             }
+            agent_up::What::RestorePreview(answer) => {
+                self.previews.remove(&answer.number).map(|caller| caller.send(answer.clone()).ok());
+            }
             agent_up::What::Screenshot(answer) => {
                 let caller = self.screenshots.remove(&answer.number);
                 caller.map(|caller| caller.send(answer.image.clone()).ok());

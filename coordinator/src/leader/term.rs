@@ -51,6 +51,7 @@ pub(super) struct AgentConnection {
     /// The callers that wait for answers, by the number of their request.
     pub(super) surveys: BTreeMap<u64, oneshot::Sender<rpc::Survey>>,
     pub(super) free_space: BTreeMap<u64, oneshot::Sender<rpc::RoomAnswer>>,
+    pub(super) previews: BTreeMap<u64, oneshot::Sender<rpc::RestorePreview>>,
     pub(super) screenshots: BTreeMap<u64, oneshot::Sender<Vec<u8>>>,
 }
 
@@ -135,10 +136,10 @@ impl Leader {
         let attached = self.with_term(|term, cx| {
             let (stream, session, downlink) = self.connect(term, raft_term, host)?;
             term.controllers.attach_agent(&session.id, hello, cx);
-            let (surveys, free_space, screenshots) = Default::default();
+            let (surveys, free_space, previews, screenshots) = Default::default();
             term.agents.insert(
                 host.to_owned(),
-                AgentConnection { stream, surveys, free_space, screenshots },
+                AgentConnection { stream, surveys, free_space, previews, screenshots },
             );
             Some((session, downlink))
         })??;

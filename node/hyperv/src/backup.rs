@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 
 use async_trait::async_trait;
 use outrider_disk::{DiskError, RangeSet};
-use outrider_hypervisor::history::DiskHistory;
+use outrider_hypervisor::history::{DiskHistory, ImageFile};
 use outrider_hypervisor::lease::Lease;
 use outrider_hypervisor::{
     BackupSource, Checkpoint, CheckpointRequest, CheckpointTrees, DependentDisk, FrozenDisk,
@@ -24,6 +24,7 @@ use outrider_proto::ids::VmGuid;
 use outrider_proto::manifest::{Machine, Security};
 
 use crate::HyperV;
+use crate::inventory::artifacts::is_child;
 
 #[async_trait]
 impl BackupSource for HyperV {
@@ -80,6 +81,13 @@ impl BackupSource for HyperV {
         tracking_id: &str,
     ) -> Result<RangeSet, HypervisorError> {
         self.disk_changes(disk, size, tracking_id).await
+    }
+
+    fn merge_target(&self, chain: &[PathBuf]) -> Option<ImageFile> {
+        chain
+            .iter()
+            .find(|file| !is_child(&file.to_string_lossy()))
+            .map(|file| ImageFile::read(file))
     }
 
     async fn histories(

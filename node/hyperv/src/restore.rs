@@ -2,6 +2,7 @@
 
 mod adapters;
 mod adjust;
+mod files;
 mod import;
 mod planned;
 pub(crate) mod replace;
@@ -14,11 +15,12 @@ use async_trait::async_trait;
 use outrider_disk::{DiskError, DiskWriter, ReadDisk};
 use outrider_hypervisor::lease::Lease;
 use outrider_hypervisor::{
-    DefinedVm, HypervisorError, NewDisk, NewVm, PlannedVms, RestoreTarget, VmDisk, VmToReplace,
-    image_extension, new_image,
+    DefinedVm, HypervisorError, NewDisk, NewVm, PlannedVms, RestoreTarget, VmDisk, VmFiles,
+    VmToReplace, image_extension, new_image,
 };
 use outrider_proto::ids::VmGuid;
 use outrider_proto::manifest::DiskManifest;
+use outrider_proto::rpc::RestoreEffects;
 
 use crate::HyperV;
 
@@ -59,6 +61,25 @@ impl RestoreTarget for HyperV {
 
     async fn define_vm(&self, lease: &Lease, new: &NewVm) -> Result<DefinedVm, HypervisorError> {
         self.import_vm(lease, new).await
+    }
+
+    async fn restore_effects(&self, new: &NewVm) -> Result<RestoreEffects, HypervisorError> {
+        Ok(RestoreEffects {
+            missing: self.missing_resources(new).await?,
+            ..RestoreEffects::default()
+        })
+    }
+
+    async fn vm_files(&self, vm: VmGuid) -> Result<VmFiles, HypervisorError> {
+        self.list_files(vm).await
+    }
+
+    async fn files_in_use(
+        &self,
+        files: &[PathBuf],
+        except: Option<VmGuid>,
+    ) -> Result<Vec<PathBuf>, HypervisorError> {
+        self.used_files(files, except).await
     }
 
     async fn rehearse_vm(&self, lease: &Lease, new: &NewVm) -> Result<(), HypervisorError> {

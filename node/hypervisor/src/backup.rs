@@ -10,9 +10,10 @@ use outrider_proto::manifest::Machine;
 
 use super::HypervisorError;
 use super::frozen::FrozenSource;
-use super::history::DiskHistory;
+use super::history::{DiskHistory, ImageFile};
 use crate::VmSummary;
 use crate::lease::Lease;
+use crate::requirements::StartRequirements;
 
 /// Whether a VM of this configuration version can be captured with production checkpoints and
 /// change tracking (6.2 and later). An unknown version passes: if it is too
@@ -134,6 +135,21 @@ pub trait BackupSource: Send + Sync {
         _checkpoint: &Checkpoint,
     ) -> Result<Option<String>, HypervisorError> {
         Ok(None)
+    }
+
+    /// What the VM needs to start, besides its disks and configuration files.
+    async fn start_requirements(
+        &self,
+        _checkpoint: &Checkpoint,
+        _with_secrets: bool,
+    ) -> Result<StartRequirements, HypervisorError> {
+        Ok(StartRequirements::default())
+    }
+
+    /// The identity of the file, among a disk's [`FrozenSource::files`], into which its checkpoints are
+    /// merged. Blocks.
+    fn merge_target(&self, _chain: &[PathBuf]) -> Option<ImageFile> {
+        None
     }
 
     /// The VM's properties at a checkpoint, besides its disks. An empty result is allowed: restores

@@ -38,6 +38,15 @@ pub enum TrackingContinuity {
 }
 
 impl DiskHistory {
+    /// The VM's own file that the backup read, if it was recorded.
+    #[must_use]
+    pub fn source(&self) -> Option<&ImageFile> {
+        match self {
+            Self::HyperV(history) => history.source.as_ref(),
+            Self::Qemu(history) => history.images.first(),
+        }
+    }
+
     /// Whether the backing chain of a QEMU disk contains this file.
     #[must_use]
     pub fn has_image(&self, path: &str) -> bool {

@@ -26,9 +26,11 @@ mod new_vm;
 pub mod orphans;
 pub mod paths;
 mod planned_vms;
+pub mod requirements;
 mod restore;
 mod saved_state;
 mod user_checkpoints;
+mod vm_files;
 
 pub use attachment::DiskAttachment;
 pub use backup::{
@@ -57,6 +59,7 @@ pub use planned_vms::PlannedVms;
 pub use restore::RestoreTarget;
 pub use saved_state::SavedState;
 pub use user_checkpoints::{CheckpointTrees, UserCheckpoint, UserCheckpoints};
+pub use vm_files::{DiskFiles, StateKind, VmFiles, files_among};
 
 /// The hypervisor of this host. A backend overrides an accessor with `Some(self)` for each optional
 /// trait that it implements; jobs refuse or skip what it lacks.

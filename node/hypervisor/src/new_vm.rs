@@ -6,11 +6,15 @@ use std::path::PathBuf;
 use outrider_proto::ids::{DiskId, VmGuid};
 use outrider_proto::manifest::{ClusterGroup, Guardian, Machine, Switch};
 
+use crate::requirements::PointConfig;
+
 /// A VM to be defined from restored files.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct NewVm {
     /// The configuration file that defines the VM.
     pub definition: PathBuf,
+    /// The configuration files of the recovery point, for checks before they are written.
+    pub config: PointConfig,
     /// The properties that the VM had at the recovery point, whichever hypervisor ran it.
     pub machine: Machine,
     /// The slots of the disks whose logical sectors have 4,096 bytes.

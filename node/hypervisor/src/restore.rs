@@ -1,18 +1,21 @@
 //! The interface for restores: creates disks, defines VMs from them, and replaces existing VMs.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use async_trait::async_trait;
 use outrider_disk::{DiskError, ReadDisk};
 use outrider_proto::ids::VmGuid;
 use outrider_proto::manifest::DiskManifest;
+use outrider_proto::rpc::RestoreEffects;
 
 use crate::lease::Lease;
-use crate::{DefinedVm, HypervisorError, NewDisk, NewVm, VmDisk, VmToReplace};
+use crate::{
+    DefinedVm, HostInventory, HypervisorError, NewDisk, NewVm, VmDisk, VmFiles, VmToReplace,
+};
 
 /// Defines, starts, stops and removes VMs.
 #[async_trait]
-pub trait RestoreTarget: Send + Sync {
+pub trait RestoreTarget: HostInventory {
     /// Why a restored VM cannot have this folder or file; `None` if it can.
     fn path_obstacle(&self, _path: &Path) -> Option<String> {
         None
@@ -51,6 +54,27 @@ pub trait RestoreTarget: Send + Sync {
     /// Whether this configuration file of a recovery point is the one that [`Self::define_vm`]
     /// needs.
     fn is_definition(&self, file: &Path) -> bool;
+
+    /// What this host lacks for the VM, which disks change their kind, and which files besides those
+    /// of a replaced VM are in its way. Changes nothing, and works before any file is written.
+    async fn restore_effects(&self, _new: &NewVm) -> Result<RestoreEffects, HypervisorError> {
+        Ok(RestoreEffects::default())
+    }
+
+    /// The files of a VM, which may run.
+    async fn vm_files(&self, vm: VmGuid) -> Result<VmFiles, HypervisorError> {
+        let disks = self.vm(vm).await?.vm.disks.iter().map(Into::into).collect();
+        Ok(VmFiles { disks, state: Vec::new() })
+    }
+
+    /// Those of `files` that a VM other than `except` may use, as a disk or as a backing file.
+    async fn files_in_use(
+        &self,
+        files: &[PathBuf],
+        _except: Option<VmGuid>,
+    ) -> Result<Vec<PathBuf>, HypervisorError> {
+        Ok(files.to_vec())
+    }
 
     /// Checks the VM's definition before its disks are written. This check is optional: without it,
     /// the same errors appear later.

@@ -19,6 +19,7 @@ use async_trait::async_trait;
 use outrider_disk::{DiskError, RangeSet};
 use outrider_hypervisor::history::DiskHistory;
 use outrider_hypervisor::lease::Lease;
+use outrider_hypervisor::requirements::StartRequirements;
 use outrider_hypervisor::{
     BackupSource, Checkpoint, CheckpointRequest, DirtyBitmaps, FrozenDisk, FrozenSource,
     HypervisorError, ReferencePoint,
@@ -156,6 +157,15 @@ impl BackupSource for Libvirt {
         checkpoint: &Checkpoint,
     ) -> Result<Vec<PathBuf>, HypervisorError> {
         Ok(self.open_checkpoint(checkpoint)?.files.clone())
+    }
+
+    async fn start_requirements(
+        &self,
+        checkpoint: &Checkpoint,
+        with_secrets: bool,
+    ) -> Result<StartRequirements, HypervisorError> {
+        let open = self.open_checkpoint(checkpoint)?;
+        Ok(self.host.start_requirements(&open.files, with_secrets).await?)
     }
 
     async fn changes(

@@ -1,6 +1,8 @@
 //! The calls of libvirt's API that the agent uses. Numbers are those of `remote_protocol.x` and
 //! `libvirt-domain.h`, which libvirt never changes.
 
+pub(crate) mod resources;
+
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -169,6 +171,11 @@ impl Client {
     pub(crate) async fn undefine(&self, vm: VmGuid) -> Result<(), LibvirtError> {
         // Managed save, snapshots' metadata, NVRAM, checkpoints' metadata.
         self.command("undefine", remote(231), vm, |a| a.u32(1 | 2 | 4 | 16)).await
+    }
+
+    /// Like [`Self::undefine`], but the file with the UEFI variables stays.
+    pub(crate) async fn undefine_keeping_nvram(&self, vm: VmGuid) -> Result<(), LibvirtError> {
+        self.command("undefine", remote(231), vm, |a| a.u32(1 | 2 | 8 | 16)).await
     }
 
     pub(crate) async fn state(&self, vm: VmGuid) -> Result<DomainState, LibvirtError> {

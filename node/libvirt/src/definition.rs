@@ -1,12 +1,16 @@
 //! The definition of a domain: its files in a recovery point, and the XML of a restored domain.
 
 pub(crate) mod files;
+mod host_check;
 pub(crate) mod hyperv;
+pub(crate) mod requirements;
 pub(crate) mod rewrite;
+mod secrets;
 
 use std::path::Path;
 
 use outrider_hypervisor::NetworkMapping;
+use outrider_proto::rpc::RestoreEffects;
 use roxmltree::Document;
 
 use crate::error::LibvirtError;
@@ -14,11 +18,13 @@ use crate::xml::{children, escape};
 use crate::{Host, blocking};
 
 /// The XML of a domain to be defined.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct DomainPlan {
     pub(crate) xml: String,
     /// What differs from the original, one sentence each.
     pub(crate) notes: Vec<String>,
+    /// The disks that change their kind, and what the XML does without.
+    pub(crate) effects: RestoreEffects,
 }
 
 /// What a restored domain has to fit.

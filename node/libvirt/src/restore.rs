@@ -1,6 +1,7 @@
 //! Defines, starts, replaces and removes domains.
 
 mod boot;
+mod files;
 mod instant_recovery;
 
 use std::fs::{self, Permissions};
@@ -10,18 +11,21 @@ use std::path::{Path, PathBuf};
 use async_trait::async_trait;
 use outrider_disk::{DiskError, ReadDisk};
 use outrider_hypervisor::lease::Lease;
+use outrider_hypervisor::requirements::BOOT_PREFIX;
 use outrider_hypervisor::{
     BackendError, DefinedVm, DiskToReplace, HypervisorError, NewDisk, NewVm, RestoreTarget, VmDisk,
-    VmToReplace,
+    VmFiles, VmToReplace,
 };
 use outrider_proto::ids::VmGuid;
 use outrider_proto::manifest::{DiskManifest, ImageFormat};
+use outrider_proto::rpc::{PlannedFile, RestoreEffects};
 use outrider_qemu::disk_id;
 use outrider_qemu::image::{reader, writer};
 
-use crate::backup::chain::layers_in_files;
 use crate::client::{DomainState, NO_DOMAIN, OPERATION_INVALID};
-use crate::definition::files::{AUTOSTART, DOMAIN_XML, NVRAM, install_state};
+use crate::definition::files::{
+    AUTOSTART, DOMAIN_XML, NVRAM, install_state, set_tpm_state_aside, tpm_files,
+};
 use crate::definition::rewrite::{RewriteRequest, rewrite};
 use crate::definition::{DomainPlan, hyperv};
 use crate::domain::Domain;
@@ -45,25 +49,29 @@ impl Host {
             return Err(LibvirtError::InvalidName { name: new.name.clone() });
         }
         let (host, new) = (self.target_host().await?, new.clone());
+        if !new.definition.ends_with(DOMAIN_XML) {
+            return blocking(move || hyperv::convert(&new, vm, &host)).await;
+        }
+        if new.from_own_files {
+            let xml = tokio::fs::read_to_string(&new.definition).await;
+            return Ok(DomainPlan {
+                xml: xml.map_err(LibvirtError::file("read", &new.definition))?,
+                ..DomainPlan::default()
+            });
+        }
+        let xml = String::from_utf8_lossy(new.config.content(DOMAIN_XML).unwrap_or_default())
+            .into_owned();
+        let absent = self.absent_sources(&xml, &new).await?;
         blocking(move || {
-            if !new.definition.ends_with(DOMAIN_XML) {
-                return hyperv::convert(&new, vm, &host);
-            }
-            let xml = fs::read_to_string(&new.definition)
-                .map_err(LibvirtError::file("read", &new.definition))?;
-            if new.from_own_files {
-                return Ok(DomainPlan { xml, notes: Vec::new() });
-            }
-            rewrite(
-                &xml,
-                &RewriteRequest {
-                    new: &new,
-                    vm,
-                    nvram: &nvram,
-                    host: &host,
-                    file_exists: &Path::exists,
-                },
-            )
+            let request = RewriteRequest {
+                new: &new,
+                vm,
+                nvram: &nvram,
+                host: &host,
+                exists: &|source| !absent.contains(source),
+                substitute: &|file| file.substitute(&new.config, &new.definition),
+            };
+            rewrite(&xml, &request)
         })
         .await
     }
@@ -76,7 +84,8 @@ impl Host {
         blocking(move || {
             let definitions = fs::read_dir(folder_of(&new.definition)).into_iter().flatten().flatten();
             let disks = new.disks.iter().map(|(_, file)| file.clone()).filter(|file| file.exists());
-            let definitions = definitions.map(|entry| (entry.path(), entry.file_name() == NVRAM));
+            let is_for_qemu = |name: &str| name == NVRAM || name.starts_with(BOOT_PREFIX);
+            let definitions = definitions.map(|entry| (entry.path(), is_for_qemu(&entry.file_name().to_string_lossy())));
             allow_traversal(&new.folder)?;
             for (file, is_for_qemu) in definitions.chain(disks.map(|file| (file, true))) {
                 allow_traversal(folder_of(&file))?;
@@ -92,28 +101,12 @@ impl Host {
         .await
     }
 
-    /// The files of all images of other domains. `None` if some are unknown.
-    async fn images_of_others(&self, vm: VmGuid) -> Option<Vec<PathBuf>> {
-        let mut files = Vec::new();
-        for other in self.client.domains().await.ok()?.into_iter().filter(|other| *other != vm) {
-            for disk in self.read_domain(other).await.ok()?.disks {
-                files.extend(disk.images().map(|image| PathBuf::from(&image.path)));
-                let last = disk.images().last()?;
-                if !disk.chain_complete && last.format != "raw" && Path::new(&last.path).exists() {
-                    files.extend(
-                        layers_in_files(last)
-                            .await
-                            .ok()?
-                            .into_iter()
-                            .map(|layer| layer.path.into()),
-                    );
-                }
-            }
+    async fn undefine(&self, vm: VmGuid) -> Result<(), LibvirtError> {
+        let domain = self.read_domain(vm).await?;
+        match self.own_nvram(&domain).await? == domain.nvram {
+            true => self.client.undefine(vm).await,
+            false => self.client.undefine_keeping_nvram(vm).await,
         }
-        Some(
-            blocking(|| files.into_iter().filter_map(|file| file.canonicalize().ok()).collect())
-                .await,
-        )
     }
 
     /// Turns a domain off; one that is off or missing is not an error.
@@ -168,6 +161,37 @@ impl RestoreTarget for Libvirt {
         Ok(self.host.plan(new, VmGuid::random(), PathBuf::new()).await.map(drop)?)
     }
 
+    async fn restore_effects(&self, new: &NewVm) -> Result<RestoreEffects, HypervisorError> {
+        if !self.is_definition(&new.definition) {
+            return Ok(RestoreEffects::default());
+        }
+        let DomainPlan { xml, mut effects, .. } =
+            self.host.plan(new, uuid_of(new), new.definition.with_file_name(NVRAM)).await?;
+        effects.missing.extend(self.host.missing_resources(&xml, new).await?);
+        let domain = Domain::parse(&xml)?;
+        if new.replaces != Some(domain.vm) {
+            let orphaned = blocking(move || tpm_files(&domain)).await?;
+            effects.files.extend(orphaned.into_iter().map(|(_, file)| PlannedFile {
+                path: file.display().to_string(),
+                action: "replace".into(),
+                reason: "it is TPM state of this UUID, which is moved aside if it differs from the recovery point's".into(),
+            }));
+        }
+        Ok(effects)
+    }
+
+    async fn vm_files(&self, vm: VmGuid) -> Result<VmFiles, HypervisorError> {
+        Ok(self.host.list_files(vm).await?)
+    }
+
+    async fn files_in_use(
+        &self,
+        files: &[PathBuf],
+        except: Option<VmGuid>,
+    ) -> Result<Vec<PathBuf>, HypervisorError> {
+        Ok(self.host.used_files(files, except).await?)
+    }
+
     async fn rehearse_vm(&self, lease: &Lease, new: &NewVm) -> Result<(), HypervisorError> {
         let vm = VmGuid::random();
         let name = format!("{REHEARSAL_PREFIX}{vm}");
@@ -175,20 +199,29 @@ impl RestoreTarget for Libvirt {
         let nvram = new.folder.join(&name);
         let plan = self.host.plan(&NewVm { name, ..new.clone() }, vm, nvram).await?;
         lease.may_mutate()?;
+        // libvirt refuses a secret whose usage another one has.
+        self.host.install_secrets(&plan.xml, &new.config).await?;
         self.host.client.define(vm, &plan.xml).await?;
         Ok(self.host.client.undefine(vm).await?)
     }
 
     async fn define_vm(&self, lease: &Lease, new: &NewVm) -> Result<DefinedVm, HypervisorError> {
         let folder = folder_of(&new.definition).to_owned();
-        let vm = new.original.filter(|_| new.keep_guid).map_or_else(VmGuid::random, |vm| vm.guid);
-        let plan = self.host.plan(new, vm, folder.join(NVRAM)).await?;
+        let mut plan = self.host.plan(new, uuid_of(new), folder.join(NVRAM)).await?;
         let domain = Domain::parse(&plan.xml)?;
         let vm = domain.vm;
         if !new.from_own_files {
             self.host.set_owners(new).await?;
         }
         lease.may_mutate()?;
+        self.host.install_secrets(&plan.xml, &new.config).await?;
+        let (place, restored) = (folder.clone(), domain.clone());
+        if let Some(aside) = blocking(move || set_tpm_state_aside(&place, &restored)).await? {
+            plan.notes.push(format!(
+                "the host had other TPM state for this VM, which was moved to {}",
+                aside.display()
+            ));
+        }
         // First, because a domain that starts without its TPM state gets a new TPM.
         let autostart = blocking(move || {
             install_state(&folder, &domain).map(|()| folder.join(AUTOSTART).exists())
@@ -215,7 +248,7 @@ impl RestoreTarget for Libvirt {
             // Turning it off would remove it.
             client.define(vm, &client.migratable_xml(vm).await?).await?;
         }
-        let running = host.read_domain(vm).await?;
+        let disks = host.all_disks(vm).await?;
         host.destroy(vm).await?;
         let domain = host.read_domain(vm).await?;
         if let snapshots @ 1.. = client.snapshot_count(vm).await? {
@@ -224,26 +257,19 @@ impl RestoreTarget for Libvirt {
         if client.has_managed_save(vm).await? {
             lost.push("the saved state of the replaced VM is lost".into());
         }
-        let (config, others) =
-            (host.save_definition(&domain).await?, host.images_of_others(vm).await);
-        let disks = blocking(move || {
-            let aside = |disk: &crate::domain::Disk| {
-                let file = PathBuf::from(&disk.top.path);
-                // A disk without an id is kept: a device, or an image that another domain builds on.
-                let is_own = file.is_file()
-                    && others
-                        .as_ref()
-                        .zip(file.canonicalize().ok())
-                        .is_some_and(|(others, real)| !others.contains(&real));
-                DiskToReplace {
-                    slot: disk.slot.clone(),
-                    id: is_own.then(|| disk_id(vm, &disk.slot)),
-                    file,
-                }
-            };
-            running.disks.iter().map(aside).collect()
+        let config = host.save_definition(&domain).await?;
+        let disks = disks.into_iter().map(|disk| DiskToReplace {
+            id: Some(disk_id(vm, &disk.slot)),
+            slot: disk.slot,
+            file: disk.top.path.into(),
         });
-        Ok(VmToReplace { config, was_running, disks: disks.await, name: domain.name, group: None })
+        Ok(VmToReplace {
+            config,
+            was_running,
+            disks: disks.collect(),
+            name: domain.name,
+            group: None,
+        })
     }
 
     async fn start_vm(&self, lease: &Lease, vm: VmGuid) -> Result<(), HypervisorError> {
@@ -269,7 +295,7 @@ impl RestoreTarget for Libvirt {
 
     async fn remove_vm(&self, lease: &Lease, vm: VmGuid) -> Result<(), HypervisorError> {
         lease.may_mutate()?;
-        match self.host.client.undefine(vm).await {
+        match self.host.undefine(vm).await {
             Err(error) if error.is_absent() => Ok(()),
             undefined => Ok(undefined?),
         }
@@ -293,6 +319,10 @@ impl RestoreTarget for Libvirt {
         }
         self.remove_vm(lease, vm).await
     }
+}
+
+fn uuid_of(new: &NewVm) -> VmGuid {
+    new.original.filter(|_| new.keep_guid).map_or_else(VmGuid::random, |vm| vm.guid)
 }
 
 fn folder_of(file: &Path) -> &Path {

@@ -5,9 +5,11 @@ pub(crate) mod images;
 pub(crate) mod isolation;
 pub(crate) mod network;
 pub(crate) mod options;
+pub(crate) mod requirements;
 
 use std::path::{Path, PathBuf};
 
+use outrider_hypervisor::NewVm;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
@@ -63,6 +65,20 @@ pub(crate) struct RewriteRequest<'a> {
     pub(crate) folder: &'a Path,
     /// Whether it replaces the original.
     pub(crate) in_place: bool,
+}
+
+impl<'a> RewriteRequest<'a> {
+    pub(crate) fn new(new: &'a NewVm, original: &VmDefinition, sockets: &'a Path) -> Self {
+        Self {
+            name: &new.name,
+            uuid: if new.keep_guid { original.uuid } else { Uuid::new_v4() },
+            sockets,
+            disks: &new.disks,
+            disconnect: new.networks.disconnect,
+            folder: &new.folder,
+            in_place: new.keep_guid && new.replaces.is_some_and(|old| old.0 == original.uuid),
+        }
+    }
 }
 
 /// The new definition of a VM.
@@ -199,20 +215,7 @@ impl VmDefinition {
             let new = wanted.sockets.join(format!("{file}.{new}"));
             out = replace_path(&out, &old.to_string_lossy(), &new.to_string_lossy());
         }
-        // These options open sockets and logs, never images.
-        let opens_files = matches!(
-            option,
-            "-chardev"
-                | "-serial"
-                | "-parallel"
-                | "-monitor"
-                | "-qmp"
-                | "-vnc"
-                | "-spice"
-                | "-debugcon"
-                | "-D"
-        );
-        if wanted.name != self.name && opens_files {
+        if wanted.name != self.name && opens_output(option) {
             out = rename_files(&out, &safe(&self.name), &file);
         }
         if wanted.uuid != self.uuid {
@@ -223,6 +226,22 @@ impl VmDefinition {
         }
         out
     }
+}
+
+/// Whether an option opens sockets and logs, and never images.
+pub(crate) fn opens_output(option: &str) -> bool {
+    matches!(
+        option,
+        "-chardev"
+            | "-serial"
+            | "-parallel"
+            | "-monitor"
+            | "-qmp"
+            | "-vnc"
+            | "-spice"
+            | "-debugcon"
+            | "-D"
+    )
 }
 
 const UNREADABLE: &str = "it holds no command line: the agent could not read /proc/PID/cmdline of the VM's process. Run the \

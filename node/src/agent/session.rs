@@ -21,7 +21,7 @@ use tonic::Status;
 use super::jobs::JobTable;
 use super::queries::PendingQueries;
 use super::survey::SurveyQueue;
-use super::{Agent, free_space, watcher};
+use super::{Agent, free_space, restore_preview, watcher};
 use crate::restore::screenshots;
 
 /// Capacity of the queue of outgoing messages.
@@ -147,7 +147,7 @@ async fn attach(
                 }
             };
             match message {
-                None | Some(agent_down::What::RestorePreview(_)) => {}
+                None => {}
                 Some(agent_down::What::Welcome(welcome)) => {
                     match agent.generation.admit(welcome.generation) {
                         Ok(()) => {}
@@ -205,6 +205,11 @@ async fn attach(
                 Some(agent_down::What::Survey(request)) => surveys.submit(request),
                 Some(agent_down::What::Room(question)) => {
                     queries.submit(free_space::answer(agent.clone(), question).map(What::Room));
+                }
+                Some(agent_down::What::RestorePreview(request)) => {
+                    queries.submit(
+                        restore_preview::answer(agent.clone(), request).map(What::RestorePreview),
+                    );
                 }
                 Some(agent_down::What::Screenshot(request)) => {
                     let scratch = agent.config.scratch_dir.clone();

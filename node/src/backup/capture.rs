@@ -145,11 +145,21 @@ pub(super) async fn run(
     );
     context.phase("saving the configuration");
     let mut sets = ConfigSets::new(start.chunk_size);
-    let config = sets.save(context, &open.checkpoint, &pipeline).await?;
+    let mut config = sets.save(context, &open.checkpoint, &pipeline).await?;
     let mut said: Vec<String> = excluded_disks
         .iter()
         .map(|disk| format!("disk {} at {} is excluded from backups", disk.disk_id, disk.slot))
         .collect();
+    let needs = context.hypervisor.start_requirements(&open.checkpoint, !work.skip_secrets).await?;
+    config.extend(sets.save_requirements(context, &needs, &pipeline).await?);
+    if !needs.external.is_empty() {
+        said.push(format!(
+            "not stored, and needed on the VM's host: {}",
+            needs.external.join(", ")
+        ));
+    }
+    said.extend_from_slice(&needs.warnings);
+    warnings.extend(needs.warnings);
     let is_defined = config.iter().any(|f| context.hypervisor.is_definition(Path::new(&f.name)));
     let undefined = "the checkpoint has no file that defines the VM; check why the host does not write it, and back up again";
     let obstacle = context.hypervisor.definition_obstacle(&open.checkpoint).await?;

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use futures::FutureExt;
 use outrider_disk::{DiskError, DiskInfo, RangeSet, ReadDisk};
 use outrider_hypervisor::Checkpoint;
+use outrider_hypervisor::requirements::StartRequirements;
 use outrider_proto::ids::{ChunkId, PgId};
 use outrider_proto::manifest::ConfigFile;
 use outrider_proto::page::FANOUT;
@@ -43,20 +44,9 @@ impl ConfigSets {
     ) -> Result<Vec<ConfigFile>, JobError> {
         let mut config = Vec::new();
         for path in context.hypervisor.checkpoint_config(checkpoint).await? {
-            let (files, file) = (context.hypervisor.files(), path.clone());
-            let size = context.pool.read(0, move || files.open_read(&file)?.len()).await?.0;
-            let size = size.map_err(JobError::file("read", &path))?;
+            let size = self.admit(context, &path).await?;
             let name = path.file_name().map(|n| n.to_string_lossy().into_owned());
             let name = name.unwrap_or_default();
-            self.chunks +=
-                usize::try_from(size.div_ceil(self.chunk_size.into())).unwrap_or(usize::MAX);
-            if self.chunks > MAX_CHUNKS {
-                let most = MAX_CHUNKS as u64 * u64::from(self.chunk_size);
-                let detail =
-                    format!("configuration files of more than {most} bytes in one recovery point");
-                let too_large = std::io::Error::new(std::io::ErrorKind::FileTooLarge, detail);
-                return Err(JobError::file("keep", &path)(too_large));
-            }
             let chunks = match size <= MAX_SMALL_FILE_BYTES {
                 true => {
                     let (sources, file) = (context.sources.clone(), path.clone());
@@ -71,12 +61,7 @@ impl ConfigSets {
                     pipeline.put_file(&bytes).await?
                 }
                 false => {
-                    // The barrier of the large file's pipeline cannot resend chunks that this
-                    // pipeline has put.
-                    if !pipeline.flush().await? {
-                        pipeline.capture().boxed().await?;
-                    }
-                    self.put_large(context, &path, size).await?
+                    self.put_large(context, pipeline, (&path, size), self.figures.clone()).await?
                 }
             };
             config.push(ConfigFile { name, size, chunks });
@@ -84,12 +69,58 @@ impl ConfigSets {
         Ok(config)
     }
 
+    /// Stores the boot files and secrets of a VM. Boot files rarely change, so only chunks that storage
+    /// lacks are sent, and they do not count as changes of the VM.
+    pub(super) async fn save_requirements(
+        &mut self,
+        context: &JobContext,
+        needs: &StartRequirements,
+        pipeline: &Pipeline,
+    ) -> Result<Vec<ConfigFile>, JobError> {
+        let mut config = Vec::new();
+        for (name, path) in &needs.files {
+            let size = self.admit(context, path).await?;
+            let chunks = match size {
+                0 => Vec::new(),
+                _ => self.put_large(context, pipeline, (path, size), Arc::default()).await?,
+            };
+            config.push(ConfigFile { name: name.clone(), size, chunks });
+        }
+        for (name, bytes) in &needs.secrets {
+            let chunks = pipeline.put_file(bytes).await?;
+            config.push(ConfigFile { name: name.clone(), size: bytes.len() as u64, chunks });
+        }
+        Ok(config)
+    }
+
+    /// The size of a file, if the manifest has room for its chunks.
+    async fn admit(&mut self, context: &JobContext, path: &Path) -> Result<u64, JobError> {
+        let (files, file) = (context.hypervisor.files(), path.to_owned());
+        let size = context.pool.read(0, move || files.open_read(&file)?.len()).await?.0;
+        let size = size.map_err(JobError::file("read", path))?;
+        self.chunks += usize::try_from(size.div_ceil(self.chunk_size.into())).unwrap_or(usize::MAX);
+        if self.chunks > MAX_CHUNKS {
+            let most = MAX_CHUNKS as u64 * u64::from(self.chunk_size);
+            let detail =
+                format!("configuration files of more than {most} bytes in one recovery point");
+            let too_large = std::io::Error::new(std::io::ErrorKind::FileTooLarge, detail);
+            return Err(JobError::file("keep", path)(too_large));
+        }
+        Ok(size)
+    }
+
     async fn put_large(
         &mut self,
         context: &JobContext,
-        path: &Path,
-        size: u64,
+        pipeline: &Pipeline,
+        (path, size): (&Path, u64),
+        figures: Arc<JobCounters>,
     ) -> Result<Vec<ChunkId>, JobError> {
+        // The barrier of the large file's pipeline cannot resend chunks that this
+        // pipeline has put.
+        if !pipeline.flush().await? {
+            pipeline.capture().boxed().await?;
+        }
         let source = Arc::new(FileDisk::new(context.sources.clone(), path.to_owned(), size));
         let plan = DiskPlan::full(size, self.chunk_size, &RangeSet::single(0, size));
         let (leaves, level) = (plan.leaf_count(), plan.root_level());
@@ -98,7 +129,7 @@ impl ConfigSets {
             context.sealer.clone(),
             context.pool.clone(),
             context.lease.clone(),
-            self.figures.clone(),
+            figures,
             context.bounds(),
             self.chunk_size,
             vec![DiskJob { source, plan }],

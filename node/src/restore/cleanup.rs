@@ -14,17 +14,15 @@ use crate::job::JobError;
 /// # Errors
 /// A file could not be removed. The progress file is still there, so this can be repeated.
 pub(super) fn remove(folder: &Path, progress: &ProgressFile) -> Result<bool, JobError> {
-    for file in progress.writes.iter().flatten() {
+    // An older release recorded only the disks.
+    let disks = progress.disks.iter().chain(progress.unfinished.iter().map(|disk| &disk.name));
+    let disks = disks.map(|name| Path::new(DISKS_FOLDER).join(name));
+    for file in progress.writes.iter().flatten().cloned().chain(disks) {
         let file = folder.join(file);
         gone(&file, std::fs::remove_file(&file))?;
     }
     for part in [DISKS_FOLDER, DEFINITION_FOLDER, CHECKPOINTS_FOLDER, REPLACED_FOLDER] {
-        let part = folder.join(part);
-        match progress.writes {
-            Some(_) => remove_empty(&part),
-            // An older release began this restore and removed these folders whole.
-            None => gone(&part, std::fs::remove_dir_all(&part))?,
-        }
+        remove_empty(&folder.join(part));
     }
     for file in [PARTIAL_PROGRESS_FILE, PROGRESS_FILE].map(|name| folder.join(name)) {
         gone(&file, std::fs::remove_file(&file))?;
@@ -40,7 +38,7 @@ pub(super) fn others(folder: &Path) -> String {
     )
 }
 
-fn gone(path: &Path, removed: io::Result<()>) -> Result<(), JobError> {
+pub(super) fn gone(path: &Path, removed: io::Result<()>) -> Result<(), JobError> {
     match removed {
         Err(e) if e.kind() != ErrorKind::NotFound => Err(JobError::file("remove", path)(e)),
         _ => Ok(()),
@@ -96,9 +94,10 @@ mod tests {
         assert!(own.iter().all(|name| !folder.join(name).exists()));
         assert!(!folder.join(PROGRESS_FILE).exists() && !folder.join("Virtual Machines").exists());
 
-        let older = ProgressFile { writes: None, ..progress.clone() };
-        std::fs::remove_dir_all(&folder).expect("removed");
+        let older =
+            ProgressFile { writes: None, disks: vec!["os.vhdx".into()], ..progress.clone() };
         begin();
-        assert!(remove(&folder, &older).expect("removed") && !folder.exists());
+        assert!(!remove(&folder, &older).expect("removed") && !folder.join(own[0]).exists());
+        assert!(foreign.iter().all(|name| folder.join(name).exists()));
     }
 }

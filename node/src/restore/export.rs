@@ -68,17 +68,7 @@ async fn write_config(
     chunk_size: u32,
     path: PathBuf,
 ) -> Result<(), RestoreError> {
-    let mut content = Vec::new();
-    for id in &file.chunks {
-        match id.is_hole() {
-            true => content
-                .resize(file.size.min(content.len() as u64 + u64::from(chunk_size)) as usize, 0),
-            false => content.extend_from_slice(&disk::open_chunk(reader, *id).await?),
-        }
-    }
-    if content.len() as u64 != file.size {
-        return Err(RestoreError::Configuration { name: file.name.clone() });
-    }
+    let content = read_config(reader, file, chunk_size).await?;
     let write = move || {
         let mut options = std::fs::File::options();
         #[cfg(unix)]
@@ -91,6 +81,26 @@ async fn write_config(
         written.map_err(|source| DiskError::Io { path, op: "write", source })
     };
     Ok(blocking(write).await??)
+}
+
+/// Reads a small configuration file.
+pub(super) async fn read_config(
+    reader: &RestoreReader,
+    file: &ConfigFile,
+    chunk_size: u32,
+) -> Result<Vec<u8>, RestoreError> {
+    let mut content = Vec::new();
+    for id in &file.chunks {
+        match id.is_hole() {
+            true => content
+                .resize(file.size.min(content.len() as u64 + u64::from(chunk_size)) as usize, 0),
+            false => content.extend_from_slice(&disk::open_chunk(reader, *id).await?),
+        }
+    }
+    if content.len() as u64 != file.size {
+        return Err(RestoreError::Configuration { name: file.name.clone() });
+    }
+    Ok(content)
 }
 
 /// A disk file of [`export_tree`].

@@ -1,27 +1,27 @@
 //! Sees that this host can open the virtual TPM of a restored VM, before anything is written.
 
+use outrider_hypervisor::lease::Lease;
 use outrider_hypervisor::{HostFacts, HypervisorError};
-use outrider_proto::manifest::{Guardian, Manifest};
-use outrider_proto::rpc::RestoreWork;
+use outrider_proto::manifest::Guardian;
 
-use crate::job::{JobContext, JobError};
+use super::preflight::RestoreInputs;
+use crate::job::JobError;
 
 /// Imports the guardian certificates from the recovery point if this host lacks them. Returns what
-/// the operator has to know.
+/// the operator has to know. A plan has no lease, and imports nothing.
 ///
 /// # Errors
 /// If the restore would delete a VM in favour of one that cannot start.
 pub(super) async fn provide(
-    context: &JobContext,
-    manifest: &Manifest,
-    work: &RestoreWork,
+    inputs: RestoreInputs<'_>,
+    lease: Option<&Lease>,
     facts: &HostFacts,
     replaces: bool,
 ) -> Result<Option<String>, JobError> {
+    let RestoreInputs { hypervisor, host, manifest, work, .. } = inputs;
     let Some(security) = manifest.machine.security.as_ref().filter(|s| s.tpm) else {
         return Ok(None);
     };
-    let host = &context.host;
     if security.guardians.is_empty() {
         return Ok(Some(format!(
             "the VM has a virtual TPM whose guardians the backup could not read: it starts on {host} only if that host has the \
@@ -37,7 +37,7 @@ pub(super) async fn provide(
     }
     let mut remark = String::new();
     let mut is_certain = facts.guardians.is_some();
-    if let Some(store) = context.hypervisor.guardian_store() {
+    if let Some(store) = hypervisor.guardian_store() {
         // No source says whether Windows lists imported certificates as a guardian.
         for guardian in &security.guardians {
             match store.has_guardian(guardian).await {
@@ -56,8 +56,14 @@ pub(super) async fn provide(
                     .clone_into(&mut remark);
                 continue;
             }
-            context.lease.wait_to_mutate().await?;
-            match store.import_guardian(&context.lease, guardian, &keys.pfx).await {
+            let Some(lease) = lease else {
+                return Ok(Some(format!(
+                    "the certificates of {} are imported from the recovery point",
+                    named(guardian)
+                )));
+            };
+            lease.wait_to_mutate().await?;
+            match store.import_guardian(lease, guardian, &keys.pfx).await {
                 Ok(()) => {
                     return Ok(Some(format!(
                         "the certificates of {} were imported from the recovery point into host {host}; other hosts need them, too, \

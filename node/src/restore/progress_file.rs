@@ -15,6 +15,7 @@ use outrider_proto::manifest::ClusterGroup;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
+use super::deletion::DeletionPlan;
 use super::{CHECKPOINTS_FOLDER, DEFINITION_FOLDER, DISKS_FOLDER};
 use crate::job::JobError;
 
@@ -44,6 +45,9 @@ pub(super) struct ProgressFile {
     /// Set before the VM to be replaced is turned off.
     #[serde(default)]
     pub(super) stopped: Option<StoppedVm>,
+    /// Set with `stopped`. Without it, no file of that VM is deleted.
+    #[serde(default)]
+    pub(super) deletions: Option<DeletionPlan>,
     /// Set before the VM to be replaced is removed.
     pub(super) replaced: Option<ReplacedVm>,
     /// The restored VM, once it is realized.
@@ -104,10 +108,6 @@ pub(super) struct ReplacedVm {
     pub(super) folder: PathBuf,
     /// Its disk files by slot.
     pub(super) disks: Vec<(String, PathBuf)>,
-    /// Those of its disk files whose disk is also in the recovery point. Only these are removed
-    /// once the restored VM exists.
-    #[serde(default)]
-    pub(super) restored: Vec<PathBuf>,
     /// Those of its disk files that are excluded from backups, which the restored VM gets.
     #[serde(default)]
     pub(super) reattach: Vec<PathBuf>,
@@ -136,6 +136,7 @@ impl ProgressFile {
             writes: Some(Vec::new()),
             unfinished: None,
             stopped: None,
+            deletions: None,
             replaced: None,
             made: None,
             hydrated: false,
@@ -222,7 +223,6 @@ mod tests {
             definition: Some("a.vmcx".into()),
             folder: "old".into(),
             disks: vec![("0/0".into(), "old/os.vhdx".into())],
-            restored: vec!["old/os.vhdx".into()],
             reattach: Vec::new(),
             group: Some(ClusterGroup::default()),
             ran: true,

@@ -3,7 +3,7 @@
 //!
 //! ```text
 //! files of the new VM written -> rehearsal (planned, adjusted, validated, removed) -> its
-//! definition found, progress: stopped
+//! definition found, progress: stopped, deletions
 //!     -> old VM stopped, checkpoints removed -> its definition copied, progress: replaced -> old definition removed
 //!     -> new VM realized, progress: made
 //!     -> started if asked -> files of the old VM removed
@@ -21,9 +21,6 @@ use outrider_proto::manifest::Manifest;
 use super::progress_file::{REPLACED_FOLDER, ReplacedVm, StoppedVm};
 use super::steps::VmRestore;
 use crate::job::JobError;
-
-/// Extensions of the files beside a disk that track its changes.
-const TRACKING_EXTENSIONS: [&str; 2] = ["rct", "mrt"];
 
 impl VmRestore<'_> {
     /// Replaces `old` with the new VM.
@@ -60,6 +57,12 @@ impl VmRestore<'_> {
                 self.leave(old, ran).await;
                 return Err(e);
             }
+        } else {
+            // The host may have started it again since the earlier attempt.
+            let vms = hypervisor.inventory().await?.vms;
+            if vms.iter().any(|vm| vm.guid == old && vm.realized && vm.power != PowerState::Off) {
+                hypervisor.stop_vm(lease, old).await?;
+            }
         }
         let Some(replaced) = self.progress.replaced.clone() else {
             return Err(JobError::Unrestorable("a swap without a VM to replace".into()));
@@ -84,7 +87,7 @@ impl VmRestore<'_> {
     }
 
     /// Whether the VM that is about to be turned off is running, or was running before an earlier
-    /// attempt turned it off.
+    /// attempt turned it off. Records that, and what becomes of its files.
     async fn remember(&mut self, old: VmGuid) -> Result<bool, JobError> {
         if let Some(stopped) = self.progress.stopped.as_ref().filter(|stopped| stopped.vm == old) {
             return Ok(stopped.ran);
@@ -95,6 +98,7 @@ impl VmRestore<'_> {
             Err(e) if e.is_absent() => false,
             Err(e) => return Err(e.into()),
         };
+        self.progress.deletions = Some(super::deletion::plan(self.inputs(), old).await?.0);
         self.progress.stopped = Some(StoppedVm { vm: old, ran });
         self.progress.keep(&self.target.folder).await?;
         Ok(ran)
@@ -104,6 +108,10 @@ impl VmRestore<'_> {
     /// it was running.
     async fn leave(&mut self, old: VmGuid, ran: bool) {
         self.progress.replaced = None;
+        // A later attempt has to copy its state anew.
+        if let Err(error) = self.progress.keep(&self.target.folder).await {
+            tracing::warn!(%error, "cannot record that the VM to be replaced is back");
+        }
         if !ran {
             return;
         }
@@ -138,7 +146,6 @@ impl VmRestore<'_> {
             name: aside.name,
             folder: folder.map(Path::to_owned).unwrap_or_default(),
             definition: definition.map(|(_, copy)| copy),
-            restored: in_point(self.manifest, &self.work.excluded_disks, &aside.disks),
             reattach: left_out(self.manifest, &self.work.excluded_disks, &aside.disks),
             disks: aside.disks.into_iter().map(|d| (d.slot, d.file)).collect(),
             group: aside.group,
@@ -193,73 +200,6 @@ impl VmRestore<'_> {
         }
         Ok(())
     }
-
-    /// Removes the files of the replaced VM once the restored one exists, unless they are to be
-    /// kept or belong to another VM.
-    pub(super) async fn remove_replaced(&mut self, made: VmGuid) {
-        let Some(replaced) = self.progress.replaced.clone() else { return };
-        let starts =
-            self.work.power_on || self.work.instant || super::boot::requested(self.work).is_some();
-        self.notes.push(format!(
-            "VM {:?} ({}), which {}, was replaced; the restored VM {}",
-            replaced.name,
-            replaced.vm,
-            if replaced.ran { "was running" } else { "was off" },
-            if starts { "runs" } else { "is off: start it when it is needed" }
-        ));
-        let copy = self.target.folder.join(REPLACED_FOLDER);
-        if self.work.keep_replaced {
-            self.notes.push(format!(
-                "the files of the VM that was replaced were kept: {}, definition in {}",
-                listed(&replaced.disks),
-                copy.display()
-            ));
-            return;
-        }
-        let used: Vec<PathBuf> = match self.context.hypervisor.inventory().await {
-            Ok(inventory) => inventory
-                .vms
-                .iter()
-                .flat_map(|vm| &vm.disks)
-                .map(|disk| PathBuf::from(&disk.path))
-                .collect(),
-            Err(e) => {
-                self.notes.push(format!(
-                    "the files of the VM that was replaced were kept, since Outrider could not determine whether another VM uses them \
-                     ({e}): {}",
-                    listed(&replaced.disks)
-                ));
-                return;
-            }
-        };
-        let (mut gone, mut kept) = (Vec::new(), Vec::new());
-        for disk in &replaced.disks {
-            let (slot, file) = disk;
-            if used.iter().any(|other| outrider_hypervisor::paths::is_same(other, file)) {
-                tracing::info!(vm = %made, slot, file = %file.display(), "a file of the replaced VM is in use: it stays");
-                continue;
-            }
-            if !replaced.restored.contains(file) {
-                kept.push(disk.clone());
-                continue;
-            }
-            gone.push(disk.clone());
-        }
-        let (files, of) = (gone.clone(), replaced.clone());
-        match super::blocking(move || removed(&files, &of, &copy)).await {
-            Ok(stay) => self.report_remaining(stay),
-            Err(e) => tracing::error!(error = %e, "cannot remove the files of the replaced VM"),
-        }
-        self.notes
-            .push(format!("the files of the VM that was replaced were removed: {}", listed(&gone)));
-        if !kept.is_empty() {
-            self.notes.push(format!(
-                "the recovery point does not hold these disks of the VM that was replaced, or they are excluded from backups, so their files were kept: {}; attach \
-                 them to the VM again, or remove them when the data on them is no longer needed",
-                listed(&kept)
-            ));
-        }
-    }
 }
 
 /// How a VM that was removed to be replaced is defined again, from its own files. `None` without a
@@ -291,57 +231,6 @@ fn copied(files: &[PathBuf], place: &Path) -> Result<Vec<PathBuf>, JobError> {
         copies.push(copy);
     }
     Ok(copies)
-}
-
-/// Removes the disks of a replaced VM with their change tracking files, the copy of its definition,
-/// and folders that are empty afterwards. Returns the files that could not be removed. Blocks.
-fn removed(disks: &[(String, PathBuf)], replaced: &ReplacedVm, copy: &Path) -> Vec<PathBuf> {
-    let mut files = Vec::new();
-    for (_, file) in disks {
-        files.push(file.clone());
-        for extension in TRACKING_EXTENSIONS {
-            // `os.vhdx.rct`
-            let mut name = file.as_os_str().to_owned();
-            name.push(".");
-            name.push(extension);
-            files.push(name.into());
-        }
-    }
-    let mut stay: Vec<PathBuf> =
-        files.into_iter().filter(|file| !super::remove_file(file)).collect();
-    if let Err(e) = std::fs::remove_dir_all(copy)
-        && e.kind() != std::io::ErrorKind::NotFound
-    {
-        tracing::warn!(folder = %copy.display(), error = %e, "cannot remove the copy of a VM definition");
-        stay.push(copy.to_owned());
-    }
-    let folders = replaced.disks.iter().filter_map(|(_, file)| file.parent());
-    let mut folders: Vec<PathBuf> = folders.map(Path::to_owned).collect();
-    folders.extend([
-        replaced.folder.join(super::DISKS_FOLDER),
-        replaced.folder.join(super::DEFINITION_FOLDER),
-        replaced.folder.join("Snapshots"),
-        replaced.folder.clone(),
-    ]);
-    for folder in folders.iter().filter(|f| f.starts_with(&replaced.folder)) {
-        // Fails for folders that are not empty, as intended.
-        let _ = std::fs::remove_dir(folder);
-    }
-    stay
-}
-
-/// The files of disks that the recovery point contains. Disks are matched by id, not by path:
-/// another disk may now have the path of a disk of the point. A disk that was added after the
-/// point, or that points never contain (a shared one), may have no other copy. The same holds for a
-/// disk of unknown id, and for one that is excluded from backups now.
-fn in_point(manifest: &Manifest, excluded: &[String], disks: &[DiskToReplace]) -> Vec<PathBuf> {
-    let held = manifest.disks.iter().map(|d| d.disk_id);
-    let held: Vec<DiskId> = held.filter(|id| !excluded.contains(&id.to_string())).collect();
-    // A copy of a disk has the same id, for example an attached export. Such ids are ambiguous.
-    let is_one = |id: DiskId| disks.iter().filter(|disk| disk.id == Some(id)).count() == 1;
-    let is_held =
-        |disk: &&DiskToReplace| disk.id.is_some_and(|id| held.contains(&id) && is_one(id));
-    disks.iter().filter(is_held).map(|disk| disk.file.clone()).collect()
 }
 
 /// The files of excluded disks that the recovery point lacks. The restored VM goes on using them.
@@ -376,23 +265,5 @@ mod tests {
             assert_eq!(std::fs::read(copy).expect("there"), std::fs::read(file).expect("there"));
             assert_eq!(copy.file_name(), file.file_name());
         }
-    }
-
-    #[test]
-    fn only_what_the_point_holds_may_go() {
-        let mut manifest = crate::restore::target::tests::manifest();
-        let held = DiskId::random();
-        manifest.disks = vec![crate::restore::disk_files::tests::disk("0", &[1])];
-        manifest.disks[0].disk_id = held;
-        let disk = |file: &str, id| DiskToReplace { slot: "0".into(), file: file.into(), id };
-        let disks = [
-            disk("moved.vhdx", Some(held)),
-            disk("in its slot.vhdx", Some(DiskId::random())),
-            disk("untold.vhdx", None),
-        ];
-        assert_eq!(in_point(&manifest, &[], &disks), [PathBuf::from("moved.vhdx")]);
-        assert_eq!(in_point(&manifest, &[held.to_string()], &disks), [] as [PathBuf; 0]);
-        let twice = [disk("os.vhdx", Some(held)), disk("a copy of it.vhdx", Some(held))];
-        assert_eq!(in_point(&manifest, &[], &twice), [] as [PathBuf; 0]);
     }
 }

@@ -7,33 +7,22 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use outrider_hypervisor::{
-    DefinedVm, ExportGuard, NetworkMapping, NewVm, OriginalVm, RestoredCheckpoint,
-};
-use outrider_proto::ids::{CheckpointId, VmGuid};
-use outrider_proto::manifest::{ConfigFile, DiskManifest, Manifest};
-use outrider_proto::rpc::RestoreWork;
+use outrider_hypervisor::requirements::SECRET_PREFIX;
+use outrider_hypervisor::{DefinedVm, ExportGuard, NewVm};
+use outrider_proto::ids::VmGuid;
+use outrider_proto::manifest::{ConfigFile, Manifest};
+use outrider_proto::rpc::{DiskConversion, MissingResource, RestoreWork};
 
 use super::disk_files::DiskFile;
+use super::new_vm::config_path;
+use super::preflight::RestoreInputs;
 use super::progress_file::ProgressFile;
 use super::target::RestoreLocation;
 use super::{
     CHECKPOINTS_FOLDER, DEFINITION_FOLDER, DISKS_FOLDER, RestoreError, RestoreReader, blocking,
-    cleanup, disk, disk_files, host_record, planned_vms, safe_name,
+    cleanup, disk, disk_files, host_record, planned_vms,
 };
 use crate::job::{JobContext, JobError};
-
-/// Extension of the file that this restore writes a disk to.
-pub(super) fn extension(
-    context: &JobContext,
-    work: &RestoreWork,
-    disk: &DiskManifest,
-) -> &'static str {
-    match context.hypervisor.instant_recovery().filter(|_| work.instant) {
-        Some(instant) => instant.export_extension(disk),
-        None => context.hypervisor.disk_extension(disk),
-    }
-}
 
 /// A running restore.
 pub(super) struct VmRestore<'a> {
@@ -43,6 +32,7 @@ pub(super) struct VmRestore<'a> {
     pub(super) target: RestoreLocation,
     pub(super) work: &'a RestoreWork,
     pub(super) progress: ProgressFile,
+    new: NewVm,
     /// Whether the folder is on a Cluster Shared Volume.
     pub(super) on_shared_volume: bool,
     /// Whether its checkpoints are restored, too.
@@ -61,19 +51,14 @@ pub(super) struct VmRestore<'a> {
 impl<'a> VmRestore<'a> {
     pub(super) fn new(
         context: &'a JobContext,
-        reader: &'a RestoreReader,
-        manifest: &'a Manifest,
+        inputs: RestoreInputs<'a>,
         target: RestoreLocation,
-        work: &'a RestoreWork,
+        new: NewVm,
     ) -> Self {
+        let RestoreInputs { reader, manifest, work, .. } = inputs;
         let fresh = || ProgressFile::new(context.lease.job(), manifest.point);
         let progress = target.progress.clone().unwrap_or_else(fresh);
-        let with_tree = work.with_checkpoints && !manifest.tree.checkpoints.is_empty();
-        let extension = |disk: &DiskManifest| extension(context, work, disk);
-        let files = match with_tree {
-            true => disk_files::with_checkpoints(manifest, extension),
-            false => disk_files::flat(manifest, extension),
-        };
+        let (with_tree, files) = (inputs.restores_checkpoints(), inputs.disk_files());
         let notes = Vec::new();
         Self {
             context,
@@ -82,6 +67,7 @@ impl<'a> VmRestore<'a> {
             target,
             work,
             progress,
+            new,
             on_shared_volume: false,
             with_tree,
             files,
@@ -114,7 +100,7 @@ impl<'a> VmRestore<'a> {
             true => self.run_exported(vm).await?,
             false => self.start(vm).await?,
         }
-        self.remove_replaced(vm).await;
+        self.remove_replaced(vm).await?;
         // The removal of a test VM needs the file.
         if !self.work.discard {
             host_record::end(self.context, &self.target.folder).await;
@@ -138,7 +124,7 @@ impl<'a> VmRestore<'a> {
     pub(super) async fn finish(&mut self, vm: VmGuid) -> Result<(), JobError> {
         let (context, lease) = (self.context, &self.context.lease);
         lease.wait_to_mutate().await?;
-        let mut new = self.new_vm(PathBuf::new());
+        let mut new = self.new_vm();
         if let Some(replaced) = &self.progress.replaced {
             new = replaced.successor(new);
         }
@@ -149,25 +135,42 @@ impl<'a> VmRestore<'a> {
     }
 
     async fn make(&mut self) -> Result<VmGuid, JobError> {
-        let definition = self.write().await?;
+        self.write().await?;
         let (context, lease) = (self.context, &self.context.lease);
         context.phase("defining the VM");
         lease.wait_to_mutate().await?;
         planned_vms::remove(context, &self.target.folder).await?;
-        let new = self.new_vm(definition);
+        let new = self.new_vm();
+        // Again, because writing the disks may have taken hours.
+        let effects = context.hypervisor.restore_effects(&new).await?;
+        let stops_vm = self.target.replaces.is_some()
+            && self.progress.stopped.is_none()
+            && self.progress.replaced.is_none();
+        self.notes.extend(self.inputs().check_startable(&effects.missing, stops_vm)?);
         let DefinedVm { vm, adjustments: mended } = match self.target.replaces {
             Some(old) => self.replace(old, new).await?,
             None => context.hypervisor.define_vm(lease, &new).await?,
         };
+        for MissingResource { kind, name, remedy, .. } in
+            effects.missing.iter().filter(|it| !it.prevents_start)
+        {
+            if !mended.iter().any(|note| note.contains(name)) {
+                self.notes
+                    .push(format!("the host lacked the recovery point's {kind} {name}: {remedy}"));
+            }
+        }
+        for DiskConversion { disk, from, to } in effects.conversions {
+            self.notes.push(format!("disk {disk} was the {from}, and is now a {to}"));
+        }
         self.notes.extend(mended);
         self.progress.made = Some(vm);
         self.progress.keep(&self.target.folder).await?;
         Ok(vm)
     }
 
-    /// Writes disks and configuration files; returns the definition file. Skips files that an
+    /// Writes disks and configuration files. Skips files that an
     /// earlier attempt has completed.
-    async fn write(&mut self) -> Result<PathBuf, JobError> {
+    async fn write(&mut self) -> Result<(), JobError> {
         let context = self.context;
         let chosen_by_operator = !self.work.target_folder.is_empty() && !self.work.discard;
         self.target.claim(chosen_by_operator).await?;
@@ -185,31 +188,30 @@ impl<'a> VmRestore<'a> {
         };
         blocking(make).await??;
         context.phase("writing the configuration");
-        let definition = self.write_config(&self.manifest.config, DEFINITION_FOLDER).await?;
+        self.write_config(&self.manifest.config, DEFINITION_FOLDER).await?;
         if self.with_tree {
             for checkpoint in &self.manifest.tree.checkpoints {
                 self.write_config(&checkpoint.config, CHECKPOINTS_FOLDER).await?;
             }
         }
-        let definition = definition.ok_or_else(|| {
-            JobError::HostUnsuitable(format!(
+        let new = self.new_vm();
+        if !context.hypervisor.is_definition(&new.definition) {
+            return Err(JobError::HostUnsuitable(format!(
                 "recovery point {} holds no VM definition that {} can use: restore it on a host with the hypervisor that it \
                  was made on, or write its disks to a folder with `outrider export`",
-                self.manifest.point, context.hypervisor.name()
-            ))
-        })?;
+                self.manifest.point,
+                context.hypervisor.name()
+            )));
+        }
         // Check now: writing the disks may take hours before the VM is defined.
-        let new = self.new_vm(definition.clone());
         context.hypervisor.precheck_vm(&new).await?;
         if let Some(planned_vms) = context.hypervisor.planned_vms() {
             planned_vms.check_definition(&context.lease, &new).await?;
         }
         if self.work.instant {
-            self.export().await?;
-            return Ok(definition);
+            return self.export().await;
         }
-        self.write_disks_on_offer().await?;
-        Ok(definition)
+        self.write_disks_on_offer().await
     }
 
     /// The files that [`Self::write`] writes, relative to the VM's folder.
@@ -227,78 +229,21 @@ impl<'a> VmRestore<'a> {
         all
     }
 
-    /// Writes configuration files into a folder of the VM; returns the definition file.
-    async fn write_config(
-        &self,
-        config: &[ConfigFile],
-        folder: &str,
-    ) -> Result<Option<PathBuf>, JobError> {
-        let mut definition = None;
-        for file in config {
+    /// Writes configuration files into a folder of the VM.
+    async fn write_config(&self, config: &[ConfigFile], folder: &str) -> Result<(), JobError> {
+        for file in config.iter().filter(|file| !file.name.starts_with(SECRET_PREFIX)) {
             let path = self.target.folder.join(config_path(file, folder));
-            let chunk_size = self.manifest.chunk_size;
-            write_config_file(self.reader, file, chunk_size, &path).await?;
-            if self.context.hypervisor.is_definition(&path) {
-                definition = Some(path);
-            }
+            write_config_file(self.reader, file, self.manifest.chunk_size, &path).await?;
         }
-        Ok(definition)
+        Ok(())
     }
 
-    /// Disk files by slot, of the VM itself or of one of its checkpoints.
-    fn disks_of(&self, checkpoint: Option<CheckpointId>) -> Vec<(String, PathBuf)> {
-        let paths = disk_files::paths(&self.files, &self.target.folder);
-        let of_it = self.files.iter().zip(paths).filter(|(f, _)| f.checkpoint == checkpoint);
-        of_it.map(|(f, path)| (f.slot.clone(), path)).collect()
+    pub(super) fn inputs(&self) -> RestoreInputs<'a> {
+        RestoreInputs::of(self.context, self.reader, self.manifest, self.work)
     }
 
-    fn new_vm(&self, definition: PathBuf) -> NewVm {
-        let host = &self.manifest.machine.host;
-        let checkpoints = self.manifest.tree.checkpoints.iter().filter(|_| self.with_tree);
-        // A VM that comes back as itself gets its cluster role back. One that is replaced passes on
-        // the role that it has now.
-        let is_lost_role = self.work.keep_guid
-            && self.target.replaces.is_none()
-            && self.manifest.machine.group.is_some();
-        NewVm {
-            definition,
-            disks_with_4k_sectors: {
-                let disks = self.manifest.disks.iter().filter(|disk| disk.logical_sector == 4096);
-                disks.map(|disk| disk.slot.clone()).collect()
-            },
-            machine: self.manifest.machine.clone(),
-            folder: self.target.folder.clone(),
-            name: self.target.name.clone(),
-            keep_guid: self.work.keep_guid,
-            original: Some(OriginalVm {
-                guid: self.manifest.vm.guid,
-                ran_here: host.is_empty() || *host == self.context.host,
-            }),
-            replaces: self.target.replaces,
-            disks: self.disks_of(None),
-            from_own_files: false,
-            clustered: self.work.highly_available || is_lost_role,
-            exported: self.work.instant && !self.progress.hydrated,
-            group: self.manifest.machine.group.clone(),
-            networks: NetworkMapping {
-                choices: self
-                    .work
-                    .switches
-                    .iter()
-                    .map(|s| (s.from.clone(), s.to.clone()))
-                    .collect(),
-                disconnect: self.work.disconnect,
-            },
-            discard_saved_state: self.work.discard_saved_state,
-            checkpoints: self.with_tree.then(|| self.target.folder.join(CHECKPOINTS_FOLDER)),
-            restored_checkpoints: checkpoints
-                .map(|c| RestoredCheckpoint {
-                    id: c.id.0,
-                    name: c.name.clone(),
-                    disks: self.disks_of(Some(c.id)),
-                })
-                .collect(),
-        }
+    fn new_vm(&self) -> NewVm {
+        NewVm { exported: self.work.instant && !self.progress.hydrated, ..self.new.clone() }
     }
 
     /// Cleans up after a failure. Only a realized VM remains, or the restored files if the replaced
@@ -356,6 +301,10 @@ impl<'a> VmRestore<'a> {
             // The VM has no disks without this job, so the job goes on.
             host_record::vm_defined(self.context, &self.target.folder).await;
         } else if !error.retry() {
+            let kept = self.progress.replaced.iter().map(|old| super::replace::listed(&old.disks));
+            self.notes.extend(
+                kept.map(|disks| format!("the disks of the replaced VM were kept: {disks}")),
+            );
             host_record::end(self.context, &self.target.folder).await;
         }
     }
@@ -386,11 +335,6 @@ impl<'a> VmRestore<'a> {
     }
 }
 
-/// Path of a configuration file, relative to the VM's folder.
-fn config_path(file: &ConfigFile, folder: &str) -> PathBuf {
-    Path::new(folder).join(safe_name(&file.name, "configuration"))
-}
-
 /// Writes a configuration file chunk by chunk: with a saved state, it is as large as the VM's
 /// memory.
 async fn write_config_file(
@@ -405,7 +349,12 @@ async fn write_config_file(
     }
     let (at, size) = (path.to_owned(), file.size);
     let create = move || {
-        let target = std::fs::File::create(&at).map_err(JobError::file("create", &at))?;
+        let mut options = std::fs::File::options();
+        // It may hold keys.
+        #[cfg(unix)]
+        std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
+        let target = options.write(true).create(true).truncate(true).open(&at);
+        let target = target.map_err(JobError::file("create", &at))?;
         target.set_len(size).map_err(JobError::file("write", &at))?;
         Ok::<_, JobError>(Arc::new(target))
     };

@@ -5,11 +5,10 @@ use std::path::{Path, PathBuf};
 
 use outrider_hypervisor::{Inventory, ReplicaRole, VmSummary};
 use outrider_proto::ids::{JobId, VmGuid};
-use outrider_proto::manifest::{DiskManifest, Manifest};
+use outrider_proto::manifest::Manifest;
 use outrider_proto::rpc::RestoreWork;
 
 use super::cleanup;
-use super::disk_files;
 use super::progress_file::{PARTIAL_PROGRESS_FILE, ProgressFile};
 use crate::job::JobError;
 
@@ -51,7 +50,12 @@ pub(super) fn choose(
     let mut unfinished = false;
     if let Some((folder, mut progress)) = begun(work, &name, roots, job)? {
         let ours = |vm: &&VmSummary| {
-            !vm.disks.is_empty() && vm.disks.iter().all(|d| Path::new(&d.path).starts_with(&folder))
+            // A restored VM may also have read-only and shared disks of the original.
+            let inside =
+                vm.disks.iter().filter(|d| Path::new(&d.path).starts_with(&folder)).count();
+            let shared =
+                vm.disks.iter().filter(|d| vm.name == name && d.uncapturable.is_some()).count();
+            inside > 0 && inside + shared >= vm.disks.len()
         };
         if progress.made.is_none()
             && let Some(made) = inventory.vms.iter().find(ours)
@@ -262,23 +266,6 @@ fn has_content(folder: &Path) -> Result<bool, JobError> {
 }
 
 impl RestoreLocation {
-    /// The files that Hyper-V itself has to access afterwards. The definition's name is a GUID.
-    pub(super) fn files(
-        &self,
-        manifest: &Manifest,
-        work: &RestoreWork,
-        extension: impl Fn(&DiskManifest) -> &'static str,
-    ) -> Vec<PathBuf> {
-        let disks = match work.with_checkpoints && !manifest.tree.checkpoints.is_empty() {
-            true => disk_files::with_checkpoints(manifest, extension),
-            false => disk_files::flat(manifest, extension),
-        };
-        let definition = format!("{}.vmcx", manifest.vm.guid);
-        let mut all = disk_files::paths(&disks, &self.folder);
-        all.push(self.folder.join(super::DEFINITION_FOLDER).join(definition));
-        all
-    }
-
     /// Creates the folder, unless an earlier attempt did. If another process has created it
     /// meanwhile, this fails.
     ///

@@ -3,18 +3,22 @@
 //! The VM has a name of its own, and its folder keeps the progress file until everything else in it
 //! is gone. So every attempt finds what an earlier one left, also after the agent was killed.
 
-use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use outrider_hypervisor::paths::is_same;
 use outrider_hypervisor::{PowerState, VmSummary};
 use outrider_proto::ids::VmKey;
 use outrider_proto::rpc;
 
+use super::cleanup::gone;
 use super::progress_file::{PROGRESS_FILE, ProgressFile};
 use super::{blocking, planned_vms, target};
 use crate::job::{JobContext, JobError, JobOutcome};
 use crate::pipeline::JobCounters;
+
+/// A VM creates logs, sockets and state in its folder, but no such files.
+const DISK_EXTENSIONS: [&str; 7] = ["vhdx", "vhd", "qcow2", "raw", "img", "vmdk", "iso"];
 
 /// Restores and checks a VM, then removes it. With `discard_only`, it only removes what earlier
 /// attempts left.
@@ -42,7 +46,15 @@ pub(super) async fn run(
     outcome.restored_vm = None;
     context.phase("removing the test VM");
     match remove(context, work).await {
-        Ok(()) => outcome.host_clean = true,
+        Ok(kept) => {
+            outcome.host_clean = true;
+            outcome.warnings.extend(kept.iter().map(|file| {
+                format!(
+                    "{} was kept: the test restore did not write this disk, or another VM uses it",
+                    file.display()
+                )
+            }));
+        }
         Err(error) if error.is_superseded() => outcome.error = Some(error),
         Err(error) => {
             tracing::warn!(vm = work.target_name, %error, "a test VM could not be removed yet");
@@ -62,8 +74,8 @@ async fn check_folders(context: &JobContext, work: &rpc::RestoreWork) -> Result<
     blocking(move || target::answer(&wanted, &roots)).await?
 }
 
-/// Removes the VM and all files that this job made on the host.
-async fn remove(context: &JobContext, work: &rpc::RestoreWork) -> Result<(), JobError> {
+/// Removes the VM and all files that this job made on the host. Returns the disks that stay.
+async fn remove(context: &JobContext, work: &rpc::RestoreWork) -> Result<Vec<PathBuf>, JobError> {
     let (hypervisor, lease) = (&context.hypervisor, &context.lease);
     lease.wait_to_mutate().await?;
     check_folders(context, work).await?;
@@ -74,7 +86,9 @@ async fn remove(context: &JobContext, work: &rpc::RestoreWork) -> Result<(), Job
     if let Some((folder, progress)) = &begun {
         planned_vms::remove(context, folder).await?;
         // From here on, another attempt must not go on with this VM: parts of it may be missing.
-        ProgressFile::new(job, progress.point).keep(folder).await?;
+        ProgressFile { writes: progress.writes.clone(), ..ProgressFile::new(job, progress.point) }
+            .keep(folder)
+            .await?;
     }
     let made = begun.as_ref().and_then(|(_, progress)| progress.made);
     let is_test_vm = |vm: &&VmSummary| vm.name == work.target_name || Some(vm.guid) == made;
@@ -91,33 +105,53 @@ async fn remove(context: &JobContext, work: &rpc::RestoreWork) -> Result<(), Job
         }
         hypervisor.discard_vm(lease, vm.guid).await?;
     }
+    let Some((folder, progress)) = begun else { return Ok(Vec::new()) };
+    let vms = hypervisor.inventory().await?.vms;
+    let others = vms.iter().filter(|vm| !is_test_vm(vm));
+    let attached: Vec<PathBuf> =
+        others.flat_map(|vm| &vm.disks).map(|disk| disk.path.clone().into()).collect();
     lease.may_mutate()?;
-    if let Some((folder, _)) = begun {
-        blocking(move || remove_folder(&folder)).await??;
-    }
-    Ok(())
+    blocking(move || remove_folder(&folder, &progress, &attached)).await?
 }
 
-/// Removes a folder, and its progress file last. Blocks.
-fn remove_folder(folder: &Path) -> Result<(), JobError> {
-    let gone = |path: &Path, removed: std::io::Result<()>| match removed {
-        Err(e) if e.kind() != ErrorKind::NotFound => Err(JobError::file("remove", path)(e)),
-        _ => Ok(()),
+/// Removes a folder with what the restore and its VM wrote there, and the progress file last. Returns the
+/// disks that stay, because others have put them there or attached them. Blocks.
+fn remove_folder(
+    folder: &Path,
+    progress: &ProgressFile,
+    attached: &[PathBuf],
+) -> Result<Vec<PathBuf>, JobError> {
+    let is_foreign = |file: &Path| {
+        let is_disk = file.extension().is_some_and(|found| {
+            DISK_EXTENSIONS.iter().any(|disk| found.eq_ignore_ascii_case(disk))
+        });
+        let is_written = progress.writes.iter().flatten().any(|own| folder.join(own) == file);
+        is_disk && !is_written || attached.iter().any(|disk| is_same(disk, file))
     };
-    let entries = std::fs::read_dir(folder).map_err(JobError::file("look into", folder))?;
-    let progress = folder.join(PROGRESS_FILE);
-    for entry in entries {
-        let path: PathBuf = entry.map_err(JobError::file("look into", folder))?.path();
-        if path == progress {
-            continue;
+    let (mut folders, mut kept, mut next) = (vec![folder.to_owned()], Vec::new(), 0);
+    while let Some(dir) = folders.get(next).cloned() {
+        next += 1;
+        for entry in std::fs::read_dir(&dir).map_err(JobError::file("look into", &dir))? {
+            let path = entry.map_err(JobError::file("look into", &dir))?.path();
+            if path.symlink_metadata().is_ok_and(|found| found.is_dir()) {
+                folders.push(path);
+            } else if is_foreign(&path) {
+                kept.push(path);
+            } else if path != folder.join(PROGRESS_FILE) {
+                gone(&path, std::fs::remove_file(&path))?;
+            }
         }
-        let is_folder = path.symlink_metadata().is_ok_and(|m| m.is_dir());
-        let removed =
-            if is_folder { std::fs::remove_dir_all(&path) } else { std::fs::remove_file(&path) };
-        gone(&path, removed)?;
     }
-    gone(&progress, std::fs::remove_file(&progress))?;
-    gone(folder, std::fs::remove_dir(folder))
+    for dir in folders.iter().rev() {
+        if dir == folder {
+            let last = folder.join(PROGRESS_FILE);
+            gone(&last, std::fs::remove_file(&last))?;
+        }
+        if !kept.iter().any(|file| file.starts_with(dir)) {
+            gone(dir, std::fs::remove_dir(dir))?;
+        }
+    }
+    Ok(kept)
 }
 
 #[cfg(test)]
@@ -145,7 +179,12 @@ mod tests {
         std::fs::write(folder.join("notes"), b"text").expect("written");
         ProgressFile::new(job, PointId::random()).save(&folder).expect("written");
         assert_eq!(begun().map(|(folder, _)| folder), Some(folder.clone()));
-        remove_folder(&folder).expect("removed");
+        let mut progress = ProgressFile::new(job, PointId::random());
+        let disk = [folder.join("Virtual Hard Disks").join("os.vhdx")];
+        assert_eq!(remove_folder(&folder, &progress, &[]).expect("not its own"), disk);
+        progress.will_write([Path::new("Virtual Hard Disks").join("os.vhdx")]);
+        assert_eq!(remove_folder(&folder, &progress, &disk).expect("attached elsewhere"), disk);
+        remove_folder(&folder, &progress, &[]).expect("removed");
         assert!(!folder.exists());
 
         // Killed between the last file and the folder.

@@ -93,6 +93,11 @@ fn show(plan: &rpc::RestoresPlan, json: bool) {
         let headers = ["host", "volume", "vms", "need up to", "free"];
         println!("\n{}", output::right(output::table(headers, rows.collect()), &[2, 3, 4]));
     }
+    for restore in &plan.restores {
+        if let Some(effects) = &restore.effects {
+            super::show_effects(effects, &format!("{}: ", restore.vm_name));
+        }
+    }
     remarks(plan);
 }
 

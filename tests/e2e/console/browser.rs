@@ -145,6 +145,12 @@ async fn a_vm_is_backed_up_and_restored_in_three_clicks_from_the_first_screen() 
     message(&calls, "This is a test").await;
     picture(&browser, "notifications");
     is_open_to_all(&browser, "notifications");
+    browser.visit(&format!("restore/{}", fabric.seen(VM).await.id));
+    browser.click("//input[@value='replace']").await;
+    let plan = browser.shows("Will be deleted").await;
+    assert!(plan.contains(&*fabric.seen(VM).await.disks[0].chain[0].to_string_lossy()), "{plan}");
+    picture(&browser, "restore-in-place");
+    is_open_to_all(&browser, "restore in place");
     let restores = calls.lock().iter().filter(|m| m.contains("restore of")).count();
     assert_eq!(restores, 1);
     assert_ne!(browser.script("return document.title").expect("a title"), "run");

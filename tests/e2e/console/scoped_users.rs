@@ -121,6 +121,9 @@ async fn a_user_scoped_to_groups_finds_no_trace_of_other_vms() {
     let over = json!({ "vm": "webshop", "name": "payroll", "overwrite": true });
     let plan = ann.call("POST", "/api/v1/restores/plan", &over).to_string();
     assert!(plan.contains("none of your groups") && !plan.contains(key), "{plan}");
+    let free = json!({ "vm": "webshop", "name": "vacant", "overwrite": true });
+    let other = ann.call("POST", "/api/v1/restores/plan", &free).to_string();
+    assert_eq!(other.replace("vacant", "payroll"), plan, "nor whether it exists");
     assert_eq!(ann.ask("POST", "/api/v1/restores", Some(&over.to_string())).status, 403);
 
     // The command line filters in the same way.

@@ -6,7 +6,7 @@ use outrider_proto::rpc::job_lease::Work as WireWork;
 use outrider_state::State;
 use outrider_state::groups::BackupPolicy;
 use outrider_state::inventory::guardians::KeyCustody;
-use outrider_state::jobs::{Job, Lease, Restore, RestoreKind, Work};
+use outrider_state::jobs::{Job, Lease, NewJob, Restore, RestoreKind, Work};
 
 use crate::context::Context;
 use crate::schedule::backup_window::BackupWindows;
@@ -15,6 +15,7 @@ use crate::wire;
 
 /// Reads of this size reach a disk's full speed.
 const READ_BYTES: u32 = 4 << 20;
+const FIRST_VERSION_WITH_PREVIEWS: (u32, u32) = (0, 3);
 
 /// Everything that the agent needs to work, except what depends on its session: the ticket, the
 /// layout and the heartbeat.
@@ -74,9 +75,7 @@ fn with_vm_settings(work: WireWork, job: &Job, state: &State) -> WireWork {
             }
         }
         (WireWork::Restore(mut work), Work::Restore(restore)) if work.overwrite => {
-            let is_replaced = |vm: &&VmKey| **vm == job.vm || vm.guid.to_string() == work.replace;
-            let ids: Vec<String> =
-                state.exclusions.keys().filter(is_replaced).flat_map(excluded).collect();
+            let ids = excluded_from_replaced(&work, &job.vm, state);
             // An older agent deletes the file of each disk that the point holds.
             let would_delete = !work.keep_replaced
                 && state
@@ -88,6 +87,38 @@ fn with_vm_settings(work: WireWork, job: &Job, state: &State) -> WireWork {
         }
         (work, _) => work,
     }
+}
+
+/// The ids of the excluded disks of the VMs that a restore of `vm` may replace.
+fn excluded_from_replaced(work: &rpc::RestoreWork, vm: &VmKey, state: &State) -> Vec<String> {
+    let replaced =
+        state.exclusions.keys().filter(|key| *key == vm || key.guid.to_string() == work.replace);
+    replaced.flat_map(|key| state.excluded_disks(key)).map(|disk| disk.id.clone()).collect()
+}
+
+/// The host of a restore that is only planned, and the question what it would do there. `None` if its
+/// agent would not answer.
+pub fn preview_request<'j>(
+    job: &'j NewJob,
+    cx: &Context<'_>,
+) -> Option<(&'j str, rpc::RestorePreviewRequest)> {
+    let (Work::Restore(planned), state, keys) = (&job.work, cx.state, cx.keys?) else {
+        return None;
+    };
+    let mut version =
+        state.hosts.get(&planned.host)?.version.split('.').map(|part| part.parse::<u32>().ok());
+    if (version.next()??, version.next()??) < FIRST_VERSION_WITH_PREVIEWS {
+        return None;
+    }
+    let (point, mut work) = (state.points.get(&planned.point)?, restore(planned));
+    work.excluded_disks = excluded_from_replaced(&work, &job.vm, state);
+    let request = rpc::RestorePreviewRequest {
+        work: Some(work),
+        ticket: super::tickets::for_preview(keys, job.id, point, &planned.host, cx),
+        keys: Some(keys.job_keys(state, point.domain)?.0),
+        ..rpc::RestorePreviewRequest::default()
+    };
+    Some((&planned.host, request))
 }
 
 fn work(work: &Work, policy: &BackupPolicy) -> WireWork {

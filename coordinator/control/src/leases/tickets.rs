@@ -19,6 +19,8 @@ const MAX_BACKUP_TIME: Duration = Duration::from_secs(60 * DAY.as_secs());
 /// Validity of a ticket that reads data and is not renewed: of an export, and of a restore by an
 /// agent that cannot renew tickets.
 const MAX_RESTORE_TIME: Duration = Duration::from_secs(14 * DAY.as_secs());
+/// A preview takes seconds; the rest allows for clocks that differ.
+const PREVIEW_VALIDITY: Duration = Duration::from_secs(600);
 
 /// Issues the ticket of a lease, and returns it with its expiry time in Unix milliseconds. `renews`:
 /// the agent accepts new tickets while the job runs.
@@ -47,6 +49,26 @@ pub(super) fn issue(
         host: lease.host.clone(),
     });
     (ticket, expires_ms)
+}
+
+/// Issues a ticket with which a host may read a point, to check the plan of its restore.
+pub(super) fn for_preview(
+    keys: &dyn FabricKeys,
+    job: JobId,
+    point: &Point,
+    host: &str,
+    cx: &Context<'_>,
+) -> Vec<u8> {
+    keys.sign_ticket(&Ticket {
+        operations: Operations::RESTORE,
+        fabric: cx.settings.fabric,
+        job,
+        vm: point.origin().guid,
+        domain: point.domain.unwrap_or(keys.first_domain()),
+        lease_epoch: LeaseEpoch(0),
+        not_after_unix_ms: cx.now.unix_ms.saturating_add(millis(PREVIEW_VALIDITY)),
+        host: host.to_owned(),
+    })
 }
 
 /// Issues a ticket with which an operator's machine may read a point, under a new job id.

@@ -4,6 +4,7 @@ mod bulk;
 mod disk;
 mod files;
 pub(super) mod plan;
+mod preview;
 
 use outrider_control::protection::flaws;
 use outrider_control::schedule;

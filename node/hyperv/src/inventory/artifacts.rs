@@ -108,7 +108,7 @@ impl HyperV {
     }
 
     /// A file and its parents, as far as the image service reports them.
-    async fn chain_of(&self, leaf: &str) -> (Vec<String>, Option<String>) {
+    pub(crate) async fn chain_of(&self, leaf: &str) -> (Vec<String>, Option<String>) {
         let mut files = vec![leaf.to_owned()];
         while let Some(file) = files.last() {
             let settings = match self.disk_settings(file).await {
@@ -132,7 +132,7 @@ impl HyperV {
 
 /// Whether Hyper-V itself made the file for a checkpoint. Differencing disks that an administrator
 /// makes have the extension `.vhdx`.
-fn is_child(path: &str) -> bool {
+pub(crate) fn is_child(path: &str) -> bool {
     let path = path.to_ascii_lowercase();
     [".avhdx", ".avhd", ".avhds"].iter().any(|end| path.ends_with(end))
 }

@@ -98,7 +98,7 @@ impl HyperV {
     }
 }
 
-fn is_image(disk: &VmDisk) -> bool {
+pub(crate) fn is_image(disk: &VmDisk) -> bool {
     matches!(disk.format, DiskFileFormat::Vhdx | DiskFileFormat::Vhd)
 }
 

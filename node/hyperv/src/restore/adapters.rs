@@ -60,6 +60,11 @@ fn connection_for<'a>(
     Ok(named.map_or(Connection::Off, Connection::To))
 }
 
+/// Whether an adapter on this switch is disconnected although the operator did not ask for that.
+pub(super) fn lacks_switch(asked: &Switch, switches: &[Switch], networks: &NetworkMapping) -> bool {
+    !networks.disconnect && matches!(connection_for(asked, switches, networks), Ok(Connection::Off))
+}
+
 /// The connections that have to be changed.
 pub(super) fn connections(
     parts: &[Object],

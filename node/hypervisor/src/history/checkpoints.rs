@@ -9,7 +9,7 @@ use outrider_proto::journal::FileStamp;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use super::TrackingContinuity;
+use super::{ImageFile, TrackingContinuity};
 
 /// Maximum number of ranges in a list, which keeps manifests small. Longer lists are made coarser.
 const MAX_RANGES: usize = 512;
@@ -28,6 +28,9 @@ pub struct CheckpointHistory {
     pub in_leaf: Vec<(u64, u64)>,
     /// What all differencing files hold together.
     pub in_children: Vec<(u64, u64)>,
+    /// The file into which the checkpoints are merged.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub source: Option<ImageFile>,
 }
 
 /// A file of a frozen chain.

@@ -3,6 +3,9 @@
 //! A bitmap's name proves nothing. libvirt gives each new overlay an empty bitmap of the same name,
 //! and a block pull then drops the image that holds the earlier bits.
 
+use std::path::Path;
+use std::time::UNIX_EPOCH;
+
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
@@ -52,6 +55,26 @@ pub struct BlockJobs {
 }
 
 impl ImageFile {
+    /// The identity of the file at this path; only the path, if that is not a regular file. Blocks.
+    #[must_use]
+    pub fn read(path: &Path) -> Self {
+        let metadata = path.metadata().ok().filter(std::fs::Metadata::is_file);
+        let age =
+            metadata.as_ref().and_then(|file| file.created().ok()?.duration_since(UNIX_EPOCH).ok());
+        Self {
+            path: path.display().to_string(),
+            inode: metadata.and_then(|_| outrider_wmi::files::file_index(path)).unwrap_or(0),
+            created_ns: age.and_then(|age| age.as_nanos().try_into().ok()).unwrap_or(0),
+            ..Self::default()
+        }
+    }
+
+    /// Whether the file system confirms that both are the same file. A path alone does not count.
+    #[must_use]
+    pub fn is_proven(&self, other: &Self) -> bool {
+        self.inode != 0 && self.inode == other.inode && self.is(other)
+    }
+
     /// Whether both are the same file, possibly renamed.
     fn is(&self, other: &Self) -> bool {
         let agree = |a: u64, b: u64| (a != 0 && b != 0).then_some(a == b);

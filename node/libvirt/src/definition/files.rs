@@ -51,12 +51,8 @@ impl Host {
             if let Some(nvram) = &domain.nvram {
                 contents.extend(read_if_exists(nvram)?.map(|bytes| (NVRAM.to_owned(), bytes)));
             }
-            for (name, file) in
-                tpm_dir(&domain).as_deref().map(list).transpose()?.unwrap_or_default()
-            {
-                contents.extend(
-                    read_if_exists(&file)?.map(|bytes| (format!("{TPM_PREFIX}{name}"), bytes)),
-                );
+            for (name, file) in tpm_files(&domain)? {
+                contents.extend(read_if_exists(&file)?.map(|bytes| (name, bytes)));
             }
             let write = |(name, bytes): (String, Vec<u8>)| {
                 let path = folder.join(name);
@@ -90,7 +86,39 @@ pub(crate) fn install_state(folder: &Path, domain: &Domain) -> Result<(), Libvir
             &fs::read(&file).map_err(LibvirtError::file("read", &file))?,
         )?;
     }
+    let nvram_dir = domain.nvram.as_deref().and_then(Path::parent);
+    for dir in tpm_dir.ancestors().take(4).chain(nvram_dir).filter(|dir| dir.exists()) {
+        File::open(dir).and_then(|dir| dir.sync_all()).map_err(LibvirtError::file("sync", dir))?;
+    }
     Ok(())
+}
+
+/// Renames TPM state that an undefined domain has left under this UUID, unless it is that in `folder`.
+/// It may have keys that no recovery point has. Returns its new place. Blocks.
+pub(crate) fn set_tpm_state_aside(
+    folder: &Path,
+    domain: &Domain,
+) -> Result<Option<PathBuf>, LibvirtError> {
+    let mut differs = false;
+    for (name, file) in tpm_files(domain)? {
+        let restored = read_if_exists(&folder.join(name))?;
+        differs |= restored.is_some() && restored != read_if_exists(&file)?;
+    }
+    let Some(state) = tpm_dir(domain).filter(|_| differs) else { return Ok(None) };
+    // Outside the domain's own folder, which libvirt removes with the domain.
+    let aside = Path::new(STATE_DIR).join(format!(
+        "swtpm/{}.replaced-{}",
+        domain.vm,
+        uuid::Uuid::new_v4().simple()
+    ));
+    fs::rename(&state, &aside).map_err(LibvirtError::file("rename", &state))?;
+    Ok(Some(aside))
+}
+
+/// The files of a domain's TPM, by their names in a recovery point. Blocks.
+pub(crate) fn tpm_files(domain: &Domain) -> Result<Vec<(String, PathBuf)>, LibvirtError> {
+    let files = tpm_dir(domain).as_deref().map(list).transpose()?.unwrap_or_default();
+    Ok(files.into_iter().map(|(name, file)| (format!("{TPM_PREFIX}{name}"), file)).collect())
 }
 
 fn tpm_dir(domain: &Domain) -> Option<PathBuf> {

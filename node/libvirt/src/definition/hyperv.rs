@@ -6,6 +6,7 @@ use std::path::Path;
 use outrider_hypervisor::NewVm;
 use outrider_proto::ids::VmGuid;
 use outrider_proto::manifest::Nic;
+use outrider_proto::rpc::DiskConversion;
 
 use super::{DomainPlan, PAUSE_ON_ERROR, TargetHost, chosen_network, image_format, interface};
 use crate::error::LibvirtError;
@@ -82,7 +83,13 @@ pub(crate) fn convert(
          </devices></domain>",
         name = escape(&new.name),
     );
-    Ok(DomainPlan { xml, notes })
+    let mut plan = DomainPlan { xml, notes, ..DomainPlan::default() };
+    plan.effects.conversions.extend(new.disks.iter().map(|(slot, file)| DiskConversion {
+        disk: slot.clone(),
+        from: "virtual hard disk of Hyper-V".into(),
+        to: format!("{} file", image_format(file)),
+    }));
+    Ok(plan)
 }
 
 /// Generation 1 boots from IDE, so the disks of its IDE controllers come first, and the first four are on IDE.

@@ -3,9 +3,12 @@
 use std::path::{Path, PathBuf};
 
 use outrider_hypervisor::NewVm;
+use outrider_hypervisor::requirements::{BootFile, adapted};
 use outrider_proto::ids::VmGuid;
+use outrider_proto::rpc::{DiskConversion, RestoreEffects};
 use roxmltree::{Document, Node};
 
+use super::requirements::{Requirement, boot_files};
 use super::{DomainPlan, PAUSE_ON_ERROR, TargetHost, chosen_network, image_format};
 use crate::domain::{Disk, has_nvram};
 use crate::error::LibvirtError;
@@ -18,7 +21,10 @@ pub(crate) struct RewriteRequest<'a> {
     /// Where the domain keeps its UEFI variables.
     pub(crate) nvram: &'a Path,
     pub(crate) host: &'a TargetHost,
-    pub(crate) file_exists: &'a dyn Fn(&Path) -> bool,
+    /// Whether the host has the source of a disk or drive.
+    pub(crate) exists: &'a dyn Fn(&Requirement) -> bool,
+    /// The file that takes the place of a boot file.
+    pub(crate) substitute: &'a dyn Fn(&BootFile) -> Option<PathBuf>,
 }
 
 struct Rewriter<'a> {
@@ -27,6 +33,7 @@ struct Rewriter<'a> {
     in_place: bool,
     edits: XmlEdits,
     notes: Vec<String>,
+    effects: RestoreEffects,
 }
 
 pub(crate) fn rewrite(xml: &str, request: &RewriteRequest<'_>) -> Result<DomainPlan, LibvirtError> {
@@ -36,9 +43,28 @@ pub(crate) fn rewrite(xml: &str, request: &RewriteRequest<'_>) -> Result<DomainP
     let original = child_text(root, "uuid").and_then(|uuid| uuid.trim().parse::<VmGuid>().ok());
     let new = request.new;
     let in_place = new.keep_guid && new.replaces == original;
-    let mut rewriter =
-        Rewriter { request, in_place, edits: XmlEdits::default(), notes: Vec::new() };
+    let mut rewriter = Rewriter {
+        request,
+        in_place,
+        edits: XmlEdits::default(),
+        notes: Vec::new(),
+        effects: RestoreEffects::default(),
+    };
     rewriter.identity(root);
+    for (text, file) in boot_files(root) {
+        if let Some(copy) = (request.substitute)(&file) {
+            rewriter.edits.replace(text, escape(copy.display()));
+            rewriter.effects.missing.push(file.substituted());
+        }
+    }
+    if original != Some(request.vm) {
+        // libvirt deletes this state with the domain, also with that of a rehearsal.
+        let backends = children(devices, "tpm").filter_map(|tpm| child(tpm, "backend"));
+        let emulated = backends.filter(|backend| backend.attribute("type") == Some("emulator"));
+        emulated
+            .filter_map(|backend| child(backend, "source"))
+            .for_each(|state| rewriter.edits.remove(state));
+    }
     let slots: Vec<String> = children(devices, "disk").filter_map(|d| rewriter.disk(d)).collect();
     if let Some((slot, _)) = new.disks.iter().find(|(slot, _)| !slots.contains(slot)) {
         return Err(LibvirtError::DiskNotInDefinition { slot: slot.clone() });
@@ -53,7 +79,11 @@ pub(crate) fn rewrite(xml: &str, request: &RewriteRequest<'_>) -> Result<DomainP
             );
         }
     }
-    Ok(DomainPlan { xml: rewriter.edits.apply(xml), notes: rewriter.notes })
+    Ok(DomainPlan {
+        xml: rewriter.edits.apply(xml),
+        notes: rewriter.notes,
+        effects: rewriter.effects,
+    })
 }
 
 impl Rewriter<'_> {
@@ -100,31 +130,33 @@ impl Rewriter<'_> {
         }
         let source = child(node, "source")?;
         let target = child_attribute(node, "target", "dev").unwrap_or_default();
-        let file = source.attribute("file").or(source.attribute("dev"));
-        let is_missing = file.is_some_and(|file| !(self.request.file_exists)(Path::new(file)));
+        let needed = Requirement::of_disk(node);
+        let is_missing = needed.as_ref().is_some_and(|needed| !(self.request.exists)(needed));
+        let (kind, name) = needed.map_or_else(|| ("medium", "its medium".into()), |it| it.label());
         if !is_missing && (self.in_place || child(node, "readonly").is_some()) {
             return None;
         }
+        if is_missing {
+            let remedy = if disk.is_some() { "it is left out" } else { "its drive is left empty" };
+            self.effects.missing.push(adapted(kind, &name, remedy));
+        }
         if disk.is_some() {
             self.edits.remove(node);
-            self.notes
-                .push(format!("disk {target} was left out: the recovery point does not hold it"));
+            self.notes.push(format!(
+                "disk {target} was left out: the recovery point does not hold {name}"
+            ));
         } else {
             self.edits.remove(source);
-            let medium = file.unwrap_or("its medium");
-            self.notes.push(format!(
-                "drive {target} is empty: the recovery point does not hold {medium}"
-            ));
+            self.edits.set_attribute(node, "type", "file");
+            self.notes
+                .push(format!("drive {target} is empty: the recovery point does not hold {name}"));
         }
         None
     }
 
     fn restored_disk(&mut self, node: Node<'_, '_>, file: &Path) {
         self.edits.set_attribute(node, "type", "file");
-        if node.descendants().any(|n| n.has_tag_name("encryption")) {
-            self.notes
-                .push(format!("{} is not encrypted, although the original was", file.display()));
-        }
+        self.effects.conversions.extend(conversion(node, file));
         for part in node.children() {
             match part.tag_name().name() {
                 "source" => {
@@ -167,6 +199,8 @@ impl Rewriter<'_> {
             return;
         };
         if attachment.is_none() && !new.networks.disconnect {
+            let remedy = "its adapter is disconnected, unless you choose another with --switch";
+            self.effects.missing.extend(wanted.map(|name| adapted("network", name, remedy)));
             self.notes.push(match wanted {
                 Some(name) => format!(
                     "an adapter is disconnected: this host has no active network or bridge {name:?}; choose one with --switch"
@@ -202,10 +236,7 @@ impl Rewriter<'_> {
                 children(device, "cid")
                     .for_each(|cid| self.edits.replace(cid, "<cid auto='yes'/>".into()));
             }
-            "tpm" if child_attribute(device, "backend", "type") == Some("emulator") => {
-                let sources = device.descendants().filter(|n| n.has_tag_name("source"));
-                sources.for_each(|source| self.edits.remove(source));
-            }
+            "tpm" if child_attribute(device, "backend", "type") == Some("emulator") => {}
             "memory" if !device.descendants().any(|n| n.has_tag_name("path")) => {}
             "redirdev" | "smartcard" if device.attribute("type") == Some("spicevmc") => {}
             "input" if child(device, "source").is_none() => {}
@@ -251,6 +282,25 @@ impl Rewriter<'_> {
     }
 }
 
+/// How a disk changes that is restored to `file`, unless it was a file of that format.
+fn conversion(node: Node<'_, '_>, file: &Path) -> Option<DiskConversion> {
+    let (disk, format) = (Disk::parse(node)?, image_format(file));
+    let kind = match node.attribute("type").unwrap_or("file") {
+        "block" => "block device",
+        "network" => "network disk",
+        other => other,
+    };
+    let is_encrypted = node.descendants().any(|n| n.has_tag_name("encryption"));
+    let (was, is) =
+        if is_encrypted { ("LUKS-encrypted ", " that is not encrypted") } else { ("", "") };
+    let name = Requirement::of_disk(node).map(|source| source.label().1).unwrap_or_default();
+    (kind != "file" || is_encrypted || disk.top.format != format).then(|| DiskConversion {
+        from: format!("{was}{} {kind} {name}", disk.top.format),
+        to: format!("{format} file{is}"),
+        disk: disk.target,
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -274,7 +324,17 @@ mod tests {
 
     fn rewritten(new: &NewVm, vm: VmGuid, files_exist: bool) -> Result<DomainPlan, LibvirtError> {
         let (nvram, host) = (Path::new("/new/nvram.fd"), &host());
-        rewrite(SAMPLE, &RewriteRequest { new, vm, nvram, host, file_exists: &|_| files_exist })
+        rewrite(
+            SAMPLE,
+            &RewriteRequest {
+                new,
+                vm,
+                nvram,
+                host,
+                substitute: &|_| None,
+                exists: &|_| files_exist,
+            },
+        )
     }
 
     #[test]
@@ -346,8 +406,14 @@ mod tests {
     #[test]
     fn the_uefi_variables_get_a_file_of_their_own_whether_or_not_the_xml_names_one() {
         let (new, nvram, host) = (&restore(), Path::new("/new/nvram.fd"), &host());
-        let request =
-            RewriteRequest { new, vm: VmGuid::random(), nvram, host, file_exists: &|_| true };
+        let request = RewriteRequest {
+            new,
+            vm: VmGuid::random(),
+            nvram,
+            host,
+            substitute: &|_| None,
+            exists: &|_| true,
+        };
         for xml in [SAMPLE, &with_automatic_firmware()] {
             let xml = rewrite(xml, &request).expect("rewritten").xml;
             assert_eq!(Domain::parse(&xml).expect("a domain").nvram.as_deref(), Some(nvram));

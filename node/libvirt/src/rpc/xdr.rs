@@ -23,9 +23,13 @@ impl XdrWriter {
     }
 
     pub(crate) fn string(self, text: &str) -> Self {
+        self.bytes(text.as_bytes())
+    }
+
+    pub(crate) fn bytes(self, bytes: &[u8]) -> Self {
         // The connection refuses messages that are far shorter than this bound.
-        let mut writer = self.u32(u32::try_from(text.len()).unwrap_or(u32::MAX));
-        writer.0.extend(text.as_bytes());
+        let mut writer = self.u32(u32::try_from(bytes.len()).unwrap_or(u32::MAX));
+        writer.0.extend(bytes);
         writer.0.resize(writer.0.len().next_multiple_of(4), 0);
         writer
     }
@@ -61,10 +65,14 @@ impl XdrReader {
     }
 
     pub(crate) fn string(&mut self) -> Result<String, RpcError> {
+        Ok(String::from_utf8_lossy(&self.bytes()?).into_owned())
+    }
+
+    pub(crate) fn bytes(&mut self) -> Result<Vec<u8>, RpcError> {
         let length = self.u32()? as usize;
-        let text = String::from_utf8_lossy(self.take(length)?).into_owned();
+        let bytes = self.take(length)?.to_vec();
         self.take(length.next_multiple_of(4) - length)?;
-        Ok(text)
+        Ok(bytes)
     }
 
     pub(crate) fn list<T>(

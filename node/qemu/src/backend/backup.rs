@@ -7,6 +7,7 @@ use async_trait::async_trait;
 use outrider_disk::{DiskError, RangeSet};
 use outrider_hypervisor::history::DiskHistory;
 use outrider_hypervisor::lease::Lease;
+use outrider_hypervisor::requirements::StartRequirements;
 use outrider_hypervisor::{
     BackupSource, Checkpoint, CheckpointRequest, DirtyBitmaps, FrozenDisk as Frozen, FrozenSource,
     HypervisorError, ReferencePoint,
@@ -77,6 +78,15 @@ impl BackupSource for Qemu {
     ) -> Result<Vec<PathBuf>, HypervisorError> {
         let (machine, open) = self.open_checkpoint(checkpoint).await?;
         Ok(vec![self.write_definition(&machine, &open)?])
+    }
+
+    async fn start_requirements(
+        &self,
+        checkpoint: &Checkpoint,
+        _with_secrets: bool,
+    ) -> Result<StartRequirements, HypervisorError> {
+        let (machine, open) = self.open_checkpoint(checkpoint).await?;
+        Ok(crate::restore::requirements::of_backup(&self.definition_of(&machine, &open)))
     }
 
     async fn definition_obstacle(

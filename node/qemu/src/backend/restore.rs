@@ -7,12 +7,14 @@ use outrider_disk::{DiskError, ReadDisk};
 use outrider_hypervisor::lease::Lease;
 use outrider_hypervisor::{
     BootCheck, BootReport, BootTest, DefinedVm, HypervisorError, NewDisk, NewVm, RestoreTarget,
-    VmDisk, VmToReplace,
+    VmDisk, VmFiles, VmToReplace,
 };
 use outrider_proto::ids::VmGuid;
 use outrider_proto::manifest::DiskManifest;
+use outrider_proto::rpc::RestoreEffects;
 
 use crate::Qemu;
+use crate::restore::requirements;
 use crate::{boot, definition, image};
 
 #[async_trait]
@@ -58,6 +60,29 @@ impl RestoreTarget for Qemu {
 
     async fn precheck_vm(&self, new: &NewVm) -> Result<(), HypervisorError> {
         Ok(self.plan(new).map(drop)?)
+    }
+
+    async fn restore_effects(&self, new: &NewVm) -> Result<RestoreEffects, HypervisorError> {
+        let (path, new, sockets) =
+            (new.definition.clone(), new.clone(), self.fleet.folder().to_owned());
+        let effects =
+            tokio::task::spawn_blocking(move || requirements::effects(&new, &sockets)).await;
+        Ok(effects.map_err(|error| HypervisorError::FileInaccessible {
+            path,
+            reason: error.to_string(),
+        })??)
+    }
+
+    async fn vm_files(&self, vm: VmGuid) -> Result<VmFiles, HypervisorError> {
+        Ok(self.list_files(vm).await?)
+    }
+
+    async fn files_in_use(
+        &self,
+        files: &[PathBuf],
+        except: Option<VmGuid>,
+    ) -> Result<Vec<PathBuf>, HypervisorError> {
+        self.used_files(files, except).await
     }
 
     async fn rehearse_vm(&self, _lease: &Lease, new: &NewVm) -> Result<(), HypervisorError> {

@@ -92,6 +92,14 @@ pub(crate) fn moved(
         if !line.is_foreign(at, disks) || line.is_only_read(at) {
             continue;
         }
+        if line.is_firmware(at)
+            && line.file(at).is_some_and(|file| {
+                Path::new(&file).parent().and_then(Path::parent) == Some(place.folder)
+            })
+        {
+            // The recovery point's copy.
+            continue;
+        }
         let reported = line.describe(at);
         if place.in_place {
             made.notes.push(format!(
@@ -115,6 +123,14 @@ pub(crate) fn moved(
     }
     made.argv = line.text();
     Ok(made)
+}
+
+/// The file with the firmware's variables, as the command line spells it.
+pub(crate) fn firmware_variables(argv: &[String]) -> Option<String> {
+    let line = CommandLine::parse(argv);
+    let writable =
+        line.blocks().into_iter().filter(|at| line.is_firmware(*at) && !line.is_only_read(*at));
+    writable.rev().find_map(|at| line.file(at))
 }
 
 enum Argument {
@@ -194,6 +210,15 @@ impl CommandLine {
             Some(Argument::Block(block)) => Some(block),
             _ => None,
         }
+    }
+
+    fn file(&self, at: usize) -> Option<String> {
+        let block = self.block(at)?;
+        block
+            .files()
+            .iter()
+            .find_map(|key| block.options.get(key))
+            .map(|file| plain(file).to_owned())
     }
 
     fn blocks(&self) -> Vec<usize> {

@@ -1,7 +1,6 @@
 //! The backing chains of a VM's disks, and the identities of their files.
 
 use std::fs::Metadata;
-use std::os::unix::fs::MetadataExt;
 use std::path::{Component, Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -62,13 +61,7 @@ impl Machine {
 
 /// The identity of an image file. Blocks.
 pub fn identify_image(path: &Path) -> ImageFile {
-    let metadata = std::fs::metadata(path).ok().filter(Metadata::is_file);
-    ImageFile {
-        path: path.display().to_string(),
-        inode: metadata.as_ref().map_or(0, MetadataExt::ino),
-        created_ns: metadata.map_or(0, |metadata| nanos(metadata.created())),
-        ..ImageFile::default()
-    }
+    ImageFile::read(path)
 }
 
 /// The modification time of a regular file, Unix nanoseconds; 0: unknown. Blocks.

@@ -14,7 +14,6 @@ use outrider_proto::ids::VmGuid;
 use rustix::io::Errno;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
-use uuid::Uuid;
 
 use crate::Qemu;
 use crate::boot::console::{SerialConsole, consoles};
@@ -24,7 +23,7 @@ use crate::definition::{self, DefinedDisk, FORMAT, RewriteRequest, RewriteResult
 use crate::error::QemuError;
 use crate::inventory::machine::Machine;
 use crate::monitor::blocks::{self, BlockDisk};
-use crate::restore::process;
+use crate::restore::{process, requirements};
 
 /// Timeout for a QEMU to appear after its start, and to end.
 const PROCESS_TIMEOUT: Duration = Duration::from_secs(60);
@@ -148,20 +147,12 @@ impl Qemu {
         let unusable =
             |reason: String| QemuError::Definition { path: new.definition.clone(), reason };
         let text = std::fs::read(&new.definition).map_err(failed("read", &new.definition))?;
-        let original = VmDefinition::parse(&text).map_err(unusable)?;
+        let mut original = VmDefinition::parse(&text).map_err(unusable)?;
         let planned = if original.aside {
             RewriteResult { definition: original, copies: Vec::new(), notes: Vec::new() }
         } else {
-            let uuid = if new.keep_guid { original.uuid } else { Uuid::new_v4() };
-            let wanted = RewriteRequest {
-                name: &new.name,
-                uuid,
-                sockets: self.fleet.folder(),
-                disks: &new.disks,
-                disconnect: new.networks.disconnect,
-                folder: &new.folder,
-                in_place: new.keep_guid && new.replaces == Some(VmGuid(original.uuid)),
-            };
+            requirements::adapt(&mut original, new);
+            let wanted = RewriteRequest::new(new, &original, self.fleet.folder());
             let mut planned = original.rewritten(&wanted).map_err(unusable)?;
             // A VM of the same name is the only one here that has these sockets and files.
             let is_copy = !new.keep_guid
@@ -312,8 +303,8 @@ impl Qemu {
         }
     }
 
-    /// Removes the files of a VM outside its folder, except for its definition: all that have its
-    /// name in the sockets folder, and the consoles that QEMU recorded under its name.
+    /// Removes the files of a VM outside its folder, except for its definition: the sockets, logs and
+    /// consoles under its name that the agent or its QEMU made. Other files may begin with that name.
     pub(crate) fn forget_files(&self, vm: VmGuid) -> Result<(), QemuError> {
         let Some((path, definition)) = self.definition(vm) else { return Ok(()) };
         let stem = path.file_stem().unwrap_or_default().to_string_lossy().into_owned();
@@ -321,9 +312,17 @@ impl Qemu {
             |file: &Path| file.file_name().unwrap_or_default().to_string_lossy().into_owned();
         let beside = std::fs::read_dir(self.fleet.folder()).into_iter().flatten().flatten();
         let beside = beside.map(|entry| entry.path());
-        let beside = beside.filter(|file| {
-            *file != path
-                && name(file).strip_prefix(&stem).is_some_and(|rest| rest.starts_with('.'))
+        let outputs = definition
+            .argv
+            .windows(2)
+            .filter(|pair| definition::opens_output(definition::bare(&pair[0])));
+        let outputs: Vec<&str> = outputs.flat_map(|pair| pair[1].split([',', '=', ':'])).collect();
+        let beside = beside.filter(|file| match name(file).strip_prefix(&stem) {
+            Some(".qmp" | ".qga" | ".log" | ".screen.png" | ".screen.ppm") => true,
+            Some(rest) => {
+                rest.starts_with('.') && outputs.iter().any(|output| Path::new(output) == file)
+            }
+            None => false,
         });
         let recorded = consoles(&definition.argv, &definition.cwd).into_iter();
         let recorded = recorded.filter_map(|console| match console {

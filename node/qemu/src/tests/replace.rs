@@ -176,3 +176,55 @@ async fn a_vm_that_only_its_starter_can_start_is_not_stopped_for_a_restore() {
     vm.ask("query-status", Value::Null).await;
     vm.end().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_swapped_image_stays_and_the_vm_starts_without_its_firmware_file_and_medium() {
+    if qemu_is_missing() {
+        return;
+    }
+    let world = World::new();
+    let host = world.host("h");
+    let (image, other) = (world.image(9 * MIB), world.path("other.qcow2"));
+    qcow2(&other, MIB);
+    let [flash, iso, key] =
+        ["flash.fd", "setup.iso", "key"].map(|name| world.path(name).display().to_string());
+    // The processor halts at once.
+    std::fs::write(&flash, vec![0xf4; 128 << 10]).expect("written");
+    std::fs::write(&iso, [0; 2048]).and_then(|()| std::fs::write(&key, "key")).expect("written");
+    let (drive, secret) =
+        (format!("if=pflash,format=raw,file={flash}"), format!("secret,id=key,file={key}"));
+    let vm = Vm::start(
+        &host,
+        world.guid,
+        &[&image],
+        &["-drive", &drive, "-cdrom", &iso, "-object", &secret],
+    )
+    .await;
+    let agent = host.agent().await;
+    let (_, commit) = world.backed_up(&agent, 1).await;
+    assert!(commit.reasons.iter().any(|reason| reason.contains(&key)), "{commit:?}");
+    vm.end().await;
+    until("it has ended", || async { agent.fleet.find(world.guid).is_none().then_some(()) }).await;
+    let vm = Vm::start(&host, world.guid, &[&other], &[]).await;
+    seen(&agent, world.guid).await;
+    for file in [&flash, &iso, &key] {
+        std::fs::remove_file(file).expect("removed");
+    }
+
+    let refused = world.attempt_at(&agent, JobId::random(), 2, in_place(&commit));
+    let _ = refused.task.await.expect("no panic");
+    assert!(last_end(&world).message.contains(&key), "{:?}", last_end(&world));
+    vm.ask("query-status", Value::Null).await;
+
+    std::fs::write(&key, "key").expect("written");
+    world.ends_well(world.attempt_at(&agent, JobId::random(), 3, in_place(&commit))).await;
+    let power = agent.vm(world.guid).await.expect("it is here").vm.power;
+    // The sockets folder may have other files that begin with the VM's name.
+    let neighbour = host.folder.join("web.example.qcow2");
+    qcow2(&neighbour, MIB);
+    agent.discard_vm(&lease(), world.guid).await.expect("it ends");
+    vm.end().await;
+    let notes = last_end(&world).warnings.join("\n");
+    assert!(notes.contains("other.qcow2 was kept") && notes.contains(&iso), "{notes}");
+    assert!(power == PowerState::Running && other.exists() && image.exists() && neighbour.exists());
+}

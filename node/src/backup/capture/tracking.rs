@@ -309,8 +309,11 @@ async fn histories(
     for (history, disk) in histories.iter_mut().zip(disks) {
         if let DiskHistory::HyperV(history) = history {
             let (source, mut read) = (disk.disk.clone(), history.clone());
-            let read =
-                move || read.read_files(source.stamps(), |n| source.decided(n)).map(|()| read);
+            let hypervisor = context.hypervisor.clone();
+            let read = move || {
+                read.source = hypervisor.merge_target(&source.files());
+                read.read_files(source.stamps(), |n| source.decided(n)).map(|()| read)
+            };
             *history = context.pool.read(0, read).await?.0?;
         }
     }

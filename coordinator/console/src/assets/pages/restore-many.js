@@ -6,6 +6,7 @@ import { fill, h } from "../dom.js";
 import { latest } from "../form.js";
 import { bytes, moment, relative } from "../format.js";
 import { badge, failure, field, folded, may, option, pageTitle, problem, say } from "../parts.js";
+import { restoreEffects } from "../restore-effects.js";
 import { t, word } from "../texts.js";
 import "../texts/restore.js";
 import { vmTree } from "../vm-tree.js";
@@ -111,6 +112,7 @@ function planned({ restores, volumes }) {
       one.state === "restore" && h("small", { class: "quiet" }, [moment(one.point.taken_unix_ms), one.host, bytes(one.disk_bytes)].join(" · ")),
       one.obstacles.map((what) => problem({ level: "bad", what })),
       one.state === "restore" && one.remarks.length > 0 && problem({ what: one.remarks.join(" "), actions: null }),
+      restoreEffects(one.effects),
     );
   const rank = (one) => ["restore", "blocked"].indexOf(one.state);
   const blockedFirst = restores.toSorted((a, b) => rank(b) - rank(a));

@@ -6,6 +6,7 @@ import { latest } from "../form.js";
 import { bytes, duration } from "../format.js";
 import { jobPage } from "../job-parts.js";
 import { badge, diskName, failure, field, folded, may, option, pageTitle, pointSelect, problem, prose, restoreTabs, unusualChange } from "../parts.js";
+import { restoreEffects } from "../restore-effects.js";
 import { t } from "../texts.js";
 import "../texts/restore.js";
 
@@ -144,7 +145,7 @@ function planned(plan, more) {
     ...plan.remarks,
     t("planChecks"),
   ];
-  return [plan.obstacles.map((what) => problem({ level: "bad", what, open: true })), h("ul", null, lines.filter(Boolean).map((text) => h("li", null, prose(text))))];
+  return [plan.obstacles.map((what) => problem({ level: "bad", what, open: true })), h("ul", null, lines.filter(Boolean).map((text) => h("li", null, prose(text)))), restoreEffects(plan.effects)];
 }
 
 function diskForm(subject) {

@@ -5,6 +5,7 @@ mod namesakes;
 mod places;
 mod plan;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use outrider_control::test_restores::TestRestoreRequest;
@@ -17,6 +18,7 @@ use outrider_proto::{rpc, status};
 use outrider_state::State;
 use outrider_state::jobs::{NewJob, RestoreOrder, Work};
 use plan::{Plan, PlannedVm, Step};
+use tokio::time::Instant;
 use tonic::{Request, Response, Status};
 
 use crate::api::operator::OperatorService;
@@ -39,6 +41,29 @@ impl OperatorService {
         let (state, live, wanted) = input();
         let plan = blocking::spawn(move || plan::plan(&state, &live, &rooms, &wanted, now_ms));
         plan.await.map_err(failed)?
+    }
+
+    /// Lets the hosts check their restores, each host one at a time.
+    async fn preview_many(&self, plan: &mut Plan, deadline: Instant) {
+        let mut by_host: BTreeMap<String, Vec<&mut PlannedVm>> = BTreeMap::new();
+        for planned in plan.vms.iter_mut().filter(|planned| planned.step == Step::Restore) {
+            by_host.entry(planned.shown.host.clone()).or_default().push(planned);
+        }
+        let mut hosts = Vec::new();
+        for vms in by_host.into_values() {
+            hosts.push(async move {
+                for PlannedVm { request, shown, .. } in vms {
+                    let preview = self.host_preview(request.clone(), deadline).await;
+                    if !preview.obstacles.is_empty() {
+                        "blocked".clone_into(&mut shown.state);
+                    }
+                    shown.obstacles.extend(preview.obstacles);
+                    shown.remarks.extend(preview.remarks);
+                    shown.effects = preview.effects;
+                }
+            });
+        }
+        futures::future::join_all(hosts).await;
     }
 
     /// Starts what the plan restores. A VM whose job is refused does not keep the others from being
@@ -112,7 +137,13 @@ impl Restores for OperatorService {
         request: Request<rpc::RestoresRequest>,
     ) -> Result<Response<rpc::RestoresPlan>, Status> {
         self.enter(&request).await?;
-        let plan = self.plan_many(&request.into_inner()).await?;
+        let deadline = super::preview::deadline(&request);
+        let request = request.into_inner();
+        let mut plan = self.plan_many(&request).await?;
+        // Without options, the caller only looks for the recovery points.
+        if !request.test && request.options.is_some_and(|options| !options.skip_preview) {
+            self.preview_many(&mut plan, deadline).await;
+        }
         Ok(Response::new(self.with_jobs(plan)))
     }
 

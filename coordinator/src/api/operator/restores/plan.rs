@@ -1,5 +1,5 @@
-//! Describes what a restore would do, as far as the coordinators know. The host checks again before
-//! it writes anything.
+//! Describes what a restore would do, as far as the coordinators know. `preview` adds what the host
+//! knows.
 
 use std::sync::Arc;
 
@@ -17,6 +17,7 @@ use outrider_state::jobs::{Job, JobEnd, JobStage, Restore, Work};
 use outrider_state::points::Point;
 use tonic::{Request, Response, Status};
 
+use crate::access::actor;
 use crate::api::operator::{OperatorService, view};
 use crate::leader::Leader;
 
@@ -37,7 +38,18 @@ impl Plans for OperatorService {
     ) -> Result<Response<rpc::RestorePlan>, Status> {
         self.enter(&request).await?;
         let live = self.leader.live();
-        self.read(|state| plan(state, &live, request.into_inner())).map(Response::new)
+        let deadline = super::preview::deadline(&request);
+        let mut request = request.into_inner();
+        let mut plan = self.read(|state| plan(state, &live, request.clone()))?;
+        if plan.obstacles.is_empty() && !request.skip_preview {
+            request.point_id =
+                plan.point.as_ref().map(|point| point.point_id.clone()).unwrap_or_default();
+            let preview = self.host_preview(request, deadline).await;
+            plan.obstacles.extend(preview.obstacles);
+            plan.remarks.extend(preview.remarks);
+            plan.effects = preview.effects;
+        }
+        Ok(Response::new(plan))
     }
 }
 
@@ -104,7 +116,8 @@ fn size(point: &Point) -> u64 {
     point.disks.iter().map(|disk| disk.size_bytes).sum()
 }
 
-/// The VM on the target host that has the name or the place of the restored one.
+/// The VM on the target host that has the name or the place of the restored one, among those that
+/// the caller may see.
 fn in_the_way<'s>(
     state: &'s State,
     point: &Point,
@@ -112,6 +125,8 @@ fn in_the_way<'s>(
 ) -> Option<(&'s VmKey, &'s Vm)> {
     let there = |host: &Option<String>| host.as_deref() == Some(&restore.host);
     let there = state.vms.iter().filter(|(_, vm)| there(&vm.host) && vm.gone_since_ms.is_none());
+    let scope = actor::scope();
+    let there = there.filter(|(key, _)| scope.shows(state.group_of(key).map(|(group, _)| group)));
     let mut taken = there.filter(|(key, vm)| {
         vm.name == restore.name || restore.options.keep_guid && key.guid == point.origin().guid
     });
@@ -136,11 +151,6 @@ fn obstacles(
         if !restore.options.overwrite {
             obstacles.push(format!(
                 "a VM named {name:?} is on host {host} already: choose another name, or restore in its place"
-            ));
-        } else if !crate::access::actor::scope().shows(state.group_of(key).map(|(group, _)| group))
-        {
-            obstacles.push(format!(
-                "VM {name:?} on host {host} is in none of your groups: choose another name or host"
             ));
         } else if is_other {
             obstacles.push(format!(
@@ -171,6 +181,12 @@ fn obstacles(
 /// Remarks about the point for the operator.
 fn remarks(point: &Point) -> Vec<String> {
     let mut remarks = Vec::new();
+    if actor::scope().is_confined() {
+        remarks.push(
+            "The restore fails if a VM that is in none of your groups has this name on the host."
+                .into(),
+        );
+    }
     match point.consistency {
         Consistency::Crash => {
             remarks

@@ -1,0 +1,48 @@
+//! Adds to a plan what only the host knows: the files that it would delete, and what it lacks.
+
+use std::time::Duration;
+
+use outrider_proto::rpc;
+use tokio::time::Instant;
+
+use crate::access::actor;
+use crate::api::operator::OperatorService;
+
+/// How long a plan waits for its hosts.
+const PREVIEW_TIMEOUT: Duration = Duration::from_secs(20);
+/// For gRPC clients that announce no deadline. The command line before 0.3.0 gives up soon after.
+const SHORT_PREVIEW_TIMEOUT: Duration = Duration::from_secs(5);
+
+pub(super) fn deadline<T>(request: &tonic::Request<T>) -> Instant {
+    let has = |header| request.metadata().contains_key(header);
+    Instant::now()
+        + if has("user-agent") && !has("grpc-timeout") {
+            SHORT_PREVIEW_TIMEOUT
+        } else {
+            PREVIEW_TIMEOUT
+        }
+}
+
+impl OperatorService {
+    pub(super) async fn host_preview(
+        &self,
+        request: rpc::RestoreRequest,
+        deadline: Instant,
+    ) -> rpc::RestorePreview {
+        let answer = match self.read(|state| super::job(state, request)) {
+            Ok(job) => {
+                self.leader.preview_restore(&job, actor::scope().is_confined(), deadline).await
+            }
+            Err(_) => None,
+        };
+        let mut preview = answer.unwrap_or_default();
+        if preview.effects.is_none() && preview.obstacles.is_empty() {
+            preview.remarks.push(
+                "The host has not checked this plan, so it lists no files: plan again, or upgrade an agent older than 0.3.0, which \
+                 deletes replaced disks by their slots unless you add --keep-replaced."
+                    .into(),
+            );
+        }
+        preview
+    }
+}

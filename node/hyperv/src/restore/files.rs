@@ -1,0 +1,104 @@
+//! The files of the VMs of this host, and what the host lacks for a restored one.
+
+use std::path::PathBuf;
+
+use outrider_hypervisor::requirements::adapted;
+use outrider_hypervisor::{
+    DiskFiles, HostInventory, HypervisorError, NewVm, StateKind, VmFiles, files_among,
+};
+use outrider_proto::ids::VmGuid;
+use outrider_proto::rpc::MissingResource;
+
+use super::adapters::lacks_switch;
+use crate::HyperV;
+use crate::backup::checkpoint::files_of;
+use crate::backup::user_checkpoints::USER_CHECKPOINT;
+use crate::error::unexpected;
+use crate::inventory::artifacts::is_child;
+use crate::inventory::disks::{described, is_image};
+
+impl HyperV {
+    pub(super) async fn list_files(&self, vm: VmGuid) -> Result<VmFiles, HypervisorError> {
+        let state =
+            self.files_of_vm(vm).await?.into_iter().map(|file| (file, StateKind::Definition));
+        let mut files = VmFiles { disks: Vec::new(), state: state.collect() };
+        let mut of_checkpoints: Vec<PathBuf> = Vec::new();
+        for disk in self.vm_state(vm).await?.vm.disks.iter().filter(|disk| !disk.path.is_empty()) {
+            let mut chain = if is_image(disk) {
+                self.chain_of(&disk.path).await.0
+            } else {
+                vec![disk.path.clone()]
+            };
+            // The files of checkpoints are merged into the first other one.
+            let own = chain.iter().position(|file| !is_child(file)).unwrap_or(0);
+            of_checkpoints.extend(chain.drain(..own).map(PathBuf::from));
+            let mut chain = chain.into_iter().map(PathBuf::from);
+            let (image, shared) = (chain.next().unwrap_or_default(), disk.uncapturable.is_some());
+            files.disks.push(DiskFiles { image, backing: chain.collect(), shared, ..disk.into() });
+        }
+        for settings in self.settings_by_type(vm, USER_CHECKPOINT).await? {
+            of_checkpoints.extend(files_of(&settings).await?);
+            let disks = described(&self.components(&settings).await?).into_iter();
+            of_checkpoints.extend(
+                disks.filter(|disk| is_child(&disk.path)).map(|disk| PathBuf::from(disk.path)),
+            );
+        }
+        of_checkpoints.sort();
+        of_checkpoints.dedup();
+        files.state.extend(of_checkpoints.into_iter().map(|file| (file, StateKind::Checkpoint)));
+        Ok(files)
+    }
+
+    pub(super) async fn used_files(
+        &self,
+        files: &[PathBuf],
+        except: Option<VmGuid>,
+    ) -> Result<Vec<PathBuf>, HypervisorError> {
+        let doing = "find the parents of the disks of other VMs";
+        let mut used = Vec::new();
+        for vm in self.inventory().await?.vms.into_iter().filter(|vm| Some(vm.guid) != except) {
+            for disk in vm.disks.into_iter().filter(is_image) {
+                let (chain, broken) = self.chain_of(&disk.path).await;
+                // A missing file has no parent; an unreadable one may have.
+                if let Some((why, last)) = broken.zip(chain.last())
+                    && !matches!(tokio::fs::try_exists(last).await, Ok(false))
+                {
+                    tracing::warn!(file = last, why, "cannot read the parent of a disk");
+                    return Err(unexpected(
+                        doing,
+                        "one cannot be read, which the agent's log names",
+                    ));
+                }
+                used.extend(chain.into_iter().map(PathBuf::from));
+            }
+        }
+        let files = files.to_vec();
+        let found = tokio::task::spawn_blocking(move || files_among(&files, &used));
+        found.await.map_err(|error| unexpected(doing, error.to_string()))
+    }
+
+    pub(super) async fn missing_resources(
+        &self,
+        new: &NewVm,
+    ) -> Result<Vec<MissingResource>, HypervisorError> {
+        let switches = self.host_facts().await?.switches;
+        let mut missing = Vec::new();
+        for nic in &new.machine.nics {
+            if let Some(switch) =
+                nic.switch.as_ref().filter(|asked| lacks_switch(asked, &switches, &new.networks))
+            {
+                missing.push(adapted(
+                    "network",
+                    &switch.name,
+                    "its adapter is disconnected, unless you choose another with --switch",
+                ));
+            }
+        }
+        for image in &new.machine.images {
+            if matches!(tokio::fs::try_exists(&image.path).await, Ok(false)) {
+                missing.push(adapted("medium", &image.path, "its drive is left empty"));
+            }
+        }
+        Ok(missing)
+    }
+}

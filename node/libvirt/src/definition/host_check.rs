@@ -1,0 +1,120 @@
+//! Compares a domain's requirements with this host: what a backup stores of them, and what a restore
+//! has to do without.
+
+use std::path::PathBuf;
+
+use outrider_hypervisor::NewVm;
+use outrider_hypervisor::requirements::{StartRequirements, required};
+use outrider_proto::rpc::MissingResource;
+
+use super::files::DOMAIN_XML;
+use super::requirements::{Requirement, SecretPurpose, requirements};
+use crate::domain::Disk;
+use crate::error::LibvirtError;
+use crate::{Host, blocking};
+
+impl Host {
+    /// `files` are those of [`Self::save_definition`].
+    pub(crate) async fn start_requirements(
+        &self,
+        files: &[PathBuf],
+        with_secrets: bool,
+    ) -> Result<StartRequirements, LibvirtError> {
+        let file =
+            files.iter().find(|file| file.ends_with(DOMAIN_XML)).ok_or(LibvirtError::NotADomain)?;
+        let xml =
+            tokio::fs::read_to_string(file).await.map_err(LibvirtError::file("read", file))?;
+        let (mut needs, mut boot_files) = (StartRequirements::default(), Vec::new());
+        for requirement in requirements(&xml, |disk| disk.uncapturable.is_none())? {
+            let (kind, name) = requirement.label();
+            let is_handled = match requirement {
+                Requirement::Boot(file) => {
+                    boot_files.push(file);
+                    true
+                }
+                Requirement::Secret(id, purpose)
+                    if with_secrets && purpose != SecretPurpose::StorageLogin =>
+                {
+                    self.store_secret(&id, purpose, &mut needs).await?
+                }
+                _ => false,
+            };
+            if !is_handled {
+                needs.external.push(format!("{kind} {name}"));
+            }
+        }
+        Ok(blocking(move || {
+            for file in &boot_files {
+                needs.add_boot_file(file);
+            }
+            needs
+        })
+        .await)
+    }
+
+    /// The files and volumes of the original's XML that this host lacks.
+    pub(crate) async fn absent_sources(
+        &self,
+        xml: &str,
+        new: &NewVm,
+    ) -> Result<Vec<Requirement>, LibvirtError> {
+        let mut absent = Vec::new();
+        for requirement in requirements(xml, is_restored(new))? {
+            if matches!(requirement, Requirement::Path { .. } | Requirement::Volume { .. })
+                && self.check(&requirement, new).await?.is_some()
+            {
+                absent.push(requirement);
+            }
+        }
+        Ok(absent)
+    }
+
+    /// What this host lacks for the XML of a restored domain.
+    pub(crate) async fn missing_resources(
+        &self,
+        xml: &str,
+        new: &NewVm,
+    ) -> Result<Vec<MissingResource>, LibvirtError> {
+        let mut missing = Vec::new();
+        for requirement in requirements(xml, is_restored(new))? {
+            missing.extend(self.check(&requirement, new).await?);
+        }
+        Ok(missing)
+    }
+
+    async fn check(
+        &self,
+        requirement: &Requirement,
+        new: &NewVm,
+    ) -> Result<Option<MissingResource>, LibvirtError> {
+        let path = match requirement {
+            Requirement::Secret(id, _) => return self.check_secret(id, &new.config).await,
+            // An adapter without its network was disconnected.
+            Requirement::Network(_) | Requirement::Remote(_) => return Ok(None),
+            Requirement::Boot(file) => Ok(Some(file.path.clone())),
+            Requirement::Path { path, .. } => Ok(Some(path.clone())),
+            // A pool lists a deleted file until it is refreshed.
+            Requirement::Volume { pool, volume, .. } => {
+                self.client.volume_path(pool, volume).await.map(Some)
+            }
+            Requirement::Filter(name) => self.client.find_filter(name).await.map(|()| None),
+            Requirement::Machine(machine) => self.client.find_machine(machine).await.map(|()| None),
+        };
+        let (kind, name) = requirement.label();
+        match path {
+            Ok(Some(path)) if path.has_root() && !path.starts_with(&new.folder) => {
+                let exists = blocking(move || path.exists()).await;
+                Ok((!exists).then(|| required(kind, name, "provide it on that host")))
+            }
+            Ok(_) => Ok(None),
+            Err(error) if error.code().is_some() => {
+                Ok(Some(required(kind, name, &format!("provide it on that host ({error})"))))
+            }
+            Err(error) => Err(LibvirtError::host("look up the resources")(error)),
+        }
+    }
+}
+
+fn is_restored(new: &NewVm) -> impl Fn(&Disk) -> bool {
+    move |disk| new.disks.iter().any(|(slot, _)| *slot == disk.slot)
+}

@@ -1,0 +1,116 @@
+//! The files of the domains of this host.
+
+use std::path::{Path, PathBuf};
+
+use outrider_hypervisor::{BackendError, DiskFiles, StateKind, VmFiles, files_among};
+use outrider_proto::ids::VmGuid;
+use outrider_qemu::disk_id;
+
+use crate::backup::chain::layers_in_files;
+use crate::definition::files::{NVRAM, tpm_files};
+use crate::domain::Domain;
+use crate::error::LibvirtError;
+use crate::image::is_open_as_backing;
+use crate::{Host, STATE_DIR, blocking};
+
+impl Host {
+    pub(super) async fn list_files(&self, vm: VmGuid) -> Result<VmFiles, LibvirtError> {
+        let domain = self.read_domain(vm).await?;
+        let mut files = VmFiles::default();
+        for disk in self.all_disks(vm).await? {
+            let mut backing: Vec<PathBuf> =
+                disk.backing.iter().map(|image| image.path.clone().into()).collect();
+            if backing.is_empty()
+                && !disk.chain_complete
+                && disk.top.is_plain
+                && disk.top.format != "raw"
+            {
+                // A VM is often restored because its image no longer opens.
+                let layers = layers_in_files(&disk.top).await.unwrap_or_default();
+                backing.extend(layers.into_iter().skip(1).map(|layer| layer.path.into()));
+            }
+            let id = Some(disk_id(vm, &disk.slot));
+            files.disks.push(DiskFiles {
+                slot: disk.slot,
+                id,
+                image: disk.top.path.into(),
+                backing,
+                shared: disk.shared,
+            });
+        }
+        let nvram = self.own_nvram(&domain).await?;
+        blocking(move || {
+            let (name, state) = (&domain.name, Path::new(STATE_DIR).join("qemu"));
+            files
+                .state
+                .push((format!("/etc/libvirt/qemu/{name}.xml").into(), StateKind::Definition));
+            let firmware =
+                nvram.map(|file| (NVRAM.to_owned(), file)).into_iter().chain(tpm_files(&domain)?);
+            files.state.extend(
+                firmware
+                    .filter(|(_, file)| file.exists())
+                    .map(|(name, file)| (file, StateKind::Firmware(name))),
+            );
+            let snapshots = std::fs::read_dir(state.join("snapshot").join(name))
+                .into_iter()
+                .flatten()
+                .flatten();
+            let saved = snapshots
+                .map(|entry| entry.path())
+                .chain([state.join(format!("save/{name}.save"))]);
+            files.state.extend(saved.map(|file| (file, StateKind::Checkpoint)));
+            Ok(files)
+        })
+        .await
+    }
+
+    /// The disks that a domain has now, and those that it gets at its next start.
+    pub(super) async fn all_disks(
+        &self,
+        vm: VmGuid,
+    ) -> Result<Vec<crate::domain::Disk>, LibvirtError> {
+        let mut disks = self.read_domain(vm).await?.disks;
+        for disk in self.resolve_domain(&self.client.inactive_xml(vm).await?).await?.disks {
+            if disks.iter().all(|known| known.top.path != disk.top.path) {
+                disks.push(disk);
+            }
+        }
+        Ok(disks)
+    }
+
+    pub(super) async fn used_files(
+        &self,
+        files: &[PathBuf],
+        except: Option<VmGuid>,
+    ) -> Result<Vec<PathBuf>, LibvirtError> {
+        let (users, except) =
+            (self.image_users().await?, except.unwrap_or(VmGuid(uuid::Uuid::nil())));
+        let mut used = Vec::new();
+        for file in files {
+            let path = file.display().to_string();
+            if users.other_than(except, &path).await.is_some()
+                || blocking(move || is_open_as_backing(&path)).await
+            {
+                used.push(file.clone());
+            }
+        }
+        Ok(used)
+    }
+
+    /// The file with a domain's UEFI variables, unless another domain has the same: a copy of the XML
+    /// names it, too.
+    pub(super) async fn own_nvram(&self, domain: &Domain) -> Result<Option<PathBuf>, LibvirtError> {
+        let Some(nvram) = domain.nvram.clone() else { return Ok(None) };
+        let mut used = Vec::new();
+        for other in self.client.domains().await?.into_iter().filter(|other| *other != domain.vm) {
+            match self.client.xml(other).await {
+                Err(error) if error.is_absent() => {}
+                xml => used.extend(Domain::parse(&xml?)?.nvram),
+            }
+        }
+        Ok(blocking(move || {
+            files_among(std::slice::from_ref(&nvram), &used).is_empty().then_some(nvram)
+        })
+        .await)
+    }
+}

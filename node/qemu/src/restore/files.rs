@@ -1,0 +1,105 @@
+//! The files of the VMs of this host, whether they run or are only defined.
+
+use std::ffi::OsStr;
+use std::path::{Path, PathBuf};
+
+use outrider_hypervisor::{
+    DiskFiles, HostInventory, HypervisorError, StateKind, VmFiles, files_among,
+};
+use outrider_proto::ids::VmGuid;
+use serde::Deserialize;
+
+use crate::error::QemuError;
+use crate::image::overlay::qemu_img;
+use crate::inventory::chain::blocking;
+use crate::{Qemu, disk_id};
+
+impl Qemu {
+    pub(crate) async fn list_files(&self, vm: VmGuid) -> Result<VmFiles, QemuError> {
+        let (file, definition) = self.definition(vm).unzip();
+        let mut files = VmFiles {
+            disks: Vec::new(),
+            state: file.map(|file| (file, StateKind::Definition)).into_iter().collect(),
+        };
+        let mut add = |slot: String, chain: Vec<PathBuf>, shared| {
+            let mut chain = chain.into_iter();
+            let (id, image) = (Some(disk_id(vm, &slot)), chain.next().unwrap_or_default());
+            files.disks.push(DiskFiles { slot, id, image, backing: chain.collect(), shared });
+        };
+        if let Some(machine) = self.fleet.find(vm) {
+            let graph = machine.block_graph().await?;
+            for disk in machine.disks().await? {
+                let mut chain = Vec::new();
+                for link in graph.chain(&disk) {
+                    chain.push(machine.identify(&link).await.path.into());
+                }
+                add(disk.slot.clone(), chain, !disk.is_own());
+            }
+        } else if let Some(definition) = definition {
+            for disk in definition.disks {
+                add(
+                    disk.slot,
+                    chain_at_rest(&definition.cwd.join(disk.path), &disk.format).await,
+                    false,
+                );
+            }
+        }
+        Ok(files)
+    }
+
+    pub(crate) async fn used_files(
+        &self,
+        files: &[PathBuf],
+        except: Option<VmGuid>,
+    ) -> Result<Vec<PathBuf>, HypervisorError> {
+        let mut used: Vec<PathBuf> = Vec::new();
+        for vm in self.inventory().await?.vms.into_iter().filter(|vm| Some(vm.guid) != except) {
+            used.extend(vm.disks.into_iter().map(|disk| disk.path.into()));
+            match vm.images {
+                Some(images) => used.extend(
+                    images.top.into_iter().chain(images.backing).map(|image| image.path.into()),
+                ),
+                None => used.extend(
+                    self.list_files(vm.guid).await?.disks.into_iter().flat_map(|disk| disk.backing),
+                ),
+            }
+        }
+        let (files, own) = (files.to_vec(), except.and_then(|vm| self.fleet.find(vm)?.qmp.peer()));
+        let found = blocking(move || {
+            used.extend(open_in_qemu(own));
+            files_among(&files, &used)
+        });
+        let (path, reason) = ("the images of other VMs".into(), "a volume does not answer".into());
+        found.await.ok_or(HypervisorError::FileInaccessible { path, reason })
+    }
+}
+
+/// An image and its backing files. A chain that cannot be opened serves no VM.
+async fn chain_at_rest(top: &Path, format: &str) -> Vec<PathBuf> {
+    #[derive(Deserialize)]
+    struct ImageInfo {
+        filename: PathBuf,
+    }
+    let arguments =
+        ["info", "-U", "--backing-chain", "--output=json", "-f", format].map(OsStr::new);
+    let json = qemu_img([&arguments[..], &[top.as_os_str()]].concat()).await.unwrap_or_default();
+    let infos: Vec<ImageInfo> = serde_json::from_slice(&json).unwrap_or_default();
+    std::iter::once(top.to_owned())
+        .chain(infos.into_iter().skip(1).map(|info| info.filename))
+        .collect()
+}
+
+/// The open files of all VMs but one, including those that have no monitor for the agent. Blocks.
+fn open_in_qemu(except: Option<i32>) -> Vec<PathBuf> {
+    let list = |folder: &Path| {
+        std::fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path())
+    };
+    let is_other_vm = |process: &PathBuf| {
+        let name = std::fs::read_to_string(process.join("comm")).unwrap_or_default();
+        ["qemu-system", "qemu-kvm", "kvm"].iter().any(|qemu| name.starts_with(qemu))
+            && except.is_none_or(|pid| !process.ends_with(pid.to_string()))
+    };
+    let descriptors =
+        list(Path::new("/proc")).filter(is_other_vm).flat_map(|process| list(&process.join("fd")));
+    descriptors.filter_map(|link| link.read_link().ok()).filter(|file| file.has_root()).collect()
+}

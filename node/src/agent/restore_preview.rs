@@ -1,0 +1,53 @@
+//! Answers the leader's question what a restore would do on this host.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::FutureExt;
+use outrider_proto::ids::{JobId, LeaseEpoch, WriterId};
+use outrider_proto::model::required;
+use outrider_proto::rpc::{RestorePreview, RestorePreviewRequest};
+use outrider_proto::seal::{DomainKeys, Sealer};
+use outrider_proto::ticket;
+use outrider_storage_client::JobAccess;
+
+use super::Agent;
+use crate::job::JobError;
+use crate::restore::{RestoreReader, preview};
+
+/// The leader has stopped waiting by then.
+const PREVIEW_TIMEOUT: Duration = Duration::from_secs(30);
+
+pub(super) async fn answer(agent: Arc<Agent>, request: RestorePreviewRequest) -> RestorePreview {
+    let mut answer = RestorePreview { number: request.number, ..RestorePreview::default() };
+    let checks = JobError::catch_panic(check(&agent, &request, &mut answer).boxed());
+    match tokio::time::timeout(PREVIEW_TIMEOUT, checks).await {
+        Ok(Ok(Ok(()))) | Err(_) => {}
+        Ok(Ok(Err(error))) if !error.retry() => answer.obstacles.push(error.to_string()),
+        Ok(Ok(Err(error)) | Err(error)) => {
+            answer.remarks.push(format!("The host's checks failed: {error}"));
+        }
+    }
+    answer
+}
+
+async fn check(
+    agent: &Agent,
+    request: &RestorePreviewRequest,
+    answer: &mut RestorePreview,
+) -> Result<(), JobError> {
+    let config = &agent.config;
+    let keys =
+        DomainKeys::try_from(required("RestorePreviewRequest", "keys", request.keys.as_ref())?)?;
+    let sealer = Sealer::new(Arc::new(keys), WriterId::of(agent.fabric, &config.name));
+    let access = JobAccess {
+        // Storage nodes refuse a ticket that names no job.
+        job: ticket::job_of(&request.ticket).unwrap_or_else(JobId::random),
+        ticket: request.ticket.clone().into(),
+        lease_epoch: LeaseEpoch(0),
+    };
+    let store = Arc::new(agent.storage.open_job(access).with_keys(sealer.clone()));
+    let reader = RestoreReader { store, sealer, pool: agent.pool.clone(), stats: Arc::default() };
+    preview::run(&agent.hypervisor, (&config.name, &config.scratch_dir), &reader, request, answer)
+        .await
+}

@@ -1,0 +1,184 @@
+//! The checks before a restore changes anything. A job and a plan run the same ones.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use outrider_hypervisor::requirements::{PointConfig, SECRET_PREFIX};
+use outrider_hypervisor::{HostFacts, Hypervisor, Inventory};
+use outrider_proto::ids::{ChunkId, JobId};
+use outrider_proto::manifest::{DiskManifest, Manifest};
+use outrider_proto::model::parse;
+use outrider_proto::rpc::{MissingResource, RestoreWork};
+
+use super::disk_files::{self, DiskFile};
+use super::target::{self, RestoreLocation};
+use super::{RestoreReader, blocking, boot, export, fetch_manifest, instant_recovery, plan};
+use crate::job::{JobContext, JobError};
+
+/// Larger than the definitions and secrets that libvirt accepts.
+const MAX_DEFINITION_BYTES: u64 = 32 << 20;
+
+/// A restore and its host. It holds no lease, so it cannot change a VM.
+#[derive(Clone, Copy)]
+pub(super) struct RestoreInputs<'a> {
+    pub(super) hypervisor: &'a Arc<dyn Hypervisor>,
+    pub(super) host: &'a str,
+    pub(super) scratch: &'a Path,
+    pub(super) reader: &'a RestoreReader,
+    pub(super) manifest: &'a Manifest,
+    pub(super) work: &'a RestoreWork,
+}
+
+/// The manifest of the recovery point, or of its checkpoint that is to be restored.
+pub(super) async fn manifest(
+    reader: &RestoreReader,
+    work: &RestoreWork,
+) -> Result<Manifest, JobError> {
+    let id: ChunkId = parse("RestoreWork", "manifest_id", &work.manifest_id)?;
+    let manifest = fetch_manifest(reader, id).await?;
+    if manifest.point.to_string() != work.point_id {
+        return Err(JobError::Unrestorable(format!(
+            "manifest {} describes recovery point {}, not {}",
+            id.short(),
+            manifest.point,
+            work.point_id
+        )));
+    }
+    match work.checkpoint.as_str() {
+        "" => Ok(manifest),
+        wanted => manifest.at(wanted).map_err(|e| JobError::HostUnsuitable(e.to_string())),
+    }
+}
+
+impl<'a> RestoreInputs<'a> {
+    pub(super) fn of(
+        context: &'a JobContext,
+        reader: &'a RestoreReader,
+        manifest: &'a Manifest,
+        work: &'a RestoreWork,
+    ) -> Self {
+        let JobContext { hypervisor, host, scratch, .. } = context;
+        Self { hypervisor, host, scratch, reader, manifest, work }
+    }
+
+    /// Refuses options that this host does not support. Returns warnings.
+    pub(super) fn check_options(self, facts: &HostFacts) -> Result<Vec<String>, JobError> {
+        let Self { hypervisor, manifest, work, .. } = self;
+        let warnings = plan::check(manifest, work, facts, self.host)?;
+        boot::check_supported(hypervisor.as_ref(), work)?;
+        instant_recovery::check_supported(hypervisor.as_ref(), manifest, work)?;
+        if self.restores_checkpoints() && hypervisor.checkpoint_trees().is_none() {
+            return Err(JobError::HostUnsuitable(
+                "this host's hypervisor cannot restore checkpoints: restore the VM without them"
+                    .into(),
+            ));
+        }
+        match hypervisor.path_obstacle(Path::new(&work.target_folder)) {
+            Some(why) => Err(JobError::HostUnsuitable(why)),
+            None => Ok(warnings),
+        }
+    }
+
+    /// Chooses the folder, and finds the VM that is replaced.
+    pub(super) async fn locate(
+        self,
+        inventory: Inventory,
+        roots: &[(PathBuf, u64)],
+        job: JobId,
+    ) -> Result<RestoreLocation, JobError> {
+        if self.work.keep_guid {
+            self.check_guid_is_free(&inventory).await?;
+        }
+        let (manifest, work, roots) = (self.manifest.clone(), self.work.clone(), roots.to_vec());
+        let target =
+            blocking(move || target::choose(&manifest, &work, &inventory, &roots, job)).await??;
+        let mut files = disk_files::paths(&self.disk_files(), &target.folder);
+        // Hyper-V names the definition by a GUID.
+        let definition = format!("{}.vmcx", self.manifest.vm.guid);
+        files.push(target.folder.join(super::DEFINITION_FOLDER).join(definition));
+        match files.iter().find_map(|file| self.hypervisor.path_obstacle(file)) {
+            Some(why) => Err(JobError::HostUnsuitable(why)),
+            None => Ok(target),
+        }
+    }
+
+    /// Refuses a GUID that a VM on another host has: the cluster and all tools would take the two for
+    /// one VM.
+    async fn check_guid_is_free(self, inventory: &Inventory) -> Result<(), JobError> {
+        let guid = self.manifest.vm.guid;
+        let here = inventory.vms.iter().any(|vm| vm.guid == guid && vm.realized);
+        let Some(cluster) = self.hypervisor.cluster() else { return Ok(()) };
+        match cluster.owner_of(guid).await? {
+            Some(owner) if !here && !owner.eq_ignore_ascii_case(self.host) => {
+                Err(JobError::TargetTaken(format!(
+                    "VM {:?} ({guid}) runs on host {owner}: restore it there, or with a new GUID here",
+                    self.manifest.vm_name
+                )))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Reads the definition and the secrets. A test restore leaves no secret on a host, so it gets
+    /// only their names.
+    pub(super) async fn config(self) -> Result<PointConfig, JobError> {
+        let mut config = PointConfig::default();
+        for file in &self.manifest.config {
+            let is_needed = self.hypervisor.is_definition(Path::new(&file.name))
+                || file.name.starts_with(SECRET_PREFIX) && !self.work.discard;
+            let content = match is_needed && file.size <= MAX_DEFINITION_BYTES {
+                true => {
+                    Some(export::read_config(self.reader, file, self.manifest.chunk_size).await?)
+                }
+                false => None,
+            };
+            config.0.insert(file.name.clone(), content);
+        }
+        Ok(config)
+    }
+
+    /// Refuses to replace a VM with one that cannot start. Otherwise returns a warning for each thing
+    /// that has to be provided first.
+    pub(super) fn check_startable(
+        self,
+        missing: &[MissingResource],
+        replaces: bool,
+    ) -> Result<Vec<String>, JobError> {
+        let describe = |MissingResource { kind, name, remedy, .. }: &MissingResource| {
+            format!("the VM cannot start on host {} without the {kind} {name}: {remedy}", self.host)
+        };
+        let problems: Vec<String> =
+            missing.iter().filter(|it| it.prevents_start).map(describe).collect();
+        if problems.is_empty() || !replaces || self.work.keep_replaced && !self.starts_vm() {
+            return Ok(problems);
+        }
+        Err(JobError::HostUnsuitable(format!(
+            "{}. The existing VM stays; to replace it anyway, add --keep-replaced and no option that starts the VM",
+            problems.join("; ")
+        )))
+    }
+
+    pub(super) fn starts_vm(self) -> bool {
+        self.work.power_on || self.work.instant || boot::requested(self.work).is_some()
+    }
+
+    pub(super) fn restores_checkpoints(self) -> bool {
+        self.work.with_checkpoints && !self.manifest.tree.checkpoints.is_empty()
+    }
+
+    /// The disk files that the restore writes.
+    pub(super) fn disk_files(self) -> Vec<DiskFile> {
+        let extension = |disk: &DiskManifest| match self
+            .hypervisor
+            .instant_recovery()
+            .filter(|_| self.work.instant)
+        {
+            Some(instant) => instant.export_extension(disk),
+            None => self.hypervisor.disk_extension(disk),
+        };
+        match self.restores_checkpoints() {
+            true => disk_files::with_checkpoints(self.manifest, extension),
+            false => disk_files::flat(self.manifest, extension),
+        }
+    }
+}
