@@ -2,7 +2,7 @@
 //! separate connection and can reach nothing else.
 
 use std::sync::Arc;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
 use outrider_process::causes::with_causes;
 use outrider_process::identity::enrolment::{SigningRequest, key_id_of};
@@ -18,8 +18,6 @@ use outrider_proto::rpc::enrolment_server::{Enrolment, EnrolmentServer};
 use outrider_proto::status::status;
 use outrider_state::access::enrolment::{JoinRequest, member_key};
 use outrider_state::{Change, Outcome};
-use rustls::pki_types::CertificateDer;
-use rustls::pki_types::pem::PemObject;
 use tonic::{Request, Response, Status};
 
 use super::guard::CallerCertificate;
@@ -84,7 +82,8 @@ impl Enrolment for EnrolmentService {
             .replica()
             .read(|state| state.enrolment.tokens.get(&hex::encode(token)).map(|token| token.role));
         let role = role.ok_or_else(|| Status::unavailable("the token was just forgotten"))?;
-        let issued = issue(leader, &self.enroller, &signing, role, &r.name, None)?;
+        let validity = self.enroller.first_validity(now(leader));
+        let issued = issue(leader, &self.enroller, &signing, role, &r.name, validity)?;
         tracing::info!(token = id, %role, name = r.name, version = r.version, "a machine joined");
         Ok(Response::new(issued))
     }
@@ -119,10 +118,10 @@ impl Certificates for CertificatesService {
         let shown = certs.as_ref().and_then(|c| c.first());
         let (life, shown) = (shown.and_then(Validity::of), shown.and_then(key_id_of));
         let signing =
-            SigningRequest::parse(&request.into_inner().signing_request).map_err(bad_request)?;
-        if shown != Some(signing.key_id()) {
+            SigningRequest::parse(&request.get_ref().signing_request).map_err(bad_request)?;
+        let Some(life) = life.filter(|_| shown == Some(signing.key_id())) else {
             return Err(status(&DENIED, format!("{peer} may renew its own key only")));
-        }
+        };
         let leader = &self.leader;
         super::leading(leader).await?;
         let key = hex::encode(signing.key_id());
@@ -141,8 +140,10 @@ impl Certificates for CertificatesService {
                 ),
             ));
         }
-        let issued = issue(leader, &self.enroller, &signing, peer.role, &peer.name, life)?;
-        super::attach::record_certificate(leader, &peer, life_of(&issued.chain_pem));
+        let reads_lifetime = request.get_ref().reads_lifetime;
+        let validity = self.enroller.next_validity(peer.role, life, reads_lifetime, now(leader));
+        let issued = issue(leader, &self.enroller, &signing, peer.role, &peer.name, validity)?;
+        super::attach::record_certificate(leader, &peer, Some(validity));
         tracing::info!(%peer, "a certificate was renewed");
         Ok(Response::new(issued))
     }
@@ -154,20 +155,19 @@ fn issue(
     signing: &SigningRequest,
     role: Role,
     name: &str,
-    shown: Option<Validity>,
+    validity: Validity,
 ) -> Result<rpc::IssuedCertificate, Status> {
-    let now = UNIX_EPOCH + Duration::from_millis(leader.member().clock().unix_millis());
     let (chain, coordinators) = leader.member().replica().read(|state| {
         let coordinators = state.advertised.values().cloned().collect();
-        (enroller.sign(state, signing, role, name, shown, now), coordinators)
+        (enroller.sign(state, signing, role, name, validity), coordinators)
     });
     let chain_pem = chain.map_err(|error| not_signed(&error))?;
     let ca_pem = leader.settings().ca_pem.clone();
     Ok(rpc::IssuedCertificate { chain_pem, ca_pem, coordinators })
 }
 
-fn life_of(chain_pem: &str) -> Option<Validity> {
-    Validity::of(&CertificateDer::from_pem_slice(chain_pem.as_bytes()).ok()?)
+fn now(leader: &Leader) -> Duration {
+    Duration::from_millis(leader.member().clock().unix_millis())
 }
 
 fn bad_request(error: impl std::fmt::Display) -> Status {

@@ -5,13 +5,15 @@
 //! nothing else.
 
 use std::path::{Path, PathBuf};
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use outrider_process::identity::enrolment::{
     ENROLLED, EnrolmentCa, EnrolmentError, OwnKeys, SealedEnrolment, SigningRequest,
 };
 use outrider_process::identity::renewal::RenewalError;
-use outrider_process::identity::{Identity, IdentityError, PeerName, Validity, keep_certificate};
+use outrider_process::identity::{
+    Identity, IdentityError, PeerName, Validity, keep_certificate, unix_now,
+};
 use outrider_process::secret::kek::KeyEncryptionKey;
 use outrider_proto::role::Role;
 use outrider_state::State;
@@ -53,8 +55,26 @@ impl Enroller {
         Self { fabric, kek, validity, dir }
     }
 
-    /// Signs a member's key and returns the certificate chain as PEM. `shown` is the validity of
-    /// the member's present certificate, if it has one. The CA's key is open only during
+    /// The validity of the certificate of a machine that joins.
+    pub(crate) fn first_validity(&self, now: Duration) -> Validity {
+        Validity::starting(now, self.validity)
+    }
+
+    /// The validity of the certificate that replaces `old`. A member that does not read the lifetime
+    /// derives it from the dates: with the old start, it would renew without end.
+    pub(crate) fn next_validity(
+        &self,
+        role: Role,
+        old: Validity,
+        reads_lifetime: bool,
+        now: Duration,
+    ) -> Validity {
+        // An operator's lifetime was chosen by whoever issued the identity.
+        let lifetime = if ENROLLED.contains(&role) { self.validity } else { old.length() };
+        if reads_lifetime { old.renewed(now, lifetime) } else { Validity::starting(now, lifetime) }
+    }
+
+    /// Signs a member's key and returns the certificate chain as PEM. The CA's key is open only during
     /// this call.
     pub(crate) fn sign(
         &self,
@@ -62,14 +82,10 @@ impl Enroller {
         request: &SigningRequest,
         role: Role,
         name: &str,
-        shown: Option<Validity>,
-        now: SystemTime,
+        validity: Validity,
     ) -> Result<String, SignError> {
         if !ENROLLED.contains(&role) {
-            // Keep the length of the previous validity, because the operator who issued that
-            // certificate chose it.
-            let validity = shown.map_or(self.validity, Validity::length);
-            return Ok(self.renewal()?.sign(request, role, name, now, validity)?);
+            return Ok(self.renewal()?.sign(request, role, name, validity)?);
         }
         let authority = state.enrolment.authority.as_ref().ok_or(SignError::NoAuthority)?;
         let agreed =
@@ -80,7 +96,7 @@ impl Enroller {
         let end = |sealed: &SealedEnrolment| sealed.validity().map(Validity::end);
         let sealed = own.filter(|own| end(own) > end(&agreed)).unwrap_or(agreed);
         let ca = sealed.open(&self.fabric, &self.kek)?;
-        Ok(ca.sign(request, role, name, now, self.validity)?)
+        Ok(ca.sign(request, role, name, validity)?)
     }
 
     /// Read each time, because an operator may add the CA while the process runs.
@@ -97,26 +113,36 @@ impl Enroller {
 
     fn sign_own(&self, peer: &PeerName, life: Validity) -> Result<String, RenewalError> {
         let request = SigningRequest::parse(&OwnKeys::load(&self.dir)?.request()?)?;
-        let now = SystemTime::now();
-        Ok(self.renewal()?.sign(&request, peer.role, &peer.name, now, life.length())?)
+        let validity = life.renewed(unix_now(), life.length());
+        Ok(self.renewal()?.sign(&request, peer.role, &peer.name, validity)?)
     }
 
-    /// Loads this coordinator's identity. A certificate that expired while the coordinator was off
-    /// is renewed first.
+    /// Loads this coordinator's identity. A certificate that expired while the coordinator was off,
+    /// or that is not valid yet, is renewed first.
     pub(crate) fn identity(&self, spare: &Path) -> Result<Identity, IdentityError> {
         let loaded = Identity::load_with(&self.dir, Some(spare));
-        let Err(IdentityError::Expired { path, peer, .. }) = &loaded else { return loaded };
+        let Err(
+            IdentityError::Expired { path, peer, .. }
+            | IdentityError::NotYetValid { path, peer, .. },
+        ) = &loaded
+        else {
+            return loaded;
+        };
+        let ca = SealedEnrolment::load_renewal(&self.dir).ok().flatten();
+        if ca.and_then(|ca| ca.validity()).is_some_and(|ca| !ca.contains(unix_now())) {
+            return loaded;
+        }
         let old = std::fs::read(path).ok();
         let life = old.and_then(|pem| Validity::of(&CertificateDer::from_pem_slice(&pem).ok()?));
         let Some(life) = life.filter(|_| peer.role == Role::Coordinator) else { return loaded };
         match self.sign_own(peer, life) {
             Ok(chain) => {
                 keep_certificate(&self.dir, Some(spare), &chain)?;
-                tracing::warn!(%peer, "the certificate had ended while this coordinator was off; it was renewed");
+                tracing::warn!(%peer, "the certificate was not valid by this machine's clock; it was renewed");
                 Identity::load_with(&self.dir, Some(spare))
             }
             Err(error) => {
-                tracing::warn!(%error, "the certificate has ended and was not renewed");
+                tracing::warn!(%error, "the certificate is not valid and was not renewed");
                 loaded
             }
         }

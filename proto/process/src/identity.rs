@@ -159,13 +159,12 @@ impl Identity {
 
     /// Expiry time of the certificate, seconds since 1970.
     pub fn not_after_unix(&self) -> i64 {
-        self.current.validity_unix().1
+        self.validity().end().as_secs().cast_signed()
     }
 
     /// The validity period of the certificate.
     pub fn validity(&self) -> Validity {
-        let (not_before, not_after) = self.current.validity_unix();
-        Validity::new(not_before, not_after)
+        self.current.validity()
     }
 }
 
@@ -208,7 +207,7 @@ pub fn certificate_at(path: &Path) -> Result<(PeerName, CertificateDer<'static>)
     Ok((peer, certificate))
 }
 
-/// The certificate of `dir`, or that of `spare` if it belongs to the same key and expires later.
+/// The certificate of `dir`, or that of `spare` if it belongs to the same key and expires no earlier.
 fn newest(
     dir: &Path,
     spare: Option<&Path>,
@@ -219,7 +218,7 @@ fn newest(
     let renewed = spare.and_then(|spare| loaded(spare, dir, ca).ok());
     match (own, renewed) {
         (Ok((peer, own)), Some((other, renewed)))
-            if other != peer || renewed.not_after <= own.not_after =>
+            if other != peer || renewed.validity.end() < own.validity.end() =>
         {
             Ok((peer, own))
         }
@@ -250,10 +249,10 @@ fn loaded(
     })?;
     let peer = peer_of(&chain)
         .map_err(|source| IdentityError::NotOurs { path: cert_path.clone(), source })?;
-    let (not_before, not_after) = tls::check_validity(&cert_path, &peer, &chain[0])?;
+    let validity = tls::check_validity(&cert_path, &peer, &chain[0])?;
     let certified = Arc::new(tls::certified(&cert_path, &key_path, &chain, &key)?);
     tls::check_issuer(dir, &peer, ca, &chain)?;
-    Ok((peer, LoadedCertificate { certified, pem: Arc::new(pem), not_before, not_after }))
+    Ok((peer, LoadedCertificate { certified, pem: Arc::new(pem), validity }))
 }
 
 fn sha256(bytes: &[u8]) -> [u8; 32] {

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use outrider_process::identity::ca::FabricCa;
 use outrider_process::identity::enrolment::{
@@ -10,7 +10,7 @@ use outrider_process::identity::enrolment::{
 };
 use outrider_process::identity::join_tls::{PinError, joining_client};
 use outrider_process::identity::token::{JoinToken, token_key_of};
-use outrider_process::identity::{Identity, IdentityError, PeerError, peer_of};
+use outrider_process::identity::{Identity, IdentityError, PeerError, Validity, peer_of, unix_now};
 use outrider_process::secret::kek::KeyEncryptionKey;
 use outrider_proto::role::Role;
 use rcgen::{CertificateParams, Issuer, KeyPair, SanType};
@@ -55,7 +55,7 @@ impl Fabric {
         let request = SigningRequest::parse(&request).expect("a request");
         let ca = ca.open(FABRIC, &self.kek).expect("opens");
         let chain = ca
-            .sign(&request, role, name, SystemTime::now(), DAY)
+            .sign(&request, role, name, Validity::starting(unix_now(), DAY))
             .expect("the CA itself signs anything");
         save_certificate(&dir, self.ca.cert_pem(), &chain).expect("saved");
         dir

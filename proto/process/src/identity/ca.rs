@@ -14,7 +14,10 @@ use rustls::pki_types::pem::PemObject;
 
 use super::enrolment::{ENROLLED, RENEWED, SealedEnrolment};
 use super::peer::name_of;
-use super::{IdentityError, PeerName, SigningKey, certificate_at, file, read, read_private};
+use super::{
+    IdentityError, PeerName, SigningKey, Validity, certificate_at, file, read, read_private,
+    unix_now,
+};
 use crate::io::fs;
 use crate::secret::kek::KeyEncryptionKey;
 use crate::secret::{Secret, SecretBytes};
@@ -230,8 +233,7 @@ impl FabricCa {
         })?;
         let key = SubjectPublicKeyInfo::from_der(parsed.tbs_certificate.subject_pki.raw)
             .map_err(IdentityError::Issue)?;
-        let now = SystemTime::now();
-        let params = member_params(&peer, now - BACKDATED, now + validity)?;
+        let params = Validity::of_parsed(&parsed).reissued(unix_now(), validity).params(&peer)?;
         let issuer =
             Issuer::from_ca_cert_pem(&self.cert_pem, &self.key).map_err(IdentityError::Issue)?;
         let cert = params.signed_by(&key, &issuer).map_err(IdentityError::Issue)?;
@@ -267,7 +269,9 @@ impl FabricCa {
         let peer = checked(&self.fabric, Role::Coordinator, name)?;
         let key = generate_key()?;
         let now = SystemTime::now();
-        let mut params = params(&peer, now - BACKDATED, now + CA_VALIDITY)?;
+        // It covers the root's period, because this machine's clock may be wrong.
+        let (start, end) = self.validity()?;
+        let mut params = params(&peer, start.min(now - BACKDATED), end.max(now + CA_VALIDITY))?;
         params.distinguished_name = common_name(&format!("outrider {name} {}", self.fabric));
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];

@@ -9,6 +9,8 @@ use rustls::client::ResolvesClientCert;
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 
+use super::Validity;
+
 /// The certificate as PEM, the only form that tonic accepts.
 pub(super) struct PemPair {
     pub(super) cert: Vec<u8>,
@@ -19,8 +21,7 @@ pub(super) struct PemPair {
 pub(super) struct LoadedCertificate {
     pub(super) certified: Arc<CertifiedKey>,
     pub(super) pem: Arc<PemPair>,
-    pub(super) not_before: i64,
-    pub(super) not_after: i64,
+    pub(super) validity: Validity,
 }
 
 /// The certificate in use. The lock is held only to clone or replace it.
@@ -43,8 +44,8 @@ impl CurrentCertificate {
         self.read(|loaded| loaded.pem.clone())
     }
 
-    pub(super) fn validity_unix(&self) -> (i64, i64) {
-        self.read(|loaded| (loaded.not_before, loaded.not_after))
+    pub(super) fn validity(&self) -> Validity {
+        self.read(|loaded| loaded.validity)
     }
 
     pub(super) fn certified(&self) -> Arc<CertifiedKey> {

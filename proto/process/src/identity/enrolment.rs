@@ -10,13 +10,12 @@
 //! only coordinators have.
 
 use std::path::Path;
-use std::time::{Duration, SystemTime};
 
 use rcgen::{CertificateSigningRequestParams, Issuer, KeyPair, PublicKeyData};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, CertificateSigningRequestDer};
 
-use super::ca::{BACKDATED, checked, member_params};
+use super::ca::checked;
 use super::peer::name_of;
 use super::{IdentityError, PeerName, Validity, file, read};
 use crate::io::fs;
@@ -186,11 +185,10 @@ impl EnrolmentCa {
         request: &SigningRequest,
         role: Role,
         name: &str,
-        now: SystemTime,
-        validity: Duration,
+        validity: Validity,
     ) -> Result<String, EnrolmentError> {
         let peer = checked(&self.fabric, role, name)?;
-        let params = member_params(&peer, now - BACKDATED, now + validity)?;
+        let params = validity.params(&peer)?;
         let issuer =
             Issuer::from_ca_cert_pem(&self.cert_pem, &self.key).map_err(EnrolmentError::Issue)?;
         let cert =

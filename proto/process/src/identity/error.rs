@@ -66,7 +66,7 @@ pub enum IdentityError {
     },
     /// The certificate has expired.
     #[error(
-        "the certificate {path} of {peer} expired on {date}; renew it with `outrider fabric renew --dir DIR`, where DIR is the \
+        "the certificate {path} of {peer} expired on {date}; if this machine's clock is right, renew it with `outrider fabric renew --dir DIR`, where DIR is the \
          folder that `outrider fabric init` made: see docs/operations/certificates.md"
     )]
     Expired {
@@ -79,8 +79,8 @@ pub enum IdentityError {
     },
     /// The certificate is not valid yet.
     #[error(
-        "the certificate {path} of {peer} is not valid before {date}; set this machine's clock, or \
-         issue a new identity"
+        "the certificate {path} of {peer} is not valid before {date}; set this machine's clock, or, if that is right, \
+         renew the certificate with `outrider fabric renew --dir DIR`: see docs/operations/certificates.md"
     )]
     NotYetValid {
         /// The file.

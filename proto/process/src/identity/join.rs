@@ -126,7 +126,11 @@ pub async fn join(
         }
         Ok(identity) => return Err(occupied(dir, identity.peer())),
         // An expired certificate of the same member is replaced, and its keys are kept.
-        Err(IdentityError::Expired { peer, .. }) if peer != me => return Err(occupied(dir, &peer)),
+        Err(IdentityError::Expired { peer, .. } | IdentityError::NotYetValid { peer, .. })
+            if peer != me =>
+        {
+            return Err(occupied(dir, &peer));
+        }
         Err(_) => {}
     }
     let keys = OwnKeys::load_or_make(dir)?;

@@ -87,7 +87,11 @@ pub async fn keep_fresh_by<F>(
                 renewed = renew() => renewed,
                 () = token.cancelled() => return,
             };
+            let retry_pause =
+                MAX_RETRY_PAUSE.min(validity.left(now) / 10).max(Duration::from_secs(1));
             match renewed {
+                // This machine's clock is ahead of the leader's.
+                Ok(()) if identity.validity().due() <= now => retry_pause,
                 Ok(()) => {
                     tracing::info!(
                         not_after_unix = identity.not_after_unix(),
@@ -105,7 +109,7 @@ pub async fn keep_fresh_by<F>(
                         left = humantime(left),
                         "the certificate was not renewed; when it expires, this process is refused until it is renewed: see docs/operations/certificates.md"
                     );
-                    MAX_RETRY_PAUSE.min(left / 10).max(Duration::from_secs(1))
+                    retry_pause
                 }
             }
         } else {
@@ -128,7 +132,7 @@ fn humantime(time: Duration) -> String {
 /// [`RenewalError`]. The old certificate stays in use.
 pub async fn renew(identity: &Identity, leader: &LeaderClient) -> Result<(), RenewalError> {
     let signing_request = OwnKeys::load(identity.dir())?.request()?;
-    let request = RenewRequest { signing_request };
+    let request = RenewRequest { signing_request, reads_lifetime: true };
     let issued: IssuedCertificate = leader
         .call(LEADER_TIMEOUT, |channel| {
             let request = request.clone();

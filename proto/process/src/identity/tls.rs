@@ -15,7 +15,7 @@ use rustls::version::{TLS12, TLS13};
 use rustls::{ClientConfig, RootCertStore, ServerConfig, SupportedCipherSuite};
 
 use super::peer::name_of;
-use super::{Identity, IdentityError, PeerName};
+use super::{Identity, IdentityError, PeerName, Validity};
 use outrider_proto::role::Role;
 
 /// Closes connections whose peer does not complete the handshake.
@@ -163,12 +163,12 @@ pub(super) fn roots(ca: &CertificateDer<'static>) -> Result<RootCertStore, rustl
     Ok(roots)
 }
 
-/// Start and end of the certificate's validity in seconds since 1970, if it is valid now.
+/// The certificate's validity period, if it is valid now.
 pub(super) fn check_validity(
     path: &Path,
     peer: &PeerName,
     cert: &CertificateDer<'_>,
-) -> Result<(i64, i64), IdentityError> {
+) -> Result<Validity, IdentityError> {
     let (_, cert) = x509_parser::parse_x509_certificate(cert).map_err(|_| {
         IdentityError::Unreadable { path: path.to_owned(), expected: "a PEM certificate" }
     })?;
@@ -184,7 +184,7 @@ pub(super) fn check_validity(
         let date = validity.not_before.to_datetime().date().to_string();
         return Err(IdentityError::NotYetValid { path, peer, date });
     }
-    Ok((validity.not_before.timestamp(), validity.not_after.timestamp()))
+    Ok(Validity::of_parsed(&cert))
 }
 
 /// Certificate and key in the form that rustls needs, if they belong together.
