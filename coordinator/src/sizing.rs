@@ -144,8 +144,14 @@ fn run_of(decision: ScheduleDecision) -> Option<Change> {
 #[must_use]
 pub fn expired(taken_ms: &[u64], rule: RetentionRule) -> Vec<bool> {
     let id = PointId::from_bytes([0; 16]);
-    let candidate =
-        |&taken_ms| RetentionCandidate { id, taken_ms, good: true, full: false, protected: None };
+    let candidate = |&taken_ms| RetentionCandidate {
+        id,
+        taken_ms,
+        misdated: false,
+        good: true,
+        full: false,
+        protected: None,
+    };
     let points: Vec<RetentionCandidate> = taken_ms.iter().map(candidate).collect();
     let verdicts = judge(&points, Some(rule), false, &TimeZone::UTC);
     verdicts.into_iter().map(|verdict| verdict == RetentionVerdict::Expire).collect()

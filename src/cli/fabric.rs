@@ -12,6 +12,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{Args, Subcommand, ValueEnum};
+use outrider_api::coordinators::ClockConfirmation;
 use outrider_proto::role::Role;
 use outrider_setup::fabric::{FabricDir, FabricSpec, IssuedIdentity, NewFabric};
 use outrider_setup::member::{MemberSpec, member};
@@ -39,6 +40,8 @@ pub(crate) enum Command {
     Revoked(Connection),
     /// Allow deletions again, after you have checked a recovered fabric
     ConfirmRecovery(Connection),
+    /// Resume retention after a clock that was ahead has dated recovery points in the future
+    ConfirmClock(Connection),
     /// Join tokens for hosts and storage nodes
     #[command(subcommand)]
     Token(token::Command),
@@ -152,6 +155,7 @@ pub(crate) async fn run(command: Command, json: bool) -> CommandResult {
         Command::Revoke(options) => revoke::revoke(options, json).await,
         Command::Revoked(connection) => revoke::revoked(connection, json).await,
         Command::ConfirmRecovery(connection) => confirm_recovery(&connection, json).await,
+        Command::ConfirmClock(connection) => confirm_clock(&connection, json).await,
         Command::Token(command) => token::run(command, json).await,
         Command::Join(options) => join::run(options, json).await,
         Command::Kubernetes(options) => Box::pin(kubernetes::run(*options, json)).await,
@@ -226,6 +230,19 @@ fn print_issued(
 #[derive(Serialize)]
 struct ConfirmOutput {
     confirmed: bool,
+}
+
+async fn confirm_clock(connection: &Connection, json: bool) -> CommandResult {
+    let confirmation = ClockConfirmation::from(connection.open()?.confirm_clock().await?);
+    let now = output::time(confirmation.now_unix_ms);
+    match confirmation.misdated_points {
+        _ if json => output::result(true, &confirmation),
+        0 => println!("nothing to confirm: no recovery point contradicts the clock ({now})"),
+        points => println!(
+            "confirmed that it is {now}; retention resumes. Recovery points marked as misdated: {points}"
+        ),
+    }
+    Ok(ExitCode::SUCCESS)
 }
 
 async fn confirm_recovery(connection: &Connection, json: bool) -> CommandResult {

@@ -1,5 +1,7 @@
 //! Retention, holds, locks and garbage collection.
 
+#[cfg(target_os = "linux")]
+pub(crate) mod clocks;
 pub(crate) mod lifecycle;
 #[cfg(target_os = "linux")]
 pub(crate) mod locks;

@@ -67,6 +67,11 @@ impl Operator {
         Ok(ask!(self, RetentionClient, list_retention, rpc::ListRetentionRequest {})?.groups)
     }
 
+    /// Declares the leader's clock right, and the points that are dated after it misdated.
+    pub async fn confirm_clock(&self) -> Result<rpc::ConfirmClockReply, Status> {
+        ask!(self, RetentionClient, confirm_clock, rpc::ConfirmClockRequest {})
+    }
+
     /// Changes a group's retention policy.
     pub async fn set_retention(
         &self,

@@ -138,6 +138,9 @@ pub enum Scan {
         began: Duration,
         now_ms: u64,
     },
+    DateConflicts {
+        began: crate::time::Now,
+    },
     ExpiredLocks {
         began: Duration,
         now_ms: u64,

@@ -45,6 +45,8 @@ codes! {
     AuthorityEnds = "authority-ends",
     /// The clocks of members differ.
     ClockOff = "clock-off",
+    /// The leader's clock is before the newest recovery point.
+    ClockBehind = "clock-behind",
     /// Two processes use one identity.
     IdentityShared = "identity-shared",
     /// The storage nodes have no recent state backup.

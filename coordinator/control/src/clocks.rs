@@ -1,9 +1,15 @@
 //! Compares the clocks of hosts and storage nodes with the leader's. Each attached member is asked
 //! at intervals. The result is accurate to half of the round trip.
 
+pub(crate) mod dates;
+#[cfg(test)]
+mod shared_clock_tests;
+pub mod timers;
+
 use std::time::Duration;
 
 use outrider_proto::rpc::{self, agent_down, storage_down};
+use outrider_state::retention::dates::MAX_TRUSTED_SKEW_MS;
 
 use crate::action::Action;
 use crate::alarm::{Alarm, AlarmCode};
@@ -15,8 +21,6 @@ const QUESTION_INTERVAL: Duration = Duration::from_secs(30);
 /// Largest skew without an alarm. Schedules, times of recovery points and certificates depend on
 /// clocks.
 const MAX_SKEW_MS: u64 = 2_000;
-/// If the leader's clock differs from most others by more than this, nothing expires by it.
-const MAX_TRUSTED_SKEW_MS: u64 = 600_000;
 
 #[derive(Debug, Default)]
 pub(crate) struct ClockController {
@@ -95,9 +99,13 @@ impl ClockController {
 }
 
 impl RemoteClock {
-    /// The next question, if it is due.
+    /// The next question, if it is due, or if the leader's clock has stepped.
     fn question(&mut self, now: Now) -> Option<rpc::ClockQuestion> {
-        if self.asked.is_some_and(|asked| now.since(asked.monotonic) < QUESTION_INTERVAL) {
+        let is_recent = |asked: Now| {
+            now.since(asked.monotonic) < QUESTION_INTERVAL
+                && now.step_ms(asked).unsigned_abs() <= MAX_SKEW_MS
+        };
+        if self.asked.is_some_and(is_recent) {
             return None;
         }
         self.number += 1;
@@ -116,9 +124,7 @@ impl RemoteClock {
     /// The offset now, including any step of the leader's wall clock since the measurement.
     fn offset(&self, now: Now) -> Option<ClockOffset> {
         let (measured, then) = self.measured?;
-        let expected_ms = then.unix_ms.saturating_add(millis(now.since(then.monotonic)));
-        let step = now.unix_ms.cast_signed().saturating_sub(expected_ms.cast_signed());
-        Some(ClockOffset { ms: measured.ms.saturating_sub(step), ..measured })
+        Some(ClockOffset { ms: measured.ms.saturating_sub(now.step_ms(then)), ..measured })
     }
 }
 

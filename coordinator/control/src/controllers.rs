@@ -13,6 +13,8 @@ use outrider_state::levels;
 
 use crate::action::Action;
 use crate::clocks::ClockController;
+use crate::clocks::dates::{self, DateController};
+use crate::clocks::timers::Timers;
 use crate::context::Context;
 use crate::follow::controller::FollowController;
 use crate::gc::GcController;
@@ -41,6 +43,8 @@ pub struct Controllers {
     leases: LeaseController,
     progress: ProgressTracker,
     clocks: ClockController,
+    dates: DateController,
+    timers: Timers,
     follow: FollowController,
     schedule: ScheduleController,
     test_restores: TestRestoreController,
@@ -96,10 +100,19 @@ const RETENTION: &[Step] = &[
     |c, cx| c.locks.request_lists(&c.sessions, cx),
     |c, cx| c.locks.push(&c.sessions, &c.clocks.compare(&c.sessions, cx.now), cx),
     |c, cx| c.locks.adopt(cx),
+    |c, cx| c.dates.search(cx.now),
+    |c, cx| {
+        c.timers.advance(cx);
+        only_if(c.may_expire(cx), || dates::revert_expiries(cx))
+    },
     |c, cx| c.retention.review_policies(cx.now),
     |c, cx| only_if(c.may_expire(cx), || c.locks.search_expired(cx.now)),
-    |c, cx| only_if(c.may_expire(cx), || c.retention.search_expired(cx)),
-    |c, cx| only_if(c.may_expire(cx), || retention::begin_removals(&c.sessions, &c.locks, cx)),
+    |c, cx| only_if(c.may_apply_policies(cx), || c.retention.search_expired(cx)),
+    |c, cx| {
+        only_if(c.may_expire(cx), || {
+            retention::begin_removals(&c.timers, &c.sessions, &c.locks, cx)
+        })
+    },
     |c, cx| {
         only_if(admission::deletion_obstacle(cx).is_none(), || {
             c.retention.remove_roots(&c.sessions, &c.locks, c.gc.is_idle(), cx)
@@ -111,7 +124,7 @@ const RETENTION: &[Step] = &[
     |c, cx| c.offsite.assign(&c.sessions, cx),
     |c, cx| c.offsite.review_backlog(cx),
     |_, cx| offsite::run_schedules(cx),
-    |c, cx| c.offsite.start_jobs(c.offsite_expiry(cx), cx),
+    |c, cx| c.offsite.start_jobs(c.offsite_expiry(cx), &c.timers, cx),
 ];
 
 impl Round {
@@ -134,7 +147,7 @@ impl Round {
             Self::Announce => &[Controllers::announce],
             Self::Retention if stores_points => RETENTION,
             Self::Retention => &[],
-            Self::Clocks => &[|c, cx| c.clocks.ask(&c.sessions, cx.now)],
+            Self::Clocks => &[|c, cx| c.clocks.ask(&c.sessions, cx.now), |c, cx| c.timers.save(cx)],
             Self::Pruning => &[|_, cx| pruning::search(cx)],
         }
     }
@@ -150,6 +163,8 @@ impl Controllers {
             leases: LeaseController::new(settings.lease.duration),
             progress: ProgressTracker::default(),
             clocks: ClockController::default(),
+            dates: DateController::default(),
+            timers: Timers::default(),
             follow: FollowController::new(settings.absent_after),
             schedule: ScheduleController::default(),
             test_restores: TestRestoreController::default(),
@@ -177,11 +192,18 @@ impl Controllers {
     }
 
     fn offsite_expiry(&self, cx: &Context<'_>) -> Expiry {
-        match self.may_expire(cx) {
-            true => Expiry::Allowed,
+        match self.may_apply_policies(cx) {
+            true if self.timers.are_jumps_saved(cx.state) => Expiry::Allowed,
+            true if cx.state.members.level >= levels::DATES => Expiry::Undecided,
+            true => Expiry::Refused,
             false if self.is_settled(cx) => Expiry::Refused,
             false => Expiry::Undecided,
         }
+    }
+
+    /// Retention policies also rely on the dates of the points.
+    fn may_apply_policies(&self, cx: &Context<'_>) -> bool {
+        self.may_expire(cx) && self.dates.are_consistent(cx.now)
     }
 
     /// Nothing may expire under a state that may be old, by a wrong clock, or before forgotten locks

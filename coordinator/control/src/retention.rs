@@ -21,12 +21,13 @@ use outrider_state::retention::{DeleteMode, RETENTION, RetentionChange};
 use self::locks::LockController;
 use crate::action::{Action, FollowUp, Scan};
 use crate::alarm::Alarm;
+use crate::clocks::timers::Timers;
 use crate::context::Context;
 use crate::sessions::SessionController;
 use crate::time::{Now, millis};
 
 /// Maximum number of points in one command, and of removal records in one message.
-const MAX_BATCH: usize = 500;
+pub(crate) const MAX_BATCH: usize = 500;
 /// Longest pause between two searches for expired points.
 const MAX_EXPIRY_INTERVAL: Duration = Duration::from_secs(600);
 /// Pause before storage nodes are asked again to remove points that they kept.
@@ -148,7 +149,13 @@ impl RetentionController {
 }
 
 /// Deletes expired points. The state checks each of them again.
-pub(crate) fn delete_expired(points: &[PointId], cx: &Context<'_>) -> Vec<Action> {
+pub(crate) fn delete_expired(
+    mut points: Vec<PointId>,
+    timers: &Timers,
+    cx: &Context<'_>,
+) -> Vec<Action> {
+    let awaiting = timers.awaiting_copies(cx.state);
+    points.retain(|point| !awaiting.contains(point));
     let delete = |batch: &[PointId]| {
         tracing::info!(points = batch.len(), "recovery points have expired");
         Action::propose(keep(RetentionChange::Delete {
@@ -163,6 +170,7 @@ pub(crate) fn delete_expired(points: &[PointId], cx: &Context<'_>) -> Vec<Action
 
 /// Starts the removal of deleted points that can no longer be undeleted.
 pub(crate) fn begin_removals(
+    timers: &Timers,
     sessions: &SessionController,
     locks: &LockController,
     cx: &Context<'_>,
@@ -173,7 +181,7 @@ pub(crate) fn begin_removals(
     }
     let delay_ms = millis(cx.settings.retention.delete_delay);
     let due = state.retention.deleted.iter().filter(|(id, deleted)| {
-        deleted.at_ms.saturating_add(delay_ms) <= now_ms && state.may_remove(id, now_ms)
+        timers.has_passed(deleted.at_ms, delay_ms) && state.may_remove(id, now_ms)
     });
     let points = locks.unlocked(due.map(|(id, _)| *id).take(MAX_BATCH).collect(), sessions, cx);
     if points.is_empty() {
@@ -182,7 +190,7 @@ pub(crate) fn begin_removals(
     vec![Action::propose(keep(RetentionChange::Remove { points }))]
 }
 
-fn keep(change: RetentionChange) -> Change {
+pub(crate) fn keep(change: RetentionChange) -> Change {
     Change::Retention(Box::new(change))
 }
 

@@ -16,6 +16,12 @@ impl Now {
     pub fn since(self, earlier: Duration) -> Duration {
         self.monotonic.saturating_sub(earlier)
     }
+
+    /// By how much the wall clock was set forward since an earlier reading, milliseconds.
+    pub(crate) fn step_ms(self, earlier: Self) -> i64 {
+        let expected_ms = earlier.unix_ms.saturating_add(millis(self.since(earlier.monotonic)));
+        self.unix_ms.cast_signed().saturating_sub(expected_ms.cast_signed())
+    }
 }
 
 /// A duration in milliseconds, saturating.

@@ -95,6 +95,8 @@ pub const RECONCILED_COPIES: u32 = 10;
 pub const LOST_POINTS: u32 = 9;
 /// Since this level, the state records the condition of the objects on targets.
 pub const TARGET_FINDINGS: u32 = 10;
+/// Since this level, the state records misdated points, and the running time of delays.
+pub const DATES: u32 = 10;
 /// Since this level, single VMs can be paused.
 const VM_PAUSES: u32 = 9;
 /// Since this level, hosts and groups have bandwidth limits.
@@ -199,6 +201,7 @@ pub fn level_of(change: &Change) -> u32 {
             RetentionChange::SetRule { rule, .. } if rule.quarterly > 0 || rule.cycles > 0 => {
                 GROUPS
             }
+            RetentionChange::MarkMisdated { .. } | RetentionChange::SaveTimers(_) => DATES,
             RetentionChange::RemoveLost { .. } => LOST_POINTS,
             RetentionChange::AdoptLocks { .. }
             | RetentionChange::EndLocks { .. }

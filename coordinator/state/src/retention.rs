@@ -7,6 +7,7 @@
 
 pub mod approvals;
 pub mod assignment;
+pub mod dates;
 pub mod locks;
 mod missing_disks;
 pub mod policy;
@@ -20,8 +21,9 @@ use outrider_settings::retention::RetentionRule;
 use serde::{Deserialize, Serialize};
 
 use crate::jobs::{Job, JobEnd, JobStage, Work};
-use crate::points::{Point, order};
+use crate::points::Point;
 use crate::retention::approvals::Approvals;
+use crate::retention::dates::{DateEvidence, SavedTimers, is_after};
 use crate::retention::locks::{PointLock, ReportedLock};
 use crate::retention::policy::{MIN_POINTS, RetentionCandidate};
 use crate::{Outcome, Refusal, State, levels};
@@ -51,6 +53,8 @@ pub struct RetentionState {
     pub removing: OrdMap<PointId, PendingRemoval>,
     #[serde(skip_serializing_if = "Approvals::is_empty")]
     pub approvals: Approvals,
+    #[serde(skip_serializing_if = "DateEvidence::is_empty")]
+    pub dates: DateEvidence,
 }
 
 /// Keeps a point until the hold is released.
@@ -150,6 +154,11 @@ pub enum RetentionChange {
         group: GroupId,
         rule: RetentionRule,
     },
+    /// Records that the dates of these points cannot be trusted.
+    MarkMisdated {
+        points: Vec<PointId>,
+    },
+    SaveTimers(SavedTimers),
     /// Records that an operator asks for something that a second one has to ask for, too.
     Ask {
         what: String,
@@ -246,6 +255,8 @@ impl RetentionChange {
             Self::Undelete { points, .. } => ("undelete recovery point", points),
             Self::Hold { points, .. } => ("hold recovery point", points),
             Self::Release { points } => ("release recovery point", points),
+            Self::MarkMisdated { points } => ("mark recovery point as misdated", points),
+            Self::SaveTimers(_) => return ("save timers".to_owned(), String::new()),
             Self::Lock { points, .. } => ("lock recovery point", points),
             Self::Remove { points } | Self::Removed { points } => ("remove recovery point", points),
             Self::Read { point, .. } => {
@@ -291,19 +302,15 @@ impl RetentionState {
 impl State {
     /// The points of a VM as retention sees them, oldest first.
     pub fn candidates(&self, vm: &VmKey, now: u64) -> Vec<RetentionCandidate> {
-        let history = self.history(vm);
-        // A point that a wrong clock dated ahead must not take the place of another day or month. All
-        // others keep their times: otherwise, one point from a clock that was behind would move all
-        // earlier ones into its day, where all but one expire.
-        let times = order::taken_by(&history);
-        let candidate = |(point, latest_ms): (&Point, u64)| RetentionCandidate {
+        let candidate = |point: &Point| RetentionCandidate {
             id: point.id,
-            taken_ms: if point.taken_ms > now { latest_ms } else { point.taken_ms },
+            taken_ms: point.taken_ms,
+            misdated: self.is_misdated(&point.id) || is_after(point.taken_ms, now),
             good: self.is_good(point),
             full: point.kind == crate::facts::BackupKind::Full,
             protected: self.protection(point, now).map(|protection| protection.to_string()),
         };
-        history.into_iter().zip(times).map(candidate).collect()
+        self.history(vm).into_iter().map(candidate).collect()
     }
 
     /// The number of the next commit. Members of older releases do not number commits, so numbering
@@ -432,6 +439,11 @@ impl State {
                     self.verifications.points.remove(&id);
                     self.retention.locks.remove(&id);
                 }
+                Outcome::Done
+            }
+            RetentionChange::MarkMisdated { points } => self.mark_misdated(points),
+            RetentionChange::SaveTimers(timers) => {
+                self.retention.dates.timers = timers;
                 Outcome::Done
             }
             RetentionChange::Ask { what, by } => {

@@ -85,6 +85,20 @@ pub struct RecoveryConfirmation {
     pub confirmed: bool,
 }
 
+#[derive(Debug, Clone, Serialize, ToSchema)]
+pub struct ClockConfirmation {
+    /// What the leader's clock showed.
+    pub now_unix_ms: u64,
+    /// The recovery points with a later date. 0 if there was nothing to confirm.
+    pub misdated_points: u64,
+}
+
+impl From<rpc::ConfirmClockReply> for ClockConfirmation {
+    fn from(reply: rpc::ConfirmClockReply) -> Self {
+        Self { now_unix_ms: reply.now_unix_ms, misdated_points: reply.misdated_points }
+    }
+}
+
 view! {
     /// The key-encryption keys of a fabric, by their ids.
     KeyStatus from |status: rpc::KeyStatus| {

@@ -17,19 +17,19 @@ use crate::retention::lifecycle::{collected, quick};
 const VM: &str = "ledger";
 const HOUR: Duration = Duration::from_secs(3600);
 
-async fn started(plan: Plan) -> Fabric {
+pub(super) async fn started(plan: Plan) -> Fabric {
     let fabric = Fabric::start(plan).await;
     fabric.vm(VM, "alpha", 4 * MIB).await;
     done(&fabric, &["group", "create", "g", "--vm", VM]);
     fabric
 }
 
-async fn back_up(fabric: &Fabric) -> rpc::Point {
+pub(super) async fn back_up(fabric: &Fabric) -> rpc::Point {
     fabric.write(VM, MIB, rand::random()).await;
     fabric.operator.backed_up(VM, BackupKind::Incremental).await
 }
 
-fn why(fabric: &Fabric, point: &rpc::Point) -> Value {
+pub(super) fn why(fabric: &Fabric, point: &rpc::Point) -> Value {
     done(fabric, &["point", "why", &point.point_id])["point"].take()
 }
 
@@ -81,12 +81,12 @@ async fn restart_coordinator(fabric: &mut Fabric, program: Program) {
     fabric.settled().await;
 }
 
-fn libfaketime() -> String {
+pub(super) fn libfaketime() -> String {
     format!("/usr/lib/{}-linux-gnu/faketime/libfaketimeMT.so.1", std::env::consts::ARCH)
 }
 
 /// The program with a wall clock that is off, by `+5h` for example.
-fn with_clock(offset: &str) -> Program {
+pub(super) fn with_clock(offset: &str) -> Program {
     let (library, offset) = (format!("LD_PRELOAD={}", libfaketime()), format!("FAKETIME={offset}"));
     let runner = ["env", &library, &offset, "FAKETIME_DONT_FAKE_MONOTONIC=1"];
     Program::native().behind(runner.map(Into::into).to_vec())

@@ -1,13 +1,14 @@
 //! The coordinators, and changes of their membership.
 
 use outrider_api::coordinators::{
-    AddCoordinatorRequest, CoordinatorAddition, CoordinatorList, KeyStatus, NewLeader,
-    RaftMembership, RecoveryConfirmation, RotateKeyRequest, TransferLeaderRequest,
+    AddCoordinatorRequest, ClockConfirmation, CoordinatorAddition, CoordinatorList, KeyStatus,
+    NewLeader, RaftMembership, RecoveryConfirmation, RotateKeyRequest, TransferLeaderRequest,
 };
 use outrider_api::general::Empty;
 use outrider_proto::rpc;
 use outrider_proto::rpc::keys_server::Keys;
 use outrider_proto::rpc::operator_server::Operator;
+use outrider_proto::rpc::retention_server::Retention;
 use outrider_settings::role::UserRole::Viewer;
 
 use crate::error::{ApiError, ApiResult};
@@ -48,6 +49,12 @@ pub(super) fn routes() -> Vec<Route> {
             confirm_recovery,
         )
         .grpc(&["Operator.ConfirmRecovery"]),
+        Route::post(
+            "/clock/confirm",
+            "confirm a clock that is before the newest recovery point, so that retention resumes",
+            confirm_clock,
+        )
+        .grpc(&["Retention.ConfirmClock"]),
         Route::get("/keys", "the key-encryption keys by id, and which coordinator has which", keys)
             .leader_only()
             .grpc(&["Keys.ShowKeys"]),
@@ -99,6 +106,11 @@ async fn confirm_recovery(call: Call, _: Empty) -> ApiResult<RecoveryConfirmatio
     let reply =
         call.operator().confirm_recovery(call.request(rpc::ConfirmRecoveryRequest {})).await?;
     Ok(RecoveryConfirmation { confirmed: reply.get_ref().confirmed })
+}
+
+async fn confirm_clock(call: Call, _: Empty) -> ApiResult<ClockConfirmation> {
+    let reply = call.operator().confirm_clock(call.request(rpc::ConfirmClockRequest {})).await?;
+    Ok(reply.into_inner().into())
 }
 
 async fn keys(call: Call) -> ApiResult<KeyStatus> {

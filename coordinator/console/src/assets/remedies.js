@@ -55,6 +55,7 @@ const REMEDIES = [
   ["vm inherit", "admin", ({ name, from, command }) => from && confirmed(t("remedy.inherit"), command, () => ask("POST", `/vms/${path(name)}/inherit`, { from }), () => previewLoss({ inherit_vm: name, from }))],
   ["vm settle", "admin", ({ name, command }) => name && confirmed(t("remedy.settle"), command, () => ask("POST", `/vms/${path(name)}/settle`))],
   ["vm confirm-guardians", "admin", ({ name, command }) => name && confirmed(t("remedy.guardians"), command, () => ask("POST", `/vms/${path(name)}/guardians/confirmation`))],
+  ["fabric confirm-clock", "admin", ({ command }) => confirmed(t("remedy.confirmClock"), command, () => ask("POST", "/clock/confirm"))],
   ["fabric confirm-recovery", "admin", ({ command }) => confirmed(t("remedy.confirmRecovery"), command, () => ask("POST", "/recovery/confirm"))],
   ["storage gc confirm", "admin", ({ command }) => confirmed(t("remedy.confirmGc"), command, () => ask("POST", "/storage/gc/confirm"))],
   ["storage", "viewer", () => link(t("storage"), "#/storage")],

@@ -7,6 +7,7 @@ use outrider_proto::ids::{LayoutEpoch, PointId};
 use outrider_proto::rpc;
 use outrider_state::offsite::UnqueuedPoints;
 use outrider_state::pruning::{PruneBatch, outdated};
+use outrider_state::retention::dates::DateConflicts;
 use outrider_state::retention::locks::PointLock;
 use outrider_state::{Outcome, State};
 
@@ -18,6 +19,7 @@ use crate::events::FollowEvent;
 use crate::gc::payload::{GcPayload, payload};
 use crate::layout::controller::was_applied;
 use crate::protection::ProtectionOverview;
+use crate::time::Now;
 use crate::{alarm_rules, leases, offsite, pruning, retention, test_restores, verification};
 
 /// The result of an action.
@@ -39,6 +41,7 @@ pub struct ScanResult(Findings);
 enum Findings {
     Catalogue(rpc::Catalogue),
     FormerPolicies(Vec<Alarm>, Duration),
+    DateConflicts(DateConflicts, Now),
     ExpiredLocks(Vec<(PointId, PointLock)>, Duration),
     ExpiredPoints(Vec<PointId>),
     UnqueuedPoints(Vec<UnqueuedPoints>, Duration),
@@ -57,10 +60,17 @@ pub fn scan(scan: Scan, state: &State) -> ScanResult {
         Scan::ExpiredLocks { began, now_ms } => {
             Findings::ExpiredLocks(retention::locks::expired(state, now_ms), began)
         }
+        Scan::UnqueuedPoints { began } => Findings::UnqueuedPoints(state.unqueued_points(), began),
+        Scan::DateConflicts { began } => {
+            Findings::DateConflicts(state.date_conflicts(began.unix_ms), began)
+        }
+        // A point may have been committed since the dates were last checked.
+        Scan::ExpiredPoints { now_ms } if !state.date_conflicts(now_ms).is_empty() => {
+            Findings::ExpiredPoints(Vec::new())
+        }
         Scan::ExpiredPoints { now_ms } => {
             Findings::ExpiredPoints(offsite::spare_unqueued(state.expired(now_ms), state))
         }
-        Scan::UnqueuedPoints { began } => Findings::UnqueuedPoints(state.unqueued_points(), began),
         Scan::GcMark { layout, now_ms } => {
             Findings::GcMark(Box::new(payload(state, now_ms)), layout)
         }
@@ -173,10 +183,13 @@ impl Controllers {
                     self.locks.end(locks, began, &self.sessions, cx)
                 });
             }
-            Findings::ExpiredPoints(points) => return retention::delete_expired(&points, cx),
             Findings::UnqueuedPoints(unqueued, began) => {
                 return self.offsite.backlog_reviewed(unqueued, began, cx.now);
             }
+            Findings::ExpiredPoints(points) => {
+                return retention::delete_expired(points, &self.timers, cx);
+            }
+            Findings::DateConflicts(found, began) => return self.dates.searched(found, began, cx),
             Findings::GcMark(payload, layout) => {
                 self.gc.begin_marking(*payload, layout, cx.now.unix_ms);
             }

@@ -11,6 +11,7 @@ use outrider_proto::rpc;
 use super::Controllers;
 use crate::alarm::Alarm;
 use crate::clocks::ClockComparison;
+use crate::clocks::timers::Timers;
 use crate::context::Context;
 use crate::layout::repair;
 use crate::offsite::TargetActivity;
@@ -77,7 +78,7 @@ impl Controllers {
     pub fn layout(&self, cx: &Context<'_>) -> Layout {
         let mut layout = cx.state.storage.layout();
         if !layout.moves.is_empty() && self.may_expire(cx) {
-            layout.abandoned = repair::abandoned_points(cx);
+            layout.abandoned = repair::abandoned_points(&self.timers, cx);
         }
         layout.drained = cx.state.storage.drained();
         for node in layout.nodes.iter_mut().chain(&mut layout.drained) {
@@ -85,6 +86,10 @@ impl Controllers {
         }
         layout.drained.retain(|node| node.online);
         layout
+    }
+
+    pub fn timers(&self) -> Timers {
+        self.timers.clone()
     }
 
     pub fn clocks(&self, cx: &Context<'_>) -> ClockComparison {
@@ -160,6 +165,7 @@ impl Controllers {
         alarms.extend(self.sessions.certificate_alarms(cx.now));
         alarms.extend(self.sessions.identity_alarms(cx.now));
         alarms.extend(self.clocks.alarms(&self.sessions));
+        alarms.extend(self.dates.alarm());
         alarms.extend(self.follow.alarms(cx));
         alarms.extend(self.orphan_alarms(cx));
         alarms.extend(self.gc.alarm(cx.now));

@@ -14,6 +14,7 @@ use outrider_state::State;
 use outrider_state::retention::moment;
 
 use crate::alarm::{Alarm, AlarmCode};
+use crate::clocks::timers::Timers;
 use crate::context::Context;
 use crate::layout::steps::blocked;
 use crate::sessions::SessionController;
@@ -25,10 +26,12 @@ const MAX_ABANDONED: usize = 20_000;
 const MAX_NAMED: usize = 5;
 
 /// The damaged points that moves need not wait for any more, provided that points may expire.
-pub(crate) fn abandoned_points(cx: &Context<'_>) -> BTreeSet<PointId> {
+pub(crate) fn abandoned_points(timers: &Timers, cx: &Context<'_>) -> BTreeSet<PointId> {
     let (state, now_ms, delay) = (cx.state, cx.now.unix_ms, cx.settings.retention.delete_delay);
     let is_due = |id: &PointId| {
-        due_ms(state, id, delay).is_some_and(|due| due <= now_ms) && state.may_remove(id, now_ms)
+        let deleted = state.retention.deleted.get(id);
+        let has_waited = deleted.is_some_and(|d| timers.has_passed(d.at_ms, millis(delay)));
+        (has_waited || state.retention.removing.contains_key(id)) && state.may_remove(id, now_ms)
     };
     state.damaged_points().into_iter().filter(is_due).take(MAX_ABANDONED).collect()
 }
@@ -79,7 +82,7 @@ fn describe(state: &State, groups: usize, absent: &[String], delay: Duration) ->
                 "{names} is not connected and may have what deleted, damaged recovery points lack"
             ),
             format!(
-                "these points count until `delete_delay` ends at {}; if the wait outlasts that, other data is missing too: start {names}; \
+                "these points count until `delete_delay` ends at {}, plus any downtime; if the wait outlasts that, other data is missing too: start {names}; \
                  {give_up}",
                 moment(due)
             ),

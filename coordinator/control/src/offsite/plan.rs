@@ -12,6 +12,7 @@ use outrider_state::points::{Point, order};
 
 use super::{JobKind, OffsiteController, RunningJob, TargetWorker, access, start};
 use crate::action::Action;
+use crate::clocks::timers::Timers;
 use crate::context::Context;
 use crate::time::millis;
 
@@ -39,16 +40,22 @@ struct Planner<'a> {
     id: TargetId,
     target: &'a Target,
     worker: &'a mut TargetWorker,
+    timers: &'a Timers,
     cx: &'a Context<'a>,
     actions: &'a mut Vec<Action>,
 }
 
 impl OffsiteController {
-    pub(crate) fn start_jobs(&mut self, expiry: Expiry, cx: &Context<'_>) -> Vec<Action> {
+    pub(crate) fn start_jobs(
+        &mut self,
+        expiry: Expiry,
+        timers: &Timers,
+        cx: &Context<'_>,
+    ) -> Vec<Action> {
         let mut actions = Vec::new();
         for (id, worker) in &mut self.targets {
             let Some(target) = cx.state.offsite.targets.get(id) else { continue };
-            Planner { id: *id, target, worker, cx, actions: &mut actions }.plan(expiry);
+            Planner { id: *id, target, worker, timers, cx, actions: &mut actions }.plan(expiry);
         }
         actions
     }
@@ -161,7 +168,7 @@ impl Planner<'_> {
         // A shorter retention applies after the time in which a deleted point can be undeleted.
         let delay_ms = millis(cx.settings.retention.delete_delay);
         let applies = |policy: &CopyPolicy| {
-            policy.weakened_ms.is_none_or(|at_ms| at_ms.saturating_add(delay_ms) <= cx.now.unix_ms)
+            policy.weakened_ms.is_none_or(|at_ms| self.timers.has_passed(at_ms, delay_ms))
         };
         let mut expired = BTreeSet::new();
         if expiry == Expiry::Allowed {

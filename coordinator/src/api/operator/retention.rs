@@ -1,5 +1,6 @@
 //! Shows and changes the retention of recovery points, for operators.
 
+mod clock;
 pub(super) mod effects;
 mod lost_points;
 mod unusual_change;
@@ -54,24 +55,6 @@ impl OperatorService {
                 old.join(", ")
             ),
         ))
-    }
-
-    /// A deletion is dated by the leader's clock, and its delay counts from that date.
-    async fn check_clock_for_deletion(&self) -> Result<(), Status> {
-        self.leader.wait_for_clocks().await;
-        let clocks = self.leader.ask(outrider_control::Controllers::clocks);
-        let why = if clocks.is_trusted() {
-            return Ok(());
-        } else if clocks.is_empty() {
-            "no host or storage node is connected, so the leading coordinator cannot check its clock; start one"
-        } else if clocks.is_behind() {
-            "the clock of the leading coordinator is behind most others, which would shorten the time in which the points can be \
-             undeleted; correct it"
-        } else {
-            "the clock of the leading coordinator differs from most others, which could delay the removal of the points by as much; \
-             correct it"
-        };
-        Err(status(&error_code::BUSY, format!("{why} (see `outrider status`), and try again")))
     }
 
     pub(super) async fn keep(&self, change: RetentionChange) -> Result<(), Status> {
@@ -171,7 +154,7 @@ impl Retention for OperatorService {
         names.sort();
         let what = format!("delete {}{}", names.join(" "), if r.last { " --last" } else { "" });
         self.check(&change)?;
-        self.check_clock_for_deletion().await?;
+        self.check_clock().await?;
         self.approved(&what, &peer.name).await?;
         self.keep(change).await?;
         self.settled(&what).await?;
@@ -286,6 +269,14 @@ impl Retention for OperatorService {
             tokio::time::sleep(POLL_INTERVAL).await;
         };
         Ok(Response::new(rpc::KeptPoints { storage_nodes, lacking_nodes, ..shown }))
+    }
+
+    async fn confirm_clock(
+        &self,
+        request: Request<rpc::ConfirmClockRequest>,
+    ) -> Result<Response<rpc::ConfirmClockReply>, Status> {
+        self.enter(&request).await?;
+        self.mark_future_points().await.map(Response::new)
     }
 
     async fn list_deleted_points(

@@ -165,6 +165,7 @@ impl State {
             }
         }
         self.spare_points_of_longer_rules(&other);
+        self.retention.dates.misdated.extend(other.retention.dates.misdated);
         self.add_keys(other.keys);
         self.merge_offsite(other.offsite);
         self.adopt_unusual_changes(other.changes);

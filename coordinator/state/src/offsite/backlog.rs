@@ -101,6 +101,7 @@ impl PolicyReview<'_> {
         let unlisted = unlisted.map(|(&id, copy)| RetentionCandidate {
             id,
             taken_ms: copy.taken_ms,
+            misdated: state.is_copy_misdated(&id, copy.taken_ms),
             good: copy.good && self.is_intact(id),
             full: copy.full,
             protected: None,
@@ -109,6 +110,7 @@ impl PolicyReview<'_> {
         let listed = listed.map(|point| RetentionCandidate {
             id: point.id,
             taken_ms: point.taken_ms,
+            misdated: state.is_copy_misdated(&point.id, point.taken_ms),
             good: state.is_good(point),
             full: point.kind == BackupKind::Full,
             protected: state.hold_of(&point.id).map(|hold| hold.why),

@@ -47,6 +47,7 @@ impl State {
                 let candidate = |&(id, copy): &(PointId, &OffsiteCopy)| RetentionCandidate {
                     id,
                     taken_ms: copy.taken_ms,
+                    misdated: self.is_copy_misdated(&id, copy.taken_ms),
                     good: !repository.damaged.contains(&id)
                         && self.points.get(&id).map_or(copy.good, |point| self.is_good(point)),
                     full: copy.full,

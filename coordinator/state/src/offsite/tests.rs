@@ -148,6 +148,24 @@ fn new_backups_do_not_starve_a_slow_copy_of_the_latest_point() {
 }
 
 #[test]
+fn a_copy_takes_no_place_if_it_is_misdated_or_follows_a_recent_jump() {
+    let keep = RetentionRule { hourly: 3, ..RetentionRule::default() };
+    let mut s = Scene::new(CopyPolicySettings { keep, ..keeping(0) });
+    let points = [1, 2, 3, 90].map(|hour| {
+        s.w.now = hour * HOUR_MS;
+        s.copied(1)[0]
+    });
+    assert_eq!(s.expired(), [points[0]].into());
+    s.w.state.retention.dates.timers.jumps.insert(89 * HOUR_MS);
+    assert_eq!(s.expired(), [].into());
+    s.w.state.retention.dates.timers.jumps.clear();
+    s.w.state.forget_removed(&points);
+    let points = s.w.state.date_conflicts(3 * HOUR_MS).future.into_keys().collect();
+    s.w.apply(Change::Retention(Box::new(RetentionChange::MarkMisdated { points })));
+    assert_eq!(s.expired(), [].into());
+}
+
+#[test]
 fn a_copy_expires_only_when_all_of_its_policies_agree() {
     let mut s = Scene::new(keeping(3));
     s.set_policy("long", keeping(5));

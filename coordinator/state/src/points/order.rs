@@ -121,10 +121,9 @@ mod tests {
         assert_eq!(w.state.latest(&vm).map(|point| point.id), Some(points[2]));
         let times = taken_by(&history);
         assert!(times[1] == times[2] && times[2] < 3 * DAY, "{times:?}");
-        let days = |now: u64| -> Vec<u64> {
-            w.state.candidates(&vm, now).iter().map(|point| point.taken_ms / DAY).collect()
-        };
-        assert_eq!(days(3 * DAY), [1, 2, 2]);
-        assert_eq!(days(40 * DAY), [1, 31, 2], "the last one may be of a clock that was behind");
+        let misdated = w.state.candidates(&vm, 3 * DAY).into_iter().map(|point| point.misdated);
+        assert_eq!(Vec::from_iter(misdated), [false, true, false]);
+        let backdated = w.state.date_conflicts(40 * DAY).backdated;
+        assert_eq!(backdated, [points[2]].into(), "it may be of a clock that was behind");
     }
 }

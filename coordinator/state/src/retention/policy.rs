@@ -20,6 +20,8 @@ pub const MIN_POINTS: usize = 3;
 pub struct RetentionCandidate {
     pub id: PointId,
     pub taken_ms: u64,
+    /// Whether `taken_ms` cannot be trusted.
+    pub misdated: bool,
     /// Whether the point is complete beyond doubt.
     pub good: bool,
     /// Whether its backup read everything, and so began a cycle.
@@ -58,6 +60,7 @@ pub enum KeepReason {
     Cycle(u32),
     Of(Period, u32),
     GoodOf(Period),
+    Misdated(Period, u32),
 }
 
 /// Calendar periods.
@@ -120,6 +123,7 @@ impl fmt::Display for KeepReason {
             Self::Cycle(count) => {
                 write!(f, "it belongs to the newest {count} cycles of full backups")
             }
+            Self::Misdated(period, count) => write!(f, "a wrong clock may have dated it, so it is kept until later points fill {count} {}s", period.name()),
             Self::GoodOf(period) => {
                 write!(f, "it is the newest good point of its {}", period.name())
             }
@@ -171,20 +175,7 @@ pub fn judge(
         (Period::Year, rule.yearly),
     ];
     for (period, count) in periods {
-        // For each period, whether a good point of it is kept.
-        let mut seen = BTreeMap::new();
-        for at in newest_first() {
-            let moment = i64::try_from(points[at].taken_ms).unwrap_or(i64::MAX);
-            let moment = Timestamp::from_millisecond(moment).unwrap_or(Timestamp::MAX);
-            let (key, good) = (period.of(&moment.to_zoned(zone.clone())), points[at].good);
-            reasons[at].push(match seen.get(&key) {
-                None if seen.len() >= count as usize => break,
-                None => KeepReason::Of(period, count),
-                Some(false) if good => KeepReason::GoodOf(period),
-                Some(_) => continue,
-            });
-            seen.insert(key, good);
-        }
+        keep_periods(points, period, count, zone, &mut reasons);
     }
     let verdict = |mut why: Vec<KeepReason>| {
         if why.is_empty() && last_run_failed {
@@ -193,6 +184,49 @@ pub fn judge(
         if why.is_empty() { RetentionVerdict::Expire } else { RetentionVerdict::Keep(why) }
     };
     reasons.into_iter().map(verdict).collect()
+}
+
+/// Keeps the newest point of each of the last `count` periods. A misdated point may be the newest of any
+/// of them, so it is kept in addition.
+fn keep_periods(
+    points: &[RetentionCandidate],
+    period: Period,
+    count: u32,
+    zone: &TimeZone,
+    reasons: &mut [Vec<KeepReason>],
+) {
+    let period_of = |point: &RetentionCandidate| {
+        let moment = i64::try_from(point.taken_ms).unwrap_or(i64::MAX);
+        let moment = Timestamp::from_millisecond(moment).unwrap_or(Timestamp::MAX);
+        period.of(&moment.to_zoned(zone.clone()))
+    };
+    // For each period, whether a good point of it is kept.
+    let mut seen = BTreeMap::new();
+    let mut lacks_good = false;
+    for (at, point) in points.iter().enumerate().rev() {
+        let (key, is_full) = (period_of(point), seen.len() >= count as usize);
+        if point.misdated {
+            // A clock that stays wrong must not keep all of its points.
+            let is_superseded = points.get(at + 1).is_some_and(|next| {
+                next.misdated
+                    && next.good
+                    && next.taken_ms >= point.taken_ms
+                    && period_of(next) == key
+            });
+            if !is_superseded && (!is_full || lacks_good) {
+                reasons[at].push(KeepReason::Misdated(period, count));
+            }
+            continue;
+        }
+        reasons[at].push(match seen.get(&key) {
+            None if is_full => break,
+            None => KeepReason::Of(period, count),
+            Some(false) if point.good => KeepReason::GoodOf(period),
+            Some(_) => continue,
+        });
+        seen.insert(key, point.good);
+        lacks_good = !point.good;
+    }
 }
 
 #[cfg(test)]
@@ -206,6 +240,7 @@ mod tests {
         RetentionCandidate {
             id: PointId::random(),
             taken_ms: u64::try_from(at.timestamp().as_millisecond()).expect("after 1970"),
+            misdated: false,
             good: true,
             full: false,
             protected: None,
@@ -280,6 +315,17 @@ mod tests {
     }
 
     #[test]
+    fn misdated_points_take_no_place_and_are_thinned_by_their_own_dates() {
+        let mut points = twice_a_day(6, &TimeZone::UTC);
+        for point in &mut points[4..8] {
+            (point.taken_ms, point.misdated) = (point.taken_ms - 100 * 86_400_000, true);
+        }
+        let daily = |daily| RetentionRule { daily, ..RetentionRule::default() };
+        assert_eq!(kept(&points, daily(3), &TimeZone::UTC), [3, 5, 7, 9, 10, 11]);
+        assert_eq!(kept(&points, daily(2), &TimeZone::UTC), [9, 10, 11]);
+    }
+
+    #[test]
     fn quarters_and_cycles_of_full_backups() {
         let mut points = twice_a_day(200, &TimeZone::UTC);
         // 31 March is day 91, and 30 June is day 182.
@@ -349,7 +395,7 @@ mod tests {
             let points: Vec<RetentionCandidate> = steps.iter().map(|(hours, good, protected)| {
                 at += hours * 1_800_000;
                 let protected = (*protected == 0).then(|| "held".to_owned());
-                RetentionCandidate { id: PointId::random(), taken_ms: at, good: *good, full: hours % 4 == 0, protected }
+                RetentionCandidate { id: PointId::random(), taken_ms: at, misdated: false, good: *good, full: hours % 4 == 0, protected }
             }).collect();
             let verdicts = judge(&points, Some(rule), false, &TimeZone::UTC);
             let stays = |at: usize| verdicts[at] != RetentionVerdict::Expire;

@@ -182,6 +182,7 @@ addTexts({
   "remedy.inherit": ["Continue its history", "Verlauf fortführen", "延续其历史"],
   "remedy.settle": ["Dismiss the cleanup", "Bereinigung verwerfen", "取消清理"],
   "remedy.guardians": ["The keys are saved elsewhere", "Die Schlüssel sind anderswo gesichert", "密钥已另行保存"],
+  "remedy.confirmClock": ["Confirm the clock", "Uhrzeit bestätigen", "确认时钟"],
   "remedy.confirmRecovery": ["Confirm the recovery", "Wiederherstellung bestätigen", "确认恢复"],
   "remedy.confirmGc": ["Confirm the garbage collection", "Speicherbereinigung bestätigen", "确认垃圾回收"],
   "remedy.addTo": ["Add to {group}", "Zu {group} hinzufügen", "加入 {group}"],

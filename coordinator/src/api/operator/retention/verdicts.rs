@@ -1,5 +1,6 @@
 //! Describes why recovery points are kept, and when they are removed.
 
+use outrider_control::clocks::timers::Timers;
 use outrider_proto::ids::{PointId, VmKey};
 use outrider_proto::rpc;
 use outrider_state::State;
@@ -14,6 +15,7 @@ use crate::api::operator::{OperatorService, view};
 pub(crate) struct RetentionContext {
     now: u64,
     delay_ms: u64,
+    timers: Timers,
     kept_by_storage: std::collections::BTreeMap<PointId, String>,
     /// Remaining time of locks that the storage nodes enforce beyond their expiry time.
     overdue_locks: std::collections::BTreeMap<PointId, u64>,
@@ -25,6 +27,7 @@ impl RetentionContext {
         Self {
             now: service.now(),
             delay_ms: u64::try_from(delay.as_millis()).unwrap_or(u64::MAX),
+            timers: service.leader.ask(|c, _| c.timers()),
             kept_by_storage: service.leader.ask(|c, _| c.kept_by_storage()),
             overdue_locks: service.leader.ask(outrider_control::Controllers::overdue_locks),
         }
@@ -82,7 +85,7 @@ impl RetentionContext {
             reasons,
             deleted_by: deleted.by.clone(),
             deleted_unix_ms: deleted.at_ms,
-            removed_after_unix_ms: deleted.at_ms.saturating_add(self.delay_ms),
+            removed_after_unix_ms: self.timers.end_ms(deleted.at_ms, self.delay_ms),
             ..self.listed(state, point)
         }
     }
