@@ -3,6 +3,7 @@
 //! Each story draws on a few families of steps only (swarm testing). With all of them in every story,
 //! no fabric would live long enough for three rare events of one family to meet.
 
+mod clocks;
 mod jobs;
 mod offsite;
 
@@ -34,6 +35,8 @@ const OPTIONAL: &[Family] = &[
     Generator::node_power,
     Generator::network,
     Generator::clock,
+    Generator::shared_clock,
+    Generator::calendar,
     Generator::node_disk,
     Generator::long_outage,
     Generator::busy_collection,

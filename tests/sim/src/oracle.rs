@@ -5,6 +5,7 @@
 
 mod copies;
 mod ledger;
+pub(crate) mod retention;
 mod trees;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -129,6 +130,11 @@ impl Oracle {
     #[must_use]
     pub fn is_locked(&self, point: [u8; 16]) -> bool {
         self.facts.lock().is_locked(point, (self.true_ms)())
+    }
+
+    /// Whether a disk counts down a lock of the point, confirmed or not.
+    pub(crate) fn has_stored_lock(&self, point: [u8; 16]) -> bool {
+        self.facts.lock().has_stored_lock(point, (self.true_ms)())
     }
 
     /// Whether a point was deleted, and no disk has its root record any more.
@@ -274,7 +280,11 @@ impl Facts {
 
     fn is_locked(&self, point: [u8; 16], now_ms: u64) -> bool {
         self.points.get(&point).is_some_and(|known| known.locked_until_ms > now_ms)
-            && self.ledgers().any(|disk| disk.locks.get(&point).is_some_and(|end| *end > now_ms))
+            && self.has_stored_lock(point, now_ms)
+    }
+
+    fn has_stored_lock(&self, point: [u8; 16], now_ms: u64) -> bool {
+        self.ledgers().any(|disk| disk.locks.get(&point).is_some_and(|end| *end > now_ms))
     }
 
     /// A record of a deleted point that nothing else refers to. While any tree is incomplete, the

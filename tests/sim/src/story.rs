@@ -88,6 +88,8 @@ pub enum Fault {
     Noise(u8),
     /// The wall clock of a machine is off by this many seconds.
     Clock(String, i32),
+    /// The wall clocks of all machines of the fabric are off by this many seconds.
+    SharedClock(i32),
     /// The disk of a coordinator or storage node is copied, for a later [`Fault::SetBack`].
     Snapshot(String),
     /// The disk of a coordinator or storage node returns to its last copy.
@@ -187,6 +189,8 @@ pub enum Command {
         #[serde(default)]
         monthly: u8,
     },
+    /// Does nothing while a clock is wrong.
+    ConfirmClock,
     AcceptRetention {
         group: u8,
     },
@@ -328,6 +332,7 @@ impl fmt::Display for Fault {
             Self::Clock(machine, seconds) => {
                 write!(f, "the clock of {machine} is off by {seconds} s")
             }
+            Self::SharedClock(seconds) => write!(f, "all clocks are off by {seconds} s"),
             Self::Snapshot(machine) => write!(f, "the disk of {machine} is copied"),
             Self::SetBack(machine) => write!(f, "the disk of {machine} is set back to its copy"),
             Self::Empty(machine) => write!(f, "{machine} gets an empty disk"),

@@ -2,6 +2,7 @@
 
 mod agent;
 mod bucket;
+mod certificates;
 mod claims;
 mod clocks;
 mod coordinators;
@@ -21,6 +22,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use outrider_process::identity::Validity;
 use outrider_proto::ids::FabricId;
 use outrider_storage::store::DiskType;
 use tokio::task::spawn_local;
@@ -53,6 +55,7 @@ struct World {
     coordinators: Coordinators,
     vms: Arc<Vms>,
     bucket: Bucket,
+    certificates: RefCell<BTreeMap<String, Validity>>,
     /// The running agents, by host.
     agents: RefCell<BTreeMap<String, Rc<Agent>>>,
     /// Storage nodes that were switched on at some time, and not removed.
@@ -67,6 +70,7 @@ pub(crate) async fn run(story: Story) -> Report {
     let tell = async {
         for step in story.steps {
             world.step(step).await;
+            world.renew_certificates();
         }
         world.settle().await;
     };
@@ -91,6 +95,7 @@ impl World {
             coordinators: Coordinators::new(fabric, &shape, &network, &claims, &recorder),
             vms: Arc::new(Vms::new(&shape, &recorder)),
             bucket: Bucket::default(),
+            certificates: RefCell::default(),
             agents: RefCell::default(),
             nodes: RefCell::default(),
             removed: RefCell::default(),
@@ -158,7 +163,7 @@ impl World {
     fn heal(&self) {
         self.recorder.tell("the network works, and all clocks are right".to_owned());
         self.network.heal();
-        self.clocks.correct();
+        self.clocks.set_all(0);
     }
 
     async fn start_all(self: &Rc<Self>) {
@@ -201,8 +206,12 @@ impl World {
             Fault::Cut(a, b) => self.network.cut(a, b),
             Fault::Noise(percent) => self.network.disturb(percent),
             Fault::Clock(machine, seconds) => {
-                self.claims.clock_set(&machine);
+                self.claims.clock_set(!machine.starts_with('c'));
                 self.clocks.set_offset(machine, seconds);
+            }
+            Fault::SharedClock(seconds) => {
+                self.claims.clock_set(true);
+                self.clocks.set_all(seconds);
             }
             Fault::Snapshot(machine) => self.disk_fault(&machine, DiskFault::Snapshot).await,
             Fault::SetBack(machine) => self.disk_fault(&machine, DiskFault::SetBack).await,

@@ -3,17 +3,19 @@
 //! This reads the lists of the state as plain data, and calls none of its rules. It judges by true time
 //! and by the true identity of each VM, neither of which the product knows.
 
+mod expiry;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 use outrider_proto::ids::{JobId, PointId};
 use outrider_state::coordinators::takeover::TakeoverStep;
 use outrider_state::jobs::{Job, Work};
-use outrider_state::retention::RetentionChange;
+use outrider_state::retention::{DeletedPoint, RetentionChange};
 use outrider_state::{Change, State};
 use parking_lot::Mutex;
 
+use self::expiry::ExpiryLedger;
 use super::clocks::Clocks;
 use super::copy_policies::CopyLedger;
 use super::recorder::Recorder;
@@ -23,6 +25,9 @@ use crate::story::Shape;
 
 /// The product trusts a clock that is up to ten minutes off, and two readings may be involved.
 const CLOCK_TOLERANCE_MS: u64 = 21 * 60_000;
+
+/// A deletion is dated when it is proposed, and a paused leader commits it later.
+const PROPOSAL_TOLERANCE_MS: u64 = 60_000;
 
 /// A node that returns to the layout may bring the root record of a removed point.
 const MAX_REPEATED_REMOVALS: usize = 3;
@@ -46,7 +51,7 @@ struct Ledger {
     group: u64,
     /// Whether a clock of a host or a storage node was wrong, so that most clocks may have been.
     has_wrong_witness: bool,
-    has_retention_rule: bool,
+    expiry: ExpiryLedger,
     /// Clones that an operator has declared to be their originals.
     heirs: BTreeMap<usize, usize>,
     is_cleanup_waived: bool,
@@ -164,12 +169,10 @@ impl Claims {
         self.ledger.lock().losses.storage += 1;
     }
 
-    pub(super) fn clock_set(&self, machine: &str) {
-        self.ledger.lock().has_wrong_witness |= !machine.starts_with('c');
-    }
-
-    pub(super) fn retention_rule_set(&self) {
-        self.ledger.lock().has_retention_rule = true;
+    pub(super) fn clock_set(&self, is_witness: bool) {
+        let mut ledger = self.ledger.lock();
+        ledger.has_wrong_witness |= is_witness;
+        ledger.expiry.has_wrong_clock = true;
     }
 
     pub(super) fn heir_declared(&self, clone: usize, original: usize) {
@@ -178,7 +181,9 @@ impl Claims {
 
     pub(super) fn backup_began(&self, point: PointId, checkpoint: Checkpoint) {
         self.copies.lock().backup_began(point, self.clocks.true_ms());
-        self.ledger.lock().history(point).checkpoints.push(checkpoint);
+        let mut ledger = self.ledger.lock();
+        ledger.history(point).checkpoints.push(checkpoint);
+        ledger.expiry.backup_seen(point, self.clocks.true_ms());
     }
 
     /// The committed point that is `age` places before the newest one.
@@ -240,13 +245,6 @@ impl Claims {
         instance
     }
 
-    /// By how much clocks that were ahead together have postponed the deletions of a state.
-    pub(super) fn excused_delay(&self, state: &State) -> Duration {
-        let dates = state.retention.deleted.values().map(|deleted| deleted.at_ms);
-        let latest = dates.max().filter(|_| self.ledger.lock().has_wrong_witness);
-        Duration::from_millis(latest.unwrap_or(0).saturating_sub(self.clocks.true_ms()))
-    }
-
     /// Records that the fabric lists these points for good. A state that was set back forgets deletions.
     pub(super) fn settled(&self, state: &State) {
         for (id, point) in &mut self.ledger.lock().points {
@@ -302,20 +300,19 @@ impl Claims {
         }
         for (id, deleted) in &after.retention.deleted {
             if !is_takeover && !before.retention.deleted.contains_key(id) {
-                self.check_deletion(
-                    ledger,
-                    *id,
-                    &deleted.by,
-                    after.points.of(&deleted.point.vm).count(),
-                );
+                self.check_deletion(ledger, deleted, before, after);
             }
             if !std::mem::replace(&mut ledger.history(*id).is_deleted, true) {
                 self.oracle.deleted(id.to_bytes());
             }
         }
-        for id in after.retention.removing.keys() {
+        self.excuse_uncounted_locks(ledger, before, after);
+        for (id, removing) in &after.retention.removing {
             if !is_takeover && !before.retention.removing.contains_key(id) {
                 self.check_removal(ledger, *id);
+                if let Some(deleted) = before.retention.deleted.get(id) {
+                    self.check_removal_date(ledger, deleted, removing.at_ms);
+                }
                 ledger.history(*id).removers.clone_from(&after.storage.layout.nodes);
             }
         }
@@ -353,13 +350,14 @@ impl Claims {
     fn committed(&self, ledger: &mut Ledger, id: PointId, state: &State) {
         let point = state.points.get(&id).expect("a listed point");
         ledger.committed.push(id);
+        ledger.expiry.backup_seen(id, self.clocks.true_ms());
         ledger.history(id).job = Some(point.job);
         self.recorder.backup(&ledger.label(id), &point.vm_name);
         self.oracle.completed(id.to_bytes(), point.manifest.0);
         if point.hosts.len() > 1 {
             self.recorder.reach("a backup continued on another host");
         }
-        if let Some(lock) = state.retention.locks.get(&id).filter(|_| !ledger.has_wrong_witness) {
+        if let Some(lock) = state.retention.locks.get(&id) {
             let promise = Promise { made: ledger.losses, is_durable: false };
             // A clock that is behind dates the end too early, and no storage node can know.
             let until_ms = lock.until_ms.min(self.clocks.true_ms() + (lock.until_ms - lock.at_ms));
@@ -374,16 +372,23 @@ impl Claims {
         }
     }
 
-    /// `left`: the number of points that its VM still has.
-    fn check_deletion(&self, ledger: &mut Ledger, id: PointId, by: &str, left: usize) {
+    fn check_deletion(
+        &self,
+        ledger: &mut Ledger,
+        deleted: &DeletedPoint,
+        before: &State,
+        after: &State,
+    ) {
+        let (id, by) = (deleted.point.id, &deleted.by);
         let (label, losses, now_ms) = (ledger.label(id), ledger.losses, self.clocks.true_ms());
         self.recorder.tell(format!("{label} is deleted by {by}"));
         if by == "retention" {
             self.recorder.reach("retention deleted a point");
-            if !ledger.has_retention_rule || left < 3 {
+            self.check_expiry(ledger, deleted, before);
+            let left = after.points.of(&deleted.point.vm).count();
+            if left < 3 {
                 let text = format!("{label} expired, and its VM has {left} points left");
-                self.recorder
-                    .fail("only a retention policy expires points, and never the last three", text);
+                self.recorder.fail("a VM's last three points never expire", text);
             }
         }
         let point = ledger.history(id);
@@ -396,8 +401,7 @@ impl Claims {
     }
 
     fn check_removal(&self, ledger: &mut Ledger, id: PointId) {
-        let (label, losses, has_wrong_witness) =
-            (ledger.label(id), ledger.losses, ledger.has_wrong_witness);
+        let (label, losses) = (ledger.label(id), ledger.losses);
         self.recorder.tell(format!("the removal of {label} begins"));
         let point = ledger.history(id);
         point.repeats =
@@ -411,10 +415,25 @@ impl Claims {
             &format!("the removal of {label} began"),
         );
         let waited_ms = self.clocks.true_ms() - point.deleted_ms.unwrap_or(0);
-        if waited_ms + CLOCK_TOLERANCE_MS < self.delete_delay_ms && !has_wrong_witness {
+        if waited_ms + PROPOSAL_TOLERANCE_MS < self.delete_delay_ms {
             let text =
                 format!("the removal of {label} began {} s after its deletion", waited_ms / 1000);
             self.recorder.fail("a deleted point can be undeleted for delete_delay", text);
+        }
+    }
+
+    /// A lock that no storage node has counted from its start has only its date, which most clocks
+    /// together can pass.
+    fn excuse_uncounted_locks(&self, ledger: &mut Ledger, before: &State, after: &State) {
+        let (losses, has_wrong_witness) = (ledger.losses, ledger.has_wrong_witness);
+        for id in before.retention.locks.keys().filter(|id| !after.retention.locks.contains_key(id))
+        {
+            if has_wrong_witness && !self.oracle.has_stored_lock(id.to_bytes()) {
+                ledger
+                    .history(*id)
+                    .lock
+                    .take_if(|(lock, _)| !lock.is_durable || lock.made.storage != losses.storage);
+            }
         }
     }
 
@@ -441,6 +460,7 @@ impl Claims {
             },
             Change::Retention(change) => match **change {
                 RetentionChange::AdoptLocks { .. } => "a lock was read back from storage",
+                RetentionChange::MarkMisdated { .. } => "a point was marked as misdated",
                 RetentionChange::EndLocks { .. } => "a lock ended",
                 RetentionChange::Removed { .. } => "a point was removed",
                 _ => return,

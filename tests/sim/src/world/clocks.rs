@@ -20,6 +20,8 @@ pub(super) struct Clocks {
     skipped: Mutex<Duration>,
     /// By how much the wall clock of each machine is ahead, seconds.
     offsets: Mutex<BTreeMap<String, i32>>,
+    /// The same for all other machines of the fabric.
+    shared_offset: Mutex<i32>,
 }
 
 struct MachineClock {
@@ -30,7 +32,12 @@ struct MachineClock {
 
 impl Clocks {
     pub(super) fn new() -> Self {
-        Self { began: Instant::now(), skipped: Mutex::default(), offsets: Mutex::default() }
+        Self {
+            began: Instant::now(),
+            skipped: Mutex::default(),
+            offsets: Mutex::default(),
+            shared_offset: Mutex::default(),
+        }
     }
 
     /// The clock of a process that starts on this machine now.
@@ -60,8 +67,20 @@ impl Clocks {
         self.offsets.lock().insert(machine, seconds);
     }
 
-    pub(super) fn correct(&self) {
+    pub(super) fn set_all(&self, seconds: i32) {
         self.offsets.lock().clear();
+        *self.shared_offset.lock() = seconds;
+    }
+
+    pub(super) fn are_right(&self) -> bool {
+        self.offsets.lock().is_empty() && *self.shared_offset.lock() == 0
+    }
+
+    /// What the wall clock of a machine shows, Unix milliseconds.
+    pub(super) fn shown_ms(&self, machine: &str) -> u64 {
+        let offset =
+            self.offsets.lock().get(machine).copied().unwrap_or(*self.shared_offset.lock());
+        self.true_ms().saturating_add_signed(i64::from(offset) * 1000)
     }
 }
 
@@ -71,7 +90,6 @@ impl Clock for MachineClock {
     }
 
     fn unix_millis(&self) -> u64 {
-        let offset = self.clocks.offsets.lock().get(&self.machine).copied().unwrap_or(0);
-        self.clocks.true_ms().saturating_add_signed(i64::from(offset) * 1000)
+        self.clocks.shown_ms(&self.machine)
     }
 }

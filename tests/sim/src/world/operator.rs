@@ -16,6 +16,7 @@ use tonic::Status;
 
 use super::World;
 use super::rpc::{Method, method};
+use crate::oracle::retention::KeepRule;
 use crate::storage::DiskFault;
 use crate::story::Command;
 
@@ -107,16 +108,31 @@ impl World {
                 self.order(method!(RetentionClient::release_points), request).await
             }
             Command::Lock { days, .. } => {
-                let until_unix_ms = self.clocks.true_ms() + u64::from(days) * DAY_MS;
+                let until_unix_ms = self.clocks.shown_ms(OPERATOR) + u64::from(days) * DAY_MS;
+                // The promise is the time that is left by the leader's clock.
+                let clocks =
+                    self.coordinators.ids().map(|id| self.clocks.shown_ms(&format!("c{id}")));
+                let left_ms = until_unix_ms.saturating_sub(clocks.max().unwrap_or(0));
+                let end_ms = self.clocks.true_ms() + left_ms;
                 let request = rpc::PointsRequest { until_unix_ms, ..request };
                 let kept = self.ask(method!(RetentionClient::lock_points), request).await?;
                 if kept.lacking_nodes.is_empty() && !kept.storage_nodes.is_empty() {
-                    self.claims.locked(point, until_unix_ms);
+                    self.claims.locked(point, end_ms);
                 }
                 Ok(())
             }
             _ => unreachable!("{command:?} names no point"),
         }
+    }
+
+    async fn confirm_clock(&self) -> Result<(), Status> {
+        let is_clear = self.clocks.are_right() && self.coordinators.log.leaders().len() == 1;
+        let state = self.coordinators.state().filter(|_| is_clear);
+        let state = state
+            .ok_or_else(|| Status::aborted("a clock is wrong, or there is no single leader"))?;
+        self.order(method!(RetentionClient::confirm_clock), rpc::ConfirmClockRequest {}).await?;
+        self.claims.clock_confirmed(&state);
+        Ok(())
     }
 
     async fn operate_on_fabric(self: &Rc<Self>, command: Command) -> Result<(), Status> {
@@ -168,19 +184,15 @@ impl World {
                 self.delete_group(group_name(group), delete_points).await
             }
             Command::Keep { group, last, daily, monthly } => {
-                if last + daily + monthly > 0 {
-                    self.claims.retention_rule_set();
-                }
-                let rule = rpc::RetentionRule {
-                    last: last.into(),
-                    daily: daily.into(),
-                    monthly: monthly.into(),
-                    ..Default::default()
-                };
+                let (last, daily, monthly) = (last.into(), daily.into(), monthly.into());
+                self.claims
+                    .retention_rule_set(group_name(group), KeepRule { last, daily, monthly });
+                let rule = rpc::RetentionRule { last, daily, monthly, ..Default::default() };
                 let request =
                     rpc::SetRetentionRequest { group: group_name(group), rule: Some(rule) };
                 self.order(method!(RetentionClient::set_retention), request).await
             }
+            Command::ConfirmClock => self.confirm_clock().await,
             Command::AcceptRetention { group } => {
                 let request =
                     rpc::AcceptRetentionRequest { group: group_name(group), vm: String::new() };

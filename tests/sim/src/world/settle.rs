@@ -93,7 +93,7 @@ impl World {
             }
             is_verified = !self.oracle.has_lost_data() || round % 4 != 0;
             if round % 2 == 0 {
-                self.skip(ROUND_SKIP + self.claims.excused_delay(&state));
+                self.skip(ROUND_SKIP);
             }
             if let Ok(gc) = self.gc_status(true).await {
                 self.give_up_lost_point(&gc.next).await;
@@ -174,6 +174,9 @@ impl World {
         if has_alarm("no-layout") {
             self.start_new_node().await;
             return Err("there is no layout".to_owned());
+        }
+        if has_alarm("clock-behind") {
+            self.operate(Command::ConfirmClock).await;
         }
         if has_alarm("recovery-unconfirmed") {
             self.operate(Command::ConfirmRecovery).await;
