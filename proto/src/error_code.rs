@@ -84,6 +84,7 @@ codes! {
     NOT_REVOKED = "OUT-C-0091", Refused, "The certificate cannot be revoked, or was not.", "Compare the role, name and key with the list that `outrider fabric revoked` prints; use another identity to revoke your own.";
     STORAGE_FULL = "OUT-S-0001", Refused, "A storage node has no space left.", "Add storage, or let retention remove points.";
     LAYOUT_REFUSED = "OUT-S-0081", Refused, "The storage nodes cannot be used in this way.", "Check the storage nodes with `outrider storage list`, start those that are down, and add nodes or zones if there are too few for the replicas.";
+    STORAGE_EMPTY = "OUT-S-0082", Refused, "A storage node that held data has found its data folder empty.", "Mount its disk. If the disk was replaced or is lost, run `outrider storage accept-empty NODE`.";
     STORAGE_UNREACHABLE = "OUT-S-0002", Retry, "Too few storage nodes can be reached.", "Start the storage nodes named; check that UDP to their port is not blocked.";
     CHUNK_LOST = "OUT-S-0003", Broken, "No replica has a readable copy of a chunk.", "Start the storage nodes that are down; if none has it, back the VM up again and restore another point.";
     DENIED = "OUT-S-0004", Refused, "Certificate or ticket does not allow this.", "Check that the certificate was issued by this fabric for this role and host.";

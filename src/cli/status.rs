@@ -147,7 +147,7 @@ fn show(s: &rpc::StatusReply, alarms: &[rpc::Alarm]) {
         [
             node.name,
             node.zone,
-            if node.online || s.stale { n.state.clone() } else { "offline".to_owned() },
+            n.state.clone(),
             n.chunks.to_string(),
             bytes(n.stored_bytes),
             bytes(n.free_bytes),

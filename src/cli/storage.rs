@@ -44,6 +44,14 @@ pub(crate) enum StorageCommand {
     Remove(layout::Remove),
     /// Replace a storage node, running or not, with a new one
     Replace(layout::Replace),
+    /// Let a storage node continue with an empty data folder, because its disk was replaced or is lost. If the disk is
+    /// only not mounted, mount it instead
+    AcceptEmpty {
+        /// The storage node
+        node: String,
+        #[command(flatten)]
+        connection: Connection,
+    },
     /// Set a storage node's capacity, overriding its configuration
     SetCapacity(layout::SetCapacity),
     /// Set a storage node's zone (failure domain), overriding its configuration; replicas go to different zones where possible
@@ -81,6 +89,9 @@ pub(super) async fn run(command: StorageCommand, json: bool) -> CommandResult {
         StorageCommand::Drain(args) => layout::drain(args, json).await,
         StorageCommand::Remove(args) => layout::remove(args, json).await,
         StorageCommand::Replace(args) => layout::replace(args, json).await,
+        StorageCommand::AcceptEmpty { node, connection } => {
+            layout::accept_empty(&node, &connection, json).await
+        }
         StorageCommand::SetCapacity(args) => layout::set_capacity(args, json).await,
         StorageCommand::SetZone(args) => layout::set_zone(args, json).await,
         StorageCommand::Scale(command) => scale::run(command, json).await,

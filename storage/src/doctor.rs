@@ -1,14 +1,17 @@
 //! Implements `outrider storage doctor`, which checks whether a storage node can run on this
 //! machine with its configuration. It only reads.
 
+use std::path::Path;
 use std::time::Duration;
 
+use outrider_format::watermark;
 use outrider_process::doctor::{self, Finding, Protocol, Verdict};
 use outrider_process::identity::PeerName;
 use outrider_process::io::fs::DirLock;
 use outrider_proto::role::Role;
 
 use crate::config::Config;
+use crate::empty_folder::{lacks_segments, refusal};
 use crate::node::RENEWED_CERTIFICATE_DIR;
 
 /// Every barrier of a backup waits for a sync. With a slower disk, the disk limits the speed of
@@ -26,6 +29,7 @@ pub async fn examine(config: &Config) -> Vec<Finding> {
     let (found, identity) = doctor::identity(&config.identity_dir, Some(&spare), &wanted, false);
     let mut out = vec![found];
     out.push(doctor::folder("data_dir", &config.data_dir, config.limits.min_free.as_u64()));
+    out.extend(segments(&config.data_dir));
     out.extend(config.index_dir.iter().map(|dir| doctor::folder("index_dir", dir, 0)));
     out.extend(doctor::owners(&config.identity_dir, &config.data_dir));
     out.extend(doctor::disk(&config.data_dir, SLOW_SYNC));
@@ -39,6 +43,24 @@ pub async fn examine(config: &Config) -> Vec<Finding> {
         out.extend(doctor::any_coordinator(&config.coordinators, &identity).await);
     }
     out
+}
+
+/// Checks for a disk that is not mounted.
+fn segments(dir: &Path) -> Option<Finding> {
+    if !lacks_segments(dir) {
+        return None;
+    }
+    let path = dir.join("segments");
+    let (verdict, detail) = match refusal(dir) {
+        Some(refusal) => (Verdict::Stops, refusal),
+        None if path.join(watermark::FILE_NAME).exists() => return None,
+        None => {
+            let detail =
+                "is empty, as on a new node; if this one has held data: is its disk mounted?";
+            (Verdict::Differs, detail.to_owned())
+        }
+    };
+    Some(Finding::new("folders", format!("segments {}", path.display()), verdict, detail))
 }
 
 /// Checks the address that agents and other storage nodes will use.

@@ -53,7 +53,7 @@ pub use self::lost_pages::DamagedTree;
 use self::lost_pages::RootHistory;
 use self::mark::{MarkCoverage, MarkError, Marker, PointTree};
 use self::marks::MarkSet;
-pub use self::protocol::{GcOrder, GcProgress, GcStep};
+pub use self::protocol::{CompactionFailure, GcOrder, GcProgress, GcStep};
 use self::throttle::GcThrottle;
 use self::unfinished::UnfinishedJobs;
 
@@ -183,8 +183,10 @@ impl GarbageCollector {
                 });
                 return;
             }
-            self.progress
-                .send_replace(GcProgress { collection: order.collection, ..GcProgress::default() });
+            self.progress.send_modify(|now| {
+                let (collection, compaction) = (order.collection, now.compaction.take());
+                *now = GcProgress { collection, compaction, ..GcProgress::default() };
+            });
         }
         while self.progress.borrow().reached < order.step {
             let step = self.progress.borrow().reached;
@@ -399,12 +401,14 @@ impl GarbageCollector {
             })
             .await?;
         }
-        let freed = compact::compact(&self.store, &live, self.rate, &throttle, self).await?;
+        let (freed, failure) =
+            compact::compact(&self.store, &live, self.rate, &throttle, self).await?;
         work.defragmented = defragmented;
         work.reset();
         self.progress.send_modify(|now| {
             now.freed_bytes = freed;
-            now.reclaimable_bytes = 0;
+            now.reclaimable_bytes = failure.as_ref().map_or(0, |failure| failure.garbage_bytes);
+            now.compaction = failure;
         });
         tracing::info!(freed_bytes = freed, "garbage collection finished");
         self.reached(GcStep::Sweep, "");

@@ -22,7 +22,9 @@ pub use self::lsm::LsmTable;
 pub use self::overlay::OverlayTable;
 use self::rows::{COUNT_KEY, chunk_key, list_key, read_key, read_number, read_place, through_key};
 use self::summary::{BYTES_PER_ID, Summary};
+pub(crate) use self::table::AFTER_ALL;
 pub use self::table::{Batch, MemoryTable, Row, SledTable, Table};
+use crate::segment::binding::Binding;
 
 /// The position of an entry. Positions are ordered as on the disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -227,6 +229,18 @@ impl ChunkIndex {
     /// Makes the index durable.
     pub fn flush(&self) -> Result<(), IndexError> {
         self.table.flush()
+    }
+
+    pub(crate) fn binding(&self) -> Binding<'_> {
+        Binding(&*self.table)
+    }
+
+    /// Removes everything.
+    pub(crate) fn clear(&self) -> Result<(), IndexError> {
+        let _changing = self.changing.lock();
+        self.summaries.iter().for_each(|summary| *summary.write() = None);
+        self.count.store(0, Ordering::Relaxed);
+        self.table.clear()
     }
 
     /// Applies a batch that contains the `added` ids, and removes the others.

@@ -4,6 +4,7 @@
 //! | --- | --- |
 //! | [`node`], [`config`] | assembles and runs a node; [`run`] |
 //! | [`doctor`] | checks whether a node can run on this machine |
+//! | [`empty_folder`] | holds back a node whose disk may not be mounted |
 //! | [`server`] | sessions and requests over QUIC |
 //! | [`put_windows`] | tracks the puts that receipts may confirm |
 //! | [`peers`], [`catch_up`] | other replicas: forwards records to them, fetches missing ones from them |
@@ -21,6 +22,7 @@
 pub mod catch_up;
 pub mod config;
 pub mod doctor;
+pub mod empty_folder;
 pub mod error;
 pub mod gc;
 pub mod index;

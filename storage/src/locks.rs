@@ -172,10 +172,11 @@ impl PointLocks {
     fn keep(&self) -> Result<(), FsError> {
         let mut state = self.lock();
         let now = self.ran(&state);
-        state.locks.retain(|_, lock| lock.ends_ms > now);
-        if state.locks.is_empty() && !self.path.exists() {
+        // The file may be that of a disk that was mounted over an empty data folder.
+        if state.locks.is_empty() && state.revision == state.received {
             return Ok(());
         }
+        state.locks.retain(|_, lock| lock.ends_ms > now);
         self.save(&mut state)
     }
 

@@ -5,16 +5,14 @@ use std::collections::BTreeSet;
 
 use outrider_format::entry::Name;
 use outrider_format::segment::SegmentNumber;
-use outrider_proto::frame::MAX_KEY_LEN;
 use outrider_proto::ids::ChunkId;
 use outrider_proto::wire::{DecodeError, Put, Reader};
 
-use crate::index::{IndexError, Location, Row, SledTable, Table};
+use crate::index::{AFTER_ALL, IndexError, Location, Row, SledTable, Table};
+use crate::segment::binding::Binding;
 
 /// Number of leading key bytes that a fence covers: the id of a job or point.
 pub const FENCED_LEN: usize = 16;
-/// Sorts after every key.
-const AFTER_ALL: [u8; MAX_KEY_LEN + 2] = [u8::MAX; MAX_KEY_LEN + 2];
 /// Number of names that are read at once in a pass over the table.
 const NAME_BATCH: usize = 4096;
 
@@ -37,6 +35,7 @@ pub struct NamedTable {
     fences: Box<dyn Table>,
     /// The sealed segments whose names are all in the table.
     scanned: Box<dyn Table>,
+    anchors: Box<dyn Table>,
 }
 
 /// The key under which the table stores a name's fence.
@@ -52,12 +51,33 @@ impl NamedTable {
     /// [`IndexError`].
     pub fn open(db: &sled::Db) -> Result<Self, IndexError> {
         let table = |name| SledTable::named(db, name).map(Box::new);
-        Ok(Self { names: table("names")?, fences: table("fences")?, scanned: table("scanned")? })
+        Ok(Self {
+            names: table("names")?,
+            fences: table("fences")?,
+            scanned: table("scanned")?,
+            anchors: table("anchors")?,
+        })
     }
 
     /// Opens the table in those that `table` returns for their names.
     pub(crate) fn in_tables(table: &dyn Fn(&'static str) -> Box<dyn Table>) -> Self {
-        Self { names: table("names"), fences: table("fences"), scanned: table("scanned") }
+        Self {
+            names: table("names"),
+            fences: table("fences"),
+            scanned: table("scanned"),
+            anchors: table("anchors"),
+        }
+    }
+
+    pub(crate) fn binding(&self) -> Binding<'_> {
+        Binding(&*self.anchors)
+    }
+
+    /// Removes everything.
+    pub(crate) fn clear(&self) -> Result<(), IndexError> {
+        [&self.anchors, &self.scanned, &self.names, &self.fences]
+            .iter()
+            .try_for_each(|table| table.clear())
     }
 
     /// Whether all names of a sealed segment were added. The chunk index cannot say that, because

@@ -27,6 +27,7 @@ use crate::catch_up::CatchUp;
 use crate::catch_up::audit::Auditor;
 use crate::catch_up::layout_progress::LayoutProgress;
 use crate::config::Config;
+use crate::empty_folder::EmptyFolderGate;
 use crate::error::OpenError;
 use crate::gc::{GarbageCollector, GcOrder, GcProgress};
 use crate::locks::PointLocks;
@@ -172,11 +173,11 @@ impl StorageServer {
         metrics: &mut Metrics,
         tasks: TaskGroup,
     ) -> Result<Self, StorageError> {
-        Self::start_above(NodeIncarnation(0), disk, config, identity, metrics, tasks).await
+        Self::start_above(None, disk, config, identity, metrics, tasks).await
     }
 
     async fn start_above(
-        registered_incarnation: NodeIncarnation,
+        registered_incarnation: Option<NodeIncarnation>,
         disk: Arc<dyn Disk>,
         config: &Config,
         identity: Arc<Identity>,
@@ -253,7 +254,7 @@ impl StorageServer {
             disk_type: config.disk_type,
             read_ahead_memory: limits.read_ahead_memory.as_u64(),
             table_cache: limits.table_cache.as_u64(),
-            registered_incarnation,
+            registered_incarnation: registered_incarnation.unwrap_or(NodeIncarnation(0)),
             tables,
             clock: Arc::clone(&clock),
             ..StoreConfig::new(config.fabric, config.name.clone())
@@ -263,6 +264,8 @@ impl StorageServer {
             .await
             .map_err(|_| StorageError::Ended { name: config.name.clone() })??;
         let store = Arc::new(store);
+        let must_ask = registered_incarnation.is_some() && store.status().segments == 0;
+        let gate = EmptyFolderGate::new(&config.data_dir, must_ask);
         tasks.spawn("load-index", Arc::clone(&store).load_index(tasks.token()));
         let generation = Arc::new(Generation::open(&config.data_dir)?);
         let state_backups = Arc::new(StateBackups::open(&config.data_dir, generation)?);
@@ -290,6 +293,7 @@ impl StorageServer {
             store: Arc::clone(&store),
             state_backups: Arc::clone(&state_backups),
             locks: Arc::clone(&locks),
+            gate: gate.clone(),
             windows: PutWindows::new(limits.windows),
             peers: Arc::clone(&peers),
             layout: layout_view.clone(),
@@ -326,7 +330,10 @@ impl StorageServer {
             metrics: storage_metrics.clone(),
             rate: limits.catch_up_rate.as_u64(),
         };
-        tasks.spawn("repair", repairer.run(tasks.token()));
+        tasks.spawn(
+            "repair",
+            gate.clone().then(tasks.token(), Box::pin(repairer.run(tasks.token()))),
+        );
         let checks = EarlyChecks {
             name: config.name.clone(),
             store: Arc::clone(&store),
@@ -352,7 +359,7 @@ impl StorageServer {
             interval: config.scrub_interval,
             rate: limits.scrub_rate.as_u64(),
         };
-        tasks.spawn("scrub", scrub.run(tasks.token()));
+        tasks.spawn("scrub", gate.clone().then(tasks.token(), Box::pin(scrub.run(tasks.token()))));
         let auditor = Auditor {
             name: config.name.clone(),
             store: Arc::clone(&store),
@@ -376,7 +383,10 @@ impl StorageServer {
             every: limits.catch_up_every,
         };
         if !config.read_only {
-            tasks.spawn("catch-up", catch_up.run(tasks.token()));
+            tasks.spawn(
+                "catch-up",
+                gate.clone().then(tasks.token(), Box::pin(catch_up.run(tasks.token()))),
+            );
         }
         let advertised = if config.advertise.is_empty() {
             vec![address.to_string()]

@@ -14,15 +14,18 @@ use outrider_process::io::disk::Disk;
 use outrider_process::runtime::backoff::Backoff;
 use outrider_process::runtime::blocking;
 use outrider_process::runtime::clock::Clock;
+use outrider_proto::error_code::STORAGE_EMPTY;
 use outrider_proto::ids::{ChunkId, FabricId, JobId, LayoutEpoch, NodeIncarnation};
 use outrider_proto::layout::{Layout, StorageNode};
 use outrider_proto::model::parse;
 use outrider_proto::rpc;
+use outrider_proto::status::detail;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
 use crate::catch_up::layout_progress::LayoutProgress;
+use crate::empty_folder::EmptyFolderGate;
 use crate::gc::removal::RootRemover;
 use crate::gc::{self, DamagedTree, GcOrder, GcProgress, GcStep};
 use crate::locks::NewLock;
@@ -59,6 +62,8 @@ pub struct Registry {
     /// Backups of the coordinators' state, which are reported. They also remember the fabric's
     /// generation.
     pub state_backups: Arc<StateBackups>,
+    /// Opens when a leader accepts the node.
+    pub gate: EmptyFolderGate,
     /// Channels of garbage collection.
     pub gc: GcChannels,
     /// Channels of the scrub.
@@ -129,6 +134,9 @@ impl Registry {
                     let _ = self.outranked.try_send(known);
                     return token.cancelled().await;
                 }
+                if detail(&status).is_some_and(|found| found.code == STORAGE_EMPTY.code) {
+                    self.gate.record_refusal(status.message());
+                }
                 // Only a refusal that another coordinator would repeat is logged, and only once.
                 if !self.leader.learn_from_stream(&status) && refusal != status.message() {
                     tracing::error!(
@@ -152,6 +160,7 @@ impl Registry {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             generation: self.state_backups.generation().highest(),
             holds_data: !self.state_backups.is_empty() || self.store.status().chunks > 0,
+            is_empty: self.gate.is_closed(),
             collects: gc::PROTOCOL_VERSION,
             reports_locks: true,
             runs_target_jobs: self.targets.is_some(),
@@ -160,6 +169,7 @@ impl Registry {
         self.send(&up, rpc::storage_up::What::Hello(hello)).await?;
         let mut down = self.leader.attach(outgoing).await?;
         *was_accepted = true;
+        self.gate.open();
         tracing::info!(leader = self.leader.target(), "attached to the leader");
         let mut reports = tokio::time::interval(self.every);
         let mut progress = self.gc.progress.clone();
@@ -367,7 +377,7 @@ impl Registry {
             catching_up_ids: u64::try_from(self.metrics.catching_up.get()).unwrap_or(0),
             damaged_records: status.damaged,
             state_copies: self.state_backups.count(),
-            collection: Some(write_progress(collection)),
+            collection: Some(write_progress(collection, &self.store)),
             locks_revision: self.gc.remover.locks.revision(),
             layout: Some((&*self.followed.borrow()).into()),
             scrub: Some(wire::progress(&self.scrubbing.progress.borrow())),
@@ -420,7 +430,7 @@ fn read_order(order: &rpc::CollectionOrder) -> Result<GcOrder, Status> {
     })
 }
 
-fn write_progress(progress: GcProgress) -> rpc::CollectionProgress {
+fn write_progress(progress: GcProgress, store: &Store) -> rpc::CollectionProgress {
     let reached = match progress.reached {
         GcStep::None => rpc::CollectionStep::None,
         GcStep::Mark => rpc::CollectionStep::Mark,
@@ -441,6 +451,11 @@ fn write_progress(progress: GcProgress) -> rpc::CollectionProgress {
         retained_bytes: progress.retained_bytes,
         worst_permille: progress.worst_permille,
         problem: progress.problem,
+        compaction: progress.compaction.map(|failure| rpc::CompactionFailure {
+            garbage_bytes: failure.garbage_bytes,
+            missing_bytes: failure.needed_bytes.map(|bytes| store.compaction_shortfall(bytes)),
+            error: failure.error.unwrap_or_default(),
+        }),
         phase: progress.phase.to_owned(),
     }
 }

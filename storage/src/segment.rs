@@ -1,5 +1,6 @@
 //! The segment files of a store.
 
+pub(crate) mod binding;
 pub mod reader;
 pub mod recovery;
 pub mod writer;

@@ -27,6 +27,7 @@ use quinn::{Connection, Endpoint, SendStream};
 use tokio::sync::watch;
 use tracing::Instrument;
 
+use crate::empty_folder::EmptyFolderGate;
 use crate::error::StoreError;
 use crate::locks::PointLocks;
 use crate::metrics::StorageMetrics;
@@ -59,6 +60,8 @@ pub struct RequestContext {
     pub state_backups: Arc<StateBackups>,
     /// Locks of recovery points.
     pub locks: Arc<PointLocks>,
+    /// Closed while the disk may not be mounted.
+    pub gate: EmptyFolderGate,
     /// Put windows that are open or were confirmed.
     pub windows: PutWindows,
     /// Other nodes.

@@ -47,6 +47,7 @@ use self::gc::CondemnedSet;
 use self::opening::StoreParts;
 use self::read_ahead::ReadAhead;
 use self::reserve::{Reserve, has_room};
+pub use self::space::ReopenReason;
 
 /// A record to append, with its provenance.
 #[derive(Debug, Clone)]
@@ -85,7 +86,15 @@ pub struct StoreStatus {
 /// Why a store accepts no more writes.
 struct WriteFailure {
     why: String,
-    out_of_space: bool,
+    cause: FailureCause,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum FailureCause {
+    DiskError,
+    OutOfSpace,
+    /// Another folder has taken the place of the segments.
+    Displaced,
 }
 
 pub(crate) struct StoreState {
@@ -95,6 +104,8 @@ pub(crate) struct StoreState {
     failed: OnceLock<WriteFailure>,
     stored_bytes: AtomicU64,
     free_bytes: AtomicU64,
+    /// Free space with the reserve file, bytes.
+    available_bytes: AtomicU64,
     segments: AtomicU64,
     damaged: AtomicU64,
     commits: AtomicU64,
@@ -161,7 +172,7 @@ impl Store {
         if set.place().frozen {
             tracing::error!(path = %dir.display(), "the disk is full: this node serves only reads until there is space");
             let why = "no space was left at its start".to_owned();
-            failed.get_or_init(|| WriteFailure { why, out_of_space: true });
+            failed.get_or_init(|| WriteFailure { why, cause: FailureCause::OutOfSpace });
         }
         tracing::info!(
             %incarnation,
@@ -178,6 +189,7 @@ impl Store {
             failed,
             stored_bytes: AtomicU64::new(report.stored_bytes),
             free_bytes: AtomicU64::new(u64::MAX),
+            available_bytes: AtomicU64::new(u64::MAX),
             segments: AtomicU64::new(0),
             damaged: AtomicU64::new(report.damage.len() as u64),
             commits: AtomicU64::new(0),
@@ -459,9 +471,13 @@ impl StoreState {
         self.failed.get().map_or(Ok(()), |failure| Err(self.failure(failure)))
     }
 
-    fn failure(&self, WriteFailure { why, out_of_space }: &WriteFailure) -> StoreError {
+    fn failure(&self, WriteFailure { why, cause }: &WriteFailure) -> StoreError {
         let node = self.config.node.clone();
-        StoreError::Failed { node, why: why.clone(), out_of_space: *out_of_space }
+        StoreError::Failed {
+            node,
+            why: why.clone(),
+            out_of_space: *cause == FailureCause::OutOfSpace,
+        }
     }
 
     fn tables(&self, error: &IndexError) -> StoreError {

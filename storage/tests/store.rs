@@ -5,6 +5,8 @@ mod cluster;
 mod crash_disk;
 #[path = "store/hard_disks.rs"]
 mod hard_disks;
+#[path = "store/other_segments.rs"]
+mod other_segments;
 
 use std::io;
 use std::path::{Path, PathBuf};

@@ -6,5 +6,6 @@ pub(crate) mod hard_disks;
 pub(crate) mod key_records;
 pub(crate) mod last_replica;
 pub(crate) mod layout;
+pub(crate) mod missing_disks;
 pub(crate) mod node_loss;
 pub(crate) mod scrub;

@@ -8,7 +8,8 @@ use std::path::{Path, PathBuf};
 
 use outrider_proto::rpc;
 
-use crate::Fabric;
+use crate::command::cli;
+use crate::{Fabric, eventually};
 
 const SEGMENT_HEADER: usize = 64;
 const ENTRY_PREFIX: usize = 48;
@@ -133,6 +134,19 @@ impl Fabric {
     pub fn empty_storage(&mut self, place: usize) {
         self.storage[place].kill();
         std::fs::remove_dir_all(self.storage_dir(place)).expect("removed");
+    }
+
+    /// Answers a storage node that has started with an empty disk.
+    pub async fn accept_empty_storage(&self, name: &str) {
+        eventually("the empty disk is accepted", async || {
+            let outcome = cli(self, &["storage", "accept-empty", name]);
+            // The leader does not ask if it has never seen data there.
+            let files =
+                std::fs::read_dir(self.storage_dir(self.storage_place(name)).join("segments"));
+            let is_filling = files.is_ok_and(|files| files.count() > 1);
+            if outcome.code == Some(0) || is_filling { Ok(()) } else { Err(outcome.stderr) }
+        })
+        .await;
     }
 
     /// Kills a storage node and takes a snapshot of its disk.

@@ -31,6 +31,12 @@ impl Operator {
         ask!(self, StorageLayoutClient, change_layout, request)
     }
 
+    /// Lets a storage node continue with an empty data folder.
+    pub async fn accept_empty_node(&self, node: &str) -> Result<rpc::LayoutReply, Status> {
+        let request = rpc::AcceptEmptyNodeRequest { node: node.to_owned() };
+        ask!(self, StorageLayoutClient, accept_empty_node, request)
+    }
+
     /// How many replicas of a recovery point are reachable now.
     pub async fn count_copies(&self, point: &str) -> Result<rpc::CountCopiesReply, Status> {
         let request = rpc::CountCopiesRequest { point_id: point.to_owned() };

@@ -62,7 +62,11 @@ codes! {
     StorageOffline = "storage-offline",
     /// Some data is only on storage nodes that are offline.
     StorageUnreadable = "storage-unreadable",
+    /// A storage node that held data has found its data folder empty.
+    StorageEmpty = "storage-empty",
     StorageFull = "storage-full",
+    /// A storage node cannot rewrite its segments, so garbage keeps its space.
+    CompactionFailing = "compaction-failing",
     /// A storage node will be full within days.
     StorageFills = "storage-fills",
     StorageReadOnly = "storage-read-only",
@@ -146,6 +150,7 @@ impl AlarmCode {
                 | Self::KeysMissing
                 | Self::NoLayout
                 | Self::StorageUnreadable
+                | Self::StorageEmpty
                 | Self::StorageFull
                 | Self::StorageReadOnly
                 | Self::CopiesMissing

@@ -1,6 +1,7 @@
 //! Derives alarms from the replicated state and from the members attached to the leader.
 
 pub mod backups;
+pub(crate) mod compaction;
 pub mod comparisons;
 pub mod damage;
 pub mod fabric;

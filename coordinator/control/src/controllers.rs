@@ -19,6 +19,7 @@ use crate::context::Context;
 use crate::follow::controller::FollowController;
 use crate::gc::GcController;
 use crate::layout::controller::{LayoutController, create_first};
+use crate::layout::disks;
 use crate::leases::LeaseController;
 use crate::offsite::{self, Expiry, OffsiteController};
 use crate::orphans::controller::OrphanController;
@@ -75,6 +76,7 @@ pub type Step = fn(&mut Controllers, &Context<'_>) -> Vec<Action>;
 
 const DISPATCH: &[Step] = &[
     |c, cx| create_first(&c.sessions, cx),
+    |c, cx| disks::record_use(&c.sessions, cx.state),
     |c, cx| c.layout.check_nodes(&c.sessions, cx),
     |c, cx| c.layout.advance(&c.sessions, |node| c.gc.has_ordered(node), cx),
     |c, cx| c.forget_unlisted_hosts(cx),

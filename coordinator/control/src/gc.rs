@@ -120,6 +120,8 @@ enum GcObstacle {
     DataMoving,
     #[error("all storage nodes are needed, and {0} cannot be reached: start it")]
     Unreachable(String),
+    #[error("all storage nodes are needed, and {0} has found its data folder empty")]
+    MissingDisk(String),
     #[error("{0} runs an older release without garbage collection: upgrade it")]
     OldStorage(String),
     #[error(
@@ -306,6 +308,9 @@ fn obstacle(state: &State, nodes: &BTreeMap<String, GcNode>) -> Option<GcObstacl
     }
     if !state.storage.layout.moves.is_empty() {
         return Some(GcObstacle::DataMoving);
+    }
+    if let Some(node) = nodes.keys().find(|node| state.storage.awaits_disk(node)) {
+        return Some(GcObstacle::MissingDisk(node.clone()));
     }
     let names = |choose: fn(&GcNode) -> bool| {
         let chosen = nodes.iter().filter(|(_, node)| choose(node));

@@ -6,6 +6,7 @@
 //! differ between machines.
 
 pub(crate) mod controller;
+pub(crate) mod disks;
 pub mod guard;
 mod placement;
 pub(crate) mod repair;

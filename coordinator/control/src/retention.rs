@@ -82,7 +82,7 @@ impl RetentionController {
         gc_is_idle: bool,
         cx: &Context<'_>,
     ) -> Vec<Action> {
-        let nodes = &cx.state.storage.layout.nodes;
+        let nodes = cx.state.storage.confirming_nodes();
         let removing = || cx.state.retention.removing.iter().take(MAX_BATCH);
         let gone = || {
             removing().filter(|(id, _)| {

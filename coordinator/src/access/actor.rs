@@ -148,6 +148,7 @@ pub fn describe(state: &State, change: &Change) -> (String, String) {
         }
         Change::Retention(change) => return change.describe(state),
         Change::Layout(change) => return change.describe(),
+        Change::StorageDisk { node, .. } => ("accept empty storage node", node.clone()),
         Change::Revocation(change) => return change.describe(),
         other => return (words(other), String::new()),
     };

@@ -12,7 +12,9 @@ use outrider_proto::rpc::storage_registry_server::{StorageRegistry, StorageRegis
 use outrider_proto::rpc::storage_up::What;
 use outrider_proto::status::status;
 use outrider_proto::{error_code, rpc};
+use outrider_raft::ProposeError;
 use outrider_raft::caller;
+use outrider_state::storage::disks::{DiskEvent, found_empty, mount_remedy};
 use outrider_state::{Change, Outcome, Refusal};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
@@ -59,6 +61,9 @@ impl StorageService {
                 return Err(refused(&refusal));
             }
         }
+        if hello.is_empty {
+            self.check_empty(&node.name).await?;
+        }
         admit(leader, &self.sealer, node, hello.holds_data).await.map_err(|objection| {
             if objection == Objection::Ahead {
                 let why =
@@ -68,6 +73,28 @@ impl StorageService {
             let (what, next) = objection.describe(&node.name);
             status(&error_code::DENIED, format!("{what}; {next}"))
         })
+    }
+
+    /// Refuses a node that has started without the data that it held.
+    async fn check_empty(&self, node: &str) -> Result<(), Status> {
+        let (leader, replica) = (&self.leader, self.leader.member().replica());
+        let awaits_disk = || replica.read(|state| state.storage.awaits_disk(node));
+        if !awaits_disk() && replica.read(|state| state.expects_data_on(node)) {
+            let change =
+                Change::StorageDisk { node: node.to_owned(), event: DiskEvent::FoundEmpty };
+            match leader.propose(change).await {
+                Ok(_) => {}
+                // While older coordinators are members, no operator's answer could be recorded.
+                Err(ProposeError::Behind(_))
+                    if leader.ask(outrider_control::Controllers::is_settled) => {}
+                Err(error) => return Err(proposal(leader, error)),
+            }
+        }
+        if awaits_disk() {
+            let message = format!("{}; {}", found_empty(node), mount_remedy(node));
+            return Err(status(&error_code::STORAGE_EMPTY, message));
+        }
+        Ok(())
     }
 }
 

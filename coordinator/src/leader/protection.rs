@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use outrider_control::protection::ProtectionOverview;
+use outrider_control::protection::flaws::storage_outage;
 use outrider_state::State;
 use parking_lot::Mutex;
 
@@ -62,8 +63,9 @@ fn judge_all(leader: &Leader) -> CachedOverview {
     let began = leader.now();
     // Works on a clone, so that nothing waits for it.
     let state = leader.member.replica().read(State::clone);
-    let outage =
-        leader.ask(|c, cx| if c.is_settled(cx) { c.storage_outage(cx) } else { Vec::new() });
+    let outage = leader.ask(|c, cx| c.is_settled(cx).then(|| c.storage_outage(cx)));
+    // While storage nodes are still attaching, only missing disks count.
+    let outage = outage.unwrap_or_else(|| storage_outage(&state, |_| true));
     let overview = Arc::new(ProtectionOverview::new(&state, &outage, leader.now().unix_ms));
     let ended = leader.now();
     let factor = if overview.vms.len() < MIN_CACHED_VMS { 0 } else { REUSE_FACTOR };

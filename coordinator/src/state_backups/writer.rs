@@ -109,7 +109,10 @@ impl StateBackupWriter {
         let wanted: Vec<StorageNode> = member.replica().read(|state| {
             let known = state.storage.nodes.values();
             known
-                .filter(|n| round.reads_all_nodes || attached.contains_key(&n.name))
+                .filter(|n| {
+                    let is_read = round.reads_all_nodes && !state.storage.awaits_disk(&n.name);
+                    is_read || attached.contains_key(&n.name)
+                })
                 .cloned()
                 .collect()
         });

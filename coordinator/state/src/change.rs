@@ -36,6 +36,7 @@ use crate::pruning::PruneBatch;
 use crate::retention::RetentionChange;
 use crate::storage::NewLayout;
 use crate::storage::desired_layout::{LayoutChange, LayoutRefusal};
+use crate::storage::disks::DiskEvent;
 
 /// A change, with the time of the leader that proposed it.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -164,6 +165,8 @@ pub enum Change {
     TakeOverRestore { job: JobId, host: String },
     /// A storage node registered or restarted.
     StorageSeen(Box<StorageNode>),
+    /// Records whether a storage node has its data.
+    StorageDisk { node: String, event: DiskEvent },
     /// Sets the first layout.
     SetLayout(Box<NewLayout>),
     /// Changes the desired layout, or takes the next step towards it.

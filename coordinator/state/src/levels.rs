@@ -33,6 +33,8 @@ pub const FORGETTING: u32 = 2;
 pub const HOLDS: u32 = 3;
 /// Since this level, the layout can change.
 pub const LAYOUT: u32 = 4;
+/// Since this level, the state records which storage nodes have held data.
+pub const DISKS: u32 = 10;
 /// Since this level, the state records damaged recovery points.
 pub const DAMAGE: u32 = 4;
 /// Since this level, the state records sent notifications about alarms.
@@ -224,6 +226,7 @@ pub fn level_of(change: &Change) -> u32 {
         Change::CancelWithCode { .. } => TYPED_FACTS,
         Change::Verified { .. } => VERIFIED,
         Change::Layout(_) => LAYOUT,
+        Change::StorageDisk { .. } => DISKS,
         Change::Damage { .. } => DAMAGE,
         Change::AlertSent(_) => ALERTS,
         Change::Alerts(_) => RECEIVERS,

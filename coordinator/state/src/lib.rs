@@ -299,6 +299,7 @@ impl State {
                 self.raise_incarnation(job, epoch, &vm, &why)
             }
             Change::StorageSeen(node) => self.storage_seen(*node),
+            Change::StorageDisk { node, event } => self.change_disk(node, event),
             Change::SetLayout(layout) => self.set_layout(*layout),
             Change::Layout(change) => self.change_layout(*change),
             Change::Prune(prune) => self.prune(*prune),

@@ -216,6 +216,7 @@ impl State {
             job.data_safe = true;
             job.stats = stats;
         }
+        self.note_disks_in_use(&p.witnesses);
         if compared {
             self.note_job_check(p.job, p.point, VerificationLevel::Source, String::new(), now);
         }

@@ -1,6 +1,7 @@
 //! Registered storage nodes, the current layout, and the operators' changes to it.
 
 pub mod desired_layout;
+pub mod disks;
 mod foreign_layout;
 
 use std::collections::BTreeMap;
@@ -10,6 +11,7 @@ use outrider_proto::layout::{Layout, Move, StorageNode};
 use serde::{Deserialize, Serialize};
 
 use crate::storage::desired_layout::DesiredLayout;
+use crate::storage::disks::DiskState;
 use crate::{Outcome, Refusal, State};
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -22,6 +24,9 @@ pub struct StorageState {
     /// The desired layout.
     #[serde(rename = "wishes")]
     pub desired: DesiredLayout,
+    /// By the names of the nodes. One that has never reported data has no entry.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub disks: BTreeMap<String, DiskState>,
 }
 
 /// The layout, by node names. Facts about nodes can change without a new epoch.

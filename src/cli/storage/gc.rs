@@ -53,7 +53,8 @@ pub(crate) async fn run(command: Gc, json: bool) -> CommandResult {
             tokio::time::sleep(POLL_INTERVAL).await;
             now = ask(false, false).await?;
         }
-        Ok(ExitCode::SUCCESS)
+        let has_failed = wait.wait && now.nodes.iter().any(|node| !node.problem.is_empty());
+        Ok(if has_failed { ExitCode::FAILURE } else { ExitCode::SUCCESS })
     };
     let exit = wait.until("the garbage collection", "outrider storage gc status", ended).await?;
     show(&now, json);

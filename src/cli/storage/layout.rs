@@ -1,4 +1,4 @@
-//! `outrider storage list`, `show`, `layout`, `drain`, `remove`, `replace`, `set-capacity`, `set-zone`
+//! `outrider storage list`, `show`, `layout`, `drain`, `remove`, `replace`, `accept-empty`, `set-capacity`, `set-zone`
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -185,6 +185,19 @@ pub(crate) async fn replace(args: Replace, json: bool) -> CommandResult {
     change(&args.connection, request, args.wait, json).await
 }
 
+pub(crate) async fn accept_empty(node: &str, connection: &Connection, json: bool) -> CommandResult {
+    let now = connection.open()?.accept_empty_node(node).await?;
+    if json {
+        show(&now, json);
+    } else {
+        println!(
+            "storage node {node} may continue with an empty data folder, and will fetch what other replicas hold; `outrider status` \
+             shows its progress, and any recovery points that needed the old disk"
+        );
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
 pub(crate) async fn set_capacity(args: SetCapacity, json: bool) -> CommandResult {
     let capacity_bytes = args.size.as_u64();
     let request =
@@ -299,7 +312,8 @@ pub(super) fn show(now: &rpc::LayoutReply, json: bool) {
     }
     now.waits.iter().for_each(|why| println!("waits: {why}"));
     for node in now.nodes.iter().filter(|node| !node.next.is_empty()) {
-        println!("{} is {}: {}", node.name, node.standing, node.next);
+        let condition = if node.state == "empty" { &node.state } else { &node.standing };
+        println!("{} is {condition}: {}", node.name, node.next);
     }
 }
 

@@ -125,7 +125,7 @@ impl Auditor {
             }
             if self.store.has_lost_its_disk() {
                 if !std::mem::take(&mut audit.complete).is_empty() {
-                    tracing::error!(dir = %self.store.dir().display(), "the segment files are gone; check the disk, then restart this storage node");
+                    tracing::error!(dir = %self.store.dir().display(), "the segment files are gone; is the disk mounted?");
                 }
                 audit.unconfirmed.clone_from(&kept);
                 next = Instant::now() + POLL_INTERVAL;

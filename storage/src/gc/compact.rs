@@ -17,7 +17,9 @@ use outrider_format::scan::{Extent, scan};
 use outrider_format::segment::{self, HEADER_LEN, SegmentHeader, SegmentKind, SegmentNumber};
 use outrider_process::runtime::blocking;
 use outrider_proto::frame::Space;
+use outrider_proto::record;
 
+use super::CompactionFailure;
 use super::mark::ProgressObserver;
 use super::throttle::GcThrottle;
 use crate::error::StoreError;
@@ -85,30 +87,59 @@ impl<'a> LiveSpace<'a> {
     }
 }
 
-/// Compacts segments with enough garbage and returns the disk space that was freed, in bytes.
+/// Why a segment stays.
+#[derive(Debug, thiserror::Error)]
+enum CompactionError {
+    #[error("there is no room for the {0} bytes that are still in use")]
+    NoRoom(u64),
+    #[error("its file cannot be removed")]
+    NotRemoved,
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    #[error(transparent)]
+    Io(#[from] io::Error),
+}
+
+impl CompactionFailure {
+    fn add(&mut self, segment: SegmentNumber, garbage_bytes: u64, error: &CompactionError) {
+        self.garbage_bytes += garbage_bytes;
+        if let CompactionError::NoRoom(bytes) = *error {
+            self.needed_bytes = Some(self.needed_bytes.map_or(bytes, |least| least.min(bytes)));
+        } else {
+            self.error.get_or_insert_with(|| format!("segment {segment}: {error}"));
+        }
+    }
+}
+
+/// Compacts segments with enough garbage. Returns the bytes of disk space that were freed, and what has
+/// failed.
 pub(super) async fn compact(
     store: &Arc<Store>,
     live: &LiveSpace<'_>,
     rate: u64,
     throttle: &GcThrottle<'_>,
     watcher: &impl ProgressObserver,
-) -> io::Result<u64> {
+) -> io::Result<(u64, Option<CompactionFailure>)> {
     let (files, moved) = (store.segment_files()?, live.moved);
     let sizes: BTreeMap<_, _> = files.iter().map(|file| (file.number, live.of(file))).collect();
     let live = |file: &SegmentFile| sizes.get(&file.number).copied().unwrap_or(file.len);
+    let garbage = |file: &SegmentFile| file.len.saturating_sub(HEADER_LEN + live(file));
+    let mut unsealed = Vec::new();
     for file in files.iter().filter(|file| !file.sealed) {
-        let garbage = file.len.saturating_sub(HEADER_LEN + live(file));
-        if garbage >= MIN_GARBAGE_TO_SEAL && garbage >= file.len / MIN_GARBAGE_DIVISOR {
+        if garbage(file) >= MIN_GARBAGE_TO_SEAL.max(file.len / MIN_GARBAGE_DIVISOR) {
             match store.seal(file.number).await {
+                Ok(()) => {}
                 // Removing other segments may make room for its footer.
-                Ok(()) | Err(StoreError::Full { .. }) => {}
+                Err(StoreError::Full { .. }) => unsealed.push(*file),
                 Err(error) => return Err(io::Error::other(error)),
             }
         }
     }
     let files = store.segment_files()?.into_iter().filter(|file| file.sealed);
-    let chosen = worthwhile(files.map(|file| (file, live(&file))).collect());
+    let mut chosen = worthwhile(files.map(|file| (file, live(&file))).collect());
+    chosen.extend(unsealed);
     let (mut freed, mut done, total) = (0_u64, 0, chosen.iter().map(live).sum());
+    let mut failure: Option<CompactionFailure> = None;
     for file in chosen {
         watcher.seen(done, total);
         done += live(&file);
@@ -117,10 +148,11 @@ pub(super) async fn compact(
             Ok(written) => freed += file.len.saturating_sub(written),
             Err(error) => {
                 tracing::warn!(segment = %file.number, %error, "a segment was not compacted; it stays as it is");
+                failure.get_or_insert_default().add(file.number, garbage(&file), &error);
             }
         }
     }
-    Ok(freed.saturating_sub(moved))
+    Ok((freed.saturating_sub(moved), failure))
 }
 
 /// The segments to rewrite, out of all sealed ones with the size of their referenced data. Those
@@ -149,13 +181,34 @@ async fn one(
     file: SegmentFile,
     rate: u64,
     throttle: &GcThrottle<'_>,
-) -> io::Result<u64> {
-    let path = segment::path(&store.segments_dir(), file.number, true);
-    let number = file.number;
+) -> Result<u64, CompactionError> {
+    if !file.sealed {
+        store.seal(file.number).await?;
+    }
+    match rewrite(store, file.number, rate, throttle).await {
+        Err(CompactionError::Io(error)) if error.kind() == io::ErrorKind::InvalidData => {
+            // As in a scrub, corrupt records leave the tables and are repaired from other replicas.
+            store.examine(file.number, 0..u64::MAX).await?;
+        }
+        // Space was taken meanwhile. The second attempt finds out how much is missing.
+        Err(CompactionError::Store(StoreError::Full { .. })) => store.sync().await?,
+        outcome => return outcome,
+    }
+    rewrite(store, file.number, rate, throttle).await
+}
+
+async fn rewrite(
+    store: &Arc<Store>,
+    number: SegmentNumber,
+    rate: u64,
+    throttle: &GcThrottle<'_>,
+) -> Result<u64, CompactionError> {
+    let path = segment::path(&store.segments_dir(), number, true);
     let (places, contents) = {
         let store = Arc::clone(store);
-        blocking(move || left_in(&store, &File::open(path)?, file.len, number)).await?
+        blocking(move || left_in(&store, &File::open(path)?, number)).await?
     };
+    check_room(store, &places).await?;
     let reader = Arc::new(SegmentReader::new(store.segments_dir()));
     let read = |part: Vec<Location>| {
         let reader = Arc::clone(&reader);
@@ -175,13 +228,24 @@ async fn one(
     loop {
         let began = tokio::time::Instant::now();
         let Some(moves) = parts.try_next().await? else { break };
-        written += relocate(store, moves, began, rate, throttle).await.map_err(io::Error::other)?;
+        written += relocate(store, moves, began, rate, throttle).await?;
     }
-    if store.remove_segment(number, contents).await.map_err(io::Error::other)? {
+    if store.remove_segment(number, contents).await? {
         Ok(written)
     } else {
-        Err(io::Error::other("something of it is still in use"))
+        Err(CompactionError::NotRemoved)
     }
+}
+
+/// A segment that is moved only in part would take space and free none.
+async fn check_room(store: &Store, places: &[Location]) -> Result<(), CompactionError> {
+    // The writing thread admits each record with a margin, which covers its line in the footer.
+    let needed = places.iter().map(|at| u64::from(at.len) + record::HEADER_LEN as u64).sum();
+    store.measure_space().await;
+    if needed > 0 && store.compaction_shortfall(needed) > 0 {
+        return Err(CompactionError::NoRoom(needed));
+    }
+    Ok(())
 }
 
 /// Writes records whose reading `began` earlier, and returns their size. Then it pauses to keep the
@@ -210,14 +274,13 @@ async fn blocking<T: Send + 'static>(
 fn left_in(
     store: &Store,
     file: &File,
-    len: u64,
     number: SegmentNumber,
 ) -> io::Result<(Vec<Location>, SegmentContents)> {
     use outrider_format::ReadAt;
     let mut header = [0; HEADER_LEN as usize];
     file.read_exact_at(&mut header, 0)?;
     let header = SegmentHeader::decode(&header).map_err(io::Error::other)?;
-    let footer = Footer::read(file, len).map_err(io::Error::other)?;
+    let footer = Footer::read(file, file.metadata()?.len()).map_err(io::Error::other)?;
     let place =
         |line: &FooterLine| Location { segment: number, offset: line.offset, len: line.len };
     let failed = |error: StoreError| io::Error::other(error);
@@ -238,7 +301,7 @@ fn left_in(
         contents.names.extend(found.head.name);
     })?;
     if !report.damage.is_empty() {
-        return Err(io::Error::other("a part of it is damaged"));
+        contents.names.extend(store.names_in(number).map_err(failed)?);
     }
     for name in &contents.names {
         let Some(space) = space(name.space) else {

@@ -87,6 +87,19 @@ pub struct GcProgress {
     pub worst_permille: u32,
     /// Why the GC run makes no progress; empty: no problem.
     pub problem: String,
+    /// What the last complete GC run could not compact.
+    pub compaction: Option<CompactionFailure>,
+}
+
+/// Segments that could not be compacted.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct CompactionFailure {
+    /// The garbage in them, bytes.
+    pub garbage_bytes: u64,
+    /// The least that has to be written for one of those that lacked space, bytes.
+    pub needed_bytes: Option<u64>,
+    /// The first failure with another reason.
+    pub error: Option<String>,
 }
 
 impl GcProgress {

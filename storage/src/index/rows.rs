@@ -2,6 +2,7 @@
 //!
 //! | key | value |
 //! | --- | --- |
+//! | `a`, `t` | see `segment::binding` |
 //! | `i`, id | position |
 //! | `l`, segment, lowest and highest offset | the ids that one insert put there; they may have moved since |
 //! | `n` | number of ids |

@@ -2,9 +2,15 @@
 
 use std::collections::BTreeMap;
 
+use outrider_proto::frame::MAX_KEY_LEN;
 use parking_lot::RwLock;
 
 use super::IndexError;
+
+/// Sorts after every key.
+pub(crate) const AFTER_ALL: [u8; MAX_KEY_LEN + 2] = [u8::MAX; MAX_KEY_LEN + 2];
+/// Number of rows that are removed at once. One row may list all ids of a segment.
+const CLEAR_BATCH: usize = 256;
 
 /// A key with its value.
 pub type Row = (Vec<u8>, Vec<u8>);
@@ -25,6 +31,17 @@ pub trait Table: Send + Sync + 'static {
 
     /// Writes all batches to the disk.
     fn flush(&self) -> Result<(), IndexError>;
+
+    /// Removes all rows, in several batches.
+    fn clear(&self) -> Result<(), IndexError> {
+        let mut first = vec![0];
+        loop {
+            let rows = self.range(&first, &AFTER_ALL, CLEAR_BATCH)?;
+            let Some((last, _)) = rows.last() else { return Ok(()) };
+            first.clone_from(last);
+            self.apply(rows.into_iter().map(|(key, _)| (key, None)).collect())?;
+        }
+    }
 }
 
 /// A table that exists only while the process runs.

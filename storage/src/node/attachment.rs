@@ -34,6 +34,7 @@ impl StorageServer {
             node: self.described.clone(),
             store: Arc::clone(&self.store),
             state_backups: Arc::clone(&self.state_backups),
+            gate: self.context.gate.clone(),
             gc: GcChannels {
                 orders: self.orders.clone(),
                 progress: self.progress.clone(),

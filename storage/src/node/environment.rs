@@ -26,8 +26,9 @@ pub struct Environment {
     pub address: SocketAddr,
     /// Signs receipts.
     pub signer: Arc<dyn ReceiptSigner>,
-    /// The incarnation that the coordinators have for this node, if known.
-    pub registered_incarnation: NodeIncarnation,
+    /// The incarnation that the coordinators have for this node; 0 if that is not known. `None`: the node
+    /// runs without coordinators.
+    pub registered_incarnation: Option<NodeIncarnation>,
 }
 
 /// Holds the key that signs receipts.

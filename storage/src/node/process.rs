@@ -18,6 +18,8 @@ use tokio_util::sync::CancellationToken;
 
 use super::{RENEWED_CERTIFICATE_DIR, SHUTDOWN_TIMEOUT, StorageError, StorageServer};
 use crate::config::Config;
+use crate::empty_folder::EmptyFolderGate;
+use crate::store::ReopenReason;
 use crate::targets::{NetworkEnvironment, TargetWorker};
 
 /// Pause between two attempts to reopen the node. Its port and its files may still be closing.
@@ -32,7 +34,8 @@ const MAX_REOPEN_INTERVAL: Duration = Duration::from_secs(300);
 ///
 /// After a write has failed for lack of space, only a recovery can tell what is on the disk. So the
 /// node closes and opens again, on the same addresses, when there is space. It does the same to take
-/// a higher incarnation than the one that the coordinators have for it.
+/// a higher incarnation than the one that the coordinators have for it, and when its disk is mounted or
+/// unmounted.
 ///
 /// # Errors
 /// [`StorageError`].
@@ -52,7 +55,13 @@ pub async fn run(
                 tracing::warn!(registered = %known, "the data folder or the clock of this node was set back: reopening the store with a higher incarnation");
                 (registered, failures) = (known, 0);
             }
-            Ok(StopReason::SpaceReturned) => {
+            Ok(StopReason::Reopen(ReopenReason::FolderChanged)) => {
+                tracing::warn!(
+                    "a disk was mounted or unmounted in the data folder: reopening the store"
+                );
+                failures = 0;
+            }
+            Ok(StopReason::Reopen(ReopenReason::SpaceReturned)) => {
                 tracing::info!("there is disk space again: reopening the store");
                 let is_repeated = began.elapsed() < hold_off + Duration::from_secs(5);
                 hold_off = if is_repeated { hold_off * 2 + REOPEN_PAUSE } else { Duration::ZERO };
@@ -74,7 +83,7 @@ pub async fn run(
 /// Why a node has closed.
 enum StopReason {
     Cancelled,
-    SpaceReturned,
+    Reopen(ReopenReason),
     /// The coordinators have this higher incarnation from an earlier start.
     Outranked(NodeIncarnation),
 }
@@ -97,7 +106,8 @@ async fn serve(
     let serving = tasks.child("node");
     let (disk, own) = (Arc::new(SystemDisk), Arc::clone(&identity));
     let server =
-        StorageServer::start_above(registered, disk, config, own, &mut metrics, serving).await?;
+        StorageServer::start_above(Some(registered), disk, config, own, &mut metrics, serving)
+            .await?;
     config.listen.set_port(server.address.port());
     let mut reported = Ready::this_process("storage", &config.name).with("chunks", server.address);
     let (readiness, readiness_view) = watch::channel(Readiness::starting());
@@ -116,8 +126,13 @@ async fn serve(
     let mut outranked_by = server.attach(leader, Some(Arc::new(targets)), config, &tasks);
     let catching_up =
         (config.ready_after_catch_up && !config.read_only).then(|| server.incomplete.clone());
-    let report =
-        report_readiness(readiness, config.name.clone(), server.layout.subscribe(), catching_up);
+    let report = report_readiness(
+        readiness,
+        server.context.gate.clone(),
+        config.name.clone(),
+        server.layout.subscribe(),
+        catching_up,
+    );
     let watched = tasks.token();
     tasks.spawn("readiness", async move {
         watched.run_until_cancelled(report).await;
@@ -127,14 +142,17 @@ async fn serve(
         let _ = ready.send(reported);
     }
     let earliest = tokio::time::Instant::now() + hold_off;
-    let space_returned = async {
-        server.store.watch_space().await;
-        tokio::time::sleep_until(earliest).await;
+    let disk_changed = async {
+        let reason = server.store.watch_disk().await;
+        if reason == ReopenReason::SpaceReturned {
+            tokio::time::sleep_until(earliest).await;
+        }
+        reason
     };
     let broken = tasks.token();
     let stop = tokio::select! {
         () = token.cancelled() => Ok(StopReason::Cancelled),
-        () = space_returned => Ok(StopReason::SpaceReturned),
+        reason = disk_changed => Ok(StopReason::Reopen(reason)),
         Some(known) = outranked_by.recv() => Ok(StopReason::Outranked(known)),
         () = broken.cancelled() => Err(StorageError::Ended { name: config.name.clone() }),
     };
@@ -148,10 +166,17 @@ async fn serve(
 /// ready, also while other nodes restart.
 async fn report_readiness(
     readiness: watch::Sender<Readiness>,
+    gate: EmptyFolderGate,
     name: String,
     mut layout: watch::Receiver<Layout>,
     catching_up: Option<watch::Receiver<bool>>,
 ) {
+    if gate.is_closed() {
+        let why = "its data folder is empty, and the coordinators have not accepted that yet";
+        let starting = readiness.send_replace(Readiness::NotReady(why.to_owned()));
+        gate.opened().await;
+        readiness.send_replace(starting);
+    }
     drop(layout.wait_for(|layout| layout.epoch.0 > 0).await);
     if let Some(mut catching_up) = catching_up {
         let why = "catching up with the other storage nodes, which must all be running";

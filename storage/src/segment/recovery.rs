@@ -11,17 +11,19 @@ use std::io;
 use std::path::Path;
 
 use outrider_format::ReadAt;
-use outrider_format::footer::{Footer, FooterLine};
+use outrider_format::footer::{Footer, FooterLine, TRAILER_LEN};
 use outrider_format::scan::{Damage, Extent, ScannedEntry, scan};
 use outrider_format::segment::{
     self, ALIGNMENT, HEADER_LEN, SegmentHeader, SegmentKind, SegmentNumber, node_hash,
 };
 use outrider_format::watermark::{self, Watermarks};
+use outrider_proto::ids::NodeIncarnation;
 
 use crate::error::OpenError;
 use crate::index::{ChunkIndex, FULLY_INDEXED, IndexError, Location, NAMES_ONLY};
 use crate::named::NamedTable;
 
+use super::binding::{Anchor, discard_stale_tables};
 use super::writer::{OpenSegment, SegmentPlace, holds_chunks, seal};
 use outrider_process::io::disk::DiskFile;
 
@@ -52,12 +54,13 @@ pub struct RecoveredSegments {
     pub report: RecoveryReport,
 }
 
-/// Makes segments and tables consistent.
+/// Makes segments and tables consistent. `last` is the previous start of the data folder.
 ///
 /// # Errors
 /// [`OpenError`].
 pub fn recover(
     place: &SegmentPlace,
+    last: NodeIncarnation,
     index: &ChunkIndex,
     named: &NamedTable,
 ) -> Result<RecoveredSegments, OpenError> {
@@ -75,6 +78,8 @@ pub fn recover(
         Err(error) if error.kind() == io::ErrorKind::NotFound => None,
         Err(error) => return Err(read_error(&marks_path)(error)),
     };
+    let segments = segments_in(&place.dir).map_err(read_error(&place.dir))?;
+    discard_stale_tables(place, &segments, last, index, named).map_err(tables)?;
     let mut through: BTreeMap<SegmentNumber, u64> =
         index.through().map_err(tables)?.into_iter().collect();
     let mut recovered = RecoveredSegments {
@@ -83,7 +88,6 @@ pub fn recover(
         next: SegmentNumber(1),
         report: RecoveryReport::default(),
     };
-    let segments = segments_in(&place.dir).map_err(read_error(&place.dir))?;
     for &(number, sealed) in &segments {
         let path = segment::path(&place.dir, number, sealed);
         recovered.next = SegmentNumber(number.0 + 1);
@@ -176,21 +180,21 @@ impl SegmentRecovery<'_> {
             return Ok(());
         }
         self.report.indexed += 1;
-        let Some(header) = self.header(&file, len)? else {
-            return Ok(());
-        };
-        let chunks = holds_chunks(header.kind);
+        let header = self.header(&file, len)?;
+        let chunks = header.as_ref().is_some_and(|header| holds_chunks(header.kind));
+        self.bind(len.saturating_sub(TRAILER_LEN as u64), !chunks)?;
         match Footer::read(&file, len) {
             Ok(footer) if chunks => {
                 let entries: Vec<_> =
                     footer.lines.iter().map(|l| (l.id, self.location(l.offset, l.len))).collect();
                 self.insert(&entries, FULLY_INDEXED)
             }
-            // The footer does not contain names.
+            // The footer does not contain names, and does not tell whether there are any.
             Ok(footer) => {
                 let extent = Extent { len: footer.records_end, watermark: footer.records_end };
                 self.scan(&file, extent, FULLY_INDEXED).map(drop)
             }
+            Err(_) if header.is_none() => Ok(()),
             Err(error) => {
                 let why = error.to_string();
                 self.damaged(vec![Damage { offset: 0, len, why }]);
@@ -224,7 +228,7 @@ impl SegmentRecovery<'_> {
         }
         let Some(header) = self.header(&file, len)? else {
             self.index.forget(self.number).map_err(|e| self.tables(&e))?;
-            return Ok(None);
+            return self.bind(0, false).map(|()| None);
         };
         if !self.place.frozen && Footer::read(&file, len).is_ok() {
             // The process was killed after writing the footer and before renaming the file.
@@ -258,6 +262,7 @@ impl SegmentRecovery<'_> {
             lines.iter().map(|l| (l.id, self.location(l.offset, l.len))).collect();
         self.index.forget(self.number).map_err(|e| self.tables(&e))?;
         let chunks = holds_chunks(header.kind);
+        self.bind(lines.last().map_or(0, |line| line.offset), !chunks)?;
         self.insert(if chunks { &entries } else { &[] }, end)?;
         self.report.stored_bytes += end;
         self.report.indexed += 1;
@@ -336,6 +341,16 @@ impl SegmentRecovery<'_> {
         through: u64,
     ) -> Result<(), OpenError> {
         self.index.insert(entries, &[(self.number, through)]).map_err(|e| self.tables(&e))
+    }
+
+    /// Anchors the tables at an offset. If that cannot be read, any file of this number matches.
+    fn bind(&self, offset: u64, has_names: bool) -> Result<(), OpenError> {
+        let anchor = Anchor::read(self.path, offset).unwrap_or_else(|_| Anchor::new(0, &[]));
+        let anchors = [(self.number, anchor)].into();
+        if has_names {
+            self.named.binding().bind(&anchors).map_err(|e| self.tables(&e))?;
+        }
+        self.index.binding().bind(&anchors).map_err(|e| self.tables(&e))
     }
 
     fn location(&self, offset: u64, len: u32) -> Location {

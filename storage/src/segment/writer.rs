@@ -14,6 +14,7 @@ use outrider_format::watermark::{self, Watermarks};
 use outrider_proto::ids::{FabricId, NodeIncarnation};
 use outrider_proto::record::Record;
 
+use super::binding::{Anchor, Anchors};
 use crate::index::Location;
 
 use outrider_process::io::disk::{Disk, DiskFile};
@@ -94,6 +95,8 @@ pub struct SegmentSet {
     sealed: u64,
     /// Segments of chunks that were sealed since [`SegmentSet::take_sealed`].
     just_sealed: Vec<SegmentNumber>,
+    /// The last write to each segment since [`SegmentSet::take_anchors`].
+    anchors: Anchors,
 }
 
 impl SegmentSet {
@@ -114,8 +117,16 @@ impl SegmentSet {
         marks_file.sync()?;
         place.disk.sync_dir(&place.dir)?;
         let marks = Watermarks { generation, lengths: BTreeMap::new() };
-        let mut set =
-            Self { place, next, open, marks, marks_file, sealed, just_sealed: Vec::new() };
+        let mut set = Self {
+            place,
+            next,
+            open,
+            marks,
+            marks_file,
+            sealed,
+            just_sealed: Vec::new(),
+            anchors: Anchors::new(),
+        };
         // Data that the recovery verified and synced is durable from now on. Both slots are
         // written, so that their disk blocks are allocated even if the disk becomes full.
         set.write_marks()?;
@@ -160,6 +171,7 @@ impl SegmentSet {
         let location = Location { segment: open.number, offset: open.len, len };
         let (id, offset, pg) = (record.id(), open.len, provenance.pg);
         open.lines.push(FooterLine { id, offset, len, pg });
+        self.anchors.insert(open.number, Anchor::new(offset, &head));
         open.len += grown;
         open.dirty = true;
         if kind == SegmentKind::Data && open.len % WRITE_BACK < grown {
@@ -210,12 +222,30 @@ impl SegmentSet {
     /// Updates the number of segments after a sealed segment was removed.
     pub fn segment_removed(&mut self, number: SegmentNumber) {
         self.just_sealed.retain(|sealed| *sealed != number);
+        self.anchors.remove(&number);
         self.sealed = self.sealed.saturating_sub(1);
     }
 
     /// The segments of chunks that were sealed since the last call.
     pub fn take_sealed(&mut self) -> Vec<SegmentNumber> {
         std::mem::take(&mut self.just_sealed)
+    }
+
+    /// The anchors of the segments that have grown since the last call.
+    pub(crate) fn take_anchors(&mut self) -> Anchors {
+        std::mem::take(&mut self.anchors)
+    }
+
+    pub(crate) fn set_segment_size(&mut self, bytes: u64) {
+        self.place.segment_size = bytes;
+    }
+
+    /// Whether the folder is no longer the one with these segments, as after a mount or an unmount.
+    pub(crate) fn is_displaced(&self) -> bool {
+        match std::fs::read(self.place.dir.join(watermark::FILE_NAME)) {
+            Ok(bytes) => Watermarks::decode(&bytes).is_some_and(|found| found != self.marks),
+            Err(error) => error.kind() == io::ErrorKind::NotFound,
+        }
     }
 
     /// Durable length of each unsealed segment after [`SegmentSet::sync`].
@@ -255,6 +285,7 @@ impl SegmentSet {
         file.sync()?;
         self.place.disk.sync_dir(&self.place.dir)?;
         self.next = SegmentNumber(number.0 + 1);
+        self.anchors.insert(number, Anchor::new(0, &header.encode()));
         Ok(OpenSegment { number, len: HEADER_LEN, lines: Vec::new(), dirty: false, file })
     }
 

@@ -41,6 +41,17 @@ impl SessionAccess {
     ) -> Result<Self, RequestError> {
         let access = Self { peer, key, session, ticket: None };
         access.is_accepted(context)?;
+        // The admission and a recovery read the state backups, which are not in the segments.
+        let reads_state = access.is_coordinator() && ticket.is_empty();
+        if context.gate.is_closed() && !reads_state {
+            return refuse(
+                Refusal::Unavailable,
+                format!(
+                    "the data folder of {} is empty: is its disk mounted? See `outrider status`",
+                    context.name
+                ),
+            );
+        }
         // A coordinator reads data only with a ticket, which takes the fabric's keys and not just
         // its certificate.
         let needs_ticket = match access.peer.role {

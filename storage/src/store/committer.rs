@@ -27,7 +27,7 @@ use crate::segment::writer::{AppendError, SegmentSet};
 use self::admission::{DiskSpace, SpaceAllowance};
 use super::gc::{Boundary, RecordMove, SegmentContents};
 use super::reserve::{Reserve, has_room};
-use super::{Append, StoreState, WriteFailure};
+use super::{Append, FailureCause, StoreState, WriteFailure};
 
 type Reply<T> = oneshot::Sender<Result<T, StoreError>>;
 type Completion = Reply<()>;
@@ -117,6 +117,7 @@ impl Committer {
 
     /// Handles the commands that are waiting, and syncs once for all of them.
     fn handle_group(&mut self, first: Command) {
+        self.check_folder();
         self.handle(first);
         while self.unsynced < self.shared.config.sync_bytes {
             match self.commands.try_recv() {
@@ -126,6 +127,14 @@ impl Committer {
         }
         if !self.waiters.is_empty() || self.unsynced >= self.shared.config.sync_bytes {
             self.commit();
+        }
+    }
+
+    /// New files and removals go by path, so they would harm another disk that is mounted there now.
+    fn check_folder(&self) {
+        if self.shared.failed.get().is_none() && self.set.is_displaced() {
+            let why = "its segments folder was mounted, unmounted or replaced".to_owned();
+            self.shared.failed.get_or_init(|| WriteFailure { why, cause: FailureCause::Displaced });
         }
     }
 
@@ -274,6 +283,7 @@ impl Committer {
         if let Err(error) = self.set.sync() {
             return Err(self.fail_io("sync", &error));
         }
+        self.bind_tables().map_err(|e| self.fail_tables(&e))?;
         let sealed = self.set.take_sealed().into_iter().map(|number| (number, FULLY_INDEXED));
         let through: Vec<_> = self.set.lengths().chain(sealed).collect();
         let indexed = self.shared.index.insert(&self.pending, &through);
@@ -293,6 +303,14 @@ impl Committer {
         self.shared.commits.fetch_add(1, Ordering::Relaxed);
         self.publish();
         Ok(())
+    }
+
+    /// Comes before the rows of the synced records, so that no crash leaves rows without anchors.
+    fn bind_tables(&mut self) -> Result<(), IndexError> {
+        let mut anchors = self.set.take_anchors();
+        self.shared.index.binding().bind(&anchors)?;
+        anchors.retain(|number, _| self.pending_names.iter().any(|(.., at)| at.segment == *number));
+        self.shared.named.binding().bind(&anchors)
     }
 
     fn publish(&self) {
@@ -324,7 +342,9 @@ impl Committer {
                     "the store stops taking writes; restart the node after its disk was checked"
                 );
             }
-            WriteFailure { why, out_of_space }
+            let cause =
+                if out_of_space { FailureCause::OutOfSpace } else { FailureCause::DiskError };
+            WriteFailure { why, cause }
         }))
     }
 }

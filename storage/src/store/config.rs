@@ -9,7 +9,7 @@ use serde::Deserialize;
 
 use crate::index::Table;
 
-/// Opens the tables "chunks", "names", "fences" and "scanned".
+/// Opens the tables "chunks", "names", "fences", "scanned" and "anchors".
 pub type TableSource = Arc<dyn Fn(&'static str) -> Box<dyn Table> + Send + Sync>;
 
 /// Type of the chunk index.

@@ -184,6 +184,13 @@ impl Store {
         self.shared.index.contains(id).map_err(|e| self.shared.tables(&e))
     }
 
+    /// The names that the table has in a segment. This reads the whole table.
+    pub(crate) fn names_in(&self, segment: SegmentNumber) -> Result<Vec<Name>, StoreError> {
+        let found = self.shared.named.within(segment, 0, u64::MAX);
+        let name = |(space, NamedEntry { key, fence, .. })| Name { space, key, fence };
+        Ok(found.map_err(|e| self.shared.tables(&e))?.into_iter().map(name).collect())
+    }
+
     /// Removes chunks that are still condemned at these positions. Returns how many were removed.
     pub(crate) async fn sweep(&self, entries: Vec<(ChunkId, Location)>) -> Result<u64, StoreError> {
         self.ask(|done| Command::Sweep { entries, done }).await

@@ -57,7 +57,8 @@ impl StoreParts {
             disk: if frozen { Arc::new(FrozenDisk(disk)) } else { disk },
             frozen,
         };
-        let RecoveredSegments { open, generation, next, report } = recover(&place, &index, &named)?;
+        let RecoveredSegments { open, generation, next, report } =
+            recover(&place, last, &index, &named)?;
         let set = SegmentSet::new(place, open, generation, next, report.sealed)
             .map_err(|source| OpenError::Segment { path: segments, source })?;
         Ok(Self { index, named, db, set, report })

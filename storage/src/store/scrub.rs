@@ -6,6 +6,7 @@ use std::ops::Range;
 use outrider_format::segment::{self, HEADER_LEN, SegmentNumber};
 use outrider_proto::ids::ChunkId;
 
+use crate::empty_folder::lacks_segments;
 use crate::error::StoreError;
 use crate::index::Location;
 use crate::losses::Losses;
@@ -22,13 +23,7 @@ impl Store {
     /// Whether the index lists chunks although there are no segment files: the disk was emptied or
     /// unmounted under the running process.
     pub(crate) fn has_lost_its_disk(&self) -> bool {
-        self.status().chunks > 0
-            && match std::fs::read_dir(self.segments_dir()) {
-                Ok(files) => {
-                    !files.flatten().any(|file| segment::parse_name(&file.path()).is_some())
-                }
-                Err(error) => error.kind() == std::io::ErrorKind::NotFound,
-            }
+        self.status().chunks > 0 && lacks_segments(&self.dir)
     }
 
     /// Numbers of the segments in the tables.

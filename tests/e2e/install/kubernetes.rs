@@ -94,9 +94,9 @@ async fn no_backup_fails_during_a_rolling_update_and_a_node_drain() {
 async fn recovery_points_outlast_lost_volumes_and_all_coordinators() {
     let site = Site::install().await;
     site.back_up();
-    for pod in ["storage-1", "coordinator-2"] {
-        site.run(&format!("POD=fab-outrider-{pod}\n{}", guide("One volume")[0]));
-    }
+    let steps = guide("One volume");
+    site.run(&format!("POD=fab-outrider-storage-1\n{}", steps.join("\n")));
+    site.run(&format!("POD=fab-outrider-coordinator-2\n{}\n{}", steps[0], steps[2]));
     site.has_storage_nodes(3).await;
     site.back_up();
 
@@ -231,7 +231,7 @@ async fn certificates_in_secrets_are_renewed_before_a_new_volume_needs_them() {
         format!("kubectl -n backup get secret {pod} -o jsonpath='{{.data.cert\\.pem}}'");
     let lasts = format!("{certificate} | base64 -d | openssl x509 -noout -checkend 30000000");
     site.shows(&lasts, "will not expire").await;
-    site.run(&format!("POD={pod}\n{}", guide("One volume")[0]));
+    site.run(&format!("POD={pod}\n{}", guide("One volume").join("\n")));
     site.has_storage_nodes(3).await;
 }
 

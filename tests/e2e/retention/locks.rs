@@ -229,6 +229,7 @@ async fn an_emptied_node_gets_the_remaining_time_and_a_lock_ends_when_all_nodes_
     let passed = locked.elapsed();
     fabric.storage[1].restart();
     fabric.storage[1].ready().await;
+    fabric.accept_empty_storage("s2").await;
     let left = saved_lock(&fabric, 1, &long).await;
     assert!(HOUR / 2 < left && left <= HOUR - passed, "{left:?} after {passed:?}");
     lock_ends(&fabric, &brief).await;

@@ -3,7 +3,7 @@
 use outrider_lab::GuestWrite;
 use outrider_proto::rpc::{self, BackupKind};
 use outrider_tests::binary::Program;
-use outrider_tests::command::done;
+use outrider_tests::command::{cli, done};
 use outrider_tests::fabric::MIB;
 use outrider_tests::small_disk::SmallDisk;
 use outrider_tests::{Fabric, Plan, eventually};
@@ -108,6 +108,52 @@ async fn deleting_a_point_brings_back_a_node_whose_disk_another_program_has_fill
     let job = blocked_backup(&fabric, "s1").await;
     done(&fabric, &["point", "delete", &first.point_id]);
     assert_completes_without_a_failure(&fabric, &job).await;
+    fabric.assert_exports_exactly(&second).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn compaction_without_room_says_how_much_it_needs_and_continues_when_it_has_that() {
+    if !SmallDisk::is_supported() {
+        return;
+    }
+    let mut fabric = Fabric::start(quick("1s")).await;
+    fabric.vm(VM, "alpha", 48 * MIB).await;
+    rewrite(&fabric, 24 * MIB, 2).await;
+    let first = fabric.operator.backed_up(VM, BackupKind::Full).await;
+    rewrite(&fabric, 8 * MIB, 3).await;
+    let second = fabric.operator.backed_up(VM, BackupKind::Incremental).await;
+    // Segments that were written before `min_free` was lowered do not fit into it.
+    let config = std::fs::read_to_string(fabric.dir().join("storage-s1.toml")).expect("its file");
+    fabric.storage[0].stop().await;
+    std::fs::remove_file(fabric.storage_dir(0).join("reserve")).expect("removed");
+    fabric.storage[0].restart_with(&config.replace("256 MiB", "4 MiB"));
+    fabric.storage[0].ready().await;
+    let mut disk = fabric.move_to_small_disk(0, 96 * MIB).await;
+    disk.fill();
+    done(&fabric, &["point", "delete", &first.point_id]);
+    let status_asks = async |expected: bool| {
+        eventually("the status tells whether compaction lacks space", async || {
+            let status = cli(&fabric, &["status"]).stdout;
+            if status.contains("MiB more free space") == expected {
+                Ok(status)
+            } else {
+                Err(status)
+            }
+        })
+        .await
+    };
+    assert!(!status_asks(true).await.contains("delete recovery points"));
+    let run = cli(&fabric, &["storage", "gc", "run", "--wait", "--json"]);
+    assert_eq!(run.code, Some(1), "{run:?}");
+    assert!(run.json()["nodes"][0]["reclaimable_bytes"].as_u64() > Some(MIB), "{run:?}");
+    assert!(disk.free_bytes() > 2 * MIB, "a failed attempt takes no space");
+    disk.free();
+    status_asks(false).await;
+    eventually("compaction continues by itself", async || {
+        let node = done(&fabric, &["storage", "gc", "status"])["nodes"][0].take();
+        if node["problem"] == "" { Ok(()) } else { Err(node.to_string()) }
+    })
+    .await;
     fabric.assert_exports_exactly(&second).await;
 }
 

@@ -121,6 +121,7 @@ async fn a_repair_does_not_take_an_emptied_node_for_a_copy_even_after_its_restar
     kill(&mut fabric, off).await;
     fabric.empty_storage(fabric.storage_place(emptied));
     restart(&mut fabric, emptied).await;
+    fabric.accept_empty_storage(emptied).await;
     moves_wait_for(&fabric, off).await;
     restart(&mut fabric, emptied).await;
     moves_wait_for(&fabric, off).await;
@@ -138,6 +139,7 @@ async fn with_three_replicas_a_node_that_missed_the_backup_and_an_emptied_one_ar
     kill(&mut fabric, off).await;
     fabric.empty_storage(fabric.storage_place(emptied));
     restart(&mut fabric, emptied).await;
+    fabric.accept_empty_storage(emptied).await;
     restart(&mut fabric, late).await;
     done(&fabric, &["storage", "drain", off]);
     moves_wait_for(&fabric, off).await;
@@ -152,6 +154,10 @@ async fn with_three_replicas_a_node_that_missed_the_backup_and_an_emptied_one_ar
 async fn a_drain_does_not_take_a_disk_that_was_set_back_for_a_copy() {
     let mut fabric = start(plan(3, 2, 2)).await;
     let [off, reset] = &replicas(&fabric)[..] else { panic!("two replicas") };
+    // Without any data, the disk would be noticed as empty.
+    fabric.vm("earlier", "alpha", 2 * MIB).await;
+    fabric.operator.backed_up("earlier", BackupKind::Full).await;
+    fabric.lab.guest_write(GuestWrite::at(VM, 0, 0, 8 * MIB, 77)).await.expect("written");
     fabric.snapshot_storage(fabric.storage_place(reset));
     restart(&mut fabric, reset).await;
     settled(&fabric).await;
@@ -301,12 +307,12 @@ async fn a_disk_that_is_emptied_under_a_running_node_does_not_count() {
     settled(&fabric).await;
     let [off, emptied] = &replicas(&fabric)[..] else { panic!("two replicas") };
     let segments = fabric.storage_dir(fabric.storage_place(emptied)).join("segments");
-    std::fs::remove_dir_all(segments).expect("removed");
+    std::fs::rename(&segments, segments.with_extension("gone")).expect("moved");
     assert_eq!(copies(&fabric, &point)["reachable"], 1);
-    layout(&fabric, "the node reports it", |now| now["unconfirmed_groups"] != 0).await;
+    layout(&fabric, "the node reports it", |now| node(now, emptied)["state"] == "empty").await;
     kill(&mut fabric, off).await;
     refused(&fabric, &["storage", "remove", off, "--force"], "may hold the last replicas");
-    restart(&mut fabric, emptied).await;
+    fabric.accept_empty_storage(emptied).await;
     heals_with(&mut fabric, off, &point).await;
 }
 
@@ -316,6 +322,7 @@ async fn a_replaced_disk_that_has_caught_up_is_enough_without_coordinators() {
     let point = fabric.operator.backed_up(VM, BackupKind::Full).await;
     fabric.empty_storage(1);
     restart(&mut fabric, "s2").await;
+    fabric.accept_empty_storage("s2").await;
     let kit = fabric.recovery_kit().await;
     eventually("s2 has the point and a state backup", async || {
         let files = std::fs::read_dir(fabric.storage_dir(1).join("state-copies"));
@@ -370,6 +377,7 @@ async fn a_node_that_is_emptied_after_its_clock_was_ahead_rejoins_and_catches_up
     let ahead = serves_above(&fabric, first).await;
     fabric.empty_storage(0);
     fabric.storage[0].start_as(Program::native());
+    fabric.accept_empty_storage("s1").await;
     serves_above(&fabric, ahead).await;
     settled(&fabric).await;
     fabric.assert_stored(&point, 2);

@@ -283,6 +283,9 @@ impl LabSoak {
                     return Ok("only killed".to_owned());
                 }
                 self.was_emptied = true;
+                self.wait_for_all(Member::Storage).await;
+                self.wait_for_all(Member::Coordinator).await;
+                self.fabric.accept_empty_storage(self.fabric.storage[*storage].name()).await;
             }
             Step::SaveStates => {
                 let here = (0..MEMBERS).filter(|n| self.away.is_here(Member::Coordinator(*n)));

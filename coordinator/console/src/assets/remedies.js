@@ -58,6 +58,7 @@ const REMEDIES = [
   ["fabric confirm-clock", "admin", ({ command }) => confirmed(t("remedy.confirmClock"), command, () => ask("POST", "/clock/confirm"))],
   ["fabric confirm-recovery", "admin", ({ command }) => confirmed(t("remedy.confirmRecovery"), command, () => ask("POST", "/recovery/confirm"))],
   ["storage gc confirm", "admin", ({ command }) => confirmed(t("remedy.confirmGc"), command, () => ask("POST", "/storage/gc/confirm"))],
+  ["storage accept-empty", "admin", ({ name, command }) => name && confirmed(t("remedy.acceptEmpty"), command, () => ask("POST", `/storage/nodes/${path(name)}/accept-empty`))],
   ["storage", "viewer", () => link(t("storage"), "#/storage")],
   ["host", "viewer", () => link(t("hosts"), "#/hosts")],
   ["notification", "admin", () => link(t("notifications"), "#/notifications")],

@@ -6,9 +6,11 @@ use outrider_process::config::ByteSize;
 use outrider_proto::rpc::StorageStatus;
 use outrider_proto::shell::quote;
 use outrider_state::State;
+use outrider_state::storage::disks::{found_empty, mount_remedy};
 
+use super::compaction;
 use crate::alarm::{Alarm, AlarmCode};
-use crate::protection::flaws::storage_outage;
+use crate::protection::flaws::{outage_remedy, storage_outage};
 use crate::schedule::LeaderFacts;
 
 /// A storage node that will be full within this many days is an alarm.
@@ -36,7 +38,10 @@ pub fn alarms(
         let status = storage.get(name);
         let is_drained =
             state.storage.desired.of(name).leaving && state.storage.layout.place(name).is_none();
-        if status.is_none() && settled && !is_drained {
+        if state.storage.awaits_disk(name) {
+            let (what, next) = (found_empty(name), mount_remedy(name));
+            alarms.push(Alarm::new(AlarmCode::StorageEmpty, object(), what, next));
+        } else if status.is_none() && settled && !is_drained {
             alarms.push(Alarm::new(
                 AlarmCode::StorageOffline,
                 object(),
@@ -54,12 +59,19 @@ pub fn alarms(
                 "run `outrider storage layout apply` to rebalance data onto it; --dry-run shows what would move",
             ));
         }
+        let progress = status.and_then(|status| status.as_ref()?.collection.as_ref());
+        let compaction = progress.and_then(|progress| compaction::alarm(name, progress));
+        let can_reclaim = compaction.is_none() && state.storage.missing_disk_remedy().is_none();
+        alarms.extend(compaction);
         match status.and_then(Option::as_ref).map(|status| status.state.as_str()) {
             Some("full") => alarms.push(Alarm::new(
                 AlarmCode::StorageFull,
                 object(),
                 format!("storage node {name} is full and takes no new data"),
-                "free or add space on its disk, raise its `quota`, or delete recovery points; the node and the jobs that wait for it continue by themselves",
+                format!(
+                    "free or add space on its disk, {}; the node and the jobs that wait for it continue by themselves",
+                    if can_reclaim { "raise its `quota`, or delete recovery points" } else { "or raise its `quota`" }
+                ),
             )),
             Some("read-only") => alarms.push(Alarm::new(
                 AlarmCode::StorageReadOnly,
@@ -115,7 +127,7 @@ fn unreadable(state: &State, storage: &BTreeMap<String, Option<StorageStatus>>) 
             AlarmCode::StorageUnreadable,
             "fabric",
             "no VM can be restored or backed up now, because all replicas of some data are on storage nodes that are not connected",
-            format!("start {}, and check the network", nodes.join(", ")),
+            outage_remedy(state, &nodes),
         )
     })
 }

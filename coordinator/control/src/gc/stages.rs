@@ -66,7 +66,11 @@ impl GcController {
             let since = now.since(*self.ended.get_or_insert(now.monotonic));
             let full = nodes.values().any(|node| node.full);
             let longest = if full { MAX_INTERVAL_WHEN_FULL } else { MAX_INTERVAL };
-            let due = self.has_garbage && (full || since >= self.pause(config)) || since >= longest;
+            let mut failures = nodes.values().filter_map(|node| node.progress.compaction.as_ref());
+            let has_room_again = failures.any(|failure| failure.missing_bytes == Some(0));
+            let due = self.has_garbage && (full || since >= self.pause(config))
+                || since >= longest
+                || has_room_again;
             if !due && !self.is_requested || now.monotonic < self.not_before {
                 return Transition::None;
             }

@@ -10,6 +10,7 @@ use outrider_state::State;
 
 use super::{GcController, GcNode, GcObstacle, GcStage, nodes, obstacle};
 use crate::alarm::{Alarm, AlarmCode};
+use crate::alarm_rules::compaction;
 use crate::capacity::added_per_day;
 use crate::context::Context;
 use crate::layout::repair;
@@ -62,6 +63,10 @@ impl GcController {
             }
             reply.next = remedy;
         }
+        let failed = nodes.iter().find_map(|(name, node)| compaction::alarm(name, &node.progress));
+        if let Some(failed) = failed.filter(|_| self.is_idle()) {
+            (reply.reason, reply.next) = (failed.what, failed.next);
+        }
         if let Some((_, why)) = &self.problem {
             reply.reason.clone_from(why);
         }
@@ -77,6 +82,11 @@ impl GcController {
         {
             (reply.reason, reply.next) =
                 ("the data of an uncommitted backup is kept".to_owned(), remedy);
+        }
+        if let Some(remedy) = cx.state.storage.missing_disk_remedy()
+            && !reply.reason.is_empty()
+        {
+            reply.next = remedy;
         }
         if let Some(last) = self.last {
             (reply.last_unix_ms, reply.freed_bytes) = (last.at_ms, last.freed_bytes);
@@ -150,6 +160,7 @@ fn node_status(name: &str, node: &GcNode) -> rpc::NodeCollection {
         (true, "") => "idle",
         (true, phase) => phase,
     };
+    let failed = compaction::alarm(name, progress).filter(|_| progress.problem.is_empty());
     rpc::NodeCollection {
         node: name.to_owned(),
         phase: phase.to_owned(),
@@ -161,6 +172,6 @@ fn node_status(name: &str, node: &GcNode) -> rpc::NodeCollection {
         left_ms: progress.left_ms,
         done: progress.done,
         total: progress.total,
-        problem: progress.problem.clone(),
+        problem: failed.map_or_else(|| progress.problem.clone(), |failed| failed.what),
     }
 }

@@ -93,5 +93,6 @@ fn describe(state: &State, groups: usize, absent: &[String], delay: Duration) ->
     let what = format!(
         "{groups} placement groups cannot be copied, and garbage collection waits for them: {why}"
     );
+    let next = state.storage.missing_disk_remedy().unwrap_or(next);
     Alarm::new(AlarmCode::CopiesMissing, "fabric", what, next)
 }

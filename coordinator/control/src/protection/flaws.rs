@@ -10,6 +10,7 @@ use outrider_state::State;
 use outrider_state::points::Point;
 use outrider_state::points::test_restores::TestRestoreResult;
 use outrider_state::points::verification::{VerificationLevel, VerificationResult};
+use outrider_state::storage::disks::mount_remedy;
 
 use super::{Condition, Finding};
 use crate::alarm::AlarmCode;
@@ -23,15 +24,25 @@ const FIRMWARE: &str = "it is the firmware's memory and not a disk";
 pub fn storage_outage(state: &State, is_online: impl Fn(&str) -> bool) -> Vec<String> {
     let layout = &state.storage.layout;
     let name = |place: &u16| layout.nodes.get(usize::from(*place)).map(String::as_str);
-    let answers = |place: &u16| name(place).is_some_and(&is_online);
+    let serves = |node: &str| is_online(node) && !state.storage.awaits_disk(node);
+    let answers = |place: &u16| name(place).is_some_and(serves);
     let offline = layout.pgs.iter().filter(|replicas| !replicas.iter().any(answers));
     let nodes: BTreeSet<&str> = offline.flatten().filter_map(name).collect();
     nodes.into_iter().map(str::to_owned).collect()
 }
 
+/// What ends a [`storage_outage`].
+pub(crate) fn outage_remedy(state: &State, outage: &[String]) -> String {
+    match outage.iter().find(|node| state.storage.awaits_disk(node)) {
+        Some(node) => mount_remedy(node),
+        None => format!("start {}, and check the network", outage.join(", ")),
+    }
+}
+
 /// Why no VM can be restored from the point now, each with the remedy.
 pub fn obstacles(state: &State, point: &Point, outage: &[String]) -> Vec<String> {
-    let offline = unavailable(outage).map(|found| format!("the VM {}; {}", found.why, found.next));
+    let offline =
+        unavailable(state, outage).map(|found| format!("the VM {}; {}", found.why, found.next));
     let damage = state.harm(point).map(|(what, next)| format!("{what}; {next}"));
     offline.into_iter().chain(damage).chain(disks_only_refusal(point)).collect()
 }
@@ -70,13 +81,13 @@ fn missing_disks(point: &Point) -> Vec<OmittedDisk> {
     disks
 }
 
-pub(super) fn unavailable(outage: &[String]) -> Option<Finding> {
+pub(super) fn unavailable(state: &State, outage: &[String]) -> Option<Finding> {
     // `alarm_rules::fabric` raises one alarm for the whole fabric.
     (!outage.is_empty()).then(|| {
         Finding::new(
             Condition::Unavailable,
             "cannot be restored now: all replicas of some data are on storage nodes that are offline",
-            format!("start {}, and check the network", outage.join(", ")),
+            outage_remedy(state, outage),
         )
     })
 }

@@ -152,7 +152,7 @@ impl<'s> ProtectionEvaluator<'s> {
             }
         });
         let all = [
-            flaws::unavailable(self.outage),
+            flaws::unavailable(self.state, self.outage),
             flaws::failed_test(self.state, key, point, self.now_ms),
             flaws::mismatched(self.state, point, || subject.back_up()),
             flaws::incomplete(point, accept),

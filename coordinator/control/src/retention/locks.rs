@@ -194,10 +194,10 @@ impl LockController {
         sessions: &SessionController,
         cx: &Context<'_>,
     ) -> Vec<Action> {
-        let nodes = cx.state.storage.layout.nodes.iter();
+        let nodes = cx.state.storage.confirming_nodes();
         // `None` if a node is offline, or has not answered yet.
         let answered =
-            nodes.map(|name| self.answered(sessions.storage_node(name)?)).min().flatten();
+            nodes.iter().map(|name| self.answered(sessions.storage_node(name)?)).min().flatten();
         let answered = answered.filter(|_| cx.state.members.level >= levels::RETENTION);
         expired.retain(|(point, lock)| {
             answered.is_some_and(|answered| lock.revision <= answered)
@@ -260,7 +260,7 @@ impl LockController {
     fn all_listed(&self, sessions: &SessionController, state: &State) -> bool {
         let listed =
             |name: &String| sessions.storage_node(name).is_some_and(|n| self.has_listed(n));
-        state.storage.layout.nodes.iter().all(listed)
+        state.storage.confirming_nodes().iter().all(listed)
     }
 }
 

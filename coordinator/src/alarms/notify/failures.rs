@@ -17,6 +17,7 @@ use outrider_state::inventory::guardians::GuardianReport;
 use outrider_state::inventory::vms::VmReport;
 use outrider_state::jobs::{AttemptReport, Work};
 use outrider_state::points::unusual_change;
+use outrider_state::storage::disks::DiskState;
 use outrider_state::testing::{add_target, attempt, sighting, store_copy};
 use scene::{DAY, HOUR, Scene};
 
@@ -155,6 +156,10 @@ const OF_THE_FABRIC: &[(&str, AlarmCode, Harm)] = &[
     ("a host's clock is ahead", ClockOff, |s| s.host_clock_ms = 9_000),
     ("there is no layout", NoLayout, |s| s.w.state.storage.layout.pgs.clear()),
     ("a storage node is offline", StorageOffline, |s| { s.storage.remove("s1"); }),
+    ("a storage node starts without its disk", StorageEmpty, |s| { s.w.state.storage.disks.insert("s1".into(), DiskState::Missing); }),
+    ("compaction has no room", CompactionFailing, |s| {
+        s.node().collection.get_or_insert_default().compaction.get_or_insert_default().missing_bytes = Some(1);
+    }),
     ("a storage node is full", StorageFull, |s| s.node().state = "full".into()),
     ("a storage node cannot write", StorageReadOnly, |s| s.node().state = "read-only".into()),
     ("a storage node is full in three days", StorageFills, |s| s.node().full_in_days = Some(3)),

@@ -42,7 +42,7 @@ pub(super) fn status(leader: &Leader, stale: bool) -> rpc::StatusReply {
                     node: Some(rpc::StorageNode { online: session.is_some(), ..(&node).into() }),
                     state: match session {
                         None if stale => "unknown".to_owned(),
-                        None => "offline".to_owned(),
+                        None => state.storage.detached_state(&node.name).to_owned(),
                         Some(None) => "attached".to_owned(),
                         Some(Some(status)) => status.state.clone(),
                     },

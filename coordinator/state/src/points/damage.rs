@@ -86,6 +86,9 @@ impl State {
 
     /// How to repair this point, or all damaged points of the VM.
     pub fn remedy(&self, vm: &VmKey, point: Option<&Point>) -> String {
+        if let Some(remedy) = self.storage.missing_disk_remedy() {
+            return remedy;
+        }
         let history = self.history(vm);
         let whole = self.latest(vm).filter(|point| self.missing(&point.id) == 0);
         let newest_is_whole = history.last().is_some_and(|newest| self.missing(&newest.id) == 0);

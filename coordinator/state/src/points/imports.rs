@@ -79,6 +79,7 @@ impl State {
                 if !self.receipts_hold(layout, &witnesses) {
                     return Outcome::ReceiptsVoid;
                 }
+                self.note_disks_in_use(&witnesses);
                 self.imports.remove(&source);
                 let group = self.group_for_new_point(&point.vm);
                 self.points.insert(id, Point { group, ..*point });

@@ -128,6 +128,10 @@ pub enum LayoutRefusal {
     KeepsAlready(String),
     #[error("storage node {0} keeps no copies: there is nothing to move away")]
     KeepsNothing(String),
+    #[error(
+        "storage node {0} has not reported an empty data folder: start it, and wait until `outrider storage list` shows it as empty"
+    )]
+    NotEmpty(String),
 }
 
 impl LayoutChange {
@@ -295,7 +299,7 @@ impl StorageState {
         Ok(())
     }
 
-    fn known(&self, node: &str) -> Result<(), LayoutRefusal> {
+    pub(super) fn known(&self, node: &str) -> Result<(), LayoutRefusal> {
         if self.nodes.contains_key(node) {
             Ok(())
         } else if self.desired.removed.contains_key(node) {
@@ -361,6 +365,7 @@ impl StorageState {
             self.desired.removed.insert(node.to_owned(), known.receipt_key);
         }
         self.desired.nodes.remove(node);
+        self.disks.remove(node);
     }
 }
 

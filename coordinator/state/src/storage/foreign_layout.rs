@@ -49,7 +49,7 @@ impl State {
     fn gather(&mut self, epoch: LayoutEpoch, holders: impl Fn(usize) -> Vec<Holders>) {
         let epoch = epoch.max(self.storage.layout.epoch);
         self.change_layout(LayoutChange::Overtake { epoch });
-        let StorageState { nodes, layout, desired: wishes } = &mut self.storage;
+        let StorageState { nodes, layout, desired: wishes, .. } = &mut self.storage;
         for (pg, id) in (0..layout.pgs.len()).zip((0..=u16::MAX).map(PgId)) {
             for (mut names, enough) in holders(pg) {
                 names.retain(|name| nodes.contains_key(name) && !wishes.of(name).removing);

@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 use super::Committer;
 use crate::error::StoreError;
 use crate::store::reserve::{Reserve, WORKING_SPACE, has_room};
+use crate::store::space::{COMPACTION_RESERVE_DIVISOR, segment_size};
 
 /// The part of the disk space that a write may use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -16,9 +17,6 @@ pub(super) enum SpaceAllowance {
     /// Nearly all space: removal records are tiny, and nothing is freed without them.
     Removal,
 }
-
-/// The part of `min_free` that compaction leaves, as a divisor.
-const COMPACTION_RESERVE_DIVISOR: u64 = 8;
 
 /// What the writing thread knows of its disk, besides the shared figures.
 pub(super) struct DiskSpace {
@@ -78,11 +76,18 @@ impl Committer {
             Err(error) => tracing::warn!(%error, "the free space of the disk cannot be read"),
         }
         self.space.ran_out |= self.free() < WORKING_SPACE;
+        let available = self.free().saturating_add(self.space.reserve.held());
+        self.shared.available_bytes.store(available, Ordering::Relaxed);
     }
 
     /// Finds out whether the store is full, and restores the reserve if there is room for it.
     pub(super) fn check_space(&mut self) {
         self.measure();
+        let stored = self.shared.stored_bytes.load(Ordering::Relaxed);
+        self.set.set_segment_size(segment_size(
+            &self.shared.config,
+            stored.saturating_add(self.free()),
+        ));
         self.space.denied = self.space.denied && !has_room(&self.set.place().dir);
         let full =
             self.space.denied || !self.fits(self.space.refused.max(1), SpaceAllowance::Usual);
@@ -108,7 +113,7 @@ impl Committer {
         let (min_free, index) = (self.shared.config.min_free, self.shared.index.working_space());
         match room {
             SpaceAllowance::Usual => min_free.saturating_add(index),
-            SpaceAllowance::Compaction => min_free / COMPACTION_RESERVE_DIVISOR + index,
+            SpaceAllowance::Compaction => self.shared.left_by_compaction(),
             SpaceAllowance::Removal => {
                 (min_free / COMPACTION_RESERVE_DIVISOR).min(WORKING_SPACE / 2)
             }

@@ -123,13 +123,16 @@ impl Committer {
         }
         let path = segment::path(&self.set.place().dir, number, true);
         let len = std::fs::metadata(&path).map_or(0, |metadata| metadata.len());
+        // A failure must not keep the space from a full disk. The next start then rebuilds the tables.
+        let released = self.shared.index.binding().release(number);
+        let released = released.and(self.shared.named.binding().release(number));
         // The file is removed first: if the process stops before the tables are updated, the next
         // start removes the segment from them.
         if let Err(error) = std::fs::remove_file(&path) {
             tracing::warn!(%error, path = %path.display(), "an empty segment was not removed; will retry");
             return Ok(false);
         }
-        self.shared.index.forget(number).map_err(|e| self.fail_tables(&e))?;
+        released.and(self.shared.index.forget(number)).map_err(|e| self.fail_tables(&e))?;
         self.set.segment_removed(number);
         let stored = &self.shared.stored_bytes;
         let _ = stored.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |bytes| {

@@ -123,7 +123,7 @@ impl ProcessParts {
                     self.tier.oracle.reach("a storage node reopened with a higher incarnation");
                     registered = known;
                 }
-                () = node.store.watch_space() => {}
+                _ = node.store.watch_disk() => {}
             }
             closed.cancel();
             tasks.shutdown(SHUTDOWN_TIMEOUT).await;
@@ -141,7 +141,7 @@ impl ProcessParts {
             transport: self.tier.transport(&self.hardware.name, Role::Storage),
             address: SocketAddr::from((Ipv4Addr::LOCALHOST, 9700)),
             signer: Arc::clone(&self.hardware.key) as _,
-            registered_incarnation,
+            registered_incarnation: Some(registered_incarnation),
         }
     }
 

@@ -1,5 +1,6 @@
 //! The layout: adding, draining, replacing and removing storage nodes.
 
+use outrider_api::general::Empty;
 use outrider_api::layout::{
     ApplyLayoutRequest, DrainRequest, NodeCapacityRequest, NodeZoneRequest, RemoveNodeRequest,
     ReplaceNodeRequest, StorageLayout,
@@ -55,6 +56,12 @@ pub(crate) fn routes() -> Vec<Route> {
     );
     let mut routes = vec![show.role(Viewer).leader_only().grpc(&["StorageLayout.ShowLayout"])];
     routes.extend(changes.map(|route| route.grpc(&["StorageLayout.ChangeLayout"])));
+    let accept = Route::post(
+        "/storage/nodes/{node}/accept-empty",
+        "let a storage node whose disk was replaced or lost continue with an empty data folder",
+        accept_empty,
+    );
+    routes.push(accept.grpc(&["StorageLayout.AcceptEmptyNode"]));
     routes
 }
 
@@ -110,6 +117,11 @@ async fn remove(
     }
     change(&call, ChangeLayoutRequest { force, lose_data, ..for_node(&call, LayoutAction::Remove) })
         .await
+}
+
+async fn accept_empty(call: Call, _: Empty) -> ApiResult<StorageLayout> {
+    let request = rpc::AcceptEmptyNodeRequest { node: call.parameter("node") };
+    Ok(call.operator().accept_empty_node(call.request(request)).await?.get_ref().into())
 }
 
 fn for_node(call: &Call, action: LayoutAction) -> ChangeLayoutRequest {

@@ -184,6 +184,7 @@ addTexts({
   "remedy.guardians": ["The keys are saved elsewhere", "Die Schlüssel sind anderswo gesichert", "密钥已另行保存"],
   "remedy.confirmClock": ["Confirm the clock", "Uhrzeit bestätigen", "确认时钟"],
   "remedy.confirmRecovery": ["Confirm the recovery", "Wiederherstellung bestätigen", "确认恢复"],
+  "remedy.acceptEmpty": ["Continue without the old disk", "Ohne den alten Datenträger fortfahren", "放弃旧磁盘并继续"],
   "remedy.confirmGc": ["Confirm the garbage collection", "Speicherbereinigung bestätigen", "确认垃圾回收"],
   "remedy.addTo": ["Add to {group}", "Zu {group} hinzufügen", "加入 {group}"],
   "remedy.hasLeft": ["It has left the group", "Sie hat die Gruppe verlassen", "它已离开该组"],

@@ -11,6 +11,7 @@ addTexts({
   "storage.state.attached": ["connected", "verbunden", "已连接"],
   "storage.state.catching up": ["catching up", "holt auf", "正在追赶"],
   "storage.state.offline": ["offline", "offline", "离线"],
+  "storage.state.empty": ["empty: is its disk mounted?", "leer: Ist der Datenträger eingehängt?", "为空：磁盘是否已挂载？"],
   "storage.state.full": ["full", "voll", "已满"],
   "storage.state.read-only": ["read-only", "schreibgeschützt", "只读"],
   "storage.standing.keeps copies": ["keeps replicas", "hält Replikate", "保存副本"],

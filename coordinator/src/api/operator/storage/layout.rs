@@ -14,6 +14,7 @@ use outrider_proto::rpc::storage_layout_server::{StorageLayout, StorageLayoutSer
 use outrider_proto::shell::quote;
 use outrider_state::storage::StorageState;
 use outrider_state::storage::desired_layout::LayoutChange;
+use outrider_state::storage::disks::{DiskEvent, found_empty, mount_remedy};
 use outrider_state::{Change, Refusal, levels};
 use tonic::{Request, Response, Status};
 
@@ -86,6 +87,16 @@ impl StorageLayout for OperatorService {
         while !planned() && tokio::time::Instant::now() < until {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
+        Ok(Response::new(self.layout_now()))
+    }
+
+    async fn accept_empty_node(
+        &self,
+        request: Request<rpc::AcceptEmptyNodeRequest>,
+    ) -> Result<Response<rpc::LayoutReply>, Status> {
+        self.enter(&request).await?;
+        let node = request.into_inner().node;
+        self.propose(Change::StorageDisk { node, event: DiskEvent::AcceptedEmpty }).await?;
         Ok(Response::new(self.layout_now()))
     }
 
@@ -214,7 +225,7 @@ impl LayoutView<'_> {
             name: name.to_owned(),
             standing: standing.to_owned(),
             state: match session {
-                None => "offline".to_owned(),
+                None => storage.detached_state(name).to_owned(),
                 Some(None) => "attached".to_owned(),
                 // A node that is not in the layout has nothing to catch up with.
                 Some(Some(status)) if place.is_none() && status.state == "catching up" => {
@@ -230,7 +241,7 @@ impl LayoutView<'_> {
             pgs_to_be: count(to_be),
             left_bytes: place.map_or(0, |place| self.left(place, &said)),
             in_layout: place.is_some(),
-            next,
+            next: if storage.awaits_disk(name) { mount_remedy(name) } else { next },
         })
     }
 
@@ -287,6 +298,7 @@ impl LayoutView<'_> {
                 .place(name)
                 .is_some_and(|place| layout.moves.iter().any(|m| m.to.contains(&place)));
             match status {
+                None if takes && self.storage.awaits_disk(name) => waits.push(found_empty(name)),
                 None if takes => waits.push(format!("storage node {name} is not connected: start it")),
                 Some(Some(status)) if takes && status.layout.is_none() => waits.push(format!(
                     "storage node {name} runs an older release that cannot take over replicas: upgrade it"
