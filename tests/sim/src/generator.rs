@@ -4,6 +4,7 @@
 //! no fabric would live long enough for three rare events of one family to meet.
 
 mod clocks;
+mod disks;
 mod jobs;
 mod offsite;
 
@@ -41,6 +42,8 @@ const OPTIONAL: &[Family] = &[
     Generator::long_outage,
     Generator::busy_collection,
     Generator::full_disk,
+    Generator::mount,
+    Generator::make_room,
     Generator::corruption,
     Generator::old_state,
     Generator::lost_state,
@@ -87,6 +90,7 @@ pub fn generate(seed: u64) -> Story {
         clustered: rng.random(),
         delete_delay_minutes: [0, HOUR, 3 * DAY][rng.random_range(..3_usize)],
         hdd: seed % 4 == 3,
+        disk_kib: if seed % 8 == 5 { rng.random_range(64..256) } else { 0 },
     };
     let mut families = COMMON.to_vec();
     let count = rng.random_range(2..=7);

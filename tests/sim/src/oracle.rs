@@ -4,6 +4,7 @@
 //! something goes, it also knows whether a fault took it or the product did.
 
 mod copies;
+mod disks;
 mod ledger;
 pub(crate) mod retention;
 mod trees;
@@ -50,6 +51,8 @@ struct Facts {
     uploads: BTreeMap<([u8; 16], [u8; 32]), Arc<PointContent>>,
     points: BTreeMap<[u8; 16], CompletePoint>,
     disks: BTreeMap<String, Ledger>,
+    /// For each node, the fewest copies that one of its records had at a commit.
+    fewest_copies: BTreeMap<String, usize>,
     /// Nodes that the fabric refuses for good. Their disks do not count.
     removed: BTreeSet<String>,
     /// Items of which a fault took the last copy.
@@ -79,6 +82,8 @@ impl Oracle {
         "a fault took the last copy of a record",
         "a corrupt record was repaired",
         "compaction moved a record",
+        "compaction lacked space",
+        "a node waited for its disk",
         "a surplus copy was erased",
         "garbage was erased",
         "garbage was erased while a point was damaged",
@@ -106,6 +111,7 @@ impl Oracle {
             let text = format!("{} is reported complete, but no disk has {item}", name(point));
             facts.violate("complete means restorable", text);
         }
+        facts.note_reliance(&items);
         items.insert(Item::Keys(content.domain));
         let complete = CompletePoint {
             content,

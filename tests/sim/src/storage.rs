@@ -3,13 +3,16 @@
 //! | module | replaces |
 //! | --- | --- |
 //! | `disk` | the disk: files in memory, of which a power cut loses what was not synced |
+//! | `mounts` | parts of it that are absent for a while |
 //! | `tables` | the databases of the index and the names |
 //! | `transport` | QUIC and TLS |
 //! | `process` | the process around a node, and gRPC |
 //! | [`backup`] | `outrider export` |
 
 pub mod backup;
+mod compaction;
 mod disk;
+mod mounts;
 mod process;
 mod tables;
 #[cfg(test)]
@@ -35,6 +38,7 @@ use tokio::sync::{mpsc, oneshot};
 use tonic::Status;
 
 use self::disk::DiskImage;
+use self::mounts::UnmountedDisk;
 use self::process::Process;
 use self::transport::Transport;
 use crate::oracle::{Item, Ledger, Oracle};
@@ -67,7 +71,9 @@ pub enum DiskFault {
     SetBack,
     /// Another program takes the space that is free now.
     Fill,
-    /// That program frees it.
+    /// It also takes the space that compaction needs.
+    Overfill,
+    /// That program frees it, and the disk is enlarged.
     Free,
     /// A byte changes in the record that this number selects.
     Corrupt(u64),
@@ -101,6 +107,7 @@ struct Machine {
     /// Content of the disk while there is no process.
     image: DiskImage,
     snapshot: Option<(DiskImage, Ledger)>,
+    unmounted: Option<UnmountedDisk>,
     process: Option<Process>,
 }
 
@@ -114,6 +121,8 @@ struct Hardware {
     key: Arc<ReceiptKey>,
     /// Bytes that the segments and the free space have together.
     capacity: Arc<AtomicU64>,
+    /// The node's `min_free`, bytes.
+    min_free: u64,
 }
 
 struct ReceiptKey(SigningKey);
@@ -146,10 +155,23 @@ impl StorageTier {
             clock,
             key: Arc::new(ReceiptKey(key.expect("a new key"))),
             capacity: Arc::new(disk::CAPACITY.into()),
+            min_free: disk::MIN_FREE,
         };
-        let machine =
-            Machine { hardware, image: DiskImage::default(), snapshot: None, process: None };
+        let machine = Machine {
+            hardware,
+            image: DiskImage::default(),
+            snapshot: None,
+            unmounted: None,
+            process: None,
+        };
         self.machines.lock().insert(name.to_owned(), machine);
+    }
+
+    /// Gives a machine that is switched off a disk that a few backups fill.
+    pub fn shrink_disk(&self, name: &str, bytes: u64) {
+        let hardware = &mut self.machine(name).hardware;
+        hardware.capacity.store(bytes, Ordering::Relaxed);
+        hardware.min_free = disk::SMALL_MIN_FREE;
     }
 
     /// The address that a node advertises.
@@ -210,10 +232,11 @@ impl StorageTier {
                     self.replace_disk(name, snapshot).await;
                 }
             }
-            DiskFault::Fill => {
+            DiskFault::Fill | DiskFault::Overfill => {
                 let machine = self.machine(name);
                 let running = machine.process.as_ref().map(Process::image);
-                let capacity = running.as_ref().unwrap_or(&machine.image).capacity_when_full();
+                let free = machine.hardware.min_free / if fault == DiskFault::Fill { 1 } else { 8 };
+                let capacity = running.as_ref().unwrap_or(&machine.image).used_bytes() + free;
                 machine.hardware.capacity.store(capacity, Ordering::Relaxed);
             }
             DiskFault::Free => {

@@ -42,6 +42,9 @@ pub struct Shape {
     /// Whether the storage nodes have `disk_type = "hdd"`. The VMs are then large enough to fragment.
     #[serde(default)]
     pub hdd: bool,
+    /// Size of the storage nodes' disks, whose `min_free` is then below `segment_size`. 0: they never fill.
+    #[serde(default)]
+    pub disk_kib: u16,
 }
 
 /// Number of storage nodes that an operator can add.
@@ -60,6 +63,8 @@ pub enum Step {
     Skip(u32),
     /// A machine is switched on.
     Start(String),
+    /// What was unmounted on a storage node is back. A running node restarts.
+    Mount(String),
     /// The network works again, and all clocks are right.
     Heal,
     /// A fault is injected.
@@ -94,16 +99,32 @@ pub enum Fault {
     Snapshot(String),
     /// The disk of a coordinator or storage node returns to its last copy.
     SetBack(String),
-    /// A coordinator or storage node gets an empty disk.
+    /// A coordinator or storage node gets an empty disk. An operator confirms that when asked.
     Empty(String),
     /// All coordinators get empty disks.
     LoseCoordinators,
     /// The disk of a storage node is full.
     Fill(String),
+    /// Another program also takes most of the space that the node keeps free.
+    Overfill(String),
+    /// A part of a storage node's data folder is an empty mount point. A running node restarts.
+    Unmount(String, MountPoint),
     /// One record on a storage node is corrupt.
     Corrupt(String, u32),
     /// All copies of one page are corrupt.
     LosePage(u32),
+}
+
+/// A part of a storage node's data folder that may be a disk of its own.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum MountPoint {
+    /// All of it.
+    Folder,
+    /// The segment files.
+    Segments,
+    /// The chunk index and the table of names.
+    Index,
 }
 
 /// What administrators of the hosts do.
@@ -257,6 +278,9 @@ pub enum Command {
         force: bool,
         lose_data: bool,
     },
+    AcceptEmpty {
+        node: String,
+    },
     SetZone {
         node: String,
         zone: u8,
@@ -338,6 +362,8 @@ impl fmt::Display for Fault {
             Self::Empty(machine) => write!(f, "{machine} gets an empty disk"),
             Self::LoseCoordinators => write!(f, "all coordinators get empty disks"),
             Self::Fill(node) => write!(f, "the disk of {node} is full"),
+            Self::Overfill(node) => write!(f, "the disk of {node} is full beyond min_free"),
+            Self::Unmount(node, part) => write!(f, "{part:?} of {node} is not mounted"),
             Self::LosePage(_) => write!(f, "all copies of a page are corrupt"),
             Self::Corrupt(node, _) => write!(f, "a record on {node} is corrupt"),
         }

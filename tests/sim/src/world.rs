@@ -7,6 +7,7 @@ mod claims;
 mod clocks;
 mod coordinators;
 mod copy_policies;
+mod disks;
 mod hypervisor;
 mod log;
 mod network;
@@ -33,6 +34,7 @@ use self::bucket::Bucket;
 use self::claims::Claims;
 use self::clocks::Clocks;
 use self::coordinators::Coordinators;
+use self::disks::DiskHistory;
 use self::network::Network;
 use self::recorder::Recorder;
 use self::vms::{HOSTS, Vms};
@@ -52,6 +54,7 @@ struct World {
     oracle: Oracle,
     claims: Arc<Claims>,
     storage: StorageTier,
+    disks: DiskHistory,
     coordinators: Coordinators,
     vms: Arc<Vms>,
     bucket: Bucket,
@@ -98,6 +101,7 @@ impl World {
             certificates: RefCell::default(),
             agents: RefCell::default(),
             nodes: RefCell::default(),
+            disks: DiskHistory::default(),
             removed: RefCell::default(),
             shape,
             clocks,
@@ -114,9 +118,13 @@ impl World {
                 spawn_local(Rc::clone(&own).attach_storage(attachment));
             }
         });
+        for node in world.storage.names().iter().filter(|_| world.shape.disk_kib > 0) {
+            world.storage.shrink_disk(node, u64::from(world.shape.disk_kib) << 10);
+        }
         world.nodes.replace((1..=world.shape.nodes).map(|number| format!("s{number}")).collect());
         world.start_all().await;
         sleep(STARTUP_TIME).await;
+        spawn_local(Rc::clone(&world).confirm_replaced_disks());
         world
     }
 
@@ -141,6 +149,7 @@ impl World {
     }
 
     async fn step(self: &Rc<Self>, step: Step) {
+        self.prepare_disks(&step).await;
         match step {
             Step::Wait(ms) => sleep(Duration::from_millis(ms.into())).await,
             Step::Skip(minutes) => self.skip(Duration::from_secs(u64::from(minutes) * 60)),
@@ -148,6 +157,7 @@ impl World {
                 self.recorder.tell(format!("{machine} is switched on"));
                 self.switch_on(&machine).await;
             }
+            Step::Mount(node) => self.remount(&node, None).await,
             Step::Heal => self.heal(),
             Step::Fault(fault) => self.inject(fault).await,
             Step::Vm(vm, event) => self.vms.change(vm, event),
@@ -217,6 +227,8 @@ impl World {
             Fault::SetBack(machine) => self.disk_fault(&machine, DiskFault::SetBack).await,
             Fault::Empty(machine) => self.disk_fault(&machine, DiskFault::Empty).await,
             Fault::Fill(node) => self.disk_fault(&node, DiskFault::Fill).await,
+            Fault::Overfill(node) => self.disk_fault(&node, DiskFault::Overfill).await,
+            Fault::Unmount(node, part) => self.remount(&node, Some(part)).await,
             Fault::Corrupt(node, record) => {
                 self.disk_fault(&node, DiskFault::Corrupt(record.into())).await;
             }

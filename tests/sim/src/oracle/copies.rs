@@ -122,11 +122,11 @@ impl Facts {
         }
     }
 
-    fn disk(&mut self, node: &str) -> &mut Ledger {
+    pub(super) fn disk(&mut self, node: &str) -> &mut Ledger {
         self.disks.entry(node.to_owned()).or_default()
     }
 
-    fn after_fault(&mut self, affected: impl IntoIterator<Item = Item>) {
+    pub(super) fn after_fault(&mut self, affected: impl IntoIterator<Item = Item>) {
         for item in affected {
             match self.copies(item) {
                 0 => {

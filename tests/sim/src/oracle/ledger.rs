@@ -60,6 +60,26 @@ pub(crate) struct Ledger {
 }
 
 impl Ledger {
+    /// Exchanges the segments, or the `whole` content, with another disk.
+    pub(super) fn swap(&mut self, other: &mut Self, whole: bool) {
+        if whole {
+            return std::mem::swap(self, other);
+        }
+        let take = |disk: &mut Self| {
+            Vec::from_iter(disk.copies.extract_if(.., |item, _| !matches!(item, Item::Keys(_))))
+        };
+        let (own, others) = (take(self), take(other));
+        self.copies.extend(others);
+        other.copies.extend(own);
+        std::mem::swap(&mut self.corrupt, &mut other.corrupt);
+    }
+
+    /// Bytes of the copies in a segment. The node may not know yet which are corrupt.
+    pub(super) fn used_in(&self, segment: u64) -> u64 {
+        let places = self.copies.values().chain(self.corrupt.iter().map(|(_, place)| place));
+        places.filter(|place| place.segment == segment).map(|place| u64::from(place.len)).sum()
+    }
+
     /// The intact copies in the segments.
     pub(crate) fn records(&self) -> Vec<Item> {
         self.copies.keys().copied().filter(|item| !matches!(item, Item::Keys(_))).collect()

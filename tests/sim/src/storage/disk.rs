@@ -14,6 +14,7 @@ use parking_lot::Mutex;
 
 use super::tables::TableRows;
 use crate::oracle::Place;
+use crate::story::MountPoint;
 
 /// Size of a disk, bytes.
 pub(super) const CAPACITY: u64 = 1 << 40;
@@ -21,8 +22,13 @@ pub(super) const CAPACITY: u64 = 1 << 40;
 const INDEX_BYTES_PER_RECORD: u64 = 128;
 /// The node's `min_free`, bytes.
 pub(super) const MIN_FREE: u64 = 4 << 20;
+/// The same on a small disk.
+pub(super) const SMALL_MIN_FREE: u64 = 6 << 10;
 /// The node's reserve file holds no data. An image leaves it out, and gets one that takes no memory.
 const RESERVE_FILE: &str = "reserve";
+
+/// Position of the kind in the header of a segment.
+const KIND_OFFSET: usize = 6;
 
 /// Everything on a disk.
 #[derive(Clone, Default)]
@@ -60,13 +66,41 @@ impl DiskImage {
         }
     }
 
-    /// The capacity at which the node takes no new data until it has removed some.
-    pub(super) fn capacity_when_full(&self) -> u64 {
+    /// Exchanges a part with that of another image.
+    pub(super) fn swap(&mut self, other: &mut Self, part: MountPoint) {
+        match part {
+            MountPoint::Folder => std::mem::swap(self, other),
+            MountPoint::Index => std::mem::swap(&mut self.tables, &mut other.tables),
+            MountPoint::Segments => {
+                let take = |image: &mut Self| {
+                    Vec::from_iter(
+                        image.files.extract_if(.., |name, _| name.starts_with("segments")),
+                    )
+                };
+                let (own, others) = (take(self), take(other));
+                self.files.extend(others);
+                other.files.extend(own);
+            }
+        }
+    }
+
+    /// The numbers and lengths of the sealed segments of chunks and pages.
+    pub(super) fn sealed_segments(&self) -> BTreeMap<u64, u64> {
+        let sealed = self.files.iter().filter_map(|(name, bytes)| {
+            let (number, is_sealed) = segment::parse_name(name)?;
+            (is_sealed && matches!(bytes[KIND_OFFSET], 1 | 2))
+                .then_some((number.0, bytes.len() as u64))
+        });
+        sealed.collect()
+    }
+
+    /// The space of the segments, and what the node keeps free for its index.
+    pub(super) fn used_bytes(&self) -> u64 {
         let segments = self.files.iter().filter(|(name, _)| name.starts_with("segments"));
         let used: usize = segments.map(|(_, bytes)| bytes.len()).sum();
         let rows = self.tables.get("chunks").into_iter().flat_map(BTreeMap::keys);
         let records = rows.filter(|key| key.starts_with(b"i")).count() as u64;
-        used as u64 + MIN_FREE + records * INDEX_BYTES_PER_RECORD
+        used as u64 + records * INDEX_BYTES_PER_RECORD
     }
 
     pub(super) fn corrupt(&mut self, place: Place) {
@@ -156,6 +190,11 @@ struct VolatileFile {
 
 impl DiskFile for VolatileFile {
     fn write_at(&mut self, offset: u64, parts: &[&[u8]]) -> io::Result<()> {
+        let end = offset + parts.iter().map(|part| part.len() as u64).sum::<u64>();
+        let free = self.disk.free_space(self.path.parent().expect("in a folder"))?;
+        if end > free && end - free > std::fs::metadata(&self.path)?.len() {
+            return Err(io::ErrorKind::StorageFull.into());
+        }
         self.disk.unsynced.lock().entry(self.path.clone()).or_insert(offset);
         self.file.write_at(offset, parts)
     }

@@ -23,9 +23,9 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
-use super::disk::{DiskImage, MIN_FREE, VolatileDisk};
+use super::disk::{DiskImage, SMALL_MIN_FREE, VolatileDisk};
 use super::tables::Tables;
-use super::{Attachment, Hardware, StorageTier};
+use super::{Attachment, Hardware, StorageTier, compaction};
 use crate::runtime;
 
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
@@ -117,6 +117,7 @@ impl ProcessParts {
             let (context, closed) = (Arc::downgrade(&node.context), self.stop.child_token());
             *self.listener.lock() = Some(Listener { context, closed: closed.clone() });
             let mut outranked = node.attach(Arc::clone(&self) as _, None, &config, &tasks);
+            let image = || DiskImage::read(&self.folder, self.tables.rows());
             tokio::select! {
                 () = closed.cancelled() => {}
                 Some(known) = outranked.recv() => {
@@ -124,6 +125,7 @@ impl ProcessParts {
                     registered = known;
                 }
                 _ = node.store.watch_disk() => {}
+                () = compaction::watch(&self.hardware, &self.tier.oracle, node.progress.clone(), image) => {}
             }
             closed.cancel();
             tasks.shutdown(SHUTDOWN_TIMEOUT).await;
@@ -148,10 +150,14 @@ impl ProcessParts {
     /// Segments are small, so that they are sealed and compacted. On hard disks they are so small that
     /// defragmentation finds work.
     fn config(&self) -> Config {
-        let Hardware { name, zone, disk_type, .. } = &self.hardware;
+        let Hardware { name, zone, disk_type, min_free, .. } = &self.hardware;
         let (fabric, folder) = (self.tier.fabric, self.folder.display());
         let address = self.tier.address(name);
-        let segment_size = if *disk_type == DiskType::Hdd { 512 } else { 4096 };
+        let segment_size = match disk_type {
+            DiskType::Hdd => 512,
+            DiskType::Ssd if *min_free == SMALL_MIN_FREE => 8 * SMALL_MIN_FREE,
+            DiskType::Ssd => 4096,
+        };
         let text = format!(
             r#"
             name = "{name}"
@@ -165,7 +171,7 @@ impl ProcessParts {
             segment_size = "{segment_size} B"
             scrub_interval = "5m"
             [limits]
-            min_free = "{MIN_FREE} B"
+            min_free = "{min_free} B"
             barrier = "3s"
             peer_request = "2s"
             catch_up_every = "10s"

@@ -12,6 +12,7 @@ use outrider_proto::ids::{JobId, PointId};
 use outrider_state::coordinators::takeover::TakeoverStep;
 use outrider_state::jobs::{Job, Work};
 use outrider_state::retention::{DeletedPoint, RetentionChange};
+use outrider_state::storage::disks::DiskState;
 use outrider_state::{Change, State};
 use parking_lot::Mutex;
 
@@ -77,7 +78,7 @@ struct PointHistory {
     is_deleted: bool,
     /// The losses until its removal began.
     removal: Option<Losses>,
-    /// The nodes that have been in the layout since then. Others may join after the leader has decided.
+    /// The nodes that have been in the layout, with their disks, since then. Others may join after the leader has decided.
     removers: Vec<String>,
     /// How often it began again without a further loss.
     repeats: usize,
@@ -333,7 +334,10 @@ impl Claims {
             if !is_takeover && point.job.is_some_and(|job| ends_uncommitted(job, before, after)) {
                 self.oracle.commit_lost(id.to_bytes());
             }
-            point.removers.retain(|node| after.storage.layout.nodes.contains(node));
+            point.removers.retain(|node| {
+                after.storage.layout.nodes.contains(node)
+                    && after.storage.disks.get(node) != Some(&DiskState::Missing)
+            });
             let is_back =
                 before.retention.deleted.contains_key(id) && after.points.contains_key(id);
             if is_back

@@ -243,6 +243,7 @@ impl World {
                 })
                 .await
             }
+            Command::AcceptEmpty { node } => self.accept_empty(node).await,
             Command::SetZone { node, zone } => {
                 let zone = format!("z{zone}");
                 self.change_layout(rpc::ChangeLayoutRequest {

@@ -46,6 +46,7 @@ impl World {
         let nodes = self.nodes.borrow().clone();
         for node in &nodes {
             self.storage.disk_fault(node, DiskFault::Free).await;
+            self.remount(node, None).await;
         }
         if nodes.is_empty() {
             self.start_new_node().await;
@@ -53,6 +54,7 @@ impl World {
         self.start_all().await;
         let mut obstacle = ("the fabric heals", String::new());
         let mut is_verified = false;
+        let mut has_read_points = false;
         for round in 0..MAX_ROUNDS {
             sleep(MIN_ROUND_TIME + Duration::from_millis(400) * round).await;
             match self.repair_coordinators(round).await {
@@ -74,6 +76,9 @@ impl World {
             if !is_verified {
                 self.end_retirements_and_changes().await;
                 self.check_locks_are_listed().await;
+                if !std::mem::replace(&mut has_read_points, true) {
+                    self.check_good_points(false).await;
+                }
                 is_verified = self.verify_and_delete_damaged().await;
                 obstacle =
                     ("every job ends", "the verification of the storage nodes does not".to_owned());
@@ -87,6 +92,7 @@ impl World {
             match self.unsettled(&state).or(self.unmet_copy_policy(&state).await) {
                 None => {
                     self.read_all(&state).await;
+                    self.check_good_points(true).await;
                     return self.check_hosts(&state).await;
                 }
                 Some(found) => obstacle = found,
@@ -338,7 +344,10 @@ impl World {
     }
 
     /// Reads a point as `outrider export` does.
-    async fn read(&self, point: PointId) -> Result<Vec<u64>, Box<dyn std::error::Error>> {
+    pub(super) async fn read(
+        &self,
+        point: PointId,
+    ) -> Result<Vec<u64>, Box<dyn std::error::Error>> {
         let request = rpc::ReadAccessRequest { point_id: point.to_string() };
         let access = self.ask(method!(OperatorClient::read_access), request).await?;
         let (_layout, seen) = watch::channel(Layout::try_from(&access.layout.unwrap_or_default())?);
