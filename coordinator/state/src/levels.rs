@@ -218,6 +218,7 @@ pub fn level_of(change: &Change) -> u32 {
                 ..
             } => TARGET_FINDINGS,
             TargetChange::Queue { .. }
+            | TargetChange::Update { update: CopyUpdate::Listed, .. }
             | TargetChange::GiveUp { .. }
             | TargetChange::ConfirmStop { .. } => RECONCILED_COPIES,
             _ => OFFSITE,

@@ -101,7 +101,7 @@ pub struct Repository {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub findings: Option<TargetFindings>,
     pub maintenance: Option<Maintenance>,
-    /// The state was recovered since that maintenance, and may lack copies.
+    /// `copies` may be incomplete: it was not listed since it was added or the state was recovered.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_outdated: bool,
     /// End of the last verification, or else when the repository was added.
@@ -239,13 +239,6 @@ impl Target {
         let is_due = |policy: &CopyPolicy| policy.queue.get(point).is_some_and(Option::is_some);
         let due = self.policies.iter().filter(|(_, policy)| is_due(policy));
         due.map(|(name, _)| name.clone()).collect()
-    }
-}
-
-impl Repository {
-    /// Whether the state knows all copies that were there before it made any.
-    pub fn is_listed(&self) -> bool {
-        self.maintenance.is_some() && !self.is_outdated
     }
 }
 

@@ -222,7 +222,7 @@ fn reconcile(
     for (id, stored) in &listed {
         match known.copies.get(id) {
             // Its copy is under way, or will be repeated, and then has its policies.
-            None if known.is_listed() && !target.policies_due(id).is_empty() => {}
+            None if !known.is_outdated && !target.policies_due(id).is_empty() => {}
             None => found.extend(described(*id, stored, cx).map(|copy| (*id, copy))),
             Some(copy) if copy.immutable_until_ms != stored.immutable_until_unix_ms => {
                 locks.push((*id, stored.immutable_until_unix_ms));
@@ -247,6 +247,10 @@ fn reconcile(
         updates(&job.repository, &locks, CopyUpdate::Locked),
         updates(&job.repository, &removed, CopyUpdate::Removed),
         updates(&job.repository, &newly_damaged, CopyUpdate::Damaged),
+        Vec::from_iter(known.is_outdated.then(|| TargetChange::Update {
+            repository: job.repository.clone(),
+            update: CopyUpdate::Listed,
+        })),
     ];
     (changes.concat(), damaged)
 }

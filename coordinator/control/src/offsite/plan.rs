@@ -118,7 +118,7 @@ impl Planner<'_> {
             return;
         }
         // A policy must not take a copy for its own that was there before.
-        if !repository.is_listed() {
+        if repository.is_outdated {
             return;
         }
         let (state, keys) = (self.cx.state, self.cx.keys);

@@ -227,6 +227,21 @@ fn after_a_recovery_the_target_is_listed_first_and_then_gets_what_it_lacks() {
 }
 
 #[test]
+fn copies_do_not_wait_for_a_maintenance_that_fails_after_its_listing() {
+    let mut s = Scene::new();
+    let point = s.back_up();
+    s.leader.w.state.recover(2, 0, s.leader.w.now);
+    let [listing] = s.round();
+    s.end(
+        &listing,
+        &[],
+        rpc::TargetJobOutcome { findings: Some(Default::default()), ..failure(false) },
+    );
+    let [job] = s.round();
+    assert!(job.copies(point));
+}
+
+#[test]
 fn a_copy_that_a_listing_shows_before_its_job_ends_belongs_to_its_policy() {
     let mut s = Scene::new();
     let point = s.back_up();

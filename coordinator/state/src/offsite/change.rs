@@ -107,6 +107,8 @@ pub enum CopyUpdate {
     Intact(Vec<PointId>),
     Findings(TargetFindings),
     Removed(Vec<PointId>),
+    /// The state has all copies of a complete listing, even if the rest of that maintenance has failed.
+    Listed,
 }
 
 /// Do not reword these texts: see [`Refusal`].
@@ -221,7 +223,7 @@ impl State {
             |points: Vec<PointId>| points.into_iter().filter(|p| self.points.contains_key(p));
         match change {
             TargetChange::Set { settings, repositories } => {
-                target.set(*settings, repositories, now);
+                target.set(*settings, repositories, protects_found, now);
             }
             TargetChange::Remove => drop(self.offsite.targets.remove(&id)),
             TargetChange::SetPolicy { name, settings, next_run_ms, points } => {
@@ -263,7 +265,6 @@ impl State {
                 if let Some(repository) = target.repositories.get_mut(&repository) {
                     let maintenance = Maintenance { at_ms: now, stored_bytes, tampered_objects };
                     repository.maintenance = Some(maintenance);
-                    repository.is_outdated = false;
                     repository.immutable_until_ms = immutable_until_ms;
                 }
             }

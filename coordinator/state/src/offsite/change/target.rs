@@ -18,6 +18,7 @@ impl Target {
         &mut self,
         settings: TargetSettings,
         repositories: BTreeSet<String>,
+        protects_found: bool,
         now: u64,
     ) {
         // A longer lock period takes effect with the next maintenance.
@@ -29,7 +30,11 @@ impl Target {
         self.settings = settings;
         self.repositories.retain(|identity, _| repositories.contains(identity));
         for identity in repositories {
-            let new = || Repository { verified_ms: now, ..Repository::default() };
+            let new = || Repository {
+                verified_ms: now,
+                is_outdated: protects_found,
+                ..Repository::default()
+            };
             self.repositories.entry(identity).or_insert_with(new);
         }
     }
@@ -138,9 +143,10 @@ impl Target {
                 repository.damaged.extend(known);
             }
             CopyUpdate::Intact(points) => {
-                points.iter().for_each(|id| _ = repository.damaged.remove(id))
+                points.iter().for_each(|id| _ = repository.damaged.remove(id));
             }
             CopyUpdate::Findings(findings) => repository.set_findings(findings),
+            CopyUpdate::Listed => repository.is_outdated = false,
             CopyUpdate::Removed(points) => {
                 for id in points {
                     repository.copies.remove(&id);
