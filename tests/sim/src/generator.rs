@@ -342,7 +342,7 @@ impl Generator {
     fn backups(&mut self, vm: u8) {
         for _ in 0..self.rng.random_range(1..=3) {
             self.command(Command::Backup { vm });
-            self.steps.push(Step::Wait(300));
+            self.steps.push(Step::Wait(1_000));
         }
     }
 

@@ -6,12 +6,19 @@ use super::{Family, Generator};
 use crate::story::{BUCKET, Command, CopyRules, Fault, Step};
 
 impl Generator {
+    /// Changes come in series, as when an operator reorganises the copies.
     pub(super) fn offsite(&mut self) {
+        for _ in 0..self.rng.random_range(1..=3) {
+            self.change_copies();
+        }
+    }
+
+    fn change_copies(&mut self) {
         let (group, vm, point) = (self.rng.random_range(0..2), self.any_vm(), self.any_point());
         let second = self.rng.random_ratio(1, 4);
-        match self.rng.random_range(0..15) {
+        match self.rng.random_range(0..16) {
             0 => self.command(Command::RemoveCopyPolicy { group, second }),
-            1 => self.command(Command::RemoveTarget),
+            1 | 8 => self.command(Command::RemoveTarget),
             2 => self.command(Command::DeleteCopy { point }),
             3 => self.fault(Fault::Isolate(BUCKET.to_owned())),
             4 | 5 => self.command(Command::MaintainTarget),

@@ -107,6 +107,10 @@ impl CopyLedger {
                     makers: own().filter(|_| is_commit).map(|policy| policy.id.clone()).collect(),
                 }
             });
+            // A commit corrects a date that the root record still has.
+            if !record.backup.is_misdated() {
+                record.backup.dated_ms = point.taken_ms;
+            }
             record.vm.clone_from(&point.vm);
             record.candidates.extend(own().map(|policy| policy.id.clone()));
         }
