@@ -90,7 +90,7 @@ pub(super) async fn verify(
     }
     let name = quote(&target.name);
     eprintln!(
-        "recovery points are damaged: those that the fabric has are copied again; `outrider target points {name}` lists them"
+        "recovery points are damaged: those whose data the fabric or the target still has are repaired; `outrider target points {name}` lists them"
     );
     Ok(ExitCode::FAILURE)
 }
@@ -120,9 +120,12 @@ pub(super) async fn follow(
         let mut shown_failure = String::new();
         loop {
             let target = find(operator, name).await?;
+            // Copies fail on a full target while a maintenance makes room.
+            let is_running =
+                target.jobs.iter().any(|job| job.kind != "copy" && work.ends_with(&job.kind));
             let obstacle = match target.state.as_str() {
                 _ if is_done(&target) => return Ok(target),
-                "failing" => target.failure,
+                "failing" if !is_running => target.failure,
                 "disconnected" => {
                     "none of its disks is connected; connect and mount one".to_owned()
                 }
