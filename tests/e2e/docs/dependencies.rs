@@ -147,6 +147,8 @@ const ALLOWED: &[(&str, &[&str])] = &[
     (
         "outrider-sim",
         &[
+            "outrider-offsite",
+            "outrider-repository",
             "outrider-node",
             "outrider-hypervisor",
             "outrider-disk",

@@ -3,6 +3,7 @@
 //! Each story draws on a few families of steps only (swarm testing). With all of them in every story,
 //! no fabric would live long enough for three rare events of one family to meet.
 
+mod bucket;
 mod clocks;
 mod disks;
 mod jobs;
@@ -52,6 +53,7 @@ const OPTIONAL: &[Family] = &[
     Generator::group,
     Generator::retention,
     Generator::offsite,
+    Generator::bucket,
     Generator::key,
     Generator::layout,
     Generator::node_removal,

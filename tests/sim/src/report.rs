@@ -40,6 +40,8 @@ pub(crate) const RARE_STATES: &[&str] = &[
     "a recovery found points newer than the state backup",
     "a replaced VM was brought back",
     "an off-site copy expired",
+    "an off-site copy was shown as damaged",
+    "an off-site copy was shown as immutable",
     "an orphaned checkpoint was removed",
     "an uncommitted backup was given up",
     "an unusual change held a point",

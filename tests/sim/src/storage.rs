@@ -20,8 +20,8 @@ mod tests;
 mod transport;
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use outrider_process::identity::sign::SigningKey;
@@ -31,6 +31,7 @@ use outrider_proto::role::Role;
 use outrider_proto::rpc;
 use outrider_storage::node::ReceiptSigner;
 use outrider_storage::store::DiskType;
+use outrider_storage::targets::TargetEnvironment;
 use outrider_storage_client::transport::ChunkTransport;
 use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
@@ -92,6 +93,9 @@ pub struct Attachment {
 /// The leader's messages to a node.
 pub type DownStream = mpsc::UnboundedReceiver<Result<rpc::StorageDown, Status>>;
 
+/// Gives the node of this name its way to off-site targets.
+pub type TargetConnector = Box<dyn Fn(&str) -> Box<dyn TargetEnvironment> + Send + Sync>;
+
 /// All storage machines. Cheap to clone.
 #[derive(Clone)]
 pub struct StorageTier {
@@ -100,6 +104,7 @@ pub struct StorageTier {
     oracle: Oracle,
     attachments: mpsc::UnboundedSender<Attachment>,
     machines: Arc<Mutex<BTreeMap<String, Machine>>>,
+    targets: Arc<OnceLock<TargetConnector>>,
 }
 
 struct Machine {
@@ -142,7 +147,13 @@ impl StorageTier {
         oracle: Oracle,
     ) -> (Self, mpsc::UnboundedReceiver<Attachment>) {
         let (attachments, calls) = mpsc::unbounded_channel();
-        (Self { fabric, links, oracle, attachments, machines: Arc::default() }, calls)
+        let (machines, targets) = Default::default();
+        (Self { fabric, links, oracle, attachments, machines, targets }, calls)
+    }
+
+    /// Without this, nodes take no jobs on targets.
+    pub fn connect_targets(&self, connector: TargetConnector) {
+        self.targets.get_or_init(|| connector);
     }
 
     /// Adds a machine with an empty disk, switched off.

@@ -3,10 +3,14 @@
 //! Every step is valid in every situation, if only by doing nothing. So any part of a story is a story,
 //! which is what shrinking needs. Points count back from the newest one, which is 0.
 
+mod bucket;
+
 use std::fmt;
 use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
+
+pub use self::bucket::{BucketFault, CacheFault};
 
 /// The input of one run.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -113,6 +117,10 @@ pub enum Fault {
     Corrupt(String, u32),
     /// All copies of one page are corrupt.
     LosePage(u32),
+    /// Something happens to the objects of the off-site target.
+    Bucket(BucketFault),
+    /// Something happens to the storage nodes' caches of that target.
+    Cache(CacheFault),
 }
 
 /// A part of a storage node's data folder that may be a disk of its own.
@@ -225,6 +233,14 @@ pub enum Command {
     ConfirmCopyStop,
     RemoveTarget,
     MaintainTarget,
+    /// Verifies all of the target or maintains it, and waits for that.
+    CheckTarget {
+        verify: bool,
+    },
+    /// Sets `--immutable-for`.
+    LockTarget {
+        days: u16,
+    },
     DeleteCopy {
         point: u8,
     },
@@ -364,6 +380,8 @@ impl fmt::Display for Fault {
             Self::Fill(node) => write!(f, "the disk of {node} is full"),
             Self::Overfill(node) => write!(f, "the disk of {node} is full beyond min_free"),
             Self::Unmount(node, part) => write!(f, "{part:?} of {node} is not mounted"),
+            Self::Bucket(fault) => write!(f, "the bucket: {fault:?}"),
+            Self::Cache(fault) => write!(f, "the caches of the bucket: {fault:?}"),
             Self::LosePage(_) => write!(f, "all copies of a page are corrupt"),
             Self::Corrupt(node, _) => write!(f, "a record on {node} is corrupt"),
         }

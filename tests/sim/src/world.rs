@@ -73,6 +73,7 @@ pub(crate) async fn run(story: Story) -> Report {
     let tell = async {
         for step in story.steps {
             world.step(step).await;
+            world.audit_copies();
             world.renew_certificates();
         }
         world.settle().await;
@@ -121,6 +122,7 @@ impl World {
         for node in world.storage.names().iter().filter(|_| world.shape.disk_kib > 0) {
             world.storage.shrink_disk(node, u64::from(world.shape.disk_kib) << 10);
         }
+        world.connect_bucket();
         world.nodes.replace((1..=world.shape.nodes).map(|number| format!("s{number}")).collect());
         world.start_all().await;
         sleep(STARTUP_TIME).await;
@@ -232,6 +234,8 @@ impl World {
             Fault::Corrupt(node, record) => {
                 self.disk_fault(&node, DiskFault::Corrupt(record.into())).await;
             }
+            Fault::Bucket(fault) => self.bucket_fault(fault),
+            Fault::Cache(fault) => self.cache_fault(fault).await,
             Fault::LosePage(page) => {
                 self.claims.storage_lost();
                 self.storage.lose_page(page.into());

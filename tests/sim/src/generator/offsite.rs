@@ -31,7 +31,7 @@ impl Generator {
         }
     }
 
-    fn copy_policy(&mut self, group: u8, second: bool, vm: u8) {
+    pub(super) fn copy_policy(&mut self, group: u8, second: bool, vm: u8) {
         let by_name = Command::Group { group, vm, own_keys: false, lock_days: 0, daily: false };
         let by_pattern = self.rng.random_ratio(1, 4);
         self.command(if by_pattern { Command::GroupOfAll { group } } else { by_name });

@@ -16,6 +16,7 @@ use outrider_storage::node::Environment;
 use outrider_storage::registry::{LeaderLink, LeaderMessages};
 use outrider_storage::server::RequestContext;
 use outrider_storage::store::DiskType;
+use outrider_storage::targets::TargetWorker;
 use outrider_storage::{Config, StorageServer};
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
@@ -116,7 +117,10 @@ impl ProcessParts {
             self.tables.opened();
             let (context, closed) = (Arc::downgrade(&node.context), self.stop.child_token());
             *self.listener.lock() = Some(Listener { context, closed: closed.clone() });
-            let mut outranked = node.attach(Arc::clone(&self) as _, None, &config, &tasks);
+            let targets = self.tier.targets.get().map(|connect| {
+                Arc::new(TargetWorker::new(&config, connect(&config.name), node.layout.subscribe()))
+            });
+            let mut outranked = node.attach(Arc::clone(&self) as _, targets, &config, &tasks);
             let image = || DiskImage::read(&self.folder, self.tables.rows());
             tokio::select! {
                 () = closed.cancelled() => {}

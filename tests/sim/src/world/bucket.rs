@@ -1,70 +1,85 @@
-//! A model of an off-site bucket, and of the storage nodes' jobs on it.
+//! The off-site bucket, on which the storage nodes run the product's jobs.
+//!
+//! | module | purpose |
+//! | --- | --- |
+//! | `server` | an object store in memory, with its faults |
+//! | `connection` | how a node's jobs reach it, the other nodes and the leader |
+//! | `contents` | what can be restored from it, without the repository's code |
+//! | `audit` | compares that with what the fabric shows |
+
+mod audit;
+mod connection;
+mod contents;
+mod server;
 
 use std::cell::RefCell;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
 use std::rc::Rc;
-use std::time::Duration;
+use std::sync::Arc;
 
-use futures::{StreamExt, stream};
+use futures::StreamExt;
 use outrider_proto::ids::PointId;
 use outrider_proto::role::Role;
 use outrider_proto::rpc::storage_registry_client::StorageRegistryClient;
-use outrider_proto::rpc::target_job::Work;
+use outrider_proto::rpc::targets_client::TargetsClient;
 use outrider_proto::rpc::{self, storage_down, storage_up, target_order};
 use outrider_state::State;
 use outrider_state::offsite::CopyPolicy;
+use parking_lot::Mutex;
 use tokio::sync::mpsc;
-use tokio::task::spawn_local;
-use tokio::time::sleep;
-use tokio_stream::wrappers::{ReceiverStream, UnboundedReceiverStream};
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::Status;
 
+use self::audit::AuditLedger;
+use self::contents::Contents;
+use self::server::Server;
 use super::World;
 use super::rpc::method;
+use crate::runtime;
 use crate::storage::Attachment;
-use crate::story::BUCKET;
-
-/// The longest time that a job takes, milliseconds.
-const MAX_JOB_MS: u64 = 600;
+use crate::story::{BUCKET, BucketFault, CacheFault};
 
 #[derive(Default)]
 pub(super) struct Bucket {
-    copies: RefCell<BTreeMap<PointId, rpc::SealedPoint>>,
+    server: Arc<Mutex<Server>>,
+    ledger: RefCell<AuditLedger>,
 }
 
-type Reports = mpsc::UnboundedSender<rpc::StorageUp>;
-
 impl Bucket {
+    /// The points that have a root which can be read.
     pub(super) fn points(&self) -> BTreeSet<PointId> {
-        self.copies.borrow().keys().copied().collect()
+        Contents::actual(&self.server.lock()).points()
+    }
+
+    pub(super) fn add_space(&self) {
+        self.server.lock().quota = None;
     }
 
     /// A point that should be on the bucket by the state, and is not.
     pub(super) fn lacks(&self, state: &State, intact: &BTreeSet<PointId>) -> Option<PointId> {
+        let stored = self.points();
         state.offsite.targets.values().find_map(|target| {
             let listed = target.repositories.values().flat_map(|repository| {
                 repository.copies.keys().filter(|id| !repository.damaged.contains(id)).copied()
             });
             let due = target.policies.values().flat_map(CopyPolicy::due).map(|(id, _)| id);
-            let mut expected = listed.chain(due.filter(|id| intact.contains(id)));
-            expected.find(|id| !self.copies.borrow().contains_key(id))
+            listed.chain(due.filter(|id| intact.contains(id))).find(|id| !stored.contains(id))
         })
     }
 }
 
 impl World {
-    /// Connects a storage node to a leader, and runs the jobs on targets in its place.
+    /// Connects a storage node to a leader, and shows the audit the jobs on the target.
     pub(super) async fn attach_storage(self: Rc<Self>, attachment: Attachment) {
-        let Attachment { node, up, accept } = attachment;
-        let (reports, reported) = mpsc::unbounded_channel();
-        let own = ReceiverStream::new(up).map(|mut message| {
-            if let Some(storage_up::What::Hello(hello)) = &mut message.what {
-                hello.runs_target_jobs = true;
+        let (Attachment { node, up, accept }, world) = (attachment, Rc::clone(&self));
+        let up = ReceiverStream::new(up).inspect(move |message| {
+            if let Some(storage_up::What::TargetJob(report)) = &message.what
+                && let Some(outcome) = &report.outcome
+            {
+                world.target_job_ended(&report.job_id, outcome);
             }
-            Some(message)
         });
-        let reported = UnboundedReceiverStream::new(reported).map(Some);
-        let both = stream::select(own.chain(stream::iter([None])), reported);
-        let up = tokio_stream::StreamExt::map_while(both, |message| message);
         let attached =
             self.attach((Role::Storage, &node), method!(StorageRegistryClient::attach), up);
         let mut down = match attached.await {
@@ -78,66 +93,63 @@ impl World {
                 message = down.recv() => message,
                 () = to_node.closed() => None,
             };
-            match message {
-                Some(Ok(rpc::StorageDown { what: Some(storage_down::What::Target(order)) })) => {
-                    // A job that is to stop may be too far for that.
-                    if let Some(target_order::What::Start(job)) = order.what {
-                        spawn_local(Rc::clone(&self).run_job(node.clone(), *job, reports.clone()));
-                    }
-                }
-                Some(other) => drop(to_node.send(other)),
-                None => return,
+            let Some(message) = message else { return };
+            if let Ok(rpc::StorageDown { what: Some(storage_down::What::Target(order)) }) = &message
+                && let Some(target_order::What::Start(job)) = &order.what
+            {
+                self.target_job_began(job);
             }
+            let _ = to_node.send(message);
         }
     }
 
-    async fn run_job(self: Rc<Self>, node: String, job: rpc::TargetJob, reports: Reports) {
-        let is_probe = matches!(job.work, Some(Work::Probe(_)));
-        if let Some(Work::Maintain(work)) = &job.work {
-            self.check_expiry(&work.expired);
-        }
-        sleep(Duration::from_millis(if is_probe { 1 } else { rand::random_range(..MAX_JOB_MS) }))
-            .await;
-        if reports.is_closed() {
-            return;
-        }
-        let copies = job.work.filter(|_| self.network.answers(&node, BUCKET));
-        let copies = copies.and_then(|work| self.work_on_bucket(work));
-        let outcome = rpc::TargetJobOutcome {
-            failure: if copies.is_some() { "" } else { "the bucket or a record is missing" }
-                .to_owned(),
-            is_transient: true,
-            probe: copies.as_ref().map(|_| rpc::TargetProbe { node, ..Default::default() }),
+    pub(super) async fn lock_target(&self, days: u16) -> Result<(), Status> {
+        let immutable_for_ms = Some(u64::from(days) * 86_400_000);
+        let request = rpc::ChangeTargetRequest {
+            target: BUCKET.to_owned(),
+            changes: Some(rpc::TargetChanges { immutable_for_ms, ..Default::default() }),
             ..Default::default()
         };
-        let stored = |point| rpc::StoredCopy { point: Some(point), ..Default::default() };
-        let report = rpc::TargetJobReport {
-            job_id: job.job_id,
-            copies: copies.into_iter().flatten().map(stored).collect(),
-            outcome: Some(outcome),
-            ..Default::default()
-        };
-        let what = Some(storage_up::What::TargetJob(Box::new(report)));
-        let _ = reports.send(rpc::StorageUp { what });
+        self.ask(method!(TargetsClient::change_target), request).await.map(drop)
     }
 
-    /// Returns the copies to report, or `None` if the job fails.
-    fn work_on_bucket(&self, work: Work) -> Option<Vec<rpc::SealedPoint>> {
-        let copies = &self.bucket.copies;
-        match work {
-            Work::Probe(_) => return Some(Vec::new()),
-            Work::Copy(point) => {
-                let id = point.point_id.parse().expect("the id of a point");
-                self.intact_points().get(&id)?;
-                copies.borrow_mut().insert(id, point.clone());
-                return Some(vec![point]);
+    pub(super) fn bucket_fault(&self, fault: BucketFault) {
+        self.bucket.server.lock().suffer(fault, self.clocks.true_ms());
+        self.bucket.ledger.borrow_mut().fault(fault);
+        self.forget_destroyed_copies();
+    }
+
+    /// A node whose cache is replaced restarts.
+    pub(super) async fn cache_fault(&self, fault: CacheFault) {
+        for node in self.storage.names().iter().filter(|node| cache_of(node).exists()) {
+            let (cache, saved) = (cache_of(node), cache_of(node).with_extension("saved"));
+            if fault == CacheFault::Snapshot {
+                replace_folder(&saved, Some(&cache));
+                continue;
             }
-            Work::Maintain(work) => {
-                copies.borrow_mut().retain(|id, _| !work.expired.contains(&id.to_string()));
+            let was_running = self.storage.is_running(node);
+            self.storage.stop(node).await;
+            replace_folder(&cache, (fault == CacheFault::SetBack).then_some(&saved));
+            if was_running {
+                self.storage.start(node).await;
             }
-            Work::Verify(_) => {}
-            Work::Retrieve(_) | Work::Connect(_) | Work::Pull(_) => return None,
         }
-        Some(copies.borrow().values().cloned().collect())
+    }
+}
+
+fn cache_of(node: &str) -> PathBuf {
+    runtime::folder().join(format!("offsite-{node}"))
+}
+
+fn replace_folder(folder: &Path, by: Option<&Path>) {
+    let _ = std::fs::remove_dir_all(folder);
+    std::fs::create_dir(folder).expect("created");
+    for entry in by.into_iter().flat_map(std::fs::read_dir).flatten().flatten() {
+        let (from, to) = (entry.path(), folder.join(entry.file_name()));
+        if from.is_dir() {
+            replace_folder(&to, Some(&from));
+        } else {
+            std::fs::copy(from, to).expect("copied");
+        }
     }
 }

@@ -166,6 +166,10 @@ impl Claims {
         self.ledger.lock().has_unclean_restore
     }
 
+    pub(super) fn was_state_lost(&self) -> bool {
+        self.ledger.lock().losses.state > 0
+    }
+
     pub(super) fn storage_lost(&self) {
         self.ledger.lock().losses.storage += 1;
     }
@@ -430,7 +434,8 @@ impl Claims {
     /// together can pass.
     fn excuse_uncounted_locks(&self, ledger: &mut Ledger, before: &State, after: &State) {
         let (losses, has_wrong_witness) = (ledger.losses, ledger.has_wrong_witness);
-        for id in before.retention.locks.keys().filter(|id| !after.retention.locks.contains_key(id))
+        for id in
+            before.retention.locks.keys().filter(|id| !after.retention.locks.contains_key(*id))
         {
             if has_wrong_witness && !self.oracle.has_stored_lock(id.to_bytes()) {
                 ledger

@@ -206,6 +206,8 @@ impl World {
             }
             Command::ConfirmCopyStop => self.confirm_copy_stop().await,
             Command::RemoveTarget => self.remove_target().await,
+            Command::CheckTarget { verify } => self.check_target(verify).await,
+            Command::LockTarget { days } => self.lock_target(days).await,
             Command::MaintainTarget => self.maintain_target().await,
             Command::ForgetVm { vm } => self.forget_vm(vm).await,
             Command::PauseVm { vm, paused } => {

@@ -42,6 +42,7 @@ const MAX_DEADLOCK_TIME: Duration = Duration::from_secs(14);
 impl World {
     pub(super) async fn settle(self: &Rc<Self>) {
         self.heal();
+        self.bucket.add_space();
         self.recorder.tell("all faults end, and all machines are switched on".to_owned());
         let nodes = self.nodes.borrow().clone();
         for node in &nodes {
@@ -92,6 +93,7 @@ impl World {
             match self.unsettled(&state).or(self.unmet_copy_policy(&state).await) {
                 None => {
                     self.read_all(&state).await;
+                    self.settle_target().await;
                     self.check_good_points(true).await;
                     return self.check_hosts(&state).await;
                 }

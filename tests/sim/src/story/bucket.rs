@@ -1,0 +1,51 @@
+//! The faults of the off-site bucket, and of the storage nodes' caches of it.
+
+use serde::{Deserialize, Serialize};
+
+/// A number selects a pack or a root; 0 is the oldest.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum BucketFault {
+    /// A byte changes.
+    Rot(u32),
+    /// Every read fails.
+    Unreadable(u32),
+    /// The oldest objects move to an archive tier.
+    Archive {
+        /// Their share.
+        percent: u8,
+        /// Whether listings show it.
+        is_listed: bool,
+    },
+    /// All objects can be read again.
+    Recall,
+    /// An intruder adds a version of the same size.
+    Overwrite(u32),
+    /// An intruder adds a delete marker.
+    Hide(u32),
+    /// An intruder deletes the versions that are not locked.
+    Delete(u32),
+    /// An intruder deletes the damage marks.
+    DeleteMarks,
+    /// The bucket's size is limited.
+    Quota {
+        /// Of what it holds now. `None` lifts the limit.
+        percent: Option<u8>,
+    },
+    /// The objects are copied to a new server, which gives them new versions without locks.
+    Move,
+    /// The server is restored with its version ids, but without its locks.
+    LoseLocks,
+}
+
+/// What happens to the caches of all storage nodes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum CacheFault {
+    /// They are deleted.
+    Empty,
+    /// They are saved for [`CacheFault::SetBack`].
+    Snapshot,
+    /// They return to their last snapshot.
+    SetBack,
+}
