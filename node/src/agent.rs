@@ -10,12 +10,14 @@
 //! | `survey` | backup artifacts on this host, when the leader asks |
 //! | `jobs` | the leases that this host holds, and their tasks |
 //! | `attempt` | one attempt at the work of a lease, and its report |
+//! | `late_hooks` | post-backup hooks of attempts that no longer run |
 //! | [`status`] | the status file that `outrider node status` reads |
 //! | `messages` | the agent's facts as messages |
 
 pub mod attempt;
 mod free_space;
 mod jobs;
+mod late_hooks;
 mod leader_link;
 mod messages;
 mod queries;
@@ -82,7 +84,7 @@ pub struct Agent {
     pub(crate) metrics: NodeMetrics,
     pub(crate) network: Network,
     pub(crate) boot_id: u64,
-    pub(crate) commands: Arc<hooks::HookTable>,
+    pub(crate) commands: Arc<hooks::HostHooks>,
     /// Coordinators of an older generation (from before a recovery) are ignored.
     pub(crate) generation: Generation,
 }
@@ -137,7 +139,7 @@ impl Agent {
             metrics,
             network,
             boot_id: rand::random(),
-            commands: Arc::new(config.commands.clone()),
+            commands: Arc::new(hooks::HostHooks::new(config.commands.clone())),
             config,
         }))
     }
@@ -205,6 +207,7 @@ pub async fn run(
     };
     let agent = Agent::assemble(config, environment, metrics)?;
     tasks.spawn("bandwidth", agent.bandwidth.clone().watch(tasks.token()));
+    late_hooks::resume(&agent, &tasks).await;
     // Before the first connection, if the hypervisor already answers.
     watcher::exclude_cluster_networks(&agent).await;
     // The caller may have dropped the receiver: it does not need the address.
@@ -218,6 +221,7 @@ pub async fn run(
     if !report.is_clean() {
         tracing::warn!(%report, "tasks were still running when the agent stopped");
     }
+    late_hooks::drain(&agent).await;
     served
 }
 

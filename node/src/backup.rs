@@ -57,7 +57,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 pub use base::{BaseDecision, BasePlan, DiskFacts, plan_base};
-pub(crate) use hooks::after_cancelling;
+pub(crate) use hooks::after_interruption;
 use outrider_hypervisor::{Checkpoint, HypervisorError};
 use outrider_proto::ids::VmKey;
 use outrider_proto::model::Binding;

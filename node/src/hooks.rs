@@ -7,6 +7,8 @@
 
 #[cfg(windows)]
 mod job_object;
+pub(crate) mod pending;
+mod process_lock;
 mod reports;
 #[cfg(all(test, unix))]
 mod tests;
@@ -20,6 +22,7 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::FusedFuture;
+pub use pending::HostHooks;
 pub use reports::HookReports;
 use serde::Deserialize;
 use tokio::io::{AsyncRead, AsyncReadExt};
@@ -34,7 +37,6 @@ const OUTPUT_DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How much later than the agent the system's own `timeout` ends a command. It takes effect only if
 /// the agent has died.
-#[cfg(unix)]
 const WATCHDOG_MARGIN: Duration = Duration::from_secs(5);
 
 /// `[commands.NAME]`: a program that policies may name.
@@ -88,6 +90,14 @@ pub struct HookResult {
 
 /// Runs a command until it ends or its timeout has passed. Dropping the future kills it, too.
 pub async fn run(command: &HookConfig, environment: &[(&'static str, String)]) -> HookResult {
+    run_with_input(command, environment, Stdio::null()).await
+}
+
+async fn run_with_input(
+    command: &HookConfig,
+    environment: &[(&'static str, String)],
+    input: Stdio,
+) -> HookResult {
     let started = tokio::time::Instant::now();
     let ended = |good: bool, how: String, output: String| HookResult {
         succeeded: good,
@@ -95,7 +105,7 @@ pub async fn run(command: &HookConfig, environment: &[(&'static str, String)]) -
         output,
         took: started.elapsed(),
     };
-    let mut tree = match spawn(command, environment) {
+    let mut tree = match spawn(command, environment, input) {
         Ok(tree) => tree,
         Err(e) => {
             return ended(
@@ -155,11 +165,12 @@ pub async fn run(command: &HookConfig, environment: &[(&'static str, String)]) -
 fn spawn(
     command: &HookConfig,
     environment: &[(&'static str, String)],
+    input: Stdio,
 ) -> std::io::Result<ProcessTree> {
     let mut process = limited(command)?;
     process
         .args(&command.arguments)
-        .stdin(Stdio::null())
+        .stdin(input)
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
         .kill_on_drop(true);

@@ -19,7 +19,7 @@ use tokio::sync::watch;
 
 use crate::config::Limits;
 use crate::coordinator_client::Coordinator;
-use crate::hooks::{HookReports, HookTable};
+use crate::hooks::{HookReports, HostHooks};
 use crate::job::sources::SourceSet;
 use crate::metrics::NodeMetrics;
 use crate::pipeline::{PipelineLimits, StatsSnapshot, WorkerPool};
@@ -57,7 +57,7 @@ pub struct JobContext {
     /// The process's metrics.
     pub metrics: NodeMetrics,
     /// Commands that this host permits.
-    pub commands: Arc<HookTable>,
+    pub commands: Arc<HostHooks>,
     /// What the commands of this attempt did.
     pub command_reports: HookReports,
 }

@@ -17,9 +17,10 @@ use outrider_storage_client::{JobAccess, JobTicket};
 use tokio::sync::{mpsc, watch};
 use tracing::Instrument;
 
-use super::{Agent, attempt};
+use super::{Agent, attempt, late_hooks};
 use crate::backup;
 use crate::hooks::HookReports;
+use crate::hooks::pending::LateHook;
 use crate::job::sources::SourceSet;
 use crate::job::{AttemptProgress, JobContext, JobError};
 use crate::store::{LeaderFolds, LimitedStore, RetryingStore};
@@ -197,18 +198,22 @@ impl JobTable {
         let span =
             tracing::info_span!("job", %job, attempt = message.attempt, vm = message.vm_name);
         propagate::set_parent(&span, &message.traceparent);
-        let (agent, closed) = (self.agent.clone(), self.closed_in.clone());
+        let (agent, closed, stop) =
+            (self.agent.clone(), self.closed_in.clone(), self.tasks.token());
         let task = async move {
             if let Some(mut earlier) = earlier {
                 // The task drops its sender when it ends, also after a panic.
                 let _ = earlier.wait_for(|done| *done).await;
             }
             let access = JobAccess { job, ticket, lease_epoch: epoch };
-            work(agent, message, lease, access, progress, cancelled_seen).await;
+            let late = work(&agent, message, lease, access, progress, cancelled_seen).await;
             done.send_replace(true);
             // The receiver is gone only when the agent shuts down.
             let message = rpc::SourcesClosed { job_id: job.to_string(), lease_epoch: epoch.0 };
             let _ = closed.send(message).await;
+            if let Some(late) = late {
+                stop.run_until_cancelled(late_hooks::report(&agent, late)).await;
+            }
         };
         self.tasks.spawn(&format!("job {job}"), task.instrument(span));
         true
@@ -219,28 +224,27 @@ impl JobTable {
     }
 }
 
-/// Does the work of a lease and returns when all its files are closed.
+/// Does the work of a lease and returns when all its files are closed and its hooks have run.
 async fn work(
-    agent: Arc<Agent>,
+    agent: &Arc<Agent>,
     message: rpc::JobLease,
     lease: Lease,
     access: JobAccess,
     progress: watch::Sender<AttemptProgress>,
     cancelled: watch::Receiver<bool>,
-) {
+) -> Option<LateHook> {
     let sources = SourceSet::new(agent.hypervisor.clone(), agent.config.jobs.volume_patience)
         .with_slow_read(agent.config.limits.slow_read);
-    match context(&agent, &message, &lease, access, &sources, progress) {
-        Err(e) => tracing::error!(error = %e, "cannot start the job of a malformed lease"),
-        Ok(context) => {
-            let attempt =
-                run_attempt(&agent, context, message, &lease, &sources, cancelled).boxed();
-            if !survived(&lease, attempt).await {
-                agent.metrics.jobs_bad.inc();
-            }
-        }
+    let context = context(agent, &message, &lease, access, &sources, progress)
+        .inspect_err(|e| tracing::error!(error = %e, "cannot start the job of a malformed lease"))
+        .ok()?;
+    let attempt = run_attempt(agent, context.clone(), message.clone(), &lease).boxed();
+    if !survived(&lease, attempt).await {
+        agent.metrics.jobs_bad.inc();
     }
-    sources.close().await;
+    // Closing waits for a volume that does not answer, which must not hold the hook up.
+    let cancelled = *cancelled.borrow();
+    tokio::join!(backup::after_interruption(&context, &message, cancelled), sources.close()).0
 }
 
 /// Runs an attempt; returns whether it ended without a panic. An attempt reports a panic of its
@@ -257,15 +261,7 @@ async fn survived(lease: &Lease, attempt: impl Future<Output = ()>) -> bool {
     }
 }
 
-async fn run_attempt(
-    agent: &Agent,
-    context: JobContext,
-    message: rpc::JobLease,
-    lease: &Lease,
-    sources: &SourceSet,
-    cancelled: watch::Receiver<bool>,
-) {
-    let hooks = (context.clone(), message.clone());
+async fn run_attempt(agent: &Agent, context: JobContext, message: rpc::JobLease, lease: &Lease) {
     let mut attempt = attempt::run(context, message).boxed();
     tokio::select! {
         lost = lease.lost() => {
@@ -276,12 +272,6 @@ async fn run_attempt(
             tokio::select! {
                 _ = &mut attempt => {}
                 () = lease.calls_ended() => {}
-            }
-            // It holds the files that are waited for.
-            drop(attempt);
-            sources.close().await;
-            if *cancelled.borrow() {
-                backup::after_cancelling(&hooks.0, &hooks.1).await;
             }
         }
         good = &mut attempt => {

@@ -1,20 +1,16 @@
 //! Pre- and post-backup hooks (decision 0032): *before* runs when an attempt is about to make a
-//! checkpoint, *after* when an attempt ends by itself, successfully or not.
+//! checkpoint; *after* runs when an attempt ends by itself, and on every host that started *before*.
 
 use outrider_proto::ids::VmKey;
-use outrider_proto::rpc;
+use outrider_proto::rpc::{self, job_lease::Work};
 
-use crate::hooks;
-use crate::hooks::HookResult;
+use crate::hooks::pending::{AFTER, BEFORE, HookCall, LateHook, VmHooks};
 use crate::job::{JobContext, JobError, JobOutcome};
-
-const BEFORE: &str = "before";
-const AFTER: &str = "after";
 
 /// Runs the command before a checkpoint. Its warnings are added to those of the job.
 ///
 /// # Errors
-/// [`JobError::Command`]: the command failed, and the policy is to end the attempt then.
+/// [`JobError::Hook`]: the command failed, and the policy is to end the attempt then.
 pub(super) async fn before(
     context: &JobContext,
     message: &rpc::JobLease,
@@ -26,9 +22,24 @@ pub(super) async fn before(
         return Ok(());
     }
     context.phase("running the pre-backup hook");
-    let Some(failure) = run(context, message, vm, &work.before_command, BEFORE, None).await else {
-        return Ok(());
+    // The previous host runs its post-backup hook before it closes its lease.
+    context.lease.wait_to_mutate().await?;
+    let after = post_backup_call(context, message, vm, work);
+    let hooks = catch_up(context, &after, warnings).await;
+    let recorded = if after.name.is_empty() { Ok(()) } else { hooks.record(&after).await };
+    let call = HookCall { name: work.before_command.clone(), ..after };
+    let failure = match recorded {
+        Ok(()) => report(context, BEFORE, hooks.run(&call, BEFORE).await),
+        Err(error) => Some(JobError::Hook {
+            name: call.name,
+            when: BEFORE,
+            how: format!(
+                "it was not started, because its post-backup hook cannot be recorded ({error})"
+            ),
+            output: String::new(),
+        }),
     };
+    let Some(failure) = failure else { return Ok(()) };
     // The command may have taken long.
     context.lease.check()?;
     if work.command_failure_fails {
@@ -57,88 +68,96 @@ pub(super) async fn after(
         (false, _) => "failed",
     };
     let error = outcome.error.as_ref().map(ToString::to_string).unwrap_or_default();
-    let ended = (word, error);
-    if let Some(failure) = run(context, message, vm, &work.after_command, AFTER, Some(ended)).await
-    {
-        outcome.warnings.push(failure.to_string());
-    }
+    let call = HookCall {
+        end: Some((word.into(), error)),
+        ..post_backup_call(context, message, vm, work)
+    };
+    let _uninterrupted = context.lease.begin_call();
+    let hooks = catch_up(context, &call, &mut outcome.warnings).await;
+    let failure = report(context, AFTER, hooks.run_after(&call).await);
+    outcome.warnings.extend(failure.as_ref().map(ToString::to_string));
 }
 
-/// Runs the command after a job that an operator cancelled while it was running: no other attempt
-/// will run it.
-pub(crate) async fn after_cancelling(context: &JobContext, message: &rpc::JobLease) {
-    let Some(rpc::job_lease::Work::Backup(work)) = &message.work else { return };
-    let Ok(vm) = outrider_proto::model::vm_key("JobLease", message.vm.as_ref()) else { return };
-    if work.after_command.is_empty() || !context.command_reports.last_was(BEFORE) {
-        return;
+/// Runs the post-backup hook if an attempt has stopped without it. Returns the hooks that the attempt
+/// could not report.
+pub(crate) async fn after_interruption(
+    context: &JobContext,
+    message: &rpc::JobLease,
+    cancelled: bool,
+) -> Option<LateHook> {
+    let Some(Work::Backup(work) | Work::ExtendedBackup(work)) = &message.work else { return None };
+    if work.after_command.is_empty() {
+        return None;
     }
-    let ended = ("cancelled", String::new());
-    run(context, message, &vm, &work.after_command, AFTER, Some(ended)).await;
+    let vm = outrider_proto::model::vm_key("JobLease", message.vm.as_ref()).ok()?;
+    let lost = context.lease.check().err().map(|lost| lost.to_string());
+    let end = match cancelled {
+        true => ("cancelled".into(), String::new()),
+        false => ("interrupted".into(), lost.clone().unwrap_or_default()),
+    };
+    let call = HookCall { end: Some(end), ..post_backup_call(context, message, &vm, work) };
+    let hooks = catch_up(context, &call, &mut Vec::new()).await;
+    // The host that started the pre-backup hook may be down, and no further attempt follows.
+    let is_inherited = cancelled
+        && message.attempt > 1
+        && !work.before_command.is_empty()
+        && !context.command_reports.last_was(AFTER);
+    let is_due = is_inherited || hooks.pending().await.is_some();
+    if is_due {
+        context.command_reports.add(hooks.run_after(&call).await);
+    }
+    let reports = context.command_reports.reports();
+    ((is_due || lost.is_some()) && !reports.is_empty()).then_some(LateHook { call, reports })
 }
 
-/// Returns `None` when the command succeeded.
-async fn run(
+/// Takes the VM's hooks, and runs one that another attempt than that of `own` has left pending.
+async fn catch_up<'a>(
+    context: &'a JobContext,
+    own: &HookCall,
+    warnings: &mut Vec<String>,
+) -> VmHooks<'a> {
+    let hooks = context.commands.of(own.vm, &context.scratch, &*context.clock).await;
+    if let Some(earlier) = hooks.pending().await.filter(|call| !call.is_of_same_attempt(own)) {
+        let _uninterrupted = context.lease.begin_call();
+        let failure = report(context, AFTER, hooks.run_after(&earlier).await);
+        warnings.extend(failure.as_ref().map(ToString::to_string));
+    }
+    hooks
+}
+
+fn post_backup_call(
     context: &JobContext,
     message: &rpc::JobLease,
     vm: &VmKey,
-    name: &str,
-    when: &'static str,
-    ended: Option<(&'static str, String)>,
-) -> Option<JobError> {
-    let started_unix_ms = context.clock.unix_millis();
-    let kind = match &message.work {
-        Some(rpc::job_lease::Work::Backup(work)) => match work.kind() {
-            rpc::BackupKind::Full => "full",
-            rpc::BackupKind::ConsistencyCheck => "consistency check",
-            rpc::BackupKind::Incremental | rpc::BackupKind::Unspecified => "incremental",
-        },
-        _ => "",
+    work: &rpc::BackupWork,
+) -> HookCall {
+    let kind = match work.kind() {
+        rpc::BackupKind::Full => "full",
+        rpc::BackupKind::ConsistencyCheck => "consistency check",
+        rpc::BackupKind::Incremental | rpc::BackupKind::Unspecified => "incremental",
     };
-    let mut environment = vec![
-        ("OUTRIDER_WHEN", when.to_owned()),
-        ("OUTRIDER_HOST", context.host.clone()),
-        ("OUTRIDER_REALM", vm.realm.clone()),
-        ("OUTRIDER_VM", message.vm_name.clone()),
-        ("OUTRIDER_VM_ID", vm.guid.to_string()),
-        ("OUTRIDER_JOB", message.job_id.clone()),
-        ("OUTRIDER_ATTEMPT", message.attempt.to_string()),
-        ("OUTRIDER_KIND", kind.to_owned()),
-    ];
-    if let Some((outcome, error)) = ended {
-        environment.push(("OUTRIDER_OUTCOME", outcome.to_owned()));
-        environment.push(("OUTRIDER_ERROR", error));
-    }
-    let ran = match context.commands.get(name) {
-        Some(command) => hooks::run(command, &environment).await,
-        None => HookResult {
-            succeeded: false,
-            how: format!(
-                "host {} permits no command of this name: define [commands.{name}] in its configuration",
-                context.host
-            ),
-            output: String::new(),
-            took: std::time::Duration::ZERO,
-        },
-    };
-    if ran.succeeded {
-        tracing::info!(command = name, when, took = ?ran.took, "hook succeeded");
-    } else {
-        tracing::warn!(command = name, when, how = ran.how, output = ran.output, "hook failed");
-    }
-    context.command_reports.add(rpc::CommandReport {
-        name: name.to_owned(),
-        when: when.to_owned(),
+    HookCall {
+        name: work.after_command.clone(),
         host: context.host.clone(),
-        started_unix_ms,
-        duration_ms: u64::try_from(ran.took.as_millis()).unwrap_or(u64::MAX),
-        end: ran.how.clone(),
-        output: ran.output.clone(),
-        good: ran.succeeded,
-    });
-    (!ran.succeeded).then(|| JobError::Hook {
-        name: name.to_owned(),
+        realm: vm.realm.clone(),
+        vm: vm.guid,
+        vm_name: message.vm_name.clone(),
+        job: message.job_id.clone(),
+        lease_epoch: message.lease_epoch,
+        attempt: message.attempt,
+        kind: kind.into(),
+        end: None,
+    }
+}
+
+/// Adds a run to the attempt's report. Returns its failure.
+fn report(context: &JobContext, when: &'static str, run: rpc::CommandReport) -> Option<JobError> {
+    let failure = (!run.good).then(|| JobError::Hook {
+        name: run.name.clone(),
         when,
-        how: ran.how,
-        output: ran.output.lines().last().unwrap_or_default().to_owned(),
-    })
+        how: run.end.clone(),
+        output: run.output.lines().last().unwrap_or_default().to_owned(),
+    });
+    context.command_reports.add(run);
+    failure
 }

@@ -108,7 +108,10 @@ async fn after_a_move_the_host_that_ends_the_job_runs_the_command_after() {
     fabric.lab.release_gate(gate).await.expect("released");
     let ended = fabric.operator.done(&job.job_id).await;
     assert_eq!(ended.host, "beta", "{ended:?}");
-    assert_eq!(describe(dir), ["before alpha web full", "after beta web full good"]);
+    assert_eq!(
+        describe(dir),
+        ["before alpha web full", "after alpha web full interrupted", "after beta web full good"]
+    );
 
     // A backup that is cancelled while it runs.
     let budget = GateSpec { vm: "web".into(), host: Some("beta".into()), budget: 4 * MIB };
