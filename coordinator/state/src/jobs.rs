@@ -5,6 +5,7 @@
 //! clock. Until then it may hold file handles.
 
 pub mod cleanup;
+mod hooks;
 pub mod queue;
 mod register;
 mod restore;

@@ -59,6 +59,8 @@ pub const PLACES: u32 = 7;
 pub const ROLLBACKS: u32 = 7;
 /// Since this level, a new base leaves a cleanup task for the reference point of the one before.
 pub const RETIRED_BASES: u32 = 10;
+/// Since this level, a job records the hooks that a host ran after its lease had ended.
+pub const LATE_HOOKS: u32 = 10;
 /// Since this level, recovery points can be imported from folders.
 pub const IMPORTS: u32 = 7;
 /// Since this level, the state records verifications of recovery points and restore times.

@@ -6,9 +6,6 @@ use super::{AttemptReport, Job, JobEnd, JobStage, Lease, NewJob, Work};
 use crate::jobs::cleanup::CleanupTask;
 use crate::{Outcome, Refusal, State};
 
-/// Number of command runs that a job records.
-const MAX_HOOK_RUNS: usize = 8;
-
 impl State {
     pub(crate) fn create_job(&mut self, new: NewJob, now: u64) -> Outcome {
         if self.jobs.get(new.id).is_some() {
@@ -207,11 +204,10 @@ impl State {
         let Some(job) = self.jobs.get(id) else { return Refusal::UnknownJob(id).into() };
         if job.current(epoch).is_none() {
             let repeated = job.has_ended() && job.lease_epoch == epoch;
-            return if repeated {
-                Outcome::Done
-            } else {
-                Outcome::Superseded(job.superseded(epoch))
-            };
+            let outcome =
+                if repeated { Outcome::Done } else { Outcome::Superseded(job.superseded(epoch)) };
+            self.record_late_hooks(id, report.hooks);
+            return outcome;
         }
         self.note_restored(id, &report, now);
         let Some(job) = self.jobs.get(id) else { return Refusal::UnknownJob(id).into() };
@@ -232,6 +228,7 @@ impl State {
         let owes = self.open_cleanup_tasks(&vm).any(|duty| !(in_place && duty.removes_base()));
         let clean = report.host_clean && !(occupied && owes);
         let disks = self.jobs.committed(id).and_then(|point| self.missing_disks_warning(point));
+        let hook_failures = self.earlier_hook_failures(id, &report.hooks);
         let Some(job) = self.jobs.get_mut(id) else { return Refusal::UnknownJob(id).into() };
         // For a backup, the commit decides whether data is safe, not the agent's report.
         job.data_safe = match job.work {
@@ -246,9 +243,8 @@ impl State {
             job.takeover_note().into_iter().chain(disks).chain(report.warnings).collect();
         job.stats = report.stats;
         job.restored_vm = report.restored_vm;
-        job.hooks.extend(report.hooks);
-        let too_many = job.hooks.len().saturating_sub(MAX_HOOK_RUNS);
-        job.hooks.drain(..too_many);
+        job.warnings.extend(hook_failures);
+        job.record_hooks(report.hooks);
         let cleanup = matches!(job.work, Work::Cleanup { .. });
         let done = if cleanup { clean } else { job.data_safe };
         if done {
