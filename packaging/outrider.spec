@@ -20,16 +20,20 @@ cp -a %{staged}/. %{buildroot}/
 
 %post
 systemd-sysusers outrider.conf || :
+/usr/lib/outrider/apparmor-include add || :
 [ -d /run/systemd/system ] && systemctl daemon-reload || :
 [ "$1" -gt 1 ] && systemctl try-restart outrider-coordinator outrider-storage outrider-node outrider || :
 
 %preun
+[ "$1" -eq 0 ] && /usr/lib/outrider/apparmor-include remove || :
 [ "$1" -eq 0 ] && systemctl disable --quiet --now outrider-node outrider outrider-storage outrider-coordinator || :
 
 %files
 /usr/bin/outrider
 /usr/lib/systemd/system/*.service
 /usr/lib/sysusers.d/outrider.conf
+/usr/lib/outrider
+%config(noreplace) /etc/apparmor.d/abstractions/libvirt-qemu.d/outrider
 /usr/share/doc/outrider
 /usr/share/man/man1/*
 /usr/share/bash-completion/completions/outrider

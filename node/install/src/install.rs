@@ -15,6 +15,7 @@ use outrider_setup::config::ProcessRole;
 use outrider_setup::join::{host_name, is_refusal, read_token};
 use serde::Serialize;
 
+use crate::apparmor::AppArmorPolicy;
 use crate::machine::{self, Machine, ServiceStatus, StepOutcome};
 use crate::plan::{self, InstallStep, Installation};
 use crate::service::{POLL_INTERVAL, upgrade};
@@ -118,6 +119,9 @@ pub async fn install(
         };
         for step in plan::steps(&paths, &installation) {
             changed.extend(machine.apply(&step)?.describe(&step));
+        }
+        if let Some(policy) = AppArmorPolicy::find(options.root.as_deref()) {
+            changed.extend(policy.install()?);
         }
         let started = machine.service()?;
         if started != ServiceStatus::Running {
@@ -280,6 +284,7 @@ pub fn dry_run(options: &InstallOptions) -> Result<InstallPlan, InstallError> {
         .iter()
         .chain(&plan::steps(paths, &installation))
         .map(InstallStep::describe)
+        .chain(AppArmorPolicy::find(options.root.as_deref()).map(|policy| policy.describe()))
         .collect();
     Ok(InstallPlan { steps, service: machine.service()?.as_str() })
 }

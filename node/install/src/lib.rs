@@ -9,9 +9,11 @@
 //! | `config_file` | the configuration file, written once |
 //! | `machine` | the operating system as a trait; files |
 //! | `systemd`, `scm` | Linux and Windows |
+//! | `apparmor` | rules for libvirt's domains |
 //! | `running_jobs` | waits until no job runs |
 //! | `retire` | removes Outrider's checkpoints from the hypervisor, and the host from the fabric |
 
+mod apparmor;
 mod config_file;
 mod error;
 mod install;

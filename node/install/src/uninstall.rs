@@ -7,6 +7,7 @@ use std::time::Duration;
 use outrider_process::causes::with_causes;
 use serde::Serialize;
 
+use crate::apparmor::AppArmorPolicy;
 use crate::machine::{self, ServiceStatus, StepOutcome};
 use crate::plan::{self, InstallStep, Installation};
 use crate::service::stop_service;
@@ -85,6 +86,9 @@ pub async fn uninstall(
             continue;
         }
         removed.extend(machine.undo(step)?.describe(step));
+    }
+    if let Some(policy) = AppArmorPolicy::find(options.root.as_deref()) {
+        removed.extend(policy.uninstall()?);
     }
     match outrider_backends::libvirt_hook(options.root.as_deref().unwrap_or(Path::new("/"))) {
         Some(hook) if retirement.is_some() => {
