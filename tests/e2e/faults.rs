@@ -1,4 +1,5 @@
-//! Power cuts and random faults.
+//! Kills, power cuts and random faults.
 
+pub(crate) mod kills;
 pub(crate) mod power_cut;
 pub(crate) mod soak;

@@ -7,6 +7,7 @@ mod daemon;
 mod fixture;
 mod hyperv_points;
 mod in_place;
+mod kills;
 mod migration;
 mod restore;
 mod tracked_vm;

@@ -72,9 +72,18 @@ impl Daemon {
 
     /// Ends the daemon, and waits for the next one. Domains keep running.
     pub(super) async fn restart(&self) {
+        self.restart_by("TERM").await;
+    }
+
+    /// Like [`Self::restart`], by a crash.
+    pub(super) async fn kill(&self) {
+        self.restart_by("KILL").await;
+    }
+
+    async fn restart_by(&self, signal: &str) {
         let pid = || std::fs::read_to_string(self.dir.join("run/libvirtd.pid")).unwrap_or_default();
         let old = pid();
-        self.run(&["sh", "-c", "kill $0", &old]);
+        self.run(&["sh", "-c", "kill -$0 $1", signal, &old]);
         eventually("libvirtd has restarted", async || match pid() {
             new if new == old || new.is_empty() => Err(new),
             _ => Ok(()),

@@ -1,0 +1,101 @@
+//! Kills a process at every step of a restore in place, an instant recovery and a backup's hooks.
+//!
+//! A sweep repeats a job until it has no step left that was not interrupted. The steps come from the
+//! agent's system calls, so a new one is covered without a change here.
+#![cfg(target_os = "linux")]
+
+pub(crate) mod breakpoints;
+mod hooks;
+mod hyperv;
+pub(crate) mod qemu;
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use outrider_proto::rpc;
+use outrider_tests::Fabric;
+use outrider_tests::restores::in_place;
+use outrider_tests::wait::DEADLINE;
+use tokio::time::{Instant, timeout};
+
+use self::breakpoints::Breakpoints;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Victim {
+    Agent,
+    /// All processes of the host. Its page cache survives.
+    Host,
+    Qemu,
+    Libvirtd,
+}
+
+/// A host whose agent has breakpoints, with one VM at a time.
+pub(crate) trait SweptHost {
+    fn fabric(&self) -> &Fabric;
+    /// Makes a running VM and its recovery point, and then changes its disk.
+    async fn prepare(&mut self, name: &str) -> rpc::Point;
+    /// Kills processes, and starts those again that a service manager would.
+    async fn kill(&mut self, victim: Victim, step: &str);
+    /// Does what a running job asks of the operator.
+    async fn assist(&mut self, _job: &rpc::Job) {}
+    /// Compares the restored VM with the point, and removes it.
+    async fn verify(&mut self, point: &rpc::Point, victim: Victim);
+}
+
+/// Sweeps a restore in place. With more than one kill for each job, its recovery is interrupted, too.
+pub(crate) async fn sweep(
+    host: &mut impl SweptHost,
+    instant: bool,
+    victim: Victim,
+    kills_per_job: usize,
+) {
+    let mut swept = BTreeSet::new();
+    loop {
+        let point = host.prepare(&format!("vm{}", rand::random::<u32>())).await;
+        let mut breakpoints = Breakpoints::set(host.fabric().dir());
+        let request = rpc::RestoreRequest { instant, power_on: true, ..in_place(&point) };
+        let mut job = host.fabric().operator.restore(request).await.expect("it starts");
+        let (mut kills, mut last_kill, mut folders) = (0, Instant::now(), BTreeSet::new());
+        let mut calls: Vec<String> = Vec::new();
+        while job.ended_unix_ms == 0 {
+            assert!(last_kill.elapsed() < DEADLINE, "the job is stuck: {job:?}");
+            let Ok(step) = timeout(POLL_INTERVAL, breakpoints.next()).await else {
+                job = host.fabric().operator.job(&job.job_id).await.expect("known");
+                host.assist(&job).await;
+                continue;
+            };
+            if step.name.contains("made") {
+                folders.insert(step.file.clone());
+            }
+            // To the other processes, the agent's own files make no difference.
+            let matters = step.file.is_none() || matches!(victim, Victim::Agent | Victim::Host);
+            // A call may come several times. Its repetitions after a kill are not new steps.
+            let repeats = calls.iter().filter(|call| kills == 0 && **call == step.name).count();
+            calls.push(step.name.clone());
+            if matters && kills < kills_per_job && swept.insert((step.name.clone(), repeats)) {
+                eprintln!("{}: killing {victim:?} {} ({repeats})", job.job_id, step.name);
+                host.kill(victim, &step.name).await;
+                (kills, last_kill) = (kills + 1, Instant::now());
+            }
+        }
+        drop(breakpoints);
+        assert!(job.state.starts_with("completed") && job.data_safe && job.host_clean, "{job:?}");
+        assert_eq!(folders.len(), 1, "the restored VM was replaced again: {folders:?}");
+        host.verify(&point, victim).await;
+        if kills == 0 {
+            assert!(swept.iter().any(|(step, _)| step.contains("send")), "{swept:?}");
+            return;
+        }
+    }
+}
+
+/// Sweeps both kinds of restore with one kill for each job.
+pub(crate) async fn sweep_singly(host: &mut impl SweptHost, victims: &[Victim]) {
+    for victim in victims {
+        for instant in [true, false] {
+            sweep(host, instant, *victim, 1).await;
+        }
+    }
+}

@@ -1,0 +1,91 @@
+//! Sweeps on the simulated cluster.
+
+use outrider_proto::rpc::{self, BackupKind};
+use outrider_tests::fabric::MIB;
+use outrider_tests::restores::{files_of_restores, planned};
+use outrider_tests::{Fabric, Plan};
+
+use super::{SweptHost, Victim, breakpoints, sweep, sweep_singly};
+
+const HOST: &str = "alpha";
+
+struct SimulatedHost {
+    fabric: Fabric,
+    vm: String,
+}
+
+impl SimulatedHost {
+    async fn start() -> Self {
+        let mut fabric = Fabric::start(Plan { hosts: vec![HOST.into()], ..Plan::default() }).await;
+        let agent = breakpoints::agent(fabric.dir());
+        fabric.agent(HOST).start_as(agent);
+        Self { fabric, vm: String::new() }
+    }
+}
+
+impl SweptHost for SimulatedHost {
+    fn fabric(&self) -> &Fabric {
+        &self.fabric
+    }
+
+    async fn prepare(&mut self, name: &str) -> rpc::Point {
+        self.vm = name.into();
+        self.fabric.vm(name, HOST, 4 * MIB).await;
+        let point = self.fabric.operator.backed_up(name, BackupKind::Full).await;
+        self.fabric.write(name, MIB, 7).await;
+        point
+    }
+
+    async fn kill(&mut self, victim: Victim, _step: &str) {
+        self.fabric.agent(HOST).kill();
+        if victim == Victim::Host {
+            self.fabric.lab.crash_host(HOST).await.expect("crashed");
+            self.fabric.lab.start_host(HOST).await.expect("started");
+        }
+        self.fabric.agent(HOST).restart();
+    }
+
+    async fn assist(&mut self, job: &rpc::Job) {
+        // The reason may be outdated, so the export's record decides.
+        let records = files_of_restores(&self.fabric).into_iter();
+        let mut records = records.filter(|file| file.ends_with("outrider-loan.json"));
+        let is_exported = |file| {
+            std::fs::read_to_string(file).is_ok_and(|text| text.contains("\"returned\": false"))
+        };
+        if job.reason.contains("shut the VM down") && records.any(is_exported) {
+            // It may be off already.
+            let _ = self.fabric.lab.stop_vm(&self.vm).await;
+        }
+    }
+
+    async fn verify(&mut self, point: &rpc::Point, victim: Victim) {
+        let fabric = &self.fabric;
+        let vm = fabric.seen(&self.vm).await;
+        assert!(vm.owner.is_some() && vm.start_action == 3, "its settings are kept: {vm:?}");
+        assert!(vm.enabled_state == 2 || victim == Victim::Host, "it runs: {vm:?}");
+        fabric.assert_disks_are(&vm, point).await;
+        assert_eq!(planned(fabric).await, []);
+        let mut files = files_of_restores(fabric);
+        files.retain(|file| {
+            file.extension().is_some_and(|e| e == "vhdx" || e == "copied" || e == "json")
+        });
+        assert_eq!(files, vm.disks[0].chain, "only the restored disk is left");
+        let _ = fabric.lab.stop_vm(&self.vm).await;
+        fabric.lab.delete_vm(&self.vm).await.expect("removed");
+        std::fs::remove_file(&files[0]).expect("removed");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn restores_go_on_when_the_agent_is_killed_at_every_step() {
+    let mut host = SimulatedHost::start().await;
+    for instant in [true, false] {
+        sweep(&mut host, instant, Victim::Agent, usize::MAX).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "takes minutes: .ci/full kills"]
+async fn restores_go_on_after_any_single_crash() {
+    sweep_singly(&mut SimulatedHost::start().await, &[Victim::Host, Victim::Agent]).await;
+}

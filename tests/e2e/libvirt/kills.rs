@@ -1,0 +1,115 @@
+//! The sweeps of [`crate::faults::kills`] on a real libvirtd.
+
+use outrider_proto::rpc::{self, BackupKind};
+use outrider_tests::{Fabric, eventually};
+
+use super::daemon::IMAGES;
+use super::fixture::LibvirtFabric;
+use crate::faults::kills::qemu::SweptVm;
+use crate::faults::kills::{SweptHost, Victim, breakpoints, sweep, sweep_singly};
+
+const CLUSTER_BYTES: usize = 64 << 10;
+
+struct LibvirtHost {
+    vm: Option<SweptVm>,
+    writes: usize,
+    fabric: LibvirtFabric,
+}
+
+impl LibvirtHost {
+    async fn start() -> Option<Self> {
+        let mut fabric = LibvirtFabric::start(1, "").await?;
+        let agent = breakpoints::agent(fabric.fabric.dir()).behind(fabric.hosts[0].runner());
+        fabric.agents[0].start_as(agent);
+        Some(Self { vm: None, writes: 0, fabric })
+    }
+
+    /// Writes and flushes a cluster through the disk device, if the restored VM runs.
+    fn write_as_guest(&mut self) {
+        let vm = self.vm.as_mut().expect("prepared");
+        self.writes += 1;
+        let offset = self.writes * CLUSTER_BYTES;
+        let write = format!(
+            "qemu-monitor-command {} --hmp 'qemu-io -d /machine/peripheral/virtio-disk0/virtio-backend \
+             \"write -q -f -P 7 {offset} {CLUSTER_BYTES}\"'",
+            vm.name
+        );
+        if self.fabric.hosts[0].try_virsh(&write).is_ok() {
+            vm.content[offset..][..CLUSTER_BYTES].fill(7);
+        }
+    }
+}
+
+impl SweptHost for LibvirtHost {
+    fn fabric(&self) -> &Fabric {
+        &self.fabric.fabric
+    }
+
+    async fn prepare(&mut self, name: &str) -> rpc::Point {
+        let fabric = &self.fabric;
+        let vm = SweptVm::create(name, &fabric.image(""));
+        let xml = format!(
+            "<domain type='qemu'><name>{name}</name><uuid>{}</uuid><memory unit='MiB'>16</memory>\
+             <os><type arch='x86_64'>hvm</type></os><devices><controller type='usb' model='none'/>\
+             <disk type='file'><driver type='raw'/><source file='{IMAGES}/{name}.raw'/><target dev='vda'/></disk>\
+             </devices></domain>",
+            vm.uuid
+        );
+        std::fs::write(fabric.image("domain.xml"), xml).expect("written");
+        fabric.hosts[0]
+            .virsh(&format!("define {IMAGES}/domain.xml; autostart {name}; start {name}"));
+        fabric.known(name, 0, "running").await;
+        let point = fabric.operator().backed_up(name, BackupKind::Full).await;
+        vm.change_original();
+        (self.vm, self.writes) = (Some(vm), 0);
+        point
+    }
+
+    async fn kill(&mut self, victim: Victim, step: &str) {
+        // Not near the end of the copy, where the guest's flush would stand in for the agent's.
+        if step == "before send block-stream" || step.ends_with("unlink outrider.restore.json") {
+            self.write_as_guest();
+        }
+        let kills = |process| victim == process || victim == Victim::Host;
+        if kills(Victim::Agent) {
+            self.fabric.agents[0].kill();
+        }
+        if kills(Victim::Libvirtd) {
+            self.fabric.hosts[0].kill().await;
+        }
+        if kills(Victim::Qemu) {
+            self.vm.as_ref().expect("prepared").kill().await;
+        }
+        if kills(Victim::Agent) {
+            self.fabric.agents[0].restart();
+        }
+    }
+
+    async fn verify(&mut self, _point: &rpc::Point, victim: Victim) {
+        let (vm, daemon) = (self.vm.take().expect("prepared"), &self.fabric.hosts[0]);
+        let name = &vm.name;
+        assert_eq!(daemon.virsh("list --all --name"), *name, "no other domain is left");
+        assert_eq!(daemon.virsh("list --all --autostart --name"), *name);
+        if matches!(victim, Victim::Agent | Victim::Libvirtd) {
+            assert_eq!(daemon.virsh(&format!("domstate {name}")), "running");
+        }
+        assert!(!vm.original.exists(), "the replaced disk is removed");
+        vm.assert_restored_to(&self.fabric.image(&daemon.disk(name, "vda"))).await;
+        eventually("it is removed", async || daemon.try_virsh(&format!("undefine {name}"))).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_instant_recovery_goes_on_when_the_agent_or_qemu_is_killed_at_every_step() {
+    let Some(mut host) = LibvirtHost::start().await else { return };
+    for victim in [Victim::Qemu, Victim::Agent] {
+        sweep(&mut host, true, victim, usize::MAX).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "takes minutes: .ci/full kills"]
+async fn restores_go_on_after_any_single_crash() {
+    let Some(mut host) = LibvirtHost::start().await else { return };
+    sweep_singly(&mut host, &[Victim::Libvirtd, Victim::Host, Victim::Qemu, Victim::Agent]).await;
+}
