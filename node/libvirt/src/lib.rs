@@ -31,7 +31,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use outrider_hypervisor::config::QemuConfig;
-use outrider_hypervisor::{BootTest, DirtyBitmaps, Hypervisor, InstantRecovery};
+use outrider_hypervisor::{BootTest, DirtyBitmaps, Hypervisor, InstantRecovery, PlannedVms};
 use outrider_process::runtime::tasks::{TaskGroup, TaskSpawner};
 use outrider_proto::ids::{FabricId, VmGuid};
 use outrider_qemu::BitmapNames;
@@ -110,6 +110,10 @@ impl Libvirt {
 
 impl Hypervisor for Libvirt {
     fn instant_recovery(&self) -> Option<&dyn InstantRecovery> {
+        Some(self)
+    }
+
+    fn planned_vms(&self) -> Option<&dyn PlannedVms> {
         Some(self)
     }
 

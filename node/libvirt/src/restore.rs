@@ -3,6 +3,7 @@
 mod boot;
 mod files;
 mod instant_recovery;
+mod interrupted;
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
@@ -23,9 +24,7 @@ use outrider_qemu::disk_id;
 use outrider_qemu::image::{reader, writer};
 
 use crate::client::{DomainState, NO_DOMAIN, OPERATION_INVALID};
-use crate::definition::files::{
-    AUTOSTART, DOMAIN_XML, NVRAM, install_state, set_tpm_state_aside, tpm_files,
-};
+use crate::definition::files::{DOMAIN_XML, NVRAM, install_state, set_tpm_state_aside, tpm_files};
 use crate::definition::rewrite::{RewriteRequest, rewrite};
 use crate::definition::{DomainPlan, hyperv};
 use crate::domain::Domain;
@@ -193,8 +192,7 @@ impl RestoreTarget for Libvirt {
     }
 
     async fn rehearse_vm(&self, lease: &Lease, new: &NewVm) -> Result<(), HypervisorError> {
-        let vm = VmGuid::random();
-        let name = format!("{REHEARSAL_PREFIX}{vm}");
+        let (vm, name) = interrupted::rehearsal_of(lease);
         // libvirt removes this file with the domain.
         let nvram = new.folder.join(&name);
         let plan = self.host.plan(&NewVm { name, ..new.clone() }, vm, nvram).await?;
@@ -223,15 +221,9 @@ impl RestoreTarget for Libvirt {
             ));
         }
         // First, because a domain that starts without its TPM state gets a new TPM.
-        let autostart = blocking(move || {
-            install_state(&folder, &domain).map(|()| folder.join(AUTOSTART).exists())
-        })
-        .await?;
+        blocking(move || install_state(&folder, &domain)).await?;
         self.host.client.define(vm, &plan.xml).await?;
-        if autostart && new.keep_guid {
-            self.host.client.enable_autostart(vm).await?;
-        }
-        self.host.refresh(vm).await?;
+        self.host.finish_definition(vm, new).await?;
         Ok(DefinedVm { vm, adjustments: plan.notes })
     }
 

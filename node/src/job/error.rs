@@ -308,6 +308,11 @@ impl JobError {
         }
     }
 
+    /// The same code and message, with another answer of [`Self::retry`].
+    pub(crate) fn restated(&self, retry: bool) -> Self {
+        Self::Restated { code: self.code(), message: self.to_string(), retry }
+    }
+
     /// Turns a panic of `work` into an error, so that it counts as a failed attempt.
     pub(crate) async fn catch_panic<T>(work: impl Future<Output = T>) -> Result<T, Self> {
         let result = AssertUnwindSafe(work).catch_unwind().await;

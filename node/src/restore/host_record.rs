@@ -62,7 +62,7 @@ pub(super) async fn restore_once(
         Err(error) => Err(error),
     };
     if let Err(error) = earlier {
-        return JobOutcome::failed(retried(&error), false);
+        return JobOutcome::failed(error.restated(true), false);
     }
     let mut outcome = attempt.await;
     // A restore that fails for good is undone, which would discard what the VM has written.
@@ -70,7 +70,7 @@ pub(super) async fn restore_once(
         && let Some(error) = outcome.error.as_mut().filter(|error| !error.is_superseded())
         && !matches!(find_progress(context, &folder).await, Ok(None))
     {
-        *error = retried(error);
+        *error = error.restated(true);
     }
     outcome
 }
@@ -132,10 +132,6 @@ async fn conclude(context: &JobContext, outcome: &JobOutcome) -> Option<PathBuf>
     save(context, &folder, RestoreStage::Ended(outcome.into())).await;
     ProgressFile::remove(&folder).await;
     None
-}
-
-fn retried(error: &JobError) -> JobError {
-    JobError::Restated { code: error.code(), message: error.to_string(), retry: true }
 }
 
 async fn find_progress(

@@ -13,7 +13,7 @@
 use std::path::{Path, PathBuf};
 
 use outrider_hypervisor::{
-    DefinedVm, DiskToReplace, HypervisorError, NewVm, PowerState, VmToReplace,
+    DefinedVm, DiskToReplace, HypervisorError, NewVm, PowerState, RetryHint, VmToReplace,
 };
 use outrider_proto::ids::{DiskId, VmGuid};
 use outrider_proto::manifest::Manifest;
@@ -183,7 +183,9 @@ impl VmRestore<'_> {
                 listed(&replaced.disks),
                 self.target.folder.join(REPLACED_FOLDER).display(),
                 self.target.folder.display()
-            )),
+            ))
+            // The hypervisor may only have been away; the next attempt finds both VMs' files.
+            .restated(why.retry() != RetryHint::Never),
         }
     }
 

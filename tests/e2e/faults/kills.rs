@@ -93,9 +93,12 @@ pub(crate) async fn sweep(
 
 /// Sweeps both kinds of restore with one kill for each job.
 pub(crate) async fn sweep_singly(host: &mut impl SweptHost, victims: &[Victim]) {
+    let only = std::env::var("OUTRIDER_KILL").unwrap_or_default();
     for victim in victims {
-        for instant in [true, false] {
-            sweep(host, instant, *victim, 1).await;
+        for (kind, instant) in [("instant", true), ("in-place", false)] {
+            if format!("{victim:?}/{kind}").contains(&only) {
+                sweep(host, instant, *victim, 1).await;
+            }
         }
     }
 }

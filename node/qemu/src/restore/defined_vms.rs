@@ -10,6 +10,8 @@ use outrider_hypervisor::{
     DefinedVm, DiskToReplace, HypervisorError, InventoryEvent, NewVm, PowerState, ReplicaRole,
     VmDisk, VmSummary, VmToReplace,
 };
+use outrider_process::causes::with_causes;
+use outrider_process::io::fs::write_atomic;
 use outrider_proto::ids::VmGuid;
 use rustix::io::Errno;
 use rustix::process::{Pid, Signal, kill_process};
@@ -28,6 +30,8 @@ use crate::restore::{process, requirements};
 /// Timeout for a QEMU to appear after its start, and to end.
 const PROCESS_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+static DEFINING: parking_lot::Mutex<()> = parking_lot::Mutex::new(());
 
 impl Qemu {
     /// Writes the definition of a VM for its recovery point.
@@ -193,7 +197,9 @@ impl Qemu {
     pub(crate) fn define(&self, new: &NewVm) -> Result<DefinedVm, QemuError> {
         let RewriteResult { definition, copies, notes } = self.plan(new)?;
         for (from, to) in &copies {
-            std::fs::copy(from, to).map_err(failed("copy the firmware's variables to", to))?;
+            std::fs::copy(from, to)
+                .and_then(|_| std::fs::File::open(to)?.sync_all())
+                .map_err(failed("copy the firmware's variables to", to))?;
         }
         write_new(&definition)?;
         let vm = VmGuid(definition.uuid);
@@ -247,7 +253,14 @@ impl Qemu {
             let Some((_, definition)) = self.definition(vm) else {
                 return Err(QemuError::NotRunning { vm });
             };
-            let ended = process::start(&definition, self.fleet.tasks()).await?;
+            // An agent that died may have started it. A second QEMU would take its monitor's socket.
+            let is_starting = tokio::net::UnixStream::connect(&definition.qmp)
+                .await
+                .map_or_else(|error| error.kind() == std::io::ErrorKind::WouldBlock, |_| true);
+            let ended = match is_starting {
+                true => std::sync::Arc::default(),
+                false => process::start(&definition, self.fleet.tasks()).await?,
+            };
             // The VM may end before the agent has connected to its monitor.
             let started = || match self.fleet.find(vm) {
                 Some(_) => Some(true),
@@ -372,17 +385,16 @@ fn file_of(definition: &VmDefinition) -> PathBuf {
 /// Writes a definition durably into the sockets folder, where [`Qemu::power_on`] finds it.
 fn write_new(definition: &VmDefinition) -> Result<(), QemuError> {
     let path = file_of(definition);
-    let mut options = std::fs::File::options();
-    let mut file = match options.write(true).create_new(true).open(&path) {
-        Ok(file) => file,
-        Err(e) if e.kind() == std::io::ErrorKind::AlreadyExists => {
-            return Err(QemuError::NameTaken { path });
-        }
-        Err(e) => return Err(failed("make", &path)(e)),
-    };
-    std::io::Write::write_all(&mut file, &as_text(definition))
-        .and_then(|()| file.sync_all())
-        .map_err(failed("write", &path))
+    // Two restores may want the same name.
+    let _exclusive = DEFINING.lock();
+    if path.symlink_metadata().is_ok() {
+        return Err(QemuError::NameTaken { path });
+    }
+    write_atomic(&path, &as_text(definition)).map_err(|error| QemuError::File {
+        doing: "write",
+        path,
+        reason: with_causes(&error),
+    })
 }
 
 fn as_text(definition: &VmDefinition) -> Vec<u8> {

@@ -34,7 +34,11 @@ impl VmRestore<'_> {
             replaced.name,
             replaced.vm,
             if replaced.ran { "was running" } else { "was off" },
-            if self.inputs().starts_vm() { "runs" } else { "is off: start it when it is needed" }
+            if self.inputs().starts_vm() {
+                "was started"
+            } else {
+                "is off: start it when it is needed"
+            }
         ));
         if let Err(error) = self.record_successors(made).await {
             tracing::warn!(%error, "cannot record the restored disks; another rollback will keep them");
