@@ -1,7 +1,6 @@
 //! Kills a process at every step of a restore in place, an instant recovery and a backup's hooks.
 //!
-//! A sweep repeats a job until it has no step left that was not interrupted. The steps come from the
-//! agent's system calls, so a new one is covered without a change here.
+//! The steps come from the agent's system calls, so a new one is covered without a change here.
 #![cfg(target_os = "linux")]
 
 pub(crate) mod breakpoints;
@@ -13,9 +12,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use outrider_proto::rpc;
-use outrider_tests::Fabric;
 use outrider_tests::restores::in_place;
 use outrider_tests::wait::DEADLINE;
+use outrider_tests::{Fabric, Plan};
 use tokio::time::{Instant, timeout};
 
 use self::breakpoints::Breakpoints;
@@ -44,12 +43,25 @@ pub(crate) trait SweptHost {
     async fn verify(&mut self, point: &rpc::Point, victim: Victim);
 }
 
-/// Sweeps a restore in place. With more than one kill for each job, its recovery is interrupted, too.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum SweepMode {
+    /// One job, with a kill at each kind of step that it reaches, also while it recovers.
+    OneJob,
+    /// A job for each step of an undisturbed run, with one kill.
+    JobPerStep,
+}
+
+/// A fabric whose leases outlast the stops at breakpoints. An agent's restart ends them at once.
+fn plan(host: &str) -> Plan {
+    Plan { hosts: vec![host.into()], lease_ms: [30_000, 1000, 25_000], ..Plan::default() }
+}
+
+/// Sweeps a restore in place.
 pub(crate) async fn sweep(
     host: &mut impl SweptHost,
     instant: bool,
     victim: Victim,
-    kills_per_job: usize,
+    mode: SweepMode,
 ) {
     let mut swept = BTreeSet::new();
     loop {
@@ -74,7 +86,10 @@ pub(crate) async fn sweep(
             // A call may come several times. Its repetitions after a kill are not new steps.
             let repeats = calls.iter().filter(|call| kills == 0 && **call == step.name).count();
             calls.push(step.name.clone());
-            if matters && kills < kills_per_job && swept.insert((step.name.clone(), repeats)) {
+            if matters
+                && (kills == 0 || mode == SweepMode::OneJob)
+                && swept.insert((step.name.clone(), repeats))
+            {
                 eprintln!("{}: killing {victim:?} {} ({repeats})", job.job_id, step.name);
                 host.kill(victim, &step.name).await;
                 (kills, last_kill) = (kills + 1, Instant::now());
@@ -84,7 +99,7 @@ pub(crate) async fn sweep(
         assert!(job.state.starts_with("completed") && job.data_safe && job.host_clean, "{job:?}");
         assert_eq!(folders.len(), 1, "the restored VM was replaced again: {folders:?}");
         host.verify(&point, victim).await;
-        if kills == 0 {
+        if kills == 0 || mode == SweepMode::OneJob {
             assert!(swept.iter().any(|(step, _)| step.contains("send")), "{swept:?}");
             return;
         }
@@ -97,7 +112,7 @@ pub(crate) async fn sweep_singly(host: &mut impl SweptHost, victims: &[Victim]) 
     for victim in victims {
         for (kind, instant) in [("instant", true), ("in-place", false)] {
             if format!("{victim:?}/{kind}").contains(&only) {
-                sweep(host, instant, *victim, 1).await;
+                sweep(host, instant, *victim, SweepMode::JobPerStep).await;
             }
         }
     }

@@ -6,7 +6,7 @@ use outrider_tests::{Fabric, eventually};
 use super::daemon::IMAGES;
 use super::fixture::LibvirtFabric;
 use crate::faults::kills::qemu::SweptVm;
-use crate::faults::kills::{SweptHost, Victim, breakpoints, sweep, sweep_singly};
+use crate::faults::kills::{SweepMode, SweptHost, Victim, breakpoints, sweep, sweep_singly};
 
 const CLUSTER_BYTES: usize = 64 << 10;
 
@@ -102,8 +102,16 @@ impl SweptHost for LibvirtHost {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_instant_recovery_goes_on_when_the_agent_or_qemu_is_killed_at_every_step() {
     let Some(mut host) = LibvirtHost::start().await else { return };
-    for victim in [Victim::Qemu, Victim::Agent] {
-        sweep(&mut host, true, victim, usize::MAX).await;
+    sweep(&mut host, true, Victim::Qemu, SweepMode::JobPerStep).await;
+    sweep(&mut host, true, Victim::Agent, SweepMode::OneJob).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "takes minutes: .ci/full kills"]
+async fn restores_go_on_when_the_host_crashes_at_every_step() {
+    let Some(mut host) = LibvirtHost::start().await else { return };
+    for instant in [false, true] {
+        sweep(&mut host, instant, Victim::Host, SweepMode::OneJob).await;
     }
 }
 

@@ -44,7 +44,13 @@ int unlink(const char *path) {
     return result;
 }
 
+/* The most frequent reads of the simulated cluster and of QEMU, at which a stop would only cost time. */
+static int only_reads(const void *bytes, size_t length) {
+    return memmem(bytes, length, "\"body\":", 7) ? !memmem(bytes, length, "\"Exec\"", 6) : !!memmem(bytes, length, "query-", 6);
+}
+
 ssize_t send(int to, const void *bytes, size_t length, int flags) {
+    if (only_reads(bytes, length)) return sendto(to, bytes, length, flags, NULL, 0);
     stop("before send", bytes, length);
     ssize_t result = sendto(to, bytes, length, flags, NULL, 0);
     stop("after send", bytes, length);

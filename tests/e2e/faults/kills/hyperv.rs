@@ -1,11 +1,11 @@
 //! Sweeps on the simulated cluster.
 
 use outrider_proto::rpc::{self, BackupKind};
+use outrider_tests::Fabric;
 use outrider_tests::fabric::MIB;
 use outrider_tests::restores::{files_of_restores, planned};
-use outrider_tests::{Fabric, Plan};
 
-use super::{SweptHost, Victim, breakpoints, sweep, sweep_singly};
+use super::{SweepMode, SweptHost, Victim, breakpoints, sweep, sweep_singly};
 
 const HOST: &str = "alpha";
 
@@ -16,7 +16,7 @@ struct SimulatedHost {
 
 impl SimulatedHost {
     async fn start() -> Self {
-        let mut fabric = Fabric::start(Plan { hosts: vec![HOST.into()], ..Plan::default() }).await;
+        let mut fabric = Fabric::start(super::plan(HOST)).await;
         let agent = breakpoints::agent(fabric.dir());
         fabric.agent(HOST).start_as(agent);
         Self { fabric, vm: String::new() }
@@ -80,7 +80,7 @@ impl SweptHost for SimulatedHost {
 async fn restores_go_on_when_the_agent_is_killed_at_every_step() {
     let mut host = SimulatedHost::start().await;
     for instant in [true, false] {
-        sweep(&mut host, instant, Victim::Agent, usize::MAX).await;
+        sweep(&mut host, instant, Victim::Agent, SweepMode::OneJob).await;
     }
 }
 

@@ -10,12 +10,12 @@ use outrider_tests::config::{ConfigWriter, QemuHost};
 use outrider_tests::fabric::DAY;
 use outrider_tests::idle_vm::IdleVm;
 use outrider_tests::process::Process;
-use outrider_tests::{Fabric, Plan, eventually};
+use outrider_tests::{Fabric, eventually};
 use rand::RngCore;
 use serde_json::Value;
 use uuid::Uuid;
 
-use super::{SweptHost, Victim, breakpoints, sweep, sweep_singly};
+use super::{SweepMode, SweptHost, Victim, breakpoints, sweep, sweep_singly};
 
 const HOST: &str = "kvm";
 
@@ -98,7 +98,7 @@ impl PlainHost {
     async fn start() -> Option<Self> {
         outrider_prerequisites::have(&["qemu-system-x86_64", "qemu-img", "qemu-nbd"])
             .then_some(())?;
-        let fabric = Fabric::start(Plan { hosts: vec!["hyperv".into()], ..Plan::default() }).await;
+        let fabric = Fabric::start(super::plan("hyperv")).await;
         let (dir, Fabric { plan, ca, addresses, .. }) = (fabric.dir(), &fabric);
         let [sockets, images] = ["vms", "images"].map(|name| dir.join(name));
         [&sockets, &images].into_iter().try_for_each(std::fs::create_dir).expect("folders");
@@ -161,7 +161,7 @@ impl SweptHost for PlainHost {
 async fn restores_go_on_when_the_agent_is_killed_at_every_step() {
     let Some(mut host) = PlainHost::start().await else { return };
     for instant in [true, false] {
-        sweep(&mut host, instant, Victim::Agent, usize::MAX).await;
+        sweep(&mut host, instant, Victim::Agent, SweepMode::OneJob).await;
     }
 }
 
