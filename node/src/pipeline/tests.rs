@@ -1,4 +1,5 @@
 mod clones;
+mod erased;
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -571,3 +571,23 @@ async fn the_state_of_a_vm_is_read_without_listing_the_other_vms_of_the_cluster(
     hyperv.inventory().await.expect("all VMs");
     assert_eq!(resources_read(), 3, "an inventory reads the resources of both");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_checkpoint_is_merged_into_the_parent_of_another_vms_disk() {
+    let world = World::small().await;
+    world.lab.stop_vm(&world.name()).await.expect("stopped");
+    let parent = world.lab.vm(&world.name()).await.expect("it exists").disks[0].chain[0].clone();
+    let child = parent.with_file_name("linked.vhdx");
+    let created = outrider_disk::DiskWriter::create_child(&child, &parent, None);
+    created.expect("created").close().expect("closed");
+    let clone = CreateVm::new("linked", "alpha", "Volume1", vec![DiskSource::InPlace(child)]);
+    world.lab.create_vm(clone).await.expect("created");
+    let before = std::fs::read(&parent).expect("read");
+    world.refused(work(), "OUT-N-0007", "linked.vhdx, which another VM uses").await;
+
+    world.lab.user_checkpoint(&world.name(), "template").await.expect("made");
+    let (end, job) = world.run(work()).await;
+    assert!(end.data_safe && end.host_clean, "{end:?}");
+    world.judge(job).await;
+    assert!(std::fs::read(&parent).expect("read") == before);
+}

@@ -1,6 +1,12 @@
 //! The administrator's tools work before, during and after a backup, and each next point equals what
 //! was written to the disk.
 
+mod images;
+mod ledger;
+mod random;
+mod restores;
+mod site;
+
 use outrider_proto::rpc::{BackupKind, Consistency};
 use outrider_tests::binary::Program;
 use outrider_tests::eventually;
@@ -366,39 +372,21 @@ async fn a_vm_that_was_backed_up_through_a_second_monitor_keeps_its_history() {
     vm.write();
     vm.back_up_incrementally("the change of the backend").await;
     assert_eq!(fabric.operator().points("web").await.len(), 2);
-}
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "takes minutes; .ci/full runs it"]
-async fn random_operations_never_lead_to_a_wrong_point() {
-    const OPERATIONS: [Operation; 13] = [
-        Nothing,
-        ExternalSnapshot,
-        Commit,
-        Pull,
-        InternalSnapshotAndRevert,
-        Resize,
-        ManagedSave,
-        TogglePower,
-        KillQemu,
-        Clone,
-        Redefine,
-        RestartDaemon,
-        Migrate,
-    ];
-    let number = |name| std::env::var(name).ok().and_then(|text| text.parse::<u64>().ok());
-    let seed = number("OUTRIDER_TEST_SEED").unwrap_or_else(rand::random);
-    println!("OUTRIDER_TEST_SEED={seed}");
-    let Some(fabric) = LibvirtFabric::start(2, "").await else { return };
-    let mut vm = TrackedVm::install(&fabric, "web", 8, seed).await;
-    for _ in 0..number("OUTRIDER_TEST_ROUNDS").unwrap_or(100) {
-        for _ in 0..vm.random.random_range(1..=3) {
-            vm.write();
-            let operation = OPERATIONS[vm.random.random_range(0..OPERATIONS.len())];
-            vm.perform(operation).await;
-        }
-        vm.write();
-        let point = vm.back_up().await;
-        println!("{:?} {:?}", point.kind(), point.reasons.get(1..));
-    }
+    // Such a host has no hook, so its agent has to make way for a revert.
+    fabric.agents[0].restart_with(&through_monitor);
+    fabric.agents[0].ready().await;
+    let daemon = &fabric.hosts[0];
+    daemon.run(&["rm", "/etc/libvirt/hooks/qemu.d/outrider"]);
+    daemon.virsh("snapshot-create-as web first");
+    eventually("the stored bitmap is removed", async || {
+        let disks = daemon.virsh("qemu-monitor-command web query-block");
+        if disks.contains("outrider-") { Err(disks) } else { Ok(()) }
+    })
+    .await;
+    let point = fabric.operator().backed_up("web", BackupKind::Incremental).await;
+    assert!(point.reasons.iter().any(|reason| reason.contains("snapshot-revert")), "{point:?}");
+    fabric.agents[0].kill();
+    daemon.virsh("snapshot-create-as web second; snapshot-revert web second");
+    assert_eq!(daemon.virsh("domstate web"), "running");
 }

@@ -67,12 +67,16 @@ impl<'a> TrackedVm<'a> {
         self.random.fill_bytes(data);
         let source = format!("{IMAGES}/{}.data", self.name);
         std::fs::write(self.fabric.image(&source), data).expect("written");
-        let write = format!("write -q -f -s {source} {offset} {length}");
+        self.qemu_io(&format!("write -q -f -s {source} {offset} {length}"));
+    }
+
+    /// Runs a command of `qemu-io` on the disk.
+    pub(super) fn qemu_io(&self, command: &str) {
         let output = match self.is_running() {
             true => self.virsh(&format!(
-                "qemu-monitor-command VM --hmp 'qemu-io -d /machine/peripheral/virtio-disk0/virtio-backend \"{write}\"'"
+                "qemu-monitor-command VM --hmp 'qemu-io -d /machine/peripheral/virtio-disk0/virtio-backend \"{command}\"'"
             )),
-            false => self.daemon().run(&["qemu-io", "-c", &write, &self.daemon().disk(self.name, "vda")]),
+            false => self.daemon().run(&["qemu-io", "-c", command, &self.daemon().disk(self.name, "vda")]),
         };
         assert_eq!(output, "");
     }

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
 
-use outrider_proto::ids::JobId;
+use outrider_proto::ids::{CheckpointId, JobId};
 use outrider_proto::rpc::{BackupKind, CommitRequest};
 use serde_json::{Value, json};
 
@@ -188,4 +188,37 @@ async fn a_backing_file_that_was_written_to_reads_everything() {
     let (job, commit) = scene.back_up(BackupKind::Full).await;
     assert!(commit.reasons.iter().any(|r| r.contains("a backing file")), "{commit:?}");
     scene.assert_exact(job, &top).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_disk_that_was_shrunk_and_regrown_is_exact_and_a_busy_bitmap_stops_no_backup() {
+    if qemu_is_missing() {
+        return;
+    }
+    let mut scene = Scene::new().await;
+    for size in [15 * MIB + 512, 16 * MIB] {
+        scene.vm.ask("block_resize", json!({ "node-name": "d0", "size": size })).await;
+    }
+    scene.vm.write(0, 0xe1, 16 * MIB - 8192, 4096).await;
+
+    // Another program exports an unused bitmap of this fabric.
+    let name = crate::BitmapNames::of(scene.host.fabric).since(CheckpointId::random());
+    scene
+        .vm
+        .ask("block-dirty-bitmap-add", json!({ "node": "d0", "name": name, "disabled": true }))
+        .await;
+    let socket = crate::checkpoint::exports::socket(
+        &scene.agent.fleet.find(scene.world.guid).expect("it runs"),
+    );
+    scene
+        .vm
+        .ask("nbd-server-start", json!({ "addr": { "type": "unix", "data": { "path": socket } } }))
+        .await;
+    let export = json!({ "type": "nbd", "id": "other", "node-name": "d0", "bitmaps": [name] });
+    scene.vm.ask("block-export-add", export).await;
+
+    let (job, _) = scene.back_up(BackupKind::Incremental).await;
+    assert!(scene.bitmaps("d0").await.contains(&name));
+    let image = scene.world.path("a.qcow2");
+    scene.assert_exact(job, &image).await;
 }

@@ -469,3 +469,27 @@ async fn a_restored_disk_is_what_qemu_itself_would_make() {
         tokio::task::spawn_blocking(move || refusing.create_disk(&taken, &like, false).err());
     assert!(refused.await.expect("no panic").is_some());
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn pages_of_a_lost_checkpoint_are_not_reused_after_the_disk_was_cut() {
+    if qemu_is_missing() {
+        return;
+    }
+    let world = World::new();
+    let (host, image) = (world.host("h"), world.image(4 * LEAF));
+    let agent = host.agent_with(|c| c.max_read_rate = Some(ByteCount(4 << 20))).await;
+    let vm = world.start(&host, &agent, &image).await;
+    let (job, point) = (JobId::random(), PointId::random());
+    let first = world.attempt(&agent, job, point, 1);
+    world.stored(2 * LEAF + LEAF / 2).await;
+    first.moved().await;
+    // The checkpoint ends, and its bitmap stays.
+    let checkpoint = agent.checkpoints(world.guid).await.expect("listed").remove(0);
+    agent.convert(&super::harness::lease(), world.guid, &checkpoint).await.expect("ended");
+    for size in [MIB, 4 * LEAF] {
+        vm.ask("block_resize", json!({ "node-name": "d0", "size": size })).await;
+    }
+    world.ends_well(world.attempt(&agent, job, point, 2)).await;
+    vm.end().await;
+    world.judge(job, &image).await;
+}
