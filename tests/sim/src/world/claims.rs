@@ -167,7 +167,8 @@ impl Claims {
     }
 
     pub(super) fn was_state_lost(&self) -> bool {
-        self.ledger.lock().losses.state > 0
+        // The first coordinators count as a change of the group.
+        self.ledger.lock().losses.state > 1
     }
 
     pub(super) fn storage_lost(&self) {
