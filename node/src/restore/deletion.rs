@@ -56,6 +56,10 @@ pub(super) async fn plan(
         !work.keep_replaced && files.state.iter().all(|(_, kind)| is_in_point(kind));
     let mut plan = DeletionPlan { deletes_definition, ..DeletionPlan::default() };
     for disk in &files.disks {
+        let path = disk.image.clone();
+        if blocking(move || is_gone(&path)).await? {
+            continue;
+        }
         let (image, backing) = identify(disk.clone()).await?;
         let is_backing = files.disks.iter().any(|other| other.backing.contains(&disk.image));
         let in_use = in_use
@@ -99,7 +103,11 @@ impl DeletionPlan {
             });
         };
         for image in self.delete.iter().map(|image| Path::new(&image.path)) {
-            add(image, "delete", "the recovery point holds this disk; later writes to it are lost");
+            add(
+                image,
+                "delete",
+                "the recovery point holds this disk; later writes and snapshots in this file are lost",
+            );
             for file in tracking_files(image).filter(|file| file.exists()) {
                 add(&file, "delete", "it tracks the changes of a deleted disk");
             }
@@ -136,6 +144,12 @@ async fn identify(disk: DiskFiles) -> Result<(Option<ImageFile>, Vec<ImageFile>)
 fn regular_file(path: &Path) -> Option<ImageFile> {
     let is_regular = path.has_root() && path.symlink_metadata().is_ok_and(|file| file.is_file());
     is_regular.then(|| ImageFile::read(path))
+}
+
+/// Blocks.
+fn is_gone(path: &Path) -> bool {
+    path.has_root()
+        && path.symlink_metadata().is_err_and(|error| error.kind() == std::io::ErrorKind::NotFound)
 }
 
 /// Such as `os.vhdx.rct`.

@@ -76,6 +76,13 @@ fn with_vm_settings(work: WireWork, job: &Job, state: &State) -> WireWork {
         }
         (WireWork::Restore(mut work), Work::Restore(restore)) if work.overwrite => {
             let ids = excluded_from_replaced(&work, &job.vm, state);
+            // Where ids follow from slots, an older agent deletes any image in the slot of a restored disk.
+            work.keep_replaced |= agent_version(state, &restore.host)
+                .is_some_and(|version| version < FIRST_VERSION_WITH_PREVIEWS)
+                && state
+                    .hosts
+                    .get(&restore.host)
+                    .is_some_and(|host| !host.capabilities().stable_disk_ids);
             // An older agent deletes the file of each disk that the point holds.
             let would_delete = !work.keep_replaced
                 && state
@@ -105,9 +112,7 @@ pub fn preview_request<'j>(
     let (Work::Restore(planned), state, keys) = (&job.work, cx.state, cx.keys?) else {
         return None;
     };
-    let mut version =
-        state.hosts.get(&planned.host)?.version.split('.').map(|part| part.parse::<u32>().ok());
-    if (version.next()??, version.next()??) < FIRST_VERSION_WITH_PREVIEWS {
+    if agent_version(state, &planned.host)? < FIRST_VERSION_WITH_PREVIEWS {
         return None;
     }
     let (point, mut work) = (state.points.get(&planned.point)?, restore(planned));
@@ -119,6 +124,12 @@ pub fn preview_request<'j>(
         ..rpc::RestorePreviewRequest::default()
     };
     Some((&planned.host, request))
+}
+
+/// Major and minor version of a host's agent.
+fn agent_version(state: &State, host: &str) -> Option<(u32, u32)> {
+    let mut parts = state.hosts.get(host)?.version.split('.');
+    Some((parts.next()?.parse().ok()?, parts.next()?.parse().ok()?))
 }
 
 fn work(work: &Work, policy: &BackupPolicy) -> WireWork {
@@ -237,6 +248,18 @@ mod tests {
         for (id, expected) in [("other", [true, false]), ("held", [true, true])] {
             w.apply(Change::ExcludeDisk { vm: vm.clone(), disk: disk(id), excluded: true });
             assert_eq!(extended(&w.state, &BackupPolicy::default()), expected, "{id}");
+        }
+
+        for (version, keeps) in [("0.2.0", true), ("0.3.0", false)] {
+            let host = w.state.hosts.get_mut("hv1").expect("attached");
+            (host.version, host.hypervisor, host.capabilities) =
+                (version.into(), "qemu".into(), None);
+            let work = with_vm_settings(work(&restore.work, &policy), &restore, &w.state);
+            assert_eq!(
+                matches!(work, WireWork::Restore(work) if work.keep_replaced),
+                keeps,
+                "{version}"
+            );
         }
     }
 }

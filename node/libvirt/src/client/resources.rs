@@ -26,13 +26,16 @@ impl Client {
         self.call(remote(175), XdrWriter::default().string(name)).await.map(drop)
     }
 
-    /// Asks for the domain capabilities of an emulator, architecture, machine type and accelerator.
-    pub(crate) async fn find_machine(&self, machine: &[Option<String>; 4]) -> Result<(), RpcError> {
+    /// The domain capabilities of an emulator, architecture, machine type and accelerator.
+    pub(crate) async fn domain_capabilities(
+        &self,
+        machine: &[Option<String>; 4],
+    ) -> Result<String, RpcError> {
         let arguments = machine.iter().fold(XdrWriter::default(), |writer, part| match part {
             Some(text) => writer.u32(1).string(text),
             None => writer.none(),
         });
-        self.call(remote(342), arguments.u32(0)).await.map(drop)
+        self.call(remote(342), arguments.u32(0)).await?.string()
     }
 
     async fn secret(&self, id: &SecretId) -> Result<XdrWriter, RpcError> {

@@ -8,7 +8,7 @@ use outrider_hypervisor::requirements::{StartRequirements, required};
 use outrider_proto::rpc::MissingResource;
 
 use super::files::DOMAIN_XML;
-use super::requirements::{Requirement, SecretPurpose, requirements};
+use super::requirements::{Requirement, SecretPurpose, lacks_capability, requirements};
 use crate::domain::Disk;
 use crate::error::LibvirtError;
 use crate::{Host, blocking};
@@ -87,6 +87,7 @@ impl Host {
         requirement: &Requirement,
         new: &NewVm,
     ) -> Result<Option<MissingResource>, LibvirtError> {
+        let (kind, name) = requirement.label();
         let path = match requirement {
             Requirement::Secret(id, _) => return self.check_secret(id, &new.config).await,
             // An adapter without its network was disconnected.
@@ -98,9 +99,23 @@ impl Host {
                 self.client.volume_path(pool, volume).await.map(Some)
             }
             Requirement::Filter(name) => self.client.find_filter(name).await.map(|()| None),
-            Requirement::Machine(machine) => self.client.find_machine(machine).await.map(|()| None),
+            Requirement::Machine(machine) => {
+                self.client.domain_capabilities(machine).await.map(|_| None)
+            }
+            Requirement::Capability { machine, list, value, .. } => {
+                match self.client.domain_capabilities(machine).await {
+                    Ok(xml) if lacks_capability(&xml, list, value)? => {
+                        return Ok(Some(required(
+                            kind,
+                            name,
+                            "install its package (ovmf, swtpm) on that host",
+                        )));
+                    }
+                    // The machine type is checked by itself.
+                    _ => Ok(None),
+                }
+            }
         };
-        let (kind, name) = requirement.label();
         match path {
             Ok(Some(path)) if path.has_root() && !path.starts_with(&new.folder) => {
                 let exists = blocking(move || path.exists()).await;

@@ -40,6 +40,13 @@ pub(crate) enum Requirement {
     Secret(SecretId, SecretPurpose),
     /// Emulator, architecture, machine type and accelerator.
     Machine([Option<String>; 4]),
+    /// A value that an `<enum>` in the domain capabilities of that machine must have.
+    Capability {
+        machine: [Option<String>; 4],
+        kind: &'static str,
+        list: &'static str,
+        value: &'static str,
+    },
 }
 
 /// How the XML refers to a secret.
@@ -66,6 +73,7 @@ impl Requirement {
                 (kind, path.display().to_string())
             }
             Self::Volume { kind, pool, volume } => (kind, format!("{volume} of pool {pool}")),
+            Self::Capability { kind, value, .. } => (kind, (*value).to_owned()),
             Self::Remote(address) => ("network disk", address.clone()),
             Self::Network(name) => ("network", name.clone()),
             Self::Filter(name) => ("network filter", name.clone()),
@@ -110,7 +118,18 @@ pub(crate) fn requirements(
         of_type("machine"),
         root.attribute("type"),
     ];
-    let mut all = vec![Requirement::Machine(machine.map(|part| part.map(str::to_owned)))];
+    let machine = machine.map(|part| part.map(str::to_owned));
+    let capability =
+        |kind, list, value| Requirement::Capability { machine: machine.clone(), kind, list, value };
+    let mut all = vec![Requirement::Machine(machine.clone())];
+    if child_attribute(root, "os", "firmware") == Some("efi") {
+        all.push(capability("firmware", "firmware", "efi"));
+    }
+    if children(devices, "tpm")
+        .any(|tpm| child_attribute(tpm, "backend", "type") == Some("emulator"))
+    {
+        all.push(capability("TPM", "backendModel", "emulator"));
+    }
     all.extend(boot_files(root).into_iter().map(|(_, file)| Requirement::Boot(file)));
     let others = children(devices, "disk")
         .filter(|disk| !Disk::parse(*disk).is_some_and(|disk| is_stored(&disk)));
@@ -136,6 +155,21 @@ pub(crate) fn boot_files<'a, 'i>(root: Node<'a, 'i>) -> Vec<(Node<'a, 'i>, BootF
         path.has_root().then_some((text, BootFile { role, path }))
     };
     BOOT_ELEMENTS.into_iter().filter_map(find).collect()
+}
+
+/// Whether domain capabilities rule a value out. An older libvirt has fewer lists, and rules out nothing.
+pub(crate) fn lacks_capability(
+    capabilities: &str,
+    list: &str,
+    value: &str,
+) -> Result<bool, LibvirtError> {
+    let document = Document::parse(capabilities)?;
+    let parts =
+        document.descendants().filter(|node| node.has_tag_name("os") || node.has_tag_name("tpm"));
+    let found = parts
+        .flat_map(|part| children(part, "enum"))
+        .find(|node| node.attribute("name") == Some(list));
+    Ok(found.is_some_and(|found| children(found, "value").all(|known| known.text() != Some(value))))
 }
 
 fn of_device_part(node: Node<'_, '_>) -> Option<Requirement> {
@@ -216,6 +250,7 @@ mod tests {
         let found = requirements(SAMPLE, |disk| disk.uncapturable.is_none()).expect("a domain");
         let expected = [
             ("machine type", "pc-q35-7.2"),
+            ("TPM", "emulator"),
             ("firmware", "/usr/share/OVMF/OVMF_CODE_4M.fd"),
             ("disk", "/dev/quorum"),
             ("medium", "/images/install.iso"),

@@ -9,7 +9,7 @@ use outrider_process::io::fs::sync_dir;
 use outrider_proto::ids::VmGuid;
 
 use super::rules::KeepReason;
-use super::{DeletionPlan, regular_file, tracking_files};
+use super::{DeletionPlan, is_gone, regular_file, tracking_files};
 use crate::job::JobError;
 use crate::restore::progress_file::{REPLACED_FOLDER, ReplacedVm};
 use crate::restore::steps::VmRestore;
@@ -111,7 +111,7 @@ impl DeletionPlan {
                 report.failed.push(path.to_owned());
             }
         }
-        for file in attached.iter().filter(|file| file.has_root()) {
+        for file in attached.iter().filter(|file| file.has_root() && !is_gone(file)) {
             let deleted = self.delete.iter().map(|image| Path::new(&image.path));
             if !deleted
                 .chain(self.keep.iter().map(|(kept, _)| kept.as_path()))
@@ -131,7 +131,7 @@ fn objection(
     in_use: &Result<Vec<PathBuf>, String>,
 ) -> Option<KeepReason> {
     let path = Path::new(&image.path);
-    if path.symlink_metadata().is_err_and(|error| error.kind() == std::io::ErrorKind::NotFound) {
+    if is_gone(path) {
         // An earlier attempt has deleted it.
         return None;
     }

@@ -38,8 +38,7 @@ impl OperatorService {
         let mut preview = answer.unwrap_or_default();
         if preview.effects.is_none() && preview.obstacles.is_empty() {
             preview.remarks.push(
-                "The host has not checked this plan, so it lists no files: plan again, or upgrade an agent older than 0.3.0, which \
-                 deletes replaced disks by their slots unless you add --keep-replaced."
+                "The host has not checked this plan, so it lists no files: plan again with fewer VMs, or upgrade its agent if that is older than 0.3.0."
                     .into(),
             );
         }
