@@ -13,7 +13,7 @@ use outrider_export::hydration::HydrationSource;
 use outrider_hypervisor::HypervisorError;
 use outrider_proto::seal::is_zero;
 use serde::Deserialize;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::overlay::{is_export, qemu_img};
 use crate::error::QemuError;
@@ -28,8 +28,8 @@ pub struct ExportedImages(pub(super) Vec<ExportedImage>);
 #[derive(Clone)]
 pub(super) struct ExportedImage {
     pub(super) path: PathBuf,
-    /// The export, as the image's header names it.
-    pub(super) backing: String,
+    /// The block options with which QEMU opens the export.
+    pub(super) backing: Value,
     pub(super) source: Arc<dyn HydrationSource>,
 }
 
@@ -58,7 +58,9 @@ impl ExportedImages {
         for image in &self.0 {
             if !image.is_attached().await? && !image.is_complete().await? {
                 tracing::warn!(image = %image.path.display(), "reattaching an incomplete image to its recovery point");
-                image.rebase(&["-u", "-F", "raw", "-b", &image.backing]).await?;
+                image
+                    .rebase(&["-u", "-F", "raw", "-b", &format!("json:{}", image.backing)])
+                    .await?;
             }
         }
         Ok(())
@@ -138,13 +140,13 @@ impl ExportedImage {
     /// Whether the file durably holds all data, whatever its header says.
     async fn is_complete(&self) -> Result<bool, QemuError> {
         let source = self.source.clone();
-        let alone = json!({
+        let chain = json!({
             "driver": "qcow2",
             "file": { "driver": "file", "filename": self.path },
-            "backing": { "driver": "null-co", "size": source.info().size },
+            "backing": self.backing,
         });
         let check = async {
-            let map = qemu_img(["map", "-U", "--output=json", &format!("json:{alone}")]).await?;
+            let map = qemu_img(["map", "-U", "--output=json", &format!("json:{chain}")]).await?;
             let map: Vec<MapExtent> = serde_json::from_slice(&map)?;
             tokio::task::spawn_blocking(move || gaps_are_zero(&map, &*source)).await?
         };

@@ -12,7 +12,7 @@ use outrider_hypervisor::lease::Lease;
 use outrider_hypervisor::{ExportGuard, ExportedDisk, HypervisorError};
 use outrider_proto::ids::JobId;
 use parking_lot::Mutex;
-use serde_json::json;
+use serde_json::{Value, json};
 use tokio::process::Command;
 
 use crate::error::QemuError;
@@ -62,7 +62,7 @@ impl ExportServers {
         }
         let images = disks.iter().enumerate().map(|(at, disk)| ExportedImage {
             path: disk.image.clone(),
-            backing: backing_file(socket, &name(at)),
+            backing: export_options(socket, &name(at)),
             source: disk.source.clone(),
         });
         let images = ExportedImages(images.collect());
@@ -115,20 +115,19 @@ impl Drop for ServerGuard {
 /// Creates an image over an export.
 pub(crate) async fn create(image: &Path, size: u64, socket: &Path, export: &str) -> io::Result<()> {
     // `-u`: the export is served only after the image exists.
-    let (below, size) = (backing_file(socket, export), size.to_string());
+    let (below, size) = (format!("json:{}", export_options(socket, export)), size.to_string());
     let create = ["create", "-q", "-f", "qcow2", "-u", "-F", "raw", "-b", &below].map(OsStr::new);
     qemu_img(create.into_iter().chain([image.as_os_str(), size.as_ref()])).await?;
     tokio::fs::File::open(image).await?.sync_all().await
 }
 
-fn backing_file(socket: &Path, export: &str) -> String {
-    let options = json!({
+fn export_options(socket: &Path, export: &str) -> Value {
+    json!({
         "driver": "raw",
         "file": {
             "driver": "nbd", "server": { "type": "unix", "path": socket }, "export": export, "reconnect-delay": RECONNECT_TIMEOUT_SECS,
         },
-    });
-    format!("json:{options}")
+    })
 }
 
 /// Whether an image with this backing file still reads from a recovery point.
