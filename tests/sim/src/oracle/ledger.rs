@@ -60,6 +60,10 @@ pub(crate) struct Ledger {
 }
 
 impl Ledger {
+    pub(crate) fn has_state_backup(&self) -> bool {
+        !self.state_backups.is_empty()
+    }
+
     /// Exchanges the segments, or the `whole` content, with another disk.
     pub(super) fn swap(&mut self, other: &mut Self, whole: bool) {
         if whole {

@@ -60,8 +60,7 @@ impl World {
             sleep(MIN_ROUND_TIME + Duration::from_millis(400) * round).await;
             match self.repair_coordinators(round).await {
                 Ok(()) => {}
-                // The operator has destroyed the keys, or there never were any.
-                Err(_) if round > 8 && self.intact_points().is_empty() => return,
+                Err(_) if round > 8 && self.is_destroyed() => return,
                 Err(why) => {
                     obstacle = ("the coordinators can be recovered", why);
                     is_verified = false;
@@ -117,6 +116,12 @@ impl World {
             alarms.join("\n")
         );
         self.recorder.fail(obstacle.0, text);
+    }
+
+    /// Whether the faults have left neither a point nor a state backup to recover from.
+    fn is_destroyed(&self) -> bool {
+        self.intact_points().is_empty()
+            && !self.nodes.borrow().iter().any(|node| self.oracle.ledger(node).has_state_backup())
     }
 
     /// The operator sets up a machine that the story has not used.
