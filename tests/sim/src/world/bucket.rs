@@ -54,6 +54,7 @@ impl Bucket {
 
     pub(super) fn add_space(&self) {
         self.server.lock().quota = None;
+        self.ledger.borrow_mut().garbage.clear();
     }
 
     /// A point that should be on the bucket by the state, and is not.

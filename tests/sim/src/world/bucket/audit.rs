@@ -23,6 +23,7 @@ use crate::world::rpc::method;
 
 const RESTORABLE: &str = "a copy that is shown as good can be restored from its target";
 const IMMUTABLE: &str = "a copy that is shown as immutable survives every credential";
+const KEPT: &str = "a pack stays while a root names it";
 const EMPTIED: &str = "a full target can be emptied";
 const ENDS: &str = "verification and maintenance end around unreadable objects";
 const REPAIRED: &str = "restores and repairs use every intact copy of a record";
@@ -45,7 +46,7 @@ pub(super) struct AuditLedger {
     /// The target of the last complete verification.
     verified: Option<TargetId>,
     /// What each maintenance of a bucket that refuses all uploads has to delete, by its job.
-    garbage: BTreeMap<String, Vec<String>>,
+    pub(super) garbage: BTreeMap<String, Vec<String>>,
     has_faults: bool,
 }
 
@@ -80,9 +81,14 @@ impl World {
     }
 
     pub(super) fn target_job_ended(&self, job: &str, outcome: &rpc::TargetJobOutcome) {
+        if outcome.findings.is_some()
+            && let Some(pack) = Contents::actual(&self.bucket.server.lock()).lost_pack()
+        {
+            self.recorder.fail(KEPT, format!("{pack} was deleted"));
+        }
         let garbage = self.bucket.ledger.borrow_mut().garbage.remove(job).unwrap_or_default();
         let could_work = outcome.failure.is_empty() || outcome.failure.contains("is full");
-        if could_work && self.network.is_healthy() {
+        if !garbage.is_empty() && could_work && self.network.is_healthy() {
             let left = Contents::actual(&self.bucket.server.lock()).garbage(self.clocks.true_ms());
             if let Some(pack) = garbage.iter().find(|pack| left.contains(pack)) {
                 self.recorder.fail(EMPTIED, format!("{pack} stays. {}", outcome.failure));
@@ -177,7 +183,9 @@ impl World {
     }
 
     fn check_shown_copies(&self) {
-        let Some((target, shown)) = self.shown_repository() else { return };
+        // The first listing takes several commands, of which a later one names the damaged copies.
+        let listed = self.shown_repository().filter(|(_, shown)| shown.maintenance.is_some());
+        let Some((target, shown)) = listed else { return };
         let (ledger, mut server) = (self.bucket.ledger.borrow(), self.bucket.server.lock());
         if server.has_lost_marks && ledger.verified != Some(target) {
             server.versions().for_each(|version| version.is_verified = false);

@@ -51,6 +51,14 @@ impl<'a> Contents<'a> {
         self.walk(self.roots(&format!("points/{point}")).first()?, &["packs/".to_owned()])
     }
 
+    /// The key of a pack that a root names, and that the product has deleted.
+    pub(super) fn lost_pack(self) -> Option<String> {
+        let mut named = self.roots("points/").into_iter().flat_map(|root| root.pack_keys);
+        named.find(|key| {
+            !self.server.objects.contains_key(key) && !self.server.attacked.contains(key)
+        })
+    }
+
     /// The keys of the packs that no root names, no running copy has leased, and no lock protects.
     pub(super) fn garbage(self, now_ms: u64) -> Vec<String> {
         if !self.versions("points/").iter().all(|it| it.is_flawless() && !it.is_foreign) {

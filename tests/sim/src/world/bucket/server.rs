@@ -14,6 +14,8 @@ pub(super) struct Server {
     pub(super) quota: Option<usize>,
     /// Whether a damage mark was refused or deleted, so that only the coordinators may know of it.
     pub(super) has_lost_marks: bool,
+    /// The keys that an intruder has tried to delete.
+    pub(super) attacked: Vec<String>,
 }
 
 #[derive(Clone, Default)]
@@ -104,6 +106,7 @@ impl Server {
             BucketFault::Overwrite(object) => self.cover(object, |len| len, now_ms),
             BucketFault::Hide(object) => self.cover(object, |_| 0, now_ms),
             BucketFault::Delete(object) => {
+                self.attacked.extend(self.select(object));
                 self.select(object).iter().for_each(|key| self.delete(key, |_| true, now_ms));
             }
             BucketFault::DeleteMarks => {
