@@ -72,7 +72,7 @@ pub(crate) async fn sweep(
         let (mut kills, mut last_kill, mut folders) = (0, Instant::now(), BTreeSet::new());
         let mut calls: Vec<String> = Vec::new();
         while job.ended_unix_ms == 0 {
-            assert!(last_kill.elapsed() < DEADLINE, "the job is stuck: {job:?}");
+            assert!(last_kill.elapsed() < 4 * DEADLINE, "the job is stuck: {job:?}");
             let Ok(step) = timeout(POLL_INTERVAL, breakpoints.next()).await else {
                 job = host.fabric().operator.job(&job.job_id).await.expect("known");
                 host.assist(&job).await;

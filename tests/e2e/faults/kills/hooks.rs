@@ -141,7 +141,7 @@ async fn the_post_backup_hook_runs_when_the_agent_is_killed_at_any_step() {
         let mut breakpoints = Breakpoints::set(vm.fabric.dir());
         let (job, started) = (vm.backup().await, Instant::now());
         let step = loop {
-            assert!(started.elapsed() < DEADLINE, "the job is stuck");
+            assert!(started.elapsed() < 4 * DEADLINE, "the job is stuck");
             if let Ok(step) = timeout(POLL_INTERVAL, breakpoints.next()).await {
                 if swept.insert((step.name.clone(), vm.log().contains("after"))) {
                     break step;
