@@ -34,7 +34,7 @@ async fn copies_stop_only_with_a_warning_and_an_alarm_and_catch_up_afterwards() 
     target(&fabric, "copy nas --wait --timeout 2m", &[]);
     for command in [
         "group delete nightly",
-        "group edit nightly --remove-vm ledger",
+        "group edit nightly --remove-vm ledger --match db*",
         "target policy remove p",
         "target remove nas",
     ] {
