@@ -9,12 +9,21 @@ use serde_json::Value;
 use super::Operation;
 use super::ledger::FileLedger;
 use crate::libvirt::daemon::IMAGES;
+use crate::libvirt::fixture::HOSTS;
 use crate::libvirt::tracked_vm::TrackedVm;
 
 /// The disk never gets smaller than this, bytes.
 const MIN_SIZE: usize = 2 << 20;
 /// Points whose bytes are kept for restores.
 const MAX_POINTS: usize = 4;
+/// Phases of a backup in which a process is killed.
+const PHASES: [&str; 5] = [
+    "creating the checkpoint",
+    "querying changes",
+    "running",
+    "committing",
+    "handing over the base",
+];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Step {
@@ -149,17 +158,19 @@ impl<'a> Site<'a> {
         point
     }
 
-    /// Starts a backup, and waits until its agent has reported something.
-    pub(super) async fn begin_backup(&self) -> String {
-        let operator = self.vm.fabric.operator();
-        let id = operator.backup(self.vm.name, BackupKind::Incremental).await.job_id;
-        eventually("the backup has begun", async || {
-            let job = operator.job(&id).await.map_err(|e| e.to_string())?;
-            if job.stats.is_some() || job.ended_unix_ms > 0 {
-                Ok(())
-            } else {
-                Err(format!("{job:?}"))
-            }
+    /// Starts a backup, and waits until it has reached a random phase. The agent's log shows that sooner
+    /// than the coordinators do.
+    pub(super) async fn begin_backup(&mut self) -> String {
+        let (fabric, phase) =
+            (self.vm.fabric, PHASES[self.vm.random.random_range(0..PHASES.len())]);
+        println!("interrupted at: {phase}");
+        let log = fabric.fabric.dir().join(format!("node-{}.log", HOSTS[self.vm.host]));
+        let id = fabric.operator().backup(self.vm.name, BackupKind::Incremental).await.job_id;
+        eventually("the backup reaches its phase", async || {
+            let text = std::fs::read_to_string(&log).map_err(|e| e.to_string())?;
+            let is_reached =
+                text.lines().rev().any(|line| line.contains(&id) && line.contains(phase));
+            if is_reached { Ok(()) } else { Err(format!("job {id} is not {phase} yet")) }
         })
         .await;
         id
