@@ -1,6 +1,8 @@
 //! The sweeps of [`crate::faults::kills`] on a real libvirtd.
 
 use outrider_proto::rpc::{self, BackupKind};
+use outrider_tests::restores::in_place;
+use outrider_tests::wait::DEADLINE;
 use outrider_tests::{Fabric, eventually};
 
 use super::daemon::IMAGES;
@@ -100,9 +102,28 @@ impl SweptHost for LibvirtHost {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_instant_recovery_goes_on_when_the_agent_or_qemu_is_killed_at_every_step() {
+async fn an_image_has_all_its_data_before_its_header_drops_the_recovery_point() {
     let Some(mut host) = LibvirtHost::start().await else { return };
-    sweep(&mut host, true, Victim::Qemu, SweepMode::JobPerStep).await;
+    let point = host.prepare("web").await;
+    let mut breakpoints = breakpoints::Breakpoints::set(host.fabric().dir());
+    let request = rpc::RestoreRequest { instant: true, ..in_place(&point) };
+    host.fabric().operator.restore(request).await.expect("it starts");
+    let detaching = async { while breakpoints.next().await.name != "after send blockpull" {} };
+    tokio::time::timeout(4 * DEADLINE, detaching).await.expect("a block pull");
+    // The agent stays at its next breakpoint, so it neither flushes nor repairs the image.
+    let daemon = &host.fabric.hosts[0];
+    let image = daemon.disk("web", "vda");
+    eventually("the header has no backing file", async || {
+        let info = daemon.try_run(&["qemu-img", "info", "-U", &image])?;
+        if info.contains("backing file") { Err(info) } else { Ok(()) }
+    })
+    .await;
+    host.vm.as_ref().expect("prepared").assert_content(&host.fabric.image(&image)).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_instant_recovery_goes_on_when_the_agent_is_killed_at_every_step() {
+    let Some(mut host) = LibvirtHost::start().await else { return };
     sweep(&mut host, true, Victim::Agent, SweepMode::OneJob).await;
 }
 

@@ -68,7 +68,7 @@ impl SweptVm {
     }
 
     /// Kills QEMU first, so that only what was flushed counts.
-    pub(crate) async fn assert_restored_to(&self, image: &Path) {
+    pub(crate) async fn assert_content(&self, image: &Path) {
         self.kill().await;
         let expected = self.original.with_extension("expected");
         std::fs::write(&expected, &self.content).expect("written");
@@ -77,6 +77,10 @@ impl SweptVm {
         let compared = compared.expect("qemu-img runs");
         assert!(compared.status.success(), "{}: {compared:?}", image.display());
         std::fs::remove_file(expected).expect("removed");
+    }
+
+    pub(crate) async fn assert_restored_to(&self, image: &Path) {
+        self.assert_content(image).await;
         let folder = image.ancestors().nth(2).expect("the VM's folder");
         assert!(!folder.join("outrider-restore.json").exists());
     }
