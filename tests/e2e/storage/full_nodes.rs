@@ -129,6 +129,8 @@ async fn compaction_without_room_says_how_much_it_needs_and_continues_when_it_ha
     fabric.storage[0].restart_with(&config.replace("256 MiB", "4 MiB"));
     fabric.storage[0].ready().await;
     let mut disk = fabric.move_to_small_disk(0, 96 * MIB).await;
+    // A GC run with work to do would release the reserve while the disk is being filled.
+    collected(&fabric).await;
     disk.fill();
     done(&fabric, &["point", "delete", &first.point_id]);
     let status_asks = async |expected: bool| {

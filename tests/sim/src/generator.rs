@@ -95,6 +95,9 @@ pub fn generate(seed: u64) -> Story {
         disk_kib: if seed % 8 == 5 { rng.random_range(64..256) } else { 0 },
     };
     let mut families = COMMON.to_vec();
+    if shape.disk_kib > 0 {
+        families.push((Generator::make_room, 2));
+    }
     let count = rng.random_range(2..=7);
     families.extend(OPTIONAL.choose_multiple(&mut rng, count).map(|family| (*family, 4)));
     let mut generator =

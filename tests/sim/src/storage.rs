@@ -20,7 +20,6 @@ mod tests;
 mod transport;
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -38,7 +37,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, oneshot};
 use tonic::Status;
 
-use self::disk::DiskImage;
+use self::disk::{DiskImage, DiskSpace};
 use self::mounts::UnmountedDisk;
 use self::process::Process;
 use self::transport::Transport;
@@ -72,7 +71,7 @@ pub enum DiskFault {
     SetBack,
     /// Another program takes the space that is free now.
     Fill,
-    /// It also takes the space that compaction needs.
+    /// It also takes the space that compaction needs, and all that the node frees.
     Overfill,
     /// That program frees it, and the disk is enlarged.
     Free,
@@ -124,8 +123,7 @@ struct Hardware {
     disk_type: DiskType,
     clock: Arc<dyn Clock>,
     key: Arc<ReceiptKey>,
-    /// Bytes that the segments and the free space have together.
-    capacity: Arc<AtomicU64>,
+    space: Arc<Mutex<DiskSpace>>,
     /// The node's `min_free`, bytes.
     min_free: u64,
 }
@@ -165,7 +163,7 @@ impl StorageTier {
             disk_type,
             clock,
             key: Arc::new(ReceiptKey(key.expect("a new key"))),
-            capacity: Arc::new(disk::CAPACITY.into()),
+            space: Arc::new(DiskSpace::PLENTY.into()),
             min_free: disk::MIN_FREE,
         };
         let machine = Machine {
@@ -181,7 +179,7 @@ impl StorageTier {
     /// Gives a machine that is switched off a disk that a few backups fill.
     pub fn shrink_disk(&self, name: &str, bytes: u64) {
         let hardware = &mut self.machine(name).hardware;
-        hardware.capacity.store(bytes, Ordering::Relaxed);
+        *hardware.space.lock() = DiskSpace::Size(bytes);
         hardware.min_free = disk::SMALL_MIN_FREE;
     }
 
@@ -243,16 +241,17 @@ impl StorageTier {
                     self.replace_disk(name, snapshot).await;
                 }
             }
-            DiskFault::Fill | DiskFault::Overfill => {
+            DiskFault::Fill => {
                 let machine = self.machine(name);
                 let running = machine.process.as_ref().map(Process::image);
-                let free = machine.hardware.min_free / if fault == DiskFault::Fill { 1 } else { 8 };
-                let capacity = running.as_ref().unwrap_or(&machine.image).used_bytes() + free;
-                machine.hardware.capacity.store(capacity, Ordering::Relaxed);
+                let used = running.as_ref().unwrap_or(&machine.image).used_bytes();
+                *machine.hardware.space.lock() = DiskSpace::Size(used + machine.hardware.min_free);
             }
-            DiskFault::Free => {
-                self.machine(name).hardware.capacity.store(disk::CAPACITY, Ordering::Relaxed);
+            DiskFault::Overfill => {
+                let hardware = &self.machine(name).hardware;
+                *hardware.space.lock() = DiskSpace::only_for_removals(hardware.min_free);
             }
+            DiskFault::Free => *self.machine(name).hardware.space.lock() = DiskSpace::PLENTY,
             DiskFault::Corrupt(selector) => {
                 if let Some(item) = select(&self.oracle.ledger(name).records(), selector) {
                     self.corrupt(name, item);

@@ -109,7 +109,7 @@ pub enum Fault {
     LoseCoordinators,
     /// The disk of a storage node is full.
     Fill(String),
-    /// Another program also takes most of the space that the node keeps free.
+    /// Another program also takes most of the space that the node keeps free, and all that it frees.
     Overfill(String),
     /// A part of a storage node's data folder is an empty mount point. A running node restarts.
     Unmount(String, MountPoint),

@@ -1,7 +1,6 @@
 //! Compares what a node reports after each GC run with the segments that are left on its disk.
 
 use std::collections::BTreeSet;
-use std::sync::atomic::Ordering;
 
 use outrider_storage::gc::{GcProgress, GcStep};
 use tokio::sync::watch;
@@ -25,8 +24,7 @@ pub(super) async fn watch(
         let Ok(report) = ended.await.map(|now| now.clone()) else { return };
         let (node, image) = (&hardware.name, image());
         let left = oracle.wasteful_segments(node, image.sealed_segments());
-        let has_room =
-            image.used_bytes() + hardware.min_free <= hardware.capacity.load(Ordering::Relaxed);
+        let has_room = hardware.space.lock().left_by(image.used_bytes()) >= hardware.min_free;
         if let Some(segment) = left.intersection(&earlier).next() {
             oracle.not_compacted(node, *segment, has_room && had_room, report.compaction.is_some());
         }

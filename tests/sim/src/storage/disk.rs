@@ -6,7 +6,6 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use outrider_format::segment::{self, SegmentNumber};
 use outrider_process::io::disk::{Disk, DiskFile, SystemDisk};
@@ -16,8 +15,8 @@ use super::tables::TableRows;
 use crate::oracle::Place;
 use crate::story::MountPoint;
 
-/// Size of a disk, bytes.
-pub(super) const CAPACITY: u64 = 1 << 40;
+/// Space that a removal record needs, bytes.
+const REMOVAL_BYTES: u64 = 1 << 10;
 /// Space that a node keeps free for each row of its index, bytes.
 const INDEX_BYTES_PER_RECORD: u64 = 128;
 /// The node's `min_free`, bytes.
@@ -29,6 +28,31 @@ const RESERVE_FILE: &str = "reserve";
 
 /// Position of the kind in the header of a segment.
 const KIND_OFFSET: usize = 6;
+
+/// What limits the segments, bytes.
+#[derive(Clone, Copy)]
+pub(super) enum DiskSpace {
+    /// The segments and the free space together.
+    Size(u64),
+    /// The free space, whatever the node writes or removes.
+    Free(u64),
+}
+
+impl DiskSpace {
+    pub(super) const PLENTY: Self = Self::Free(1 << 40);
+
+    /// A node never touches the last eighth of its `min_free`.
+    pub(super) fn only_for_removals(min_free: u64) -> Self {
+        Self::Free(min_free / 8 + REMOVAL_BYTES)
+    }
+
+    pub(super) fn left_by(self, used: u64) -> u64 {
+        match self {
+            Self::Size(size) => size.saturating_sub(used),
+            Self::Free(free) => free,
+        }
+    }
+}
 
 /// Everything on a disk.
 #[derive(Clone, Default)]
@@ -129,14 +153,14 @@ fn segment_paths(folder: &Path, place: Place) -> [PathBuf; 2] {
 /// Remembers which part of each segment is synced.
 #[derive(Clone)]
 pub(super) struct VolatileDisk {
-    capacity: Arc<AtomicU64>,
+    space: Arc<Mutex<DiskSpace>>,
     /// Offset of the first write since the last sync. Segments only grow.
     unsynced: Arc<Mutex<BTreeMap<PathBuf, u64>>>,
 }
 
 impl VolatileDisk {
-    pub(super) fn new(capacity: Arc<AtomicU64>) -> Self {
-        Self { capacity, unsynced: Arc::default() }
+    pub(super) fn new(space: Arc<Mutex<DiskSpace>>) -> Self {
+        Self { space, unsynced: Arc::default() }
     }
 
     /// Cuts each file somewhere within its unsynced bytes. Returns whether there were any.
@@ -172,13 +196,13 @@ impl Disk for VolatileDisk {
     }
 
     fn free_space(&self, dir: &Path) -> io::Result<u64> {
-        let capacity = self.capacity.load(Ordering::Relaxed);
-        if capacity == CAPACITY {
-            return Ok(capacity);
+        let space = *self.space.lock();
+        if let DiskSpace::Free(free) = space {
+            return Ok(free);
         }
         let segments = if dir.ends_with("segments") { dir } else { &dir.join("segments") };
         let sizes = std::fs::read_dir(segments)?.map(|file| Ok(file?.metadata()?.len()));
-        Ok(capacity.saturating_sub(sizes.sum::<io::Result<u64>>()?))
+        Ok(space.left_by(sizes.sum::<io::Result<u64>>()?))
     }
 }
 

@@ -62,7 +62,7 @@ impl Process {
         let parts = Arc::new(ProcessParts {
             tier: tier.clone(),
             folder,
-            disk: VolatileDisk::new(Arc::clone(&hardware.capacity)),
+            disk: VolatileDisk::new(Arc::clone(&hardware.space)),
             tables: Tables::new(&hardware.name, tier.oracle.clone(), image.tables.clone()),
             hardware,
             stop: CancellationToken::new(),
