@@ -159,7 +159,9 @@ impl<'a> VmRestore<'a> {
                     .push(format!("the host lacked the recovery point's {kind} {name}: {remedy}"));
             }
         }
-        for DiskConversion { disk, from, to } in effects.conversions {
+        for DiskConversion { disk, from, to } in
+            effects.conversions.iter().filter(|_| !self.work.discard)
+        {
             self.notes.push(format!("disk {disk} was the {from}, and is now a {to}"));
         }
         self.notes.extend(mended);

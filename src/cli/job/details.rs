@@ -108,7 +108,8 @@ pub(super) fn result(job: &rpc::Job) -> Vec<String> {
         && job.point_kind() != rpc::BackupKind::Incremental;
     let reasons =
         job.reasons.iter().skip(1).filter(|reason| full && !job.warnings.contains(reason));
-    lines.extend(reasons.map(|reason| format!("  because: {reason}")));
+    let labels = std::iter::once("because").chain(std::iter::repeat("note"));
+    lines.extend(labels.zip(reasons).map(|(label, reason)| format!("  {label}: {reason}")));
     lines.extend(job.warnings.iter().map(|warning| format!("  warning: {warning}")));
     lines
 }

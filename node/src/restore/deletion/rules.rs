@@ -53,7 +53,7 @@ pub(super) enum KeepReason {
     )]
     NotInPoint,
     #[error(
-        "another image may have been written over it since the backup; delete it if you no longer need its data"
+        "its content is unreadable or mostly differs from the recovery point, so it may be another disk now; delete it if you no longer need its data"
     )]
     OtherContent,
     #[error(
