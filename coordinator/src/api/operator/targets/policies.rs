@@ -254,5 +254,12 @@ fn estimate_day(state: &State, group: Option<GroupId>, now: u64) -> Usage {
 fn sealed_bytes(stats: &RunStats) -> u64 {
     let new_bytes = stats.read_bytes.saturating_sub(stats.zero_bytes + stats.known_bytes);
     let percent = stats.sent_bytes.saturating_mul(100).checked_div(new_bytes).unwrap_or(100);
-    stats.sent_bytes.saturating_add(stats.known_bytes / 100 * percent.min(100))
+    // An attempt that was interrupted may not have reported what it read.
+    let unreported_bytes = if stats.adopted_pages > 0 {
+        stats.changed_bytes.saturating_sub(stats.read_bytes)
+    } else {
+        0
+    };
+    let stored_bytes = stats.known_bytes.saturating_add(unreported_bytes);
+    stats.sent_bytes.saturating_add(stored_bytes / 100 * percent.min(100))
 }
