@@ -22,7 +22,7 @@ const INDEX_BYTES_PER_RECORD: u64 = 128;
 /// The node's `min_free`, bytes.
 pub(super) const MIN_FREE: u64 = 4 << 20;
 /// The same on a small disk.
-pub(super) const SMALL_MIN_FREE: u64 = 6 << 10;
+pub(super) const SMALL_MIN_FREE: u64 = 3 << 10;
 /// The node's reserve file holds no data. An image leaves it out, and gets one that takes no memory.
 const RESERVE_FILE: &str = "reserve";
 
