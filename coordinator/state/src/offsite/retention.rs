@@ -6,7 +6,7 @@ use outrider_proto::ids::{PointId, VmKey};
 
 use super::{CopyPolicy, OffsiteCopy, Repository, Target};
 use crate::State;
-use crate::points::Point;
+use crate::points::{Point, order};
 use crate::retention::policy::{RetentionCandidate, RetentionVerdict, judge};
 
 impl State {
@@ -40,10 +40,11 @@ impl State {
                 kept.extend(earlier.max_by_key(|(_, copy)| copy.taken_ms).map(|(id, _)| *id));
             }
             let rule = target.policies.get(name).filter(|p| applies(p)).map(|p| p.settings.keep);
-            // Neither order is certain: a clock may be wrong, and a copy may be late.
-            let orders: [fn(&OffsiteCopy) -> u64; 2] = [|c| c.sequence, |c| c.taken_ms];
-            for order in orders {
-                history.sort_by_key(|(_, copy)| order(copy));
+            // No order is certain: a clock may be wrong, a copy may be late, or both.
+            history.sort_by_key(|(_, copy)| copy.sequence);
+            let (by_commit, mut by_date) = (self.in_commit_order(&history), history.clone());
+            by_date.sort_by_key(|(_, copy)| copy.taken_ms);
+            for history in [history, by_date, by_commit] {
                 let candidate = |&(id, copy): &(PointId, &OffsiteCopy)| RetentionCandidate {
                     id,
                     taken_ms: copy.taken_ms,
@@ -71,5 +72,20 @@ impl State {
             .filter(|(id, copy)| copy.deleted || has_expired(id, copy))
             .map(|(id, _)| *id)
             .collect()
+    }
+
+    /// Sorts the copies whose points the fabric lists. The others keep their places.
+    fn in_commit_order<'c>(
+        &self,
+        copies: &[(PointId, &'c OffsiteCopy)],
+    ) -> Vec<(PointId, &'c OffsiteCopy)> {
+        let by_id: BTreeMap<PointId, &OffsiteCopy> = copies.iter().copied().collect();
+        let listed = order::sorted(copies.iter().filter_map(|(id, _)| self.points.get(id)));
+        let mut sorted = copies.to_vec();
+        let places = sorted.iter_mut().filter(|(id, _)| self.points.contains_key(id));
+        for (place, point) in places.zip(listed) {
+            *place = (point.id, by_id[&point.id]);
+        }
+        sorted
     }
 }

@@ -197,6 +197,20 @@ fn a_wrong_clock_does_not_expire_the_newest_copies() {
 }
 
 #[test]
+fn a_misdated_point_that_is_copied_before_older_ones_stays_the_newest() {
+    let mut s = Scene::new(keeping(3));
+    let points = [1000, 1001, 1002, 1003, 1].map(|hour| {
+        let now = hour * HOUR_MS;
+        s.w.now = now;
+        back_up_compared(&mut s.w, &s.vm, None, (now, now), None)
+    });
+    for at in [4, 0, 1, 2, 3] {
+        store_copy(&mut s.w, s.target, points[at]);
+    }
+    assert_eq!(s.expired(), [points[0]].into());
+}
+
+#[test]
 fn the_last_intact_copy_is_kept() {
     let mut s = Scene::new(keeping(3));
     let points = s.copied(5);
