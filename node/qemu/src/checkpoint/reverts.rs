@@ -25,18 +25,19 @@ impl Checkpoints {
     /// Removes Outrider's persistent bitmaps from the images that have internal snapshots.
     pub(crate) async fn allow_reverts(&self, machine: &Machine) -> Result<(), QemuError> {
         let Ok(_one) = machine.graph.try_lock() else { return Ok(()) };
-        // Listing all nodes can crash QEMU 7.2 at the end of a block job.
-        let devices = machine.qmp.execute("query-block", Value::Null).await?;
-        for disk in blocks::disks(&devices, &Value::Null, &[]) {
+        // One round trip, because a revert may follow at once. Listing all nodes can crash QEMU 7.2 at the
+        // end of a block job.
+        let queries = vec![("query-status", Value::Null), ("query-block", Value::Null)];
+        let answers = machine.qmp.execute_all(queries).await;
+        let answers = answers.into_iter().collect::<Result<Vec<_>, _>>()?;
+        let [state, devices] = answers.as_slice() else { return Ok(()) };
+        // In other states, a migration may have handed the images over.
+        if !matches!(state["status"].as_str(), Some("running" | "paused" | "prelaunch")) {
+            return Ok(());
+        }
+        for disk in blocks::disks(devices, &Value::Null, &[]) {
             for bitmap in disk.bitmaps.iter().filter(|_| disk.has_internal_snapshots) {
-                if bitmap.persistent
-                    && self.bitmaps.parse(&bitmap.name).is_some()
-                    && !machine.is_migrating()
-                    && matches!(
-                        machine.run_state().await?.as_str(),
-                        "running" | "paused" | "prelaunch"
-                    )
-                {
+                if bitmap.persistent && self.bitmaps.parse(&bitmap.name).is_some() {
                     Self::remove_from(machine, &disk, &bitmap.name).await?;
                 }
             }

@@ -13,7 +13,7 @@ use crate::monitor::qmp::QmpEvent;
 /// How often the scratch files of an open checkpoint are checked.
 const SCRATCH_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// libvirt pauses a VM for an internal snapshot. QEMU answers a query only when the snapshot is written,
-/// so asking this often after a pause finds the snapshot before libvirt reports it.
+/// so asking this often after a pause finds the snapshot as early as possible.
 const SNAPSHOT_POLL_INTERVAL: Duration = Duration::from_millis(5);
 const MAX_SNAPSHOT_POLLS: u32 = 200;
 
@@ -49,9 +49,13 @@ impl Fleet {
                 // The agent shuts down, not the VM, so no change is reported.
                 () = stop.cancelled() => return,
                 event = events.recv() => match event {
+                    // The queries that report a pause would delay the removal, so they follow the polls.
+                    Some(event) if machine.is_libvirt_domain && event.name == "STOP" && !machine.is_migrating() => {
+                        snapshot_polls = MAX_SNAPSHOT_POLLS;
+                    }
                     Some(event) => {
-                        if machine.is_libvirt_domain && matches!(event.name.as_str(), "STOP" | "RESUME") {
-                            snapshot_polls = if event.name == "STOP" { MAX_SNAPSHOT_POLLS } else { 0 };
+                        if event.name == "RESUME" {
+                            snapshot_polls = 0;
                             self.allow_reverts(machine).await;
                         }
                         self.handle_event(machine, event).await;
@@ -61,6 +65,9 @@ impl Fleet {
                 () = tokio::time::sleep(SNAPSHOT_POLL_INTERVAL), if snapshot_polls > 0 => {
                     snapshot_polls -= 1;
                     self.allow_reverts(machine).await;
+                    if snapshot_polls == 0 {
+                        self.notify_changes(machine).await;
+                    }
                 }
                 _ = tick.tick() => {
                     self.allow_reverts(machine).await;
