@@ -47,6 +47,14 @@ impl Site {
         self.run(0);
     }
 
+    /// Returns the date of the deletion.
+    fn delete_first(&mut self) -> u64 {
+        let points = vec![(self.points[0], CleanupTaskId::random())];
+        let (by, why, mode) = ("ann".into(), String::new(), DeleteMode::Asked);
+        self.leader.w.apply(keep(RetentionChange::Delete { points, by, why, mode }));
+        self.leader.w.state.retention.deleted[&self.points[0]].at_ms
+    }
+
     /// Takes twenty minutes more, for two searches for expired points.
     fn run(&mut self, hours: u32) {
         self.leader.pass(HOUR * hours);
@@ -111,14 +119,27 @@ fn a_point_that_expired_by_a_clock_that_was_ahead_returns_and_stays() {
 fn no_step_shortens_or_extends_the_delete_delay() {
     for (restarts, days) in [(false, 20), (true, 20), (false, -20), (true, -20)] {
         let mut site = Site::new(restarts);
-        let points = vec![(site.points[0], CleanupTaskId::random())];
-        let (by, why, mode) = ("ann".into(), String::new(), DeleteMode::Asked);
-        site.leader.w.apply(keep(RetentionChange::Delete { points, by, why, mode }));
+        site.delete_first();
         site.run(40);
         site.step(days);
         site.run(30);
         assert_eq!(site.leader.w.state.retention.deleted.len(), 1, "{restarts}, {days}");
         site.run(2);
         assert_eq!(site.leader.w.state.retention.removing.len(), 1, "{restarts}, {days}");
+    }
+}
+
+#[test]
+fn the_announced_end_of_a_delay_stands_while_it_is_true_and_in_the_future() {
+    const DAY_MS: u64 = 86_400_000;
+    for (days, shift) in [(1, 0), (20, 20), (-20, -20)] {
+        let mut site = Site::new(true);
+        let date_ms = site.delete_first();
+        site.run(1);
+        site.step(days);
+        let end_ms = site.leader.controllers.timers().end_ms(date_ms, 3 * DAY_MS);
+        let expected_ms =
+            (date_ms + 3 * DAY_MS).saturating_add_signed(shift * DAY_MS.cast_signed());
+        assert!(end_ms.abs_diff(expected_ms) < DAY_MS / 12, "{days}: {end_ms}, {expected_ms}");
     }
 }

@@ -98,12 +98,16 @@ impl Timers {
         self.elapsed.get(&date_ms).copied().unwrap_or(0) >= delay_ms
     }
 
-    /// When that will be by the present clock, Unix milliseconds.
+    /// A time by the present clock before which the delay does not end, Unix milliseconds. The date that
+    /// operators were first told stands until it has passed, or the delay would end sooner.
     pub fn end_ms(&self, date_ms: u64, delay_ms: u64) -> u64 {
-        let counted = self.read.zip(self.elapsed.get(&date_ms));
-        let start_ms = counted.map(|(read, elapsed_ms)| read.unix_ms.saturating_sub(*elapsed_ms));
-        let start_ms = start_ms.filter(|start_ms| start_ms.abs_diff(date_ms) > MAX_DRIFT_MS);
-        start_ms.unwrap_or(date_ms).saturating_add(delay_ms)
+        let announced_ms = date_ms.saturating_add(delay_ms);
+        let Some((read, elapsed_ms)) = self.read.zip(self.elapsed.get(&date_ms)) else {
+            return announced_ms;
+        };
+        let counted_ms = read.unix_ms.saturating_sub(*elapsed_ms).saturating_add(delay_ms);
+        let valid = read.unix_ms..=counted_ms.saturating_add(MAX_DRIFT_MS);
+        if valid.contains(&announced_ms) { announced_ms } else { counted_ms }
     }
 
     /// The points that have been due for an off-site copy for less than its policy holds them.
