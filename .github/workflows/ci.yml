@@ -18,9 +18,13 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
+          fetch-depth: 0
       - uses: actions/setup-node@v5
         with:
           node-version: 22
       - uses: mamba-org/setup-micromamba@v2
       - run: git config --global --add safe.directory "$PWD" && rustup component add clippy rustfmt
       - run: .ci/run
+        env:
+          # For a tag this names no commit, so all suites run.
+          CI_BASE: ${{ github.event.pull_request.base.sha || github.event.before }}
