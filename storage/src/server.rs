@@ -207,7 +207,10 @@ async fn converse(context: &Arc<RequestContext>, connection: &Connection, tasks:
         Ok(Ok(access)) => Arc::new(access),
         Ok(Err(RequestError::Refused(refusal, message))) => {
             context.metrics.refused.inc();
-            tracing::warn!(?refusal, message, peer = %connection.remote_address(), "connection refused");
+            // Peers retry each second while the disk is missing, which the registry has logged.
+            if refusal != Refusal::Unavailable || !context.gate.is_closed() {
+                tracing::warn!(?refusal, message, peer = %connection.remote_address(), "connection refused");
+            }
             let code = if refusal == Refusal::Protocol { close::PROTOCOL } else { close::DENIED };
             // The refusal has been sent. Wait briefly for the peer to read it and close the
             // connection.

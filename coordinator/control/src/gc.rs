@@ -148,13 +148,15 @@ impl GcController {
         let nodes = nodes(sessions, state);
         let obstacle = obstacle(state, &nodes).or_else(|| self.unread_roots(&nodes));
         let is_moving = obstacle == Some(GcObstacle::DataMoving);
+        // That node has restarted, so the run cannot finish. It would only hold up removals.
+        let lacks_disk = matches!(obstacle, Some(GcObstacle::MissingDisk(_)));
         let obstacle = obstacle.map(|why| why.to_string());
         let obstacle = obstacle.or_else(|| admission::deletion_obstacle(cx));
         let failing = nodes.iter().find(|(_, node)| !node.progress.problem.is_empty());
         let failing = failing.map(|(name, node)| format!("{name}: {}", node.progress.problem));
         let has_work = !self.is_idle() || self.has_garbage || self.is_requested;
         self.record_problem(now, obstacle.clone().or(failing).filter(|_| has_work && !is_moving));
-        if is_moving && !self.is_idle() {
+        if (is_moving || lacks_disk) && !self.is_idle() {
             self.start_over();
         }
         if obstacle.is_some() || !state.retention.removing.is_empty() && self.yield_to_removals(now)
