@@ -175,8 +175,9 @@ async fn no_wrong_clock_ends_a_lock() {
     assert!(saved_lock(&fabric, 0, &behind).await > HOUR / 4);
     eventually("the wrong clock is noticed", async || {
         let alarms = fabric.operator.status().await.map_err(|e| e.to_string())?.alarms;
-        let noticed = alarms.iter().filter(|alarm| alarm.contains("the clock of")).count();
-        if noticed == 3 { Ok(()) } else { Err(format!("{alarms:?}")) }
+        let count = |text| alarms.iter().filter(|alarm| alarm.contains(text)).count();
+        let noticed = (count("ahead of the leading"), count("before the newest recovery point"));
+        if noticed == (3, 1) { Ok(()) } else { Err(format!("{alarms:?}")) }
     })
     .await;
     refused(&fabric, &["point", "delete", &brief.point_id], "is behind most others");
