@@ -171,8 +171,12 @@ async fn run_once(
     }
     {
         let (leader, stop) = (Arc::clone(&leader), group.token());
+        let stopping = token.clone();
         group.spawn_critical("alarms", async move {
-            stop.run_until_cancelled(monitor::run(&leader)).await;
+            // Raft stops before the tasks. A check in between would clear the leader's gauges
+            // before their last export.
+            stop.run_until_cancelled(stopping.run_until_cancelled(monitor::run(&leader))).await;
+            stop.cancelled().await;
         });
     }
     {
