@@ -73,16 +73,34 @@ export function editableList(values, row, { add, none = null, least = 0, inline 
   return { element, read: () => rows.map((one) => one.read()) };
 }
 
-/** Gives a function that runs `fetch` after a pause. Only the answer to its last call is shown. */
+/**
+ * Gives a function that runs `fetch` after a pause. Only the answer to its last call is shown.
+ * A form awaits its `flush` before it saves: a later preview would conflict with what was saved.
+ */
 export function latest(fetch, show) {
-  let calls = 0;
-  return (pause = 0) => {
-    const call = (calls += 1);
-    setTimeout(async () => {
-      const answer = call === calls && (await fetch());
-      if (call === calls) show(answer);
-    }, pause);
+  let [calls, timer] = [0, 0];
+  /** @type {Promise<unknown>} */
+  let running = Promise.resolve();
+  const answer = async (call) => {
+    const content = await fetch();
+    if (call === calls) show(content);
   };
+  const start = () => {
+    clearTimeout(timer);
+    timer = 0;
+    const previous = running;
+    running = answer(calls).finally(() => previous.catch(() => null));
+  };
+  const schedule = (pause = 0) => {
+    calls += 1;
+    clearTimeout(timer);
+    timer = setTimeout(start, pause);
+  };
+  const flush = () => {
+    if (timer) start();
+    return running;
+  };
+  return Object.assign(schedule, { flush });
 }
 
 function labelled(label, input, hint) {

@@ -65,6 +65,7 @@ export const groupForm = {
       event.preventDefault();
       save.disabled = true;
       try {
+        await preview.flush();
         if (!(await acceptsLoss(await previewGroupLoss(wanted ?? "", body(), copies.read())))) return;
         const { group: saved, not_durable: why } = await ask(isNew ? "POST" : "PATCH", isNew ? "/groups" : `/groups/${encodeURIComponent(wanted)}`, body());
         const notices = [why && `${t("notDurable")} (${why})`, await copies.addPolicy(saved)].filter(Boolean);

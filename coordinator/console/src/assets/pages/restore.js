@@ -104,8 +104,12 @@ function vmForm(subject, instant) {
   );
   const changed = (event) => {
     fill(refused);
+    if (event.target !== typed) {
+      // What is started must be what the plan shows.
+      blocked = true;
+      replan(event.target.type === "text" ? TYPING_PAUSE_MS : 0);
+    }
     show();
-    if (event.target !== typed) replan(event.target.type === "text" ? TYPING_PAUSE_MS : 0);
   };
   const places = [option(original, lost ? t("restore.original") : t("inPlace"), lost ? t("restore.originalHint") : t("restore.inPlaceHint", { host: vm.host })), option(copy, t("restore.copy"), t("restore.copyHint"))];
   const advanced = [
