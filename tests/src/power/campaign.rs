@@ -27,8 +27,8 @@ pub trait Subject {
     /// A service's configuration file.
     fn config(&self, site: &Site, service: &Service, folders: Folders<'_>) -> String;
 
-    /// Initial files of a new data folder.
-    fn seed(&self, _site: &Site) -> Vec<(&'static str, Vec<u8>)> {
+    /// Initial files of new data folders. Each path begins with the name of its service.
+    fn seed(&self, _site: &Site) -> Vec<(String, Vec<u8>)> {
         Vec::new()
     }
 

@@ -156,7 +156,7 @@ impl Site {
         &self,
         disks: &[Disk],
         config: impl Fn(&Service, Folders<'_>) -> String,
-        seed: &[(&str, Vec<u8>)],
+        seed: &[(String, Vec<u8>)],
         more: &str,
     ) -> Machine {
         let mut job = String::from("mkdir /disks\n");
@@ -168,7 +168,7 @@ impl Site {
             job += &format!(
                 "mkdir /disks/{name}\n\
                  mount -t {on} {disk} /disks/{name} || echo \"SITE: {name}'s disk does not mount\"\n\
-                 [ -e {data} ] || {{ mkdir {data}; cp /seed/* {data}/ 2>/dev/null; sync; }}\n\
+                 [ -e {data} ] || {{ mkdir {data}; cp -r /seed/{name}/* {data}/ 2>/dev/null; sync; }}\n\
                  ( outrider {role} --config /{name}.toml 2>&1; echo \"SITE: {name} ended with $?\" ) &\n"
             );
             let (Port::Tcp(port) | Port::Udp(port)) = service.port;

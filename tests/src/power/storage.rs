@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use outrider_format::segment::{self, SegmentHeader, SegmentKind, SegmentNumber};
 use outrider_proto::ids::{
     ChunkId, DomainId, FabricId, JobId, KeyEpoch, LayoutEpoch, LeaseEpoch, NodeIncarnation, VmGuid,
     WriterId,
@@ -161,7 +162,7 @@ impl Subject for StorageNodes {
         )
     }
 
-    fn seed(&self, site: &Site) -> Vec<(&'static str, Vec<u8>)> {
+    fn seed(&self, site: &Site) -> Vec<(String, Vec<u8>)> {
         let key = site.identity(Role::Coordinator, "c1").signing_key().public_key();
         let facts = FabricFacts {
             layout: self.layout(site),
@@ -171,8 +172,23 @@ impl Subject for StorageNodes {
         let kept = tempfile::tempdir().expect("a folder");
         facts.save(kept.path()).expect("saved");
         let file = std::fs::read_dir(kept.path()).expect("a folder").flatten().next();
-        let file = file.expect("one file").path();
-        vec![("fabric-facts", std::fs::read(file).expect("read"))]
+        let facts = std::fs::read(file.expect("one file").path()).expect("read");
+        let files = |(name, _, _): (String, _, _)| {
+            // A node without a segment would wait for a coordinator to accept its empty folder.
+            let header = SegmentHeader {
+                kind: SegmentKind::Journals,
+                fabric: fabric(site),
+                node: segment::node_hash(&name),
+                number: SegmentNumber(1),
+                created: NodeIncarnation(1),
+            };
+            let path = segment::path(format!("{name}/segments").as_ref(), header.number, false);
+            [
+                (format!("{name}/fabric-facts"), facts.clone()),
+                (path.display().to_string(), header.encode()),
+            ]
+        };
+        self.named().flat_map(files).collect()
     }
 
     async fn storm(&self, site: &Site, log: &AcknowledgementLog<DurableChunks>) {
