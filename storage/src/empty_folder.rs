@@ -30,6 +30,17 @@ impl EmptyFolderGate {
         *self.is_closed.borrow()
     }
 
+    /// Why this node refuses requests while the gate is closed.
+    pub(crate) fn reason(&self, node: &str) -> String {
+        if refusal(&self.dir).is_some() {
+            format!(
+                "the data folder of {node} is empty: is its disk mounted? See `outrider status`"
+            )
+        } else {
+            format!("the data folder of {node} is empty, and no coordinator has accepted that yet")
+        }
+    }
+
     /// Called when a leader has accepted the node.
     pub(crate) fn open(&self) {
         self.is_closed.send_replace(false);

@@ -44,13 +44,7 @@ impl SessionAccess {
         // The admission and a recovery read the state backups, which are not in the segments.
         let reads_state = access.is_coordinator() && ticket.is_empty();
         if context.gate.is_closed() && !reads_state {
-            return refuse(
-                Refusal::Unavailable,
-                format!(
-                    "the data folder of {} is empty: is its disk mounted? See `outrider status`",
-                    context.name
-                ),
-            );
+            return refuse(Refusal::Unavailable, context.gate.reason(&context.name));
         }
         // A coordinator reads data only with a ticket, which takes the fabric's keys and not just
         // its certificate.
