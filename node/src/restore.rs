@@ -11,7 +11,7 @@
 //! | `plan` | obstacles on this host, found before anything is written (pure) |
 //! | `preflight`, `preview` | the checks before anything is changed, and a plan made of them |
 //! | `new_vm` | describes the restored VM to the hypervisor (pure) |
-//! | `deletion` | decides which files of a replaced VM are deleted |
+//! | `deletion` | decides which files are deleted: those of a replaced VM, and those that the job wrote |
 //! | `target` | the place of a restored VM, and what is in its way |
 //! | `steps` | the steps of a restore |
 //! | `guardians` | sees that this host can open the VM's virtual TPM |
@@ -21,7 +21,6 @@
 //! | `instant_recovery` | runs the VM from its recovery point while its disks are written |
 //! | `test_restore` | removes the VM of a test restore |
 //! | `undo` | ends a restore that was given up: its files go, and a VM that it was to replace is there again |
-//! | `cleanup` | removes the files that a restore wrote, and no others |
 //! | `replace` | replaces a VM so that one of the two always exists |
 //! | `planned_vms` | what an interrupted definition of a VM left |
 //! | `private_folder` | folders on the host for what was read from a guest |
@@ -29,7 +28,6 @@
 //! | `host_record` | keeps a restore from starting over when its progress file is out of reach, or already removed |
 
 mod boot;
-mod cleanup;
 mod deletion;
 mod disk;
 mod disk_files;

@@ -1,13 +1,15 @@
-//! The one place that decides which files of a replaced VM a restore deletes (promise 14). Plans and
-//! jobs both ask here.
+//! The one place that decides which files a restore deletes (promise 14). Plans and jobs both
+//! ask here.
 //!
 //! | file | job |
 //! | --- | --- |
 //! | `rules` | the verdict on a disk, from the evidence (pure) |
 //! | `sources` | the files that a recovery point was made from, and whether they still hold that disk |
 //! | `execution` | checks the verdicts again, and deletes |
+//! | `own_files` | what a failed restore or a test restore has written |
 
 mod execution;
+pub(super) mod own_files;
 mod rules;
 mod sources;
 

@@ -13,6 +13,7 @@ use outrider_proto::ids::VmGuid;
 use outrider_proto::manifest::{ConfigFile, Manifest};
 use outrider_proto::rpc::{DiskConversion, MissingResource, RestoreWork};
 
+use super::deletion::own_files;
 use super::disk_files::DiskFile;
 use super::new_vm::config_path;
 use super::preflight::RestoreInputs;
@@ -20,7 +21,7 @@ use super::progress_file::ProgressFile;
 use super::target::RestoreLocation;
 use super::{
     CHECKPOINTS_FOLDER, DEFINITION_FOLDER, DISKS_FOLDER, RestoreError, RestoreReader, blocking,
-    cleanup, disk, disk_files, host_record, planned_vms,
+    disk, disk_files, host_record, planned_vms,
 };
 use crate::job::{JobContext, JobError};
 
@@ -271,7 +272,7 @@ impl<'a> VmRestore<'a> {
                 Ok(None) if self.progress.replaced.is_none() => {
                     match self.target.remove_what_was_made(&self.progress).await {
                         Ok(true) => {}
-                        Ok(false) => self.notes.push(cleanup::others(&folder)),
+                        Ok(false) => self.notes.push(own_files::others(&folder)),
                         Err(error) => {
                             tracing::warn!(folder = %folder.display(), %error, "cannot remove the files of a failed restore");
                             self.report_remaining(vec![folder]);

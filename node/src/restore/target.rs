@@ -8,7 +8,7 @@ use outrider_proto::ids::{JobId, VmGuid};
 use outrider_proto::manifest::Manifest;
 use outrider_proto::rpc::RestoreWork;
 
-use super::cleanup;
+use super::deletion::own_files;
 use super::progress_file::{PARTIAL_PROGRESS_FILE, ProgressFile};
 use crate::job::JobError;
 
@@ -293,7 +293,7 @@ impl RestoreLocation {
             return Ok(true);
         }
         let (folder, progress) = (self.folder.clone(), progress.clone());
-        super::blocking(move || cleanup::remove(&folder, &progress)).await?
+        super::blocking(move || own_files::remove(&folder, &progress)).await?
     }
 }
 

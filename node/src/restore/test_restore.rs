@@ -3,22 +3,18 @@
 //! The VM has a name of its own, and its folder keeps the progress file until everything else in it
 //! is gone. So every attempt finds what an earlier one left, also after the agent was killed.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 
-use outrider_hypervisor::paths::is_same;
 use outrider_hypervisor::{PowerState, VmSummary};
 use outrider_proto::ids::VmKey;
 use outrider_proto::rpc;
 
-use super::cleanup::gone;
-use super::progress_file::{PROGRESS_FILE, ProgressFile};
+use super::deletion::own_files::remove_test_folder;
+use super::progress_file::ProgressFile;
 use super::{blocking, planned_vms, target};
 use crate::job::{JobContext, JobError, JobOutcome};
 use crate::pipeline::JobCounters;
-
-/// A VM creates logs, sockets and state in its folder, but no such files.
-const DISK_EXTENSIONS: [&str; 7] = ["vhdx", "vhd", "qcow2", "raw", "img", "vmdk", "iso"];
 
 /// Restores and checks a VM, then removes it. With `discard_only`, it only removes what earlier
 /// attempts left.
@@ -111,51 +107,13 @@ async fn remove(context: &JobContext, work: &rpc::RestoreWork) -> Result<Vec<Pat
     let attached: Vec<PathBuf> =
         others.flat_map(|vm| &vm.disks).map(|disk| disk.path.clone().into()).collect();
     lease.may_mutate()?;
-    blocking(move || remove_folder(&folder, &progress, &attached)).await?
-}
-
-/// Removes a folder with what the restore and its VM wrote there, and the progress file last. Returns the
-/// disks that stay, because others have put them there or attached them. Blocks.
-fn remove_folder(
-    folder: &Path,
-    progress: &ProgressFile,
-    attached: &[PathBuf],
-) -> Result<Vec<PathBuf>, JobError> {
-    let is_foreign = |file: &Path| {
-        let is_disk = file.extension().is_some_and(|found| {
-            DISK_EXTENSIONS.iter().any(|disk| found.eq_ignore_ascii_case(disk))
-        });
-        let is_written = progress.writes.iter().flatten().any(|own| folder.join(own) == file);
-        is_disk && !is_written || attached.iter().any(|disk| is_same(disk, file))
-    };
-    let (mut folders, mut kept, mut next) = (vec![folder.to_owned()], Vec::new(), 0);
-    while let Some(dir) = folders.get(next).cloned() {
-        next += 1;
-        for entry in std::fs::read_dir(&dir).map_err(JobError::file("look into", &dir))? {
-            let path = entry.map_err(JobError::file("look into", &dir))?.path();
-            if path.symlink_metadata().is_ok_and(|found| found.is_dir()) {
-                folders.push(path);
-            } else if is_foreign(&path) {
-                kept.push(path);
-            } else if path != folder.join(PROGRESS_FILE) {
-                gone(&path, std::fs::remove_file(&path))?;
-            }
-        }
-    }
-    for dir in folders.iter().rev() {
-        if dir == folder {
-            let last = folder.join(PROGRESS_FILE);
-            gone(&last, std::fs::remove_file(&last))?;
-        }
-        if !kept.iter().any(|file| file.starts_with(dir)) {
-            gone(dir, std::fs::remove_dir(dir))?;
-        }
-    }
-    Ok(kept)
+    blocking(move || remove_test_folder(&folder, &progress, &attached)).await?
 }
 
 #[cfg(test)]
 mod tests {
+    use std::path::Path;
+
     use outrider_proto::ids::{JobId, PointId};
 
     use super::*;
@@ -181,10 +139,13 @@ mod tests {
         assert_eq!(begun().map(|(folder, _)| folder), Some(folder.clone()));
         let mut progress = ProgressFile::new(job, PointId::random());
         let disk = [folder.join("Virtual Hard Disks").join("os.vhdx")];
-        assert_eq!(remove_folder(&folder, &progress, &[]).expect("not its own"), disk);
+        assert_eq!(remove_test_folder(&folder, &progress, &[]).expect("not its own"), disk);
         progress.will_write([Path::new("Virtual Hard Disks").join("os.vhdx")]);
-        assert_eq!(remove_folder(&folder, &progress, &disk).expect("attached elsewhere"), disk);
-        remove_folder(&folder, &progress, &[]).expect("removed");
+        assert_eq!(
+            remove_test_folder(&folder, &progress, &disk).expect("attached elsewhere"),
+            disk
+        );
+        remove_test_folder(&folder, &progress, &[]).expect("removed");
         assert!(!folder.exists());
 
         // Killed between the last file and the folder.

@@ -13,7 +13,7 @@ use outrider_proto::ids::{VmGuid, VmKey, VmRole};
 use outrider_proto::rpc::RestoreWork;
 
 use super::blocking;
-use super::cleanup;
+use super::deletion::own_files;
 use super::planned_vms;
 use super::progress_file::{ProgressFile, ReplacedVm};
 use super::replace::listed;
@@ -90,8 +90,8 @@ async fn undo(
     lease.may_mutate()?;
     tracing::info!(folder = %folder.display(), "removing the files of a restore that was given up");
     let place = folder.clone();
-    if !blocking(move || cleanup::remove(&place, &progress)).await?? {
-        notes.push(cleanup::others(&folder));
+    if !blocking(move || own_files::remove(&place, &progress)).await?? {
+        notes.push(own_files::others(&folder));
     }
     Ok(None)
 }

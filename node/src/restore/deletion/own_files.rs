@@ -2,18 +2,25 @@
 //! and other programs and users may put files there meanwhile.
 
 use std::io::{self, ErrorKind};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-use super::progress_file::{PARTIAL_PROGRESS_FILE, PROGRESS_FILE, ProgressFile, REPLACED_FOLDER};
-use super::{CHECKPOINTS_FOLDER, DEFINITION_FOLDER, DISKS_FOLDER};
+use outrider_hypervisor::paths::is_same;
+
 use crate::job::JobError;
+use crate::restore::progress_file::{
+    PARTIAL_PROGRESS_FILE, PROGRESS_FILE, ProgressFile, REPLACED_FOLDER,
+};
+use crate::restore::{CHECKPOINTS_FOLDER, DEFINITION_FOLDER, DISKS_FOLDER};
+
+/// A VM creates logs, sockets and state in its folder, but no such files.
+const DISK_EXTENSIONS: [&str; 7] = ["vhdx", "vhd", "qcow2", "raw", "img", "vmdk", "iso"];
 
 /// Removes the files that the progress file lists, the progress file itself last, and the folders that
 /// are empty then. Returns whether `folder` is gone: it stays if it holds anything else. Blocks.
 ///
 /// # Errors
 /// A file could not be removed. The progress file is still there, so this can be repeated.
-pub(super) fn remove(folder: &Path, progress: &ProgressFile) -> Result<bool, JobError> {
+pub(in crate::restore) fn remove(folder: &Path, progress: &ProgressFile) -> Result<bool, JobError> {
     // An older release recorded only the disks.
     let disks = progress.disks.iter().chain(progress.unfinished.iter().map(|disk| &disk.name));
     let disks = disks.map(|name| Path::new(DISKS_FOLDER).join(name));
@@ -31,14 +38,54 @@ pub(super) fn remove(folder: &Path, progress: &ProgressFile) -> Result<bool, Job
 }
 
 /// The note about a folder that [`remove`] left.
-pub(super) fn others(folder: &Path) -> String {
+pub(in crate::restore) fn others(folder: &Path) -> String {
     format!(
         "the folder {} stays, because it holds files that the restore did not write",
         folder.display()
     )
 }
 
-pub(super) fn gone(path: &Path, removed: io::Result<()>) -> Result<(), JobError> {
+/// Removes the folder of a test restore with what its VM wrote, and the progress file last. Returns the
+/// disks that stay, because others have put them there or attached them. Blocks.
+pub(in crate::restore) fn remove_test_folder(
+    folder: &Path,
+    progress: &ProgressFile,
+    attached: &[PathBuf],
+) -> Result<Vec<PathBuf>, JobError> {
+    let is_foreign = |file: &Path| {
+        let is_disk = file.extension().is_some_and(|found| {
+            DISK_EXTENSIONS.iter().any(|disk| found.eq_ignore_ascii_case(disk))
+        });
+        let is_written = progress.writes.iter().flatten().any(|own| folder.join(own) == file);
+        is_disk && !is_written || attached.iter().any(|disk| is_same(disk, file))
+    };
+    let (mut folders, mut kept, mut next) = (vec![folder.to_owned()], Vec::new(), 0);
+    while let Some(dir) = folders.get(next).cloned() {
+        next += 1;
+        for entry in std::fs::read_dir(&dir).map_err(JobError::file("look into", &dir))? {
+            let path = entry.map_err(JobError::file("look into", &dir))?.path();
+            if path.symlink_metadata().is_ok_and(|found| found.is_dir()) {
+                folders.push(path);
+            } else if is_foreign(&path) {
+                kept.push(path);
+            } else if path != folder.join(PROGRESS_FILE) {
+                gone(&path, std::fs::remove_file(&path))?;
+            }
+        }
+    }
+    for dir in folders.iter().rev() {
+        if dir == folder {
+            let last = folder.join(PROGRESS_FILE);
+            gone(&last, std::fs::remove_file(&last))?;
+        }
+        if !kept.iter().any(|file| file.starts_with(dir)) {
+            gone(dir, std::fs::remove_dir(dir))?;
+        }
+    }
+    Ok(kept)
+}
+
+fn gone(path: &Path, removed: io::Result<()>) -> Result<(), JobError> {
     match removed {
         Err(e) if e.kind() != ErrorKind::NotFound => Err(JobError::file("remove", path)(e)),
         _ => Ok(()),
@@ -58,8 +105,6 @@ fn remove_empty(folder: &Path) {
 
 #[cfg(test)]
 mod tests {
-    use std::path::PathBuf;
-
     use outrider_proto::ids::{JobId, PointId};
 
     use super::*;
