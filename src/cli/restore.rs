@@ -306,6 +306,9 @@ async fn choose_point(
         .plan_restore(rpc::RestoreRequest { skip_preview: true, ..request.clone() })
         .await?;
     announce(plan.point.as_ref());
+    for warning in &plan.copy_warnings {
+        eprintln!("warning: {}", output::plain(warning));
+    }
     if let Some(point) = plan.point {
         request.point_id = point.point_id;
     }

@@ -69,3 +69,26 @@ async fn copies_stop_only_with_a_warning_and_an_alarm_and_catch_up_afterwards() 
     assert_eq!(target(&fabric, "confirm-stop nas --vm ledger", &[])["vms"][0]["name"], "ledger");
     alarms_say(&fabric, &[]).await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restore_in_place_warns_if_the_vm_leaves_its_copied_group() {
+    let fabric = Fabric::start(Plan::default()).await;
+    backed_up(&fabric, 4 * MIB).await;
+    target(&fabric, "add nas", &[text(&fabric.dir().join("nas"))]);
+    target(&fabric, "policy add p --group nightly --to nas", &[]);
+    target(&fabric, "copy nas --wait --timeout 2m", &[]);
+    let warns = |options: &str| {
+        let command = format!("restore --vm ledger {options}");
+        let result = cli(&fabric, &Vec::from_iter(command.split(' ')));
+        assert_eq!(result.code, Some(0), "{result:?}");
+        let warning = r#"stops the off-site copies of "ledger" to target "nas""#;
+        result.stdout.contains(warning) || result.stderr.contains(warning)
+    };
+    assert!(!warns("--overwrite --keep-guid --name books --dry-run"), "the group has its id");
+    assert!(warns("--overwrite --dry-run"), "it gets a new id");
+    done(&fabric, &["group", "edit", "nightly", "--remove-vm", "ledger", "--match", "led*"]);
+    assert!(!warns("--overwrite --dry-run"), "the group has its name");
+    assert!(!warns("--name books --dry-run"), "the original stays");
+    assert!(warns("--overwrite --keep-guid --name books --wait"));
+    alarms_say(&fabric, &["books"]).await;
+}

@@ -8,6 +8,7 @@ use super::history::CopyExpectation;
 use super::{CopyPolicy, Target};
 use crate::State;
 use crate::groups::roster::MembershipIndex;
+use crate::inventory::vms::Vm;
 
 /// A VM that no policy copies to a target any more. The target may have been removed.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -51,6 +52,16 @@ impl State {
         stopped
     }
 
+    /// The names of the targets that `old` is copied to, and a VM that takes its place would not be.
+    pub fn targets_lost_by_replacing(&self, old: &VmKey, key: &VmKey, vm: &Vm) -> Vec<&str> {
+        let coverage = Coverage::of(self);
+        let lost =
+            self.offsite.targets.iter().filter(|(id, _)| {
+                coverage.covers(old, **id) && !coverage.would_cover(key, vm, **id)
+            });
+        lost.map(|(_, target)| target.settings.name.as_str()).collect()
+    }
+
     /// The names of a target's policies whose group was deleted.
     pub fn orphaned_policies<'t>(&self, target: &'t Target) -> Vec<&'t String> {
         let is_orphaned =
@@ -68,7 +79,11 @@ impl<'s> Coverage<'s> {
     }
 
     fn covers(&self, key: &VmKey, target: TargetId) -> bool {
-        let group = self.state.vms.get(key).and_then(|vm| self.roster.group_of(key, vm));
+        self.state.vms.get(key).is_some_and(|vm| self.would_cover(key, vm, target))
+    }
+
+    fn would_cover(&self, key: &VmKey, vm: &Vm, target: TargetId) -> bool {
+        let group = self.roster.group_of(key, vm);
         group.is_some_and(|(group, _)| self.policies.contains(&(target, group)))
     }
 

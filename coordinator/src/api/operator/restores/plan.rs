@@ -6,7 +6,7 @@ use std::sync::Arc;
 use outrider_control::protection::flaws;
 use outrider_control::schedule::LeaderFacts;
 use outrider_process::runtime::tasks::TaskSpawner;
-use outrider_proto::ids::VmKey;
+use outrider_proto::ids::{VmGuid, VmKey};
 use outrider_proto::rpc;
 use outrider_proto::rpc::plans_server::{Plans, PlansServer};
 use outrider_proto::shell::quote;
@@ -74,13 +74,15 @@ pub(crate) fn plan(
         all.push(obstacle);
         Vec::new()
     });
+    let replaced = in_the_way.filter(|_| restore.options.overwrite);
+    let copy_warnings =
+        replaced.map(|old| copy_warnings(state, point, &restore, old)).unwrap_or_default();
     Ok(rpc::RestorePlan {
         point: Some(view::point(state, point)),
-        remarks: [flaws::warnings(state, point), remarks(point), converted].concat(),
-        replaces: in_the_way
-            .filter(|_| restore.options.overwrite)
-            .map(|(_, vm)| vm.name.clone())
-            .unwrap_or_default(),
+        remarks: [flaws::warnings(state, point), copy_warnings.clone(), remarks(point), converted]
+            .concat(),
+        copy_warnings,
+        replaces: replaced.map(|(_, vm)| vm.name.clone()).unwrap_or_default(),
         expected_ms: rate(state)
             .filter(|_| all.is_empty())
             .map_or(0, |bytes_a_second| disk_bytes.saturating_mul(1000) / bytes_a_second.max(1)),
@@ -91,6 +93,31 @@ pub(crate) fn plan(
         folder: restore.folder,
         effects: None,
     })
+}
+
+/// Groups choose VMs by id, name and folder, and a restore in place can change each of them.
+fn copy_warnings(
+    state: &State,
+    point: &Point,
+    restore: &Restore,
+    (old_key, old): (&VmKey, &Vm),
+) -> Vec<String> {
+    let guid =
+        if restore.options.keep_guid { point.origin().guid } else { VmGuid::from_bytes([0; 16]) };
+    let key = VmKey { guid, ..old_key.clone() };
+    let mut vm = Vm { name: restore.name.clone(), ..old.clone() };
+    if !restore.folder.is_empty() {
+        vm.traits.folders = vec![restore.folder.clone()];
+    }
+    let warning = |target| {
+        format!(
+            "This stops the off-site copies of {:?} to target {target:?}, because the restored VM leaves its group. Add it again with \
+             `outrider group edit GROUP --vm {} --move`.",
+            old.name,
+            quote(&vm.name)
+        )
+    };
+    state.targets_lost_by_replacing(old_key, &key, &vm).into_iter().map(warning).collect()
 }
 
 /// What is lost if the host has to convert the point from another hypervisor, or why it cannot.
