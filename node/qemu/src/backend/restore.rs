@@ -101,6 +101,12 @@ impl RestoreTarget for Qemu {
 
     async fn start_vm(&self, lease: &Lease, vm: VmGuid) -> Result<(), HypervisorError> {
         lease.may_mutate()?;
+        let Err(error) = self.power_on(vm).await else { return Ok(()) };
+        if !self.has_crashed(vm, &error).await {
+            return Err(error.into());
+        }
+        tracing::warn!(%vm, %error, "QEMU ended during its start; starting it once more");
+        lease.may_mutate()?;
         Ok(self.power_on(vm).await?)
     }
 

@@ -281,6 +281,15 @@ impl Qemu {
         Ok(())
     }
 
+    /// Whether a start has failed because its QEMU has ended.
+    pub(crate) async fn has_crashed(&self, vm: VmGuid, error: &QemuError) -> bool {
+        match error {
+            QemuError::ExitedEarly { .. } | QemuError::NotRunning { .. } => true,
+            QemuError::Qmp(error) if error.is_gone() => self.wait_for_exit(vm).await.is_ok(),
+            _ => false,
+        }
+    }
+
     /// Ends a VM's QEMU at once.
     pub(crate) async fn power_off(&self, vm: VmGuid) -> Result<(), QemuError> {
         let Some(machine) = self.fleet.find(vm) else { return Ok(()) };
@@ -289,7 +298,7 @@ impl Qemu {
             Err(e) if e.is_gone() => {}
             Err(e) => return Err(e.into()),
         }
-        self.wait_for("see a VM end", || self.fleet.find(vm).is_none().then_some(())).await
+        self.wait_for_exit(vm).await
     }
 
     /// Kills the QEMU of a VM whose disks are about to be removed. While one of them waits for data, QEMU
@@ -305,7 +314,7 @@ impl Qemu {
             }
             _ => {}
         }
-        self.wait_for("see a VM end", || self.fleet.find(vm).is_none().then_some(())).await
+        self.wait_for_exit(vm).await
     }
 
     /// Removes the definition of a VM that a restore created.
@@ -353,6 +362,10 @@ impl Qemu {
             }
         }
         Ok(())
+    }
+
+    async fn wait_for_exit(&self, vm: VmGuid) -> Result<(), QemuError> {
+        self.wait_for("see a VM end", || self.fleet.find(vm).is_none().then_some(())).await
     }
 
     async fn wait_for<T>(&self, doing: &str, look: impl Fn() -> Option<T>) -> Result<T, QemuError> {
