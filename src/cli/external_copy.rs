@@ -172,7 +172,7 @@ impl ExternalCopy {
                             .map(|id| id.to_string())
                             .unwrap_or_default(),
                         state: "copied".into(),
-                        immutable_until_unix_ms: stored.immutable_until_unix_ms.unwrap_or(0),
+                        immutable_until_unix_ms: 0,
                     };
                     described.push(rpc::Point { copies: vec![copy], ..point });
                     points.insert(id, StoredPoint { source, ..stored });
@@ -193,6 +193,27 @@ impl ExternalCopy {
             has_unreadable_points: !list.unreadable.is_empty(),
             storage: CopyStorage::Target { repository, points },
         })
+    }
+
+    /// The points of one VM or of all, with their condition on a target.
+    pub(super) async fn list(&self, vm: &str) -> Result<Vec<rpc::Point>, CommandError> {
+        let mut listed = self.index.list(vm);
+        let CopyStorage::Target { repository, points } = &self.storage else { return Ok(listed) };
+        let ids = listed.iter().map(|point| point.point_id.parse());
+        let ids = ids.collect::<Result<Vec<PointId>, _>>()?;
+        let sources = Vec::from_iter(ids.iter().map(|id| &points[id].source));
+        let conditions = Box::pin(repository.conditions(&sources)).await.inspect_err(|error| {
+            eprintln!("warning: the packs and locks of these points were not checked: {error}");
+        });
+        let Ok(conditions) = conditions else { return Ok(listed) };
+        for (point, id) in listed.iter_mut().zip(ids) {
+            let condition = conditions.get(&id).copied().unwrap_or_default();
+            for copy in &mut point.copies {
+                copy.state = if condition.is_complete { "copied" } else { "damaged" }.into();
+                copy.immutable_until_unix_ms = condition.immutable_until_unix_ms.unwrap_or(0);
+            }
+        }
+        Ok(listed)
     }
 
     /// The repository, if this is an off-site target.

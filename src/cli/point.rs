@@ -104,7 +104,7 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
         return Ok(ExitCode::SUCCESS);
     }
     let points = match offline.open().await? {
-        Some(fabric) => fabric.points(&vm)?,
+        Some(fabric) => fabric.points(&vm).await?,
         None => connection.open()?.points(&vm).await?,
     };
     if json {

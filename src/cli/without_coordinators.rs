@@ -74,10 +74,10 @@ impl OfflineAccess {
 
 impl Fabric {
     /// Recovery points of one VM, or of all if `vm` is empty.
-    pub(super) fn points(&self, vm: &str) -> Result<Vec<rpc::Point>, CommandError> {
+    pub(super) async fn points(&self, vm: &str) -> Result<Vec<rpc::Point>, CommandError> {
         match self {
             Self::Nodes { found, .. } => Ok(found.list_points(vm)?),
-            Self::Copy { copy, .. } => Ok(copy.index.list(vm)),
+            Self::Copy { copy, .. } => copy.list(vm).await,
         }
     }
 

@@ -8,7 +8,7 @@
 //! | [`store`] | S3, Azure Blob Storage and folders behind one trait |
 //! | `repository`, `objects` | [`Repository`]; listing, reading and deleting objects by version |
 //! | `locks`, `damage`, `tampering` | the condition of each object |
-//! | `survey` | the condition of each point, derived from that of its objects |
+//! | `survey`, `conditions` | the condition of each point, derived from that of its objects; for a reader |
 //! | `packs`, [`locations`], `cache` | which pack has a record; what this machine remembers |
 //! | `copy`, `leases` | copies a point, beside garbage collection |
 //! | `points`, `reader` | lists points and reads their records |
@@ -18,6 +18,7 @@
 
 mod bandwidth;
 mod cache;
+mod conditions;
 mod config;
 mod copy;
 mod damage;
@@ -43,6 +44,7 @@ mod tampering;
 mod verify;
 
 pub use bandwidth::Bandwidth;
+pub use conditions::PointCondition;
 pub use config::{Credentials, RepositoryId, TargetConfig, Tuning};
 pub use copy::{CopyProgress, CopyReport};
 pub use error::OffsiteError;

@@ -116,9 +116,7 @@ impl Repository {
     ) -> Result<PackListing, OffsiteError> {
         let known_before = self.with_catalogue(|catalogue| Ok(catalogue.packs.len())).await?;
         let mut vanished: Vec<_> = self.cache.facts().stamps.keys().copied().collect();
-        let mut objects = self.list(ObjectKind::Pack, "").await?.objects;
-        objects.retain(|pack| pack.candidates().next().is_some());
-        let listed = PackListing(objects.into_iter().map(Arc::new).collect());
+        let listed = self.list_packs().await?;
         let copy = listed.clone();
         let mut new = self.with_catalogue(move |it| Ok(it.update(&copy, known_before))).await?;
         new.retain(|pack| wanted.is_none_or(|wanted| wanted.contains(&pack.name.digest)));
@@ -129,6 +127,12 @@ impl Repository {
             self.check_replaced(&listed, &vanished).await?;
         }
         Ok(listed)
+    }
+
+    pub(crate) async fn list_packs(&self) -> Result<PackListing, OffsiteError> {
+        let mut objects = self.list(ObjectKind::Pack, "").await?.objects;
+        objects.retain(|pack| pack.candidates().next().is_some());
+        Ok(PackListing(objects.into_iter().map(Arc::new).collect()))
     }
 
     /// Reads the index of each pack again that is no longer the version whose index was cached.

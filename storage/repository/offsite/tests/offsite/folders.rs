@@ -159,8 +159,15 @@ async fn verification_finds_damage_and_another_copy_repairs_it() {
             [point.id()],
             "{case}"
         );
+        let reader_sees_it_complete = async || {
+            let reader = open(&TargetConfig { cache_dir: None, ..config.clone() }).await;
+            let conditions = reader.conditions(&[&point.source]).await.unwrap();
+            conditions.get(&point.id()).is_some_and(|condition| condition.is_complete)
+        };
+        assert!(!reader_sees_it_complete().await, "{case}");
 
         assert!(point.copy(&open(&config).await).await.progress.sent_records <= 11);
+        assert!(reader_sees_it_complete().await, "{case}");
         point.assert_restores(&config).await;
         let repository = open(&config).await;
         assert_eq!(repository.verify(100, 1).await.unwrap().survey.damaged_points, [], "{case}");

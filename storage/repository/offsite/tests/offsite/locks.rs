@@ -129,6 +129,18 @@ pub(crate) async fn packs_are_locked_before_their_root_and_renewed_once_a_genera
     assert!(listed.iter().all(|point| point.immutable_until_unix_ms == until));
     assert_eq!(open(&later).await.verify(100, 0).await.unwrap().unlocked_packs, 0);
 
+    let reader_sees = async || {
+        let conditions = open(&case.config()).await.conditions(&[&second.source]).await.unwrap();
+        (conditions[&new.id()].is_complete, conditions[&new.id()].immutable_until_unix_ms)
+    };
+    assert_eq!(reader_sees().await, (true, until));
+    case.proxy.intercept(|it| {
+        (it.is("GET", "/packs/") && it.is("GET", "retention"))
+            .then(|| Reply::new(200, "<Retention/>"))
+    });
+    assert_eq!(reader_sees().await, (true, None), "the root's lock protects no pack");
+    case.proxy.intercept(|_| None);
+
     // Without the cache, and with a shorter period: longer locks are left as they are.
     open(&locked(case.config(), HOUR)).await.maintain(&[], None).await.unwrap();
     case.proxy.intercept(|it| it.is("GET", "retention").then(|| Reply::new(200, "<Retention/>")));
