@@ -116,22 +116,27 @@ async fn compaction_without_room_says_how_much_it_needs_and_continues_when_it_ha
     if !SmallDisk::is_supported() {
         return;
     }
-    let mut fabric = Fabric::start(quick("1s")).await;
+    // No GC run is due by time, so each one below follows from a step of the test.
+    let coordinator_settings = "retention = { delete_delay = \"1s\", read_time = \"1s\" }\n".into();
+    let mut fabric = Fabric::start(Plan { coordinator_settings, ..Plan::default() }).await;
     fabric.vm(VM, "alpha", 48 * MIB).await;
     rewrite(&fabric, 24 * MIB, 2).await;
     let first = fabric.operator.backed_up(VM, BackupKind::Full).await;
     rewrite(&fabric, 8 * MIB, 3).await;
     let second = fabric.operator.backed_up(VM, BackupKind::Incremental).await;
-    // Segments that were written before `min_free` was lowered do not fit into it.
-    let config = std::fs::read_to_string(fabric.dir().join("storage-s1.toml")).expect("its file");
-    fabric.storage[0].stop().await;
-    std::fs::remove_file(fabric.storage_dir(0).join("reserve")).expect("removed");
-    fabric.storage[0].restart_with(&config.replace("256 MiB", "4 MiB"));
-    fabric.storage[0].ready().await;
-    let mut disk = fabric.move_to_small_disk(0, 96 * MIB).await;
     // A GC run with work to do would release the reserve while the disk is being filled.
     collected(&fabric).await;
+    // Segments that were written before `min_free` was lowered do not fit into it.
+    let (file, reserve) =
+        (fabric.dir().join("storage-s1.toml"), fabric.storage_dir(0).join("reserve"));
+    let config = std::fs::read_to_string(&file).expect("its file");
+    std::fs::write(file, config.replace("256 MiB", "4 MiB")).expect("written");
+    std::fs::remove_file(&reserve).expect("removed");
+    let mut disk = fabric.move_to_small_disk(0, 96 * MIB).await;
+    // This one has nothing to do, and ends only after the leader has admitted the node again.
+    collected(&fabric).await;
     disk.fill();
+    assert!(reserve.exists(), "the filler has not taken the reserve");
     done(&fabric, &["point", "delete", &first.point_id]);
     let status_asks = async |expected: bool| {
         eventually("the status tells whether compaction lacks space", async || {
@@ -139,7 +144,7 @@ async fn compaction_without_room_says_how_much_it_needs_and_continues_when_it_ha
             if status.contains("MiB more free space") == expected {
                 Ok(status)
             } else {
-                Err(status)
+                Err(status + &cli(&fabric, &["storage", "gc", "status"]).stdout)
             }
         })
         .await
