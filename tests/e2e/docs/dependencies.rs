@@ -327,3 +327,12 @@ fn without_default_features_the_program_has_nothing_of_tools_or_tests() {
         assert!(by_default.iter().any(|name| name == tool), "`cargo install` lacks {tool}");
     }
 }
+
+/// The README's `cargo run` and `cargo install --git` name none.
+#[test]
+fn the_product_is_the_only_binary() {
+    let metadata = MetadataCommand::new().no_deps().exec().expect("cargo metadata");
+    let targets = metadata.packages.iter().flat_map(|package| &package.targets);
+    let binaries = targets.filter(|target| target.is_bin()).map(|target| target.name.as_str());
+    assert_eq!(Vec::from_iter(binaries), ["outrider"]);
+}
