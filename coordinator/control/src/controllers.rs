@@ -86,7 +86,7 @@ const DISPATCH: &[Step] = &[
     |c, cx| c.follow.review_clones(&c.sessions, cx.state),
     |c, cx| c.leases.check_renewals(&c.sessions, cx),
     |c, cx| c.orphans.survey_due(&c.sessions, |host| c.follow.missing_vms(host, cx.state), cx),
-    |c, _| c.verification.check_catalogue(&c.sessions),
+    |c, cx| c.verification.check_catalogue(&c.sessions, cx.state),
     |c, cx| verification::record_damage(&c.sessions, cx.state),
     |c, cx| {
         c.progress.drop_ended(cx.state);

@@ -25,6 +25,14 @@ const MAX_CATALOGUE_POINTS: usize = 1_000_000;
 pub(crate) struct VerificationController {
     verifications: Vec<Verification>,
     sent: PerSession<SentOrders>,
+    origin: CatalogueOrigin,
+}
+
+/// Changes when points enter the catalogue from a state backup, without receipts of the storage nodes.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+struct CatalogueOrigin {
+    generation: u64,
+    taken_over_ms: Option<u64>,
 }
 
 #[derive(Debug)]
@@ -40,14 +48,21 @@ struct Verification {
 struct SentOrders {
     orders: Vec<rpc::VerifyOrder>,
     doubted: BTreeSet<[u8; 32]>,
-    /// The number of root records that it had lost when it got the catalogue.
-    catalogue: Option<u64>,
+    /// The number of root records that it had lost when it got the catalogue, and which one it got.
+    catalogue: Option<(u64, CatalogueOrigin)>,
 }
 
 impl VerificationController {
     /// Storage nodes that have started, or have lost a root record, need the catalogue to notice recovery
-    /// points of which they have lost every trace.
-    pub(crate) fn check_catalogue(&self, sessions: &SessionController) -> Vec<Action> {
+    /// points of which they have lost every trace. So do all nodes after a recovery or a takeover: the
+    /// catalogue that they have checked may have lacked points.
+    pub(crate) fn check_catalogue(
+        &mut self,
+        sessions: &SessionController,
+        state: &State,
+    ) -> Vec<Action> {
+        let taken_over_ms = state.state_backups.taken_over_ms;
+        self.origin = CatalogueOrigin { generation: state.generation, taken_over_ms };
         let is_needed = sessions.storage_nodes().any(|node| self.awaited_catalogue(node).is_some());
         Vec::from_iter(is_needed.then_some(Action::Scan(Scan::Catalogue)))
     }
@@ -60,7 +75,7 @@ impl VerificationController {
         let mut actions = Vec::new();
         for node in sessions.storage_nodes() {
             if let Some(lost_roots) = self.awaited_catalogue(node) {
-                self.sent.entry(&node.id).catalogue = Some(lost_roots);
+                self.sent.entry(&node.id).catalogue = Some((lost_roots, self.origin));
                 actions.push(Action::to_storage(&node.id.name, What::Catalogue(catalogue.clone())));
             }
         }
@@ -71,8 +86,9 @@ impl VerificationController {
     fn awaited_catalogue(&self, node: &StorageSession) -> Option<u64> {
         let damage = node.status.as_ref()?.harm.as_ref()?;
         let sent = self.sent.get(&node.id).and_then(|sent| sent.catalogue);
-        let is_needed = damage.awaits_catalogue || damage.lost_roots > 0;
-        (is_needed && sent != Some(damage.lost_roots)).then_some(damage.lost_roots)
+        let was_recovered = self.origin != CatalogueOrigin::default();
+        let is_needed = damage.awaits_catalogue || damage.lost_roots > 0 || was_recovered;
+        (is_needed && sent != Some((damage.lost_roots, self.origin))).then_some(damage.lost_roots)
     }
 
     /// Sends each storage node what all nodes together have lost, and what to verify.

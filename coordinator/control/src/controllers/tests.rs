@@ -139,6 +139,21 @@ fn each_lost_root_record_brings_one_catalogue() {
 }
 
 #[test]
+fn a_running_node_gets_the_catalogue_again_after_a_recovery_and_after_a_takeover() {
+    let mut leader = TestLeader::with_storage();
+    let harm = Some(rpc::Harm::default());
+    leader.report_status("s1", rpc::StorageStatus { harm, ..Default::default() });
+    let origins = [(0, None), (1, None), (1, None), (1, Some(5))];
+    let catalogues = origins.map(|(generation, taken_over_ms)| {
+        leader.w.state.generation = generation;
+        leader.w.state.state_backups.taken_over_ms = taken_over_ms;
+        let actions = leader.round(Round::Dispatch);
+        matches!(to_storage(&actions, "s1")[..], [storage_down::What::Catalogue(_)])
+    });
+    assert_eq!(catalogues, [false, true, false, true]);
+}
+
+#[test]
 fn a_host_that_has_left_the_state_is_disconnected() {
     let mut leader = TestLeader::with_storage();
     leader.attach_agent("hv1");
