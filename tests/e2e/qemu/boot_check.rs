@@ -27,20 +27,23 @@ async fn a_restored_vm_is_called_booted_for_what_was_seen_and_one_that_does_not_
     let has_agent =
         fabric.cluster.vm("web").expect("it runs").guest.ready().await.expect("up").agent;
     let point = fabric.operator.backed_up("web", BackupKind::Full).await.point_id;
-    let restore = |name: &str, more: &[&str]| {
+    // Each point has its own copy of the root file system. With this one, the kernel panics.
+    std::fs::write(fabric.dir().join("initramfs"), b"no archive").expect("written");
+    let broken = fabric.operator.backed_up("web", BackupKind::Incremental).await.point_id;
+    let restore = |point: &str, name: &str, more: &[&str]| {
         let all =
-            ["restore", "--point", &point, "--to-host", "beta", "--name", name, "--wait", "--json"];
+            ["restore", "--point", point, "--to-host", "beta", "--name", name, "--wait", "--json"];
         fabric.operator.cli(&[&all[..], more].concat())
     };
 
     // This one also runs from its recovery point before its disks are there.
     let at_once = ["--instant", "--boot-check", "2m", "--boot-text", "guest: ready"];
-    let text = restore("by-text", &at_once);
+    let text = restore(&point, "by-text", &at_once);
     assert_eq!(text.code, Some(0), "{text:?}");
     let reported = text.json()["jobs"][0]["reason"].to_string();
     assert!(reported.contains("has booted") && reported.contains("guest: ready"), "{reported}");
     if has_agent {
-        let agent = restore("by-agent", &["--boot-check"]);
+        let agent = restore(&point, "by-agent", &["--boot-check"]);
         assert_eq!(agent.code, Some(0), "{agent:?}");
         let reported = agent.json()["jobs"][0]["reason"].to_string();
         assert!(
@@ -51,10 +54,7 @@ async fn a_restored_vm_is_called_booted_for_what_was_seen_and_one_that_does_not_
         outrider_prerequisites::missing("qemu-ga for the guest");
     }
 
-    // The root file system of the next VM is damaged, so that its kernel panics.
-    let initramfs = fabric.dir().join("initramfs");
-    std::fs::write(&initramfs, b"no archive").expect("written");
-    let bad = restore("broken", &["--boot-check", "20s"]);
+    let bad = restore(&broken, "broken", &["--boot-check", "1m"]);
     assert_eq!(bad.code, Some(1), "{bad:?}");
     let job = &bad.json()["jobs"][0];
     assert_eq!(job["error_code"], "OUT-N-0025", "{job}");
@@ -73,7 +73,7 @@ async fn a_restored_vm_is_called_booted_for_what_was_seen_and_one_that_does_not_
     let plain = fabric.operator.cli(&[
         "restore",
         "--point",
-        &point,
+        &broken,
         "--to-host",
         "beta",
         "--name",
