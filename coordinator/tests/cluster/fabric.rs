@@ -53,6 +53,7 @@ pub(crate) struct Fabric {
     relays: BTreeMap<u64, Relay>,
     /// A member whose configuration lists no other member.
     pub(crate) alone: Option<u64>,
+    lease: Duration,
 }
 
 struct Member {
@@ -68,6 +69,15 @@ impl Fabric {
 
     /// Like [`Self::start`], with a one-way delay of `distance` between members.
     pub(crate) async fn start_apart(count: u64, distance: Option<Duration>) -> Self {
+        Self::start_with(count, distance, LEASE).await
+    }
+
+    /// Like [`Self::start_apart`], with leases of this duration.
+    pub(crate) async fn start_with(
+        count: u64,
+        distance: Option<Duration>,
+        lease: Duration,
+    ) -> Self {
         let room = ROOM.acquire().await.expect("never closed");
         let id = FabricId::random();
         let ca = FabricCa::create(&id.to_string()).expect("a CA");
@@ -83,7 +93,8 @@ impl Fabric {
             }
         }
         let members = BTreeMap::new();
-        let mut fabric = Self { _room: room, id, ca, dir, members, addresses, relays, alone: None };
+        let mut fabric =
+            Self { _room: room, id, ca, dir, members, addresses, relays, alone: None, lease };
         let mut starting = Vec::new();
         for id in 1..=count {
             starting.push(fabric.launch(id));
@@ -161,9 +172,9 @@ impl Fabric {
         };
         let millis = |time: Duration| text(format!("{}ms", time.as_millis()));
         let lease = [
-            ("duration", millis(LEASE)),
-            ("renew", millis(LEASE / 3)),
-            ("cutoff", millis(LEASE * 2 / 3)),
+            ("duration", millis(self.lease)),
+            ("renew", millis(self.lease / 3)),
+            ("cutoff", millis(self.lease * 2 / 3)),
         ];
         more.extend(table([("lease", table(lease).into()), ("listen", text(self.addresses[&id]))]));
         let shared =

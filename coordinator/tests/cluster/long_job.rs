@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use outrider_proto::frame::{Presence, Space};
@@ -23,6 +24,8 @@ use crate::fabric::Fabric;
 use crate::fake::{self, Agent, eventually};
 
 const BARRIERS: u32 = 20_000;
+/// The product's default. The job renews it only between barriers, which take longer on busy processors.
+const LEASE: Duration = Duration::from_secs(30);
 /// Small, so that claims are folded as often as in a job that is a hundred times as long.
 const FOLD_AT: usize = 64 << 10;
 
@@ -102,7 +105,7 @@ impl Job {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn tens_of_thousands_of_barriers_commit_and_a_void_receipt_among_them_is_found() {
-    let mut fabric = Fabric::start(3).await;
+    let mut fabric = Fabric::start_with(3, None, LEASE).await;
     let tier = MemoryTier::of_fabric(fabric.id, 3, 64, 3, 2);
     let first = register(&fabric, &tier).await;
     let (_keep, layout) = watch::channel(fabric.layout().await);
