@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 
 use serde::Deserialize;
 
-/// Names the mutant that is active in a mutated build.
+/// Names the mutants that are active in a mutated build, separated by commas.
 const VARIABLE: &str = "OUTRIDER_MUTANT";
 
 #[derive(Deserialize)]
@@ -79,8 +79,9 @@ impl Mutants {
         if what.is_empty() && !self.invariants.contains_key(&name) {
             return Err("`what` is missing".into());
         }
-        let is_active =
-            format!("std::env::var_os({VARIABLE:?}).is_some_and(|name| name == {name:?})");
+        let is_active = format!(
+            "std::env::var({VARIABLE:?}).is_ok_and(|all| all.split(',').any(|it| it == {name:?}))"
+        );
         self.files.insert(path, source.replace(&old, &new.replace("MUTANT", &is_active)));
         self.invariants.entry(name).or_insert(violates);
         Ok(())

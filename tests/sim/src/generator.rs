@@ -54,6 +54,7 @@ const OPTIONAL: &[Family] = &[
     Generator::retention,
     Generator::offsite,
     Generator::bucket,
+    Generator::bucket,
     Generator::key,
     Generator::layout,
     Generator::node_removal,
@@ -61,6 +62,7 @@ const OPTIONAL: &[Family] = &[
     Generator::vm,
     Generator::interrupted_job,
     Generator::interrupted_job,
+    Generator::cancelled_restore,
     Generator::host,
 ];
 

@@ -35,6 +35,7 @@ impl Generator {
                 Self::check_target,
                 Self::cache,
                 Self::backup,
+                Self::deletion,
                 Self::change_target,
             ]);
             next(self);

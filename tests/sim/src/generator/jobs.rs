@@ -25,6 +25,15 @@ impl Generator {
         self.steps.push(Step::Wait(2 * JOB_MS));
     }
 
+    /// Only a cancellation makes a host undo a restore; after other faults it continues.
+    pub(super) fn cancelled_restore(&mut self) {
+        let point = self.any_point();
+        self.command(Command::Restore { point });
+        self.steps.push(Step::Wait(self.rng.random_range(JOB_MS / 5..JOB_MS * 3 / 4)));
+        self.command(Command::CancelJob);
+        self.steps.push(Step::Wait(2 * JOB_MS));
+    }
+
     fn interrupt(&mut self, vm: u8) {
         match self.rng.random_range(0..10) {
             0..=2 => self.steps.push(Step::Vm(vm, VmEvent::Migrate)),
