@@ -37,7 +37,9 @@ impl EmptyFolderGate {
                 "the data folder of {node} is empty: is its disk mounted? See `outrider status`"
             )
         } else {
-            format!("the data folder of {node} is empty, and no coordinator has accepted that yet")
+            format!(
+                "the data folder of {node} is empty, and no coordinator has accepted that yet: check that it reaches the coordinators"
+            )
         }
     }
 
