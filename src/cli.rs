@@ -31,8 +31,10 @@ mod notification;
 mod point;
 mod qualify;
 mod recover;
+mod report;
 mod restore;
 mod service;
+mod settings;
 mod shell;
 mod show;
 mod status;
@@ -101,10 +103,13 @@ enum Command {
     /// Off-site targets, and the copies of recovery points on them
     #[command(subcommand)]
     Target(targets::Command),
+    /// Export and apply groups, policies and alert settings
+    #[command(subcommand)]
+    Settings(settings::Command),
     /// Back up now
     #[command(subcommand)]
     Backup(backup::Command),
-    /// Running and past backups and restores
+    /// Running and past backups, restores, copies and maintenance
     #[command(subcommand)]
     Job(job::Command),
     /// Recovery points
@@ -132,7 +137,7 @@ enum Command {
     /// Show the audit log
     Audit(audit::AuditArgs),
     /// Report which VMs met their RPO and passed a test restore
-    Report(audit::ReportArgs),
+    Report(report::ReportArgs),
     /// Count backups and their bytes, by day or by month
     Statistics(history::StatisticsArgs),
     /// Create a fabric; its join tokens, certificates and keys
@@ -189,6 +194,7 @@ impl Cli {
             Command::Vm(command) => vm::run(command, json).await,
             Command::Target(command) => Box::pin(targets::run(command, json)).await,
             Command::Group(command) => group::run(command, json).await,
+            Command::Settings(command) => Box::pin(settings::run(command, json)).await,
             Command::Backup(command) => backup::run(command, json).await,
             Command::Job(command) => job::run(command, json).await,
             Command::Point(command) => point::run(command, json).await,
@@ -201,7 +207,7 @@ impl Cli {
             Command::User(command) => user::run(command, json).await,
             Command::Audit(args) => audit::audit(args, json).await,
             Command::Statistics(args) => history::statistics(args, json).await,
-            Command::Report(args) => audit::report(args, json).await,
+            Command::Report(args) => report::run(args, json).await,
             Command::Fabric(command) => fabric::run(command, json).await,
             Command::Key(command) => key::run(command, json).await,
             Command::Disk(command) => disk::run(command, json).await,

@@ -6,9 +6,11 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use futures::future::BoxFuture;
 use outrider_process::identity::{Identity, IdentityError};
 use outrider_process::net::ports::BindError;
 use outrider_process::runtime::tasks::TaskGroup;
+use outrider_proto::rpc;
 use tonic::service::Routes;
 
 use crate::config::Config;
@@ -43,6 +45,27 @@ pub struct FrontendContext<'a> {
     pub leader: &'a Arc<Leader>,
     pub identity: &'a Arc<Identity>,
     pub tasks: &'a TaskGroup,
+}
+
+impl FrontendContext<'_> {
+    /// Lets the leader compare the files of an earlier and a later point. This crate reads no disks.
+    pub fn compare_files_with(&self, compare: Box<CompareFiles>) {
+        let reader = self.identity.peer().name.clone();
+        self.leader
+            .file_comparisons
+            .comparer
+            .get_or_init(|| Arc::new(FileComparer { reader, compare }));
+    }
+}
+
+/// Yields `None` if the files cannot be read.
+pub type CompareFiles =
+    dyn Fn([rpc::ReadAccessReply; 2]) -> BoxFuture<'static, Option<rpc::FileChanges>> + Send + Sync;
+
+pub(crate) struct FileComparer {
+    /// The name in the certificate with which it reads.
+    pub(crate) reader: String,
+    pub(crate) compare: Box<CompareFiles>,
 }
 
 /// What the coordinator gets from a started frontend.

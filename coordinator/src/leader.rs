@@ -42,6 +42,7 @@ use crate::access::actor::{describe, out_of_scope, with_audit_entry};
 use crate::identity::kek::{self, ActiveKek};
 use crate::identity::keys::KeyRing;
 use crate::metrics::Metrics;
+use crate::points::file_changes::FileComparisons;
 
 /// Events of agents that wait for a decision. When the queue is full, the agents' streams are not read.
 const MAX_QUEUED_EVENTS: usize = 256;
@@ -58,6 +59,7 @@ pub struct Leader {
     pub(crate) metrics: Metrics,
     pub(crate) board: AlarmBoard,
     pub(crate) signals: Signals,
+    pub(crate) file_comparisons: FileComparisons,
     memory: Mutex<Memory>,
     /// Numbers terms and sessions.
     serials: AtomicU64,
@@ -110,6 +112,7 @@ impl Leader {
             metrics,
             board: AlarmBoard::default(),
             signals: Signals::default(),
+            file_comparisons: FileComparisons::default(),
             memory: Mutex::new(Memory { backups, term: None }),
             serials: AtomicU64::new(1),
             events,

@@ -34,6 +34,8 @@ pub mod outgoing;
 mod points;
 pub mod process;
 pub mod recovery;
+pub mod reports;
+pub mod settings;
 pub mod sizing;
 mod state_backups;
 

@@ -1,5 +1,6 @@
 //! Metrics of a coordinator, named `outrider_coordinator_*`.
 
+mod recovery;
 mod targets;
 
 use std::sync::atomic::AtomicU64;
@@ -11,6 +12,7 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 
+use self::recovery::RecoveryGauges;
 use self::targets::TargetGauges;
 
 /// Label with the outcome of an operation.
@@ -72,6 +74,7 @@ pub(crate) struct Metrics {
     pub(crate) point_age: Family<GroupLabel, Gauge>,
     pub(crate) proof_age: Family<GroupLabel, Gauge>,
     pub(crate) targets: TargetGauges,
+    pub(crate) recovery: RecoveryGauges,
 }
 
 impl Metrics {
@@ -138,6 +141,7 @@ impl Metrics {
             m.proof_age.clone(),
         );
         m.targets.register(registry);
+        m.recovery.register(registry);
         m
     }
 }

@@ -12,7 +12,7 @@ mod work;
 use std::collections::BTreeMap;
 use std::str::FromStr;
 
-pub use capabilities::Capabilities;
+pub use capabilities::{Capabilities, HostFeature};
 pub use disks::{DiskLookupError, find_disk};
 pub use omitted::{OmittedDisk, disks_only};
 

@@ -1,4 +1,4 @@
-//! `outrider audit` and `outrider report`: what was done, and whether everything was protected.
+//! `outrider audit`
 
 use std::io::Write;
 use std::process::ExitCode;
@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use clap::Args;
 use outrider_api::access::{AuditEntry, AuditLog, AuditQuery};
 use outrider_api::general::ListFormat;
-use outrider_api::reports::{ProtectionReport, ReportQuery, VmProtection};
+
 use outrider_terminal::{CommandResult, output};
 use serde::Serialize;
 
@@ -27,24 +27,7 @@ pub(super) struct AuditArgs {
     connection: Connection,
 }
 
-#[derive(Debug, Args)]
-pub(super) struct ReportArgs {
-    /// Days to look back
-    #[arg(long, default_value_t = 30, value_parser = clap::value_parser!(u64).range(1..=366))]
-    days: u64,
-    /// Print CSV for a spreadsheet
-    #[arg(long)]
-    csv: bool,
-    #[command(flatten)]
-    connection: Connection,
-}
-
-#[derive(Serialize)]
-struct ReportOutput {
-    report: ProtectionReport,
-}
-
-pub(super) async fn print_csv(
+pub(super) async fn print_file(
     connection: &Connection,
     path: &str,
     query: &impl Serialize,
@@ -58,7 +41,7 @@ pub(super) async fn audit(args: AuditArgs, json: bool) -> CommandResult {
     let query =
         AuditQuery { before: args.before, limit: args.limit as usize, format: ListFormat::Json };
     if args.csv {
-        return print_csv(
+        return print_file(
             &args.connection,
             "/audit",
             &AuditQuery { format: ListFormat::Csv, ..query },
@@ -77,43 +60,5 @@ pub(super) async fn audit(args: AuditArgs, json: bool) -> CommandResult {
     let rows = log.entries.into_iter().map(row).collect();
     let headers = ["number", "time", "who", "did", "what", "from", "result"];
     println!("{}", output::right(output::table(headers, rows), &[0]));
-    Ok(ExitCode::SUCCESS)
-}
-
-pub(super) async fn report(args: ReportArgs, json: bool) -> CommandResult {
-    let query = ReportQuery { days: Some(args.days), format: ListFormat::Json };
-    if args.csv {
-        return print_csv(
-            &args.connection,
-            "/report",
-            &ReportQuery { format: ListFormat::Csv, ..query },
-        )
-        .await;
-    }
-    let report: ProtectionReport = args.connection.open()?.get("/report", &query).await?;
-    if json {
-        output::result(true, &ReportOutput { report });
-        return Ok(ExitCode::SUCCESS);
-    }
-    let row = |vm: VmProtection| {
-        let throughout = match (vm.throughout, vm.protected_since_unix_ms) {
-            (Some(true), _) => "throughout".to_owned(),
-            (Some(false), Some(since)) => format!("only since {}", output::time(since)),
-            (Some(false), None) if vm.had_gap == Some(false) => {
-                format!("not now: {}", vm.condition)
-            }
-            (Some(false), None) => format!("gap of {}", output::millis(vm.longest_gap_ms)),
-            (None, _) => "not scheduled".to_owned(),
-        };
-        let proven = vm.proven_unix_ms.map(output::time).unwrap_or_default();
-        [vm.name, throughout, proven, vm.succeeded.to_string(), vm.failed.to_string(), vm.group]
-    };
-    let rows = report.vms.into_iter().map(row).collect();
-    let headers = ["vm", "protected", "test restore passed", "completed", "failed", "group"];
-    println!("{}", output::right(output::table(headers, rows), &[3, 4]));
-    println!(
-        "{} of {} VMs on a schedule were protected throughout; {} passed a test restore",
-        report.throughout, report.scheduled, report.proven
-    );
     Ok(ExitCode::SUCCESS)
 }

@@ -50,6 +50,16 @@ pub(super) struct TargetAccess {
     as_of: Option<u64>,
 }
 
+impl TargetAccess {
+    pub(super) fn config(
+        &self,
+        target: &Path,
+        fabric: FabricId,
+    ) -> Result<TargetConfig, CommandError> {
+        Ok(TargetConfig { as_of_unix_ms: self.as_of, ..self.bucket.config(target, fabric)? })
+    }
+}
+
 impl BucketAccess {
     pub(super) fn config(
         &self,
@@ -103,8 +113,7 @@ impl ExternalCopy {
             let kit = kit.ok_or_else(|| {
                 CommandError::usage(format!("{name} is an off-site target, which needs --kit FILE"))
             })?;
-            let config = access.bucket.config(from, kit.fabric)?;
-            let config = TargetConfig { as_of_unix_ms: access.as_of, ..config };
+            let config = access.config(from, kit.fabric)?;
             return Box::pin(Self::open_target(name, config, kit)).await;
         }
         if access.as_of.is_some() {
@@ -171,7 +180,7 @@ impl ExternalCopy {
                             .identity()
                             .map(|id| id.to_string())
                             .unwrap_or_default(),
-                        state: "copied".into(),
+                        state: "unchecked".into(),
                         immutable_until_unix_ms: 0,
                     };
                     described.push(rpc::Point { copies: vec![copy], ..point });
@@ -203,7 +212,7 @@ impl ExternalCopy {
         let ids = ids.collect::<Result<Vec<PointId>, _>>()?;
         let sources = Vec::from_iter(ids.iter().map(|id| &points[id].source));
         let conditions = Box::pin(repository.conditions(&sources)).await.inspect_err(|error| {
-            eprintln!("warning: the packs and locks of these points were not checked: {error}");
+            eprintln!("warning: the packs and locks of these points were not checked: {error}. A restore checks all that it reads");
         });
         let Ok(conditions) = conditions else { return Ok(listed) };
         for (point, id) in listed.iter_mut().zip(ids) {

@@ -9,6 +9,7 @@ mod restore;
 mod search;
 pub(crate) mod shown;
 mod source;
+mod versions;
 
 use clap::Subcommand;
 use outrider_terminal::CommandResult;
@@ -20,6 +21,8 @@ pub(crate) enum Command {
     Ls(list::Args),
     /// Find files and directories by name on all volumes
     Find(search::Args),
+    /// Show in which recovery points of a VM a file differs
+    Versions(versions::Args),
     /// Write one file to standard output or to a file on this machine
     Get(get::Args),
     /// Restore files and folders into a folder on this machine or into an archive
@@ -30,6 +33,7 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
     match command {
         Command::Ls(args) => Box::pin(list::run(args, json)).await,
         Command::Find(args) => Box::pin(search::run(args, json)).await,
+        Command::Versions(args) => Box::pin(versions::run(args, json)).await,
         Command::Get(args) => Box::pin(get::run(args, json)).await,
         Command::Restore(args) => Box::pin(restore::run(args, json)).await,
     }

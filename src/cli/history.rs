@@ -9,7 +9,7 @@ use outrider_api::jobs::JobQuery;
 use outrider_api::reports::{BackupTotals, StatisticsAnswer, StatisticsQuery};
 use outrider_terminal::{CommandResult, output};
 
-use super::audit::print_csv;
+use super::audit::print_file;
 use super::connect::Connection;
 
 #[derive(Debug, Args)]
@@ -35,6 +35,9 @@ pub(super) struct JobsArgs {
     /// Only jobs in this state, such as running or failed
     #[arg(long)]
     state: Option<String>,
+    /// Only jobs of this kind; restore stands for all kinds of restore
+    #[arg(long, value_parser = outrider_api::text::JOB_TYPES)]
+    kind: Option<String>,
     /// Only jobs that this host worked on
     #[arg(long)]
     host: Option<String>,
@@ -76,11 +79,12 @@ pub(super) async fn statistics(args: StatisticsArgs, json: bool) -> CommandResul
 }
 
 pub(super) async fn export_jobs(args: JobsArgs, json: bool) -> CommandResult {
-    let JobsArgs { vm, state, host, group, days, connection } = args;
+    let JobsArgs { vm, state, kind, host, group, days, connection } = args;
     let [vm, state, host, group] = [vm, state, host, group].map(Option::unwrap_or_default);
     let query = JobQuery {
         vm,
         state,
+        kind: kind.unwrap_or_default(),
         host,
         group,
         days,
@@ -88,7 +92,7 @@ pub(super) async fn export_jobs(args: JobsArgs, json: bool) -> CommandResult {
         format: ListFormat::Json,
     };
     if !json {
-        return print_csv(&connection, "/jobs", &JobQuery { format: ListFormat::Csv, ..query })
+        return print_file(&connection, "/jobs", &JobQuery { format: ListFormat::Csv, ..query })
             .await;
     }
     output::result(true, &connection.open()?.get::<ExportedJobs>("/jobs", &query).await?);

@@ -30,6 +30,9 @@ pub(super) enum Command {
         /// Only jobs in this state, such as running or failed
         #[arg(long)]
         state: Option<String>,
+        /// Only jobs of this kind; restore stands for all kinds of restore
+        #[arg(long, value_parser = text::JOB_TYPES)]
+        kind: Option<String>,
         /// Maximum number of jobs to list
         #[arg(long, default_value_t = 50)]
         limit: u32,
@@ -48,7 +51,7 @@ pub(super) enum Command {
         #[command(flatten)]
         connection: Connection,
     },
-    /// Show a job: what it waits for, its attempts, and what its recovery point lacks
+    /// Show a job: what it waits for, its attempts, its log, and what its recovery point lacks
     Show {
         /// Job id
         job: String,
@@ -80,12 +83,14 @@ fn is_state(text: &str) -> bool {
 
 pub(super) async fn run(command: Command, json: bool) -> CommandResult {
     match command {
-        Command::List { vm, state, limit, connection } => {
+        Command::List { vm, state, kind, limit, connection } => {
             let request = rpc::ListJobsRequest {
                 vm: vm.unwrap_or_default(),
                 state: state.clone().unwrap_or_default(),
                 limit,
                 job_id: String::new(),
+                with_storage_jobs: true,
+                job_type: kind.unwrap_or_default(),
             };
             let reply = connection.open()?.list_jobs(request).await?;
             if let Some(state) = state.filter(|state| reply.jobs.is_empty() && !is_state(state)) {
@@ -177,13 +182,14 @@ fn show(jobs: &[rpc::Job]) {
         // An incremental backup may have had to read everything.
         let done = Some(text::backup_kind(j.point_kind())).filter(|kind| !kind.is_empty());
         let kind = match done.unwrap_or(text::backup_kind(j.backup_kind())) {
-            "" => j.kind.clone(),
+            "" if j.job_type() == rpc::JobType::Unspecified => j.kind.clone(),
+            "" => text::job_type(j.job_type()).replace('_', " "),
             kind => format!("{} ({kind})", j.kind),
         };
         [
             j.job_id.clone(),
             kind,
-            j.vm_name.clone(),
+            subject(j),
             j.state.clone(),
             output::or_dash(&j.host),
             j.attempts.len().to_string(),
@@ -201,6 +207,24 @@ fn show(jobs: &[rpc::Job]) {
     println!("{}", output::right(output::table(headers, rows.collect()), &[5, 6, 7]));
 }
 
+/// The VM, and the name or the target that it goes to or comes from.
+fn subject(job: &rpc::Job) -> String {
+    let (vm, other) = (&job.vm_name, &job.target_name);
+    match job.job_type() {
+        _ if vm.is_empty() => output::or_dash(other),
+        rpc::JobType::Copy => format!("{vm} to {other}"),
+        rpc::JobType::Retrieval => format!("{vm} from {other}"),
+        rpc::JobType::Restore | rpc::JobType::InstantRecovery if vm != other => {
+            format!("{vm} as {other}")
+        }
+        _ => vm.clone(),
+    }
+}
+
+fn runs_on_host(job: &rpc::Job) -> bool {
+    ["backup", "restore", "cleanup"].contains(&job.kind.as_str())
+}
+
 /// Why a job waits or failed, or the first warning of a job that completed.
 fn reason(job: &rpc::Job) -> String {
     match job.warnings.as_slice() {
@@ -216,7 +240,7 @@ fn reason(job: &rpc::Job) -> String {
 
 /// Whether the data is safe and the host is clean: the two results of promise 5.
 fn results(job: &rpc::Job) -> String {
-    if !has_ended(job) {
+    if !has_ended(job) || !runs_on_host(job) {
         return "-".to_owned();
     }
     let safe = match (job.data_safe, job.point_damage.is_empty()) {

@@ -198,7 +198,11 @@ async fn show(
             ("login", login),
         ]);
     }
-    let events = [(delivery.restores, "restores"), (delivery.test_restores, "test restores")];
+    let events = [
+        (delivery.restores, "restores"),
+        (delivery.test_restores, "test restores"),
+        (delivery.monthly_report, "monthly reports"),
+    ];
     let events: Vec<_> =
         events.into_iter().filter_map(|(is_sent, what)| is_sent.then_some(what)).collect();
     fields.extend([

@@ -120,6 +120,7 @@ fn show(s: &rpc::StatusReply, alarms: &[rpc::Alarm]) {
         also(s.damaged_points, "damaged"),
         s.open_duties
     );
+    s.recovery.iter().filter(|totals| totals.vms > 0).for_each(recovery);
     if let Some(copy) = &s.state_copy {
         println!("state copy  {}, on {} storage nodes", output::time(copy.unix_ms), copy.nodes);
     }
@@ -162,6 +163,23 @@ fn show(s: &rpc::StatusReply, alarms: &[rpc::Alarm]) {
     unprotected(s, alarms);
     for alarm in alarms {
         println!("\nalarm: {}", sentence(alarm));
+    }
+}
+
+/// How many VMs have a point, a copy, a lock and a proven restore, and the worst of each.
+fn recovery(totals: &rpc::RecoverySummary) {
+    let oldest: fn(u64) -> String = |time| format!("the oldest {}", output::ago(time));
+    for (label, fact, worst) in [
+        ("backed up", totals.point, oldest),
+        ("off-site", totals.copy, oldest),
+        ("immutable", totals.immutability, |time| format!("at least until {}", output::time(time))),
+        ("restored", totals.restore, oldest),
+    ] {
+        let fact = fact.unwrap_or_default();
+        let mut parts = vec![format!("{} of {} VMs", fact.vms, totals.vms)];
+        parts.extend((fact.vms > 0).then(|| worst(fact.earliest_unix_ms)));
+        parts.extend((fact.missed > 0).then(|| format!("objective missed by {}", fact.missed)));
+        println!("{label:<12}{}", parts.join(", "));
     }
 }
 

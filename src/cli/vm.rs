@@ -313,7 +313,7 @@ fn note(v: &rpc::Vm) -> String {
     }
 }
 
-const HEADERS: [&str; 12] = [
+const HEADERS: [&str; 14] = [
     "vm",
     "host",
     "state",
@@ -322,13 +322,16 @@ const HEADERS: [&str; 12] = [
     "group",
     "points",
     "last point",
+    "off-site",
+    "immutable until",
     "tested",
     "compared",
     "note",
     "id",
 ];
 
-fn row(v: &rpc::Vm) -> [String; 12] {
+fn row(v: &rpc::Vm) -> [String; 14] {
+    let recovery = v.recovery.clone().unwrap_or_default();
     let size: u64 = v.disks.iter().map(|d| d.size_bytes).sum();
     [
         v.name.clone(),
@@ -339,6 +342,8 @@ fn row(v: &rpc::Vm) -> [String; 12] {
         output::or_dash(&v.group_name),
         v.points.to_string(),
         output::time(v.last_point_unix_ms),
+        output::time(recovery.copy_unix_ms),
+        output::time(recovery.immutable_until_unix_ms),
         proof(v),
         if v.compared_unix_ms == 0 { "-".to_owned() } else { output::ago(v.compared_unix_ms) },
         output::summary(&note(v)),

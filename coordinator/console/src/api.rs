@@ -15,6 +15,7 @@ mod reference;
 mod reports;
 mod restores;
 mod retention;
+mod settings;
 mod setup;
 mod status;
 mod storage;
@@ -49,6 +50,7 @@ static ROUTE_GROUPS: LazyLock<Vec<RouteGroup>> = LazyLock::new(|| {
         ("Recovery points", points::routes()),
         ("Retention", retention::routes()),
         ("Off-site targets", targets::routes()),
+        ("Settings", settings::routes()),
         ("Restores", restores::routes()),
         ("Files", restores::files::routes()),
         ("Reports", reports::routes()),

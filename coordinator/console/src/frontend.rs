@@ -13,7 +13,7 @@ use tokio::net::TcpListener;
 use tonic::service::Routes;
 
 use crate::console::{Console, SitePaths};
-use crate::guest_files::GuestFiles;
+use crate::guest_files::{GuestFiles, PointAccess};
 use crate::server::certificate::ConsoleCertificate;
 use crate::server::listener;
 use crate::server::site::Site;
@@ -63,6 +63,13 @@ impl BoundFrontend for BoundConsole {
         self: Box<Self>,
         context: FrontendContext<'_>,
     ) -> Result<RunningFrontend, IdentityError> {
+        let (files, identity) = (Arc::clone(&self.files), Arc::clone(context.identity));
+        context.compare_files_with(Box::new(move |points| {
+            files.compare(points.map(|reply| PointAccess {
+                reply: Arc::new(reply),
+                identity: Arc::clone(&identity),
+            }))
+        }));
         let FrontendContext { identity, tasks, .. } = context;
         let [address, loopback] =
             [&self.listener, &self.loopback].map(|listener| listener.as_ref()?.local_addr().ok());

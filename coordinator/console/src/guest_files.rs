@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use outrider_api::files::FileResults;
+use outrider_api::files::{FileResults, FileVersion};
 use outrider_process::identity::Identity;
 use outrider_proto::rpc;
 
@@ -19,6 +19,16 @@ pub trait GuestFiles: Send + Sync + 'static {
         place: GuestPlace,
         selection: FileSelection,
     ) -> BoxFuture<'static, Result<FileResults, GuestFilesError>>;
+
+    /// The version of the file at a place; `None` if the point has no such file.
+    fn identify(
+        &self,
+        access: PointAccess,
+        place: GuestPlace,
+    ) -> BoxFuture<'static, Result<Option<FileVersion>, GuestFilesError>>;
+
+    /// What has become of the first point's files in the second; `None` if that cannot be told.
+    fn compare(&self, points: [PointAccess; 2]) -> BoxFuture<'static, Option<rpc::FileChanges>>;
 
     /// Writes a file, or a folder as a zip archive. If this fails after [`Download::begin`], what
     /// was written is incomplete.

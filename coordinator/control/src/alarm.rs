@@ -13,7 +13,7 @@ macro_rules! codes {
         pub enum AlarmCode { $($(#[$doc])* $name,)* }
 
         impl AlarmCode {
-            /// All codes. `docs/operations/alarms.md` explains each.
+            /// All codes. `docs/reference/alarms.md` explains each.
             pub const ALL: &'static [Self] = &[$(Self::$name,)*];
 
             pub fn as_str(self) -> &'static str {
@@ -115,6 +115,8 @@ codes! {
     ProofFailed = "proof-failed",
     /// The last successful test restore of a VM is older than twice the interval of its group.
     ProofLate = "proof-late",
+    /// A VM misses a recovery objective of its group.
+    ObjectiveMissed = "objective-missed",
     /// A part of a recovery point is lost on all storage nodes.
     PointDamaged = "point-damaged",
     /// A comparison with the source found a change that change tracking missed.
@@ -234,7 +236,7 @@ mod tests {
 
     #[test]
     fn the_manual_explains_each_alarm() {
-        let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/operations/alarms.md");
+        let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/alarms.md");
         let page = std::fs::read_to_string(page).expect("the page of alarms");
         let explained: BTreeSet<&str> = page
             .lines()
@@ -242,6 +244,6 @@ mod tests {
             .map(|(code, _)| code)
             .collect();
         let declared: BTreeSet<&str> = AlarmCode::ALL.iter().map(|code| code.as_str()).collect();
-        assert_eq!(explained, declared, "one row for each code in docs/operations/alarms.md");
+        assert_eq!(explained, declared, "one row for each code in docs/reference/alarms.md");
     }
 }

@@ -46,6 +46,9 @@ pub trait FabricKeys {
         target: TargetId,
         sealed: &SealedSecret,
     ) -> Option<rpc::TargetCredentials>;
+    /// Seals the groups, policies and receivers for off-site targets.
+    fn seal_settings(&self, state: &State) -> Option<rpc::SealedSettings>;
+
     /// Seals the entry with which a target lists a point.
     fn seal_point(&self, state: &State, point: &Point) -> Option<rpc::SealedPoint>;
     /// Opens the description in such an entry, if any keys of the fabric authenticate it.

@@ -32,7 +32,7 @@ use crate::settings::Settings;
 use crate::test_restores::TestRestoreController;
 use crate::time::Now;
 use crate::verification::{self, VerificationController};
-use crate::{admission, pruning};
+use crate::{admission, job_log, pruning};
 
 /// What a member knows only while it leads. None of it is replicated: agents and storage nodes attach
 /// to the next leader, and report everything again.
@@ -122,7 +122,8 @@ const RETENTION: &[Step] = &[
     },
     |c, cx| c.gc.advance(&c.sessions, &c.progress, cx),
     |c, _| c.gc.send_orders(&c.sessions),
-    |c, cx| c.offsite.record_outcomes(cx),
+    // In one step, so that the log sees each outcome, and has it before the caller that waits for it.
+    |c, cx| [c.log_jobs(cx), c.offsite.record_outcomes(cx)].concat(),
     |c, cx| c.offsite.assign(&c.sessions, cx),
     |c, cx| c.offsite.review_backlog(cx),
     |_, cx| offsite::run_schedules(cx),
@@ -191,6 +192,13 @@ impl Controllers {
             actions.extend(self.verification.send_orders(&self.sessions, cx.now));
         }
         actions
+    }
+
+    fn log_jobs(&mut self, cx: &Context<'_>) -> Vec<Action> {
+        let mut jobs = self.offsite.storage_jobs(cx);
+        jobs.extend(self.gc.observe_job(&self.sessions, cx));
+        jobs.extend(self.verification.observe_jobs(&self.sessions, cx));
+        job_log::record(jobs, self.progress.take_unsaved(cx.now), cx)
     }
 
     fn offsite_expiry(&self, cx: &Context<'_>) -> Expiry {

@@ -28,6 +28,7 @@ use std::time::Duration;
 use outrider_proto::ids::{GroupId, JobId, LayoutEpoch, LeaseEpoch};
 use outrider_proto::rpc::storage_down::What;
 use outrider_proto::rpc::{self, CollectionStep};
+use outrider_state::jobs::log::StorageJob;
 use outrider_state::jobs::{Job, Work};
 use outrider_state::points::imports::ImportChange;
 use outrider_state::{Change, State, levels};
@@ -72,6 +73,8 @@ pub(crate) struct GcController {
     /// When the last GC run ended. Initially, when the leader's term began.
     ended: Option<Duration>,
     last: Option<GcResult>,
+    /// The number of the GC run that the job log shows as running, and its entry.
+    job: Option<(u64, StorageJob)>,
     /// Since when a problem has held up GC runs, and the latest description of it.
     problem: Option<(Duration, String)>,
     /// No GC run starts before this time, so that recovery points can be removed.
@@ -86,6 +89,7 @@ type BackupAttempt = (JobId, LeaseEpoch);
 
 #[derive(Debug, Clone, Copy)]
 struct GcResult {
+    number: u64,
     at_ms: u64,
     freed_bytes: u64,
 }

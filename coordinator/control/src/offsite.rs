@@ -8,6 +8,7 @@
 mod alarms;
 mod backlog;
 mod findings;
+mod job_log;
 mod outcome;
 mod plan;
 mod status;
@@ -40,6 +41,8 @@ pub(crate) struct OffsiteController {
     probes: BTreeMap<JobId, (Duration, Option<rpc::TargetJobOutcome>)>,
     /// When the queues are next compared with what the policies ask for.
     next_review: Duration,
+    /// The fabric's settings, as of this entry of the audit log and this time.
+    sealed_settings: Option<(Option<u64>, Duration, rpc::SealedSettings)>,
 }
 
 /// The storage node that works on a target, and what it does there.
@@ -64,6 +67,8 @@ struct TargetWorker {
     damage_found: Option<Duration>,
     /// The damaged copies that the last maintenance was to rebuild.
     rebuilt: BTreeSet<PointId>,
+    /// The repository and the revision of the last backup of the settings.
+    saved_settings: Option<(String, String)>,
     /// Jobs have ended, and the state may not have their outcomes yet.
     is_recording: bool,
 }
@@ -71,6 +76,8 @@ struct TargetWorker {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum JobKind {
     Connect,
+    /// Stores the fabric's settings, and renews their lock.
+    Settings,
     Retrieval(PointId),
     /// A retrieval of a listed point that is damaged in the fabric.
     Repair(PointId),
@@ -216,6 +223,7 @@ impl TargetWorker {
             repair_pauses: BTreeMap::new(),
             damage_found: None,
             rebuilt: BTreeSet::new(),
+            saved_settings: None,
             is_recording: false,
         }
     }

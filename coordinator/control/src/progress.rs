@@ -1,17 +1,23 @@
-//! The progress of running jobs. It is not replicated: agents report it to each new leader.
+//! The progress of running jobs. Only their steps are replicated: agents report the rest to each new leader.
 
 mod timeline;
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use outrider_proto::ids::{JobId, LeaseEpoch};
 use outrider_state::State;
 use outrider_state::facts::RunStats;
+use outrider_state::jobs::log::JobStep;
 use timeline::Timelines;
-pub use timeline::{Timeline, TimelineStep, TransferSample};
+pub use timeline::{Timeline, TransferSample};
 
 use crate::action::Action;
 use crate::context::Context;
+use crate::time::Now;
+
+/// A change of leader loses the steps of at most this time.
+const SAVE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Progress of a running job.
 #[derive(Debug, Clone, Default)]
@@ -32,6 +38,7 @@ pub(crate) struct ProgressTracker {
     pub(crate) jobs: BTreeMap<JobId, JobProgress>,
     /// They outlast their jobs.
     pub(crate) timelines: Timelines,
+    last_saved: Duration,
 }
 
 impl ProgressTracker {
@@ -49,9 +56,19 @@ impl ProgressTracker {
         }
         let earlier = self.jobs.get(&job).and_then(|earlier| earlier.runs_since_ms);
         progress.runs_since_ms = earlier.or(progress.runs_from_point.then_some(cx.now.unix_ms));
+        self.timelines.resume(job, cx.state.job_log.steps(job));
         self.timelines.record(job, epoch, cx.now.unix_ms, &progress);
         self.jobs.insert(job, progress);
         vec![Action::ProgressChanged]
+    }
+
+    /// The logs that have grown since they were last taken.
+    pub(crate) fn take_unsaved(&mut self, now: Now) -> Vec<(JobId, Vec<JobStep>)> {
+        if now.since(self.last_saved) < SAVE_INTERVAL {
+            return Vec::new();
+        }
+        self.last_saved = now.monotonic;
+        self.timelines.take_unsaved()
     }
 
     pub(crate) fn drop_ended(&mut self, state: &State) {

@@ -9,6 +9,8 @@
 mod condition;
 pub mod flaws;
 mod judge;
+pub mod recovery;
+mod restored;
 #[cfg(test)]
 mod tests;
 
@@ -19,9 +21,13 @@ pub use condition::{Condition, Severity};
 use judge::ProtectionEvaluator;
 use outrider_proto::ids::{GroupId, VmKey};
 use outrider_state::State;
+use recovery::RecoveryStatus;
 
 use crate::alarm::AlarmCode;
 
+/// A recovery point that is farther in the future than this was taken by a wrong clock, so its age
+/// is unknown.
+const MAX_CLOCK_SKEW_MS: u64 = 2_000;
 /// Shortest and longest time that a run may take before its VM is late. Within these limits, it is
 /// half of the time to the next run.
 const MIN_GRACE_MS: u64 = 60_000;
@@ -34,6 +40,7 @@ pub struct Protection {
     pub group: Option<GroupId>,
     /// When the newest undamaged recovery point was taken, Unix milliseconds.
     pub newest_ms: Option<u64>,
+    pub recovery: RecoveryStatus,
     /// Why the VM is in this condition, as a clause that follows the VM's name. Empty for a
     /// VM that is protected.
     pub why: String,
@@ -77,11 +84,12 @@ impl Protection {
     }
 
     pub fn severity(&self) -> Severity {
-        self.condition.severity(self.alarm.is_some())
+        let least = if self.recovery.missed.is_empty() { Severity::Ok } else { Severity::Warning };
+        self.condition.severity(self.alarm.is_some()).max(least)
     }
 }
 
-/// The totals of a set of VMs. Clones need no backups and are not counted.
+/// The totals of a set of VMs. Those that need no backups are not counted.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct ProtectionSummary {
     pub vms: usize,
@@ -95,7 +103,7 @@ pub struct ProtectionSummary {
 impl ProtectionSummary {
     pub fn of<'p>(vms: impl IntoIterator<Item = &'p Protection>) -> Self {
         let mut summary = Self::default();
-        for vm in vms.into_iter().filter(|vm| vm.condition != Condition::Copy) {
+        for vm in vms.into_iter().filter(|vm| vm.condition.needs_backups()) {
             summary.vms += 1;
             summary.protected += usize::from(vm.condition == Condition::Protected);
             summary.without_point += usize::from(vm.newest_ms.is_none());

@@ -6,10 +6,22 @@ use outrider_state::pruning::PruneBatch;
 use crate::action::{Action, FollowUp, Scan};
 use crate::context::Context;
 
+const DAY_MS: u64 = 24 * 3_600_000;
+const MONTH_MS: u64 = 30 * DAY_MS;
+/// Jobs wait for the report on their month for so long at most.
+const MAX_REPORT_WAIT_MS: u64 = 4 * MONTH_MS;
+
 /// Searches for the next batch, unless jobs are kept forever.
 pub(crate) fn search(cx: &Context<'_>) -> Vec<Action> {
     let retention_ms = cx.settings.limits.keep_jobs_ms;
-    let before_ms = cx.now.unix_ms.saturating_sub(retention_ms);
+    let mut before_ms = cx.now.unix_ms.saturating_sub(retention_ms);
+    if retention_ms >= MONTH_MS {
+        // A month may have 31 days, or end during a downtime.
+        let reported_ms =
+            cx.state.reports.values().next_back().map_or(0, |report| report.created_ms);
+        let needed_ms = reported_ms.saturating_sub(DAY_MS);
+        before_ms = before_ms.min(needed_ms.max(cx.now.unix_ms.saturating_sub(MAX_REPORT_WAIT_MS)));
+    }
     Vec::from_iter((retention_ms > 0).then_some(Action::Scan(Scan::Outdated { before_ms })))
 }
 

@@ -292,6 +292,10 @@ impl IdSource for Fakes {
 }
 
 impl FabricKeys for Fakes {
+    fn seal_settings(&self, _: &State) -> Option<rpc::SealedSettings> {
+        None
+    }
+
     fn target_credentials(&self, _: TargetId, _: &SealedSecret) -> Option<rpc::TargetCredentials> {
         None
     }

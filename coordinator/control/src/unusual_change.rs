@@ -2,8 +2,11 @@
 //!
 //! Encrypted data neither compresses nor deduplicates, so the statistics of a backup show how much of
 //! it a guest may have written. What exceeds the VM's usual rate is summed up from backup to backup
-//! (a CUSUM chart), so that a slow rewrite passes the limit, too. `docs/operations/unusual-change.md`
-//! has the error rates; after a change of these constants, measure them again.
+//! (a CUSUM chart), so that a slow rewrite passes the limit, too. Before an alarm, and after a widespread
+//! change, the leader looks at what has become of the guest's old files.
+//!
+//! `docs/reference/unusual-change.md` has the error rates; after a change of these constants, measure
+//! them again.
 
 #[cfg(test)]
 mod evaluation;
@@ -11,6 +14,7 @@ mod evaluation;
 mod tests;
 
 use outrider_proto::ids::{DomainId, PointId, VmKey};
+use outrider_proto::rpc::FileChanges;
 use outrider_state::State;
 use outrider_state::facts::RunStats;
 use outrider_state::points::Point;
@@ -32,6 +36,10 @@ const PEAK_PERCENT: u64 = 150;
 /// A rise shrinks by this share of the VM's mean rate, and by [`MIN_DRAIN_PERMILLE`] of its data a day.
 const DRAIN_PERCENT: u64 = 150;
 const MIN_DRAIN_PERMILLE: u64 = 1;
+/// The files are compared if a backup has new data of this share of the VM's data, however it compresses.
+const WIDESPREAD_PERCENT: u64 = 10;
+/// A rise is an alarm if lost files account for this share of the limit. The rest is sampling error.
+const LOST_PERCENT: u64 = 50;
 /// Bounds the compression ratio that counts as usual. Where nothing compresses, only volume tells.
 const MAX_USUAL_RATIO: f64 = 0.75;
 
@@ -42,11 +50,18 @@ pub struct BackupFigures {
     pub taken_ms: u64,
     /// Whether it read all allocated data.
     pub is_full: bool,
+    /// What has happened to the files since the point that an earlier assessment has named.
+    pub files: Option<FileChanges>,
 }
 
 impl BackupFigures {
     fn of(point: &Point) -> Self {
-        Self { stats: point.stats, taken_ms: point.taken_ms, is_full: point.parent.is_none() }
+        Self {
+            stats: point.stats,
+            taken_ms: point.taken_ms,
+            is_full: point.parent.is_none(),
+            files: None,
+        }
     }
 
     /// The new data before compression, bytes. Chunks that were only compared count as read, too.
@@ -74,12 +89,14 @@ impl BackupFigures {
 }
 
 /// Assesses a backup of a VM that is about to be committed. It is stored in `domain`.
+///
+/// Also returns a point if a comparison with its files could change the result.
 pub fn assess(
     state: &State,
     vm: &VmKey,
     backup: &BackupFigures,
     domain: Option<DomainId>,
-) -> ChangeAssessment {
+) -> (ChangeAssessment, Option<PointId>) {
     let points = state.history(vm);
     let mut history = state.changes.histories.get(vm).cloned().unwrap_or_else(|| replay(&points));
     // The first backup in a dedup domain sends everything, so it does not show what has changed.
@@ -87,7 +104,7 @@ pub fn assess(
     let shares_chunks = |point: &&&Point| point.domain.or(first) == domain.or(first);
     let Some(previous) = points.last().filter(shares_chunks) else {
         learn(&mut history, backup);
-        return ChangeAssessment { history, passed_limit_bytes: None };
+        return (ChangeAssessment { history, passed_limit_bytes: None }, None);
     };
     // The point before the first suspicious backup must be one that can be restored.
     let before = points.iter().rfind(|point| state.is_good(point)).unwrap_or(previous);
@@ -115,11 +132,11 @@ fn advance(
     (before, previous_ms): (PointId, u64),
     backup: &BackupFigures,
     is_reported: bool,
-) -> ChangeAssessment {
-    let (day, bytes) = (backup.taken_ms / DAY_MS, backup.incompressible_bytes(&history));
+) -> (ChangeAssessment, Option<PointId>) {
+    let (day, mut bytes) = (backup.taken_ms / DAY_MS, backup.incompressible_bytes(&history));
     if is_reported {
         add_to_day(&mut history, day, bytes);
-        return ChangeAssessment { history, passed_limit_bytes: None };
+        return (ChangeAssessment { history, passed_limit_bytes: None }, None);
     }
     let new = ChangeRise { after: before, first_day: day, excess_bytes: 0 };
     // A rise that has outlasted the usual days of the history is the new normal.
@@ -143,13 +160,36 @@ fn advance(
         .max(scale(peak, PEAK_PERCENT, 100))
         .max(MIN_LIMIT_BYTES);
     rise.excess_bytes = rise.excess_bytes.saturating_add(bytes).saturating_sub(drained);
-    let is_unusual = rise.excess_bytes >= limit;
+    let mut is_unusual = rise.excess_bytes >= limit;
+    let is_widespread = backup.plain_bytes()
+        >= scale(history.data_bytes, WIDESPREAD_PERCENT, 100).max(MIN_LIMIT_BYTES);
+    let doubt = (is_unusual || is_widespread).then_some(rise.after);
+    if let Some(files) = backup.files {
+        let days = (day.saturating_sub(rise.first_day) + 1) * u64::from(!is_early);
+        let replaced = files
+            .replaced_bytes
+            .saturating_sub(daily_drain(usual, history.data_bytes).saturating_mul(days));
+        let lost = files.encrypted_bytes.saturating_add(replaced.min(rise.excess_bytes));
+        // What no file accounts for may lie on a volume that cannot be read.
+        let unexplained = rise.excess_bytes.saturating_sub(files.harmless_bytes);
+        let is_confirmed = is_unusual && lost >= scale(limit, LOST_PERCENT, 100);
+        is_unusual = is_confirmed || lost.max(unexplained) >= limit;
+        if is_unusual {
+            rise.excess_bytes = rise.excess_bytes.max(lost);
+            bytes = bytes.max(files.encrypted_bytes);
+        } else {
+            // Harmless data neither stays in the sum nor raises the limit.
+            let left = lost.max(unexplained);
+            bytes = bytes.saturating_sub(rise.excess_bytes.saturating_sub(left));
+            rise.excess_bytes = left;
+        }
+    }
     history.rise = (is_unusual || !is_early && rise.excess_bytes > 0).then_some(rise);
     add_to_day(&mut history, day, bytes);
     if history.rise.is_none() {
         learn(&mut history, backup);
     }
-    ChangeAssessment { history, passed_limit_bytes: is_unusual.then_some(limit) }
+    (ChangeAssessment { history, passed_limit_bytes: is_unusual.then_some(limit) }, doubt)
 }
 
 fn days_before<'h>(history: &'h ChangeHistory, rise: &ChangeRise) -> &'h [(u64, u64)] {

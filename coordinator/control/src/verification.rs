@@ -7,6 +7,8 @@ use std::time::Duration;
 use outrider_proto::ids::{JobId, PointId};
 use outrider_proto::rpc::storage_down::What;
 use outrider_proto::rpc::{self};
+use outrider_state::jobs::JobEnd;
+use outrider_state::jobs::log::{StorageJob, StorageJobKind};
 use outrider_state::{Change, State};
 
 use crate::action::{Action, Scan};
@@ -41,6 +43,8 @@ struct Verification {
     /// Name of the storage node. Empty: all nodes.
     node: String,
     last_polled: Duration,
+    /// Its entry in the job log, until it has ended.
+    job: Option<StorageJob>,
 }
 
 /// What was last sent to a storage node.
@@ -117,6 +121,15 @@ impl VerificationController {
         actions
     }
 
+    /// The running verifications for the job log, and once those that have just ended.
+    pub(crate) fn observe_jobs(
+        &mut self,
+        sessions: &SessionController,
+        cx: &Context<'_>,
+    ) -> Vec<StorageJob> {
+        self.verifications.iter_mut().filter_map(|one| one.observe_job(sessions, cx)).collect()
+    }
+
     /// Starts or continues the verification of one tree, or of everything, and returns its progress.
     /// A repeated call with the same id continues the verification, also at another leader.
     pub(crate) fn verify(
@@ -126,19 +139,72 @@ impl VerificationController {
         sessions: &SessionController,
         cx: &Context<'_>,
     ) -> Vec<rpc::NodeVerify> {
-        let nodes = cx.state.storage.layout.nodes.iter();
-        let nodes = nodes.filter(|name| node.is_empty() || *name == node);
-        let progress = nodes.map(|name| progress(&order.id, name, sessions)).collect();
+        let progress = progress_on(node, &order.id, sessions, cx.state);
         let last_polled = cx.now.monotonic;
         if let Some(running) = self.verifications.iter_mut().find(|v| v.order.id == order.id) {
             running.last_polled = last_polled;
         } else {
-            self.verifications.push(Verification { order, node: node.to_owned(), last_polled });
+            let point =
+                cx.state.points.values().find(|point| point.manifest.0[..] == order.manifest);
+            let job = Some(StorageJob {
+                node: node.to_owned(),
+                vm: point.map(|point| point.vm.clone()),
+                vm_name: point.map(|point| point.vm_name.clone()).unwrap_or_default(),
+                point: point.map(|point| point.id),
+                ..StorageJob::new(cx.ids.job(), StorageJobKind::Verification, cx.now.unix_ms)
+            });
+            self.verifications.push(Verification {
+                order,
+                node: node.to_owned(),
+                last_polled,
+                job,
+            });
             if self.verifications.len() > MAX_VERIFICATIONS {
                 self.verifications.remove(0);
             }
         }
         progress
+    }
+}
+
+impl Verification {
+    fn observe_job(
+        &mut self,
+        sessions: &SessionController,
+        cx: &Context<'_>,
+    ) -> Option<StorageJob> {
+        let point = self.job.as_ref()?.point.map(|id| id.to_string());
+        let nodes = progress_on(&self.node, &self.order.id, sessions, cx.state);
+        if nodes.iter().any(|node| ["waiting", "reading", "mending"].contains(&node.state.as_str()))
+        {
+            return self.job.clone();
+        }
+        let reports =
+            sessions.storage_nodes().filter_map(|node| node.status.as_ref()?.harm.as_ref());
+        let mut damaged = reports.flat_map(|report| &report.points).map(|point| &point.point_id);
+        let read = || nodes.iter().filter_map(|node| node.progress.as_ref());
+        let (end, message) = if damaged.any(|id| point.as_ref().is_none_or(|own| own == id)) {
+            (
+                JobEnd::Failed,
+                "recovery points are damaged; `outrider status` says what to do".to_owned(),
+            )
+        } else if let Some(rpc::NodeVerify { node, state, .. }) =
+            nodes.iter().find(|node| node.state != "done")
+        {
+            (
+                JobEnd::Failed,
+                format!(
+                    "storage node {node} is {state}, and was not read; verify again when it takes part"
+                ),
+            )
+        } else {
+            (
+                JobEnd::Completed,
+                format!("damaged replicas found: {}", read().map(|it| it.damaged).sum::<u64>()),
+            )
+        };
+        let job = StorageJob { bytes: read().map(|it| it.bytes).sum(), ..self.job.take()? };
+        Some(job.ended(end, message, cx.now.unix_ms))
     }
 }
 
@@ -180,6 +246,17 @@ pub(crate) fn catalogue(state: &State) -> rpc::Catalogue {
     let bytes =
         points.iter().flat_map(|point| point.id.to_bytes().into_iter().chain(point.manifest.0));
     rpc::Catalogue { points: bytes.collect() }
+}
+
+/// The progress on one storage node, or on all if `node` is empty.
+fn progress_on(
+    node: &str,
+    id: &str,
+    sessions: &SessionController,
+    state: &State,
+) -> Vec<rpc::NodeVerify> {
+    let nodes = state.storage.layout.nodes.iter().filter(|name| node.is_empty() || *name == node);
+    nodes.map(|name| progress(id, name, sessions)).collect()
 }
 
 fn progress(id: &str, node: &str, sessions: &SessionController) -> rpc::NodeVerify {

@@ -43,12 +43,13 @@ pub(crate) async fn run(leader: &Leader) {
 
 /// Only the leader's are meaningful.
 fn update_protection_gauges(leader: &Leader) {
-    let Metrics { protection, point_age, proof_age, targets, .. } = &leader.metrics;
+    let Metrics { protection, point_age, proof_age, targets, recovery, .. } = &leader.metrics;
     if leader.member().leads().is_none() {
         protection.clear();
         point_age.clear();
         proof_age.clear();
         targets.clear();
+        recovery.clear();
         return;
     }
     let overview = leader.refreshed_protection();
@@ -62,6 +63,7 @@ fn update_protection_gauges(leader: &Leader) {
     let now_ms = leader.now().unix_ms;
     leader.member().replica().read(|state| {
         targets.update(state, now_ms);
+        recovery.update(state, &overview);
         let oldest = [
             (point_age, overview.oldest_by_group()),
             (proof_age, due::oldest_by_group(state, &overview)),

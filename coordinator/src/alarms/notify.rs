@@ -10,12 +10,14 @@
 //! | `receiver` | the receivers: each mail address and each webhook |
 //! | `stored` | receivers that are set through the API: their secrets and checks |
 //! | `restores` | reports restores that have ended, and attaches boot screenshots |
+//! | `monthly` | sends the report on each month |
 //! | `payload` | the JSON that webhooks receive |
 //! | `mail`, `webhook` | deliver the notifications |
 
 #[cfg(test)]
 mod failures;
 mod mail;
+mod monthly;
 mod news;
 mod payload;
 pub(crate) mod receiver;
@@ -183,6 +185,7 @@ impl Notifier {
         self.send(line).await;
         self.report(line).await;
         self.report_restores(line).await;
+        self.send_monthly_report(line).await;
     }
 
     /// Sends the regular report if it is due. The state records when it was sent last.

@@ -11,6 +11,7 @@ pub mod points;
 mod refusals;
 mod restores;
 mod retention;
+mod settings;
 mod status;
 mod storage;
 mod targets;
@@ -21,6 +22,7 @@ use std::sync::Arc;
 
 use access::join_tokens;
 use inventory::{orphans, vm_settings};
+pub use jobs::list::JobFilter;
 use names::NameError;
 use outrider_control::wire;
 use outrider_process::identity::PeerName;
@@ -38,12 +40,16 @@ use outrider_state::{Change, Outcome, State, levels};
 use refusals::named;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
-pub use view::job as job_view;
-pub(crate) use view::point as point_view;
+pub use view::{host_features, job as job_view};
+pub(crate) use view::{point as point_view, policy as policy_view};
 
+pub(crate) use self::points::read_access::read_access;
 use super::{departures, guard, members};
 use crate::access::actor::{noted, scope};
 use crate::leader::Leader;
+
+/// Default number of jobs in a list.
+const DEFAULT_LISTED_JOBS: usize = 100;
 
 /// The group of this name or id.
 pub(crate) fn group_named(state: &State, name: &str) -> Result<GroupId, Status> {
@@ -333,20 +339,31 @@ impl Operator for OperatorService {
         self.enter(&request).await?;
         let r = request.into_inner();
         if !r.job_id.is_empty() {
-            let jobs = vec![self.job(self.job_id(&r.job_id)?)?];
+            let jobs = vec![self.logged_job(self.job_id(&r.job_id)?)?];
             return Ok(Response::new(rpc::ListJobsReply { jobs, ..Default::default() }));
         }
-        let outlook = self.leader.outlook();
-        let reply = self.read_copy(|state| {
-            let vm = if r.vm.is_empty() { None } else { Some(names::vm(state, &r.vm)?) };
-            let pruned = state.jobs.pruned();
-            Ok(rpc::ListJobsReply {
-                jobs: view::jobs(state, &outlook, vm.as_ref(), &r.state, r.limit),
+        self.read_copy(|state| {
+            let vms = (!r.vm.is_empty())
+                .then(|| names::vm(state, &r.vm))
+                .transpose()
+                .map_err(named)?
+                .map(|vm| [vm].into());
+            let filter = JobFilter {
+                vms,
+                state: r.state,
+                kind: r.job_type,
+                hosts_only: !r.with_storage_jobs,
+                ..JobFilter::default()
+            };
+            let limit = if r.limit == 0 { DEFAULT_LISTED_JOBS } else { r.limit as usize };
+            let (jobs, pruned) =
+                (filter.select(&self.leader, state)?.take(limit).collect(), state.jobs.pruned());
+            Ok(Response::new(rpc::ListJobsReply {
+                jobs,
                 removed: pruned.jobs,
                 removed_until_unix_ms: pruned.ended_until_ms,
-            })
-        });
-        Ok(Response::new(reply.map_err(named)?))
+            }))
+        })
     }
 
     async fn watch_jobs(

@@ -29,6 +29,8 @@ pub struct AlertsConfig {
     pub restores: bool,
     /// Whether the end of each test restore is reported, too.
     pub test_restores: bool,
+    /// Whether the report on each month is sent when it has ended.
+    pub monthly_report: bool,
     /// Mail settings. Without them no mail is sent.
     pub mail: Option<MailConfig>,
     /// HTTP endpoints that receive notifications.
@@ -45,6 +47,7 @@ impl Default for AlertsConfig {
             zone: "UTC".to_owned(),
             restores: false,
             test_restores: false,
+            monthly_report: false,
             mail: None,
             webhooks: Vec::new(),
         }

@@ -235,6 +235,10 @@ impl FabricKeys for KeyRing {
         serde_json::from_slice::<TargetCredentials>(plain.expose()).ok().map(Into::into)
     }
 
+    fn seal_settings(&self, state: &State) -> Option<rpc::SealedSettings> {
+        Some(crate::settings::seal(state, &active(&self.kek, state.keys.as_ref()).ok()?))
+    }
+
     fn seal_point(&self, state: &State, point: &Point) -> Option<rpc::SealedPoint> {
         let described = rpc::Point { copies: Vec::new(), ..point_view(state, point) };
         let description =

@@ -26,6 +26,8 @@ const KEYS_TIMEOUT: Duration = Duration::from_secs(10);
 pub struct JobOutlook {
     pub live: LeaderFacts,
     pub progress: BTreeMap<JobId, JobProgress>,
+    /// Of the running jobs on off-site targets.
+    pub transferred_bytes: BTreeMap<JobId, u64>,
     pub limits: JobLimits,
     pub now_ms: u64,
 }
@@ -60,13 +62,20 @@ impl Leader {
     /// What only the leader knows of jobs. Like all of these, it must not be called while the state is
     /// being read.
     pub fn outlook(&self) -> JobOutlook {
-        let (live, progress) = self.ask(|c, cx| (c.live(cx), c.progress().clone()));
-        JobOutlook { live, progress, limits: self.settings.limits, now_ms: self.now().unix_ms }
+        let (live, progress, transferred_bytes) =
+            self.ask(|c, cx| (c.live(cx), c.progress().clone(), c.transferred_bytes(cx)));
+        JobOutlook {
+            live,
+            progress,
+            transferred_bytes,
+            limits: self.settings.limits,
+            now_ms: self.now().unix_ms,
+        }
     }
 
-    /// The steps and transfers that a job has reported to this leader.
+    /// The steps of a job, and the transfers that it has reported to this leader.
     pub fn timeline(&self, job: JobId) -> Timeline {
-        self.ask(|c, _| c.timeline(job))
+        self.ask(|c, cx| c.timeline(job, cx))
     }
 
     /// Notifies when the progress of any job changes.

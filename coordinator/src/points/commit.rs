@@ -3,6 +3,7 @@
 //! keep any of its data.
 
 use std::sync::Arc;
+use std::task::Poll;
 
 use outrider_control::receipts::{
     CommitEvidence, JobClaims, MissingReceipts, WindowClaim, fold as fold_claims, verify,
@@ -62,6 +63,7 @@ pub(crate) async fn commit(
         rpc::CommitOutcome::Committed => "committed",
         rpc::CommitOutcome::Superseded => "superseded",
         rpc::CommitOutcome::ReceiptsLacking => "receipts lacking",
+        rpc::CommitOutcome::ComparingFiles => return Ok(reply),
         rpc::CommitOutcome::Unspecified => "unspecified",
     };
     leader.metrics.commits.get_or_create(&OutcomeLabel { outcome }).inc();
@@ -89,7 +91,17 @@ async fn decide(
     if replica.read(|state| state.members.level < levels::GUARDIANS) {
         proposal.guardians = None;
     }
-    proposal.change = replica.read(|state| assess_change(state, &proposal));
+    let mut assessed = replica.read(|state| assess_change(state, &proposal, None));
+    if let Some((_, Some(earlier))) = assessed
+        && request.awaits_comparison
+    {
+        let Poll::Ready(files) = super::file_changes::poll(leader, earlier, &proposal).await else {
+            let outcome = rpc::CommitOutcome::ComparingFiles.into();
+            return Ok(rpc::CommitReply { outcome, ..Default::default() });
+        };
+        assessed = replica.read(|state| assess_change(state, &proposal, files));
+    }
+    proposal.change = assessed.map(|(change, _)| change);
     let is_unusual = proposal.change.as_ref().is_some_and(|c| c.passed_limit_bytes.is_some());
     let evidence = Arc::new(CommitEvidence {
         claims: claims(leader, job, &request.windows)?,
@@ -129,11 +141,15 @@ async fn decide(
 }
 
 /// Compares a backup with its VM's history. `None` while members of older releases would ignore it.
-fn assess_change(state: &State, proposal: &CommitProposal) -> Option<ChangeAssessment> {
+fn assess_change(
+    state: &State,
+    proposal: &CommitProposal,
+    files: Option<rpc::FileChanges>,
+) -> Option<(ChangeAssessment, Option<PointId>)> {
     let job =
         state.jobs.get(proposal.job).filter(|_| state.members.level >= levels::UNUSUAL_CHANGE)?;
     let CommitProposal { stats, taken_ms, parent, .. } = *proposal;
-    let backup = BackupFigures { stats, taken_ms, is_full: parent.is_none() };
+    let backup = BackupFigures { stats, taken_ms, is_full: parent.is_none(), files };
     Some(unusual_change::assess(state, &job.vm, &backup, job.domain))
 }
 

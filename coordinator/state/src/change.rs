@@ -26,6 +26,7 @@ use crate::inventory::hosts::HostAttachment;
 use crate::inventory::stuck::StuckConditions;
 use crate::inventory::vms::VmReport;
 use crate::jobs::cleanup::{CleanupStep, NewCleanupTask};
+use crate::jobs::log::JobLogUpdate;
 use crate::jobs::takeover::TakeoverOffer;
 use crate::jobs::{AttemptReport, NewJob};
 use crate::offsite::{OffsiteChange, OffsiteRefusal};
@@ -33,6 +34,7 @@ use crate::points::CommitProposal;
 use crate::points::imports::ImportChange;
 use crate::points::verification::{VerificationLevel, VerificationResult};
 use crate::pruning::PruneBatch;
+use crate::reports::MonthlyReport;
 use crate::retention::RetentionChange;
 use crate::storage::NewLayout;
 use crate::storage::desired_layout::{LayoutChange, LayoutRefusal};
@@ -173,6 +175,10 @@ pub enum Change {
     Layout(Box<LayoutChange>),
     /// Removes old entries.
     Prune(Box<PruneBatch>),
+    /// Adds to the job log.
+    LogJobs(Box<JobLogUpdate>),
+    /// Keeps the report on a month.
+    SaveReport { month: u32, report: MonthlyReport },
     /// Returns lost points, or confirms a recovery.
     Recovery(Box<RecoveryChange>),
     /// Numbers the state backup that this leader is about to write.

@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use change::{MemberFilters, PauseRecord};
 use outrider_proto::ids::{DomainId, GroupId, VmKey};
+use outrider_settings::objectives::RecoveryObjectives;
 use outrider_settings::policy::BackupOptions;
 use patterns::VmProperties;
 use roster::MembershipIndex;
@@ -69,6 +70,8 @@ pub struct Group {
     /// milliseconds.
     #[serde(default, with = "crate::pairs", skip_serializing_if = "BTreeMap::is_empty")]
     pub dropouts: BTreeMap<VmKey, u64>,
+    #[serde(default, skip_serializing_if = "RecoveryObjectives::is_empty")]
+    pub objectives: RecoveryObjectives,
 }
 
 impl Group {
@@ -92,7 +95,18 @@ impl Group {
             own_policies: BTreeMap::new(),
             domain: None,
             dropouts: BTreeMap::new(),
+            objectives: RecoveryObjectives::default(),
         }
+    }
+
+    /// The rules of its calendar, or its interval as a rule. Empty if it runs only on request.
+    pub fn schedule_rules(&self) -> Vec<String> {
+        let interval =
+            |ms: u64| (ms > 0).then(|| format!("every {}", outrider_settings::value::period(ms)));
+        self.schedule.as_ref().map_or_else(
+            || Vec::from_iter(interval(self.policy.every_ms)),
+            |schedule| schedule.rules.clone(),
+        )
     }
 
     /// IANA name of the time zone in which the days of the group begin. Empty: UTC.

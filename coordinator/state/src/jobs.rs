@@ -6,6 +6,7 @@
 
 pub mod cleanup;
 mod hooks;
+pub mod log;
 pub mod queue;
 mod register;
 mod restore;
@@ -82,6 +83,9 @@ pub struct Job {
     pub failures: u32,
     /// The point that this job committed. Once set, it never changes.
     pub committed: Option<PointId>,
+    /// That point lacks a disk, or restores as disks only. Reports ask after it has expired.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_incomplete: bool,
     pub data_safe: bool,
     pub host_clean: bool,
     pub error_code: String,

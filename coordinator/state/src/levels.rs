@@ -15,7 +15,9 @@ use outrider_settings::role::UserRole;
 
 use crate::Change;
 use crate::access::users::UserChange;
+use crate::coordinators::notifications::AlertChange;
 use crate::groups::BackupPolicy;
+use crate::groups::change::GroupChange;
 use crate::jobs::{Restore, RestoreKind, Work};
 use crate::offsite::{CopyUpdate, TargetChange};
 use crate::retention::RetentionChange;
@@ -101,6 +103,14 @@ pub const LOST_POINTS: u32 = 9;
 pub const TARGET_FINDINGS: u32 = 10;
 /// Since this level, the state records misdated points, and the running time of delays.
 pub const DATES: u32 = 10;
+/// Since this level, the state has the job log.
+pub const JOB_LOG: u32 = 10;
+/// Since this level, the report on each month is kept.
+pub const REPORTS: u32 = 10;
+/// Since this level, groups have recovery objectives.
+const OBJECTIVES: u32 = 10;
+/// Since this level, the state records which ways to restore a host offers.
+pub const HOST_FEATURES: u32 = 10;
 /// Since this level, single VMs can be paused.
 const VM_PAUSES: u32 = 9;
 /// Since this level, hosts and groups have bandwidth limits.
@@ -198,7 +208,9 @@ pub fn level_of(change: &Change) -> u32 {
             _ => 2,
         },
         Change::Audited(act) => act.change.as_deref().map_or(AUDITED, level_of).max(AUDITED),
-        Change::Group(_) => GROUPS,
+        Change::Group(change) => of_group_change(change).max(GROUPS),
+        Change::LogJobs(_) => JOB_LOG,
+        Change::SaveReport { .. } => REPORTS,
         Change::ForgetVm { .. } => FORGETTING,
         Change::Retention(change) => match &**change {
             RetentionChange::Ask { .. } | RetentionChange::Settle { .. } => APPROVALS,
@@ -232,7 +244,14 @@ pub fn level_of(change: &Change) -> u32 {
         Change::StorageDisk { .. } => DISKS,
         Change::Damage { .. } => DAMAGE,
         Change::AlertSent(_) => ALERTS,
-        Change::Alerts(_) => RECEIVERS,
+        Change::Alerts(change) => match &**change {
+            AlertChange::SetReceiver { receiver, .. }
+                if receiver.settings.delivery.monthly_report =>
+            {
+                REPORTS
+            }
+            _ => RECEIVERS,
+        },
         Change::ConfirmRecoveryKit { .. } => FIRST_RUN,
         Change::Revocation(_) | Change::Distrust(_) => REVOCATION,
         Change::ReleaseTracking { .. } => PLACES,
@@ -259,6 +278,19 @@ fn of_restore(restore: &Restore) -> u32 {
         RestoreKind::Test(_) => TEST_RESTORES,
         RestoreKind::Vm | RestoreKind::Instant if waits_for_port => PORTS,
         RestoreKind::Vm | RestoreKind::Instant => 0,
+    }
+}
+
+fn of_group_change(change: &GroupChange) -> u32 {
+    match change {
+        GroupChange::Create { group, .. } if !group.objectives.is_empty() => OBJECTIVES,
+        GroupChange::Edit { edit, .. } if edit.objectives.is_some() => OBJECTIVES,
+        GroupChange::Create { group, .. } => of_policy(&group.policy),
+        GroupChange::Edit { edit, .. } => {
+            let own = edit.own_policy.iter().flat_map(|(_, policy)| policy);
+            edit.policy.iter().chain(own).map(of_policy).max().unwrap_or(0)
+        }
+        GroupChange::Delete { .. } => 0,
     }
 }
 

@@ -38,6 +38,7 @@ mod pairs;
 pub mod parsing;
 pub mod points;
 pub mod pruning;
+pub mod reports;
 pub mod retention;
 pub mod storage;
 #[cfg(any(test, feature = "testing"))]
@@ -70,6 +71,7 @@ use crate::inventory::stuck::StuckConditions;
 use crate::inventory::vms::Vm;
 use crate::jobs::Jobs;
 use crate::jobs::cleanup::{CleanupTask, FailedCleanups};
+use crate::jobs::log::JobLog;
 use crate::jobs::statistics::VmStatistics;
 use crate::offsite::OffsiteState;
 use crate::points::bindings::IncrementalBase;
@@ -80,6 +82,7 @@ use crate::points::imports::OpenImport;
 use crate::points::test_restores::TestRestoreRecord;
 use crate::points::unusual_change::VmChanges;
 use crate::points::verification::Verifications;
+use crate::reports::MonthlyReport;
 use crate::retention::RetentionState;
 use crate::storage::StorageState;
 
@@ -130,6 +133,12 @@ pub struct State {
     pub groups: BTreeMap<GroupId, Group>,
     /// Jobs with their attempts and leases.
     pub jobs: Jobs,
+    /// The steps of those jobs, and the jobs of storage nodes.
+    #[serde(skip_serializing_if = "JobLog::is_empty")]
+    pub job_log: JobLog,
+    /// By [`jobs::statistics::month_of`].
+    #[serde(skip_serializing_if = "OrdMap::is_empty")]
+    pub reports: OrdMap<u32, MonthlyReport>,
     /// Sums of the backups whose jobs were removed.
     #[serde(with = "crate::pairs", skip_serializing_if = "OrdMap::is_empty")]
     #[serde(rename = "tallies")]
@@ -302,6 +311,8 @@ impl State {
             Change::StorageDisk { node, event } => self.change_disk(node, event),
             Change::SetLayout(layout) => self.set_layout(*layout),
             Change::Layout(change) => self.change_layout(*change),
+            Change::LogJobs(update) => self.job_log.update(*update),
+            Change::SaveReport { month, report } => self.save_report(month, report),
             Change::Prune(prune) => self.prune(*prune),
             Change::Recovery(change) => self.change_recovery(*change),
             Change::BeginStateBackup { writer } => self.state_backups.begin(writer, now),

@@ -23,7 +23,7 @@ use crate::facts::{BackupKind, Consistency, DiskInfo, RunStats};
 use crate::inventory::guardians::GuardianReport;
 use crate::jobs::Work;
 use crate::points::verification::VerificationLevel;
-use crate::{Outcome, Refusal, State};
+use crate::{Outcome, Refusal, State, levels};
 
 /// A complete, restorable state of a VM.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -68,7 +68,22 @@ pub struct Point {
     pub excluded_disks: Vec<DiskInfo>,
 }
 
+/// Agents of version 0.1.0 report firmware flash as an omitted disk, with this cause.
+const FIRMWARE: &str = "it is the firmware's memory and not a disk";
+
 impl Point {
+    /// Whether it has all disks of its VM, and a VM can be created from it.
+    pub fn is_complete(&self) -> bool {
+        self.disks_only().is_none() && self.missing_disks().is_empty()
+    }
+
+    /// The omitted disks that hold data of the guest.
+    pub fn missing_disks(&self) -> Vec<OmittedDisk> {
+        let mut disks = self.omitted_disks();
+        disks.retain(|disk| !disk.message.contains(FIRMWARE));
+        disks
+    }
+
     /// Why no VM can be created from the point, so that only its disks can be restored.
     pub fn disks_only(&self) -> Option<&str> {
         model::disks_only(&self.disks_only, &self.reasons)
@@ -205,6 +220,7 @@ impl State {
         if let Some(report) = p.guardians {
             self.guardians.note(&point.vm, report);
         }
+        let is_incomplete = !point.is_complete() && self.members.level >= levels::REPORTS;
         let vm = point.vm.clone();
         self.points.insert(point.id, point);
         self.lock_new_point(p.point, &vm, now);
@@ -213,6 +229,7 @@ impl State {
         self.hold_missing_disks(&vm, p.point, now);
         if let Some(job) = self.jobs.get_mut(p.job) {
             job.committed = Some(p.point);
+            job.is_incomplete = is_incomplete;
             job.data_safe = true;
             job.stats = stats;
         }

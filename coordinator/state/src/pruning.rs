@@ -90,6 +90,7 @@ impl State {
             }
         }
         self.drop_unused_statistics();
+        self.job_log.prune(self.jobs.pruned().ended_until_ms);
         Outcome::Done
     }
 

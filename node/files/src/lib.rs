@@ -12,6 +12,7 @@
 //! | [`listing`] | the entries of a directory with their properties |
 //! | [`content`] | a file's bytes in order, with read-ahead and holes |
 //! | [`walk`] | everything below a directory, even if the guest damaged it |
+//! | [`versions`], [`changes`] | how one file, or a sample of all, differs between points |
 //! | [`mod@transfer`] | copies files and folders to a [`transfer::Target`] |
 //! | [`folder`], [`archive`] | the targets: a local folder; a tar or zip stream |
 //! | [`names`] | maps a guest's file names to names that the target allows |
@@ -22,6 +23,7 @@
 
 pub mod archive;
 mod cache;
+pub mod changes;
 mod chunks;
 pub mod content;
 pub mod error;
@@ -39,6 +41,7 @@ mod system;
 mod system;
 mod times;
 pub mod transfer;
+pub mod versions;
 pub mod volumes;
 pub mod walk;
 

@@ -12,8 +12,8 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use outrider_hypervisor::{
-    FailoverCluster, HostFacts, HostInventory, HypervisorError, Inventory, InventoryEvent,
-    VmSearchResult, VmState,
+    FailoverCluster, HostFacts, HostInventory, Hypervisor, HypervisorError, Inventory,
+    InventoryEvent, VmSearchResult, VmState,
 };
 use outrider_process::net::network::Subnet;
 use outrider_proto::ids::VmGuid;
@@ -35,6 +35,7 @@ impl HostInventory for HyperV {
             shared_storage: true,
             restores: vec![self.name().into()],
             stable_disk_ids: true,
+            features: self.features(),
         }
     }
 

@@ -5,6 +5,8 @@
 //! right before each call to the hypervisor, retries included. A stale agent that wakes up in the
 //! middle of a back-off therefore changes nothing.
 
+use outrider_proto::model::HostFeature;
+
 mod attachment;
 mod backup;
 mod boot;
@@ -112,5 +114,16 @@ pub trait Hypervisor: HostInventory + BackupSource + RestoreTarget {
     /// Reads the cluster database.
     fn cluster(&self) -> Option<&dyn FailoverCluster> {
         None
+    }
+
+    /// The names of the features that follow from the accessors above, for the capabilities.
+    fn features(&self) -> Vec<String> {
+        let offered = HostFeature::ALL.into_iter().filter(|feature| match feature {
+            HostFeature::DiskAttachment => self.disk_attachment().is_some(),
+            HostFeature::GuestFileCopy => self.guest_file_copy().is_some(),
+            HostFeature::CheckpointTrees => self.checkpoint_trees().is_some(),
+            HostFeature::ClusterRoles => self.cluster().is_some(),
+        });
+        offered.map(|feature| feature.as_str().to_owned()).collect()
     }
 }

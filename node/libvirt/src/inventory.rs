@@ -13,8 +13,8 @@ use outrider_hypervisor::facts::{
 use outrider_hypervisor::history::ImageFile;
 use outrider_hypervisor::orphans::VmArtifacts;
 use outrider_hypervisor::{
-    BackendError, HostFacts, HostInventory, HypervisorError, Inventory, InventoryEvent, PowerState,
-    ReplicaRole, VmDisk, VmImages, VmOperation, VmState, VmSummary,
+    BackendError, HostFacts, HostInventory, Hypervisor, HypervisorError, Inventory, InventoryEvent,
+    PowerState, ReplicaRole, VmDisk, VmImages, VmOperation, VmState, VmSummary,
 };
 use outrider_proto::ids::VmGuid;
 use outrider_proto::manifest::Switch;
@@ -304,6 +304,7 @@ impl HostInventory for Libvirt {
             shared_storage: false,
             restores,
             stable_disk_ids: false,
+            features: self.features(),
         }
     }
 

@@ -87,6 +87,7 @@ pub(super) async fn run(
                 })
                 .collect(),
             guardians: Some(capture::guardians::report(&manifest.machine, &manifest.guardian_keys)),
+            awaits_comparison: true,
             kind: captured.start.kind,
             taken_unix_ms: captured.start.taken_unix_ms,
             checkpoint_id: open.checkpoint.id.to_string(),
@@ -103,14 +104,16 @@ pub(super) async fn run(
                 .collect(),
             parent_point_id: captured.start.parent.map(|(p, _)| p.to_string()).unwrap_or_default(),
         };
-        let reply = context.coordinator.commit(request).await?;
+        let reply = send(context, request).await?;
         match reply.outcome() {
             CommitOutcome::Committed => {
                 let CaptureResult { journal, .. } = captured;
                 return Ok(CommittedPoint { point, manifest_id, manifest, journal });
             }
             CommitOutcome::Superseded => return Err(JobError::Superseded { reason: reply.reason }),
-            CommitOutcome::ReceiptsLacking | CommitOutcome::Unspecified => {
+            CommitOutcome::ReceiptsLacking
+            | CommitOutcome::ComparingFiles
+            | CommitOutcome::Unspecified => {
                 let pgs: Vec<PgId> = reply
                     .lacking_pgs
                     .iter()
@@ -140,6 +143,21 @@ pub(super) async fn run(
         }
     }
     Err(JobError::ReceiptsMissing { rounds: MAX_RESEND_ROUNDS, reason: lacking })
+}
+
+/// The leader delays each answer while it compares files, and bounds that time.
+async fn send(
+    context: &JobContext,
+    request: rpc::CommitRequest,
+) -> Result<rpc::CommitReply, JobError> {
+    loop {
+        let reply = context.coordinator.commit(request.clone()).await?;
+        if reply.outcome() != CommitOutcome::ComparingFiles {
+            return Ok(reply);
+        }
+        context.lease.check()?;
+        context.phase("comparing files");
+    }
 }
 
 fn manifest(

@@ -64,7 +64,13 @@ impl<'a> RestoreInputs<'a> {
     /// Refuses options that this host does not support. Returns warnings.
     pub(super) fn check_options(self, facts: &HostFacts) -> Result<Vec<String>, JobError> {
         let Self { hypervisor, manifest, work, .. } = self;
-        let warnings = plan::check(manifest, work, facts, self.host)?;
+        let mut warnings = plan::check(manifest, work, facts, self.host)?;
+        if work.highly_available && self.hypervisor.cluster().is_none() {
+            warnings.push(format!(
+                "host {} has no failover cluster, so the VM is not made a cluster role",
+                self.host
+            ));
+        }
         boot::check_supported(hypervisor.as_ref(), work)?;
         instant_recovery::check_supported(hypervisor.as_ref(), manifest, work)?;
         if self.restores_checkpoints() && hypervisor.checkpoint_trees().is_none() {

@@ -144,3 +144,44 @@ pub struct AlternateStream {
     pub name: String,
     pub size_bytes: u64,
 }
+
+#[derive(Debug, Default, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct FileVersionQuery {
+    pub vm: String,
+    pub path: String,
+    /// From 1.
+    pub disk: Option<usize>,
+    pub volume: Option<String>,
+    /// The newest recovery point to read: `next_point_id` of the last answer.
+    pub point: String,
+}
+
+/// One path in the recovery points of a VM.
+#[derive(Debug, Clone, Serialize, ToSchema)]
+pub struct FileHistory {
+    /// Newest first.
+    pub points: Vec<FileInPoint>,
+    /// The newest of the points that were not read.
+    pub next_point_id: Option<String>,
+}
+
+#[derive(Debug, Clone, Serialize, ToSchema)]
+pub struct FileInPoint {
+    pub point_id: String,
+    pub taken_unix_ms: u64,
+    /// Null if the point has no such file, or with an `error`.
+    pub file: Option<FileVersion>,
+    /// Why it is not known what the point has.
+    pub error: Option<String>,
+}
+
+#[derive(Debug, Clone, Serialize, ToSchema)]
+pub struct FileVersion {
+    /// Equal in points with the same version.
+    pub fingerprint: String,
+    /// Whether that is the BLAKE3 hash of the content. Larger files are compared by size and time.
+    pub is_hashed: bool,
+    pub size_bytes: u64,
+    pub modified: Option<String>,
+}

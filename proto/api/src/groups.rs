@@ -1,6 +1,7 @@
 //! Protection groups. Their settings are in `outrider_settings`.
 
 use outrider_proto::rpc;
+use outrider_settings::objectives::RecoveryObjectives;
 use outrider_settings::policy::BackupPolicy;
 use outrider_settings::retention::RetentionRule;
 use serde::{Deserialize, Serialize};
@@ -40,6 +41,7 @@ view! {
         own_policies: Vec<VmPolicy>,
         lock_for_ms: u64,
         own_keys: bool,
+        objectives: RecoveryObjectives = RecoveryObjectives::default().with(group.objectives),
     }
 }
 

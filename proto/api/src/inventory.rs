@@ -8,6 +8,7 @@ use crate::copy_loss::CopyLoss;
 use crate::general::ListFilters;
 use crate::jobs::Job;
 use crate::points::{Disk, RecoveryPoint};
+use crate::recovery::RecoveryStatus;
 use crate::retention::RetentionEffect;
 use crate::verification::TestRestoreResult;
 use crate::view::view;
@@ -37,7 +38,7 @@ view! {
         duplicate: bool,
         /// `ok`, `info`, `warning` or `critical`.
         condition_severity: String,
-        /// Whether it is protected; `docs/guides/groups.md` lists the conditions.
+        /// Whether it is protected; `docs/reference/status.md` lists the conditions.
         condition: String,
         condition_why: String,
         /// What to do.
@@ -60,6 +61,7 @@ view! {
         paused_unix_ms: u64,
         /// Null if there is none, or an operator has cleared it.
         unusual_change: Option<UnusualChange>,
+        recovery: Option<RecoveryStatus>,
     }
 }
 
@@ -136,6 +138,8 @@ pub struct VmDetails {
     pub points: Vec<RecoveryPoint>,
     /// The one that a restore takes by default.
     pub latest_point_id: Option<String>,
+    /// Those of the host that has it.
+    pub host_features: Vec<String>,
     pub jobs: Vec<Job>,
 }
 
@@ -246,6 +250,8 @@ view! {
         restore_limit: u64,
         /// Jobs at a time; 0: `limits.jobs_per_host` of the coordinators applies.
         job_limit: u32,
+        /// What its hypervisor offers: `disk_attachment`, `guest_file_copy`, `checkpoint_trees`, `cluster_roles`, `disk_exclusion`.
+        features: Vec<String>,
     }
 }
 

@@ -11,13 +11,14 @@ use crate::view::view;
 use crate::{list, text};
 
 view! {
-    /// A backup, restore or cleanup, with its attempts, progress and results.
+    /// A job of a host or of storage nodes, with its attempts, progress and results.
     Job from |job: rpc::Job| {
         job_id: String,
-        /// `backup`, `cleanup`, `restore`, `instant_recovery`, `test_restore`, `file_restore` or `disk_restore`.
+        /// `backup`, `cleanup`, `restore`, `instant_recovery`, `test_restore`, `file_restore` or `disk_restore`. Of storage
+        /// nodes: `copy`, `retrieval`, `verification`, `maintenance` or `garbage_collection`.
         #[serde(rename = "type")]
         job_type: &'static str = text::job_type(job.job_type()),
-        /// `backup`, `cleanup`, or `restore` for all other types.
+        /// As `type`, but `restore` for all types of restore.
         kind: String,
         /// As requested.
         backup_kind: &'static str = text::backup_kind(job.backup_kind()),
@@ -53,12 +54,15 @@ view! {
         /// As carried out.
         point_kind: &'static str = text::backup_kind(job.point_kind()),
         reasons: Vec<String>,
-        /// Of the restored VM.
+        /// Of the restored VM, or of the off-site target.
         target_name: String,
         instant: bool,
         /// An instant recovery has started the VM, and its disks are not hydrated yet.
         runs_from_point: bool = job.is_running_from_point(),
         omitted_disks: Vec<OmittedDisk> = list(&job.omitted_disks()),
+        /// Its log, if this job alone was asked for.
+        #[serde(skip_serializing_if = "Vec::is_empty")]
+        steps: Vec<JobStep>,
     }
 }
 
@@ -72,7 +76,7 @@ fn adopted_bytes(job: &rpc::Job) -> u64 {
     }
 }
 
-/// The course of a job. The leader keeps it in memory for recent jobs, so it is empty for others.
+/// The course of a job. The steps of the latest 4000 jobs are kept; samples end with the leader.
 #[derive(Debug, Clone, Serialize, ToSchema)]
 pub struct JobTimeline {
     /// Oldest first. A step that began and ended between two reports of the agent is missing.
@@ -81,15 +85,16 @@ pub struct JobTimeline {
     pub samples: Vec<JobSample>,
 }
 
-/// It lasts until the next step, or until its attempt ends.
-#[derive(Debug, Clone, Serialize, ToSchema)]
-pub struct JobStep {
-    /// Of its attempt.
-    pub lease_epoch: u64,
-    pub started_unix_ms: u64,
-    pub phase: String,
-    /// What it waits for, and what to do.
-    pub waits: String,
+view! {
+    /// It lasts until the next step, or until its attempt ends.
+    JobStep from |step: rpc::JobStep| {
+        /// Of its attempt.
+        lease_epoch: u64,
+        started_unix_ms: u64,
+        phase: String,
+        /// What it waits for, and what to do.
+        waits: String,
+    }
 }
 
 /// What an attempt had transferred by one time.
@@ -134,6 +139,9 @@ view! {
 pub struct JobQuery {
     pub vm: String,
     pub state: String,
+    /// A `type` of jobs; `restore` stands for all types of restore.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub kind: String,
     /// A host that worked on the job.
     pub host: String,
     /// The group that the job's VM is in now.

@@ -1,9 +1,12 @@
 //! What happened over time: the protection report and statistics of backups.
 
+use outrider_settings::objectives::RecoveryObjectives;
+use outrider_settings::retention::RetentionRule;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use crate::general::ListFormat;
+use crate::access::AuditEntry;
+use crate::recovery::RecoveryStatus;
 
 #[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
@@ -11,12 +14,37 @@ pub struct ReportQuery {
     /// 30 unless given.
     #[schema(minimum = 1, maximum = 366)]
     pub days: Option<u64>,
-    pub format: ListFormat,
+    /// Instead of `days`.
+    pub from_unix_ms: Option<u64>,
+    /// Now unless given.
+    pub to_unix_ms: Option<u64>,
+    /// Instead of a period: the report that was kept when this month ended, such as `2026-11`.
+    pub month: Option<String>,
+    pub format: ReportFormat,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum ReportFormat {
+    #[default]
+    #[serde(alias = "")]
+    Json,
+    /// One row for each VM.
+    Csv,
+    /// The whole report as one document.
+    Html,
 }
 
 /// Which VMs were protected throughout a period, and which passed a test restore.
+///
+/// The reports on months are stored in this form, so a new field needs a default.
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 pub struct ProtectionReport {
+    /// Policies, conditions and `recovery` are as of this time.
+    #[serde(default)]
+    pub created_unix_ms: u64,
+    #[serde(default)]
+    pub installation: Installation,
     /// Later than `asked_from_unix_ms` if older jobs are not kept.
     pub from_unix_ms: u64,
     pub to_unix_ms: u64,
@@ -30,17 +58,85 @@ pub struct ProtectionReport {
     pub days: Vec<ReportDay>,
     /// The first 1000, those that need attention first. CSV has all.
     pub vms: Vec<VmProtection>,
+    #[serde(default)]
+    pub policies: Vec<ReportedPolicy>,
+    /// The newest 1000 restores and test restores of VMs. HTML has all.
+    #[serde(default)]
+    pub restores: Vec<ReportedRestore>,
+    /// The newest 1000 entries of the audit log, without logins. Null for callers who may not read it.
+    pub changes: Option<Vec<AuditEntry>>,
+    /// Set if the audit log no longer has the entries before this time.
+    pub changes_from_unix_ms: Option<u64>,
+    /// The months whose reports are kept, newest first.
+    #[serde(default)]
+    pub months: Vec<String>,
+}
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
+pub struct Installation {
+    pub version: String,
+    pub fabric: String,
+    /// Of the leading coordinator.
+    pub address: String,
+    pub hosts: usize,
+    pub storage_nodes: usize,
+    pub replicas: u32,
+}
+
+/// The policies of one protection group.
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+pub struct ReportedPolicy {
+    pub group: String,
+    /// Empty: only on request.
+    pub schedule: Vec<String>,
+    pub zone: String,
+    pub paused: bool,
+    pub keep: RetentionRule,
+    pub lock_for_ms: u64,
+    pub test_restore_every_ms: u64,
+    pub objectives: RecoveryObjectives,
+    pub copies: Vec<ReportedCopyPolicy>,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+pub struct ReportedCopyPolicy {
+    pub target: String,
+    /// Empty: after each backup.
+    pub schedule: Vec<String>,
+    pub keep: RetentionRule,
+    pub immutable_for_ms: u64,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+pub struct ReportedRestore {
+    pub job_id: String,
+    pub vm_name: String,
+    pub is_test: bool,
+    /// Whether the VM had to boot.
+    pub boot_check: bool,
+    pub ended_unix_ms: u64,
+    /// From its first attempt to its end.
+    pub took_ms: u64,
+    /// Null if it has passed.
+    pub failure: Option<String>,
+}
+
+/// A time without a new, complete recovery point that is longer than the schedule allows.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct ProtectionGap {
+    pub from_unix_ms: u64,
+    pub to_unix_ms: u64,
 }
 
 /// Backups that ended on one day in UTC.
-#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ReportDay {
     pub unix_ms: u64,
     pub succeeded: u32,
     pub failed: u32,
 }
 
-#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
 pub struct VmProtection {
     pub vm: String,
     pub name: String,
@@ -65,6 +161,16 @@ pub struct VmProtection {
     pub proven_unix_ms: Option<u64>,
     /// Why its last test restore failed.
     pub proof_failed: String,
+    /// The 20 longest, in their order.
+    #[serde(default)]
+    pub gaps: Vec<ProtectionGap>,
+    /// Off-site copies that were made in the period, and attempts that failed.
+    #[serde(default)]
+    pub copies_succeeded: u32,
+    #[serde(default)]
+    pub copies_failed: u32,
+    #[serde(default)]
+    pub recovery: RecoveryStatus,
 }
 
 /// Names a VM or a group; neither: all VMs.

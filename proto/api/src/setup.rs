@@ -16,6 +16,14 @@ pub struct SetupStatus {
     pub vms: usize,
     pub groups: usize,
     pub points: usize,
+    /// Groups that keep every recovery point, by name.
+    #[serde(default)]
+    pub groups_without_retention: Vec<String>,
+    #[serde(default)]
+    pub copy_policies: usize,
+    /// VMs that have an off-site copy.
+    #[serde(default)]
+    pub copied_vms: usize,
     /// Mail addresses and webhooks.
     pub receivers: usize,
     /// Whether a restore or a test restore has succeeded.

@@ -11,6 +11,7 @@ use crate::inventory::{Migration, Vm};
 use crate::jobs::Job;
 use crate::layout::LayoutSummary;
 use crate::list;
+use crate::recovery::RecoverySummary;
 use crate::storage::{StorageCapacity, StorageNodeStatus};
 use crate::view::view;
 
@@ -43,6 +44,7 @@ view! {
         /// A coordinator that is not the leader has answered.
         stale: bool,
         state_copy: Option<StateBackup>,
+        recovery: Option<RecoverySummary>,
     }
 }
 
@@ -69,7 +71,7 @@ view! {
 
 view! {
     Alarm from |alarm: rpc::Alarm| {
-        /// Stable; `docs/operations/alarms.md` lists them.
+        /// Stable; `docs/reference/alarms.md` lists them.
         code: String,
         /// Such as `storage/s1`, `host/hv-1` or `fabric`.
         object: String,
@@ -111,6 +113,7 @@ pub struct Overview {
     pub protected: Vec<Vm>,
     pub severity: &'static str,
     pub without_point: usize,
+    pub recovery: Option<RecoverySummary>,
     pub newest_point_unix_ms: u64,
     pub points: u64,
     /// The newest running ones.

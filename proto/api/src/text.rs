@@ -20,6 +20,22 @@ pub fn backup_kind(kind: rpc::BackupKind) -> &'static str {
     }
 }
 
+/// All results of [`job_type`].
+pub const JOB_TYPES: [&str; 12] = [
+    "backup",
+    "cleanup",
+    "restore",
+    "instant_recovery",
+    "test_restore",
+    "file_restore",
+    "disk_restore",
+    "copy",
+    "retrieval",
+    "verification",
+    "maintenance",
+    "garbage_collection",
+];
+
 /// Empty if the type is unknown.
 #[must_use]
 pub fn job_type(job_type: rpc::JobType) -> &'static str {
@@ -32,6 +48,11 @@ pub fn job_type(job_type: rpc::JobType) -> &'static str {
         rpc::JobType::TestRestore => "test_restore",
         rpc::JobType::FileRestore => "file_restore",
         rpc::JobType::DiskRestore => "disk_restore",
+        rpc::JobType::Copy => "copy",
+        rpc::JobType::Retrieval => "retrieval",
+        rpc::JobType::Verification => "verification",
+        rpc::JobType::Maintenance => "maintenance",
+        rpc::JobType::GarbageCollection => "garbage_collection",
     }
 }
 
@@ -56,6 +77,7 @@ pub fn condition(condition: &str) -> &str {
         "on-demand" => "only on demand",
         "test-failed" => "test failed",
         "disks-only" => "disks only",
+        "restored-copy" => "restored copy",
         "" => "unknown",
         condition => condition,
     }

@@ -84,6 +84,10 @@ pub struct DeliverySettings {
     /// Also report the end of each test restore; mail has the boot screenshot
     #[arg(long)]
     pub test_restores: bool,
+    /// Also send the report on each month when it has ended; mail has it as an attachment
+    #[arg(long)]
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub monthly_report: bool,
 }
 
 /// How a connection to a mail server is protected.

@@ -5,6 +5,7 @@ use outrider_proto::rpc;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use crate::objectives::ObjectiveChanges;
 use crate::policy::PolicyChanges;
 use crate::retention::RetentionChanges;
 use crate::schedule::ScheduleChanges;
@@ -18,12 +19,15 @@ use crate::value::{millis, null_as_default, texts};
 pub struct GroupSettings {
     /// For previews only: the group to change, by name or id; empty for a new one
     #[arg(skip)]
+    #[serde(skip_serializing_if = "String::is_empty")]
     pub group: String,
     /// For previews only: how many days of runs to list
     #[arg(skip)]
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub days: Option<u32>,
     /// Name of the group
     #[arg(skip)]
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub name: Option<String>,
     /// Add a VM by name or id; may be given several times
     #[arg(long = "vm", value_name = "VM")]
@@ -70,6 +74,7 @@ pub struct GroupSettings {
     pub schedule: ScheduleChanges,
     /// Apply `policy` to this VM alone, by name or id. Without `policy`, the VM gets the group's again
     #[arg(skip)]
+    #[serde(skip_serializing_if = "String::is_empty")]
     pub only_for: String,
     /// How the VMs are backed up
     #[command(flatten)]
@@ -86,6 +91,9 @@ pub struct GroupSettings {
     /// the group shares no stored data with others, and changing this reads and stores everything again
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOL")]
     pub own_keys: Option<bool>,
+    /// What each VM has to meet
+    #[command(flatten)]
+    pub objectives: ObjectiveChanges,
 }
 
 impl GroupSettings {
@@ -127,6 +135,7 @@ impl GroupSettings {
             policy: changes_policy.then(|| self.policy.applied_to(policy.unwrap_or_default())),
             lock_for_ms: self.lock_for_ms,
             own_keys: self.own_keys,
+            objectives: self.objectives.into(),
             ..self.schedule.into()
         }
     }

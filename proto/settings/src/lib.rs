@@ -6,6 +6,7 @@
 
 pub mod alerts;
 pub mod group;
+pub mod objectives;
 pub mod policy;
 pub mod retention;
 pub mod role;

@@ -135,6 +135,27 @@ macro_rules! backup_options {
             pub prove: TestRestoreChanges,
         }
 
+        /// The changes that turn any policy into this one.
+        impl From<&rpc::Policy> for PolicyChanges {
+            fn from(policy: &rpc::Policy) -> Self {
+                let shown = BackupPolicy::from(policy);
+                Self {
+                    wanted: ConsistencyLevel::of(policy.wanted),
+                    minimum: ConsistencyLevel::of(policy.minimum),
+                    $($switch: Some(shown.$switch),)*
+                    $($value: Some(shown.$value),)*
+                    before_must_succeed: Some(shown.before_must_succeed),
+                    accept_incomplete: Some(shown.accept_incomplete),
+                    bandwidth_limit: Some(shown.bandwidth_limit),
+                    check_within_ms: shown.check_within_ms,
+                    compare_within_ms: Some(shown.compare_within_ms),
+                    chunk_size: Some(shown.chunk_size),
+                    checkpoints: Some(shown.checkpoints),
+                    prove: TestRestorePolicy::from(&policy.proof.clone().unwrap_or_default()).into(),
+                }
+            }
+        }
+
         impl PolicyChanges {
             /// The policy with these changes.
             #[must_use]

@@ -43,6 +43,12 @@ macro_rules! counts {
             }
         }
 
+        impl From<RetentionRule> for RetentionChanges {
+            fn from(rule: RetentionRule) -> Self {
+                Self { $($count: Some(rule.$count),)* }
+            }
+        }
+
         impl From<rpc::RetentionRule> for RetentionRule {
             fn from(rule: rpc::RetentionRule) -> Self {
                 Self { $($count: rule.$count,)* }

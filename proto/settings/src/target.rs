@@ -12,7 +12,7 @@ use crate::value::{millis, texts};
 
 /// Changes of a target; omitted fields keep their values.
 // The fields that clap skips are read from files.
-#[derive(Debug, Clone, Default, Args, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Default, Args, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct TargetChanges {
     /// The access key of a bucket. It is stored encrypted, and never returned
@@ -74,7 +74,7 @@ pub struct TargetCredentials {
 }
 
 /// Changes of a copy policy; omitted fields keep their values.
-#[derive(Debug, Clone, Default, Args, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Default, Args, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct CopyPolicyChanges {
     /// The protection group whose points are copied; none if the target pulls from another fabric

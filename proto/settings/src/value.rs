@@ -47,3 +47,13 @@ pub(crate) fn set<T>(field: &mut T, value: Option<T>) {
 pub(crate) fn texts(list: Option<Vec<String>>) -> Option<rpc::Texts> {
     list.map(|texts| rpc::Texts { texts })
 }
+
+/// Formats a setting that is a duration, such as `30d` or `1h 30m`.
+#[must_use]
+pub fn period(ms: u64) -> String {
+    const DAY_MS: u64 = 86_400_000;
+    match ms % DAY_MS {
+        0 => format!("{}d", ms / DAY_MS),
+        _ => humantime::format_duration(std::time::Duration::from_millis(ms)).to_string(),
+    }
+}

@@ -17,6 +17,39 @@ pub struct Capabilities {
     /// Whether a disk's id belongs to the disk and not to its slot. Only then can it be excluded.
     #[serde(default)]
     pub stable_disk_ids: bool,
+    /// Names of [`HostFeature`]s. A newer agent may report others.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub features: Vec<String>,
+}
+
+/// A way to restore that only some hypervisors offer.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum HostFeature {
+    /// Attaches a restored disk to an existing VM.
+    DiskAttachment,
+    /// Copies files into a running guest.
+    GuestFileCopy,
+    /// Restores a VM with its user checkpoints.
+    CheckpointTrees,
+    /// Makes a restored VM a role of its failover cluster.
+    ClusterRoles,
+}
+
+impl HostFeature {
+    /// All features.
+    pub const ALL: [Self; 4] =
+        [Self::DiskAttachment, Self::GuestFileCopy, Self::CheckpointTrees, Self::ClusterRoles];
+
+    /// The stable name.
+    #[must_use]
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::DiskAttachment => "disk_attachment",
+            Self::GuestFileCopy => "guest_file_copy",
+            Self::CheckpointTrees => "checkpoint_trees",
+            Self::ClusterRoles => "cluster_roles",
+        }
+    }
 }
 
 impl Capabilities {
@@ -28,6 +61,7 @@ impl Capabilities {
             shared_storage: hypervisor == "hyperv",
             restores: vec![hypervisor.to_owned()],
             stable_disk_ids: false,
+            features: Vec::new(),
         }
     }
 
@@ -40,17 +74,22 @@ impl Capabilities {
 }
 
 impl From<rpc::Capabilities> for Capabilities {
-    fn from(
-        rpc::Capabilities { lists_stopped_vms, shared_storage, restores, stable_disk_ids }: rpc::Capabilities,
-    ) -> Self {
-        Self { lists_stopped_vms, shared_storage, restores, stable_disk_ids }
+    fn from(reported: rpc::Capabilities) -> Self {
+        let rpc::Capabilities {
+            lists_stopped_vms,
+            shared_storage,
+            restores,
+            stable_disk_ids,
+            features,
+        } = reported;
+        Self { lists_stopped_vms, shared_storage, restores, stable_disk_ids, features }
     }
 }
 
 impl From<Capabilities> for rpc::Capabilities {
-    fn from(
-        Capabilities { lists_stopped_vms, shared_storage, restores, stable_disk_ids }: Capabilities,
-    ) -> Self {
-        Self { lists_stopped_vms, shared_storage, restores, stable_disk_ids }
+    fn from(own: Capabilities) -> Self {
+        let Capabilities { lists_stopped_vms, shared_storage, restores, stable_disk_ids, features } =
+            own;
+        Self { lists_stopped_vms, shared_storage, restores, stable_disk_ids, features }
     }
 }

@@ -1,10 +1,12 @@
 //! Reads files of guests from recovery points for the console of the coordinators.
 
 use std::io::{BufWriter, Write};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use futures::future::BoxFuture;
-use outrider_api::files::{DirectoryListing, FileResults, GuestVolumes, SearchResults};
+use outrider_api::files::{
+    DirectoryListing, FileResults, FileVersion, GuestVolumes, SearchResults,
+};
 use outrider_console::guest_files::{
     Download, FileSelection, GuestFiles, GuestFilesError, GuestPlace, PointAccess,
 };
@@ -12,7 +14,8 @@ use outrider_disk::guest::{FileKind, Name};
 use outrider_files::archive::Zip;
 use outrider_files::names::Pattern;
 use outrider_files::walk::{WalkStep, walk};
-use outrider_files::{VolumeSelector, Volumes, transfer};
+use outrider_files::{VolumeSelector, Volumes, changes, transfer};
+use outrider_proto::rpc::FileChanges;
 use outrider_repository::OpenPoint;
 use outrider_terminal::CommandError;
 
@@ -22,6 +25,9 @@ use crate::cli::files::shown::{entries_json, found_json, volume_json};
 
 /// Cache size for disk content of one call of the console, in bytes.
 const MEMORY: usize = 32 << 20;
+/// The versions of larger files are compared by size and time.
+const MAX_HASHED_BYTES: u64 = 64 << 20;
+const COMPARISON_TIMEOUT: Duration = Duration::from_secs(120);
 /// Bytes that are passed on at once.
 const BUFFER: usize = 256 << 10;
 /// Name of the file in a zip archive that lists what could not be read.
@@ -46,6 +52,34 @@ impl GuestFiles for ConsoleFiles {
         }))
     }
 
+    fn identify(
+        &self,
+        access: PointAccess,
+        place: GuestPlace,
+    ) -> BoxFuture<'static, Result<Option<FileVersion>, GuestFilesError>> {
+        Box::pin(read(access, move |volumes| {
+            super::versions::identify(
+                volumes,
+                &choice(&place),
+                place.path.unwrap_or_default().as_bytes(),
+                MAX_HASHED_BYTES,
+            )
+        }))
+    }
+
+    fn compare(
+        &self,
+        [before, after]: [PointAccess; 2],
+    ) -> BoxFuture<'static, Option<FileChanges>> {
+        Box::pin(async move {
+            let open = |it: PointAccess| OpenPoint::in_cluster(&it.reply, &it.identity).ok();
+            let (before, after) = (open(before)?, open(after)?);
+            let changes = compare(&before, &after).await;
+            futures::join!(before.close(), after.close());
+            changes
+        })
+    }
+
     fn send(
         &self,
         access: PointAccess,
@@ -54,6 +88,22 @@ impl GuestFiles for ConsoleFiles {
     ) -> BoxFuture<'static, Result<(), GuestFilesError>> {
         Box::pin(read(access, move |volumes| send(volumes, place, out)))
     }
+}
+
+async fn compare(before: &OpenPoint, after: &OpenPoint) -> Option<FileChanges> {
+    let disks = [(before, before.manifest().await.ok()?), (after, after.manifest().await.ok()?)]
+        .map(|(point, manifest)| {
+            outrider_files::sources(point.backend(), point.sealer.clone(), &manifest, MEMORY)
+        });
+    let (deadline, (result, received)) =
+        (Instant::now() + COMPARISON_TIMEOUT, tokio::sync::oneshot::channel());
+    tokio::task::spawn_blocking(move || {
+        let [before, after] = disks.map(Volumes::open);
+        let changes =
+            changes::compare(&before, &after, &|| Instant::now() < deadline && !result.is_closed());
+        result.send(changes)
+    });
+    received.await.ok()?
 }
 
 async fn read<T: Send + 'static>(

@@ -10,7 +10,7 @@ use crate::cli::which::PointSelector;
 use crate::cli::without_coordinators::OfflineAccess;
 
 /// Cache size for disk content, in bytes.
-const MEMORY: usize = 128 << 20;
+pub(super) const MEMORY: usize = 128 << 20;
 
 #[derive(Debug, Args)]
 pub(super) struct Source {

@@ -7,6 +7,7 @@ use outrider_api::groups::{Group, GroupMove, PlannedRun};
 use outrider_api::retention::RetentionEffect;
 use outrider_api::text;
 use outrider_proto::rpc;
+use outrider_settings::objectives::RecoveryObjectives;
 use outrider_terminal::output;
 use serde::Serialize;
 
@@ -183,6 +184,10 @@ pub(super) fn preview(reply: &rpc::ChangeGroupReply, vms: &[rpc::Vm], json: bool
     if group.lock_for_ms > 0 {
         let time = humantime::format_duration(Duration::from_millis(group.lock_for_ms));
         println!("\nnew recovery points are locked for {time}");
+    }
+    let objectives = RecoveryObjectives::default().with(group.objectives);
+    if !objectives.is_empty() {
+        println!("\nobjectives: {}", objectives.describe().join(", "));
     }
     if group.own_keys {
         println!("\nencrypted with keys of its own");

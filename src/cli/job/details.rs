@@ -21,7 +21,10 @@ pub(super) fn all(job: &rpc::Job) -> Vec<String> {
     };
     line("job", job.job_id.clone());
     line("kind", job.kind.clone());
-    line("vm", format!("{} ({})", job.vm_name, text::vm_key(job.vm.as_ref())));
+    if job.vm.is_some() {
+        line("vm", format!("{} ({})", job.vm_name, text::vm_key(job.vm.as_ref())));
+    }
+    line("target", job.target_name.clone());
     line("state", job.state.clone());
     line("reason", job.reason.clone());
     line("created", output::time(job.created_unix_ms));
@@ -54,7 +57,22 @@ pub(super) fn all(job: &rpc::Job) -> Vec<String> {
             }
         };
         let began = output::time(attempt.started_unix_ms);
-        line("attempt", format!("{} on {}, {began}: {ended}", attempt.number, attempt.host));
+        line(
+            "attempt",
+            format!("{} on {}, {began}: {ended}", attempt.number, output::or_dash(&attempt.host)),
+        );
+        for step in job.steps.iter().filter(|step| step.lease_epoch == attempt.lease_epoch) {
+            let waits = if step.waits.is_empty() { "" } else { "; waits: " };
+            line(
+                "",
+                format!(
+                    "{} {}{waits}{}",
+                    output::time(step.started_unix_ms),
+                    step.phase,
+                    step.waits
+                ),
+            );
+        }
     }
     for command in &job.commands {
         let took = millis(command.duration_ms);

@@ -107,6 +107,11 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
         }
         done.push(entry);
     }
+    if let (Some(repository), Some(kit)) = (copy.target(), &kit)
+        && kit.fabric.to_string() != operator.identity().peer().fabric
+    {
+        crate::cli::settings::offer(repository, &args.from, kit).await;
+    }
     if json {
         output::result(ok, &ImportOutput { dir: &args.from, points: done });
     }

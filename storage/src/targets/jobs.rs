@@ -30,8 +30,12 @@ impl TargetWorker {
         let done = TargetJobOutcome::default();
         match work.ok_or(TargetJobError::UnknownWork)? {
             Work::Probe(_) => self.probe(access).await,
-            Work::Connect(_) => {
-                let identity = self.open(access).await?.identity();
+            Work::Connect(work) => {
+                let repository = self.open(access).await?;
+                if let Some(settings) = work.settings {
+                    repository.save_settings(&settings.revision, &settings.content).await?;
+                }
+                let identity = repository.identity();
                 Ok(TargetJobOutcome {
                     repository: identity.map(|id| id.to_string()).unwrap_or_default(),
                     ..done
@@ -59,7 +63,7 @@ impl TargetWorker {
             Work::Pull(work) => {
                 let source = access.pull.as_ref().ok_or(TargetJobError::UnknownWork)?;
                 let repository = self.open(access).await?;
-                let pulled = pull::pull(source, &work.damaged, &repository, reporter).await;
+                let pulled = pull::pull(source, &work, &repository, reporter).await;
                 Ok(outcome_of_copies(&repository, pulled))
             }
         }

@@ -30,19 +30,22 @@ pub(super) fn reader(source: &rpc::PullSource) -> Result<Identity, TargetJobErro
 }
 
 /// Copies what the other fabric offers. The last request only tells it what has arrived.
-/// `damaged` points do not count as held, so it offers them again if it still has them.
+/// Damaged points do not count as held, so it offers them again if it still has them.
 pub(super) async fn pull(
     source: &rpc::PullSource,
-    damaged: &[String],
+    work: &rpc::PullWork,
     repository: &Repository,
     reporter: &JobReporter,
 ) -> Result<(), TargetJobError> {
     let identity = Arc::new(reader(source)?);
     let leader = LeaderClient::new(source.coordinators.clone(), Arc::clone(&identity));
-    let (mut failure, mut damaged) = (None, damaged.to_vec());
+    let (mut failure, mut damaged) = (None, work.damaged.clone());
     loop {
         let points = repository.points().await?.points;
-        let intact = points.iter().map(held).filter(|held| !damaged.contains(&held.point_id));
+        let intact = points
+            .iter()
+            .map(|point| held(point, work))
+            .filter(|held| !damaged.contains(&held.point_id));
         let request = rpc::PullRequest { held: intact.collect() };
         let ask = |channel| {
             let request = request.clone();
@@ -92,10 +95,10 @@ pub(super) async fn pull(
     }
 }
 
-fn held(point: &StoredPoint) -> rpc::PulledPoint {
-    rpc::PulledPoint {
-        point_id: point.source.id.to_string(),
-        immutable_until_unix_ms: point.immutable_until_unix_ms.unwrap_or(0),
-        stored_bytes: point.stored_bytes,
-    }
+/// A listing has only the lock of the root. A survey may have found a weaker one on a pack.
+fn held(point: &StoredPoint, work: &rpc::PullWork) -> rpc::PulledPoint {
+    let point_id = point.source.id.to_string();
+    let surveyed = work.immutable_until_unix_ms.get(&point_id).copied().unwrap_or(u64::MAX);
+    let immutable_until_unix_ms = point.immutable_until_unix_ms.unwrap_or(0).min(surveyed);
+    rpc::PulledPoint { point_id, immutable_until_unix_ms, stored_bytes: point.stored_bytes }
 }

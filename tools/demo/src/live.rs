@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use outrider_client::Follow;
 use outrider_harness::fabric::CSV;
-use outrider_lab::{CreateVm, DiskSource, GuestWrite, MigrationKind};
+use outrider_lab::{CreateVm, DiskSource, GuestWrite, MigrationKind, VmShape};
 use outrider_proto::rpc;
 use outrider_terminal::CommandError;
 
@@ -86,6 +86,12 @@ pub(super) async fn run(
 /// Returns the names of all VMs.
 async fn create_vms(demo: &LabDemo, count: usize) -> Result<Vec<String>, CommandError> {
     let mut names: Vec<String> = demo.vms.iter().map(|vm| vm.name.clone()).collect();
+    for name in &names {
+        // Enabled and operational, so that files can be restored into these guests.
+        demo.lab
+            .shape_vm(name, VmShape { guest_service: Some((2, [2, 2])), ..VmShape::default() })
+            .await?;
+    }
     for index in 0..count {
         let name =
             format!("{}-{:02}", SERVICES[index % SERVICES.len()], index / SERVICES.len() + 2);

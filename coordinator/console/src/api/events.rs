@@ -100,8 +100,11 @@ impl Console {
         let failed = ended
             .iter()
             .any(|job| matches!(job.stage, JobStage::Ended { end: JobEnd::Failed, .. }));
+        // Their progress has no events of its own.
+        let has_storage_jobs = !new.job_log.running().is_empty()
+            || old.job_log.storage_jobs().next() != new.job_log.storage_jobs().next();
         let topics = [
-            ("jobs", !ended.is_empty()),
+            ("jobs", !ended.is_empty() || has_storage_jobs),
             ("failures", failed),
             ("vms", !old.vms.ptr_eq(&new.vms) || conditions != seen.conditions),
             ("points", old.points.len() != new.points.len()),

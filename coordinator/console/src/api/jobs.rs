@@ -4,11 +4,11 @@ use std::collections::{BTreeSet, BinaryHeap};
 
 use outrider_api::general::{Empty, ListFilters, ListFormat};
 use outrider_api::jobs::{
-    BackupRequest, JobAnswer, JobList, JobPage, JobQuery, JobSample, JobStep, JobTimeline,
-    PrunedJobs, UnseenFailures,
+    BackupRequest, JobAnswer, JobList, JobPage, JobQuery, JobSample, JobTimeline, PrunedJobs,
+    UnseenFailures,
 };
 use outrider_coordinator::api::operator::access::users;
-use outrider_coordinator::api::operator::job_view;
+use outrider_coordinator::api::operator::{JobFilter, job_view};
 use outrider_proto::rpc;
 use outrider_proto::rpc::operator_server::Operator;
 use outrider_settings::role::UserRole;
@@ -77,27 +77,20 @@ async fn back_up(call: Call, request: BackupRequest) -> ApiResult<JobList> {
 }
 
 async fn list(call: Call, query: JobQuery) -> ApiResult<JsonOrCsv<JobPage>> {
-    let JobQuery { vm, state, host, group, days, limit, format } = query;
+    let JobQuery { vm, state, kind, host, group, days, limit, format } = query;
     let (visible, now) = (call.visible().await?, call.console.now_ms());
     let vm = (!vm.is_empty()).then(|| visible.vm(&vm)).transpose()?;
     let group = (!group.is_empty()).then(|| visible.group(&group)).transpose()?;
     let members = group.map(|id| BTreeSet::from_iter(visible.state.members(id)));
-    let since = days.map_or(0, |days| now.saturating_sub(u64::from(days) * DAY_MS));
-    let found = visible.state.jobs.iter().filter(|job| {
-        job.created_ms >= since
-            && may_be_in_state(job, &state)
-            && vm.as_ref().is_none_or(|vm| job.vm == *vm)
-            && members.as_ref().is_none_or(|members| members.contains(&job.vm))
-            && (host.is_empty() || job.was_held_by(&host))
-    });
+    let since_ms = days.map_or(0, |days| now.saturating_sub(u64::from(days) * DAY_MS));
+    let vms = vm.map(|vm| BTreeSet::from([vm])).into_iter().chain(members).reduce(|a, b| &a & &b);
+    let filter = JobFilter { vms, state, kind, host, since_ms, hosts_only: false };
     let limit = match (limit, format) {
         (0, ListFormat::Csv) => usize::MAX,
         (0, ListFormat::Json) => DEFAULT_PAGE_SIZE,
         (limit, _) => limit,
     };
-    let found = newest_first(&call.console, found)
-        .filter(|job| ["", "running", &job.state].contains(&state.as_str()))
-        .take(limit);
+    let found = filter.select(&call.console.leader, &visible.state)?.take(limit);
     if format == ListFormat::Csv {
         return Ok(JsonOrCsv::Csv(to_spreadsheet(found, now)));
     }
@@ -110,28 +103,20 @@ async fn list(call: Call, query: JobQuery) -> ApiResult<JsonOrCsv<JobPage>> {
 }
 
 async fn show(call: Call) -> ApiResult<JobAnswer> {
-    let visible = call.visible().await?;
-    let job = visible.job(&call.parameter("job"))?;
-    let job = newest_first(&call.console, std::iter::once(job)).next();
-    Ok(JobAnswer { job: job.as_ref().map(Into::into) })
+    let id = call.visible().await?.job(&call.parameter("job"))?;
+    Ok((&call.operator().logged_job(id)?).into())
 }
 
 async fn timeline(call: Call) -> ApiResult<JobTimeline> {
-    let id = call.visible().await?.job(&call.parameter("job"))?.id;
-    let timeline = call.console.leader.timeline(id);
-    let steps = timeline.steps.into_iter().map(|step| JobStep {
-        lease_epoch: step.epoch.0,
-        started_unix_ms: step.started_ms,
-        phase: step.phase,
-        waits: step.waits,
-    });
+    let id = call.visible().await?.job(&call.parameter("job"))?;
+    let (job, timeline) = (call.operator().logged_job(id)?, call.console.leader.timeline(id));
     let samples = timeline.samples.into_iter().map(|sample| JobSample {
         lease_epoch: sample.epoch.0,
         unix_ms: sample.at_ms,
         read_bytes: sample.read_bytes,
         sent_bytes: sample.sent_bytes,
     });
-    Ok(JobTimeline { steps: steps.collect(), samples: samples.collect() })
+    Ok(JobTimeline { steps: outrider_api::list(&job.steps), samples: samples.collect() })
 }
 
 async fn cancel(call: Call) -> ApiResult<JobAnswer> {
@@ -143,7 +128,7 @@ async fn discard(call: Call, _: Empty) -> ApiResult<JobAnswer> {
 }
 
 async fn end_job(call: &Call, discard: bool) -> ApiResult<JobAnswer> {
-    let job_id = call.visible().await?.job(&call.parameter("job"))?.id.to_string();
+    let job_id = call.visible().await?.job(&call.parameter("job"))?.to_string();
     Ok(call
         .operator()
         .cancel_job(call.request(rpc::CancelJobRequest { job_id, discard }))
@@ -156,7 +141,14 @@ async fn unseen_failures(call: Call) -> ApiResult<UnseenFailures> {
     let since_unix_ms = seen_until(&call);
     let state = call.visible().await?.state;
     let is_unseen = |job: &&Job| matches!(job.stage, JobStage::Ended { at_ms, end: JobEnd::Failed } if at_ms > since_unix_ms);
-    Ok(UnseenFailures { failures: state.jobs.iter().filter(is_unseen).count(), since_unix_ms })
+    let of_storage = state
+        .job_log
+        .storage_jobs()
+        .filter(|job| matches!(job.end, Some((JobEnd::Failed, at_ms)) if at_ms > since_unix_ms));
+    Ok(UnseenFailures {
+        failures: state.jobs.iter().filter(is_unseen).count() + of_storage.count(),
+        since_unix_ms,
+    })
 }
 
 async fn mark_failures_seen(call: Call, _: Empty) -> ApiResult<Empty> {
@@ -187,18 +179,6 @@ pub(super) fn newest_first<'j>(
     let mut heap: BinaryHeap<_> = jobs.map(|job| (job.number, job.created_ms, job.id)).collect();
     std::iter::from_fn(move || heap.pop())
         .filter_map(move |(_, _, id)| Some(job_view(&whole, &outlook, whole.jobs.get(id)?)))
-}
-
-/// Whether a job may be shown in this state. It spares converting most of those that are not.
-fn may_be_in_state(job: &Job, state: &str) -> bool {
-    state.is_empty()
-        || match job.stage {
-            JobStage::Pending { .. } => state == "pending",
-            JobStage::Leased(_) => true,
-            JobStage::Ended { end: JobEnd::Completed, .. } => state.starts_with("completed"),
-            JobStage::Ended { end: JobEnd::Failed, .. } => state == "failed",
-            JobStage::Ended { end: JobEnd::Cancelled, .. } => state == "cancelled",
-        }
 }
 
 /// Until when the caller has seen failed jobs, Unix milliseconds. API tokens have seen none.

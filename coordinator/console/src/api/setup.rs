@@ -12,8 +12,7 @@ use outrider_coordinator::access::actor::{Actor, acting};
 use outrider_coordinator::api::operator::access::users;
 use outrider_process::secret::kit::RecoveryKit;
 use outrider_proto::error_code::INTERNAL;
-use outrider_state::State;
-use outrider_state::jobs::{JobEnd, JobStage};
+
 use tonic::Status;
 
 use super::access::sessions;
@@ -51,7 +50,12 @@ pub(super) fn routes() -> Vec<Route> {
 }
 
 async fn status(call: Call) -> ApiResult<SetupStatus> {
-    let state = call.visible().await?.state;
+    let visible = call.visible().await?;
+    let (state, vms) = (&visible.state, || visible.vms().filter_map(|(.., protection)| protection));
+    let unbounded = state
+        .groups
+        .iter()
+        .filter(|(id, _)| state.retention.rules.get(*id).is_none_or(|rule| rule.keeps_all()));
     let confirmation = call.operator().recovery_kit_confirmation();
     let text = |path: &PathBuf| path.display().to_string();
     Ok(SetupStatus {
@@ -67,16 +71,11 @@ async fn status(call: Call) -> ApiResult<SetupStatus> {
         groups: state.groups.len(),
         points: state.points.len(),
         receivers: call.operator().alert_receivers(&call.console.alerts).receivers.len(),
-        restore_tested: has_restored(&state),
+        restore_tested: vms().any(|vm| vm.recovery.restored_ms.is_some()),
+        groups_without_retention: unbounded.map(|(_, group)| group.name.clone()).collect(),
+        copy_policies: state.offsite.targets.values().map(|target| target.policies.len()).sum(),
+        copied_vms: vms().filter(|vm| vm.recovery.copy_ms.is_some()).count(),
     })
-}
-
-fn has_restored(state: &State) -> bool {
-    state.test_restores.values().any(|test| test.passed_ms.is_some())
-        || state.jobs.iter().any(|job| {
-            job.work.kind().is_recovery()
-                && matches!(job.stage, JobStage::Ended { end: JobEnd::Completed, .. })
-        })
 }
 
 /// The state gets only the digest. The secret is in the URL's fragment, which no proxy logs.

@@ -3,7 +3,7 @@
 use outrider_api::list;
 use outrider_api::status::{AlarmList, Overview, StatusAnswer};
 use outrider_control::alarm::AlarmCode;
-use outrider_control::protection::{Condition, ProtectionSummary};
+use outrider_control::protection::{Condition, ProtectionSummary, recovery};
 use outrider_coordinator::access::actor::scope;
 use outrider_coordinator::api::operator::VisibleState;
 use outrider_proto::ids::VmKey;
@@ -64,6 +64,7 @@ async fn overview(call: Call) -> ApiResult<Overview> {
         ),
         severity: summary.severity.as_str(),
         without_point: summary.without_point,
+        recovery: status.recovery.as_ref().map(Into::into),
         newest_point_unix_ms: protections()
             .filter_map(|protection| protection.newest_ms)
             .max()
@@ -118,6 +119,7 @@ fn scoped_status(mut whole: rpc::StatusReply, visible: &VisibleState) -> rpc::St
         vms_protected: count(counts.get(&Condition::Protected).copied().unwrap_or_default()),
         vms_lacking_disks: count(counts.get(&Condition::Incomplete).copied().unwrap_or_default()),
         conditions: conditions.collect(),
+        recovery: Some(recovery::summary(visible.vms().filter_map(|(.., protection)| protection))),
         unprotected: visible.worst(Condition::is_at_risk, MAX_AT_RISK),
         jobs_running: count(state.jobs.running().count()),
         points: state.points.len() as u64,

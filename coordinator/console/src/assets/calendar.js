@@ -34,8 +34,8 @@ export function calendar(points, chosen, choose, back) {
         ),
       );
     }
-    const last = new Date(monday.getFullYear(), monday.getMonth(), monday.getDate() + week * 7 + 6);
-    const month = week === 0 || last.getDate() <= 7 ? last.toLocaleDateString(language, { month: "short" }) : null;
+    const last = new Date(Math.min(today.getTime(), new Date(monday.getFullYear(), monday.getMonth(), monday.getDate() + week * 7 + 6).getTime()));
+    const month = week === 0 || last.getDate() <= (last.getDay() || 7) ? last.toLocaleDateString(language, { month: "short" }) : null;
     weeks.push(h("tr", null, month ? h("th", { scope: "row" }, month) : h("td"), cells));
   }
   const weekday = (n) => new Date(monday.getFullYear(), monday.getMonth(), monday.getDate() + n).toLocaleDateString(language, { weekday: "short" });

@@ -112,9 +112,9 @@ const isNothing = (value) => ["", false, 0].includes(value) || (Array.isArray(va
 /** The request of these fields: for something new what is filled in, else what was changed. */
 export function request(fields, isNew) {
   const body = {};
-  for (const { path, read, first } of fields) {
+  for (const { path, read, first, hasDefault = false } of fields) {
     const value = read();
-    if (isNew ? isNothing(value) : JSON.stringify(value) === first) continue;
+    if (isNew && !hasDefault ? isNothing(value) : JSON.stringify(value) === first) continue;
     const names = path.split(".");
     const last = names.pop();
     const place = names.reduce((at, name) => (at[name] ??= {}), body);

@@ -32,6 +32,17 @@ export function jobType(job) {
   return word("type", job.type || job.kind);
 }
 
+/** The VM, and the name or the off-site target that it goes to or comes from. */
+export function jobSubject({ type, vm_name: vm, target_name: other }) {
+  if (!vm) return other || t("storage");
+  if (type === "retrieval") return `${vm} ← ${other}`;
+  return ["copy", "restore", "instant_recovery"].includes(type) && other !== vm ? `${vm} → ${other}` : vm;
+}
+
+export function sendsData(job) {
+  return ["backup", "copy"].includes(job.kind);
+}
+
 /** The hosts that worked on a job, in their order. */
 export function jobHosts(job) {
   const hosts = job.attempts.map((attempt) => attempt.host).filter((host, n, all) => host !== all[n - 1]);
@@ -44,6 +55,7 @@ export function jobDuration(job) {
 
 /** How a job is doing, in a word. */
 export function jobState(job) {
+  if (job.runs_from_point && job.reason) return badge("warn", t("job.waitsForOperator"));
   if (isOpen(job)) return badge(job.state === "pending" ? "plain" : "busy", word("state", job.state));
   const level = job.state === "completed" ? "good" : job.state.startsWith("completed") ? "warn" : job.state === "cancelled" ? "plain" : "bad";
   return badge(level, word("state", job.state));
@@ -75,7 +87,7 @@ export function jobProgress(job) {
 /** Why a job waits or failed, or what it warns of, in one line; else its progress. */
 export function jobStatus(job) {
   const what = job.reason || (isOpen(job) ? "" : job.warnings.join("; "));
-  return what ? problem({ what, actions: null }) : jobProgress(job);
+  return what ? problem({ what, actions: null, open: job.state === "failed" }) : jobProgress(job);
 }
 
 /** For a job that followed its VM to another host. */
@@ -86,7 +98,7 @@ export function followed(job) {
 }
 
 export function mayCancel(job) {
-  return isOpen(job) && !job.runs_from_point && may(job.kind === "restore" ? "restore-operator" : "operator");
+  return isOpen(job) && ["backup", "restore", "cleanup"].includes(job.kind) && !job.runs_from_point && may(job.kind === "restore" ? "restore-operator" : "operator");
 }
 
 export function cancelJobs(jobs) {
@@ -107,15 +119,15 @@ export function jobButton(job) {
 export function jobTable(jobs, { named = true, ...options }) {
   const type = (job) => [jobType(job), job.point_kind && `, ${word("backup", job.point_kind)}`];
   const columns = [
-    named && { title: t("vm"), main: true, sort: (job) => job.vm_name, cell: (job) => h("a", { href: jobPage(job), class: "name" }, job.vm_name) },
+    named && { title: t("vm"), main: true, sort: (job) => job.vm_name, cell: (job) => h("a", { href: jobPage(job), class: "name", title: jobSubject(job) }, jobSubject(job)) },
     { title: t("job"), main: !named, sort: jobType, cell: (job) => (named ? type(job) : h("a", { href: jobPage(job) }, type(job))) },
     { title: t("state"), sort: (job) => job.state, cell: jobState },
-    { title: t("progress"), text: true, cell: jobStatus },
+    { title: t("details"), text: true, cell: jobStatus },
     { title: t("host"), minor: true, sort: (job) => job.host, cell: (job) => jobHosts(job).join(" → ") },
-    { title: t("sent"), minor: true, number: true, sort: (job) => job.stats?.sent_bytes ?? 0, cell: (job) => (job.kind === "backup" ? bytes(job.stats?.sent_bytes) : null) },
+    { title: t("sent"), minor: true, number: true, sort: (job) => job.stats?.sent_bytes ?? 0, cell: (job) => (sendsData(job) ? bytes(job.stats?.sent_bytes) : null) },
     { title: t("started"), sort: (job) => job.created_unix_ms, cell: (job) => when(job.created_unix_ms) },
     { title: t("took"), minor: true, number: true, sort: jobDuration, cell: (job) => duration(jobDuration(job)) },
     { title: "", cell: jobButton },
   ];
-  return table(columns, jobs, { key: (job) => job.job_id, name: (job) => job.vm_name, ...options });
+  return table(columns, jobs, { key: (job) => job.job_id, name: jobSubject, ...options });
 }

@@ -106,7 +106,9 @@ export function diskBytes({ disks }) {
 
 /** A disk by its number, its slot and its size. Hyper-V's slots begin with the GUID of their controller. */
 export function diskName(disk, place) {
-  return `${t("diskNumber", { n: place + 1 })} (${disk.slot.replace(/^[0-9a-f-]{36}/i, "…")}) · ${bytes(disk.size_bytes)}`;
+  // libvirt derives this alias from the name of the target device.
+  const device = (alias, n) => (n < 26 ? `vd${String.fromCharCode(97 + Number(n))}` : alias);
+  return `${t("diskNumber", { n: place + 1 })} (${disk.slot.replace(/^[0-9a-f-]{36}/i, "…").replace(/^virtio-disk(\d+)$/, device)}) · ${bytes(disk.size_bytes)}`;
 }
 
 /** The picture of a VM's screen in its last test restore, for as long as the host has it. */

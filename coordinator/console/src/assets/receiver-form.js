@@ -67,7 +67,7 @@ export async function editReceiver(kind, stored = null, takenNames = []) {
   const name = text("name", t("name"), stored?.name ?? proposed, { required: true, maxlength: 100, readonly: Boolean(stored) });
   const rules = [...new Set(["", ...Object.keys(REPORTS), delivery.report ?? ""])];
   const report = choice("settings.delivery.report", t("receiver.report"), delivery.report ?? "", rules.map((rule) => [rule, REPORTS[rule] ? t(REPORTS[rule]) : rule || t("never")]));
-  const events = [check("settings.delivery.restores", t("receiver.restores"), delivery.restores), check("settings.delivery.test_restores", t(kind === "mail" ? "receiver.testsWithScreenshot" : "receiver.tests"), delivery.test_restores)];
+  const events = [check("settings.delivery.restores", t("receiver.restores"), delivery.restores), check("settings.delivery.test_restores", t(kind === "mail" ? "receiver.testsWithScreenshot" : "receiver.tests"), delivery.test_restores), check("settings.delivery.monthly_report", t("receiver.monthly"), delivery.monthly_report)];
   const after = time("after", t("receiver.after"), delivery.after_ms ?? MINUTE, [0, 1, 5, 15]);
   const digest = time("digest", t("receiver.digest"), delivery.digest_ms ?? 0, [0, 15, 60]);
   const only = list("settings.delivery.only", t("receiver.only"), delivery.only, { placeholder: "backup-*, point-damaged" });

@@ -28,8 +28,6 @@ export const ROUTES = [
   { path: "storage/:node", title: "storage", from: "storage-node", page: "storageNode" },
   { path: "targets", title: "targets", from: "targets", page: "targets", section: "infrastructure" },
   { path: "targets/:target", title: "targets", from: "targets", page: "target" },
-  { path: "setup", title: "setup", from: "setup", page: "setup", section: "infrastructure", role: "admin" },
-  { path: "setup/:link", title: "setup", from: "first-user", page: "firstUser", anonymous: true },
 
   // Monitoring
   { path: "alarms", title: "alarms", from: "alarms", page: "alarms", section: "monitoring" },
@@ -39,6 +37,9 @@ export const ROUTES = [
   // Access
   { path: "people", title: "people", from: "people", page: "people", section: "access", role: "admin" },
   { path: "audit", title: "audit", from: "people", page: "audit", section: "access", role: "auditor" },
+  { path: "settings", title: "settings", from: "settings", page: "settings", section: "access", role: "admin" },
+  { path: "setup", title: "setup", from: "setup", page: "setup", section: "access", role: "admin" },
+  { path: "setup/:link", title: "setup", from: "first-user", page: "firstUser", anonymous: true },
   { path: "password", title: "account", from: "login", page: "account" },
 ];
 

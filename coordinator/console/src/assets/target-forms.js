@@ -103,7 +103,8 @@ export async function editPolicy(target, policy = null) {
   const schedule = { ...rules, first: JSON.stringify(policy?.schedule ?? []), read: () => rules.read().split("; ").filter(Boolean) };
   const select = choice("settings.select", t("targets.which"), policy?.select, ["all", "latest"].map((one) => [one, word("targets.select", one)]));
   const keep = { ...retentionPicker(policy?.keep ?? PRESETS.standard), path: "settings.keep" };
-  const fields = [name, group, schedule, select, keep].filter(Boolean);
+  const waits = [number("settings.alarm_after_ms", t("targets.alarmAfter"), policy?.alarm_after_ms, { unit: 3600000, placeholder: 24 }), days("settings.hold_for_ms", t("targets.holdFor"), policy?.hold_for_ms, { placeholder: 14 })];
+  const fields = [name, group, schedule, select, keep, ...waits].filter(Boolean);
 
   const estimate = h("p", { class: "quiet", role: "status" });
   const add = (more) => ask("POST", "/copy-policies", { ...request(fields, true), target: target.name, ...more });
@@ -118,7 +119,7 @@ export async function editPolicy(target, policy = null) {
     return (await acceptsLoss(warnings)) && ask("PATCH", `/copy-policies/${encodeURIComponent(policy.name)}`, settings);
   };
   const retention = h("fieldset", null, h("legend", null, t("targets.keep")), keep.element, policy && h("small", { class: "quiet" }, t("targets.keepChangeHint")));
-  const content = h("fieldset", { class: "bare", onchange: !policy && preview }, pair(...[name, group].filter(Boolean)), pair(schedule, select), retention, estimate);
+  const content = h("fieldset", { class: "bare", onchange: !policy && preview }, pair(...[name, group].filter(Boolean)), pair(schedule, select), retention, folded(t("advanced"), pair(...waits)), estimate);
   if (!policy) preview();
   const saved = await dialog({ title: policy?.name ?? t("targets.addPolicy"), content, wide: true, yes: t("save"), submit: policy ? change : add });
   if (saved?.expiring > 0) say(t("targets.expiring", { n: saved.expiring }));

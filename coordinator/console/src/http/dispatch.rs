@@ -18,7 +18,9 @@ use crate::auth::csrf;
 use crate::console::Console;
 use crate::error::{ApiError, ApiResult};
 
-pub(crate) const MAX_BODY_BYTES: usize = 64 << 10;
+pub(crate) fn max_body_bytes(uri: &axum::http::Uri) -> usize {
+    if uri.path() == "/api/v1/settings" { 1 << 20 } else { 64 << 10 }
+}
 /// Header of a request that follows an event, and may share its answer with other pages.
 const REFRESH_HEADER: &str = "x-outrider-refresh";
 
@@ -64,7 +66,7 @@ async fn dispatch(
 ) -> ApiResult<Response> {
     let (mut parts, body) = request.into_parts();
     // The body is already in memory, and its size is limited.
-    let body = to_bytes(body, MAX_BODY_BYTES)
+    let body = to_bytes(body, max_body_bytes(&parts.uri))
         .await
         .map_err(|error| ApiError::bad_request(error.to_string()))?;
     let parameters = RawPathParams::from_request_parts(&mut parts, &()).await;

@@ -14,7 +14,7 @@ use tower::ServiceExt;
 use super::forward::Forwarder;
 use crate::console::Console;
 use crate::error::{ApiError, ApiResult, Leaderless};
-use crate::http::dispatch::{self, MAX_BODY_BYTES, RequestOrigin};
+use crate::http::dispatch::{self, RequestOrigin, max_body_bytes};
 use crate::{api, assets};
 
 /// Time limit for receiving a body.
@@ -54,7 +54,7 @@ impl Site {
     pub(crate) async fn answer(&self, request: Request<Body>, from: String) -> Response {
         let mut response = if request.uri().path().starts_with("/api/") {
             let (parts, body) = request.into_parts();
-            match read(body).await {
+            match read(body, max_body_bytes(&parts.uri)).await {
                 Ok(body) => self.call(parts, body, from).await,
                 Err(failure) => failure.into_response(),
             }
@@ -106,12 +106,12 @@ impl Site {
 }
 
 /// Reads the whole body. Fails if it is too long or too slow.
-async fn read(body: Body) -> ApiResult<Bytes> {
-    match tokio::time::timeout(BODY_TIMEOUT, to_bytes(body, MAX_BODY_BYTES)).await {
+async fn read(body: Body, limit: usize) -> ApiResult<Bytes> {
+    match tokio::time::timeout(BODY_TIMEOUT, to_bytes(body, limit)).await {
         Ok(Ok(body)) => Ok(body),
         Ok(Err(_)) => Err(ApiError::with_status(
             StatusCode::PAYLOAD_TOO_LARGE,
-            format!("the body is longer than {MAX_BODY_BYTES} bytes, or is incomplete"),
+            format!("the body is longer than {limit} bytes, or is incomplete"),
         )),
         Err(_) => Err(ApiError::with_status(
             StatusCode::REQUEST_TIMEOUT,

@@ -11,8 +11,8 @@ pub fn alarms(state: &State) -> Vec<Alarm> {
     let alarms = state.unusual_changes().map(|(held, change)| {
         let name = state.vms.get(&held.vm).map_or(&held.vm_name, |vm| &vm.name);
         let what = format!(
-            "VM {name:?} has written {} more incompressible data than usual since {}, as encrypting files or storing large \
-             archives does; recovery point {} is the last one before that, and is held",
+            "VM {name:?} has written {} more incompressible data than usual since {}, as encrypting files \
+             does; recovery point {} is the last one before that, and is held",
             ByteSize(change.excess_bytes),
             moment(held.taken_ms),
             held.id

@@ -69,9 +69,20 @@ impl Controllers {
         &self.progress.jobs
     }
 
-    /// Empty if the job has not reported to this leader, or too long ago.
-    pub fn timeline(&self, job: JobId) -> Timeline {
-        self.progress.timelines.get(job).cloned().unwrap_or_default()
+    /// Without samples if the job has not reported to this leader, or too long ago.
+    pub fn timeline(&self, job: JobId, cx: &Context<'_>) -> Timeline {
+        let own = self.progress.timelines.get(job).cloned();
+        own.unwrap_or_else(|| Timeline::of(cx.state.job_log.steps(job)))
+    }
+
+    /// What the running jobs on off-site targets have transferred, bytes.
+    pub fn transferred_bytes(&self, cx: &Context<'_>) -> BTreeMap<JobId, u64> {
+        self.offsite.storage_jobs(cx).into_iter().map(|job| (job.id, job.bytes)).collect()
+    }
+
+    /// Whether neither another clock nor a recovery point contradicts this leader's date.
+    pub fn has_reliable_date(&self, cx: &Context<'_>) -> bool {
+        self.clocks(cx).is_trusted() && self.dates.are_consistent(cx.now)
     }
 
     /// The layout, with the online state of each storage node.

@@ -192,6 +192,9 @@ fn ended_jobs_are_pruned_only_if_their_retention_is_limited() {
     }
     leader.pass(2 * HOUR);
     assert_eq!(leader.round(Round::Pruning), []);
+    leader.settings.limits.keep_jobs_ms = millis(30 * 24 * HOUR);
+    leader.pass(31 * 24 * HOUR);
+    assert_eq!(proposals(&leader.round(Round::Pruning)).len(), 0, "their month has no report yet");
     leader.settings.limits.keep_jobs_ms = millis(HOUR);
     assert!(matches!(proposals(&leader.round(Round::Pruning))[..], [Change::Prune(_)]));
 }

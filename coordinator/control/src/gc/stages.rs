@@ -107,7 +107,7 @@ impl GcController {
                 let freed_bytes = nodes.values().map(|node| node.progress.freed_bytes).sum();
                 tracing::info!(freed_bytes, "garbage collection finished");
                 (self.stage, self.ended) = (GcStage::Idle, Some(now.monotonic));
-                self.last = Some(GcResult { at_ms: now.unix_ms, freed_bytes });
+                self.last = Some(GcResult { number: self.number, at_ms: now.unix_ms, freed_bytes });
             }
             _ => {}
         }

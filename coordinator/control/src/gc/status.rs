@@ -7,6 +7,8 @@ use outrider_process::config::ByteSize;
 use outrider_proto::ids::GroupId;
 use outrider_proto::rpc;
 use outrider_state::State;
+use outrider_state::jobs::JobEnd;
+use outrider_state::jobs::log::{StorageJob, StorageJobKind};
 
 use super::{GcController, GcNode, GcObstacle, GcStage, nodes, obstacle};
 use crate::alarm::{Alarm, AlarmCode};
@@ -24,6 +26,28 @@ const DAMAGED_REMEDY: &str = "`outrider point list` shows the damaged points: br
 const CONFIRM_REMEDY: &str = "look at `outrider point list --deleted` for deletions that were not meant, then run `outrider storage gc confirm`";
 
 impl GcController {
+    /// The current GC run for the job log, or once the one that has just finished.
+    pub(crate) fn observe_job(
+        &mut self,
+        sessions: &SessionController,
+        cx: &Context<'_>,
+    ) -> Option<StorageJob> {
+        let current = (!self.is_idle()).then_some(self.number);
+        if let Some((number, job)) = self.job.take_if(|(number, _)| Some(*number) != current) {
+            let result = self.last.filter(|last| last.number == number)?;
+            let failing =
+                self.status(sessions, cx).nodes.into_iter().find(|node| !node.problem.is_empty());
+            let (end, message) = match failing {
+                Some(node) => (JobEnd::Failed, format!("{}: {}", node.node, node.problem)),
+                None => (JobEnd::Completed, format!("{} freed", ByteSize(result.freed_bytes))),
+            };
+            return Some(job.ended(end, message, result.at_ms));
+        }
+        let (number, kind) = (current?, StorageJobKind::GarbageCollection);
+        let begin = || (number, StorageJob::new(cx.ids.job(), kind, cx.now.unix_ms));
+        Some(self.job.get_or_insert_with(begin).1.clone())
+    }
+
     pub(crate) fn status(
         &self,
         sessions: &SessionController,

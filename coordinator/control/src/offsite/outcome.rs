@@ -101,8 +101,18 @@ impl TargetWorker {
             (JobKind::Maintenance, Some(known)) if outcome.findings.is_some() => {
                 reconcile(target, known, job, outcome, cx).0
             }
-            (JobKind::Repair(_) | JobKind::Maintenance | JobKind::Verification, _) => Vec::new(),
+            (
+                JobKind::Repair(_)
+                | JobKind::Settings
+                | JobKind::Maintenance
+                | JobKind::Verification,
+                _,
+            ) => Vec::new(),
         };
+        // So the settings are checked, and their lock is renewed, as often as the copies.
+        if job.kind == if failed { JobKind::Settings } else { JobKind::Maintenance } {
+            self.saved_settings = None;
+        }
         if self.needs_maintenance(target, job, outcome, cx) {
             let running = self.jobs.values_mut().filter(|job| job.kind == JobKind::Maintenance);
             running.for_each(|job| job.meets_request = false);
@@ -139,7 +149,9 @@ impl TargetWorker {
         if kind == JobKind::Connect && outcome.is_transient {
             return self.succeeded(kind);
         }
-        let (message, is_transient) = (outcome.failure.clone(), outcome.is_transient);
+        // A target that refuses the settings must not end the wait for the maintenance that makes room.
+        let (message, is_transient) =
+            (outcome.failure.clone(), outcome.is_transient || kind == JobKind::Settings);
         tracing::warn!(name = self.settings.name, job = ?kind, reason = message, "a job on a target failed; will retry");
         let earlier = self.failures.get(&kind);
         let (since, count) = earlier.map_or((cx.now.monotonic, 0), |e| (e.since, e.count + 1));
@@ -181,7 +193,11 @@ fn is_wanted(kind: JobKind, target: &Target, cx: &Context<'_>) -> bool {
         }
         JobKind::Retrieval(id) => target.retrievals.get(&id).is_some_and(|r| r.end.is_none()),
         JobKind::Repair(id) => cx.state.missing(&id) > 0,
-        JobKind::Connect | JobKind::Pull | JobKind::Maintenance | JobKind::Verification => true,
+        JobKind::Connect
+        | JobKind::Settings
+        | JobKind::Pull
+        | JobKind::Maintenance
+        | JobKind::Verification => true,
     }
 }
 

@@ -12,6 +12,7 @@ use outrider_state::points::{Point, order};
 
 use super::{JobKind, OffsiteController, RunningJob, TargetWorker, access, start};
 use crate::action::Action;
+use crate::admission;
 use crate::clocks::timers::Timers;
 use crate::context::Context;
 use crate::time::millis;
@@ -22,6 +23,8 @@ const MAX_COPIES: usize = 2;
 /// Number of points that are retrieved from one target at a time.
 const MAX_RETRIEVALS: usize = 2;
 const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(24 * 3600);
+/// Settings also change without an operator, as when a member of a group is renamed.
+const SETTINGS_INTERVAL: Duration = Duration::from_secs(600);
 /// A time that is this far ahead was recorded by a wrong clock.
 const MAX_CLOCK_LEAD_MS: u64 = 3_600_000;
 
@@ -41,6 +44,7 @@ struct Planner<'a> {
     target: &'a Target,
     worker: &'a mut TargetWorker,
     timers: &'a Timers,
+    settings: Option<&'a rpc::SealedSettings>,
     cx: &'a Context<'a>,
     actions: &'a mut Vec<Action>,
 }
@@ -52,12 +56,35 @@ impl OffsiteController {
         timers: &Timers,
         cx: &Context<'_>,
     ) -> Vec<Action> {
+        if self.targets.is_empty() {
+            return Vec::new();
+        }
+        self.seal_settings(cx);
+        // A state that is in doubt may have older settings than the target.
+        let settings = self
+            .sealed_settings
+            .as_ref()
+            .map(|(.., sealed)| sealed)
+            .filter(|_| admission::deletion_obstacle(cx).is_none());
         let mut actions = Vec::new();
         for (id, worker) in &mut self.targets {
             let Some(target) = cx.state.offsite.targets.get(id) else { continue };
-            Planner { id: *id, target, worker, timers, cx, actions: &mut actions }.plan(expiry);
+            Planner { id: *id, target, worker, timers, settings, cx, actions: &mut actions }
+                .plan(expiry);
         }
         actions
+    }
+
+    fn seal_settings(&mut self, cx: &Context<'_>) {
+        let entry = cx.state.audit.before(u64::MAX).next().map(|(number, _)| number);
+        let is_current = self
+            .sealed_settings
+            .as_ref()
+            .is_some_and(|(seen, at, _)| *seen == entry && cx.now.since(*at) < SETTINGS_INTERVAL);
+        if !is_current {
+            let sealed = cx.keys.and_then(|keys| keys.seal_settings(cx.state));
+            self.sealed_settings = sealed.map(|sealed| (entry, cx.now.monotonic, sealed));
+        }
     }
 }
 
@@ -68,7 +95,7 @@ impl Planner<'_> {
         if !target.settings.has_disks() {
             self.worker.connected = target.repositories.keys().next().cloned();
         } else if self.may_start(JobKind::Connect) && !target.repositories.is_empty() {
-            self.start(JobKind::Connect, Work::Connect(rpc::ConnectWork {}));
+            self.start(JobKind::Connect, Work::Connect(rpc::ConnectWork::default()));
         }
         let connected = self.worker.connected.as_ref();
         let Some(repository) = connected.and_then(|id| target.repositories.get(id)) else { return };
@@ -77,16 +104,38 @@ impl Planner<'_> {
             return;
         }
         if !target.settings.pulls() {
+            self.save_settings();
             self.copy(repository);
         } else if !target.policies.is_empty() && self.may_start(JobKind::Pull) {
             let damaged = repository.damaged.iter().map(ToString::to_string).collect();
-            self.start(JobKind::Pull, Work::Pull(rpc::PullWork { damaged }));
+            let locks = repository
+                .copies
+                .iter()
+                .map(|(id, copy)| (id.to_string(), copy.immutable_until_ms));
+            self.start(
+                JobKind::Pull,
+                Work::Pull(rpc::PullWork { damaged, immutable_until_unix_ms: locks.collect() }),
+            );
         }
         // A verification would take the packs that a maintenance removes for lost.
         if self.count(|kind| matches!(kind, JobKind::Maintenance | JobKind::Verification)) == 0
             && !self.maintain(repository, expiry)
         {
             self.verify(repository);
+        }
+    }
+
+    fn save_settings(&mut self) {
+        let Some(sealed) = self.settings.filter(|_| !self.target.policies.is_empty()) else {
+            return;
+        };
+        let wanted = self.worker.connected.clone().zip(Some(sealed.revision.clone()));
+        if self.worker.saved_settings != wanted && self.may_start(JobKind::Settings) {
+            self.worker.saved_settings = wanted;
+            self.start(
+                JobKind::Settings,
+                Work::Connect(rpc::ConnectWork { settings: Some(sealed.clone()) }),
+            );
         }
     }
 

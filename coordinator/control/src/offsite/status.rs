@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use outrider_proto::ids::{JobId, TargetId};
+use outrider_proto::ids::{JobId, PointId, TargetId};
 use outrider_proto::rpc;
-use outrider_state::offsite::Target;
+use outrider_state::offsite::{OffsiteCopy, Target};
 
 use super::{JobFailure, JobKind, OffsiteController, RunningJob, choose_node};
 use crate::context::Context;
@@ -82,22 +82,17 @@ impl OffsiteController {
 }
 
 impl RunningJob {
+    /// The copy that it makes or reads.
+    pub(super) fn subject<'a>(&'a self, target: &'a Target) -> Option<&'a OffsiteCopy> {
+        self.copy.as_ref().or_else(|| Some(target.copies_of(self.kind.point()?).next()?.2))
+    }
+
     fn view(&self, id: JobId, target: &Target, cx: &Context<'_>) -> rpc::RunningTargetJob {
-        let point = match self.kind {
-            JobKind::Copy(id) | JobKind::Retrieval(id) | JobKind::Repair(id) => Some(id),
-            JobKind::Connect | JobKind::Pull | JobKind::Maintenance | JobKind::Verification => None,
-        };
-        let known = || target.copies_of(point?).next().map(|(_, _, copy)| copy);
         rpc::RunningTargetJob {
             job_id: id.to_string(),
             kind: self.kind.name().to_owned(),
-            point_id: point.map(|id| id.to_string()).unwrap_or_default(),
-            vm_name: self
-                .copy
-                .as_ref()
-                .or_else(known)
-                .map(|c| c.vm_name.clone())
-                .unwrap_or_default(),
+            point_id: self.kind.point().map(|id| id.to_string()).unwrap_or_default(),
+            vm_name: self.subject(target).map(|c| c.vm_name.clone()).unwrap_or_default(),
             done_bytes: self.done_bytes,
             running_ms: millis(cx.now.since(self.began)),
         }
@@ -105,6 +100,17 @@ impl RunningJob {
 }
 
 impl JobKind {
+    pub(super) fn point(self) -> Option<PointId> {
+        match self {
+            Self::Copy(id) | Self::Retrieval(id) | Self::Repair(id) => Some(id),
+            Self::Connect
+            | Self::Settings
+            | Self::Pull
+            | Self::Maintenance
+            | Self::Verification => None,
+        }
+    }
+
     fn name(self) -> &'static str {
         match self {
             Self::Connect => "search for its disks",
@@ -112,6 +118,7 @@ impl JobKind {
             Self::Repair(_) => "repair",
             Self::Copy(_) => "copy",
             Self::Pull => "pull",
+            Self::Settings => "settings backup",
             Self::Maintenance => "maintenance",
             Self::Verification => "verification",
         }

@@ -1,14 +1,18 @@
 //! The course of recent jobs, as their agents reported it: steps and transferred bytes over time.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use outrider_proto::ids::{JobId, LeaseEpoch};
+use outrider_state::jobs::log::JobStep;
 
 use super::JobProgress;
 
 /// Together, these bound the leader's memory for timelines to some ten megabytes.
 const MAX_JOBS: usize = 4_000;
 const MAX_STEPS: usize = 50;
+/// Bounds the size of one command.
+const MAX_SAVED_AT_ONCE: usize = 100;
 const MAX_SAMPLES: usize = 120;
 const MAX_TEXT_CHARS: usize = 1_000;
 const FIRST_SAMPLE_INTERVAL_MS: u64 = 1_000;
@@ -17,20 +21,11 @@ const FIRST_SAMPLE_INTERVAL_MS: u64 = 1_000;
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Timeline {
     /// The latest steps, oldest first. One that began and ended between two reports is missing.
-    pub steps: VecDeque<TimelineStep>,
+    pub steps: VecDeque<JobStep>,
     /// Spread over the whole job, oldest first.
     pub samples: Vec<TransferSample>,
     /// How often the samples were thinned out. Each time, their interval doubles.
     halvings: u32,
-}
-
-/// A phase of an attempt, or a wait within it. It lasts until the next step or the attempt's end.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct TimelineStep {
-    pub epoch: LeaseEpoch,
-    pub started_ms: u64,
-    pub phase: String,
-    pub waits: String,
 }
 
 /// The counters of an attempt at one time.
@@ -47,6 +42,8 @@ pub struct TransferSample {
 pub(crate) struct Timelines {
     by_job: BTreeMap<JobId, Timeline>,
     oldest_first: VecDeque<JobId>,
+    /// The jobs with steps that the state lacks.
+    unsaved: BTreeSet<JobId>,
 }
 
 impl Timelines {
@@ -54,34 +51,53 @@ impl Timelines {
         self.by_job.get(&job)
     }
 
-    pub(super) fn record(&mut self, job: JobId, epoch: LeaseEpoch, at_ms: u64, now: &JobProgress) {
-        if !self.by_job.contains_key(&job) {
+    pub(super) fn take_unsaved(&mut self) -> Vec<(JobId, Vec<JobStep>)> {
+        let jobs = std::iter::from_fn(|| self.unsaved.pop_first()).take(MAX_SAVED_AT_ONCE);
+        jobs.filter_map(|job| Some((job, self.by_job.get(&job)?.steps.clone().into()))).collect()
+    }
+
+    /// Begins the timeline of a job, unless it has one, with the steps that earlier leaders have saved.
+    pub(super) fn resume(&mut self, job: JobId, saved: &[JobStep]) {
+        if let Entry::Vacant(entry) = self.by_job.entry(job) {
+            entry.insert(Timeline::of(saved));
             self.oldest_first.push_back(job);
             if self.oldest_first.len() > MAX_JOBS {
                 self.oldest_first.pop_front().and_then(|oldest| self.by_job.remove(&oldest));
             }
         }
+    }
+
+    pub(super) fn record(&mut self, job: JobId, epoch: LeaseEpoch, at_ms: u64, now: &JobProgress) {
+        self.resume(job, &[]);
         let timeline = self.by_job.entry(job).or_default();
         let bounded = |text: &str| text.chars().take(MAX_TEXT_CHARS).collect();
         let (phase, waits) = (bounded(&now.phase), bounded(&now.waits));
-        timeline.add_step(TimelineStep { epoch, started_ms: at_ms, phase, waits });
+        if timeline.add_step(JobStep { epoch, started_ms: at_ms, phase, waits }) {
+            self.unsaved.insert(job);
+        }
         let (read_bytes, sent_bytes) = (now.stats.read_bytes, now.stats.sent_bytes);
         timeline.add_sample(TransferSample { epoch, at_ms, read_bytes, sent_bytes });
     }
 }
 
 impl Timeline {
-    fn add_step(&mut self, step: TimelineStep) {
+    pub(crate) fn of(steps: &[JobStep]) -> Self {
+        Self { steps: steps.iter().cloned().collect(), ..Self::default() }
+    }
+
+    /// Returns whether the step is new.
+    fn add_step(&mut self, step: JobStep) -> bool {
         let continues = self.steps.back().is_some_and(|last| {
             (last.epoch, &last.phase, &last.waits) == (step.epoch, &step.phase, &step.waits)
         });
         if continues || step.phase.is_empty() {
-            return;
+            return false;
         }
         if self.steps.len() == MAX_STEPS {
             self.steps.pop_front();
         }
         self.steps.push_back(step);
+        true
     }
 
     /// The newest sample is always kept, so that the samples add up to what was transferred.

@@ -31,6 +31,8 @@ pub enum Condition {
     OnDemand,
     /// The VM is a replica, a test failover or a duplicate of another VM.
     Copy,
+    /// A restore has created the VM beside its original, and its first run is not due yet.
+    Restored,
     /// The VM has a complete and recent enough recovery point, and nothing speaks against a restore.
     Protected,
 }
@@ -61,7 +63,7 @@ impl Condition {
     pub(super) fn severity(self, has_alarm: bool) -> Severity {
         match self {
             Self::Protected => Severity::Ok,
-            Self::Copy | Self::OnDemand => Severity::Info,
+            Self::Copy | Self::Restored | Self::OnDemand => Severity::Info,
             Self::DisksOnly | Self::Incomplete => Severity::Warning,
             // These begin harmlessly: a first run is not due yet, or a pause is short.
             Self::Never | Self::Gone | Self::Off | Self::Paused | Self::Ungrouped if !has_alarm => {
@@ -76,8 +78,13 @@ impl Condition {
         self < Self::Copy
     }
 
+    /// Whether totals and reports count the VM.
+    pub fn needs_backups(self) -> bool {
+        !matches!(self, Self::Copy | Self::Restored)
+    }
+
     /// All conditions.
-    pub const ALL: [Self; 15] = [
+    pub const ALL: [Self; 16] = [
         Self::Failing,
         Self::Never,
         Self::Damaged,
@@ -92,6 +99,7 @@ impl Condition {
         Self::Ungrouped,
         Self::OnDemand,
         Self::Copy,
+        Self::Restored,
         Self::Protected,
     ];
 
@@ -112,6 +120,7 @@ impl Condition {
             Self::Ungrouped => "no-group",
             Self::OnDemand => "on-demand",
             Self::Copy => "copy",
+            Self::Restored => "restored-copy",
             Self::Protected => "protected",
         }
     }

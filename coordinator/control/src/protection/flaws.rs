@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use outrider_proto::ids::VmKey;
-use outrider_proto::model::OmittedDisk;
+
 use outrider_proto::shell::quote;
 use outrider_state::State;
 use outrider_state::points::Point;
@@ -15,9 +15,6 @@ use outrider_state::storage::disks::mount_remedy;
 use super::{Condition, Finding};
 use crate::alarm::AlarmCode;
 use crate::schedule::timing::span;
-
-/// Agents of version 0.1.0 report firmware flash as an omitted disk, with this cause.
-const FIRMWARE: &str = "it is the firmware's memory and not a disk";
 
 /// The offline storage nodes that hold all replicas of some placement group. The data of each VM is
 /// spread over all placement groups, so no restore can complete unless this is empty.
@@ -49,7 +46,7 @@ pub fn obstacles(state: &State, point: &Point, outage: &[String]) -> Vec<String>
 
 /// What a restored VM would lack, and what casts doubt on the point.
 pub fn warnings(state: &State, point: &Point) -> Vec<String> {
-    let missing = missing_disks(point).into_iter().map(|disk| disk.message);
+    let missing = point.missing_disks().into_iter().map(|disk| disk.message);
     let failed = failed_check(state, point).map(|(level, check)| {
         format!("The point failed its last verification ({}): {}", level.name(), check.failure)
     });
@@ -62,23 +59,12 @@ pub fn warnings(state: &State, point: &Point) -> Vec<String> {
     state.suspicion(point).into_iter().chain(missing).chain(excluded).chain(failed).collect()
 }
 
-/// Whether a restore of the point gives a VM with all its disks.
-pub fn is_complete(point: &Point) -> bool {
-    point.disks_only().is_none() && missing_disks(point).is_empty()
-}
-
 /// Why a request to create a VM from the point is refused.
 pub fn disks_only_refusal(point: &Point) -> Option<String> {
     let (why, id) = (point.disks_only()?, point.id);
     Some(format!(
         "no VM can be created from recovery point {id}: {why}; `outrider export --point {id} --to DIR` writes its disks"
     ))
-}
-
-fn missing_disks(point: &Point) -> Vec<OmittedDisk> {
-    let mut disks = point.omitted_disks();
-    disks.retain(|disk| !disk.message.contains(FIRMWARE));
-    disks
 }
 
 pub(super) fn unavailable(state: &State, outage: &[String]) -> Option<Finding> {
@@ -95,7 +81,7 @@ pub(super) fn unavailable(state: &State, outage: &[String]) -> Option<Finding> {
 /// What the newest point of a VM lacks. `accept`: the command that silences the alarm; `None` if
 /// there is to be no alarm.
 pub(super) fn incomplete(point: &Point, accept: Option<impl Fn() -> String>) -> Option<Finding> {
-    let missing = missing_disks(point);
+    let missing = point.missing_disks();
     let lacks = format!("is backed up without {} of its disks", missing.len());
     let (condition, why, mut next) = match point.disks_only() {
         Some(why) => {

@@ -13,14 +13,15 @@ use outrider_state::inventory::vms::Vm;
 use outrider_state::jobs::{Job, JobEnd, JobStage, Work};
 use outrider_state::points::{Point, order};
 
-use super::{Condition, Finding, MAX_GRACE_MS, Protection, flaws, grace_ms};
+use super::recovery::{NewestCopies, Objective};
+use super::restored::RestoredVms;
+use super::{Condition, Finding, MAX_CLOCK_SKEW_MS, MAX_GRACE_MS, Protection, flaws, grace_ms};
 use crate::alarm::AlarmCode;
 use crate::schedule::backup_window::BackupWindows;
 use crate::schedule::timing::{self, span};
 
-/// A recovery point that is farther in the future than this was taken by a wrong clock, so its age
-/// is unknown.
-const MAX_CLOCK_SKEW_MS: u64 = 2_000;
+/// How long a restored copy that no schedule covers is neutral.
+const RESTORED_GRACE_MS: u64 = 24 * 3_600_000;
 /// A VM that is paused, off or gone is an alarm when it has missed this many runs, or when the first
 /// run that it missed is this long ago.
 const MAX_SKIPPED_RUNS: u64 = 3;
@@ -37,8 +38,8 @@ pub(super) struct ProtectionEvaluator<'s> {
     dropouts: BTreeMap<&'s VmKey, (&'s Group, u64)>,
     /// Groups and names of the VMs that hosts have.
     present: OnceCell<HashSet<(GroupId, &'s str)>>,
-    /// The VMs that restores have created, as far as their jobs are still kept.
-    restored: OnceCell<HashSet<&'s VmKey>>,
+    restored: OnceCell<RestoredVms<'s>>,
+    copies: NewestCopies<'s>,
 }
 
 /// A VM, with what its history says.
@@ -88,12 +89,18 @@ impl<'s> ProtectionEvaluator<'s> {
             dropouts: dropouts.map(|(key, (_, group), at_ms)| (key, (group, at_ms))).collect(),
             present: OnceCell::new(),
             restored: OnceCell::new(),
+            copies: NewestCopies::of(state, now_ms),
         }
     }
 
     pub(super) fn protection(&self, key: &'s VmKey, vm: &'s Vm) -> Protection {
         let subject = self.subject(key, vm);
         let mut first = self.backups(&subject);
+        if first.alarm.is_none()
+            && matches!(first.condition, Condition::Never | Condition::Ungrouped)
+        {
+            first = self.restored(&subject, first);
+        }
         let mut others = match first.condition {
             Condition::Gone | Condition::Off | Condition::Copy => Vec::new(),
             _ => self.restorability(&subject),
@@ -107,7 +114,61 @@ impl<'s> ProtectionEvaluator<'s> {
         others.retain(|other| other.alarm.is_some());
         let Finding { condition, why, next, alarm } = first;
         let (group, newest_ms) = (subject.group.map(|(id, _)| id), subject.newest_ms());
-        Protection { condition, group, newest_ms, why, next, alarm, others }
+        let recovery = self.copies.status(self.state, key, self.now_ms);
+        let mut protection =
+            Protection { condition, group, newest_ms, recovery, why, next, alarm, others };
+        if let Some((_, group)) =
+            subject.group.filter(|_| condition.needs_backups() && condition != Condition::Gone)
+        {
+            self.check_objectives(&mut protection, group, vm.first_seen_ms.max(group.created_ms));
+        }
+        protection
+    }
+
+    fn check_objectives(&self, vm: &mut Protection, group: &Group, since_ms: u64) {
+        let missed = Objective::ALL
+            .into_iter()
+            .filter_map(|fact| Some((fact, vm.shortfall(fact, group, since_ms, self.now_ms)?)));
+        let (missed, (why, next)): (Vec<_>, (Vec<_>, Vec<_>)) = missed.unzip();
+        if !missed.is_empty() {
+            let why = format!(
+                "misses a recovery objective of group {:?}: {}",
+                group.name,
+                why.join("; ")
+            );
+            vm.others.push(
+                Finding::new(vm.condition, why, next.join("; ")).alarm(AlarmCode::ObjectiveMissed),
+            );
+        }
+        vm.recovery.missed = missed;
+    }
+
+    /// A copy beside its original is neutral until it has missed a run, so that trying a restore costs no
+    /// green. A VM that takes the place of a lost one needs a backup at once.
+    fn restored(&self, subject: &Subject<'s>, otherwise: Finding) -> Finding {
+        let restored = self.restored.get_or_init(|| RestoredVms::of(self.state));
+        let original = restored
+            .original(subject.key, subject.vm)
+            .filter(|key| *key != subject.key && subject.newest.is_none());
+        let Some(original) = original else { return otherwise };
+        let next_run_ms = subject.group.and_then(|(_, group)| group.next_run_ms);
+        let is_recent = self.now_ms.saturating_sub(subject.vm.first_seen_ms) < RESTORED_GRACE_MS;
+        let present = self.state.vms.get(original).filter(|vm| vm.gone_since_ms.is_none());
+        let Some(Vm { name, .. }) = present.filter(|_| next_run_ms.is_some() || is_recent) else {
+            return Finding {
+                why: format!("was created by a restore, and {}", otherwise.why),
+                ..otherwise
+            };
+        };
+        let outlook = match next_run_ms {
+            Some(next) => format!("its first run is due {}", self.ahead(next)),
+            None => "no schedule covers it".to_owned(),
+        };
+        Finding::new(
+            Condition::Restored,
+            format!("is a restored copy of {name:?}; {outlook}"),
+            otherwise.next,
+        )
     }
 
     fn subject(&self, key: &'s VmKey, vm: &'s Vm) -> Subject<'s> {
@@ -384,14 +445,11 @@ impl<'s> ProtectionEvaluator<'s> {
             (None, Some(next)) => format!("its first run is due {}", self.ahead(next)),
             (None, None) => format!("its group {:?} runs only when asked", group.name),
         };
-        let restored = self.restored.get_or_init(|| {
-            self.state.jobs.iter().filter_map(|job| job.restored_vm.as_ref()).collect()
-        });
-        let history = match restored.contains(subject.key) {
-            true => "was created by a restore, and has no recovery point of its own yet",
-            false => "was never backed up",
-        };
-        Finding::new(Condition::Never, format!("{history}; {cause}"), self.look_at(subject))
+        Finding::new(
+            Condition::Never,
+            format!("was never backed up; {cause}"),
+            self.look_at(subject),
+        )
     }
 
     /// A run that had enough time to create a recovery point, half of the time to the next run, and

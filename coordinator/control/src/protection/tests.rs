@@ -260,7 +260,7 @@ fn no_backup_is_advised_for_a_vm_whose_first_backup_is_running() {
 }
 
 #[test]
-fn a_restored_copy_is_explained_and_still_needs_a_backup() {
+fn a_restored_copy_is_neutral_until_it_misses_a_run_or_its_original_is_gone() {
     let mut w = World::new();
     w.now = 100 * DAY;
     let (original, point) = backed_up(&mut w, 1, "hv1");
@@ -273,9 +273,14 @@ fn a_restored_copy_is_explained_and_still_needs_a_backup() {
         AttemptReport { data_safe: true, host_clean: true, restored_vm, ..Default::default() };
     attempt(&mut w, job, report, None);
     group(&mut w, "daily", &[&copy, &new], DAY);
-    assert!(seen(&w, &copy).why.starts_with("was created by a restore"), "{:?}", seen(&w, &copy));
+    assert!(seen(&w, &copy).why.starts_with("is a restored copy of"), "{:?}", seen(&w, &copy));
     assert!(seen(&w, &new).why.starts_with("was never backed up"));
+    assert_eq!(verdict(&w, &copy), (Condition::Restored, vec![]));
+    let beside = w.state.clone();
+    w.apply(Change::VmGone { vm: original });
+    assert!(seen(&w, &copy).why.starts_with("was created by a restore"));
     assert_eq!(verdict(&w, &copy), (Condition::Never, vec![]));
+    w.state = beside;
     w.now += 2 * DAY;
     assert_eq!(verdict(&w, &copy), (Condition::Never, vec![AlarmCode::BackupMissing]));
 }

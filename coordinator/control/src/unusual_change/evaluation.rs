@@ -2,27 +2,34 @@
 //!
 //! [`record`] plays each scenario on each guest, and writes the statistics of all backups to
 //! `evaluation/figures.txt`. The other test assesses these, and holds the manual to the result. The
-//! constants are tuned on the first [`TUNING_GUESTS`] only; the manual reports the others.
+//! constants are tuned on [`TUNING_GUESTS`] only; the manual reports [`TEST_GUESTS`].
 
 mod scenarios;
 mod volume;
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
+use std::ops::Range;
+
+use outrider_proto::ids::PointId;
+use outrider_proto::rpc::FileChanges;
 
 use self::scenarios::{SCENARIOS, Scenario, Workload};
 use super::tests::Guest;
 
 const FIGURES: &str =
     concat!(env!("CARGO_MANIFEST_DIR"), "/src/unusual_change/evaluation/figures.txt");
-const MANUAL: &str =
-    concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/operations/unusual-change.md");
-const TUNING_GUESTS: u64 = 8;
-const GUESTS: u64 = 32;
+const MANUAL: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/unusual-change.md");
+const TUNING_GUESTS: Range<u64> = 0..8;
+const TEST_GUESTS: Range<u64> = 100..124;
 /// Ordinary days between the first backup and each scenario.
 const HISTORY_DAYS: usize = 21;
 
-/// One line for each guest and scenario: `GUEST SCENARIO PLAIN/SENT...`, a pair of KiB for each day.
+/// The images are a model of VMs that are 1,024 times as large, so their KiB are read as MiB.
+const MIB: u64 = 1 << 20;
+
+/// One line for each guest and scenario: `GUEST SCENARIO PLAIN/SENT...`, in KiB, for each day up to the
+/// alarm. A day whose files were compared continues with `/EARLIER DAY/ENCRYPTED/REPLACED/HARMLESS`.
 /// Scenario `history` begins with the full backup.
 #[test]
 #[ignore = "takes minutes; with OUTRIDER_DOCS=write it replaces the recorded figures"]
@@ -31,19 +38,36 @@ fn record() {
         return;
     }
     let mut text = String::new();
-    for seed in 0..GUESTS {
-        let mut line = |name: &str, days: Vec<(u64, u64)>| {
-            let days = days.iter().map(|(plain, sent)| format!("{}/{}", plain >> 10, sent >> 10));
-            writeln!(text, "{seed} {name} {}", days.collect::<Vec<_>>().join(" ")).expect("text");
-        };
-        let mut workload = Workload::install(seed);
-        let mut history = vec![workload.back_up()];
-        history.extend((0..HISTORY_DAYS).map(|_| workload.day(|_| {})));
-        line("history", history);
-        for scenario in SCENARIOS {
-            let mut copy = workload.fork();
-            line(scenario.name, (0..scenario.days).map(|_| copy.day(scenario.act)).collect());
+    // Such as `0..8`, for tuning without a look at the other guests. Their lines are only printed.
+    let part = std::env::var("OUTRIDER_GUESTS").ok().map(|range| {
+        let (start, end) = range.split_once("..").expect("a range");
+        start.parse::<u64>().expect("a number")..end.parse().expect("a number")
+    });
+    for seed in TUNING_GUESTS
+        .chain(TEST_GUESTS)
+        .filter(|seed| part.as_ref().is_none_or(|it| it.contains(seed)))
+    {
+        let (mut workload, mut replay) = (Workload::install(seed), Replay::after(&[]));
+        for day in 0..=HISTORY_DAYS {
+            let figures = if day == 0 { workload.back_up() } else { workload.day(|_| {}) };
+            replay.record(figures, &workload);
+            replay.guest.clear(true);
         }
+        writeln!(text, "{seed} history {}", replay.days.join(" ")).expect("text");
+        let history: Vec<&str> = replay.days.iter().map(String::as_str).collect();
+        for scenario in SCENARIOS {
+            let (mut copy, mut replay) = (workload.fork(), Replay::after(&history));
+            while replay.days.len() < scenario.days && replay.guest.held().is_none() {
+                replay.record(copy.day(scenario.act), &copy);
+            }
+            writeln!(text, "{seed} {} {}", scenario.name, replay.days.join(" ")).expect("text");
+        }
+        if part.is_some() {
+            print!("{}", std::mem::take(&mut text));
+        }
+    }
+    if part.is_some() {
+        return;
     }
     if std::env::var_os("OUTRIDER_DOCS").is_some_and(|mode| mode == "write") {
         return std::fs::write(FIGURES, text).expect("written");
@@ -51,7 +75,7 @@ fn record() {
     // Timestamps and other versions of the tools change some bytes, and so perhaps a case at the limit.
     let recorded = std::fs::read_to_string(FIGURES).expect("the figures");
     for scenario in SCENARIOS {
-        let [new, old] = [&text, &recorded].map(|text| tally(text, scenario, 0..GUESTS).alarms);
+        let [new, old] = [&text, &recorded].map(|text| tally(text, scenario, TEST_GUESTS).alarms);
         assert!(new.abs_diff(old) <= 2, "{}: {new} alarms, recorded: {old}", scenario.name);
     }
 }
@@ -59,12 +83,12 @@ fn record() {
 #[test]
 fn the_manual_states_the_error_rates_of_the_recorded_backups() {
     let figures = std::fs::read_to_string(FIGURES).expect("the figures");
-    let rows = |guests: std::ops::Range<u64>| {
+    let rows = |guests: Range<u64>| {
         SCENARIOS.iter().map(|s| tally(&figures, s, guests.clone()).row(s)).collect::<Vec<_>>()
     };
-    println!("guests for tuning:\n{}", rows(0..TUNING_GUESTS).join("\n"));
+    println!("guests for tuning:\n{}", rows(TUNING_GUESTS).join("\n"));
     let manual = std::fs::read_to_string(MANUAL).expect("the manual");
-    let mut missing = rows(TUNING_GUESTS..GUESTS);
+    let mut missing = rows(TEST_GUESTS);
     missing.retain(|row| !manual.contains(row));
     assert!(missing.is_empty(), "the manual lacks:\n{}", missing.join("\n"));
 }
@@ -91,19 +115,16 @@ impl Tally {
     }
 }
 
-fn tally(figures: &str, scenario: &Scenario, guests: std::ops::Range<u64>) -> Tally {
+fn tally(figures: &str, scenario: &Scenario, guests: Range<u64>) -> Tally {
     let runs = parse(figures);
     let mut tally = Tally::default();
     for seed in guests {
-        let (mut guest, mut before) = (Guest::new(), Vec::new());
-        for (plain, sent) in &runs[&(seed, "history")] {
-            before.push(guest.commit(*plain, *sent));
-            guest.clear(true);
-        }
+        let mut replay = Replay::after(&runs[&(seed, "history")]);
+        let before = replay.points.clone();
         tally.guests += 1;
-        for (day, (plain, sent)) in (1..).zip(&runs[&(seed, scenario.name)]) {
-            guest.commit(*plain, *sent);
-            if let Some(held) = guest.held() {
+        for (day, figures) in (1..).zip(&runs[&(seed, scenario.name)]) {
+            replay.repeat(figures);
+            if let Some(held) = replay.guest.held() {
                 tally.alarms += 1;
                 tally.clean += usize::from(before.contains(&held));
                 tally.latest_day = tally.latest_day.max(day);
@@ -114,15 +135,61 @@ fn tally(figures: &str, scenario: &Scenario, guests: std::ops::Range<u64>) -> Ta
     tally
 }
 
-/// Reads KiB as MiB: the images are a model of VMs that are 1,024 times as large.
-fn parse(figures: &str) -> BTreeMap<(u64, &str), Vec<(u64, u64)>> {
-    let number = |text: &str| text.parse::<u64>().expect("a number");
-    let mut runs = BTreeMap::new();
-    for line in figures.lines() {
-        let words: Vec<&str> = line.split(' ').collect();
-        let days = words[2..].iter().map(|day| day.split_once('/').expect("a pair"));
-        let days = days.map(|(plain, sent)| (number(plain) << 20, number(sent) << 20));
-        runs.insert((number(words[0]), words[1]), days.collect());
+fn parse(figures: &str) -> BTreeMap<(u64, &str), Vec<&str>> {
+    let lines = figures.lines().map(|line| line.split(' ').collect::<Vec<_>>());
+    lines
+        .map(|words| ((words[0].parse().expect("a seed"), words[1]), words[2..].to_vec()))
+        .collect()
+}
+
+/// Has the backups of one guest assessed.
+struct Replay {
+    guest: Guest,
+    points: Vec<PointId>,
+    /// The figures of the days that were recorded.
+    days: Vec<String>,
+}
+
+impl Replay {
+    fn after(history: &[&str]) -> Self {
+        let mut replay = Self { guest: Guest::new(), points: Vec::new(), days: Vec::new() };
+        for day in history {
+            replay.repeat(day);
+            replay.guest.clear(true);
+        }
+        replay
     }
-    runs
+
+    fn record(&mut self, (plain, sent): (u64, u64), workload: &Workload) {
+        let mut numbers = vec![plain >> 10, sent >> 10];
+        self.commit(plain >> 10, sent >> 10, |earlier| {
+            let found = workload.volume.compare_with(earlier);
+            let kib = [found.encrypted_bytes, found.replaced_bytes, found.harmless_bytes]
+                .map(|bytes| bytes >> 10);
+            numbers.extend([earlier as u64].into_iter().chain(kib));
+            kib
+        });
+        self.days.push(numbers.iter().map(u64::to_string).collect::<Vec<_>>().join("/"));
+    }
+
+    fn repeat(&mut self, day: &str) {
+        let numbers: Vec<u64> = day.split('/').map(|it| it.parse().expect("a number")).collect();
+        self.commit(numbers[0], numbers[1], |earlier| {
+            assert_eq!(
+                numbers.get(2),
+                Some(&(earlier as u64)),
+                "the rule has changed: record the figures again"
+            );
+            [numbers[3], numbers[4], numbers[5]]
+        });
+    }
+
+    fn commit(&mut self, plain: u64, sent: u64, compare: impl FnOnce(usize) -> [u64; 3]) {
+        let point = self.guest.commit(plain * MIB, sent * MIB, |earlier| {
+            let found = compare(self.points.iter().position(|id| *id == earlier)?);
+            let [encrypted_bytes, replaced_bytes, harmless_bytes] = found.map(|kib| kib * MIB);
+            Some(FileChanges { encrypted_bytes, replaced_bytes, harmless_bytes })
+        });
+        self.points.push(point);
+    }
 }

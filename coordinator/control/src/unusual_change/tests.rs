@@ -34,17 +34,24 @@ impl Guest {
     }
 
     fn back_up(&mut self, compressible: u64, random: u64) -> PointId {
-        self.commit(compressible + random, compressible / 2 + random)
+        self.commit(compressible + random, compressible / 2 + random, |_| None)
     }
 
     /// Commits the next day's backup, with this much new data before and after compression.
-    pub(super) fn commit(&mut self, read_bytes: u64, sent_bytes: u64) -> PointId {
+    pub(super) fn commit(
+        &mut self,
+        read_bytes: u64,
+        sent_bytes: u64,
+        compare: impl FnOnce(PointId) -> Option<FileChanges>,
+    ) -> PointId {
         let Self { w, vm } = self;
         w.now += DAY_MS;
         let stats = RunStats { read_bytes, sent_bytes, chunks_new: 1, ..RunStats::default() };
         let parent = w.state.history(vm).last().map(|point| point.id);
-        let backup = BackupFigures { stats, taken_ms: w.now, is_full: parent.is_none() };
-        let change = Some(assess(&w.state, vm, &backup, None));
+        let backup =
+            BackupFigures { stats, taken_ms: w.now, is_full: parent.is_none(), files: None };
+        let files = assess(&w.state, vm, &backup, None).1.and_then(compare);
+        let change = Some(assess(&w.state, vm, &BackupFigures { files, ..backup }, None).0);
         let (job, epoch) = w.leased(vm, "hv1");
         let proposal = CommitProposal { stats, parent, change, ..w.proposal(job, epoch) };
         let Outcome::Committed(point) = w.apply(Change::Commit(Box::new(proposal))) else {
@@ -142,4 +149,19 @@ fn points_from_before_the_first_assessment_are_a_history() {
     guest.w.state.changes.histories.clear();
     guest.back_up(0, 30 * GIB);
     assert_eq!(guest.held(), Some(clean));
+}
+
+#[test]
+fn new_files_excuse_only_their_own_size_and_no_loss_of_old_ones() {
+    let cases = [([0, 0, 20], false), ([0, 0, 10], true), ([0, 20, 20], true), ([5, 0, 40], true)];
+    for (gib, is_alarm) in cases {
+        let [encrypted_bytes, replaced_bytes, harmless_bytes] = gib.map(|gib| gib * GIB);
+        let mut guest = Guest::after_usual_days(10);
+        guest.commit(20 * GIB, 20 * GIB, |_| {
+            Some(FileChanges { encrypted_bytes, replaced_bytes, harmless_bytes })
+        });
+        assert_eq!(guest.held().is_some(), is_alarm, "{gib:?}");
+        guest.back_up(0, 5 * GIB);
+        assert!(guest.held().is_some(), "an excused change does not raise the limit");
+    }
 }

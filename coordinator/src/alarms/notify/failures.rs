@@ -129,6 +129,10 @@ const OF_THE_FABRIC: &[(&str, AlarmCode, Harm)] = &[
         let target = add_target(&mut s.w, Default::default());
         store_copy(&mut s.w, target, s.point);
     }),
+    ("an objective is missed", ObjectiveMissed, |s| {
+        s.w.state.groups.values_mut().for_each(|g| g.objectives.max_copy_age_ms = HOUR);
+        s.w.now += 2 * HOUR;
+    }),
     ("a cleanup fails", HostNotClean, |s| {
         s.leave_checkpoint();
         let job = s.w.create(&s.vm, Work::Cleanup { why: String::new() }).expect("created");

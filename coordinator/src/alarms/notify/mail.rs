@@ -95,15 +95,14 @@ impl Mailer {
         for to in self.config.to.iter().filter_map(|to| mailbox(to).ok()) {
             mail = mail.to(to);
         }
-        if message.screenshots.is_empty() {
+        if message.attachments.is_empty() {
             return Ok(mail.header(ContentType::TEXT_PLAIN).body(message.text.clone())?);
         }
         let mut parts = MultiPart::mixed().singlepart(SinglePart::plain(message.text.clone()));
-        for (vm, screenshot) in &message.screenshots {
-            let stem = vm.replace(|c: char| !c.is_alphanumeric() && c != '-', "_");
-            let kind = ContentType::parse(screenshot.media_type)?;
-            let file = Attachment::new(format!("{stem}.{}", screenshot.extension));
-            parts = parts.singlepart(file.body(screenshot.image.clone(), kind));
+        for file in &message.attachments {
+            let kind = ContentType::parse(file.media_type)?;
+            parts = parts
+                .singlepart(Attachment::new(file.name.clone()).body(file.content.clone(), kind));
         }
         Ok(mail.multipart(parts)?)
     }

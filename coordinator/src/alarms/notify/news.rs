@@ -10,7 +10,6 @@ use outrider_state::State;
 use outrider_state::coordinators::notifications::SentAlarms;
 
 use super::payload::{EndedAlarm, Notification, RegularReport, UnprotectedVm};
-use crate::leader::Screenshot;
 
 /// Maximum number of alarms that a notification names.
 pub(super) const MAX_NAMED: usize = 50;
@@ -122,8 +121,15 @@ pub(super) struct Message {
     pub(super) subject: String,
     pub(super) text: String,
     pub(super) json: Notification,
-    /// Attachments of a mail, each with the name of its VM.
-    pub(super) screenshots: Vec<(String, Screenshot)>,
+    /// Only mail has them.
+    pub(super) attachments: Vec<Attachment>,
+}
+
+#[derive(Debug, Clone)]
+pub(super) struct Attachment {
+    pub(super) name: String,
+    pub(super) media_type: &'static str,
+    pub(super) content: Vec<u8>,
 }
 
 fn count(number: usize, what: &str) -> String {
@@ -207,7 +213,7 @@ impl Message {
             subject.chars().map(|c| if c.is_control() { ' ' } else { c }).take(200).collect();
         let json =
             Notification { text: format!("{subject}\n{text}"), fabric: fabric.to_owned(), ..json };
-        Self { subject, text: format!("{text}\nFabric {fabric}\n"), json, screenshots: Vec::new() }
+        Self { subject, text: format!("{text}\nFabric {fabric}\n"), json, attachments: Vec::new() }
     }
 }
 

@@ -111,7 +111,7 @@ pub(crate) fn configured(config: &AlertsConfig) -> Vec<Receiver> {
 
 /// The mail addresses or the webhook of a receiver in the state.
 pub(crate) fn stored(leader: &Leader, name: &str, receiver: &StoredReceiver) -> Vec<Receiver> {
-    let mut receivers = match stored::open(leader, name, receiver) {
+    let mut receivers = match stored::open(&leader.kek(), name, receiver) {
         Ok(secrets) => configured(&stored::config(&receiver.settings, &secrets)),
         Err(error) => vec![Receiver {
             name: "receiver".to_owned(),

@@ -6,7 +6,7 @@ use outrider_proto::rpc;
 use outrider_state::State;
 use outrider_state::jobs::{JobKind, JobStage};
 
-use super::news::{MAX_NAMED, Message};
+use super::news::{Attachment, MAX_NAMED, Message};
 use super::payload::Notification;
 use super::{Notifier, ReceiverState, until};
 
@@ -59,9 +59,17 @@ impl Notifier {
         mut tests: Vec<(String, JobId)>,
     ) {
         tests.truncate(if line.receiver.is_mail() { MAX_SCREENSHOTS } else { 0 });
-        let fetch = |(vm, job)| async move { Some((vm, self.leader.screenshot(job).await?)) };
+        let fetch = |(vm, job): (String, JobId)| async move {
+            let screenshot = self.leader.screenshot(job).await?;
+            let stem = vm.replace(|c: char| !c.is_alphanumeric() && c != '-', "_");
+            Some(Attachment {
+                name: format!("{stem}.{}", screenshot.extension),
+                media_type: screenshot.media_type,
+                content: screenshot.image,
+            })
+        };
         let fetched = futures::future::join_all(tests.into_iter().map(fetch)).await;
-        message.screenshots = fetched.into_iter().flatten().collect();
+        message.attachments = fetched.into_iter().flatten().collect();
     }
 }
 

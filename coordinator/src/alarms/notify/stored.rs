@@ -14,6 +14,7 @@ use super::receiver::matches_code;
 use super::{mail, restores, webhook};
 use crate::config::pace::NotificationTimes;
 use crate::config::{AlertsConfig, MailConfig, OAuthConfig, WebhookConfig};
+use crate::identity::kek::ActiveKek;
 use crate::leader::Leader;
 use crate::outgoing::{ContentSource, OutgoingError, is_confidential};
 
@@ -39,7 +40,7 @@ pub(crate) enum ReceiverError {
     TokenUrl,
     #[error("a webhook needs a URL that begins with https:// or http://")]
     WebhookUrl,
-    #[error("no alarm has a code like {0:?}; docs/operations/alarms.md lists the codes")]
+    #[error("no alarm has a code like {0:?}; docs/reference/alarms.md lists the codes")]
     UnknownCode(String),
     #[error(transparent)]
     Schedule(#[from] ScheduleError),
@@ -56,17 +57,17 @@ pub(crate) fn seal(leader: &Leader, name: &str, secrets: &ReceiverSecrets) -> Se
 }
 
 pub(crate) fn open(
-    leader: &Leader,
+    kek: &ActiveKek,
     name: &str,
     receiver: &StoredReceiver,
 ) -> Result<ReceiverSecrets, KekError> {
-    let json = leader.kek().open(&purpose(name), &receiver.secrets)?;
+    let json = kek.open(&purpose(name), &receiver.secrets)?;
     serde_json::from_slice(json.expose()).map_err(|_| KekError::Damaged { object: purpose(name) })
 }
 
 /// A receiver as the API shows it: without the values of its secrets.
 pub(crate) fn view(leader: &Leader, name: &str, receiver: &StoredReceiver) -> StoredAlertReceiver {
-    let secrets = open(leader, name, receiver).unwrap_or_default();
+    let secrets = open(&leader.kek(), name, receiver).unwrap_or_default();
     let named = [
         ("password", &secrets.password),
         ("oauth_client_secret", &secrets.oauth_client_secret),
@@ -202,6 +203,7 @@ pub(super) fn config(settings: &ReceiverSettings, secrets: &ReceiverSecrets) -> 
         zone: delivery.zone.unwrap_or(default.zone),
         restores: delivery.restores,
         test_restores: delivery.test_restores,
+        monthly_report: delivery.monthly_report,
         mail,
         webhooks: webhook.into_iter().collect(),
     }

@@ -2,7 +2,7 @@
 
 use outrider_api::alerts::{
     AcknowledgeRequest, AlertDelivery, AlertReceiver, AlertReceivers, AlertTestRequest,
-    SetReceiverRequest, StoredAlertReceiver,
+    ReceiverSecrets, SetReceiverRequest, StoredAlertReceiver,
 };
 use outrider_control::alarm::{Alarm, AlarmCode};
 use outrider_proto::rpc;
@@ -81,7 +81,22 @@ impl OperatorService {
         request: Request<SetReceiverRequest>,
     ) -> Result<StoredAlertReceiver, Status> {
         let changed_by = self.enter(&request).await?.name;
-        let SetReceiverRequest { name, settings, secrets, replace } = request.into_inner();
+        let secrets = self.check_alert_receiver(request.get_ref().clone())?;
+        let SetReceiverRequest { name, settings, .. } = request.into_inner();
+        let (secrets, changed_ms) =
+            (stored::seal(&self.leader, &name, &secrets), self.leader.now().unix_ms);
+        let receiver = Box::new(StoredReceiver { settings, secrets, changed_by, changed_ms });
+        let view = stored::view(&self.leader, &name, &receiver);
+        self.propose(Change::Alerts(Box::new(AlertChange::SetReceiver { name, receiver }))).await?;
+        Ok(view)
+    }
+
+    /// Refuses what [`Self::set_alert_receiver`] would. Returns the secrets that the receiver would have.
+    pub(super) fn check_alert_receiver(
+        &self,
+        request: SetReceiverRequest,
+    ) -> Result<ReceiverSecrets, Status> {
+        let SetReceiverRequest { name, settings, secrets, replace } = request;
         check_name(&name)?;
         let (old, count) =
             self.read(|state| (state.receivers.get(&name).cloned(), state.receivers.len()));
@@ -94,18 +109,13 @@ impl OperatorService {
             let text = format!("there are {MAX_RECEIVERS} receivers already; remove one first");
             return Err(Status::failed_precondition(text));
         }
-        let replaced = old
-            .as_ref()
-            .and_then(|old| Some((&old.settings, stored::open(&self.leader, &name, old).ok()?)));
+        let replaced = old.as_ref().and_then(|old| {
+            Some((&old.settings, stored::open(&self.leader.kek(), &name, old).ok()?))
+        });
         let secrets = stored::merge(&settings, secrets, replaced);
         stored::check(&settings, &secrets)
             .map_err(|error| Status::invalid_argument(error.to_string()))?;
-        let (secrets, changed_ms) =
-            (stored::seal(&self.leader, &name, &secrets), self.leader.now().unix_ms);
-        let receiver = Box::new(StoredReceiver { settings, secrets, changed_by, changed_ms });
-        let view = stored::view(&self.leader, &name, &receiver);
-        self.propose(Change::Alerts(Box::new(AlertChange::SetReceiver { name, receiver }))).await?;
-        Ok(view)
+        Ok(secrets)
     }
 
     /// Removes the stored receiver with the name in the request.

@@ -1,6 +1,7 @@
 //! Creates the jobs that operators ask for, and looks them up.
 
 pub(super) mod backups;
+pub(super) mod list;
 mod watch;
 
 use std::sync::Arc;
@@ -14,14 +15,14 @@ use outrider_proto::ids::{JobId, VmKey};
 use outrider_proto::rpc;
 use outrider_state::facts::BackupKind;
 use outrider_state::jobs::{Job, NewJob, Work};
-use outrider_state::{Change, Outcome, Refusal};
+use outrider_state::{Change, Outcome, Refusal, State};
 use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
 use super::jobs::backups::BackupSelection;
 use super::refusals::{named, unknown_job};
-use super::{OperatorService, names, view};
+use super::{OperatorService, names};
 use crate::api::guard::CallerCertificate;
 use crate::api::{STREAM_QUEUE, proposal, refused};
 use crate::leader::backup;
@@ -95,7 +96,10 @@ impl OperatorService {
             .iter()
             .map(|id| self.job_id(id))
             .collect::<Result<Vec<JobId>, _>>()?;
-        if let Some(id) = ids.iter().find(|id| self.read(|state| state.jobs.get(**id).is_none())) {
+        let is_unknown = |state: &State, id: JobId| {
+            state.jobs.get(id).is_none() && state.job_log.storage_job(id).is_none()
+        };
+        if let Some(id) = ids.iter().find(|id| self.read(|state| is_unknown(state, **id))) {
             return Err(unknown_job(id));
         }
         let (sender, receiver) = tokio::sync::mpsc::channel(STREAM_QUEUE);
@@ -176,9 +180,19 @@ impl OperatorService {
         found.ok_or_else(|| unknown_job(&text))
     }
 
+    /// A job with its log.
+    pub fn logged_job(&self, id: JobId) -> Result<rpc::Job, Status> {
+        let steps = self.leader.timeline(id).steps.into_iter().map(|step| rpc::JobStep {
+            lease_epoch: step.epoch.0,
+            started_unix_ms: step.started_ms,
+            phase: step.phase,
+            waits: step.waits,
+        });
+        Ok(rpc::Job { steps: steps.collect(), ..self.job(id)? })
+    }
+
     pub(super) fn job(&self, id: JobId) -> Result<rpc::Job, Status> {
         let outlook = self.leader.outlook();
-        self.read(|state| state.jobs.get(id).map(|job| view::job(state, &outlook, job)))
-            .ok_or_else(|| unknown_job(&id))
+        self.read(|state| list::find(state, &outlook, id)).ok_or_else(|| unknown_job(&id))
     }
 }

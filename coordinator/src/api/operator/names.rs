@@ -282,7 +282,11 @@ pub(super) fn begun_with<T: FromStr + ToString>(
 
 /// The id of a job, given by at least its first 8 characters.
 pub(super) fn job(state: &State, text: &str) -> Result<Option<JobId>, NameError> {
-    begun("job", text, state.jobs.iter().map(|job| job.id))
+    begun(
+        "job",
+        text,
+        state.jobs.iter().map(|job| job.id).chain(state.job_log.storage_jobs().map(|job| job.id)),
+    )
 }
 
 /// The id of a point, also of a deleted one, given by at least its first 8 characters.

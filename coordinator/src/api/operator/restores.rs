@@ -9,6 +9,7 @@ mod preview;
 use outrider_control::protection::flaws;
 use outrider_control::schedule;
 use outrider_proto::ids::{JobId, VmKey};
+use outrider_proto::model::HostFeature;
 use outrider_proto::rpc;
 use outrider_state::inventory::vms::Vm;
 use outrider_state::jobs::{BootCheck, NewJob, Restore, RestoreKind, RestoreOptions, Work};
@@ -89,6 +90,17 @@ pub(super) fn job(state: &State, r: rpc::RestoreRequest) -> Result<NewJob, Statu
     Ok(new_job(point.vm.clone(), None, |_| Work::Restore(Box::new(restore))))
 }
 
+/// Refuses a way to restore that the hypervisor of a host does not offer. `lack` follows "cannot".
+fn require(state: &State, name: &str, feature: HostFeature, lack: &str) -> Result<(), Status> {
+    match state.hosts.get(name).filter(|host| !host.supports(feature)) {
+        Some(host) => Err(Status::failed_precondition(format!(
+            "host {name} runs {}, and cannot {lack}",
+            host.hypervisor
+        ))),
+        None => Ok(()),
+    }
+}
+
 /// The GUID of the VM that an operator names to be replaced. A name does not suffice: the VM that has
 /// it may be another one than the operator thinks. The VM must have the `name` of the restored one, and
 /// be on its `host`: agents of older releases replace whatever has the name there.
@@ -123,6 +135,11 @@ pub(super) fn is_undone(state: &State, job: JobId) -> bool {
 /// Refuses to cancel a restore whose VM may run from the recovery point: it would lose its disks, so it
 /// has to be removed. With `discard`, the operator wants that, and nothing else may be cancelled.
 pub(super) fn may_cancel(state: &State, job: JobId, discard: bool) -> Result<(), Status> {
+    if state.job_log.storage_job(job).is_some() {
+        return Err(Status::failed_precondition(format!(
+            "job {job} belongs to the storage nodes, which repeat their work until it is done; `outrider target edit NAME --bandwidth 0` pauses a target"
+        )));
+    }
     let Some(job) = state.jobs.get(job) else { return Ok(()) };
     match &job.work {
         Work::Restore(restore) if restore.kind == RestoreKind::Instant && discard => {

@@ -1,6 +1,6 @@
 //! The status of the whole fabric.
 
-use outrider_control::protection::Condition;
+use outrider_control::protection::{Condition, recovery};
 use outrider_control::sessions::wire_layout;
 use outrider_proto::rpc;
 use outrider_raft::peers::PeerView;
@@ -59,6 +59,7 @@ pub(super) fn status(leader: &Leader, stale: bool) -> rpc::StatusReply {
             .collect::<Vec<_>>();
         rpc::StatusReply {
             state_copy,
+            recovery: Some(recovery::summary(overview.vms.values())),
             fabric: leader.settings().fabric.to_string(),
             members,
             leader_id: metrics.current_leader.unwrap_or(0),

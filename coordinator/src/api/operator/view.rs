@@ -6,19 +6,18 @@ use outrider_control::protection::{Condition, ProtectionOverview};
 use outrider_control::schedule;
 use outrider_control::schedule::{LeaderFacts, WaitReason};
 use outrider_proto::ids::{GroupId, VmKey};
-use outrider_proto::model::legacy;
+use outrider_proto::model::{HostFeature, legacy};
 use outrider_proto::{error_code, rpc};
+use outrider_settings::objectives::ObjectiveChanges;
 use outrider_state::State;
 use outrider_state::groups::BackupPolicy;
+use outrider_state::inventory::hosts::Host;
 use outrider_state::jobs::{Job, JobEnd, JobKind, JobStage, RestoreKind, Work};
 use outrider_state::points::Point;
 use outrider_state::points::test_restores::{TestRestoreRecord, TestRestoreResult};
 
 use super::wire;
 use crate::leader::JobOutlook;
-
-/// Default number of jobs in a list.
-const DEFAULT_LISTED_JOBS: usize = 100;
 
 pub(super) fn hosts(
     state: &State,
@@ -54,7 +53,20 @@ pub(super) fn hosts(
             backup_limit: host.backup_limit,
             restore_limit: host.restore_limit,
             job_limit: host.job_limit,
+            features: host_features(host),
         })
+        .collect()
+}
+
+/// What the hypervisor of a host offers.
+pub fn host_features(host: &Host) -> Vec<String> {
+    let features = HostFeature::ALL
+        .into_iter()
+        .filter(|feature| host.supports(*feature))
+        .map(HostFeature::as_str);
+    features
+        .chain(host.capabilities().stable_disk_ids.then_some("disk_exclusion"))
+        .map(str::to_owned)
         .collect()
 }
 
@@ -98,6 +110,7 @@ pub(super) fn vms(state: &State, overview: &ProtectionOverview, keys: Vec<VmKey>
                     .unwrap_or_default(),
                 duties: state.open_cleanup_tasks(&key).map(wire::cleanup_task).collect(),
                 duplicate: vm.duplicate,
+                recovery: protection.map(Into::into),
                 condition: condition.map_or("", Condition::as_str).to_owned(),
                 condition_severity: protection
                     .map_or("", |found| found.severity().as_str())
@@ -191,6 +204,7 @@ fn group_with(state: &State, id: GroupId, members: &[VmKey]) -> Option<rpc::Grou
         except_label_patterns: group.only.except_labels.clone(),
         lock_for_ms: group.lock_for_ms,
         own_keys: group.domain.is_some(),
+        objectives: ObjectiveChanges::from(group.objectives).into(),
         own_policies: group
             .own_policies
             .iter()
@@ -200,7 +214,7 @@ fn group_with(state: &State, id: GroupId, members: &[VmKey]) -> Option<rpc::Grou
     })
 }
 
-fn policy(policy: &BackupPolicy) -> rpc::Policy {
+pub(crate) fn policy(policy: &BackupPolicy) -> rpc::Policy {
     rpc::Policy {
         every_ms: policy.every_ms,
         wanted: wire::consistency(policy.wanted).into(),
@@ -217,30 +231,6 @@ fn policy(policy: &BackupPolicy) -> rpc::Policy {
         }),
         ..(&policy.options).into()
     }
-}
-
-/// Jobs, newest first.
-pub(super) fn jobs(
-    state: &State,
-    outlook: &JobOutlook,
-    vm: Option<&VmKey>,
-    wanted: &str,
-    limit: u32,
-) -> Vec<rpc::Job> {
-    let mut jobs: Vec<&Job> =
-        state.jobs.iter().filter(|job| vm.is_none_or(|vm| job.vm == *vm)).collect();
-    jobs.sort_by_key(|job| std::cmp::Reverse((job.number, job.created_ms, job.id)));
-    let limit = if limit == 0 { DEFAULT_LISTED_JOBS } else { limit as usize };
-    jobs.into_iter()
-        .map(|found| (found, job(state, outlook, found)))
-        .filter(|(found, shown)| match wanted {
-            "" => true,
-            "running" => found.lease().is_some(),
-            wanted => shown.state == wanted,
-        })
-        .map(|(_, shown)| shown)
-        .take(limit)
-        .collect()
 }
 
 /// A job, with its progress if it is running.
@@ -347,10 +337,11 @@ pub fn job(state: &State, outlook: &JobOutlook, job: &Job) -> rpc::Job {
         target_name,
         instant: job.work.kind() == JobKind::InstantRecovery,
         job_type: job_type(job.work.kind()).into(),
+        steps: Vec::new(),
     }
 }
 
-fn job_type(kind: JobKind) -> rpc::JobType {
+pub(super) fn job_type(kind: JobKind) -> rpc::JobType {
     match kind {
         JobKind::Backup => rpc::JobType::Backup,
         JobKind::Cleanup => rpc::JobType::Cleanup,

@@ -7,11 +7,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use outrider_control::protection::{Condition, Protection, ProtectionOverview};
-use outrider_proto::ids::{GroupId, VmKey};
+use outrider_proto::ids::{GroupId, JobId, VmKey};
 use outrider_proto::rpc;
 use outrider_state::State;
 use outrider_state::inventory::vms::Vm;
-use outrider_state::jobs::Job;
+
 use outrider_state::points::Point;
 use tonic::{Request, Status};
 
@@ -89,9 +89,13 @@ impl VisibleState {
         super::group_named(&self.state, name)
     }
 
-    pub fn job(&self, id: &str) -> Result<&Job, Status> {
+    pub fn job(&self, id: &str) -> Result<JobId, Status> {
         let found = names::job(&self.state, id).map_err(named)?;
-        found.and_then(|id| self.state.jobs.get(id)).ok_or_else(|| unknown_job(&id))
+        found
+            .filter(|id| {
+                self.state.jobs.get(*id).is_some() || self.state.job_log.storage_job(*id).is_some()
+            })
+            .ok_or_else(|| unknown_job(&id))
     }
 
     /// The point of this id, or else the newest undamaged one of the VM.

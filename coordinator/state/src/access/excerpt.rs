@@ -26,6 +26,7 @@ impl State {
             groups: groups.collect(),
             cleanup_tasks: duties.map(|(id, duty)| (*id, duty.clone())).collect(),
             jobs: self.jobs.only(|vm| keys.contains(vm)),
+            job_log: self.job_log.only(|vm| keys.contains(vm)),
             points: self.points.only(keys.iter().copied()),
             moves: self.moves.only(|vm| keys.contains(vm)),
             // These name no VM.
@@ -48,6 +49,7 @@ impl State {
             let own = repository.copies.iter().filter(|(_, copy)| keys.contains(&copy.vm));
             repository.copies = own.map(|(point, copy)| (*point, copy.clone())).collect();
         }
+        excerpt.retention.rules.clone_from(&self.retention.rules);
         excerpt.comparisons.marked = self.comparisons.marked.clone();
         excerpt.changes.unusual.clone_from(&self.changes.unusual);
         excerpt.guardians.confirmed.clone_from(&self.guardians.confirmed);

@@ -168,6 +168,9 @@ impl State {
         self.retention.dates.misdated.extend(other.retention.dates.misdated);
         self.add_keys(other.keys);
         self.merge_offsite(other.offsite);
+        for (month, report) in other.reports {
+            self.reports.entry(month).or_insert(report);
+        }
         self.adopt_unusual_changes(other.changes);
         for (entry, revoked) in other.enrolment.revoked {
             self.enrolment.revoked.entry(entry).or_insert(revoked);

@@ -5,6 +5,7 @@
 use std::collections::BTreeSet;
 
 use outrider_proto::ids::{GroupId, VmKey};
+use outrider_settings::objectives::RecoveryObjectives;
 use serde::{Deserialize, Serialize};
 
 use super::{BackupPolicy, Group, Outcome, Refusal, State};
@@ -53,6 +54,8 @@ pub struct GroupEdit {
     pub own_policy: Option<(VmKey, Option<BackupPolicy>)>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub keys: Option<GroupKeys>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub objectives: Option<RecoveryObjectives>,
 }
 
 /// Restricts which VMs the patterns of a group match.
@@ -156,6 +159,7 @@ impl State {
         set(&mut group.zone, edit.zone);
         set(&mut group.lock_for_ms, edit.lock_for_ms);
         set(&mut group.domain, domain);
+        set(&mut group.objectives, edit.objectives);
         match edit.own_policy {
             Some((vm, Some(policy))) => {
                 group.own_policies.insert(vm, policy);

@@ -3,11 +3,11 @@
 use std::borrow::Cow;
 
 use outrider_proto::ids::VmKey;
-use outrider_proto::model::Capabilities;
+use outrider_proto::model::{Capabilities, HostFeature};
 use serde::{Deserialize, Serialize};
 
 use super::host_removal::DrainRecord;
-use crate::{Outcome, Refusal, State};
+use crate::{Outcome, Refusal, State, levels};
 
 /// Two readings of the same host start differ by less than this.
 const START_TOLERANCE_MS: u64 = 10_000;
@@ -53,6 +53,13 @@ pub struct Host {
 }
 
 impl Host {
+    /// Hyper-V has all features, also under an agent that reports none.
+    pub fn supports(&self, feature: HostFeature) -> bool {
+        let features = &self.capabilities().features;
+        features.iter().any(|name| name == feature.as_str())
+            || features.is_empty() && self.hypervisor == "hyperv"
+    }
+
     /// How the host's hypervisor behaves.
     #[must_use]
     pub fn capabilities(&self) -> Cow<'_, Capabilities> {
@@ -103,7 +110,10 @@ impl State {
                 realm: a.realm,
                 version: a.version,
                 hypervisor: a.hypervisor,
-                capabilities: a.capabilities,
+                capabilities: a.capabilities.map(|mut reported| {
+                    reported.features.retain(|_| self.members.level >= levels::HOST_FEATURES);
+                    reported
+                }),
                 boot_id: a.boot_id,
                 up: true,
                 since_ms,

@@ -78,6 +78,7 @@ impl State {
             stats: crate::facts::RunStats::default(),
             restored_vm: None,
             unproven: false,
+            is_incomplete: false,
             in_place: false,
             hooks: Vec::new(),
             scheduled: new.scheduled,

@@ -54,6 +54,9 @@ impl State {
 
     /// The names of the targets that `old` is copied to, and a VM that takes its place would not be.
     pub fn targets_lost_by_replacing(&self, old: &VmKey, key: &VmKey, vm: &Vm) -> Vec<&str> {
+        if self.offsite.targets.is_empty() {
+            return Vec::new();
+        }
         let coverage = Coverage::of(self);
         let lost =
             self.offsite.targets.iter().filter(|(id, _)| {

@@ -8,7 +8,7 @@ use outrider_hypervisor::facts::{
     GuestFacts, GuestKind, ServiceState, StorageVolume, VmFacts, VolumeAccess, allocated_bytes,
 };
 use outrider_hypervisor::{
-    HostInventory, HypervisorError, Inventory, InventoryEvent, VmOperation, VmState,
+    HostInventory, Hypervisor, HypervisorError, Inventory, InventoryEvent, VmOperation, VmState,
 };
 use outrider_proto::ids::VmGuid;
 use outrider_proto::model::Capabilities;
@@ -33,6 +33,7 @@ impl HostInventory for Qemu {
             shared_storage: false,
             restores: vec![self.name().into()],
             stable_disk_ids: false,
+            features: self.features(),
         }
     }
 

@@ -19,6 +19,12 @@ pub enum ConsistencyLevel {
     Crash,
 }
 
+impl ConsistencyLevel {
+    pub(super) fn of(number: i32) -> Option<Self> {
+        Self::value_variants().iter().copied().find(|level| i32::from(*level) == number)
+    }
+}
+
 impl From<ConsistencyLevel> for i32 {
     fn from(level: ConsistencyLevel) -> Self {
         Self::from(match level {

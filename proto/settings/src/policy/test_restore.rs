@@ -47,6 +47,12 @@ pub struct TestRestoreChanges {
     pub how: Option<TestRestoreMode>,
 }
 
+impl From<TestRestorePolicy> for TestRestoreChanges {
+    fn from(TestRestorePolicy { every_ms, host, folder, how }: TestRestorePolicy) -> Self {
+        Self { every_ms: Some(every_ms), host: Some(host), folder: Some(folder), how: Some(how) }
+    }
+}
+
 impl TestRestoreChanges {
     /// Whether nothing is given.
     #[must_use]

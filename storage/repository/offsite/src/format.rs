@@ -55,10 +55,12 @@ pub(crate) enum ObjectKind {
     Lease,
     Probe,
     DamageMark,
+    Settings,
 }
 
 impl ObjectKind {
-    const ALL: [Self; 5] = [Self::Pack, Self::Root, Self::Lease, Self::Probe, Self::DamageMark];
+    const ALL: [Self; 6] =
+        [Self::Pack, Self::Root, Self::Lease, Self::Probe, Self::DamageMark, Self::Settings];
 
     pub(crate) fn folder(self) -> &'static str {
         match self {
@@ -67,6 +69,7 @@ impl ObjectKind {
             Self::Lease => "leases",
             Self::Probe => "probes",
             Self::DamageMark => "damage",
+            Self::Settings => "settings",
         }
     }
 }
@@ -75,7 +78,8 @@ impl ObjectKind {
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct ObjectName {
     pub(crate) kind: ObjectKind,
-    /// The point of a root, the purpose of a lease, the subject of a damage mark; otherwise empty.
+    /// The point of a root, the purpose of a lease, the subject of a damage mark, the revision of
+    /// settings; otherwise empty.
     pub(crate) label: String,
     pub(crate) digest: Digest,
 }

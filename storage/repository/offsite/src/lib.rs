@@ -36,6 +36,7 @@ mod reader;
 mod repack;
 mod repair;
 mod repository;
+mod settings;
 pub mod store;
 mod stream;
 mod survey;

@@ -98,6 +98,7 @@ impl HostInventory for Host {
     fn capabilities(&self) -> Capabilities {
         Capabilities {
             stable_disk_ids: self.vms.is_clustered,
+            features: self.features(),
             ..Capabilities::of_legacy_agent(self.name())
         }
     }

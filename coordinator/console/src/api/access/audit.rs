@@ -2,6 +2,7 @@
 
 use outrider_api::access::{AuditEntry, AuditLog, AuditQuery};
 use outrider_api::general::ListFormat;
+use outrider_coordinator::reports::audit_entry;
 use outrider_settings::role::UserRole;
 use outrider_state::State;
 
@@ -24,18 +25,9 @@ async fn list(call: Call, query: AuditQuery) -> ApiResult<JsonOrCsv<AuditLog>> {
     let state = call.console.read(State::clone);
     let before = |number| {
         let entries = state.audit.before(number);
-        entries.filter(|(_, entry)| scoped.is_none_or(|caller| caller.name == entry.by)).map(
-            |(number, entry)| AuditEntry {
-                number,
-                unix_ms: entry.at_ms,
-                by: entry.by.clone(),
-                from: entry.from.clone(),
-                action: entry.action.clone(),
-                object: entry.object.clone(),
-                refused: entry.refused.clone(),
-                chain: entry.chain.clone(),
-            },
-        )
+        entries
+            .filter(|(_, entry)| scoped.is_none_or(|caller| caller.name == entry.by))
+            .map(audit_entry)
     };
     Ok(match query.format {
         ListFormat::Csv => {

@@ -7,6 +7,7 @@ use outrider_api::inventory::{
     DiskChoice, ForgottenVm, InheritRequest, InheritedHistory, Migration, MigrationList, StartedVm,
     VmAnswer, VmDetails, VmOrder, VmPage, VmQuery,
 };
+use outrider_coordinator::api::operator::{JobFilter, host_features};
 use outrider_proto::rpc;
 use outrider_proto::rpc::groups_server::Groups;
 use outrider_proto::rpc::operator_server::Operator;
@@ -133,12 +134,16 @@ async fn show(call: Call) -> ApiResult<VmDetails> {
     let latest = visible.state.latest(&key).map(|point| point.id);
     let points = visible.state.history(&key).into_iter().rev().enumerate();
     let points = points.filter(|(at, point)| *at < MAX_PAGE_SIZE || Some(point.id) == latest);
-    let own_jobs = visible.state.jobs.iter().filter(|job| job.vm == key);
+    let own_jobs = JobFilter { vms: Some([key.clone()].into()), ..JobFilter::default() };
+    let host =
+        visible.state.vms.get(&key).and_then(|vm| visible.state.hosts.get(vm.host.as_ref()?));
     Ok(VmDetails {
         vm: visible.show_vms([&key]).first().map(Into::into),
         points: points.map(|(_, point)| (&visible.show_point(point)).into()).collect(),
         latest_point_id: latest.map(|id| id.to_string()),
-        jobs: jobs::newest_first(&call.console, own_jobs)
+        host_features: host.map(host_features).unwrap_or_default(),
+        jobs: own_jobs
+            .select(&call.console.leader, &visible.state)?
             .take(MAX_JOBS)
             .map(|job| (&job).into())
             .collect(),

@@ -2,11 +2,11 @@
 
 use outrider_api::reports::{PointAgeClass, ProtectionSample, ProtectionTrends};
 use outrider_control::protection::{Condition, Protection, grace_ms};
+use outrider_coordinator::reports::history::{self, is_reported};
 use outrider_proto::ids::VmKey;
 use outrider_state::State;
 use outrider_state::inventory::vms::Vm;
 
-use super::history::{self, is_reported};
 use super::{DAY_MS, HOUR_MS};
 use crate::error::ApiResult;
 use crate::http::call::Call;

@@ -2,9 +2,9 @@
 
 use std::io;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use outrider_api::files::{FileQuery, PointFiles};
+use outrider_api::files::{FileHistory, FileInPoint, FileQuery, FileVersionQuery, PointFiles};
 use outrider_api::jobs::JobAnswer;
 use outrider_api::restores::FileRestoreRequest;
 use outrider_proto::rpc;
@@ -25,6 +25,8 @@ use crate::http::route::Route;
 const MAX_ENTRIES: usize = 2_000;
 /// Followers that forward a call wait a little longer for the answer.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(12);
+/// No further recovery point is opened for the versions of a file after this time.
+const VERSIONS_TIMEOUT: Duration = Duration::from_secs(3);
 const MAX_AUDITED_PATH_CHARS: usize = 300;
 /// A download is aborted when its client takes nothing for this long.
 const STALL_TIMEOUT: Duration = Duration::from_secs(120);
@@ -36,6 +38,13 @@ pub(crate) fn routes() -> Vec<Route> {
         Route::get("/files/search", "files by `name`, on all volumes or below `path`", search)
             .role(RestoreOperator)
             .example("vm=web&name=*.conf"),
+        Route::get(
+            "/files/versions",
+            "the file at `path` in the recovery points of a VM, some at a time",
+            versions,
+        )
+        .role(RestoreOperator)
+        .example("vm=web&path=/etc/hosts"),
         Route::get(
             "/files/download",
             "the file at `path`, or the folder as a zip archive",
@@ -74,6 +83,41 @@ async fn search(call: Call, query: FileQuery) -> ApiResult<PointFiles> {
         FileSelection::Search { name, limit: MAX_ENTRIES, timeout: SEARCH_TIMEOUT },
     )
     .await
+}
+
+async fn versions(
+    call: Call,
+    FileVersionQuery { vm, path, disk, volume, point }: FileVersionQuery,
+) -> ApiResult<FileHistory> {
+    if path.is_empty() || vm.is_empty() {
+        return Err(ApiError::bad_request("name the VM and the file: `vm`, `path`"));
+    }
+    let (visible, began) = (call.visible().await?, Instant::now());
+    let first =
+        (!point.is_empty()).then(|| visible.point(&point, "")).transpose()?.map(|point| point.id);
+    let mut left = visible.state.history(&visible.vm(&vm)?);
+    while left.pop_if(|point| first.is_some_and(|first| point.id != first)).is_some() {}
+    let (_permit, mut points) = (call.console.files.permit()?, Vec::new());
+    while let Some(point) = left.pop_if(|_| points.is_empty() || began.elapsed() < VERSIONS_TIMEOUT)
+    {
+        let query = FileQuery {
+            point: point.id.to_string(),
+            disk,
+            volume: volume.clone(),
+            path: Some(path.clone()),
+            ..FileQuery::default()
+        };
+        let found =
+            call.console.files.source.identify(access(&call, &query).await?, place(query)).await;
+        let error = found.as_ref().err().map(ToString::to_string);
+        points.push(FileInPoint {
+            point_id: point.id.to_string(),
+            taken_unix_ms: point.taken_ms,
+            file: found.unwrap_or_default(),
+            error,
+        });
+    }
+    Ok(FileHistory { points, next_point_id: left.last().map(|point| point.id.to_string()) })
 }
 
 async fn download(call: Call, query: FileQuery) -> ApiResult<FileDownload> {

@@ -3,6 +3,7 @@
 import { ask, query as toQuery } from "../api.js";
 import { dialog } from "../dialog.js";
 import { h } from "../dom.js";
+import { showVersions } from "../file-versions.js";
 import { bytes, moment } from "../format.js";
 import { action, badge, empty, field, may, pageTitle, pointSelect, restoreTabs } from "../parts.js";
 import { table } from "../table.js";
@@ -38,14 +39,14 @@ function restoreInto(places, title, fields, call) {
 const folderInput = (placeholder) => h("input", { name: "folder", required: true, autofocus: true, placeholder });
 
 function intoVm(places) {
-  return action(t("intoVm"), () => restoreInto(places, t("intoVm"), [field(t("intoVmFolder"), folderInput("C:\\Users\\anna"))], () => "/files/restore"));
+  return action(t("intoVm"), () => restoreInto(places, t("intoVm"), [field(t("intoVmFolder"), folderInput(t("files.guestFolders")))], () => "/files/restore"));
 }
 
 function ontoHost(places) {
   return action(t("files.ontoHost"), async () => {
     const { hosts } = await ask("GET", "/hosts");
     const host = h("select", { name: "host", required: true }, hosts.filter((one) => one.state.startsWith("up")).map((one) => h("option", { value: one.name }, one.name)));
-    const fields = [field(t("host"), host), field(t("files.hostFolder"), folderInput("D:\\Restored"))];
+    const fields = [field(t("host"), host), field(t("files.hostFolder"), folderInput(hosts.some((one) => one.hypervisor === "hyperv") ? "D:\\Restored" : "/srv/restored"))];
     return restoreInto(places, t("files.ontoHost"), fields, () => `/hosts/${encodeURIComponent(host.value)}/files/restore`);
   });
 }
@@ -80,7 +81,9 @@ function volumeTable(vm, point, volumes) {
 }
 
 function entryTable(vm, entries, placeOf, showPath, runs) {
-  const buttons = (place) => h("span", { class: "buttons" }, download(place), runs && intoVm([place]));
+  const ways = (place) => [download(place), runs && intoVm([place])];
+  const versions = (place) => action(t("files.versions"), () => showVersions(vm, place, (one) => [ways(one), may("admin") && ontoHost([one])]));
+  const buttons = (entry) => h("span", { class: "buttons" }, entry.kind === "file" && versions(placeOf(entry)), ways(placeOf(entry)));
   // The results of a search may lie on several volumes.
   const actions = !showPath && (runs || may("admin")) && ((selected) => [runs && intoVm(selected.map(placeOf)), may("admin") && ontoHost(selected.map(placeOf))]);
   const name = (entry) => {
@@ -93,7 +96,7 @@ function entryTable(vm, entries, placeOf, showPath, runs) {
       { title: t("name"), main: true, sort: (entry) => entry.name, cell: (entry) => [name(entry), (entry.error || entry.unreadable) && h("span", { class: "next" }, badge("warn", entry.error || entry.unreadable))] },
       { title: t("size"), number: true, sort: (entry) => entry.size_bytes ?? 0, cell: (entry) => (entry.kind === "file" ? bytes(entry.size_bytes) : "") },
       { title: t("changed"), sort: (entry) => new Date(entry.modified ?? 0).getTime(), cell: (entry) => (entry.modified ? moment(new Date(entry.modified)) : "") },
-      { title: "", cell: (entry) => (["file", "directory"].includes(entry.kind) && !entry.error && !entry.unreadable ? buttons(placeOf(entry)) : null) },
+      { title: "", cell: (entry) => (["file", "directory"].includes(entry.kind) && !entry.error && !entry.unreadable ? buttons(entry) : null) },
     ],
     entries,
     { label: t("files"), key: (entry) => JSON.stringify(placeOf(entry)), name: (entry) => entry.name, actions },
@@ -102,7 +105,7 @@ function entryTable(vm, entries, placeOf, showPath, runs) {
 
 export const files = {
   async load({ vm }, query) {
-    const { vm: found, points, latest_point_id } = await ask("GET", `/vms/${encodeURIComponent(vm)}`);
+    const { vm: found, points, latest_point_id, host_features: features } = await ask("GET", `/vms/${encodeURIComponent(vm)}`);
     const name = found?.name ?? points[0]?.vm_name ?? vm;
     if (!may("restore-operator") || points.length === 0) return { name, points };
     const place = { point: latest_point_id, ...Object.fromEntries(query) };
@@ -115,7 +118,7 @@ export const files = {
       Object.assign(place, { disk, volume, path: "/" });
       looked = { ...(await ask("GET", `/files${toQuery(place)}`)), alone: true };
     }
-    return { name, points, place, looked, runs: found?.state === "running" };
+    return { name, points, place, looked, runs: found?.state === "running" && features.includes("guest_file_copy") };
   },
   render({ name, points, place, looked, runs }, { vm }) {
     const title = pageTitle(t("filesOf", { vm: name }));

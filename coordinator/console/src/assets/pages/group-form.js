@@ -4,16 +4,20 @@ import { ask } from "../api.js";
 import { acceptsLoss, previewGroupLoss } from "../copy-loss.js";
 import { fill, h } from "../dom.js";
 import { check, choice, editableList, latest, lines, number, part, request, text } from "../form.js";
-import { failure, folded, may, option, pageTitle, say } from "../parts.js";
+import { action, failure, folded, may, option, pageTitle, say } from "../parts.js";
+import { policyFields } from "../policy-form.js";
+import { FACTS } from "../recovery.js";
 import { PRESETS, retentionPicker } from "../retention-picker.js";
 import { rulePicker, windowPicker, zoneOptions } from "../schedule-picker.js";
 import { wizard } from "../steps.js";
+import { addTarget } from "../target-forms.js";
 import { t, word } from "../texts.js";
 import "../texts/group-form.js";
 import { vmTree } from "../vm-tree.js";
 import { effect, groupPage } from "./groups.js";
 
-const DAY = 86400000;
+const HOUR = 3600000;
+const DAY = 24 * HOUR;
 const TYPING_PAUSE_MS = 300;
 /** The conditions of a rule, by their names in the API, each with an example. */
 const CONDITIONS = {
@@ -26,8 +30,6 @@ const CONDITIONS = {
   folder_patterns: "C:\\ClusterStorage\\Volume1",
   cluster_group_patterns: "SQL *",
 };
-const LEVELS = ["crash", "file system", "application", "saved state"];
-const SWITCHES = ["skip_page_files", "require_all_disks", "accept_incomplete", "truncate_logs", "no_quiesce", "allow_offline", "no_change_tracking", "keep_guardians", "skip_secrets"];
 
 export const groupForm = {
   async load({ group }, query) {
@@ -48,7 +50,7 @@ export const groupForm = {
     if (!may("admin")) return [title, h("p", null, t("notAllowed"))];
 
     const copies = copyChoice(data.targets);
-    const steps = [memberStep(data), scheduleStep(group), retentionStep(group), optionStep(group, copies)];
+    const steps = [memberStep(data), scheduleStep(group), retentionStep(group), optionStep(data, isNew && copies.element)];
     const body = () => request(steps.flatMap((step) => step.fields), isNew);
     const outcome = h("section", { class: "card plan", "aria-live": "polite" });
     const refused = h("div", { class: "refused" });
@@ -130,7 +132,7 @@ function conditionRow([key, pattern] = ["except_patterns", ""]) {
 /** An interval as a rule, as "every 4h". */
 function everyRule(milliseconds) {
   /** @type {[string, number][]} */
-  const units = [["h", 3600000], ["m", 60000], ["s", 1000]];
+  const units = [["h", HOUR], ["m", 60000], ["s", 1000]];
   const [unit, length] = units.find(([, size]) => milliseconds % size === 0) ?? ["ms", 1];
   return `every ${milliseconds / length}${unit}`;
 }
@@ -163,22 +165,34 @@ function copyChoice(targets = []) {
     const add = () => ask("POST", "/copy-policies", { name: `${name}-${target.name}`, group, target: target.name, settings: target.kind === "reader" ? {} : { keep } });
     return target && add().then(() => null, (error) => t("form.noPolicy", { why: error.message }));
   };
-  return { element: targets.length > 0 && element, read, addPolicy };
+  const newTarget = async () => {
+    const { target } = await addTarget();
+    if (!target) return;
+    targets.push(target);
+    element.querySelector("select").append(h("option", { value: target.name, selected: true }, target.name));
+    element.dispatchEvent(new Event("input", { bubbles: true }));
+  };
+  return { element: [element, h("p", null, action(t("targets.add"), newTarget))], read, addPolicy };
 }
 
-function optionStep(group, copies) {
+function optionStep({ group, hosts }, copies) {
   const policy = group.policy ?? {};
-  const common = [
-    number("policy.prove.every_ms", t("field.prove"), policy.prove?.every_ms, { unit: DAY, hint: t("hint.prove") }),
-    choice("policy.minimum", t("minimum"), policy.minimum, LEVELS.map((level) => [level, word("level", level)]), { hint: t("hint.minimum") }),
-    text("remarks", t("remarks"), group.remarks, { maxlength: 1000 }),
-  ];
+  const [minimum, ...others] = policyFields(policy);
+  const common = [number("policy.prove.every_ms", t("field.prove"), policy.prove?.every_ms, { unit: DAY, hint: t("hint.prove") }), minimum, text("remarks", t("remarks"), group.remarks, { maxlength: 1000 })];
+  const objectives = FACTS.map(({ name, objective }) => {
+    const inHours = ["point", "copy"].includes(name);
+    return number(`objectives.${objective}`, `${word("objective", name)} (${inHours ? t("form.hours") : t("form.days")})`, group.objectives?.[objective], { unit: inHours ? HOUR : DAY });
+  });
   const rare = [
-    ...SWITCHES.map((one) => check(`policy.${one}`, t(`field.${one}`), policy[one])),
-    text("policy.before_command", t("field.before"), policy.before_command, { hint: t("hint.command") }),
-    text("policy.after_command", t("field.after"), policy.after_command),
+    number("policy.bandwidth_limit", t("field.bandwidth_limit"), policy.bandwidth_limit, { unit: 2 ** 20 }),
+    ...others,
+    choice("policy.prove.how", t("field.proveHow"), policy.prove?.how, ["boot", "disks"].map((one) => [one, word("proveHow", one)])),
+    choice("policy.prove.host", t("field.proveHost"), policy.prove?.host ?? "", [["", t("form.ownHost")], ...hosts.map(({ name }) => [name, name])]),
+    text("policy.prove.folder", t("field.proveFolder"), policy.prove?.folder),
+    check("own_keys", t("field.own_keys"), group.own_keys),
     number("order", t("field.order"), group.order, { hint: t("hint.order") }),
   ];
   const shown = (fields) => fields.map((one) => one.element);
-  return { title: t("options"), fields: [...common, ...rare], content: [copies.element, shown(common), folded(t("advanced"), shown(rare))] };
+  const goals = folded(t("recovery.objectives"), h("p", { class: "quiet" }, t("hint.objectives")), shown(objectives));
+  return { title: t("options"), fields: [...common, ...objectives, ...rare], content: [copies, shown(common), goals, folded(t("advanced"), shown(rare))] };
 }

@@ -7,6 +7,7 @@ import { h } from "../dom.js";
 import { duration, zoned } from "../format.js";
 import { isOpen, jobTable, updateJob } from "../job-parts.js";
 import { action, badge, card, condition, empty, facts, may, menu, option, pageTitle, prose, restoreLink, vmName, when } from "../parts.js";
+import { describeObjectives, recoveryColumns } from "../recovery.js";
 import { describeRetention, retentionTimeline } from "../retention-picker.js";
 import { frame } from "../routes.js";
 import { loadStatistics, statistics } from "../statistics.js";
@@ -134,6 +135,7 @@ export const group = {
         shown.lock_for_ms > 0 && [t("lockedFor"), duration(shown.lock_for_ms)],
         shown.own_policies?.length > 0 && [t("ownPolicies"), shown.own_policies.map((own) => members.find((vm) => vm.vm === own.vm)?.name ?? own.vm).join(", ")],
         [t("testRestore"), policy?.prove ? t("everyTime", { time: duration(policy.prove.every_ms) }) : t("never")],
+        [t("recovery.objectives"), describeObjectives(shown.objectives)],
         shown.skipped_runs > 0 && [t("skipped"), shown.skipped_runs],
       ]),
       h("div", null, running.length > 0 && jobCard),
@@ -156,6 +158,7 @@ function memberTable(vms) {
     { title: t("vm"), main: true, sort: (vm) => vm.name, cell: (vm) => vmName(vm.vm, vm.name) },
     { title: t("condition"), sort: (vm) => vm.condition, cell: condition },
     { title: t("newest"), sort: (vm) => vm.last_point_unix_ms, cell: (vm) => when(vm.last_point_unix_ms) },
+    ...recoveryColumns().slice(1),
     { title: t("points"), number: true, sort: (vm) => vm.points, cell: (vm) => vm.points },
     { title: t("host"), sort: (vm) => vm.host, cell: (vm) => vm.host || t("none") },
     { title: "", cell: (vm) => vm.points > 0 && restoreLink(vm.vm) },

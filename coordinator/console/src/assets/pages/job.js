@@ -5,7 +5,7 @@ import { rateChart } from "../charts.js";
 import { confirm } from "../dialog.js";
 import { h, svg } from "../dom.js";
 import { bytes, clock, duration, exact } from "../format.js";
-import { followed, isOpen, jobButton, jobDuration, jobHosts, jobProgress, jobState, jobType } from "../job-parts.js";
+import { followed, isOpen, jobButton, jobDuration, jobHosts, jobProgress, jobState, jobSubject, jobType, sendsData } from "../job-parts.js";
 import { action, badge, card, facts, id, may, pageTitle, problem, prose, screenshot, vmName, vmPage, when } from "../parts.js";
 import { frame } from "../routes.js";
 import { table } from "../table.js";
@@ -42,7 +42,7 @@ export const job = {
     const rates = rateChart(timeline.samples, shown.attempts);
     const picture = tested?.proof?.job_id === shown.job_id && screenshot(tested);
     return [
-      pageTitle([`${jobType(shown)}: `, vmName(shown.vm, shown.vm_name), " ", jobState(shown)], shown.runs_from_point && discardButton(shown), jobButton(shown)),
+      pageTitle([`${jobType(shown)}: `, shown.vm ? vmName(shown.vm, jobSubject(shown)) : jobSubject(shown), " ", jobState(shown)], shown.runs_from_point && discardButton(shown), jobButton(shown)),
       h("div", { class: "job-status" }, jobProgress(shown), shown.reason && problem({ level: shown.state === "failed" ? "bad" : null, what: shown.reason, open: shown.runs_from_point })),
       notices(shown).map((content) => h("div", { class: "notice" }, h("p", null, content))),
       facts([
@@ -51,8 +51,8 @@ export const job = {
         [t("took"), duration(jobDuration(shown))],
         shown.point_kind && [t("kind"), word("backup", shown.point_kind)],
         shown.consistency && [t("consistency"), word("level", shown.consistency)],
-        [counter(t("read")), bytes(shown.stats?.read_bytes)],
-        isBackup && [counter(t("sent")), bytes(shown.stats?.sent_bytes)],
+        (isBackup || shown.stats?.read_bytes > 0) && [counter(t("read")), bytes(shown.stats?.read_bytes)],
+        sendsData(shown) && [counter(t("sent")), bytes(shown.stats?.sent_bytes)],
         isBackup && !isOpen(shown) && [t("result"), outcome(shown)],
         ["Id", id(shown.job_id)],
       ]),

@@ -2,13 +2,14 @@
 
 import { ask, query as toQuery, watchers } from "../api.js";
 import { h } from "../dom.js";
-import { choice, filterForm } from "../filters.js";
+import { choice, filter, filterForm } from "../filters.js";
 import { cancelJobs, jobTable, mayCancel, updateJob } from "../job-parts.js";
-import { action, empty, may, pageTitle, tabs } from "../parts.js";
-import { t } from "../texts.js";
+import { action, empty, failure, may, pageTitle, tabs } from "../parts.js";
+import { t, word } from "../texts.js";
 import { backUpAll } from "../vm-actions.js";
 
 const ROWS = 100;
+const KINDS = ["backup", "restore", "instant_recovery", "test_restore", "file_restore", "disk_restore", "copy", "retrieval", "verification", "maintenance", "garbage_collection", "cleanup"];
 
 function actions(selected) {
   const running = selected.filter(mayCancel);
@@ -20,21 +21,26 @@ function actions(selected) {
 export const jobs = {
   topics: ["jobs"],
   async load(_, query) {
-    const found = await ask("GET", `/jobs${toQuery({ ...Object.fromEntries(query), limit: ROWS })}`);
+    // A mistyped name must not take the filters away.
+    const refused = (error) => (query.has("vm") ? { jobs: [], error } : Promise.reject(error));
+    const found = await ask("GET", `/jobs${toQuery({ ...Object.fromEntries(query), limit: ROWS })}`).catch(refused);
     if (query.get("state") !== "failed") return found;
     const { failures } = await ask("GET", "/failures").catch(() => ({ failures: 0 }));
     if (failures > 0) await ask("POST", "/failures/seen").then(watchers.looked, () => {});
     return found;
   },
   job: (data, news) => updateJob(data.jobs, news),
-  render({ jobs: listed, filters }, _, query) {
+  render({ jobs: listed, filters, error }, _, query) {
     const wanted = Object.fromEntries(query);
     const tab = ([state, text]) => [text, `#/jobs${toQuery({ ...wanted, state })}`, state === (wanted.state ?? "")];
+    const vm = h("input", { type: "search", name: "vm", placeholder: t("job.vmFilter"), "aria-label": t("job.vmFilter"), value: wanted.vm ?? "", onchange: (event) => filter({ vm: event.target.value.trim() }) });
+    const kind = choice(query, "kind", t("job.anyKind"), KINDS, { text: (one) => word("type", one) });
     return [
       pageTitle(t("jobs"), h("a", { class: "button", href: `/api/v1/jobs${toQuery({ ...wanted, format: "csv" })}`, download: "" }, "CSV")),
-      tabs([["", t("anyState")], ["running", t("runningOnly")], ["failed", t("failedOnly")]].map(tab)),
-      filterForm(query, filters, choice(query, "days", t("anyTime"), ["1", "7", "30"], { text: (n) => t("days", { n: Number(n) }), label: t("timeSpan") })),
+      tabs([["", t("anyState")], ["running", t("runningOnly")], ["failed", t("failedOnly")], ["completed", t("completed")], ["completed with warnings", t("job.withWarnings")], ["cancelled", t("job.cancelled")]].map(tab)),
+      filterForm(query, filters, vm, kind, choice(query, "days", t("anyTime"), ["1", "7", "30"], { text: (n) => t("days", { n: Number(n) }), label: t("timeSpan") })),
       wanted.vm && h("p", null, h("a", { href: `#/jobs${toQuery({ ...wanted, vm: "" })}` }, t("job.allVms"))),
+      error && failure(error),
       listed.length === 0 ? empty(t("noJobs")) : jobTable(listed, { label: t("jobs"), actions: may("operator") && actions }),
       listed.length === ROWS && h("p", { class: "quiet" }, t("job.newestOnly", { n: ROWS })),
     ];

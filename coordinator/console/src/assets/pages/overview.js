@@ -4,8 +4,9 @@ import { ask } from "../api.js";
 import { capacityChart, protectionChart, rpoChart } from "../charts.js";
 import { h } from "../dom.js";
 import { bytes } from "../format.js";
-import { isOpen, jobHosts, jobPage, jobState, jobStatus, jobType, updateJob } from "../job-parts.js";
+import { isOpen, jobHosts, jobPage, jobState, jobStatus, jobSubject, jobType, updateJob } from "../job-parts.js";
 import { badge, card, condition, firstSteps, may, problem, restoreLink, severity, vmName, vmPage, vmProblem, when } from "../parts.js";
+import { fabricRecovery, recoveryColumns } from "../recovery.js";
 import { remedies } from "../remedies.js";
 import { table } from "../table.js";
 import { t } from "../texts.js";
@@ -26,7 +27,7 @@ async function loadTrends(total) {
 }
 
 export const overview = {
-  topics: ["vms", "points", "jobs", "groups", "alarms", "hosts"],
+  topics: ["vms", "points", "jobs", "groups", "alarms", "hosts", "targets"],
   async load() {
     const found = await ask("GET", "/overview");
     return { ...found, trends: found.total > 0 && (await loadTrends(found.total)) };
@@ -48,6 +49,7 @@ export const overview = {
     );
     return [
       answer(data),
+      fabricRecovery(data.recovery),
       isAlarming && alarmCard(data),
       shown.length > 0 && card(shown.some((vm) => severity(vm) !== "plain") ? t("worstFirst") : t("noSchedule"), riskTable(shown), more),
       h(
@@ -69,6 +71,7 @@ function answer({ counts, at_risk: open, severity: worst, without_point: bare, n
     // Without a schedule nothing says how old a recovery point may be.
     if (safe === 0 && open === counts["on-demand"]) return ["plain", t("noneScheduled")];
     if (open) return [severity({ condition_severity: worst }), t("someUnsafe", { bad: open, n: open + safe })];
+    if (worst === "warning") return ["warn", t("overview.missesObjectives")];
     return ["good", safe === 1 ? t("oneSafe") : t("allSafe", { n: safe })];
   };
   const [level, text] = sentence();
@@ -87,7 +90,7 @@ function riskTable(vms) {
 
 function runningCard({ jobs, jobs_running: total }) {
   const running = jobs.filter(isOpen).slice(0, MAX_CARD_ROWS);
-  const row = (job) => h("li", { "data-key": job.job_id }, h("div", { class: "spread" }, h("a", { href: jobPage(job), class: "name" }, job.vm_name), h("span", { class: "quiet" }, `${jobType(job)} · ${jobHosts(job).join(" → ")}`)), jobStatus(job) ?? jobState(job));
+  const row = (job) => h("li", { "data-key": job.job_id }, h("div", { class: "spread" }, h("a", { href: jobPage(job), class: "name" }, jobSubject(job)), h("span", { class: "quiet" }, `${jobType(job)} · ${jobHosts(job).join(" → ")}`)), jobStatus(job) ?? jobState(job));
   const more = total > MAX_CARD_ROWS && h("p", null, h("a", { href: "#/jobs?state=running" }, t("showAll", { n: total })));
   return card(h("a", { href: "#/jobs" }, t("running")), running.length > 0 ? h("ul", { class: "rows" }, running.map(row)) : h("p", { class: "quiet" }, t("nothingRuns")), more);
 }
@@ -114,8 +117,7 @@ function protectedCard({ protected: vms = [], counts }) {
   const columns = [
     { title: t("vm"), main: true, cell: (vm) => vmName(vm.vm, vm.name) },
     { title: t("group"), cell: (vm) => vm.group_name },
-    { title: t("newest"), cell: (vm) => when(vm.last_point_unix_ms) },
-    { title: t("proof"), cell: (vm) => when(vm.proof?.proven_unix_ms) },
+    ...recoveryColumns(),
     { title: "", cell: (vm) => restoreLink(vm.vm) },
   ];
   const more = counts.protected > vms.length && h("p", null, h("a", { href: "#/vms?condition=protected" }, t("showAll", { n: counts.protected })));

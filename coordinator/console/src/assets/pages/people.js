@@ -46,6 +46,12 @@ async function resetCode(user) {
   frame.reload(true);
 }
 
+async function resetPassword(user) {
+  const password = h("input", { name: "new-password", type: "password", required: true, minlength: 10, autocomplete: "new-password" });
+  const submit = () => ask("PATCH", userPath(user), { password: password.value });
+  return dialog({ title: t("people.passwordOf", { name: user.name }), text: t("people.passwordNote"), content: field(t("password"), password), yes: t("save"), submit });
+}
+
 function groupsOf(user) {
   // A leader of an older release does not send them.
   return user.groups ?? [];
@@ -108,6 +114,7 @@ export const people = {
                 "span",
                 { class: "buttons" },
                 user.role !== "admin" && groups.length > 0 && action(t("groups"), () => confine(user, groups)),
+                !user.provider && user.name !== me.name && action(t("people.resetPassword"), () => resetPassword(user), { done: t("people.passwordSet") }),
                 user.second_factor && user.name !== me.name && action(t("resetCode"), () => resetCode(user)),
                 user.name !== me.name && action(t("remove"), () => remove(userPath(user), t("removeUser", { name: user.name }), t("removeUserNote", { name: user.name }))),
               ),

@@ -1,16 +1,21 @@
-// Was everything protected, and did its test restores pass? A page that prints well.
+// Policies, gaps, copies, restores and changes in a period. A page that prints well.
 
 import { ask, query as toQuery } from "../api.js";
 import { backupChart } from "../charts.js";
 import { h } from "../dom.js";
+import { choice, filter } from "../filters.js";
 import { day, duration, moment } from "../format.js";
-import { badge, condition, pageTitle, tabs, vmName } from "../parts.js";
+import { badge, card, condition, failure, field, pageTitle, tabs, vmName } from "../parts.js";
+import { describeObjectives, recoveryColumns } from "../recovery.js";
+import { describeRetention } from "../retention-picker.js";
 import { table } from "../table.js";
 import { t } from "../texts.js";
+import "../texts/people.js";
 import "../texts/report.js";
 
 const PERIODS = [7, 30, 90];
-const DAY = 86400000;
+/** Of each list in an answer. */
+const MAX_ROWS = 1000;
 
 function verdict({ scheduled, throughout, since_first_backup: newer = 0, total }) {
   if (total === 0) return ["plain", t("noVms")];
@@ -30,7 +35,8 @@ function kept(vm) {
   if (vm.throughout === null) return badge("plain", t("notScheduled"));
   if (vm.throughout) return badge("good", t("throughout"));
   if (vm.protected_since_unix_ms) return badge("plain", t("protectedSince", { time: moment(vm.protected_since_unix_ms) }));
-  return badge("bad", vm.had_gap ? t("gapOf", { time: duration(vm.longest_gap_ms) }) : t("notProtectedNow"));
+  const gaps = vm.gaps.map((gap) => h("small", { class: "quiet next" }, t("period", { from: moment(gap.from_unix_ms), to: moment(gap.to_unix_ms) })));
+  return [badge("bad", vm.had_gap ? t("gapOf", { time: duration(vm.longest_gap_ms) }) : t("notProtectedNow")), gaps];
 }
 
 function proven(vm) {
@@ -38,35 +44,96 @@ function proven(vm) {
   return vm.proven_unix_ms ? badge("good", day(vm.proven_unix_ms)) : h("span", { class: "quiet" }, t("none"));
 }
 
+/** The address of the report that the page's query asks for. Both of its days belong to the period. */
+function address(query, format = "") {
+  const { month, days, from, to } = Object.fromEntries(query);
+  const time = (text, clock) => text && new Date(`${text}T${clock}`).getTime();
+  return `/report${toQuery(month ? { month, format } : { days, from_unix_ms: time(from, "00:00"), to_unix_ms: time(to, "24:00"), format })}`;
+}
+
+function periodForm(query, months = []) {
+  const days = ["month", "from", "to"].some((name) => query.has(name)) ? 0 : Number(query.get("days") ?? 30);
+  const date = (name, label) => field(label, h("input", { type: "date", name, value: query.get(name) ?? "", onchange: (event) => filter({ [name]: event.target.value, month: "", days: "" }) }));
+  return [
+    tabs(PERIODS.map((count) => [t("days", { n: count }), `#/report?days=${count}`, count === days])),
+    h("div", { class: "filters period" }, date("from", t("report.firstDay")), date("to", t("report.lastDay")), months.length > 0 && choice(query, "month", t("report.months"), months, { label: t("report.months") })),
+  ];
+}
+
+function section(label, columns, rows, options = {}) {
+  return card(label, rows.length > 0 ? table(columns, rows, { label, ...options }) : h("p", { class: "quiet" }, t("report.nothing")));
+}
+
+function vmSections({ vms, created_unix_ms: at }) {
+  const name = { title: t("vm"), main: true, sort: (vm) => vm.name, cell: (vm) => vmName(vm.vm, vm.name) };
+  const count = (title, key) => ({ title, number: true, sort: (vm) => vm[key], cell: (vm) => vm[key] });
+  const inPeriod = [
+    name,
+    { title: t("group"), sort: (vm) => vm.group, cell: (vm) => vm.group || t("none") },
+    { title: t("inPeriod"), text: true, sort: (vm) => vm.longest_gap_ms, cell: kept },
+    { title: t("proof"), sort: (vm) => vm.proven_unix_ms ?? 0, cell: proven },
+    count(t("completed"), "succeeded"),
+    count(t("failedOnly"), "failed"),
+    count(t("report.copies"), "copies_succeeded"),
+  ];
+  return [
+    section(t("report.protection"), inPeriod, vms, { key: (vm) => vm.vm, search: (vm) => `${vm.name} ${vm.group}` }),
+    section(t("report.recovery", { day: day(at) }), [name, { title: t("condition"), cell: condition }, count(t("points"), "points"), ...recoveryColumns(moment)], vms, { key: (vm) => vm.vm }),
+  ];
+}
+
+function policySection({ policies, created_unix_ms: at }) {
+  const keeps = (keep, lock) => [describeRetention(keep), lock > 0 && `; ${t("report.locked", { time: duration(lock) })}`];
+  const columns = [
+    { title: t("group"), main: true, cell: (one) => h("span", { class: "name" }, one.group) },
+    { title: t("report.schedule"), text: true, cell: (one) => [one.schedule.join("; ") || t("notScheduled"), one.paused && [" ", badge("warn", t("condition.paused"))]] },
+    { title: t("keepsTitle"), text: true, cell: (one) => keeps(one.keep, one.lock_for_ms) },
+    { title: t("report.copies"), text: true, cell: (one) => (one.copies.length > 0 ? one.copies.map((copy) => h("div", null, `${copy.target}: `, keeps(copy.keep, copy.immutable_for_ms))) : t("none")) },
+    { title: t("testRestore"), cell: (one) => (one.test_restore_every_ms ? t("everyTime", { time: duration(one.test_restore_every_ms) }) : t("never")) },
+    { title: t("recovery.objectives"), text: true, cell: (one) => describeObjectives(one.objectives) },
+  ];
+  return section(t("report.policies", { day: day(at) }), columns, policies);
+}
+
+function restoreSection({ restores }) {
+  const columns = [
+    { title: t("vm"), main: true, cell: (one) => h("span", { class: "name" }, one.vm_name) },
+    { title: t("when"), cell: (one) => moment(one.ended_unix_ms) },
+    { title: t("kind"), cell: (one) => (one.is_test ? t("testRestore") : t("restore")) },
+    { title: t("took"), number: true, cell: (one) => duration(one.took_ms) },
+    { title: t("state"), text: true, cell: (one) => (one.failure === null ? badge("good", one.boot_check ? t("report.booted") : t("report.restored")) : badge("bad", one.failure)) },
+  ];
+  return section(t("report.restores"), columns, restores);
+}
+
+function changeSection({ changes, changes_from_unix_ms: from }) {
+  const columns = [
+    { title: t("when"), cell: (one) => moment(one.unix_ms) },
+    { title: t("who"), main: true, cell: (one) => one.by },
+    { title: t("action"), cell: (one) => one.action },
+    { title: t("object"), text: true, cell: (one) => [one.object, one.refused && h("span", { class: "next" }, badge("warn", one.refused))] },
+  ];
+  return changes && [section(t("report.changes"), columns, changes), from && h("p", null, badge("warn", t("report.changesFrom", { time: moment(from) })))];
+}
+
 export const report = {
-  topics: ["points"],
-  load: (_, query) => ask("GET", `/report${toQuery({ days: query.get("days") ?? 30 })}`),
+  load: (_, query) => ask("GET", address(query)).catch((error) => (query.size > 0 ? { error } : Promise.reject(error))),
   render(data, _, query) {
-    const days = Number(query.get("days") ?? 30);
+    const download = (format) => h("a", { class: "button", href: `/api/v1${address(query, format)}`, download: "" }, format.toUpperCase());
+    const head = [pageTitle(t("report.title"), h("button", { type: "button", onclick: () => print() }, t("print")), download("html"), download("csv")), periodForm(query, data.months)];
+    if (data.error) return [head, failure(data.error)];
     const [level, sentence] = verdict(data);
-    const short = data.from_unix_ms > data.asked_from_unix_ms + DAY;
+    const short = data.from_unix_ms > data.asked_from_unix_ms;
+    const isCut = [data.vms, data.restores, data.changes].some((rows) => rows?.length >= MAX_ROWS);
     return [
-      pageTitle(t("report"), h("button", { type: "button", onclick: () => print() }, t("print")), h("a", { class: "button", href: `/api/v1/report?days=${days}&format=csv`, download: "" }, "CSV")),
-      tabs(PERIODS.map((count) => [t("days", { n: count }), `#/report?days=${count}`, count === days])),
-      h("p", { class: "quiet" }, t("period", { from: moment(data.from_unix_ms), to: moment(data.to_unix_ms) }), short && ` ${t("shortPeriod")}`),
+      head,
+      h("p", { class: "quiet" }, t("period", { from: moment(data.from_unix_ms), to: moment(data.to_unix_ms) }), short && ` ${t("shortPeriod")}`, h("span", { class: "next" }, t("report.installation", data.installation))),
       h("div", { class: "answer" }, h("h2", null, badge(level, sentence)), data.scheduled > 0 && h("p", null, t("provenOf", { n: data.proven, of: data.scheduled }))),
-      data.total > 0 && chart(data.days),
-      data.total > 0 &&
-        table(
-          [
-            { title: t("vm"), main: true, sort: (vm) => vm.name, cell: (vm) => vmName(vm.vm, vm.name) },
-            { title: t("group"), sort: (vm) => vm.group, cell: (vm) => vm.group || t("none") },
-            { title: t("inPeriod"), text: true, sort: (vm) => vm.longest_gap_ms, cell: kept },
-            { title: t("proof"), sort: (vm) => vm.proven_unix_ms ?? 0, cell: proven },
-            { title: t("completed"), number: true, sort: (vm) => vm.succeeded, cell: (vm) => vm.succeeded },
-            { title: t("failedOnly"), number: true, sort: (vm) => vm.failed, cell: (vm) => vm.failed },
-            { title: t("points"), number: true, sort: (vm) => vm.points, cell: (vm) => vm.points },
-            { title: t("today"), cell: condition },
-          ],
-          data.vms,
-          { label: t("report"), key: (vm) => vm.vm, search: (vm) => `${vm.name} ${vm.group}` },
-        ),
-      data.total > data.vms.length && h("p", { class: "quiet" }, t("restInCsv", { shown: data.vms.length, n: data.total })),
+      isCut && h("p", null, badge("warn", t("report.cut", { n: MAX_ROWS }))),
+      data.total > 0 && [chart(data.days), vmSections(data)],
+      policySection(data),
+      restoreSection(data),
+      changeSection(data),
     ];
   },
 };

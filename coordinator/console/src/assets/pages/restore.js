@@ -32,6 +32,10 @@ export const restore = {
   },
 };
 
+function offers(hosts, name, feature) {
+  return hosts.some((host) => host.name === name && host.features.includes(feature));
+}
+
 /** The hosts that are up. Chosen is the one where the VM ran last, or else one of its cluster. */
 function hostSelect({ vm, points, hosts }) {
   const up = hosts.filter((host) => host.state.startsWith("up"));
@@ -90,6 +94,13 @@ function vmForm(subject, instant) {
   const hostField = field(t("host"), host);
   let blocked = true;
   const show = () => {
+    for (const [feature, inputs] of Object.entries({ cluster_roles: [role], checkpoint_trees: [checkpoints, checkpoint, discard] })) {
+      const hidden = !offers(hosts, staysOnItsHost() ? vm.host : host.value, feature);
+      for (const one of inputs) {
+        one.closest("label")?.toggleAttribute("hidden", hidden);
+        if (hidden) Object.assign(one, { checked: false, value: "" });
+      }
+    }
     [forCopy.hidden, forReplace.hidden, hostField.hidden, newName.disabled] = [!copy.checked, !inPlace(), staysOnItsHost(), !copy.checked];
     button.disabled = blocked || (inPlace() && typed.value.trim() !== name.trim());
     button.className = inPlace() ? "danger" : "primary";
@@ -153,11 +164,13 @@ function planned(plan, more) {
 }
 
 function diskForm(subject) {
-  const { vm, name, point, points, lost } = subject;
+  const { vm, name, point, points, lost, hosts } = subject;
+  const source = vm?.host || points[0].hosts.at(-1);
+  const mayAttach = hosts.some((one) => offers(hosts, lost ? one.name : source, "disk_attachment"));
   const disk = h("select", { name: "disk", required: true });
   const listDisks = () => fill(disk, points.find((one) => one.point_id === point.value).disks.map((one, n) => h("option", { value: n + 1 }, diskName(one, n))));
-  const attach = h("input", { type: "radio", name: "use", value: "attach", checked: !lost });
-  const file = h("input", { type: "radio", name: "use", value: "file", checked: lost });
+  const attach = h("input", { type: "radio", name: "use", value: "attach", checked: mayAttach && !lost });
+  const file = h("input", { type: "radio", name: "use", value: "file", checked: !mayAttach || lost });
   const target = h("input", { name: "attach_to", required: true, autocomplete: "off", value: lost ? "" : name });
   const host = hostSelect(subject);
   const folder = h("input", { name: "folder", autocomplete: "off", placeholder: vm?.folders?.[0] });
@@ -173,7 +186,7 @@ function diskForm(subject) {
   point.oninput = listDisks;
   listDisks();
   show();
-  const uses = [option(attach, t("restore.attach"), t("restore.attachHint")), option(file, t("restore.fileOnly"), t("restore.fileOnlyHint"))];
+  const uses = [mayAttach && option(attach, t("restore.attach"), t("restore.attachHint")), option(file, t("restore.fileOnly"), t("restore.fileOnlyHint"))];
   return h(
     "form",
     { class: "two-sides", onsubmit: starter(button, refused, start), oninput: show },

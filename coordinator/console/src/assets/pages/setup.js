@@ -10,6 +10,7 @@ import { confirmKit, saveKit } from "../recovery-kit.js";
 import { PRESETS } from "../retention-picker.js";
 import { frame } from "../routes.js";
 import { stepList } from "../steps.js";
+import { addTarget, editPolicy } from "../target-forms.js";
 import { t } from "../texts.js";
 import "../texts/setup.js";
 import { testRestore } from "../vm-actions.js";
@@ -48,23 +49,35 @@ async function backUpGroups() {
   for (const { name } of (await ask("GET", "/groups")).groups) await ask("POST", "/backups", { group: name });
 }
 
-function protect({ vms, groups, points, overview }, main) {
+function protect({ vms, groups, points, overview, groups_without_retention: unbounded }, main) {
   if (groups === 0) {
     const choices = buttons(step(t("setup.protectAll"), protectAll, main), link("#/groups/new", t("setup.chooseVms")));
-    return { content: [note(t("setup.protectWhy")), vms > 0 && choices] };
+    return { content: [note(t("setup.protectWhy")), vms > 0 && choices, h("p", null, h("a", { href: "#/settings" }, t("setup.takeOver")))] };
   }
   const running = overview.jobs_running > 0;
   const troubled = overview.vms.filter((vm) => !running || vm.condition === "failing").slice(0, 3);
   const trouble = (vm) => h("li", null, vmName(vm.vm, vm.name), vmProblem(vm));
   return {
     done: points > 0,
-    aside: t("setup.protected", { n: overview.counts.protected, vms }),
+    aside: t("setup.protected", { n: overview.counts.protected, vms: overview.recovery?.vms ?? vms }),
     content: [
       running && h("p", null, badge("busy", t("setup.running", { n: overview.jobs_running }))),
+      unbounded.map((name) => h("p", null, h("a", { href: `#/groups/${encodeURIComponent(name)}/edit` }, badge("warn", t("setup.keepsAll", { name }))))),
       troubled.length > 0 && h("ul", { class: "rows" }, troubled.map(trouble)),
       buttons(points === 0 && !running && step(t("backUp"), backUpGroups, main), link("#/jobs", t("jobs")), link("#/groups", t("groups"))),
     ],
   };
+}
+
+async function addCopies() {
+  const { targets } = await ask("GET", "/targets");
+  const target = targets.find((one) => one.pull_from.length === 0) ?? (await addTarget()).target;
+  return target && editPolicy(target);
+}
+
+function copies({ groups, vms, overview, copy_policies: policies, copied_vms: copied }, main) {
+  if (policies === 0) return { content: [note(t("setup.copyWhy")), groups > 0 && buttons(step(t("setup.addCopies"), addCopies, main))] };
+  return { done: copied > 0, aside: t("setup.copied", { n: copied, vms: overview.recovery?.vms ?? vms }), content: buttons(link("#/targets", t("targets"), main)) };
 }
 
 function alerts({ receivers, overview }, main) {
@@ -89,10 +102,11 @@ const STEPS = [
   ["setup.protect", protect],
   ["setup.alerts", alerts],
   ["setup.restore", restore],
+  ["setup.copy", copies],
 ];
 
 export const setup = {
-  topics: ["hosts", "vms", "groups", "jobs", "points", "receivers"],
+  topics: ["hosts", "vms", "groups", "jobs", "points", "receivers", "targets"],
   async load() {
     const [status, overview] = await Promise.all([ask("GET", "/setup"), ask("GET", "/overview")]);
     return { ...status, overview };

@@ -7,6 +7,8 @@ import { filter } from "../filters.js";
 import { bytes, date, day, moment, relative } from "../format.js";
 import { jobTable, updateJob } from "../job-parts.js";
 import { action, backUp, badge, card, condition, diskName, empty, facts, filesLink, id, may, menu, pageTitle, problem, restoreLink, screenshot, unusualChange, vmProblem, when } from "../parts.js";
+import { editVmPolicy } from "../policy-form.js";
+import { vmRecovery } from "../recovery.js";
 import { loadStatistics, statistics } from "../statistics.js";
 import { table } from "../table.js";
 import { t, word } from "../texts.js";
@@ -17,7 +19,7 @@ const POINT_ROWS = 15;
 const JOB_ROWS = 8;
 
 export const vm = {
-  topics: ["vms", "points", "jobs", "groups"],
+  topics: ["vms", "points", "jobs", "groups", "targets"],
   async load({ vm: wanted }) {
     // Users who are scoped to groups are not shown holds, locks and deleted points.
     const optional = (call) => call.then(({ points }) => points, () => []);
@@ -40,14 +42,15 @@ export const vm = {
       found?.condition_why && h("div", { class: "notice plain" }, vmProblem(found)),
       found &&
         facts([
-          [t("seenOn"), `${found.host || t("none")} · ${word("power", found.state)}`],
+          [t("host"), found.host || t("none")],
+          [t("state"), word("power", found.state)],
           [t("group"), found.group_id ? h("a", { href: `#/groups/${found.group_id}` }, found.group_name) : t("none")],
           found.cluster_group && [t("vm.role"), found.cluster_group],
-          [t("newest"), when(found.last_point_unix_ms)],
           found.compared_unix_ms > 0 && [t("compared"), when(found.compared_unix_ms)],
           ["Id", id(found.vm)],
         ]),
-      h("div", { class: "cards" }, points.length > 0 && calendarCard(points, query), found && diskCard(found), found && points.length > 0 && testCard(found)),
+      found && vmRecovery(found),
+      h("div", { class: "cards" }, points.length > 0 && calendarCard(points, query), found && diskCard(found, data.host_features.includes("disk_exclusion")), found && points.length > 0 && testCard(found)),
       points.length > 0 ? pointCard(data, wanted, query) : empty(t("noPoints"), t("noPointsNext")),
       deleted.length > 0 && deletedCard(deleted),
       jobs.length > 0 && card(h("a", { href: `#/jobs${toQuery({ vm: wanted })}` }, t("latestJobs")), jobTable(jobs.slice(0, JOB_ROWS), { label: t("latestJobs"), named: false })),
@@ -68,6 +71,7 @@ function moreMenu({ vm: found, points }, wanted, present) {
     points.length > 0 && may("operator") && action(t("verify"), () => verify([points[0]])),
     present && may("operator") && [action(t("vm.fullBackup"), () => backUpAll([found], "full")), action(t("compareNow"), () => backUpAll([found], "consistency check"))],
     present && may("admin") && action(found.group_id ? t("vm.changeGroup") : t("protect"), () => addToGroup([found.vm])),
+    found?.group_id && may("admin") && action(t("policy.ofVm"), () => editVmPolicy(found)),
     found?.group_id && may("operator") && action(found.paused_by ? t("resume") : t("pause"), () => pauseAll([found], !found.paused_by)),
     found && !present && may("admin") && action(t("forget"), () => forget(found.vm)),
   ]);
@@ -81,14 +85,14 @@ function calendarCard(points, query) {
   return card(t("calendar"), calendar(points, query.get("day"), (chosen) => filter({ day: chosen }), back), turns);
 }
 
-function diskCard(found) {
+function diskCard(found, mayExclude) {
   const same = (disk) => (other) => other.disk_id === disk.disk_id && other.slot === disk.slot;
   const excluded = found.excluded_disks ?? [];
   const disks = [...found.disks, ...excluded.filter((disk) => !found.disks.some(same(disk)))];
   const row = (disk, place) => {
     const isExcluded = excluded.some(same(disk));
     // A VM without any disk in its backups would not be protected.
-    const button = isExcluded ? action(t("action.include"), () => includeDisk(found, disk)) : disks.length - excluded.length > 1 && action(t("action.exclude"), () => excludeDisk(found, disk, diskName(disk, place)));
+    const button = isExcluded ? action(t("action.include"), () => includeDisk(found, disk)) : mayExclude && disks.length - excluded.length > 1 && action(t("action.exclude"), () => excludeDisk(found, disk, diskName(disk, place)));
     return h("li", { class: "spread" }, h("span", { title: disk.slot }, diskName(disk, place), " ", isExcluded && badge("plain", t("vm.excluded"))), may("admin") && button);
   };
   return card(t("disks"), disks.length > 0 ? h("ul", { class: "rows" }, disks.map(row)) : h("p", { class: "quiet" }, t("none")));

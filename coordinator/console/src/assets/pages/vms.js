@@ -5,13 +5,14 @@ import { h } from "../dom.js";
 import { choice, filter, filterForm } from "../filters.js";
 import { bytes } from "../format.js";
 import { action, condition, diskBytes, firstSteps, may, pageTitle, restoreLink, vmName, when } from "../parts.js";
+import { recoveryColumns } from "../recovery.js";
 import { table } from "../table.js";
 import { t, word } from "../texts.js";
 import { addToGroup, backUpAll, pauseAll, testRestore } from "../vm-actions.js";
 
 const ROWS = 100;
 const TYPING_PAUSE_MS = 300;
-const CONDITIONS = ["failing", "never-backed-up", "damaged", "unavailable", "test-failed", "late", "disks-only", "incomplete", "gone", "off", "paused", "no-group", "on-demand", "copy", "protected"];
+const CONDITIONS = ["failing", "never-backed-up", "damaged", "unavailable", "test-failed", "late", "disks-only", "incomplete", "gone", "off", "paused", "no-group", "on-demand", "copy", "restored-copy", "protected"];
 
 let typing;
 
@@ -47,6 +48,7 @@ export const vms = {
       { title: t("vm"), main: true, sort: "name", cell: (vm) => vmName(vm.vm, vm.name) },
       { title: t("condition"), sort: "condition", cell: condition },
       { title: t("newest"), sort: "newest", cell: (vm) => when(vm.last_point_unix_ms) },
+      { ...recoveryColumns()[1], minor: true },
       { title: t("points"), number: true, minor: true, cell: (vm) => vm.points },
       { title: t("size"), number: true, sort: "size", cell: (vm) => bytes(diskBytes(vm)) },
       { title: t("host"), sort: "host", cell: (vm) => vm.host || t("none") },

@@ -145,7 +145,7 @@ addTexts({
   "section.protection": ["Protection", "Schutz", "保护"],
   "section.infrastructure": ["Infrastructure", "Infrastruktur", "基础架构"],
   "section.monitoring": ["Monitoring", "Überwachung", "监控"],
-  "section.access": ["Access", "Zugriff", "访问"],
+  "section.access": ["Administration", "Verwaltung", "管理"],
   timesIn: ["Times in {zone}", "Zeiten in {zone}", "时区：{zone}"],
   copy: ["Copy", "Kopieren", "复制"],
   back: ["Back", "Zurück", "上一步"],
@@ -193,4 +193,6 @@ addTexts({
   clearChange: ["Clear the unusual change", "Ungewöhnliche Änderung aufheben", "清除异常变更"],
   unusualChange: ["Unusual change: it wrote {bytes} more incompressible data than usual. The last recovery point before that, of {time}, is held.", "Ungewöhnliche Änderung: Sie hat {bytes} mehr nicht komprimierbare Daten geschrieben als üblich. Der letzte Wiederherstellungspunkt davor, vom {time}, wird aufbewahrt.", "异常变更：写入的不可压缩数据比平时多 {bytes}。此前最后一个恢复点（{time}）已被保留。"],
   "condition.unusual-change": ["Unusual change", "Ungewöhnliche Änderung", "异常变更"],
+  "condition.restored-copy": ["Restored copy", "Wiederhergestellte Kopie", "已恢复的副本"],
+  settings: ["Export and apply", "Exportieren und anwenden", "导出与应用"],
 });

@@ -23,4 +23,11 @@ addTexts({
   moreEntries: ["The first {shown} of {n} are listed. Search by name for others.", "Die ersten {shown} von {n} stehen hier. Suchen Sie andere nach Namen.", "仅列出 {n} 项中的前 {shown} 项。其他请按名称搜索。"],
   searchEnded: ["The search ended before it had seen everything. Open a folder and search there.", "Die Suche endete, bevor sie alles gesehen hatte. Öffnen Sie einen Ordner und suchen Sie dort.", "搜索在查完之前已结束。请打开某个文件夹后再搜索。"],
   searchTroubles: ["{n} folders could not be searched", "{n} Ordner ließen sich nicht durchsuchen", "{n} 个文件夹无法搜索"],
+  "files.versions": ["Versions", "Versionen", "版本"],
+  "files.versionsOf": ["Versions of {path}", "Versionen von {path}", "{path} 的版本"],
+  "files.inPoints": ["Recovery point", "Wiederherstellungspunkt", "恢复点"],
+  "files.sameSince": ["the same in {n} points since {time}", "gleich in {n} Punkten seit {time}", "自 {time} 起的 {n} 个恢复点中相同"],
+  "files.absent": ["no such file", "keine solche Datei", "无此文件"],
+  "files.notHashed": ["compared by size and time", "nach Größe und Zeit verglichen", "按大小和时间比较"],
+  "files.guestFolders": ["C:\\Restored or /root", "C:\\Restored oder /root", "C:\\Restored 或 /root"],
 });

@@ -53,4 +53,5 @@ addTexts({
   "receiver.removeText": ["It gets no more messages, and its stored secrets are deleted.", "Er erhält keine Nachrichten mehr, und seine gespeicherten Geheimnisse werden gelöscht.", "它将不再收到消息，已保存的密钥也会被删除。"],
   "receiver.inFile": ["From the configuration file", "Aus der Konfigurationsdatei", "来自配置文件"],
   "receiver.inFileText": ["Read-only here. They are set under [alerts] in the leading coordinator's coordinator.toml.", "Hier nur lesbar. Sie stehen unter [alerts] in der coordinator.toml des führenden Koordinators.", "此处只读。它们在主协调器的 coordinator.toml 的 [alerts] 中设置。"],
+  "receiver.monthly": ["Also send each month's report", "Auch den Bericht jedes Monats senden", "同时发送每月报告"],
 });

@@ -25,4 +25,5 @@ addTexts({
   noStorage: ["No storage node is connected.", "Kein Speicherknoten ist verbunden.", "没有已连接的存储节点。"],
   storageUnreadable: ["No virtual machine can be restored now: storage nodes are offline.", "Zurzeit lässt sich keine virtuelle Maschine wiederherstellen: Speicherknoten sind nicht erreichbar.", "存储节点离线，目前无法恢复任何虚拟机。"],
   noOtherAlarms: ["None besides those about backups.", "Keine außer denen zu Sicherungen.", "除备份告警外没有其他告警。"],
+  "overview.missesObjectives": ["Backups are on schedule, but recovery objectives are missed.", "Die Sicherungen sind im Plan, aber Wiederherstellungsziele werden verfehlt.", "备份按计划进行，但未达到恢复目标。"],
 });

@@ -39,4 +39,8 @@ addTexts({
   noEntries: ["There are no entries yet.", "Noch hat niemand etwas getan.", "还没有任何操作。"],
   older: ["Older", "Ältere", "更早"],
   noTokens: ["No API token yet.", "Noch kein API-Token.", "还没有 API 令牌。"],
+  "people.resetPassword": ["Reset password", "Passwort zurücksetzen", "重置密码"],
+  "people.passwordOf": ["New password for {name}", "Neues Passwort für {name}", "{name} 的新密码"],
+  "people.passwordNote": ["All sessions of this user end.", "Alle Sitzungen dieses Benutzers enden.", "此用户的所有会话都将结束。"],
+  "people.passwordSet": ["The password is changed.", "Das Passwort ist geändert.", "密码已更改。"],
 });

@@ -106,4 +106,6 @@ addTexts({
   "targets.retrieved": ["{name} is retrieved", "{name} ist zurückgeholt", "{name} 已取回"],
   "targets.deleteTitle": ["Delete {n} {n|copy|copies}", "{n} {n|Kopie|Kopien} löschen", "删除 {n} 个副本"],
   "targets.deleteText": ["They are removed from the target once their locks have ended. {n} of them {n|is|are} no longer on the storage nodes.", "Sie werden vom Ziel entfernt, sobald ihre Sperren enden. {n} davon {n|liegt|liegen} nicht mehr auf den Speicherknoten.", "锁定结束后它们将从目标中删除。其中 {n} 个已不在存储节点上。"],
+  "targets.alarmAfter": ["Alarm when a copy is overdue by (hours)", "Alarm, wenn eine Kopie überfällig ist seit (Stunden)", "副本逾期多久后告警（小时）"],
+  "targets.holdFor": ["Keep points that wait for their copy (days)", "Punkte behalten, die auf ihre Kopie warten (Tage)", "等待复制的恢复点保留（天）"],
 });

@@ -79,7 +79,7 @@ struct GuestFile {
 
 /// A guest. Its seed decides its role, its file system and its habits.
 pub(super) struct Workload {
-    volume: Volume,
+    pub(super) volume: Volume,
     rng: StdRng,
     files: Vec<GuestFile>,
     /// The share of its data that it changes on a typical day, in thousandths.

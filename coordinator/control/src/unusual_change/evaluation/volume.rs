@@ -1,13 +1,16 @@
 //! An NTFS or ext4 image that is changed with the file system's own tools, and the figures of its backups.
 
-use std::collections::HashSet;
+use std::collections::HashMap;
 use std::fs::File;
 use std::io::{Read, Seek, SeekFrom, Write};
 use std::process::Command;
 use std::sync::Arc;
 
+use outrider_disk::{DiskError, DiskInfo, RangeSet, ReadDisk};
+use outrider_files::{GuestSource, Volumes};
 use outrider_proto::ids::{ChunkId, DomainId, FabricId, KeyEpoch, WriterId};
 use outrider_proto::record::Kind;
+use outrider_proto::rpc::FileChanges;
 use outrider_proto::seal::{DomainKeys, Key32, Sealer};
 use tempfile::TempDir;
 
@@ -21,13 +24,42 @@ pub(super) struct Volume {
     dir: TempDir,
     is_ntfs: bool,
     /// The chunks of all backups so far.
-    stored: HashSet<ChunkId>,
+    stored: HashMap<ChunkId, Arc<[u8]>>,
+    backups: Vec<Arc<Snapshot>>,
+}
+
+/// The image at one backup.
+struct Snapshot {
+    info: DiskInfo,
+    chunks: Vec<Arc<[u8]>>,
+}
+
+impl ReadDisk for Snapshot {
+    fn info(&self) -> &DiskInfo {
+        &self.info
+    }
+
+    fn read_at(&self, offset: u64, mut buf: &mut [u8]) -> Result<(), DiskError> {
+        let mut at = usize::try_from(offset).expect("small");
+        while !buf.is_empty() {
+            at += buf.write(&self.chunks[at / CHUNK_BYTES][at % CHUNK_BYTES..]).expect("memory");
+        }
+        Ok(())
+    }
+
+    fn allocated(&self) -> Result<RangeSet, DiskError> {
+        Ok(RangeSet::single(0, self.info.size))
+    }
 }
 
 impl Volume {
     pub(super) fn format(is_ntfs: bool) -> Self {
-        let volume =
-            Self { dir: tempfile::tempdir().expect("a folder"), is_ntfs, stored: [].into() };
+        let volume = Self {
+            dir: tempfile::tempdir().expect("a folder"),
+            is_ntfs,
+            stored: [].into(),
+            backups: Vec::new(),
+        };
         let image = File::create(volume.dir.path().join("image")).expect("created");
         image.set_len(IMAGE_BYTES as u64).expect("sized");
         match is_ntfs {
@@ -40,7 +72,12 @@ impl Volume {
     pub(super) fn fork(&self) -> Self {
         let dir = tempfile::tempdir().expect("a folder");
         std::fs::copy(self.dir.path().join("image"), dir.path().join("image")).expect("copied");
-        Self { dir, is_ntfs: self.is_ntfs, stored: self.stored.clone() }
+        Self {
+            dir,
+            is_ntfs: self.is_ntfs,
+            stored: self.stored.clone(),
+            backups: self.backups.clone(),
+        }
     }
 
     pub(super) fn create(&self, name: &str, content: &[u8]) {
@@ -90,18 +127,38 @@ impl Volume {
         let sealer =
             Sealer::new(Arc::new(keys), WriterId::of(FabricId::from_bytes([4; 16]), "hv1"));
         let mut image = File::open(self.dir.path().join("image")).expect("opened");
-        let (zeros, mut chunk) = (vec![0; CHUNK_BYTES], vec![0; CHUNK_BYTES]);
+        let mut chunk = vec![0; CHUNK_BYTES];
+        let zeros = || vec![Arc::from(&chunk[..]); IMAGE_BYTES / CHUNK_BYTES];
+        let mut chunks = self.backups.last().map_or_else(zeros, |last| last.chunks.clone());
         let (mut plain, mut sent) = (0, 0);
-        for _ in 0..IMAGE_BYTES / CHUNK_BYTES {
+        for known in &mut chunks {
             image.read_exact(&mut chunk).expect("read");
-            let id = (chunk != zeros).then(|| sealer.chunk_id(&chunk));
-            if let Some(id) = id.filter(|id| self.stored.insert(*id)) {
-                plain += chunk.len() as u64;
-                sent +=
-                    sealer.seal(Kind::Data, id, &[], &chunk).expect("sealed").bytes().len() as u64;
+            if **known == *chunk {
+                continue;
             }
+            *known =
+                Arc::clone(self.stored.entry(sealer.chunk_id(&chunk)).or_insert_with_key(|id| {
+                    plain += chunk.len() as u64;
+                    sent += sealer.seal(Kind::Data, *id, &[], &chunk).expect("sealed").bytes().len()
+                        as u64;
+                    chunk[..].into()
+                }));
         }
+        self.backups.push(Arc::new(Snapshot { info: DiskInfo::raw(IMAGE_BYTES as u64), chunks }));
         (plain, sent)
+    }
+
+    /// Compares the files of the last backup with those of an earlier one, by its number from 0.
+    pub(super) fn compare_with(&self, backup: usize) -> FileChanges {
+        let [before, after] = [backup, self.backups.len() - 1].map(|number| {
+            let disk = self.backups[number].clone();
+            Volumes::open(vec![GuestSource {
+                name: String::new(),
+                disk,
+                left_out: RangeSet::new(),
+            }])
+        });
+        outrider_files::changes::compare(&before, &after, &|| true).expect("readable")
     }
 
     fn debugfs(&self, command: &str) -> String {

@@ -72,6 +72,7 @@ pub(crate) fn create(
         rank: edit.rank.unwrap_or_default(),
         zone: edit.zone.unwrap_or_default(),
         lock_for_ms: edit.lock_for_ms.unwrap_or_default(),
+        objectives: edit.objectives.unwrap_or_default(),
         ..empty
     };
     names::check_name("group", &group.name).map_err(named)?;
@@ -88,6 +89,7 @@ pub(crate) fn create(
         && group.rank == 0
         && group.zone.is_empty()
         && group.lock_for_ms == 0
+        && group.objectives.is_empty()
         && keys.is_none()
         && !take;
     Ok(if plain {
@@ -248,6 +250,8 @@ fn validated_edit(
         lock_for_ms: changes.lock_for_ms.filter(|time| *time != group.lock_for_ms),
         own_policy,
         keys: None,
+        objectives: Some(group.objectives.with(changes.objectives))
+            .filter(|new| *new != group.objectives),
     })
 }
 

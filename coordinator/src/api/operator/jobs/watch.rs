@@ -10,7 +10,7 @@ use tokio::sync::mpsc;
 use tonic::Status;
 
 use crate::api::guard::CallerCertificate;
-use crate::api::operator::view;
+
 use crate::leader::Leader;
 
 /// Interval between two updates. Smooth for users, and cheap for the leader.
@@ -92,9 +92,8 @@ fn look(
         let mut unfinished = 0;
         let mut changed = Vec::new();
         for id in named {
-            let Some(job) = state.jobs.get(id) else { continue };
-            unfinished += u32::from(!job.has_ended());
-            let shown = view::job(state, &outlook, job);
+            let Some(shown) = super::list::find(state, &outlook, id) else { continue };
+            unfinished += u32::from(shown.ended_unix_ms == 0);
             if sent.get(&id) != Some(&shown) {
                 changed.push((id, shown));
             }

@@ -2,6 +2,7 @@
 
 use outrider_proto::rpc;
 use outrider_raft::ProposeError;
+use outrider_state::points::Point;
 use outrider_state::retention::RetentionChange;
 use outrider_state::{Change, Outcome};
 use tonic::{Request, Response, Status};
@@ -10,7 +11,7 @@ use crate::api::operator::refusals::named;
 use crate::api::operator::{OperatorService, names, no_keys, view};
 use crate::api::{proposal, refused};
 use crate::identity::keys::wrapped;
-use crate::leader::operator_ticket;
+use crate::leader::{Leader, operator_ticket};
 use outrider_control::sessions::wire_layout;
 
 impl OperatorService {
@@ -23,7 +24,7 @@ impl OperatorService {
         let r = request.into_inner();
         let point =
             self.read(|state| names::point(state, &r.point_id, "").cloned()).map_err(named)?;
-        let keys = self.leader.keys().ok_or_else(no_keys)?;
+        let access = read_access(&self.leader, &point, &peer.name)?;
         let now = self.leader.member().clock().unix_millis();
         // The point must not be removed while it is being read. While some coordinators run a
         // release without deletion, nothing is removed anyway.
@@ -35,17 +36,29 @@ impl OperatorService {
             Ok(_) | Err(ProposeError::Behind(_)) => {}
             Err(error) => return Err(proposal(&self.leader, error)),
         }
-        let domain = self.read(|state| keys.domain(state.keys.as_ref(), point.domain));
-        let domain = domain.map_err(|error| Status::data_loss(error.to_string()))?;
-        let ticket = operator_ticket(self.leader.settings().fabric, keys, &point, &peer.name, now);
         self.note("read recovery point", &point.vm_name).await?;
         tracing::info!(operator = peer.name, point_id = %point.id, "read access given");
-        Ok(Response::new(rpc::ReadAccessReply {
-            point: Some(self.read(|state| view::point(state, &point))),
-            ticket,
-            keys: Some(domain.keys.as_ref().into()),
-            layout: wire_layout(&self.leader.layout()),
-            wrapped_keys: self.read(|state| wrapped(state.keys.as_ref(), point.domain)),
-        }))
+        Ok(Response::new(access))
     }
+}
+
+/// What the holder of the certificate `reader` needs to read a point.
+pub(crate) fn read_access(
+    leader: &Leader,
+    point: &Point,
+    reader: &str,
+) -> Result<rpc::ReadAccessReply, Status> {
+    let (keys, now) = (leader.keys().ok_or_else(no_keys)?, leader.member().clock().unix_millis());
+    let layout = wire_layout(&leader.layout());
+    leader.member().replica().read(|state| {
+        let domain = keys.domain(state.keys.as_ref(), point.domain);
+        let domain = domain.map_err(|error| Status::data_loss(error.to_string()))?;
+        Ok(rpc::ReadAccessReply {
+            point: Some(view::point(state, point)),
+            ticket: operator_ticket(leader.settings().fabric, keys, point, reader, now),
+            keys: Some(domain.keys.as_ref().into()),
+            layout,
+            wrapped_keys: wrapped(state.keys.as_ref(), point.domain),
+        })
+    })
 }

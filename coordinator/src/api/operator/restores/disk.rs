@@ -1,7 +1,7 @@
 //! Parses a request to restore one disk onto a host, and to attach it to a VM.
 
 use outrider_proto::ids::JobId;
-use outrider_proto::model::find_disk;
+use outrider_proto::model::{HostFeature, find_disk};
 use outrider_proto::rpc;
 use outrider_state::State;
 use outrider_state::jobs::{DiskRestore, NewJob, Restore, RestoreKind, Work};
@@ -44,6 +44,10 @@ pub(crate) fn job(state: &State, r: rpc::RestoreDiskRequest) -> Result<NewJob, S
     };
     if !state.hosts.contains_key(&host) {
         return Err(named(NameError::UnknownHost(host)));
+    }
+    if attach_to.is_some() {
+        let lack = "attach a disk to a VM; restore it into a folder, and attach it yourself";
+        super::require(state, &host, HostFeature::DiskAttachment, lack)?;
     }
     let beside = target.and_then(|vm| vm.traits.folders.first());
     let parent =

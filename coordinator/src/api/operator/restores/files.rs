@@ -1,6 +1,7 @@
 //! Parses a request to restore files into a running VM or onto a host.
 
 use outrider_proto::ids::JobId;
+use outrider_proto::model::HostFeature;
 use outrider_proto::rpc;
 use outrider_state::State;
 use outrider_state::jobs::{FileSelection, NewJob, Restore, RestoreKind, Work};
@@ -28,6 +29,10 @@ pub(crate) fn job(state: &State, r: rpc::RestoreFilesRequest) -> Result<NewJob, 
     let host = if into_vm { host_of(state, point)? } else { r.host };
     if !state.hosts.contains_key(&host) {
         return Err(named(NameError::UnknownHost(host)));
+    }
+    if into_vm {
+        let lack = "copy files into a VM; restore them onto a host, or to your own machine";
+        super::require(state, &host, HostFeature::GuestFileCopy, lack)?;
     }
     let id = JobId::random();
     let restore = Restore {

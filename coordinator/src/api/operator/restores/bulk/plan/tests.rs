@@ -310,6 +310,7 @@ fn outside_its_realm_a_point_goes_to_its_own_hypervisor_before_one_that_converts
             shared_storage: false,
             restores,
             stable_disk_ids: false,
+            features: Vec::new(),
         });
         let host =
             Host { realm: name.into(), hypervisor, capabilities, ..w.state.hosts["hv1"].clone() };

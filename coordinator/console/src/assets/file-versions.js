@@ -1,0 +1,50 @@
+// The versions of one file in the recovery points of a VM.
+import { ask, query as toQuery } from "./api.js";
+import { dialog } from "./dialog.js";
+import { fill, h } from "./dom.js";
+import { bytes, moment } from "./format.js";
+import { badge, failure, problem } from "./parts.js";
+import { table } from "./table.js";
+import { t } from "./texts.js";
+import "./texts/files.js";
+
+/** Joins neighbouring points with the same version. The newest of them stands for it. */
+function versionsOf(points) {
+  const versions = [];
+  for (const point of points) {
+    const last = versions.at(-1);
+    if (last && last.file?.fingerprint === point.file?.fingerprint && last.error === point.error) Object.assign(last, { count: last.count + 1, since: point.taken_unix_ms });
+    else versions.push({ ...point, count: 1, since: point.taken_unix_ms });
+  }
+  return versions;
+}
+
+function content({ file, error }) {
+  if (error) return problem({ level: "warn", what: error, actions: null });
+  if (!file) return h("span", { class: "quiet" }, t("files.absent"));
+  return [bytes(file.size_bytes), file.modified && ` · ${moment(new Date(file.modified))}`, !file.is_hashed && h("small", { class: "quiet next" }, t("files.notHashed"))];
+}
+
+/** Reads further points for as long as the dialog is open. `buttons` gives the ways to restore a place. */
+export async function showVersions(vm, { disk, volume, path }, buttons) {
+  const columns = [
+    { title: t("files.inPoints"), main: true, cell: (one) => [moment(one.taken_unix_ms), one.count > 1 && h("small", { class: "quiet next" }, t("files.sameSince", { n: one.count, time: moment(one.since) }))] },
+    { title: t("content"), text: true, cell: content },
+    { title: "", cell: (one) => one.file && h("span", { class: "buttons" }, buttons({ point: one.point_id, disk, volume, path })) },
+  ];
+  const [list, status] = [h("div", null), h("div", { role: "status" }, badge("busy", t("loading")))];
+  const closed = dialog({ title: t("files.versionsOf", { path }), content: [list, status], wide: true });
+  const points = [];
+  try {
+    for (let point = ""; point !== null && list.isConnected; ) {
+      const found = await ask("GET", `/files/versions${toQuery({ vm, disk, volume, path, point })}`);
+      points.push(...found.points);
+      point = found.next_point_id;
+      fill(list, table(columns, versionsOf(points), { label: t("files.versions") }));
+    }
+    fill(status);
+  } catch (error) {
+    fill(status, failure(error));
+  }
+  return closed;
+}

@@ -1,0 +1,63 @@
+// Exports the settings, and applies a file of them after a preview.
+import { ask } from "../api.js";
+import { fill, h } from "../dom.js";
+import { action, badge, card, copyable, failure, field, folded, may, pageTitle, problem } from "../parts.js";
+import { table } from "../table.js";
+import { t, word } from "../texts.js";
+import "../texts/settings.js";
+
+/** Windows PowerShell redirects output as UTF-16. */
+async function read(file) {
+  const bytes = new Uint8Array(await file.arrayBuffer());
+  try {
+    return JSON.parse(new TextDecoder({ 0xff: "utf-16le", 0xfe: "utf-16be" }[bytes[0]] ?? "utf-8").decode(bytes));
+  } catch (error) {
+    throw new Error(t("settings.invalid", { file: file.name, why: error.message }), { cause: error });
+  }
+}
+
+function details({ action: what, changes, warnings, error }) {
+  const list = changes.length > 0 && h("ul", { class: "plain" }, changes.map((line) => h("li", null, h("code", null, line))));
+  return [error && problem({ level: "bad", what: error, actions: null, open: true }), warnings.map((text) => problem({ level: "warn", what: text, actions: null, open: true })), what === "create" ? folded(t("details"), list) : list];
+}
+
+function results({ dry_run: isPreview, objects }) {
+  const result = (one) => (one.error ? badge("bad", t("settings.refused")) : badge(isPreview || one.action === "keep" ? "plain" : "good", word(isPreview ? "settings.will" : "settings.did", one.action)));
+  const columns = [
+    { title: t("name"), main: true, cell: (one) => h("span", { class: "name" }, one.name) },
+    { title: t("kind"), cell: (one) => word("settings.kind", one.kind) },
+    { title: t("state"), cell: result },
+    { title: t("details"), text: true, cell: details },
+  ];
+  return table(columns, objects, { label: t("settings") });
+}
+
+export const settings = {
+  load: async () => ({}),
+  render() {
+    if (!may("admin")) return [pageTitle(t("settings")), h("p", null, t("notAllowed"))];
+    const outcome = h("div", { "aria-live": "polite" });
+    const preview = async ({ target: input }) => {
+      const [file] = input.files;
+      if (!file) return;
+      fill(outcome, badge("busy", t("loading")));
+      input.disabled = true;
+      try {
+        const wanted = await read(file);
+        const plan = await ask("POST", "/settings", { settings: wanted, dry_run: true });
+        const apply = action(t("settings.apply"), async () => fill(outcome, results(await ask("POST", "/settings", { settings: wanted }))), { kind: "primary" });
+        fill(outcome, h("h3", null, file.name), results(plan), plan.objects.some((one) => one.action !== "keep" && !one.error) && h("p", null, apply));
+      } catch (error) {
+        fill(outcome, failure(error));
+      }
+      // So that the same file can be chosen again after a correction.
+      Object.assign(input, { disabled: false, value: "" });
+    };
+    return [
+      pageTitle(t("settings"), h("a", { class: "button", href: "/api/v1/settings", download: "outrider-settings.json" }, t("settings.export"))),
+      h("p", { class: "quiet" }, t("settings.what")),
+      card(t("settings.fromFile"), field(t("settings.file"), h("input", { type: "file", name: "settings", accept: ".json", onchange: preview })), outcome),
+      card(t("settings.fromTarget"), h("p", null, t("settings.targetNote")), copyable("outrider settings apply --from TARGET --kit recovery-kit.txt --dry-run")),
+    ];
+  },
+};

@@ -1,0 +1,49 @@
+// Could we recover? The newest point, the newest off-site copy, its lock, and the last proven restore.
+import { h } from "./dom.js";
+import { date, duration } from "./format.js";
+import { badge, when } from "./parts.js";
+import { t, word } from "./texts.js";
+import "./texts/recovery.js";
+
+/** Each fact with its key in a VM's `recovery`, and that of its objective. */
+export const FACTS = [
+  { name: "point", key: "point_unix_ms", objective: "max_point_age_ms" },
+  { name: "copy", key: "copy_unix_ms", objective: "max_copy_age_ms" },
+  { name: "immutability", key: "immutable_until_unix_ms", objective: "min_immutability_ms" },
+  { name: "restore", key: "restored_unix_ms", objective: "max_restore_age_ms" },
+];
+
+function value(recovery, { name, key }, time = when) {
+  const at = recovery?.[key];
+  const shown = at ? (name === "immutability" ? date(at) : time(at)) : h("span", { class: "quiet" }, word("lacks", name));
+  return recovery?.missed.includes(name) ? h("span", { title: t("recovery.missed") }, badge("warn", shown)) : shown;
+}
+
+function tiles(content) {
+  return h("dl", { class: "recovery" }, FACTS.map((fact) => h("div", { class: "card", "data-fact": fact.name }, content(fact))));
+}
+
+/** The columns for a table of VMs. `time` shows a time of the past. */
+export function recoveryColumns(time = undefined) {
+  return FACTS.map((fact) => ({ title: word("fact", fact.name), cell: (vm) => value(vm.recovery, fact, time) }));
+}
+
+export function vmRecovery({ recovery }) {
+  const note = ({ name }) => [name === "copy" && recovery?.copy_target, recovery?.missed.includes(name) && t("recovery.missed")].filter(Boolean).join(" · ");
+  return tiles((fact) => [h("dt", null, word("fact", fact.name)), h("dd", null, h("strong", null, value(recovery, fact)), h("small", { class: "quiet next" }, note(fact)))]);
+}
+
+export function fabricRecovery(summary) {
+  if (!summary?.vms) return null;
+  return tiles(({ name }) => {
+    const { vms, earliest_unix_ms: at, missed } = summary[name];
+    const worst = name === "immutability" ? t("recovery.atLeast", { day: date(at) }) : [t("recovery.oldest"), " ", when(at)];
+    const details = [vms > 0 && h("small", { class: "quiet next" }, worst), missed > 0 && h("a", { class: "next", href: "#/alarms" }, badge("warn", t("recovery.missedBy", { n: missed })))];
+    return [h("dt", null, word("coverage", name)), h("dd", null, h("strong", null, t("recovery.share", { n: vms, of: summary.vms })), details)];
+  });
+}
+
+export function describeObjectives(objectives) {
+  const set = FACTS.filter(({ objective }) => objectives?.[objective] > 0);
+  return set.map(({ name, objective }) => `${word("objective", name)} ${duration(objectives[objective])}`).join("; ") || t("none");
+}

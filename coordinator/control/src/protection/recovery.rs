@@ -1,0 +1,275 @@
+//! What could be recovered of each VM, and whether that meets the objectives of its group.
+
+use std::collections::HashMap;
+
+use outrider_proto::ids::VmKey;
+use outrider_proto::rpc;
+use outrider_proto::shell::quote;
+use outrider_state::State;
+use outrider_state::groups::Group;
+
+use super::{MAX_CLOCK_SKEW_MS, Protection};
+use crate::schedule::timing::span;
+
+/// Without an objective for the age of copies, a new VM has this long to get an immutable one.
+const FIRST_COPY_GRACE_MS: u64 = 24 * 3_600_000;
+
+/// One of the four facts about a VM.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Objective {
+    Point,
+    Copy,
+    Immutability,
+    Restore,
+}
+
+/// The facts about one VM beside its newest recovery point. Times are Unix milliseconds.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct RecoveryStatus {
+    /// When the newest point with an intact off-site copy was taken.
+    pub copy_ms: Option<u64>,
+    pub copy_target: String,
+    /// The end of that copy's lock, if it lies ahead.
+    pub immutable_until_ms: Option<u64>,
+    /// When a restore or a test restore last read all of a point.
+    pub restored_ms: Option<u64>,
+    pub missed: Vec<Objective>,
+}
+
+/// The newest intact copy of each VM: when it was taken, the end of its lock, and its target.
+pub(super) struct NewestCopies<'s>(HashMap<&'s VmKey, (u64, u64, &'s str)>);
+
+impl Objective {
+    pub const ALL: [Self; 4] = [Self::Point, Self::Copy, Self::Immutability, Self::Restore];
+
+    /// The stable name in the API and in metrics.
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Point => "point",
+            Self::Copy => "copy",
+            Self::Immutability => "immutability",
+            Self::Restore => "restore",
+        }
+    }
+}
+
+impl<'s> NewestCopies<'s> {
+    pub(super) fn of(state: &'s State, now_ms: u64) -> Self {
+        let mut newest = HashMap::new();
+        for target in state.offsite.targets.values().filter(|target| !target.settings.pulls()) {
+            for repository in target.repositories.values() {
+                for (id, copy) in &repository.copies {
+                    let point = state.points.get(id);
+                    let is_suspect = point.is_some_and(|point| state.incident_of(point).is_some());
+                    let is_misdated = copy.taken_ms > now_ms + MAX_CLOCK_SKEW_MS;
+                    if copy.deleted || repository.damaged.contains(id) || is_suspect || is_misdated
+                    {
+                        continue;
+                    }
+                    let found =
+                        (copy.taken_ms, copy.immutable_until_ms, target.settings.name.as_str());
+                    let known =
+                        newest.entry(point.map_or(&copy.vm, |point| &point.vm)).or_insert(found);
+                    *known = found.max(*known);
+                }
+            }
+        }
+        Self(newest)
+    }
+
+    pub(super) fn status(&self, state: &State, vm: &VmKey, now_ms: u64) -> RecoveryStatus {
+        let copy = self.0.get(vm).copied();
+        let tested = state.test_restores.get(vm).and_then(|test| test.passed_ms);
+        let restored = state.verifications.restores.get(vm).map(|restore| restore.at_ms);
+        RecoveryStatus {
+            copy_ms: copy.map(|(taken_ms, ..)| taken_ms),
+            copy_target: copy.map_or("", |(.., target)| target).to_owned(),
+            immutable_until_ms: copy
+                .map(|(_, until_ms, _)| until_ms)
+                .filter(|until_ms| *until_ms > now_ms),
+            restored_ms: tested
+                .into_iter()
+                .chain(restored)
+                .filter(|at_ms| *at_ms <= now_ms + MAX_CLOCK_SKEW_MS)
+                .max(),
+            missed: Vec::new(),
+        }
+    }
+}
+
+impl Protection {
+    /// The time of one fact, Unix milliseconds.
+    pub fn time_of(&self, fact: Objective) -> Option<u64> {
+        match fact {
+            Objective::Point => self.newest_ms,
+            Objective::Copy => self.recovery.copy_ms,
+            Objective::Immutability => self.recovery.immutable_until_ms,
+            Objective::Restore => self.recovery.restored_ms,
+        }
+    }
+
+    /// Why the VM misses an objective, and what to do. What it never had is awaited from `since_ms`.
+    pub(super) fn shortfall(
+        &self,
+        fact: Objective,
+        group: &Group,
+        since_ms: u64,
+        now_ms: u64,
+    ) -> Option<(String, String)> {
+        let (goals, time) = (group.objectives, self.time_of(fact));
+        let age = now_ms.saturating_sub(time.unwrap_or(since_ms));
+        let too_old = |what: &str, limit: u64| {
+            (limit > 0 && age > limit).then(|| match time {
+                Some(_) => format!(
+                    "its newest {what} is {} old, and the objective is {}",
+                    span(age),
+                    span(limit)
+                ),
+                None => format!("it has no {what}"),
+            })
+        };
+        let edit = |flag: &str| format!("`outrider group edit {} {flag}`", quote(&group.name));
+        match fact {
+            Objective::Point => too_old("recovery point", goals.max_point_age_ms).map(|why| {
+                (why, format!("back it up more often with {}", edit("--schedule RULE")))
+            }),
+            Objective::Copy => too_old("off-site copy", goals.max_copy_age_ms).map(|why| {
+                (why, "check the copy policies of its group with `outrider target list`".to_owned())
+            }),
+            Objective::Restore => too_old("proven restore", goals.max_restore_age_ms).map(|why| {
+                (why, format!("schedule test restores with {}", edit("--test-restore-every TIME")))
+            }),
+            Objective::Immutability => {
+                let period = goals.min_immutability_ms;
+                let grace =
+                    Some(goals.max_copy_age_ms).filter(|ms| *ms > 0).unwrap_or(FIRST_COPY_GRACE_MS);
+                let is_short = self
+                    .recovery
+                    .copy_ms
+                    .map_or(age > grace, |taken| time < Some(taken.saturating_add(period)));
+                (period > 0 && is_short).then(|| {
+                    let why =
+                        format!("it has no current copy that is immutable for {}", span(period));
+                    (
+                        why,
+                        "lock its copies with `outrider target edit NAME --immutable-for TIME`"
+                            .to_owned(),
+                    )
+                })
+            }
+        }
+    }
+}
+
+impl From<&Protection> for rpc::RecoveryStatus {
+    fn from(vm: &Protection) -> Self {
+        let [point_unix_ms, copy_unix_ms, immutable_until_unix_ms, restored_unix_ms] =
+            Objective::ALL.map(|fact| vm.time_of(fact).unwrap_or(0));
+        Self {
+            point_unix_ms,
+            copy_unix_ms,
+            copy_target: vm.recovery.copy_target.clone(),
+            immutable_until_unix_ms,
+            restored_unix_ms,
+            missed: vm.recovery.missed.iter().map(|fact| fact.as_str().to_owned()).collect(),
+        }
+    }
+}
+
+/// The totals of those VMs that need backups.
+pub fn summary<'p>(vms: impl IntoIterator<Item = &'p Protection>) -> rpc::RecoverySummary {
+    let (mut count, mut totals) = (0, [rpc::RecoveryCoverage::default(); 4]);
+    for vm in vms.into_iter().filter(|vm| vm.condition.needs_backups()) {
+        count += 1;
+        for (fact, total) in Objective::ALL.into_iter().zip(&mut totals) {
+            total.missed += u32::from(vm.recovery.missed.contains(&fact));
+            if let Some(time) = vm.time_of(fact) {
+                total.earliest_unix_ms =
+                    if total.vms == 0 { time } else { time.min(total.earliest_unix_ms) };
+                total.vms += 1;
+            }
+        }
+    }
+    let [point, copy, immutability, restore] = totals.map(Some);
+    rpc::RecoverySummary { vms: count, point, copy, immutability, restore }
+}
+
+#[cfg(test)]
+mod tests {
+    use outrider_proto::ids::{ChunkId, PointId, TargetId};
+    use outrider_settings::objectives::RecoveryObjectives;
+    use outrider_state::offsite::{OffsiteCopy, Repository, Target};
+    use outrider_state::testing::World;
+
+    use super::*;
+    use crate::alarm::AlarmCode;
+    use crate::protection::{ProtectionOverview, Severity};
+
+    const DAY: u64 = 24 * 3_600_000;
+
+    /// A VM with a point of day 100, and objectives of 1, 2, 3 and 4 days.
+    fn world() -> (World, VmKey) {
+        let mut w = World::new();
+        w.now = 100 * DAY;
+        let vm = w.vm(1, "hv1");
+        let group = w.group_with("gold", &vm);
+        w.state.groups.get_mut(&group).unwrap().objectives = RecoveryObjectives {
+            max_point_age_ms: DAY,
+            max_copy_age_ms: 2 * DAY,
+            min_immutability_ms: 3 * DAY,
+            max_restore_age_ms: 4 * DAY,
+        };
+        let (job, epoch) = w.leased(&vm, "hv1");
+        w.commit(job, epoch);
+        w.finish(job, epoch, true, None);
+        (w, vm)
+    }
+
+    fn add_copy(w: &mut World, copy: OffsiteCopy, is_damaged: bool) {
+        let (id, mut repository) = (PointId::random(), Repository::default());
+        repository.copies.insert(id, copy);
+        repository.damaged.extend(is_damaged.then_some(id));
+        let target =
+            Target { repositories: [(String::new(), repository)].into(), ..Target::default() };
+        w.state.offsite.targets.insert(TargetId::random(), target);
+    }
+
+    fn copy(vm: &VmKey, taken_day: u64, locked_until_day: u64) -> OffsiteCopy {
+        let copy = OffsiteCopy::new(vm.clone(), ChunkId::HOLE, taken_day * DAY);
+        OffsiteCopy { immutable_until_ms: locked_until_day * DAY, ..copy }
+    }
+
+    fn at_noon(w: &World, vm: &VmKey, day: u64) -> Protection {
+        ProtectionOverview::of(&w.state, day * DAY + DAY / 2).vms[vm].clone()
+    }
+
+    #[test]
+    fn each_objective_is_missed_after_its_own_time_and_raises_one_alarm() {
+        let (mut w, vm) = world();
+        assert_eq!(at_noon(&w, &vm, 100).recovery.missed, []);
+        assert_eq!(at_noon(&w, &vm, 102).recovery.missed, Objective::ALL[..3]);
+        add_copy(&mut w, copy(&vm, 100, 103), false);
+        for (count, day) in (100..=104).enumerate() {
+            let found = at_noon(&w, &vm, day);
+            assert_eq!(found.recovery.missed, Objective::ALL[..count]);
+            let alarms = found.alarms().filter(|(code, ..)| *code == AlarmCode::ObjectiveMissed);
+            assert_eq!(
+                (alarms.count(), found.severity() >= Severity::Warning),
+                (count.min(1), count > 0)
+            );
+        }
+    }
+
+    #[test]
+    fn only_an_intact_copy_counts_and_only_with_its_own_lock() {
+        let (mut w, vm) = world();
+        add_copy(&mut w, copy(&vm, 98, 200), false);
+        add_copy(&mut w, copy(&vm, 99, 0), false);
+        add_copy(&mut w, copy(&vm, 100, 200), true);
+        add_copy(&mut w, OffsiteCopy { deleted: true, ..copy(&vm, 100, 200) }, false);
+        add_copy(&mut w, copy(&vm, 150, 200), false);
+        let found = at_noon(&w, &vm, 100).recovery;
+        assert_eq!((found.copy_ms, found.immutable_until_ms), (Some(99 * DAY), None));
+        assert_eq!(found.missed, [Objective::Immutability]);
+    }
+}

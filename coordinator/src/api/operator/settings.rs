@@ -1,0 +1,250 @@
+//! Applies a document of settings, one object after the other, by the operations that change single ones.
+//! So their checks, approvals and audit entries apply. Nothing is removed.
+
+mod difference;
+mod groups;
+
+use outrider_api::alerts::SetReceiverRequest;
+use outrider_api::settings::{
+    AppliedObject, AppliedSettings, ApplySettingsRequest, CopyPolicyDefinition, FabricSettings,
+    ReceiverDefinition, SettingsAction, TargetDefinition,
+};
+use outrider_proto::rpc;
+use outrider_proto::rpc::targets_server::Targets;
+use outrider_proto::shell::quote;
+use outrider_state::State;
+use serde::Serialize;
+use tonic::metadata::MetadataMap;
+use tonic::{Extensions, Request, Status};
+
+use super::OperatorService;
+use crate::settings::export;
+
+/// One application of a document.
+struct Application<'s> {
+    service: &'s OperatorService,
+    caller: Extensions,
+    dry_run: bool,
+    /// The settings before it.
+    current: FabricSettings,
+    /// In a dry run, the state with the groups that were previewed so far.
+    planned: State,
+    done: Vec<AppliedObject>,
+}
+
+impl OperatorService {
+    /// The settings, without secrets.
+    pub async fn export_settings(&self, request: Request<()>) -> Result<FabricSettings, Status> {
+        self.enter(&request).await?;
+        Ok(self.read_copy(export))
+    }
+
+    /// Creates and changes what differs from the document.
+    pub async fn apply_settings(
+        &self,
+        request: Request<ApplySettingsRequest>,
+    ) -> Result<AppliedSettings, Status> {
+        self.enter(&request).await?;
+        let (_, caller, ApplySettingsRequest { settings, dry_run }) = request.into_parts();
+        let planned = self.read(State::clone);
+        let mut run = Application {
+            service: self,
+            caller,
+            dry_run,
+            current: export(&planned),
+            planned,
+            done: Vec::new(),
+        };
+        for group in settings.groups {
+            let result = Box::pin(run.group(group)).await;
+            run.end(result);
+        }
+        for target in settings.targets {
+            let result = run.target(target).await;
+            run.end(result);
+        }
+        for policy in settings.copy_policies {
+            let result = run.copy_policy(policy).await;
+            run.end(result);
+        }
+        for receiver in settings.receivers {
+            let result = run.receiver(receiver).await;
+            run.end(result);
+        }
+        Ok(AppliedSettings { dry_run, objects: run.done })
+    }
+}
+
+impl Application<'_> {
+    async fn target(
+        &mut self,
+        TargetDefinition { name, url, settings }: TargetDefinition,
+    ) -> Result<(), Status> {
+        let old = self.current.targets.iter().find(|it| it.name == name).cloned();
+        let action = self.begin("target", &name, old.as_ref().map(|it| &it.settings), &settings)?;
+        if let Some(old) = old.filter(|old| old.url != url) {
+            self.warn(format!("it stays at {}", old.url));
+        }
+        let add = format!("outrider target add {} {}", quote(&name), quote(&url));
+        let url = match action {
+            SettingsAction::Keep => return Ok(()),
+            SettingsAction::Change => String::new(),
+            SettingsAction::Create => url,
+        };
+        let request = rpc::ChangeTargetRequest {
+            target: name,
+            url,
+            changes: Some(settings.into()),
+            dry_run: self.dry_run,
+            remove: false,
+        };
+        match self.service.change_target(self.request(request)).await {
+            Err(error) if action == SettingsAction::Create => Err(Status::failed_precondition(
+                format!("add it with `{add}`, and apply the settings again: {}", error.message()),
+            )),
+            result => result.map(drop),
+        }
+    }
+
+    async fn copy_policy(
+        &mut self,
+        CopyPolicyDefinition { name, target, settings }: CopyPolicyDefinition,
+    ) -> Result<(), Status> {
+        let old = self.current.copy_policies.iter().find(|it| it.name == name).cloned();
+        let action =
+            self.begin("copy policy", &name, old.as_ref().map(|it| &it.settings), &settings)?;
+        if let Some(old) = old.filter(|old| old.target != target) {
+            return Err(Status::failed_precondition(format!(
+                "it copies to target {:?}; give the new policy another name",
+                old.target
+            )));
+        }
+        if action == SettingsAction::Keep {
+            return Ok(());
+        }
+        let group = settings.group.clone().unwrap_or_default();
+        let (has_target, has_group) = (
+            self.planned.offsite.find(&target).is_some(),
+            super::group_named(&self.planned, &group),
+        );
+        // The operation cannot preview a policy whose target or group does not exist yet.
+        if self.is_only_planned("target", &target)
+            || has_target && self.is_only_planned("group", &group)
+        {
+            if action == SettingsAction::Change {
+                self.warn(
+                    "the VMs that stay in its former group are no longer copied by it".to_owned(),
+                );
+            }
+            return if group.is_empty() { Ok(()) } else { has_group.map(drop) };
+        }
+        let keep = self.planned.offsite.find_policy(&name).map(|(.., policy)| policy.settings.keep);
+        let request = rpc::ChangeCopyPolicyRequest {
+            policy: name,
+            target: if action == SettingsAction::Create { target } else { String::new() },
+            changes: Some(settings.into_request(keep.unwrap_or_default())),
+            dry_run: self.dry_run,
+            ..Default::default()
+        };
+        let reply = self.service.change_copy_policy(self.request(request)).await?.into_inner();
+        self.warn_of_losses(
+            (reply.expiring, "off-site copies"),
+            reply.copy_loss.unwrap_or_default(),
+        );
+        Ok(())
+    }
+
+    async fn receiver(
+        &mut self,
+        ReceiverDefinition { name, settings, secrets }: ReceiverDefinition,
+    ) -> Result<(), Status> {
+        let old =
+            self.current.receivers.iter().find(|it| it.name == name).map(|it| it.settings.clone());
+        let action = self.begin("receiver", &name, old.as_ref(), &settings)?;
+        if action == SettingsAction::Keep {
+            return Ok(());
+        }
+        let hint = if secrets.is_none() {
+            "; an export has no passwords and URLs, so add them under `secrets`"
+        } else {
+            ""
+        };
+        let request = SetReceiverRequest {
+            name,
+            settings,
+            secrets: secrets.unwrap_or_default(),
+            replace: true,
+        };
+        let checked = self.service.check_alert_receiver(request.clone());
+        checked.map_err(|error| Status::invalid_argument(format!("{}{hint}", error.message())))?;
+        if !self.dry_run {
+            self.service.set_alert_receiver(self.request(request)).await?;
+        }
+        Ok(())
+    }
+
+    /// Adds the result of the next object.
+    fn begin<T: Serialize>(
+        &mut self,
+        kind: &str,
+        name: &str,
+        old: Option<&T>,
+        new: &T,
+    ) -> Result<SettingsAction, Status> {
+        let is_repeated = self.done.iter().any(|it| it.kind == kind && it.name == name);
+        let changes = difference::describe(old, new, kind == "receiver");
+        let action = match old {
+            None => SettingsAction::Create,
+            Some(_) if changes.is_empty() => SettingsAction::Keep,
+            Some(_) => SettingsAction::Change,
+        };
+        self.done.push(AppliedObject {
+            kind: kind.to_owned(),
+            name: name.to_owned(),
+            action,
+            changes,
+            warnings: Vec::new(),
+            error: None,
+        });
+        if is_repeated {
+            Err(Status::invalid_argument("the settings have it twice; remove one"))
+        } else {
+            Ok(action)
+        }
+    }
+
+    fn end(&mut self, result: Result<(), Status>) {
+        if let Some(object) = self.done.last_mut() {
+            object.error = result.err().map(|error| error.message().to_owned());
+        }
+    }
+
+    fn warn(&mut self, warning: String) {
+        if let Some(object) = self.done.last_mut() {
+            object.warnings.push(warning);
+        }
+    }
+
+    fn warn_of_losses(&mut self, (expiring, what): (u64, &str), loss: rpc::CopyLoss) {
+        if expiring > 0 {
+            self.warn(format!("{expiring} {what} expire"));
+        }
+        for vm in loss.vms {
+            self.warn(format!(
+                "VM {:?} is no longer copied to target {:?}, unless a later policy covers it",
+                vm.name, vm.target
+            ));
+        }
+    }
+
+    fn is_only_planned(&self, kind: &str, name: &str) -> bool {
+        let is_created =
+            |it: &AppliedObject| it.action == SettingsAction::Create && it.error.is_none();
+        self.dry_run
+            && self.done.iter().any(|it| it.kind == kind && it.name == name && is_created(it))
+    }
+
+    fn request<T>(&self, message: T) -> Request<T> {
+        Request::from_parts(MetadataMap::new(), self.caller.clone(), message)
+    }
+}

@@ -1,0 +1,124 @@
+//! The protection report: what the policies were in a period, and what was done about them.
+
+pub mod document;
+pub mod history;
+pub mod monthly;
+
+use std::ops::Range;
+
+use outrider_api::access::AuditEntry;
+use outrider_api::reports::{
+    Installation, ProtectionReport, ReportedCopyPolicy, ReportedPolicy, ReportedRestore,
+    VmProtection,
+};
+use outrider_proto::ids::{GroupId, VmKey};
+use outrider_state::State;
+use outrider_state::access::audit;
+use outrider_state::groups::Group;
+use outrider_state::jobs::{JobEnd, JobStage, RestoreKind, Work};
+
+use self::history::ProtectionHistory;
+use crate::leader::Leader;
+
+/// The report on `state`, which is the leader's or a part of it. It takes long in a large fabric.
+pub fn build(leader: &Leader, state: &State, asked: Range<u64>, now_ms: u64) -> ProtectionReport {
+    let history = ProtectionHistory::of(state, &leader.protection(), asked.clone(), now_ms);
+    let count =
+        |fits: fn(&VmProtection) -> bool| history.records.iter().filter(|vm| fits(vm)).count();
+    let mut policies: Vec<_> =
+        state.groups.iter().map(|(id, group)| policy(state, *id, group)).collect();
+    policies.sort_by(|a, b| a.group.cmp(&b.group));
+    let mut restores: Vec<_> = restores(state, &asked).map(|(_, restore)| restore).collect();
+    restores.sort_by_key(|restore| std::cmp::Reverse(restore.ended_unix_ms));
+    let log = || state.audit.before(u64::MAX);
+    let changes = log()
+        .filter(|(_, entry)| asked.contains(&entry.at_ms) && !entry.action.starts_with("log "));
+    let truncation =
+        log().last().filter(|(number, oldest)| *number > 0 && oldest.at_ms > asked.start);
+    ProtectionReport {
+        created_unix_ms: now_ms,
+        installation: Installation {
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            fabric: leader.settings().fabric.to_string(),
+            address: leader.settings().address.clone(),
+            hosts: state.hosts.len(),
+            storage_nodes: state.storage.layout.nodes.len(),
+            replicas: state.storage.layout.replicas.into(),
+        },
+        from_unix_ms: history.from_ms,
+        to_unix_ms: asked.end,
+        asked_from_unix_ms: asked.start,
+        total: history.records.len(),
+        scheduled: count(|vm| vm.throughout.is_some()),
+        throughout: count(|vm| vm.throughout == Some(true)),
+        since_first_backup: count(|vm| vm.protected_since_unix_ms.is_some()),
+        proven: count(|vm| vm.throughout.is_some() && vm.proven_unix_ms.is_some()),
+        days: history.days,
+        vms: history.records,
+        policies,
+        restores,
+        changes: Some(changes.map(audit_entry).collect()),
+        changes_from_unix_ms: truncation.map(|(_, oldest)| oldest.at_ms),
+        months: Vec::new(),
+    }
+}
+
+/// A numbered entry of the audit log, as the API shows it.
+pub fn audit_entry((number, entry): (u64, &audit::AuditEntry)) -> AuditEntry {
+    let audit::AuditEntry { at_ms, by, from, action, object, refused, chain } = entry.clone();
+    AuditEntry { number, unix_ms: at_ms, by, from, action, object, refused, chain }
+}
+
+fn policy(state: &State, id: GroupId, group: &Group) -> ReportedPolicy {
+    let copies = state.offsite.targets.values().flat_map(|target| {
+        let own = target.policies.values().filter(|policy| policy.settings.group == Some(id));
+        own.map(|policy| ReportedCopyPolicy {
+            target: target.settings.name.clone(),
+            schedule: policy.settings.schedule.clone(),
+            keep: policy.settings.keep,
+            immutable_for_ms: target.settings.immutable_for_ms,
+        })
+    });
+    ReportedPolicy {
+        group: group.name.clone(),
+        schedule: group.schedule_rules(),
+        zone: group.zone_name().to_owned(),
+        paused: group.paused.is_some(),
+        keep: state.retention.rules.get(&id).copied().unwrap_or_default(),
+        lock_for_ms: group.lock_for_ms,
+        test_restore_every_ms: group.policy.test_restore.as_ref().map_or(0, |tests| tests.every_ms),
+        objectives: group.objectives,
+        copies: copies.collect(),
+    }
+}
+
+/// The restores of whole VMs that have passed or failed in a period.
+fn restores<'s>(
+    state: &'s State,
+    period: &Range<u64>,
+) -> impl Iterator<Item = (&'s VmKey, ReportedRestore)> {
+    state.jobs.iter().filter_map(|job| {
+        let (Work::Restore(restore), &JobStage::Ended { at_ms, end }) = (&job.work, &job.stage)
+        else {
+            return None;
+        };
+        let is_partial = matches!(restore.kind, RestoreKind::Files(_) | RestoreKind::Disk(_));
+        let reported =
+            (period.contains(&at_ms) && end != JobEnd::Cancelled && !is_partial).then(|| {
+                ReportedRestore {
+                    job_id: job.id.to_string(),
+                    vm_name: job.vm_name.clone(),
+                    is_test: job.test_restore().is_some(),
+                    boot_check: restore.options.boot_check.is_some(),
+                    ended_unix_ms: at_ms,
+                    took_ms: job
+                        .attempts
+                        .first()
+                        .map_or(0, |first| at_ms.saturating_sub(first.started_ms)),
+                    failure: (end == JobEnd::Failed || !job.error_code.is_empty())
+                        .then(|| job.message.clone()),
+                }
+            });
+        Some((&job.vm, reported?))
+    })
+}

@@ -1,0 +1,175 @@
+//! The protection report as an HTML document that needs no other file.
+
+use jiff::Timestamp;
+use maud::{DOCTYPE, Markup, html};
+use outrider_api::access::AuditEntry;
+use outrider_api::reports::{ProtectionReport, ReportedPolicy, ReportedRestore, VmProtection};
+use outrider_api::text;
+use outrider_settings::value::period;
+
+pub const MEDIA_TYPE: &str = "text/html; charset=utf-8";
+const STYLE: &str = "body{font:14px/1.4 system-ui,sans-serif;margin:2em}table{border-collapse:collapse;width:100%}\
+th,td{border-bottom:1px solid #ccc;padding:.3em .6em;text-align:left;vertical-align:top;white-space:pre-line}\
+tr{break-inside:avoid}@page{size:landscape}";
+
+pub fn file_name(report: &ProtectionReport) -> String {
+    format!(
+        "outrider-report-{:.10}-to-{:.10}.html",
+        time(report.from_unix_ms),
+        time(report.to_unix_ms.saturating_sub(1))
+    )
+}
+
+/// The result in a few sentences.
+pub fn summary(report: &ProtectionReport) -> String {
+    let ProtectionReport { total, scheduled, throughout, since_first_backup, proven, .. } = report;
+    let count = |fits: fn(&VmProtection) -> bool| report.vms.iter().filter(|vm| fits(vm)).count();
+    format!(
+        "VMs: {total}; on a schedule: {scheduled}. Of these, protected throughout: {throughout}; since their first backup: \
+         {since_first_backup}; with a gap or not protected: {}; passed a test restore: {proven}. With an off-site copy: {}; \
+         immutable: {}. Missing an objective: {}.",
+        scheduled.saturating_sub(throughout + since_first_backup),
+        count(|vm| vm.recovery.copy_unix_ms > 0),
+        count(|vm| vm.recovery.immutable_until_unix_ms > 0),
+        count(|vm| !vm.recovery.missed.is_empty()),
+    )
+}
+
+pub fn render(report: &ProtectionReport) -> String {
+    let (site, created) = (&report.installation, time(report.created_unix_ms));
+    let title =
+        format!("Backup report, {} to {} UTC", time(report.from_unix_ms), time(report.to_unix_ms));
+    let page = html! {
+        (DOCTYPE)
+        html lang="en" {
+            head { meta charset="utf-8"; title { (title) } style { (STYLE) } }
+            body {
+                h1 { (title) }
+                p {
+                    "Outrider " (site.version) ", fabric " (site.fabric) " at " (site.address) ". Hosts: " (site.hosts)
+                    "; storage nodes: " (site.storage_nodes) "; replicas: " (site.replicas) ". Created " (created) ". All times are UTC."
+                }
+                @if report.from_unix_ms > report.asked_from_unix_ms {
+                    p { strong { "The time from " (time(report.asked_from_unix_ms)) " is not covered: its jobs were no longer kept." } }
+                }
+                p { (summary(report)) }
+                h2 { "Policies as of " (created) }
+                (table(["Group", "Schedule", "Retention", "Lock", "Off-site copies", "Test restores every", "Objectives"], &report.policies, policy))
+                h2 { "Protection in the period" }
+                (table(["VM", "Group", "Protected", "Gaps", "Backups", "Failed", "Off-site copies", "Failed"], &report.vms, protection))
+                h2 { "What could be recovered as of " (created) }
+                (table(["VM", "Condition", "Newest point", "Newest off-site copy", "Immutable until", "Restore proven", "Missed objectives"], &report.vms, recovery))
+                h2 { "Restores and test restores" }
+                (table(["Ended", "VM", "Kind", "Measured time", "Result"], &report.restores, restore))
+                @if let Some(changes) = &report.changes {
+                    h2 { "Who changed what" }
+                    @if let Some(from_ms) = report.changes_from_unix_ms {
+                        p { strong { "The audit log no longer had the entries before " (time(from_ms)) "." } }
+                    }
+                    (table(["Number", "Time", "Who", "Action", "Object", "Refused"], changes, change))
+                }
+            }
+        }
+    };
+    page.into_string()
+}
+
+fn table<T, const N: usize>(
+    headers: [&str; N],
+    rows: &[T],
+    cells: fn(&T) -> [String; N],
+) -> Markup {
+    html! {
+        @if rows.is_empty() { p { "None." } } @else {
+            table {
+                thead { tr { @for header in headers { th { (header) } } } }
+                tbody { @for row in rows { tr { @for cell in cells(row) { td { (cell) } } } "\n" } }
+            }
+        }
+    }
+}
+
+fn policy(policy: &ReportedPolicy) -> [String; 7] {
+    let optional = |ms| if ms == 0 { "none".to_owned() } else { period(ms) };
+    let copies = policy.copies.iter().map(|copy| {
+        let (when, lock) =
+            (lines(&copy.schedule, "after each backup"), optional(copy.immutable_for_ms));
+        format!("{}: {when}; keeps {}; lock: {lock}", copy.target, copy.keep)
+    });
+    let paused = if policy.paused { " (paused)" } else { "" };
+    [
+        policy.group.clone(),
+        format!("{}{paused}\n{}", lines(&policy.schedule, "on request"), policy.zone),
+        policy.keep.to_string(),
+        optional(policy.lock_for_ms),
+        lines(&Vec::from_iter(copies), "none"),
+        optional(policy.test_restore_every_ms),
+        lines(&policy.objectives.describe(), "none"),
+    ]
+}
+
+fn protection(vm: &VmProtection) -> [String; 8] {
+    let verdict = match (vm.throughout, vm.protected_since_unix_ms) {
+        (_, Some(since)) => format!("since its first backup, {}", time(since)),
+        (Some(true), _) => "throughout".to_owned(),
+        (Some(false), _) => "NO".to_owned(),
+        (None, _) => "not scheduled".to_owned(),
+    };
+    let gaps =
+        vm.gaps.iter().map(|gap| format!("{} to {}", time(gap.from_unix_ms), time(gap.to_unix_ms)));
+    let [made, failed, copied, not_copied] =
+        [vm.succeeded, vm.failed, vm.copies_succeeded, vm.copies_failed].map(|n| n.to_string());
+    [
+        vm.name.clone(),
+        vm.group.clone(),
+        verdict,
+        lines(&Vec::from_iter(gaps), ""),
+        made,
+        failed,
+        copied,
+        not_copied,
+    ]
+}
+
+fn recovery(VmProtection { name, condition, recovery, .. }: &VmProtection) -> [String; 7] {
+    let optional = |ms| if ms == 0 { "none".to_owned() } else { time(ms) };
+    [
+        name.clone(),
+        text::condition(condition).to_owned(),
+        optional(recovery.point_unix_ms),
+        format!("{} {}", optional(recovery.copy_unix_ms), recovery.copy_target),
+        optional(recovery.immutable_until_unix_ms),
+        optional(recovery.restored_unix_ms),
+        recovery.missed.join(", "),
+    ]
+}
+
+fn restore(restore: &ReportedRestore) -> [String; 5] {
+    let result = match (&restore.failure, restore.boot_check) {
+        (Some(failure), _) => format!("FAILED: {failure}"),
+        (None, true) => "restored and booted".to_owned(),
+        (None, false) => "restored; no boot check".to_owned(),
+    };
+    let kind = if restore.is_test { "test restore" } else { "restore" };
+    [
+        time(restore.ended_unix_ms),
+        restore.vm_name.clone(),
+        kind.to_owned(),
+        period(restore.took_ms.max(1).next_multiple_of(1000)),
+        result,
+    ]
+}
+
+fn change(entry: &AuditEntry) -> [String; 6] {
+    let AuditEntry { number, unix_ms, by, action, object, refused, .. } = entry.clone();
+    [number.to_string(), time(unix_ms), by, action, object, refused]
+}
+
+fn lines(texts: &[String], otherwise: &str) -> String {
+    if texts.is_empty() { otherwise.to_owned() } else { texts.join("\n") }
+}
+
+fn time(unix_ms: u64) -> String {
+    let stamp = i64::try_from(unix_ms).ok().and_then(|ms| Timestamp::from_millisecond(ms).ok());
+    stamp.unwrap_or(Timestamp::MAX).strftime("%Y-%m-%d %H:%M").to_string()
+}

@@ -1,0 +1,151 @@
+//! The settings of the fabric as one document: for an export, and sealed for off-site targets.
+
+use std::collections::HashMap;
+
+use outrider_api::settings::{
+    CopyPolicyDefinition, FabricSettings, GroupDefinition, ReceiverDefinition, TargetDefinition,
+};
+use outrider_process::secret::kek::KeyEncryptionKey;
+use outrider_proto::ids::{GroupId, VmKey};
+use outrider_proto::rpc;
+use outrider_settings::group::GroupSettings;
+use outrider_settings::policy::{PolicyChanges, TestRestoreChanges};
+use outrider_settings::schedule::ScheduleChanges;
+use outrider_settings::target::{CopyPolicyChanges, TargetChanges};
+use outrider_state::State;
+use outrider_state::groups::Group;
+use outrider_state::offsite::{Target, TargetSettings};
+use ring::hmac;
+
+use crate::alarms::notify::stored;
+use crate::api::operator::policy_view;
+
+const PURPOSE: &str = "the settings of the fabric";
+
+/// The document without secrets.
+pub(crate) fn export(state: &State) -> FabricSettings {
+    let mut namesakes = HashMap::<&str, usize>::new();
+    state.vms.values().for_each(|vm| *namesakes.entry(&vm.name).or_default() += 1);
+    // A restored VM has another id in a new fabric, but the same name.
+    let vm_name = |key: &VmKey| {
+        let unique = state.vms.get(key).filter(|vm| namesakes[vm.name.as_str()] == 1);
+        unique.map_or_else(|| key.to_string(), |vm| vm.name.clone())
+    };
+    let mut groups: Vec<_> = state.groups.iter().collect();
+    groups.sort_by_key(|(id, group)| (group.created_ms, **id));
+    let mut targets: Vec<_> = state.offsite.targets.values().collect();
+    targets.sort_by_key(|target| &target.settings.name);
+    let receivers = state.receivers.iter().map(|(name, receiver)| ReceiverDefinition {
+        name: name.clone(),
+        settings: receiver.settings.clone(),
+        secrets: None,
+    });
+    FabricSettings {
+        groups: groups
+            .into_iter()
+            .map(|(id, it)| group(state, *id, it.clone(), &vm_name))
+            .collect(),
+        targets: targets.iter().map(|it| target(it.settings.clone())).collect(),
+        copy_policies: targets.iter().flat_map(|it| copy_policies(state, it)).collect(),
+        receivers: receivers.collect(),
+    }
+}
+
+/// The document with the secrets of receivers. The credentials of one target are never stored on another.
+pub(crate) fn seal(state: &State, kek: &KeyEncryptionKey) -> rpc::SealedSettings {
+    let mut settings = export(state);
+    for (receiver, kept) in settings.receivers.iter_mut().zip(state.receivers.values()) {
+        receiver.secrets = stored::open(&kek.clone().into(), &receiver.name, kept).ok();
+    }
+    let json = serde_json::to_vec(&settings).expect("its keys are text");
+    let key = kek.derive_from_first(&format!("revisions of {PURPOSE} under key {}", kek.id()));
+    let revision = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, key.expose()), &json);
+    rpc::SealedSettings {
+        revision: hex::encode(&revision.as_ref()[..16]),
+        content: kek.wrap(PURPOSE.as_bytes(), &json),
+    }
+}
+
+/// Opens sealed settings, if the key of a recovery kit authenticates them.
+pub fn open(sealed: &[u8], kek: &KeyEncryptionKey) -> Option<serde_json::Result<FabricSettings>> {
+    Some(serde_json::from_slice(kek.unwrap(PURPOSE, PURPOSE.as_bytes(), sealed).ok()?.expose()))
+}
+
+fn group(
+    state: &State,
+    id: GroupId,
+    group: Group,
+    vm_name: &dyn Fn(&VmKey) -> String,
+) -> GroupDefinition {
+    let (rules, zone) = (group.schedule_rules(), group.zone_name().to_owned());
+    let (calendar, only) = (group.schedule.unwrap_or_default(), group.only);
+    let mut add_vms: Vec<_> = group.vms.iter().map(vm_name).collect();
+    add_vms.sort();
+    let settings = GroupSettings {
+        add_vms,
+        name_patterns: Some(group.patterns),
+        host_patterns: Some(only.hosts),
+        cluster_patterns: Some(only.realms),
+        label_patterns: Some(only.labels),
+        folder_patterns: Some(only.folders),
+        cluster_group_patterns: Some(only.cluster_groups),
+        except_patterns: Some(only.except),
+        except_label_patterns: Some(only.except_labels),
+        order: Some(group.rank),
+        remarks: Some(group.remarks),
+        schedule: ScheduleChanges {
+            rules: Some(rules),
+            zone: Some(zone),
+            hours: Some(calendar.window),
+            first_full_hours: Some(calendar.first_full_window),
+            stop_at_end: Some(calendar.stops),
+            blackouts: Some(calendar.blackouts),
+        },
+        policy: (&policy_view(&group.policy)).into(),
+        keep: Some(state.retention.rules.get(&id).copied().unwrap_or_default().into()),
+        lock_for_ms: Some(group.lock_for_ms),
+        own_keys: Some(group.domain.is_some()),
+        objectives: group.objectives.into(),
+        ..GroupSettings::default()
+    };
+    let is_member = |vm: &VmKey| state.group_of(vm).is_some_and(|(holder, _)| holder == id);
+    let own = group.own_policies.iter().filter(|(vm, _)| is_member(vm)).map(|(vm, policy)| {
+        (
+            vm_name(vm),
+            PolicyChanges { prove: TestRestoreChanges::default(), ..(&policy_view(policy)).into() },
+        )
+    });
+    GroupDefinition { name: group.name, settings, vm_policies: own.collect() }
+}
+
+fn target(target: TargetSettings) -> TargetDefinition {
+    let settings = TargetChanges {
+        pull_identity: target.pulls().then_some(target.pull_identity),
+        pull_from: target.pull_from,
+        ca_pem: Some(target.ca_pem),
+        proxy: Some(target.proxy),
+        immutable_for_ms: Some(target.immutable_for_ms),
+        min_billed_age_ms: Some(target.min_billed_age_ms),
+        bandwidth: Some(target.bandwidth),
+        zone: Some(target.zone),
+        verify_every_ms: Some(target.verify_every_ms),
+        verify_percent: Some(target.verify_percent),
+        ..TargetChanges::default()
+    };
+    TargetDefinition { name: target.name, url: target.url, settings }
+}
+
+fn copy_policies(state: &State, target: &Target) -> impl Iterator<Item = CopyPolicyDefinition> {
+    target.policies.iter().map(|(name, policy)| {
+        let policy = &policy.settings;
+        let settings = CopyPolicyChanges {
+            group: policy.group.and_then(|id| Some(state.groups.get(&id)?.name.clone())),
+            schedule: Some(policy.schedule.clone()),
+            select: Some(policy.select),
+            keep: Some(policy.keep.into()),
+            alarm_after_ms: Some(policy.alarm_after_ms),
+            hold_for_ms: Some(policy.hold_for_ms),
+        };
+        CopyPolicyDefinition { name: name.clone(), target: target.settings.name.clone(), settings }
+    })
+}

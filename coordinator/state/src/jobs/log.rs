@@ -1,0 +1,175 @@
+//! The job log: the steps that hosts have reported for their jobs, and the jobs of storage nodes.
+//!
+//! No decision reads it. The leader drives the jobs of storage nodes from its memory, and records them
+//! here for operators.
+
+use std::collections::BTreeMap;
+
+use imbl::{OrdMap, Vector};
+use outrider_proto::ids::{JobId, LeaseEpoch, PointId, VmKey};
+use serde::{Deserialize, Serialize};
+
+use super::JobEnd;
+use crate::Outcome;
+
+/// Number of the latest jobs of hosts whose steps are kept.
+const MAX_LOGGED_JOBS: usize = 4_000;
+/// Jobs of storage nodes are pruned with those of hosts, or when there are more than this.
+const MAX_STORAGE_JOBS: usize = 100_000;
+
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct JobLog {
+    steps: OrdMap<JobId, Vec<JobStep>>,
+    /// The keys of `steps`, oldest first.
+    logged: Vector<JobId>,
+    running: BTreeMap<JobId, StorageJob>,
+    /// In the order of their ends.
+    ended: Vector<StorageJob>,
+}
+
+/// A phase of an attempt, or a wait within it. It lasts until the next step or the attempt's end.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct JobStep {
+    pub epoch: LeaseEpoch,
+    pub started_ms: u64,
+    pub phase: String,
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub waits: String,
+}
+
+/// One attempt of storage nodes at a piece of work. A retry is a new job.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StorageJob {
+    pub id: JobId,
+    pub kind: StorageJobKind,
+    /// Empty: all storage nodes.
+    pub node: String,
+    /// Name of the off-site target. Empty for work within the fabric.
+    pub target: String,
+    pub vm: Option<VmKey>,
+    pub vm_name: String,
+    pub point: Option<PointId>,
+    pub started_ms: u64,
+    /// How and when it has ended.
+    pub end: Option<(JobEnd, u64)>,
+    /// Its result, or why it has failed.
+    pub message: String,
+    /// Sent by a copy; read by the others.
+    pub bytes: u64,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum StorageJobKind {
+    Copy,
+    Retrieval,
+    Verification,
+    Maintenance,
+    GarbageCollection,
+}
+
+/// What the leader has seen since its last update.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+pub struct JobLogUpdate {
+    /// Each list replaces that of its job.
+    pub steps: Vec<(JobId, Vec<JobStep>)>,
+    /// Those that have begun or ended.
+    pub storage_jobs: Vec<StorageJob>,
+}
+
+impl StorageJob {
+    /// A running job of all storage nodes.
+    pub fn new(id: JobId, kind: StorageJobKind, started_ms: u64) -> Self {
+        let (node, target, vm_name, message) = Default::default();
+        Self {
+            id,
+            kind,
+            node,
+            target,
+            vm: None,
+            vm_name,
+            point: None,
+            started_ms,
+            end: None,
+            message,
+            bytes: 0,
+        }
+    }
+
+    #[must_use]
+    pub fn ended(self, end: JobEnd, message: impl Into<String>, now_ms: u64) -> Self {
+        Self { end: Some((end, now_ms)), message: message.into(), ..self }
+    }
+}
+
+impl JobLog {
+    pub fn steps(&self, job: JobId) -> &[JobStep] {
+        self.steps.get(&job).map_or(&[], Vec::as_slice)
+    }
+
+    pub fn running(&self) -> &BTreeMap<JobId, StorageJob> {
+        &self.running
+    }
+
+    /// The running ones, then those that have ended last.
+    pub fn storage_jobs(&self) -> impl Iterator<Item = &StorageJob> {
+        self.running.values().chain(self.ended.iter().rev())
+    }
+
+    pub fn storage_job(&self, id: JobId) -> Option<&StorageJob> {
+        self.storage_jobs().find(|job| job.id == id)
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+
+    pub(crate) fn update(&mut self, update: JobLogUpdate) -> Outcome {
+        for (job, steps) in update.steps {
+            if self.steps.insert(job, steps).is_none() {
+                self.logged.push_back(job);
+            }
+            if self.logged.len() > MAX_LOGGED_JOBS {
+                self.logged.pop_front().and_then(|oldest| self.steps.remove(&oldest));
+            }
+        }
+        for job in update.storage_jobs {
+            if job.end.is_none() {
+                self.running.insert(job.id, job);
+                continue;
+            }
+            self.running.remove(&job.id);
+            self.ended.push_back(job);
+            if self.ended.len() > MAX_STORAGE_JOBS {
+                self.ended.pop_front();
+            }
+        }
+        Outcome::Done
+    }
+
+    pub(crate) fn prune(&mut self, ended_until_ms: u64) {
+        while self
+            .ended
+            .front()
+            .and_then(|job| job.end)
+            .is_some_and(|(_, at_ms)| at_ms <= ended_until_ms)
+        {
+            self.ended.pop_front();
+        }
+    }
+
+    /// The jobs of storage nodes that concern these VMs.
+    pub(crate) fn only(&self, is_shown: impl Fn(&VmKey) -> bool) -> Self {
+        let is_shown = |job: &&StorageJob| job.vm.as_ref().is_some_and(&is_shown);
+        Self {
+            running: self
+                .running
+                .values()
+                .filter(is_shown)
+                .map(|job| (job.id, job.clone()))
+                .collect(),
+            ended: self.ended.iter().filter(is_shown).cloned().collect(),
+            ..Self::default()
+        }
+    }
+}

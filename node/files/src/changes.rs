@@ -1,0 +1,199 @@
+//! Estimates what has happened to a guest's files between two recovery points.
+//!
+//! The statistics of a backup cannot tell encryption from a new archive or a defragmentation. The old
+//! files can: only encryption takes them away. All files are listed, and a sample of their bytes is
+//! compared.
+
+use std::collections::{BTreeMap, HashMap};
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
+
+use outrider_disk::guest::{FileId, FileKind, Name};
+use outrider_proto::rpc::FileChanges;
+
+use crate::volumes::{Volume, Volumes};
+use crate::walk::{WalkStep, walk};
+
+/// Number of places that are compared. Each stands for an equal share of the old files' bytes.
+const SAMPLES: u64 = 512;
+/// Long enough to contain an encrypted block if only every sixteenth is.
+const SAMPLE_BYTES: u64 = 64 << 10;
+const BLOCK_BYTES: usize = 4096;
+/// Shorter data does not show whether it is random.
+const MIN_JUDGED_BYTES: usize = 512;
+/// Bounds the memory of a comparison to about 150 MB.
+const MAX_FILES: usize = 1_000_000;
+/// Number of new files of its size among which a missing file is searched.
+const MAX_RENAME_CANDIDATES: usize = 8;
+/// Bounds of the chi-squared statistic of byte values. Random data has 255, give or take 23. Compressed
+/// formats lie between the two, and must not count as encrypted when they are written again.
+const MAX_RANDOM: usize = 350;
+const MIN_STRUCTURED: usize = 1000;
+
+#[derive(Clone, Copy)]
+struct ListedFile<'v> {
+    volume: &'v Volume,
+    id: FileId,
+    size: u64,
+}
+
+/// The worst last.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Fate {
+    Unchanged,
+    Harmless,
+    Replaced,
+    Encrypted,
+}
+
+/// Compares the files of two points. `None` if the earlier one has none that can be read, if there are
+/// too many, or once `goes_on` returns false. Blocks.
+pub fn compare(
+    before: &Volumes,
+    after: &Volumes,
+    goes_on: &dyn Fn() -> bool,
+) -> Option<FileChanges> {
+    let old = list(before, goes_on).filter(|files| !files.is_empty())?;
+    let new = list(after, goes_on)?;
+    let (mut changes, mut added) = (FileChanges::default(), HashMap::<u64, Vec<_>>::new());
+    for (path, file) in &new {
+        let earlier = old.get(path).map_or(0, |file| file.size);
+        changes.harmless_bytes =
+            changes.harmless_bytes.saturating_add(file.size.saturating_sub(earlier));
+        if earlier == 0 {
+            added.entry(file.size).or_default().push(*file);
+        }
+    }
+    let share =
+        old.values().try_fold(0_u64, |sum, file| sum.checked_add(file.size))?.div_ceil(SAMPLES);
+    let mut offset = share / 2;
+    for (path, file) in &old {
+        while offset < file.size {
+            goes_on().then_some(())?;
+            let fate = match new.get(path) {
+                Some(now) => file.fate(now, offset),
+                None => file.fate_without_its_name(
+                    added.get(&file.size).map_or(&[], Vec::as_slice),
+                    offset,
+                ),
+            };
+            let sum = match fate {
+                Fate::Unchanged => &mut 0,
+                Fate::Harmless => &mut changes.harmless_bytes,
+                Fate::Replaced => &mut changes.replaced_bytes,
+                Fate::Encrypted => &mut changes.encrypted_bytes,
+            };
+            *sum = sum.saturating_add(share);
+            offset = offset.checked_add(share)?;
+        }
+        offset -= file.size;
+    }
+    Some(changes)
+}
+
+/// The files that are not empty, by a hash of their file system and path.
+fn list<'v>(
+    volumes: &'v Volumes,
+    goes_on: &dyn Fn() -> bool,
+) -> Option<BTreeMap<u64, ListedFile<'v>>> {
+    let mut files = BTreeMap::new();
+    for volume in &volumes.volumes {
+        let Ok(root) = volume.root() else { continue };
+        let mut found = Vec::new();
+        let mut each = |names: &[Name], step: WalkStep<'_>| {
+            if let WalkStep::Entry { entry, .. } = step
+                && entry.kind == FileKind::File
+            {
+                let path = (&root.fs.facts().id, names);
+                found.push((
+                    entry.id,
+                    BuildHasherDefault::<DefaultHasher>::default().hash_one(path),
+                ));
+            }
+            (goes_on() && files.len() + found.len() <= MAX_FILES).then_some(()).ok_or(())
+        };
+        walk(&root, &mut each).ok()?;
+        // In the order of the metadata on the disk, and each hard link once.
+        found.sort_unstable();
+        found.dedup_by_key(|(id, _)| *id);
+        for (id, path) in found {
+            goes_on().then_some(())?;
+            volume.renew();
+            let stat =
+                root.fs.stat(id).ok().filter(|stat| stat.size > 0 && stat.unreadable.is_none());
+            // Holes would take the samples from the data.
+            let is_dense = |size: u64| {
+                size <= SAMPLE_BYTES
+                    || root.fs.data(id).is_ok_and(|data| data.total_len() >= size / 2)
+            };
+            let size = stat.map(|stat| stat.size).filter(|size| is_dense(*size));
+            files.extend(size.map(|size| (path, ListedFile { volume, id, size })));
+        }
+    }
+    Some(files)
+}
+
+impl ListedFile<'_> {
+    /// Judges the bytes around `offset`, and the header, without which they are of no use.
+    fn fate(&self, now: &Self, offset: u64) -> Fate {
+        let fate = |start, len| {
+            let (old, new) = (self.read(start, len), now.read(start, len));
+            let blocks = old.chunks(BLOCK_BYTES).zip(new.chunks(BLOCK_BYTES));
+            blocks.map(|(old, new)| fate_of_block(old, new)).max().unwrap_or(Fate::Replaced)
+        };
+        let start = offset / SAMPLE_BYTES * SAMPLE_BYTES;
+        match (fate(0, BLOCK_BYTES as u64), fate(start, SAMPLE_BYTES)) {
+            (header @ (Fate::Replaced | Fate::Encrypted), body) => header.max(body),
+            (_, Fate::Unchanged) if self.position(offset) != now.position(offset) => Fate::Harmless,
+            (_, body) => body,
+        }
+    }
+
+    /// A file that was renamed is counted among the new ones.
+    fn fate_without_its_name(&self, candidates: &[Self], offset: u64) -> Fate {
+        let sample =
+            |file: &Self| [file.read(0, BLOCK_BYTES as u64), file.read(offset, SAMPLE_BYTES)];
+        let own = sample(self);
+        let is_renamed = !own[0].is_empty()
+            && candidates.iter().take(MAX_RENAME_CANDIDATES).any(|file| sample(file) == own);
+        if is_renamed { Fate::Unchanged } else { Fate::Replaced }
+    }
+
+    /// Empty if it cannot be read.
+    fn read(&self, offset: u64, len: u64) -> Vec<u8> {
+        let mut bytes = vec![0; len as usize];
+        let read =
+            self.volume.file_system().ok().and_then(|fs| fs.read(self.id, offset, &mut bytes).ok());
+        bytes.truncate(read.unwrap_or(0));
+        bytes
+    }
+
+    /// Where a byte lies on the disk.
+    fn position(&self, offset: u64) -> Option<u64> {
+        let extents = self.volume.file_system().ok()?.extents(self.id).ok()?;
+        let extent = extents.iter().rfind(|extent| extent.file_offset <= offset)?;
+        extent.disk.start.checked_add(offset - extent.file_offset)
+    }
+}
+
+fn fate_of_block(old: &[u8], new: &[u8]) -> Fate {
+    if new.starts_with(old) {
+        Fate::Unchanged
+    } else if new.len() < MIN_JUDGED_BYTES
+        || chi_squared(new) > MAX_RANDOM
+        || old.iter().all(|byte| *byte == 0)
+    {
+        Fate::Harmless
+    } else if chi_squared(old) >= MIN_STRUCTURED {
+        Fate::Encrypted
+    } else {
+        Fate::Replaced
+    }
+}
+
+fn chi_squared(bytes: &[u8]) -> usize {
+    let mut counts = [0_usize; 256];
+    for byte in bytes {
+        counts[usize::from(*byte)] += 1;
+    }
+    counts.iter().map(|count| count * count).sum::<usize>() * 256 / bytes.len() - bytes.len()
+}

@@ -1,0 +1,103 @@
+//! The settings of a fabric as one document, to be exported and applied.
+//!
+//! It may hold secrets, so it does not implement `Debug`.
+
+use std::collections::BTreeMap;
+
+use outrider_settings::alerts::ReceiverSettings;
+use outrider_settings::group::GroupSettings;
+use outrider_settings::policy::PolicyChanges;
+use outrider_settings::target::{CopyPolicyChanges, TargetChanges};
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::alerts::ReceiverSecrets;
+
+/// Everything is known by its name. What is omitted keeps its value.
+#[derive(Clone, Default, Serialize, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct FabricSettings {
+    /// Of groups with the same `order`, the one that is created first takes a VM.
+    pub groups: Vec<GroupDefinition>,
+    pub targets: Vec<TargetDefinition>,
+    pub copy_policies: Vec<CopyPolicyDefinition>,
+    pub receivers: Vec<ReceiverDefinition>,
+}
+
+#[derive(Clone, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct GroupDefinition {
+    pub name: String,
+    pub settings: GroupSettings,
+    /// The backup policies of single members, by name or id.
+    #[serde(default)]
+    pub vm_policies: BTreeMap<String, PolicyChanges>,
+}
+
+#[derive(Clone, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct TargetDefinition {
+    pub name: String,
+    /// Only a new target gets it.
+    pub url: String,
+    /// An export has no `credentials`.
+    #[serde(default)]
+    pub settings: TargetChanges,
+}
+
+#[derive(Clone, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct CopyPolicyDefinition {
+    pub name: String,
+    pub target: String,
+    pub settings: CopyPolicyChanges,
+}
+
+#[derive(Clone, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ReceiverDefinition {
+    pub name: String,
+    /// They replace those of an existing receiver as a whole.
+    pub settings: ReceiverSettings,
+    /// An export has none. A receiver that exists keeps its own.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub secrets: Option<ReceiverSecrets>,
+}
+
+#[derive(Clone, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ApplySettingsRequest {
+    pub settings: FabricSettings,
+    /// Show what would change, and change nothing.
+    #[serde(default)]
+    pub dry_run: bool,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+pub struct AppliedSettings {
+    pub dry_run: bool,
+    /// One for each object of the document. A refused one does not stop the others.
+    pub objects: Vec<AppliedObject>,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+pub struct AppliedObject {
+    /// `group`, `target`, `copy policy` or `receiver`.
+    pub kind: String,
+    pub name: String,
+    pub action: SettingsAction,
+    /// Each as `key: old -> new`.
+    pub changes: Vec<String>,
+    /// Members that are left out, points that expire, and copies that stop.
+    pub warnings: Vec<String>,
+    /// Why it is refused, and what to do.
+    pub error: Option<String>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum SettingsAction {
+    Create,
+    Change,
+    Keep,
+}

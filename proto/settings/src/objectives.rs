@@ -1,0 +1,82 @@
+//! The recovery objectives of a protection group. They change no schedule; a VM that misses one raises
+//! an alarm.
+
+use clap::Args;
+use outrider_proto::rpc;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::value::millis;
+
+/// Each line is `key, flag`. The key is also the stored name, and the field of `Objectives` in
+/// `groups.proto`.
+macro_rules! objectives {
+    ($($(#[doc = $doc:tt])* $key:ident, $flag:tt;)*) => {
+        /// What each VM of a group has to meet, milliseconds.
+        #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+        #[serde(default)]
+        pub struct RecoveryObjectives {
+            $($(#[doc = $doc])* pub $key: u64,)*
+        }
+
+        /// Changes of the recovery objectives; omitted ones keep their values.
+        #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Args, Serialize, Deserialize, ToSchema)]
+        #[serde(default, deny_unknown_fields)]
+        pub struct ObjectiveChanges {
+            $($(#[doc = $doc])* #[arg(long = $flag, value_parser = millis, value_name = "TIME")] pub $key: Option<u64>,)*
+        }
+
+        impl RecoveryObjectives {
+            /// These objectives, with the values that a message has.
+            #[must_use]
+            pub fn with(self, changes: Option<rpc::Objectives>) -> Self {
+                let changes = changes.unwrap_or_default();
+                Self { $($key: changes.$key.unwrap_or(self.$key),)* }
+            }
+        }
+
+        impl From<RecoveryObjectives> for ObjectiveChanges {
+            fn from(objectives: RecoveryObjectives) -> Self {
+                Self { $($key: Some(objectives.$key),)* }
+            }
+        }
+
+        impl From<ObjectiveChanges> for Option<rpc::Objectives> {
+            fn from(changes: ObjectiveChanges) -> Self {
+                (changes != ObjectiveChanges::default()).then_some(rpc::Objectives { $($key: changes.$key,)* })
+            }
+        }
+    };
+}
+
+objectives! {
+    /// Objective (RPO): the newest good recovery point of each VM is at most this old; 0 for none
+    max_point_age_ms, "max-point-age";
+    /// Objective: the newest point with an off-site copy is at most this old; 0 for none
+    max_copy_age_ms, "max-copy-age";
+    /// Objective: that copy is immutable until this long after its point was taken; 0 for none
+    min_immutability_ms, "min-immutability";
+    /// Objective: each VM has passed a restore or a test restore within this time; 0 for none
+    max_restore_age_ms, "max-restore-age";
+}
+
+impl RecoveryObjectives {
+    /// Whether no objective is set.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+
+    /// One phrase for each objective that is set.
+    #[must_use]
+    pub fn describe(&self) -> Vec<String> {
+        let all = [
+            ("recovery point within", self.max_point_age_ms),
+            ("off-site copy within", self.max_copy_age_ms),
+            ("immutable for", self.min_immutability_ms),
+            ("restore proven within", self.max_restore_age_ms),
+        ];
+        let set = all.into_iter().filter(|(_, ms)| *ms > 0);
+        set.map(|(words, ms)| format!("{words} {}", crate::value::period(ms))).collect()
+    }
+}

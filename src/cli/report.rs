@@ -1,0 +1,113 @@
+//! `outrider report`
+
+use std::process::ExitCode;
+
+use clap::Args;
+use outrider_api::reports::{ProtectionReport, ReportFormat, ReportQuery, VmProtection};
+use outrider_terminal::{CommandResult, output};
+use serde::Serialize;
+
+use super::connect::Connection;
+use super::restore::past;
+
+#[derive(Debug, Args)]
+pub(super) struct ReportArgs {
+    /// Days to look back
+    #[arg(long, default_value_t = 30, value_parser = clap::value_parser!(u64).range(1..=366))]
+    days: u64,
+    /// Start of the period: 2026-10-01, 2026-10-01T18:00, or 6h for six hours ago
+    #[arg(long, value_name = "TIME", value_parser = past, conflicts_with = "days")]
+    since: Option<u64>,
+    /// End of the period, in the same form; a date stands for its first moment. Now unless given
+    #[arg(long, value_name = "TIME", value_parser = past)]
+    until: Option<u64>,
+    /// The report that was kept when this month ended, such as 2026-11
+    #[arg(long, conflicts_with_all = ["days", "since", "until"])]
+    month: Option<String>,
+    /// Print CSV for a spreadsheet
+    #[arg(long)]
+    csv: bool,
+    /// Print the whole report as an HTML document, with policies, gaps, restore times and changes
+    #[arg(long, conflicts_with = "csv")]
+    html: bool,
+    #[command(flatten)]
+    connection: Connection,
+}
+
+#[derive(Serialize)]
+struct ReportOutput {
+    report: ProtectionReport,
+}
+
+pub(super) async fn run(args: ReportArgs, json: bool) -> CommandResult {
+    let format = match (args.csv, args.html) {
+        (true, _) => ReportFormat::Csv,
+        (_, true) => ReportFormat::Html,
+        _ => ReportFormat::Json,
+    };
+    let days = args.month.is_none().then_some(args.days);
+    let query = ReportQuery {
+        days,
+        from_unix_ms: args.since,
+        to_unix_ms: args.until,
+        month: args.month,
+        format,
+    };
+    if format != ReportFormat::Json {
+        return super::audit::print_file(&args.connection, "/report", &query).await;
+    }
+    let report: ProtectionReport = args.connection.open()?.get("/report", &query).await?;
+    if json {
+        output::result(true, &ReportOutput { report });
+        return Ok(ExitCode::SUCCESS);
+    }
+    let headers = [
+        "vm",
+        "protected",
+        "test restore passed",
+        "completed",
+        "failed",
+        "group",
+        "off-site copy",
+        "immutable until",
+    ];
+    println!(
+        "{}",
+        output::right(output::table(headers, report.vms.into_iter().map(row).collect()), &[3, 4])
+    );
+    println!(
+        "{} of {} VMs on a schedule were protected throughout; {} passed a test restore",
+        report.throughout, report.scheduled, report.proven
+    );
+    let (from, to) = (output::time(report.from_unix_ms), output::time(report.to_unix_ms));
+    let shortened = if report.from_unix_ms > report.asked_from_unix_ms {
+        " (older jobs are not kept)"
+    } else {
+        ""
+    };
+    eprintln!("from {from}{shortened} to {to}; --html prints the whole report");
+    Ok(ExitCode::SUCCESS)
+}
+
+fn row(vm: VmProtection) -> [String; 8] {
+    let throughout = match (vm.throughout, vm.protected_since_unix_ms) {
+        (Some(true), _) => "throughout".to_owned(),
+        (Some(false), Some(since)) => format!("only since {}", output::time(since)),
+        (Some(false), None) if vm.had_gap == Some(false) => format!("not now: {}", vm.condition),
+        (Some(false), None) => format!("gap of {}", output::millis(vm.longest_gap_ms)),
+        (None, _) => "not scheduled".to_owned(),
+    };
+    let proven = vm.proven_unix_ms.map(output::time).unwrap_or_default();
+    let [copy, lock] =
+        [vm.recovery.copy_unix_ms, vm.recovery.immutable_until_unix_ms].map(output::time);
+    [
+        vm.name,
+        throughout,
+        proven,
+        vm.succeeded.to_string(),
+        vm.failed.to_string(),
+        vm.group,
+        copy,
+        lock,
+    ]
+}

@@ -1,0 +1,168 @@
+//! `outrider settings`
+
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+use clap::{Args, Subcommand};
+use outrider_api::general::Empty;
+use outrider_api::settings::{
+    AppliedSettings, ApplySettingsRequest, FabricSettings, SettingsAction,
+};
+use outrider_offsite::Repository;
+use outrider_process::io::fs::FsError;
+use outrider_process::io::text;
+use outrider_process::secret::kit::RecoveryKit;
+use outrider_proto::shell::quote;
+use outrider_terminal::{CommandError, CommandResult, output};
+
+use super::connect::Connection;
+use super::external_copy::TargetAccess;
+
+#[derive(Debug, Subcommand)]
+pub(super) enum Command {
+    /// Print the groups, targets, copy policies and receivers as JSON, without secrets
+    Export {
+        #[command(flatten)]
+        backup: SettingsBackup,
+        #[command(flatten)]
+        connection: Connection,
+    },
+    /// Create and change what differs from exported settings; nothing is removed
+    Apply {
+        /// A file that `outrider settings export` has printed
+        #[arg(required_unless_present = "from", conflicts_with = "from")]
+        file: Option<PathBuf>,
+        /// Show what would change, and change nothing
+        #[arg(long)]
+        dry_run: bool,
+        #[command(flatten)]
+        backup: SettingsBackup,
+        #[command(flatten)]
+        connection: Connection,
+    },
+}
+
+#[derive(Debug, Args)]
+pub(super) struct SettingsBackup {
+    /// Take the settings that a fabric has stored on the off-site target at this address
+    #[arg(long, value_name = "TARGET", requires = "kit")]
+    from: Option<PathBuf>,
+    /// The recovery kit of that fabric; it stays on this machine
+    #[arg(long, value_name = "FILE", requires = "from")]
+    kit: Option<PathBuf>,
+    #[command(flatten)]
+    access: TargetAccess,
+}
+
+pub(super) async fn run(command: Command, json: bool) -> CommandResult {
+    match command {
+        Command::Export { backup, connection } => {
+            let mut settings = match backup.read().await? {
+                Some(settings) => settings,
+                None => connection.open()?.get("/settings", &Empty {}).await?,
+            };
+            settings.receivers.iter_mut().for_each(|receiver| receiver.secrets = None);
+            if json {
+                output::result(true, &settings);
+            } else {
+                println!("{}", serde_json::to_string_pretty(&settings)?);
+            }
+            Ok(ExitCode::SUCCESS)
+        }
+        Command::Apply { file, dry_run, backup, connection } => {
+            let settings = match backup.read().await? {
+                Some(settings) => settings,
+                None => read_file(&file.unwrap_or_default())?,
+            };
+            let request = ApplySettingsRequest { settings, dry_run };
+            let applied: AppliedSettings =
+                connection.open()?.send("POST", "/settings", &request).await?;
+            let ok = applied.objects.iter().all(|object| object.error.is_none());
+            if json {
+                output::result(ok, &applied);
+            } else {
+                show(&applied);
+            }
+            Ok(if ok { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+        }
+    }
+}
+
+/// Tells the operator of a new fabric that a target also has the settings of the old one.
+pub(super) async fn offer(repository: &Repository, from: &Path, kit: &RecoveryKit) {
+    match stored(repository, kit).await {
+        Ok(None) => {}
+        Ok(Some((settings, saved_ms))) => eprintln!(
+            "note: the target also has the settings of {} (groups: {}, copy policies: {}, receivers: {}). Once the VMs are \
+             restored, take them over with `outrider settings apply --from {} --kit FILE --dry-run`",
+            output::time(saved_ms),
+            settings.groups.len(),
+            settings.copy_policies.len(),
+            settings.receivers.len(),
+            quote(from.display().to_string())
+        ),
+        Err(error) => {
+            eprintln!("warning: the settings on the target cannot be read: {}", error.sentence());
+        }
+    }
+}
+
+impl SettingsBackup {
+    async fn read(&self) -> Result<Option<FabricSettings>, CommandError> {
+        let (Some(from), Some(kit)) = (&self.from, &self.kit) else { return Ok(None) };
+        let kit = RecoveryKit::load(kit)?;
+        let repository = Repository::open(self.access.config(from, kit.fabric)?).await?;
+        let (settings, saved_ms) = stored(&repository, &kit).await?.ok_or_else(|| {
+            CommandError::refused(format!("{} has no settings that this kit opens", from.display()))
+                .hint("Check the address, and use the newest kit of the fabric that copied there. Releases before 0.3.0 store none.")
+        })?;
+        eprintln!(
+            "note: these are the settings of {}; --as-of takes earlier ones",
+            output::time(saved_ms)
+        );
+        Ok(Some(settings))
+    }
+}
+
+async fn stored(
+    repository: &Repository,
+    kit: &RecoveryKit,
+) -> Result<Option<(FabricSettings, u64)>, CommandError> {
+    let found = repository
+        .settings(|sealed| outrider_coordinator::settings::open(sealed, &kit.kek))
+        .await?;
+    found.map(|(settings, saved_ms)| settings.map(|it| (it, saved_ms))).transpose().map_err(
+        |error| {
+            CommandError::new(format!("the settings on the target cannot be read: {error}"))
+                .hint("Use the release that has stored them.")
+        },
+    )
+}
+
+fn read_file(path: &Path) -> Result<FabricSettings, CommandError> {
+    serde_json::from_str(&text::read(path).map_err(FsError::io("read", path))?).map_err(|error| {
+        CommandError::usage(format!("{} has no valid settings: {error}", path.display()))
+            .hint("Compare it with what `outrider settings export` prints without --json.")
+    })
+}
+
+fn show(applied: &AppliedSettings) {
+    for object in &applied.objects {
+        let result = match (object.action, applied.dry_run) {
+            _ if object.error.is_some() => "refused",
+            (SettingsAction::Keep, _) => "unchanged",
+            (SettingsAction::Create, true) => "would be created",
+            (SettingsAction::Change, true) => "would be changed",
+            (SettingsAction::Create, false) => "created",
+            (SettingsAction::Change, false) => "changed",
+        };
+        println!("{} {:?}: {result}", object.kind, object.name);
+        for (label, lines) in [
+            ("", &object.changes[..]),
+            ("warning: ", &object.warnings),
+            ("error: ", object.error.as_slice()),
+        ] {
+            lines.iter().for_each(|line| println!("  {label}{}", output::plain(line)));
+        }
+    }
+}
