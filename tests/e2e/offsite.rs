@@ -4,5 +4,7 @@ pub(crate) mod benchmark;
 pub(crate) mod empty_machine;
 pub(crate) mod folder_copies;
 pub(crate) mod imports;
+mod recovery_status;
+mod settings;
 mod stopped_copies;
 mod targets;

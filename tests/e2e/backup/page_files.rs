@@ -26,7 +26,7 @@ pub(crate) fn have_tools() -> bool {
     outrider_prerequisites::have(&TOOLS)
 }
 
-fn run(tool: &str, args: &[&str]) {
+pub(crate) fn run(tool: &str, args: &[&str]) {
     let path = format!("{}:/usr/sbin:/sbin", std::env::var("PATH").unwrap_or_default());
     let out = Command::new(tool).args(args).env("PATH", path).output().expect("a program");
     assert!(out.status.success(), "{tool} {args:?}: {}", String::from_utf8_lossy(&out.stderr));
@@ -86,9 +86,13 @@ pub(crate) fn guest_disk(dir: &Path, dirty: bool) -> PathBuf {
         }
         raw.write_all_at(&bytes, start).expect("writes");
     }
+    as_vhdx(dir, &std::fs::read(at("raw.img")).expect("just made"))
+}
+
+pub(crate) fn as_vhdx(dir: &Path, bytes: &[u8]) -> PathBuf {
     let vhdx = dir.join("guest.vhdx");
-    let mut disk = VhdxWriter::create(&vhdx, &CreateOptions::dynamic(SIZE)).expect("a new disk");
-    let bytes = std::fs::read(at("raw.img")).expect("just made");
+    let mut disk =
+        VhdxWriter::create(&vhdx, &CreateOptions::dynamic(bytes.len() as u64)).expect("a new disk");
     for (i, piece) in bytes.chunks(1 << 20).enumerate() {
         if piece.iter().any(|b| *b != 0) {
             disk.write_at(i as u64 * MIB, piece).expect("within the disk");

@@ -195,7 +195,8 @@ async fn from_outrider_up_to_a_protected_vm_a_mail_alert_and_a_restored_file_by_
     })
     .await;
     browser.press("Get started").await;
-    browser.shows("Outrider is set up").await;
+    browser.shows("6 of 7 steps are done").await;
+    browser.shows("Set up copies").await;
 
     browser.press("Files").await;
     browser.fill("search", "ledger").await;

@@ -47,6 +47,29 @@ async fn a_target_is_added_filled_by_a_policy_and_removed_by_clicking() {
     picture(&browser, "target");
     is_open_to_all(&browser, "target");
 
+    browser.visit("overview");
+    browser.shows("Copied off-site").await;
+    browser.visit("jobs?kind=copy");
+    browser.shows(VM).await;
+    browser.visit("report");
+    assert!(browser.shows("Who changed what").await.contains(VM));
+    is_open_to_all(&browser, "report");
+
+    let file = fabric.dir().join("settings.json");
+    std::fs::write(
+        &file,
+        r#"{"groups": [{"name": "<i>silver", "settings": {"name_patterns": ["db-*"]}}]}"#,
+    )
+    .expect("written");
+    browser.press("Export and apply").await;
+    browser.fill("settings", file.to_str().expect("Unicode")).await;
+    assert!(browser.shows("to be created").await.contains("<i>silver"));
+    is_open_to_all(&browser, "settings");
+    browser.press("Apply these changes").await;
+    browser.visit("groups");
+    browser.shows("gold").await;
+    browser.shows("<i>silver").await;
+
     let warning = format!("No more off-site copies to nas: {VM}");
     browser.visit("groups/new?vm=web%20%3Cb%3E");
     browser.shows(&warning).await;

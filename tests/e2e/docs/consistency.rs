@@ -122,10 +122,10 @@ fn collect(folder: &Path, pages: &mut Vec<PathBuf>) {
 /// Monitoring relies on the event numbers, so the page must match the code.
 #[test]
 fn every_event_of_a_host_is_documented() {
-    let page = std::fs::read_to_string(root().join("docs/operations/hosts.md"))
-        .expect("docs/operations/hosts.md is in the repository");
+    let page = std::fs::read_to_string(root().join("docs/reference/agent.md"))
+        .expect("docs/reference/agent.md is in the repository");
     for (id, kind, meaning) in outrider_process::telemetry::host_events::ALL {
         let line = format!("| {id} | {kind:?} | {meaning} |");
-        assert!(page.contains(&line), "docs/operations/hosts.md lacks {line}");
+        assert!(page.contains(&line), "docs/reference/agent.md lacks {line}");
     }
 }

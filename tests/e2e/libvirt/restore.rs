@@ -56,6 +56,13 @@ async fn a_domain_is_restored_as_new_elsewhere_instantly_in_place_and_for_a_test
     let point = fabric.operator().backed_up("web", BackupKind::Full).await;
     assert_eq!(point.consistency(), Consistency::FileSystem, "{point:?}");
     guest.write(2, MIB).await.expect("it was thawed");
+    for line in [
+        "disk restore --vm web --disk 1 --attach-to web",
+        "files restore --vm web /etc --into-vm --to /tmp",
+    ] {
+        let outcome = fabric.operator().cli(&line.split(' ').collect::<Vec<_>>());
+        assert!(outcome.stderr.contains("runs libvirt, and cannot"), "{outcome:?}");
+    }
     let (uuid, mac) = (first.virsh("domuuid web"), mac_address(&fabric, 0, "web"));
 
     assert_boots(&fabric, "--vm web --name copy --to-host kvm2", &verified);

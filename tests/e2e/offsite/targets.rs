@@ -139,7 +139,7 @@ async fn a_copy_to_a_locked_bucket_survives_its_storage_node_its_leader_and_the_
     assert_eq!(files_with(fabric.dir(), object_store::SECRET), "", "logs and databases");
 }
 
-fn files_with(dir: &Path, text: &str) -> String {
+pub(super) fn files_with(dir: &Path, text: &str) -> String {
     let grep =
         std::process::Command::new("grep").args(["-rlF", "-D", "skip", text]).arg(dir).output();
     String::from_utf8_lossy(&grep.expect("grep runs").stdout).into_owned()

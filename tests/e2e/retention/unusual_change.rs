@@ -1,10 +1,13 @@
 //! A guest rewrites its disk with incompressible data, and the last clean point stays.
 
+use outrider_disk::{ByteRange, RangeSet};
 use outrider_lab::GuestWrite;
 use outrider_proto::rpc::BackupKind;
-use outrider_tests::command::{done, refused};
+use outrider_tests::command::{done, refused, text};
 use outrider_tests::fabric::MIB;
 use outrider_tests::{Fabric, Plan, eventually};
+
+use crate::backup::page_files::{as_vhdx, have_tools, make, run};
 
 /// Overwrites the start of a VM's first disk with noise.
 pub(crate) async fn encrypt(fabric: &Fabric, vm: &str, bytes: u64) {
@@ -64,4 +67,53 @@ async fn the_last_clean_point_outlives_retention_and_a_recovery_until_it_is_clea
     wait_for_points(&fabric, &kept[1..]).await;
     done(&fabric, &["point", "undelete", &clean.point_id]);
     fabric.assert_exports_exactly(&clean).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_download_is_no_alarm_and_encrypted_files_are_one_and_show_as_a_new_version() {
+    if !have_tools() {
+        return;
+    }
+    let fabric = Fabric::start(Plan::default()).await;
+    let (root, image) = (fabric.dir().join("root"), fabric.dir().join("ext4"));
+    std::fs::create_dir(&root).expect("a folder");
+    for (name, byte) in [("download", b'd'), ("ledger", b'l')] {
+        std::fs::write(root.join(name), vec![byte; 20 << 20]).expect("written");
+    }
+    run("mke2fs", &["-q", "-t", "ext4", "-b", "4096", "-d", text(&root), text(&image), "64M"]);
+    let mut bytes = std::fs::read(image).expect("just made");
+    let [download, ledger] = [b'd', b'l'].map(|byte| -> RangeSet {
+        let blocks = (0..).zip(bytes.chunks(4096)).filter(|(_, block)| *block == [byte; 4096]);
+        blocks.map(|(number, _)| ByteRange::new(number * 4096, 4096)).collect()
+    });
+    // The download has only reserved its space so far.
+    for range in &download {
+        bytes[range.start as usize..range.end() as usize].fill(0);
+    }
+    make(&fabric, "erp", as_vhdx(fabric.dir(), &bytes)).await;
+    done(&fabric, &["group", "create", "all", "--vm", "erp"]);
+    fabric.operator.backed_up("erp", BackupKind::Full).await;
+
+    let fill_with_noise = async |ranges: &RangeSet| {
+        for range in ranges {
+            let write = GuestWrite::at("erp", 0, range.start, range.len, range.start);
+            fabric
+                .lab
+                .guest_write(GuestWrite { incompressible: true, ..write })
+                .await
+                .expect("written");
+        }
+        let point = fabric.operator.backed_up("erp", BackupKind::Incremental).await;
+        (point.point_id, fabric.operator.vm("erp").await.expect("known").unusual_change)
+    };
+    let (clean, change) = fill_with_noise(&download).await;
+    assert_eq!(change, None);
+    let (_, change) = fill_with_noise(&ledger).await;
+    assert_eq!(change.expect("an alarm").held_point_id, clean);
+
+    let versions = done(&fabric, &["files", "versions", "/ledger", "--vm", "erp"]);
+    let original = blake3::hash(&vec![b'l'; 20 << 20]).to_string();
+    let is_original = [0, 1, 2].map(|at| versions["points"][at]["file"]["fingerprint"] == original);
+    assert_eq!(is_original, [false, true, true], "{versions}");
+    refused(&fabric, &["files", "versions", "/other", "--vm", "erp"], "is in none of");
 }

@@ -111,6 +111,9 @@ impl Setup {
             ["make-folder", path] => {
                 std::fs::create_dir(self.fabric.dir().join(path)).expect("created");
             }
+            ["write-file", path, content] => {
+                std::fs::write(self.fabric.dir().join(path), content).expect("written");
+            }
             ["remove-folder", path] => {
                 std::fs::remove_dir_all(self.fabric.dir().join(path)).expect("removed");
             }

@@ -1,0 +1,91 @@
+//! Settings go through a file and through an off-site target into another fabric.
+
+use outrider_tests::command::{cli, done, refused, text};
+use outrider_tests::fabric::MIB;
+use outrider_tests::{Fabric, Plan, eventually};
+use serde_json::Value;
+
+use super::targets::{backed_up, files_with, listed, next_point, target};
+use crate::monitoring::notifications::{http, message, server};
+
+fn exported(fabric: &Fabric, more: &[&str]) -> Value {
+    let outcome = cli(fabric, &[&["settings", "export"], more].concat());
+    serde_json::from_str(&outcome.stdout).unwrap_or_default()
+}
+
+fn actions(applied: &Value) -> Vec<&str> {
+    let objects = applied["objects"].as_array().expect("a list");
+    objects.iter().map(|object| object["action"].as_str().expect("a word")).collect()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_new_fabric_takes_over_the_settings_on_a_target_and_resumes_protection() {
+    let (hook, calls) = server(http);
+    let mut old = Fabric::start(Plan::default()).await;
+    let (kit, folder) = (old.recovery_kit().await, old.dir().join("nas"));
+    backed_up(&old, 4 * MIB).await;
+    target(&old, "add nas", &[text(&folder)]);
+    for line in [
+        "target policy add p --group nightly --to nas --keep-weekly 5",
+        "group edit nightly --max-copy-age 2d --match erp-* --skip-page-files",
+        "group edit nightly --only-for ledger --no-quiesce",
+        "group retention set nightly --keep-daily 14",
+        &format!("notification add-webhook chat --url http://{hook}/s3cret"),
+    ] {
+        done(&old, &line.split(' ').collect::<Vec<_>>());
+    }
+    let (settings, stored) = (exported(&old, &[]), ["--from", text(&folder), "--kit", text(&kit)]);
+    assert!(settings["groups"][0].is_object() && !settings.to_string().contains("s3cret"));
+    eventually("the target has the settings", async || {
+        let found = exported(&old, &stored);
+        if found == settings { Ok(()) } else { Err(found.to_string()) }
+    })
+    .await;
+    assert_eq!(["s3cret", "erp-"].map(|secret| files_with(&folder, secret)), ["", ""]);
+    old.coordinators[0].kill();
+    old.storage[0].kill();
+
+    let mut new = Fabric::start(Plan::default()).await;
+    new.vm("ledger", "alpha", 4 * MIB).await;
+    let wrong_kit = new.recovery_kit().await;
+    let outcome =
+        cli(&new, &["settings", "apply", "--from", text(&folder), "--kit", text(&wrong_kit)]);
+    assert_ne!(outcome.code, Some(0), "{outcome:?}");
+    let (before, apply) = (exported(&new, &[]), [&["settings", "apply"][..], &stored].concat());
+    assert_eq!(actions(&done(&new, &[&apply[..], &["--dry-run"]].concat())), ["create"; 4]);
+    assert_eq!(exported(&new, &[]), before);
+    assert_eq!(actions(&done(&new, &apply)), ["create"; 4]);
+    assert_eq!(actions(&done(&new, &apply)), ["keep"; 4]);
+    assert_eq!(exported(&new, &[]), settings);
+
+    done(&new, &["notification", "test", "chat"]);
+    message(&calls, "/s3cret").await;
+    next_point(&new, 2).await;
+    target(&new, "copy nas --wait --timeout 2m", &[]);
+    assert_eq!(listed(&new, "nas").len(), 1);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_edited_file_is_previewed_with_the_points_that_it_would_expire() {
+    let fabric = Fabric::start(Plan::default()).await;
+    backed_up(&fabric, 4 * MIB).await;
+    for seed in 2..5 {
+        next_point(&fabric, seed).await;
+    }
+    let (mut settings, file) = (exported(&fabric, &[]), fabric.dir().join("settings.json"));
+    settings["groups"][0]["settings"]["keep"]["last"] = 1.into();
+    // As Windows PowerShell redirects it.
+    let utf16: Vec<_> =
+        format!("\u{feff}{settings}\r\n").encode_utf16().flat_map(u16::to_le_bytes).collect();
+    std::fs::write(&file, utf16).expect("written");
+
+    let preview = done(&fabric, &["settings", "apply", text(&file), "--dry-run"]);
+    assert_eq!(actions(&preview), ["change"]);
+    assert!(preview["objects"][0]["warnings"].to_string().contains("expire"), "{preview}");
+    assert_eq!(fabric.operator.points("ledger").await.len(), 4);
+    done(&fabric, &["settings", "apply", text(&file)]);
+    assert_eq!(exported(&fabric, &[]), settings);
+
+    std::fs::write(&file, r#"{"grops": []}"#).expect("written");
+    refused(&fabric, &["settings", "apply", text(&file)], "unknown field `grops`");
+}
