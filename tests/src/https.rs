@@ -1,6 +1,7 @@
 //! Accesses the console's port as scripts do: with curl, which trusts only the fabric's certificate
 //! authority.
 
+use std::io::{Seek, Write};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -95,7 +96,10 @@ impl Client {
     pub fn ask(&self, method: &str, path: &str, body: Option<&str>) -> Answer {
         let mut curl = self.curl(method, path);
         if let Some(body) = body {
-            curl.args(["--header", "expect:", "--data-raw", body]);
+            // An argument may not be as long as the largest body.
+            let mut file = tempfile::tempfile().expect("a file");
+            file.write_all(body.as_bytes()).and_then(|()| file.rewind()).expect("written");
+            curl.args(["--header", "expect:", "--data-binary", "@-"]).stdin(file);
         }
         let output = curl.output().expect("curl runs");
         let text = String::from_utf8_lossy(&output.stdout).into_owned();

@@ -186,7 +186,10 @@ async fn a_viewer_on_a_phone_sees_everything_and_is_offered_no_changes() {
         browser.visit(page);
         let text = browser.shows(shown).await;
         for offered in ["Back up now", "Cancel", "Run now", "Users", "More", "Exclude"] {
-            assert!(!text.contains(offered), "{page} offers {offered:?}: {text}");
+            assert!(
+                !text.replace("Cancelled", "").contains(offered),
+                "{page} offers {offered:?}: {text}"
+            );
         }
         assert!(browser.fits_its_window(), "{page}");
         is_open_to_all(&browser, page);

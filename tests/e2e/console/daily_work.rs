@@ -150,7 +150,7 @@ async fn a_lost_vm_comes_back_as_it_was_and_others_as_copies_disks_and_instantly
     is_open_to_all(&browser, "several restores");
     browser.press("Restore 2 VMs").await;
     for copy in ["erp restored", "web restored"] {
-        await_condition(&fabric, copy, "no-group").await;
+        await_condition(&fabric, copy, "restored-copy").await;
     }
 
     browser.visit("restore/web/disk");

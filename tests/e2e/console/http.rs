@@ -107,7 +107,8 @@ async fn each_call_refuses_strangers_bad_input_and_roles_that_are_too_low() {
             continue;
         }
         refused(admin.with("origin: https://evil.example").ask(method, &path, Some("{}")), 403);
-        refused(admin.ask(method, &path, Some(&"x".repeat(70_000))), 413);
+        let too_long = if path == "/api/v1/settings" { (1 << 20) + 1 } else { 70_000 };
+        refused(admin.ask(method, &path, Some(&"x".repeat(too_long))), 413);
         if method == "DELETE" || path.ends_with("/cancel") {
             continue;
         }

@@ -72,7 +72,8 @@ async fn a_user_scoped_to_groups_finds_no_trace_of_other_vms() {
         }
         revealing += usize::from(all.contains("payroll"));
         // Calls that look at all VMs refuse scoped users.
-        let refused = seen.starts_with("HTTP/1.1 403") && seen.contains("scoped to some groups");
+        let refused = seen.starts_with("HTTP/1.1 403")
+            && (seen.contains("scoped to some groups") || seen.contains("this needs admin"));
         let own = !refused && all.contains("webshop") && !path.contains("audit");
         assert_eq!(seen.contains("webshop"), own, "{path}: {seen}");
     }

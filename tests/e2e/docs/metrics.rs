@@ -8,7 +8,11 @@ use std::path::Path;
 const REGISTRIES: [(&str, &[&str]); 3] = [
     (
         "outrider_coordinator_",
-        &["coordinator/src/metrics.rs", "coordinator/src/metrics/targets.rs"],
+        &[
+            "coordinator/src/metrics.rs",
+            "coordinator/src/metrics/targets.rs",
+            "coordinator/src/metrics/recovery.rs",
+        ],
     ),
     ("outrider_storage_", &["storage/src/metrics.rs"]),
     ("outrider_node_", &["node/src/metrics.rs"]),
