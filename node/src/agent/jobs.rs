@@ -67,8 +67,9 @@ impl JobTable {
         }
     }
 
-    /// Applies the leader's lease rules.
+    /// Applies the leader's lease rules, and reports all progress again: a new leader knows none of it.
     pub(super) fn welcome(&mut self, cutoff: Duration) {
+        self.running.values_mut().for_each(|job| job.progress.mark_changed());
         if !cutoff.is_zero() {
             self.cutoff = cutoff;
         }
@@ -168,6 +169,10 @@ impl JobTable {
                 if running.lease.epoch() == epoch {
                     // A new leader has signed another ticket.
                     running.ticket.renew(message.ticket);
+                    // The leader announces this only on the stream that has offered the lease.
+                    if !message.predecessor_open {
+                        running.lease.predecessor_closed();
+                    }
                 }
                 return false;
             }
