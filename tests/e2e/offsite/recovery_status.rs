@@ -6,7 +6,7 @@ use outrider_tests::restores::{copy_to, restored};
 use outrider_tests::{Fabric, Plan, eventually};
 use serde_json::{Value, json};
 
-use super::targets::{backed_up, target};
+use super::targets::{backed_up, minio, target};
 use crate::retention::lifecycle::{collected, quick};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -42,6 +42,39 @@ async fn the_status_follows_copies_and_restores_and_a_missed_objective_is_an_ala
 
     target(&fabric, "remove nas", &[]);
     assert_eq!(facts().await.copy_unix_ms, 0);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_vm_is_immutable_for_as_long_as_its_bucket_locks_its_newest_copy() {
+    let Some(server) = minio() else { return };
+    let fabric = Fabric::start(Plan::default()).await;
+    let point = backed_up(&fabric, 4 * MIB).await;
+    let facts = async || fabric.operator.vm("ledger").await.expect("known").recovery.expect("set");
+    let run = |work| cli(&fabric, &["target", work, "cloud", "--wait", "--timeout", "2m"]);
+    target(&fabric, "add cloud --credentials", &[text(&server.credentials_file()), &server.url()]);
+    target(&fabric, "policy add p --group nightly --to cloud", &[]);
+    done(&fabric, &["group", "edit", "nightly", "--min-immutability", "7d"]);
+    run("copy");
+    assert!(fabric.alarm("objective-missed").await.what.contains("immutable for"));
+    assert_eq!(facts().await.immutable_until_unix_ms, 0);
+
+    for (days, missed) in [(2, &["immutability"][..]), (7, &[])] {
+        target(&fabric, "edit cloud --immutable-for", &[&format!("{days}d")]);
+        run("maintain");
+        let locked = facts().await;
+        assert!(
+            locked.immutable_until_unix_ms >= point.taken_unix_ms + days * 86_400_000,
+            "{locked:?}"
+        );
+        assert_eq!(locked.missed, missed);
+    }
+
+    let before = facts().await;
+    assert!(server.destroy_objects("").expect("the server answers") > 0);
+    run("verify");
+    let after = facts().await;
+    assert_eq!(after.copy_unix_ms, point.taken_unix_ms);
+    assert!(after.immutable_until_unix_ms >= before.immutable_until_unix_ms, "{after:?}");
 }
 
 async fn newest_job(fabric: &Fabric, kind: &str) -> Value {

@@ -5,12 +5,22 @@ use outrider_tests::fabric::MIB;
 use outrider_tests::{Fabric, Plan, eventually};
 use serde_json::Value;
 
-use super::targets::{backed_up, files_with, listed, next_point, target};
+use super::targets::{backed_up, files_with, listed, minio, next_point, target};
 use crate::monitoring::notifications::{http, message, server};
 
 fn exported(fabric: &Fabric, more: &[&str]) -> Value {
     let outcome = cli(fabric, &[&["settings", "export"], more].concat());
     serde_json::from_str(&outcome.stdout).unwrap_or_default()
+}
+
+/// The settings of a fabric, once the target that `stored` names has them.
+async fn saved(fabric: &Fabric, stored: &[&str]) -> Value {
+    let settings = exported(fabric, &[]);
+    eventually("the target has the settings", async || {
+        let found = exported(fabric, stored);
+        if found == settings { Ok(found) } else { Err(found.to_string()) }
+    })
+    .await
 }
 
 fn actions(applied: &Value) -> Vec<&str> {
@@ -34,13 +44,9 @@ async fn a_new_fabric_takes_over_the_settings_on_a_target_and_resumes_protection
     ] {
         done(&old, &line.split(' ').collect::<Vec<_>>());
     }
-    let (settings, stored) = (exported(&old, &[]), ["--from", text(&folder), "--kit", text(&kit)]);
+    let stored = ["--from", text(&folder), "--kit", text(&kit)];
+    let settings = saved(&old, &stored).await;
     assert!(settings["groups"][0].is_object() && !settings.to_string().contains("s3cret"));
-    eventually("the target has the settings", async || {
-        let found = exported(&old, &stored);
-        if found == settings { Ok(()) } else { Err(found.to_string()) }
-    })
-    .await;
     assert_eq!(["s3cret", "erp-"].map(|secret| files_with(&folder, secret)), ["", ""]);
     old.coordinators[0].kill();
     old.storage[0].kill();
@@ -88,4 +94,30 @@ async fn an_edited_file_is_previewed_with_the_points_that_it_would_expire() {
 
     std::fs::write(&file, r#"{"grops": []}"#).expect("written");
     refused(&fabric, &["settings", "apply", text(&file)], "unknown field `grops`");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_settings_in_a_locked_bucket_survive_an_intruder_with_its_key() {
+    let Some(server) = minio() else { return };
+    let mut old = Fabric::start(Plan::default()).await;
+    let (kit, url, key) = (old.recovery_kit().await, server.url(), server.credentials_file());
+    backed_up(&old, 4 * MIB).await;
+    target(&old, "add cloud --immutable-for 2d --credentials", &[text(&key), &url]);
+    target(&old, "policy add p --group nightly --to cloud --keep-weekly 5", &[]);
+    let stored = ["--from", &url, "--kit", text(&kit), "--credentials", text(&key)];
+    let settings = saved(&old, &stored).await;
+    old.coordinators[0].kill();
+    old.storage[0].kill();
+    assert!(server.destroy_objects("").expect("the server answers") > 0);
+
+    let new = Fabric::start(Plan::default()).await;
+    new.vm("ledger", "alpha", 4 * MIB).await;
+    new.seen("ledger").await;
+    target(&new, "add cloud --credentials", &[text(&key), &url]);
+    let apply = [&["settings", "apply"][..], &stored].concat();
+    assert_eq!(actions(&done(&new, &apply)), ["create", "change", "create"]);
+    assert_eq!(exported(&new, &[]), settings);
+    next_point(&new, 2).await;
+    target(&new, "copy cloud --wait --timeout 2m", &[]);
+    assert_eq!(listed(&new, "cloud").len(), 1);
 }

@@ -17,7 +17,7 @@ use crate::retention::lifecycle::{collected, quick};
 
 const VM: &str = "ledger";
 
-fn minio() -> Option<ObjectServer> {
+pub(super) fn minio() -> Option<ObjectServer> {
     let program = outrider_prerequisites::cached(ServerKind::Minio.cached_path())?;
     let start = || ObjectServer::start(ServerKind::Minio, &program).expect("MinIO starts");
     outrider_prerequisites::have(&["curl"]).then(start)
