@@ -27,7 +27,7 @@ pub trait GuestFiles: Send + Sync + 'static {
         place: GuestPlace,
     ) -> BoxFuture<'static, Result<Option<FileVersion>, GuestFilesError>>;
 
-    /// What has become of the first point's files in the second; `None` if that cannot be told.
+    /// What has become of the first point's files in the second; `None` if they cannot be compared.
     fn compare(&self, points: [PointAccess; 2]) -> BoxFuture<'static, Option<rpc::FileChanges>>;
 
     /// Writes a file, or a folder as a zip archive. If this fails after [`Download::begin`], what

@@ -51,27 +51,29 @@ pub(super) async fn poll(
 }
 
 fn join(leader: &Leader, earlier: PointId, new: &CommitProposal) -> Option<Comparison> {
+    let key = (earlier, new.manifest.to_string());
+    let mut recent = leader.file_comparisons.recent.lock();
+    recent.retain(|_, (start, _)| start.elapsed() < 2 * TIMEOUT);
+    if let Some((_, comparison)) = recent.get(&key) {
+        return Some(comparison.clone());
+    }
+    (recent.len() < MAX_COMPARISONS).then_some(())?;
     let comparer = Arc::clone(leader.file_comparisons.comparer.get()?);
     let before = leader.member().replica().read(|state| state.points.get(&earlier).cloned())?;
     let after = Point { id: new.point, manifest: new.manifest, ..before.clone() };
     let access = |point| read_access(leader, point, &comparer.reader).ok();
     let points = [access(&before)?, access(&after)?];
-
-    let mut recent = leader.file_comparisons.recent.lock();
-    recent.retain(|_, (start, _)| start.elapsed() < 2 * TIMEOUT);
-    (recent.len() < MAX_COMPARISONS).then_some(())?;
-    let (_, comparison) = recent.entry((earlier, new.manifest.to_string())).or_insert_with(|| {
-        let task = AbortOnDropHandle::new(tokio::spawn(timeout(TIMEOUT, async move {
-            let _permit = PERMIT.acquire().await;
-            let changes = (comparer.compare)(points).await;
-            tracing::info!(
-                vm = before.vm_name,
-                ?changes,
-                "compared the files with an earlier recovery point"
-            );
-            changes
-        })));
-        (Instant::now(), task.map(|ended| ended.ok()?.ok()?).boxed().shared())
-    });
-    Some(comparison.clone())
+    let task = AbortOnDropHandle::new(tokio::spawn(timeout(TIMEOUT, async move {
+        let _permit = PERMIT.acquire().await;
+        let changes = (comparer.compare)(points).await;
+        tracing::info!(
+            vm = before.vm_name,
+            ?changes,
+            "compared the files with an earlier recovery point"
+        );
+        changes
+    })));
+    let comparison = task.map(|ended| ended.ok()?.ok()?).boxed().shared();
+    recent.insert(key, (Instant::now(), comparison.clone()));
+    Some(comparison)
 }
