@@ -104,11 +104,15 @@ export function diskBytes({ disks }) {
   return disks.reduce((sum, disk) => sum + disk.size_bytes, 0);
 }
 
+const IDE_CONTROLLER = "83F8638B-8DCA-4152-9EDA-2CA8B33039B4";
+
 /** A disk by its number, its slot and its size. Hyper-V's slots begin with the GUID of their controller. */
 export function diskName(disk, place) {
   // libvirt derives this alias from the name of the target device.
   const device = (alias, n) => (n < 26 ? `vd${String.fromCharCode(97 + Number(n))}` : alias);
-  return `${t("diskNumber", { n: place + 1 })} (${disk.slot.replace(/^[0-9a-f-]{36}/i, "…").replace(/^virtio-disk(\d+)$/, device)}) · ${bytes(disk.size_bytes)}`;
+  const onBus = (slot, guid, controller, location) => (guid.toUpperCase() === IDE_CONTROLLER ? `IDE ${controller}:${location}` : `SCSI ${location}`);
+  const slot = disk.slot.replace(/^([0-9a-f-]{36})\\(\d+)\\(\d+)\\L$/i, onBus).replace(/^virtio-disk(\d+)$/, device);
+  return `${t("diskNumber", { n: place + 1 })} (${slot}) · ${bytes(disk.size_bytes)}`;
 }
 
 /** The picture of a VM's screen in its last test restore, for as long as the host has it. */
