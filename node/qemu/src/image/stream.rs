@@ -26,7 +26,7 @@ pub enum StreamStatus {
     Copying(u64),
     /// It waits to be finalized or cancelled.
     Copied,
-    /// It was paused by an error, for this reason.
+    /// It was paused for this reason, and has to be resumed.
     Stopped(&'static str),
 }
 
@@ -56,6 +56,8 @@ impl StreamJob {
         };
         match job.io_status.as_str() {
             "ok" if job.status == "pending" => StreamStatus::Copied,
+            // Resuming the VM clears the error of a job, and leaves the job paused.
+            "ok" if job.status == "paused" => StreamStatus::Stopped("QEMU has paused it"),
             "ok" => StreamStatus::Copying(job.len.saturating_sub(job.offset)),
             "nospace" => StreamStatus::Stopped("its volume has no space left"),
             _ => StreamStatus::Stopped("an input or output error"),
@@ -81,5 +83,25 @@ impl StreamJob {
     #[must_use]
     pub fn id(&self) -> Value {
         json!({ "id": self.id })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_paused_job_is_stopped_also_after_its_error_was_cleared() {
+        for (status, io_status, expected) in [
+            ("running", "ok", StreamStatus::Copying(3)),
+            ("pending", "ok", StreamStatus::Copied),
+            ("paused", "failed", StreamStatus::Stopped("an input or output error")),
+            ("paused", "ok", StreamStatus::Stopped("QEMU has paused it")),
+        ] {
+            let jobs = json!([{
+                "device": "outrider-fill-vda", "status": status, "io-status": io_status, "len": 4, "offset": 1,
+            }]);
+            assert_eq!(StreamJob::new("vda", "top").status(&jobs), expected);
+        }
     }
 }
