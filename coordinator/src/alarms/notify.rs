@@ -2,7 +2,7 @@
 //!
 //! The state records what was sent to each receiver, so a new leader continues where the previous
 //! one stopped. If a leader dies after sending a notification and before recording it, the
-//! notification is sent twice. None is lost.
+//! notification is sent twice; if the alarm ends meanwhile, its end is not sent.
 //!
 //! | file | purpose |
 //! | --- | --- |
@@ -223,9 +223,12 @@ impl Notifier {
         }
         line.backoff = Backoff::new(MIN_RETRY_INTERVAL, MAX_RETRY_INTERVAL, Backoff::any_seed());
         line.failure = None;
+        let began: Vec<String> = sent.began.keys().cloned().collect();
         if let Err(error) = self.leader.propose(Change::AlertSent(Box::new(sent))).await {
             tracing::warn!(%error, receiver = line.receiver.name, "a message may be sent again");
             line.not_before = self.leader.member().clock().monotonic() + MIN_RETRY_INTERVAL;
+        } else {
+            tracing::info!(receiver = line.receiver.name, ?began, "notification sent and recorded");
         }
         true
     }

@@ -165,7 +165,16 @@ async fn a_storage_node_that_is_away_is_reported_by_mail_and_webhook_once_and_so
         );
     }
 
-    // The next leader knows what was sent.
+    // The next leader knows what was sent, once that is recorded.
+    eventually("the five notifications are recorded", async || {
+        let logs: String =
+            fabric.coordinators.iter().map(|member| member.log_tail(usize::MAX)).collect();
+        let recorded = logs
+            .lines()
+            .filter(|line| line.contains("and recorded") && line.contains("storage/s2"));
+        if recorded.count() >= 5 { Ok(()) } else { Err(logs) }
+    })
+    .await;
     let leader = fabric.operator.status().await.expect("a status").leader_id;
     fabric.coordinators[usize::try_from(leader).expect("small") - 1].kill();
     fabric.storage[1].restart();
