@@ -45,6 +45,7 @@ pub(crate) struct Losses {
     /// Number of root records that were found corrupt since the start, and before the last catalogue.
     lost_roots: AtomicU64,
     catalogued_roots: AtomicU64,
+    catalogue_hash: AtomicU64,
     noted: AtomicU64,
     revision: AtomicU64,
     changed: Notify,
@@ -171,9 +172,15 @@ impl Losses {
         self.lost_roots.load(Ordering::Acquire)
     }
 
-    /// Records that [`Self::rootless`] covers this many lost root records.
-    pub(crate) fn set_catalogued_roots(&self, lost_roots: u64) {
+    /// Records that [`Self::rootless`] covers the catalogue with this hash, and this many lost root records.
+    pub(crate) fn set_catalogued(&self, hash: u64, lost_roots: u64) {
+        self.catalogue_hash.store(hash, Ordering::Release);
         self.catalogued_roots.store(lost_roots, Ordering::Release);
+    }
+
+    /// Changes when the leader has sent a catalogue with other points.
+    pub(crate) fn catalogue_hash(&self) -> u64 {
+        self.catalogue_hash.load(Ordering::Acquire)
     }
 
     /// Whether each recovery point has its root record here, or is among [`Self::rootless`].

@@ -2,7 +2,7 @@
 //!
 //! A node cannot tell from its own files whether it has lost data: a disk that was reset to a
 //! snapshot looks intact, and would bring back any flag that says so. Therefore nothing is stored.
-//! After each start, and after damage, no PG counts as complete until a walk over the trees of all
+//! After a start, damage or a recovery, no PG counts as complete until a walk over the trees of all
 //! recovery points has found its records here. Until then the node still serves what it has, but no
 //! other copy is given up on its account.
 
@@ -101,7 +101,7 @@ impl Auditor {
         let mut backoff = Backoff::new(POLL_INTERVAL, MAX_BACKOFF, Backoff::any_seed());
         let (mut earliest, mut next) = (Instant::now(), Instant::now());
         let (mut layout, mut kept) = (Layout::default(), BTreeSet::new());
-        let (mut audit, mut damaged) = (Audit::default(), 0);
+        let (mut audit, mut basis) = (Audit::default(), (0, 0));
         self.layout.mark_changed();
         loop {
             // The layout also changes when a node returns.
@@ -119,8 +119,9 @@ impl Auditor {
                 backoff.reset();
                 next = earliest;
             }
-            let damaged_now = self.store.status().damaged;
-            if std::mem::replace(&mut damaged, damaged_now) != damaged_now {
+            // A recovery lists points that no audit has looked for.
+            let basis_now = (self.store.status().damaged, self.store.losses().catalogue_hash());
+            if std::mem::replace(&mut basis, basis_now) != basis_now {
                 audit.complete.clear();
             }
             if self.store.has_lost_its_disk() {

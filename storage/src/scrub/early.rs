@@ -10,6 +10,7 @@
 //! Both only record what cannot be read. [`super::repair`] repairs or reports it.
 
 use std::collections::BTreeMap;
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -39,14 +40,14 @@ pub(crate) type Catalogue = BTreeMap<PointId, ChunkId>;
 /// Passes the leader's messages to the checks.
 #[derive(Debug, Clone)]
 pub struct CheckRequests {
-    catalogue: mpsc::Sender<Catalogue>,
+    catalogue: watch::Sender<Catalogue>,
     samples: mpsc::Sender<ChunkId>,
 }
 
 impl CheckRequests {
-    /// Does nothing while another catalogue is queued.
+    /// Replaces a catalogue that is still queued.
     pub(crate) fn take_stock(&self, catalogue: Catalogue) {
-        self.catalogue.try_send(catalogue).ok();
+        self.catalogue.send_replace(catalogue);
     }
 
     pub(crate) fn sample(&self, manifest: ChunkId) {
@@ -68,12 +69,13 @@ pub(crate) struct EarlyChecks {
 
 impl EarlyChecks {
     pub(crate) fn spawn(self, tasks: &TaskGroup) -> CheckRequests {
-        let (catalogue, mut catalogues) = mpsc::channel(1);
+        let (catalogue, mut catalogues) = watch::channel(Catalogue::new());
         let (samples, mut manifests) = mpsc::channel(MAX_QUEUED_SAMPLES);
         let token = tasks.token();
         tasks.spawn("early checks", async move {
             let stock = async {
-                while let Some(catalogue) = catalogues.recv().await {
+                while catalogues.changed().await.is_ok() {
+                    let catalogue = catalogues.borrow_and_update().clone();
                     if let Err(error) = self.take_stock(catalogue).await {
                         tracing::warn!(%error, "cannot look for missing records; the scrub does so later");
                     }
@@ -93,8 +95,9 @@ impl EarlyChecks {
 
     async fn take_stock(&self, catalogue: Catalogue) -> Result<(), StoreError> {
         let lost_roots = self.store.losses().lost_roots();
+        let hash = BuildHasherDefault::<DefaultHasher>::new().hash_one(&catalogue);
         let rootless = self.without_roots(catalogue).await;
-        self.store.losses().set_catalogued_roots(lost_roots);
+        self.store.losses().set_catalogued(hash, lost_roots);
         // A node that stays away must not hide the loss of whole points.
         tokio::time::timeout(CATCH_UP, self.caught_up()).await.ok();
         let layout = self.layout.borrow().clone();
