@@ -140,6 +140,9 @@ pub struct OffsiteCopy {
     pub policies: BTreeSet<String>,
     /// Orders the copies as they were first recorded, independently of clocks.
     pub sequence: u64,
+    /// The number of its point's commit; 0 if that is unknown.
+    #[serde(default)]
+    pub commit_number: u64,
     /// An operator wants it removed.
     pub deleted: bool,
 }
@@ -299,6 +302,7 @@ impl OffsiteCopy {
             immutable_until_ms: 0,
             policies: BTreeSet::new(),
             sequence: 0,
+            commit_number: 0,
             deleted: false,
         }
     }

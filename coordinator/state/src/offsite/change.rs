@@ -216,14 +216,14 @@ impl State {
         if matches!(change, TargetChange::Set { .. }) {
             self.offsite.targets.entry(id).or_default();
         }
-        let protects_found = self.reconciles_copies();
+        let reconciles = self.reconciles_copies();
         let unknown = || OffsiteRefusal::UnknownTarget(id.to_string());
         let target = self.offsite.targets.get_mut(&id).ok_or_else(unknown)?;
         let listed =
             |points: Vec<PointId>| points.into_iter().filter(|p| self.points.contains_key(p));
         match change {
             TargetChange::Set { settings, repositories } => {
-                target.set(*settings, repositories, protects_found, now);
+                target.set(*settings, repositories, reconciles, now);
             }
             TargetChange::Remove => drop(self.offsite.targets.remove(&id)),
             TargetChange::SetPolicy { name, settings, next_run_ms, points } => {
@@ -252,8 +252,18 @@ impl State {
             }
             TargetChange::DeleteCopies { points } => target.delete_copies(&points)?,
             TargetChange::Retrieve { point } => target.retrieve(point, now)?,
-            TargetChange::Update { repository, update } => {
-                target.update(&repository, update, &mut self.offsite.sequence, protects_found, now);
+            TargetChange::Update { repository, mut update } => {
+                if let CopyUpdate::Stored(copies) = &mut update
+                    && reconciles
+                {
+                    for (id, copy) in copies {
+                        let deleted =
+                            self.retention.deleted.get(id).map(|deleted| deleted.point.number);
+                        copy.commit_number =
+                            self.points.get(id).map(|point| point.number).or(deleted).unwrap_or(0);
+                    }
+                }
+                target.update(&repository, update, &mut self.offsite.sequence, reconciles, now);
             }
             TargetChange::Maintained {
                 repository,

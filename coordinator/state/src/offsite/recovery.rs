@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{OffsiteState, Target};
+use super::{OffsiteCopy, OffsiteState, Target};
 use crate::State;
 
 impl State {
@@ -29,6 +29,12 @@ impl State {
                 }
                 !is_same || id == their_id
             });
+        }
+        // Each state has numbered its own commits.
+        for repository in other.targets.values_mut().flat_map(|t| t.repositories.values_mut()) {
+            let copies = std::mem::take(&mut repository.copies).into_iter();
+            repository.copies =
+                copies.map(|(id, copy)| (id, OffsiteCopy { commit_number: 0, ..copy })).collect();
         }
         for (id, theirs) in std::mem::take(&mut other.histories) {
             self.offsite.histories.entry(id).or_insert_with(|| theirs.clone()).merge(theirs);

@@ -44,7 +44,9 @@ impl State {
             history.sort_by_key(|(_, copy)| copy.sequence);
             let (by_commit, mut by_date) = (self.in_commit_order(&history), history.clone());
             by_date.sort_by_key(|(_, copy)| copy.taken_ms);
-            for history in [history, by_date, by_commit] {
+            let mut by_right_date = by_date.clone();
+            by_right_date.retain(|(id, _)| !self.is_misdated(id));
+            for history in [history, by_date, by_right_date, by_commit] {
                 let candidate = |&(id, copy): &(PointId, &OffsiteCopy)| RetentionCandidate {
                     id,
                     taken_ms: copy.taken_ms,
@@ -74,7 +76,7 @@ impl State {
             .collect()
     }
 
-    /// Sorts the copies whose points the fabric lists. The others keep their places.
+    /// Sorts the copies that have a commit number or a listed point. The others keep their places.
     fn in_commit_order<'c>(
         &self,
         copies: &[(PointId, &'c OffsiteCopy)],
@@ -82,6 +84,11 @@ impl State {
         let by_id: BTreeMap<PointId, &OffsiteCopy> = copies.iter().copied().collect();
         let listed = order::sorted(copies.iter().filter_map(|(id, _)| self.points.get(id)));
         let mut sorted = copies.to_vec();
+        let mut numbered: Vec<_> = copies.iter().filter(|(_, c)| c.commit_number > 0).collect();
+        numbered.sort_by_key(|(_, copy)| copy.commit_number);
+        for (place, copy) in sorted.iter_mut().filter(|(_, c)| c.commit_number > 0).zip(numbered) {
+            *place = *copy;
+        }
         let places = sorted.iter_mut().filter(|(id, _)| self.points.contains_key(id));
         for (place, point) in places.zip(listed) {
             *place = (point.id, by_id[&point.id]);

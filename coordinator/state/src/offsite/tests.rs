@@ -211,6 +211,39 @@ fn a_misdated_point_that_is_copied_before_older_ones_stays_the_newest() {
 }
 
 #[test]
+fn a_late_copy_and_one_from_the_future_together_displace_none_of_the_newest() {
+    let mut s = Scene::new(keeping(3));
+    let points = [1, 2, 1000, 3, 4, 5].map(|hour| {
+        let now = hour * HOUR_MS;
+        s.w.now = now;
+        back_up_compared(&mut s.w, &s.vm, None, (now, now), None)
+    });
+    for at in [0, 2, 3, 4, 5, 1] {
+        store_copy(&mut s.w, s.target, points[at]);
+    }
+    s.w.apply(Change::Retention(Box::new(RetentionChange::MarkMisdated {
+        points: vec![points[2]],
+    })));
+    s.w.state.forget_removed(&points);
+    assert_eq!(s.expired(), [points[0]].into());
+}
+
+#[test]
+fn copies_keep_the_order_of_their_commits_when_their_points_are_gone() {
+    let mut s = Scene::new(keeping(3));
+    let points = [100, 101, 102, 1, 2, 3].map(|hour| {
+        let now = hour * HOUR_MS;
+        s.w.now = now;
+        back_up_compared(&mut s.w, &s.vm, None, (now, now), None)
+    });
+    for at in [3, 4, 5, 0, 1, 2] {
+        store_copy(&mut s.w, s.target, points[at]);
+    }
+    s.w.state.forget_removed(&points);
+    assert_eq!(s.expired(), [].into());
+}
+
+#[test]
 fn the_last_intact_copy_is_kept() {
     let mut s = Scene::new(keeping(3));
     let points = s.copied(5);

@@ -161,6 +161,7 @@ impl Repository {
     fn store(&mut self, id: PointId, mut copy: OffsiteCopy) {
         if let Some(known) = self.copies.get(&id) {
             copy.sequence = known.sequence;
+            copy.commit_number = copy.commit_number.max(known.commit_number);
             copy.policies.extend(known.policies.iter().cloned());
         }
         let locks = [self.immutable_until_ms, copy.immutable_until_ms];
