@@ -43,6 +43,8 @@ pub(super) struct JobTable {
 
 struct RunningJob {
     lease: Lease,
+    /// The VM whose checkpoints the job makes or removes.
+    checkpointed_vm: Option<rpc::VmKey>,
     ticket: JobTicket,
     progress: watch::Receiver<AttemptProgress>,
     /// What the job currently waits for.
@@ -51,6 +53,15 @@ struct RunningJob {
     done: watch::Receiver<bool>,
     /// Set to true before the lease ends when an operator cancelled the job.
     cancelled: watch::Sender<bool>,
+}
+
+impl RunningJob {
+    fn works_on(&self, vm: Option<&rpc::VmKey>) -> bool {
+        vm.is_some()
+            && self.checkpointed_vm.as_ref() == vm
+            && self.lease.check().is_ok()
+            && self.progress.borrow().phase != attempt::FINISHING
+    }
 }
 
 impl JobTable {
@@ -163,7 +174,7 @@ impl JobTable {
             }
         };
         let epoch = LeaseEpoch(message.lease_epoch);
-        let mut earlier = None;
+        let mut earlier = Vec::new();
         if let Some(running) = self.running.get(&job) {
             if running.lease.epoch() >= epoch {
                 if running.lease.epoch() == epoch {
@@ -177,7 +188,19 @@ impl JobTable {
                 return false;
             }
             running.lease.end("superseded by a newer lease of this host");
-            earlier = Some(running.done.clone());
+            earlier.push(running.done.clone());
+        }
+        let checkpointed_vm = match message.work {
+            Some(Work::Backup(_) | Work::ExtendedBackup(_) | Work::Cleanup(_)) => {
+                message.vm.clone()
+            }
+            _ => None,
+        };
+        // A VM has one job at a time, so a second one means that the leader has lost the first. Until
+        // its lease expired, that job would take the new one's checkpoint for an orphan.
+        for forgotten in self.running.values().filter(|r| r.works_on(checkpointed_vm.as_ref())) {
+            forgotten.lease.end("superseded by another job of the same VM");
+            earlier.push(forgotten.done.clone());
         }
         let lease = Lease::granted(
             job,
@@ -192,6 +215,7 @@ impl JobTable {
         let ticket = JobTicket::from(message.ticket.clone());
         let running = RunningJob {
             waits: lease.waits(),
+            checkpointed_vm,
             lease: lease.clone(),
             ticket: ticket.clone(),
             progress: progress_seen,
@@ -206,7 +230,7 @@ impl JobTable {
         let (agent, closed, stop) =
             (self.agent.clone(), self.closed_in.clone(), self.tasks.token());
         let task = async move {
-            if let Some(mut earlier) = earlier {
+            for mut earlier in earlier {
                 // The task drops its sender when it ends, also after a panic.
                 let _ = earlier.wait_for(|done| *done).await;
             }
