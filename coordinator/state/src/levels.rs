@@ -78,6 +78,8 @@ pub const LOGINS: u32 = 7;
 pub const INHERITING: u32 = 7;
 /// Since this level, the state knows clones of VMs that run on other hosts.
 pub const CLONES: u32 = 7;
+/// Since this level, a clone cannot take the place of a VM while its backup has a checkpoint.
+pub const CLONE_CHECKPOINTS: u32 = 10;
 /// Since this level, the state records comparisons of recovery points with their source disks.
 pub const COMPARISONS: u32 = 8;
 /// Since this level, the state knows QEMU VMs by their images.

@@ -3,7 +3,8 @@
 use outrider_proto::ids::{CleanupTaskId, VmGuid, VmKey};
 use serde::{Deserialize, Serialize};
 
-use crate::{Outcome, Refusal, State};
+use crate::jobs::Job;
+use crate::{Outcome, Refusal, State, levels};
 
 /// The images of a VM when it last ran.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -63,7 +64,13 @@ impl State {
     /// Makes the images of a clone those of the VM, at an operator's request. Follow then finds the
     /// VM where the clone runs.
     pub(crate) fn accept_clone(&mut self, clone: &VmKey, original: &VmKey) -> Outcome {
-        if let Some(job) = self.jobs.active(original).filter(|job| job.lease().is_some()) {
+        // A job that waits for its next attempt would leave its checkpoint at the original.
+        let has_checkpoint = |job: &Job| {
+            self.members.level >= levels::CLONE_CHECKPOINTS
+                && self.cleanup_tasks.values().any(|task| task.job == job.id && task.is_open())
+        };
+        let active = self.jobs.active(original);
+        if let Some(job) = active.filter(|job| job.lease().is_some() || has_checkpoint(job)) {
             return Refusal::Busy { vm: original.clone(), job: job.id }.into();
         }
         let images = self.vms.get(clone).map(|vm| vm.traits.images.clone()).unwrap_or_default();

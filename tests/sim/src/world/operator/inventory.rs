@@ -26,6 +26,12 @@ impl World {
         self.claims.heir_declared(self.vms.clone_identity(vm), vm.into());
         let request = rpc::InheritVmRequest { vm: name, from: self.vms.key(vm).to_string() };
         self.order(method!(GroupsClient::inherit_vm), request).await?;
+        let (state, key) = (self.coordinators.state().unwrap_or_default(), self.vms.key(vm));
+        let active = state.jobs.active(&key).map(|job| job.id);
+        let mut tasks = state.cleanup_tasks.values().filter(|task| task.vm == key);
+        if tasks.any(|task| task.attempt > 0 && (Some(task.job) != active || !task.is_open())) {
+            self.claims.cleanup_waived();
+        }
         self.recorder.reach("a VM inherited a history");
         Ok(())
     }
