@@ -102,10 +102,16 @@ impl GcController {
                 (reply.reason, reply.next) = (stalled.what, stalled.next);
             }
         }
-        if let Some(remedy) = self.unlisted.uncommitted_remedy().filter(|_| reply.reason.is_empty())
-        {
-            (reply.reason, reply.next) =
-                ("the data of an uncommitted backup is kept".to_owned(), remedy);
+        match self.unlisted.uncommitted_remedy() {
+            Some(remedy) if reply.reason.is_empty() => {
+                (reply.reason, reply.next) =
+                    ("the data of an uncommitted backup is kept".to_owned(), remedy);
+            }
+            // A damaged point may be kept for years, and only this names the backup.
+            Some(remedy) if reply.next == DAMAGED_REMEDY => {
+                reply.next = format!("{DAMAGED_REMEDY}. Besides, {remedy}");
+            }
+            _ => {}
         }
         if let Some(remedy) = cx.state.storage.missing_disk_remedy()
             && !reply.reason.is_empty()

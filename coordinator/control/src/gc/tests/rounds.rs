@@ -152,8 +152,16 @@ fn a_backup_is_called_uncommitted_only_when_its_job_has_ended_without_it() {
         let uncommitted = vec![root];
         leader.controllers.protect_unlisted(RootSearch { uncommitted, ..Default::default() });
         order(&mut leader);
-        let status = leader.decide(|controllers, cx| controllers.gc_status(cx));
-        assert_eq!(status.next.contains(&format!("point delete {point}")), !commits, "{status:?}");
+        for retained_bytes in [0, 1] {
+            let collection = Some(rpc::CollectionProgress { retained_bytes, ..Default::default() });
+            leader.report_status(
+                "s1",
+                rpc::StorageStatus { collection, state: "serving".into(), ..Default::default() },
+            );
+            let next = leader.decide(|controllers, cx| controllers.gc_status(cx)).next;
+            assert_eq!(next.contains(&format!("point delete {point}")), !commits, "{next}");
+            assert_eq!(next.contains("damaged"), retained_bytes > 0, "{next}");
+        }
         assert_eq!(leader.controllers.unlisted_root(&point).is_some(), !commits);
     }
 }
