@@ -4,7 +4,7 @@ import { addTexts } from "../texts.js";
 addTexts({
   "fact.point": ["Newest point", "Neuester Punkt", "最新恢复点"],
   "fact.copy": ["Off-site copy", "Externe Kopie", "异地副本"],
-  "fact.immutability": ["Immutable until", "Unveränderlich bis", "不可变至"],
+  "fact.immutability": ["Copy immutable until", "Kopie unveränderlich bis", "副本不可变至"],
   "fact.restore": ["Restore proven", "Wiederherstellung belegt", "恢复已验证"],
   "lacks.point": ["none", "keiner", "无"],
   "lacks.copy": ["none", "keine", "无"],
