@@ -6,6 +6,7 @@
 mod bucket;
 mod clocks;
 mod disks;
+mod incidents;
 mod jobs;
 mod offsite;
 
@@ -100,13 +101,18 @@ pub fn generate(seed: u64) -> Story {
     if shape.disk_kib > 0 {
         families.push((Generator::make_room, 2));
     }
-    let count = rng.random_range(2..=7);
+    let (mut count, mut length) = (rng.random_range(2..=7), 15..40);
+    // A third of the stories are short, and consist mostly of incidents.
+    if seed % 3 == 2 {
+        (count, length) = (2, 3..10);
+        families.extend(incidents::ALL.choose_multiple(&mut rng, 3).map(|family| (*family, 16)));
+    }
     families.extend(OPTIONAL.choose_multiple(&mut rng, count).map(|family| (*family, 4)));
     let mut generator =
         Generator { rng, shape, steps: Vec::new(), off: Vec::new(), nodes, last_point: 0 };
     generator.snapshot_coordinators();
     generator.backup();
-    for _ in 0..generator.rng.random_range(15..40) {
+    for _ in 0..generator.rng.random_range(length) {
         let family = families.choose_weighted(&mut generator.rng, |(_, weight)| *weight);
         (family.expect("there are common families").0)(&mut generator);
         let pause = generator.pick(&[0, 20, 300, 1_500, 4_000]);
@@ -252,8 +258,7 @@ impl Generator {
                 if self.rng.random_ratio(1, 3) {
                     self.node_power();
                 }
-                (1..=self.shape.coordinators)
-                    .for_each(|n| self.fault(Fault::SetBack(format!("c{n}"))));
+                self.set_coordinators_back();
             }
         }
         self.maybe_confirm();
@@ -475,6 +480,10 @@ impl Generator {
 
     fn snapshot_coordinators(&mut self) {
         (1..=self.shape.coordinators).for_each(|n| self.fault(Fault::Snapshot(format!("c{n}"))));
+    }
+
+    fn set_coordinators_back(&mut self) {
+        (1..=self.shape.coordinators).for_each(|n| self.fault(Fault::SetBack(format!("c{n}"))));
     }
 
     /// An operator works while a fault lasts. Other steps would often end it first.

@@ -13,6 +13,7 @@ const HOUR_MS: f64 = 3_600_000.0;
 pub(crate) const RARE_STATES: &[&str] = &[
     "a VM inherited a history",
     "a VM was called protected",
+    "a VM was shown with an off-site copy",
     "a backup continued from its journal",
     "a VM was no longer copied",
     "a backup continued on another host",

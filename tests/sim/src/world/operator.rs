@@ -71,7 +71,8 @@ impl World {
         let request =
             rpc::PointsRequest { point_ids: vec![point.to_string()], ..Default::default() };
         let hold = |kept: rpc::KeptPoints| {
-            if kept.points.iter().any(|point| !point.held_by.is_empty()) {
+            // The hold of an unusual change ends without a release.
+            if kept.points.iter().any(|point| point.held_by == OPERATOR) {
                 self.claims
                     .set_hold(point, kept.effect.map(|effect| effect.not_durable.is_empty()));
             }

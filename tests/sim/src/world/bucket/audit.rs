@@ -23,6 +23,7 @@ use crate::world::rpc::method;
 
 const RESTORABLE: &str = "a copy that is shown as good can be restored from its target";
 const IMMUTABLE: &str = "a copy that is shown as immutable survives every credential";
+const STATUS: &str = "a VM has the off-site copy that its status shows";
 const KEPT: &str = "a pack stays while a root names it";
 const EMPTIED: &str = "a full target can be emptied";
 const ENDS: &str = "verification and maintenance end around unreadable objects";
@@ -180,6 +181,7 @@ impl World {
         }
         self.check_shown_copies();
         self.check_alarms(is_verified).await;
+        self.check_recovery_status().await;
     }
 
     fn check_shown_copies(&self) {
@@ -202,6 +204,38 @@ impl World {
                 if !(Contents { locked_until_ms, ..known }).is_complete(*id) {
                     self.recorder.fail(IMMUTABLE, format!("{label} can be destroyed earlier"));
                 }
+            }
+        }
+    }
+
+    /// The bucket has the copy that `vm list` shows for each VM, locked for as long as it shows.
+    async fn check_recovery_status(&self) {
+        let before = self.shown_repository();
+        let listed = self.ask(method!(OperatorClient::list_vms), Default::default()).await;
+        if before != self.shown_repository() {
+            return;
+        }
+        let (Some((_, shown)), Ok(listed)) = (before, listed) else { return };
+        let (ledger, server) = (self.bucket.ledger.borrow(), self.bucket.server.lock());
+        for vm in listed.vms {
+            let Some(status) = vm.recovery.filter(|status| status.copy_unix_ms > 0) else {
+                continue;
+            };
+            self.recorder.reach("a VM was shown with an off-site copy");
+            let locked_until_ms = Some(status.immutable_until_unix_ms)
+                .filter(|until_ms| *until_ms > self.clocks.true_ms())
+                .unwrap_or(0);
+            let contents =
+                Contents { server: &server, ignores_hidden_faults: true, locked_until_ms };
+            let is_there = |id: &PointId| {
+                contents.is_complete(*id) || locked_until_ms == 0 && ledger.expired.contains(id)
+            };
+            if !shown
+                .copies
+                .iter()
+                .any(|(id, copy)| copy.taken_ms == status.copy_unix_ms && is_there(id))
+            {
+                self.recorder.fail(STATUS, format!("{} shows {status:?}", vm.name));
             }
         }
     }
