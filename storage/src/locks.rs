@@ -110,7 +110,9 @@ impl PointLocks {
             let ends_ms = now.saturating_add(new.duration_ms);
             let fresh = Lock { until_unix_ms: new.until_unix_ms, ends_ms };
             let lock = state.locks.entry(new.point).or_insert(fresh);
-            if lock.until_unix_ms < new.until_unix_ms {
+            // After the clock was set back, a new lock may have an earlier date than one that has ended.
+            let follows = lock.ends_ms <= now && lock.until_unix_ms != new.until_unix_ms;
+            if follows || lock.until_unix_ms < new.until_unix_ms {
                 *lock = Lock { ends_ms: lock.ends_ms.max(ends_ms), ..fresh };
             }
         }
@@ -249,6 +251,10 @@ mod tests {
         assert_eq!(locks.list(), [lock(point, 20, 7 * HOUR)], "it reports the remaining time");
         clock.advance(7 * HOUR);
         assert_eq!((locks.left(&point), locks.list()), (None, Vec::new()));
+        locks.take(3, &[lock(point, 20, HOUR)]).expect("kept");
+        assert_eq!(locks.left(&point), None, "a lock does not begin again");
+        locks.take(4, &[lock(point, 5, HOUR)]).expect("kept");
+        assert_eq!(locks.left(&point), Some(HOUR), "a new lock, dated by a clock that is behind");
     }
 
     #[test]

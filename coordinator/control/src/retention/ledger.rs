@@ -33,6 +33,9 @@ impl LockLedger {
         let ends = now.saturating_add(Duration::from_millis(lock.duration_ms));
         let new = || EnforcedLock { node: node.to_owned(), until_ms: 0, ends };
         let known = self.enforced.entry(point).or_insert_with(new);
+        if known.ends <= now {
+            *known = new();
+        }
         known.until_ms = known.until_ms.max(lock.until_unix_ms);
         known.ends = known.ends.max(ends);
         self.unchecked.insert(point);
@@ -53,7 +56,11 @@ impl LockLedger {
         now_ms: u64,
     ) -> u64 {
         let left = self.left_ms(point, now);
-        if self.enforced.get(point).is_some_and(|known| known.until_ms >= lock.until_ms) {
+        // A lock that has ended covers no other, even if a clock that was set back gave that an earlier date.
+        let covers = |known: &EnforcedLock| {
+            known.until_ms == lock.until_ms || left > 0 && known.until_ms > lock.until_ms
+        };
+        if self.enforced.get(point).is_some_and(covers) {
             return left;
         }
         left.max(lock.until_ms.saturating_sub(now_ms.max(lock.at_ms)))
@@ -138,6 +145,11 @@ mod tests {
         assert_eq!(remaining(&ledger, &lock(120, 160), 120), 40, "an extension");
         ledger.prune(day(20), |_| true);
         assert_eq!(ledger.remaining_ms(&point, &month, day(20), 0), 0, "it does not begin again");
+        assert_eq!(
+            ledger.remaining_ms(&point, &lock(90, 91), day(20), 0),
+            DAY,
+            "a new lock, dated earlier"
+        );
     }
 
     #[test]
