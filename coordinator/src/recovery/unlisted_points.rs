@@ -126,6 +126,38 @@ impl UnlistedPointFinder {
         Ok(())
     }
 
+    /// Drops the points that the nodes of the layout have removed. Only a state that was set back still lists
+    /// them, or could undelete them. Returns `false` if some of these nodes have yet to copy a removal record.
+    async fn forget_removed(
+        &self,
+        mut points: Vec<PointId>,
+        holders: &BTreeMap<PointId, BTreeSet<String>>,
+    ) -> Result<bool, ProposeError> {
+        let is_settled = self.leader.member().replica().read(|state| {
+            let is_stored = |id: &PointId| {
+                state.points.contains_key(id) || state.retention.deleted.contains_key(id)
+            };
+            let (pending, drained): (Vec<_>, Vec<_>) = holders
+                .iter()
+                .filter(|(id, _)| is_stored(id) && !state.retention.locks.contains_key(*id))
+                .partition(|(_, nodes)| {
+                    state.storage.layout.nodes.iter().any(|node| nodes.contains(node))
+                });
+            points.retain(is_stored);
+            points.extend(drained.into_iter().map(|(id, _)| *id));
+            pending.is_empty()
+        });
+        if !points.is_empty() {
+            tracing::warn!(
+                points = points.len(),
+                "the catalogue listed recovery points that had been removed"
+            );
+            let change = RetentionChange::Removed { points };
+            self.leader.propose(Change::Retention(Box::new(change))).await?;
+        }
+        Ok(is_settled)
+    }
+
     /// Compares once. Returns whether every root record could be judged.
     async fn compare(&self, rejected: &mut BTreeSet<PointId>) -> Result<bool, ProposeError> {
         let replica = self.leader.member().replica();
@@ -152,7 +184,7 @@ impl UnlistedPointFinder {
                 mut unknown,
                 partly_removed,
                 holders,
-                mut removed,
+                removed,
                 removal_records,
             }) => {
                 // The nodes that enforce a lock have kept the point.
@@ -162,15 +194,8 @@ impl UnlistedPointFinder {
                 unknown.extend(kept);
                 self.finish_removals(unfinished, &holders).await?;
                 search.removed = removal_records.into_iter().filter(|id| !locked(id)).collect();
-                // Only a state that was set back still lists them.
-                removed.retain(listed);
-                if whole && !removed.is_empty() {
-                    tracing::warn!(
-                        points = removed.len(),
-                        "the catalogue listed recovery points that had been removed"
-                    );
-                    let change = RetentionChange::Removed { points: removed };
-                    self.leader.propose(Change::Retention(Box::new(change))).await?;
+                if whole {
+                    whole = self.forget_removed(removed, &holders).await?;
                 }
                 unknown
             }

@@ -54,7 +54,7 @@ pub(crate) struct RootDifferences {
     pub(crate) unknown: BTreeMap<PointId, Record>,
     /// The same for points that some nodes have removed.
     pub(crate) partly_removed: BTreeMap<PointId, Record>,
-    /// The nodes that have the root record of each of these points.
+    /// The nodes that still have the root record of a point that others have removed.
     pub(crate) holders: BTreeMap<PointId, BTreeSet<String>>,
     /// Points in the catalogue that every storage node has removed.
     pub(crate) removed: Vec<PointId>,
@@ -66,8 +66,8 @@ pub(crate) struct RootDifferences {
 struct RootListing {
     records: BTreeMap<PointId, (u64, Record)>,
     removed: BTreeSet<PointId>,
-    there: BTreeSet<PointId>,
-    holders: BTreeMap<PointId, BTreeSet<String>>,
+    /// The points of which each node has a root record.
+    held: BTreeMap<String, Vec<PointId>>,
 }
 
 impl RootListing {
@@ -76,9 +76,15 @@ impl RootListing {
     fn judged(self, known: impl Fn(&PointId) -> bool) -> RootDifferences {
         let records = self.records.into_iter().map(|(id, (_, record))| (id, record));
         let (partly_removed, unknown) = records.partition(|(id, _)| self.removed.contains(id));
-        let removed = self.removed.iter().filter(|id| !self.there.contains(id) && known(id));
+        let mut holders = BTreeMap::<_, BTreeSet<_>>::new();
+        for (node, points) in &self.held {
+            for id in points.iter().filter(|id| self.removed.contains(id)) {
+                holders.entry(*id).or_default().insert(node.clone());
+            }
+        }
+        let removed = self.removed.iter().filter(|id| !holders.contains_key(id) && known(id));
         let removed = removed.copied().collect();
-        let (holders, removal_records) = (self.holders, self.removed);
+        let removal_records = self.removed;
         RootDifferences { unknown, partly_removed, holders, removed, removal_records }
     }
 }
@@ -296,6 +302,7 @@ async fn roots_of(
     known: &impl Fn(&PointId) -> bool,
     roots: &mut RootListing,
 ) -> Result<(), TransportError> {
+    let held = roots.held.entry(session.opened().node.clone()).or_default();
     let mut after = Vec::new();
     loop {
         let names = session.list_names(Space::Root, after).await?;
@@ -308,12 +315,8 @@ async fn roots_of(
                 roots.removed.insert(id);
                 continue;
             }
-            roots.there.insert(id);
-            if known(&id) {
-                continue;
-            }
-            roots.holders.entry(id).or_default().insert(session.opened().node.clone());
-            if roots.records.get(&id).is_some_and(|(seen, _)| *seen >= fence) {
+            held.push(id);
+            if known(&id) || roots.records.get(&id).is_some_and(|(seen, _)| *seen >= fence) {
                 continue;
             }
             let mut records = session.stream_named(Space::Root, key);
