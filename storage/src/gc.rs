@@ -28,20 +28,21 @@ mod surplus;
 mod throttle;
 mod unfinished;
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use outrider_process::causes::with_causes;
 use outrider_proto::frame::Space;
-use outrider_proto::ids::{ChunkId, JobId, PgId, PointId};
+use outrider_proto::ids::{ChunkId, JobId, PgId};
 use outrider_proto::layout::Layout;
 use outrider_proto::rpc::Claim;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::error::StoreError;
+use crate::losses::LossState;
 use crate::named::NamedEntry;
 use crate::peers::Peers;
 use crate::store::Store;
@@ -107,8 +108,10 @@ struct GcRun {
     condemned: Option<Arc<CondemnedSet>>,
     walked: MarkCoverage,
     layout: Layout,
-    /// Manifests by point. They are cached because root records do not change.
-    roots: BTreeMap<PointId, ChunkId>,
+    /// Manifests by the id of their root record.
+    roots: BTreeMap<ChunkId, ChunkId>,
+    /// The records that were lost when the run began.
+    lost: BTreeSet<ChunkId>,
     /// What the store had received at its last complete defragmentation, bytes.
     defragmented: Option<u64>,
 }
@@ -215,6 +218,7 @@ impl GarbageCollector {
         let mut layouts = self.layout.clone();
         let current = layouts.wait_for(|layout| layout.epoch >= order.layout).await;
         work.layout = current.map(|layout| layout.clone()).map_err(|_| MarkError::Layout)?;
+        work.lost = self.store.losses().of(LossState::Lost);
         // Records stored from now on are not affected.
         let boundary = self.store.boundary().await?;
         let ids = self.store.status().chunks;
@@ -383,6 +387,7 @@ impl GarbageCollector {
             throttle.pause().await;
         }
         self.forget_journals(order, &condemned).await?;
+        self.store.losses().set_forgettable(work.lost.clone());
         self.store.pardon();
         self.phase("compacting");
         let mut defragmented = work.defragmented;

@@ -34,6 +34,9 @@ pub(crate) enum LossState {
 pub(crate) struct Losses {
     path: PathBuf,
     ids: Mutex<BTreeMap<ChunkId, LossState>>,
+    /// Lost ids that a whole GC run has outlasted. It waits for the running backups, which may commit with
+    /// receipts from before the loss.
+    forgettable: Mutex<BTreeSet<ChunkId>>,
     /// Whether there are any ids. This avoids all other checks in the normal case.
     any: AtomicBool,
     /// Pages above lost records: those found by this node, and those that other nodes have reported
@@ -68,6 +71,7 @@ impl Losses {
         let mut ids = self.lock();
         if ids.len() < MAX_IDS && !ids.contains_key(&id) {
             ids.insert(id, LossState::Damaged);
+            self.forgettable.lock().remove(&id);
             self.noted.fetch_add(1, Ordering::Relaxed);
             self.any.store(true, Ordering::Release);
             drop(ids);
@@ -106,6 +110,16 @@ impl Losses {
             }
         }
         given_up
+    }
+
+    /// The lost ids that no running backup relies on.
+    pub(crate) fn forgettable(&self) -> BTreeSet<ChunkId> {
+        self.forgettable.lock().clone()
+    }
+
+    /// Replaces these ids.
+    pub(crate) fn set_forgettable(&self, ids: BTreeSet<ChunkId>) {
+        *self.forgettable.lock() = ids;
     }
 
     /// Removes ids that nothing refers to.

@@ -31,16 +31,16 @@ pub(super) enum RootsError {
     Peer { node: String, source: TransportError },
 }
 
-/// All points with their manifests. `read` caches the points whose root records have already been
-/// read.
+/// All points with their manifests. Each attempt of a backup replaces the root record, so nodes may have
+/// different ones for a point. `read` caches the manifests of this node's root records by record id.
 pub(super) async fn all(
     store: &Arc<Store>,
     peers: &Peers,
     layout: &Layout,
     name: &str,
-    read: &mut BTreeMap<PointId, ChunkId>,
-) -> Result<BTreeMap<PointId, ChunkId>, RootsError> {
-    let mut found = BTreeMap::new();
+    read: &mut BTreeMap<ChunkId, ChunkId>,
+) -> Result<Vec<(PointId, ChunkId)>, RootsError> {
+    let (mut found, mut own) = (BTreeMap::new(), BTreeMap::new());
     let mut after = Vec::new();
     loop {
         let names = store.list_names(Space::Root, &after, NAME_BATCH)?;
@@ -51,12 +51,15 @@ pub(super) async fn all(
             if entry.fence == REMOVAL_FENCE {
                 continue;
             }
-            let manifest = match read.get(&point) {
+            let manifest = match read.get(&entry.id) {
                 Some(manifest) => Some(*manifest),
                 // The record is damaged on this node. Another node has a copy.
                 None => store.get_named(Space::Root, &entry).await.and_then(|r| manifest(&r)),
             };
-            found.extend(manifest.map(|manifest| (point, manifest)));
+            if let Some(manifest) = manifest {
+                found.insert((point, entry.fence), manifest);
+                own.insert(entry.id, manifest);
+            }
         }
     }
     for node in layout.nodes.iter().filter(|node| node.name != name) {
@@ -69,21 +72,17 @@ pub(super) async fn all(
             after = last.clone();
             for (key, fence) in names {
                 let Some(point) = point(&key) else { continue };
-                if fence == REMOVAL_FENCE || found.contains_key(&point) {
-                    continue;
-                }
-                if let Some(manifest) = read.get(&point) {
-                    found.insert(point, *manifest);
+                if fence == REMOVAL_FENCE || found.contains_key(&(point, fence)) {
                     continue;
                 }
                 let named = session.list_named(Space::Root, key).await.map_err(failed)?;
                 let manifests = named.iter().filter_map(|named| manifest(&named.record));
-                found.extend(manifests.map(|manifest| (point, manifest)));
+                found.extend(manifests.map(|manifest| ((point, fence), manifest)));
             }
         }
     }
-    read.clone_from(&found);
-    Ok(found)
+    *read = own;
+    Ok(found.into_iter().map(|((point, _), manifest)| (point, manifest)).collect())
 }
 
 fn point(key: &[u8]) -> Option<PointId> {

@@ -13,7 +13,7 @@ use async_trait::async_trait;
 use outrider_format::entry::{Name, Provenance};
 use outrider_process::runtime::tasks::TaskGroup;
 use outrider_proto::ids::{
-    DomainId, FabricId, KeyEpoch, LayoutEpoch, LeaseEpoch, NodeIncarnation, PgId, VmGuid,
+    DomainId, FabricId, KeyEpoch, LayoutEpoch, LeaseEpoch, NodeIncarnation, PgId, PointId, VmGuid,
     VmIncarnation, WriterId,
 };
 use outrider_proto::layout::StorageNode;
@@ -471,4 +471,34 @@ async fn a_full_store_gets_back_to_work() {
     }
     world.commit(0).await.expect("committed");
     world.check().await;
+}
+
+#[tokio::test]
+async fn a_root_record_that_a_later_attempt_replaces_protects_its_new_tree() {
+    let mut world = World::new(IndexKind::Memory, u64::MAX / 2, 3000);
+    world.begin(None);
+    world.back_up(0, 0).await.expect("sent");
+    world.commit(0).await.expect("committed");
+    for _ in 0..3 {
+        world.collect().await;
+    }
+    // The catalogue lacks the point, so only the root record protects it.
+    let key = world.points.remove(0).id.to_bytes().to_vec();
+    let store = Arc::clone(world.store());
+    let entry = store.find_named(Space::Root, &key).expect("asked").expect("an entry");
+    let first = store.get_named(Space::Root, &entry).await.expect("a record");
+    let chunk = world.send(world.chunk(1)).await.expect("sent");
+    let links = Links::Manifest(vec![Link { level: 0, id: chunk }]);
+    let manifest = world.send(page(&links)).await.expect("sent");
+    let root = Root { manifest, ..Root::decode(first.clear()).expect("a root record") };
+    let name = Name { space: Space::Root as u8, key, fence: 2 };
+    store
+        .put_named(name, world.provenance(), root.seal(&sealer()).expect("sealed"))
+        .await
+        .expect("stored");
+    for _ in 0..3 {
+        world.collect().await;
+    }
+    assert!(store.contains(&chunk).expect("asked"));
+    assert!(!store.contains(&world.chunk(0).id()).expect("asked"), "the first tree is garbage");
 }

@@ -15,7 +15,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use outrider_process::runtime::tasks::TaskGroup;
-use outrider_proto::frame::Space;
 use outrider_proto::ids::{ChunkId, PointId};
 use outrider_proto::layout::Layout;
 use tokio::sync::{mpsc, watch};
@@ -114,7 +113,7 @@ impl EarlyChecks {
     async fn without_roots(&self, points: Catalogue) -> Catalogue {
         let mut rootless = Catalogue::new();
         for (point, manifest) in points {
-            if !matches!(self.store.find_named(Space::Root, &point.to_bytes()), Ok(Some(_))) {
+            if self.store.lacks_root(point, manifest).await.unwrap_or(true) {
                 rootless.insert(point, manifest);
             }
             tokio::task::consume_budget().await;

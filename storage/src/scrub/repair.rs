@@ -190,7 +190,7 @@ impl Repairer {
         revision: u64,
     ) -> Result<Duration, StoreError> {
         let losses = self.store.losses();
-        let lost = losses.of(LossState::Lost);
+        let (lost, forgettable) = (losses.of(LossState::Lost), losses.forgettable());
         let catalogued = losses.rootless().is_some();
         let (lost_roots, knows_all_points) = (losses.lost_roots(), losses.knows_all_points());
         let began = Instant::now();
@@ -202,7 +202,8 @@ impl Repairer {
         let is_complete = trace.complete && knows_all_points && lost_roots == losses.lost_roots();
         if is_complete && !*self.incomplete.borrow() {
             // These records belonged only to points that have been removed.
-            losses.forget(lost.difference(&trace.met).copied());
+            losses
+                .forget(lost.difference(&trace.met).filter(|id| forgettable.contains(id)).copied());
         }
         let doubted = trace.above.iter().chain(&trace.met).copied().collect();
         let damage = DamageReport {

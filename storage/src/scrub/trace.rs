@@ -140,7 +140,7 @@ impl<'a> LossTrace<'a> {
         }
         for (point, manifest) in self.losses.rootless().unwrap_or_default() {
             // Its root record or its removal record may have arrived since.
-            if self.store.find_named(Space::Root, &point.to_bytes())?.is_none() {
+            if self.store.lacks_root(point, manifest).await? {
                 let missing = self.tree(manifest).await?;
                 points.extend((missing > 0).then_some((point, missing)));
             }

@@ -8,8 +8,10 @@ use outrider_format::scan::decode_entry;
 use outrider_format::segment;
 use outrider_process::runtime::blocking;
 use outrider_proto::frame::Space;
-use outrider_proto::ids::ChunkId;
+use outrider_proto::ids::{ChunkId, PointId};
 use outrider_proto::record::Record;
+use outrider_proto::removal::REMOVAL_FENCE;
+use outrider_proto::root::Root;
 
 use super::Store;
 use super::committer::{Command, FoundBy};
@@ -93,6 +95,22 @@ impl Store {
                 }
             }
         }
+    }
+
+    /// Whether a point has neither a removal record here nor a root record with this manifest. That of an
+    /// earlier attempt of its backup names another tree.
+    pub(crate) async fn lacks_root(
+        &self,
+        point: PointId,
+        manifest: ChunkId,
+    ) -> Result<bool, StoreError> {
+        let Some(entry) = self.find_named(Space::Root, &point.to_bytes())? else { return Ok(true) };
+        if entry.fence == REMOVAL_FENCE {
+            return Ok(false);
+        }
+        let record = self.get_named(Space::Root, &entry).await;
+        let root = record.and_then(|record| Root::decode(record.clear()).ok());
+        Ok(root.is_none_or(|root| root.manifest != manifest))
     }
 
     pub(super) async fn read(

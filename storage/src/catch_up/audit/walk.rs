@@ -95,7 +95,7 @@ impl AuditWalk<'_> {
         let (mut manifests, mut after) = (Vec::new(), Vec::new());
         // First, so that a root record that arrives meanwhile is not missed.
         for (point, manifest) in store.losses().rootless().unwrap_or_default() {
-            if is_needed(&point) && store.find_named(Space::Root, &point.to_bytes())?.is_none() {
+            if is_needed(&point) && store.lacks_root(point, manifest).await? {
                 manifests.push(manifest);
             }
         }
