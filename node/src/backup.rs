@@ -65,6 +65,7 @@ use outrider_proto::rpc::{self, DutyState};
 use tokio::time::Instant;
 
 use self::cleanup::OnMissingCheckpoint;
+use crate::coordinator_client::CoordinatorError;
 use crate::job::{JobContext, JobError, JobOutcome};
 use crate::pipeline::JobCounters;
 use crate::pipeline::journal::{Journal, JournalledCheckpoint};
@@ -182,6 +183,12 @@ async fn steps(
     let mut lost = 0;
     loop {
         let known = ask(context, message).await?;
+        if known.current_lease_epoch == 0 {
+            // A leader that does not know the job cannot tell whether it has committed. Another backup under its
+            // id would replace the root record of that point.
+            let reason = "the job has ended, or this leader does not know it".to_owned();
+            return Err(CoordinatorError::Superseded { reason }.into());
+        }
         let journal = Journal::read(&*context.store, &context.sealer, context.lease.job()).await?;
         if !known.committed_point_id.is_empty() {
             context.phase("finishing the hand-over");

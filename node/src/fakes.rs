@@ -254,6 +254,8 @@ pub struct CoordinatorState {
     pub incarnation: u64,
     /// The epoch of the valid lease; 0 accepts any.
     pub lease_epoch: u64,
+    /// Whether questions reach a leader that does not know the job.
+    pub has_forgotten_job: bool,
     /// PGs whose receipts the next commits lack.
     pub lacking: VecDeque<Vec<u32>>,
     /// Calls, by name, that take effect and then return "unavailable".
@@ -388,7 +390,7 @@ impl Coordinator for MemoryCoordinator {
             binding: d.binding.clone(),
             duties: d.duties.iter().filter(|k| k.state() != DutyState::Done).cloned().collect(),
             incarnation: d.incarnation,
-            current_lease_epoch: d.lease_epoch,
+            current_lease_epoch: if d.has_forgotten_job { 0 } else { d.lease_epoch.max(1) },
             reservations: Vec::new(),
         })
     }

@@ -302,6 +302,27 @@ async fn a_backup_that_a_migration_interrupts_continues_from_what_is_stored_and_
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_leader_that_does_not_know_a_committed_job_does_not_make_it_run_again() {
+    if qemu_is_missing() {
+        return;
+    }
+    let world = World::new();
+    let host = world.host("h1");
+    let agent = host.agent().await;
+    let vm = world.start(&host, &agent, &world.image(MIB)).await;
+    let (job, commit) = world.backed_up(&agent, 1).await;
+    let point = commit.point_id.parse().expect("an id");
+    world.coordinator.with(|d| {
+        d.commits.clear();
+        d.has_forgotten_job = true;
+    });
+    world.attempt(&agent, job, point, 2).task.await.expect("no panic");
+    assert!(world.coordinator.with(|d| d.commits.is_empty()));
+    assert_eq!(agent.reference_points(world.guid).await.expect("listed").len(), 1);
+    vm.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_panic_is_reported_as_a_failed_attempt() {
     if qemu_is_missing() {
         return;
