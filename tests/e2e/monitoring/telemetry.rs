@@ -10,7 +10,7 @@ use opentelemetry_proto::tonic::metrics::v1::number_data_point::Value;
 use opentelemetry_proto::tonic::trace::v1::Span;
 use outrider_lab::{GateSpec, MigrationKind, WaitFor};
 use outrider_proto::rpc::BackupKind;
-use outrider_tests::binary::outrider;
+use outrider_tests::binary::{Program, outrider};
 use outrider_tests::fabric::{MIB, free_address};
 use outrider_tests::http::get;
 use outrider_tests::otlp::{Exported, OtlpReceiver};
@@ -64,22 +64,28 @@ async fn one_trace_follows_a_job_across_a_migration_and_its_logs_name_it() {
     // A process exports its metrics once more when it stops.
     let scraped = get(fabric.coordinators[0].observability().await, "/metrics");
     fabric.coordinators[0].stop().await;
-    let metrics = receiver.received().metrics;
     let last = |name: &str| {
-        metrics.iter().rfind(|m| m.item.name == name).and_then(|m| m.item.data.clone())
+        let metrics = receiver.received().metrics;
+        metrics.into_iter().rfind(|m| m.item.name == name).and_then(|m| m.item.data)
     };
-    for line in scraped.lines().filter_map(|line| line.strip_prefix("# TYPE ")) {
-        let (name, kind) = line.split_once(' ').expect("a name and a type");
-        match (kind, last(name.trim_end_matches("_total"))) {
-            ("counter", Some(Data::Sum(sum))) => assert!(sum.is_monotonic, "{name}"),
-            ("gauge", Some(Data::Gauge(_))) => {}
-            (_, other) => panic!("{line} is exported as {other:?}"),
-        }
-    }
     let Some(Data::Sum(migrations)) = last("outrider_coordinator_migrations") else {
         panic!("no counter")
     };
     assert_eq!(migrations.data_points[0].value, Some(Value::AsDouble(1.0)));
+
+    // By then it may have resigned, and withdrawn the gauges that only a leader has.
+    let runner = vec!["env".into(), "OTEL_METRIC_EXPORT_INTERVAL=1000".into()];
+    fabric.coordinators[0].start_as(Program::native().behind(runner));
+    for line in scraped.lines().filter_map(|line| line.strip_prefix("# TYPE ")) {
+        let (name, kind) = line.split_once(' ').expect("a name and a type");
+        let exported =
+            async || last(name.trim_end_matches("_total")).ok_or_else(|| name.to_owned());
+        match (kind, eventually("the metric is exported", exported).await) {
+            ("counter", Data::Sum(sum)) => assert!(sum.is_monotonic, "{name}"),
+            ("gauge", Data::Gauge(_)) => {}
+            (_, other) => panic!("{line} is exported as {other:?}"),
+        }
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

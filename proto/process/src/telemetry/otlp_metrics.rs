@@ -41,6 +41,7 @@ pub(super) fn export(metrics: &Arc<Metrics>, role: &str, name: &str, tasks: &Tas
             register_new_families(&meter, &metrics, &mut registered);
             let _ = tokio::time::timeout(DISCOVERY_INTERVAL, stop.cancelled()).await;
         }
+        register_new_families(&meter, &metrics, &mut registered);
         // An unreachable receiver must not delay the shutdown.
         let flushed = tokio::task::spawn_blocking(move || provider.shutdown());
         let _ = tokio::time::timeout(super::FLUSH_TIMEOUT, flushed).await;
