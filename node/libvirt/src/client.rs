@@ -8,8 +8,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use outrider_proto::ids::VmGuid;
+use outrider_qemu::wire::{Command, Message};
 use parking_lot::Mutex;
-use serde_json::{Value, json};
+use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 
 use crate::error::LibvirtError;
@@ -304,21 +305,17 @@ impl Client {
     }
 
     /// Executes a command in the domain's QEMU monitor, for what libvirt's API lacks.
-    pub(crate) async fn qmp(
+    pub(crate) async fn qmp<R: DeserializeOwned>(
         &self,
         vm: VmGuid,
-        command: &'static str,
-        arguments: Value,
-    ) -> Result<Value, LibvirtError> {
-        let request = json!({ "execute": command, "arguments": arguments }).to_string();
+        command: Command<R>,
+    ) -> Result<R, LibvirtError> {
+        let (request, command) = (command.passthrough(), command.name);
         let procedure = Procedure { program: QEMU_PROGRAM, number: 1 };
         let arguments = |a: XdrWriter| a.string(&request).u32(0);
         let reply = self.query("query the QEMU of", procedure, vm, arguments, XdrReader::string);
-        let mut reply: Value = serde_json::from_str(&reply.await?).unwrap_or_default();
-        reply.get_mut("return").map(Value::take).ok_or_else(|| {
-            let reason = reply["error"]["desc"].as_str().unwrap_or("no reply").to_owned();
-            LibvirtError::Monitor { vm, command, reason }
-        })
+        let reply = Message::parse(reply.await?).and_then(Message::reply);
+        reply.map_err(|error| LibvirtError::Monitor { vm, command, reason: error.to_string() })
     }
 
     async fn command(

@@ -13,7 +13,6 @@ use std::time::Duration;
 use outrider_hypervisor::lease::Lease;
 use outrider_hypervisor::{BootCheck, BootEvidence, BootReport, HypervisorError};
 use outrider_proto::ids::VmGuid;
-use serde_json::json;
 use tokio::time::Instant;
 
 use crate::Qemu;
@@ -22,6 +21,7 @@ use crate::boot::port::PortProbe;
 use crate::boot::screen::SettleDetector;
 use crate::error::QemuError;
 use crate::inventory::machine::Machine;
+use crate::monitor::commands;
 use crate::monitor::guest_agent::GuestAgent;
 use crate::restore::process;
 
@@ -55,11 +55,8 @@ impl ConsoleCursor {
                 read_console_file(path, self.offset).unwrap_or_default()
             }
             SerialConsole::Ring { chardev } => {
-                let arguments = json!({ "device": chardev, "size": 65536, "format": "utf8" });
-                let read = machine.qmp.execute("ringbuf-read", arguments).await;
-                read.ok()
-                    .and_then(|r| r.as_str().map(|s| s.as_bytes().to_vec()))
-                    .unwrap_or_default()
+                let read = machine.qmp.execute(commands::ringbuf_read(chardev, 65536)).await;
+                read.unwrap_or_default().into_bytes()
             }
         };
         self.offset += read.len() as u64;
@@ -214,7 +211,7 @@ impl Qemu {
 
 async fn ping(socket: &Path, timeout: Duration) -> Result<(), String> {
     let mut agent = GuestAgent::connect(socket, timeout).await?;
-    agent.execute("guest-ping", timeout).await.map(drop)
+    agent.execute(commands::guest_ping(), timeout).await.map(drop)
 }
 
 /// The signs that were checked without success, and those that could not be checked.

@@ -34,7 +34,6 @@ use outrider_hypervisor::lease::Lease;
 use outrider_hypervisor::{Checkpoint, HypervisorError};
 use outrider_proto::ids::CheckpointId;
 use parking_lot::Mutex;
-use serde_json::Value;
 
 use crate::MIN_VERSION;
 use crate::checkpoint::exports::export_ids;
@@ -43,6 +42,7 @@ use crate::error::QemuError;
 use crate::image::nbd_disk::ExportInfo;
 use crate::inventory::machine::Machine;
 use crate::monitor::blocks::BlockDisk;
+use crate::monitor::commands;
 use crate::monitor::qmp::QmpError;
 use crate::names::{self, BitmapNames, NodeRole};
 
@@ -110,9 +110,8 @@ impl OpenCheckpoint {
 impl Checkpoints {
     /// Outrider's complete checkpoints: exported, and inserted between guest and disk.
     pub(crate) async fn list(&self, machine: &Machine) -> Result<Vec<OpenCheckpoint>, QmpError> {
-        let exports = machine.qmp.execute("query-block-exports", Value::Null).await?;
-        let ids: Vec<_> =
-            export_ids(&exports).into_iter().filter_map(|id| names::parse_export(&id)).collect();
+        let exports = export_ids(&machine.qmp).await?;
+        let ids: Vec<_> = exports.iter().filter_map(|id| names::parse_export(id)).collect();
         if ids.is_empty() {
             return Ok(Vec::new());
         }
@@ -190,12 +189,9 @@ impl Checkpoints {
             });
         }
         let jobs =
-            machine.qmp.execute("query-block-jobs", Value::Null).await.map_err(QemuError::from)?;
-        if let Some(job) = jobs.as_array().and_then(|j| j.first()) {
-            let (kind, id) = (
-                job["type"].as_str().unwrap_or("block"),
-                job["device"].as_str().unwrap_or_default(),
-            );
+            machine.qmp.execute(commands::query_block_jobs()).await.map_err(QemuError::from)?;
+        if let Some(job) = jobs.first() {
+            let (kind, id) = (job.r#type.as_deref().unwrap_or("block"), &job.device);
             return Err(busy(&format!(
                 "a {kind} job of another program, {id:?}, works on its disks"
             ))

@@ -310,7 +310,7 @@ fn replace_path(text: &str, old: &str, new: &str) -> String {
     let json = text.trim_start().starts_with('{');
     let (old, new) = if json {
         let inner = |s: &str| {
-            let quoted = serde_json::Value::from(s).to_string();
+            let quoted = crate::monitor::wire::to_json(s);
             quoted[1..quoted.len() - 1].to_owned()
         };
         (inner(old), inner(new))

@@ -47,8 +47,9 @@ pub use error::QemuError;
 pub use gateway::Gateway;
 pub use inventory::chain::{identify_image, modified_ns};
 pub use inventory::mounts::volumes;
-pub use monitor::blocks::{BITMAP_GRANULARITY, DirtyBitmap, bitmap_granularity, bitmaps, disk_id};
+pub use monitor::blocks::{DirtyBitmap, bitmap_granularity, disk_id};
 pub use monitor::qmp::{QmpError, Version};
+pub use monitor::{commands, replies, wire};
 pub use names::{BitmapNames, OwnBitmap};
 
 use outrider_hypervisor::config::QemuConfig;

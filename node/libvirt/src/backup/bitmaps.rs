@@ -12,11 +12,11 @@ use outrider_export::nbd::{DIRTY, NbdClient};
 use outrider_hypervisor::{HypervisorError, ReferencePoint};
 use outrider_proto::ids::{CheckpointId, VmGuid};
 use outrider_qemu::OwnBitmap;
+use outrider_qemu::commands::{self, BitmapRef, ExportMetadata};
 use outrider_qemu::image::nbd_disk::extents;
 use outrider_qemu::image::overlay::qemu_img;
 use outrider_qemu::image::reader::serve_shared;
-use outrider_qemu::{BITMAP_GRANULARITY, DirtyBitmap, bitmap_granularity};
-use serde_json::{Value, json};
+use outrider_qemu::{DirtyBitmap, bitmap_granularity};
 
 use super::chain::{Chain, Layer};
 use super::checkpoint::OpenCheckpoint;
@@ -50,8 +50,8 @@ impl Host {
             _ if top.has_internal_snapshots() => Ok(()),
             (Some(node), protection) => {
                 let persistent = top.stores_bitmaps() && protection.is_none();
-                let bitmap = json!({ "node": node, "name": name, "granularity": granularity, "persistent": persistent });
-                self.client.qmp(vm, "block-dirty-bitmap-add", bitmap).await.map(drop)
+                let add = commands::bitmap_add(node, &name, granularity, persistent);
+                self.client.qmp(vm, add).await.map(drop)
             }
             _ if !top.stores_bitmaps() => Ok(()),
             (None, Some(protection)) => return Some(protection.to_string()),
@@ -92,8 +92,7 @@ impl Host {
                     Err(HypervisorError::BitmapKept { bitmap, image, reason, is_protected })
                 };
                 let removed = if let Some(node) = &top.node {
-                    let bitmap = json!({ "node": node, "name": name });
-                    self.client.qmp(vm, "block-dirty-bitmap-remove", bitmap).await.map(drop)
+                    self.client.qmp(vm, commands::bitmap_remove(node, name)).await.map(drop)
                 } else if let Some(why) =
                     self.image_users().await?.write_protection(vm, &top.path).await
                 {
@@ -193,22 +192,12 @@ impl Host {
         }
         let mut changed = match (&chain.top.node, &holder.node) {
             (Some(top), Some(holder)) => {
-                // QEMU exports only bitmaps that do not record.
                 let copy = self.bitmaps.changes(since);
-                let actions = json!({ "actions": [
-                    { "type": "block-dirty-bitmap-add",
-                      "data": { "node": top, "name": copy, "granularity": BITMAP_GRANULARITY, "disabled": true } },
-                    { "type": "block-dirty-bitmap-merge",
-                      "data": { "node": top, "target": copy, "bitmaps": [{ "node": holder, "name": name }] } },
-                ] });
-                self.client.qmp(open.vm, "transaction", actions).await?;
+                let original = BitmapRef::External { node: holder, name: &name };
+                self.client.qmp(open.vm, commands::bitmap_copy(original, top, &copy)).await?;
                 let changed =
                     self.read_extents(open, &chain.top, ExtentQuery::Dirty(copy.clone())).await;
-                let removed = self.client.qmp(
-                    open.vm,
-                    "block-dirty-bitmap-remove",
-                    json!({ "node": top, "name": copy }),
-                );
+                let removed = self.client.qmp(open.vm, commands::bitmap_remove(top, &copy));
                 if let Err(error) = removed.await {
                     tracing::warn!(vm = %open.vm, %error, "a copy of a bitmap stays until the checkpoint ends");
                 }
@@ -250,16 +239,15 @@ impl Host {
             return read.await.map_err(failed);
         };
         let id = format!("outrider-{}", uuid::Uuid::new_v4().simple());
-        let mut export =
-            json!({ "type": "nbd", "id": id, "name": id, "node-name": node, "writable": false });
-        match &query {
-            ExtentQuery::Dirty(bitmap) => export["bitmaps"] = json!([bitmap]),
-            ExtentQuery::Overlays(_) => export["allocation-depth"] = Value::Bool(true),
-        }
-        self.client.qmp(open.vm, "block-export-add", export).await?;
+        let metadata = match &query {
+            ExtentQuery::Dirty(bitmap) => ExportMetadata::Bitmaps([BitmapRef::Local(bitmap)]),
+            ExtentQuery::Overlays(_) => ExportMetadata::AllocationDepth(true),
+        };
+        let export = commands::block_export_add(&id, &id, node, Some(metadata));
+        self.client.qmp(open.vm, export).await?;
         let (socket, name) = (job.socket.clone(), id.clone());
         let read = blocking(move || query.run(&socket, &name)).await;
-        self.client.qmp(open.vm, "block-export-del", json!({ "id": id, "mode": "hard" })).await?;
+        self.client.qmp(open.vm, commands::block_export_del(&id)).await?;
         read.map_err(failed)
     }
 }

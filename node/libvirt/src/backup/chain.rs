@@ -4,10 +4,10 @@
 use std::path::Path;
 
 use outrider_hypervisor::history::{ImageFile, ImageHistory};
-use outrider_qemu::image::overlay::qemu_img;
+use outrider_qemu::image::overlay::backing_chain;
+use outrider_qemu::replies::{BlockNode, ImageInfo};
 use outrider_qemu::{BitmapNames, OwnBitmap};
-use outrider_qemu::{DirtyBitmap, identify_image};
-use serde_json::{Value, json};
+use outrider_qemu::{DirtyBitmap, commands, identify_image};
 
 use crate::domain::{Disk, Domain, Image};
 use crate::error::LibvirtError;
@@ -30,8 +30,7 @@ pub(crate) struct Layer {
     /// Its block node; `None` while the domain is off.
     pub(crate) node: Option<String>,
     pub(crate) bitmaps: Vec<DirtyBitmap>,
-    /// QEMU's `ImageInfo`.
-    info: Value,
+    info: ImageInfo,
 }
 
 impl Chain {
@@ -74,55 +73,49 @@ impl Chain {
 impl Layer {
     /// The size that the guest sees, in bytes.
     pub(crate) fn size(&self) -> u64 {
-        self.info["virtual-size"].as_u64().unwrap_or(0)
+        self.info.virtual_size
     }
 
     pub(crate) fn cluster_size(&self) -> Option<u32> {
-        self.info["cluster-size"].as_u64().and_then(|size| size.try_into().ok())
+        self.info.cluster_bytes()
     }
 
     pub(crate) fn stores_bitmaps(&self) -> bool {
-        self.format == "qcow2" && self.info["format-specific"]["data"]["compat"] != "0.10"
+        self.info.stores_bitmaps(&self.format)
     }
 
     pub(crate) fn has_internal_snapshots(&self) -> bool {
-        self.info["snapshots"].as_array().is_some_and(|all| !all.is_empty())
+        !self.info.snapshots.is_empty()
     }
 
     /// From `query-named-block-nodes`. Newer libvirt has no format node for a raw image.
-    fn of_node(image: &Image, nodes: &Value) -> Option<Self> {
+    fn of_node(image: &Image, nodes: &[BlockNode]) -> Option<Self> {
         let index = image.index?;
         let names = ["format", "storage"].map(|kind| format!("libvirt-{index}-{kind}"));
-        let find =
-            |name: &String| nodes.as_array()?.iter().find(|node| node["node-name"] == **name);
-        let (name, node) = names.iter().find_map(|name| Some((name, find(name)?)))?;
+        let node = names.iter().find_map(|name| nodes.iter().find(|n| n.node_name == *name))?;
         Some(Self {
             path: image.path.clone(),
             format: image.format.clone(),
-            node: Some(name.clone()),
-            bitmaps: outrider_qemu::bitmaps(node),
-            info: node["image"].clone(),
+            node: Some(node.node_name.clone()),
+            bitmaps: node.bitmaps(),
+            info: node.image.clone(),
         })
     }
 
     /// From `qemu-img info`.
-    fn of_file(info: Value) -> Self {
-        let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-        let stored = info["format-specific"]["data"]["bitmaps"].as_array().into_iter().flatten();
-        let bitmaps = stored.map(|bitmap| {
-            let has = |flag: &str| {
-                bitmap["flags"].as_array().is_some_and(|all| all.iter().any(|f| f == flag))
-            };
+    fn of_file(info: ImageInfo) -> Self {
+        let bitmaps = info.format_specific.data.bitmaps.iter().map(|bitmap| {
+            let has = |flag: &str| bitmap.flags.iter().any(|f| f == flag);
             DirtyBitmap {
-                name: text(&bitmap["name"]),
+                name: bitmap.name.clone(),
                 recording: has("auto"),
                 inconsistent: has("in-use"),
                 persistent: true,
             }
         });
         Self {
-            path: text(&info["filename"]),
-            format: text(&info["format"]),
+            path: info.filename.clone(),
+            format: info.format.clone(),
             node: None,
             bitmaps: bitmaps.collect(),
             info,
@@ -140,8 +133,7 @@ impl Host {
             }
             return Ok(chains);
         }
-        let nodes =
-            self.client.qmp(domain.vm, "query-named-block-nodes", json!({ "flat": true })).await?;
+        let nodes = self.client.qmp(domain.vm, commands::query_named_block_nodes()).await?;
         let chain = |disk: &Disk| {
             let backing = disk.backing.iter().map(|image| Layer::of_node(image, &nodes));
             let (top, backing) =
@@ -156,15 +148,9 @@ impl Host {
 
 /// The images that a disk's own files name, top first. Takes no lock.
 pub(crate) async fn layers_in_files(top: &Image) -> Result<Vec<Layer>, LibvirtError> {
-    let arguments =
-        ["info", "-U", "--backing-chain", "--output=json", "-f", &top.format, &top.path];
-    let output = qemu_img(arguments).await;
-    let infos = output.and_then(|json| Ok(serde_json::from_slice::<Vec<Value>>(&json)?));
-    Ok(infos
-        .map_err(LibvirtError::file("inspect", &top.path))?
-        .into_iter()
-        .map(Layer::of_file)
-        .collect())
+    let infos = backing_chain(Path::new(&top.path), &top.format).await;
+    let infos = infos.map_err(LibvirtError::file("inspect", &top.path))?;
+    Ok(infos.into_iter().map(Layer::of_file).collect())
 }
 
 async fn chain_at_rest(domain: &Domain, disk: &Disk) -> Result<Chain, LibvirtError> {

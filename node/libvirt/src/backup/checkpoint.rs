@@ -15,9 +15,9 @@ use outrider_hypervisor::lease::Lease;
 use outrider_hypervisor::{Checkpoint, HypervisorError};
 use outrider_proto::ids::{CheckpointId, VmGuid};
 use outrider_qemu::OwnBitmap;
+use outrider_qemu::commands;
 use outrider_qemu::image::nbd_disk::ReadLimits;
 use parking_lot::Mutex;
-use serde_json::json;
 use tokio::time::Instant;
 
 use super::chain::Chain;
@@ -35,7 +35,7 @@ const ABORT_TIMEOUT: Duration = Duration::from_secs(60);
 /// Pause after an administrator has aborted a job, so that the next command finds the domain free.
 const PAUSE_AFTER_ABORT: Duration = Duration::from_secs(15);
 /// The first major version of QEMU whose NBD server works with I/O threads.
-const QEMU_WITH_IOTHREADS: u64 = 9;
+const QEMU_WITH_IOTHREADS: u32 = 9;
 
 /// The open checkpoints of this host; a domain has at most one.
 #[derive(Default)]
@@ -159,8 +159,8 @@ impl Host {
             });
         }
         if domain.uses_iothreads && domain.run_id.is_some() {
-            let version = self.client.qmp(domain.vm, "query-version", json!({})).await?;
-            if version["qemu"]["major"].as_u64() < Some(QEMU_WITH_IOTHREADS) {
+            let version = self.client.qmp(domain.vm, commands::query_version()).await?;
+            if version.qemu.major < Some(QEMU_WITH_IOTHREADS) {
                 return Err(LibvirtError::IoThreads { name });
             }
         }
@@ -253,17 +253,15 @@ impl Host {
     /// outlives its job for a moment, and then shows the guest's later writes.
     pub(crate) async fn is_intact(&self, open: &Arc<OpenCheckpoint>) -> Result<bool, LibvirtError> {
         let intact = if open.job.is_some() {
-            match self.client.qmp(open.vm, "query-block-jobs", json!({})).await {
+            match self.client.qmp(open.vm, commands::query_block_jobs()).await {
                 Ok(jobs) => open.chains.iter().all(|chain| {
                     let name = format!(
                         "backup-{}-{}",
                         chain.disk.target,
                         chain.top.node.as_deref().unwrap_or_default()
                     );
-                    let mut jobs = jobs.as_array().into_iter().flatten();
-                    jobs.any(|job| {
-                        job["device"] == name
-                            && matches!(job["status"].as_str(), Some("running" | "paused"))
+                    jobs.iter().any(|job| {
+                        job.device == name && matches!(job.status.as_str(), "running" | "paused")
                     })
                 }),
                 Err(error) if matches!(error.code(), Some(NO_DOMAIN | OPERATION_INVALID)) => {
@@ -323,14 +321,10 @@ impl Host {
     /// The folder that libvirt keeps for a running domain: its QEMU may create files there, also under
     /// AppArmor and SELinux.
     pub(crate) async fn private_dir(&self, vm: VmGuid) -> Result<PathBuf, LibvirtError> {
-        let command = "query-chardev";
-        let devices = self.client.qmp(vm, command, json!({})).await?;
-        let monitor = devices
-            .as_array()
-            .into_iter()
-            .flatten()
-            .find(|device| device["label"] == "charmonitor");
-        let address = monitor.and_then(|monitor| monitor["filename"].as_str()?.split_once("unix:"));
+        let query = commands::query_chardev();
+        let (command, devices) = (query.name, self.client.qmp(vm, query).await?);
+        let monitor = devices.iter().find(|device| device.label == "charmonitor");
+        let address = monitor.and_then(|monitor| monitor.filename.split_once("unix:"));
         let folder = address.and_then(|(_, path)| path.rsplit_once("/monitor.sock"));
         let unknown = || LibvirtError::Monitor {
             vm,

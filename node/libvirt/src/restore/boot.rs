@@ -9,8 +9,8 @@ use outrider_hypervisor::{
     BackendError, BootCheck, BootEvidence, BootReport, BootTest, HypervisorError,
 };
 use outrider_proto::ids::VmGuid;
+use outrider_qemu::commands;
 use outrider_qemu::{ConsoleTranscript, Screenshot, SettleDetector, read_console_file};
-use serde_json::json;
 use tokio::time::Instant;
 
 use crate::client::{Client, DomainState};
@@ -173,10 +173,7 @@ impl Host {
     /// `None` if the domain has no screen. libvirt's own call does not let the format be chosen.
     async fn screenshot(&self, vm: VmGuid, format: &str) -> Option<Vec<u8>> {
         let file = self.private_dir(vm).await.ok()?.join("outrider-screen");
-        self.client
-            .qmp(vm, "screendump", json!({ "filename": file, "format": format }))
-            .await
-            .ok()?;
+        self.client.qmp(vm, commands::screendump(file.to_str()?, format)).await.ok()?;
         let picture = tokio::fs::read(&file).await.ok();
         // libvirt removes the folder when the domain stops.
         let _ = tokio::fs::remove_file(&file).await;

@@ -16,9 +16,9 @@ use outrider_hypervisor::{
 };
 use outrider_proto::ids::VmGuid;
 use outrider_proto::manifest::DiskManifest;
+use outrider_qemu::commands;
 use outrider_qemu::image::hydration::ExportedImages;
 use outrider_qemu::image::stream::{StreamJob, StreamStatus};
-use serde_json::json;
 
 use crate::client::{DomainState, OPERATION_INVALID};
 use crate::domain::Disk;
@@ -156,25 +156,25 @@ impl Host {
         let attached =
             move || chain.iter().map(ImageHeader::read).find(|header| header.is_hydrating);
         let Some(header) = blocking(attached).await else {
-            client.qmp(vm, "human-monitor-command", job.flush()).await?;
+            client.qmp(vm, job.flush()).await?;
             *stage = DiskStage::Detached;
             return Ok(0);
         };
         let failed = |reason| LibvirtError::PullFailed { target: target.clone(), reason }.into();
-        match (job.status(&client.qmp(vm, "query-block-jobs", json!({})).await?), *stage) {
+        match (job.status(&client.qmp(vm, commands::query_block_jobs()).await?), *stage) {
             (StreamStatus::Absent, DiskStage::Copying) => {
-                client.qmp(vm, "block-stream", job.start()).await?;
+                client.qmp(vm, job.start()).await?;
                 return Ok(header.size);
             }
             (StreamStatus::Copying(bytes), _) => return Ok(bytes),
             (StreamStatus::Stopped(reason), _) => {
-                client.qmp(vm, "job-resume", job.id()).await?;
+                client.qmp(vm, commands::job_resume(job.id())).await?;
                 return Err(failed(reason));
             }
             (StreamStatus::Copied, _) => {
-                client.qmp(vm, "human-monitor-command", job.flush()).await?;
+                client.qmp(vm, job.flush()).await?;
                 images.confirm_flushed(Path::new(&disk.top.path)).await?;
-                client.qmp(vm, "job-cancel", job.id()).await?;
+                client.qmp(vm, commands::job_cancel(job.id())).await?;
                 *stage = DiskStage::Flushed;
             }
             (StreamStatus::Absent, DiskStage::Flushed) => {

@@ -81,9 +81,8 @@ pub(crate) fn consoles(argv: &[String], cwd: &Path) -> Vec<SerialConsole> {
 /// Parses `first,key=value,...` with doubled commas, or JSON. The value without a key belongs to
 /// `first`.
 fn options(text: &str, first: &str) -> HashMap<String, String> {
-    if let Ok(serde_json::Value::Object(object)) = serde_json::from_str(text) {
-        let plain = |v: serde_json::Value| v.as_str().map_or_else(|| v.to_string(), str::to_owned);
-        return object.into_iter().map(|(k, v)| (k, plain(v))).collect();
+    if let Some(members) = crate::definition::options::json_members(text) {
+        return members;
     }
     let doubled = text.replace(",,", "\0");
     let parts = doubled.split(',').map(|p| p.replace('\0', ","));

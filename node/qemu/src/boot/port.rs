@@ -8,11 +8,11 @@ use std::time::Duration;
 
 use outrider_hypervisor::BootEvidence;
 use outrider_proto::model::GuestPort;
-use serde_json::{Value, json};
 use tokio::net::TcpStream;
 use tokio::time::Instant;
 
 use crate::inventory::machine::Machine;
+use crate::monitor::commands::{self, Netdev, PortForward};
 use crate::monitor::qmp::QmpError;
 
 const NETDEV_ID: &str = "outrider-probe";
@@ -39,10 +39,9 @@ impl PortProbe {
             let Some(hub) = first_hub(&monitor(machine, "info network").await?) else {
                 return Ok(None);
             };
-            machine.qmp.execute("netdev_add", stack(guest)).await?;
-            let plug =
-                json!({ "type": "hubport", "id": HUB_PORT_ID, "hubid": hub, "netdev": NETDEV_ID });
-            machine.qmp.execute("netdev_add", plug).await?;
+            machine.qmp.execute(commands::netdev_add(NETDEV_ID, stack(guest))).await?;
+            let plug = Netdev::Hubport { hubid: hub, netdev: NETDEV_ID };
+            machine.qmp.execute(commands::netdev_add(HUB_PORT_ID, plug)).await?;
             Ok::<_, QmpError>(
                 sockets(&monitor(machine, "info usernet").await?, "HOST_FORWARD").next(),
             )
@@ -80,27 +79,29 @@ impl PortProbe {
 pub(crate) async fn unplug(machine: &Machine) {
     for id in [HUB_PORT_ID, NETDEV_ID] {
         // Fails if it is not there.
-        let _ = machine.qmp.execute("netdev_del", json!({ "id": id })).await;
+        let _ = machine.qmp.execute(commands::netdev_del(id)).await;
     }
 }
 
 async fn monitor(machine: &Machine, line: &str) -> Result<String, QmpError> {
-    let said =
-        machine.qmp.execute("human-monitor-command", json!({ "command-line": line })).await?;
-    Ok(said.as_str().unwrap_or_default().to_owned())
+    machine.qmp.execute(commands::human_monitor_command(line)).await
 }
 
 /// The stack takes its addresses from the guest's block of eight, which is inside of any usual subnet.
-fn stack(guest: GuestPort) -> Value {
+fn stack(guest: GuestPort) -> Netdev {
     let address = guest.address.unwrap_or(GUEST_ADDRESS);
     let near = |last: u32| Ipv4Addr::from_bits(address.to_bits() & !7 | last);
     let mut free = (1..7).map(near).filter(|other| *other != address);
-    json!({
-        "type": "user", "id": NETDEV_ID, "restrict": true, "ipv6": false, "ipv4": true,
-        "net": format!("{}/24", Ipv4Addr::from_bits(address.to_bits() & !0xff)),
-        "host": free.next(), "dns": free.next(), "dhcpstart": address,
-        "hostfwd": [{ "str": format!("tcp:127.0.0.1:0-{address}:{}", guest.port) }],
-    })
+    Netdev::User {
+        restrict: true,
+        ipv4: true,
+        ipv6: false,
+        net: format!("{}/24", Ipv4Addr::from_bits(address.to_bits() & !0xff)),
+        host: free.next(),
+        dns: free.next(),
+        dhcpstart: address,
+        hostfwd: [PortForward { str: format!("tcp:127.0.0.1:0-{address}:{}", guest.port) }],
+    }
 }
 
 /// The first hub of a disconnected adapter in the output of `info network`.

@@ -5,10 +5,10 @@ use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use crate::inventory::machine::Machine;
+use crate::monitor::commands;
 use crate::monitor::qmp::QmpError;
 
 /// Largest accepted picture, in bytes.
@@ -125,17 +125,13 @@ async fn draw(machine: &Machine, path: &Path, format: &str) -> Result<bool, QmpE
             return Ok(false);
         }
     };
-    let added =
-        machine.qmp.execute_with("add-fd", json!({ "opaque": "outrider-screen" }), file).await?;
-    let set = added["fdset-id"].as_u64().unwrap_or_default();
-    let arguments = json!({ "filename": format!("/dev/fdset/{set}"), "format": format });
-    let drawn = machine.qmp.execute("screendump", arguments).await;
-    if let Err(e) = machine.qmp.execute("remove-fd", json!({ "fdset-id": set })).await {
+    let set = machine.qmp.execute_with(commands::add_fd("outrider-screen"), file).await?;
+    let drawn = machine.qmp.execute(commands::screendump(&set.path(), format)).await;
+    if let Err(e) = machine.qmp.execute(commands::remove_fd(set.fdset_id)).await {
         tracing::debug!(vm = machine.name, error = %e, "cannot take a passed file descriptor back from QEMU");
     }
     match drawn {
-        Ok(Value::Null | Value::Object(_)) => Ok(true),
-        Ok(_) => Ok(false),
+        Ok(_) => Ok(true),
         Err(e) if e.is_refusal() => Ok(false),
         Err(e) => Err(e),
     }

@@ -10,7 +10,6 @@ use outrider_export::nbd::{self, NbdClient};
 use outrider_hypervisor::history::ImageHistory;
 use outrider_hypervisor::{HypervisorError, ReferencePoint};
 use outrider_proto::ids::CheckpointId;
-use serde_json::{Value, json};
 
 use crate::checkpoint::exports;
 use crate::checkpoint::{Checkpoints, OpenCheckpoint, OpenDisk};
@@ -18,7 +17,8 @@ use crate::error::QemuError;
 use crate::image::nbd_disk::extents;
 use crate::inventory::chain::{blocking, modified_ns};
 use crate::inventory::machine::Machine;
-use crate::monitor::blocks::{BITMAP_GRANULARITY, BlockDisk, bitmap_granularity};
+use crate::monitor::blocks::{BlockDisk, bitmap_granularity};
+use crate::monitor::commands::{self, BitmapRef, ExportMetadata};
 use crate::monitor::qmp::QmpError;
 use crate::names::{self, NodeRole, OwnBitmap};
 
@@ -32,11 +32,10 @@ impl Checkpoints {
         id: CheckpointId,
     ) -> Result<(), QemuError> {
         let blocks_reverts = machine.is_libvirt_domain && disk.has_internal_snapshots;
-        let bitmap = json!({
-            "node": disk.base, "name": self.bitmaps.since(id), "granularity": bitmap_granularity(disk.cluster),
-            "persistent": disk.persistent && !blocks_reverts,
-        });
-        match machine.qmp.execute("block-dirty-bitmap-add", bitmap).await {
+        let (name, granularity) = (self.bitmaps.since(id), bitmap_granularity(disk.cluster));
+        let persistent = disk.persistent && !blocks_reverts;
+        let add = commands::bitmap_add(&disk.base, &name, granularity, persistent);
+        match machine.qmp.execute(add).await {
             Ok(_) => Ok(()),
             Err(e) if e.is_refusal() => {
                 tracing::warn!(vm = machine.name, slot = disk.slot, error = %e, "no change tracking for this disk");
@@ -127,29 +126,21 @@ impl Checkpoints {
         }
         let _one = machine.graph.lock().await;
         let node = of.disk.base.as_str();
-        let copied = json!({ "actions": [
-            { "type": "block-dirty-bitmap-add",
-              "data": { "node": node, "name": copy, "granularity": BITMAP_GRANULARITY, "disabled": true } },
-            { "type": "block-dirty-bitmap-merge",
-              "data": { "node": node, "target": copy, "bitmaps": [{ "node": holder.node, "name": original }] } },
-        ] });
-        machine.qmp.execute("transaction", copied).await.map_err(QemuError::from)?;
-        let export = json!({
-            "node-name": names::node(NodeRole::Access, of.index, open.id), "bitmaps": [{ "node": node, "name": copy }],
-        });
+        let original = BitmapRef::External { node: &holder.node, name: &original };
+        let copied = machine.qmp.execute(commands::bitmap_copy(original, node, &copy)).await;
+        copied.map_err(QemuError::from)?;
+        let access = names::node(NodeRole::Access, of.index, open.id);
+        let bitmap = BitmapRef::External { node, name: &copy };
+        let export = (access.as_str(), ExportMetadata::Bitmaps([bitmap]));
         let context = format!("qemu:dirty-bitmap:{copy}");
         let is_dirty = |flags| flags & nbd::DIRTY != 0;
         let read = self.read_map(machine, open, of, export, context, is_dirty).await;
-        let removed = machine
-            .qmp
-            .execute("block-dirty-bitmap-remove", json!({ "node": node, "name": copy }))
-            .await;
-        if let Err(e) = removed {
+        if let Err(e) = machine.qmp.execute(commands::bitmap_remove(node, &copy)).await {
             tracing::warn!(vm = machine.name, error = %e, "cannot remove a temporary bitmap; the next checkpoint removes it");
         }
         let mut changed = read?;
         if overlays > 0 {
-            let export = json!({ "node-name": node, "allocation-depth": true });
+            let export = (node, ExportMetadata::AllocationDepth(true));
             let context = "qemu:allocation-depth".to_owned();
             // Depth 1 is the top image; 0 means that no image holds the range.
             let in_overlay = move |depth: u32| (1..=overlays).contains(&(depth as usize));
@@ -160,24 +151,20 @@ impl Checkpoints {
         Ok(changed)
     }
 
-    /// Adds a temporary export with these options, and reads the wanted extents of an NBD metadata
+    /// Adds a temporary export of a node, and reads the wanted extents of an NBD metadata
     /// context.
     async fn read_map(
         &self,
         machine: &Machine,
         open: &OpenCheckpoint,
         of: &OpenDisk,
-        mut export: Value,
+        (node, metadata): (&str, ExportMetadata<'_>),
         context: String,
         wanted: impl Fn(u32) -> bool + Send + 'static,
     ) -> Result<RangeSet, QemuError> {
         let name = format!("{}-changes", names::nbd_export(of.index, open.id));
         let id = format!("outrider-{name}");
-        export["type"] = json!("nbd");
-        export["id"] = json!(id);
-        export["name"] = json!(name);
-        export["writable"] = json!(false);
-        machine.qmp.execute("block-export-add", export).await?;
+        machine.qmp.execute(commands::block_export_add(&id, &name, node, Some(metadata))).await?;
         let socket = exports::socket(machine);
         let read = tokio::task::spawn_blocking(move || {
             let mut nbd = NbdClient::connect(&socket, &name, Some(&context))?;
@@ -186,7 +173,7 @@ impl Checkpoints {
             Ok::<_, std::io::Error>(changed)
         })
         .await;
-        machine.qmp.execute("block-export-del", json!({ "id": id, "mode": "hard" })).await?;
+        machine.qmp.execute(commands::block_export_del(&id)).await?;
         self.export_gone(machine, &id).await?;
         let failed = |reason: String| QemuError::File {
             doing: "read the dirty bitmap of",
@@ -257,8 +244,7 @@ impl Checkpoints {
         bitmap: &str,
     ) -> Result<(), QemuError> {
         Self::check_active(machine, std::slice::from_ref(disk))?;
-        let named = json!({ "node": disk.base, "name": bitmap });
-        machine.qmp.execute("block-dirty-bitmap-remove", named).await?;
+        machine.qmp.execute(commands::bitmap_remove(&disk.base, bitmap)).await?;
         Ok(())
     }
 }

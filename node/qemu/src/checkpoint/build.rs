@@ -4,7 +4,6 @@ use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
 use outrider_proto::ids::CheckpointId;
-use serde_json::{Value, json};
 
 use crate::checkpoint::Checkpoints;
 use crate::checkpoint::exports;
@@ -12,6 +11,7 @@ use crate::checkpoint::scratch;
 use crate::error::QemuError;
 use crate::inventory::machine::Machine;
 use crate::monitor::blocks::BlockDisk;
+use crate::monitor::commands::{self, Blockdev};
 use crate::names::{self, NodeRole};
 
 /// Timeout of one write to the scratch file, after which the checkpoint is abandoned, in seconds.
@@ -30,12 +30,14 @@ impl Checkpoints {
         for (index, disk) in disks.iter().enumerate() {
             let file = scratch::file(&self.scratch, disk.size)?;
             self.add_scratch(machine, index, id, file).await?;
-            let filter = json!({
-                "driver": "copy-before-write", "node-name": names::node(NodeRole::Filter, index, id),
-                "file": disk.base, "target": names::node(NodeRole::Scratch, index, id),
-                "on-cbw-error": "break-snapshot", "cbw-timeout": SCRATCH_TIMEOUT_SECS,
-            });
-            qmp.execute("blockdev-add", filter).await?;
+            let filter = names::node(NodeRole::Filter, index, id);
+            let options = Blockdev::CopyBeforeWrite {
+                file: &disk.base,
+                target: &names::node(NodeRole::Scratch, index, id),
+                on_cbw_error: "break-snapshot",
+                cbw_timeout: SCRATCH_TIMEOUT_SECS,
+            };
+            qmp.execute(commands::blockdev_add(&filter, options)).await?;
         }
         for disk in disks {
             self.add_bitmap(machine, disk, id).await?;
@@ -43,15 +45,10 @@ impl Checkpoints {
         self.insert(machine, id, disks).await?;
         for index in 0..disks.len() {
             let access = names::node(NodeRole::Access, index, id);
-            let node = json!({
-                "driver": "snapshot-access", "node-name": access, "file": names::node(NodeRole::Filter, index, id),
-            });
-            qmp.execute("blockdev-add", node).await?;
-            let export = json!({
-                "type": "nbd", "id": names::export(index, id, name), "node-name": access,
-                "name": names::nbd_export(index, id), "writable": false,
-            });
-            qmp.execute("block-export-add", export).await?;
+            let file = &names::node(NodeRole::Filter, index, id);
+            qmp.execute(commands::blockdev_add(&access, Blockdev::SnapshotAccess { file })).await?;
+            let (export, nbd_name) = (names::export(index, id, name), names::nbd_export(index, id));
+            qmp.execute(commands::block_export_add(&export, &nbd_name, &access, None)).await?;
         }
         Ok(())
     }
@@ -63,13 +60,10 @@ impl Checkpoints {
         id: CheckpointId,
         file: OwnedFd,
     ) -> Result<(), QemuError> {
-        let opaque = names::node(NodeRole::Scratch, index, id);
-        let added = machine.qmp.execute_with("add-fd", json!({ "opaque": opaque }), file).await?;
-        let set = added["fdset-id"].as_u64().unwrap_or_default();
-        let node = json!({
-            "driver": "file", "node-name": opaque, "filename": format!("/dev/fdset/{set}"), "locking": "off",
-        });
-        machine.qmp.execute("blockdev-add", node).await?;
+        let node = names::node(NodeRole::Scratch, index, id);
+        let set = machine.qmp.execute_with(commands::add_fd(&node), file).await?;
+        let options = Blockdev::File { filename: &set.path(), locking: "off" };
+        machine.qmp.execute(commands::blockdev_add(&node, options)).await?;
         Ok(())
     }
 
@@ -81,10 +75,9 @@ impl Checkpoints {
         disks: &[BlockDisk],
     ) -> Result<(), QemuError> {
         let set = |(index, disk): (usize, &BlockDisk)| {
-            let filter = names::node(NodeRole::Filter, index, id);
-            ("qom-set", json!({ "path": disk.device, "property": "drive", "value": filter }))
+            commands::set_drive(&disk.device, &names::node(NodeRole::Filter, index, id))
         };
-        let commands: Vec<(&str, Value)> = disks.iter().enumerate().map(set).collect();
+        let commands: Vec<_> = disks.iter().enumerate().map(set).collect();
         let answers = match commands.len() {
             0 | 1 => machine.qmp.execute_all(commands).await,
             _ => self.freezer.while_paused(machine, commands).await?,

@@ -6,11 +6,10 @@ use std::os::fd::OwnedFd;
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::PathBuf;
 
-use serde_json::{Value, json};
-
 use crate::error::QemuError;
 use crate::inventory::machine::Machine;
-use crate::monitor::qmp::QmpError;
+use crate::monitor::commands::{self, ListenAddress};
+use crate::monitor::qmp::{Qmp, QmpError};
 
 /// Name under which the listening socket is passed.
 const LISTENER_FD_NAME: &str = "outrider-nbd";
@@ -36,18 +35,13 @@ pub(crate) async fn ensure(machine: &Machine) -> Result<(), QemuError> {
     };
     remove(&path);
     let listener = UnixListener::bind(&path).map_err(failed)?;
-    machine
-        .qmp
-        .execute_with("getfd", json!({ "fdname": LISTENER_FD_NAME }), OwnedFd::from(listener))
-        .await?;
-    let address = json!({ "addr": { "type": "fd", "data": { "str": LISTENER_FD_NAME } } });
-    match machine.qmp.execute("nbd-server-start", address).await {
+    machine.qmp.execute_with(commands::getfd(LISTENER_FD_NAME), OwnedFd::from(listener)).await?;
+    let address = ListenAddress::Fd { str: LISTENER_FD_NAME };
+    match machine.qmp.execute(commands::nbd_server_start(address)).await {
         Ok(_) => Ok(()),
         Err(e) => {
             remove(&path);
-            if let Err(e) =
-                machine.qmp.execute("closefd", json!({ "fdname": LISTENER_FD_NAME })).await
-            {
+            if let Err(e) = machine.qmp.execute(commands::closefd(LISTENER_FD_NAME)).await {
                 tracing::debug!(vm = machine.name, error = %e, "the passed socket is closed already");
             }
             match e {
@@ -66,9 +60,8 @@ pub(crate) async fn stop_if_idle(machine: &Machine) -> Result<(), QmpError> {
     if !path.exists() {
         return Ok(());
     }
-    let exports = machine.qmp.execute("query-block-exports", Value::Null).await?;
-    if export_ids(&exports).is_empty() {
-        match machine.qmp.execute("nbd-server-stop", Value::Null).await {
+    if export_ids(&machine.qmp).await?.is_empty() {
+        match machine.qmp.execute(commands::nbd_server_stop()).await {
             Ok(_) => {}
             Err(e) if e.is_refusal() => tracing::debug!(error = %e, "no NBD server to stop"),
             Err(e) => return Err(e),
@@ -86,8 +79,8 @@ fn remove(path: &std::path::Path) {
     }
 }
 
-/// The ids in an answer to `query-block-exports`.
-pub(crate) fn export_ids(exports: &Value) -> Vec<String> {
-    let all = exports.as_array().into_iter().flatten();
-    all.filter_map(|e| e["id"].as_str().map(str::to_owned)).collect()
+/// The ids of all exports, including those of other programs.
+pub(crate) async fn export_ids(qmp: &Qmp) -> Result<Vec<String>, QmpError> {
+    let exports = qmp.execute(commands::query_block_exports()).await?;
+    Ok(exports.into_iter().map(|export| export.id).collect())
 }

@@ -11,14 +11,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use outrider_process::runtime::tasks::TaskSpawner;
-use serde_json::Value;
+use serde::de::IgnoredAny;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use crate::error::QemuError;
 use crate::inventory::machine::Machine;
+use crate::monitor::commands;
 use crate::monitor::guest_agent::GuestAgent;
 use crate::monitor::qmp::QmpError;
+use crate::monitor::wire::Command;
 
 /// Pause before the next attempt to thaw a guest.
 const THAW_RETRY_INTERVAL: Duration = Duration::from_millis(500);
@@ -99,7 +101,7 @@ impl GuestFreezer {
             }
         };
         let began = Instant::now();
-        match agent.execute("guest-fsfreeze-freeze", self.freeze).await {
+        match agent.execute(commands::guest_fsfreeze_freeze(), self.freeze).await {
             Ok(_) => {
                 let _ = frozen.send(Ok(()));
             }
@@ -132,8 +134,8 @@ impl GuestFreezer {
             .agent_socket()
             .ok_or("has no socket NAME.qga beside the monitor: see docs/operations/qemu.md")?;
         let mut agent = GuestAgent::connect(&socket, self.agent_timeout).await?;
-        let status = agent.execute("guest-fsfreeze-status", self.agent_timeout).await?;
-        if status.as_str() != Some("thawed") {
+        let status = agent.execute(commands::guest_fsfreeze_status(), self.agent_timeout).await?;
+        if status != "thawed" {
             return Err(
                 "reports that its file systems are frozen by another program; thaw them or wait"
                     .into(),
@@ -180,9 +182,9 @@ impl GuestFreezer {
                 GuestAgent::connect(&socket, self.agent_timeout).await?
             }
         };
-        let count = agent.execute("guest-fsfreeze-thaw", self.agent_timeout).await?;
-        let status = agent.execute("guest-fsfreeze-status", self.agent_timeout).await?;
-        Ok((count.as_u64().unwrap_or(0), status.as_str() == Some("thawed")))
+        let count = agent.execute(commands::guest_fsfreeze_thaw(), self.agent_timeout).await?;
+        let status = agent.execute(commands::guest_fsfreeze_status(), self.agent_timeout).await?;
+        Ok((count, status == "thawed"))
     }
 
     /// Sends commands while the VM is stopped. A running VM is stopped for them and resumed
@@ -194,8 +196,8 @@ impl GuestFreezer {
     pub(crate) async fn while_paused(
         &self,
         machine: &Arc<Machine>,
-        commands: Vec<(&'static str, Value)>,
-    ) -> Result<Vec<Result<Value, QmpError>>, QemuError> {
+        commands: Vec<Command>,
+    ) -> Result<Vec<Result<IgnoredAny, QmpError>>, QemuError> {
         let (done, is_done) = oneshot::channel();
         let (held, of) = (self.clone(), machine.clone());
         self.tasks.spawn(&format!("still {}", machine.name), async move {
@@ -211,8 +213,8 @@ impl GuestFreezer {
     async fn pause_and_resume(
         &self,
         machine: &Machine,
-        commands: Vec<(&'static str, Value)>,
-        done: oneshot::Sender<Result<Vec<Result<Value, QmpError>>, QemuError>>,
+        commands: Vec<Command>,
+        done: oneshot::Sender<Result<Vec<Result<IgnoredAny, QmpError>>, QemuError>>,
     ) {
         // If the previous stop has not ended yet, `paused` is Outrider's own state and not another
         // program's.
@@ -232,7 +234,7 @@ impl GuestFreezer {
             let _ = done.send(Ok(machine.qmp.execute_all(commands).await));
             return;
         }
-        let stop = std::iter::once(("stop", Value::Null));
+        let stop = std::iter::once(commands::stop());
         let mut answers = machine.qmp.execute_all(stop.chain(commands).collect()).await;
         // Unless QEMU refused the stop, the VM may have stopped in spite of the error.
         let resumed = match answers.remove(0) {
@@ -271,7 +273,7 @@ impl GuestFreezer {
     /// on the same disks.
     async fn resume(&self, machine: &Machine) -> Result<(), QmpError> {
         if machine.run_state().await? == "paused" {
-            machine.qmp.execute("cont", Value::Null).await?;
+            machine.qmp.execute(commands::cont()).await?;
         }
         self.forget(machine, "stopped");
         Ok(())

@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use outrider_proto::ids::CheckpointId;
-use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use crate::checkpoint::Checkpoints;
 use crate::checkpoint::exports::{self, export_ids};
 use crate::inventory::machine::Machine;
 use crate::monitor::blocks::BlockDisk;
+use crate::monitor::commands;
 use crate::monitor::qmp::QmpError;
 use crate::names::{self, NodeRole};
 
@@ -29,17 +29,15 @@ impl Checkpoints {
         let of_this = |name: &str| names::parse_node(name).is_some_and(|(_, _, d)| d == digits);
         let devices: Vec<BlockDisk> =
             machine.disks().await?.into_iter().filter(|d| of_this(&d.root)).collect();
-        let exports = qmp.execute("query-block-exports", Value::Null).await?;
-        let exports: Vec<String> = export_ids(&exports)
+        let exports: Vec<String> = export_ids(qmp)
+            .await?
             .into_iter()
             .filter(|e| {
                 names::parse_export(e).is_some_and(|(_, id, _)| names::digits(id) == digits)
             })
             .collect();
         let mut failure = None;
-        let ends = exports
-            .iter()
-            .map(|export| ("block-export-del", json!({ "id": export, "mode": "hard" })));
+        let ends = exports.iter().map(|export| commands::block_export_del(export));
         for answer in qmp.execute_all(ends.collect()).await {
             failure = failure.or(answer.err());
         }
@@ -50,14 +48,11 @@ impl Checkpoints {
             nodes.into_iter().partition(|(kind, _)| *kind == NodeRole::Access);
         // While a filter is being read through, it blocks other writes to the disk. So remove the
         // reading node first, then reconnect the device to its disk, then remove the filter.
-        let delete = |(_, name): (NodeRole, String)| ("blockdev-del", json!({ "node-name": name }));
-        let mut commands: Vec<(&str, Value)> = access.into_iter().map(delete).collect();
-        for disk in &devices {
-            let value = json!({ "path": disk.device, "property": "drive", "value": disk.base });
-            commands.push(("qom-set", value));
-        }
-        commands.extend(below.into_iter().map(delete));
-        for answer in qmp.execute_all(commands).await {
+        let delete = |(_, name): (NodeRole, String)| commands::blockdev_del(&name);
+        let mut batch: Vec<_> = access.into_iter().map(delete).collect();
+        batch.extend(devices.iter().map(|disk| commands::set_drive(&disk.device, &disk.base)));
+        batch.extend(below.into_iter().map(delete));
+        for answer in qmp.execute_all(batch).await {
             failure = failure.or(answer.err());
         }
         if let Err(e) = self.close_scratch(machine, &of_this).await {
@@ -81,7 +76,7 @@ impl Checkpoints {
         wanted: &(dyn Fn(&str) -> bool + Sync),
     ) -> Result<Vec<(NodeRole, String)>, QmpError> {
         let nodes = machine.nodes().await?;
-        let names = nodes.as_array().into_iter().flatten().filter_map(|n| n["node-name"].as_str());
+        let names = nodes.iter().map(|node| node.node_name.as_str());
         let ours = names.filter(|n| wanted(n));
         Ok(ours.filter_map(|n| Some((names::parse_node(n)?.0, n.to_owned()))).collect())
     }
@@ -93,7 +88,7 @@ impl Checkpoints {
     ) -> Result<(), QmpError> {
         let until = Instant::now() + EXPORT_REMOVAL_TIMEOUT;
         loop {
-            let left = export_ids(&machine.qmp.execute("query-block-exports", Value::Null).await?);
+            let left = export_ids(&machine.qmp).await?;
             if !left.iter().any(|id| wanted.contains(id)) || Instant::now() >= until {
                 return Ok(());
             }
@@ -106,12 +101,9 @@ impl Checkpoints {
         machine: &Machine,
         wanted: &(dyn Fn(&str) -> bool + Sync),
     ) -> Result<(), QmpError> {
-        let sets = machine.qmp.execute("query-fdsets", Value::Null).await?;
-        for set in sets.as_array().into_iter().flatten() {
-            let opaque =
-                set["fds"].as_array().and_then(|f| f.first()).and_then(|f| f["opaque"].as_str());
-            if opaque.is_some_and(wanted) {
-                machine.qmp.execute("remove-fd", json!({ "fdset-id": set["fdset-id"] })).await?;
+        for set in machine.qmp.execute(commands::query_fdsets()).await? {
+            if set.fds.first().is_some_and(|fd| wanted(&fd.opaque)) {
+                machine.qmp.execute(commands::remove_fd(set.fdset_id)).await?;
             }
         }
         Ok(())
@@ -126,7 +118,7 @@ impl Checkpoints {
     ) -> Result<usize, QmpError> {
         let kept: Vec<String> = whole.iter().map(|id| names::digits(*id)).collect();
         let nodes = machine.nodes().await?;
-        let nodes = nodes.as_array().into_iter().flatten().filter_map(|n| n["node-name"].as_str());
+        let nodes = nodes.iter().map(|node| node.node_name.as_str());
         let mut found: Vec<String> =
             nodes.filter_map(|n| Some(names::parse_node(n)?.2.to_owned())).collect();
         found.sort();

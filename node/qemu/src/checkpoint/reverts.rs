@@ -4,12 +4,10 @@
 //! libvirt reverts by restarting QEMU, which refuses to load a snapshot of an image with a stored
 //! bitmap. The VM then stays off. So an image with internal snapshots has its bitmap in memory only.
 
-use serde_json::Value;
-
 use crate::checkpoint::Checkpoints;
 use crate::error::QemuError;
 use crate::inventory::machine::Machine;
-use crate::monitor::blocks;
+use crate::monitor::{blocks, commands};
 
 /// For backups and the doctor. Without libvirt's hook, the agent can only react to a snapshot.
 pub(crate) const REVERT_WARNING: &str = "libvirt manages this VM, and `virsh snapshot-revert` can fail and leave it off if its first \
@@ -27,15 +25,13 @@ impl Checkpoints {
         let Ok(_one) = machine.graph.try_lock() else { return Ok(()) };
         // One round trip, because a revert may follow at once. Listing all nodes can crash QEMU 7.2 at the
         // end of a block job.
-        let queries = vec![("query-status", Value::Null), ("query-block", Value::Null)];
-        let answers = machine.qmp.execute_all(queries).await;
-        let answers = answers.into_iter().collect::<Result<Vec<_>, _>>()?;
-        let [state, devices] = answers.as_slice() else { return Ok(()) };
+        let devices = machine.qmp.execute(commands::query_block());
+        let (state, devices) = futures::future::try_join(machine.run_state(), devices).await?;
         // In other states, a migration may have handed the images over.
-        if !matches!(state["status"].as_str(), Some("running" | "paused" | "prelaunch")) {
+        if !matches!(state.as_str(), "running" | "paused" | "prelaunch") {
             return Ok(());
         }
-        for disk in blocks::disks(devices, &Value::Null, &[]) {
+        for disk in blocks::disks(&devices, &[], &[]) {
             for bitmap in disk.bitmaps.iter().filter(|_| disk.has_internal_snapshots) {
                 if bitmap.persistent && self.bitmaps.parse(&bitmap.name).is_some() {
                     Self::remove_from(machine, &disk, &bitmap.name).await?;

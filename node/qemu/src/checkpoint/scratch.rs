@@ -5,9 +5,9 @@ use std::os::fd::OwnedFd;
 use std::path::Path;
 
 use rustix::fs::{Mode, OFlags};
-use serde_json::Value;
 
 use crate::error::QemuError;
+use crate::monitor::replies::BlockNode;
 use crate::names::{self, NodeRole};
 
 /// Bytes that always stay free in the scratch folder.
@@ -61,15 +61,9 @@ pub fn free_bytes(folder: &Path) -> std::io::Result<u64> {
 }
 
 /// Bytes used by the scratch files of a QEMU, from its `query-named-block-nodes`.
-pub(crate) fn used(nodes: &Value) -> u64 {
-    let ours = |n: &&Value| {
-        n["node-name"]
-            .as_str()
-            .and_then(names::parse_node)
-            .is_some_and(|(k, ..)| k == NodeRole::Scratch)
-    };
-    let all = nodes.as_array().into_iter().flatten();
-    all.filter(ours).filter_map(|n| n["image"]["actual-size"].as_u64()).sum()
+pub(crate) fn used(nodes: &[BlockNode]) -> u64 {
+    let ours = |name| matches!(names::parse_node(name), Some((NodeRole::Scratch, ..)));
+    nodes.iter().filter(|node| ours(&node.node_name)).map(|node| node.image.actual_size).sum()
 }
 
 /// Why a checkpoint has to be abandoned, if it has.

@@ -8,8 +8,6 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use serde_json::Value;
-
 use crate::definition::options::{Options, last};
 
 /// A disk that was captured, and the file that it was restored to.
@@ -183,7 +181,7 @@ impl CommandLine {
                 }
                 _ => {
                     let mut options = Options::parse("file=");
-                    options.pairs = vec![("file".into(), Value::from(value.as_str()))];
+                    options.pairs = vec![("file".into(), value.as_str().into())];
                     Argument::Block(BlockOption { option, keyed, options })
                 }
             });
@@ -360,10 +358,9 @@ impl CommandLine {
                 let value = block.options.get(key).unwrap_or_default();
                 !value.is_empty() && disks.iter().all(|d| d.to != value)
             };
-            let remote = |(key, value): &(String, Value)| {
-                last(key) == "driver" && value.as_str().is_some_and(|d| REMOTE_DRIVERS.contains(&d))
-            };
-            block.files().iter().any(other) || block.options.pairs.iter().any(remote)
+            let drivers = block.options.pairs.iter().filter(|(key, _)| last(key) == "driver");
+            let mut drivers = drivers.filter_map(|(_, value)| value.as_str());
+            block.files().iter().any(other) || drivers.any(|d| REMOTE_DRIVERS.contains(&d))
         })
     }
 
@@ -436,7 +433,7 @@ impl CommandLine {
 
 impl BlockOption {
     fn names(&self) -> Vec<String> {
-        let named = |(key, _): &&(String, Value)| key == "id" || last(key) == "node-name";
+        let named = |(key, _): &&(String, _)| key == "id" || last(key) == "node-name";
         let names = self.options.pairs.iter().filter(named).filter_map(|(_, v)| v.as_str());
         names.map(str::to_owned).collect()
     }

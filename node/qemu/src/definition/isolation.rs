@@ -8,8 +8,6 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use serde_json::Value;
-
 use crate::definition::options::{Options, last};
 use crate::definition::{VmDefinition, bare};
 
@@ -145,8 +143,8 @@ fn parsed(option: &str, value: &str) -> Options {
 }
 
 fn written(option: &str, options: &Options) -> String {
-    match options.pairs.first() {
-        Some((_, Value::String(path))) if is_path(option) => path.clone(),
+    match options.pairs.first().and_then(|(_, value)| value.as_str()) {
+        Some(path) if is_path(option) => path.to_owned(),
         _ => options.text(),
     }
 }
@@ -157,7 +155,7 @@ fn named(option: &str, options: &Options) -> Vec<OptionPath> {
         return short(option, options).into_iter().collect();
     }
     let kind = match options.pairs.first() {
-        Some((kind, Value::Null)) => kind.as_str(),
+        Some((kind, value)) if value.is_null() => kind.as_str(),
         _ => ["backend", "qom-type", "driver", "type", "fsdriver"]
             .iter()
             .find_map(|key| options.get(key))

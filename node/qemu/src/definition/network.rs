@@ -60,10 +60,10 @@ pub(crate) fn disconnected(argv: &[String]) -> Vec<String> {
 
 /// The pairs `,key=value` of these keys, read from an option or from JSON.
 fn kept(value: &str, keys: &[&str]) -> String {
-    let json = serde_json::from_str::<serde_json::Value>(value).unwrap_or_default();
+    let json = super::options::json_members(value).unwrap_or_default();
     let find = |key: &str| {
         let plain = value.split(',').find_map(|p| p.strip_prefix(key)?.strip_prefix('='));
-        json[key].as_str().or(plain).map(|found| format!(",{key}={found}"))
+        json.get(key).map(String::as_str).or(plain).map(|found| format!(",{key}={found}"))
     };
     keys.iter().filter_map(|key| find(key)).collect()
 }

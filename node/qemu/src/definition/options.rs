@@ -1,5 +1,11 @@
 //! Parses a value of QEMU's command line, either `key=value,...` or JSON, into a list of dotted
 //! keys. Pure.
+//!
+//! The JSON here is untyped because its schema is open: these are the user's own options, for any
+//! driver or device of any QEMU, and a restore passes on those that it does not know.
+
+use std::collections::HashMap;
+use std::path::PathBuf;
 
 use serde_json::{Map, Value};
 
@@ -59,6 +65,31 @@ impl Options {
                 }
         })
     }
+}
+
+/// The outermost keys of an option and their values as text, if it is JSON.
+pub(crate) fn json_members(text: &str) -> Option<HashMap<String, String>> {
+    let object: Map<String, Value> = serde_json::from_str(text).ok()?;
+    let plain = |v: Value| v.as_str().map_or_else(|| v.to_string(), str::to_owned);
+    Some(object.into_iter().map(|(k, v)| (k, plain(v))).collect())
+}
+
+/// The file in the options of a `json:` file name.
+pub(crate) fn file_of_json(json: &str) -> Option<PathBuf> {
+    let value: Value = serde_json::from_str(json).ok()?;
+    let mut at = &value;
+    for _ in 0..8 {
+        if let Some(file) = at["filename"].as_str() {
+            return Some(PathBuf::from(file));
+        }
+        at = &at["file"];
+    }
+    None
+}
+
+/// The part of those options that addresses a network disk.
+pub(crate) fn address_of_json(json: &str) -> String {
+    serde_json::from_str::<Value>(json).unwrap_or_default()["file"].to_string()
 }
 
 /// The last part of a dotted key.

@@ -13,10 +13,10 @@ use outrider_export::hydration::HydrationSource;
 use outrider_hypervisor::HypervisorError;
 use outrider_proto::seal::is_zero;
 use serde::Deserialize;
-use serde_json::{Value, json};
 
-use super::overlay::{is_export, qemu_img};
+use super::overlay::{ImageOptions, is_export, qemu_img};
 use crate::error::QemuError;
+use crate::monitor::replies::ImageInfo;
 
 /// Bytes of the point that are checked for zeros at a time.
 const READ_BYTES: u64 = 1 << 20;
@@ -29,15 +29,8 @@ pub struct ExportedImages(pub(super) Vec<ExportedImage>);
 pub(super) struct ExportedImage {
     pub(super) path: PathBuf,
     /// The block options with which QEMU opens the export.
-    pub(super) backing: Value,
+    pub(super) backing: ImageOptions,
     pub(super) source: Arc<dyn HydrationSource>,
-}
-
-/// The output of `qemu-img info`.
-#[derive(Deserialize)]
-#[serde(rename_all = "kebab-case")]
-struct ImageInfo {
-    backing_filename: Option<String>,
 }
 
 /// An entry of `qemu-img map`.
@@ -58,9 +51,7 @@ impl ExportedImages {
         for image in &self.0 {
             if !image.is_attached().await? && !image.is_complete().await? {
                 tracing::warn!(image = %image.path.display(), "reattaching an incomplete image to its recovery point");
-                image
-                    .rebase(&["-u", "-F", "raw", "-b", &format!("json:{}", image.backing)])
-                    .await?;
+                image.rebase(&["-u", "-F", "raw", "-b", &image.backing.file_name()]).await?;
             }
         }
         Ok(())
@@ -134,19 +125,18 @@ impl ExportedImage {
             Ok(serde_json::from_slice(&info)?)
         };
         let info: ImageInfo = read.await.map_err(failed("read", &self.path))?;
-        Ok(info.backing_filename.as_deref().is_some_and(is_export))
+        Ok(is_export(&info.backing_filename))
     }
 
     /// Whether the file durably holds all data, whatever its header says.
     async fn is_complete(&self) -> Result<bool, QemuError> {
         let source = self.source.clone();
-        let chain = json!({
-            "driver": "qcow2",
-            "file": { "driver": "file", "filename": self.path },
-            "backing": self.backing,
-        });
+        let chain = ImageOptions::Qcow2 {
+            file: ImageOptions::File { filename: self.path.display().to_string() }.into(),
+            backing: self.backing.clone().into(),
+        };
         let check = async {
-            let map = qemu_img(["map", "-U", "--output=json", &format!("json:{chain}")]).await?;
+            let map = qemu_img(["map", "-U", "--output=json", &chain.file_name()]).await?;
             let map: Vec<MapExtent> = serde_json::from_slice(&map)?;
             tokio::task::spawn_blocking(move || gaps_are_zero(&map, &*source)).await?
         };

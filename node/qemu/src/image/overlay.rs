@@ -12,12 +12,14 @@ use outrider_hypervisor::lease::Lease;
 use outrider_hypervisor::{ExportGuard, ExportedDisk, HypervisorError};
 use outrider_proto::ids::JobId;
 use parking_lot::Mutex;
-use serde_json::{Value, json};
+use serde::Serialize;
 use tokio::process::Command;
 
 use crate::error::QemuError;
 use crate::image::hydration::{ExportedImage, ExportedImages};
 use crate::image::writer::missing;
+use crate::monitor::replies::ImageInfo;
+use crate::monitor::wire::to_json;
 
 /// Begins the names of exports, by which disks are recognized that still need theirs.
 const EXPORT_PREFIX: &str = "outrider-lent-";
@@ -115,25 +117,53 @@ impl Drop for ServerGuard {
 /// Creates an image over an export.
 pub(crate) async fn create(image: &Path, size: u64, socket: &Path, export: &str) -> io::Result<()> {
     // `-u`: the export is served only after the image exists.
-    let (below, size) = (format!("json:{}", export_options(socket, export)), size.to_string());
+    let (below, size) = (export_options(socket, export).file_name(), size.to_string());
     let create = ["create", "-q", "-f", "qcow2", "-u", "-F", "raw", "-b", &below].map(OsStr::new);
     qemu_img(create.into_iter().chain([image.as_os_str(), size.as_ref()])).await?;
     tokio::fs::File::open(image).await?.sync_all().await
 }
 
-fn export_options(socket: &Path, export: &str) -> Value {
-    json!({
-        "driver": "raw",
-        "file": {
-            "driver": "nbd", "server": { "type": "unix", "path": socket }, "export": export, "reconnect-delay": RECONNECT_TIMEOUT_SECS,
-        },
-    })
+fn export_options(socket: &Path, export: &str) -> ImageOptions {
+    let server = SocketAddress::Unix { path: socket.display().to_string() };
+    let (export, reconnect_delay) = (export.to_owned(), RECONNECT_TIMEOUT_SECS);
+    ImageOptions::Raw { file: ImageOptions::Nbd { server, export, reconnect_delay }.into() }
+}
+
+/// The block options with which QEMU opens an image.
+#[derive(Clone, Serialize)]
+#[serde(tag = "driver", rename_all = "kebab-case", rename_all_fields = "kebab-case")]
+pub(super) enum ImageOptions {
+    File { filename: String },
+    Nbd { server: SocketAddress, export: String, reconnect_delay: u32 },
+    Raw { file: Box<Self> },
+    Qcow2 { file: Box<Self>, backing: Box<Self> },
+}
+
+#[derive(Clone, Serialize)]
+#[serde(tag = "type", rename_all = "kebab-case")]
+pub(super) enum SocketAddress {
+    Unix { path: String },
+}
+
+impl ImageOptions {
+    pub(super) fn file_name(&self) -> String {
+        format!("json:{}", to_json(self))
+    }
 }
 
 /// Whether an image with this backing file still reads from a recovery point.
 #[must_use]
 pub fn is_export(backing_file: &str) -> bool {
     backing_file.contains(EXPORT_PREFIX)
+}
+
+/// An image and the backing images that its files name, top first. Takes no lock.
+///
+/// # Errors
+/// One of them cannot be opened.
+pub async fn backing_chain(top: &Path, format: &str) -> io::Result<Vec<ImageInfo>> {
+    let info = ["info", "-U", "--backing-chain", "--output=json", "-f", format].map(OsStr::new);
+    Ok(serde_json::from_slice(&qemu_img(info.into_iter().chain([top.as_os_str()])).await?)?)
 }
 
 /// Runs `qemu-img` and returns its output.

@@ -4,13 +4,14 @@
 //! writes the tables that it has cached. A crash in between loses the copied data. So the job waits
 //! after copying, and the image is flushed first.
 
-use serde::Deserialize;
-use serde_json::{Value, json};
+use crate::monitor::commands;
+use crate::monitor::replies::BlockJobInfo;
+use crate::monitor::wire::Command;
 
 /// Begins the ids of the jobs.
 const JOB_PREFIX: &str = "outrider-fill-";
 
-/// The stream job of one disk. Its methods return the arguments of monitor commands.
+/// The stream job of one disk.
 #[derive(Debug)]
 pub struct StreamJob {
     id: String,
@@ -30,17 +31,6 @@ pub enum StreamStatus {
     Stopped(&'static str),
 }
 
-/// An entry of `query-block-jobs`.
-#[derive(Deserialize)]
-#[serde(rename_all = "kebab-case")]
-struct BlockJobInfo {
-    device: String,
-    status: String,
-    io_status: String,
-    len: u64,
-    offset: u64,
-}
-
 impl StreamJob {
     /// The job that fills the block node `node`. `disk` tells the disks of a VM apart.
     pub fn new(disk: impl std::fmt::Display, node: &str) -> Self {
@@ -49,8 +39,7 @@ impl StreamJob {
 
     /// Finds the job in the reply to `query-block-jobs`.
     #[must_use]
-    pub fn status(&self, jobs: &Value) -> StreamStatus {
-        let jobs = Vec::<BlockJobInfo>::deserialize(jobs).unwrap_or_default();
+    pub fn status(&self, jobs: &[BlockJobInfo]) -> StreamStatus {
         let Some(job) = jobs.iter().find(|job| job.device == self.id) else {
             return StreamStatus::Absent;
         };
@@ -64,25 +53,20 @@ impl StreamJob {
         }
     }
 
-    /// For `block-stream`. The job has to dismiss itself: QEMU 7.2 crashes when block nodes are listed
-    /// before that.
-    #[must_use]
-    pub fn start(&self) -> Value {
-        json!({
-            "job-id": self.id, "device": self.node, "on-error": "stop", "auto-finalize": false, "auto-dismiss": true,
-        })
+    /// The command that starts the job.
+    pub fn start(&self) -> Command {
+        commands::block_stream(&self.id, &self.node)
     }
 
-    /// For `human-monitor-command`, which does not report a flush that fails.
-    #[must_use]
-    pub fn flush(&self) -> Value {
-        json!({ "command-line": format!("qemu-io \"{}\" \"flush\"", self.node) })
+    /// The command that flushes the image. It does not report a flush that fails.
+    pub fn flush(&self) -> Command<String> {
+        commands::human_monitor_command(&format!("qemu-io \"{}\" \"flush\"", self.node))
     }
 
     /// For `job-resume`, `job-finalize` and `job-cancel`.
     #[must_use]
-    pub fn id(&self) -> Value {
-        json!({ "id": self.id })
+    pub fn id(&self) -> &str {
+        &self.id
     }
 }
 
@@ -98,9 +82,10 @@ mod tests {
             ("paused", "failed", StreamStatus::Stopped("an input or output error")),
             ("paused", "ok", StreamStatus::Stopped("QEMU has paused it")),
         ] {
-            let jobs = json!([{
+            let jobs = serde_json::json!([{
                 "device": "outrider-fill-vda", "status": status, "io-status": io_status, "len": 4, "offset": 1,
             }]);
+            let jobs: Vec<BlockJobInfo> = serde_json::from_value(jobs).expect("jobs");
             assert_eq!(StreamJob::new("vda", "top").status(&jobs), expected);
         }
     }

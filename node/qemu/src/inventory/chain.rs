@@ -5,11 +5,13 @@ use std::path::{Component, Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use outrider_hypervisor::history::ImageFile;
-use serde_json::Value;
 
+use crate::definition::options::{address_of_json, file_of_json};
 use crate::inventory::machine::Machine;
 use crate::monitor::blocks::{self, BlockDisk, DirtyBitmap};
+use crate::monitor::commands;
 use crate::monitor::qmp::QmpError;
+use crate::monitor::replies::{BlockGraphInfo, BlockNode};
 
 /// Timeout for reading a file's attributes. Its volume may not answer.
 const STAT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -27,8 +29,8 @@ pub(crate) struct ChainLink {
 
 /// The block nodes of a QEMU and their links, at one moment.
 pub(crate) struct BlockGraph {
-    nodes: Value,
-    links: Value,
+    nodes: Vec<BlockNode>,
+    links: BlockGraphInfo,
 }
 
 impl BlockGraph {
@@ -40,7 +42,7 @@ impl BlockGraph {
 
 impl Machine {
     pub(crate) async fn block_graph(&self) -> Result<BlockGraph, QmpError> {
-        let links = self.qmp.execute("x-debug-query-block-graph", Value::Null).await?;
+        let links = self.qmp.execute(commands::query_block_graph()).await?;
         Ok(BlockGraph { nodes: self.nodes().await?, links })
     }
 
@@ -95,8 +97,8 @@ fn resolve(pid: Option<i32>, file: PathBuf) -> PathBuf {
 }
 
 /// Follows the backing links from a node, and skips filters. Pure.
-fn walk(top: &str, nodes: &Value, graph: &Value) -> Vec<ChainLink> {
-    let (backing, files) = (blocks::edges(graph, "backing"), blocks::edges(graph, "file"));
+fn walk(top: &str, nodes: &[BlockNode], graph: &BlockGraphInfo) -> Vec<ChainLink> {
+    let (backing, files) = (graph.pairs("backing"), graph.pairs("file"));
     let child = |edges: &[(String, String)], parent: &str| {
         edges.iter().find(|(from, _)| from == parent).map(|(_, to)| to.clone())
     };
@@ -104,30 +106,21 @@ fn walk(top: &str, nodes: &Value, graph: &Value) -> Vec<ChainLink> {
     let mut next = Some(top.to_owned());
     for _ in 0..MAX_DEPTH {
         let Some(name) = next else { break };
-        let mut all = nodes.as_array().into_iter().flatten();
-        let Some(node) = all.find(|node| node["node-name"] == name.as_str()) else { break };
+        let Some(node) = nodes.iter().find(|node| node.node_name == name) else { break };
         next = child(&backing, &name);
-        if blocks::is_filter(node["drv"].as_str().unwrap_or_default()) {
+        if blocks::is_filter(&node.drv) {
             next = next.or_else(|| child(&files, &name));
         } else {
-            links.push(ChainLink {
-                node: name,
-                file: file_of(node),
-                bitmaps: blocks::bitmaps(node),
-            });
+            links.push(ChainLink { node: name, file: file_of(node), bitmaps: node.bitmaps() });
         }
     }
     links
 }
 
 /// The file of a node. For a network disk without a file name, the options that address it.
-fn file_of(node: &Value) -> String {
-    let file = node["file"].as_str().unwrap_or_default();
-    let Some(json) = file.strip_prefix("json:") else { return file.to_owned() };
-    match blocks::file_of_json(json) {
-        Some(path) => path.display().to_string(),
-        None => serde_json::from_str::<Value>(json).unwrap_or_default()["file"].to_string(),
-    }
+fn file_of(node: &BlockNode) -> String {
+    let Some(json) = node.file.strip_prefix("json:") else { return node.file.clone() };
+    file_of_json(json).map_or_else(|| address_of_json(json), |path| path.display().to_string())
 }
 
 #[cfg(test)]
@@ -150,6 +143,8 @@ mod tests {
                 { "name": "backing", "parent": 2, "child": 3 },
             ],
         });
+        let nodes: Vec<BlockNode> = serde_json::from_value(nodes).expect("nodes");
+        let graph = serde_json::from_value(graph).expect("a graph");
         let files: Vec<String> = walk("job", &nodes, &graph).into_iter().map(|l| l.file).collect();
         assert_eq!(files, ["/a", r#"{"image":"vm"}"#]);
     }

@@ -12,7 +12,6 @@ use outrider_hypervisor::{BackupBlocker, PowerState, ReplicaRole, VmDisk, VmImag
 use outrider_process::runtime::tasks::TaskSpawner;
 use outrider_proto::ids::VmGuid;
 use parking_lot::Mutex;
-use serde_json::{Value, json};
 use tokio::sync::mpsc;
 use uuid::Uuid;
 
@@ -20,7 +19,9 @@ use crate::checkpoint::reverts::is_libvirt_domain;
 use crate::error::QemuError;
 use crate::inventory::mounts;
 use crate::monitor::blocks::{self, BlockDisk};
+use crate::monitor::commands;
 use crate::monitor::qmp::{Qmp, QmpError, QmpEvent};
+use crate::monitor::replies::{BlockNode, MigrationCapability, StatusInfo};
 use crate::names;
 use crate::restore::process::started_with;
 
@@ -80,15 +81,13 @@ impl Machine {
         tasks: &TaskSpawner,
     ) -> Result<(Self, mpsc::Receiver<QmpEvent>), QemuError> {
         let (qmp, events) = Qmp::connect(socket, tasks).await?;
-        let uuid = qmp.execute("query-uuid", Value::Null).await?;
-        let vm =
-            uuid["UUID"].as_str().and_then(|u| Uuid::try_parse(u).ok()).filter(|u| !u.is_nil());
+        let uuid = qmp.execute(commands::query_uuid()).await?.uuid;
+        let vm = Uuid::try_parse(&uuid).ok().filter(|u| !u.is_nil());
         let Some(vm) = vm else {
             return Err(QemuError::NoUuid { vm: stem(socket) });
         };
-        let name = qmp.execute("query-name", Value::Null).await?;
-        let name = name["name"].as_str().filter(|n| !n.is_empty());
-        let name = name.map_or_else(|| stem(socket), str::to_owned);
+        let name = qmp.execute(commands::query_name()).await?.name;
+        let name = if name.is_empty() { stem(socket) } else { name };
         let machine = Self {
             process: qmp.peer().and_then(process_id).unwrap_or_default(),
             is_libvirt_domain: is_libvirt_domain(&started_with(qmp.peer()).0),
@@ -113,8 +112,8 @@ impl Machine {
     /// Enables MIGRATION events, which are off by default. They cannot be enabled during a
     /// migration; the agent then relies on RESUME and STOP.
     async fn enable_migration_events(&self) {
-        let wanted = json!({ "capabilities": [{ "capability": "events", "state": true }] });
-        if let Err(e) = self.qmp.execute("migrate-set-capabilities", wanted).await {
+        let wanted = [MigrationCapability { capability: "events".into(), state: true }];
+        if let Err(e) = self.qmp.execute(commands::migrate_set_capabilities(&wanted)).await {
             tracing::debug!(vm = self.name, error = %e, "cannot enable migration events");
         }
         self.query_migration().await;
@@ -123,10 +122,9 @@ impl Machine {
     /// Queries QEMU for an outgoing migration, because events may have been missed.
     pub(crate) async fn query_migration(&self) {
         let arriving = self.run_state().await.is_ok_and(|s| s == "inmigrate");
-        match self.qmp.execute("query-migrate", Value::Null).await {
-            Ok(now) => {
-                let status = now["status"].as_str().unwrap_or_default();
-                self.set_migrating(is_leaving(status) && !arriving);
+        match self.qmp.execute(commands::query_migrate()).await {
+            Ok(StatusInfo { status }) => {
+                self.set_migrating(is_leaving(&status) && !arriving);
                 self.arrived.fetch_or(arriving || status == "completed", Ordering::AcqRel);
             }
             Err(e) => {
@@ -182,24 +180,18 @@ impl Machine {
 
     /// The run state, such as "running".
     pub(crate) async fn run_state(&self) -> Result<String, QmpError> {
-        let status = self.qmp.execute("query-status", Value::Null).await?;
-        Ok(status["status"].as_str().unwrap_or_default().to_owned())
+        Ok(self.qmp.execute(commands::query_status()).await?.status)
     }
 
     /// The current disks.
     pub(crate) async fn disks(&self) -> Result<Vec<BlockDisk>, QmpError> {
-        let devices = self.qmp.execute("query-block", Value::Null).await?;
+        let devices = self.qmp.execute(commands::query_block()).await?;
         let nodes = self.nodes().await?;
         // Only filters of Outrider require the block graph, to find the images below them.
-        let ours = |d: &Value| {
-            d["inserted"]["node-name"].as_str().is_some_and(|n| names::parse_node(n).is_some())
-        };
-        let filtered = devices.as_array().is_some_and(|all| all.iter().any(ours));
+        let ours = |root: &BlockNode| names::parse_node(&root.node_name).is_some();
+        let filtered = devices.iter().any(|device| device.inserted.as_ref().is_some_and(ours));
         let below = if filtered {
-            blocks::edges(
-                &self.qmp.execute("x-debug-query-block-graph", Value::Null).await?,
-                "file",
-            )
+            self.qmp.execute(commands::query_block_graph()).await?.pairs("file")
         } else {
             Vec::new()
         };
@@ -216,20 +208,18 @@ impl Machine {
     }
 
     async fn has_iothreads(&self) -> Result<bool, QmpError> {
-        let all = self.qmp.execute("query-iothreads", Value::Null).await?;
-        Ok(all.as_array().is_some_and(|all| !all.is_empty()))
+        Ok(!self.qmp.execute(commands::query_iothreads()).await?.is_empty())
     }
 
     /// Whether a migration transfers dirty bitmaps that no image stores.
     pub(crate) async fn migrates_bitmaps(&self) -> Result<bool, QmpError> {
-        let all = self.qmp.execute("query-migrate-capabilities", Value::Null).await?;
-        let all = all.as_array().into_iter().flatten();
-        Ok(all.filter(|c| c["capability"] == "dirty-bitmaps").any(|c| c["state"] == true))
+        let all = self.qmp.execute(commands::query_migrate_capabilities()).await?;
+        Ok(all.iter().any(|c| c.capability == "dirty-bitmaps" && c.state))
     }
 
     /// All named block nodes.
-    pub(crate) async fn nodes(&self) -> Result<Value, QmpError> {
-        self.qmp.execute("query-named-block-nodes", json!({ "flat": true })).await
+    pub(crate) async fn nodes(&self) -> Result<Vec<BlockNode>, QmpError> {
+        self.qmp.execute(commands::query_named_block_nodes()).await
     }
 
     /// The VM's facts for the coordinators.

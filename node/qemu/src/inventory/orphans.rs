@@ -8,7 +8,6 @@ use outrider_hypervisor::orphans::{
     ChainArtifact, CheckpointArtifact, CheckpointKind, TrackingArtifact, VmArtifacts,
 };
 use outrider_proto::ids::CheckpointId;
-use serde_json::Value;
 
 use crate::checkpoint::Checkpoints;
 use crate::checkpoint::exports::export_ids;
@@ -20,10 +19,10 @@ use crate::names;
 impl Checkpoints {
     /// All artifacts of one VM.
     pub(crate) async fn artifacts(&self, machine: &Machine) -> Result<VmArtifacts, QmpError> {
-        let exports = machine.qmp.execute("query-block-exports", Value::Null).await?;
+        let exports = export_ids(&machine.qmp).await?;
         let disks = machine.disks().await?;
         let mut found = VmArtifacts::of(machine.vm, &machine.name, ReplicaRole::None);
-        found.checkpoints = exported(&export_ids(&exports));
+        found.checkpoints = exported(&exports);
         let open: BTreeSet<&str> = found.checkpoints.iter().map(|c| c.id.as_str()).collect();
         let mut points: Vec<TrackingArtifact> = Vec::new();
         for bitmap in disks.iter().flat_map(|d| &d.bitmaps) {

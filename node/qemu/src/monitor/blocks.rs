@@ -3,12 +3,14 @@
 use std::path::PathBuf;
 
 use outrider_proto::ids::{DiskId, VmGuid};
-use serde_json::Value;
+use serde::Deserialize;
 
+use crate::definition::options::file_of_json;
 use crate::image::overlay::is_export;
+use crate::monitor::replies::{BlockInfo, BlockNode};
 
 /// The finest granularity of Outrider's bitmaps, and that of their copies, in bytes.
-pub const BITMAP_GRANULARITY: u64 = 64 << 10;
+pub(crate) const BITMAP_GRANULARITY: u64 = 64 << 10;
 
 /// The granularity for an image with clusters of this size. Shrinking an image keeps the data of its
 /// last cluster, but would drop finer bits beyond the new end.
@@ -17,7 +19,8 @@ pub fn bitmap_granularity(cluster_bytes: Option<u32>) -> u64 {
 }
 
 /// A dirty bitmap of a block node.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
+#[serde(default)]
 pub struct DirtyBitmap {
     /// Unique within its node.
     pub name: String,
@@ -100,27 +103,26 @@ pub fn disk_id(vm: VmGuid, slot: &str) -> DiskId {
 
 /// The disks of a VM, from `query-block` and `query-named-block-nodes`. `below` has the pairs
 /// (parent, child) of `x-debug-query-block-graph`, to find the image below filters.
-pub(crate) fn disks(devices: &Value, nodes: &Value, below: &[(String, String)]) -> Vec<BlockDisk> {
-    let empty = Vec::new();
-    let nodes = nodes.as_array().unwrap_or(&empty);
-    let find = |name: &str| nodes.iter().find(|n| n["node-name"].as_str() == Some(name));
+pub(crate) fn disks(
+    devices: &[BlockInfo],
+    nodes: &[BlockNode],
+    below: &[(String, String)],
+) -> Vec<BlockDisk> {
     let mut found: Vec<BlockDisk> = Vec::new();
-    for device in devices.as_array().unwrap_or(&empty) {
-        let inserted = &device["inserted"];
+    for device in devices {
         // Skip drives without a medium, and removable read-only media such as CD-ROMs.
-        let removable = device["removable"].as_bool() == Some(true);
-        let read_only = inserted["ro"].as_bool() == Some(true);
-        if !inserted.is_object() || (removable && read_only) {
+        let Some(inserted) = &device.inserted else { continue };
+        if device.removable && inserted.ro {
             continue;
         }
-        let root = text(&inserted["node-name"]);
+        let root = inserted.node_name.clone();
         let base = below
             .iter()
             .find(|(parent, _)| *parent == root && crate::names::parse_node(parent).is_some())
             .map_or_else(|| root.clone(), |(_, child)| child.clone());
-        let node = find(&base).unwrap_or(inserted);
+        let node = nodes.iter().find(|node| node.node_name == base).unwrap_or(inserted);
         let mut disk = one(device, node, root, base);
-        if read_only {
+        if disk.read_only {
             disk.uncapturable
                 .get_or_insert("it is read-only and never changes; copy it once by hand");
         }
@@ -133,26 +135,23 @@ pub(crate) fn disks(devices: &Value, nodes: &Value, below: &[(String, String)]) 
     found
 }
 
-fn one(device: &Value, node: &Value, root: String, base: String) -> BlockDisk {
-    let image = &node["image"];
-    let format = text(&node["drv"]);
-    let compat = image["format-specific"]["data"]["compat"].as_str().unwrap_or_default();
+fn one(device: &BlockInfo, node: &BlockNode, root: String, base: String) -> BlockDisk {
     let mut disk = BlockDisk {
         slot: String::new(),
         device: path_of(device),
         root,
         base,
-        image: PathBuf::from(node["file"].as_str().unwrap_or_default()),
-        size: image["virtual-size"].as_u64().unwrap_or(0),
-        cluster: image["cluster-size"].as_u64().and_then(|c| u32::try_from(c).ok()),
-        persistent: format == "qcow2" && compat != "0.10",
-        has_internal_snapshots: image["snapshots"].as_array().is_some_and(|all| !all.is_empty()),
-        bitmaps: bitmaps(node),
-        active: node["active"].as_bool() != Some(false),
-        lent: node["backing_file"].as_str().is_some_and(is_export),
-        read_only: device["inserted"]["ro"].as_bool() == Some(true),
+        image: PathBuf::from(&node.file),
+        size: node.image.virtual_size,
+        cluster: node.image.cluster_bytes(),
+        persistent: node.image.stores_bitmaps(&node.drv),
+        has_internal_snapshots: !node.image.snapshots.is_empty(),
+        bitmaps: node.bitmaps(),
+        active: node.active != Some(false),
+        lent: is_export(&node.backing_file),
+        read_only: device.inserted.as_ref().is_some_and(|root| root.ro),
         uncapturable: None,
-        format,
+        format: node.drv.clone(),
     };
     if let Some(json) = disk.image.to_str().and_then(|s| s.strip_prefix("json:")) {
         disk.image = file_of_json(json).unwrap_or_default();
@@ -175,36 +174,19 @@ fn one(device: &Value, node: &Value, root: String, base: String) -> BlockDisk {
     disk
 }
 
-/// The named bitmaps of an entry of `query-named-block-nodes`.
-pub fn bitmaps(node: &Value) -> Vec<DirtyBitmap> {
-    let list = node["dirty-bitmaps"].as_array().map(Vec::as_slice).unwrap_or_default();
-    let one = |b: &Value| {
-        Some(DirtyBitmap {
-            name: b["name"].as_str()?.to_owned(),
-            recording: b["recording"].as_bool() == Some(true),
-            persistent: b["persistent"].as_bool() == Some(true),
-            inconsistent: b["inconsistent"].as_bool() == Some(true),
-        })
-    };
-    list.iter().filter_map(one).collect()
-}
-
 /// The path of the object whose `drive` property is set.
-fn path_of(device: &Value) -> String {
-    match device["qdev"].as_str() {
-        Some(path) if path.starts_with('/') => path.to_owned(),
-        Some(id) if !id.is_empty() => format!("/machine/peripheral/{id}"),
-        _ => String::new(),
+fn path_of(device: &BlockInfo) -> String {
+    match device.qdev.as_str() {
+        "" => String::new(),
+        path if path.starts_with('/') => path.to_owned(),
+        id => format!("/machine/peripheral/{id}"),
     }
 }
 
-fn slot(device: &Value, disk: &BlockDisk) -> Option<String> {
+fn slot(device: &BlockInfo, disk: &BlockDisk) -> Option<String> {
     let named = disk.device.strip_prefix("/machine/peripheral/").and_then(|p| p.split('/').next());
     let own = |name: &str| (!name.is_empty() && !name.starts_with('#')).then(|| name.to_owned());
-    named
-        .and_then(own)
-        .or_else(|| own(&disk.base))
-        .or_else(|| own(device["device"].as_str().unwrap_or_default()))
+    named.and_then(own).or_else(|| own(&disk.base)).or_else(|| own(&device.device))
 }
 
 pub(crate) fn is_filter(driver: &str) -> bool {
@@ -227,42 +209,15 @@ pub(crate) fn is_filter(driver: &str) -> bool {
     )
 }
 
-pub(crate) fn file_of_json(json: &str) -> Option<PathBuf> {
-    let value: Value = serde_json::from_str(json).ok()?;
-    let mut at = &value;
-    for _ in 0..8 {
-        if let Some(file) = at["filename"].as_str() {
-            return Some(PathBuf::from(file));
-        }
-        at = &at["file"];
-    }
-    None
-}
-
-/// The pairs (parent, child) of the block graph whose edge has this name.
-pub(crate) fn edges(graph: &Value, role: &str) -> Vec<(String, String)> {
-    let list = |key: &str| graph[key].as_array().cloned().unwrap_or_default();
-    let names: Vec<(u64, String)> = list("nodes")
-        .iter()
-        .filter_map(|n| Some((n["id"].as_u64()?, n["name"].as_str()?.to_owned())))
-        .collect();
-    let name =
-        |id: &Value| names.iter().find(|(i, _)| Some(*i) == id.as_u64()).map(|(_, n)| n.clone());
-    list("edges")
-        .iter()
-        .filter(|e| e["name"].as_str() == Some(role))
-        .filter_map(|e| Some((name(&e["parent"])?, name(&e["child"])?)))
-        .collect()
-}
-
-fn text(value: &Value) -> String {
-    value.as_str().unwrap_or_default().to_owned()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use serde_json::{Value, json};
+
+    fn disks(devices: &Value, nodes: &Value, below: &[(String, String)]) -> Vec<BlockDisk> {
+        let devices = Vec::deserialize(devices).expect("devices");
+        super::disks(&devices, &Vec::deserialize(nodes).expect("nodes"), below)
+    }
 
     fn device(qdev: &str, node: &str) -> Value {
         json!({ "device": "", "qdev": qdev, "removable": false, "inserted": { "node-name": node, "drv": "qcow2", "ro": false } })

@@ -6,9 +6,12 @@ use std::io;
 use std::path::Path;
 use std::time::Duration;
 
-use serde_json::{Value, json};
+use serde::de::DeserializeOwned;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
+
+use super::commands;
+use super::wire::{Command, Message, ReplyError};
 
 /// Longest accepted answer in bytes.
 const MAX_RESPONSE_BYTES: usize = 1 << 20;
@@ -30,15 +33,11 @@ impl GuestAgent {
             let mut agent = Self { stream, read: Vec::new() };
             let id: u32 = rand::random();
             let mut line = vec![DELIMITER];
-            line.extend_from_slice(
-                json!({ "execute": "guest-sync-delimited", "arguments": { "id": id } }).to_string().as_bytes(),
-            );
-            line.push(b'\n');
+            line.extend(commands::guest_sync_delimited(id).line(None));
             agent.stream.write_all(&line).await?;
             loop {
                 let line = agent.line(Some(DELIMITER)).await?;
-                let answer: Value = serde_json::from_slice(&line).unwrap_or_default();
-                if answer["return"].as_u64() == Some(id.into()) {
+                if Message::parse(line).and_then(Message::reply::<u32>).ok() == Some(id) {
                     return Ok(agent);
                 }
             }
@@ -52,14 +51,13 @@ impl GuestAgent {
         })
     }
 
-    /// Executes a command.
-    pub(crate) async fn execute(
+    /// Executes a command. A reply of another type counts as empty.
+    pub(crate) async fn execute<R: DeserializeOwned + Default>(
         &mut self,
-        command: &str,
+        command: Command<R>,
         timeout: Duration,
-    ) -> Result<Value, String> {
-        let mut line = json!({ "execute": command }).to_string().into_bytes();
-        line.push(b'\n');
+    ) -> Result<R, String> {
+        let (line, command) = (command.line(None), command.name);
         let answer = within(timeout, async {
             self.stream.write_all(&line).await?;
             self.line(None).await
@@ -69,14 +67,11 @@ impl GuestAgent {
             io::ErrorKind::TimedOut => format!("did not finish {command} within {timeout:?}"),
             _ => format!("was lost during {command}: {e}"),
         })?;
-        let answer: Value = serde_json::from_slice(&answer)
+        let answer = Message::parse(answer)
             .map_err(|e| format!("answered {command} with something that is not JSON: {e}"))?;
-        match answer.get("error") {
-            Some(error) => Err(format!(
-                "refused {command}: {}",
-                error["desc"].as_str().unwrap_or("no reason given")
-            )),
-            None => Ok(answer["return"].clone()),
+        match answer.reply() {
+            Err(error @ ReplyError::Refused(_)) => Err(format!("refused {command}: {error}")),
+            reply => Ok(reply.unwrap_or_default()),
         }
     }
 

@@ -15,13 +15,18 @@ use std::time::Duration;
 use futures::StreamExt;
 use outrider_process::runtime::tasks::TaskSpawner;
 use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags, sendmsg};
-use serde_json::{Value, json};
+use serde::Deserialize;
+use serde::de::{DeserializeOwned, IgnoredAny};
 use tokio::io::{AsyncWriteExt, Interest};
 use tokio::net::UnixStream;
 use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::codec::{FramedRead, LinesCodec};
 use tokio_util::sync::CancellationToken;
+
+use super::commands;
+use super::replies::{EventData, Greeting};
+use super::wire::{Command, Message, Refusal, ReplyError};
 
 /// Maximum length of a line from QEMU, in bytes.
 const MAX_LINE_BYTES: usize = 32 << 20;
@@ -111,12 +116,13 @@ impl QmpError {
 }
 
 /// An event from QEMU.
-#[derive(Debug, Clone, PartialEq)]
+#[derive(Debug, Clone)]
 pub(crate) struct QmpEvent {
     /// Its name, such as `MIGRATION`.
     pub(crate) name: String,
-    /// Its data; null when it has none.
-    pub(crate) data: Value,
+    pub(crate) data: EventData,
+    /// All of its data, for the log.
+    pub(crate) detail: String,
 }
 
 /// A version of QEMU: major, minor, micro.
@@ -145,7 +151,7 @@ struct Request {
     id: u64,
     line: Vec<u8>,
     file: Option<OwnedFd>,
-    answer: oneshot::Sender<Value>,
+    answer: oneshot::Sender<Message>,
 }
 
 impl Qmp {
@@ -181,7 +187,7 @@ impl Qmp {
         tasks.spawn(&format!("monitor {}", socket.display()), owner);
         let qmp =
             Self { socket: socket.into(), requests, next: Arc::default(), version, peer, stop };
-        qmp.execute("qmp_capabilities", Value::Null).await?;
+        qmp.execute(commands::qmp_capabilities()).await?;
         Ok((qmp, happened))
     }
 
@@ -218,46 +224,42 @@ impl Qmp {
     ///
     /// # Errors
     /// [`QmpError`].
-    pub(crate) async fn execute(&self, command: &str, arguments: Value) -> Result<Value, QmpError> {
-        self.ask(command, arguments, None).await
+    pub(crate) async fn execute<R: DeserializeOwned>(
+        &self,
+        command: Command<R>,
+    ) -> Result<R, QmpError> {
+        self.ask(command, None).await
     }
 
     /// Executes a command and passes a file descriptor with it.
     ///
     /// # Errors
     /// [`QmpError`].
-    pub(crate) async fn execute_with(
+    pub(crate) async fn execute_with<R: DeserializeOwned>(
         &self,
-        command: &str,
-        arguments: Value,
+        command: Command<R>,
         file: OwnedFd,
-    ) -> Result<Value, QmpError> {
-        self.ask(command, arguments, Some(file)).await
+    ) -> Result<R, QmpError> {
+        self.ask(command, Some(file)).await
     }
 
     /// Sends commands one after another without waiting for answers in between; returns all
     /// answers.
     pub(crate) async fn execute_all(
         &self,
-        commands: Vec<(&str, Value)>,
-    ) -> Vec<Result<Value, QmpError>> {
+        commands: Vec<Command>,
+    ) -> Vec<Result<IgnoredAny, QmpError>> {
         // The futures are first polled in order, so the commands are sent in order.
-        futures::future::join_all(commands.into_iter().map(|(c, a)| self.ask(c, a, None))).await
+        futures::future::join_all(commands.into_iter().map(|command| self.execute(command))).await
     }
 
-    async fn ask(
+    async fn ask<R: DeserializeOwned>(
         &self,
-        command: &str,
-        arguments: Value,
+        command: Command<R>,
         file: Option<OwnedFd>,
-    ) -> Result<Value, QmpError> {
+    ) -> Result<R, QmpError> {
         let id = self.next.fetch_add(1, Ordering::Relaxed);
-        let mut message = json!({ "execute": command, "id": id });
-        if !arguments.is_null() {
-            message["arguments"] = arguments;
-        }
-        let mut line = message.to_string().into_bytes();
-        line.push(b'\n');
+        let (line, command) = (command.line(Some(id)), command.name);
         let closed = || QmpError::Closed { socket: self.socket.to_path_buf() };
         let (answer, answered) = oneshot::channel();
         let asking = async {
@@ -265,7 +267,7 @@ impl Qmp {
             self.requests.send(request).await.map_err(|_| closed())?;
             answered.await.map_err(|_| closed())
         };
-        let mut answer = match tokio::time::timeout(RESPONSE_TIMEOUT, asking).await {
+        let answer = match tokio::time::timeout(RESPONSE_TIMEOUT, asking).await {
             Ok(answer) => answer?,
             Err(_) => {
                 return Err(QmpError::TimedOut {
@@ -275,30 +277,24 @@ impl Qmp {
                 });
             }
         };
-        if let Some(error) = answer.get("error") {
-            let text = |key: &str| error[key].as_str().unwrap_or_default().to_owned();
-            return Err(QmpError::Refused {
+        answer.reply().map_err(|error| match error {
+            ReplyError::Refused(Refusal { class, desc }) => QmpError::Refused {
                 command: command.to_owned(),
-                class: text("class"),
-                desc: text("desc"),
-            });
-        }
-        match answer.get_mut("return") {
-            Some(value) => Ok(value.take()),
-            None => Err(QmpError::Odd {
+                class,
+                desc: desc.unwrap_or_default(),
+            },
+            error => QmpError::Odd {
                 socket: self.socket.to_path_buf(),
                 command: command.to_owned(),
-                detail: "it holds neither \"return\" nor \"error\"".into(),
-            }),
-        }
+                detail: error.to_string(),
+            },
+        })
     }
 }
 
 fn version_of(greeting: &str) -> Option<Version> {
-    let greeting: Value = serde_json::from_str(greeting).ok()?;
-    let qemu = &greeting["QMP"]["version"]["qemu"];
-    let number = |key: &str| qemu[key].as_u64().and_then(|n| u32::try_from(n).ok());
-    Some(Version(number("major")?, number("minor")?, number("micro")?))
+    let qemu = serde_json::from_str::<Greeting>(greeting).ok()?.qmp.version.qemu;
+    Some(Version(qemu.major?, qemu.minor?, qemu.micro?))
 }
 
 /// Owns the socket until it closes or all clients are dropped.
@@ -309,7 +305,7 @@ async fn serve(
     events: mpsc::Sender<QmpEvent>,
     stop: CancellationToken,
 ) {
-    let mut open: HashMap<u64, oneshot::Sender<Value>> = HashMap::new();
+    let mut open: HashMap<u64, oneshot::Sender<Message>> = HashMap::new();
     loop {
         tokio::select! {
             () = stop.cancelled() => return,
@@ -322,17 +318,18 @@ async fn serve(
             }
             line = lines.next() => {
                 let Some(Ok(line)) = line else { return };
-                let Ok(message) = serde_json::from_str::<Value>(&line) else {
-                    tracing::warn!("a line from QEMU's monitor is not JSON; closing the monitor");
+                let Ok(message) = Message::parse(&line) else {
+                    tracing::warn!("a line from QEMU's monitor is not QMP; closing the monitor");
                     return;
                 };
-                if let Some(name) = message["event"].as_str() {
-                    let event = QmpEvent { name: name.to_owned(), data: message["data"].clone() };
+                if let Some(name) = message.event {
+                    let data = EventData::deserialize(&message.data).unwrap_or_default();
+                    let event = QmpEvent { name, data, detail: message.data.to_string() };
                     if let Err(mpsc::error::TrySendError::Full(_)) = events.try_send(event) {
                         tracing::warn!("event queue full; reconnecting to the VM's monitor");
                         return;
                     }
-                } else if let Some(answer) = message["id"].as_u64().and_then(|id| open.remove(&id)) {
+                } else if let Some(answer) = message.id.as_u64().and_then(|id| open.remove(&id)) {
                     // The caller may no longer be waiting.
                     let _ = answer.send(message);
                 }

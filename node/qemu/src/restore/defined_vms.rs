@@ -15,7 +15,6 @@ use outrider_process::io::fs::write_atomic;
 use outrider_proto::ids::VmGuid;
 use rustix::io::Errno;
 use rustix::process::{Pid, Signal, kill_process};
-use serde_json::Value;
 
 use crate::Qemu;
 use crate::boot::console::{SerialConsole, consoles};
@@ -25,6 +24,7 @@ use crate::definition::{self, DefinedDisk, FORMAT, RewriteRequest, RewriteResult
 use crate::error::QemuError;
 use crate::inventory::machine::Machine;
 use crate::monitor::blocks::{self, BlockDisk};
+use crate::monitor::commands;
 use crate::restore::{process, requirements};
 
 /// Timeout for a QEMU to appear after its start, and to end.
@@ -276,7 +276,7 @@ impl Qemu {
         // The command line may contain -S, which starts the VM paused.
         let state = machine.run_state().await?;
         if matches!(state.as_str(), "prelaunch" | "paused") {
-            machine.qmp.execute("cont", Value::Null).await?;
+            machine.qmp.execute(commands::cont()).await?;
         }
         Ok(())
     }
@@ -293,7 +293,7 @@ impl Qemu {
     /// Ends a VM's QEMU at once.
     pub(crate) async fn power_off(&self, vm: VmGuid) -> Result<(), QemuError> {
         let Some(machine) = self.fleet.find(vm) else { return Ok(()) };
-        match machine.qmp.execute("quit", Value::Null).await {
+        match machine.qmp.execute(commands::quit()).await {
             Ok(_) => {}
             Err(e) if e.is_gone() => {}
             Err(e) => return Err(e.into()),

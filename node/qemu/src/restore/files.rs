@@ -1,16 +1,14 @@
 //! The files of the VMs of this host, whether they run or are only defined.
 
-use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 
 use outrider_hypervisor::{
     DiskFiles, HostInventory, HypervisorError, StateKind, VmFiles, files_among,
 };
 use outrider_proto::ids::VmGuid;
-use serde::Deserialize;
 
 use crate::error::QemuError;
-use crate::image::overlay::qemu_img;
+use crate::image::overlay::backing_chain;
 use crate::inventory::chain::blocking;
 use crate::{Qemu, disk_id};
 
@@ -76,16 +74,9 @@ impl Qemu {
 
 /// An image and its backing files. A chain that cannot be opened serves no VM.
 async fn chain_at_rest(top: &Path, format: &str) -> Vec<PathBuf> {
-    #[derive(Deserialize)]
-    struct ImageInfo {
-        filename: PathBuf,
-    }
-    let arguments =
-        ["info", "-U", "--backing-chain", "--output=json", "-f", format].map(OsStr::new);
-    let json = qemu_img([&arguments[..], &[top.as_os_str()]].concat()).await.unwrap_or_default();
-    let infos: Vec<ImageInfo> = serde_json::from_slice(&json).unwrap_or_default();
+    let infos = backing_chain(top, format).await.unwrap_or_default();
     std::iter::once(top.to_owned())
-        .chain(infos.into_iter().skip(1).map(|info| info.filename))
+        .chain(infos.into_iter().skip(1).map(|info| info.filename.into()))
         .collect()
 }
 

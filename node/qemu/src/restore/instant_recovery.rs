@@ -10,13 +10,13 @@ use outrider_hypervisor::lease::Lease;
 use outrider_hypervisor::{ExportGuard, ExportedDisk, HypervisorError, InstantRecovery};
 use outrider_proto::ids::VmGuid;
 use outrider_proto::manifest::DiskManifest;
-use serde_json::Value;
 
 use crate::Qemu;
 use crate::error::QemuError;
 use crate::image::hydration::ExportedImages;
 use crate::image::stream::{StreamJob, StreamStatus};
 use crate::inventory::machine::Machine;
+use crate::monitor::commands;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -88,27 +88,27 @@ async fn hydrate_online(
     let (disks, qmp) = (machine.disks().await?, &machine.qmp);
     if disks.iter().all(|disk| !disk.lent) {
         for (at, disk) in disks.iter().enumerate().filter(|(_, disk)| disk.is_own()) {
-            qmp.execute("human-monitor-command", StreamJob::new(at, &disk.base).flush()).await?;
+            qmp.execute(StreamJob::new(at, &disk.base).flush()).await?;
         }
         return Ok(true);
     }
-    let jobs = qmp.execute("query-block-jobs", Value::Null).await?;
+    let jobs = qmp.execute(commands::query_block_jobs()).await?;
     let mut remaining = 0;
     for (at, disk) in disks.iter().enumerate().filter(|(_, disk)| disk.lent) {
         let job = StreamJob::new(at, &disk.base);
         match job.status(&jobs) {
             StreamStatus::Absent => {
-                qmp.execute("block-stream", job.start()).await?;
+                qmp.execute(job.start()).await?;
                 remaining += disk.size;
             }
             StreamStatus::Copying(bytes) => remaining += bytes,
             StreamStatus::Copied => {
-                qmp.execute("human-monitor-command", job.flush()).await?;
+                qmp.execute(job.flush()).await?;
                 images.confirm_flushed(&disk.image).await?;
-                qmp.execute("job-finalize", job.id()).await?;
+                qmp.execute(commands::job_finalize(job.id())).await?;
             }
             StreamStatus::Stopped(reason) => {
-                qmp.execute("job-resume", job.id()).await?;
+                qmp.execute(commands::job_resume(job.id())).await?;
                 let (disk, reason) = (disk.slot.clone(), reason.to_owned());
                 return Err(QemuError::HydrationFailed { disk, reason });
             }

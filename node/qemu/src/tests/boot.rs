@@ -18,6 +18,7 @@ use super::harness::lease;
 use super::harness::qemu;
 use super::harness::qemu_is_missing;
 use crate::Qemu;
+use crate::monitor::wire::Command;
 
 /// A boot sector that writes a zero-terminated text to the first serial port, and halts.
 fn says(text: &str) -> Vec<u8> {
@@ -235,7 +236,7 @@ async fn a_port_counts_only_while_the_guest_accepts_connections_on_it() {
         json!({ "type": "user", "id": "guest", "net": "10.9.0.0/24", "host": "10.9.0.50", "dns": "10.9.0.51" }),
         json!({ "type": "hubport", "id": "cable", "hubid": 1000, "netdev": "guest" }),
     ] {
-        machine.qmp.execute("netdev_add", device).await.expect("added");
+        machine.qmp.execute(<Command>::new("netdev_add", device)).await.expect("added");
     }
     let socket = tokio::net::TcpSocket::new_v4().expect("a socket");
     socket.bind(([127, 0, 0, 1], 0).into()).expect("a port");
@@ -249,7 +250,11 @@ async fn a_port_counts_only_while_the_guest_accepts_connections_on_it() {
         Some(BootEvidence::Port(number))
     );
     let line = json!({ "command-line": "info network" });
-    let left = machine.qmp.execute("human-monitor-command", line).await.expect("answered");
+    let left = machine
+        .qmp
+        .execute(Command::<serde_json::Value>::new("human-monitor-command", line))
+        .await
+        .expect("answered");
     assert!(!left.to_string().contains("outrider-probe"), "{left}");
     vm.end().await;
 }

@@ -16,7 +16,9 @@ use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use crate::Qemu;
+use crate::monitor::commands;
 use crate::monitor::qmp::Qmp;
+use crate::monitor::wire;
 use crate::names;
 
 pub(super) const PLAIN: CheckpointRequest =
@@ -137,8 +139,8 @@ impl Vm {
         Self { child, control, _tasks: tasks, guid }
     }
 
-    pub(super) async fn ask(&self, command: &str, arguments: Value) -> Value {
-        self.control.execute(command, arguments).await.expect(command)
+    pub(super) async fn ask(&self, command: &'static str, arguments: Value) -> Value {
+        self.control.execute(wire::Command::new(command, arguments)).await.expect(command)
     }
 
     /// Simulates a write by the guest.
@@ -164,13 +166,12 @@ impl Vm {
                 found.extend(bitmap["name"].as_str().map(|b| format!("{name}/{b}")));
             }
         }
-        let exports = self.ask("query-block-exports", Value::Null).await;
-        found.extend(crate::checkpoint::exports::export_ids(&exports));
+        found.extend(crate::checkpoint::exports::export_ids(&self.control).await.expect("exports"));
         found
     }
 
     pub(super) async fn end(mut self) {
-        let _ = self.control.execute("quit", Value::Null).await;
+        let _ = self.control.execute(commands::quit()).await;
         let _ = tokio::task::block_in_place(|| self.child.wait());
     }
 }

@@ -24,6 +24,7 @@ use super::harness::seen;
 use super::harness::until;
 use super::jobs::{World, convert};
 use crate::Qemu;
+use crate::monitor::wire;
 
 /// A recovery point of a VM with a qcow2 and a raw disk.
 struct Stored {
@@ -161,7 +162,8 @@ async fn a_vm_reads_on_from_its_point_when_the_coordinators_are_gone() {
     stored.world.store.withhold([]);
     let machine = stored.agent.fleet.find(vm).expect("it runs");
     until("QEMU has copied everything without an attempt", || async {
-        let jobs = machine.qmp.execute("query-block-jobs", Value::Null).await.expect("listed");
+        let query = wire::Command::new("query-block-jobs", ());
+        let jobs: Value = machine.qmp.execute(query).await.expect("listed");
         let jobs = jobs.as_array().expect("a list");
         (jobs.len() == 2 && jobs.iter().all(|job| job["status"] == "pending")).then_some(())
     })

@@ -17,6 +17,8 @@ use tokio::sync::watch;
 use super::harness::until;
 use crate::checkpoint::freeze::GuestFreezer;
 use crate::inventory::machine::Machine;
+use crate::monitor::commands;
+use crate::monitor::wire::Command;
 
 #[derive(Debug)]
 struct Monitor {
@@ -123,13 +125,15 @@ impl Monitor {
     }
 }
 
-const CHANGE: (&str, Value) = ("qom-set", Value::Null);
+fn change() -> Command {
+    commands::set_drive("disk0", "filter")
+}
 
 #[tokio::test]
 async fn a_vm_continues_though_the_job_that_stopped_it_is_gone() {
     let scene = Scene::new("running", 0, false).await;
     let (held, machine) = (scene.held.clone(), scene.machine.clone());
-    let job = tokio::spawn(async move { held.while_paused(&machine, vec![CHANGE]).await });
+    let job = tokio::spawn(async move { held.while_paused(&machine, vec![change()]).await });
     until("it is stopped", || async { (scene.received("qom-set") == 1).then_some(()) }).await;
     assert_eq!(scene.now(|m| m.state), "paused");
     // As if the lease was lost, or an operator cancelled the job.
@@ -144,26 +148,27 @@ async fn a_vm_continues_though_the_job_that_stopped_it_is_gone() {
 #[tokio::test]
 async fn a_failed_resume_is_reported_and_retried_and_the_vm_not_taken_for_paused() {
     let scene = Scene::new("running", 2, true).await;
-    let failed = scene.held.while_paused(&scene.machine, vec![CHANGE]).await.expect_err("an error");
+    let failed =
+        scene.held.while_paused(&scene.machine, vec![change()]).await.expect_err("an error");
     assert!(failed.to_string().contains("not now"), "{failed}");
-    let next = scene.held.while_paused(&scene.machine, vec![CHANGE]).await.expect_err("not now");
+    let next = scene.held.while_paused(&scene.machine, vec![change()]).await.expect_err("not now");
     assert!(next.retry() == RetryHint::Later, "{next}");
     assert_eq!(scene.recorded(), 1, "an agent that dies now leaves word");
     until("it continues", || async { (scene.now(|m| m.state) == "running").then_some(()) }).await;
     scene.idle().await;
     assert_eq!((scene.received("cont"), scene.received("stop"), scene.recorded()), (3, 1, 0));
-    scene.held.while_paused(&scene.machine, vec![CHANGE]).await.expect("as before");
+    scene.held.while_paused(&scene.machine, vec![change()]).await.expect("as before");
 }
 
 #[tokio::test]
 async fn a_vm_that_another_program_paused_or_migrated_is_not_resumed() {
     let scene = Scene::new("paused", 0, true).await;
-    scene.held.while_paused(&scene.machine, vec![CHANGE]).await.expect("changed");
+    scene.held.while_paused(&scene.machine, vec![change()]).await.expect("changed");
     assert_eq!((scene.received("stop"), scene.received("cont")), (0, 0));
 
     let scene = Scene::new("running", 0, true).await;
     scene.now(|m| m.meanwhile = Some("postmigrate"));
-    scene.held.while_paused(&scene.machine, vec![CHANGE]).await.expect("changed");
+    scene.held.while_paused(&scene.machine, vec![change()]).await.expect("changed");
     scene.idle().await;
     assert_eq!((scene.received("stop"), scene.received("cont")), (1, 0));
     assert_eq!(scene.recorded(), 0);

@@ -102,7 +102,7 @@ impl Fleet {
     async fn handle_event(&self, machine: &Arc<Machine>, event: QmpEvent) {
         match event.name.as_str() {
             "MIGRATION" => {
-                let status = event.data["status"].as_str().unwrap_or_default();
+                let status = event.data.status.as_str();
                 tracing::info!(vm = machine.name, status, "a migration");
                 let leaving = is_leaving(status) && !self.is_arriving(machine).await;
                 machine.set_migrating(leaving);
@@ -124,11 +124,11 @@ impl Fleet {
                 self.notify_changes(machine).await;
             }
             "BLOCK_JOB_COMPLETED" => {
-                machine.block_job_ended(event.data["type"].as_str().unwrap_or_default());
+                machine.block_job_ended(&event.data.r#type);
                 self.notify_changes(machine).await;
             }
             "BLOCK_IMAGE_CORRUPTED" => {
-                tracing::error!(vm = machine.name, detail = %event.data, "QEMU found a disk image corrupt; check it with qemu-img check");
+                tracing::error!(vm = machine.name, detail = %event.detail, "QEMU found a disk image corrupt; check it with qemu-img check");
             }
             _ => {}
         }
