@@ -30,7 +30,7 @@ mod watcher;
 use std::sync::Arc;
 use std::time::Duration;
 
-use outrider_hypervisor::Hypervisor;
+use outrider_hypervisor::Backend;
 use outrider_hypervisor::orphans::VmArtifacts;
 use outrider_process::identity::Identity;
 use outrider_process::identity::generation::Generation;
@@ -68,7 +68,7 @@ const ORPHAN_SCAN_TIMEOUT: Duration = Duration::from_secs(60);
 pub struct Agent {
     pub(crate) config: Config,
     pub(crate) fabric: FabricId,
-    pub(crate) hypervisor: Arc<dyn Hypervisor>,
+    pub(crate) source: Backend,
     pub(crate) coordinator: Arc<dyn Coordinator>,
     pub(crate) leader: Arc<dyn LeaderLink>,
     pub(crate) storage: StoreClient,
@@ -92,7 +92,7 @@ pub struct Agent {
 /// What connects an agent to the world. The simulator supplies its own.
 pub struct Environment {
     /// The hypervisor of this host.
-    pub hypervisor: Arc<dyn Hypervisor>,
+    pub source: Backend,
     /// Takes the calls of jobs.
     pub coordinator: Arc<dyn Coordinator>,
     /// Opens the stream to the leader.
@@ -117,7 +117,7 @@ impl Agent {
         environment: Environment,
         metrics: NodeMetrics,
     ) -> Result<Arc<Self>, NodeError> {
-        let Environment { hypervisor, coordinator, leader, storage, layout, clock, network } =
+        let Environment { source, coordinator, leader, storage, layout, clock, network } =
             environment;
         let bandwidth = Arc::new(Bandwidth::new(&config.bandwidth, clock.clone(), &metrics));
         let pool =
@@ -125,7 +125,7 @@ impl Agent {
         Ok(Arc::new(Self {
             fabric: fabric_of(&config)?,
             generation: Generation::open(&config.identity_dir)?,
-            hypervisor,
+            source,
             coordinator,
             leader,
             storage,
@@ -181,7 +181,7 @@ pub async fn run(
         bound.observability =
             Some(observability::serve(address, registry, ready_now, &tasks).await?);
     }
-    let hypervisor = tokio::select! {
+    let source = tokio::select! {
         connected = backends.connect(&config, fabric, &tasks) => connected?,
         () = token.cancelled() => return Ok(()),
     };
@@ -197,7 +197,7 @@ pub async fn run(
     );
     tasks.spawn("renewal", keep_fresh(identity, Arc::clone(&leader), tasks.token()));
     let environment = Environment {
-        hypervisor,
+        source,
         coordinator: Arc::new(GrpcCoordinator::new(leader.clone(), config.jobs.coordinator_wait)),
         leader,
         storage,
@@ -236,8 +236,8 @@ pub async fn scan_orphans(
     let fabric = fabric_of(config)?;
     let tasks = TaskGroup::new("look");
     let looked = async {
-        let hypervisor = backends.connect(config, fabric, &tasks).await?;
-        hypervisor.artifacts().await.map_err(|e| NodeError::OrphanScan(e.to_string()))
+        let source = backends.connect(config, fabric, &tasks).await?;
+        source.artifacts().await.map_err(|e| NodeError::OrphanScan(e.to_string()))
     };
     let found = match tokio::time::timeout(ORPHAN_SCAN_TIMEOUT, looked).await {
         Ok(found) => found,

@@ -1,9 +1,7 @@
 //! How the agent reaches its hypervisor. `outrider-backends` supplies the implementation.
 
-use std::sync::Arc;
-
 use async_trait::async_trait;
-use outrider_hypervisor::Hypervisor;
+use outrider_hypervisor::Backend;
 use outrider_process::doctor::Finding;
 use outrider_process::runtime::tasks::TaskGroup;
 use outrider_proto::ids::FabricId;
@@ -19,7 +17,7 @@ pub trait Backends: Send + Sync {
         config: &Config,
         fabric: FabricId,
         tasks: &TaskGroup,
-    ) -> Result<Arc<dyn Hypervisor>, NodeError>;
+    ) -> Result<Backend, NodeError>;
 
     /// Checks the hypervisor for `outrider node doctor`. Read-only.
     async fn examine(&self, config: &Config) -> Vec<Finding>;

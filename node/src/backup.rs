@@ -186,7 +186,7 @@ async fn steps(
         if known.current_lease_epoch == 0 {
             // A leader that does not know the job cannot tell whether it has committed. Another backup under its
             // id would replace the root record of that point.
-            let reason = "the job has ended, or this leader does not know it".to_owned();
+            let reason = "the job has ended, or this leader does not know it; `outrider job list` shows whether to start another".to_owned();
             return Err(CoordinatorError::Superseded { reason }.into());
         }
         let journal = Journal::read(&*context.store, &context.sealer, context.lease.job()).await?;
@@ -347,7 +347,7 @@ async fn handed_over(
 /// Whether the next run will not use change tracking. A VM that does not answer counts as one whose
 /// changes are tracked.
 async fn untracked_now(context: &JobContext, vm: &VmKey, work: &rpc::BackupWork) -> bool {
-    let state = context.hypervisor.vm(vm.guid).await;
+    let state = context.source.vm(vm.guid).await;
     work.no_change_tracking
         || state.is_ok_and(|state| checkpoint::untracked(&state, work).is_some())
 }
@@ -360,7 +360,7 @@ enum LostSource {
 
 /// Determines after a failure what disappeared. A query without an answer counts as "still exists".
 async fn gone(context: &JobContext, vm: &VmKey, checkpoint: &Checkpoint) -> Option<LostSource> {
-    match context.hypervisor.checkpoints(vm.guid).await {
+    match context.source.checkpoints(vm.guid).await {
         Ok(all) => all.iter().all(|c| c.id != checkpoint.id).then_some(LostSource::Checkpoint),
         Err(e) => e.is_absent().then_some(LostSource::Vm),
     }
@@ -381,7 +381,7 @@ async fn adoptable(
     if mine.is_empty() {
         return Ok(None);
     }
-    let checkpoints = context.hypervisor.checkpoints(vm.guid).await?;
+    let checkpoints = context.source.checkpoints(vm.guid).await?;
     for duty in mine {
         let Some(checkpoint) = checkpoints.iter().find(|c| cleanup::names(duty, c)) else {
             continue;

@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 pub use error::JobError;
-use outrider_hypervisor::Hypervisor;
+use outrider_hypervisor::Backend;
 use outrider_hypervisor::config::JobTimes;
 use outrider_hypervisor::lease::Lease;
 use outrider_process::runtime::clock::Clock;
@@ -28,8 +28,8 @@ use crate::store::ChunkStore;
 /// Everything that a job works with.
 #[derive(Clone)]
 pub struct JobContext {
-    /// The hypervisor of this host.
-    pub hypervisor: Arc<dyn Hypervisor>,
+    /// What this host backs up.
+    pub source: Backend,
     /// Client of the coordinators' leader.
     pub coordinator: Arc<dyn Coordinator>,
     /// Client of the storage tier, authorized by the job's ticket.

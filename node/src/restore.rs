@@ -2,6 +2,7 @@
 //!
 //! | file | job |
 //! | --- | --- |
+//! | `context` | refuses a host without a hypervisor |
 //! | `export` | writes a point's disks into a folder, without a VM |
 //! | `disk` | writes a tree of chunks to a sparse disk file and checks every chunk against its id |
 //! | `old_disk` | reads what did not change from the disk that is replaced |
@@ -28,6 +29,7 @@
 //! | `host_record` | keeps a restore from starting over when its progress file is out of reach, or already removed |
 
 mod boot;
+mod context;
 mod deletion;
 mod disk;
 mod disk_files;
@@ -58,6 +60,7 @@ mod undo;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+pub(crate) use context::{RestoreContext, hypervisor_of};
 pub use error::RestoreError;
 pub use export::{TreeFile, export_disk, export_disks, export_tree};
 pub use outrider_hypervisor::ImageKind;
@@ -111,7 +114,7 @@ pub async fn fetch_manifest(reader: &RestoreReader, id: ChunkId) -> Result<Manif
 }
 
 pub(crate) async fn run(
-    context: &JobContext,
+    context: &RestoreContext,
     message: &rpc::JobLease,
     vm: VmKey,
     work: &rpc::RestoreWork,
@@ -127,12 +130,16 @@ pub(crate) async fn run(
 }
 
 /// Removes what earlier attempts of a restore wrote, which was given up.
-pub(crate) async fn undo(context: &JobContext, vm: &VmKey, work: &rpc::RestoreWork) -> JobOutcome {
+pub(crate) async fn undo(
+    context: &RestoreContext,
+    vm: &VmKey,
+    work: &rpc::RestoreWork,
+) -> JobOutcome {
     host_record::undo_once(context, Box::pin(undo::run(context, vm, work))).await
 }
 
 async fn restore(
-    context: &JobContext,
+    context: &RestoreContext,
     message: &rpc::JobLease,
     vm: VmKey,
     work: &rpc::RestoreWork,
@@ -187,7 +194,7 @@ impl<E: Into<JobError>> From<E> for RestoreFailure {
 }
 
 async fn restore_vm(
-    context: &JobContext,
+    context: &RestoreContext,
     message: &rpc::JobLease,
     vm: &VmKey,
     work: &rpc::RestoreWork,
@@ -252,7 +259,7 @@ async fn restore_vm(
 /// Removes the planned VM that an attempt left when its agent died. It has the name of the VM that
 /// is to be restored, and would be in its way.
 async fn remove_planned(
-    context: &JobContext,
+    context: &RestoreContext,
     manifest: &Manifest,
     work: &rpc::RestoreWork,
     roots: &[(PathBuf, u64)],

@@ -74,7 +74,12 @@ const FIRMWARE: &str = "it is the firmware's memory and not a disk";
 impl Point {
     /// Whether it has all disks of its VM, and a VM can be created from it.
     pub fn is_complete(&self) -> bool {
-        self.disks_only().is_none() && self.missing_disks().is_empty()
+        (self.disks_only().is_none() || !self.is_of_vm()) && self.missing_disks().is_empty()
+    }
+
+    /// False if its source has no hypervisor, so that the disks are all there is to restore.
+    pub fn is_of_vm(&self) -> bool {
+        self.disks_only != model::NOT_A_VM
     }
 
     /// The omitted disks that hold data of the guest.

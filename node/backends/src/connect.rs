@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use outrider_hyperv::HyperV;
-use outrider_hypervisor::Hypervisor;
+use outrider_hypervisor::{Backend, Hypervisor};
 use outrider_node::config::HypervisorKind;
 use outrider_node::{Config, NodeError};
 use outrider_process::runtime::tasks::TaskGroup;
@@ -17,7 +17,7 @@ pub(crate) async fn connect(
     config: &Config,
     fabric: FabricId,
     tasks: &TaskGroup,
-) -> Result<Arc<dyn Hypervisor>, NodeError> {
+) -> Result<Backend, NodeError> {
     match config.hypervisor {
         HypervisorKind::Hyperv => this_host(config),
         HypervisorKind::Qemu | HypervisorKind::Libvirt => connect_qemu(config, fabric, tasks).await,
@@ -43,7 +43,7 @@ pub(crate) async fn connect(
                 }
             };
             let files = Arc::new(LabFiles::new(&lab.address, config.name.clone()));
-            Ok(Arc::new(
+            Ok(hypervisor(
                 HyperV::new(Arc::new(wmi), files, config.jobs.clone()).with_config(config.hyperv),
             ))
         }
@@ -55,10 +55,10 @@ async fn connect_qemu(
     config: &Config,
     fabric: FabricId,
     tasks: &TaskGroup,
-) -> Result<Arc<dyn Hypervisor>, NodeError> {
+) -> Result<Backend, NodeError> {
     if config.hypervisor == HypervisorKind::Libvirt {
         let (settings, tasks) = (config.qemu.clone(), tasks.child("libvirt"));
-        return Ok(Arc::new(outrider_libvirt::Libvirt::start(
+        return Ok(hypervisor(outrider_libvirt::Libvirt::start(
             settings,
             &config.scratch_dir,
             fabric,
@@ -71,7 +71,7 @@ async fn connect_qemu(
         fabric,
         tasks.child("qemu"),
     );
-    Ok(Arc::new(started.await.map_err(|e| NodeError::Qemu(e.to_string()))?))
+    Ok(hypervisor(started.await.map_err(|e| NodeError::Qemu(e.to_string()))?))
 }
 
 #[cfg(not(unix))]
@@ -79,20 +79,26 @@ async fn connect_qemu(
     _config: &Config,
     _fabric: FabricId,
     _tasks: &TaskGroup,
-) -> Result<Arc<dyn Hypervisor>, NodeError> {
+) -> Result<Backend, NodeError> {
     Err(NodeError::Qemu("it is spoken to through Unix sockets, which this system lacks".into()))
 }
 
 /// Hyper-V of this machine. Does not check whether the role is installed: the watcher does, so a
 /// role that is added later needs no restart of the agent.
 #[cfg(windows)]
-fn this_host(config: &Config) -> Result<Arc<dyn Hypervisor>, NodeError> {
+fn this_host(config: &Config) -> Result<Backend, NodeError> {
     let wmi = outrider_wmi::com::ComWmi::start().map_err(NodeError::Hypervisor)?;
     let files = Arc::new(outrider_wmi::files::WindowsFiles::new());
-    Ok(Arc::new(HyperV::new(Arc::new(wmi), files, config.jobs.clone()).with_config(config.hyperv)))
+    Ok(hypervisor(
+        HyperV::new(Arc::new(wmi), files, config.jobs.clone()).with_config(config.hyperv),
+    ))
 }
 
 #[cfg(not(windows))]
-fn this_host(_config: &Config) -> Result<Arc<dyn Hypervisor>, NodeError> {
+fn this_host(_config: &Config) -> Result<Backend, NodeError> {
     Err(NodeError::NoHyperV)
+}
+
+fn hypervisor(hypervisor: impl Hypervisor) -> Backend {
+    Backend::Hypervisor(Arc::new(hypervisor))
 }

@@ -7,10 +7,9 @@ pub mod qualify;
 mod without_qemu;
 
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
 use async_trait::async_trait;
-use outrider_hypervisor::Hypervisor;
+use outrider_hypervisor::Backend;
 use outrider_node::backend::Backends;
 use outrider_node::{Config, NodeError};
 use outrider_process::doctor::Finding;
@@ -54,7 +53,7 @@ impl Backends for BuiltIn {
         config: &Config,
         fabric: FabricId,
         tasks: &TaskGroup,
-    ) -> Result<Arc<dyn Hypervisor>, NodeError> {
+    ) -> Result<Backend, NodeError> {
         connect::connect(config, fabric, tasks).await
     }
 

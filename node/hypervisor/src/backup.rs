@@ -11,9 +11,9 @@ use outrider_proto::manifest::Machine;
 use super::HypervisorError;
 use super::frozen::FrozenSource;
 use super::history::{DiskHistory, ImageFile};
-use crate::VmSummary;
 use crate::lease::Lease;
 use crate::requirements::StartRequirements;
+use crate::{HostInventory, VmSummary};
 
 /// Whether a VM of this configuration version can be captured with production checkpoints and
 /// change tracking (6.2 and later). An unknown version passes: if it is too
@@ -83,22 +83,10 @@ impl ReferencePoint {
     }
 }
 
-/// Checkpoints and change tracking of VMs.
+/// A source of backups: it lists its machines, freezes one as a checkpoint, opens the frozen disks, and
+/// releases them. Without change tracking, each backup reads all allocated data.
 #[async_trait]
-pub trait BackupSource: Send + Sync {
-    /// Opens a disk of a checkpoint ([`FrozenDisk::path`]) for reading. Blocks.
-    ///
-    /// # Errors
-    /// [`DiskError`].
-    fn open_disk(&self, path: &Path) -> Result<Box<dyn FrozenSource>, DiskError>;
-
-    /// The VM's recovery checkpoints, of all products.
-    ///
-    /// # Errors
-    /// [`HypervisorError::NoSuchVm`] when the VM is not on this host and may have taken its
-    /// checkpoints along.
-    async fn checkpoints(&self, vm: VmGuid) -> Result<Vec<Checkpoint>, HypervisorError>;
-
+pub trait BackupSource: HostInventory {
     /// Creates a recovery checkpoint and names it `name`.
     async fn create_checkpoint(
         &self,
@@ -108,6 +96,97 @@ pub trait BackupSource: Send + Sync {
         request: CheckpointRequest,
     ) -> Result<Checkpoint, HypervisorError>;
 
+    /// The VM's recovery checkpoints, of all products.
+    ///
+    /// # Errors
+    /// [`HypervisorError::NoSuchVm`] when the VM is not on this host and may have taken its
+    /// checkpoints along.
+    async fn checkpoints(&self, vm: VmGuid) -> Result<Vec<Checkpoint>, HypervisorError>;
+
+    /// The frozen disks of a checkpoint, in slot order.
+    async fn checkpoint_disks(
+        &self,
+        checkpoint: &Checkpoint,
+    ) -> Result<Vec<FrozenDisk>, HypervisorError>;
+
+    /// Opens a disk of a checkpoint ([`FrozenDisk::path`]) for reading. Blocks.
+    ///
+    /// # Errors
+    /// [`DiskError`].
+    fn open_disk(&self, path: &Path) -> Result<Box<dyn FrozenSource>, DiskError>;
+
+    /// Removes a checkpoint; a missing one is not an error.
+    async fn destroy_checkpoint(
+        &self,
+        lease: &Lease,
+        vm: VmGuid,
+        checkpoint: &Checkpoint,
+    ) -> Result<(), HypervisorError>;
+
+    // Change tracking: all of these five, or none.
+
+    /// The ranges of a disk that changed since the point in time that the tracking id stands for.
+    ///
+    /// # Errors
+    /// [`HypervisorError::TrackingLost`]: the caller has to read the whole disk.
+    async fn changes(
+        &self,
+        disk: &Path,
+        _size: u64,
+        _tracking_id: &str,
+    ) -> Result<RangeSet, HypervisorError> {
+        Err(HypervisorError::TrackingLost {
+            disk: disk.to_owned(),
+            reason: "its source tracks no changes".into(),
+        })
+    }
+
+    /// The history of each of these disks of a checkpoint, without the facts that are read from the
+    /// disk's own files.
+    async fn histories(
+        &self,
+        _vm: VmGuid,
+        _checkpoint: &Checkpoint,
+        _disks: &[PathBuf],
+    ) -> Result<Vec<DiskHistory>, HypervisorError> {
+        Ok(Vec::new())
+    }
+
+    /// The VM's reference points, of all products.
+    ///
+    /// # Errors
+    /// As [`Self::checkpoints`].
+    async fn reference_points(&self, _vm: VmGuid) -> Result<Vec<ReferencePoint>, HypervisorError> {
+        Ok(Vec::new())
+    }
+
+    /// Converts a checkpoint into a reference point; the checkpoint no longer exists afterwards.
+    async fn convert(
+        &self,
+        lease: &Lease,
+        vm: VmGuid,
+        checkpoint: &Checkpoint,
+    ) -> Result<ReferencePoint, HypervisorError> {
+        self.destroy_checkpoint(lease, vm, checkpoint).await?;
+        Ok(ReferencePoint {
+            id: checkpoint.id.to_string(),
+            path: String::new(),
+            tracking: Vec::new(),
+        })
+    }
+
+    /// Removes a reference point; a missing one is not an error.
+    async fn destroy_reference_point(
+        &self,
+        _lease: &Lease,
+        _vm: VmGuid,
+        _point: &ReferencePoint,
+    ) -> Result<(), HypervisorError> {
+        Ok(())
+    }
+
+    // What a VM has besides its disks.
+
     /// A disk of another VM whose parent a checkpoint of this VM would write to.
     async fn dependent_disk(
         &self,
@@ -116,17 +195,13 @@ pub trait BackupSource: Send + Sync {
         Ok(None)
     }
 
-    /// The frozen disks of a checkpoint, in slot order.
-    async fn checkpoint_disks(
-        &self,
-        checkpoint: &Checkpoint,
-    ) -> Result<Vec<FrozenDisk>, HypervisorError>;
-
     /// The configuration files of a checkpoint.
     async fn checkpoint_config(
         &self,
-        checkpoint: &Checkpoint,
-    ) -> Result<Vec<PathBuf>, HypervisorError>;
+        _checkpoint: &Checkpoint,
+    ) -> Result<Vec<PathBuf>, HypervisorError> {
+        Ok(Vec::new())
+    }
 
     /// Why the checkpoint's configuration files cannot define a VM. Its disks can still be
     /// restored.
@@ -157,54 +232,4 @@ pub trait BackupSource: Send + Sync {
     async fn machine(&self, _checkpoint: &Checkpoint) -> Result<Machine, HypervisorError> {
         Ok(Machine::default())
     }
-
-    /// The ranges of a disk that changed since the point in time that the tracking id stands for.
-    ///
-    /// # Errors
-    /// [`HypervisorError::TrackingLost`]: the caller has to read the whole disk.
-    async fn changes(
-        &self,
-        disk: &Path,
-        size: u64,
-        tracking_id: &str,
-    ) -> Result<RangeSet, HypervisorError>;
-
-    /// The history of each of these disks of a checkpoint, without the facts that are read from the
-    /// disk's own files.
-    async fn histories(
-        &self,
-        vm: VmGuid,
-        checkpoint: &Checkpoint,
-        disks: &[PathBuf],
-    ) -> Result<Vec<DiskHistory>, HypervisorError>;
-
-    /// The VM's reference points, of all products.
-    ///
-    /// # Errors
-    /// As [`Self::checkpoints`].
-    async fn reference_points(&self, vm: VmGuid) -> Result<Vec<ReferencePoint>, HypervisorError>;
-
-    /// Converts a checkpoint into a reference point; the checkpoint no longer exists afterwards.
-    async fn convert(
-        &self,
-        lease: &Lease,
-        vm: VmGuid,
-        checkpoint: &Checkpoint,
-    ) -> Result<ReferencePoint, HypervisorError>;
-
-    /// Removes a checkpoint; a missing one is not an error.
-    async fn destroy_checkpoint(
-        &self,
-        lease: &Lease,
-        vm: VmGuid,
-        checkpoint: &Checkpoint,
-    ) -> Result<(), HypervisorError>;
-
-    /// Removes a reference point; a missing one is not an error.
-    async fn destroy_reference_point(
-        &self,
-        lease: &Lease,
-        vm: VmGuid,
-        point: &ReferencePoint,
-    ) -> Result<(), HypervisorError>;
 }

@@ -2,6 +2,8 @@
 //! plan and the prechecks decide on them. Every type has a value for "unknown", and an unknown fact
 //! never blocks a backup.
 
+use outrider_proto::rpc::Consistency;
+
 mod guest;
 mod host;
 mod replication;
@@ -37,6 +39,8 @@ pub struct VmFacts {
     pub group: Option<ClusterGroupState>,
     /// Why changes of its disks cannot be tracked now, as a sentence for the recovery point.
     pub untracked: Option<&'static str>,
+    /// The consistency of its checkpoints, and why, if its source offers no choice.
+    pub consistency: Option<(Consistency, &'static str)>,
     /// A side effect of backups on this VM, with its remedy. Each backup warns of it.
     pub caveat: Option<&'static str>,
     /// The host it runs on.

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use outrider_proto::ids::{DiskId, VmGuid};
 use outrider_proto::model::Capabilities;
-use outrider_wmi::files::HostFiles;
+use outrider_wmi::files::{HostFiles, PlainFiles};
 use tokio::sync::mpsc;
 
 use super::facts::{DiskFileFormat, StorageVolume, VmFacts};
@@ -244,11 +244,16 @@ pub trait HostInventory: Send + Sync + 'static {
     /// [`Capabilities::restores`].
     fn name(&self) -> &'static str;
 
-    /// What the coordinators need to know about this hypervisor.
-    fn capabilities(&self) -> Capabilities;
+    /// What the coordinators need to know about this source. By default, they send it no restore of a VM
+    /// or a disk.
+    fn capabilities(&self) -> Capabilities {
+        Capabilities { lists_stopped_vms: true, ..Capabilities::default() }
+    }
 
     /// Opens source files of this host.
-    fn files(&self) -> Arc<dyn HostFiles>;
+    fn files(&self) -> Arc<dyn HostFiles> {
+        Arc::new(PlainFiles)
+    }
 
     /// When this host was started, Unix milliseconds. `None` for hypervisors whose change tracking
     /// itself detects what it lost in a crash.
@@ -273,7 +278,9 @@ pub trait HostInventory: Send + Sync + 'static {
     async fn vm(&self, vm: VmGuid) -> Result<VmState, HypervisorError>;
 
     /// Folders that VMs may be restored to, with the free bytes of each.
-    async fn storage_roots(&self) -> Result<Vec<(PathBuf, u64)>, HypervisorError>;
+    async fn storage_roots(&self) -> Result<Vec<(PathBuf, u64)>, HypervisorError> {
+        Ok(Vec::new())
+    }
 
     /// Facts about this host that a restore checks before it writes. An empty answer is allowed and
     /// blocks no restore.

@@ -1,5 +1,6 @@
-//! The interface between the node agent and a hypervisor. Each backend is a crate that implements
-//! [`Hypervisor`]: three required traits, and the optional ones that its hypervisor supports.
+//! The interface between the node agent and what it backs up. Each backend is a crate that implements
+//! [`BackupSource`]. A [`Hypervisor`] extends it by [`RestoreTarget`], and by the optional traits that it
+//! supports.
 //!
 //! Every method that changes something takes the job's [`Lease`](crate::lease::Lease) and checks it
 //! right before each call to the hypervisor, retries included. A stale agent that wakes up in the
@@ -8,6 +9,7 @@
 use outrider_proto::model::HostFeature;
 
 mod attachment;
+mod backend;
 mod backup;
 mod boot;
 mod cluster;
@@ -35,6 +37,7 @@ mod user_checkpoints;
 mod vm_files;
 
 pub use attachment::DiskAttachment;
+pub use backend::Backend;
 pub use backup::{
     BackupSource, Checkpoint, CheckpointRequest, DependentDisk, FrozenDisk, ReferencePoint,
     tracks_changes,
@@ -65,7 +68,7 @@ pub use vm_files::{DiskFiles, StateKind, VmFiles, files_among};
 
 /// The hypervisor of this host. A backend overrides an accessor with `Some(self)` for each optional
 /// trait that it implements; jobs refuse or skip what it lacks.
-pub trait Hypervisor: HostInventory + BackupSource + RestoreTarget {
+pub trait Hypervisor: BackupSource + RestoreTarget {
     /// Runs a VM from its recovery point.
     fn instant_recovery(&self) -> Option<&dyn InstantRecovery> {
         None

@@ -20,7 +20,6 @@ use outrider_proto::ids::VmGuid;
 use outrider_proto::manifest::Switch;
 use outrider_proto::model::Capabilities;
 use outrider_qemu::{disk_id, free_bytes, identify_image, volumes};
-use outrider_wmi::files::{HostFiles, PlainFiles};
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
@@ -306,10 +305,6 @@ impl HostInventory for Libvirt {
             stable_disk_ids: false,
             features: self.features(),
         }
-    }
-
-    fn files(&self) -> Arc<dyn HostFiles> {
-        Arc::new(PlainFiles)
     }
 
     async fn inventory(&self) -> Result<Inventory, HypervisorError> {

@@ -118,24 +118,29 @@ async fn dispatch(
         Ok(vm) => vm,
         Err(e) => return JobOutcome::failed(JobError::Message(e), true),
     };
-    match &message.work {
-        Some(Work::Backup(work) | Work::ExtendedBackup(work)) => {
+    match (&message.work, restore::RestoreContext::new(context)) {
+        (Some(Work::Backup(work) | Work::ExtendedBackup(work)), _) => {
             backup::run(context, message, vm, work, stats).boxed().await
         }
-        Some(Work::Cleanup(work)) => backup::cleanup::run(context, message, vm, work).boxed().await,
-        Some(Work::Restore(work) | Work::ExtendedRestore(work) | Work::TestRestore(work)) => {
-            restore::run(context, message, vm, work, stats).boxed().await
+        (Some(Work::Cleanup(work)), _) => {
+            backup::cleanup::run(context, message, vm, work).boxed().await
         }
-        Some(Work::UndoRestore(work) | Work::DiscardRestore(work)) => {
-            restore::undo(context, &vm, work).boxed().await
-        }
-        Some(Work::RestoreFiles(work)) => {
+        (Some(Work::RestoreFiles(work)), _) => {
             restore::guest_files::run(context, message, vm.guid, work, stats).boxed().await
         }
-        Some(Work::RestoreDisk(work)) => {
-            restore::single_disk::run(context, message, work, stats).boxed().await
+        // An earlier attempt may have run with another configuration, and left files.
+        (Some(_), Err(no_hypervisor)) => JobOutcome::failed(no_hypervisor, message.attempt <= 1),
+        (
+            Some(Work::Restore(work) | Work::ExtendedRestore(work) | Work::TestRestore(work)),
+            Ok(context),
+        ) => restore::run(&context, message, vm, work, stats).boxed().await,
+        (Some(Work::UndoRestore(work) | Work::DiscardRestore(work)), Ok(context)) => {
+            restore::undo(&context, &vm, work).boxed().await
         }
-        None => JobOutcome::failed(
+        (Some(Work::RestoreDisk(work)), Ok(context)) => {
+            restore::single_disk::run(&context, message, work, stats).boxed().await
+        }
+        (None, _) => JobOutcome::failed(
             JobError::Message(model::FieldError {
                 message: "JobLease",
                 field: "work",

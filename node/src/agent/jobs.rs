@@ -262,7 +262,7 @@ async fn work(
     progress: watch::Sender<AttemptProgress>,
     cancelled: watch::Receiver<bool>,
 ) -> Option<LateHook> {
-    let sources = SourceSet::new(agent.hypervisor.clone(), agent.config.jobs.volume_patience)
+    let sources = SourceSet::new(agent.source.clone(), agent.config.jobs.volume_patience)
         .with_slow_read(agent.config.limits.slow_read);
     let context = context(agent, &message, &lease, access, &sources, progress)
         .inspect_err(|e| tracing::error!(error = %e, "cannot start the job of a malformed lease"))
@@ -349,7 +349,7 @@ fn context(
     let bandwidth = agent.bandwidth.clone();
     let store = LimitedStore::new(Arc::new(store), bandwidth, lease.clone(), restores);
     Ok(JobContext {
-        hypervisor: agent.hypervisor.clone(),
+        source: agent.source.clone(),
         coordinator: agent.coordinator.clone(),
         store: Arc::new(store),
         sealer,

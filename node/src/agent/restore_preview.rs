@@ -13,7 +13,7 @@ use outrider_storage_client::JobAccess;
 
 use super::Agent;
 use crate::job::JobError;
-use crate::restore::{RestoreReader, preview};
+use crate::restore::{RestoreReader, hypervisor_of, preview};
 
 /// The leader has stopped waiting by then.
 const PREVIEW_TIMEOUT: Duration = Duration::from_secs(30);
@@ -48,6 +48,6 @@ async fn check(
     };
     let store = Arc::new(agent.storage.open_job(access).with_keys(sealer.clone()));
     let reader = RestoreReader { store, sealer, pool: agent.pool.clone(), stats: Arc::default() };
-    preview::run(&agent.hypervisor, (&config.name, &config.scratch_dir), &reader, request, answer)
-        .await
+    let hypervisor = hypervisor_of(&agent.source, &config.name)?;
+    preview::run(hypervisor, (&config.name, &config.scratch_dir), &reader, request, answer).await
 }

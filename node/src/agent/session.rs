@@ -76,7 +76,7 @@ async fn attach(
 ) -> Status {
     // The leader needs the host's start time before it assigns work. If the hypervisor does not
     // answer yet, the agent connects again later.
-    let host_started = match agent.hypervisor.host_started().await {
+    let host_started = match agent.source.host_started().await {
         Ok(started) => started.unwrap_or(0),
         Err(e) => return Status::unavailable(format!("the hypervisor does not answer: {e}")),
     };
@@ -86,8 +86,8 @@ async fn attach(
         host: agent.config.name.clone(),
         realm: agent.config.realm.clone(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
-        hypervisor: agent.hypervisor.name().to_owned(),
-        capabilities: Some(agent.hypervisor.capabilities().into()),
+        hypervisor: agent.source.name().to_owned(),
+        capabilities: Some(agent.source.capabilities().into()),
         boot_id: agent.boot_id,
         host_started_unix_ms: host_started,
         renews_tickets: true,
@@ -218,7 +218,7 @@ async fn attach(
                 Some(agent_down::What::Original(original)) => {
                     if let Ok(vm) = original.guid.parse() {
                         let images = original.paths.into_iter().map(Into::into).collect();
-                        agent.hypervisor.set_original(vm, images).await;
+                        agent.source.set_original(vm, images).await;
                     }
                 }
                 Some(agent_down::What::Clock(question)) => {

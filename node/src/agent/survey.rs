@@ -7,12 +7,14 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use outrider_hypervisor::Hypervisor;
 use outrider_hypervisor::lease::Lease;
 use outrider_proto::ids::{JobId, LeaseEpoch, VmGuid};
 use outrider_proto::rpc;
 
 use super::Agent;
 use super::messages::MessageEncoder;
+use crate::restore::hypervisor_of;
 
 /// Maximum number of queued requests. The leader repeats those that were dropped.
 const MAX_QUEUED_REQUESTS: usize = 16;
@@ -66,7 +68,7 @@ async fn survey(agent: Arc<Agent>, question: rpc::SurveyRequest) -> rpc::Survey 
     if started && let Err(error) = start(&agent, &question.start).await {
         return rpc::Survey { number, error, ..rpc::Survey::default() };
     }
-    match agent.hypervisor.artifacts().await {
+    match agent.source.artifacts().await {
         Ok(vms) => {
             let wire = MessageEncoder { realm: agent.config.realm.clone() };
             let vms = vms.into_iter().map(|vm| wire.artifacts(vm)).collect();
@@ -88,7 +90,9 @@ async fn start(agent: &Agent, vm: &str) -> Result<(), String> {
     let lease = Lease::granted(JobId::random(), LeaseEpoch(0), VM_START_TIMEOUT, false, clock);
     lease.renew(agent.clock.monotonic());
     tracing::info!(%vm, "starting a VM at an operator's request");
-    agent.hypervisor.start_vm(&lease, vm).await.map_err(|error| error.to_string())
+    let hypervisor =
+        hypervisor_of(&agent.source, &agent.config.name).map_err(|error| error.to_string())?;
+    hypervisor.start_vm(&lease, vm).await.map_err(|error| error.to_string())
 }
 
 /// Finds traces on this host of VMs that no host reports; `None` when the hypervisor cannot give a
@@ -98,7 +102,7 @@ async fn search(agent: &Agent, sought: &[String]) -> Option<rpc::Search> {
         return None;
     }
     let vms: Vec<VmGuid> = sought.iter().map(|vm| vm.parse().ok()).collect::<Option<_>>()?;
-    match agent.hypervisor.cluster()?.search(&vms).await {
+    match agent.source.feature(Hypervisor::cluster)?.search(&vms).await {
         Ok(found) => found.map(|found| rpc::Search {
             found: found.vms.iter().map(ToString::to_string).collect(),
             cluster_hosts: found.cluster_hosts,

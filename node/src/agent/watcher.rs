@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use outrider_hypervisor::{HypervisorError, InventoryEvent, ReplicaRole};
+use outrider_hypervisor::{Hypervisor, HypervisorError, InventoryEvent, ReplicaRole};
 use outrider_process::runtime::backoff::Backoff;
 use outrider_process::telemetry::observability::Readiness;
 use outrider_proto::ids::VmGuid;
@@ -50,7 +50,7 @@ async fn watch_once(
     readiness: &watch::Sender<Readiness>,
 ) -> Result<(), HypervisorError> {
     // Subscribe before taking the inventory, so that no change is missed in between.
-    let mut changes = agent.hypervisor.watch().await?;
+    let mut changes = agent.source.watch().await?;
     let mut realized = Vec::new();
     if !send_inventory(agent, wire, up, &mut realized).await? {
         return Ok(());
@@ -87,7 +87,7 @@ async fn watch_once(
 
 /// Excludes networks that the cluster reserves for itself.
 pub(super) async fn exclude_cluster_networks(agent: &Agent) {
-    let Some(cluster) = agent.hypervisor.cluster() else { return };
+    let Some(cluster) = agent.source.feature(Hypervisor::cluster) else { return };
     match cluster.cluster_only_networks().await {
         Ok(networks) => agent.network.keep_off(networks),
         // The excluded networks stay as they were; the next inventory tries again.
@@ -101,7 +101,7 @@ async fn send_inventory(
     up: &mpsc::Sender<What>,
     realized: &mut Vec<(VmGuid, ReplicaRole)>,
 ) -> Result<bool, HypervisorError> {
-    let inventory = agent.hypervisor.inventory().await?;
+    let inventory = agent.source.inventory().await?;
     exclude_cluster_networks(agent).await;
     *realized =
         inventory.vms.iter().filter(|vm| vm.realized).map(|vm| (vm.guid, vm.replica)).collect();

@@ -18,11 +18,11 @@ pub(super) use disks::{SourceFacts, open_disks};
 use futures::FutureExt;
 use machine::machine;
 use outrider_disk::{ByteRange, RangeSet};
-use outrider_hypervisor::HypervisorError;
+use outrider_hypervisor::{Hypervisor, HypervisorError};
 use outrider_proto::ids::{ChunkId, PointId};
 use outrider_proto::journal::{JournalEntry, JournalStart};
 use outrider_proto::manifest::{ConfigFile, ExcludedDisk, GuardianKeys, Machine, Manifest};
-use outrider_proto::model::{Binding, parse};
+use outrider_proto::model::{Binding, NOT_A_VM, parse};
 use outrider_proto::record::Record;
 use outrider_proto::rpc;
 use outrider_repository::get_one;
@@ -68,7 +68,7 @@ pub(super) async fn run(
 ) -> Result<CaptureResult, JobError> {
     let BackupAttempt { context, vm, work, stats, .. } = attempt;
     context.phase("opening the disks");
-    let frozen = context.hypervisor.checkpoint_disks(&open.checkpoint).await?;
+    let frozen = context.source.checkpoint_disks(&open.checkpoint).await?;
     let mut disks = open_disks(context, frozen).await?;
     let excluded_disks = exclusions::take(&mut disks, &work.excluded_disks, &open.origin, warnings);
     let mut tracking = TrackingCheck::begin(attempt, open, binding, &disks).await?;
@@ -111,7 +111,7 @@ pub(super) async fn run(
             };
             small_writes::limit_ranges(&mut start.disks);
             appender.append(&JournalEntry::Start(start.clone())).await?;
-            if context.hypervisor.dirty_bitmaps().is_some() {
+            if context.source.feature(Hypervisor::dirty_bitmaps).is_some() {
                 appender.append(&JournalEntry::Histories(tracking.journalled())).await?;
             }
             let list: Vec<(u32, u64, ChunkId)> = leaves
@@ -150,7 +150,7 @@ pub(super) async fn run(
         .iter()
         .map(|disk| format!("disk {} at {} is excluded from backups", disk.disk_id, disk.slot))
         .collect();
-    let needs = context.hypervisor.start_requirements(&open.checkpoint, !work.skip_secrets).await?;
+    let needs = context.source.start_requirements(&open.checkpoint, !work.skip_secrets).await?;
     config.extend(sets.save_requirements(context, &needs, &pipeline).await?);
     if !needs.external.is_empty() {
         said.push(format!(
@@ -160,9 +160,11 @@ pub(super) async fn run(
     }
     said.extend_from_slice(&needs.warnings);
     warnings.extend(needs.warnings);
-    let is_defined = config.iter().any(|f| context.hypervisor.is_definition(Path::new(&f.name)));
+    let hypervisor = context.source.hypervisor();
+    let is_defined =
+        hypervisor.is_none_or(|it| config.iter().any(|f| it.is_definition(Path::new(&f.name))));
     let undefined = "the checkpoint has no file that defines the VM; check why the host does not write it, and back up again";
-    let obstacle = context.hypervisor.definition_obstacle(&open.checkpoint).await?;
+    let obstacle = context.source.definition_obstacle(&open.checkpoint).await?;
     let disks_only = obstacle.or_else(|| (!is_defined).then(|| undefined.to_owned()));
     if let Some(why) = &disks_only {
         let sentence =
@@ -227,7 +229,11 @@ pub(super) async fn run(
         journal,
         layers,
         said,
-        disks_only: disks_only.unwrap_or_default(),
+        disks_only: if hypervisor.is_some() {
+            disks_only.unwrap_or_default()
+        } else {
+            NOT_A_VM.into()
+        },
         excluded_disks,
         guardian_keys,
     })

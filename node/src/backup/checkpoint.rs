@@ -1,8 +1,8 @@
 //! The start of a checkpoint: prechecks, cleanup task, creation and name.
 
 use outrider_hypervisor::{
-    CHECKPOINT_PREFIX, Checkpoint, CheckpointRequest, HypervisorError, PowerState, ReferencePoint,
-    RetryHint, VmState, is_outrider_name,
+    CHECKPOINT_PREFIX, Checkpoint, CheckpointRequest, Hypervisor, HypervisorError, PowerState,
+    ReferencePoint, RetryHint, VmState, is_outrider_name,
 };
 use outrider_process::runtime::backoff::Backoff;
 use outrider_proto::ids::{VmGuid, VmKey};
@@ -96,7 +96,7 @@ pub(super) async fn make(
         let space = SpaceRequirement::of(work.checkpoint_space, message.expected_change);
         let (state, warnings) =
             wait_for_prechecks(context, vm, work.require_all_disks, space, late).await?;
-        if let Some(disk) = context.hypervisor.dependent_disk(&state.vm).await? {
+        if let Some(disk) = context.source.dependent_disk(&state.vm).await? {
             return Err(JobError::Precheck(precheck::shared_parent(&state, &disk)));
         }
         let plan = consistency::plan(&state, wanted)?;
@@ -173,10 +173,10 @@ async fn settle(
         return Ok(());
     }
     let refused = matches!(error, JobError::Hypervisor(e) if e.created_nothing());
-    let hypervisor = &context.hypervisor;
-    let nothing = refused || hypervisor.checkpoints(vm).await.is_ok_and(|all| all.is_empty());
+    let source = &context.source;
+    let nothing = refused || source.checkpoints(vm).await.is_ok_and(|all| all.is_empty());
     let runs = !may_have_saved(duty)
-        || hypervisor.vm(vm).await.is_ok_and(|state| state.vm.power == PowerState::Running);
+        || source.vm(vm).await.is_ok_and(|state| state.vm.power == PowerState::Running);
     if nothing && runs {
         update_duty(context, duty, rpc::DutyState::Done, None, None).await?;
     }
@@ -193,7 +193,7 @@ pub(super) async fn wait_for_vm(
         Backoff::new(context.times.busy_first, context.times.busy_ceiling, Backoff::any_seed());
     loop {
         context.lease.check()?;
-        match context.hypervisor.vm(vm).await {
+        match context.source.vm(vm).await {
             Err(e) if e.is_absent() => {
                 let pause = backoff.next_wait();
                 if started.elapsed() + pause >= context.times.vm_wait {
@@ -221,13 +221,13 @@ async fn wait_for_prechecks(
         Backoff::new(context.times.busy_first, context.times.busy_ceiling, Backoff::any_seed());
     loop {
         context.lease.check()?;
-        let (failure, timeout) = match context.hypervisor.vm(vm).await {
+        let (failure, timeout) = match context.source.vm(vm).await {
             Ok(state) => {
                 if let Some(obstacle) = precheck::replica::other_role(&state, key.role) {
                     return Err(JobError::Precheck(obstacle));
                 }
                 let foreign: Vec<Checkpoint> = context
-                    .hypervisor
+                    .source
                     .checkpoints(vm)
                     .await?
                     .into_iter()
@@ -238,7 +238,7 @@ async fn wait_for_prechecks(
                         checkpoint = one.name,
                         "removing the checkpoint of an earlier attempt's late call"
                     );
-                    context.hypervisor.destroy_checkpoint(&context.lease, vm, one).await?;
+                    context.source.destroy_checkpoint(&context.lease, vm, one).await?;
                     continue;
                 }
                 let redirected_waited = started.elapsed() >= context.times.redirected_patience;
@@ -330,28 +330,30 @@ impl CheckpointAttempt<'_> {
     }
 
     async fn take(&self, way: &CheckpointStrategy) -> Result<Checkpoint, HypervisorError> {
-        let (hypervisor, lease) = (&self.context.hypervisor, &self.context.lease);
+        let (source, lease) = (&self.context.source, &self.context.lease);
         let request = CheckpointRequest {
             quiesce: way.method == PreparationMethod::Quiesce,
             truncate_logs: self.work.truncate_logs,
         };
         if way.method != PreparationMethod::SaveFirst {
-            return hypervisor.create_checkpoint(lease, self.vm, self.name, request).await;
+            return source.create_checkpoint(lease, self.vm, self.name, request).await;
         }
-        let saved_state = hypervisor.saved_state().ok_or_else(|| HypervisorError::Unsupported {
-            doing: format!("save VM {} for a backup", self.vm),
-            remedy: "change the group's consistency",
+        let saved_state = source.feature(Hypervisor::saved_state).ok_or_else(|| {
+            HypervisorError::Unsupported {
+                doing: format!("save VM {} for a backup", self.vm),
+                remedy: "change the group's consistency",
+            }
         })?;
         self.context.phase("saving the VM for a moment");
         let saved = saved_state.save_vm(lease, self.vm).await;
         let made = match saved {
-            Ok(()) => hypervisor.create_checkpoint(lease, self.vm, self.name, request).await,
+            Ok(()) => source.create_checkpoint(lease, self.vm, self.name, request).await,
             Err(e) => Err(e),
         };
         // The VM has to run again in any case. If resuming fails, the cleanup task makes the next
         // attempt do it. A VM that was shut down meanwhile is not in the saved state, and stays
         // off.
-        let off = hypervisor.vm(self.vm).await.is_ok_and(|state| state.vm.power == PowerState::Off);
+        let off = source.vm(self.vm).await.is_ok_and(|state| state.vm.power == PowerState::Off);
         let resumed = match off {
             true => Ok(()),
             false => saved_state.resume_vm(lease, self.vm).await,

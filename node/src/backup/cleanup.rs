@@ -18,7 +18,7 @@
 use std::time::Duration;
 
 use outrider_hypervisor::VmOperation;
-use outrider_hypervisor::{Checkpoint, HypervisorError, PowerState, ReferencePoint};
+use outrider_hypervisor::{Checkpoint, Hypervisor, HypervisorError, PowerState, ReferencePoint};
 use outrider_process::runtime::backoff::Backoff;
 use outrider_proto::ids::{VmGuid, VmKey};
 use outrider_proto::rpc::{self, DutyState};
@@ -79,13 +79,13 @@ pub(super) async fn clear(
     {
         wait_until_idle(context, vm).await?;
     }
-    let checkpoints = context.hypervisor.checkpoints(vm).await?;
-    let points = context.hypervisor.reference_points(vm).await?;
+    let checkpoints = context.source.checkpoints(vm).await?;
+    let points = context.source.reference_points(vm).await?;
     let bound = binding.map(|b| b.reference_point_id.as_str()).unwrap_or_default();
 
-    if let Some(saved_state) = context.hypervisor.saved_state()
+    if let Some(saved_state) = context.source.feature(Hypervisor::saved_state)
         && open.iter().any(|d| may_have_saved(d))
-        && context.hypervisor.vm(vm).await?.vm.power == PowerState::Saved
+        && context.source.vm(vm).await?.vm.power == PowerState::Saved
     {
         tracing::warn!(%vm, "starting a VM that an earlier attempt saved");
         saved_state.resume_vm(&context.lease, vm).await?;
@@ -106,11 +106,11 @@ pub(super) async fn clear(
                 "removing a checkpoint that an earlier attempt left"
             );
             kept_bitmaps.extend(kept_bitmap(
-                context.hypervisor.destroy_checkpoint(&context.lease, vm, checkpoint).await,
+                context.source.destroy_checkpoint(&context.lease, vm, checkpoint).await,
             )?);
         }
     }
-    let bitmaps = context.hypervisor.dirty_bitmaps();
+    let bitmaps = context.source.feature(Hypervisor::dirty_bitmaps);
     let is_owned = |point| bitmaps.is_some_and(|bitmaps| bitmaps.owns(point));
     for point in points.iter().filter(|p| is_owned(p)) {
         let kept = [Some(bound), spare].into_iter().flatten();
@@ -131,7 +131,7 @@ pub(super) async fn clear(
                     reference_point = point.id,
                     "removing a reference point left by an unreported conversion"
                 );
-                context.hypervisor.destroy_reference_point(&context.lease, vm, point).await?;
+                context.source.destroy_reference_point(&context.lease, vm, point).await?;
             }
             ConversionOutcome::Unclear(found) => {
                 unclear = Some(JobError::UnexplainedReferencePoints { vm, points: found });
@@ -167,7 +167,7 @@ async fn wait_until_idle(context: &JobContext, vm: VmGuid) -> Result<(), JobErro
     let until = Instant::now() + context.times.merge_wait;
     let mut backoff =
         Backoff::new(context.times.busy_first, context.times.busy_ceiling, Backoff::any_seed());
-    while context.hypervisor.vm(vm).await.is_ok_and(|state| state.busy) {
+    while context.source.vm(vm).await.is_ok_and(|state| state.busy) {
         context.lease.check()?;
         let pause = backoff.next_wait();
         if Instant::now() + pause >= until {
@@ -194,10 +194,10 @@ pub(super) async fn wait_for_merge(context: &JobContext, vm: VmGuid) -> Result<(
     let began = Instant::now();
     loop {
         context.lease.check()?;
-        let state = match context.hypervisor.vm(vm).await {
+        let state = match context.source.vm(vm).await {
             Ok(state) => state,
             Err(HypervisorError::NoSuchVm { .. }) => {
-                return Ok(context.hypervisor.checkpoints(vm).await.map(drop)?);
+                return Ok(context.source.checkpoints(vm).await.map(drop)?);
             }
             Err(e) => return Err(e.into()),
         };
@@ -291,7 +291,7 @@ pub(super) async fn remove_point(
                 reference_point = point.id,
                 "removing an unbound reference point of Outrider"
             );
-            kept_bitmap(context.hypervisor.destroy_reference_point(&context.lease, vm, point).await)
+            kept_bitmap(context.source.destroy_reference_point(&context.lease, vm, point).await)
         }
         None => Ok(None),
     }

@@ -43,7 +43,7 @@ impl ConfigSets {
         pipeline: &Pipeline,
     ) -> Result<Vec<ConfigFile>, JobError> {
         let mut config = Vec::new();
-        for path in context.hypervisor.checkpoint_config(checkpoint).await? {
+        for path in context.source.checkpoint_config(checkpoint).await? {
             let size = self.admit(context, &path).await?;
             let name = path.file_name().map(|n| n.to_string_lossy().into_owned());
             let name = name.unwrap_or_default();
@@ -95,7 +95,7 @@ impl ConfigSets {
 
     /// The size of a file, if the manifest has room for its chunks.
     async fn admit(&mut self, context: &JobContext, path: &Path) -> Result<u64, JobError> {
-        let (files, file) = (context.hypervisor.files(), path.to_owned());
+        let (files, file) = (context.source.files(), path.to_owned());
         let size = context.pool.read(0, move || files.open_read(&file)?.len()).await?.0;
         let size = size.map_err(JobError::file("read", path))?;
         self.chunks += usize::try_from(size.div_ceil(self.chunk_size.into())).unwrap_or(usize::MAX);

@@ -169,6 +169,12 @@ fn all_strategies(state: &VmState, want: ConsistencyPolicy) -> ConsistencyPlan {
         ways: vec![way],
         unmet: vec![UnmetCondition { condition: condition.to_owned(), remedy }],
     };
+    if let Some((gives, reason)) = state.facts.consistency {
+        return ConsistencyPlan {
+            ways: vec![way(PreparationMethod::Plain, gives, reason)],
+            unmet: vec![],
+        };
+    }
     if is_replica(state) {
         return only(
             way(

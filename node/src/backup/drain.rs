@@ -29,7 +29,7 @@ pub(super) async fn until_blocked(context: &JobContext, vm: VmGuid, before: Opti
         tokio::time::sleep(POLL_INTERVAL).await;
         // The reader notices a lost lease, and a VM that is gone.
         if context.lease.check().is_ok()
-            && let Ok(state) = context.hypervisor.vm(vm).await
+            && let Ok(state) = context.source.vm(vm).await
             && watch.is_blocked(&state, context.clock.monotonic())
         {
             return;
@@ -64,7 +64,7 @@ pub(super) async fn give_way(
     let mut backoff = Backoff::new(context.times.busy_first, POLL_INTERVAL, Backoff::any_seed());
     while started.elapsed() < context.times.busy_patience {
         context.lease.check()?;
-        match context.hypervisor.vm(vm.guid).await.map(|state| state.facts.host.node) {
+        match context.source.vm(vm.guid).await.map(|state| state.facts.host.node) {
             Ok(node) if !node.draining && !node.drain_failed => break,
             Err(e) if e.is_absent() => break,
             _ => {}

@@ -7,7 +7,7 @@
 
 use std::collections::HashSet;
 
-use outrider_hypervisor::{Checkpoint, HypervisorError, ReferencePoint};
+use outrider_hypervisor::{Checkpoint, Hypervisor, HypervisorError, ReferencePoint};
 use outrider_proto::ids::{CheckpointId, ChunkId, PointId, VmKey};
 use outrider_proto::journal::JournalEntry;
 use outrider_proto::manifest::Manifest;
@@ -97,8 +97,8 @@ async fn finish_duty(
     let point_id = point;
     let bound =
         known.binding.as_ref().map(|b| b.reference_point_id.clone()).filter(|b| !b.is_empty());
-    let checkpoints = context.hypervisor.checkpoints(vm.guid).await?;
-    let points = context.hypervisor.reference_points(vm.guid).await?;
+    let checkpoints = context.source.checkpoints(vm.guid).await?;
+    let points = context.source.reference_points(vm.guid).await?;
     let checkpoint = checkpoints.iter().find(|c| cleanup::names(duty, c));
     let before = adopted.and_then(|a| a.before_conversion.clone());
     let manifest_id = adopted.and_then(|a| a.manifest);
@@ -194,7 +194,7 @@ fn derived<'a>(
     points: &'a [ReferencePoint],
     checkpoint: CheckpointId,
 ) -> Option<&'a ReferencePoint> {
-    let id = context.hypervisor.dirty_bitmaps()?.point_of(checkpoint);
+    let id = context.source.feature(Hypervisor::dirty_bitmaps)?.point_of(checkpoint);
     points.iter().find(|p| p.id.eq_ignore_ascii_case(&id))
 }
 
@@ -222,7 +222,7 @@ async fn remove_unknown(
                 "removing an unbound reference point of an interrupted hand-over"
             );
             cleanup::kept_bitmap(
-                context.hypervisor.destroy_reference_point(&context.lease, vm.guid, point).await,
+                context.source.destroy_reference_point(&context.lease, vm.guid, point).await,
             )?;
         }
         several => tracing::warn!(
@@ -244,11 +244,11 @@ async fn convert_and_bind(
         // The older reference point stays bound: it can serve as a base when change tracking is
         // used again.
         cleanup::kept_bitmap(
-            context.hypervisor.destroy_checkpoint(&context.lease, work.vm.guid, checkpoint).await,
+            context.source.destroy_checkpoint(&context.lease, work.vm.guid, checkpoint).await,
         )?;
         return Ok(());
     }
-    let existing = context.hypervisor.reference_points(work.vm.guid).await?;
+    let existing = context.source.reference_points(work.vm.guid).await?;
     journal
         .append(&JournalEntry::Converting {
             reference_points: existing.iter().map(|p| p.id.clone()).collect(),
@@ -257,11 +257,11 @@ async fn convert_and_bind(
         .await?;
     let duty = announce_conversion(context, &work.duty, &existing).await?;
     let work = HandOver { duty, ..work };
-    let point = match context.hypervisor.convert(&context.lease, work.vm.guid, checkpoint).await {
+    let point = match context.source.convert(&context.lease, work.vm.guid, checkpoint).await {
         Ok(point) => point,
         Err(HypervisorError::CheckpointGone { checkpoint }) => {
             tracing::warn!(checkpoint, "the checkpoint is gone; the base is unchanged");
-            let points = context.hypervisor.reference_points(work.vm.guid).await?;
+            let points = context.source.reference_points(work.vm.guid).await?;
             if let Some(point) = derived(context, &points, work.manifest.checkpoint) {
                 let duty =
                     update_duty(context, &work.duty, DutyState::Converted, None, Some(&point.id))
@@ -315,12 +315,12 @@ async fn bind(
             "the new reference point was not bound; it is removed"
         );
         cleanup::kept_bitmap(
-            context.hypervisor.destroy_reference_point(&context.lease, work.vm.guid, point).await,
+            context.source.destroy_reference_point(&context.lease, work.vm.guid, point).await,
         )?;
         return Ok(());
     }
     if let Some(older) = work.older.as_deref().filter(|o| !o.eq_ignore_ascii_case(&point.id)) {
-        let points = context.hypervisor.reference_points(work.vm.guid).await?;
+        let points = context.source.reference_points(work.vm.guid).await?;
         cleanup::remove_point(context, work.vm.guid, &points, older).await?;
     }
     Ok(())

@@ -21,7 +21,7 @@ use std::sync::Arc;
 
 use futures::FutureExt;
 use outrider_disk::{RangeSet, ReadDisk};
-use outrider_hypervisor::HypervisorError;
+use outrider_hypervisor::{Hypervisor, HypervisorError};
 use outrider_proto::ids::{ChunkId, PgId, VmKey};
 use outrider_proto::journal::{JournalEntry, JournalStart};
 use outrider_proto::manifest::{ExcludedDisk, Manifest, SavedCheckpoint};
@@ -119,7 +119,7 @@ async fn captured(
     begun: &LayerInputs<'_>,
     sets: &mut ConfigSets,
 ) -> Result<Option<StoredLayers>, JobError> {
-    let Some(trees) = context.hypervisor.checkpoint_trees() else { return Ok(None) };
+    let Some(trees) = context.source.feature(Hypervisor::checkpoint_trees) else { return Ok(None) };
     let mut tree = trees.user_checkpoints(begun.vm.guid, &begun.open.checkpoint).await?;
     if tree.all.is_empty() {
         return Ok(None);

@@ -13,7 +13,7 @@ use std::collections::HashMap;
 
 use outrider_disk::RangeSet;
 use outrider_hypervisor::history::{DiskHistory, TrackingContinuity};
-use outrider_hypervisor::{HypervisorError, ReferencePoint};
+use outrider_hypervisor::{Hypervisor, HypervisorError, ReferencePoint};
 use outrider_proto::ids::{CheckpointId, ChunkId};
 use outrider_proto::journal::{JournalDisk, JournalStart};
 use outrider_proto::model::Binding;
@@ -70,9 +70,9 @@ pub(super) async fn find(
     journal: &Journal,
 ) -> Result<Option<ReusableData>, JobError> {
     let Some(adopted) = journal.latest() else { return Ok(None) };
-    let Some(bitmaps) = context.hypervisor.dirty_bitmaps() else { return Ok(None) };
+    let Some(bitmaps) = context.source.feature(Hypervisor::dirty_bitmaps) else { return Ok(None) };
     let id = bitmaps.point_of(adopted.start.checkpoint);
-    let points = context.hypervisor.reference_points(vm).await?;
+    let points = context.source.reference_points(vm).await?;
     let point = points.into_iter().find(|p| p.id.eq_ignore_ascii_case(&id));
     Ok(point.map(|point| ReusableData { adopted, point }))
 }
@@ -116,7 +116,7 @@ pub(super) async fn reuse(
         {
             return Ok(Err(NotReusable::OtherImages(facts.slot.clone())));
         }
-        match context.hypervisor.changes(path, facts.size, tracking).await {
+        match context.source.changes(path, facts.size, tracking).await {
             Ok(ranges) => changed.push(ranges.align_out(new.chunk_size.into(), facts.size)),
             Err(HypervisorError::Lease(lost)) => return Err(lost.into()),
             Err(e) => return Ok(Err(NotReusable::Changes(e))),

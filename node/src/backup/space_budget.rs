@@ -29,7 +29,7 @@ pub(super) async fn wait(
     let mut waited = false;
     while !others.is_empty() {
         context.lease.check()?;
-        let volumes = match context.hypervisor.vm(vm.guid).await {
+        let volumes = match context.source.vm(vm.guid).await {
             Ok(state) => state.volumes,
             // The caller waits for the VM, and then comes here again.
             Err(e) if e.is_absent() => return Ok(true),

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use outrider_disk::{DiskError, DiskInfo, RangeSet, ReadDisk};
-use outrider_hypervisor::{FrozenSource, Hypervisor, read_exact};
+use outrider_hypervisor::{Backend, FrozenSource, read_exact};
 use outrider_proto::journal::FileStamp;
 use parking_lot::RwLock;
 use tokio_util::task::TaskTracker;
@@ -27,7 +27,7 @@ use self::retry::{NextAttempt, ReadRetry};
 /// Opens disks for one job, and detects when all are closed.
 #[derive(Clone)]
 pub struct SourceSet {
-    hypervisor: Arc<dyn Hypervisor>,
+    source: Backend,
     open: TaskTracker,
     timeout: ReadRetry,
     slow_read: Option<Duration>,
@@ -36,7 +36,7 @@ pub struct SourceSet {
 /// An open source disk. Dropping the last clone closes its files.
 pub struct SourceDisk {
     leaf: PathBuf,
-    hypervisor: Arc<dyn Hypervisor>,
+    source: Backend,
     info: DiskInfo,
     /// Replaced when its volume was unavailable; shared by concurrent reads.
     disk: RwLock<Arc<dyn FrozenSource>>,
@@ -50,10 +50,10 @@ impl SourceSet {
     /// Starts without open disks. `retry` is how long reads wait for a volume whose I/O is
     /// paused, or for a file that another process holds open.
     #[must_use]
-    pub fn new(hypervisor: Arc<dyn Hypervisor>, timeout: Duration) -> Self {
+    pub fn new(source: Backend, timeout: Duration) -> Self {
         let open = TaskTracker::new();
         let timeout = ReadRetry::new(timeout, open.clone());
-        Self { hypervisor, timeout, open, slow_read: None }
+        Self { source, timeout, open, slow_read: None }
     }
 
     /// Makes the reads of disks pause while they take longer than this on average.
@@ -68,10 +68,10 @@ impl SourceSet {
     /// [`DiskError`].
     pub fn open(&self, leaf: &Path) -> Result<SourceDisk, DiskError> {
         let open = self.open.token();
-        let disk = self.timeout.retry(|_| self.hypervisor.open_disk(leaf))?;
+        let disk = self.timeout.retry(|_| self.source.open_disk(leaf))?;
         Ok(SourceDisk {
             leaf: leaf.to_owned(),
-            hypervisor: self.hypervisor.clone(),
+            source: self.source.clone(),
             info: disk.info().clone(),
             disk: RwLock::new(disk.into()),
             timeout: self.timeout.clone(),
@@ -100,7 +100,7 @@ impl SourceSet {
     }
 
     fn read_file_once(&self, path: &Path, limit: u64) -> io::Result<Vec<u8>> {
-        let file = self.hypervisor.files().open_read(path)?;
+        let file = self.source.files().open_read(path)?;
         let length = file.len()?;
         if length > limit {
             return Err(io::Error::new(
@@ -119,7 +119,7 @@ impl SourceSet {
     /// I/O errors; [`io::ErrorKind::UnexpectedEof`] beyond its end.
     pub fn read_part(&self, path: &Path, offset: u64, buf: &mut [u8]) -> io::Result<()> {
         let _open = self.open.token();
-        read_exact(&*self.hypervisor.files().open_read(path)?, offset, buf)
+        read_exact(&*self.source.files().open_read(path)?, offset, buf)
     }
 
     /// Waits until all files opened here are closed. Does not close them itself: their holders have
@@ -169,7 +169,7 @@ impl SourceDisk {
 
     fn handle(&self, how: NextAttempt) -> Result<Arc<dyn FrozenSource>, DiskError> {
         if how == NextAttempt::Anew {
-            let disk: Arc<dyn FrozenSource> = self.hypervisor.open_disk(&self.leaf)?.into();
+            let disk: Arc<dyn FrozenSource> = self.source.open_disk(&self.leaf)?.into();
             // The disk of a checkpoint does not change. If it differs now, stop reading.
             if disk.info() != &self.info {
                 return Err(DiskError::Io {

@@ -5,10 +5,10 @@ use std::path::Path;
 use outrider_hypervisor::{HypervisorError, VmSummary};
 use outrider_proto::ids::VmGuid;
 
-use crate::job::JobContext;
+use super::RestoreContext;
 
 /// Removes planned VMs whose files are in `folder`.
-pub(super) async fn remove(context: &JobContext, folder: &Path) -> Result<(), HypervisorError> {
+pub(super) async fn remove(context: &RestoreContext, folder: &Path) -> Result<(), HypervisorError> {
     match context.hypervisor.planned_vms() {
         Some(planned) => planned.remove_planned(&context.lease, folder).await,
         None => Ok(()),
@@ -17,7 +17,7 @@ pub(super) async fn remove(context: &JobContext, folder: &Path) -> Result<(), Hy
 
 /// The realized VM of this host that has files in `folder`.
 pub(super) async fn realized_in(
-    context: &JobContext,
+    context: &RestoreContext,
     folder: &Path,
 ) -> Result<Option<VmGuid>, HypervisorError> {
     if let Some(planned) = context.hypervisor.planned_vms() {

@@ -12,8 +12,10 @@ use outrider_proto::rpc::{MissingResource, RestoreWork};
 
 use super::disk_files::{self, DiskFile};
 use super::target::{self, RestoreLocation};
-use super::{RestoreReader, blocking, boot, export, fetch_manifest, instant_recovery, plan};
-use crate::job::{JobContext, JobError};
+use super::{
+    RestoreContext, RestoreReader, blocking, boot, export, fetch_manifest, instant_recovery, plan,
+};
+use crate::job::JobError;
 
 /// Larger than the definitions and secrets that libvirt accepts.
 const MAX_DEFINITION_BYTES: u64 = 32 << 20;
@@ -52,12 +54,12 @@ pub(super) async fn manifest(
 
 impl<'a> RestoreInputs<'a> {
     pub(super) fn of(
-        context: &'a JobContext,
+        context: &'a RestoreContext,
         reader: &'a RestoreReader,
         manifest: &'a Manifest,
         work: &'a RestoreWork,
     ) -> Self {
-        let JobContext { hypervisor, host, scratch, .. } = context;
+        let (hypervisor, host, scratch) = (&context.hypervisor, &context.host, &context.scratch);
         Self { hypervisor, host, scratch, reader, manifest, work }
     }
 

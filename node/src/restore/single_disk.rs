@@ -15,15 +15,15 @@ use tokio::time::Instant;
 
 use super::export::named_as;
 use super::private_folder::make_private;
-use super::{RestoreReader, blocking, disk, fetch_manifest, safe_name};
-use crate::job::{JobContext, JobError, JobOutcome};
+use super::{RestoreContext, RestoreReader, blocking, disk, fetch_manifest, safe_name};
+use crate::job::{JobError, JobOutcome};
 use crate::pipeline::JobCounters;
 
 /// The subfolder for the file until it is complete. Nothing uses a file there, so it may be removed.
 const INCOMPLETE: &str = "incomplete";
 
 pub(crate) async fn run(
-    context: &JobContext,
+    context: &RestoreContext,
     message: &JobLease,
     work: &DiskWork,
     stats: &Arc<JobCounters>,
@@ -49,7 +49,7 @@ pub(crate) async fn run(
 }
 
 async fn restore(
-    context: &JobContext,
+    context: &RestoreContext,
     work: &DiskWork,
     resumes: bool,
     stats: &Arc<JobCounters>,
@@ -107,7 +107,7 @@ async fn restore(
 }
 
 /// Refuses a VM that cannot get the disk, before the disk is written.
-async fn attachment(context: &JobContext, vm: VmGuid) -> Result<&dyn DiskAttachment, JobError> {
+async fn attachment(context: &RestoreContext, vm: VmGuid) -> Result<&dyn DiskAttachment, JobError> {
     let attachment = context.hypervisor.disk_attachment().ok_or_else(|| {
         JobError::HostUnsuitable(format!(
             "the hypervisor of host {} cannot attach disks: restore the disk into a folder, and attach it yourself",
@@ -120,7 +120,7 @@ async fn attachment(context: &JobContext, vm: VmGuid) -> Result<&dyn DiskAttachm
 
 /// The disk gets a new id, so that it is never taken for the original.
 async fn write(
-    context: &JobContext,
+    context: &RestoreContext,
     reader: &RestoreReader,
     (disk, chunk_size): (&DiskManifest, u32),
     folder: &Path,
@@ -158,7 +158,7 @@ async fn write(
 }
 
 /// Waits while the VM is busy or has the checkpoint of a backup, whose disks must not change.
-async fn until_idle(context: &JobContext, vm: VmGuid) -> Result<(), JobError> {
+async fn until_idle(context: &RestoreContext, vm: VmGuid) -> Result<(), JobError> {
     let (hypervisor, times, started) = (&context.hypervisor, &context.times, Instant::now());
     let mut backoff = Backoff::new(times.busy_first, times.busy_ceiling, Backoff::any_seed());
     while hypervisor.vm(vm).await?.busy || !hypervisor.checkpoints(vm).await?.is_empty() {

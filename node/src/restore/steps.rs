@@ -20,14 +20,14 @@ use super::preflight::RestoreInputs;
 use super::progress_file::ProgressFile;
 use super::target::RestoreLocation;
 use super::{
-    CHECKPOINTS_FOLDER, DEFINITION_FOLDER, DISKS_FOLDER, RestoreError, RestoreReader, blocking,
-    disk, disk_files, host_record, planned_vms,
+    CHECKPOINTS_FOLDER, DEFINITION_FOLDER, DISKS_FOLDER, RestoreContext, RestoreError,
+    RestoreReader, blocking, disk, disk_files, host_record, planned_vms,
 };
-use crate::job::{JobContext, JobError};
+use crate::job::JobError;
 
 /// A running restore.
 pub(super) struct VmRestore<'a> {
-    pub(super) context: &'a JobContext,
+    pub(super) context: &'a RestoreContext,
     pub(super) reader: &'a RestoreReader,
     pub(super) manifest: &'a Manifest,
     pub(super) target: RestoreLocation,
@@ -51,7 +51,7 @@ pub(super) struct VmRestore<'a> {
 
 impl<'a> VmRestore<'a> {
     pub(super) fn new(
-        context: &'a JobContext,
+        context: &'a RestoreContext,
         inputs: RestoreInputs<'a>,
         target: RestoreLocation,
         new: NewVm,

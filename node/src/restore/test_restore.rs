@@ -12,14 +12,14 @@ use outrider_proto::rpc;
 
 use super::deletion::own_files::remove_test_folder;
 use super::progress_file::ProgressFile;
-use super::{blocking, planned_vms, target};
-use crate::job::{JobContext, JobError, JobOutcome};
+use super::{RestoreContext, blocking, planned_vms, target};
+use crate::job::{JobError, JobOutcome};
 use crate::pipeline::JobCounters;
 
 /// Restores and checks a VM, then removes it. With `discard_only`, it only removes what earlier
 /// attempts left.
 pub(super) async fn run(
-    context: &JobContext,
+    context: &RestoreContext,
     message: &rpc::JobLease,
     vm: VmKey,
     work: &rpc::RestoreWork,
@@ -65,13 +65,16 @@ pub(super) async fn run(
 }
 
 /// Checks that the places are there where the VM is made, and where it is looked for afterwards.
-async fn check_folders(context: &JobContext, work: &rpc::RestoreWork) -> Result<(), JobError> {
+async fn check_folders(context: &RestoreContext, work: &rpc::RestoreWork) -> Result<(), JobError> {
     let (wanted, roots) = (work.clone(), context.hypervisor.storage_roots().await?);
     blocking(move || target::answer(&wanted, &roots)).await?
 }
 
 /// Removes the VM and all files that this job made on the host. Returns the disks that stay.
-async fn remove(context: &JobContext, work: &rpc::RestoreWork) -> Result<Vec<PathBuf>, JobError> {
+async fn remove(
+    context: &RestoreContext,
+    work: &rpc::RestoreWork,
+) -> Result<Vec<PathBuf>, JobError> {
     let (hypervisor, lease) = (&context.hypervisor, &context.lease);
     lease.wait_to_mutate().await?;
     check_folders(context, work).await?;

@@ -12,16 +12,16 @@ use outrider_hypervisor::{Inventory, PowerState, VmSummary};
 use outrider_proto::ids::{VmGuid, VmKey, VmRole};
 use outrider_proto::rpc::RestoreWork;
 
-use super::blocking;
 use super::deletion::own_files;
 use super::planned_vms;
 use super::progress_file::{ProgressFile, ReplacedVm};
 use super::replace::listed;
 use super::replace::original_vm;
 use super::target;
-use crate::job::{JobContext, JobError, JobOutcome};
+use super::{RestoreContext, blocking};
+use crate::job::{JobError, JobOutcome};
 
-pub(super) async fn run(context: &JobContext, vm: &VmKey, work: &RestoreWork) -> JobOutcome {
+pub(super) async fn run(context: &RestoreContext, vm: &VmKey, work: &RestoreWork) -> JobOutcome {
     context.phase("removing what the restore wrote");
     let mut notes = Vec::new();
     let result = undo(context, work, &mut notes).await;
@@ -45,7 +45,7 @@ pub(super) async fn run(context: &JobContext, vm: &VmKey, work: &RestoreWork) ->
 
 /// Returns the VM that the restore has made and that stays.
 async fn undo(
-    context: &JobContext,
+    context: &RestoreContext,
     work: &RestoreWork,
     notes: &mut Vec<String>,
 ) -> Result<Option<VmGuid>, JobError> {
@@ -97,7 +97,7 @@ async fn undo(
 }
 
 /// Removes a VM that still reads from the recovery point. Its disks are incomplete.
-async fn discard(context: &JobContext, work: &RestoreWork, vm: VmGuid) -> Result<(), JobError> {
+async fn discard(context: &RestoreContext, work: &RestoreWork, vm: VmGuid) -> Result<(), JobError> {
     let (hypervisor, lease) = (&context.hypervisor, &context.lease);
     let seen = hypervisor.inventory().await?;
     // A disk of the restore may have been attached to another VM.
@@ -152,7 +152,7 @@ fn stays(work: &RestoreWork, folder: &Path, vm: VmGuid, replaced: Option<&Replac
 
 /// Makes sure that the VM that was to be replaced exists, and runs if it ran.
 async fn bring_back(
-    context: &JobContext,
+    context: &RestoreContext,
     progress: &ProgressFile,
     notes: &mut Vec<String>,
 ) -> Result<(), JobError> {

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use crate::rpc;
 
 /// How a host's hypervisor behaves. The field names are part of the coordinators' stored state.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Capabilities {
     /// Whether a VM stays in the inventory while it is off. If not, a missing VM may just be off.
     pub lists_stopped_vms: bool,
@@ -63,6 +63,12 @@ impl Capabilities {
             stable_disk_ids: false,
             features: Vec::new(),
         }
+    }
+
+    /// Whether the host has a hypervisor. If not, only files can be restored onto it.
+    #[must_use]
+    pub fn runs_vms(&self) -> bool {
+        !self.restores.is_empty()
     }
 
     /// How well the host suits recovery points of this hypervisor: 0 if they are its own, more if

@@ -60,6 +60,10 @@ impl From<&rpc::OmittedDisk> for OmittedDisk {
     }
 }
 
+/// What the point of a source without a hypervisor records for [`disks_only`]. Such a point lacks nothing.
+/// The text is part of the manifest format.
+pub const NOT_A_VM: &str = "it holds the volumes of a machine";
+
 /// Why no VM can be created from a point: what it records, or, for a point of version 0.1.0, what
 /// its reasons say.
 #[must_use]

@@ -8,7 +8,7 @@ use std::time::Duration;
 use outrider_disk::{DiskFormat, DiskKind, DiskWriter, NewDisk, ReadDisk, open_disk};
 use outrider_hypervisor::lease::Lease;
 use outrider_hypervisor::{
-    BackupSource, CheckpointRequest, HostInventory, Inventory, InventoryEvent,
+    Backend, BackupSource, CheckpointRequest, HostInventory, Inventory, InventoryEvent,
 };
 use outrider_lab::{
     CheckpointOnMigration, CreateVm, DiskSource, Fault, FaultKind, GateSpec, GuestWrite, HoldSpec,
@@ -284,9 +284,10 @@ async fn a_restore_under_another_name_defines_and_starts_a_vm_with_the_exact_dis
         clock.clone(),
     );
     lease.renew(clock.monotonic());
-    let sources = SourceSet::new(hypervisor.clone(), times().volume_patience);
+    let source = Backend::Hypervisor(hypervisor.clone());
+    let sources = SourceSet::new(source.clone(), times().volume_patience);
     let context = JobContext {
-        hypervisor: hypervisor.clone(),
+        source,
         coordinator: Arc::new(world.coordinator.clone()),
         store: Arc::new(world.store.clone()),
         sealer: sealer(),

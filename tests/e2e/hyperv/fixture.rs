@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use outrider_hyperv::HyperV;
+use outrider_hypervisor::Backend;
 use outrider_hypervisor::config::JobTimes;
 use outrider_hypervisor::lease::Lease;
 use outrider_lab::{
@@ -233,9 +234,10 @@ impl World {
         lease.renew(clock.monotonic());
         self.coordinator.with(|d| d.lease_epoch = epoch);
         let progress = watch::Sender::new(AttemptProgress::default());
-        let sources = SourceSet::new(hypervisor.clone(), times.volume_patience);
+        let source = Backend::Hypervisor(hypervisor.clone());
+        let sources = SourceSet::new(source.clone(), times.volume_patience);
         let context = JobContext {
-            hypervisor,
+            source,
             coordinator: Arc::new(self.coordinator.clone()),
             store: Arc::new(self.store.clone()),
             sealer: sealer(),

@@ -83,7 +83,7 @@ pub(super) fn unavailable(state: &State, outage: &[String]) -> Option<Finding> {
 pub(super) fn incomplete(point: &Point, accept: Option<impl Fn() -> String>) -> Option<Finding> {
     let missing = point.missing_disks();
     let lacks = format!("is backed up without {} of its disks", missing.len());
-    let (condition, why, mut next) = match point.disks_only() {
+    let (condition, why, mut next) = match point.disks_only().filter(|_| point.is_of_vm()) {
         Some(why) => {
             let also = if missing.is_empty() { String::new() } else { format!("{lacks}, and ") };
             let why = format!("{also}can be restored as disks only: {why}");

@@ -80,6 +80,9 @@ pub fn candidates<'s>(
         let group = found.group.filter(|_| found.condition != Condition::Copy)?;
         let rule = *rules.get(&group)?;
         found.newest_ms?;
+        if state.latest(key).is_some_and(|point| !point.is_of_vm()) {
+            return None;
+        }
         let vm = state.vms.get(key).filter(|vm| vm.is_workable() && vm.paused.is_none())?;
         Some(TestCandidate { key, vm, group, rule, last: state.test_restores.get(key) })
     })

@@ -27,7 +27,7 @@ pub(super) fn feasible_job(state: &State, r: rpc::RestoreRequest) -> Result<NewJ
     let Work::Restore(restore) = &job.work else { return Ok(job) };
     match state.points.get(&restore.point).and_then(flaws::disks_only_refusal) {
         Some(refusal) => Err(Status::failed_precondition(refusal)),
-        None => Ok(job),
+        None => require_hypervisor(state, &restore.host).map(|()| job),
     }
 }
 
@@ -90,9 +90,21 @@ pub(super) fn job(state: &State, r: rpc::RestoreRequest) -> Result<NewJob, Statu
     Ok(new_job(point.vm.clone(), None, |_| Work::Restore(Box::new(restore))))
 }
 
+fn require_hypervisor(state: &State, name: &str) -> Result<(), Status> {
+    match state.hosts.get(name).is_none_or(|host| host.capabilities().runs_vms()) {
+        true => Ok(()),
+        false => Err(Status::failed_precondition(format!(
+            "host {name} has no hypervisor: choose another host, or use `outrider export`"
+        ))),
+    }
+}
+
 /// Refuses a way to restore that the hypervisor of a host does not offer. `lack` follows "cannot".
 fn require(state: &State, name: &str, feature: HostFeature, lack: &str) -> Result<(), Status> {
     match state.hosts.get(name).filter(|host| !host.supports(feature)) {
+        Some(host) if !host.capabilities().runs_vms() => Err(Status::failed_precondition(format!(
+            "host {name} has no hypervisor, and cannot {lack}"
+        ))),
         Some(host) => Err(Status::failed_precondition(format!(
             "host {name} runs {}, and cannot {lack}",
             host.hypervisor

@@ -1,7 +1,6 @@
 //! The VMs of this host, as the agent sees them.
 
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
 use async_trait::async_trait;
 use outrider_hypervisor::facts::{
@@ -12,7 +11,6 @@ use outrider_hypervisor::{
 };
 use outrider_proto::ids::VmGuid;
 use outrider_proto::model::Capabilities;
-use outrider_wmi::files::{HostFiles, PlainFiles};
 use tokio::sync::mpsc;
 
 use crate::Qemu;
@@ -35,10 +33,6 @@ impl HostInventory for Qemu {
             stable_disk_ids: false,
             features: self.features(),
         }
-    }
-
-    fn files(&self) -> Arc<dyn HostFiles> {
-        Arc::new(PlainFiles)
     }
 
     async fn inventory(&self) -> Result<Inventory, HypervisorError> {

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use outrider_hypervisor::config::{ByteCount, JobTimes};
 use outrider_hypervisor::lease::Lease;
-use outrider_hypervisor::{BackupSource, RestoreTarget};
+use outrider_hypervisor::{Backend, BackupSource, RestoreTarget};
 use outrider_node::agent::attempt;
 use outrider_node::config::Limits;
 use outrider_node::fakes::{MemoryCoordinator, MemoryStore, sealer};
@@ -169,10 +169,11 @@ impl World {
         let lease = Lease::granted(job, LeaseEpoch(epoch), self.cutoff, false, clock.clone());
         lease.renew(clock.monotonic());
         self.coordinator.with(|d| d.lease_epoch = epoch);
-        let sources = SourceSet::new(agent.clone(), Duration::from_secs(1));
+        let source = Backend::Hypervisor(agent.clone());
+        let sources = SourceSet::new(source.clone(), Duration::from_secs(1));
         let brief = Duration::from_millis(20);
         let context = JobContext {
-            hypervisor: agent.clone(),
+            source,
             coordinator: Arc::new(self.coordinator.clone()),
             store: Arc::new(self.store.clone()),
             sealer: sealer(),

@@ -1,5 +1,6 @@
 //! Keeps the keys that open a VM's virtual TPM with its recovery point, if its group allows that.
 
+use outrider_hypervisor::Hypervisor;
 use outrider_proto::manifest::{GuardianKeys, Machine};
 use outrider_proto::rpc::{BackupWork, GuardianReport};
 
@@ -15,7 +16,9 @@ pub(super) async fn export(
 ) -> Vec<GuardianKeys> {
     let Some(security) = machine.security.as_ref().filter(|s| s.tpm) else { return Vec::new() };
     let (mut kept, mut failures) = (Vec::new(), Vec::new());
-    if let Some(store) = context.hypervisor.guardian_store().filter(|_| work.keep_guardians) {
+    if let Some(store) =
+        context.source.feature(Hypervisor::guardian_store).filter(|_| work.keep_guardians)
+    {
         // Also those whose keys the host does not report: it may hold imported ones nevertheless.
         for guardian in &security.guardians {
             match store.export_guardian(guardian).await {

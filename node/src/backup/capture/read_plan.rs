@@ -4,8 +4,8 @@
 use std::sync::Arc;
 
 use outrider_disk::{ByteRange, RangeSet, ReadDisk};
-use outrider_hypervisor::HypervisorError;
 use outrider_hypervisor::history::TrackingContinuity;
+use outrider_hypervisor::{Hypervisor, HypervisorError};
 use outrider_proto::ids::{ChunkId, DiskId};
 use outrider_proto::journal::{JournalDisk, JournalStart};
 use outrider_proto::manifest::Manifest;
@@ -120,7 +120,7 @@ pub(super) async fn plan_reads(
     let plan = plan_base(known, &facts);
     let mut reasons = vec![how.way.reason.clone()];
     reasons.extend(plan.reasons.iter().cloned());
-    if let Some(bitmaps) = context.hypervisor.dirty_bitmaps() {
+    if let Some(bitmaps) = context.source.feature(Hypervisor::dirty_bitmaps) {
         reasons.extend(disks.iter().filter_map(|disk| {
             let why = bitmaps.why_untracked(&disk.path)?;
             Some(format!(
@@ -210,7 +210,7 @@ async fn exclusion(
         return Ok(Exclusion::nothing(disks.len()));
     }
     context.phase("looking for page files");
-    let carries_memory = match context.hypervisor.machine(&open.checkpoint).await {
+    let carries_memory = match context.source.machine(&open.checkpoint).await {
         Ok(machine) => machine.saved_state,
         Err(HypervisorError::Lease(lost)) => return Err(lost.into()),
         // The error is reported where the machine is queried again. Until then, assume the worse

@@ -9,7 +9,7 @@ use std::path::PathBuf;
 
 use outrider_disk::RangeSet;
 use outrider_hypervisor::history::{DiskHistory, TrackingContinuity};
-use outrider_hypervisor::{HypervisorError, ReferencePoint};
+use outrider_hypervisor::{Hypervisor, HypervisorError, ReferencePoint};
 use outrider_proto::ids::{ChunkId, DiskId, VmIncarnation};
 use outrider_proto::journal::JournalStart;
 use outrider_proto::manifest::Manifest;
@@ -82,7 +82,7 @@ impl TrackingCheck {
             let (vm, images) = (attempt.message.vm_name.clone(), work.images.join(", "));
             return Err(JobError::OtherImages { vm, images });
         }
-        let points = context.hypervisor.reference_points(vm.guid).await?;
+        let points = context.source.reference_points(vm.guid).await?;
         let bound = match binding {
             Some(binding) => match fetch_manifest(context, binding.manifest).await {
                 Ok(manifest) => Some(manifest),
@@ -103,8 +103,8 @@ impl TrackingCheck {
         };
         let facts: Vec<DiskFacts> = disks.iter().map(|d| d.facts.clone()).collect();
         let decisions = plan_base(known, &facts).disks.into_iter().zip(&facts);
-        let bases = decisions.zip(&tracking.histories).map(|((decision, disk), history)| {
-            base_of(decision, tracking.bound.as_ref()?, disk, history)
+        let bases = decisions.enumerate().map(|(i, (decision, disk))| {
+            base_of(decision, tracking.bound.as_ref()?, disk, tracking.histories.get(i)?)
         });
         tracking.bases = bases.collect();
         Ok(tracking)
@@ -195,17 +195,18 @@ impl DiskBase {
         disk: &SourceFacts,
         excluded: &RangeSet,
     ) -> Result<RangeSet, HypervisorError> {
-        let (hypervisor, size) = (&attempt.context.hypervisor, disk.facts.size);
+        let (backend, size) = (&attempt.context.source, disk.facts.size);
         let changed = match self.continuity {
             TrackingContinuity::Overlays(count) => {
-                let bitmaps =
-                    hypervisor.dirty_bitmaps().ok_or_else(|| HypervisorError::TrackingLost {
+                let bitmaps = backend.feature(Hypervisor::dirty_bitmaps).ok_or_else(|| {
+                    HypervisorError::TrackingLost {
                         disk: disk.path.clone(),
                         reason: "overlays were added to the disk".into(),
-                    })?;
+                    }
+                })?;
                 bitmaps.changes_below(&disk.path, &self.tracking_id, count).await?
             }
-            _ => hypervisor.changes(&disk.path, size, &self.tracking_id).await?,
+            _ => backend.changes(&disk.path, size, &self.tracking_id).await?,
         };
         Ok(plan::to_look_at(&changed, &self.excluded, excluded))
     }
@@ -305,13 +306,13 @@ async fn histories(
 ) -> Result<Vec<DiskHistory>, JobError> {
     let BackupAttempt { context, vm, .. } = attempt;
     let paths: Vec<PathBuf> = disks.iter().map(|disk| disk.path.clone()).collect();
-    let mut histories = context.hypervisor.histories(vm.guid, &open.checkpoint, &paths).await?;
+    let mut histories = context.source.histories(vm.guid, &open.checkpoint, &paths).await?;
     for (history, disk) in histories.iter_mut().zip(disks) {
         if let DiskHistory::HyperV(history) = history {
             let (source, mut read) = (disk.disk.clone(), history.clone());
-            let hypervisor = context.hypervisor.clone();
+            let backend = context.source.clone();
             let read = move || {
-                read.source = hypervisor.merge_target(&source.files());
+                read.source = backend.merge_target(&source.files());
                 read.read_files(source.stamps(), |n| source.decided(n)).map(|()| read)
             };
             *history = context.pool.read(0, read).await?.0?;

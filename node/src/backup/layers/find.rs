@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use outrider_hypervisor::UserCheckpoints;
+use outrider_hypervisor::{Hypervisor, UserCheckpoints};
 use outrider_proto::journal::FileStamp;
 use outrider_proto::manifest::{CheckpointFacts, DiskManifest, ExcludedDisk, SavedCheckpoint};
 
@@ -56,7 +56,7 @@ pub(super) async fn disks(
     let mut of_checkpoints = Vec::new();
     let mut later = Vec::new();
     for user in &tree.all {
-        let frozen = context.hypervisor.checkpoint_disks(&user.checkpoint).await?;
+        let frozen = context.source.checkpoint_disks(&user.checkpoint).await?;
         let mut opened = capture::open_disks(context, frozen).await?;
         opened.retain(|disk| excluded.iter().all(|other| other.disk_id != disk.facts.disk));
         let mut of_it = Vec::with_capacity(opened.len());
@@ -162,7 +162,7 @@ pub(super) async fn checkpoints(
                 created_unix_ms: user.created_unix_ms,
                 saved_state: user.saved_state,
                 automatic: user.automatic,
-                security: match context.hypervisor.checkpoint_trees() {
+                security: match context.source.feature(Hypervisor::checkpoint_trees) {
                     Some(trees) => trees.security(&user.checkpoint).await?,
                     None => None,
                 },

@@ -9,7 +9,7 @@ use outrider_files::Content;
 use outrider_files::folder::{Folder, Options};
 use outrider_files::names::NameRules;
 use outrider_files::transfer::{FileOutcome, Target, TargetError};
-use outrider_hypervisor::{GuestFileCopy, HypervisorError};
+use outrider_hypervisor::{GuestFileCopy, Hypervisor, HypervisorError};
 
 use super::{FileRestore, staging};
 use crate::job::{JobContext, JobError};
@@ -23,7 +23,7 @@ const MAX_CONSECUTIVE_FAILURES: u32 = 5;
 
 /// The hypervisor's way to copy files into guests.
 pub(super) fn copier(context: &JobContext) -> Result<&dyn GuestFileCopy, JobError> {
-    context.hypervisor.guest_file_copy().ok_or_else(|| {
+    context.source.feature(Hypervisor::guest_file_copy).ok_or_else(|| {
         JobError::Files(
             "no file can be copied into the VM: its hypervisor does not support this; use `outrider files restore ... --tar - | ssh VM tar -xpC DIR`".into(),
         )

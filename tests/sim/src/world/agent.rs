@@ -9,6 +9,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use outrider_hypervisor::Backend;
 use outrider_node::Config;
 use outrider_node::agent::{self, Environment};
 use outrider_node::metrics::NodeMetrics;
@@ -115,7 +116,7 @@ impl Agent {
         let transport = self.world.storage.transport(&self.host.name, Role::Node);
         let link = Arc::new(Link::start(Rc::clone(&self)));
         let environment = Environment {
-            hypervisor: Arc::clone(&self.host) as _,
+            source: Backend::Hypervisor(self.host.clone()),
             coordinator: Arc::clone(&link) as _,
             leader: link,
             storage: StoreClient::over(transport, seen, Limits::default()),

@@ -45,6 +45,7 @@ pub(crate) fn job(state: &State, r: rpc::RestoreDiskRequest) -> Result<NewJob, S
     if !state.hosts.contains_key(&host) {
         return Err(named(NameError::UnknownHost(host)));
     }
+    super::require_hypervisor(state, &host)?;
     if attach_to.is_some() {
         let lack = "attach a disk to a VM; restore it into a folder, and attach it yourself";
         super::require(state, &host, HostFeature::DiskAttachment, lack)?;

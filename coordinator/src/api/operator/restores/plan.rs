@@ -122,6 +122,10 @@ fn copy_warnings(
 
 /// What is lost if the host has to convert the point from another hypervisor, or why it cannot.
 fn conversion(state: &State, point: &Point, host: &str) -> Result<Vec<String>, String> {
+    if !point.is_of_vm() {
+        return Ok(Vec::new());
+    }
+    super::require_hypervisor(state, host).map_err(|refusal| refusal.message().to_owned())?;
     let source = point.hosts.last().and_then(|source| state.hosts.get(source));
     let (Some(source), Some(target)) = (source, state.hosts.get(host)) else {
         return Ok(Vec::new());

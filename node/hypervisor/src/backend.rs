@@ -1,0 +1,45 @@
+//! What an agent backs up: a hypervisor, or a source that is none.
+
+use std::ops::Deref;
+use std::sync::Arc;
+
+use crate::{BackupSource, Hypervisor};
+
+/// The source of an agent's backups. Both kinds dereference to [`BackupSource`].
+#[derive(Clone)]
+pub enum Backend {
+    /// Has disks, and cannot run VMs.
+    Source(Arc<dyn BackupSource>),
+    /// Also restores and runs VMs.
+    Hypervisor(Arc<dyn Hypervisor>),
+}
+
+impl Backend {
+    /// The hypervisor, if this source is one.
+    #[must_use]
+    pub fn hypervisor(&self) -> Option<&Arc<dyn Hypervisor>> {
+        match self {
+            Self::Source(_) => None,
+            Self::Hypervisor(hypervisor) => Some(hypervisor),
+        }
+    }
+
+    /// An optional trait of the hypervisor, by its accessor, such as [`Hypervisor::cluster`].
+    pub fn feature<'a, T>(
+        &'a self,
+        accessor: impl FnOnce(&'a dyn Hypervisor) -> Option<T>,
+    ) -> Option<T> {
+        accessor(&**self.hypervisor()?)
+    }
+}
+
+impl Deref for Backend {
+    type Target = dyn BackupSource;
+
+    fn deref(&self) -> &Self::Target {
+        match self {
+            Self::Source(source) => &**source,
+            Self::Hypervisor(hypervisor) => &**hypervisor,
+        }
+    }
+}
