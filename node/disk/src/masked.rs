@@ -36,14 +36,20 @@ impl ReadDisk for MaskedDisk {
     }
 
     fn read_at(&self, offset: u64, buf: &mut [u8]) -> Result<(), DiskError> {
-        let wanted = RangeSet::single(offset, buf.len() as u64);
-        if self.masked.intersect(&wanted).is_empty() {
+        if !self.masked.overlaps(offset, buf.len() as u64) {
             return self.disk.read_at(offset, buf);
         }
         buf.fill(0);
-        for ByteRange { start, len } in &wanted.subtract(&self.masked) {
-            let at = (start - offset) as usize;
-            self.disk.read_at(start, &mut buf[at..at + len as usize])?;
+        let (mut at, end) = (offset, offset + buf.len() as u64);
+        while at < end {
+            let hole = self.masked.first_ending_after(at).unwrap_or(ByteRange::new(end, 0));
+            if hole.start > at {
+                self.disk.read_at(
+                    at,
+                    &mut buf[(at - offset) as usize..(hole.start.min(end) - offset) as usize],
+                )?;
+            }
+            at = hole.end();
         }
         Ok(())
     }

@@ -6,6 +6,7 @@
 //! | `inode` | the properties of a file, verified by the inode's checksum |
 //! | `blocks` | the blocks of a file, from extents or the older block lists |
 //! | `inline` | small content stored in the inode |
+//! | `free_space` | the blocks that nothing uses |
 //! | `directory` | names |
 //! | `journal` | blocks that have a newer version in the journal |
 //!
@@ -14,6 +15,7 @@
 
 mod blocks;
 mod directory;
+mod free_space;
 mod inline;
 mod inode;
 mod journal;
@@ -172,6 +174,10 @@ impl FileSystem for Ext {
 
     fn doubt(&self) -> Result<Option<String>, GuestError> {
         Ok(self.replayed.clone().unwrap_or_else(|| self.superblock.doubt().map(str::to_owned)))
+    }
+
+    fn free_space(&self) -> Result<RangeSet, GuestError> {
+        self.free_ranges()
     }
 
     fn list(

@@ -124,6 +124,9 @@ pub struct FileSystemFacts {
     pub id: String,
 }
 
+/// Shorter free ranges are not reported, which bounds their number. In bytes.
+pub(super) const MIN_FREE_RANGE: u64 = 256 << 10;
+
 /// A readable file system. All calls may block on disk reads.
 pub trait FileSystem: Send + Sync {
     /// Its properties.
@@ -147,6 +150,15 @@ pub trait FileSystem: Send + Sync {
     /// # Errors
     /// [`GuestError`].
     fn doubt(&self) -> Result<Option<String>, GuestError>;
+
+    /// Disk ranges that hold neither files nor metadata, so that zeros there change nothing. It may omit
+    /// any of them, and is empty unless the file system is frozen or cleanly unmounted.
+    ///
+    /// # Errors
+    /// [`GuestError`], also if the allocation tables disagree with their counters or checksums.
+    fn free_space(&self) -> Result<RangeSet, GuestError> {
+        Ok(RangeSet::new())
+    }
 
     /// Passes every name of a directory, except `.` and `..`, in no particular order.
     ///

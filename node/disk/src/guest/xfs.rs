@@ -5,6 +5,7 @@
 //! | `superblock` | sizes and features; locates inodes and blocks |
 //! | `inode` | the properties of a file |
 //! | `extents` | the blocks of a file, from a list in the inode or a tree |
+//! | `free_space` | the blocks that nothing uses |
 //! | `directory` | names: in the inode, or in blocks of data entries |
 //! | `log` | the records of the log, and whether it is empty |
 //! | `transactions` | the items of the log's committed transactions |
@@ -16,6 +17,7 @@
 
 mod directory;
 mod extents;
+mod free_space;
 mod inode;
 mod log;
 mod replay;
@@ -204,6 +206,10 @@ impl FileSystem for Xfs {
             (None, Some(log)) => (!log.is_empty()?).then(|| IN_USE.into()),
             (None, None) => Some("its log is on another device, and may hold newer changes".into()),
         })
+    }
+
+    fn free_space(&self) -> Result<RangeSet, GuestError> {
+        self.free_ranges()
     }
 
     fn list(

@@ -6,6 +6,7 @@ mod damage;
 mod exfat;
 mod ext;
 mod fat;
+mod free_space;
 mod images;
 mod journal;
 mod lvm;

@@ -58,8 +58,8 @@ pub(super) struct Superblock {
     incompat: u32,
     state: u16,
     errors: u32,
-    first_data_block: u64,
-    blocks_per_group: u64,
+    pub(super) first_data_block: u64,
+    pub(super) blocks_per_group: u64,
     first_meta_bg: u64,
     descriptor: u64,
 }
@@ -156,6 +156,13 @@ impl Superblock {
         } else {
             FileSystemKind::Ext2
         }
+    }
+
+    /// Whether a bit of a block bitmap is known to stand for one block.
+    pub(super) fn has_plain_bitmaps(&self) -> bool {
+        // SPARSE_SUPER to EXTRA_ISIZE, QUOTA, METADATA_CSUM, PROJECT, VERITY, ORPHAN_PRESENT.
+        const KNOWN: u32 = 0x7f | 0x100 | METADATA_CSUM | 0x2000 | 0x8000 | 0x10000;
+        self.ro_compat & !KNOWN == 0 && self.blocks_per_group <= self.block * 8
     }
 
     pub(super) fn needs_replay(&self) -> bool {

@@ -58,6 +58,11 @@ impl Replay {
         Ok(replay)
     }
 
+    /// Whether it changes nothing but the superblock, which is what a freeze leaves in the log.
+    pub(super) fn is_idle(&self) -> bool {
+        self.inodes.is_empty() && self.chunks.range(512..).next().is_none()
+    }
+
     /// Why files may still differ from what the guest would see.
     pub(super) fn doubt(&self) -> Option<&'static str> {
         (!self.moves.is_empty())

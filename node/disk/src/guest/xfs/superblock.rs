@@ -35,8 +35,10 @@ pub(super) struct Superblock {
     pub(super) directory_block: u64,
     /// Offset and length of the log in bytes; `None` if it is on another device.
     pub(super) log: Option<(u64, u64)>,
-    group_blocks: u64,
-    groups: u64,
+    /// Sector size in bytes.
+    pub(super) sector: usize,
+    pub(super) group_blocks: u64,
+    pub(super) groups: u64,
     /// Number of bits of a block number within its allocation group, and of an inode number within
     /// its block.
     group_bits: u32,
@@ -105,6 +107,7 @@ impl Superblock {
             inode,
             directory_block: block << directory_bits,
             log: None,
+            sector,
             group_blocks,
             groups,
             group_bits: group_bits.into(),
