@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use outrider_hypervisor::config::{ByteCount, HyperVConfig, JobTimes, QemuConfig};
+use outrider_hypervisor::config::{ByteCount, HyperVConfig, JobTimes, MachineConfig, QemuConfig};
 use outrider_process::net::network::NetworkConfig;
 use outrider_process::telemetry::{LogConfig, TraceConfig};
 use serde::Deserialize;
@@ -43,6 +43,9 @@ pub struct Config {
     /// QEMU settings; only for `hypervisor = "qemu"` and `"libvirt"`.
     #[serde(default)]
     pub qemu: QemuConfig,
+    /// The volumes to back up; only for `hypervisor = "none"`.
+    #[serde(default)]
+    pub machine: MachineConfig,
     /// Upper bounds on memory and concurrency.
     #[serde(default)]
     pub limits: Limits,
@@ -84,6 +87,8 @@ pub enum HypervisorKind {
     Qemu,
     /// QEMU and KVM under the libvirt of this machine (Unix only).
     Libvirt,
+    /// None: the agent backs up the volumes of this machine (Linux only).
+    None,
 }
 
 impl Default for HypervisorKind {

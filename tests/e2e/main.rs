@@ -14,6 +14,7 @@ mod faults;
 mod hyperv;
 mod install;
 mod libvirt;
+mod machine;
 mod monitoring;
 mod offsite;
 mod qemu;

@@ -21,6 +21,21 @@ pub(crate) async fn connect(
     match config.hypervisor {
         HypervisorKind::Hyperv => this_host(config),
         HypervisorKind::Qemu | HypervisorKind::Libvirt => connect_qemu(config, fabric, tasks).await,
+        #[cfg(target_os = "linux")]
+        HypervisorKind::None => Ok(Backend::Source(Arc::new(outrider_machine::LinuxMachine::new(
+            &config.name,
+            fabric,
+            config.machine.clone(),
+            &config.scratch_dir,
+            &config.jobs,
+            tasks.child("machine"),
+        )))),
+        #[cfg(not(target_os = "linux"))]
+        HypervisorKind::None => Err(NodeError::Config {
+            key: "hypervisor",
+            value: "none".into(),
+            reason: "it needs Linux".into(),
+        }),
         HypervisorKind::Lab => {
             let lab = config.lab.as_ref().ok_or_else(|| NodeError::Config {
                 key: "[lab] address",

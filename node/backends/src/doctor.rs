@@ -45,6 +45,10 @@ pub(crate) async fn examine(config: &Config) -> Vec<Finding> {
 /// Checks a hypervisor without WMI.
 #[cfg(unix)]
 async fn hypervisor(config: &Config, out: &mut Vec<Finding>) {
+    #[cfg(target_os = "linux")]
+    if config.hypervisor == HypervisorKind::None {
+        return out.extend(outrider_machine::examine(&config.machine, &config.scratch_dir));
+    }
     if config.hypervisor == HypervisorKind::Libvirt {
         return out.extend(outrider_libvirt::examine(&config.qemu).await);
     }
@@ -81,7 +85,7 @@ pub(crate) async fn transport(config: &Config) -> Result<Option<Transport>, Find
         }
         #[cfg(not(windows))]
         HypervisorKind::Hyperv => Err(stops(outrider_node::NodeError::NoHyperV.to_string())),
-        HypervisorKind::Qemu | HypervisorKind::Libvirt => Ok(None),
+        HypervisorKind::Qemu | HypervisorKind::Libvirt | HypervisorKind::None => Ok(None),
     }
 }
 

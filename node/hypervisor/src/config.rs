@@ -2,6 +2,7 @@
 
 mod qemu;
 
+use std::path::PathBuf;
 use std::time::Duration;
 
 use serde::Deserialize;
@@ -15,6 +16,25 @@ pub struct HyperVConfig {
     /// Whether a backup has Hyper-V export the VM's definition, instead of copying the files of its
     /// checkpoint.
     pub export_definition: bool,
+}
+
+/// The section `[machine]`.
+#[derive(Debug, Clone, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct MachineConfig {
+    /// Mount points and block devices.
+    pub volumes: Vec<PathBuf>,
+    /// Size of an LVM snapshot, in percent of its volume.
+    pub snapshot_percent: u8,
+    /// Longest time for which writes to a volume are blocked.
+    #[serde(with = "humantime_serde")]
+    pub freeze_timeout: Duration,
+}
+
+impl Default for MachineConfig {
+    fn default() -> Self {
+        Self { volumes: Vec::new(), snapshot_percent: 10, freeze_timeout: Duration::from_secs(30) }
+    }
 }
 
 /// `[jobs]`: timeouts and intervals of jobs.

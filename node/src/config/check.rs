@@ -23,6 +23,7 @@ impl Config {
         if let Some((value, reason)) = hooks::first_invalid(&self.commands) {
             return wrong("commands", &value, &reason);
         }
+        let (volumes, percent) = (&self.machine.volumes, self.machine.snapshot_percent);
         match self.hypervisor {
             HypervisorKind::Hyperv if cfg!(not(windows)) => Err(NodeError::NoHyperV),
             HypervisorKind::Qemu | HypervisorKind::Libvirt if cfg!(not(unix)) => {
@@ -33,6 +34,27 @@ impl Config {
             HypervisorKind::Lab if self.lab.is_none() => {
                 wrong("[lab] address", "", "it is needed with hypervisor = \"lab\"")
             }
+            HypervisorKind::None if cfg!(not(target_os = "linux")) => {
+                wrong("hypervisor", "none", "only the volumes of Linux machines can be backed up")
+            }
+            HypervisorKind::None
+                if volumes.is_empty() || volumes.iter().any(|path| path.is_relative()) =>
+            {
+                wrong(
+                    "[machine] volumes",
+                    &format!("{volumes:?}"),
+                    "expected the absolute paths of mount points or block devices",
+                )
+            }
+            HypervisorKind::None if !(1..=100).contains(&percent) => {
+                wrong("[machine] snapshot_percent", &percent.to_string(), "expected 1 to 100")
+            }
+            HypervisorKind::None => Ok(()),
+            _ if !volumes.is_empty() => wrong(
+                "hypervisor",
+                &format!("{:?}", self.hypervisor).to_lowercase(),
+                "[machine] volumes are backed up only with \"none\"",
+            ),
             _ => Ok(()),
         }
     }

@@ -100,6 +100,10 @@ const ALLOWED: &[(&str, &[&str])] = &[
         ],
     ),
     (
+        "outrider-machine",
+        &["outrider-disk", "outrider-hypervisor", "outrider-process", "outrider-proto"],
+    ),
+    (
         "outrider-libvirt",
         &[
             "outrider-disk",
@@ -115,6 +119,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
         "outrider-backends",
         &[
             "outrider-libvirt",
+            "outrider-machine",
             "outrider-disk",
             "outrider-files",
             "outrider-hyperv",

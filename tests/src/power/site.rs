@@ -234,7 +234,7 @@ impl Site {
 }
 
 /// Removes debug information, which would fill most of the machine's memory.
-fn strip(program: &Path, to: &Path) {
+pub fn strip(program: &Path, to: &Path) {
     let stripped = Command::new("strip").arg("-o").arg(to).arg(program).status();
     if !stripped.is_ok_and(|status| status.success()) {
         std::fs::copy(program, to).expect("copied");

@@ -1,0 +1,104 @@
+//! Reads a block device past the cache, which is stale under a mounted file system.
+
+use std::fs::File;
+use std::io::{self, Seek, SeekFrom};
+use std::os::unix::fs::{FileExt, MetadataExt};
+use std::path::{Path, PathBuf};
+
+use outrider_disk::block_file::ByteSource;
+use rustix::fs::{Mode, OFlags, major, minor};
+
+/// What direct reads need for their address, offset and length, in bytes.
+const ALIGNMENT: usize = 4096;
+
+pub(crate) struct Device {
+    file: File,
+    size: u64,
+    /// Logical sector size in bytes.
+    pub(crate) sector: u32,
+    guard: Guard,
+}
+
+/// The check after each read that its data is still that of the checkpoint.
+enum Guard {
+    /// The caller checks.
+    None,
+    /// All reads of an overflowed snapshot fail, but one that is under way may return newer data.
+    Snapshot,
+    /// The lock does not stop a program that ignores it.
+    Unwritten { statistics: PathBuf, before: String },
+}
+
+impl Device {
+    pub(crate) fn open(path: &Path) -> io::Result<Self> {
+        Self::open_with(path, OFlags::empty())
+    }
+
+    pub(crate) fn snapshot(path: &Path) -> io::Result<Self> {
+        Ok(Self { guard: Guard::Snapshot, ..Self::open(path)? })
+    }
+
+    /// Keeps the kernel from mounting it. Fails with [`io::ErrorKind::ResourceBusy`] if it is in use.
+    pub(crate) fn lock(path: &Path) -> io::Result<Self> {
+        let device = Self::open_with(path, OFlags::EXCL)?;
+        device.file.sync_all()?;
+        let number = device.file.metadata()?.rdev();
+        let statistics =
+            PathBuf::from(format!("/sys/dev/block/{}:{}/stat", major(number), minor(number)));
+        Ok(Self {
+            guard: Guard::Unwritten { before: changed_sectors(&statistics)?, statistics },
+            ..device
+        })
+    }
+
+    fn open_with(path: &Path, flags: OFlags) -> io::Result<Self> {
+        let mut file = File::from(rustix::fs::open(
+            path,
+            flags | OFlags::DIRECT | OFlags::CLOEXEC,
+            Mode::empty(),
+        )?);
+        let (size, sector) = (file.seek(SeekFrom::End(0))?, rustix::fs::ioctl_blksszget(&file)?);
+        if size == 0 {
+            return Err(io::Error::other("it has no medium"));
+        }
+        Ok(Self { file, size, sector, guard: Guard::None })
+    }
+
+    fn read(&self, offset: u64, buf: &mut [u8]) -> io::Result<()> {
+        let sector = u64::from(self.sector);
+        let skipped = (offset % sector) as usize;
+        let len = (skipped + buf.len()).next_multiple_of(sector as usize);
+        let mut memory = vec![0; len + ALIGNMENT];
+        let start = memory.as_ptr().align_offset(ALIGNMENT);
+        self.file.read_exact_at(&mut memory[start..][..len], offset - skipped as u64)?;
+        buf.copy_from_slice(&memory[start + skipped..][..buf.len()]);
+        Ok(())
+    }
+}
+
+impl ByteSource for Device {
+    fn size(&self) -> io::Result<u64> {
+        Ok(self.size)
+    }
+
+    fn read_exact_at(&self, offset: u64, buf: &mut [u8]) -> io::Result<()> {
+        let read = self.read(offset, buf);
+        match &self.guard {
+            Guard::Snapshot if self.read(0, &mut [0]).is_err() => Err(io::Error::other(
+                "its LVM snapshot has overflowed, or its disk has failed; raise `[machine] snapshot_percent`, and check the kernel's log",
+            )),
+            Guard::Unwritten { statistics, before } if changed_sectors(statistics)? != *before => {
+                Err(io::Error::other(
+                    "a program wrote to the device during the backup; stop it with a pre-backup hook, or move its data to LVM",
+                ))
+            }
+            _ => read,
+        }
+    }
+}
+
+/// The kernel's counts of written and of discarded sectors.
+fn changed_sectors(statistics: &Path) -> io::Result<String> {
+    let text = std::fs::read_to_string(statistics)?;
+    Ok([6, 13].map(|field| text.split_whitespace().nth(field).unwrap_or_default()).join(" "))
+}
