@@ -76,7 +76,8 @@ pub(crate) fn unit(program: &Path, config: &Path) -> String {
          ProtectKernelModules=yes\n\
          ProtectKernelLogs=yes\n\
          ProtectControlGroups=yes\n\
-         ProtectClock=yes\n\
+         # Not ProtectClock, which on older systemd also denies access to block devices.\n\
+         CapabilityBoundingSet=~CAP_SYS_TIME CAP_WAKE_ALARM\n\
          ProtectHostname=yes\n\
          RestrictSUIDSGID=yes\n\
          RestrictRealtime=yes\n\
