@@ -11,6 +11,7 @@
 //! | [`config`] | TOML configuration that rejects unknown keys and reports the line of each error |
 //! | [`doctor`] | checks that find problems on a machine before they cause a failure |
 //! | [`causes`] | an error with its causes, as one sentence |
+//! | [`lenient`] | fields in answers of other products that may have any type |
 //!
 //! Code that only some processes need belongs to those processes. This crate does not depend on
 //! chunks, jobs or Raft.
@@ -20,6 +21,7 @@ pub mod config;
 pub mod doctor;
 pub mod identity;
 pub mod io;
+pub mod lenient;
 pub mod net;
 pub mod runtime;
 pub mod secret;

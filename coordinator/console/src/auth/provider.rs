@@ -22,6 +22,7 @@ use openidconnect::{
 use outrider_coordinator::config::{OpenIdConfig, ProxyConfig};
 use outrider_coordinator::outgoing;
 use outrider_coordinator::outgoing::Trust;
+use outrider_process::causes::with_causes;
 use outrider_proto::error_code::{BUSY, PROVIDER_FAILED, ROLE_TOO_LOW};
 use outrider_settings::role::UserRole;
 use outrider_state::access::users::OpenIdSubject;
@@ -96,12 +97,6 @@ fn failed(why: impl fmt::Display) -> ApiError {
     ApiError::new(&PROVIDER_FAILED, format!("the identity provider did not log you in: {why}"))
 }
 
-/// The whole chain of causes.
-fn chain(error: &dyn std::error::Error) -> String {
-    let causes = std::iter::successors(Some(error), |error| error.source());
-    causes.map(ToString::to_string).collect::<Vec<_>>().join(": ")
-}
-
 /// One of the values that belong to the secret of a login.
 fn derived(purpose: &str, secret: &str) -> String {
     let context = format!("outrider console 2026 login by provider: {purpose}");
@@ -135,7 +130,7 @@ impl IdentityProvider {
         let issuer = IssuerUrl::new(self.config.issuer.clone()).map_err(failed)?;
         let asking: BoxFuture<'_, _> =
             Box::pin(CoreProviderMetadata::discover_async(issuer, &self.http));
-        let found = asking.await.map_err(|error| failed(chain(&error)))?;
+        let found = asking.await.map_err(|error| failed(with_causes(&error)))?;
         *known = Some((now_ms, found.clone()));
         Ok(found)
     }
@@ -203,7 +198,7 @@ impl IdentityProvider {
                 .map_err(failed)?
                 .set_pkce_verifier(PkceCodeVerifier::new(derived("verifier", secret)));
             let asking: BoxFuture<'_, _> = Box::pin(exchange.request_async(&self.http));
-            let tokens = asking.await.map_err(|error| failed(chain(&error)))?;
+            let tokens = asking.await.map_err(|error| failed(with_causes(&error)))?;
             let token = tokens.id_token().ok_or_else(|| failed("it sent no ID token"))?;
             let nonce = Nonce::new(derived("nonce", secret));
             if lacks_key(&client, token, &nonce) {
@@ -238,7 +233,7 @@ impl IdentityProvider {
     ) -> ApiResult<OpenIdSubject> {
         // The verifier requires the console among the audiences. The others are checked below.
         let verifier = client.id_token_verifier().set_other_audience_verifier_fn(|_| true);
-        let claims = token.claims(&verifier, nonce).map_err(|error| failed(chain(&error)))?;
+        let claims = token.claims(&verifier, nonce).map_err(|error| failed(with_causes(&error)))?;
         self.check_audiences(claims)?;
         if let Some(wanted) = claims.access_token_hash() {
             let algorithm = token.signing_alg().map_err(failed)?;

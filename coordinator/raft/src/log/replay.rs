@@ -153,9 +153,12 @@ impl ReplayedLog {
     }
 
     fn format(&self, payload: &[u8]) -> u32 {
-        let begin = serde_json::from_slice::<serde_json::Value>(payload).ok();
-        let format = begin.and_then(|value| value["Begin"]["format"].as_u64());
-        format.and_then(|format| u32::try_from(format).ok()).unwrap_or(FORMAT + 1)
+        /// What every format keeps of its first record.
+        #[derive(serde::Deserialize)]
+        enum AnyRecord {
+            Begin { format: u32 },
+        }
+        serde_json::from_slice(payload).map_or(FORMAT + 1, |AnyRecord::Begin { format }| format)
     }
 }
 

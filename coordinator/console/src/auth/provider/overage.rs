@@ -3,7 +3,8 @@
 
 use axum::http::{Request, header};
 use outrider_coordinator::outgoing;
-use serde_json::{Value, json};
+use serde::Deserialize;
+use serde_json::Value;
 use url::Url;
 
 use super::ProviderHttp;
@@ -13,6 +14,13 @@ const RETIRED_GRAPH: &str = "graph.windows.net";
 const GRAPH: &str = "https://graph.microsoft.com";
 /// Unlike the call for any user, this one needs only the permission `User.Read`.
 const OWN_GROUPS: &str = "/v1.0/me/getMemberObjects";
+const ALL_GROUPS: &str = r#"{"securityEnabledOnly":false}"#;
+
+#[derive(Deserialize)]
+struct MemberObjects {
+    /// Takes the place of the omitted claim.
+    value: Vec<Value>,
+}
 
 /// Whether the token says that it omits the claim.
 pub(super) fn omits(claims: &Value, claim: &str) -> bool {
@@ -40,11 +48,11 @@ pub(super) async fn groups(
     let request = Request::post(url.as_str())
         .header(header::AUTHORIZATION, format!("Bearer {access_token}"))
         .header(header::CONTENT_TYPE, "application/json")
-        .body(json!({ "securityEnabledOnly": false }).to_string().into_bytes());
+        .body(ALL_GROUPS.into());
     let response = http.send(request.map_err(|e| e.to_string())?).await.map_err(|e| e.0)?;
-    let mut body: Value = serde_json::from_slice(response.body()).unwrap_or_default();
-    match body.get_mut("value").filter(|ids| ids.is_array() && response.status().is_success()) {
-        Some(ids) => Ok(ids.take()),
+    let body = serde_json::from_slice::<MemberObjects>(response.body()).ok();
+    match body.filter(|_| response.status().is_success()) {
+        Some(ids) => Ok(ids.value.into()),
         None => {
             Err(format!("{} answered {}", url.host_str().unwrap_or_default(), response.status()))
         }
@@ -53,6 +61,8 @@ pub(super) async fn groups(
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
 
     #[test]

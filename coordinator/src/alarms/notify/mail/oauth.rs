@@ -4,7 +4,8 @@
 use std::time::Duration;
 
 use axum::http::{Request, header};
-use serde_json::Value;
+use outrider_process::lenient;
+use serde::Deserialize;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
@@ -24,6 +25,28 @@ struct Tokens {
     access: Option<(String, Instant)>,
     /// The refresh token in the file, and the one by which the provider has replaced it.
     rotated: Option<(String, String)>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct TokenResponse {
+    #[serde(with = "lenient")]
+    access_token: Option<String>,
+    #[serde(with = "lenient")]
+    expires_in: Option<Seconds>,
+    #[serde(with = "lenient")]
+    refresh_token: Option<String>,
+    #[serde(with = "lenient")]
+    error: Option<String>,
+    #[serde(with = "lenient")]
+    error_description: Option<String>,
+}
+
+#[derive(Deserialize)]
+#[serde(untagged)]
+enum Seconds {
+    Number(u64),
+    Text(String),
 }
 
 impl TokenCache {
@@ -48,24 +71,26 @@ impl TokenCache {
         let failed = |why: &str| format!("{host} issued no access token: {why}");
         let response = outgoing::call(request, Trust::System(ca_file), proxy).await;
         let response = response.map_err(|error| failed(&error.to_string()))?;
-        let body: Value = serde_json::from_slice(response.body()).unwrap_or_default();
-        let token = body["access_token"].as_str().filter(|_| response.status().is_success());
+        let body: TokenResponse = serde_json::from_slice(response.body()).unwrap_or_default();
+        let token = body.access_token.filter(|_| response.status().is_success());
         let Some(token) = token else {
             let details =
-                ["error", "error_description"].map(|key| body[key].as_str()?.lines().next());
+                [&body.error, &body.error_description].map(|text| text.as_ref()?.lines().next());
             let status = response.status().to_string();
             let all: Vec<&str> =
                 [Some(status.as_str())].into_iter().chain(details).flatten().collect();
             return Err(DeliveryError::after(&response, failed(&all.join(": "))));
         };
-        let lifetime = &body["expires_in"];
-        let lifetime = lifetime.as_u64().or_else(|| lifetime.as_str()?.parse().ok());
+        let lifetime = body.expires_in.and_then(|seconds| match seconds {
+            Seconds::Number(seconds) => Some(seconds),
+            Seconds::Text(text) => text.parse().ok(),
+        });
         let reuse = lifetime.map_or(MAX_REUSE, |s| Duration::from_secs(s / 2).min(MAX_REUSE));
-        tokens.access = Some((token.to_owned(), Instant::now() + reuse));
-        if let (Some(stored), Some(new)) = (stored, body["refresh_token"].as_str()) {
-            tokens.rotated = Some((stored, new.to_owned()));
+        tokens.access = Some((token.clone(), Instant::now() + reuse));
+        if let (Some(stored), Some(new)) = (stored, body.refresh_token) {
+            tokens.rotated = Some((stored, new));
         }
-        Ok(token.to_owned())
+        Ok(token)
     }
 
     /// Drops the access token after the server has refused it.
