@@ -158,7 +158,7 @@ pub fn to_instance(facts: rpc::VmFacts) -> Result<VmInstance, FieldError> {
 }
 
 macro_rules! stats {
-    ($($field:ident),* $(,)?) => {
+    ($($(#[$doc:meta])* $field:ident,)*) => {
         pub fn stats(s: &RunStats) -> rpc::JobStats {
             rpc::JobStats { $($field: s.$field),* }
         }
@@ -169,24 +169,7 @@ macro_rules! stats {
     };
 }
 
-stats!(
-    disk_bytes,
-    changed_bytes,
-    read_bytes,
-    reread_bytes,
-    zero_bytes,
-    known_bytes,
-    sent_bytes,
-    resent_bytes,
-    reused_pages,
-    adopted_pages,
-    chunks_new,
-    chunks_known,
-    stored_bytes,
-    duration_ms,
-    sampled_chunks,
-    excluded_bytes,
-);
+outrider_proto::job_counters!(stats);
 
 /// Longest output of a command that the state keeps, bytes. Agents send less.
 const MAX_OUTPUT: usize = 16 << 10;

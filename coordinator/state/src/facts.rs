@@ -29,25 +29,13 @@ pub struct DiskInfo {
     pub slot: String,
 }
 
-/// Statistics of a run. `types.proto` explains each field.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct RunStats {
-    pub disk_bytes: u64,
-    pub changed_bytes: u64,
-    pub read_bytes: u64,
-    pub reread_bytes: u64,
-    pub zero_bytes: u64,
-    pub known_bytes: u64,
-    pub sent_bytes: u64,
-    pub resent_bytes: u64,
-    pub reused_pages: u64,
-    pub adopted_pages: u64,
-    pub chunks_new: u64,
-    pub chunks_known: u64,
-    pub stored_bytes: u64,
-    pub duration_ms: u64,
-    pub sampled_chunks: u64,
-    #[serde(default)]
-    pub excluded_bytes: u64,
+macro_rules! run_stats {
+    ($($(#[$doc:meta])* $name:ident,)*) => {
+        /// Statistics of a run.
+        #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+        #[serde(default)]
+        pub struct RunStats { $($(#[$doc])* pub $name: u64,)* }
+    };
 }
+
+outrider_proto::job_counters!(run_stats);

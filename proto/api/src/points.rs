@@ -76,33 +76,13 @@ impl From<&model::OmittedDisk> for OmittedDisk {
     }
 }
 
-view! {
-    BackupStats from |stats: rpc::JobStats| {
-        disk_bytes: u64,
-        /// According to change tracking or the allocation map.
-        changed_bytes: u64,
-        read_bytes: u64,
-        /// That an earlier attempt had read and stored.
-        reread_bytes: u64,
-        zero_bytes: u64,
-        /// That storage had already.
-        known_bytes: u64,
-        /// Compressed and encrypted.
-        sent_bytes: u64,
-        resent_bytes: u64,
-        /// On all replicas together.
-        stored_bytes: u64,
-        reused_pages: u64,
-        adopted_pages: u64,
-        chunks_new: u64,
-        chunks_known: u64,
-        /// Read although change tracking called them unchanged.
-        sampled_chunks: u64,
-        duration_ms: u64,
-        /// Of page and swap files.
-        excluded_bytes: u64,
-    }
+macro_rules! backup_stats {
+    ($($(#[$doc:meta])* $name:ident,)*) => {
+        view! { BackupStats from |stats: rpc::JobStats| { $($(#[$doc])* $name: u64,)* } }
+    };
 }
+
+outrider_proto::job_counters!(backup_stats);
 
 #[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
