@@ -106,12 +106,6 @@ impl Usage {
         Self { reads, lists: 3, received_bytes: bytes, ..Self::default() }
     }
 
-    /// Estimates the renewal of the locks of `stored_bytes`, which is due once per generation.
-    #[must_use]
-    pub fn estimate_renewal(stored_bytes: u64) -> Self {
-        Self { writes: stored_bytes.div_ceil(PACK_BYTES), ..Self::default() }
-    }
-
     /// Number of all requests.
     #[must_use]
     pub fn requests(&self) -> u64 {

@@ -17,7 +17,6 @@ use outrider_process::runtime::blocking;
 use outrider_proto::frame::Space;
 use outrider_proto::ids::ChunkId;
 use outrider_proto::removal::REMOVAL_FENCE;
-use outrider_proto::root::Root;
 
 use self::regions::RegionWalk;
 use super::compact::{LiveSpace, relocate};
@@ -166,8 +165,7 @@ async fn newest_manifests(store: &Arc<Store>) -> Result<Vec<ChunkId>, GcError> {
         let Some(last) = names.last() else { break };
         after.clone_from(&last.key);
         for entry in names.iter().filter(|entry| entry.fence != REMOVAL_FENCE) {
-            let record = store.get_named(Space::Root, entry).await;
-            if let Some(root) = record.and_then(|record| Root::decode(record.clear()).ok()) {
+            if let Some(root) = store.root(entry).await {
                 let point = (root.taken_unix_ms, root.manifest);
                 newest.entry(root.vm_hash).and_modify(|n| *n = point.max(*n)).or_insert(point);
             }

@@ -16,7 +16,6 @@ use outrider_proto::layout::Layout;
 use outrider_proto::page::{FANOUT, Link, MAX_LEVEL};
 use outrider_proto::record::Record;
 use outrider_proto::removal::REMOVAL_FENCE;
-use outrider_proto::root::Root;
 use outrider_proto::tree;
 
 use crate::error::StoreError;
@@ -126,9 +125,7 @@ impl<'a> LossTrace<'a> {
                 let Ok(key) = entry.key.as_slice().try_into() else { continue };
                 // If the record is damaged, it is fetched from another node and included in the
                 // next trace.
-                let record = self.store.get_named(Space::Root, entry).await;
-                let root = record.and_then(|record| Root::decode(record.clear()).ok());
-                let Some(root) = root else {
+                let Some(root) = self.store.root(entry).await else {
                     complete = false;
                     continue;
                 };

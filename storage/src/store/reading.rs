@@ -108,9 +108,12 @@ impl Store {
         if entry.fence == REMOVAL_FENCE {
             return Ok(false);
         }
-        let record = self.get_named(Space::Root, &entry).await;
-        let root = record.and_then(|record| Root::decode(record.clear()).ok());
-        Ok(root.is_none_or(|root| root.manifest != manifest))
+        Ok(self.root(&entry).await.is_none_or(|root| root.manifest != manifest))
+    }
+
+    /// A root record; `None` if it cannot be read or decoded.
+    pub(crate) async fn root(&self, entry: &NamedEntry) -> Option<Root> {
+        Root::decode(self.get_named(Space::Root, entry).await?.clear()).ok()
     }
 
     pub(super) async fn read(

@@ -239,11 +239,6 @@ impl LabControl {
         self.ask(Command::DrainHost { host: host.into() }).await
     }
 
-    /// Ends a drain.
-    pub async fn resume_host(&self, host: &str) -> Result<(), ControlError> {
-        self.ask(Command::ResumeHost { host: host.into() }).await
-    }
-
     /// Sets the networks of the cluster.
     pub async fn shape_networks(&self, networks: Vec<NetworkShape>) -> Result<(), ControlError> {
         self.ask(Command::ShapeNetworks { networks }).await

@@ -3,13 +3,12 @@
 
 use std::time::SystemTime;
 
-use outrider_control::sessions::wire_layout;
 use outrider_proto::rpc;
 use tonic::Status;
 
+use super::points::read_access::reply;
 use super::refusals::named;
-use super::{list_points, names, view};
-use crate::identity::keys::wrapped;
+use super::{list_points, names};
 use crate::leader::operator_ticket;
 use crate::recovery::DiscoveredFabric;
 
@@ -39,14 +38,7 @@ impl DiscoveredFabric {
         let access = self.access(&point.id);
         // The first domain of this state need not be the first one of the point's history.
         let domain = point.domain.or(self.state.keys.as_ref().map(|keys| keys.default_domain));
-        let keys = access.keys.domain(self.state.keys.as_ref(), domain);
-        let keys = keys.map_err(|error| Status::data_loss(error.to_string()))?.keys;
-        Ok(rpc::ReadAccessReply {
-            point: Some(view::point(&self.state, point)),
-            ticket: operator_ticket(self.fabric, &access.keys, point, operator, now),
-            keys: Some(keys.as_ref().into()),
-            layout: wire_layout(&access.layout),
-            wrapped_keys: wrapped(self.state.keys.as_ref(), point.domain),
-        })
+        let ticket = operator_ticket(self.fabric, &access.keys, point, operator, now);
+        reply(&self.state, point, &access.keys, domain, &access.layout, ticket)
     }
 }

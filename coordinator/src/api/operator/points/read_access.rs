@@ -1,16 +1,18 @@
 //! Gives an operator read access to a recovery point.
 
+use outrider_proto::ids::DomainId;
+use outrider_proto::layout::Layout;
 use outrider_proto::rpc;
 use outrider_raft::ProposeError;
 use outrider_state::points::Point;
 use outrider_state::retention::RetentionChange;
-use outrider_state::{Change, Outcome};
+use outrider_state::{Change, Outcome, State};
 use tonic::{Request, Response, Status};
 
 use crate::api::operator::refusals::named;
 use crate::api::operator::{OperatorService, names, no_keys, view};
 use crate::api::{proposal, refused};
-use crate::identity::keys::wrapped;
+use crate::identity::keys::{KeyRing, wrapped};
 use crate::leader::{Leader, operator_ticket};
 use outrider_control::sessions::wire_layout;
 
@@ -49,16 +51,27 @@ pub(crate) fn read_access(
     reader: &str,
 ) -> Result<rpc::ReadAccessReply, Status> {
     let (keys, now) = (leader.keys().ok_or_else(no_keys)?, leader.member().clock().unix_millis());
-    let layout = wire_layout(&leader.layout());
-    leader.member().replica().read(|state| {
-        let domain = keys.domain(state.keys.as_ref(), point.domain);
-        let domain = domain.map_err(|error| Status::data_loss(error.to_string()))?;
-        Ok(rpc::ReadAccessReply {
-            point: Some(view::point(state, point)),
-            ticket: operator_ticket(leader.settings().fabric, keys, point, reader, now),
-            keys: Some(domain.keys.as_ref().into()),
-            layout,
-            wrapped_keys: wrapped(state.keys.as_ref(), point.domain),
-        })
+    let (fabric, layout) = (leader.settings().fabric, leader.layout());
+    let ticket = operator_ticket(fabric, keys, point, reader, now);
+    leader.member().replica().read(|state| reply(state, point, keys, point.domain, &layout, ticket))
+}
+
+/// Adds to a ticket the point, the layout and the keys of `domain`.
+pub(crate) fn reply(
+    state: &State,
+    point: &Point,
+    keys: &KeyRing,
+    domain: Option<DomainId>,
+    layout: &Layout,
+    ticket: Vec<u8>,
+) -> Result<rpc::ReadAccessReply, Status> {
+    let domain = keys.domain(state.keys.as_ref(), domain);
+    let domain = domain.map_err(|error| Status::data_loss(error.to_string()))?;
+    Ok(rpc::ReadAccessReply {
+        point: Some(view::point(state, point)),
+        ticket,
+        keys: Some(domain.keys.as_ref().into()),
+        layout: wire_layout(layout),
+        wrapped_keys: wrapped(state.keys.as_ref(), point.domain),
     })
 }
