@@ -42,7 +42,6 @@ mod storage;
 mod stream;
 mod targets;
 mod token;
-mod unfinished;
 mod user;
 mod verify;
 mod vm;

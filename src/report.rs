@@ -6,10 +6,13 @@ use outrider_client::ApiError;
 use outrider_disk::DiskError;
 use outrider_folder::FolderError;
 use outrider_install::InstallError;
+use outrider_kubernetes::KubernetesError;
 use outrider_node::restore::RestoreError;
 use outrider_process::identity::join::JoinError;
 use outrider_proto::error_code::{self, ErrorCode};
 use outrider_proto::rpc;
+use outrider_proto::shell::quote;
+use outrider_reader::ExternalCopyError;
 use outrider_setup::SetupError;
 use outrider_setup::config::LoadError;
 use outrider_terminal::{CommandError, Exit};
@@ -43,6 +46,12 @@ pub(crate) fn classify(report: CommandError, error: &(dyn Error + 'static)) -> C
     }
     if let Some(error) = error.downcast_ref::<InstallError>() {
         return classify_install(report, error);
+    }
+    if let Some(error) = error.downcast_ref::<KubernetesError>() {
+        return classify_kubernetes(report, error);
+    }
+    if let Some(error) = error.downcast_ref::<ExternalCopyError>() {
+        return classify_copy(report, error);
     }
     match error.downcast_ref::<ApiError>() {
         Some(ApiError::Transport(status)) => status.clone().into(),
@@ -81,6 +90,66 @@ fn classify_install(report: CommandError, error: &InstallError) -> CommandError 
         _ => Exit::Failed,
     };
     error.hint().into_iter().fold(report.with_exit(exit), CommandError::hint)
+}
+
+fn classify_kubernetes(report: CommandError, error: &KubernetesError) -> CommandError {
+    use KubernetesError::*;
+    let (exit, hint) = match error {
+        InvalidApiAddress(_) => (
+            Exit::Usage,
+            "Begin with https:// or http://, as in http://127.0.0.1:8001 of `kubectl proxy`.",
+        ),
+        NotInPod(_) => (
+            Exit::Usage,
+            "Name the API with --api, for example http://127.0.0.1:8001 of `kubectl proxy`.",
+        ),
+        NoAddress(_) => {
+            (Exit::Usage, "Add the address that other members reach it under: NAME=HOST:PORT.")
+        }
+        ForeignSecret { .. } => (
+            Exit::Refused,
+            "Install under another name, or set coordinator.kekSecret.name if it is that one.",
+        ),
+        EarlierSecret { .. } => (
+            Exit::Refused,
+            "If these Secrets are your own, set the chart's value `fabric` to the id of their fabric. If they belong to another release, give this one another name or `coordinator.kekSecret.name`.",
+        ),
+        EarlierClaim { .. } => (
+            Exit::Refused,
+            "Create the Secrets of that fabric again from your copy. If its backups are not needed any more, delete the volume claims.",
+        ),
+        NoCaKey { name, .. } => (
+            Exit::Refused,
+            &*format!(
+                "Run `outrider fabric issue` where you keep the fabric's folder, and make Secret {name} of the new identity."
+            ),
+        ),
+        Rejected { status, reason, .. } => {
+            let cause = format!("the Kubernetes API answered {status}: {reason}");
+            return report.with_exit(Exit::Refused).because(cause);
+        }
+        ScaleInRefused { reason, .. } => return report.with_exit(Exit::Refused).because(reason),
+        Coordinator(status) => return status.clone().into(),
+        _ => return report,
+    };
+    report.with_exit(exit).hint(hint)
+}
+
+fn classify_copy(report: CommandError, error: &ExternalCopyError) -> CommandError {
+    use ExternalCopyError::*;
+    match error {
+        Empty { as_of_unix_ms, .. } => {
+            let when =
+                as_of_unix_ms.map(|at| format!(" as of {}", outrider_terminal::output::time(at)));
+            let hint = "Check the bucket and the prefix, and that this is the kit of the fabric that copied there.";
+            CommandError::refused(format!("{error}{}", when.unwrap_or_default())).hint(hint)
+        }
+        UnknownVm { name, .. } | UnknownPoint { name, .. } | Ambiguous { name, .. } => {
+            let list = format!("outrider point list --offline --kit FILE --from {}", quote(name));
+            report.with_exit(Exit::Refused).hint(format!("`{list}` shows what it has."))
+        }
+        _ => report,
+    }
 }
 
 /// The code of a disk error; `None` if the message alone explains what to do.

@@ -18,12 +18,11 @@ use outrider_console::{ConsoleFrontend, SitePaths};
 use outrider_process::net::ports::Ready;
 use outrider_process::runtime::signals;
 use outrider_process::telemetry::{self, LogConfig, TelemetryConfig, host_events};
+use outrider_reader::ConsoleFiles;
 use outrider_setup::config::{ProcessRole, load};
 use outrider_terminal::{CommandError, CommandResult};
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
-
-use crate::cli::files::console::ConsoleFiles;
 
 /// How a process of the fabric is started.
 #[derive(Debug, Clone, Args)]

@@ -48,11 +48,11 @@ pub(crate) enum Command {
     /// Join this machine to a fabric: creates its keys, and has the coordinators sign them
     Join(join::Join),
     /// Create a fabric whose keys are Kubernetes Secrets; the Helm chart runs this
-    Kubernetes(Box<kubernetes::FabricSecrets>),
+    Kubernetes(Box<outrider_kubernetes::FabricSecrets>),
     /// Keep a fabric in step with its StatefulSets, until stopped; the Helm chart runs this
-    KubernetesReconcile(Box<kubernetes::reconcile::ReconcileArgs>),
+    KubernetesReconcile(Box<outrider_kubernetes::ReconcileArgs>),
     /// Ask the reconciler for fewer pods, and wait until they have left the fabric; the Helm chart runs this
-    KubernetesScaleIn(kubernetes::scale_in::ScaleInArgs),
+    KubernetesScaleIn(outrider_kubernetes::ScaleInArgs),
 }
 
 #[derive(Debug, Args)]
@@ -159,8 +159,8 @@ pub(crate) async fn run(command: Command, json: bool) -> CommandResult {
         Command::Token(command) => token::run(command, json).await,
         Command::Join(options) => join::run(options, json).await,
         Command::Kubernetes(options) => Box::pin(kubernetes::run(*options, json)).await,
-        Command::KubernetesReconcile(args) => Box::pin(kubernetes::reconcile::run(*args)).await,
-        Command::KubernetesScaleIn(args) => Box::pin(kubernetes::scale_in::run(args, json)).await,
+        Command::KubernetesReconcile(args) => Box::pin(kubernetes::reconcile(*args)).await,
+        Command::KubernetesScaleIn(args) => Box::pin(kubernetes::scale_in(args, json)).await,
     }
 }
 

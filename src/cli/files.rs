@@ -1,19 +1,16 @@
 //! `outrider files`: reads files of a VM's guest from a recovery point, without restoring its
 //! disks.
 
-pub(crate) mod console;
 mod get;
 mod list;
 mod remote;
 mod restore;
 mod search;
-pub(crate) mod shown;
 mod source;
 mod versions;
 
 use clap::Subcommand;
 use outrider_terminal::CommandResult;
-pub(crate) use source::failure;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {

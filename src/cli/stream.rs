@@ -7,6 +7,7 @@ use std::process::ExitCode;
 use clap::{Args, Subcommand};
 use outrider_offsite::{Repository, StreamReport, initialize};
 use outrider_process::io::fs::FsError;
+use outrider_process::io::partial::PartialFile;
 use outrider_process::secret::kit::RecoveryKit;
 use outrider_proto::ids::PointId;
 use outrider_terminal::output::{self, bytes};
@@ -15,8 +16,7 @@ use serde::Serialize;
 use tokio::fs::File;
 use tokio::io::BufReader;
 
-use super::external_copy::{BucketAccess, ExternalCopy, TargetAccess};
-use super::unfinished::PartialFile;
+use super::external_copy::{BucketAccess, TargetAccess, open_copy};
 
 /// A tape drive refuses reads that are shorter than its blocks.
 const READ_BUFFER_BYTES: usize = 2 << 20;
@@ -105,7 +105,7 @@ async fn write(args: WriteArgs, json: bool) -> Result<(StreamReport, bool), Comm
         .hint("Name a new file. For a device, redirect standard output."));
     }
     let kit = RecoveryKit::load(&args.kit)?;
-    let copy = ExternalCopy::open(&args.from, &args.access, Some(&kit)).await?;
+    let copy = open_copy(&args.from, &args.access, Some(&kit)).await?;
     let repository = copy.target().ok_or_else(|| {
         CommandError::usage(format!("{} is not an off-site target", args.from.display()))
             .hint("Archive a folder of `outrider point copy` with any program.")

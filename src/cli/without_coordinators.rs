@@ -8,12 +8,13 @@ use outrider_coordinator::recovery::DiscoveredFabric;
 use outrider_process::secret::kit::RecoveryKit;
 use outrider_proto::role::Role;
 use outrider_proto::rpc;
+use outrider_reader::ExternalCopy;
 use outrider_repository::OpenPoint;
 use outrider_terminal::CommandError;
 
 use super::fabric::address;
 use super::recover::{Guest, search};
-use crate::cli::external_copy::{ExternalCopy, TargetAccess};
+use crate::cli::external_copy::{TargetAccess, open_copy};
 use crate::report::announce;
 
 /// Name in the certificate that such a command presents to storage nodes.
@@ -60,7 +61,7 @@ impl OfflineAccess {
         let Some(kit) = self.kit.as_ref().filter(|_| self.is_requested()) else { return Ok(None) };
         let kit = RecoveryKit::load(kit)?;
         if let Some(from) = &self.from {
-            let copy = Box::pin(ExternalCopy::open(from, &self.target, Some(&kit))).await?;
+            let copy = Box::pin(open_copy(from, &self.target, Some(&kit))).await?;
             return Ok(Some(Fabric::Copy { copy, kit }));
         }
         let reader = Guest::new(&kit, Role::Coordinator, NAME)?;
@@ -77,7 +78,7 @@ impl Fabric {
     pub(super) async fn points(&self, vm: &str) -> Result<Vec<rpc::Point>, CommandError> {
         match self {
             Self::Nodes { found, .. } => Ok(found.list_points(vm)?),
-            Self::Copy { copy, .. } => copy.list(vm).await,
+            Self::Copy { copy, .. } => Ok(copy.list(vm).await?),
         }
     }
 
@@ -89,7 +90,7 @@ impl Fabric {
                 announce(access.point.as_ref());
                 Ok(OpenPoint::in_cluster(&access, &guest.identity)?)
             }
-            Self::Copy { copy, kit } => copy.read(point, vm, kit).await,
+            Self::Copy { copy, kit } => Ok(copy.read(point, vm, kit).await?),
         }
     }
 }

@@ -20,6 +20,7 @@ use outrider_console::{ConsoleFrontend, SitePaths};
 use outrider_node::config::HypervisorKind;
 use outrider_process::net::ports::Ready;
 use outrider_process::telemetry::LogConfig;
+use outrider_reader::ConsoleFiles;
 use outrider_setup::config::{ProcessRole, load};
 use outrider_setup::fabric::KIT_FILE;
 use outrider_setup::join::host_name;
@@ -33,7 +34,6 @@ use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 
 use self::greeting::Greeting;
-use crate::cli::files::console::ConsoleFiles;
 use crate::roles::{ProcessInfo, RoleArgs, ServiceHandle, serve};
 
 /// The default log, in the fabric's folder.

@@ -3,5 +3,6 @@
 pub mod buffers;
 pub mod disk;
 pub mod fs;
+pub mod partial;
 pub mod text;
 pub mod uncached;

@@ -7,12 +7,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use outrider_disk::{DiskError, export};
+use outrider_process::io::partial::PartialFile;
 use outrider_terminal::output::{self, bytes};
 use outrider_terminal::{CommandError, CommandResult};
 use serde::Serialize;
 
 use super::file::DiskFile;
-use crate::cli::unfinished::PartialFile;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {

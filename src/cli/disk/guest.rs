@@ -14,13 +14,14 @@ use outrider_disk::guest::partition::{self, TableKind};
 use outrider_disk::guest::{
     Content, Entry, FileId, FileKind, FileSystem, GuestDisk, GuestError, Limits, Stat, Volume, path,
 };
+use outrider_reader::views::{entry_json, stat_json};
 use outrider_terminal::output::{self, bytes};
 use outrider_terminal::{CommandError, CommandResult};
 
 use self::json::{
     CatOutput, DirectoryOutput, FileOutput, FileSystemOutput, VolumeOutput, VolumesOutput,
 };
-use self::shown::{entry_json, row, stat_json};
+use self::shown::row;
 use super::file::DiskFile;
 
 /// Bytes copied per step.

@@ -1,305 +1,23 @@
-//! `outrider fabric kubernetes`: makes a fabric whose keys are Secrets. The Helm chart runs it before
-//! it creates the pods.
-//!
-//! One Secret holds the fabric: all that `outrider fabric init` writes into a folder. It is created
-//! first, and the others follow from it. So a run that was interrupted is completed by the next one,
-//! and a later run adds the identities of new pods. No run replaces a Secret.
+//! `outrider fabric kubernetes`, `kubernetes-reconcile` and `kubernetes-scale-in`
 
-mod api;
-pub(super) mod reconcile;
-mod refresh;
-pub(super) mod scale_in;
-mod scaling;
-mod stateful_set;
-
-use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
 use std::process::ExitCode;
-use std::time::Duration;
 
-use clap::Args;
-use jiff::Timestamp;
-use outrider_process::io::fs;
-use outrider_proto::role::Role;
-use outrider_setup::fabric::{ENROLMENT, FabricDir, KIT_FILE, MemberAddresses, MemberSettings};
-use outrider_setup::member::{MemberSpec, member};
+use outrider_api::general::Empty;
+use outrider_kubernetes::{FabricSecrets, ReconcileArgs, ScaleInArgs};
+use outrider_process::runtime::signals;
 use outrider_terminal::{CommandError, CommandResult, output};
-use serde_json::{Value, json};
+use serde::Serialize;
 
-use self::api::{ApiClient, ApiOptions, ObjectKind, SecretFiles};
-
-/// Validity of the identities. Members renew them.
-const CERTIFICATE_VALIDITY: Duration = Duration::from_secs(365 * 24 * 3600);
-/// Name in the operator's certificate.
-const OPERATOR: &str = "admin";
-const KEK: &str = "kek";
-/// Length of one key in a key file.
-const KEY_DIGITS: usize = 64;
-/// Name of the pods' volume in the chart. A claim is called VOLUME-POD.
-const VOLUME: &str = "data";
-
-/// Secrets that exist already, by name.
-type ExistingSecrets<'a> = BTreeMap<&'a str, SecretFiles>;
-
-#[derive(Debug, Clone, Args)]
-pub(crate) struct FabricSecrets {
-    /// The Secret that holds the fabric. Without it, a new fabric is made
-    #[arg(long, value_name = "NAME")]
-    secret: String,
-    /// The Secret with the key-encryption key for the coordinators, and the name of the key in it
-    #[arg(long, value_name = "NAME/KEY", value_parser = parse_kek_location)]
-    kek: (String, String),
-    /// The Secret with the identity of an operator
-    #[arg(long, value_name = "NAME")]
-    operator: String,
-    /// A coordinator's pod, with the address that others reach it under. Its identity is the Secret of that name. May be given
-    /// several times
-    #[arg(long = "coordinator", value_name = "NAME=ADDRESS", value_parser = member, required = true)]
-    coordinators: Vec<MemberSpec>,
-    /// A storage node's pod, in the same way; the address may be left out
-    #[arg(long = "storage", value_name = "NAME[=ADDRESS]", value_parser = member)]
-    storage: Vec<MemberSpec>,
-    #[command(flatten)]
-    api: ApiOptions,
-}
-
-fn parse_kek_location(text: &str) -> Result<(String, String), String> {
-    let location = text.split_once('/').filter(|(name, key)| !name.is_empty() && !key.is_empty());
-    let (name, key) = location.ok_or("expected NAME/KEY, for example outrider-kek/kek")?;
-    Ok((name.to_owned(), key.to_owned()))
-}
-
-/// Files of the fabric's Secret, and their paths in a fabric's folder.
-fn secret_file_paths() -> [(&'static str, PathBuf); 9] {
-    let (ca, enrolment) = (Path::new("ca"), Path::new(ENROLMENT));
-    [
-        ("fabric-id", "fabric-id".into()),
-        (KEK, KEK.into()),
-        (KIT_FILE, KIT_FILE.into()),
-        ("ca.pem", ca.join("ca.pem")),
-        ("ca.key", ca.join("ca.key")),
-        ("enrol.pem", enrolment.join("enrol.pem")),
-        ("enrol.key", enrolment.join("enrol.key")),
-        ("renew.pem", enrolment.join("renew.pem")),
-        ("renew.key", enrolment.join("renew.key")),
-    ]
-}
-
-/// What a Secret is for.
-#[derive(Debug, Clone, Copy)]
-enum SecretContent<'a> {
-    Kek(&'a str),
-    Identity(Role, &'a str),
-}
-
-impl SecretContent<'_> {
-    fn is_operator(self) -> bool {
-        matches!(self, Self::Identity(Role::Operator, _))
-    }
-}
-
-impl FabricSecrets {
-    /// Creates the Secrets that are missing, returns their names, and leaves the fabric's folder in
-    /// `dir`. Volume claims that were created since `new_since` are taken to be empty.
-    async fn create_missing(
-        &self,
-        api: &ApiClient,
-        dir: &Path,
-        new_since: Option<Timestamp>,
-    ) -> Result<Vec<&str>, CommandError> {
-        let mut existing = ExistingSecrets::new();
-        for (name, _) in self.derived_secrets() {
-            if let Some(files) = api.secret(name).await? {
-                existing.insert(name, files);
-            }
-        }
-        let mut made = Vec::new();
-        match api.secret(&self.secret).await? {
-            Some(files) => unpack(&files, dir)?,
-            None => {
-                self.check_no_earlier_fabric(api, &existing, new_since).await?;
-                self.create(dir)?;
-                api.create_secret(&self.secret, &pack(dir)?).await?;
-                made.push(self.secret.as_str());
-            }
-        }
-        for (name, content) in self.derived_secrets() {
-            match existing.get(name) {
-                Some(files) if belongs(dir, content, files) => {}
-                Some(_) => {
-                    return Err(CommandError::refused(format!(
-                    "Secret {name} belongs to another fabric than Secret {}; it was not replaced",
-                    self.secret
-                ))
-                .hint("Install under another name, or set coordinator.kekSecret.name if it is that one."));
-                }
-                // An operator who took the CA's key out of the cluster has an operator's identity, too.
-                None if content.is_operator() && !dir.join("ca").join("ca.key").exists() => {}
-                None => {
-                    api.create_secret(name, &self.make(dir, name, content)?).await?;
-                    made.push(name);
-                }
-            }
-        }
-        Ok(made)
-    }
-
-    /// The Secrets that follow from the fabric's, by name.
-    fn derived_secrets(&self) -> Vec<(&str, SecretContent<'_>)> {
-        let coordinators = self.coordinators.iter().map(|pod| (Role::Coordinator, &pod.name));
-        let storage = self.storage.iter().map(|pod| (Role::Storage, &pod.name));
-        let pods = coordinators
-            .chain(storage)
-            .map(|(role, name)| (name.as_str(), SecretContent::Identity(role, name)));
-        let kek = (self.kek.0.as_str(), SecretContent::Kek(&self.kek.1));
-        let operator = (self.operator.as_str(), SecretContent::Identity(Role::Operator, OPERATOR));
-        [kek, operator].into_iter().chain(pods).collect()
-    }
-
-    /// Refuses to make new keys beside what may belong to an earlier fabric.
-    async fn check_no_earlier_fabric(
-        &self,
-        api: &ApiClient,
-        existing: &ExistingSecrets<'_>,
-        new_since: Option<Timestamp>,
-    ) -> Result<(), CommandError> {
-        if let Some(name) = existing.keys().next() {
-            return Err(CommandError::refused(format!(
-                "Secret {name} exists, but Secret {} with the keys of its fabric does not; nothing was made",
-                self.secret
-            ))
-            .hint("If these Secrets are your own, set the chart's value `fabric` to the id of their fabric. If they belong to another release, give this one another name or `coordinator.kekSecret.name`."));
-        }
-        for pod in self.coordinators.iter().chain(&self.storage) {
-            let claim = format!("{VOLUME}-{}", pod.name);
-            let found = api.get(ObjectKind::PersistentVolumeClaim, &claim).await?;
-            if found.is_some_and(|found| new_since.is_none() || created(&found) < new_since) {
-                return Err(CommandError::refused(format!(
-                    "volume claim {claim} may hold a fabric, and Secret {} with its keys does not exist; nothing was made",
-                    self.secret
-                ))
-                .hint("Create the Secrets of that fabric again from your copy. If its backups are not needed any more, delete the volume claims."));
-            }
-        }
-        Ok(())
-    }
-
-    /// Makes a fabric in a folder.
-    fn create(&self, dir: &Path) -> Result<(), CommandError> {
-        let addressed = self.storage.iter().filter(|pod| pod.host.is_some());
-        let mut addresses = MemberAddresses::default();
-        for pod in addressed {
-            addresses.add(Role::Storage, pod);
-        }
-        FabricDir::create(dir)?.write_kit(addresses.storage(), None)?;
-        Ok(())
-    }
-
-    /// Makes the files of a Secret that follows from the fabric in a folder.
-    fn make(
-        &self,
-        dir: &Path,
-        name: &str,
-        content: SecretContent<'_>,
-    ) -> Result<SecretFiles, CommandError> {
-        let (role, member) = match content {
-            SecretContent::Kek(key) => {
-                return Ok(SecretFiles::from([(key.to_owned(), std::fs::read(dir.join(KEK))?)]));
-            }
-            SecretContent::Identity(role, member) => (role, member),
-        };
-        if !dir.join("ca").join("ca.key").exists() {
-            return Err(CommandError::refused(format!(
-                "Secret {name} is missing, and Secret {} has no ca.key to issue its identity with",
-                self.secret
-            ))
-            .hint(format!("Run `outrider fabric issue` where you keep the fabric's folder, and make Secret {name} of the new identity.")));
-        }
-        let fabric = FabricDir::open(dir)?;
-        let identity = fabric.issue(role, member, CERTIFICATE_VALIDITY)?;
-        if role == Role::Operator {
-            self.write_operator_config(&fabric, &identity)?;
-        }
-        let mut files = SecretFiles::new();
-        for entry in std::fs::read_dir(&identity)? {
-            let entry = entry?;
-            files.insert(
-                entry.file_name().to_string_lossy().into_owned(),
-                std::fs::read(entry.path())?,
-            );
-        }
-        Ok(files)
-    }
-
-    fn write_operator_config(
-        &self,
-        fabric: &FabricDir,
-        dir: &Path,
-    ) -> Result<PathBuf, CommandError> {
-        let mut addresses = MemberAddresses::default();
-        for pod in &self.coordinators {
-            addresses.add(Role::Coordinator, pod);
-        }
-        let (role, name) = (Role::Operator, OPERATOR);
-        let settings = MemberSettings { role, name, id: 0, listen: "", realm: None, more: &[] };
-        Ok(fabric.write_config(&addresses, &settings, dir)?)
-    }
-}
-
-fn created(object: &Value) -> Option<Timestamp> {
-    object["metadata"]["creationTimestamp"].as_str()?.parse().ok()
-}
-
-/// Whether an existing Secret belongs to the fabric in `dir`.
-fn belongs(dir: &Path, content: SecretContent<'_>, files: &SecretFiles) -> bool {
-    let (file, path) = match content {
-        SecretContent::Kek(key) => (key, dir.join(KEK)),
-        SecretContent::Identity(..) => ("ca.pem", dir.join("ca").join("ca.pem")),
-    };
-    // An operator may have taken the key-encryption key out of the fabric's Secret.
-    let Ok(expected) = std::fs::read(path) else { return true };
-    // A key rotation adds lines, to one Secret after the other.
-    let identity = |bytes: &[u8]| match content {
-        SecretContent::Kek(_) => bytes.trim_ascii().iter().take(KEY_DIGITS).copied().collect(),
-        SecretContent::Identity(..) => bytes.trim_ascii().to_vec(),
-    };
-    files.get(file).is_some_and(|found| identity(found) == identity(&expected))
-}
-
-/// Reads the files of a fabric's folder that belong into its Secret.
-fn pack(dir: &Path) -> Result<SecretFiles, CommandError> {
-    let read = |(name, relative): (&str, PathBuf)| {
-        Ok((name.to_owned(), std::fs::read(dir.join(relative))?))
-    };
-    secret_file_paths().into_iter().map(read).collect()
-}
-
-/// Writes the files of a fabric's Secret into a folder. Those that were taken out of it are missing
-/// there, too.
-fn unpack(files: &SecretFiles, dir: &Path) -> Result<(), CommandError> {
-    for (name, relative) in secret_file_paths() {
-        let path = dir.join(relative);
-        fs::create_dir_durable(path.parent().unwrap_or(dir))?;
-        if let Some(bytes) = files.get(name) {
-            fs::write_private(&path, bytes)?;
-        }
-    }
-    Ok(())
+#[derive(Serialize)]
+struct SecretsOutput<'a> {
+    fabric: String,
+    made: Vec<&'a str>,
 }
 
 pub(super) async fn run(options: FabricSecrets, json: bool) -> CommandResult {
-    if let Some(pod) = options.coordinators.iter().find(|pod| pod.host.is_none()) {
-        return Err(CommandError::usage(format!("coordinator {} has no address", pod.name))
-            .hint("Add the address that other members reach it under: NAME=HOST:PORT."));
-    }
-    let api = options.api.connect()?;
-    let folder = tempfile::tempdir()?;
-    let dir = folder.path().join("fabric");
-
-    let made = options.create_missing(&api, &dir, None).await?;
-    let fabric = std::fs::read_to_string(dir.join("fabric-id"))?.trim().to_owned();
+    let (fabric, made) = options.ensure().await?;
     if json {
-        output::json(&json!({ "ok": true, "fabric": fabric, "made": made }));
+        output::result(true, &SecretsOutput { fabric, made });
         return Ok(ExitCode::SUCCESS);
     }
     println!("fabric  {fabric}");
@@ -310,4 +28,24 @@ pub(super) async fn run(options: FabricSecrets, json: bool) -> CommandResult {
         println!("all Secrets exist; none was changed");
     }
     Ok(ExitCode::SUCCESS)
+}
+
+pub(super) async fn reconcile(args: ReconcileArgs) -> CommandResult {
+    let describe = |error| CommandError::from(error).sentence();
+    tokio::select! {
+        Err(error) = outrider_kubernetes::reconcile(args, log, describe) => Err(error.into()),
+        _ = signals::wait_for_shutdown() => Ok(ExitCode::SUCCESS),
+    }
+}
+
+pub(super) async fn scale_in(args: ScaleInArgs, json: bool) -> CommandResult {
+    outrider_kubernetes::scale_in(args, log).await?;
+    if json {
+        output::result(true, &Empty {});
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+fn log(line: &str) {
+    eprintln!("{line}");
 }

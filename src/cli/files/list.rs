@@ -5,13 +5,13 @@ use std::process::ExitCode;
 
 use outrider_api::files::{FileEntry, GuestVolumes};
 use outrider_disk::guest::FileKind;
+use outrider_reader::views::{entries_json, stat_json, volume_json};
 use outrider_terminal::output::{self, bytes};
 use outrider_terminal::{CommandError, CommandResult};
 use serde::Serialize;
 
-use super::shown::{entries_json, volume_json};
 use super::source::{OpenVolumes, Source, warn};
-use crate::cli::disk::guest::shown::{row, stat_json};
+use crate::cli::disk::guest::shown::row;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {

@@ -11,13 +11,13 @@ use outrider_files::archive::{Tar, Zip};
 use outrider_files::folder::{Folder, Options};
 use outrider_files::transfer::Target;
 use outrider_files::{GuestFile, TransferReport, transfer};
+use outrider_process::io::partial::PartialFile;
 use outrider_terminal::output::bytes;
 use outrider_terminal::{CommandError, CommandResult};
 use serde::Serialize;
 
 use super::remote::Remote;
 use super::source::{OpenVolumes, Source, warn};
-use crate::cli::unfinished::PartialFile;
 
 /// Maximum number of notes and problems that are printed; JSON has all.
 const SHOWN: usize = 20;

@@ -10,10 +10,10 @@ use outrider_files::names::Pattern;
 use outrider_files::volumes::path_of;
 use outrider_files::walk::{WalkStep, walk};
 use outrider_files::{GuestFile, Volume};
+use outrider_reader::views::found_json;
 use outrider_terminal::CommandResult;
 use serde::Serialize;
 
-use super::shown::found_json;
 use super::source::{OpenVolumes, Source, failure, warn};
 use crate::cli::disk::guest::shown::row;
 

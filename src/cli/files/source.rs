@@ -2,6 +2,7 @@
 
 use clap::Args;
 use outrider_files::{FilesError, GuestFile, VolumeSelector, Volumes};
+use outrider_reader::with_volumes;
 use outrider_repository::OpenPoint;
 use outrider_terminal::CommandError;
 
@@ -48,7 +49,7 @@ impl Source {
             let result = work(&opened);
             (result, opened.reading)
         });
-        Box::pin(worked).await
+        Box::pin(worked).await?
     }
 }
 
@@ -83,30 +84,6 @@ impl OpenVolumes {
     }
 }
 
-/// Runs `work` on the volumes of a recovery point, in a thread that may block on storage. It returns
-/// the point, whose connections are closed afterwards.
-pub(super) async fn with_volumes<T: Send + 'static>(
-    point: OpenPoint,
-    memory: usize,
-    work: impl FnOnce(Volumes, OpenPoint) -> (Result<T, CommandError>, OpenPoint) + Send + 'static,
-) -> Result<T, CommandError> {
-    let disks = match point.manifest().await {
-        Ok(manifest) => {
-            outrider_files::sources(point.backend(), point.sealer.clone(), &manifest, memory)
-        }
-        Err(error) => {
-            let failure = CommandError::from(error)
-                .during(format!("recovery point {} cannot be read", point.id));
-            point.close().await;
-            return Err(failure);
-        }
-    };
-    let (result, point) =
-        tokio::task::spawn_blocking(move || work(Volumes::open(disks), point)).await?;
-    point.close().await;
-    result
-}
-
 /// Warns where the guest's own driver might show something different.
 pub(super) fn warn(place: &GuestFile<'_>) {
     for doubt in place.doubts() {
@@ -115,7 +92,7 @@ pub(super) fn warn(place: &GuestFile<'_>) {
 }
 
 /// A failure that lists the volumes in question, with advice.
-pub(crate) fn failure(error: FilesError) -> CommandError {
+pub(super) fn failure(error: FilesError) -> CommandError {
     let text = error.to_string();
     let with = |failure: CommandError, causes: Vec<String>| {
         causes.into_iter().fold(failure, CommandError::because)

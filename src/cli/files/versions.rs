@@ -5,15 +5,16 @@ use std::process::ExitCode;
 
 use outrider_api::files::{FileHistory, FileInPoint, FileVersion};
 use outrider_client::Operator;
+use outrider_files::VolumeSelector;
 use outrider_files::versions::{self, VersionError};
-use outrider_files::{VolumeSelector, Volumes};
 use outrider_proto::shell::quote;
+use outrider_reader::views::version_json;
+use outrider_reader::with_volumes;
 use outrider_repository::OpenPoint;
 use outrider_terminal::{CommandError, CommandResult, output};
 
-use super::source::{MEMORY, failure, with_volumes};
+use super::source::{MEMORY, failure};
 use crate::cli::connect::Connection;
-use crate::cli::disk::guest::shown::time;
 use crate::cli::without_coordinators::{Fabric, OfflineAccess};
 
 #[derive(Debug, clap::Args)]
@@ -105,29 +106,14 @@ async fn read(
     };
     let (path, max_size) = (args.path.clone(), args.max_size);
     let choice = VolumeSelector { disk: args.disk, volume: args.volume.clone() };
-    with_volumes(point, MEMORY, move |volumes, point| {
-        (identify(&volumes, &choice, path.as_encoded_bytes(), max_size), point)
-    })
-    .await
-}
-
-pub(super) fn identify(
-    volumes: &Volumes,
-    choice: &VolumeSelector,
-    path: &[u8],
-    max_size: u64,
-) -> Result<Option<FileVersion>, CommandError> {
-    let found =
-        versions::identify(volumes, choice, path, max_size).map_err(|error| match error {
-            VersionError::Open(error) => failure(error),
-            VersionError::Read(error) => error.into(),
-        })?;
-    Ok(found.map(|it| FileVersion {
-        fingerprint: it.fingerprint(),
-        is_hashed: it.hash.is_some(),
-        size_bytes: it.stat.size,
-        modified: it.stat.modified.map(time),
-    }))
+    let found = with_volumes(point, MEMORY, move |volumes, point| {
+        (versions::identify(&volumes, &choice, path.as_encoded_bytes(), max_size), point)
+    });
+    match found.await? {
+        Ok(found) => Ok(found.map(version_json)),
+        Err(VersionError::Open(error)) => Err(failure(error)),
+        Err(VersionError::Read(error)) => Err(error.into()),
+    }
 }
 
 /// One row for each run of points with the same version.

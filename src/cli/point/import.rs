@@ -9,6 +9,7 @@ use indicatif::ProgressBar;
 use outrider_client::Operator;
 use outrider_process::secret::kit::RecoveryKit;
 use outrider_proto::rpc;
+use outrider_reader::ExternalCopy;
 use outrider_repository::import::{
     ImportCatalogue, ImportError, ImportEvent, ImportedPoint, Importer,
 };
@@ -18,7 +19,7 @@ use serde::Serialize;
 use tonic::Status;
 
 use crate::cli::connect::Connection;
-use crate::cli::external_copy::{ExternalCopy, TargetAccess};
+use crate::cli::external_copy::{TargetAccess, open_copy};
 
 #[derive(Debug, ClapArgs)]
 pub(crate) struct Args {
@@ -63,7 +64,7 @@ struct ImportResult {
 pub(super) async fn run(args: Args, json: bool) -> CommandResult {
     let operator = args.connection.open()?;
     let kit = args.kit.as_deref().map(RecoveryKit::load).transpose()?;
-    let copy = ExternalCopy::open(&args.from, &args.access, kit.as_ref()).await?;
+    let copy = open_copy(&args.from, &args.access, kit.as_ref()).await?;
     let (backend, catalogue) = (copy.backend(), Coordinators(&operator));
     let mut importer = Importer::new(&*backend, &catalogue, operator.identity());
     // A point whose entry cannot be read is missing from an import of all points.

@@ -1,20 +1,19 @@
-//! `outrider fabric kubernetes-scale-in`: asks the reconciler for fewer pods, and waits. Helm runs it
-//! before an upgrade or a rollback.
+//! Asks the reconciler for fewer pods, and waits. Helm does so before an upgrade or a rollback.
 
-use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Args;
-use outrider_terminal::{CommandError, CommandResult, output};
-use serde_json::json;
 
-use super::api::{ApiClient, ApiOptions, ObjectKind};
-use super::stateful_set::{REFUSED, SCALE_TO, STATUS, StatefulSet};
+use crate::KubernetesError;
+use crate::api::{ApiClient, ApiOptions};
+use crate::object::{MetadataPatch, ObjectKind, Patch};
+use crate::stateful_set::{REFUSED, SCALE_TO, STATUS, StatefulSet};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
+/// The StatefulSets to shrink.
 #[derive(Debug, Args)]
-pub(crate) struct ScaleInArgs {
+pub struct ScaleInArgs {
     /// A StatefulSet, and the highest number of pods that it may have afterwards
     #[arg(value_name = "NAME=N", value_parser = parse_target, required = true)]
     targets: Vec<(String, usize)>,
@@ -27,25 +26,30 @@ fn parse_target(text: &str) -> Result<(String, usize), String> {
     target.ok_or_else(|| "expected NAME=N, for example fab-outrider-storage=3".to_owned())
 }
 
-pub(crate) async fn run(args: ScaleInArgs, json: bool) -> CommandResult {
+/// Returns when no StatefulSet has more pods than its target. `log` gets the progress.
+pub async fn scale_in(args: ScaleInArgs, log: fn(&str)) -> Result<(), KubernetesError> {
     let api = args.api.connect()?;
     for (name, target) in &args.targets {
-        scale_in(&api, name, *target).await?;
+        shrink(&api, name, *target, log).await?;
     }
-    if json {
-        output::json(&json!({ "ok": true }));
-    }
-    Ok(ExitCode::SUCCESS)
+    Ok(())
 }
 
-async fn scale_in(api: &ApiClient, name: &str, target: usize) -> Result<(), CommandError> {
+async fn shrink(
+    api: &ApiClient,
+    name: &str,
+    target: usize,
+    log: fn(&str),
+) -> Result<(), KubernetesError> {
     let request = async |target: Option<String>| {
-        let patch = json!({ "metadata": { "annotations": { SCALE_TO: target, STATUS: null } } });
+        let annotations = [(SCALE_TO.to_owned(), target), (STATUS.to_owned(), None)].into();
+        let metadata = MetadataPatch { annotations, ..MetadataPatch::default() };
+        let patch = Patch::StatefulSet { metadata, spec: None };
         api.patch(ObjectKind::StatefulSet, name, &patch).await
     };
     let too_large = async || {
         let set = StatefulSet::get(api, name).await?;
-        Ok::<_, CommandError>(set.filter(|set| set.replicas() > target))
+        Ok::<_, KubernetesError>(set.filter(|set| set.replicas() > target))
     };
     if too_large().await?.is_none() {
         return Ok(());
@@ -56,15 +60,16 @@ async fn scale_in(api: &ApiClient, name: &str, target: usize) -> Result<(), Comm
         let status = set.annotation(STATUS).unwrap_or("waiting for the reconciler");
         if let Some(reason) = status.strip_prefix(REFUSED) {
             request(None).await?;
-            return Err(CommandError::refused(format!("{name} keeps its pods")).because(reason));
+            return Err(KubernetesError::ScaleInRefused {
+                name: name.to_owned(),
+                reason: reason.to_owned(),
+            });
         }
         if set.annotation(SCALE_TO).is_none() {
-            return Err(CommandError::new(format!(
-                "{name} keeps its pods: the request was withdrawn"
-            )));
+            return Err(KubernetesError::ScaleInWithdrawn(name.to_owned()));
         }
         if status != shown {
-            eprintln!("{name}: {status}");
+            log(&format!("{name}: {status}"));
             status.clone_into(&mut shown);
         }
         tokio::time::sleep(POLL_INTERVAL).await;

@@ -1,5 +1,6 @@
 //! Reads files of guests from recovery points for the console of the coordinators.
 
+use std::error::Error;
 use std::io::{BufWriter, Write};
 use std::time::{Duration, Instant};
 
@@ -13,15 +14,14 @@ use outrider_console::guest_files::{
 use outrider_disk::guest::{FileKind, Name};
 use outrider_files::archive::Zip;
 use outrider_files::names::Pattern;
+use outrider_files::versions::{self, VersionError};
 use outrider_files::walk::{WalkStep, walk};
-use outrider_files::{VolumeSelector, Volumes, changes, transfer};
+use outrider_files::{FilesError, VolumeSelector, Volumes, changes, transfer};
 use outrider_proto::rpc::FileChanges;
 use outrider_repository::OpenPoint;
-use outrider_terminal::CommandError;
 
-use super::source::with_volumes;
-use crate::cli::files::failure;
-use crate::cli::files::shown::{entries_json, found_json, volume_json};
+use crate::views::{entries_json, found_json, version_json, volume_json};
+use crate::with_volumes;
 
 /// Cache size for disk content of one call of the console, in bytes.
 const MEMORY: usize = 32 << 20;
@@ -34,7 +34,7 @@ const BUFFER: usize = 256 << 10;
 const PROBLEMS: &str = "_files that could not be read.txt";
 
 /// Serves the console.
-pub(crate) struct ConsoleFiles;
+pub struct ConsoleFiles;
 
 impl GuestFiles for ConsoleFiles {
     fn select(
@@ -58,12 +58,12 @@ impl GuestFiles for ConsoleFiles {
         place: GuestPlace,
     ) -> BoxFuture<'static, Result<Option<FileVersion>, GuestFilesError>> {
         Box::pin(read(access, move |volumes| {
-            super::versions::identify(
-                volumes,
-                &choice(&place),
-                place.path.unwrap_or_default().as_bytes(),
-                MAX_HASHED_BYTES,
-            )
+            let path = place.path.as_deref().unwrap_or_default().as_bytes();
+            match versions::identify(volumes, &choice(&place), path, MAX_HASHED_BYTES) {
+                Ok(found) => Ok(found.map(version_json)),
+                Err(VersionError::Open(error)) => Err(failure(error)),
+                Err(VersionError::Read(error)) => Err(failure(error)),
+            }
         }))
     }
 
@@ -108,20 +108,42 @@ async fn compare(before: &OpenPoint, after: &OpenPoint) -> Option<FileChanges> {
 
 async fn read<T: Send + 'static>(
     access: PointAccess,
-    work: impl FnOnce(&Volumes) -> Result<T, CommandError> + Send + 'static,
+    work: impl FnOnce(&Volumes) -> Result<T, GuestFilesError> + Send + 'static,
 ) -> Result<T, GuestFilesError> {
-    let reported = |failure: CommandError| GuestFilesError(failure.sentence());
-    let reading = OpenPoint::in_cluster(&access.reply, &access.identity)
-        .map_err(|error| reported(error.into()))?;
+    let reading = OpenPoint::in_cluster(&access.reply, &access.identity).map_err(failure)?;
     let work = move |volumes: Volumes, reading| (work(&volumes), reading);
-    with_volumes(reading, MEMORY, work).await.map_err(reported)
+    with_volumes(reading, MEMORY, work).await.map_err(failure)?
+}
+
+/// An error with each of its causes once, and with the volumes in question.
+fn failure(error: impl Error + 'static) -> GuestFilesError {
+    let error: &dyn Error = &error;
+    let mut parts = Vec::<String>::new();
+    for text in std::iter::successors(Some(error), |&it| it.source()).map(ToString::to_string) {
+        if !parts.iter().any(|part| part.contains(&text)) {
+            parts.push(text);
+        }
+    }
+    if let Some(
+        FilesError::NothingReadable { volumes }
+        | FilesError::Nowhere { volumes, .. }
+        | FilesError::Ambiguous { volumes, .. },
+    ) = error.downcast_ref()
+    {
+        parts.extend_from_slice(volumes);
+    }
+    GuestFilesError(parts.join(": "))
 }
 
 fn choice(place: &GuestPlace) -> VolumeSelector {
     VolumeSelector { disk: place.disk, volume: place.volume.clone() }
 }
 
-fn list(volumes: &Volumes, wanted: GuestPlace, limit: usize) -> Result<FileResults, CommandError> {
+fn list(
+    volumes: &Volumes,
+    wanted: GuestPlace,
+    limit: usize,
+) -> Result<FileResults, GuestFilesError> {
     let Some(path) = &wanted.path else {
         let shown = volumes.volumes.iter().map(volume_json).collect();
         return Ok(FileResults::Volumes(GuestVolumes {
@@ -131,7 +153,7 @@ fn list(volumes: &Volumes, wanted: GuestPlace, limit: usize) -> Result<FileResul
     };
     let place = volumes.locate(&choice(&wanted), path.as_bytes(), true).map_err(failure)?;
     if place.found.kind != FileKind::Directory {
-        return Err(CommandError::new(format!("{} is not a directory", place.path())));
+        return Err(GuestFilesError(format!("{} is not a directory", place.path())));
     }
     let mut listing = outrider_files::list(&place);
     let total = listing.items.len();
@@ -156,7 +178,7 @@ fn find(
     pattern: &Pattern,
     limit: usize,
     until: Instant,
-) -> Result<FileResults, CommandError> {
+) -> Result<FileResults, GuestFilesError> {
     let choice = choice(&wanted);
     let places = match &wanted.path {
         Some(path) => vec![volumes.locate(&choice, path.as_bytes(), true).map_err(failure)?],
@@ -185,7 +207,11 @@ fn find(
     Ok(FileResults::Search(SearchResults { found, whole, troubles }))
 }
 
-fn send(volumes: &Volumes, wanted: GuestPlace, out: Box<dyn Download>) -> Result<(), CommandError> {
+fn send(
+    volumes: &Volumes,
+    wanted: GuestPlace,
+    out: Box<dyn Download>,
+) -> Result<(), GuestFilesError> {
     let path = wanted.path.as_deref().unwrap_or("/");
     let place = volumes.locate(&choice(&wanted), path.as_bytes(), true).map_err(failure)?;
     let name = place.names().last().map_or_else(
@@ -195,26 +221,26 @@ fn send(volumes: &Volumes, wanted: GuestPlace, out: Box<dyn Download>) -> Result
     let mut out = BufWriter::with_capacity(BUFFER, out);
     match place.found.kind {
         FileKind::File => {
-            let stat = place.stat()?;
-            let content = place.content(&stat)?;
+            let stat = place.stat().map_err(failure)?;
+            let content = place.content(&stat).map_err(failure)?;
             // Reads the beginning first, so that a file that cannot be read is refused with its
             // reason instead of an empty download.
-            content.head()?;
-            out.get_mut().begin(&name, Some(content.size))?;
-            content.write_to(&mut out)?;
+            content.head().map_err(failure)?;
+            out.get_mut().begin(&name, Some(content.size)).map_err(failure)?;
+            content.write_to(&mut out).map_err(failure)?;
         }
         FileKind::Directory => {
-            out.get_mut().begin(&format!("{name}.zip"), None)?;
+            out.get_mut().begin(&format!("{name}.zip"), None).map_err(failure)?;
             let mut zip = Zip::new(&mut out).listing_problems(PROBLEMS);
-            transfer(&[place], &mut zip, &mut |_| {}).map_err(CommandError::new)?;
+            transfer(&[place], &mut zip, &mut |_| {}).map_err(GuestFilesError)?;
         }
         other => {
-            return Err(CommandError::new(format!(
+            return Err(GuestFilesError(format!(
                 "{} is {}, not a file",
                 place.path(),
                 other.text()
             )));
         }
     }
-    Ok(out.flush()?)
+    out.flush().map_err(failure)
 }

@@ -1,10 +1,10 @@
-//! `outrider fabric kubernetes-reconcile`: keeps a fabric in step with its two StatefulSets.
+//! Keeps a fabric in step with its two StatefulSets.
 //!
 //! Every round reads the StatefulSets and the fabric anew and takes one step for each, so the process
 //! may be stopped at any time.
 
 use std::collections::BTreeMap;
-use std::process::ExitCode;
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,17 +12,15 @@ use clap::Args;
 use outrider_client::Operator;
 use outrider_process::identity::Identity;
 use outrider_process::io::fs;
-use outrider_process::runtime::signals;
 use outrider_proto::rpc::{ChangeLayoutRequest, LayoutAction};
-use outrider_terminal::{CommandError, CommandResult};
-use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio::time::Instant;
 
-use super::FabricSecrets;
-use super::api::{ApiClient, ObjectKind};
-use super::scaling::{PodCounts, ScalingStep, coordinator_step, storage_step};
-use super::stateful_set::{JOINED, REFUSED, SCALE_TO, STATUS, StatefulSet};
+use crate::api::ApiClient;
+use crate::object::{ObjectKind, Patch, TextMap};
+use crate::scaling::{PodCounts, ScalingStep, coordinator_step, storage_step};
+use crate::stateful_set::{JOINED, REFUSED, SCALE_TO, STATUS, StatefulSet};
+use crate::{FabricSecrets, KubernetesError};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// Secrets are also checked whenever the number of storage pods changes.
@@ -32,8 +30,9 @@ const ROUND_TIMEOUT: Duration = Duration::from_secs(120);
 /// Pod N is member N+1 at first, then N+11, N+21 and so on.
 const MEMBER_ID_STEP: u64 = 10;
 
+/// What the reconciler manages.
 #[derive(Debug, Args)]
-pub(crate) struct ReconcileArgs {
+pub struct ReconcileArgs {
     /// The StatefulSet of the coordinators
     #[arg(long, value_name = "NAME")]
     coordinator_set: String,
@@ -59,28 +58,30 @@ pub(crate) struct ReconcileArgs {
     secrets: FabricSecrets,
 }
 
-pub(crate) async fn run(args: ReconcileArgs) -> CommandResult {
+/// Runs until it is dropped, unless the API's options are unusable. `describe` words the error of a
+/// round for `log` and for the StatefulSet's status.
+pub async fn reconcile(
+    args: ReconcileArgs,
+    log: fn(&str),
+    describe: fn(KubernetesError) -> String,
+) -> Result<Infallible, KubernetesError> {
     let api = args.secrets.api.connect()?;
+    let logged = BTreeMap::new();
     let mut reconciler =
-        Reconciler { args, api, session: None, secrets_checked: None, logged: BTreeMap::new() };
-    let rounds = async {
-        loop {
-            let round = tokio::time::timeout(ROUND_TIMEOUT, Box::pin(reconciler.round())).await;
-            let result = round.unwrap_or_else(|_| Err(CommandError::new("a round timed out")));
-            reconciler.log("reconciler", result.err().map(|error| error.sentence()));
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
-    };
-    tokio::select! {
-        () = rounds => {}
-        _ = signals::wait_for_shutdown() => {}
+        Reconciler { args, api, log, describe, session: None, secrets_checked: None, logged };
+    loop {
+        let round = tokio::time::timeout(ROUND_TIMEOUT, Box::pin(reconciler.round())).await;
+        let result = round.unwrap_or(Err(KubernetesError::RoundTimeout));
+        reconciler.log_change("reconciler", result.err().map(describe));
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
-    Ok(ExitCode::SUCCESS)
 }
 
 struct Reconciler {
     args: ReconcileArgs,
     api: ApiClient,
+    log: fn(&str),
+    describe: fn(KubernetesError) -> String,
     /// The client of the fabric, and the folder of its identity.
     session: Option<(Operator, TempDir)>,
     /// When the Secrets were last checked, and for how many storage pods.
@@ -100,7 +101,7 @@ struct SetUpdate {
 }
 
 impl Reconciler {
-    async fn round(&mut self) -> Result<(), CommandError> {
+    async fn round(&mut self) -> Result<(), KubernetesError> {
         let coordinators = StatefulSet::get(&self.api, &self.args.coordinator_set).await?;
         let Some(storage) = StatefulSet::get(&self.api, &self.args.storage_set).await? else {
             return Ok(());
@@ -110,7 +111,7 @@ impl Reconciler {
         };
         if !self.secrets_checked.is_some_and(is_recent) {
             let synced = self.sync_secrets(&storage, coordinators.as_ref()).await;
-            self.log("Secrets", synced.err().map(|error| error.sentence()));
+            self.log_change("Secrets", synced.err().map(self.describe));
             self.session = Some(self.open_session().await?);
             self.secrets_checked = Some((Instant::now(), storage.replicas()));
         }
@@ -118,7 +119,7 @@ impl Reconciler {
         // A set without pods was stopped on purpose.
         for set in managed.filter(|set| set.replicas() > 0) {
             let update = self.step(set).await.unwrap_or_else(|error| SetUpdate {
-                status: error.sentence(),
+                status: (self.describe)(error),
                 ..SetUpdate::default()
             });
             self.record(set, update).await?;
@@ -130,7 +131,7 @@ impl Reconciler {
         &self,
         storage: &StatefulSet,
         coordinators: Option<&StatefulSet>,
-    ) -> Result<(), CommandError> {
+    ) -> Result<(), KubernetesError> {
         if self.args.external_secrets {
             return Ok(());
         }
@@ -143,7 +144,7 @@ impl Reconciler {
         let folder = tempfile::tempdir()?;
         let dir = folder.path().join("fabric");
         for name in secrets.create_missing(&self.api, &dir, new_since).await? {
-            eprintln!("created Secret {name}");
+            (self.log)(&format!("created Secret {name}"));
         }
         let mut registered = Vec::new();
         if let Some((operator, _)) = &self.session
@@ -152,16 +153,13 @@ impl Reconciler {
         {
             registered.extend(status.storage.into_iter().filter_map(|storage| storage.node));
         }
-        secrets.refresh(&self.api, &dir, &registered).await
+        secrets.refresh(&self.api, &dir, &registered, self.log).await
     }
 
-    async fn open_session(&self) -> Result<(Operator, TempDir), CommandError> {
+    async fn open_session(&self) -> Result<(Operator, TempDir), KubernetesError> {
         let name = &self.args.identity_secret;
-        let files = self.api.secret(name).await?.ok_or_else(|| {
-            CommandError::new(format!(
-                "Secret {name} is missing, so no pod is added or removed: create it from an operator's identity folder"
-            ))
-        })?;
+        let files = self.api.secret(name).await?;
+        let files = files.ok_or_else(|| KubernetesError::NoIdentity(name.clone()))?;
         let dir = tempfile::tempdir()?;
         for (file, bytes) in &files {
             fs::write_private(&dir.path().join(file), bytes)?;
@@ -170,7 +168,7 @@ impl Reconciler {
         Ok((Operator::new(self.args.peers.clone(), identity, LEADER_TIMEOUT), dir))
     }
 
-    async fn step(&self, set: &StatefulSet) -> Result<SetUpdate, CommandError> {
+    async fn step(&self, set: &StatefulSet) -> Result<SetUpdate, KubernetesError> {
         let (operator, _) = self.session.as_ref().expect("a round opens the session first");
         let scale_to = match set.annotation(SCALE_TO).map(str::parse::<usize>) {
             None => None,
@@ -195,7 +193,7 @@ impl Reconciler {
         operator: &Operator,
         set: &StatefulSet,
         pods: PodCounts,
-    ) -> Result<SetUpdate, CommandError> {
+    ) -> Result<SetUpdate, KubernetesError> {
         let step = storage_step(&set.name, pods, &operator.show_layout().await?);
         let (action, ordinal, joined) = match step {
             ScalingStep::Join(ordinal) => (LayoutAction::Keep, ordinal, ordinal + 1),
@@ -216,14 +214,15 @@ impl Reconciler {
         operator: &Operator,
         set: &StatefulSet,
         pods: PodCounts,
-    ) -> Result<SetUpdate, CommandError> {
+    ) -> Result<SetUpdate, KubernetesError> {
         // The fabric cannot be asked: these pods may have been its quorum.
         if let Some(joined) = pods.joined.filter(|joined| *joined > pods.replicas) {
             return Ok(outcome(set, ScalingStep::Restore(joined)));
         }
         let overrides = self.api.get(ObjectKind::ConfigMap, &self.args.members).await?;
         let id = |(ordinal, first): (usize, u64)| {
-            let replaced = overrides.as_ref().and_then(|map| map["data"][id_key(ordinal)].as_str());
+            let replaced =
+                overrides.as_ref().and_then(|map| map.data.get(&id_key(ordinal))?.as_ref());
             replaced.and_then(|id| id.parse().ok()).unwrap_or(first)
         };
         let ids: Vec<u64> = (0..pods.replicas).zip(1..).map(id).collect();
@@ -233,7 +232,7 @@ impl Reconciler {
             ScalingStep::Join(ordinal) => {
                 let pod = format!("{}-{ordinal}", set.name);
                 let found = self.api.get(ObjectKind::Pod, &pod).await?.unwrap_or_default();
-                let runs = found["status"]["phase"] == "Running";
+                let runs = found.status.phase == "Running";
                 let Some(address) = self.args.peers.get(ordinal).filter(|_| runs) else {
                     return Ok(outcome(set, ScalingStep::Wait(format!("{pod} does not run yet"))));
                 };
@@ -242,17 +241,19 @@ impl Reconciler {
             }
             ScalingStep::Leave(ordinal) => operator.remove_coordinator(ids[ordinal]).await?,
             ScalingStep::Shrink(target) => {
-                let mut data = json!({});
+                let mut data = TextMap::new();
                 for (ordinal, id) in ids.iter().enumerate().skip(target) {
                     let id = id.saturating_add(MEMBER_ID_STEP);
-                    data[id_key(ordinal)] = id.to_string().into();
-                    data[format!("OUTRIDER_MEMBER_{ordinal}_SUBDIR")] =
-                        format!("/member-{id}").into();
+                    data.insert(id_key(ordinal), Some(id.to_string()));
+                    data.insert(
+                        format!("OUTRIDER_MEMBER_{ordinal}_SUBDIR"),
+                        Some(format!("/member-{id}")),
+                    );
                 }
                 let (kind, name) = (ObjectKind::ConfigMap, &self.args.members);
                 match overrides {
-                    Some(_) => self.api.patch(kind, name, &json!({ "data": data })).await?,
-                    None => self.api.create(kind, name, &data).await?,
+                    Some(_) => self.api.patch(kind, name, &Patch::Data { data }).await?,
+                    None => self.api.create(kind, name, data).await?,
                 }
             }
             _ => {}
@@ -265,31 +266,31 @@ impl Reconciler {
         &mut self,
         set: &StatefulSet,
         mut update: SetUpdate,
-    ) -> Result<(), CommandError> {
+    ) -> Result<(), KubernetesError> {
         if !set.is_ready()
             && !update.status.starts_with(REFUSED)
             && let Some(reason) = set.unschedulable(&self.api).await?
         {
             update.status = reason;
         }
-        let mut annotations = json!({ STATUS: update.status });
+        let mut annotations = TextMap::from([(STATUS.to_owned(), Some(update.status.clone()))]);
         if let Some(joined) = update.joined {
-            annotations[JOINED] = joined.to_string().into();
+            annotations.insert(JOINED.to_owned(), Some(joined.to_string()));
         }
         let requested = set.annotation(SCALE_TO).and_then(|target| target.parse::<usize>().ok());
         if update.replicas.is_some() || requested >= Some(set.replicas()) {
-            annotations[SCALE_TO] = update.scale_to.map_or(Value::Null, |n| n.to_string().into());
+            annotations.insert(SCALE_TO.to_owned(), update.scale_to.map(|n| n.to_string()));
         }
         set.update(&self.api, update.replicas, annotations).await?;
-        self.log(&set.name, Some(update.status));
+        self.log_change(&set.name, Some(update.status));
         Ok(())
     }
 
-    /// Prints a line unless it is the last one about its subject.
-    fn log(&mut self, subject: &str, line: Option<String>) {
+    /// Logs a line unless it is the last one about its subject.
+    fn log_change(&mut self, subject: &str, line: Option<String>) {
         let line = line.unwrap_or_default();
         if self.logged.get(subject) != Some(&line) && !line.is_empty() {
-            eprintln!("{subject}: {line}");
+            (self.log)(&format!("{subject}: {line}"));
         }
         self.logged.insert(subject.to_owned(), line);
     }

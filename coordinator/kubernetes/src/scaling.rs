@@ -4,18 +4,18 @@ use outrider_proto::rpc::{Coordinator, LayoutReply, StoragePlace};
 
 /// The numbers of a StatefulSet.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct PodCounts {
+pub(crate) struct PodCounts {
     /// `spec.replicas`.
-    pub(super) replicas: usize,
+    pub(crate) replicas: usize,
     /// Pods that have joined the fabric; `None` before that was first recorded.
-    pub(super) joined: Option<usize>,
+    pub(crate) joined: Option<usize>,
     /// The requested number, if it is lower than `replicas`.
-    pub(super) scale_to: Option<usize>,
+    pub(crate) scale_to: Option<usize>,
 }
 
 /// What the reconciler does next with a StatefulSet.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum ScalingStep {
+pub(crate) enum ScalingStep {
     /// Nothing: so many pods have joined, and that is all of them.
     Settled(usize),
     /// Nothing for now, for this reason.
@@ -33,7 +33,7 @@ pub(super) enum ScalingStep {
 }
 
 /// The step for the storage pods, whose names start with `set`.
-pub(super) fn storage_step(set: &str, pods: PodCounts, layout: &LayoutReply) -> ScalingStep {
+pub(crate) fn storage_step(set: &str, pods: PodCounts, layout: &LayoutReply) -> ScalingStep {
     let ordinal = |node: &StoragePlace| -> Option<usize> {
         node.name.strip_prefix(set)?.strip_prefix('-')?.parse().ok()
     };
@@ -92,7 +92,7 @@ pub(super) fn storage_step(set: &str, pods: PodCounts, layout: &LayoutReply) -> 
 }
 
 /// The step for the coordinators. `ids` has the member id of each pod.
-pub(super) fn coordinator_step(
+pub(crate) fn coordinator_step(
     pods: PodCounts,
     ids: &[u64],
     listed: &[Coordinator],

@@ -8,25 +8,27 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use clap::Args;
 use outrider_process::net::http::{self, HttpError};
-use outrider_terminal::CommandError;
 use reqwest::{Client, Method, StatusCode, Url, header};
 use rustls::RootCertStore;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
-use serde_json::{Value, json};
+use serde::Serialize;
+
+use crate::KubernetesError;
+use crate::object::{NewMetadata, NewObject, Object, ObjectKind, Patch, TextMap};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// A Secret has at most one mebibyte.
 const MAX_RESPONSE_BYTES: usize = 4 << 20;
 /// The name under which Kubernetes records who set a field.
-pub(super) const FIELD_MANAGER: &str = "outrider";
+pub(crate) const FIELD_MANAGER: &str = "outrider";
 
 /// The files of a Secret, by name.
-pub(super) type SecretFiles = BTreeMap<String, Vec<u8>>;
+pub(crate) type SecretFiles = BTreeMap<String, Vec<u8>>;
 
 /// How to reach the API server.
 #[derive(Debug, Clone, Args)]
-pub(super) struct ApiOptions {
+pub(crate) struct ApiOptions {
     /// Address of the Kubernetes API, such as http://127.0.0.1:8001 of `kubectl proxy`; inside a pod it is known
     #[arg(long, value_name = "URL")]
     api: Option<String>,
@@ -42,18 +44,8 @@ pub(super) struct ApiOptions {
     account: PathBuf,
 }
 
-/// The kinds of objects that Outrider uses.
-#[derive(Debug, Clone, Copy)]
-pub(super) enum ObjectKind {
-    ConfigMap,
-    PersistentVolumeClaim,
-    Pod,
-    Secret,
-    StatefulSet,
-}
-
 /// A client of the API server.
-pub(super) struct ApiClient {
+pub(crate) struct ApiClient {
     client: Client,
     url: Url,
     /// Read for each request, because Kubernetes rotates it. `None` without TLS, as `kubectl proxy`
@@ -64,14 +56,10 @@ pub(super) struct ApiClient {
 
 impl ApiOptions {
     /// Creates the client. Nothing is sent yet.
-    pub(super) fn connect(&self) -> Result<ApiClient, CommandError> {
+    pub(crate) fn connect(&self) -> Result<ApiClient, KubernetesError> {
         let address = self.api.clone().map_or_else(address_in_pod, Ok)?;
         let url = Url::parse(&address).ok().filter(|url| ["http", "https"].contains(&url.scheme()));
-        let url = url.ok_or_else(|| {
-            CommandError::usage(format!("{address:?} is not an address of the Kubernetes API")).hint(
-                "Begin with https:// or http://, as in http://127.0.0.1:8001 of `kubectl proxy`.",
-            )
-        })?;
+        let url = url.ok_or(KubernetesError::InvalidApiAddress(address))?;
         let token_file = (url.scheme() == "https").then(|| self.account.join("token"));
         let mut roots = RootCertStore::empty();
         if token_file.is_some() {
@@ -89,76 +77,75 @@ impl ApiOptions {
 
 impl ApiClient {
     /// The files of a Secret; `None` if there is no Secret of that name.
-    pub(super) async fn secret(&self, name: &str) -> Result<Option<SecretFiles>, CommandError> {
+    pub(crate) async fn secret(&self, name: &str) -> Result<Option<SecretFiles>, KubernetesError> {
         let Some(secret) = self.get(ObjectKind::Secret, name).await? else { return Ok(None) };
-        let data = secret["data"].as_object().into_iter().flatten();
-        let decode = |(file, text): (&String, &Value)| {
-            let bytes = text.as_str().and_then(|text| STANDARD.decode(text).ok());
-            let invalid = || CommandError::new(format!("{file} of Secret {name} is not in Base64"));
-            Ok((file.clone(), bytes.ok_or_else(invalid)?))
+        let decode = |(file, text): (String, Option<String>)| match text
+            .and_then(|text| STANDARD.decode(text).ok())
+        {
+            Some(bytes) => Ok((file, bytes)),
+            None => Err(KubernetesError::NotBase64 { file, name: name.to_owned() }),
         };
-        data.map(decode).collect::<Result<_, _>>().map(Some)
+        secret.data.into_iter().map(decode).collect::<Result<_, _>>().map(Some)
     }
 
     /// Creates a Secret. It never replaces one.
-    pub(super) async fn create_secret(
+    pub(crate) async fn create_secret(
         &self,
         name: &str,
         files: &SecretFiles,
-    ) -> Result<(), CommandError> {
-        let data: BTreeMap<_, _> =
-            files.iter().map(|(file, bytes)| (file, STANDARD.encode(bytes))).collect();
-        self.create(ObjectKind::Secret, name, &json!(data)).await
+    ) -> Result<(), KubernetesError> {
+        let data = files
+            .iter()
+            .map(|(file, bytes)| (file.clone(), Some(STANDARD.encode(bytes))))
+            .collect();
+        self.create(ObjectKind::Secret, name, data).await
     }
 
     /// Replaces one file of a Secret.
-    pub(super) async fn set_file(
+    pub(crate) async fn set_file(
         &self,
         name: &str,
         file: &str,
         bytes: &[u8],
-    ) -> Result<(), CommandError> {
-        let patch = json!({ "data": { file: STANDARD.encode(bytes) } });
+    ) -> Result<(), KubernetesError> {
+        let patch = Patch::Data { data: [(file.to_owned(), Some(STANDARD.encode(bytes)))].into() };
         self.patch(ObjectKind::Secret, name, &patch).await
     }
 
     /// An object; `None` if there is none of that name.
-    pub(super) async fn get(
+    pub(crate) async fn get(
         &self,
         kind: ObjectKind,
         name: &str,
-    ) -> Result<Option<Value>, CommandError> {
-        match self.request(Method::GET, kind, Some(name), None).await? {
+    ) -> Result<Option<Object>, KubernetesError> {
+        match self.request(Method::GET, kind, Some(name), None::<&()>).await? {
             (StatusCode::NOT_FOUND, _) => Ok(None),
             response => successful("read", kind, name, response).map(Some),
         }
     }
 
     /// Creates a Secret or a ConfigMap.
-    pub(super) async fn create(
+    pub(crate) async fn create(
         &self,
         kind: ObjectKind,
         name: &str,
-        data: &Value,
-    ) -> Result<(), CommandError> {
-        let object = json!({
-            "apiVersion": "v1",
-            "kind": format!("{kind:?}"),
-            "metadata": { "name": name, "labels": { "app.kubernetes.io/name": "outrider" } },
-            "data": data,
-        });
+        data: TextMap,
+    ) -> Result<(), KubernetesError> {
+        let metadata =
+            NewMetadata { labels: [("app.kubernetes.io/name", "outrider")].into(), name };
+        let object = NewObject { api_version: "v1", data, kind, metadata };
         let response = self.request(Method::POST, kind, None, Some(&object)).await?;
         successful("create", kind, name, response).map(drop)
     }
 
     /// Applies a JSON merge patch. With `metadata.resourceVersion` in it, the patch is refused if
     /// the object has changed since that version.
-    pub(super) async fn patch(
+    pub(crate) async fn patch(
         &self,
         kind: ObjectKind,
         name: &str,
-        patch: &Value,
-    ) -> Result<(), CommandError> {
+        patch: &Patch<'_>,
+    ) -> Result<(), KubernetesError> {
         let response = self.request(Method::PATCH, kind, Some(name), Some(patch)).await?;
         successful("change", kind, name, response).map(drop)
     }
@@ -168,8 +155,8 @@ impl ApiClient {
         method: Method,
         kind: ObjectKind,
         name: Option<&str>,
-        body: Option<&Value>,
-    ) -> Result<(StatusCode, Value), CommandError> {
+        body: Option<&impl Serialize>,
+    ) -> Result<(StatusCode, Object), KubernetesError> {
         let group = if matches!(kind, ObjectKind::StatefulSet) { "apis/apps/v1" } else { "api/v1" };
         let resource = format!("{kind:?}s").to_lowercase();
         let mut url = self.url.clone();
@@ -184,7 +171,7 @@ impl ApiClient {
         let mut request = self.client.request(method, url);
         if let Some(body) = body {
             let format = if is_patch { "application/merge-patch+json" } else { "application/json" };
-            request = request.header(header::CONTENT_TYPE, format).body(body.to_string());
+            request = request.header(header::CONTENT_TYPE, format).json(body);
         }
         if let Some(path) = &self.token_file {
             request = request.bearer_auth(read_trimmed(path)?);
@@ -195,45 +182,38 @@ impl ApiClient {
             let body = http::read_body(response, MAX_RESPONSE_BYTES).await?;
             Ok((status, serde_json::from_slice(&body).unwrap_or_default()))
         };
-        exchange.await.map_err(|error: HttpError| {
-            CommandError::new(format!("the Kubernetes API at {} is unreachable", self.url))
-                .because(error.to_string())
+        exchange.await.map_err(|source: HttpError| KubernetesError::Unreachable {
+            url: self.url.to_string(),
+            source,
         })
     }
 }
 
 fn successful(
-    verb: &str,
+    verb: &'static str,
     kind: ObjectKind,
     name: &str,
-    (status, body): (StatusCode, Value),
-) -> Result<Value, CommandError> {
+    (status, body): (StatusCode, Object),
+) -> Result<Object, KubernetesError> {
     if status.is_success() {
         return Ok(body);
     }
-    let reason = body["message"].as_str().unwrap_or("without a reason");
-    Err(CommandError::refused(format!("cannot {verb} {kind:?} {name}"))
-        .because(format!("the Kubernetes API answered {status}: {reason}")))
+    let reason = body.message.unwrap_or_else(|| "without a reason".to_owned());
+    Err(KubernetesError::Rejected { verb, object: format!("{kind:?} {name}"), status, reason })
 }
 
 /// The API server's address, as each container finds it in its environment.
-fn address_in_pod() -> Result<String, CommandError> {
-    let variable = |name: &str| {
-        std::env::var(name).map_err(|_| {
-            CommandError::usage(format!("{name} is not set: this is not a pod of Kubernetes")).hint(
-                "Name the API with --api, for example http://127.0.0.1:8001 of `kubectl proxy`.",
-            )
-        })
-    };
+fn address_in_pod() -> Result<String, KubernetesError> {
+    let variable = |name| std::env::var(name).map_err(|_| KubernetesError::NotInPod(name));
     let (host, port) = (variable("KUBERNETES_SERVICE_HOST")?, variable("KUBERNETES_SERVICE_PORT")?);
     let host = if host.contains(':') { format!("[{host}]") } else { host };
     Ok(format!("https://{host}:{port}"))
 }
 
-fn read_trimmed(path: &Path) -> Result<String, CommandError> {
-    std::fs::read_to_string(path).map(|text| text.trim().to_owned()).map_err(|error| {
-        CommandError::new(format!("cannot read {}", path.display())).because(error.to_string())
-    })
+fn read_trimmed(path: &Path) -> Result<String, KubernetesError> {
+    std::fs::read_to_string(path)
+        .map(|text| text.trim().to_owned())
+        .map_err(|source| KubernetesError::Read { path: path.to_owned(), source })
 }
 
 #[cfg(test)]

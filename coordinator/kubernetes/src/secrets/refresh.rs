@@ -14,12 +14,12 @@ use outrider_proto::rpc;
 use outrider_setup::fabric::{FabricDir, KIT_FILE};
 use outrider_setup::keys;
 use outrider_setup::member::MemberSpec;
-use outrider_terminal::CommandError;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 
-use super::api::ApiClient;
 use super::{CERTIFICATE_VALIDITY, FabricSecrets, KEK, SecretContent};
+use crate::KubernetesError;
+use crate::api::ApiClient;
 
 const CERTIFICATE: &str = "cert.pem";
 const OPERATOR_CONFIG: &str = "operator.toml";
@@ -27,20 +27,21 @@ const OPERATOR_CONFIG: &str = "operator.toml";
 impl FabricSecrets {
     /// Updates what is out of date. `dir` is the fabric's folder. `registered` has the addresses of
     /// storage pods that are known only at run time. Without the CA's key, nothing is changed.
-    pub(super) async fn refresh(
+    pub(crate) async fn refresh(
         &self,
         api: &ApiClient,
         dir: &Path,
         registered: &[rpc::StorageNode],
-    ) -> Result<(), CommandError> {
+        log: fn(&str),
+    ) -> Result<(), KubernetesError> {
         if !dir.join("ca").join("ca.key").exists() {
             return Ok(());
         }
         let (fabric, ca) = (FabricDir::open(dir)?, FabricCa::load(&dir.join("ca"))?);
         let update = async |secret: &str, file: &str, bytes: &[u8]| {
             api.set_file(secret, file, bytes).await?;
-            eprintln!("updated {file} in Secret {secret}");
-            Ok::<_, CommandError>(())
+            log(&format!("updated {file} in Secret {secret}"));
+            Ok::<_, KubernetesError>(())
         };
         let address = |pod: &MemberSpec| match (&pod.host, pod.port) {
             (Some(_), Some(port)) => Some(pod.address(port)),
@@ -61,7 +62,7 @@ impl FabricSecrets {
             let kit = RecoveryKit::load(&kit)?;
             let lacks_key =
                 load_kek(&fabric.kek_file()).is_ok_and(|kek| kek.ids() != kit.kek.ids());
-            Ok::<_, CommandError>(kit.storage != storage || lacks_key)
+            Ok::<_, KubernetesError>(kit.storage != storage || lacks_key)
         };
         if let Some(storage) = self.storage.iter().map(address).collect::<Option<Vec<_>>>()
             && kit.exists()

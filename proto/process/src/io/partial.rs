@@ -16,7 +16,7 @@ const LOCK: &str = "lock";
 
 /// The place of an incomplete file. Dropping it removes the file.
 #[derive(Debug)]
-pub(super) struct PartialFile {
+pub struct PartialFile {
     // Declared first, so that it is closed before its folder is removed.
     _lock: File,
     folder: TempDir,
@@ -25,7 +25,7 @@ pub(super) struct PartialFile {
 
 impl PartialFile {
     /// Also removes what killed runs have left in the target's folder.
-    pub(super) fn beside(target: &Path) -> io::Result<Self> {
+    pub fn beside(target: &Path) -> io::Result<Self> {
         let parent = target.parent().filter(|parent| !parent.as_os_str().is_empty());
         let parent = parent.unwrap_or(Path::new("."));
         for entry in fs::read_dir(parent).into_iter().flatten().flatten() {
@@ -44,12 +44,12 @@ impl PartialFile {
     }
 
     /// Where to create the file.
-    pub(super) fn path(&self) -> PathBuf {
+    pub fn path(&self) -> PathBuf {
         self.folder.path().join(DATA)
     }
 
     /// Gives the file its name. Without `replace`, a file that has appeared there meanwhile stays.
-    pub(super) fn finish(self, replace: bool) -> io::Result<()> {
+    pub fn finish(self, replace: bool) -> io::Result<()> {
         if !replace && self.target.symlink_metadata().is_ok() {
             let why = "another file of that name has appeared meanwhile, and is kept";
             return Err(io::Error::new(io::ErrorKind::AlreadyExists, why));
@@ -58,7 +58,7 @@ impl PartialFile {
     }
 }
 
-/// Fails if the folder is in use. Never removes more than the two files of an [`PartialFile`].
+/// Fails if the folder is in use. Never removes more than the two files of a [`PartialFile`].
 fn remove_abandoned(folder: &Path) -> io::Result<()> {
     // A run takes its lock before it creates the data; without data it may be just starting.
     folder.join(DATA).symlink_metadata()?;

@@ -1,0 +1,306 @@
+//! Opens a copy outside the fabric, and selects points in it by id or VM. It is an off-site target,
+//! or a folder that `outrider point copy` made.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use outrider_coordinator::recovery::open_keys;
+use outrider_coordinator::{KeysError, PointIndex};
+use outrider_folder::{FolderError, FolderRepository};
+use outrider_offsite::{OffsiteError, PointSource, Repository, StoredPoint, TargetConfig};
+use outrider_process::secret::kit::RecoveryKit;
+use outrider_proto::frame::Presence;
+use outrider_proto::ids::{ChunkId, FabricId, ParseIdError, PointId, WriterId};
+use outrider_proto::record::Record;
+use outrider_proto::rpc;
+use outrider_proto::seal::{DomainKeys, Sealer};
+use outrider_proto::target::{Usage, open_description};
+use outrider_repository::{AccessError, BackendError, OpenPoint, ReadBackend};
+
+/// Name under which records would be written; nothing is.
+const READER_NAME: &str = "reader";
+
+/// Why a copy, or a point in it, cannot be opened.
+#[derive(Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages describe the variants")]
+pub enum ExternalCopyError {
+    #[error("{name} holds no recovery points of fabric {fabric}")]
+    Empty { name: String, fabric: FabricId, as_of_unix_ms: Option<u64> },
+    #[error("{name} has no such recovery point: it has no VM {vm:?}")]
+    UnknownVm { name: String, vm: String },
+    #[error("{name} has no such recovery point: {id:?}")]
+    UnknownPoint { name: String, id: String },
+    #[error("in {name}, {candidates}")]
+    Ambiguous { name: String, candidates: String },
+    #[error("{0}")]
+    Target(#[from] OffsiteError),
+    #[error("{0}")]
+    Folder(#[from] FolderError),
+    #[error("{0}")]
+    Keys(#[from] KeysError),
+    #[error("{0}")]
+    Access(#[from] AccessError),
+    #[error("{0}")]
+    Id(#[from] ParseIdError),
+}
+
+/// What the reader of a copy should be told.
+pub enum CopyNotice<'a> {
+    /// Objects in this target were hidden or overwritten.
+    Tampered(&'a str),
+    /// So many points of this target are in an archive tier.
+    Archived(&'a str, u64),
+    /// A point is left out, because its root cannot be read.
+    Unreadable(PointId),
+    /// A point is left out, because the kit does not authenticate it.
+    Unauthenticated(&'a StoredPoint),
+    /// The packs and locks of the listed points could not be checked.
+    Unchecked(&'a OffsiteError),
+    /// This point is about to be read.
+    Selected(&'a rpc::Point),
+    /// What reading all of a point will cost.
+    Estimate(PointId, Usage),
+    /// What the provider will bill.
+    Billed(Usage),
+}
+
+/// A copy whose points are selected as a fabric's are.
+pub struct ExternalCopy {
+    /// As the operator named it.
+    name: String,
+    storage: CopyStorage,
+    backend: Arc<dyn ReadBackend>,
+    index: PointIndex,
+    notify: fn(CopyNotice<'_>),
+    /// Whether a point was left out because its entry is damaged.
+    pub has_unreadable_points: bool,
+}
+
+enum CopyStorage {
+    Folder(FolderRepository),
+    Target { repository: Repository, points: BTreeMap<PointId, StoredPoint> },
+}
+
+impl ExternalCopy {
+    /// The points of an open folder.
+    pub fn of_folder(name: String, folder: FolderRepository, notify: fn(CopyNotice<'_>)) -> Self {
+        Self {
+            name,
+            notify,
+            backend: folder.backend(),
+            index: PointIndex::new(folder.points()),
+            has_unreadable_points: !folder.unreadable_points().is_empty(),
+            storage: CopyStorage::Folder(folder),
+        }
+    }
+
+    /// Lists the points of an off-site target that the kit authenticates.
+    pub async fn open_target(
+        name: String,
+        config: TargetConfig,
+        kit: &RecoveryKit,
+        notify: fn(CopyNotice<'_>),
+    ) -> Result<Self, ExternalCopyError> {
+        let (is_billed, as_of) = (config.url.needs_credentials(), config.as_of_unix_ms);
+        let repository = Repository::open(config).await?;
+        let list = repository.points().await?;
+        if list.points.is_empty() && list.unreadable.is_empty() {
+            return Err(ExternalCopyError::Empty {
+                name,
+                fabric: kit.fabric,
+                as_of_unix_ms: as_of,
+            });
+        }
+        if list.tampered_objects > 0 {
+            notify(CopyNotice::Tampered(&name));
+        }
+        if list.archived > 0 {
+            notify(CopyNotice::Archived(&name, list.archived));
+        }
+        for point in &list.unreadable {
+            notify(CopyNotice::Unreadable(*point));
+        }
+        let reader = repository.reader(&[]).await?;
+        let (mut described, mut points) = (Vec::new(), BTreeMap::new());
+        for stored in list.points {
+            let id = stored.source.id;
+            let others = list.alternatives.iter().filter(|source| source.id == id);
+            let genuine = [&stored.source]
+                .into_iter()
+                .chain(others)
+                .find_map(|source| Some((describe(source, kit)?, source.clone())));
+            match genuine {
+                Some(((point, sealer), source)) => {
+                    reader.add_keys(sealer);
+                    let copy = rpc::PointCopy {
+                        target: name.clone(),
+                        repository: repository
+                            .identity()
+                            .map(|id| id.to_string())
+                            .unwrap_or_default(),
+                        state: "unchecked".into(),
+                        immutable_until_unix_ms: 0,
+                    };
+                    described.push(rpc::Point { copies: vec![copy], ..point });
+                    points.insert(id, StoredPoint { source, ..stored });
+                }
+                None => notify(CopyNotice::Unauthenticated(&stored)),
+            }
+        }
+        Ok(Self {
+            name,
+            notify,
+            backend: match is_billed {
+                true => Arc::new(BilledReader { reader, repository: repository.clone(), notify }),
+                false => reader,
+            },
+            index: PointIndex::new(described),
+            has_unreadable_points: !list.unreadable.is_empty(),
+            storage: CopyStorage::Target { repository, points },
+        })
+    }
+
+    /// The points of one VM or of all, with their condition on a target.
+    pub async fn list(&self, vm: &str) -> Result<Vec<rpc::Point>, ExternalCopyError> {
+        let mut listed = self.index.list(vm);
+        let CopyStorage::Target { repository, points } = &self.storage else { return Ok(listed) };
+        let ids = listed.iter().map(|point| point.point_id.parse());
+        let ids = ids.collect::<Result<Vec<PointId>, _>>()?;
+        let sources = Vec::from_iter(ids.iter().map(|id| &points[id].source));
+        let conditions = Box::pin(repository.conditions(&sources)).await.inspect_err(|error| {
+            (self.notify)(CopyNotice::Unchecked(error));
+        });
+        let Ok(conditions) = conditions else { return Ok(listed) };
+        for (point, id) in listed.iter_mut().zip(ids) {
+            let condition = conditions.get(&id).copied().unwrap_or_default();
+            for copy in &mut point.copies {
+                copy.state = if condition.is_complete { "copied" } else { "damaged" }.into();
+                copy.immutable_until_unix_ms = condition.immutable_until_unix_ms.unwrap_or(0);
+            }
+        }
+        Ok(listed)
+    }
+
+    /// The repository, if this is an off-site target.
+    pub fn target(&self) -> Option<&Repository> {
+        match &self.storage {
+            CopyStorage::Folder(_) => None,
+            CopyStorage::Target { repository, .. } => Some(repository),
+        }
+    }
+
+    /// The records of the points that [`Self::load`] was called for.
+    pub fn backend(&self) -> Arc<dyn ReadBackend> {
+        self.backend.clone()
+    }
+
+    /// A point by its id, or the latest one of a VM.
+    pub fn find(&self, id: &str, vm: &str) -> Result<&rpc::Point, ExternalCopyError> {
+        let name = self.name.clone();
+        Err(match (self.index.find(id, vm), id) {
+            (Ok(Some(point)), _) => return Ok(point),
+            (Ok(None), "") => ExternalCopyError::UnknownVm { name, vm: vm.to_owned() },
+            (Ok(None), id) => ExternalCopyError::UnknownPoint { name, id: id.to_owned() },
+            (Err(error), _) => ExternalCopyError::Ambiguous { name, candidates: error.to_string() },
+        })
+    }
+
+    /// One point, those of one VM, or all; the oldest first.
+    pub fn select(
+        &self,
+        id: Option<&str>,
+        vm: Option<&str>,
+    ) -> Result<Vec<rpc::Point>, ExternalCopyError> {
+        let vm = vm.unwrap_or_default();
+        let points = self.index.list(vm);
+        if id.is_some() || points.is_empty() {
+            return Ok(vec![self.find(id.unwrap_or_default(), vm)?.clone()]);
+        }
+        Ok(points)
+    }
+
+    /// The keys that open a point.
+    pub fn keys(
+        &self,
+        point: &rpc::Point,
+        kit: &RecoveryKit,
+    ) -> Result<Arc<DomainKeys>, ExternalCopyError> {
+        let id = point.point_id.parse()?;
+        let wrapped = match &self.storage {
+            CopyStorage::Folder(folder) => folder.wrapped_keys(id)?,
+            CopyStorage::Target { points, .. } => points[&id].source.wrapped_keys.clone(),
+        };
+        Ok(open_keys(&wrapped, kit.fabric, &kit.kek)?)
+    }
+
+    /// Makes the records of a point readable through [`Self::backend`].
+    pub async fn load(&self, point: &rpc::Point) -> Result<(), ExternalCopyError> {
+        if let CopyStorage::Target { repository, points } = &self.storage {
+            let id = point.point_id.parse()?;
+            if repository.identity().is_none() {
+                let estimate = Usage::estimate_read(points[&id].stored_bytes);
+                (self.notify)(CopyNotice::Estimate(id, estimate));
+            }
+            Box::pin(repository.reader(&[id])).await?;
+        }
+        Ok(())
+    }
+
+    /// Opens the point that [`Self::find`] selects.
+    pub async fn read(
+        &self,
+        id: &str,
+        vm: &str,
+        kit: &RecoveryKit,
+    ) -> Result<OpenPoint, ExternalCopyError> {
+        let point = self.find(id, vm)?;
+        let sealer = Sealer::new(self.keys(point, kit)?, WriterId::of(kit.fabric, READER_NAME));
+        (self.notify)(CopyNotice::Selected(point));
+        self.load(point).await?;
+        Ok(OpenPoint::new(point, self.backend(), sealer)?)
+    }
+}
+
+/// Whether a folder has the folder of a fabric, as a target has, and no points of `point copy`.
+pub fn is_target_folder(dir: &Path) -> bool {
+    let names: Vec<_> =
+        std::fs::read_dir(dir).into_iter().flatten().flatten().map(|it| it.file_name()).collect();
+    let is_fabric = |name: &std::ffi::OsString| name.to_string_lossy().parse::<FabricId>().is_ok();
+    names.iter().any(is_fabric) && !names.iter().any(|name| name == "points")
+}
+
+/// The description of a point and its keys, if the kit authenticates it for this very root.
+fn describe(source: &PointSource, kit: &RecoveryKit) -> Option<(rpc::Point, Sealer)> {
+    let keys = open_keys(&source.wrapped_keys, kit.fabric, &kit.kek).ok()?;
+    let sealer = Sealer::new(keys, WriterId::of(kit.fabric, READER_NAME));
+    let point = open_description(&source.description, &sealer)?;
+    let is_own =
+        point.point_id == source.id.to_string() && point.manifest_id == source.manifest.to_string();
+    is_own.then_some((point, sealer))
+}
+
+/// Reports what the provider will bill, when the command has read all that it needs.
+struct BilledReader {
+    reader: Arc<dyn ReadBackend>,
+    repository: Repository,
+    notify: fn(CopyNotice<'_>),
+}
+
+#[async_trait]
+impl ReadBackend for BilledReader {
+    async fn have(&self, ids: &[ChunkId]) -> Result<Vec<Presence>, BackendError> {
+        self.reader.have(ids).await
+    }
+
+    async fn get(&self, ids: &[ChunkId]) -> Result<Vec<Record>, BackendError> {
+        self.reader.get(ids).await
+    }
+}
+
+impl Drop for BilledReader {
+    fn drop(&mut self) {
+        (self.notify)(CopyNotice::Billed(self.repository.usage()));
+    }
+}
