@@ -29,7 +29,15 @@ export function refreshing(load) {
   }
 }
 
-/** Makes a call and gives its JSON. */
+/**
+ * Makes a call and gives its JSON.
+ * @template {string} Method
+ * @template {string} Path
+ * @param {Method} method
+ * @param {Path} path
+ * @param {Api.Call<`${Method} ${Path}`>["request"]} [body]
+ * @returns {Promise<Api.OneOf<Api.Call<`${Method} ${Path}`>["answer"]>>}
+ */
 export async function ask(method, path, body) {
   const headers = method === "GET" ? reading : { "content-type": "application/json", "x-outrider-proof": csrfToken };
   const content = method === "GET" ? undefined : JSON.stringify(body ?? {});
@@ -47,7 +55,7 @@ export async function ask(method, path, body) {
   throw new Failure(answer.status, json.error ?? { message: `${answer.status} ${answer.statusText}` });
 }
 
-/** The query of these values, without empty ones. */
+/** The query of these values, without empty ones. @returns {"" | `?${string}`} */
 export function query(values) {
   const filled = Object.entries(values).filter(([, value]) => value !== "" && value !== undefined && value !== 0);
   return filled.length ? `?${new URLSearchParams(filled)}` : "";

@@ -11,7 +11,7 @@ export function firstDay(back) {
 }
 
 /** Five weeks, with the number of points on each day. `back`: how many times five weeks ago. */
-export function calendar(points, chosen, choose, back) {
+export function calendar(/** @type {Api.RecoveryPoint[]} */ points, chosen, choose, back) {
   const perDay = new Map();
   for (const point of points) perDay.set(day(point.taken_unix_ms), (perDay.get(day(point.taken_unix_ms)) ?? 0) + 1);
   const today = new Date();

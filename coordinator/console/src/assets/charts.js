@@ -63,14 +63,14 @@ function timeLabels(from, to) {
 }
 
 /** Completed and failed backups in each period. */
-export function backupChart(periods, label) {
+export function backupChart(/** @type {Partial<Api.PeriodTotals>[]} */ periods, label) {
   const columns = periods.map((one) => ({ title: t("dayRuns", { day: one.period, good: one.succeeded, bad: one.failed }), values: [one.succeeded, one.failed] }));
   const labels = [periods[0]?.period, label, periods.at(-1)?.period];
   return columnChart(columns, { label, labels, legend: [["neutral", t("completed")], ["bad", t("failedOnly")]] });
 }
 
 /** How many VMs were protected at each time. */
-export function protectionChart(samples) {
+export function protectionChart(/** @type {Api.ProtectionSample[]} */ samples) {
   const [from, to] = [samples[0].unix_ms, samples.at(-1).unix_ms];
   const title = (one) => t("chart.sample", { time: timeLabel(one.unix_ms, to - from), good: one.protected, bad: one.at_risk, other: one.unscheduled });
   const columns = samples.map((one) => ({ title: title(one), values: [one.protected, one.at_risk, one.unscheduled] }));
@@ -79,7 +79,7 @@ export function protectionChart(samples) {
 }
 
 /** VMs by the age of their newest recovery point. */
-export function rpoChart({ point_ages: ages, without_point: without }) {
+export function rpoChart(/** @type {Api.ProtectionTrends} */ { point_ages: ages, without_point: without }) {
   const short = (milliseconds) => (milliseconds > DAY ? t("chart.days", { n: milliseconds / DAY }) : duration(milliseconds));
   const classes = [...ages.map((one) => [one.below_ms ? `<${short(one.below_ms)}` : t("chart.older"), one.protected, one.at_risk]), [t("none"), 0, without]];
   const columns = classes.map(([name, good, bad]) => ({ title: `${name}: ${good + bad}`, values: [good, bad] }));
@@ -88,7 +88,7 @@ export function rpoChart({ point_ages: ages, without_point: without }) {
 }
 
 /** Stored data against the capacity, from now on at the pace of the last week. While it does not fill up, only now. */
-export function capacityChart({ stored_bytes: stored, free_bytes: free, growth_bytes_per_day: growth, days_until_full: left }) {
+export function capacityChart(/** @type {Api.StorageCapacity} */ { stored_bytes: stored, free_bytes: free, growth_bytes_per_day: growth, days_until_full: left }) {
   const capacity = stored + free;
   if (capacity === 0) return null;
   const days = Math.min(MAX_FORECAST_DAYS, Math.max(1, left));
@@ -113,7 +113,7 @@ export function capacityChart({ stored_bytes: stored, free_bytes: free, growth_b
 }
 
 /** How fast a job read and sent. A line marks where a later attempt began. */
-export function rateChart(samples, attempts) {
+export function rateChart(/** @type {Api.JobSample[]} */ samples, /** @type {Api.JobAttempt[]} */ attempts) {
   const spans = samples.slice(1).flatMap((sample, n) => {
     const before = samples[n];
     const seconds = (sample.unix_ms - before.unix_ms) / 1000;

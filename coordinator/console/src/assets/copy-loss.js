@@ -10,7 +10,7 @@ import "./texts/copy-loss.js";
 const MAX_NAMED = 7;
 
 /** A paragraph for each target and policy of a `copy_loss`. The form itself continues the copies to the target `continued` for `members`. */
-export function lossWarnings(loss, { continued = "", members = [] } = {}) {
+export function lossWarnings(/** @type {Api.CopyLoss} */ loss, { continued = "", members = [] } = {}) {
   const vms = (loss?.vms ?? []).filter((vm) => vm.target !== continued || !members.some((member) => member.vm === vm.vm));
   const ofTarget = (target) => {
     const names = vms.filter((vm) => vm.target === target).map((vm) => vm.name);
@@ -23,7 +23,7 @@ export function lossWarnings(loss, { continued = "", members = [] } = {}) {
 }
 
 /** The warnings for a change, such as `{ delete_group: name }`. */
-export function previewLoss(change) {
+export function previewLoss(/** @type {Api.CopyLossRequest} */ change) {
   // A leader of an older release lacks the call.
   const unknown = (error) => (error.status === 404 ? [] : Promise.reject(error));
   return ask("POST", "/copy-loss/preview", change).then(lossWarnings, unknown);

@@ -9,7 +9,7 @@ import { t } from "./texts.js";
 import "./texts/files.js";
 
 /** Joins neighbouring points with the same version. The newest of them stands for it. */
-function versionsOf(points) {
+function versionsOf(/** @type {Api.FileInPoint[]} */ points) {
   const versions = [];
   for (const point of points) {
     const last = versions.at(-1);
@@ -19,7 +19,7 @@ function versionsOf(points) {
   return versions;
 }
 
-function content({ file, error }) {
+function content(/** @type {Api.FileInPoint} */ { file, error }) {
   if (error) return problem({ level: "warn", what: error, actions: null });
   if (!file) return h("span", { class: "quiet" }, t("files.absent"));
   return [bytes(file.size_bytes), file.modified && ` · ${moment(new Date(file.modified))}`, !file.is_hashed && h("small", { class: "quiet next" }, t("files.notHashed"))];

@@ -109,7 +109,7 @@ function labelled(label, input, hint) {
 
 const isNothing = (value) => ["", false, 0].includes(value) || (Array.isArray(value) && value.length === 0);
 
-/** The request of these fields: for something new what is filled in, else what was changed. */
+/** The request of these fields: for something new what is filled in, else what was changed. @returns {any} */
 export function request(fields, isNew) {
   const body = {};
   for (const { path, read, first, hasDefault = false } of fields) {

@@ -6,55 +6,56 @@ import { h } from "./dom.js";
 import { bytes, duration } from "./format.js";
 import { action, badge, filesLink, may, problem, restoreLink, when } from "./parts.js";
 import { table } from "./table.js";
+/** @import { Column } from "./table.js" */
 import { t, word } from "./texts.js";
 import "./texts/job-parts.js";
 
 /** What each running job had read when it was last seen, and its smoothed rate. */
 const seen = new Map();
 
-export function isOpen(job) {
+export function isOpen(/** @type {Api.Job} */ job) {
   return job.ended_unix_ms === 0;
 }
 
-export function jobPage(job) {
+export function jobPage(/** @type {Api.Job} */ job) {
   return `#/jobs/${job.job_id}`;
 }
 
 /** Takes in the news of a listed job. Gives whether it is listed. */
-export function updateJob(jobs, news) {
+export function updateJob(/** @type {Api.Job[]} */ jobs, /** @type {Api.Job} */ news) {
   const known = jobs.findIndex((job) => job.job_id === news.job_id);
   if (known >= 0) jobs[known] = news;
   return known >= 0;
 }
 
 /** "Backup", "Instant recovery". A leader of an older release sends no type. */
-export function jobType(job) {
+export function jobType(/** @type {Api.Job} */ job) {
   return word("type", job.type || job.kind);
 }
 
 /** The VM, and the name or the off-site target that it goes to or comes from. */
-export function jobSubject({ type, vm_name: vm, target_name: other }) {
+export function jobSubject(/** @type {Api.Job} */ { type, vm_name: vm, target_name: other }) {
   if (!vm) return other || t("storage");
   if (type === "retrieval") return `${vm} ← ${other}`;
   return ["copy", "restore", "instant_recovery"].includes(type) && other !== vm ? `${vm} → ${other}` : vm;
 }
 
-export function sendsData(job) {
+export function sendsData(/** @type {Api.Job} */ job) {
   return ["backup", "copy"].includes(job.kind);
 }
 
 /** The hosts that worked on a job, in their order. */
-export function jobHosts(job) {
+export function jobHosts(/** @type {Api.Job} */ job) {
   const hosts = job.attempts.map((attempt) => attempt.host).filter((host, n, all) => host !== all[n - 1]);
   return hosts.length > 0 ? hosts : [job.host].filter(Boolean);
 }
 
-export function jobDuration(job) {
+export function jobDuration(/** @type {Api.Job} */ job) {
   return (isOpen(job) ? Date.now() : job.ended_unix_ms) - job.created_unix_ms;
 }
 
 /** How a job is doing, in a word. */
-export function jobState(job) {
+export function jobState(/** @type {Api.Job} */ job) {
   if (job.runs_from_point && job.reason) return badge("warn", t("job.waitsForOperator"));
   if (isOpen(job)) return badge(job.state === "pending" ? "plain" : "busy", word("state", job.state));
   const level = job.state === "completed" ? "good" : job.state.startsWith("completed") ? "warn" : job.state === "cancelled" ? "plain" : "bad";
@@ -62,7 +63,7 @@ export function jobState(job) {
 }
 
 /** Bytes a second; null until the job was seen twice. */
-function rate(job) {
+function rate(/** @type {Api.Job} */ job) {
   const [now, read, last] = [Date.now(), job.stats?.read_bytes ?? 0, seen.get(job.job_id)];
   if (!last || read < last.read) {
     seen.set(job.job_id, { at: now, read, rate: null });
@@ -74,7 +75,7 @@ function rate(job) {
 }
 
 /** The progress of a running job with its rate and the time left. What an earlier host stored counts as done. */
-export function jobProgress(job) {
+export function jobProgress(/** @type {Api.Job} */ job) {
   if (!isOpen(job)) seen.delete(job.job_id);
   if (!isOpen(job) || !job.total_bytes) return null;
   const [read, adopted] = [Math.min(job.stats?.read_bytes ?? 0, job.total_bytes), job.adopted_bytes ?? 0];
@@ -85,30 +86,30 @@ export function jobProgress(job) {
 }
 
 /** Why a job waits or failed, or what it warns of, in one line; else its progress. */
-export function jobStatus(job) {
+export function jobStatus(/** @type {Api.Job} */ job) {
   const what = job.reason || (isOpen(job) ? "" : job.warnings.join("; "));
   return what ? problem({ what, actions: null, open: job.state === "failed" }) : jobProgress(job);
 }
 
 /** For a job that followed its VM to another host. */
-export function followed(job) {
+export function followed(/** @type {Api.Job} */ job) {
   const hosts = jobHosts(job);
   if (job.kind !== "backup" || hosts.length < 2) return null;
   return [t("job.followed", { hosts: hosts.join(" → ") }), job.adopted_bytes > 0 && t("job.adopted", { bytes: bytes(job.adopted_bytes) })].filter(Boolean).join(" ");
 }
 
-export function mayCancel(job) {
+export function mayCancel(/** @type {Api.Job} */ job) {
   return isOpen(job) && ["backup", "restore", "cleanup"].includes(job.kind) && !job.runs_from_point && may(job.kind === "restore" ? "restore-operator" : "operator");
 }
 
-export function cancelJobs(jobs) {
+export function cancelJobs(/** @type {Api.Job[]} */ jobs) {
   const title = jobs.length === 1 ? t("job.cancelOne", { type: jobType(jobs[0]), vm: jobs[0].vm_name }) : t("job.cancelMany", { n: jobs.length });
   const submit = () => Promise.all(jobs.map((job) => ask("POST", `/jobs/${job.job_id}/cancel`)));
   return confirm({ title, text: t("cancelNote"), yes: t("cancelNow"), no: t("keepRunning"), submit });
 }
 
 /** Cancels a running job, or repeats one that failed: a backup at once, a restore after a look at its plan. */
-export function jobButton(job) {
+export function jobButton(/** @type {Api.Job} */ job) {
   if (isOpen(job)) return mayCancel(job) ? action(t("cancel"), () => cancelJobs([job])) : null;
   if (!["failed", "cancelled"].includes(job.state) || ["disk_restore", "test_restore"].includes(job.type)) return null;
   if (job.kind === "restore") return (job.type === "file_restore" ? filesLink : restoreLink)(job.vm, job.point_id);
@@ -116,8 +117,9 @@ export function jobButton(job) {
 }
 
 /** `named`: with the name of each job's VM. The other options are those of `table`. */
-export function jobTable(jobs, { named = true, ...options }) {
+export function jobTable(/** @type {Api.Job[]} */ jobs, { named = true, ...options }) {
   const type = (job) => [jobType(job), job.point_kind && `, ${word("backup", job.point_kind)}`];
+  /** @type {Column<Api.Job>[]} */
   const columns = [
     named && { title: t("vm"), main: true, sort: (job) => job.vm_name, cell: (job) => h("a", { href: jobPage(job), class: "name", title: jobSubject(job) }, jobSubject(job)) },
     { title: t("job"), main: !named, sort: jobType, cell: (job) => (named ? type(job) : h("a", { href: jobPage(job) }, type(job))) },

@@ -7,6 +7,7 @@ import { number, text } from "./form.js";
 import { action, badge, copyable, may, when } from "./parts.js";
 import { frame } from "./routes.js";
 import { table } from "./table.js";
+/** @import { Column } from "./table.js" */
 import { t } from "./texts.js";
 import "./texts/join.js";
 
@@ -40,7 +41,7 @@ async function add(role, title, introduction) {
 }
 
 /** Lets another machine take the name of this host. */
-export async function replaceHost({ name, realm, hypervisor }) {
+export async function replaceHost(/** @type {Api.Host} */ { name, realm, hypervisor }) {
   const title = t("join.replace", { name });
   const created = await confirm({ title, text: t("join.replaceText", { name }), name, yes: t("join.createLine"), submit: () => ask("POST", "/join-tokens", { role: "node", name, replace: true }) });
   // Hyper-V hosts find their cluster by themselves.
@@ -48,7 +49,7 @@ export async function replaceHost({ name, realm, hypervisor }) {
 }
 
 /** Shows the line to paste, and each machine that joins with it, until the dialog is closed. */
-async function watch(title, { join, token }, realm = "") {
+async function watch(title, /** @type {Api.CreatedJoinToken} */ { join, token }, realm = "") {
   const { lines, connected } = ROLES[token.role];
   const arrivals = h("div", { role: "status" });
   const show = (used, there) => {
@@ -74,8 +75,9 @@ export async function openTokens(role) {
   return may("admin") ? (await ask("GET", "/join-tokens")).tokens.filter((token) => token.role === role && token.state === "open") : [];
 }
 
-export function tokenList(tokens) {
+export function tokenList(/** @type {Api.JoinToken[]} */ tokens) {
   const revoke = (token) => action(t("join.revoke"), () => ask("DELETE", `/join-tokens/${encodeURIComponent(token.id)}`).then(frame.reload), { done: t("join.revoked") });
+  /** @type {Column<Api.JoinToken>[]} */
   const columns = [
     { title: t("join.token"), main: true, cell: (token) => [h("code", null, token.id), " ", token.name] },
     { title: t("join.used"), cell: (token) => `${token.used.length} / ${token.uses}` },

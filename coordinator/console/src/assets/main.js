@@ -138,7 +138,7 @@ function changed(topics) {
   if (topics.includes("everything") || topics.includes("failures")) countFailures();
 }
 
-function jobChanged(news) {
+function jobChanged(/** @type {Api.Job} */ news) {
   const page = current?.page;
   if (!page?.job || !current.data) return;
   // Hundreds of jobs may report at once.

@@ -60,7 +60,7 @@ export function badge(level, text) {
   return h("span", { class: `badge ${level}` }, h("span", { class: "sign", "aria-hidden": "true" }, SIGNS[level]), text);
 }
 
-export function condition(vm) {
+export function condition(/** @type {Api.Vm} */ vm) {
   return [badge(severity(vm), word("condition", vm.condition)), vm.unusual_change && [" ", badge("bad", t("condition.unusual-change"))]];
 }
 
@@ -93,21 +93,21 @@ export function vmName(vm, name) {
 }
 
 /** Chooses a recovery point: one of the newest, or the one that is chosen already. Older ones are on the page of the VM. */
-export function pointSelect(points, chosen) {
+export function pointSelect(/** @type {Api.RecoveryPoint[]} */ points, chosen) {
   const text = (point) => [moment(point.taken_unix_ms), relative(point.taken_unix_ms), point.damage && t("damaged"), point.suspicion && t("suspect")].filter(Boolean).join(" · ");
   const listed = points.filter((point, n) => n < MAX_POINT_OPTIONS || point.point_id === chosen);
   return h("select", { name: "point", "aria-label": t("pointToUse") }, listed.map((point) => h("option", { value: point.point_id, selected: point.point_id === chosen }, text(point))));
 }
 
 /** The size of all disks of a VM or a recovery point. */
-export function diskBytes({ disks }) {
+export function diskBytes(/** @type {Api.RecoveryPoint | Api.Vm} */ { disks }) {
   return disks.reduce((sum, disk) => sum + disk.size_bytes, 0);
 }
 
 const IDE_CONTROLLER = "83F8638B-8DCA-4152-9EDA-2CA8B33039B4";
 
 /** A disk by its number, its slot and its size. Hyper-V's slots begin with the GUID of their controller. */
-export function diskName(disk, place) {
+export function diskName(/** @type {Api.Disk} */ disk, place) {
   // libvirt derives this alias from the name of the target device.
   const device = (alias, n) => (n < 26 ? `vd${String.fromCharCode(97 + Number(n))}` : alias);
   const onBus = (slot, guid, controller, location) => (guid.toUpperCase() === IDE_CONTROLLER ? `IDE ${controller}:${location}` : `SCSI ${location}`);
@@ -116,7 +116,7 @@ export function diskName(disk, place) {
 }
 
 /** The picture of a VM's screen in its last test restore, for as long as the host has it. */
-export function screenshot({ vm, proof }) {
+export function screenshot(/** @type {Api.Vm} */ { vm, proof }) {
   if (!proof || proof.checked !== "boot" || missingScreenshots.has(proof.job_id)) return null;
   const missing = () => {
     missingScreenshots.add(proof.job_id);
@@ -194,7 +194,7 @@ export function problem({ level = null, what, next = "", actions = remedies(next
 }
 
 /** Why a VM is not protected, with the remedies and further `buttons`. Of a failed backup, the line is the cause. */
-export function vmProblem({ vm, condition: state, condition_why: why, condition_next: next }, buttons = null) {
+export function vmProblem(/** @type {Api.Vm} */ { vm, condition: state, condition_why: why, condition_next: next }, buttons = null) {
   const [, failed, cause] = why.match(/^(failed to be backed up .*?): (.*)$/s) ?? [];
   const actions = [...remedies(next), failed && state === "failing" && backUp(vm), ...[buttons].flat()].filter(Boolean);
   const once = [...new Map(actions.map((button) => [button.textContent, button])).values()];
@@ -202,7 +202,7 @@ export function vmProblem({ vm, condition: state, condition_why: why, condition_
 }
 
 /** Says that a VM has changed unusually, and which recovery point is held. `more` are the other options of `problem`. */
-export function unusualChange({ excess_bytes: excess, held_unix_ms: held }, more = {}) {
+export function unusualChange(/** @type {Api.UnusualChange} */ { excess_bytes: excess, held_unix_ms: held }, more = {}) {
   return h("div", { class: "notice bad" }, problem({ what: t("unusualChange", { bytes: bytes(excess), time: moment(held) }), open: true, ...more }));
 }
 

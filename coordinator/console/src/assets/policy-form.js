@@ -13,7 +13,7 @@ const SWITCHES = ["skip_page_files", "require_all_disks", "accept_incomplete", "
 const CHUNK_SIZES = [16, 17, 18, 19, 20, 21, 22].map((bits) => 2 ** bits);
 
 /** The minimum consistency comes first; the others are rarely changed. */
-export function policyFields(policy) {
+export function policyFields(/** @type {Api.BackupPolicy} */ policy) {
   const levels = LEVELS.map((level) => [level, word("level", level)]);
   const size = choice("policy.chunk_size", t("field.chunk_size"), policy.chunk_size ?? 0, [[0, t("policy.default")], ...CHUNK_SIZES.map((one) => [one, bytes(one)])]);
   // An empty field is 0, which a new group would leave out, and so take for the default.
@@ -33,7 +33,7 @@ export function policyFields(policy) {
   ];
 }
 
-export async function editVmPolicy({ vm, name, group_id: id }) {
+export async function editVmPolicy(/** @type {Api.Vm} */ { vm, name, group_id: id }) {
   const { group } = await ask("GET", `/groups/${id}`);
   const own = group.own_policies.find((one) => one.vm === vm);
   const fields = policyFields(own?.policy ?? group.policy);

@@ -25,7 +25,7 @@ function time(path, label, value, minutes) {
   return choice(path, label, String(value), offered.map((ms) => [String(ms), ms ? duration(ms) : t("receiver.atOnce")]));
 }
 
-function mailFields({ mail }, has) {
+function mailFields(/** @type {Api.ReceiverSettings} */ { mail }, has) {
   const old = mail ?? {};
   const server = text("settings.mail.server", t("receiver.server"), old.server, { required: true, placeholder: "smtp.example.com:587" });
   const encryption = choice("settings.mail.encryption", t("receiver.encryption"), old.encryption, [["starttls", "STARTTLS (587)"], ["tls", "TLS (465)"], ["none", t("receiver.unencrypted")]]);
@@ -47,7 +47,7 @@ function mailFields({ mail }, has) {
   return { main: [pair(server, encryption), pair(from, to), login.element], rare: proxy.element, fields: () => [server, encryption, from, to, proxy, ...login.active()] };
 }
 
-function webhookFields({ webhook }, has) {
+function webhookFields(/** @type {Api.ReceiverSettings} */ { webhook }, has) {
   const url = secret("secrets.url", "URL", has("url"), { type: "url", autocomplete: "off", required: true, placeholder: "https://" });
   const format = choice("settings.webhook", t("receiver.format"), webhook, Object.entries(FORMATS));
   const key = secret("secrets.signing_key", t("receiver.signingKey"), has("signing_key"));
@@ -58,7 +58,7 @@ function webhookFields({ webhook }, has) {
 export const untested = new Set();
 
 /** Adds a receiver of the kind "mail" or "webhook", or changes `stored`. */
-export async function editReceiver(kind, stored = null, takenNames = []) {
+export async function editReceiver(kind, /** @type {Api.StoredAlertReceiver} */ stored = null, takenNames = []) {
   const settings = stored?.settings ?? { delivery: {} };
   const { delivery } = settings;
   const own = (kind === "mail" ? mailFields : webhookFields)(settings, (name) => stored?.secrets.includes(name));

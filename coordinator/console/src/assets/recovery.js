@@ -13,7 +13,7 @@ export const FACTS = [
   { name: "restore", key: "restored_unix_ms", objective: "max_restore_age_ms" },
 ];
 
-function value(recovery, { name, key }, time = when) {
+function value(/** @type {Api.RecoveryStatus} */ recovery, { name, key }, time = when) {
   const at = recovery?.[key];
   const shown = at ? (name === "immutability" ? date(at) : time(at)) : h("span", { class: "quiet" }, word("lacks", name));
   return recovery?.missed.includes(name) ? h("span", { title: t("recovery.missed") }, badge("warn", shown)) : shown;
@@ -28,12 +28,12 @@ export function recoveryColumns(time = undefined) {
   return FACTS.map((fact) => ({ title: word("fact", fact.name), cell: (vm) => value(vm.recovery, fact, time) }));
 }
 
-export function vmRecovery({ recovery }) {
+export function vmRecovery(/** @type {Api.Vm} */ { recovery }) {
   const note = ({ name }) => [name === "copy" && recovery?.copy_target, recovery?.missed.includes(name) && t("recovery.missed")].filter(Boolean).join(" · ");
   return tiles((fact) => [h("dt", null, word("fact", fact.name)), h("dd", null, h("strong", null, value(recovery, fact)), h("small", { class: "quiet next" }, note(fact)))]);
 }
 
-export function fabricRecovery(summary) {
+export function fabricRecovery(/** @type {Api.RecoverySummary} */ summary) {
   if (!summary?.vms) return null;
   return tiles(({ name }) => {
     const { vms, earliest_unix_ms: at, missed } = summary[name];
@@ -43,7 +43,7 @@ export function fabricRecovery(summary) {
   });
 }
 
-export function describeObjectives(objectives) {
+export function describeObjectives(/** @type {Api.RecoveryObjectives} */ objectives) {
   const set = FACTS.filter(({ objective }) => objectives?.[objective] > 0);
   return set.map(({ name, objective }) => `${word("objective", name)} ${duration(objectives[objective])}`).join("; ") || t("none");
 }

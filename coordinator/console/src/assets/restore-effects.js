@@ -5,7 +5,7 @@ import { badge } from "./parts.js";
 import { t } from "./texts.js";
 import "./texts/restore.js";
 
-export function restoreEffects(effects) {
+export function restoreEffects(/** @type {Api.RestoreEffects} */ effects) {
   if (!effects) return null;
   const actions = { delete: ["bad", t("restore.deletes")], replace: ["warn", t("restore.replaces")], keep: ["plain", t("restore.keeps")] };
   const row = ([level, label], name, detail) => h("li", null, h("div", null, badge(level, label), " ", h("code", null, name)), h("small", { class: "quiet" }, detail));

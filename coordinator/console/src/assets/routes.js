@@ -57,6 +57,14 @@ export function currentRoute() {
   return { route: ROUTES[0], parameters: {}, query: new URLSearchParams() };
 }
 
+/**
+ * Declares a page, so that the type of what it loads is checked where it is used.
+ * @template Data
+ * @param {{ topics?: string[], load: (parameters: Record<string, string>, query: URLSearchParams) => Promise<Data>, job?: (data: Data, news: Api.Job) => unknown,
+ *   render: (data: Data, parameters: Record<string, string>, query: URLSearchParams) => unknown }} definition
+ */
+export const definePage = (definition) => definition;
+
 /** Fetches the page of a route. */
 export async function pageOf(route) {
   return (await import(`./pages/${route.from}.js`))[route.page];

@@ -15,7 +15,7 @@ export function loadStatistics(of) {
 }
 
 /** Backups of the last week, month and year, and of all time. */
-export function statistics({ statistics: found }) {
+export function statistics(/** @type {Api.StatisticsAnswer} */ { statistics: found }) {
   if (!found || found.ever.succeeded + found.ever.failed === 0) return null;
   const { days, months, ever } = found;
   const rows = [[t("days", { n: 7 }), days.slice(-7)], [t("days", { n: days.length }), days], [t("year"), months], [t("ever"), [ever]]];

@@ -13,14 +13,20 @@ export function resetTables() {
 }
 
 /**
- * Columns: { title, cell(row), sort(row), main, number, text, minor }. `main` names the row, `text` may wrap,
+ * @template Row
+ * @typedef {{ title: string, cell: (row: Row) => unknown, sort?: string | ((row: Row) => unknown), main?: boolean, number?: boolean, text?: boolean, minor?: boolean }} Column
+ */
+
+/**
+ * Columns: `main` names the row, `text` may wrap,
  * `minor` gives way in a narrow window, and a title "" holds buttons.
  * Options: `label`, unique on the page; `key(row)`; `search(row)`, the text that a filter box looks at;
  * `actions(rows)`, the buttons for the selected rows, with `name(row)` for their check boxes;
  * `order: { by, descending, change(by, descending) }` if the coordinator sorts, and then a column's `sort` is its name there.
- * @param {any[]} columns
- * @param {any[]} rows
- * @param {{ label?: string, key?: (row: any) => unknown, search?: (row: any) => string, actions?: (rows: any[]) => unknown, name?: (row: any) => unknown,
+ * @template Row
+ * @param {Column<NoInfer<Row>>[]} columns
+ * @param {Row[]} rows
+ * @param {{ label?: string, key?: (row: Row) => unknown, search?: (row: Row) => string, actions?: (rows: Row[]) => unknown, name?: (row: Row) => unknown,
  *   order?: { by: string, descending: boolean, change: (by: string, descending: boolean) => void } }} options
  */
 export function table(columns, rows, { label, key, search, actions, name = key, order } = {}) {

@@ -16,7 +16,7 @@ const DAY = 86400000;
 const KINDS = ["s3", "azure", "folder", "disks", "reader"];
 const SCHEDULES = { "": "targets.afterBackup", "daily at 01:00": "targets.nightly", "sat at 06:00": "targets.weekly", "monthly on last sun at 06:00": "targets.monthly" };
 
-export const targetPath = (name) => `/targets/${encodeURIComponent(name)}`;
+export const targetPath = (name) => /** @type {const} */ (`/targets/${encodeURIComponent(name)}`);
 const required = (path, label, placeholder = "", hint = null) => text(path, label, "", { required: true, placeholder, hint });
 const days = (path, label, value, options = {}) => number(path, label, value, { unit: DAY, ...options });
 
@@ -27,7 +27,7 @@ function credentials(kind, stored) {
 
 const immutability = (value) => days("settings.immutable_for_ms", t("targets.immutableDays"), value, { max: 400, hint: t("targets.immutableHint") });
 
-function rareFields(target = {}) {
+function rareFields(/** @type {Partial<Api.Target>} */ target = {}) {
   return [
     lines("settings.bandwidth", t("targets.bandwidth"), target.bandwidth, { placeholder: "mon-fri 08:00-18:00=5MiB\n50MiB" }),
     text("settings.zone", t("targets.zone"), target.zone ?? Intl.DateTimeFormat().resolvedOptions().timeZone),
@@ -47,7 +47,7 @@ function address(kind, { endpoint = "", bucket, region, folder, reader }, settin
   return { folder, disks: `disks:${folder}`, reader: `reader:${reader}` }[kind] ?? cloud;
 }
 
-export function probeResult({ node, locks_enforced: locks }) {
+export function probeResult(/** @type {Api.TargetProbe} */ { node, locks_enforced: locks }) {
   return t(locks ? "targets.worksLocked" : "targets.works", { node });
 }
 
@@ -73,7 +73,7 @@ export async function addTarget() {
   return dialog({ title: t("targets.add"), text: t("targets.addText"), content, yes: t("targets.testAndAdd"), submit });
 }
 
-export async function editTarget(target) {
+export async function editTarget(/** @type {Api.Target} */ target) {
   const main = target.has_credentials ? [...credentials(target.kind, true), immutability(target.immutable_for_ms)] : [];
   const rare = rareFields(target);
   const submit = () => ask("PATCH", targetPath(target.name), request([...main, ...rare], false).settings);
@@ -82,7 +82,7 @@ export async function editTarget(target) {
   if (changed?.probe) say(probeResult(changed.probe));
 }
 
-export function addDisk(target) {
+export function addDisk(/** @type {Api.Target} */ target) {
   const folder = required("add_disk", t("targets.diskFolder"), "/media/disk2");
   return dialog({ title: t("targets.addDisk"), content: folder.element, yes: t("targets.addDisk"), submit: () => ask("PATCH", targetPath(target.name), { add_disk: folder.read() }) });
 }
@@ -93,7 +93,7 @@ export function scheduleText(rules) {
 }
 
 /** Adds a copy policy to a target, or changes `policy`. */
-export async function editPolicy(target, policy = null) {
+export async function editPolicy(/** @type {Api.Target} */ target, /** @type {Api.CopyPolicy} */ policy = null) {
   const groups = (await ask("GET", "/groups")).groups.map(({ name }) => [name, name]);
   if (policy?.group === "") groups.unshift(["", t("targets.groupDeleted")]);
   const group = target.pull_from.length === 0 && choice(policy ? "settings.group" : "group", t("group"), policy?.group, groups);

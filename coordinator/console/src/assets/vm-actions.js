@@ -15,8 +15,8 @@ const DEFAULT_LOCK_DAYS = 30;
 const POLL_INTERVAL = 1000;
 const MAX_LISTED = 8;
 
-const vmPath = (vm) => `/vms/${encodeURIComponent(vm)}`;
-const ids = (points) => points.map((point) => point.point_id);
+const vmPath = (vm) => /** @type {const} */ (`/vms/${encodeURIComponent(vm)}`);
+const ids = (/** @type {Api.RecoveryPoint[]} */ points) => points.map((point) => point.point_id);
 
 /** Shows the page as it is after a change, and says what was done. */
 function report(answer, text) {
@@ -35,7 +35,7 @@ async function forEach(vms, call, done) {
   return report({}, [done(vms.length - refused.length), lines]);
 }
 
-export function backUpAll(vms, kind = "incremental") {
+export function backUpAll(vms, /** @type {Api.BackupKind} */ kind = "incremental") {
   return forEach(vms, ({ vm }) => ask("POST", "/backups", { vm, kind }), (n) => t("runStarted", { n }));
 }
 
@@ -105,7 +105,7 @@ export async function verifyNewest(vm) {
 }
 
 /** Verifies one point after the other, for as long as its dialog is open. */
-export async function verify(points) {
+export async function verify(/** @type {Api.RecoveryPoint[]} */ points) {
   let open = true;
   const results = points.map(() => h("div", { class: "quiet" }, t("state.pending")));
   const rows = points.map((point, n) => h("li", null, h("strong", null, `${point.vm_name} · ${moment(point.taken_unix_ms)}`), results[n]));
@@ -123,18 +123,18 @@ export async function verify(points) {
   return closed;
 }
 
-export async function hold(points) {
+export async function hold(/** @type {Api.RecoveryPoint[]} */ points) {
   const why = h("input", { name: "why", maxlength: 200, autocomplete: "off" });
   const submit = () => ask("POST", "/points/hold", { point_ids: ids(points), why: why.value });
   return report(await dialog({ title: t("action.holdPoints", { n: points.length }), text: t("action.holdNote"), content: field(t("action.reason"), why), yes: t("action.hold"), submit }), t("action.held"));
 }
 
-export async function release(points) {
+export async function release(/** @type {Api.RecoveryPoint[]} */ points) {
   const submit = () => ask("POST", "/points/release", { point_ids: ids(points) });
   return report(await confirm({ title: t("action.releasePoints", { n: points.length }), text: t("action.releaseNote"), yes: t("remedy.release"), submit }), t("action.released"));
 }
 
-export async function lock(points) {
+export async function lock(/** @type {Api.RecoveryPoint[]} */ points) {
   const until = h("input", { type: "date", name: "until", required: true, min: day(Date.now()), value: day(Date.now() + DEFAULT_LOCK_DAYS * DAY) });
   const submit = () => ask("POST", "/points/lock", { point_ids: ids(points), until_unix_ms: new Date(`${until.value}T23:59:59`).getTime() });
   const answer = await confirm({ title: t("action.lockPoints", { n: points.length }), text: t("action.lockNote"), content: field(t("action.lockUntil"), until), name: points[0].vm_name, yes: t("action.lock"), submit });
@@ -142,7 +142,7 @@ export async function lock(points) {
   return report(answer, late.length > 0 ? t("action.lockedPartly", { nodes: late.join(", ") }) : t("action.locked"));
 }
 
-export async function remove(points) {
+export async function remove(/** @type {Api.RecoveryPoint[]} */ points) {
   const why = h("input", { name: "why", maxlength: 200, autocomplete: "off" });
   const last = h("input", { type: "checkbox", name: "last" });
   const listed = h("ul", null, points.slice(0, MAX_LISTED).map((point) => h("li", null, moment(point.taken_unix_ms))), points.length > MAX_LISTED && h("li", null, t("andMore", { n: points.length - MAX_LISTED })));
@@ -157,6 +157,6 @@ export async function remove(points) {
   return report(answer, t("action.deleted"));
 }
 
-export async function undelete(points) {
+export async function undelete(/** @type {Api.RecoveryPoint[]} */ points) {
   return report(await ask("POST", "/points/undelete", { point_ids: ids(points) }), t("action.undeleted"));
 }

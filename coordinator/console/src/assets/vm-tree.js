@@ -27,7 +27,7 @@ async function loadAll(filters) {
  * `ticked` is the set of VM ids, which the tree changes; each change is an `input` event. `remark(vm)` stands beside a name.
  * With `lost`, VMs that no host has any more are a branch of their own.
  */
-export function vmTree(hosts, ticked, { remark, lost = false }) {
+export function vmTree(/** @type {Api.Host[]} */ hosts, ticked, { remark, lost = false }) {
   /** Each check box, with the function that gives the VMs that it stands for, as far as they are fetched. */
   const boxes = new Map();
   const trouble = h("div");

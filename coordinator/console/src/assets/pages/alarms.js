@@ -6,21 +6,21 @@ import { h } from "../dom.js";
 import { text } from "../form.js";
 import { action, badge, may, pageTitle, problem, when } from "../parts.js";
 import { remedies } from "../remedies.js";
-import { frame } from "../routes.js";
+import { definePage, frame } from "../routes.js";
 import { t } from "../texts.js";
 import "../texts/alarms.js";
 
 /** By the kind of an alarm's object, the list that has a page for it. */
 const LISTS = new Map([["vm", "vms"], ["group", "groups"], ["host", "hosts"], ["storage", "storage"], ["target", "targets"]]);
 
-function place({ object }) {
+function place(/** @type {Api.Alarm} */ { object }) {
   const [, kind, name] = object.match(/^([^/]*)\/(.+)$/s) ?? [];
   return LISTS.has(kind) && h("a", { href: `#/${LISTS.get(kind)}/${encodeURIComponent(name)}` }, kind === "vm" ? t("vm") : name);
 }
 
-const change = ({ code, object }, more) => ask("POST", "/alarms/acknowledge", { code, object, ...more });
+const change = (/** @type {Api.Alarm} */ { code, object }, more) => ask("POST", "/alarms/acknowledge", { code, object, ...more });
 
-async function acknowledge(alarms) {
+async function acknowledge(/** @type {Api.Alarm[]} */ alarms) {
   const note = text("note", t("alarms.note"), "", { maxlength: 500 });
   const submit = async () => {
     // An alarm may have ended meanwhile.
@@ -30,7 +30,7 @@ async function acknowledge(alarms) {
   frame.reload();
 }
 
-function row(alarm) {
+function row(/** @type {Api.Alarm} */ alarm) {
   const { code, object, what, next, acknowledged } = alarm;
   const undo = () => action(t("alarms.undo"), () => change(alarm, { undo: true }).then(() => frame.reload()));
   const button = may("operator") && (acknowledged ? undo() : action(t("alarms.acknowledge"), () => acknowledge([alarm])));
@@ -42,7 +42,7 @@ function row(alarm) {
   );
 }
 
-export const alarms = {
+export const alarms = definePage({
   topics: ["alarms", "vms", "hosts", "jobs", "receivers"],
   load: async () => Object.assign(...(await Promise.all([ask("GET", "/alarms"), may("admin") && ask("GET", "/alerts").catch(() => ({}))]))),
   render({ alarms: all, receivers }) {
@@ -57,4 +57,4 @@ export const alarms = {
       known.length > 0 && [h("h2", null, t("alarms.acknowledged")), list(known)],
     ];
   },
-};
+});

@@ -6,6 +6,7 @@ import { h } from "../dom.js";
 import { showVersions } from "../file-versions.js";
 import { bytes, moment } from "../format.js";
 import { action, badge, empty, field, may, pageTitle, pointSelect, restoreTabs } from "../parts.js";
+import { definePage } from "../routes.js";
 import { table } from "../table.js";
 import { t } from "../texts.js";
 import "../texts/files.js";
@@ -25,7 +26,7 @@ function download(place) {
 }
 
 /** Restores files of one volume into a new folder. `call()` gives the path of the call. */
-function restoreInto(places, title, fields, call) {
+function restoreInto(places, title, fields, /** @type {() => "/files/restore" | `/hosts/${string}/files/restore`} */ call) {
   const [{ point, disk, volume }] = places;
   const paths = places.map((place) => place.path);
   const folder = fields.at(-1).querySelector("input");
@@ -65,7 +66,7 @@ function crumbs(vm, place) {
   );
 }
 
-function volumeTable(vm, point, volumes) {
+function volumeTable(vm, point, /** @type {Api.GuestVolume[]} */ volumes) {
   const open = (one) => address(vm, { point, disk: one.disk, volume: one.volume, path: "/" });
   const title = (one) => t("volumeOf", { disk: one.disk, volume: one.volume });
   return table(
@@ -80,7 +81,7 @@ function volumeTable(vm, point, volumes) {
   );
 }
 
-function entryTable(vm, entries, placeOf, showPath, runs) {
+function entryTable(vm, /** @type {(Api.FileEntry & Partial<Api.SearchMatch>)[]} */ entries, placeOf, showPath, runs) {
   const ways = (place) => [download(place), runs && intoVm([place])];
   const versions = (place) => action(t("files.versions"), () => showVersions(vm, place, (one) => [ways(one), may("admin") && ontoHost([one])]));
   const buttons = (entry) => h("span", { class: "buttons" }, entry.kind === "file" && versions(placeOf(entry)), ways(placeOf(entry)));
@@ -103,13 +104,15 @@ function entryTable(vm, entries, placeOf, showPath, runs) {
   );
 }
 
-export const files = {
+export const files = definePage({
   async load({ vm }, query) {
     const { vm: found, points, latest_point_id, host_features: features } = await ask("GET", `/vms/${encodeURIComponent(vm)}`);
     const name = found?.name ?? points[0]?.vm_name ?? vm;
     if (!may("restore-operator") || points.length === 0) return { name, points };
+    /** @type {Record<string, string>} */
     const place = { point: latest_point_id, ...Object.fromEntries(query) };
     const call = query.get("name") ? "/files/search" : "/files";
+    /** @type {Api.PointFiles & { alone?: boolean }} */
     let looked = await ask("GET", `${call}${toQuery(place)}`);
     const readable = looked.volumes?.filter((one) => one.file_system) ?? [];
     // There is nothing to choose.
@@ -157,4 +160,4 @@ export const files = {
       rows && (rows.length ? entryTable(vm, rows, placeOf, Boolean(wanted), runs) : h("p", { class: "quiet" }, t(wanted ? "nothingFound" : "emptyFolder"))),
     ];
   },
-};
+});

@@ -3,7 +3,7 @@
 import { ask } from "../api.js";
 import { fill, h } from "../dom.js";
 import { failure, field } from "../parts.js";
-import { frame } from "../routes.js";
+import { definePage, frame } from "../routes.js";
 import { t } from "../texts.js";
 import "../texts/setup.js";
 import { passwordInput } from "./login.js";
@@ -34,11 +34,11 @@ function form(link) {
   return h("form", { onsubmit: submit }, field(t("name"), name), field(t("setup.password"), password), field(t("setup.passwordAgain"), again), refused, create);
 }
 
-export const firstUser = {
+export const firstUser = definePage({
   load: () => ask("GET", "/session").catch(() => ({})),
   render: ({ has_users: used, session }, { link }) => [
     h("h1", null, t("setup.welcome")),
     h("p", null, t(used ? "setup.linkUsed" : "setup.firstUser")),
     used ? h("button", { type: "button", class: "primary", onclick: () => leave(session) }, t(session ? "setup" : "logIn")) : form(link),
   ],
-};
+});

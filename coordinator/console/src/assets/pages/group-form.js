@@ -5,6 +5,7 @@ import { acceptsLoss, previewGroupLoss } from "../copy-loss.js";
 import { fill, h } from "../dom.js";
 import { check, choice, editableList, latest, lines, number, part, request, text } from "../form.js";
 import { action, failure, folded, may, option, pageTitle, say } from "../parts.js";
+import { definePage } from "../routes.js";
 import { policyFields } from "../policy-form.js";
 import { FACTS } from "../recovery.js";
 import { PRESETS, retentionPicker } from "../retention-picker.js";
@@ -31,7 +32,9 @@ const CONDITIONS = {
   cluster_group_patterns: "SQL *",
 };
 
-export const groupForm = {
+/** @typedef {Partial<Api.GroupDetails> & Api.HostList & { ticked: string[] }} GroupFormData */
+
+export const groupForm = definePage({
   async load({ group }, query) {
     const [found, { hosts }] = await Promise.all([ask("GET", group ? `/groups/${encodeURIComponent(group)}` : "/groups"), ask("GET", "/hosts")]);
     if (group) return { ...found, hosts, ticked: found.listed.map((vm) => vm.vm) };
@@ -39,7 +42,7 @@ export const groupForm = {
     const ticked = asked.flatMap(({ vm }) => vm?.vm ?? []);
     // The first group protects everything, unless it is made for some VMs.
     const patterns = found.groups.length === 0 && ticked.length === 0 ? ["*"] : [];
-    const fresh = { name: "", name_patterns: patterns, zone: Intl.DateTimeFormat().resolvedOptions().timeZone, schedule: { rules: ["daily at 22:00"] }, keep: PRESETS.standard, policy: { minimum: "crash" } };
+    const fresh = /** @type {Api.GroupWithRetention} */ ({ name: "", name_patterns: patterns, zone: Intl.DateTimeFormat().resolvedOptions().timeZone, schedule: { rules: ["daily at 22:00"] }, keep: PRESETS.standard, policy: { minimum: "crash" } });
     const { targets } = may("admin") ? await ask("GET", "/targets") : { targets: [] };
     return { group: fresh, listed: [], hosts, ticked, targets: targets.filter((target) => target.pull_from.length === 0) };
   },
@@ -69,7 +72,7 @@ export const groupForm = {
       try {
         await preview.flush();
         if (!(await acceptsLoss(await previewGroupLoss(wanted ?? "", body(), copies.read())))) return;
-        const { group: saved, not_durable: why } = await ask(isNew ? "POST" : "PATCH", isNew ? "/groups" : `/groups/${encodeURIComponent(wanted)}`, body());
+        const { group: saved, not_durable: why } = await (isNew ? ask("POST", "/groups", body()) : ask("PATCH", `/groups/${encodeURIComponent(wanted)}`, body()));
         const notices = [why && `${t("notDurable")} (${why})`, await copies.addPolicy(saved)].filter(Boolean);
         // The next page clears all notices first.
         if (notices.length > 0) addEventListener("hashchange", () => say(notices.join(" ")), { once: true });
@@ -85,9 +88,9 @@ export const groupForm = {
     preview();
     return [title, h("form", { class: "two-sides", onsubmit: submit, oninput: changed, onkeydown: enter }, h("div", null, wizard(steps, save, { always: !isNew }), refused), outcome)];
   },
-};
+});
 
-function memberStep({ group, listed, hosts, ticked: first }) {
+function memberStep(/** @type {GroupFormData} */ { group, listed, hosts, ticked: first }) {
   const name = text("name", t("name"), group.name, { required: true, maxlength: 100 });
   const conditions = Object.keys(CONDITIONS).flatMap((key) => (group[key] ?? []).map((pattern) => [key, pattern]));
   const isAll = String(conditions) === "name_patterns,*";
@@ -137,7 +140,7 @@ function everyRule(milliseconds) {
   return `every ${milliseconds / length}${unit}`;
 }
 
-function scheduleStep({ schedule, policy, zone: own }) {
+function scheduleStep(/** @type {Api.GroupWithRetention} */ { schedule, policy, zone: own }) {
   const picked = (path, picker) => part(path, picker.element, picker.read);
   const rules = picked("schedule.rules", rulePicker(schedule?.rules ?? (policy?.every_ms ? [everyRule(policy.every_ms)] : [])));
   const current = own || schedule?.zone || "UTC";
@@ -150,14 +153,14 @@ function scheduleStep({ schedule, policy, zone: own }) {
   return { title: t("form.schedule"), fields: [rules, zone, hours, firstFull, stops, blackouts], content: [rules.element, zone.element, limits] };
 }
 
-function retentionStep(group) {
+function retentionStep(/** @type {Api.GroupWithRetention} */ group) {
   const keep = retentionPicker(group.keep);
   const lock = number("lock_for_ms", t("form.lock"), group.lock_for_ms, { unit: DAY, hint: t("form.lockHint") });
   return { title: t("keepsTitle"), fields: [keep, lock], content: [keep.element, lock.element] };
 }
 
 /** Offers a new group a copy policy. `addPolicy` gives a notice if it fails, because the group exists by then. */
-function copyChoice(targets = []) {
+function copyChoice(/** @type {Api.Target[]} */ targets = []) {
   const { element, read } = choice("target", t("form.copyTo"), "", [["", t("form.noCopies")], ...targets.map(({ name }) => [name, name])], { hint: t("form.copyHint") });
   const addPolicy = async ({ name, group_id: group, keep }) => {
     const target = targets.find((one) => one.name === read());
@@ -175,8 +178,8 @@ function copyChoice(targets = []) {
   return { element: [element, h("p", null, action(t("targets.add"), newTarget))], read, addPolicy };
 }
 
-function optionStep({ group, hosts }, copies) {
-  const policy = group.policy ?? {};
+function optionStep(/** @type {GroupFormData} */ { group, hosts }, copies) {
+  const policy = group.policy ?? /** @type {Api.BackupPolicy} */ ({});
   const [minimum, ...others] = policyFields(policy);
   const common = [number("policy.prove.every_ms", t("field.prove"), policy.prove?.every_ms, { unit: DAY, hint: t("hint.prove") }), minimum, text("remarks", t("remarks"), group.remarks, { maxlength: 1000 })];
   const objectives = FACTS.map(({ name, objective }) => {

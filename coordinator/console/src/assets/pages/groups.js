@@ -9,9 +9,10 @@ import { isOpen, jobTable, updateJob } from "../job-parts.js";
 import { action, badge, card, condition, empty, facts, may, menu, option, pageTitle, prose, restoreLink, vmName, when } from "../parts.js";
 import { describeObjectives, recoveryColumns } from "../recovery.js";
 import { describeRetention, retentionTimeline } from "../retention-picker.js";
-import { frame } from "../routes.js";
+import { definePage, frame } from "../routes.js";
 import { loadStatistics, statistics } from "../statistics.js";
 import { table } from "../table.js";
+/** @import { Column } from "../table.js" */
 import { t, word } from "../texts.js";
 import "../texts/groups.js";
 import { testRestore } from "../vm-actions.js";
@@ -21,12 +22,12 @@ const LISTED = 7;
 const MEMBERS = 50;
 const JOBS = 10;
 
-export function groupPage(group) {
+export function groupPage(/** @type {Api.Group} */ group) {
   return `#/groups/${encodeURIComponent(group.group_id)}`;
 }
 
 /** What chooses the virtual machines. */
-function chosen(group) {
+function chosen(/** @type {Api.Group} */ group) {
   const parts = [
     ["", group.name_patterns.map((pattern) => (pattern === "*" ? t("groups.all") : pattern))],
     [t("onHosts"), group.host_patterns],
@@ -43,7 +44,7 @@ function chosen(group) {
 }
 
 /** When a group runs. */
-function schedule(group) {
+function schedule(/** @type {Api.Group} */ group) {
   if (!group.schedule) return group.policy?.every_ms ? t("everyTime", { time: duration(group.policy.every_ms) }) : t("whenAsked");
   const { rules, zone, hours, blackouts, first_full_hours: first, stop_at_end: stops } = group.schedule;
   const only = [hours.length > 0 && t("onlyAt", { hours: hours.join("; ") }), first?.length > 0 && t("firstFullAt", { hours: first.join("; ") }), stops && t("stopsAtEnd")];
@@ -51,19 +52,19 @@ function schedule(group) {
   return [`${rules.join("; ")} (${zone})`, ...limits.filter(Boolean)].join(", ");
 }
 
-function nextRun(group) {
+function nextRun(/** @type {Api.Group} */ group) {
   if (group.paused_by) return badge("warn", t("pausedBy", { who: group.paused_by }));
   return group.next_run_unix_ms ? when(group.next_run_unix_ms) : t("none");
 }
 
-function runNow(group, text = t("runNow"), options = {}) {
+function runNow(/** @type {Api.Group} */ group, text = t("runNow"), options = {}) {
   if (!may("operator") || group.vms.length === 0) return null;
   const run = () => ask("POST", "/backups", { group: group.group_id, ...options }).finally(frame.reload);
   const left = (vm) => h("span", { class: "next" }, badge("warn", [`${t("groups.skipped")} ${vm.name}: `, prose(vm.reason)]));
   return action(text, run, { done: ({ jobs, skipped = [] }) => [t("runStarted", { n: jobs.length }), skipped.slice(0, LISTED).map(left)] });
 }
 
-export const groups = {
+export const groups = definePage({
   topics: ["groups", "vms"],
   load: () => ask("GET", "/groups"),
   render({ groups: listed }) {
@@ -87,9 +88,9 @@ export const groups = {
         ),
     ];
   },
-};
+});
 
-async function remove(group, points) {
+async function remove(/** @type {Api.Group} */ group, points) {
   const keep = h("input", { type: "radio", name: "points", value: "keep", checked: true });
   const drop = h("input", { type: "radio", name: "points", value: "delete" });
   const question = points > 0 && h("fieldset", null, h("legend", null, t("pointsOfGroup", { n: points })), option(keep, t("keepPoints")), option(drop, t("deletePoints")));
@@ -98,17 +99,17 @@ async function remove(group, points) {
   if (await confirm({ title: t("deleteGroup", { name: group.name }), text: t("deleteGroupNote"), content: [warnings, question], name: group.name, yes: t("deleteNow"), submit })) location.hash = "#/groups";
 }
 
-function pause(group) {
+function pause(/** @type {Api.Group} */ group) {
   if (!may("operator")) return null;
   const set = (paused) => () => ask("POST", `/groups/${encodeURIComponent(group.group_id)}/pause`, { paused });
   return group.paused_by ? action(t("resume"), set(false), { done: t("resumed") }) : action(t("pause"), set(true), { done: t("pausedNow") });
 }
 
-export const group = {
+export const group = definePage({
   topics: ["groups", "vms", "points", "jobs"],
   async load({ group: wanted }) {
-    const list = (path, limit) => ask("GET", `${path}${toQuery({ group: wanted, limit })}`);
-    return Object.assign(...(await Promise.all([ask("GET", `/groups/${encodeURIComponent(wanted)}`), loadStatistics({ group: wanted }), list("/vms", MEMBERS), list("/jobs", MEMBERS)])));
+    const members = toQuery({ group: wanted, limit: MEMBERS });
+    return Object.assign(...(await Promise.all([ask("GET", `/groups/${encodeURIComponent(wanted)}`), loadStatistics({ group: wanted }), ask("GET", `/vms${members}`), ask("GET", `/jobs${members}`)])));
   },
   job: (data, news) => updateJob(data.jobs, news),
   render(data) {
@@ -150,10 +151,11 @@ export const group = {
       statistics(data),
     ];
   },
-};
+});
 
-function memberTable(vms) {
+function memberTable(/** @type {Api.Vm[]} */ vms) {
   if (vms.length === 0) return h("p", null, badge("warn", t("noMembers")));
+  /** @type {Column<Api.Vm>[]} */
   const columns = [
     { title: t("vm"), main: true, sort: (vm) => vm.name, cell: (vm) => vmName(vm.vm, vm.name) },
     { title: t("condition"), sort: (vm) => vm.condition, cell: condition },
@@ -167,14 +169,14 @@ function memberTable(vms) {
 }
 
 /** The next runs in the group's time zone, with the kind where it is not the usual one. */
-function runList(runs, zone) {
+function runList(/** @type {Api.PlannedRun[]} */ runs, zone) {
   if (runs.length === 0) return h("p", { class: "quiet" }, t("noRuns"));
   const kind = (run) => (run.kind === "incremental" ? null : h("span", { class: "quiet" }, ` ${word("backup", run.kind)}`));
   return h("ul", { class: "plain" }, runs.slice(0, LISTED).map((run) => h("li", null, zoned(run.at_unix_ms, zone), kind(run))));
 }
 
 /** What a group with other settings would be: members, moves, runs, and what retention would remove. `continued`: the target that it gets a policy for. */
-export function effect({ members, total, moved, runs, zone, retention, copy_loss: loss }, continued) {
+export function effect(/** @type {Api.GroupPreview} */ { members, total, moved, runs, zone, retention, copy_loss: loss }, continued) {
   const leaves = moved.filter((vm) => !vm.joins);
   const joins = moved.filter((vm) => vm.joins);
   return [

@@ -7,31 +7,33 @@ import { number, part, request } from "../form.js";
 import { bytes } from "../format.js";
 import { addHosts, openTokens, replaceHost, tokenList } from "../join.js";
 import { action, badge, card, empty, facts, field, may, option, pageTitle, problem, when } from "../parts.js";
-import { frame } from "../routes.js";
+import { definePage, frame } from "../routes.js";
 import { table } from "../table.js";
+/** @import { Column } from "../table.js" */
 import { t, word } from "../texts.js";
 import "../texts/hosts.js";
 
 const MIB = 2 ** 20;
 const MAX_WAITS = 10;
 
-const path = (host) => `/hosts/${encodeURIComponent(host.name)}`;
-const isDraining = (host) => host.state.endsWith("leaving");
-const vmsOf = (host) => h("a", { href: `#/vms?host=${encodeURIComponent(host.name)}` }, host.vms);
-const heard = (host) => (host.last_heard_unix_ms ? when(host.last_heard_unix_ms) : t("hosts.notHeard"));
+const path = (host) => /** @type {const} */ (`/hosts/${encodeURIComponent(host.name)}`);
+const isDraining = (/** @type {Api.Host} */ host) => host.state.endsWith("leaving");
+const vmsOf = (/** @type {Api.Host} */ host) => h("a", { href: `#/vms?host=${encodeURIComponent(host.name)}` }, host.vms);
+const heard = (/** @type {Api.Host} */ host) => (host.last_heard_unix_ms ? when(host.last_heard_unix_ms) : t("hosts.notHeard"));
 
-function state(host) {
+function state(/** @type {Api.Host} */ host) {
   const [connection] = host.state.split(",");
   return [badge(connection === "up" ? "plain" : "bad", word("hosts.state", connection)), isDraining(host) && [" ", badge("busy", t("hosts.draining"))]];
 }
 
-function limits({ backup_limit: backups, restore_limit: restores, job_limit: jobs }) {
+function limits(/** @type {Api.Host} */ { backup_limit: backups, restore_limit: restores, job_limit: jobs }) {
   const set = [backups && t("hosts.backupRate", { bytes: bytes(backups) }), restores && t("hosts.restoreRate", { bytes: bytes(restores) }), jobs && t("hosts.jobCount", { n: jobs })];
   return set.filter(Boolean).join(" · ") || h("span", { class: "quiet" }, t("none"));
 }
 
 /** Of one host, only what was changed is sent. Several hosts get all three values. */
-async function editLimits(hosts) {
+async function editLimits(/** @type {Api.Host[]} */ hosts) {
+  /** @type {Partial<Api.Host>[]} */
   const [first] = hosts.length === 1 ? hosts : [{}];
   const rate = (name, label) => {
     const input = h("input", { name, type: "number", min: 0, max: 1e6, step: "any", placeholder: t("hosts.unlimited"), value: first[name] / MIB || "" });
@@ -46,7 +48,7 @@ async function editLimits(hosts) {
   if (await dialog({ title, text: t("hosts.limitsText"), content: fields.map((one) => one.element), yes: t("save"), submit })) frame.reload();
 }
 
-export const hosts = {
+export const hosts = definePage({
   topics: ["hosts", "vms", "jobs", "alarms"],
   async load() {
     const [list, tokens] = await Promise.all([ask("GET", "/hosts"), openTokens("node")]);
@@ -54,6 +56,7 @@ export const hosts = {
   },
   render({ hosts: all, tokens }) {
     const add = may("admin") && action(t("join.addHost"), addHosts, { kind: "primary" });
+    /** @type {Column<Api.Host>[]} */
     const columns = [
       { title: t("host"), main: true, sort: (host) => host.name, cell: (host) => h("a", { class: "name", href: `#${path(host)}` }, host.name) },
       { title: t("state"), sort: (host) => host.state, cell: state },
@@ -72,25 +75,25 @@ export const hosts = {
     };
     return [pageTitle(t("hosts"), add), all.length ? table(columns, all, options) : empty(t("hosts.none"), t("hosts.noneText")), tokenList(tokens)];
   },
-};
+});
 
 /** By host, the answer to the last request to drain it. */
 const drains = new Map();
 
 /** Begins or continues the drain. */
-async function drain(host) {
+async function drain(/** @type {Api.Host} */ host) {
   drains.set(host.name, { ...(await ask("POST", `${path(host)}/retire`)), at: Date.now() });
   frame.reload();
 }
 
-function drainStatus(host) {
+function drainStatus(/** @type {Api.Host} */ host) {
   const last = isDraining(host) && drains.get(host.name);
   if (!last) return null;
   const summary = h("p", { role: "status" }, last.clean ? badge("good", t("hosts.clean", { name: host.name })) : badge("busy", t("hosts.waits", { n: last.waits.length })), " ", h("span", { class: "quiet" }, when(last.at)));
   return [summary, last.waits.slice(0, MAX_WAITS).map((what) => problem({ what }))];
 }
 
-async function remove(host) {
+async function remove(/** @type {Api.Host} */ host) {
   const force = h("input", { type: "checkbox", name: "force" });
   const removed = await confirm({
     title: t("hosts.removeTitle", { name: host.name }),
@@ -103,7 +106,7 @@ async function remove(host) {
   if (removed) location.hash = "#/hosts";
 }
 
-function maintenance(host) {
+function maintenance(/** @type {Api.Host} */ host) {
   const begin = async () => (await dialog({ title: t("hosts.drainTitle", { name: host.name }), text: t("hosts.drainText"), yes: t("hosts.drain") })) && drain(host);
   const keep = () => ask("POST", `${path(host)}/retire`, { cancel: true }).then(() => frame.reload());
   const draining = isDraining(host) ? [action(t("hosts.check"), () => drain(host)), action(t("hosts.keep"), keep)] : action(t("hosts.drain"), begin);
@@ -117,7 +120,7 @@ function maintenance(host) {
   );
 }
 
-export const host = {
+export const host = definePage({
   topics: hosts.topics,
   async load({ host: name }) {
     const [{ hosts: all }, { alarms }] = await Promise.all([ask("GET", "/hosts"), ask("GET", "/alarms")]);
@@ -141,4 +144,4 @@ export const host = {
     may("admin") && maintenance(shown),
     drainStatus(shown),
   ],
-};
+});

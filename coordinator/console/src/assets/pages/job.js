@@ -7,7 +7,7 @@ import { h, svg } from "../dom.js";
 import { bytes, clock, duration, exact } from "../format.js";
 import { followed, isOpen, jobButton, jobDuration, jobHosts, jobProgress, jobState, jobSubject, jobType, sendsData } from "../job-parts.js";
 import { action, badge, card, facts, id, may, pageTitle, problem, prose, screenshot, vmName, vmPage, when } from "../parts.js";
-import { frame } from "../routes.js";
+import { definePage, frame } from "../routes.js";
 import { table } from "../table.js";
 import { t, word } from "../texts.js";
 import "../texts/job.js";
@@ -19,7 +19,7 @@ function loadTimeline(job) {
   return ask("GET", `/jobs/${encodeURIComponent(job)}/timeline`).catch(() => NO_TIMELINE);
 }
 
-export const job = {
+export const job = definePage({
   topics: ["jobs"],
   async load({ job: wanted }) {
     const [found, timeline] = await Promise.all([ask("GET", `/jobs/${encodeURIComponent(wanted)}`), loadTimeline(wanted)]);
@@ -62,14 +62,14 @@ export const job = {
       card(t("job.log"), log(shown, timeline)),
     ];
   },
-};
+});
 
-function outcome(job) {
+function outcome(/** @type {Api.Job} */ job) {
   const data = job.data_safe ? badge("good", t("dataSafe")) : badge("plain", t("noData"));
   return h("span", { class: "buttons" }, data, job.host_clean ? badge("good", t("hostClean")) : badge("warn", t("hostUnclean")));
 }
 
-function notices(job) {
+function notices(/** @type {Api.Job} */ job) {
   const name = job.target_name || job.vm_name;
   const isRestored = job.restored_vm && job.state.startsWith("completed") && job.type !== "test_restore";
   return [
@@ -80,20 +80,20 @@ function notices(job) {
   ].filter(Boolean);
 }
 
-function discardButton(job) {
+function discardButton(/** @type {Api.Job} */ job) {
   const name = job.target_name || job.vm_name;
   const submit = () => ask("POST", `/jobs/${job.job_id}/discard`);
   return may("restore-operator") && action(t("job.discard"), () => confirm({ title: t("job.discardVm", { vm: name }), text: t("job.discardNote"), name, yes: t("job.discard"), submit }));
 }
 
 /** "moved", or "failed: why" as the word and the reason. */
-function attemptEnd({ end }) {
+function attemptEnd(/** @type {Api.JobAttempt} */ { end }) {
   const [, first, why] = end.match(/^(.*?)(?:: (.*))?$/s);
   return { level: { done: "plain", moved: "busy", cancelled: "plain", failed: "bad" }[first] ?? "warn", text: word("end", first), why };
 }
 
 /** For each attempt, its steps as bars on one time axis. */
-function steps(job, timeline) {
+function steps(/** @type {Api.Job} */ job, /** @type {Api.JobTimeline} */ timeline) {
   const from = job.attempts[0].started_unix_ms;
   const now = Math.max(Date.now(), timeline.samples.at(-1)?.unix_ms ?? 0);
   const to = Math.max(from + 1, isOpen(job) ? now : job.ended_unix_ms);
@@ -112,7 +112,7 @@ function steps(job, timeline) {
 }
 
 /** All that is known of the job, in the order of time. */
-function log(job, timeline) {
+function log(/** @type {Api.Job} */ job, /** @type {Api.JobTimeline} */ timeline) {
   const hostOf = (step) => job.attempts.find((attempt) => attempt.lease_epoch === step.lease_epoch)?.host;
   const entries = [
     [job.created_unix_ms, "", [t("job.created"), job.why && job.kind !== "restore" && `: ${job.why}`]],

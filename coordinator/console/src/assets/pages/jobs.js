@@ -5,20 +5,21 @@ import { h } from "../dom.js";
 import { choice, filter, filterForm } from "../filters.js";
 import { cancelJobs, jobTable, mayCancel, updateJob } from "../job-parts.js";
 import { action, empty, failure, may, pageTitle, tabs } from "../parts.js";
+import { definePage } from "../routes.js";
 import { t, word } from "../texts.js";
 import { backUpAll } from "../vm-actions.js";
 
 const ROWS = 100;
 const KINDS = ["backup", "restore", "instant_recovery", "test_restore", "file_restore", "disk_restore", "copy", "retrieval", "verification", "maintenance", "garbage_collection", "cleanup"];
 
-function actions(selected) {
+function actions(/** @type {Api.Job[]} */ selected) {
   const running = selected.filter(mayCancel);
   const failed = selected.filter((job) => job.kind === "backup" && job.state === "failed");
   const vms = [...new Map(failed.map((job) => [job.vm, { vm: job.vm, name: job.vm_name }])).values()];
   return [running.length > 0 && action(t("cancel"), () => cancelJobs(running)), vms.length > 0 && action(t("tryAgain"), () => backUpAll(vms))];
 }
 
-export const jobs = {
+export const jobs = definePage({
   topics: ["jobs"],
   async load(_, query) {
     // A mistyped name must not take the filters away.
@@ -45,4 +46,4 @@ export const jobs = {
       listed.length === ROWS && h("p", { class: "quiet" }, t("job.newestOnly", { n: ROWS })),
     ];
   },
-};
+});

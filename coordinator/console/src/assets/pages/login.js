@@ -3,6 +3,7 @@
 import { ask } from "../api.js";
 import { h, svg } from "../dom.js";
 import { failure, field, me, prose, say } from "../parts.js";
+import { definePage } from "../routes.js";
 import { t } from "../texts.js";
 import "../texts/login.js";
 
@@ -126,7 +127,7 @@ export function passwordInput(autocomplete, attributes = {}) {
   return h("input", { type: "password", autocomplete, required: true, ...attributes });
 }
 
-function secondFactor({ on, secret, picture: rows }) {
+function secondFactor(/** @type {Api.SecondFactorOffer} */ { on, secret, picture: rows }) {
   const password = passwordInput("current-password", { name: "password" });
   const code = codeInput({ required: true });
   const fields = [field(t("password"), password), field(t("code"), code)];
@@ -140,7 +141,7 @@ function secondFactor({ on, secret, picture: rows }) {
   ];
 }
 
-export const account = {
+export const account = definePage({
   load: () => ask("GET", "/second-factor").catch((error) => ({ error })),
   render(factor) {
     if (factor.error) return [h("h1", null, me.name), failure(factor.error)];
@@ -157,4 +158,4 @@ export const account = {
       secondFactor(factor),
     ];
   },
-};
+});

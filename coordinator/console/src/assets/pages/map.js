@@ -5,7 +5,9 @@ import { h } from "../dom.js";
 import { bytes, compareNames } from "../format.js";
 import { followed, isOpen, jobHosts, jobPage, jobProgress, jobState, jobType, updateJob } from "../job-parts.js";
 import { badge, card, firstSteps, pageTitle, severity, vmPage, when } from "../parts.js";
+import { definePage } from "../routes.js";
 import { table } from "../table.js";
+/** @import { Column } from "../table.js" */
 import { t, word } from "../texts.js";
 import "../texts/map.js";
 
@@ -16,7 +18,7 @@ const MOVE_ANIMATION_MS = 900;
 /** A migration and the end of the attempt that it interrupted are recorded at most this far apart. */
 const MOVE_TOLERANCE_MS = 60000;
 
-export const map = {
+export const map = definePage({
   topics: ["vms", "hosts", "jobs", "points"],
   async load() {
     const [found, { jobs: recent }] = await Promise.all([ask("GET", "/map"), ask("GET", "/jobs?days=1")]);
@@ -38,9 +40,9 @@ export const map = {
       card(t("moves"), moves.length > 0 ? moveTable(moves, [...jobs, ...recent]) : h("p", { class: "quiet" }, t("map.noMoves"))),
     ];
   },
-};
+});
 
-function hostCard({ host, vms: listed, total }, running, isLarge) {
+function hostCard(/** @type {Api.MappedHost} */ { host, vms: listed, total }, running, isLarge) {
   const vms = listed.filter((vm, place) => !isLarge || place < FEW_VMS || running.has(vm.vm));
   const list = `#/vms?host=${encodeURIComponent(host.name)}`;
   const sorted = vms.toSorted((a, b) => running.has(b.vm) - running.has(a.vm) || compareNames(a.name, b.name));
@@ -53,7 +55,7 @@ function hostCard({ host, vms: listed, total }, running, isLarge) {
   );
 }
 
-function tile(vm, job) {
+function tile(/** @type {Api.MappedVm} */ vm, /** @type {Api.Job} */ job) {
   const level = job ? "busy" : severity(vm);
   const state = word("condition", vm.condition);
   const name = h("a", { href: job ? jobPage(job) : vmPage(vm.vm), title: `${vm.name}: ${state}` }, badge(level, h("span", null, vm.name)), h("span", { class: "unseen" }, state));
@@ -61,12 +63,13 @@ function tile(vm, job) {
   return h("li", { class: level, "data-key": vm.vm }, name, work);
 }
 
-function moveTable(moves, jobs) {
+function moveTable(/** @type {Api.Migration[]} */ moves, /** @type {Api.Job[]} */ jobs) {
   const left = (move) => (attempt) => attempt.host === move.from && attempt.ended_unix_ms && Math.abs(attempt.ended_unix_ms - move.unix_ms) < MOVE_TOLERANCE_MS;
   const backup = (move) => {
     const job = jobs.find((one) => one.vm === move.vm && one.kind === "backup" && jobHosts(one).includes(move.to) && one.attempts.some((attempt) => attempt.end === "moved" && left(move)(attempt)));
     return job && h("span", { class: "buttons" }, h("a", { href: jobPage(job) }, t("map.followed")), job.adopted_bytes > 0 && h("span", { class: "tag" }, t("map.adopted", { bytes: bytes(job.adopted_bytes) })), jobState(job));
   };
+  /** @type {Column<Api.Migration>[]} */
   const columns = [
     { title: t("vm"), main: true, cell: (move) => h("a", { class: "name", href: vmPage(move.vm) }, move.name) },
     { title: t("host"), cell: (move) => `${move.from} → ${move.to}` },

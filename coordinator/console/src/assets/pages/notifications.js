@@ -5,8 +5,9 @@ import { confirm } from "../dialog.js";
 import { h } from "../dom.js";
 import { action, badge, empty, pageTitle, problem, when } from "../parts.js";
 import { FORMATS, editReceiver, untested } from "../receiver-form.js";
-import { frame } from "../routes.js";
+import { definePage, frame } from "../routes.js";
 import { table } from "../table.js";
+/** @import { Column } from "../table.js" */
 import { t } from "../texts.js";
 
 function test(text, receiver) {
@@ -21,17 +22,18 @@ function test(text, receiver) {
 
 const alarmsOf = (only) => (only.length ? h("code", null, only.join(", ")) : t("receiver.allAlarms"));
 
-function sends({ only, report, restores, test_restores: tests }) {
+function sends(/** @type {Api.DeliverySettings} */ { only, report, restores, test_restores: tests }) {
   return [alarmsOf(only), [report && t("receiver.report"), restores && t("receiver.sendsRestores"), tests && t("receiver.sendsTests")].filter(Boolean).map((what) => ` · ${what}`)];
 }
 
-function destination({ settings: { mail, webhook }, webhook_host: host }) {
+function destination(/** @type {Api.StoredAlertReceiver} */ { settings: { mail, webhook }, webhook_host: host }) {
   return [mail ? mail.to.join(", ") : host, h("small", { class: "quiet next" }, mail ? mail.server : FORMATS[webhook])];
 }
 
-function storedTable(stored, change) {
+function storedTable(/** @type {Api.StoredAlertReceiver[]} */ stored, change) {
   const remove = ({ name }) => confirm({ title: t("receiver.removeTitle", { name }), text: t("receiver.removeText"), name, yes: t("receiver.remove"), submit: () => ask("DELETE", `/alerts/receivers/${encodeURIComponent(name)}`).then(() => void untested.delete(name)) });
   const actions = (one) => [test(t("receiver.test"), one.name), change(t("edit"), () => editReceiver(one.settings.mail ? "mail" : "webhook", one)), change(t("receiver.remove"), () => remove(one))];
+  /** @type {Column<Api.StoredAlertReceiver>[]} */
   const columns = [
     { title: t("name"), main: true, cell: (one) => h("span", { class: "name" }, one.name) },
     { title: t("receiver.destination"), text: true, cell: destination },
@@ -42,7 +44,8 @@ function storedTable(stored, change) {
   return table(columns, stored, { label: t("notifications"), key: (one) => one.name });
 }
 
-function fileTable(receivers) {
+function fileTable(/** @type {Api.AlertReceiver[]} */ receivers) {
+  /** @type {Column<Api.AlertReceiver>[]} */
   const columns = [
     { title: t("receiver.destination"), main: true, cell: (one) => one.name },
     { title: t("receiver.sends"), text: true, cell: (one) => alarmsOf(one.only) },
@@ -50,7 +53,7 @@ function fileTable(receivers) {
   return [h("h2", null, t("receiver.inFile")), h("p", { class: "quiet" }, t("receiver.inFileText")), table(columns, receivers, { label: t("receiver.inFile"), key: (one) => one.name })];
 }
 
-export const notifications = {
+export const notifications = definePage({
   topics: ["receivers", "alarms"],
   load: () => ask("GET", "/alerts"),
   render({ receivers, stored = [] }) {
@@ -70,4 +73,4 @@ export const notifications = {
       inFile.length > 0 && fileTable(inFile),
     ];
   },
-};
+});

@@ -6,9 +6,11 @@ import { h } from "../dom.js";
 import { bytes } from "../format.js";
 import { isOpen, jobHosts, jobPage, jobState, jobStatus, jobSubject, jobType, updateJob } from "../job-parts.js";
 import { badge, card, condition, firstSteps, may, problem, restoreLink, severity, vmName, vmPage, vmProblem, when } from "../parts.js";
+import { definePage } from "../routes.js";
 import { fabricRecovery, recoveryColumns } from "../recovery.js";
 import { remedies } from "../remedies.js";
 import { table } from "../table.js";
+/** @import { Column } from "../table.js" */
 import { t } from "../texts.js";
 import "../texts/overview.js";
 
@@ -26,7 +28,7 @@ async function loadTrends(total) {
   return trends.found;
 }
 
-export const overview = {
+export const overview = definePage({
   topics: ["vms", "points", "jobs", "groups", "alarms", "hosts", "targets"],
   async load() {
     const found = await ask("GET", "/overview");
@@ -62,9 +64,9 @@ export const overview = {
       protectedCard(data),
     ];
   },
-};
+});
 
-function answer({ counts, at_risk: open, severity: worst, without_point: bare, newest_point_unix_ms: newest, storage_unreadable: unreadable }) {
+function answer(/** @type {Api.Overview} */ { counts, at_risk: open, severity: worst, without_point: bare, newest_point_unix_ms: newest, storage_unreadable: unreadable }) {
   const safe = counts.protected;
   const sentence = () => {
     if (unreadable) return ["bad", t("storageUnreadable")];
@@ -79,7 +81,8 @@ function answer({ counts, at_risk: open, severity: worst, without_point: bare, n
   return h("div", { class: `answer ${level}` }, h("h1", null, badge(level, text)), h("p", { class: "quiet" }, bare > 0 && t("withoutPoint", { n: bare }), latest));
 }
 
-function riskTable(vms) {
+function riskTable(/** @type {Api.Vm[]} */ vms) {
+  /** @type {Column<Api.Vm>[]} */
   const columns = [
     { title: t("vm"), main: true, cell: (vm) => vmName(vm.vm, vm.name) },
     { title: t("condition"), cell: condition },
@@ -88,7 +91,7 @@ function riskTable(vms) {
   return table(columns, vms, { label: t("worstFirst"), key: (vm) => vm.vm });
 }
 
-function runningCard({ jobs, jobs_running: total }) {
+function runningCard(/** @type {Api.Overview} */ { jobs, jobs_running: total }) {
   const running = jobs.filter(isOpen).slice(0, MAX_CARD_ROWS);
   const row = (job) => h("li", { "data-key": job.job_id }, h("div", { class: "spread" }, h("a", { href: jobPage(job), class: "name" }, jobSubject(job)), h("span", { class: "quiet" }, `${jobType(job)} · ${jobHosts(job).join(" → ")}`)), jobStatus(job) ?? jobState(job));
   const more = total > MAX_CARD_ROWS && h("p", null, h("a", { href: "#/jobs?state=running" }, t("showAll", { n: total })));
@@ -96,15 +99,15 @@ function runningCard({ jobs, jobs_running: total }) {
 }
 
 /** VMs that are not backed up have a list of their own. */
-function isAboutBackups(alarm) {
+function isAboutBackups(/** @type {Api.Alarm} */ alarm) {
   return alarm.code.startsWith("backup-");
 }
 
-function objectLink({ object }) {
+function objectLink(/** @type {Api.Alarm} */ { object }) {
   return object.startsWith("vm/") && h("a", { class: "button", href: vmPage(object.slice("vm/".length)) }, t("overview.showVm"));
 }
 
-function alarmCard({ alarms }) {
+function alarmCard(/** @type {Api.Overview} */ { alarms }) {
   const others = alarms.filter((alarm) => !isAboutBackups(alarm));
   const row = (alarm) => h("li", { "data-key": `${alarm.code} ${alarm.object}` }, problem({ level: alarm.acknowledged ? "plain" : "bad", what: alarm.what, next: alarm.next, actions: [objectLink(alarm), remedies(alarm.next)] }));
   const more = others.length > MAX_CARD_ROWS && h("p", null, h("a", { href: "#/alarms" }, t("showAll", { n: alarms.length })));
@@ -113,7 +116,8 @@ function alarmCard({ alarms }) {
 }
 
 /** Protected virtual machines, each with the reason for calling it so. */
-function protectedCard({ protected: vms = [], counts }) {
+function protectedCard(/** @type {Api.Overview} */ { protected: vms = [], counts }) {
+  /** @type {Column<Api.Vm>[]} */
   const columns = [
     { title: t("vm"), main: true, cell: (vm) => vmName(vm.vm, vm.name) },
     { title: t("group"), cell: (vm) => vm.group_name },
@@ -131,12 +135,12 @@ export function roomLevel(days) {
 }
 
 /** The latest moves of virtual machines between hosts. */
-function moveList(moves) {
+function moveList(/** @type {Api.Migration[]} */ moves) {
   const row = (move) => h("li", { class: "spread", "data-key": `${move.vm} ${move.unix_ms}` }, h("a", { class: "name", href: vmPage(move.vm) }, move.name), h("span", null, `${move.from} → ${move.to} `, h("span", { class: "quiet" }, when(move.unix_ms))));
   return h("ul", { class: "rows" }, moves.map(row));
 }
 
-export function roomLine({ room }) {
+export function roomLine(/** @type {{ room: Api.StorageCapacity }} */ { room }) {
   const days = room.days_until_full;
   return [
     h("p", null, days !== null ? badge(roomLevel(days), t("daysLeft", { n: days })) : room.steady ? t("notFilling") : t("noPace")),

@@ -4,7 +4,7 @@ import { ask, query as toQuery } from "../api.js";
 import { confirm, dialog } from "../dialog.js";
 import { h } from "../dom.js";
 import { LADDER, action, badge, copyable, field, me, option, pageTitle, prose, say, when } from "../parts.js";
-import { frame } from "../routes.js";
+import { definePage, frame } from "../routes.js";
 import { table } from "../table.js";
 import { t, word } from "../texts.js";
 import "../texts/people.js";
@@ -36,17 +36,17 @@ async function remove(path, title, text) {
 }
 
 function userPath(user) {
-  return `/users/${encodeURIComponent(user.name)}`;
+  return /** @type {const} */ (`/users/${encodeURIComponent(user.name)}`);
 }
 
 /** For a lost phone. */
-async function resetCode(user) {
+async function resetCode(/** @type {Api.User} */ user) {
   if (!(await confirm({ title: t("resetCodeOf", { name: user.name }), text: t("resetCodeNote"), yes: t("resetCode") }))) return;
   await ask("PATCH", userPath(user), { second_factor: false });
   frame.reload(true);
 }
 
-async function resetPassword(user) {
+async function resetPassword(/** @type {Api.User} */ user) {
   const password = h("input", { name: "new-password", type: "password", required: true, minlength: 10, autocomplete: "new-password" });
   const submit = () => ask("PATCH", userPath(user), { password: password.value });
   return dialog({ title: t("people.passwordOf", { name: user.name }), text: t("people.passwordNote"), content: field(t("password"), password), yes: t("save"), submit });
@@ -58,7 +58,7 @@ function groupsOf(user) {
 }
 
 /** Asks to which groups the role of a user is scoped. */
-async function confine(user, groups) {
+async function confine(/** @type {Api.User} */ user, /** @type {Api.Group[]} */ groups) {
   const boxes = groups.map((group) => ({ group, input: h("input", { type: "checkbox", checked: groupsOf(user).includes(group.name) }) }));
   const content = boxes.map(({ group, input }) => option(input, group.name));
   if (!(await confirm({ title: t("groupsOf", { name: user.name }), text: t("groupsNote"), content, yes: t("save"), kind: "primary" }))) return;
@@ -66,15 +66,15 @@ async function confine(user, groups) {
   frame.reload(true);
 }
 
-function loginOf(user) {
+function loginOf(/** @type {Api.User} */ user) {
   if (user.provider) return user.provider;
   return user.second_factor ? t("passwordAndCode") : t("passwordOnly");
 }
 
-export const people = {
+export const people = definePage({
   topics: ["people"],
   async load() {
-    const parts = await Promise.all(["/users", "/tokens", "/groups"].map((path) => ask("GET", path)));
+    const parts = await Promise.all([ask("GET", "/users"), ask("GET", "/tokens"), ask("GET", "/groups")]);
     return Object.assign({}, ...parts);
   },
   render({ users, tokens, groups }) {
@@ -143,9 +143,9 @@ export const people = {
       form(t("addToken"), [field(t("name"), token), field(t("role"), tokenRole), field(t("validDays"), days)], show),
     ];
   },
-};
+});
 
-export const audit = {
+export const audit = definePage({
   topics: ["people", "jobs", "groups"],
   load: (_, query) => ask("GET", `/audit${toQuery({ before: query.get("before") ?? "" })}`),
   render({ entries }) {
@@ -168,4 +168,4 @@ export const audit = {
       last > 0 && entries.length >= 100 && h("p", null, h("a", { href: `#/audit?before=${last}` }, t("older"))),
     ];
   },
-};
+});

@@ -6,9 +6,11 @@ import { h } from "../dom.js";
 import { choice, filter } from "../filters.js";
 import { day, duration, moment } from "../format.js";
 import { badge, card, condition, failure, field, pageTitle, tabs, vmName } from "../parts.js";
+import { definePage } from "../routes.js";
 import { describeObjectives, recoveryColumns } from "../recovery.js";
 import { describeRetention } from "../retention-picker.js";
 import { table } from "../table.js";
+/** @import { Column } from "../table.js" */
 import { t } from "../texts.js";
 import "../texts/people.js";
 import "../texts/report.js";
@@ -17,7 +19,7 @@ const PERIODS = [7, 30, 90];
 /** Of each list in an answer. */
 const MAX_ROWS = 1000;
 
-function verdict({ scheduled, throughout, since_first_backup: newer = 0, total }) {
+function verdict(/** @type {Api.ProtectionReport} */ { scheduled, throughout, since_first_backup: newer = 0, total }) {
   if (total === 0) return ["plain", t("noVms")];
   if (scheduled === 0) return ["warn", t("noneScheduled")];
   const bad = scheduled - throughout - newer;
@@ -26,12 +28,12 @@ function verdict({ scheduled, throughout, since_first_backup: newer = 0, total }
   return [scheduled === total ? "good" : "plain", t("allThroughout", { n: scheduled })];
 }
 
-function chart(days) {
+function chart(/** @type {Api.ReportDay[]} */ days) {
   const [good, bad] = ["succeeded", "failed"].map((name) => days.reduce((sum, one) => sum + one[name], 0));
   return backupChart(days.map((one) => ({ ...one, period: new Date(one.unix_ms).toISOString().slice(0, 10) })), t("runsInAll", { good, bad }));
 }
 
-function kept(vm) {
+function kept(/** @type {Api.VmProtection} */ vm) {
   if (vm.throughout === null) return badge("plain", t("notScheduled"));
   if (vm.throughout) return badge("good", t("throughout"));
   if (vm.protected_since_unix_ms) return badge("plain", t("protectedSince", { time: moment(vm.protected_since_unix_ms) }));
@@ -39,7 +41,7 @@ function kept(vm) {
   return [badge("bad", vm.had_gap ? t("gapOf", { time: duration(vm.longest_gap_ms) }) : t("notProtectedNow")), gaps];
 }
 
-function proven(vm) {
+function proven(/** @type {Api.VmProtection} */ vm) {
   if (vm.proof_failed) return badge("bad", t("proofFailedNow"));
   return vm.proven_unix_ms ? badge("good", day(vm.proven_unix_ms)) : h("span", { class: "quiet" }, t("none"));
 }
@@ -48,7 +50,7 @@ function proven(vm) {
 function address(query, format = "") {
   const { month, days, from, to } = Object.fromEntries(query);
   const time = (text, clock) => text && new Date(`${text}T${clock}`).getTime();
-  return `/report${toQuery(month ? { month, format } : { days, from_unix_ms: time(from, "00:00"), to_unix_ms: time(to, "24:00"), format })}`;
+  return /** @type {const} */ (`/report${toQuery(month ? { month, format } : { days, from_unix_ms: time(from, "00:00"), to_unix_ms: time(to, "24:00"), format })}`);
 }
 
 function periodForm(query, months = []) {
@@ -60,11 +62,12 @@ function periodForm(query, months = []) {
   ];
 }
 
+/** @type {<Row>(label: string, columns: Column<NoInfer<Row>>[], rows: Row[], options?: object) => unknown} */
 function section(label, columns, rows, options = {}) {
   return card(label, rows.length > 0 ? table(columns, rows, { label, ...options }) : h("p", { class: "quiet" }, t("report.nothing")));
 }
 
-function vmSections({ vms, created_unix_ms: at }) {
+function vmSections(/** @type {Api.ProtectionReport} */ { vms, created_unix_ms: at }) {
   const name = { title: t("vm"), main: true, sort: (vm) => vm.name, cell: (vm) => vmName(vm.vm, vm.name) };
   const count = (title, key) => ({ title, number: true, sort: (vm) => vm[key], cell: (vm) => vm[key] });
   const inPeriod = [
@@ -82,8 +85,9 @@ function vmSections({ vms, created_unix_ms: at }) {
   ];
 }
 
-function policySection({ policies, created_unix_ms: at }) {
+function policySection(/** @type {Api.ProtectionReport} */ { policies, created_unix_ms: at }) {
   const keeps = (keep, lock) => [describeRetention(keep), lock > 0 && `; ${t("report.locked", { time: duration(lock) })}`];
+  /** @type {Column<Api.ReportedPolicy>[]} */
   const columns = [
     { title: t("group"), main: true, cell: (one) => h("span", { class: "name" }, one.group) },
     { title: t("report.schedule"), text: true, cell: (one) => [one.schedule.join("; ") || t("notScheduled"), one.paused && [" ", badge("warn", t("condition.paused"))]] },
@@ -95,7 +99,8 @@ function policySection({ policies, created_unix_ms: at }) {
   return section(t("report.policies", { day: day(at) }), columns, policies);
 }
 
-function restoreSection({ restores }) {
+function restoreSection(/** @type {Api.ProtectionReport} */ { restores }) {
+  /** @type {Column<Api.ReportedRestore>[]} */
   const columns = [
     { title: t("vm"), main: true, cell: (one) => h("span", { class: "name" }, one.vm_name) },
     { title: t("when"), cell: (one) => moment(one.ended_unix_ms) },
@@ -106,7 +111,8 @@ function restoreSection({ restores }) {
   return section(t("report.restores"), columns, restores);
 }
 
-function changeSection({ changes, changes_from_unix_ms: from }) {
+function changeSection(/** @type {Api.ProtectionReport} */ { changes, changes_from_unix_ms: from }) {
+  /** @type {Column<Api.AuditEntry>[]} */
   const columns = [
     { title: t("when"), cell: (one) => moment(one.unix_ms) },
     { title: t("who"), main: true, cell: (one) => one.by },
@@ -116,7 +122,7 @@ function changeSection({ changes, changes_from_unix_ms: from }) {
   return changes && [section(t("report.changes"), columns, changes), from && h("p", null, badge("warn", t("report.changesFrom", { time: moment(from) })))];
 }
 
-export const report = {
+export const report = definePage({
   load: (_, query) => ask("GET", address(query)).catch((error) => (query.size > 0 ? { error } : Promise.reject(error))),
   render(data, _, query) {
     const download = (format) => h("a", { class: "button", href: `/api/v1${address(query, format)}`, download: "" }, format.toUpperCase());
@@ -136,4 +142,4 @@ export const report = {
       changeSection(data),
     ];
   },
-};
+});

@@ -6,6 +6,7 @@ import { fill, h } from "../dom.js";
 import { latest } from "../form.js";
 import { bytes, moment, relative } from "../format.js";
 import { badge, failure, field, folded, may, option, pageTitle, problem, say } from "../parts.js";
+import { definePage } from "../routes.js";
 import { restoreEffects } from "../restore-effects.js";
 import { t, word } from "../texts.js";
 import "../texts/restore.js";
@@ -15,7 +16,7 @@ const TYPING_PAUSE_MS = 300;
 const MAX_LISTED = 100;
 const MODES = ["lost", "copy", "replace"];
 
-export const restoreMany = {
+export const restoreMany = definePage({
   async load(_, query) {
     const group = query.get("group") && (await ask("GET", `/groups/${encodeURIComponent(query.get("group"))}`)).group;
     return { ...(await ask("GET", "/hosts")), first: group ? group.vms : query.getAll("vm") };
@@ -95,13 +96,13 @@ export const restoreMany = {
       ),
     ];
   },
-};
+});
 
-function remark(vm) {
+function remark(/** @type {Api.Vm} */ vm) {
   return [vm.last_point_unix_ms ? relative(vm.last_point_unix_ms) : t("noPoints"), vm.unusual_change && [" ", badge("bad", t("condition.unusual-change"))]];
 }
 
-function planned({ restores, volumes }) {
+function planned(/** @type {Api.BulkRestorePlan} */ { restores, volumes }) {
   if (restores.length === 0) return h("p", { class: "quiet" }, t("restore.tickSome"));
   const level = { restore: "busy", blocked: "bad" };
   const row = (one) =>

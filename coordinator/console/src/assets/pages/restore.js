@@ -6,6 +6,7 @@ import { latest } from "../form.js";
 import { bytes, duration } from "../format.js";
 import { jobPage } from "../job-parts.js";
 import { badge, diskName, failure, field, folded, may, option, pageTitle, pointSelect, problem, prose, restoreTabs, unusualChange } from "../parts.js";
+import { definePage } from "../routes.js";
 import { restoreEffects } from "../restore-effects.js";
 import { t } from "../texts.js";
 import "../texts/restore.js";
@@ -13,7 +14,9 @@ import "../texts/restore.js";
 const TYPING_PAUSE_MS = 300;
 const BOOT_CHECK_SECONDS = 300;
 
-export const restore = {
+/** @typedef {Api.VmDetails & Api.HostList & { name: string, point: HTMLSelectElement, lost: boolean }} RestoreSubject */
+
+export const restore = definePage({
   async load({ vm }) {
     const [found, hosts] = await Promise.all([ask("GET", `/vms/${encodeURIComponent(vm)}`), ask("GET", "/hosts")]);
     return { ...found, ...hosts };
@@ -30,14 +33,14 @@ export const restore = {
     point.addEventListener("input", () => fill(kinds, restoreTabs(wanted, mode, point.value)));
     return [title, kinds, change && unusualChange(change), mode === "disk" ? diskForm(subject) : vmForm(subject, mode === "instant")];
   },
-};
+});
 
-function offers(hosts, name, feature) {
+function offers(/** @type {Api.Host[]} */ hosts, name, feature) {
   return hosts.some((host) => host.name === name && host.features.includes(feature));
 }
 
 /** The hosts that are up. Chosen is the one where the VM ran last, or else one of its cluster. */
-function hostSelect({ vm, points, hosts }) {
+function hostSelect(/** @type {RestoreSubject} */ { vm, points, hosts }) {
   const up = hosts.filter((host) => host.state.startsWith("up"));
   const last = vm?.host || points[0].hosts.at(-1);
   const chosen = up.find((host) => host.name === last) ?? up.find((host) => points[0].vm.startsWith(`${host.realm}/`));
@@ -58,7 +61,7 @@ function starter(button, refused, call) {
   };
 }
 
-function vmForm(subject, instant) {
+function vmForm(/** @type {RestoreSubject} */ subject, instant) {
   const { vm, name, point, lost, hosts } = subject;
   const input = (type, key, attributes) => h("input", { type, name: key, autocomplete: "off", ...attributes });
   const host = hostSelect(subject);
@@ -151,7 +154,7 @@ function vmForm(subject, instant) {
   );
 }
 
-function planned(plan, more) {
+function planned(/** @type {Api.RestorePlan} */ plan, more) {
   const lines = [
     plan.replaces ? t("planReplaces", { name: plan.replaces, host: plan.host }) : t("planFor", { name: plan.name, host: plan.host, bytes: bytes(plan.disk_bytes) }),
     ...more,
@@ -163,7 +166,7 @@ function planned(plan, more) {
   return [plan.obstacles.map((what) => problem({ level: "bad", what, open: true })), h("ul", null, lines.filter(Boolean).map((text) => h("li", null, prose(text)))), restoreEffects(plan.effects)];
 }
 
-function diskForm(subject) {
+function diskForm(/** @type {RestoreSubject} */ subject) {
   const { vm, name, point, points, lost, hosts } = subject;
   const source = vm?.host || points[0].hosts.at(-1);
   const mayAttach = hosts.some((one) => offers(hosts, lost ? one.name : source, "disk_attachment"));

@@ -2,7 +2,9 @@
 import { ask } from "../api.js";
 import { fill, h } from "../dom.js";
 import { action, badge, card, copyable, failure, field, folded, may, pageTitle, problem } from "../parts.js";
+import { definePage } from "../routes.js";
 import { table } from "../table.js";
+/** @import { Column } from "../table.js" */
 import { t, word } from "../texts.js";
 import "../texts/settings.js";
 
@@ -16,13 +18,14 @@ async function read(file) {
   }
 }
 
-function details({ action: what, changes, warnings, error }) {
+function details(/** @type {Api.AppliedObject} */ { action: what, changes, warnings, error }) {
   const list = changes.length > 0 && h("ul", { class: "plain" }, changes.map((line) => h("li", null, h("code", null, line))));
   return [error && problem({ level: "bad", what: error, actions: null, open: true }), warnings.map((text) => problem({ level: "warn", what: text, actions: null, open: true })), what === "create" ? folded(t("details"), list) : list];
 }
 
-function results({ dry_run: isPreview, objects }) {
+function results(/** @type {Api.AppliedSettings} */ { dry_run: isPreview, objects }) {
   const result = (one) => (one.error ? badge("bad", t("settings.refused")) : badge(isPreview || one.action === "keep" ? "plain" : "good", word(isPreview ? "settings.will" : "settings.did", one.action)));
+  /** @type {Column<Api.AppliedObject>[]} */
   const columns = [
     { title: t("name"), main: true, cell: (one) => h("span", { class: "name" }, one.name) },
     { title: t("kind"), cell: (one) => word("settings.kind", one.kind) },
@@ -32,7 +35,7 @@ function results({ dry_run: isPreview, objects }) {
   return table(columns, objects, { label: t("settings") });
 }
 
-export const settings = {
+export const settings = definePage({
   load: async () => ({}),
   render() {
     if (!may("admin")) return [pageTitle(t("settings")), h("p", null, t("notAllowed"))];
@@ -60,4 +63,4 @@ export const settings = {
       card(t("settings.fromTarget"), h("p", null, t("settings.targetNote")), copyable("outrider settings apply --from TARGET --kit recovery-kit.txt --dry-run")),
     ];
   },
-};
+});

@@ -8,12 +8,14 @@ import { action, badge, copyable, filesLink, me, pageTitle, prose, restoreLink, 
 import { editReceiver, untested } from "../receiver-form.js";
 import { confirmKit, saveKit } from "../recovery-kit.js";
 import { PRESETS } from "../retention-picker.js";
-import { frame } from "../routes.js";
+import { definePage, frame } from "../routes.js";
 import { stepList } from "../steps.js";
 import { addTarget, editPolicy } from "../target-forms.js";
 import { t } from "../texts.js";
 import "../texts/setup.js";
 import { testRestore } from "../vm-actions.js";
+
+/** @typedef {Api.SetupStatus & { overview: Api.Overview }} SetupData */
 
 /** The group that one click creates. `setup.protectAllText` describes it. */
 const FIRST_GROUP = { name: "All VMs", name_patterns: ["*"], order: 1000, keep: PRESETS.standard };
@@ -24,13 +26,13 @@ const buttons = (...all) => h("p", { class: "buttons" }, all);
 const note = (text) => h("p", null, prose(text));
 const step = (text, run, kind = "") => action(text, () => run().finally(frame.reload), { kind });
 
-function kit({ recovery_kit: { file, confirmed_by: by, confirmed_unix_ms: at } }, main) {
+function kit(/** @type {SetupData} */ { recovery_kit: { file, confirmed_by: by, confirmed_unix_ms: at } }, main) {
   if (by) return { done: true, aside: [t("setup.kitConfirmed", { name: by }), " ", when(at)], content: file && h("p", { class: "quiet" }, t("setup.kitDelete"), " ", h("code", null, file)) };
   const elsewhere = [note(t("setup.kitElsewhere")), buttons(step(t("setup.kitHave"), () => confirmKit(), main))];
   return { content: [note(t("setup.kitWhy")), file ? buttons(step(t("setup.kit"), saveKit, main)) : elsewhere] };
 }
 
-function hosts({ hosts: count, vms, qemu_sockets: sockets }, main) {
+function hosts(/** @type {SetupData} */ { hosts: count, vms, qemu_sockets: sockets }, main) {
   const monitor = sockets && [note(t("setup.qemu")), copyable(`-name NAME -uuid UUID -qmp unix:${sockets}/NAME.qmp,server=on,wait=off`)];
   return {
     done: vms > 0,
@@ -49,7 +51,7 @@ async function backUpGroups() {
   for (const { name } of (await ask("GET", "/groups")).groups) await ask("POST", "/backups", { group: name });
 }
 
-function protect({ vms, groups, points, overview, groups_without_retention: unbounded }, main) {
+function protect(/** @type {SetupData} */ { vms, groups, points, overview, groups_without_retention: unbounded }, main) {
   if (groups === 0) {
     const choices = buttons(step(t("setup.protectAll"), protectAll, main), link("#/groups/new", t("setup.chooseVms")));
     return { content: [note(t("setup.protectWhy")), vms > 0 && choices, h("p", null, h("a", { href: "#/settings" }, t("setup.takeOver")))] };
@@ -75,12 +77,12 @@ async function addCopies() {
   return target && editPolicy(target);
 }
 
-function copies({ groups, vms, overview, copy_policies: policies, copied_vms: copied }, main) {
+function copies(/** @type {SetupData} */ { groups, vms, overview, copy_policies: policies, copied_vms: copied }, main) {
   if (policies === 0) return { content: [note(t("setup.copyWhy")), groups > 0 && buttons(step(t("setup.addCopies"), addCopies, main))] };
   return { done: copied > 0, aside: t("setup.copied", { n: copied, vms: overview.recovery?.vms ?? vms }), content: buttons(link("#/targets", t("targets"), main)) };
 }
 
-function alerts({ receivers, overview }, main) {
+function alerts(/** @type {SetupData} */ { receivers, overview }, main) {
   if (receivers > 0 && (untested.size > 0 || overview.alarms.some(({ code }) => code === "alerts-failing"))) {
     return { content: [h("p", null, badge("bad", t("setup.alertsFail"))), buttons(link("#/notifications", t("notifications"), main))] };
   }
@@ -88,7 +90,7 @@ function alerts({ receivers, overview }, main) {
   return { content: [note(t("setup.alertsWhy")), buttons(step(t("receiver.addMail"), () => editReceiver("mail"), main), step(t("receiver.addWebhook"), () => editReceiver("webhook")))] };
 }
 
-function restore({ restore_tested: done, overview }, main) {
+function restore(/** @type {SetupData} */ { restore_tested: done, overview }, main) {
   const vm = [...overview.protected, ...overview.vms].find((one) => one.points > 0);
   const offer = vm && buttons(vmName(vm.vm, vm.name), action(t("setup.testNow"), () => testRestore({ vms: [{ vm: vm.vm }] }), { kind: main }), filesLink(vm.vm), restoreLink(vm.vm));
   return { done, content: [!done && note(t("setup.restoreWhy")), offer] };
@@ -105,7 +107,7 @@ const STEPS = [
   ["setup.copy", copies],
 ];
 
-export const setup = {
+export const setup = definePage({
   topics: ["hosts", "vms", "groups", "jobs", "points", "receivers", "targets"],
   async load() {
     const [status, overview] = await Promise.all([ask("GET", "/setup"), ask("GET", "/overview")]);
@@ -123,4 +125,4 @@ export const setup = {
     const summary = current ? h("p", { class: "quiet" }, t("setup.progress", { done, n: steps.length })) : h("p", null, badge("good", t("setup.complete")), " ", t("setup.afterwards"));
     return h("div", { class: "guide" }, pageTitle(t("setup")), summary, stepList(steps));
   },
-};
+});

@@ -7,16 +7,18 @@ import { choice, number, request, text } from "../form.js";
 import { bytes } from "../format.js";
 import { addStorageNodes } from "../join.js";
 import { action, card, facts, may, option, pageTitle, problem, when } from "../parts.js";
-import { frame } from "../routes.js";
+import { definePage, frame } from "../routes.js";
 import { t } from "../texts.js";
 import { fullIn, loadNodes, nodePath, nodeState, standing } from "./storage.js";
 
+/** @typedef {import("./storage.js").StorageNode} StorageNode */
+
 const GIB = 2 ** 30;
 
-const path = (node) => `/storage/nodes/${nodePath(node.name)}`;
+const path = (node) => /** @type {const} */ (`/storage/nodes/${nodePath(node.name)}`);
 const buttons = (...all) => h("p", { class: "buttons" }, all);
 
-async function editPlacement(node) {
+async function editPlacement(/** @type {StorageNode} */ node) {
   const fields = [
     text("zone", t("storage.zone"), node.place.zone, { required: true, hint: t("storage.zoneHint") }),
     number("capacity_bytes", t("storage.weight"), node.place.capacity_bytes, { unit: GIB, min: 1, max: 1e7, hint: t("storage.weightHint") }),
@@ -29,18 +31,18 @@ async function editPlacement(node) {
   await dialog({ title: node.name, text: t("storage.placementText"), content: fields.map((one) => one.element), yes: t("save"), submit });
 }
 
-function drain(node) {
+function drain(/** @type {StorageNode} */ node) {
   return dialog({ title: t("storage.drainTitle", { name: node.name }), text: t("storage.drainText"), yes: t("storage.drain"), submit: () => ask("POST", `${path(node)}/drain`) });
 }
 
-function replace(node, unused) {
+function replace(/** @type {StorageNode} */ node, unused) {
   const other = choice("new", t("storage.successor"), unused[0], unused.map((name) => [name, name]));
   const submit = () => ask("POST", `${path(node)}/replace`, { new: other.read() });
   return dialog({ title: t("join.replace", { name: node.name }), text: t("storage.replaceText"), content: other.element, yes: t("storage.replace"), submit });
 }
 
 /** Removing a node whose data no other one has loses recovery points; only the command line does that. */
-async function remove(node) {
+async function remove(/** @type {StorageNode} */ node) {
   const force = h("input", { type: "checkbox", name: "force" });
   const removed = await confirm({
     title: t("storage.removeTitle", { name: node.name }),
@@ -53,7 +55,7 @@ async function remove(node) {
   if (removed) location.hash = "#/storage";
 }
 
-function maintenance(node, nodes) {
+function maintenance(/** @type {StorageNode} */ node, /** @type {StorageNode[]} */ nodes) {
   const change = (label, run) => action(label, () => run().then(() => frame.reload()));
   const unused = nodes.filter((other) => other !== node && other.place?.standing === "new").map((other) => other.name);
   const leaving = ["draining", "drained"].includes(node.place.standing);
@@ -68,7 +70,7 @@ function maintenance(node, nodes) {
   );
 }
 
-export const storageNode = {
+export const storageNode = definePage({
   topics: ["storage", "alarms", "points"],
   async load({ node: name }) {
     const [{ nodes, placement }, { alarms }] = await Promise.all([loadNodes(), ask("GET", "/alarms")]);
@@ -94,4 +96,4 @@ export const storageNode = {
     ]),
     may("admin") && node.place && maintenance(node, nodes),
   ],
-};
+});

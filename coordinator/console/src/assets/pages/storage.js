@@ -8,23 +8,27 @@ import { choice } from "../form.js";
 import { bytes } from "../format.js";
 import { addStorageNodes, openTokens, tokenList } from "../join.js";
 import { action, badge, card, empty, failure, may, pageTitle, problem, vmName, when } from "../parts.js";
-import { frame } from "../routes.js";
+import { definePage, frame } from "../routes.js";
 import { table } from "../table.js";
+/** @import { Column } from "../table.js" */
 import { t, word } from "../texts.js";
 import "../texts/storage.js";
 import { roomLevel, roomLine } from "./overview.js";
+
+/** @typedef {Awaited<ReturnType<typeof loadNodes>>} StorageNodes */
+/** @typedef {StorageNodes["nodes"][number]} StorageNode */
 
 const MAX_REPLICAS = 5;
 const STANDING_LEVELS = { new: "warn", away: "bad", draining: "busy" };
 
 export const nodePath = (name) => encodeURIComponent(name);
 
-export function nodeState(node) {
+export function nodeState(/** @type {StorageNode} */ node) {
   return badge(node.online && !["full", "read-only"].includes(node.state) ? "plain" : "bad", word("storage.state", node.state));
 }
 
 /** The part that a node has in the layout. */
-export function standing({ place }) {
+export function standing(/** @type {StorageNode} */ { place }) {
   return place && [badge(STANDING_LEVELS[place.standing] ?? "plain", word("storage.standing", place.standing)), place.left_bytes > 0 && ` · ${t("storage.toFetch", { bytes: bytes(place.left_bytes) })}`];
 }
 
@@ -40,7 +44,7 @@ export async function loadNodes() {
 }
 
 /** Shows what a rebalance would move, and starts it. */
-async function rebalance({ copies, nodes }) {
+async function rebalance(/** @type {Api.StorageLayout} */ { copies, nodes }) {
   const usable = nodes.filter((node) => ["keeps copies", "new"].includes(node.standing)).length;
   const counts = Array.from({ length: Math.max(copies, Math.min(usable, MAX_REPLICAS)) }, (_, n) => [String(n + 1), n + 1]);
   const replicas = choice("replicas", t("storage.replicas"), String(copies), counts, { hint: t("storage.replicasHint") });
@@ -58,7 +62,7 @@ async function rebalance({ copies, nodes }) {
   if (await dialog({ ...options, submit: () => ask("POST", "/storage/layout/apply", wanted()) })) frame.reload();
 }
 
-function layoutCard({ layout, placement }) {
+function layoutCard(/** @type {StorageNodes} */ { layout, placement }) {
   if (!(layout?.epoch > 0)) return null;
   const unused = placement?.nodes.filter((node) => node.standing === "new").map((node) => node.name) ?? [];
   return card(
@@ -71,7 +75,7 @@ function layoutCard({ layout, placement }) {
   );
 }
 
-function gcCard(gc) {
+function gcCard(/** @type {Api.GarbageCollection} */ gc) {
   const run = action(t("storage.gcRun"), () => ask("POST", "/storage/gc/run").then(frame.reload), { done: t("storage.gcStarted") });
   const agree = () => confirm({ title: t("storage.gc"), text: gc.reason, yes: t("storage.gcConfirm"), submit: () => ask("POST", "/storage/gc/confirm") }).then(frame.reload);
   return card(
@@ -82,7 +86,8 @@ function gcCard(gc) {
   );
 }
 
-function nodeTable(nodes) {
+function nodeTable(/** @type {StorageNode[]} */ nodes) {
+  /** @type {Column<StorageNode>[]} */
   const columns = [
     { title: t("storage.node"), main: true, sort: (node) => node.name, cell: (node) => h("a", { class: "name", href: `#/storage/${nodePath(node.name)}` }, node.name) },
     { title: t("state"), sort: (node) => node.state, cell: nodeState },
@@ -96,7 +101,8 @@ function nodeTable(nodes) {
   return table(columns, nodes, { label: t("storage"), key: (node) => node.name });
 }
 
-function largestTable(largest) {
+function largestTable(/** @type {Api.VmUsage[]} */ largest) {
+  /** @type {Column<Api.VmUsage>[]} */
   const columns = [
     { title: t("vm"), main: true, cell: (vm) => vmName(vm.vm, vm.name) },
     { title: t("storage.added"), number: true, cell: (vm) => bytes(vm.stored_bytes) },
@@ -105,7 +111,8 @@ function largestTable(largest) {
   return [h("h2", null, t("storage.largest")), table(columns, largest, { label: t("storage.largest"), key: (vm) => vm.vm })];
 }
 
-function coordinatorTable(coordinators) {
+function coordinatorTable(/** @type {Api.CoordinatorStatus[]} */ coordinators) {
+  /** @type {Column<Api.CoordinatorStatus>[]} */
   const columns = [
     { title: t("storage.address"), main: true, cell: (member) => h("span", { class: "name" }, member.address) },
     { title: t("state"), cell: (member) => badge(member.role === "unreachable" ? "bad" : "plain", word("storage.member", member.role)) },
@@ -116,7 +123,7 @@ function coordinatorTable(coordinators) {
   return [h("h2", null, t("storage.coordinators")), table(columns, coordinators, { label: t("storage.coordinators") })];
 }
 
-export const storage = {
+export const storage = definePage({
   topics: ["storage", "alarms", "points"],
   async load() {
     // A user who is scoped to groups does not see garbage collection.
@@ -132,4 +139,4 @@ export const storage = {
     data.largest?.length > 0 && largestTable(data.largest),
     coordinatorTable(data.coordinators),
   ],
-};
+});

@@ -7,8 +7,9 @@ import { h } from "../dom.js";
 import { bytes, duration, moment } from "../format.js";
 import { action, badge, empty, facts, may, pageTitle, problem, say, when } from "../parts.js";
 import { describeRetention } from "../retention-picker.js";
-import { frame } from "../routes.js";
+import { definePage, frame } from "../routes.js";
 import { table } from "../table.js";
+/** @import { Column } from "../table.js" */
 import { addDisk, addTarget, editPolicy, editTarget, probeResult, removePolicy, scheduleText, targetPath } from "../target-forms.js";
 import { t, word } from "../texts.js";
 
@@ -17,7 +18,7 @@ const MAX_ROWS = 200;
 const POLL_INTERVAL = 5000;
 const LEVELS = { failing: "bad", damaged: "bad", failed: "bad", disconnected: "warn", paused: "warn", working: "busy", running: "busy" };
 
-const state = ({ state: now }) => badge(LEVELS[now] ?? "plain", word("targets.state", now));
+const state = (/** @type {Api.Target | Api.OffsitePoint} */ { state: now }) => badge(LEVELS[now] ?? "plain", word("targets.state", now));
 const sum = (rows, key) => rows.reduce((total, row) => total + row[key], 0);
 const until = (at) => (at ? moment(at) : "");
 const change = (text, run, kind = "") => action(text, () => run().then(() => frame.reload()), { kind });
@@ -28,10 +29,11 @@ async function add() {
   if (added) location.hash = `#${targetPath(added.target.name)}`;
 }
 
-export const targets = {
+export const targets = definePage({
   topics: ["targets", "alarms"],
   load: () => ask("GET", "/targets"),
   render({ targets: all }) {
+    /** @type {Column<Api.Target>[]} */
     const columns = [
       { title: t("name"), main: true, sort: (one) => one.name, cell: (one) => [h("a", { class: "name", href: `#${targetPath(one.name)}` }, one.name), h("small", { class: "quiet next" }, one.url)] },
       { title: t("state"), cell: state },
@@ -47,9 +49,10 @@ export const targets = {
       all.length ? table(columns, all, { label: t("targets"), key: (one) => one.name }) : empty(t("targets.none"), t("targets.noneText")),
     ];
   },
-};
+});
 
-function policies(target) {
+function policies(/** @type {Api.Target} */ target) {
+  /** @type {Column<Api.CopyPolicy>[]} */
   const columns = [
     { title: t("name"), main: true, cell: (policy) => policy.name },
     { title: t("group"), cell: (policy) => policy.group && h("a", { href: `#/groups/${encodeURIComponent(policy.group)}` }, policy.group) },
@@ -66,8 +69,9 @@ function policies(target) {
   ];
 }
 
-function repositories(target) {
+function repositories(/** @type {Api.Target} */ target) {
   const disks = target.kind === "disks";
+  /** @type {Column<Api.TargetRepository>[]} */
   const columns = [
     disks && { title: t("targets.disk"), main: true, cell: (one) => [h("code", null, one.identity.slice(0, 8)), " ", t(one.connected ? "targets.connected" : "targets.away")] },
     { title: t("targets.copies"), number: true, cell: (one) => one.points },
@@ -82,7 +86,7 @@ function repositories(target) {
 
 const restoreLink = (vm, point) => may("restore-operator") && h("a", { class: "button", href: `#/restore/${encodeURIComponent(vm)}${query({ point })}` }, t("restore"));
 
-function activity({ jobs, retrievals }, points) {
+function activity(/** @type {Api.Target} */ { jobs, retrievals }, /** @type {Api.OffsitePoint[]} */ points) {
   const job = (one) => h("li", null, badge("busy", word("targets.job", one.kind)), ` ${one.vm_name} `, h("span", { class: "quiet" }, `${bytes(one.done_bytes)} · ${duration(one.running_ms)}`));
   const vmOf = (one) => points.find((point) => point.point_id === one.point_id)?.vm ?? one.vm_name;
   const retrieval = (one) =>
@@ -91,21 +95,22 @@ function activity({ jobs, retrievals }, points) {
   return rows.length > 0 && [h("h2", null, t("targets.activity")), h("ul", { class: "rows" }, rows)];
 }
 
-async function retrieve(target, point) {
+async function retrieve(/** @type {Api.Target} */ target, /** @type {Api.OffsitePoint} */ point) {
   const call = (more) => ask("POST", `${targetPath(target.name)}/retrieve`, { point_id: point.point_id, ...more });
   const { estimate } = await call({ dry_run: true });
   const text = t("targets.retrieveText", { name: point.vm_name, time: moment(point.taken_unix_ms), bytes: bytes(estimate?.received_bytes) });
   await dialog({ title: t("targets.retrieve"), text, yes: t("targets.retrieve"), submit: call });
 }
 
-function deleteCopies(target, points) {
+function deleteCopies(/** @type {Api.Target} */ target, /** @type {Api.OffsitePoint[]} */ points) {
   const submit = () => ask("POST", `${targetPath(target.name)}/points/delete`, { point_ids: points.map((point) => point.point_id) });
   const last = points.filter((point) => !point.in_fabric).length;
   return confirm({ title: t("targets.deleteTitle", { n: points.length }), text: t("targets.deleteText", { n: last }), name: target.name, yes: t("delete"), submit });
 }
 
-function copies(target, points, vm) {
+function copies(/** @type {Api.Target} */ target, /** @type {Api.OffsitePoint[]} */ points, vm) {
   const use = (point) => (point.in_fabric ? restoreLink(point.vm, point.point_id) : may("restore-operator") && change(t("targets.retrieve"), () => retrieve(target, point)));
+  /** @type {Column<Api.OffsitePoint>[]} */
   const columns = [
     { title: t("vm"), main: true, sort: (point) => point.vm_name, cell: (point) => h("span", { class: "name" }, point.vm_name) },
     { title: t("targets.taken"), sort: (point) => point.taken_unix_ms, cell: (point) => moment(point.taken_unix_ms) },
@@ -134,12 +139,12 @@ function copies(target, points, vm) {
   ];
 }
 
-async function remove({ name }) {
+async function remove(/** @type {Api.Target} */ { name }) {
   const content = await previewLoss({ remove_target: name });
   if (await confirm({ title: t("targets.removeTitle", { name }), text: t("targets.removeText"), content, name, yes: t("targets.remove"), submit: () => ask("DELETE", targetPath(name)) })) location.hash = "#/targets";
 }
 
-function operations(target) {
+function operations(/** @type {Api.Target} */ target) {
   const path = targetPath(target.name);
   const run = (text, body) => change(text, () => ask("POST", `${path}/run`, body).then(() => say(t("targets.requested"))));
   return [
@@ -151,14 +156,14 @@ function operations(target) {
 let poll = null;
 
 /** The progress of a target's jobs has no events. */
-function followJobs({ jobs, policies: all, retrievals, maintenance_requested: maintains, verification_requested: verifies }) {
+function followJobs(/** @type {Api.Target} */ { jobs, policies: all, retrievals, maintenance_requested: maintains, verification_requested: verifies }) {
   const page = location.hash;
   const isBusy = jobs.length > 0 || sum(all, "due_points") > 0 || maintains || verifies || retrievals.some((one) => one.state === "running");
   clearTimeout(poll);
   if (isBusy) poll = setTimeout(() => location.hash === page && !document.hidden && frame.reload(), POLL_INTERVAL);
 }
 
-export const target = {
+export const target = definePage({
   topics: ["targets", "alarms", "points"],
   async load({ target: name }) {
     const [found, { points }, { alarms }] = await Promise.all([ask("GET", targetPath(name)), ask("GET", `${targetPath(name)}/points`), ask("GET", "/alarms")]);
@@ -182,4 +187,4 @@ export const target = {
     policies(shown),
     copies(shown, points, search.get("vm") ?? ""),
   ],
-};
+});

@@ -7,10 +7,12 @@ import { filter } from "../filters.js";
 import { bytes, date, day, moment, relative } from "../format.js";
 import { jobTable, updateJob } from "../job-parts.js";
 import { action, backUp, badge, card, condition, diskName, empty, facts, filesLink, id, may, menu, pageTitle, problem, restoreLink, screenshot, unusualChange, vmProblem, when } from "../parts.js";
+import { definePage } from "../routes.js";
 import { editVmPolicy } from "../policy-form.js";
 import { vmRecovery } from "../recovery.js";
 import { loadStatistics, statistics } from "../statistics.js";
 import { table } from "../table.js";
+/** @import { Column } from "../table.js" */
 import { t, word } from "../texts.js";
 import "../texts/vm.js";
 import { addToGroup, backUpAll, clearChange, excludeDisk, forget, hold, includeDisk, lock, pauseAll, release, remove, testRestore, undelete, verify } from "../vm-actions.js";
@@ -18,7 +20,7 @@ import { addToGroup, backUpAll, clearChange, excludeDisk, forget, hold, includeD
 const POINT_ROWS = 15;
 const JOB_ROWS = 8;
 
-export const vm = {
+export const vm = definePage({
   topics: ["vms", "points", "jobs", "groups", "targets"],
   async load({ vm: wanted }) {
     // Users who are scoped to groups are not shown holds, locks and deleted points.
@@ -57,14 +59,14 @@ export const vm = {
       statistics(data),
     ];
   },
-};
+});
 
-function changeNotice({ vm: key, unusual_change: change }) {
+function changeNotice(/** @type {Api.Vm} */ { vm: key, unusual_change: change }) {
   const restoreHeld = may("restore-operator") && h("a", { class: "button", href: `#/restore/${encodeURIComponent(key)}?point=${change.held_point_id}` }, t("vm.restoreHeld"));
   return unusualChange(change, { next: t("vm.checkFiles"), actions: [restoreHeld, may("admin") && action(t("clearChange"), () => clearChange(key))] });
 }
 
-function moreMenu({ vm: found, points }, wanted, present) {
+function moreMenu(/** @type {Api.VmDetails} */ { vm: found, points }, wanted, present) {
   const restores = (mode, text) => h("a", { href: `#/restore/${encodeURIComponent(wanted)}/${mode}` }, text);
   return menu(t("more"), [
     points.length > 0 && may("restore-operator") && [restores("instant", t("instantRecovery")), restores("disk", t("restoreDisk"))],
@@ -77,7 +79,7 @@ function moreMenu({ vm: found, points }, wanted, present) {
   ]);
 }
 
-function calendarCard(points, query) {
+function calendarCard(/** @type {Api.RecoveryPoint[]} */ points, query) {
   const back = Math.max(0, Number(query.get("back")) || 0);
   const hasOlder = Math.min(...points.map((point) => point.taken_unix_ms)) < firstDay(back).getTime();
   const turn = (to, text, possible) => h("button", { type: "button", disabled: !possible, onclick: () => filter({ back: to, day: "" }) }, text);
@@ -85,7 +87,7 @@ function calendarCard(points, query) {
   return card(t("calendar"), calendar(points, query.get("day"), (chosen) => filter({ day: chosen }), back), turns);
 }
 
-function diskCard(found, mayExclude) {
+function diskCard(/** @type {Api.Vm} */ found, mayExclude) {
   const same = (disk) => (other) => other.disk_id === disk.disk_id && other.slot === disk.slot;
   const excluded = found.excluded_disks ?? [];
   const disks = [...found.disks, ...excluded.filter((disk) => !found.disks.some(same(disk)))];
@@ -99,7 +101,7 @@ function diskCard(found, mayExclude) {
 }
 
 /** When the VM last passed a test restore, what its screen showed, and why the last one failed. */
-function testCard(found) {
+function testCard(/** @type {Api.Vm} */ found) {
   const { proof } = found;
   const passed = proof?.proven_unix_ms > 0 ? [badge("good", t("vm.passed")), " ", when(proof.proven_unix_ms)] : h("span", { class: "quiet" }, t("notProven"));
   return card(
@@ -110,7 +112,7 @@ function testCard(found) {
   );
 }
 
-function pointCard({ points, kept }, wanted, query) {
+function pointCard(/** @type {Api.VmDetails & { kept: Map<string, Api.RetainedPoint> }} */ { points, kept }, wanted, query) {
   const chosen = query.get("day");
   const listed = chosen ? points.filter((point) => day(point.taken_unix_ms) === chosen) : query.has("all") ? points : points.slice(0, POINT_ROWS);
   const isHeld = (point) => Boolean(kept.get(point.point_id)?.held_by);
@@ -124,6 +126,7 @@ function pointCard({ points, kept }, wanted, query) {
       action(t("delete"), () => remove(selected)),
     ],
   ];
+  /** @type {Column<Api.RecoveryPoint>[]} */
   const columns = [
     { title: t("taken"), main: true, sort: (point) => point.taken_unix_ms, cell: (point) => h("span", { class: "whole", title: relative(point.taken_unix_ms) }, moment(point.taken_unix_ms)) },
     { title: t("kind"), sort: (point) => point.kind, cell: (point) => `${word("backup", point.kind)}, ${word("level", point.consistency)}` },
@@ -142,7 +145,7 @@ function pointCard({ points, kept }, wanted, query) {
 }
 
 /** What is wrong with a point, what protects it, where its off-site copies are, and which checks it passed. */
-function pointState(point, kept) {
+function pointState(/** @type {Api.RecoveryPoint} */ point, /** @type {Api.RetainedPoint} */ kept) {
   const checks = point.verified ?? [];
   const faults = [point.damage && [point.damage, point.remedy], point.suspicion && [point.suspicion], ...checks.filter((check) => !check.ok).map((check) => [check.failure])];
   const flaws = [...(point.missing ?? []), point.disks_only].filter(Boolean);
@@ -163,7 +166,8 @@ function pointState(point, kept) {
   return [faults.filter(Boolean).map(([what, next]) => problem({ level: "bad", what, next })), flaws.map((what) => problem({ level: "warn", what })), tags];
 }
 
-function deletedCard(deleted) {
+function deletedCard(/** @type {Api.RetainedPoint[]} */ deleted) {
+  /** @type {Column<Api.RetainedPoint>[]} */
   const columns = [
     { title: t("taken"), main: true, cell: (one) => moment(one.point.taken_unix_ms) },
     { title: t("vm.deletedBy"), cell: (one) => one.deleted_by },

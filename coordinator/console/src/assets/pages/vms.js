@@ -5,8 +5,10 @@ import { h } from "../dom.js";
 import { choice, filter, filterForm } from "../filters.js";
 import { bytes } from "../format.js";
 import { action, condition, diskBytes, firstSteps, may, pageTitle, restoreLink, vmName, when } from "../parts.js";
+import { definePage } from "../routes.js";
 import { recoveryColumns } from "../recovery.js";
 import { table } from "../table.js";
+/** @import { Column } from "../table.js" */
 import { t, word } from "../texts.js";
 import { addToGroup, backUpAll, pauseAll, testRestore } from "../vm-actions.js";
 
@@ -16,7 +18,7 @@ const CONDITIONS = ["failing", "never-backed-up", "damaged", "unavailable", "tes
 
 let typing;
 
-function actions(selected) {
+function actions(/** @type {Api.Vm[]} */ selected) {
   const restorable = selected.filter((vm) => vm.points > 0);
   const [paused, active] = [selected.filter((vm) => vm.paused_by), selected.filter((vm) => !vm.paused_by && vm.group_id)];
   return [
@@ -32,7 +34,7 @@ function actions(selected) {
   ];
 }
 
-export const vms = {
+export const vms = definePage({
   topics: ["vms", "points", "groups"],
   load: (_, query) => ask("GET", `/vms${toQuery({ ...Object.fromEntries(query), limit: ROWS })}`),
   render({ vms: rows, total, filters }, _, query) {
@@ -44,6 +46,7 @@ export const vms = {
     };
     const turn = (to, text) => h("button", { type: "button", disabled: to < 0 || to >= total, onclick: () => filter({ offset: to }) }, text);
     const order = { by: query.get("sort") ?? "name", descending: query.has("descending"), change: (sort, descending) => filter({ sort, descending }) };
+    /** @type {Column<Api.Vm>[]} */
     const columns = [
       { title: t("vm"), main: true, sort: "name", cell: (vm) => vmName(vm.vm, vm.name) },
       { title: t("condition"), sort: "condition", cell: condition },
@@ -67,4 +70,4 @@ export const vms = {
       total > ROWS && h("p", { class: "buttons" }, turn(offset - ROWS, t("previous")), t("rows", { from: offset + 1, to: offset + rows.length, n: total }), turn(offset + ROWS, t("next"))),
     ];
   },
-};
+});
