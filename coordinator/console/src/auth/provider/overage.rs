@@ -3,7 +3,7 @@
 
 use axum::http::{Request, header};
 use outrider_coordinator::outgoing;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use url::Url;
 
@@ -14,7 +14,12 @@ const RETIRED_GRAPH: &str = "graph.windows.net";
 const GRAPH: &str = "https://graph.microsoft.com";
 /// Unlike the call for any user, this one needs only the permission `User.Read`.
 const OWN_GROUPS: &str = "/v1.0/me/getMemberObjects";
-const ALL_GROUPS: &str = r#"{"securityEnabledOnly":false}"#;
+
+#[derive(Serialize)]
+struct MemberObjectsRequest {
+    #[serde(rename = "securityEnabledOnly")]
+    security_enabled_only: bool,
+}
 
 #[derive(Deserialize)]
 struct MemberObjects {
@@ -45,10 +50,11 @@ pub(super) async fn groups(
     access_token: &str,
 ) -> Result<Value, String> {
     let url = endpoint(claims, claim).ok_or("it names no https endpoint for them")?;
+    let all_groups = MemberObjectsRequest { security_enabled_only: false };
     let request = Request::post(url.as_str())
         .header(header::AUTHORIZATION, format!("Bearer {access_token}"))
         .header(header::CONTENT_TYPE, "application/json")
-        .body(ALL_GROUPS.into());
+        .body(serde_json::to_vec(&all_groups).expect("its keys are text"));
     let response = http.send(request.map_err(|e| e.to_string())?).await.map_err(|e| e.0)?;
     let body = serde_json::from_slice::<MemberObjects>(response.body()).ok();
     match body.filter(|_| response.status().is_success()) {
