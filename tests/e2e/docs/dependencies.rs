@@ -96,7 +96,6 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "outrider-hypervisor",
             "outrider-process",
             "outrider-proto",
-            "outrider-wmi",
         ],
     ),
     (
@@ -112,7 +111,6 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "outrider-process",
             "outrider-proto",
             "outrider-qemu",
-            "outrider-wmi",
         ],
     ),
     (
