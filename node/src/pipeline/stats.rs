@@ -34,40 +34,7 @@ macro_rules! stats {
     };
 }
 
-stats! {
-    /// Size of all disks.
-    disk_bytes,
-    /// Bytes in the change list or allocation map.
-    changed_bytes,
-    /// Bytes read from the source.
-    read_bytes,
-    /// Of these, ranges that an earlier attempt had read and stored.
-    reread_bytes,
-    /// Unencrypted bytes that were zeros.
-    zero_bytes,
-    /// Unencrypted bytes that storage already had.
-    known_bytes,
-    /// Encrypted bytes put to storage.
-    sent_bytes,
-    /// Of these, chunks that an earlier attempt had stored.
-    resent_bytes,
-    /// Pages of unchanged regions reused from the parent (whole subtrees count as one).
-    reused_pages,
-    /// Leaf pages taken from the journal of an earlier attempt.
-    adopted_pages,
-    /// Chunks sent.
-    chunks_new,
-    /// Chunks that storage had.
-    chunks_known,
-    /// Encrypted bytes times replicas.
-    stored_bytes,
-    /// Duration of the attempt, milliseconds.
-    duration_ms,
-    /// Chunks re-read although tracking reported them as unchanged.
-    sampled_chunks,
-    /// Bytes that the policy excludes.
-    excluded_bytes,
-}
+outrider_proto::job_counters!(stats);
 
 impl JobCounters {
     pub(crate) fn add(counter: &AtomicU64, n: u64) {
