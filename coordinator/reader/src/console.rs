@@ -232,7 +232,8 @@ fn send(
         FileKind::Directory => {
             out.get_mut().begin(&format!("{name}.zip"), None).map_err(failure)?;
             let mut zip = Zip::new(&mut out).listing_problems(PROBLEMS);
-            transfer(&[place], &mut zip, &mut |_| {}).map_err(GuestFilesError)?;
+            transfer(&[place], &mut zip, &mut |_| {})
+                .map_err(|error| GuestFilesError(error.to_string()))?;
         }
         other => {
             return Err(GuestFilesError(format!(

@@ -110,6 +110,30 @@ pub enum TargetError {
     Ended(String),
 }
 
+/// Why a transfer ended early.
+#[derive(Debug, thiserror::Error)]
+pub enum TransferError {
+    /// Two paths would get the same place in the target.
+    #[error(
+        "{path} would be mixed with another of the paths: take them one at a time, each into its own folder"
+    )]
+    MixedPaths {
+        /// One of them.
+        path: String,
+    },
+    /// The target accepts no more files.
+    #[error("{path}: {why}")]
+    Ended {
+        /// The file that it refused.
+        path: String,
+        /// The target's reason.
+        why: String,
+    },
+    /// The target could not be completed.
+    #[error(transparent)]
+    Finish(#[from] TargetError),
+}
+
 /// The result of a transfer.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct TransferReport {
@@ -171,12 +195,12 @@ impl TransferReport {
 /// name; for the root of a volume, its entries are stored. `progress` is called after every file.
 ///
 /// # Errors
-/// The error that ended the transfer, as a sentence. The report lists all other errors.
+/// The error that ended the transfer. The report lists all other errors.
 pub fn transfer(
     places: &[GuestFile<'_>],
     target: &mut dyn Target,
     progress: &mut dyn FnMut(&TransferReport),
-) -> Result<TransferReport, String> {
+) -> Result<TransferReport, TransferError> {
     let mut transfer = Transfer {
         target,
         progress,
@@ -189,10 +213,7 @@ pub fn transfer(
         let root = place.names().last().map(|name| transfer.target.rules().apply(name).0);
         let alone = places.len() == 1;
         if !alone && (root.is_none() || !roots.insert(root)) {
-            return Err(format!(
-                "{} would be mixed with another of the paths: take them one at a time, each into its own folder",
-                place.path()
-            ));
+            return Err(TransferError::MixedPaths { path: place.path() });
         }
     }
     for place in places {
@@ -230,7 +251,7 @@ struct Item<'a> {
 }
 
 impl Transfer<'_> {
-    fn place(&mut self, place: &GuestFile<'_>) -> Result<(), String> {
+    fn place(&mut self, place: &GuestFile<'_>) -> Result<(), TransferError> {
         let (GuestFile { volume, fs, found, .. }, names) = (place, place.names());
         // The parent directories of the place are not created.
         let above = names.len().saturating_sub(1);
@@ -275,7 +296,7 @@ impl Transfer<'_> {
         path
     }
 
-    fn item(&mut self, item: Item<'_>) -> Result<(), String> {
+    fn item(&mut self, item: Item<'_>) -> Result<(), TransferError> {
         let stat = match item.fs.stat(item.id) {
             Ok(stat) => stat,
             Err(error) => {
@@ -339,7 +360,7 @@ impl Transfer<'_> {
         })
     }
 
-    fn file(&mut self, item: &Item<'_>, stat: &Stat) -> Result<(), String> {
+    fn file(&mut self, item: &Item<'_>, stat: &Stat) -> Result<(), TransferError> {
         let key = (item.volume.disk, item.volume.name.clone(), item.id);
         if stat.links > 1
             && let Some(first) = self.firsts.get(&key)
@@ -381,7 +402,7 @@ impl Transfer<'_> {
         Ok(())
     }
 
-    fn finish(mut self) -> Result<TransferReport, String> {
+    fn finish(mut self) -> Result<TransferReport, TransferError> {
         for link in std::mem::take(&mut self.links) {
             let made = self.target.symbolic_link(&link.path, &link.stat, &link.to, link.directory);
             if self.took(&link.names, made)?.is_some() {
@@ -389,8 +410,8 @@ impl Transfer<'_> {
                 self.report.links_out += u64::from(leads_out(&link.path, link.to.as_bytes()));
             }
         }
-        self.target.conclude(&self.report).map_err(|error| error.to_string())?;
-        for (path, why) in self.target.finish().map_err(|error| error.to_string())? {
+        self.target.conclude(&self.report)?;
+        for (path, why) in self.target.finish()? {
             self.report.problem(&[Name::from_bytes(path)], why);
         }
         Ok(self.report)
@@ -402,10 +423,10 @@ impl Transfer<'_> {
         &mut self,
         names: &[Name],
         result: Result<T, TargetError>,
-    ) -> Result<Option<T>, String> {
+    ) -> Result<Option<T>, TransferError> {
         match result {
             Ok(done) => Ok(Some(done)),
-            Err(TargetError::Ended(why)) => Err(format!("{}: {why}", path_of(names))),
+            Err(TargetError::Ended(why)) => Err(TransferError::Ended { path: path_of(names), why }),
             Err(error) => {
                 self.report.problem(names, error.to_string());
                 Ok(None)

@@ -155,7 +155,8 @@ impl FileRestore {
         doubts.dedup();
         let progress =
             &mut |so_far: &TransferReport| JobCounters::set(&self.stats.read_bytes, so_far.bytes);
-        let report = transfer(&places, &mut *self.target()?, progress).map_err(JobError::Files)?;
+        let report = transfer(&places, &mut *self.target()?, progress)
+            .map_err(|error| JobError::Files(error.to_string()))?;
         Ok((report, doubts))
     }
 

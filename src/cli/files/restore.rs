@@ -158,7 +158,7 @@ fn run_transfer(
         bar.tick();
     });
     bar.finish_and_clear();
-    report.map_err(CommandError::new)
+    report.map_err(|error| CommandError::new(error.to_string()))
 }
 
 /// Writes an archive under a temporary name. It gets its final name only when it is complete.
