@@ -102,28 +102,39 @@ fn files(root: &Path, name: &str) -> Vec<PathBuf> {
 
 /// What a stored text loses when it is read as `T` and written again.
 fn losses<T: Serialize + DeserializeOwned>(stored: &str) -> Vec<String> {
-    let read: T = match serde_json::from_str(stored) {
-        Ok(read) => read,
-        Err(error) => return vec![format!("cannot be read: {error}")],
-    };
-    let written = serde_json::to_value(read).expect("stored types serialize");
+    if let Err(error) = serde_json::from_str::<T>(stored) {
+        return vec![format!("cannot be read: {error}")];
+    }
     let mut found = Vec::new();
-    let mut stored = serde_json::from_str(stored).expect("JSON");
-    keep_one_restore_kind(&mut stored);
-    compare(&stored, &written, "", &mut found);
+    for kind in RESTORE_KINDS {
+        let mut stored = serde_json::from_str(stored).expect("JSON");
+        keep_restore_kind(&mut stored, kind);
+        let read: T = serde_json::from_str(&stored.to_string()).expect("each kind is optional");
+        compare(
+            &stored,
+            &serde_json::to_value(read).expect("stored types serialize"),
+            "",
+            &mut found,
+        );
+        if !found.is_empty() {
+            break;
+        }
+    }
     found
 }
 
-/// Samples set every field, but a restore has one kind. `jobs/restore/stored.rs` tests the others.
-fn keep_one_restore_kind(value: &mut Value) {
+/// Samples set every field, but a restore has only one of these.
+const RESTORE_KINDS: [&str; 4] = ["files", "disk", "test", "instant"];
+
+fn keep_restore_kind(value: &mut Value, kind: &str) {
     match value {
         Value::Object(fields) => {
             if ["files", "instant"].iter().all(|kind| fields.contains_key(*kind)) {
-                fields.retain(|name, _| name != "test" && name != "instant");
+                fields.retain(|name, _| name == kind || !RESTORE_KINDS.contains(&name.as_str()));
             }
-            fields.values_mut().for_each(keep_one_restore_kind);
+            fields.values_mut().for_each(|field| keep_restore_kind(field, kind));
         }
-        Value::Array(items) => items.iter_mut().for_each(keep_one_restore_kind),
+        Value::Array(items) => items.iter_mut().for_each(|item| keep_restore_kind(item, kind)),
         _ => {}
     }
 }

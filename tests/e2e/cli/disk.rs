@@ -152,4 +152,9 @@ fn a_file_that_is_not_a_disk_is_refused_with_what_to_do() {
     std::fs::remove_file(dir.path().join("base.vhd")).expect("removed");
     let (_, said) = refused(dir.path(), &["info", "child.avhd"]);
     assert!(said.contains("its parent was not found") && said.contains("OUT-D-0002"), "{said}");
+    let demo = outrider_tests::operator::run(
+        &["demo", "--disk", &dir.path().join("child.avhd").to_string_lossy()],
+        &[],
+    );
+    assert!(demo.code != Some(0) && demo.stderr.contains("OUT-D-0002"), "{demo:?}");
 }

@@ -45,9 +45,8 @@ async fn points_of_both_generations_boot() {
     back_up(&fabric, "old", 1, 2).await;
     let plan = fabric.outrider("restore --vm old --to-host kvm1 --name old-kvm --plan");
     assert!(plan.contains("converted") && plan.contains("TPM"), "{plan}");
-    // The guest reports a clean file system on one disk. Linux numbers the two in either order.
     fabric.outrider(
-        "restore --wait --vm old --to-host kvm1 --name old-kvm --boot-check 4m --boot-text clean",
+        "restore --wait --vm old --to-host kvm1 --name old-kvm --boot-check 4m --boot-text disks=clean,none;",
     );
     assert!(host.virsh("dumpxml old-kvm").contains("bus='ide'"));
     host.virsh("destroy old-kvm");

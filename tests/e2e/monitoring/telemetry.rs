@@ -72,6 +72,11 @@ async fn one_trace_follows_a_job_across_a_migration_and_its_logs_name_it() {
         panic!("no counter")
     };
     assert_eq!(migrations.data_points[0].value, Some(Value::AsDouble(1.0)));
+    for name in
+        scraped.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.strip_suffix(" counter"))
+    {
+        assert!(last(name.trim_end_matches("_total")).is_some(), "{name}");
+    }
 
     // By then it may have resigned, and withdrawn the gauges that only a leader has.
     let runner = vec!["env".into(), "OTEL_METRIC_EXPORT_INTERVAL=1000".into()];

@@ -35,6 +35,10 @@ pub(crate) fn serve(machine: Machine) -> io::Result<()> {
     let Machine { disks, states, agent, port: file } = machine;
     let port = Port(Arc::new(Mutex::new(file.try_clone()?)));
     let with_agent = if agent.is_some() { "yes" } else { "no" };
+    // Linux numbers IDE disks in either order.
+    let mut sorted = states.clone();
+    sorted.sort_unstable();
+    eprintln!("guest: disks={};", sorted.join(","));
     let ready = format!("ready fs={} agent={with_agent}", states.join(","));
     eprintln!("guest: {ready}");
     port.say(&ready);
