@@ -370,7 +370,7 @@ fn make(folder: &Path) -> Result<(), Error> {
 
 /// KVM if it can run guests, otherwise software emulation. This is tested once per process, because
 /// the device file alone is not enough: on some machines a guest under KVM never starts.
-/// `OUTRIDER_QEMU_ACCEL` overrides the test.
+/// `OUTRIDER_QEMU_ACCEL` overrides the test. Processes share a failure through the file `OUTRIDER_KVM_FAILED`.
 async fn accelerator(boot: &BootFiles, dir: &Path) -> &'static str {
     static FOUND: OnceCell<&'static str> = OnceCell::const_new();
     match std::env::var("OUTRIDER_QEMU_ACCEL").as_deref() {
@@ -378,7 +378,16 @@ async fn accelerator(boot: &BootFiles, dir: &Path) -> &'static str {
         Ok("kvm") => return "kvm",
         _ => {}
     }
-    *FOUND.get_or_init(|| async { if kvm_works(boot, dir).await { "kvm" } else { "tcg" } }).await
+    let probe = async || {
+        let verdict = std::env::var_os("OUTRIDER_KVM_FAILED").map(PathBuf::from);
+        if !verdict.as_ref().is_some_and(|file| file.exists()) && kvm_works(boot, dir).await {
+            return "kvm";
+        }
+        // Without the file, the next process only probes again.
+        let _ = verdict.map(std::fs::File::create);
+        "tcg"
+    };
+    FOUND.get_or_init(probe).await
 }
 
 async fn kvm_works(boot: &BootFiles, dir: &Path) -> bool {
