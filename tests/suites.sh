@@ -5,8 +5,8 @@ end_to_end='binary_id(outrider::end_to_end)'
 
 # shellcheck disable=SC2034
 declare -A SUITES=(
-    # Before each commit.
-    [quick]="kind(lib)"
+    # Before each commit: the unit tests, without the simulator and QEMU.
+    [quick]="kind(lib) - package(outrider-sim) - package(outrider-qemu)"
 
     # The slow ones. `.ci/run` has their inputs, and runs all other tests for every change.
     [guests]="$end_to_end & test(/^(qemu|libvirt|machine::lvm|faults::(power_cut|kills))::|the_demo_on_real_vms/)
