@@ -37,7 +37,9 @@ fn ruin_newest_copy(storage: &Path) {
     // The names are keys in hexadecimal. Those of parts start with 70, and the greatest one belongs
     // to the newest copy.
     let part = |path: &PathBuf| {
-        path.file_name().and_then(|name| name.to_str()).is_some_and(|name| name.starts_with("70"))
+        path.file_name()
+            .and_then(|name| name.to_str())
+            .is_some_and(|name| name.starts_with("70") && name.ends_with(".record"))
     };
     let newest = paths.filter(part).max().expect("a part");
     let mut bytes = std::fs::read(&newest).expect("read");

@@ -31,10 +31,12 @@ pub(crate) async fn own_keys_point(fabric: &Fabric, vm: &str) -> rpc::Point {
     fabric.operator.backed_up(vm, BackupKind::Full).await
 }
 
-/// Names of the files in a subfolder of a storage node.
+/// Names of the records in a subfolder of a storage node. A write that is under way, or that a kill has
+/// interrupted, has a temporary file there, too.
 pub(crate) fn files(fabric: &Fabric, place: usize, folder: &str) -> BTreeSet<OsString> {
     let entries = std::fs::read_dir(fabric.storage_dir(place).join(folder)).into_iter().flatten();
-    entries.map(|entry| entry.expect("an entry").file_name()).collect()
+    let names = entries.map(|entry| entry.expect("an entry").file_name());
+    names.filter(|name| name.to_string_lossy().ends_with(".record")).collect()
 }
 
 /// Moves all data of the first storage node to a new one, and collects what it leaves behind.

@@ -9,10 +9,7 @@ use crate::coordinator::stale_state::{
 
 async fn holds_keys(fabric: &Fabric, place: usize, count: usize) {
     eventually("the node holds all key records and a state backup", async || {
-        let records = |folder| {
-            let names = files(fabric, place, folder).into_iter();
-            names.filter(|name| name.to_string_lossy().ends_with(".record")).count()
-        };
+        let records = |folder| files(fabric, place, folder).len();
         let found = (records("keys"), records("state-copies"));
         if found.0 == count && found.1 > 1 { Ok(()) } else { Err(format!("{found:?}")) }
     })

@@ -325,11 +325,9 @@ async fn a_replaced_disk_that_has_caught_up_is_enough_without_coordinators() {
     fabric.accept_empty_storage("s2").await;
     let kit = fabric.recovery_kit().await;
     eventually("s2 has the point and a state backup", async || {
-        let files = std::fs::read_dir(fabric.storage_dir(1).join("state-copies"));
-        let records = files.into_iter().flatten().flatten().map(|file| file.path());
         // A part and the head.
         let backed_up =
-            records.filter(|path| path.extension().is_some_and(|e| e == "record")).count() >= 2;
+            crate::coordinator::stale_state::files(&fabric, 1, "state-copies").len() >= 2;
         let found = fabric.on_disk(&point);
         if found.fewest_copies == 2 && backed_up {
             Ok(())
