@@ -21,6 +21,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         "layout",
         "restores",
         "imports",
+        "streams",
         "keys",
         "verification",
         "target_jobs",

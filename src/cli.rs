@@ -29,6 +29,7 @@ mod key;
 pub(crate) mod node;
 mod notification;
 mod point;
+pub(crate) mod postgres;
 mod qualify;
 mod recover;
 mod report;
@@ -108,13 +109,16 @@ enum Command {
     /// Back up now
     #[command(subcommand)]
     Backup(backup::Command),
+    /// Archive and fetch the write-ahead log of PostgreSQL
+    #[command(subcommand)]
+    Postgres(postgres::Command),
     /// Running and past backups, restores, copies and maintenance
     #[command(subcommand)]
     Job(job::Command),
     /// Recovery points
     #[command(subcommand)]
     Point(point::Command),
-    /// Restore a VM on a host
+    /// Restore a VM on a host, or a stream
     Restore(restore::Args),
     /// Instant recovery: run VMs from their recovery points
     #[command(subcommand)]
@@ -195,6 +199,7 @@ impl Cli {
             Command::Group(command) => group::run(command, json).await,
             Command::Settings(command) => Box::pin(settings::run(command, json)).await,
             Command::Backup(command) => backup::run(command, json).await,
+            Command::Postgres(command) => Box::pin(postgres::run(command, json)).await,
             Command::Job(command) => job::run(command, json).await,
             Command::Point(command) => point::run(command, json).await,
             Command::Restore(args) => restore::run(args, json).await,

@@ -23,7 +23,18 @@ fn main() -> ExitCode {
     keep_freed_memory();
     outrider_terminal::set_classifier(report::classify);
     let line = cli::connect::shared_last(std::env::args_os());
-    let cli = cli::hyphens::parse(&line).unwrap_or_else(|error| error.exit());
+    let cli = match cli::hyphens::parse(&line) {
+        Ok(cli) => cli,
+        // A mistake in a `restore_command` must not look like the end of the log.
+        Err(error)
+            if error.use_stderr()
+                && line.get(1..3).is_some_and(|words| words == ["postgres", "fetch"]) =>
+        {
+            let _ = error.print();
+            return cli::postgres::STOP_RECOVERY.into();
+        }
+        Err(error) => error.exit(),
+    };
     let json = cli.wants_json();
     let runtime = match tokio::runtime::Builder::new_multi_thread().enable_all().build() {
         Ok(runtime) => runtime,

@@ -8,6 +8,8 @@ use outrider_folder::FolderError;
 use outrider_install::InstallError;
 use outrider_kubernetes::KubernetesError;
 use outrider_node::restore::RestoreError;
+use outrider_node::stream::Failure;
+use outrider_node::stream::client::AgentError;
 use outrider_process::identity::join::JoinError;
 use outrider_proto::error_code::{self, ErrorCode};
 use outrider_proto::rpc;
@@ -34,6 +36,9 @@ pub(crate) fn classify(report: CommandError, error: &(dyn Error + 'static)) -> C
     }
     if error.downcast_ref::<RestoreError>().is_some_and(RestoreError::lacks_data) {
         return report.with_bare_code(error_code::CHUNK_LOST.code);
+    }
+    if let Some(AgentError::Reported(Failure { code: Some(code), .. })) = error.downcast_ref() {
+        return report.with_bare_code(code);
     }
     if let Some(error) = error.downcast_ref::<LoadError>() {
         return report.hint(error.hint());

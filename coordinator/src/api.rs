@@ -8,6 +8,7 @@ mod attach;
 mod departures;
 pub(crate) mod enrolment;
 pub(crate) mod guard;
+mod guests;
 mod members;
 pub mod operator;
 pub(crate) mod storage;

@@ -227,7 +227,10 @@ async fn a_backup_is_committed_by_receipts_only_and_survives_a_restart_from_disk
     assert_eq!(lease.job_id, restore.job_id);
     assert!(matches!(&lease.work, Some(Work::Restore(r)) if r.target_name == "db copy"));
     let access = operator
-        .read_access(rpc::ReadAccessRequest { point_id: work.point_id.clone() })
+        .read_access(rpc::ReadAccessRequest {
+            point_id: work.point_id.clone(),
+            ..Default::default()
+        })
         .await
         .expect("given")
         .into_inner();

@@ -58,6 +58,8 @@ use crate::error::{BoundAddresses, NodeError};
 use crate::hooks;
 use crate::metrics::NodeMetrics;
 use crate::pipeline::WorkerPool;
+use crate::stream::StreamSources;
+use crate::stream::server::StreamServer;
 
 /// How long running jobs may take to close their files when the process shuts down.
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(10);
@@ -85,6 +87,7 @@ pub struct Agent {
     pub(crate) network: Network,
     pub(crate) boot_id: u64,
     pub(crate) commands: Arc<hooks::HostHooks>,
+    pub(crate) streams: Arc<StreamSources>,
     /// Coordinators of an older generation (from before a recovery) are ignored.
     pub(crate) generation: Generation,
 }
@@ -140,6 +143,10 @@ impl Agent {
             network,
             boot_id: rand::random(),
             commands: Arc::new(hooks::HostHooks::new(config.commands.clone())),
+            streams: Arc::new(StreamSources {
+                configured: config.streams.clone(),
+                ..StreamSources::default()
+            }),
             config,
         }))
     }
@@ -195,11 +202,11 @@ pub async fn run(
     let leader = Arc::new(
         LeaderClient::new(config.coordinators.clone(), Arc::clone(&identity)).over(network.clone()),
     );
-    tasks.spawn("renewal", keep_fresh(identity, Arc::clone(&leader), tasks.token()));
+    tasks.spawn("renewal", keep_fresh(identity.clone(), Arc::clone(&leader), tasks.token()));
     let environment = Environment {
         source,
         coordinator: Arc::new(GrpcCoordinator::new(leader.clone(), config.jobs.coordinator_wait)),
-        leader,
+        leader: leader.clone(),
         storage,
         layout,
         clock: Arc::new(SystemClock::new()),
@@ -207,6 +214,9 @@ pub async fn run(
     };
     let agent = Agent::assemble(config, environment, metrics)?;
     tasks.spawn("bandwidth", agent.bandwidth.clone().watch(tasks.token()));
+    let (sources, leader_timeout) = (agent.streams.clone(), agent.config.jobs.coordinator_wait);
+    StreamServer { sources, leader, leader_timeout, identity }
+        .start(agent.config.socket.as_deref(), &tasks);
     late_hooks::resume(&agent, &tasks).await;
     // Before the first connection, if the hypervisor already answers.
     watcher::exclude_cluster_networks(&agent).await;

@@ -35,6 +35,7 @@
 //! | `reuse_after_loss` | which data of a lost checkpoint a new one reuses (pure, except for the queries) |
 //! | `commit` | manifest, root record, commit |
 //! | `handover` | convert, bind, remove the older reference point |
+//! | `stream` | the whole backup of a stream |
 //! | `cleanup` | removes the orphans of earlier attempts and jobs from the hypervisor |
 
 mod base;
@@ -52,6 +53,7 @@ mod layers;
 pub mod precheck;
 mod reuse_after_loss;
 mod space_budget;
+mod stream;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -125,6 +127,9 @@ pub(crate) async fn run(
         Instant::now().checked_add(Duration::from_millis(left))
     });
     let attempt = BackupAttempt { context, message, vm: &vm, work, stats, ends };
+    if vm.is_stream() {
+        return Box::pin(stream::run(attempt)).await;
+    }
     // The checkpoint is removed and the post-backup hook runs after a panic, too.
     let result = JobError::catch_panic(Box::pin(steps(attempt, &mut warnings)))
         .await
@@ -173,6 +178,20 @@ async fn ask(context: &JobContext, message: &rpc::JobLease) -> Result<rpc::AskRe
     Ok(context.coordinator.ask(request).await?)
 }
 
+async fn ask_as_holder(
+    context: &JobContext,
+    message: &rpc::JobLease,
+) -> Result<rpc::AskReply, JobError> {
+    let known = ask(context, message).await?;
+    if known.current_lease_epoch == 0 {
+        // A leader that does not know the job cannot tell whether it has committed. Another backup under its
+        // id would replace the root record of that point.
+        let reason = "the job has ended, or this leader does not know it; `outrider job list` shows whether to start another".to_owned();
+        return Err(CoordinatorError::Superseded { reason }.into());
+    }
+    Ok(known)
+}
+
 /// Runs all phases. `Ok(None)`: both results are good; `Ok(Some(why))`: the data is safe, but the
 /// host is not clean.
 async fn steps(
@@ -182,13 +201,7 @@ async fn steps(
     let BackupAttempt { context, message, vm, work, .. } = attempt;
     let mut lost = 0;
     loop {
-        let known = ask(context, message).await?;
-        if known.current_lease_epoch == 0 {
-            // A leader that does not know the job cannot tell whether it has committed. Another backup under its
-            // id would replace the root record of that point.
-            let reason = "the job has ended, or this leader does not know it; `outrider job list` shows whether to start another".to_owned();
-            return Err(CoordinatorError::Superseded { reason }.into());
-        }
+        let known = ask_as_holder(context, message).await?;
         let journal = Journal::read(&*context.store, &context.sealer, context.lease.job()).await?;
         if !known.committed_point_id.is_empty() {
             context.phase("finishing the hand-over");

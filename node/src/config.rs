@@ -3,6 +3,7 @@
 mod bandwidth;
 mod check;
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -58,6 +59,12 @@ pub struct Config {
     /// Hooks that policies may run before and after backups. The agent runs no others.
     #[serde(default)]
     pub commands: crate::hooks::HookTable,
+    /// Streams by their names.
+    #[serde(default)]
+    pub streams: BTreeMap<String, crate::stream::StreamConfig>,
+    /// Where local programs send streams; when absent, they cannot.
+    #[serde(default)]
+    pub socket: Option<PathBuf>,
     /// Address for metrics and health over plain HTTP; when absent, the agent serves none.
     #[serde(default)]
     pub observability: Option<SocketAddr>,

@@ -33,7 +33,7 @@ use tokio::process::{Child, Command};
 const MAX_OUTPUT_BYTES: usize = 8 << 10;
 /// How long to wait for the rest of the output after a command has ended: a process that it started
 /// may keep the output open.
-const OUTPUT_DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
+pub(crate) const OUTPUT_DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How much later than the agent the system's own `timeout` ends a command. It takes effect only if
 /// the agent has died.
@@ -105,7 +105,7 @@ async fn run_with_input(
         output,
         took: started.elapsed(),
     };
-    let mut tree = match spawn(command, environment, input) {
+    let mut tree = match prepare(command, environment, input).and_then(ProcessTree::start) {
         Ok(tree) => tree,
         Err(e) => {
             return ended(
@@ -162,11 +162,11 @@ async fn run_with_input(
     ended(good, how, output)
 }
 
-fn spawn(
+pub(crate) fn prepare(
     command: &HookConfig,
     environment: &[(&'static str, String)],
     input: Stdio,
-) -> std::io::Result<ProcessTree> {
+) -> std::io::Result<Command> {
     let mut process = limited(command)?;
     process
         .args(&command.arguments)
@@ -183,19 +183,7 @@ fn spawn(
     for (name, value) in environment {
         process.env(name, value.replace('\0', ""));
     }
-    #[cfg(unix)]
-    {
-        process.process_group(0);
-        Ok(ProcessTree { child: process.spawn()?, done: false })
-    }
-    #[cfg(windows)]
-    {
-        // Starts suspended, so that it is in the job object before it can start other processes.
-        process.creation_flags(job_object::SUSPENDED);
-        let child = process.spawn()?;
-        let job = job_object::JobObject::of(&child)?;
-        Ok(ProcessTree { child, job, done: false })
-    }
+    Ok(process)
 }
 
 /// Builds the command so that a second process, the system's `timeout`, enforces the time limit as
@@ -232,8 +220,8 @@ fn humantime_of(time: Duration) -> String {
 }
 
 /// A process and all processes that it started.
-struct ProcessTree {
-    child: Child,
+pub(crate) struct ProcessTree {
+    pub(crate) child: Child,
     /// Dropping it ends all processes in it.
     #[cfg(windows)]
     job: job_object::JobObject,
@@ -241,6 +229,22 @@ struct ProcessTree {
 }
 
 impl ProcessTree {
+    pub(crate) fn start(mut process: Command) -> std::io::Result<Self> {
+        #[cfg(unix)]
+        {
+            process.process_group(0);
+            Ok(Self { child: process.spawn()?, done: false })
+        }
+        #[cfg(windows)]
+        {
+            // Starts suspended, so that it is in the job object before it can start other processes.
+            process.creation_flags(job_object::SUSPENDED);
+            let child = process.spawn()?;
+            let job = job_object::JobObject::of(&child)?;
+            Ok(Self { child, job, done: false })
+        }
+    }
+
     async fn kill(&mut self) {
         #[cfg(unix)]
         self.kill_group();
@@ -283,13 +287,13 @@ impl Drop for ProcessTree {
 
 /// The end of an output stream.
 #[derive(Default)]
-struct OutputTail {
+pub(crate) struct OutputTail {
     kept: VecDeque<u8>,
     cut: bool,
 }
 
 impl OutputTail {
-    async fn read(&mut self, from: Option<impl AsyncRead + Unpin>) {
+    pub(crate) async fn read(&mut self, from: Option<impl AsyncRead + Unpin>) {
         let Some(mut from) = from else { return };
         let mut buffer = [0; 4096];
         // A read error counts as the end of the output.
@@ -301,7 +305,7 @@ impl OutputTail {
         }
     }
 
-    fn text(&self) -> String {
+    pub(crate) fn text(&self) -> String {
         let bytes: Vec<u8> = self.kept.iter().copied().collect();
         let text = String::from_utf8_lossy(&bytes);
         if self.cut { format!("...{text}") } else { text.into_owned() }

@@ -15,7 +15,7 @@ use outrider_hypervisor::lease::Lease;
 use outrider_process::runtime::clock::Clock;
 use outrider_proto::ids::VmKey;
 use outrider_proto::seal::Sealer;
-use tokio::sync::watch;
+use tokio::sync::{oneshot, watch};
 
 use crate::config::Limits;
 use crate::coordinator_client::Coordinator;
@@ -24,6 +24,7 @@ use crate::job::sources::SourceSet;
 use crate::metrics::NodeMetrics;
 use crate::pipeline::{PipelineLimits, StatsSnapshot, WorkerPool};
 use crate::store::ChunkStore;
+use crate::stream::{StreamAnswer, StreamSources};
 
 /// Everything that a job works with.
 #[derive(Clone)]
@@ -60,6 +61,8 @@ pub struct JobContext {
     pub commands: Arc<HostHooks>,
     /// What the commands of this attempt did.
     pub command_reports: HookReports,
+    /// The streams of this host.
+    pub streams: Arc<StreamSources>,
 }
 
 /// Progress of a job.
@@ -100,6 +103,8 @@ pub(crate) struct JobOutcome {
     pub(crate) restored_vm: Option<VmKey>,
     /// What a successful attempt observed, such as the sign of a boot. It needs no action.
     pub(crate) summary: String,
+    /// The program that has sent a stream, and what it is told when the job has ended.
+    pub(crate) sender: Option<(oneshot::Sender<StreamAnswer>, StreamAnswer)>,
 }
 
 impl JobOutcome {

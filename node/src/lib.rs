@@ -9,6 +9,7 @@
 //! | [`backup`] | a backup as explicit phases, each of which survives a crash; prechecks and consistency; cleanup |
 //! | [`pipeline`] | turns a disk into a tree of chunks: read, detect zeros, hash, deduplicate, encrypt, send |
 //! | [`restore`] | turns a tree of chunks into a disk, and disks into a VM |
+//! | [`stream`] | the output of commands, and what local programs send to the agent |
 //! | [`hooks`] | runs the pre- and post-backup hooks that the host's configuration permits |
 //! | [`bandwidth`] | limits for what jobs send to storage and fetch from it |
 //! | [`store`], [`coordinator_client`] | the interfaces to storage and to the coordinators |
@@ -30,6 +31,7 @@ pub mod metrics;
 pub mod pipeline;
 pub mod restore;
 pub mod store;
+pub mod stream;
 
 pub use agent::run;
 pub use config::Config;

@@ -31,6 +31,7 @@
 mod boot;
 mod context;
 mod deletion;
+mod device;
 mod disk;
 mod disk_files;
 mod disks;
@@ -61,6 +62,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 pub(crate) use context::{RestoreContext, hypervisor_of};
+pub use device::{DeviceRefusal, TargetDevice};
 pub use error::RestoreError;
 pub use export::{TreeFile, export_disk, export_disks, export_tree};
 pub use outrider_hypervisor::ImageKind;
@@ -157,6 +159,7 @@ async fn restore(
             warnings,
             error: None,
             summary,
+            sender: None,
         },
         Err(RestoreFailure { error, made, clean }) => JobOutcome {
             // If the VM exists but could not be started, the restore has failed. If it was started

@@ -105,6 +105,7 @@ fn manifest() -> Manifest {
         machine: Machine::default(),
         tree: CheckpointTree::default(),
         tracking: Vec::new(),
+        stream: None,
     }
 }
 
@@ -439,6 +440,7 @@ fn golden_roots_tickets_and_receipts_never_change() {
         lease_epoch: LeaseEpoch(5),
         not_after_unix_ms: 6,
         host: "hv1".into(),
+        quota: 0,
     };
     let receipt = Receipt {
         fabric: FabricId::from_bytes([1; 16]),

@@ -23,6 +23,7 @@ pub mod root;
 pub mod rpc;
 pub mod seal;
 pub mod shell;
+pub mod source;
 pub mod state_backup;
 pub mod status;
 pub mod target;
@@ -30,6 +31,7 @@ mod target_url;
 pub mod ticket;
 pub mod time_window;
 pub mod tree;
+pub mod wal;
 pub mod wire;
 
 #[cfg(test)]

@@ -10,6 +10,7 @@ mod checkpoints;
 mod format;
 mod machine;
 mod sections;
+mod stream;
 
 pub use at_checkpoint::CheckpointLookupError;
 pub use checkpoints::{CheckpointFacts, CheckpointTree, FormerDisk, FrozenLayer, SavedCheckpoint};
@@ -24,8 +25,10 @@ use crate::ids::{CheckpointId, ChunkId, DiskId, JobId, PointId, VmIncarnation, V
 use crate::model::OmittedDisk;
 use crate::page::{Link, Links, root_level};
 use crate::record::{Kind, Record};
+use crate::rpc::DiskIdentity;
 use crate::seal::{SealError, Sealer};
 use crate::wire::{DecodeError, Put, Reader};
+pub use stream::{StreamManifest, StreamTreeBuilder};
 
 /// Version of the sealed body, unless the manifest needs a later one.
 pub const MANIFEST_VERSION: u16 = 2;
@@ -34,6 +37,8 @@ const FIRST_VERSION: u16 = 1;
 /// The version with [`CheckpointTree::former`] disks. The trees of these disks are among the clear links, so
 /// a release that skipped their section would report the manifest as damaged.
 const VERSION_WITH_FORMER: u16 = 3;
+/// The version with a [`Manifest::stream`], for the same reason.
+const VERSION_WITH_STREAM: u16 = 4;
 
 /// The content of a recovery point.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -87,6 +92,9 @@ pub struct Manifest {
     /// The private keys of guardians of the VM's virtual TPM, if its group keeps them (section 11).
     #[serde(skip)]
     pub guardian_keys: Vec<GuardianKeys>,
+    /// What the point of a stream has instead of disks (section 12).
+    #[serde(skip)]
+    pub stream: Option<StreamManifest>,
 }
 
 /// A disk that a recovery point leaves out on purpose.
@@ -171,6 +179,46 @@ pub enum ManifestError {
 }
 
 impl Manifest {
+    /// The manifest of a point that has no content yet, and no definition of a VM.
+    #[must_use]
+    pub fn empty(point: PointId, job: JobId, vm: VmKey, vm_name: String, chunk_size: u32) -> Self {
+        Self {
+            point,
+            job,
+            vm,
+            vm_name,
+            incarnation: VmIncarnation(1),
+            checkpoint: CheckpointId::from_bytes([0; 16]),
+            taken_unix_ms: 0,
+            chunk_size,
+            consistency: String::new(),
+            reasons: Vec::new(),
+            tracking_unproven: false,
+            config: Vec::new(),
+            disks: Vec::new(),
+            machine: Machine::default(),
+            tree: CheckpointTree::default(),
+            omitted: Vec::new(),
+            disks_only: String::new(),
+            tracking: Vec::new(),
+            excluded_disks: Vec::new(),
+            guardian_keys: Vec::new(),
+            stream: None,
+        }
+    }
+
+    /// The disks as the catalogue lists them. A stream counts as one.
+    pub fn listed_disks(&self) -> impl Iterator<Item = DiskIdentity> {
+        let disks = self.disks.iter().map(|disk| (disk.disk_id, disk.size, &disk.slot));
+        let all = disks
+            .chain(self.stream.iter().map(|stream| (stream.id, stream.size, &stream.file_name)));
+        all.map(|(id, size_bytes, slot)| DiskIdentity {
+            disk_id: id.to_string(),
+            size_bytes,
+            slot: slot.clone(),
+        })
+    }
+
     /// The links that storage nodes can read.
     #[must_use]
     pub fn links(&self) -> Links {
@@ -183,6 +231,7 @@ impl Manifest {
             .iter()
             .chain(former)
             .flat_map(|d| &d.layers)
+            .chain(self.stream.iter().map(|stream| &stream.tree))
             .map(|l| Link { level: l.root_level, id: l.root });
         Links::Manifest(config.chain(trees).filter(|l| !l.id.is_hole()).collect())
     }
@@ -193,6 +242,7 @@ impl Manifest {
         let config = self.config.iter_mut().chain(of_checkpoints).flat_map(|f| &mut f.chunks);
         let former = self.tree.former.iter_mut().map(|f| &mut f.disk);
         let layers = self.disks.iter_mut().chain(former).flat_map(|d| &mut d.layers);
+        let layers = layers.chain(self.stream.iter_mut().map(|stream| &mut stream.tree));
         config.map(|id| (0, id)).chain(layers.map(|l| (l.root_level, &mut l.root)))
     }
 
@@ -203,8 +253,11 @@ impl Manifest {
     pub fn seal(&self, sealer: &Sealer) -> Result<Record, ManifestError> {
         let clear = self.links().encode();
         let mut body = Vec::new();
-        let former = !self.tree.former.is_empty();
-        body.put_u16(if former { VERSION_WITH_FORMER } else { MANIFEST_VERSION });
+        body.put_u16(match self.stream {
+            Some(_) => VERSION_WITH_STREAM,
+            None if self.tree.former.is_empty() => MANIFEST_VERSION,
+            None => VERSION_WITH_FORMER,
+        });
         let failed =
             |e: postcard::Error| ManifestError::Body { id: ChunkId::HOLE, detail: e.to_string() };
         let body = postcard::to_extend(self, body).map_err(failed)?;
@@ -225,9 +278,9 @@ impl Manifest {
         let body = |detail: String| ManifestError::Body { id, detail };
         let mut r = Reader::new("manifest body", &plain);
         let version = r.u16().map_err(|e| body(e.to_string()))?;
-        if !(FIRST_VERSION..=VERSION_WITH_FORMER).contains(&version) {
+        if !(FIRST_VERSION..=VERSION_WITH_STREAM).contains(&version) {
             return Err(body(format!(
-                "version {version}, this release reads 1 to {VERSION_WITH_FORMER}: upgrade"
+                "version {version}, this release reads 1 to {VERSION_WITH_STREAM}: upgrade"
             )));
         }
         let (mut manifest, rest): (Self, &[u8]) =

@@ -15,6 +15,7 @@ use ring::rand::{SecureRandom, SystemRandom};
 use zeroize::{Zeroize, ZeroizeOnDrop};
 
 use crate::ids::{ChunkId, DomainId, KeyEpoch, WriterId};
+use crate::page::Links;
 use crate::record::{
     AAD_LEN, CIPHER_AES_256_GCM, Codec, HEADER_LEN, Header, Kind, MAX_PAYLOAD, Record, TAG_LEN,
 };
@@ -178,6 +179,15 @@ impl Sealer {
         let mut nonce = [0u8; 12];
         SystemRandom::new().fill(&mut nonce).map_err(|_| SealError::NoRandom)?;
         self.seal_with_nonce(kind, id, clear, plain, nonce)
+    }
+
+    /// Seals a page of `level`.
+    ///
+    /// # Errors
+    /// As [`Sealer::seal`].
+    pub fn seal_page(&self, level: u8, children: Vec<ChunkId>) -> Result<Record, SealError> {
+        let clear = Links::Page { level, children }.encode();
+        self.seal(Kind::Page, self.id_of(Kind::Page, &clear, &[]), &clear, &[])
     }
 
     /// Separate from [`Sealer::seal`] only so that golden records can be reproduced.

@@ -5,6 +5,8 @@
 //! 0 2 version (1) · 2 2 zero · 4 4 operations · 8 16 fabric · 24 16 job · 40 16 VM GUID · 56 16 domain
 //! 72 8 lease epoch · 80 8 not after (Unix ms) · 88 2+n host · then 64 signature over all before it
 //! ```
+//!
+//! Version 2 has 8 bytes of quota after the host. Storage nodes that would not enforce it refuse that version.
 
 use std::time::Duration;
 
@@ -106,6 +108,8 @@ pub struct Ticket {
     pub not_after_unix_ms: u64,
     /// Name of the only host that may present the ticket, as in its certificate.
     pub host: String,
+    /// Bytes of the domain that a storage node accepts in a day; 0: any number.
+    pub quota: u64,
 }
 
 /// Why a ticket is refused.
@@ -148,7 +152,7 @@ impl Ticket {
     #[must_use]
     pub fn sign(&self, key: &Ed25519KeyPair) -> Vec<u8> {
         let mut out = Vec::with_capacity(160);
-        out.put_u16(1);
+        out.put_u16(if self.quota == 0 { 1 } else { 2 });
         out.put_u16(0);
         out.put_u32(self.operations.0);
         out.extend_from_slice(&self.fabric.to_bytes());
@@ -158,6 +162,9 @@ impl Ticket {
         out.put_u64(self.lease_epoch.0);
         out.put_u64(self.not_after_unix_ms);
         out.put_text(&self.host);
+        if self.quota > 0 {
+            out.put_u64(self.quota);
+        }
         let signature = key.sign(&out);
         out.extend_from_slice(signature.as_ref());
         out
@@ -184,11 +191,11 @@ impl Ticket {
     fn decode(body: &[u8]) -> Result<Self, DecodeError> {
         let mut r = Reader::new("ticket", body);
         let version = r.u16()?;
-        if version != 1 {
+        if !matches!(version, 1 | 2) {
             return Err(DecodeError::Value {
                 what: "ticket version",
                 found: version.to_string(),
-                expected: "1",
+                expected: "1 or 2",
             });
         }
         r.u16()?;
@@ -201,6 +208,7 @@ impl Ticket {
             lease_epoch: LeaseEpoch(r.u64()?),
             not_after_unix_ms: r.u64()?,
             host: r.text()?,
+            quota: if version == 1 { 0 } else { r.u64()? },
         };
         r.finish()?;
         Ok(ticket)
@@ -257,6 +265,7 @@ mod tests {
             lease_epoch: LeaseEpoch(2),
             not_after_unix_ms: 1000,
             host: "hv-서울".into(),
+            quota: 0,
         };
         let bytes = ticket.sign(&key);
         let public = key.public_key().as_ref();
@@ -291,6 +300,7 @@ mod tests {
                 lease_epoch: LeaseEpoch(1),
                 not_after_unix_ms: now + life,
                 host: "hv1".into(),
+                quota: 0,
             };
             (ticket.sign(&key), now + life)
         };

@@ -1,5 +1,7 @@
 //! `outrider backup`
 
+pub(super) mod stream;
+
 use clap::{Args, Subcommand, ValueEnum};
 use outrider_proto::rpc;
 use outrider_terminal::{CommandError, CommandResult, output};
@@ -12,6 +14,8 @@ use super::wait::WaitArgs;
 pub(super) enum Command {
     /// Back up now
     Run(Run),
+    /// Back up the output of a command, or standard input, through the agent of this machine
+    Stream(stream::StreamArgs),
 }
 
 #[derive(Debug, Args)]
@@ -66,7 +70,10 @@ impl From<Kind> for rpc::BackupKind {
 }
 
 pub(super) async fn run(command: Command, json: bool) -> CommandResult {
-    let Command::Run(Run { what, kind, failed, wait, connection }) = command;
+    let Run { what, kind, failed, wait, connection } = match command {
+        Command::Run(run) => run,
+        Command::Stream(args) => return Box::pin(stream::run(args, json)).await,
+    };
     if kind == Kind::Differential {
         return Err(CommandError::usage(
             "there are no differential backups, because each recovery point is complete",

@@ -7,6 +7,7 @@ pub(super) mod guest;
 mod info;
 mod map;
 mod restore;
+mod write;
 
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -30,6 +31,8 @@ pub(crate) enum Command {
     Export(export::Args),
     /// Restore one disk of a recovery point onto a host, and attach it to a VM
     Restore(restore::Args),
+    /// Write one disk or volume of a recovery point over a block device of this Linux machine
+    Write(Box<write::Args>),
     /// Create a disk
     Create(create::Args),
     /// List the volumes of a disk, or the files of one: NTFS, FAT, exFAT, ext2/3/4 or XFS on MBR, GPT or the bare disk
@@ -64,6 +67,7 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
         Command::Map { file } => map::run(&file, json),
         Command::Export(args) => export::run(args, json).await,
         Command::Restore(args) => restore::run(args, json).await,
+        Command::Write(args) => write::run(*args, json).await,
         Command::Create(args) => create::run(&args, json),
         Command::Ls { file, volumes: true, .. } => guest::ls_volumes(&file, json),
         Command::Ls { file, path, which, .. } => guest::ls(&file, path.as_deref(), &which, json),

@@ -36,6 +36,16 @@ pub(super) enum Command {
     /// Limit a host's concurrent jobs, and its bandwidth to the storage nodes. A bandwidth limit also applies to running jobs;
     /// a lower one in the host's node.toml still holds
     Limit(Limit),
+    /// Say which VM a guest runs in, so that the backups of both are judged together
+    Link {
+        /// The guest
+        host: String,
+        /// The VM (name or id); without it none
+        #[arg(long)]
+        vm: Option<String>,
+        #[command(flatten)]
+        connection: Connection,
+    },
     /// Drain a host: schedule no new jobs and remove Outrider's checkpoints
     Retire(Retire),
     /// Remove a host that has left: frees its name, revokes its certificate
@@ -55,7 +65,7 @@ pub(super) struct Limit {
     /// The host
     host: String,
     /// Bytes a second for all its backups together; 0 for no limit
-    #[arg(long, value_parser = bytes, value_name = "SIZE", required_unless_present_any = ["restores", "jobs"])]
+    #[arg(long, value_parser = bytes, value_name = "SIZE", required_unless_present_any = ["restores", "jobs", "quota"])]
     backups: Option<u64>,
     /// Bytes a second for all its restores together; 0 for no limit
     #[arg(long, value_parser = bytes, value_name = "SIZE")]
@@ -63,6 +73,9 @@ pub(super) struct Limit {
     /// Jobs at a time; 0 for the coordinators' `limits.jobs_per_host`
     #[arg(long, value_name = "N")]
     jobs: Option<u32>,
+    /// For a guest: bytes that each storage node accepts from it in a day; 0 for no limit
+    #[arg(long, value_parser = bytes, value_name = "SIZE")]
+    quota: Option<u64>,
     #[command(flatten)]
     connection: Connection,
 }
@@ -104,6 +117,7 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
         Command::Show { host, connection } => show_host(&host, &connection, json).await,
         Command::Orphans(args) => orphans(args, json).await,
         Command::Limit(args) => limit(args, json).await,
+        Command::Link { host, vm, connection } => link(host, vm, &connection, json).await,
         Command::Retire(args) => retire(args, json).await,
         Command::Forget(args) => forget(args, json).await,
     }
@@ -131,15 +145,23 @@ async fn show_host(name: &str, connection: &Connection, json: bool) -> CommandRe
         return Ok(ExitCode::SUCCESS);
     }
     let names: Vec<String> = vms.into_iter().map(|vm| vm.name).collect();
-    let fields = HEADERS.into_iter().zip(row(host)).chain([("runs", names.join(", "))]);
+    let vm = (!host.vm.is_empty()).then(|| ("runs in", host.vm.clone()));
+    let fields = HEADERS.into_iter().zip(row(host)).chain([("runs", names.join(", "))]).chain(vm);
     println!("{}", output::fields(fields));
     Ok(ExitCode::SUCCESS)
 }
 
 async fn limit(args: Limit, json: bool) -> CommandResult {
-    let Limit { host, backups: backup_limit, restores: restore_limit, jobs: job_limit, connection } =
-        args;
-    let request = rpc::LimitHostRequest { host, backup_limit, restore_limit, job_limit };
+    let Limit {
+        host,
+        backups: backup_limit,
+        restores: restore_limit,
+        jobs: job_limit,
+        quota,
+        connection,
+    } = args;
+    let request =
+        rpc::LimitHostRequest { host, backup_limit, restore_limit, job_limit, quota, vm: None };
     let host = connection.open()?.limit_host(request).await?;
     if json {
         output::result(true, &HostAnswer { host: (&host).into() });
@@ -152,13 +174,31 @@ async fn limit(args: Limit, json: bool) -> CommandResult {
     Ok(ExitCode::SUCCESS)
 }
 
+async fn link(
+    host: String,
+    vm: Option<String>,
+    connection: &Connection,
+    json: bool,
+) -> CommandResult {
+    let request =
+        rpc::LimitHostRequest { host, vm: Some(vm.unwrap_or_default()), ..Default::default() };
+    let host = connection.open()?.limit_host(request).await?;
+    if json {
+        output::result(true, &HostAnswer { host: (&host).into() });
+    } else {
+        eprintln!("{} runs in {}", host.name, if host.vm.is_empty() { "no VM" } else { &host.vm });
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
 /// Empty if the coordinators set no limits for the host.
 fn limits(host: &rpc::Host) -> String {
     let limits = [("backups", host.backup_limit), ("restores", host.restore_limit)];
     let set = limits.into_iter().filter(|(_, limit)| *limit > 0);
     let texts = set.map(|(jobs, limit)| format!("{jobs} {}/s", output::bytes(limit)));
     let jobs = (host.job_limit > 0).then(|| format!("{} jobs", host.job_limit));
-    texts.chain(jobs).collect::<Vec<_>>().join(", ")
+    let quota = (host.quota > 0).then(|| format!("{} a day", output::bytes(host.quota)));
+    texts.chain(jobs).chain(quota).collect::<Vec<_>>().join(", ")
 }
 
 async fn orphans(args: Orphans, json: bool) -> CommandResult {

@@ -2,6 +2,7 @@
 
 mod many;
 mod map;
+pub(super) mod stream;
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -44,7 +45,7 @@ pub(super) struct Args {
     #[arg(long)]
     name: Option<String>,
     /// The folder on that host; without it beside the original. Several VMs get a folder each in it. With --offline or --from, a
-    /// folder on this machine for the disks as VHDX files; no VM is made
+    /// folder on this machine for the disks as VHDX files; no VM is made. With -, a stream goes to standard output
     #[arg(long = "to", alias = "folder", value_name = "DIR")]
     folder: Option<String>,
     /// Replace the VM itself, if it still exists
@@ -106,6 +107,8 @@ pub(super) struct Args {
     dry_run: bool,
     #[command(flatten)]
     wait: WaitArgs,
+    #[command(flatten)]
+    through: stream::ThroughAgent,
     #[command(flatten)]
     offline: OfflineAccess,
     /// An older name of --to, which also takes paths that are not Unicode
@@ -240,7 +243,40 @@ async fn to_dir(args: Args, json: bool) -> CommandResult {
     Ok(ExitCode::SUCCESS)
 }
 
+async fn to_standard_output(args: Args, json: bool) -> CommandResult {
+    let (point_id, vm) = args.which.first();
+    let for_hosts = !args.to_host.is_empty() || args.test.is_some() || args.instant || args.dry_run;
+    if json
+        || for_hosts
+        || args.which.is_several()
+        || args.map.is_some()
+        || args.through.agent.is_some() && vm.is_empty()
+    {
+        return Err(CommandError::usage("--to - prints one stream, and nothing else")
+            .hint("Choose it with --vm and --before, or without --agent also with --point."));
+    }
+    let request = rpc::ReadAccessRequest {
+        point_id,
+        vm,
+        before_unix_ms: args.before,
+        wal_file: String::new(),
+    };
+    stream::read(
+        request,
+        (&args.through, &args.offline, &args.connection),
+        &mut tokio::io::stdout(),
+    )
+    .await?;
+    Ok(ExitCode::SUCCESS)
+}
+
 pub(super) async fn run(args: Args, json: bool) -> CommandResult {
+    if args.folder.as_deref() == Some("-") {
+        return Box::pin(to_standard_output(args, json)).await;
+    }
+    if args.through.agent.is_some() {
+        return Err(CommandError::usage("--agent needs --to -"));
+    }
     if args.keep_replaced && !args.overwrite && args.replace.is_none() {
         return Err(CommandError::usage("--keep-replaced needs --overwrite or --replace ID"));
     }

@@ -82,6 +82,20 @@ impl Fabric {
         }
     }
 
+    /// The id of the point that a request means; `None` for a WAL file outside the archived log.
+    pub(super) fn choose(
+        &self,
+        request: &rpc::ReadAccessRequest,
+    ) -> Result<Option<String>, CommandError> {
+        match self {
+Self::Nodes { found, .. } => Ok(found.choose(request)?),
+Self::Copy { copy, .. } => match copy.index().choose(request)? {
+None if copy.has_unreadable_points => Err(CommandError::new("the copy has points that cannot be read, and the file may be one of them").hint("Use another copy, or take the readable points in with `outrider point import`.")),
+chosen => Ok(chosen),
+},
+}
+    }
+
     /// Opens a point for reading. The point is given by its id, or is the latest one of a VM.
     pub(super) async fn read(&self, point: &str, vm: &str) -> Result<OpenPoint, CommandError> {
         match self {

@@ -136,6 +136,11 @@ pub(crate) async fn run(options: UpArgs, service: ServiceHandle) -> CommandResul
         ProcessInfo { role: "up", name: host, otlp_endpoint: None, log: LogConfig::default() };
     let folder = std::path::absolute(options.dir.join(FABRIC_FOLDER))?;
     let status_file = options.dir.join("status.json");
+    let socket = if cfg!(windows) {
+        outrider_node::stream::DEFAULT_SOCKET.into()
+    } else {
+        options.dir.join("agent.sock")
+    };
     let log_file = log_file(options.log_file, &folder);
     let args = RoleArgs {
         config: options.dir,
@@ -156,6 +161,7 @@ pub(crate) async fn run(options: UpArgs, service: ServiceHandle) -> CommandResul
         if let Some(node) = &mut members.node {
             // An upgrade of the service waits for the jobs that it reports.
             node.status_file.get_or_insert(status_file.clone());
+            node.socket.get_or_insert(socket);
         }
         let in_use: Vec<_> = members.storage.iter().map(|config| config.data_dir.clone()).collect();
         check_storage_dirs(&options.site.storage, &in_use)?;

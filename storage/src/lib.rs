@@ -33,6 +33,7 @@ pub mod named;
 pub mod node;
 pub mod peers;
 pub mod put_windows;
+pub mod quotas;
 pub mod registry;
 mod replicas;
 pub mod revoked;

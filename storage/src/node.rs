@@ -34,6 +34,7 @@ use crate::locks::PointLocks;
 use crate::metrics::StorageMetrics;
 use crate::peers::{PeerLimits, Peers};
 use crate::put_windows::PutWindows;
+use crate::quotas::DailyQuotas;
 use crate::registry::FabricFacts;
 use crate::revoked::RevokedCertificates;
 use crate::scrub::Scrubber;
@@ -287,6 +288,7 @@ impl StorageServer {
             Arc::new(Peers::new(transport, layout_view.clone(), peer_limits, tasks.child("peers")));
         let storage_metrics = StorageMetrics::register(metrics);
         let context = Arc::new(RequestContext {
+            quotas: DailyQuotas::default(),
             fabric: config.fabric,
             name: config.name.clone(),
             signer: Arc::clone(&signer),

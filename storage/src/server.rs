@@ -34,6 +34,7 @@ use crate::metrics::StorageMetrics;
 use crate::node::ReceiptSigner;
 use crate::peers::Peers;
 use crate::put_windows::PutWindows;
+use crate::quotas::DailyQuotas;
 use crate::revoked::RevokedCertificates;
 use crate::state_backups::{StateBackupError, StateBackups};
 use crate::store::Store;
@@ -64,6 +65,8 @@ pub struct RequestContext {
     pub gate: EmptyFolderGate,
     /// Put windows that are open or were confirmed.
     pub windows: PutWindows,
+    /// What guests have written today.
+    pub quotas: DailyQuotas,
     /// Other nodes.
     pub peers: Arc<Peers>,
     /// The current layout.

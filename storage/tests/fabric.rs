@@ -310,6 +310,10 @@ async fn a_ticket_shows_the_recovery_points_of_its_own_vm_only() {
         };
         let sealed = root.seal(&sealer()).expect("sealed");
         store.put_named(Space::Root, point.to_bytes().to_vec(), 5, sealed).await.expect("kept");
+        let later = open(vm);
+        let forged = Root { job: later.access().job, ..root }.seal(&sealer()).expect("sealed");
+        let replaced = later.put_named(Space::Root, point.to_bytes().to_vec(), 5, forged).await;
+        assert!(replaced.expect_err("refused").to_string().contains("another job's root"));
     }
     for vm in vms {
         let seen = open(vm).list_named(Space::Root, &[]).await.expect("listed");

@@ -102,6 +102,17 @@ fn the_comparison_replays_recorded_disks_frees_their_earlier_days_and_names_a_mi
 }
 
 #[test]
+fn a_repeated_stream_adds_next_to_nothing() {
+    let from = folder();
+    let file = from.path().join("dump");
+    std::fs::write(&file, (0..2 * MIB).map(|_| rand::random()).collect::<Vec<u8>>())
+        .expect("written");
+    let (code, answer) = bench(&["stream", text(&file), text(&file)]);
+    let added = [0, 1].map(|n| answer["backups"][n]["added_bytes"].as_u64().map(|n| n / MIB));
+    assert_eq!((code, added), (Some(0), [Some(2), Some(0)]), "{answer}");
+}
+
+#[test]
 fn at_every_size_a_later_backup_reads_about_its_change() {
     let sizes = ["--vms", "4", "--hosts", "2", "--disk-size", "50GiB", "--data", "32MiB"];
     let (code, answer) = bench(&[&["scale"], &sizes[..]].concat());

@@ -16,7 +16,7 @@ use outrider_tests::power::machine::MACHINE_TIMEOUT;
 use outrider_tests::wait::within;
 use outrider_tests::{Fabric, Plan};
 
-const NAME: &str = "server";
+const NAME: &str = "guest:server";
 
 /// Appends rising numbers to the file `journal` of each of its arguments in turn, while `writing` exists.
 const WRITER: &str = r#"write() {
@@ -31,7 +31,7 @@ const WRITER: &str = r#"write() {
 /// A fabric, and the identity of the machine.
 async fn fabric(plan: Plan) -> (Fabric, PathBuf) {
     let fabric = Fabric::start(Plan { hosts: vec!["alpha".into()], ..plan }).await;
-    let identity = fabric.identity(Role::Node, NAME);
+    let identity = fabric.dir().join("server");
     fabric.ca.issue(Role::Node, NAME, DAY).expect("issued").save(&identity).expect("saved");
     (fabric, identity)
 }

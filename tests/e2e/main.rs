@@ -22,3 +22,4 @@ mod restore;
 mod retention;
 mod security;
 mod storage;
+mod streams;

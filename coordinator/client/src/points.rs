@@ -118,7 +118,18 @@ impl Operator {
 
     /// The ticket, keys and layout for reading a recovery point.
     pub async fn read_access(&self, point_id: &str) -> Result<rpc::ReadAccessReply, Status> {
-        let request = rpc::ReadAccessRequest { point_id: point_id.to_owned() };
+        self.find_readable(rpc::ReadAccessRequest {
+            point_id: point_id.to_owned(),
+            ..Default::default()
+        })
+        .await
+    }
+
+    /// Like [`Self::read_access`], for a point that the coordinators choose.
+    pub async fn find_readable(
+        &self,
+        request: rpc::ReadAccessRequest,
+    ) -> Result<rpc::ReadAccessReply, Status> {
         ask!(self, read_access, request)
     }
 }

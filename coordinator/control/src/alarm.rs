@@ -111,6 +111,8 @@ codes! {
     BackupStopped = "backup-stopped",
     /// The newest recovery point of a VM lacks a disk, or no VM can be created from it.
     BackupIncomplete = "backup-incomplete",
+    /// No recovery of PostgreSQL reaches the end of its WAL archive.
+    WalGap = "wal-gap",
     /// The last test restore or verification of a VM failed.
     ProofFailed = "proof-failed",
     /// The last successful test restore of a VM is older than twice the interval of its group.
@@ -163,6 +165,7 @@ impl AlarmCode {
                 | Self::BackupFailing
                 | Self::BackupLate
                 | Self::BackupMissing
+                | Self::WalGap
                 | Self::TrackingMismatch
                 | Self::UnusualChange
         )

@@ -13,6 +13,7 @@ pub mod recovery;
 mod restored;
 #[cfg(test)]
 mod tests;
+mod wal;
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;

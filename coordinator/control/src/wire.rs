@@ -150,6 +150,7 @@ pub fn to_instance(facts: rpc::VmFacts) -> Result<VmInstance, FieldError> {
                 volumes: facts.volumes,
                 cluster_group: facts.cluster_group,
                 images,
+                is_pushed: false,
             },
             held_back: facts.held_back,
             is_clone: facts.is_copy,

@@ -183,6 +183,11 @@ impl ExternalCopy {
         Ok(listed)
     }
 
+    /// Its readable points.
+    pub fn index(&self) -> &PointIndex {
+        &self.index
+    }
+
     /// The repository, if this is an off-site target.
     pub fn target(&self) -> Option<&Repository> {
         match &self.storage {

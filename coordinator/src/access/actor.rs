@@ -107,6 +107,7 @@ pub fn describe(state: &State, change: &Change) -> (String, String) {
         }
         Change::LimitHost { host, jobs: None, .. } => ("limit bandwidth", host.clone()),
         Change::LimitHost { host, .. } => ("limit host", host.clone()),
+        Change::Guest { name, .. } => ("change guest", name.clone()),
         Change::Alerts(change) => change.describe(),
         Change::ConfirmRecoveryKit { .. } => ("confirm stored recovery kit", String::new()),
         Change::ForgetVm { vm: key } => ("forget VM", vm(key)),

@@ -1,6 +1,7 @@
 //! The gRPC service for agents: one stream each, and the calls that fence their work.
 
 mod stream;
+mod streams;
 
 use std::future::Future;
 use std::sync::Arc;
@@ -16,6 +17,7 @@ use outrider_proto::ids::{ChunkId, CleanupTaskId, JobId, VmKey};
 use outrider_proto::model::{self, parse, required};
 use outrider_proto::role::Role;
 use outrider_proto::rpc::agent_server::{Agent, AgentServer};
+use outrider_proto::source::is_guest;
 use outrider_proto::status::status;
 use outrider_proto::{error_code, rpc};
 use outrider_raft::caller;
@@ -251,6 +253,12 @@ impl Agent for AgentService {
             let (job, epoch) = wire::held("RaiseIncarnationRequest", &r.job_id, r.lease_epoch)?;
             self.lease_holder(&peer, job, epoch.0)?;
             let vm = model::vm_key("RaiseIncarnationRequest", r.vm.as_ref())?;
+            if is_guest(&peer.name) {
+                return Err(status(
+                    &error_code::DENIED,
+                    format!("{peer} is a guest, and restores no VMs"),
+                ));
+            }
             match self.propose(Change::RaiseIncarnation { job, epoch, vm, why: r.why }).await? {
                 Outcome::Incarnation(n) => Ok(rpc::RaiseIncarnationReply { incarnation: n.0 }),
                 other => Err(unexpected(&other)),
@@ -359,7 +367,12 @@ impl Agent for AgentService {
                 message: r.message,
                 stats: wire::to_stats(r.stats),
                 warnings: r.warnings,
-                restored_vm: r.restored_vm.as_ref().map(VmKey::try_from).transpose()?,
+                restored_vm: r
+                    .restored_vm
+                    .as_ref()
+                    .filter(|_| !is_guest(&peer.name))
+                    .map(VmKey::try_from)
+                    .transpose()?,
                 hooks: r.commands.into_iter().map(wire::to_command).collect(),
             };
             if let Some(vm) = report.restored_vm.as_ref().filter(|_| report.data_safe) {
@@ -422,7 +435,7 @@ fn answer(
     let vm = state.vms.get(key);
     let concerns = job.is_some_and(|job| job.was_held_by(host))
         || vm.is_some_and(|vm| vm.host.as_deref() == Some(host));
-    if !concerns {
+    if !concerns || is_guest(host) && key.realm != host {
         return None;
     }
     Some(rpc::AskReply {

@@ -419,7 +419,13 @@ impl Operator for OperatorService {
         request: Request<rpc::CreateJoinTokenRequest>,
     ) -> Result<Response<rpc::JoinToken>, Status> {
         let peer = self.enter(&request).await?;
+        let vm = request.get_ref().vm.clone();
         let new = join_tokens::parse(request.into_inner(), peer.name.clone())?;
+        if !vm.is_empty() {
+            let (name, change) = (new.name.clone().unwrap_or_default(), self.link_to(&vm)?);
+            super::guests::record(&self.leader, &name).await?;
+            self.propose(Change::Guest { name, change }).await?;
+        }
         let key = new.public_key;
         let (role, name, replace) = (new.role, new.name.clone(), new.replace);
         self.propose(Change::CreateToken(Box::new(new))).await?;

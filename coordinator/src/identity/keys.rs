@@ -105,6 +105,7 @@ fn new_domain(fabric: FabricId, kek: &KeyEncryptionKey) -> (DomainId, DedupDomai
         data_keys: BTreeMap::from([(epoch, data_key)]),
         current: epoch,
         chunk_size: CHUNK_SIZE,
+        guest: String::new(),
     };
     (id, domain)
 }

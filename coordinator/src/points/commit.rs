@@ -16,6 +16,7 @@ use outrider_proto::model::{FieldError, parse, parse_optional};
 use outrider_proto::rpc;
 use outrider_raft::ProposeError;
 use outrider_state::inventory::guardians::GuardianReport;
+use outrider_state::inventory::guests::BlockDevice;
 use outrider_state::points::CommitProposal;
 use outrider_state::points::comparisons::{Comparison, Mismatch};
 use outrider_state::points::unusual_change::ChangeAssessment;
@@ -146,8 +147,10 @@ fn assess_change(
     proposal: &CommitProposal,
     files: Option<rpc::FileChanges>,
 ) -> Option<(ChangeAssessment, Option<PointId>)> {
-    let job =
-        state.jobs.get(proposal.job).filter(|_| state.members.level >= levels::UNUSUAL_CHANGE)?;
+    let job = state
+        .jobs
+        .get(proposal.job)
+        .filter(|job| state.members.level >= levels::UNUSUAL_CHANGE && !job.vm.is_stream())?;
     let CommitProposal { stats, taken_ms, parent, .. } = *proposal;
     let backup = BackupFigures { stats, taken_ms, is_full: parent.is_none(), files };
     Some(unusual_change::assess(state, &job.vm, &backup, job.domain))
@@ -269,6 +272,16 @@ fn proposal(
         layout: outrider_proto::ids::LayoutEpoch(0),
         witnesses: Vec::new(),
         change: None,
+        devices: r
+            .devices
+            .iter()
+            .cloned()
+            .map(|rpc::BlockDevice { name, size_bytes, is_backed_up }| BlockDevice {
+                name,
+                size_bytes,
+                is_backed_up,
+            })
+            .collect(),
         comparison: r.comparison.as_ref().map(|found| Comparison {
             in_full_ms: found.in_full_unix_ms,
             mismatch: found.mismatch.as_ref().map(|m| Mismatch {

@@ -97,6 +97,7 @@ impl Components {
         let leader = &self.leader;
         routes
             .add_service(AgentService::server(Arc::clone(leader), tasks.clone()))
+            .add_service(AgentService::streams(Arc::clone(leader), tasks.clone()))
             .add_service(StorageService::server(
                 Arc::clone(leader),
                 self.sealer.clone(),

@@ -39,6 +39,8 @@ pub(crate) enum NotAPoint {
     Manifest(#[from] ManifestError),
     #[error("its manifest is of recovery point {0}")]
     Other(PointId),
+    #[error("{0} wrote it, and it claims to be of another machine")]
+    Forged(String),
     /// The storage nodes could not answer. Retry later.
     #[error("storage could not report whether it is complete")]
     Storage(#[source] ClientError),
@@ -125,6 +127,10 @@ pub(crate) fn from_records(
     if opened.point != root.point || manifest.id() != root.manifest {
         return Err(NotAPoint::Other(opened.point));
     }
+    let guest = keys.stored.as_ref().and_then(|keys| keys.domains.get(&domain)).map(|it| &it.guest);
+    if let Some(guest) = guest.filter(|guest| !guest.is_empty() && **guest != opened.vm.realm) {
+        return Err(NotAPoint::Forged(guest.clone()));
+    }
     opened.reasons.push(reason);
     Ok(Point { domain: keys.own(domain), ..point(root, opened) })
 }
@@ -137,7 +143,9 @@ fn point(root: Root, manifest: Manifest) -> Point {
         "OFF" => Consistency::Off,
         _ => Consistency::Crash,
     };
-    let disk_bytes = manifest.disks.iter().map(|d| d.size).sum();
+    let disks: Vec<DiskInfo> =
+        manifest.listed_disks().map(outrider_control::wire::to_disk).collect();
+    let disk_bytes = disks.iter().map(|d| d.size_bytes).sum();
     Point {
         id: root.point,
         vm: manifest.vm,
@@ -161,11 +169,7 @@ fn point(root: Root, manifest: Manifest) -> Point {
             .collect(),
         checkpoint: manifest.checkpoint.to_string(),
         tracking_unproven: manifest.tracking_unproven,
-        disks: manifest
-            .disks
-            .into_iter()
-            .map(|d| DiskInfo { id: d.disk_id.to_string(), size_bytes: d.size, slot: d.slot })
-            .collect(),
+        disks: disks.into(),
         hosts: Vec::new().into(),
         parent: None,
         number: 0,

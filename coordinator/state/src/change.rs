@@ -22,6 +22,7 @@ use crate::coordinators::notifications::{AlertChange, SentNotification};
 use crate::coordinators::recovery::RecoveryChange;
 use crate::groups::change::GroupChange;
 use crate::groups::{BackupPolicy, NewGroup};
+use crate::inventory::guests::GuestChange;
 use crate::inventory::hosts::HostAttachment;
 use crate::inventory::stuck::StuckConditions;
 use crate::inventory::vms::VmReport;
@@ -56,73 +57,146 @@ pub enum Change {
     /// Sets the fabric's keys. The first ones stay; later ones are ignored.
     CreateKeys(Box<WrappedKeys>),
     /// Records where agents and operators reach the leader.
-    Advertise { member: u64, address: String },
+    Advertise {
+        member: u64,
+        address: String,
+    },
     /// Sets the CA that signs certificates of joining machines. The first one stays.
     SetEnrolmentAuthority(Box<EnrolmentCa>),
     /// Creates a join token.
     CreateToken(Box<NewToken>),
     /// Revokes a join token.
-    RevokeToken { public_key: [u8; 32], by: String },
+    RevokeToken {
+        public_key: [u8; 32],
+        by: String,
+    },
     /// Adds a machine that joins with a token.
     Enrol(Box<JoinRequest>),
     /// An agent attached.
     HostAttached(HostAttachment),
+    Guest {
+        name: String,
+        change: GuestChange,
+    },
     /// The cluster reports a host as up.
-    HostUp { host: String },
+    HostUp {
+        host: String,
+    },
     /// The cluster reports a host as down, so the change tracking of its VMs is unproven.
-    HostDown { host: String },
+    HostDown {
+        host: String,
+    },
     /// Drains a host: no new jobs, and what Outrider left there is removed.
-    RetireHost { host: String, by: String },
+    RetireHost {
+        host: String,
+        by: String,
+    },
     /// Stops draining a host.
-    KeepHost { host: String },
+    KeepHost {
+        host: String,
+    },
     /// Gives up the base of a VM on a host that is being drained. Its reference point becomes a
     /// cleanup task.
-    ReleaseBase { vm: VmKey, duty: CleanupTaskId },
+    ReleaseBase {
+        vm: VmKey,
+        duty: CleanupTaskId,
+    },
     /// An operator wants no change tracking of Outrider on the VM's disks until its next backup.
-    ReleaseTracking { vm: VmKey, duty: CleanupTaskId },
+    ReleaseTracking {
+        vm: VmKey,
+        duty: CleanupTaskId,
+    },
     /// Removes a host from the fabric. `force` allows it although something of Outrider's may be
     /// left there.
-    ForgetHost { host: String, by: String, force: bool },
+    ForgetHost {
+        host: String,
+        by: String,
+        force: bool,
+    },
     /// Facts about a VM, as an agent reported them.
     VmSeen(Box<VmReport>),
     /// Follow decided that the VM runs on this host.
-    VmPlaced { vm: VmKey, host: String },
+    VmPlaced {
+        vm: VmKey,
+        host: String,
+    },
     /// Follow decided whether this VM is a duplicate.
-    VmDuplicate { vm: VmKey, duplicate: bool },
+    VmDuplicate {
+        vm: VmKey,
+        duplicate: bool,
+    },
     /// A host runs a copy of a VM that another host has, or does not any more.
-    VmCopied { vm: VmKey, host: String, runs: bool },
+    VmCopied {
+        vm: VmKey,
+        host: String,
+        runs: bool,
+    },
     /// No host has the VM any more.
-    VmGone { vm: VmKey },
+    VmGone {
+        vm: VmKey,
+    },
     /// The VM is proven absent: its waiting jobs end, and its cleanup tasks are suspended until it
     /// returns.
-    VmAbsent { vm: VmKey },
+    VmAbsent {
+        vm: VmKey,
+    },
     /// Conditions that a check of a host found and that should be temporary.
     #[serde(rename = "Lasting")]
-    Stuck { host: String, vms: Vec<(VmKey, StuckConditions)> },
+    Stuck {
+        host: String,
+        vms: Vec<(VmKey, StuckConditions)>,
+    },
     /// An operator has dealt with what a deleted VM left, so its suspended cleanup tasks end.
-    SettleVm { vm: VmKey },
+    SettleVm {
+        vm: VmKey,
+    },
     /// An operator leaves a disk out of the VM's backups, or takes it in again.
-    ExcludeDisk { vm: VmKey, disk: crate::facts::DiskInfo, excluded: bool },
+    ExcludeDisk {
+        vm: VmKey,
+        disk: crate::facts::DiskInfo,
+        excluded: bool,
+    },
     /// An operator has stored the private keys of guardians elsewhere, or withdraws that.
-    ConfirmGuardians { subject: String, confirmed: bool },
+    ConfirmGuardians {
+        subject: String,
+        confirmed: bool,
+    },
     /// The VM has another role in its realm now.
-    RoleLeft { vm: VmKey },
+    RoleLeft {
+        vm: VmKey,
+    },
     /// The VM's former host crashed, although the VM has moved since.
-    TrackingUnproven { vm: VmKey },
+    TrackingUnproven {
+        vm: VmKey,
+    },
     /// Creates a protection group.
     CreateGroup(Box<NewGroup>),
     /// Replaces the policy of a group.
-    EditGroup { group: GroupId, policy: Box<BackupPolicy> },
+    EditGroup {
+        group: GroupId,
+        policy: Box<BackupPolicy>,
+    },
     /// All other changes of groups.
     Group(Box<GroupChange>),
     /// An operator removes a VM that is gone from the list.
-    ForgetVm { vm: VmKey },
+    ForgetVm {
+        vm: VmKey,
+    },
     /// An operator says that a VM continues the history of one that is gone.
-    InheritVm { vm: VmKey, from: VmKey },
+    InheritVm {
+        vm: VmKey,
+        from: VmKey,
+    },
     /// A VM has moved to another realm, and takes the place of the absent one in its group.
-    VmRelocated { vm: VmKey, from: VmKey },
+    VmRelocated {
+        vm: VmKey,
+        from: VmKey,
+    },
     /// An operator pauses the scheduled backups of a VM. Without `by`, resumes them.
-    PauseVm { vm: VmKey, by: Option<String> },
+    PauseVm {
+        vm: VmKey,
+        by: Option<String>,
+    },
     /// Sets the limits of a host, in bytes a second and in jobs; 0: none. An absent one stays.
     LimitHost {
         host: String,
@@ -132,43 +206,96 @@ pub enum Change {
         jobs: Option<u32>,
     },
     /// Starts a scheduled run of a group.
-    RunGroup { group: GroupId, jobs: Vec<NewJob>, skipped: u64, next_run_ms: u64 },
+    RunGroup {
+        group: GroupId,
+        jobs: Vec<NewJob>,
+        skipped: u64,
+        next_run_ms: u64,
+    },
     /// Creates one job.
     CreateJob(Box<NewJob>),
     /// Leases a pending job to a host.
-    Lease { job: JobId, host: String, boot_id: u64, placement: PlacementEpoch },
+    Lease {
+        job: JobId,
+        host: String,
+        boot_id: u64,
+        placement: PlacementEpoch,
+    },
     /// The holder is unreachable, restarted, or gave the lease up. The job is not leased again
     /// before `not_before_ms`.
-    LeaseLost { job: JobId, epoch: LeaseEpoch, why: String, not_before_ms: u64 },
+    LeaseLost {
+        job: JobId,
+        epoch: LeaseEpoch,
+        why: String,
+        not_before_ms: u64,
+    },
     /// The holder of an ended lease has closed everything it had open.
-    SourcesClosed { job: JobId, epoch: LeaseEpoch },
+    SourcesClosed {
+        job: JobId,
+        epoch: LeaseEpoch,
+    },
     /// An operator cancels a job.
-    Cancel { job: JobId, by: String },
+    Cancel {
+        job: JobId,
+        by: String,
+    },
     /// The leader cancels a job for a reason that has an error code.
-    CancelWithCode { job: JobId, by: String, error_code: String },
+    CancelWithCode {
+        job: JobId,
+        by: String,
+        error_code: String,
+    },
     /// The holder ends its attempt. Without `retry_at_ms` a failure is final.
-    Finish { job: JobId, epoch: LeaseEpoch, report: Box<AttemptReport>, retry_at_ms: Option<u64> },
+    Finish {
+        job: JobId,
+        epoch: LeaseEpoch,
+        report: Box<AttemptReport>,
+        retry_at_ms: Option<u64>,
+    },
     /// Records a cleanup task before its checkpoint is created.
     #[serde(rename = "RecordDuty")]
     RecordCleanupTask(Box<NewCleanupTask>),
     /// Updates a cleanup task.
     #[serde(rename = "UpdateDuty")]
-    UpdateCleanupTask { job: JobId, epoch: LeaseEpoch, duty: CleanupTaskId, step: CleanupStep },
+    UpdateCleanupTask {
+        job: JobId,
+        epoch: LeaseEpoch,
+        duty: CleanupTaskId,
+        step: CleanupStep,
+    },
     /// Commits a recovery point whose receipts were verified.
     Commit(Box<CommitProposal>),
     /// Binds a reference point to a committed recovery point, as the base of the next incremental
     /// backup.
-    Bind { job: JobId, epoch: LeaseEpoch, binding: Box<Binding> },
+    Bind {
+        job: JobId,
+        epoch: LeaseEpoch,
+        binding: Box<Binding>,
+    },
     /// Announces that disks are about to change behind change tracking.
-    RaiseIncarnation { job: JobId, epoch: LeaseEpoch, vm: VmKey, why: String },
+    RaiseIncarnation {
+        job: JobId,
+        epoch: LeaseEpoch,
+        vm: VmKey,
+        why: String,
+    },
     /// The host of a restore says whether another one may continue it.
-    OfferRestore { job: JobId, offer: TakeoverOffer },
+    OfferRestore {
+        job: JobId,
+        offer: TakeoverOffer,
+    },
     /// Another host continues a restore whose host is down.
-    TakeOverRestore { job: JobId, host: String },
+    TakeOverRestore {
+        job: JobId,
+        host: String,
+    },
     /// A storage node registered or restarted.
     StorageSeen(Box<StorageNode>),
     /// Records whether a storage node has its data.
-    StorageDisk { node: String, event: DiskEvent },
+    StorageDisk {
+        node: String,
+        event: DiskEvent,
+    },
     /// Sets the first layout.
     SetLayout(Box<NewLayout>),
     /// Changes the desired layout, or takes the next step towards it.
@@ -178,11 +305,16 @@ pub enum Change {
     /// Adds to the job log.
     LogJobs(Box<JobLogUpdate>),
     /// Keeps the report on a month.
-    SaveReport { month: u32, report: MonthlyReport },
+    SaveReport {
+        month: u32,
+        report: MonthlyReport,
+    },
     /// Returns lost points, or confirms a recovery.
     Recovery(Box<RecoveryChange>),
     /// Numbers the state backup that this leader is about to write.
-    BeginStateBackup { writer: u64 },
+    BeginStateBackup {
+        writer: u64,
+    },
     /// A step in taking over what the storage nodes hold and this state lacks.
     Takeover(Box<crate::coordinators::takeover::TakeoverStep>),
     /// A step in the import of a recovery point from a folder.
@@ -193,16 +325,31 @@ pub enum Change {
     Distrust(Box<DistrustRequest>),
     /// Activates a key-encryption key that all coordinators have. Its recovery kit was checked
     /// `after` this many rotations.
-    RotateKey { key_id: String, by: String, after: usize },
+    RotateKey {
+        key_id: String,
+        by: String,
+        after: usize,
+    },
     /// An operator has looked into an unusual change. If it was `expected`, it stays in the VM's
     /// history.
-    ClearUnusualChange { vm: VmKey, expected: bool },
+    ClearUnusualChange {
+        vm: VmKey,
+        expected: bool,
+    },
     /// Records a verification that an operator's machine has run.
-    Verified { point: PointId, level: VerificationLevel, check: VerificationResult },
+    Verified {
+        point: PointId,
+        level: VerificationLevel,
+        check: VerificationResult,
+    },
     /// All members understand commands up to this level (`raft::levels`).
-    RaiseLevel { level: u32 },
+    RaiseLevel {
+        level: u32,
+    },
     /// Records numbers of coordinators. They are never given to another one.
-    KnowMembers { ids: Vec<u64> },
+    KnowMembers {
+        ids: Vec<u64>,
+    },
     /// Holds, locks, deletes or removes recovery points, or changes a group's retention rule.
     #[serde(rename = "Keep")]
     Retention(Box<RetentionChange>),
@@ -213,13 +360,19 @@ pub enum Change {
     #[serde(rename = "Act")]
     Audited(Box<AuditedChange>),
     /// A storage node reports which recovery points lack data, and at how many places.
-    Damage { node: String, points: Vec<(PointId, u64)> },
+    Damage {
+        node: String,
+        points: Vec<(PointId, u64)>,
+    },
     /// A receiver accepted a notification about alarms.
     AlertSent(Box<SentNotification>),
     /// Changes the receivers of notifications, or the acknowledgements of alarms.
     Alerts(Box<AlertChange>),
     /// An administrator has put away the recovery kit with this key-encryption key.
-    ConfirmRecoveryKit { key_id: String, by: String },
+    ConfirmRecoveryKit {
+        key_id: String,
+        by: String,
+    },
     /// Revokes certificates, or accepts them again.
     Revocation(Box<RevocationChange>),
 }
@@ -268,6 +421,8 @@ pub enum Refusal {
     UnknownPoint(PointId),
     #[error("no host {0:?} is known; list the hosts with `outrider host list`")]
     UnknownHost(String),
+    #[error("host {0} is a guest, and gets only its own recovery points: choose another host")]
+    ForeignToGuest(String),
     #[error("no duty {0} is known for this VM")]
     #[serde(rename = "UnknownDuty")]
     UnknownCleanupTask(CleanupTaskId),
@@ -418,6 +573,7 @@ impl Refusal {
             Self::Layout(_) => &error_code::LAYOUT_REFUSED,
             Self::UnknownCleanupTask(_)
             | Self::StorageRemoved(_)
+            | Self::ForeignToGuest(_)
             | Self::NotHeir { .. }
             | Self::WrongKind { .. }
             | Self::WrongPoint { .. }

@@ -188,6 +188,9 @@ pub struct NewGroup {
 impl State {
     /// The group of a VM: the one that lists it, otherwise the first one whose patterns match.
     pub fn group_of(&self, key: &VmKey) -> Option<(GroupId, &Group)> {
+        if let Some(stream) = key.base_backups() {
+            return self.group_of(&stream);
+        }
         let vm = self.vms.get(key)?;
         let looks = VmProperties::of(key, vm);
         let holds = |g: &Group| g.vms.contains(key) || is_primary(key) && g.rule().takes(&looks);

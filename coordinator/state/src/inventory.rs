@@ -4,6 +4,7 @@ pub mod absence;
 mod exclusions;
 mod forget;
 pub mod guardians;
+pub mod guests;
 pub mod host_removal;
 pub mod hosts;
 pub mod images;

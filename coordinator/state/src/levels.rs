@@ -113,6 +113,10 @@ pub const REPORTS: u32 = 10;
 const OBJECTIVES: u32 = 10;
 /// Since this level, the state records which ways to restore a host offers.
 pub const HOST_FEATURES: u32 = 10;
+/// Since this level, hosts have streams.
+const STREAMS: u32 = 10;
+/// Since this level, hosts can be guests.
+const GUESTS: u32 = 10;
 /// Since this level, single VMs can be paused.
 const VM_PAUSES: u32 = 9;
 /// Since this level, hosts and groups have bandwidth limits.
@@ -145,6 +149,8 @@ const PORTS: u32 = 7;
 pub fn level_of(change: &Change) -> u32 {
     match change {
         Change::Many(all) => all.iter().map(level_of).max().unwrap_or(0),
+        Change::Guest { .. } => GUESTS,
+        Change::VmSeen(facts) if facts.vm.is_stream() => STREAMS,
         Change::Commit(proposal) if proposal.change.is_some() => UNUSUAL_CHANGE,
         Change::Commit(proposal) if !proposal.excluded_disks.is_empty() => SINGLE_DISKS,
         Change::Commit(proposal) if proposal.guardians.is_some() => GUARDIANS,

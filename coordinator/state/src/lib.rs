@@ -65,6 +65,7 @@ use crate::coordinators::state_backups::StateBackups;
 use crate::facts::DiskInfo;
 use crate::groups::Group;
 use crate::inventory::guardians::Guardians;
+use crate::inventory::guests::Guest;
 use crate::inventory::hosts::Host;
 use crate::inventory::moves::MoveHistory;
 use crate::inventory::stuck::StuckConditions;
@@ -117,6 +118,9 @@ pub struct State {
     pub enrolment: Enrolment,
     /// Hosts by name.
     pub hosts: BTreeMap<String, Host>,
+    /// By the name of their host and realm.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub guests: BTreeMap<String, Guest>,
     /// All VMs that agents have reported.
     #[serde(with = "crate::pairs")]
     pub vms: OrdMap<VmKey, Vm>,
@@ -238,6 +242,7 @@ impl State {
             Change::RevokeToken { public_key, by } => self.revoke_token(public_key, by),
             Change::Enrol(enrol) => self.enrol(*enrol, now),
             Change::HostAttached(host) => self.host_attached(host, now),
+            Change::Guest { name, change } => self.change_guest(name, change),
             Change::HostUp { host } => self.host_up(&host, now),
             Change::HostDown { host } => self.host_down(&host, now),
             Change::RetireHost { host, by } => self.retire_host(&host, &by, now),

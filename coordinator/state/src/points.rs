@@ -9,6 +9,7 @@ pub mod order;
 pub mod test_restores;
 pub mod unusual_change;
 pub mod verification;
+mod wal;
 
 use std::sync::Arc;
 
@@ -21,6 +22,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::facts::{BackupKind, Consistency, DiskInfo, RunStats};
 use crate::inventory::guardians::GuardianReport;
+use crate::inventory::guests::BlockDevice;
 use crate::jobs::Work;
 use crate::points::verification::VerificationLevel;
 use crate::{Outcome, Refusal, State, levels};
@@ -79,7 +81,7 @@ impl Point {
 
     /// False if its source has no hypervisor, so that the disks are all there is to restore.
     pub fn is_of_vm(&self) -> bool {
-        self.disks_only != model::NOT_A_VM
+        ![model::NOT_A_VM, model::A_STREAM].contains(&self.disks_only.as_str())
     }
 
     /// The omitted disks that hold data of the guest.
@@ -147,6 +149,9 @@ pub struct CommitProposal {
     /// `None`: some coordinators run an older release.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub change: Option<unusual_change::ChangeAssessment>,
+    /// The disks of a guest's machine.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub devices: Vec<BlockDevice>,
 }
 
 impl State {
@@ -224,6 +229,10 @@ impl State {
         }
         if let Some(report) = p.guardians {
             self.guardians.note(&point.vm, report);
+        }
+        if let Some(guest) = self.guests.get_mut(&point.vm.realm).filter(|_| !point.vm.is_stream())
+        {
+            guest.devices = Some((point.id, p.devices));
         }
         let is_incomplete = !point.is_complete() && self.members.level >= levels::REPORTS;
         let vm = point.vm.clone();

@@ -206,6 +206,8 @@ pub enum PointProtection {
     AwaitsCopy {
         target: String,
     },
+    /// The point is a WAL file that a base backup needs.
+    NeededWal,
     /// The point is the base of the next incremental backup.
     Base,
 }
@@ -229,6 +231,7 @@ impl std::fmt::Display for PointProtection {
             Self::Relocated => f.write_str("its VM has moved to another cluster, which `outrider vm inherit` has not confirmed yet"),
             Self::BeforeRise => f.write_str("its VM has written more incompressible data than usual since then"),
             Self::AwaitsCopy { target } => write!(f, "it still has to be copied to target {target:?}"),
+            Self::NeededWal => f.write_str("a base backup needs this WAL file"),
             Self::Base => f.write_str("the next incremental backup starts from it"),
         }
     }
@@ -346,6 +349,9 @@ impl State {
         }
         if let Some(job) = self.restored_by(id) {
             return Some(PointProtection::Restored(job));
+        }
+        if self.is_needed_wal(point) {
+            return Some(PointProtection::NeededWal);
         }
         if self.retention.readers.get(id).is_some_and(|until| *until > now) {
             return Some(PointProtection::Read);
@@ -530,6 +536,9 @@ impl State {
                 | PointProtection::AwaitsCopy { .. }
                 | PointProtection::Base,
             ) if mode != DeleteMode::Expired => {}
+            Some(PointProtection::NeededWal)
+                if mode != DeleteMode::Expired
+                    && point.vm.base_backups().is_some_and(|it| self.latest(&it).is_none()) => {}
             Some(protection) => return Err(kept(protection.to_string())),
             None => {}
         }
@@ -583,6 +592,18 @@ impl State {
                     self.retention.holds.insert(*id, hold);
                 }
             }
+        }
+        // A base backup returns with the WAL files that expired after it.
+        let archives: Vec<VmKey> =
+            points.iter().filter_map(|id| Some(self.points.get(id)?.vm.wal_archive())).collect();
+        let deleted = self.retention.deleted.values().map(|deleted| &deleted.point);
+        for file in deleted
+            .filter(|it| archives.contains(&it.vm) && self.is_needed_wal(it))
+            .cloned()
+            .collect::<Vec<_>>()
+        {
+            self.retention.deleted.remove(&file.id);
+            self.points.insert(file.id, file);
         }
         Outcome::Done
     }

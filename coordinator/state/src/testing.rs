@@ -198,6 +198,7 @@ impl World {
             parent: None,
             layout: self.state.storage.layout.epoch,
             witnesses: vec![("s1".into(), self.state.storage.nodes["s1"].incarnation)],
+            devices: Vec::new(),
         }
     }
 
@@ -288,7 +289,16 @@ pub fn keys() -> WrappedKeys {
 pub fn domain() -> (DomainId, DedupDomain) {
     let current = KeyEpoch(1);
     let data_keys = [(current, vec![4])].into();
-    (DomainId::random(), DedupDomain { id_key: vec![3], data_keys, current, chunk_size: 1 << 18 })
+    (
+        DomainId::random(),
+        DedupDomain {
+            id_key: vec![3],
+            data_keys,
+            current,
+            chunk_size: 1 << 18,
+            guest: String::new(),
+        },
+    )
 }
 
 /// A VM with a recovery point.

@@ -21,6 +21,9 @@ pub(crate) async fn connect(
     match config.hypervisor {
         HypervisorKind::Hyperv => this_host(config),
         HypervisorKind::Qemu | HypervisorKind::Libvirt => connect_qemu(config, fabric, tasks).await,
+        HypervisorKind::None if config.machine.is_off() => {
+            Ok(Backend::Source(Arc::new(crate::empty::EmptySource::default())))
+        }
         #[cfg(target_os = "linux")]
         HypervisorKind::None => Ok(Backend::Source(Arc::new(outrider_machine::LinuxMachine::new(
             &config.name,

@@ -2,6 +2,7 @@
 
 mod connect;
 mod doctor;
+mod empty;
 pub mod qualify;
 #[cfg(not(unix))]
 mod without_qemu;

@@ -7,6 +7,7 @@ use async_trait::async_trait;
 use outrider_disk::{DiskError, RangeSet};
 use outrider_proto::ids::{CheckpointId, VmGuid};
 use outrider_proto::manifest::Machine;
+use outrider_proto::rpc::BlockDevice;
 
 use super::HypervisorError;
 use super::frozen::FrozenSource;
@@ -183,6 +184,14 @@ pub trait BackupSource: HostInventory {
         _point: &ReferencePoint,
     ) -> Result<(), HypervisorError> {
         Ok(())
+    }
+
+    /// For a machine: its whole disks at a checkpoint, and which of them that holds.
+    async fn block_devices(
+        &self,
+        _checkpoint: &Checkpoint,
+    ) -> Result<Vec<BlockDevice>, HypervisorError> {
+        Ok(Vec::new())
     }
 
     // What a VM has besides its disks.

@@ -22,8 +22,8 @@ pub struct HyperVConfig {
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct MachineConfig {
-    /// Mount points and block devices.
-    pub volumes: Vec<PathBuf>,
+    /// Mount points and block devices. `None`: all that are mounted.
+    pub volumes: Option<Vec<PathBuf>>,
     /// Size of an LVM snapshot, in percent of its volume.
     pub snapshot_percent: u8,
     /// Longest time for which writes to a volume are blocked.
@@ -31,9 +31,17 @@ pub struct MachineConfig {
     pub freeze_timeout: Duration,
 }
 
+impl MachineConfig {
+    /// Whether no volume is to be backed up.
+    #[must_use]
+    pub fn is_off(&self) -> bool {
+        self.volumes.as_ref().is_some_and(Vec::is_empty)
+    }
+}
+
 impl Default for MachineConfig {
     fn default() -> Self {
-        Self { volumes: Vec::new(), snapshot_percent: 10, freeze_timeout: Duration::from_secs(30) }
+        Self { volumes: None, snapshot_percent: 10, freeze_timeout: Duration::from_secs(30) }
     }
 }
 

@@ -40,6 +40,7 @@ pub(crate) fn text(paths: &InstallPaths, host: &HostSettings<'_>) -> String {
     let _ = writeln!(out, "identity_dir = {}", path(&paths.identity));
     let _ = writeln!(out, "scratch_dir = {}", path(&paths.scratch));
     let _ = writeln!(out, "status_file = {}", path(&paths.status));
+    let _ = writeln!(out, "socket = {}", path(&paths.socket));
     if let Some(metrics) = host.metrics {
         let _ = writeln!(out, "observability = {}", quoted(metrics));
     }

@@ -11,6 +11,7 @@ use outrider_process::identity::token::JoinToken;
 use outrider_process::identity::{Identity, IdentityError};
 use outrider_proto::ids::FabricId;
 use outrider_proto::role::Role;
+use outrider_proto::source::is_guest;
 use outrider_setup::config::ProcessRole;
 use outrider_setup::join::{host_name, is_refusal, read_token};
 use serde::Serialize;
@@ -152,7 +153,9 @@ fn configuration(
     coordinators: &[String],
     more: &str,
 ) -> String {
-    let realm = options.realm.clone().or_else(|| machine.cluster());
+    let (cluster, hypervisor) =
+        if is_guest(name) { (None, "none") } else { (machine.cluster(), machine.hypervisor()) };
+    let realm = options.realm.clone().or(cluster);
     config_file::text(
         &machine.paths_inside(),
         &config_file::HostSettings {
@@ -160,7 +163,7 @@ fn configuration(
             fabric,
             realm: realm.as_deref().unwrap_or(name),
             coordinators,
-            hypervisor: options.hypervisor.as_deref().unwrap_or(machine.hypervisor()),
+            hypervisor: options.hypervisor.as_deref().unwrap_or(hypervisor),
             metrics: options.metrics,
             more,
         },

@@ -2,6 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
+use outrider_node::stream::DEFAULT_SOCKET;
+
 use crate::ServerRole;
 
 /// Paths of an installed agent.
@@ -23,6 +25,8 @@ pub(crate) struct InstallPaths {
     pub(crate) scratch: PathBuf,
     /// File in which the agent reports its status.
     pub(crate) status: PathBuf,
+    /// Where local programs reach the agent.
+    pub(crate) socket: PathBuf,
     /// The log file. `None` means standard error, which systemd records.
     pub(crate) log: Option<PathBuf>,
 }
@@ -42,6 +46,7 @@ impl InstallPaths {
             identity: state.join("identity"),
             scratch: state.join("scratch"),
             status: state.join("status.json"),
+            socket: root.join(DEFAULT_SOCKET.trim_start_matches('/')),
             log: None,
             state,
         }
@@ -61,6 +66,7 @@ impl InstallPaths {
             identity: state.join("identity"),
             scratch: state.join("scratch"),
             status: state.join("status.json"),
+            socket: DEFAULT_SOCKET.into(),
             log: Some(state.join("node.log")),
             state,
         }

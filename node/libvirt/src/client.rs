@@ -232,6 +232,20 @@ impl Client {
         self.command("start", remote(196), vm, |a| a.u32(paused.into())).await
     }
 
+    /// Adds a device to the running domain, to its stored definition, or to both.
+    pub(crate) async fn attach_device(
+        &self,
+        vm: VmGuid,
+        xml: &str,
+        live: bool,
+        stored: bool,
+    ) -> Result<(), LibvirtError> {
+        self.command("attach a disk to", remote(160), vm, |a| {
+            a.string(xml).u32(u32::from(live) | u32::from(stored) << 1)
+        })
+        .await
+    }
+
     pub(crate) async fn resume(&self, vm: VmGuid) -> Result<(), LibvirtError> {
         self.command("resume", remote(28), vm, |a| a).await
     }

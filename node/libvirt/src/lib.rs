@@ -31,7 +31,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use outrider_hypervisor::config::QemuConfig;
-use outrider_hypervisor::{BootTest, DirtyBitmaps, Hypervisor, InstantRecovery, PlannedVms};
+use outrider_hypervisor::{
+    BootTest, DirtyBitmaps, DiskAttachment, Hypervisor, InstantRecovery, PlannedVms,
+};
 use outrider_process::runtime::tasks::{TaskGroup, TaskSpawner};
 use outrider_proto::ids::{FabricId, VmGuid};
 use outrider_qemu::BitmapNames;
@@ -114,6 +116,10 @@ impl Hypervisor for Libvirt {
     }
 
     fn planned_vms(&self) -> Option<&dyn PlannedVms> {
+        Some(self)
+    }
+
+    fn disk_attachment(&self) -> Option<&dyn DiskAttachment> {
         Some(self)
     }
 

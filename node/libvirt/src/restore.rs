@@ -1,5 +1,6 @@
 //! Defines, starts, replaces and removes domains.
 
+mod attachment;
 mod boot;
 mod files;
 mod instant_recovery;

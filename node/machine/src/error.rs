@@ -14,6 +14,9 @@ pub(crate) enum MachineError {
     /// `why` ends with the remedy.
     #[error("cannot back up volume {}: {why}", volume.display())]
     Unsuitable { volume: PathBuf, why: String },
+    /// Like [`Self::Unsuitable`], but no lasting property of the volume.
+    #[error("cannot back up volume {} now: {why}", volume.display())]
+    Unready { volume: PathBuf, why: String },
     #[error("`{command}` failed: {output}; `outrider node doctor` checks the machine")]
     Command { command: String, output: String },
     #[error(
@@ -25,6 +28,8 @@ pub(crate) enum MachineError {
     Changed { volume: PathBuf },
     #[error("cannot copy volume {} to {}: {source}; free space there, or change `scratch_dir`", volume.display(), folder.display())]
     Copy { volume: PathBuf, folder: PathBuf, source: io::Error },
+    #[error("no block device is mounted; list the devices in `[machine] volumes`")]
+    NoVolumes,
     #[error(transparent)]
     Read(#[from] DiskError),
 }

@@ -6,6 +6,7 @@
 //! | `volume` | finds each configured volume, and chooses how it is frozen |
 //! | `snapshot` | freezes all volumes at one instant |
 //! | `freeze` | blocks writes for a limited time, also if the agent dies |
+//! | `disks` | which whole disks the volumes cover |
 //! | `lvm` | LVM's snapshots |
 //! | `device` | reads a frozen volume, and notices when it is no longer frozen |
 
@@ -13,6 +14,7 @@
 
 mod command;
 mod device;
+mod disks;
 mod error;
 mod freeze;
 mod lvm;

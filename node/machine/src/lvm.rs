@@ -127,6 +127,10 @@ impl LogicalVolume {
         Ok(["/dev", &self.vg_name, &name].iter().collect())
     }
 
+    pub(crate) fn is_pool(&self) -> bool {
+        self.segtype == "thin-pool"
+    }
+
     fn is_thin(&self) -> bool {
         self.segtype == "thin"
     }

@@ -13,6 +13,7 @@ use outrider_disk::guest::{GuestDisk, GuestError, Limits};
 use outrider_disk::{DiskError, DiskInfo, DiskKind, MaskedDisk, RangeSet, RawDisk, ReadDisk};
 use outrider_hypervisor::FrozenSource;
 use outrider_hypervisor::config::MachineConfig;
+use outrider_proto::source::derived_id;
 use uuid::Uuid;
 
 use crate::device::Device;
@@ -155,13 +156,6 @@ impl Settings {
         }
         file.set_len(size).map(|()| file)
     }
-}
-
-/// The same id for the same name.
-pub(crate) fn derived_id(parent: Uuid, name: &[u8]) -> Uuid {
-    let mut bytes = [0; 16];
-    blake3::Hasher::new().update(parent.as_bytes()).update(name).finalize_xof().fill(&mut bytes);
-    uuid::Builder::from_custom_bytes(bytes).into_uuid()
 }
 
 fn lock(volume: &Volume) -> Result<Device, MachineError> {

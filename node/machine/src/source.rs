@@ -19,15 +19,15 @@ use outrider_hypervisor::{
 };
 use outrider_process::runtime::tasks::TaskGroup;
 use outrider_proto::ids::{CheckpointId, DiskId, FabricId, VmGuid};
-use outrider_proto::rpc::Consistency;
+use outrider_proto::rpc::{BlockDevice, Consistency};
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
 use crate::device::Device;
 use crate::error::MachineError;
 use crate::lvm;
-use crate::snapshot::{FrozenVolume, Settings, derived_id};
-use crate::volume::{Method, Storage, Volume};
+use crate::snapshot::{FrozenVolume, Settings};
+use crate::volume::{Method, Storage, Volume, is_omitted};
 
 const SEPARATE_INSTANTS: &str = "the machine has several thin or system volumes, whose snapshots are taken one after the other: \
     keep the data of each application on one of them, or stop the application with a pre-backup hook";
@@ -50,6 +50,7 @@ struct Shared {
 struct OpenCheckpoint {
     checkpoint: Checkpoint,
     volumes: Vec<FrozenVolume>,
+    devices: Vec<BlockDevice>,
 }
 
 impl LinuxMachine {
@@ -66,7 +67,7 @@ impl LinuxMachine {
         let settings = Settings {
             config,
             scratch: scratch.to_owned(),
-            machine: derived_id(fabric.0, name.as_bytes()),
+            machine: VmGuid::of_machine(fabric, name).0,
         };
         Self {
             name: name.to_owned(),
@@ -160,11 +161,21 @@ impl BackupSource for LinuxMachine {
             Checkpoint { id: CheckpointId::random(), name: name.to_owned(), path: String::new() };
         let lease = lease.clone();
         self.run(vm, "freeze the volumes", move |settings, open| {
-            let volumes = volumes(settings)?.into_iter().collect::<Result<Vec<_>, _>>()?;
+            let storage = Storage::scan()?;
+            let (_, mut volumes) = storage.volumes(&settings.config, &settings.scratch);
+            if volumes.iter().any(Result::is_ok) {
+                volumes.retain(|volume| !is_omitted(&settings.config, volume));
+            }
+            let volumes = volumes.into_iter().collect::<Result<Vec<_>, _>>()?;
+            if volumes.is_empty() {
+                return Err(MachineError::NoVolumes.into());
+            }
+            let devices = storage.block_devices(&volumes);
             lease.may_mutate()?;
             *open = Some(OpenCheckpoint {
                 checkpoint: checkpoint.clone(),
                 volumes: settings.freeze(&volumes)?,
+                devices,
             });
             Ok(checkpoint)
         })
@@ -200,6 +211,16 @@ impl BackupSource for LinuxMachine {
                 path: open.path_of(volume),
             };
             Ok(open.volumes.iter().map(disk).collect())
+        })
+        .await
+    }
+
+    async fn block_devices(
+        &self,
+        _checkpoint: &Checkpoint,
+    ) -> Result<Vec<BlockDevice>, HypervisorError> {
+        self.run(self.guid(), "list the disks", |_, open| {
+            Ok(open.iter().flat_map(|it| it.devices.clone()).collect())
         })
         .await
     }
@@ -242,13 +263,9 @@ impl OpenCheckpoint {
     }
 }
 
-fn volumes(settings: &Settings) -> Result<Vec<Result<Volume, MachineError>>, MachineError> {
-    Ok(Storage::scan()?.volumes(&settings.config.volumes, &settings.scratch))
-}
-
-/// A volume that cannot be backed up is listed, too. It makes the checkpoint fail.
+/// A volume that cannot be backed up is listed, too. It is omitted, or makes the checkpoint fail.
 fn state(name: String, settings: &Settings) -> Result<VmState, MachineError> {
-    let volumes = volumes(settings)?;
+    let (names, volumes) = Storage::scan()?.volumes(&settings.config, &settings.scratch);
     let disk = |(name, volume): (&PathBuf, &Result<Volume, MachineError>)| {
         let device = volume.as_ref().map_or(name, |volume| &volume.device);
         VmDisk {
@@ -261,7 +278,8 @@ fn state(name: String, settings: &Settings) -> Result<VmState, MachineError> {
             slot: name.display().to_string(),
             path: device.display().to_string(),
             format: DiskFileFormat::Device,
-            uncapturable: None,
+            uncapturable: is_omitted(&settings.config, volume)
+                .then_some("it cannot be frozen; `outrider node doctor` on the machine shows why"),
         }
     };
     let is_unflushed =
@@ -294,7 +312,7 @@ fn state(name: String, settings: &Settings) -> Result<VmState, MachineError> {
         cluster_group: None,
         generation: 0,
         version: String::new(),
-        disks: settings.config.volumes.iter().zip(&volumes).map(disk).collect(),
+        disks: names.iter().zip(&volumes).map(disk).collect(),
         volumes: Vec::new(),
         notes: String::new(),
         blocker: None,

@@ -1,19 +1,24 @@
 //! Finds each configured volume, and chooses how it is frozen. Blocks, and changes nothing.
 
+use std::collections::HashSet;
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 use outrider_hypervisor::config::MachineConfig;
 use outrider_process::doctor::{Finding, Verdict};
+use outrider_proto::rpc::BlockDevice;
 use rustix::fs::Dev;
 use serde::Deserialize;
 
 use crate::command::report;
+use crate::disks;
 use crate::error::MachineError;
 use crate::lvm::{self, LogicalVolume};
 
 /// File systems that are on one device, and complete on it while they are frozen.
 const FREEZABLE: [&str; 4] = ["ext2", "ext3", "ext4", "xfs"];
+/// File systems of installation media and packages.
+const READ_ONLY: [&str; 4] = ["squashfs", "iso9660", "udf", "erofs"];
 /// What the tools that take snapshots and thaw volumes read and write.
 const SYSTEM_FOLDERS: [&str; 4] = ["/", "/usr", "/etc", "/run"];
 
@@ -86,14 +91,42 @@ impl Storage {
         Ok(Self { mounts: output.filesystems, logical: lvm::list()? })
     }
 
-    /// One result for each name.
+    /// The names of the volumes to back up, and one result for each.
     pub(crate) fn volumes(
         &self,
-        names: &[PathBuf],
+        config: &MachineConfig,
         scratch: &Path,
-    ) -> Vec<Result<Volume, MachineError>> {
+    ) -> (Vec<PathBuf>, Vec<Result<Volume, MachineError>>) {
+        let names = config
+            .volumes
+            .clone()
+            .unwrap_or_else(|| self.local_mounts().map(|it| it.target.clone()).collect());
         let mut seen = Vec::new();
-        names.iter().map(|name| self.volume(name, scratch, &mut seen)).collect()
+        let volumes = names.iter().map(|name| self.volume(name, scratch, &mut seen)).collect();
+        (names, volumes)
+    }
+
+    /// The first mount of each file system that holds data of this machine.
+    fn local_mounts(&self) -> impl Iterator<Item = &Mount> {
+        let mut seen = HashSet::new();
+        let writable = self.mounts.iter().filter(|it| !READ_ONLY.contains(&it.fstype.as_str()));
+        writable.filter(move |it| match it.device() {
+            Some(number) => seen.insert(number),
+            None => {
+                it.fstype == "zfs"
+                    || it.source.as_ref().is_some_and(|source| source.starts_with("/dev"))
+            }
+        })
+    }
+
+    /// The machine's disks, and which of them these volumes cover. Without the list, no VM counts as complete.
+    pub(crate) fn block_devices(&self, volumes: &[Volume]) -> Vec<BlockDevice> {
+        let covered: Vec<Dev> = volumes.iter().filter_map(|it| device_number(&it.device)).collect();
+        let is_pool = |number| self.logical.iter().any(|lv| lv.is_device(number) && lv.is_pool());
+        disks::list(&|number| covered.contains(&number), &is_pool).unwrap_or_else(|error| {
+            tracing::warn!(%error, "cannot list the machine's disks");
+            Vec::new()
+        })
     }
 
     fn volume(
@@ -117,7 +150,7 @@ impl Storage {
             mount.filter(|it| !it.is_freezable() && it.fstype != "vfat")
         {
             return Err(refuse(&format!(
-                "it is mounted as {fstype}, and only ext, XFS and FAT are backed up in use; unmount it and name its device, or remove it from `[machine] volumes`"
+                "it is mounted as {fstype}, and only ext, XFS and FAT are backed up in use; unmount it and name its device, or list only the others in `[machine] volumes`"
             )));
         }
         if mount.is_some_and(|it| it.options.contains("logdev=") || it.options.contains("rtdev=")) {
@@ -143,7 +176,7 @@ impl Storage {
         let is_system = SYSTEM_FOLDERS.iter().any(|folder| holds(folder.as_ref()));
         let method = match self.logical.iter().find(|lv| lv.is_device(number)) {
             Some(origin) => match origin.obstacle(&self.logical) {
-                Some(why) => return Err(refuse(&why)),
+                Some(why) => return Err(MachineError::Unready { volume: name.to_owned(), why }),
                 None => Method::Snapshot {
                     may_wait: origin.may_be_suspended() && !is_system,
                     origin: Box::new(origin.clone()),
@@ -152,7 +185,7 @@ impl Storage {
             None if mount.is_none() => Method::Lock,
             None if is_system => {
                 return Err(refuse(
-                    "it holds the operating system and is not on LVM, so a backup would stop the machine; remove it from `[machine] volumes`",
+                    "it holds the operating system and is not on LVM, so a backup would stop the machine; list only the others in `[machine] volumes`",
                 ));
             }
             None if holds(scratch) => {
@@ -164,6 +197,11 @@ impl Storage {
         };
         Ok(Volume { name: name.to_owned(), device, mount: mount.cloned(), method })
     }
+}
+
+/// Whether backups go on without a volume, and report that. One that the configuration names fails them.
+pub(crate) fn is_omitted(config: &MachineConfig, volume: &Result<Volume, MachineError>) -> bool {
+    config.volumes.is_none() && matches!(volume, Err(MachineError::Unsuitable { .. }))
 }
 
 fn device_number(path: &Path) -> Option<Dev> {
@@ -183,7 +221,7 @@ pub fn examine(config: &MachineConfig, scratch: &Path) -> Vec<Finding> {
             return vec![Finding::new("volumes", "tools", Verdict::Stops, error.to_string())];
         }
     };
-    let volumes = storage.volumes(&config.volumes, scratch);
+    let (names, volumes) = storage.volumes(config, scratch);
     let describe = |(name, volume): (&PathBuf, &Result<Volume, MachineError>)| match volume
         .as_ref()
         .map(|it| &it.method)
@@ -197,24 +235,23 @@ pub fn examine(config: &MachineConfig, scratch: &Path) -> Vec<Finding> {
         Ok(Method::Lock) => {
             finding(name, Verdict::Good, "is not mounted, and is locked while it is read")
         }
+        Err(error) if is_omitted(config, volume) => {
+            finding(name, Verdict::Differs, &error.to_string())
+        }
         Err(error) => finding(name, Verdict::Stops, &error.to_string()),
     };
-    let mut findings: Vec<Finding> = config.volumes.iter().zip(&volumes).map(describe).collect();
-    let mut seen: Vec<Dev> =
+    let mut findings: Vec<Finding> = names.iter().zip(&volumes).map(describe).collect();
+    let seen: Vec<Dev> =
         volumes.iter().flatten().filter_map(|it| device_number(&it.device)).collect();
-    for mount in storage
-        .mounts
-        .iter()
-        .filter(|it| it.fstype != "squashfs" && !config.volumes.contains(&it.target))
-    {
-        if let Some(number) = mount.device().filter(|number| !seen.contains(number)) {
-            seen.push(number);
-            findings.push(finding(
-                &mount.target,
-                Verdict::Differs,
-                "is in no backup of this agent; add it to `[machine] volumes` if it needs one",
-            ));
-        }
+    let is_listed = |mount: &Mount| {
+        names.contains(&mount.target) || mount.device().is_some_and(|it| seen.contains(&it))
+    };
+    for mount in storage.local_mounts().filter(|mount| !is_listed(mount)) {
+        findings.push(finding(
+            &mount.target,
+            Verdict::Differs,
+            "is in no backup of this agent; add it to `[machine] volumes` if it needs one",
+        ));
     }
     findings
 }

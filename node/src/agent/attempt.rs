@@ -106,6 +106,10 @@ pub async fn run(context: JobContext, message: rpc::JobLease) -> bool {
     } else if ends_restore {
         restore::host_record::forget(&context).await;
     }
+    if let Some((sender, answer)) = outcome.sender {
+        // The program may be gone.
+        let _ = sender.send(answer);
+    }
     good
 }
 

@@ -364,6 +364,7 @@ fn context(
         progress,
         metrics: agent.metrics.clone(),
         commands: agent.commands.clone(),
+        streams: agent.streams.clone(),
         command_reports: HookReports::default(),
     })
 }

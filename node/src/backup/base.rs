@@ -287,6 +287,7 @@ mod tests {
                 machine: Machine::default(),
                 tree: CheckpointTree::default(),
                 tracking: Vec::new(),
+                stream: None,
             }),
             disks: vec![DiskFacts { disk, size: SIZE, slot: "a\\0\\0\\D".into() }],
             wanted: BackupKind::Incremental,

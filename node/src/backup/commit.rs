@@ -19,10 +19,10 @@ use crate::job::{JobContext, JobError};
 use crate::pipeline::{JobCounters, TreeRoot};
 
 /// Maximum number of rounds of sending again.
-const MAX_RESEND_ROUNDS: u32 = 20;
+pub(super) const MAX_RESEND_ROUNDS: u32 = 20;
 /// Each round waits this much longer than the one before. The receipts of a storage node that has restarted
 /// count only after it has reached the leader.
-const ROUND_BACKOFF: Duration = Duration::from_millis(250);
+pub(super) const ROUND_BACKOFF: Duration = Duration::from_millis(250);
 
 /// A recovery point whose commit the coordinator has acknowledged.
 pub(super) struct CommittedPoint {
@@ -37,7 +37,7 @@ pub(super) async fn run(
     open: &OpenCheckpoint,
     captured: CaptureResult,
 ) -> Result<CommittedPoint, JobError> {
-    let BackupAttempt { context, message, vm, work, stats, .. } = attempt;
+    let BackupAttempt { context, message, vm, work, .. } = attempt;
     let point = capture::point_of(work)?;
     let mut lacking = String::new();
     for round in 0..MAX_RESEND_ROUNDS {
@@ -55,94 +55,106 @@ pub(super) async fn run(
         if !captured.pipeline.flush().await? {
             continue;
         }
-        let root_receipts = put_root(context, vm, message, &manifest, manifest_id).await?;
+        let request = rpc::CommitRequest {
+            guardians: Some(capture::guardians::report(&manifest.machine, &manifest.guardian_keys)),
+            awaits_comparison: true,
+            kind: captured.start.kind,
+            comparison: Some(captured.checked.comparison.clone()),
+            parent_point_id: captured.start.parent.map(|(p, _)| p.to_string()).unwrap_or_default(),
+            devices: context.source.block_devices(&open.checkpoint).await?,
+            ..prepare(attempt, &manifest, manifest_id).await?
+        };
         captured
             .journal
             .lock()
             .await
             .append(&JournalEntry::Committing { manifest: manifest_id })
             .await?;
-        context.lease.check()?;
-        JobCounters::set(&stats.stored_bytes, context.store.stored_bytes());
-        let request = rpc::CommitRequest {
-            job_id: context.lease.job().to_string(),
-            lease_epoch: context.lease.epoch().0,
-            placement_epoch: message.placement_epoch,
-            point_id: point.to_string(),
-            manifest_id: manifest_id.to_string(),
-            windows: context.store.claims(),
-            root_receipts,
-            stats: Some(stats.snapshot().into()),
-            achieved: consistency::from_text(&captured.start.consistency).into(),
-            reasons: manifest.reasons.clone(),
-            omitted: manifest.omitted.iter().map(Into::into).collect(),
-            disks_only: manifest.disks_only.clone(),
-            excluded_disks: manifest
-                .excluded_disks
-                .iter()
-                .map(|d| rpc::DiskIdentity {
-                    disk_id: d.disk_id.to_string(),
-                    size_bytes: d.size,
-                    slot: d.slot.clone(),
-                })
-                .collect(),
-            guardians: Some(capture::guardians::report(&manifest.machine, &manifest.guardian_keys)),
-            awaits_comparison: true,
-            kind: captured.start.kind,
-            taken_unix_ms: captured.start.taken_unix_ms,
-            checkpoint_id: open.checkpoint.id.to_string(),
-            tracking_unproven: captured.tracking_unproven,
-            comparison: Some(captured.checked.comparison.clone()),
-            disks: captured
-                .disks
-                .iter()
-                .map(|d| rpc::DiskIdentity {
-                    disk_id: d.facts.disk.to_string(),
-                    size_bytes: d.facts.size,
-                    slot: d.facts.slot.clone(),
-                })
-                .collect(),
-            parent_point_id: captured.start.parent.map(|(p, _)| p.to_string()).unwrap_or_default(),
+        let Some(MissingReceipts { pgs, reason }) = propose(context, request, round).await? else {
+            return Ok(CommittedPoint { point, manifest_id, manifest, journal: captured.journal });
         };
-        let reply = send(context, request).await?;
-        match reply.outcome() {
-            CommitOutcome::Committed => {
-                let CaptureResult { journal, .. } = captured;
-                return Ok(CommittedPoint { point, manifest_id, manifest, journal });
-            }
-            CommitOutcome::Superseded => return Err(JobError::Superseded { reason: reply.reason }),
-            CommitOutcome::ReceiptsLacking
-            | CommitOutcome::ComparingFiles
-            | CommitOutcome::Unspecified => {
-                let pgs: Vec<PgId> = reply
-                    .lacking_pgs
-                    .iter()
-                    .filter_map(|pg| u16::try_from(*pg).ok())
-                    .map(PgId)
-                    .collect();
-                tracing::warn!(
-                    pgs = pgs.len(),
-                    reason = reply.reason,
-                    "receipts are missing; querying storage again"
-                );
-                lacking = reply.reason;
-                context.lease.report_wait(&format!(
-                    "{lacking}; check that the storage nodes reach the coordinators"
-                ));
-                tokio::time::sleep(ROUND_BACKOFF * round).await;
-                context.store.drop_claims(&pgs);
-                captured.pipeline.recheck(&pgs).boxed().await?;
-                // Each pipeline resends its own chunks, so none is left for the barrier of the next
-                // one.
-                captured.pipeline.capture().boxed().await?;
-                captured.sets.recheck(&pgs).boxed().await?;
-                if let Some(layers) = &captured.layers {
-                    layers.recheck(&pgs).boxed().await?;
-                }
-            }
+        lacking = reason;
+        captured.pipeline.recheck(&pgs).boxed().await?;
+        // Each pipeline resends its own chunks, so none is left for the barrier of the next one.
+        captured.pipeline.capture().boxed().await?;
+        captured.sets.recheck(&pgs).boxed().await?;
+        if let Some(layers) = &captured.layers {
+            layers.recheck(&pgs).boxed().await?;
         }
     }
     Err(JobError::ReceiptsMissing { rounds: MAX_RESEND_ROUNDS, reason: lacking })
+}
+
+/// Writes the root record of a durable manifest, and returns what its commit takes from the two.
+pub(super) async fn prepare(
+    attempt: BackupAttempt<'_>,
+    manifest: &Manifest,
+    manifest_id: ChunkId,
+) -> Result<rpc::CommitRequest, JobError> {
+    let BackupAttempt { context, message, vm, stats, .. } = attempt;
+    let root_receipts = put_root(context, vm, message, manifest, manifest_id).await?;
+    JobCounters::set(&stats.stored_bytes, context.store.stored_bytes());
+    Ok(rpc::CommitRequest {
+        job_id: context.lease.job().to_string(),
+        lease_epoch: context.lease.epoch().0,
+        placement_epoch: message.placement_epoch,
+        point_id: manifest.point.to_string(),
+        manifest_id: manifest_id.to_string(),
+        windows: context.store.claims(),
+        root_receipts,
+        stats: Some(stats.snapshot().into()),
+        achieved: consistency::from_text(&manifest.consistency).into(),
+        reasons: manifest.reasons.clone(),
+        omitted: manifest.omitted.iter().map(Into::into).collect(),
+        disks_only: manifest.disks_only.clone(),
+        excluded_disks: manifest
+            .excluded_disks
+            .iter()
+            .map(|d| rpc::DiskIdentity {
+                disk_id: d.disk_id.to_string(),
+                size_bytes: d.size,
+                slot: d.slot.clone(),
+            })
+            .collect(),
+        taken_unix_ms: manifest.taken_unix_ms,
+        checkpoint_id: manifest.checkpoint.to_string(),
+        tracking_unproven: manifest.tracking_unproven,
+        disks: manifest.listed_disks().collect(),
+        ..rpc::CommitRequest::default()
+    })
+}
+
+/// The PGs whose claims were dropped. Their ids have to be asked for again.
+pub(super) struct MissingReceipts {
+    pgs: Vec<PgId>,
+    pub(super) reason: String,
+}
+
+/// Returns `None` when the point is committed.
+pub(super) async fn propose(
+    context: &JobContext,
+    request: rpc::CommitRequest,
+    round: u32,
+) -> Result<Option<MissingReceipts>, JobError> {
+    context.lease.check()?;
+    let reply = send(context, request).await?;
+    match reply.outcome() {
+        CommitOutcome::Committed => return Ok(None),
+        CommitOutcome::Superseded => return Err(JobError::Superseded { reason: reply.reason }),
+        CommitOutcome::ReceiptsLacking
+        | CommitOutcome::ComparingFiles
+        | CommitOutcome::Unspecified => {}
+    }
+    let rpc::CommitReply { lacking_pgs, reason, .. } = reply;
+    let pgs: Vec<PgId> =
+        lacking_pgs.iter().filter_map(|pg| u16::try_from(*pg).ok()).map(PgId).collect();
+    tracing::warn!(pgs = pgs.len(), reason, "receipts are missing; querying storage again");
+    context
+        .lease
+        .report_wait(&format!("{reason}; check that the storage nodes reach the coordinators"));
+    tokio::time::sleep(ROUND_BACKOFF * round).await;
+    context.store.drop_claims(&pgs);
+    Ok(Some(MissingReceipts { pgs, reason }))
 }
 
 /// The leader delays each answer while it compares files, and bounds that time.
@@ -204,6 +216,7 @@ fn manifest(
         excluded_disks: captured.excluded_disks.clone(),
         guardian_keys: captured.guardian_keys.clone(),
         tracking: captured.checked.records.clone(),
+        stream: None,
     }
 }
 

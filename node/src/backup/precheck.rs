@@ -360,9 +360,15 @@ pub(crate) fn omitted_disks(state: &VmState) -> Vec<OmittedDisk> {
 /// Why the host cannot capture the disk, and what to do; `None` if it can.
 fn uncapturable(vm: &str, disk: &VmDisk) -> Option<String> {
     let why = disk.uncapturable?;
+    // The slots of a machine are its mount points.
+    if disk.slot.starts_with('/') && disk.slot == disk.path {
+        return Some(format!("volume {} of {vm:?} cannot be captured: {why}", disk.slot));
+    }
     Some(format!(
-        "disk {} ({}) of VM {vm:?} cannot be captured from the host: {why}; protect it from inside the guest",
-        disk.slot, disk.path
+        "disk {} ({}) of VM {vm:?} cannot be captured from the host: {why}; protect it from inside the guest (`outrider fabric token create --role guest --vm {}`)",
+        disk.slot,
+        disk.path,
+        outrider_proto::shell::quote(vm)
     ))
 }
 

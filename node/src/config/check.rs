@@ -23,7 +23,13 @@ impl Config {
         if let Some((value, reason)) = hooks::first_invalid(&self.commands) {
             return wrong("commands", &value, &reason);
         }
-        let (volumes, percent) = (&self.machine.volumes, self.machine.snapshot_percent);
+        if let Some((name, flaw)) =
+            self.streams.iter().find_map(|(name, it)| Some((name, it.flaw(name)?)))
+        {
+            return wrong("streams", name, &flaw);
+        }
+        let (volumes, percent) =
+            (self.machine.volumes.as_deref().unwrap_or_default(), self.machine.snapshot_percent);
         match self.hypervisor {
             HypervisorKind::Hyperv if cfg!(not(windows)) => Err(NodeError::NoHyperV),
             HypervisorKind::Qemu | HypervisorKind::Libvirt if cfg!(not(unix)) => {
@@ -34,18 +40,17 @@ impl Config {
             HypervisorKind::Lab if self.lab.is_none() => {
                 wrong("[lab] address", "", "it is needed with hypervisor = \"lab\"")
             }
-            HypervisorKind::None if cfg!(not(target_os = "linux")) => {
-                wrong("hypervisor", "none", "only the volumes of Linux machines can be backed up")
-            }
-            HypervisorKind::None
-                if volumes.is_empty() || volumes.iter().any(|path| path.is_relative()) =>
-            {
-                wrong(
-                    "[machine] volumes",
-                    &format!("{volumes:?}"),
-                    "expected the absolute paths of mount points or block devices",
-                )
-            }
+            HypervisorKind::None if self.machine.is_off() => Ok(()),
+            HypervisorKind::None if cfg!(not(target_os = "linux")) => wrong(
+                "hypervisor",
+                "none",
+                "only the volumes of Linux machines can be backed up; for streams alone, set `[machine] volumes = []`",
+            ),
+            HypervisorKind::None if volumes.iter().any(|path| path.is_relative()) => wrong(
+                "[machine] volumes",
+                &format!("{volumes:?}"),
+                "expected the absolute paths of mount points or block devices",
+            ),
             HypervisorKind::None if !(1..=100).contains(&percent) => {
                 wrong("[machine] snapshot_percent", &percent.to_string(), "expected 1 to 100")
             }

@@ -20,6 +20,7 @@ use crate::coordinator_client::CoordinatorError;
 use crate::pipeline::journal::JournalError;
 use crate::pipeline::{PipelineError, PoolError};
 use crate::restore::RestoreError;
+use crate::stream::StreamError;
 
 /// Why an attempt failed.
 #[derive(Debug, thiserror::Error)]
@@ -157,6 +158,9 @@ pub enum JobError {
         /// The last line of its output.
         output: String,
     },
+    /// A stream is incomplete or invalid.
+    #[error(transparent)]
+    Stream(#[from] StreamError),
     /// Disks cannot be written from a recovery point.
     #[error(transparent)]
     Restore(#[from] RestoreError),
@@ -266,6 +270,7 @@ impl JobError {
             Self::WindowClosed { .. } => error_code::BACKUP_WINDOW_CLOSED,
             Self::ReceiptsMissing { .. } => error_code::RECEIPTS_MISSING,
             Self::Hook { .. } => error_code::HOOK_FAILED,
+            Self::Stream(_) => error_code::STREAM_FAILED,
             Self::Restore(RestoreError::Store(e)) => of_store(e),
             Self::Restore(RestoreError::Disk(DiskError::Io { source, .. }))
             | Self::File { source, .. }
@@ -295,7 +300,7 @@ impl JobError {
         match self {
             Self::Precheck(obstacle) => obstacle.temporary,
             Self::Restated { retry, .. } => *retry,
-            Self::Panicked(_) => true,
+            Self::Panicked(_) | Self::Stream(StreamError::Command(_)) => true,
             Self::Hypervisor(
                 HypervisorError::NoSuchVm { .. } | HypervisorError::CheckpointGone { .. },
             ) => true,

@@ -12,7 +12,6 @@ use outrider_disk::{DiskError, ReadDisk};
 use outrider_process::io::buffers::BufferPool;
 use outrider_proto::frame::Presence;
 use outrider_proto::ids::ChunkId;
-use outrider_proto::page::Links;
 use outrider_proto::record::{Kind, Record};
 use outrider_proto::seal::{SealError, Sealer, is_zero};
 
@@ -213,9 +212,7 @@ impl Pipeline {
         if children.iter().all(ChunkId::is_hole) {
             return Ok(None);
         }
-        let clear = Links::Page { level, children: children.to_vec() }.encode();
-        let id = self.sealer.id_of(Kind::Page, &clear, &[]);
-        Ok(Some(self.sealer.seal(Kind::Page, id, &clear, &[])?))
+        Ok(Some(self.sealer.seal_page(level, children.to_vec())?))
     }
 }
 

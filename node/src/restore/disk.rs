@@ -49,6 +49,8 @@ pub(super) struct WriteOptions {
     pub(super) marks: Option<DurabilityMarks>,
     /// The disk that is replaced.
     pub(super) old: Option<OldDisk>,
+    /// The path is that of a block device, and stays after a failure.
+    pub(super) is_device: bool,
 }
 
 /// Reports how far a disk is durable, so that it can be continued after a crash.
@@ -90,7 +92,7 @@ pub(super) async fn write_rest(
         return Err(RestoreError::NoLayers { slot: disk.slot.clone() });
     };
     let (begun, from) = reader.pool.run(begin).await??;
-    let guard = PartialFileGuard { path: path.to_owned(), whole: false };
+    let guard = (!more.is_device).then(|| PartialFileGuard::new(path));
     let (sender, receiver) = mpsc::channel(PARTS_IN_FLIGHT);
     let writing = writer::start(begun, path.to_owned(), receiver, more.marks);
     let leaves = LeafCursor::new(reader, disk.size, chunk_size, layer.root, below);
@@ -105,7 +107,7 @@ pub(super) async fn write_rest(
     let written = written?;
     fetched?;
     let written = written.ok_or(PoolError)?;
-    guard.keep();
+    guard.into_iter().for_each(PartialFileGuard::keep);
     Ok(written)
 }
 
@@ -146,13 +148,17 @@ pub(super) async fn data_bytes(
 }
 
 /// Removes the file on drop, unless it is complete.
-struct PartialFileGuard {
+pub(super) struct PartialFileGuard {
     path: PathBuf,
     whole: bool,
 }
 
 impl PartialFileGuard {
-    fn keep(mut self) {
+    pub(super) fn new(path: &Path) -> Self {
+        Self { path: path.to_owned(), whole: false }
+    }
+
+    pub(super) fn keep(mut self) {
         self.whole = true;
     }
 }
@@ -253,7 +259,7 @@ mod tests {
             CHUNK,
             &path,
             begin,
-            WriteOptions { marks: Some(marks), old: None },
+            WriteOptions { marks: Some(marks), old: None, is_device: false },
         )
         .await;
         died.expect_err("the process died");

@@ -118,8 +118,11 @@ impl VmRestore<'_> {
         };
         let (durable, mut marks) = watch::channel(from);
         let (reader, chunk_size) = (self.reader, self.manifest.chunk_size);
-        let more =
-            WriteOptions { marks: Some(DurabilityMarks { every: SYNC_INTERVAL, durable }), old };
+        let more = WriteOptions {
+            marks: Some(DurabilityMarks { every: SYNC_INTERVAL, durable }),
+            old,
+            is_device: false,
+        };
         let mut writing =
             disk::write_rest(reader, &file.disk, below, chunk_size, path, begin, more).boxed();
         loop {

@@ -6,7 +6,7 @@ use outrider_proto::manifest::ManifestError;
 use outrider_proto::seal::SealError;
 
 use crate::pipeline::{PipelineError, PoolError};
-use outrider_repository::BackendError;
+use outrider_repository::{BackendError, StreamReadError};
 
 /// Why a restore failed.
 #[derive(Debug, thiserror::Error)]
@@ -26,6 +26,9 @@ pub enum RestoreError {
     /// The new disk cannot be written.
     #[error(transparent)]
     Disk(#[from] DiskError),
+    /// A stream cannot be read or written.
+    #[error(transparent)]
+    Stream(#[from] StreamReadError),
     /// A worker thread failed.
     #[error(transparent)]
     Pool(#[from] PoolError),
@@ -58,7 +61,9 @@ impl RestoreError {
     #[must_use]
     pub fn lacks_data(&self) -> bool {
         match self {
-            Self::Store(error) | Self::Tree(PipelineError::Store(error)) => error.is_lost(),
+            Self::Store(error)
+            | Self::Stream(StreamReadError::Backend(error))
+            | Self::Tree(PipelineError::Store(error)) => error.is_lost(),
             _ => false,
         }
     }

@@ -6,7 +6,8 @@ use std::path::{Path, PathBuf};
 use outrider_disk::DiskError;
 use outrider_hypervisor::{CreateImage, ImageKind, NewDisk, image_extension, new_child, new_image};
 use outrider_proto::ids::CheckpointId;
-use outrider_proto::manifest::{ConfigFile, DiskManifest, Manifest};
+use outrider_proto::manifest::{ConfigFile, DiskManifest, Manifest, StreamManifest};
+use outrider_repository::read_stream;
 
 use super::{
     DISKS_FOLDER, RestoreError, RestoreReader, blocking, disk, disk_files, remove_file, safe_name,
@@ -24,9 +25,34 @@ pub async fn export_disks(
     foreign: CreateImage,
     dir: &Path,
 ) -> Result<Vec<PathBuf>, RestoreError> {
+    if let Some(stream) = &manifest.stream {
+        return Ok(vec![write_stream(reader, stream, dir).await?]);
+    }
     let disks = manifest.disks.iter().map(|disk| (disk.clone(), None)).collect();
     let work = write_disks(reader, manifest, kind, foreign, dir);
     disk::counted(reader, disks, manifest.chunk_size, work).await
+}
+
+async fn write_stream(
+    reader: &RestoreReader,
+    stream: &StreamManifest,
+    dir: &Path,
+) -> Result<PathBuf, RestoreError> {
+    let path = dir.join(safe_name(&stream.file_name, "stream"));
+    let failed = |source| DiskError::Io { path: path.clone(), op: "write", source };
+    let mut file = tokio::fs::File::from_std(create_private(&path).map_err(failed)?);
+    let guard = disk::PartialFileGuard::new(&path);
+    read_stream(&*reader.store, &reader.sealer, stream, &mut file).await?;
+    file.sync_all().await.map_err(failed)?;
+    guard.keep();
+    Ok(path)
+}
+
+fn create_private(path: &Path) -> std::io::Result<std::fs::File> {
+    let mut options = std::fs::File::options();
+    #[cfg(unix)]
+    std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
+    options.write(true).create_new(true).open(path)
 }
 
 async fn write_disks(
@@ -70,10 +96,7 @@ async fn write_config(
 ) -> Result<(), RestoreError> {
     let content = read_config(reader, file, chunk_size).await?;
     let write = move || {
-        let mut options = std::fs::File::options();
-        #[cfg(unix)]
-        std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
-        let written = options.write(true).create_new(true).open(&path).and_then(|mut file| {
+        let written = create_private(&path).and_then(|mut file| {
             file.write_all(&content)
                 .and_then(|()| file.sync_all())
                 .inspect_err(|_| _ = remove_file(&path))

@@ -181,6 +181,6 @@ impl From<RecordedOutcome> for JobOutcome {
             message,
             retry: false,
         });
-        Self { data_safe, host_clean, error, warnings, restored_vm, summary }
+        Self { data_safe, host_clean, error, warnings, restored_vm, summary, sender: None }
     }
 }

@@ -193,7 +193,7 @@ impl VmRestore<'_> {
     pub(super) async fn reattach_excluded(&mut self, vm: VmGuid) -> Result<(), JobError> {
         let Some(attachment) = self.context.hypervisor.disk_attachment() else { return Ok(()) };
         for file in self.progress.replaced.iter().flat_map(|replaced| &replaced.reattach) {
-            let outcome = match attachment.attach_disk(&self.context.lease, vm, file).await {
+            let outcome = match attachment.attach_disk(&self.context.lease, vm, file, None).await {
                 Ok(()) => "it was attached again, with its present content".to_owned(),
                 Err(HypervisorError::Lease(lost)) => return Err(lost.into()),
                 Err(e) => format!("it is kept, but could not be attached ({e})"),

@@ -94,7 +94,7 @@ async fn restore(
     context.phase("attaching the disk");
     let attached = async {
         until_idle(context, vm).await?;
-        Ok(attachment.attach_disk(&context.lease, vm, &file).await?)
+        Ok(attachment.attach_disk(&context.lease, vm, &file, Some(disk.logical_sector)).await?)
     };
     attached.await.inspect_err(|_: &JobError| {
         warnings.push(format!(

@@ -351,6 +351,7 @@ pub(super) mod tests {
             machine: Machine::default(),
             tree: CheckpointTree::default(),
             tracking: Vec::new(),
+            stream: None,
         }
     }
 

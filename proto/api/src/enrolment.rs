@@ -59,6 +59,9 @@ pub struct NewJoinToken {
     /// At which joining machines reach the coordinators; by default those at which these reach each other.
     #[serde(default)]
     pub addresses: Vec<String>,
+    /// For a guest, which is a node whose name begins with `guest:`: the VM that it runs in.
+    #[serde(default)]
+    pub vm: String,
 }
 
 /// `node` is the agent of a host.

@@ -252,6 +252,10 @@ view! {
         job_limit: u32,
         /// What its hypervisor offers: `disk_attachment`, `guest_file_copy`, `checkpoint_trees`, `cluster_roles`, `disk_exclusion`.
         features: Vec<String>,
+        /// Of a guest: bytes that each storage node accepts from it in a day; 0: no limit.
+        quota: u64,
+        /// Of a guest: the id of the VM that it runs in.
+        vm: String,
     }
 }
 
@@ -273,6 +277,10 @@ pub struct LimitHostRequest {
     pub restore_limit: Option<u64>,
     /// Jobs at a time; 0: `limits.jobs_per_host` of the coordinators applies.
     pub job_limit: Option<u32>,
+    /// For a guest: bytes that each storage node accepts from it in a day.
+    pub quota: Option<u64>,
+    /// For a guest: the VM that it runs in, by name or id; empty: none.
+    pub vm: Option<String>,
 }
 
 #[derive(Debug, Default, Serialize, Deserialize, ToSchema)]

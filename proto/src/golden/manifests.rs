@@ -95,3 +95,34 @@ fn the_hardware_of_a_vm_has_a_section_of_its_own() {
     let section = [9, 7, 0x80, 0x80, 0x80, 0x80, 0x10, 2, 1];
     assert!(sealer().open(&record).expect("opens").ends_with(&section));
 }
+
+#[test]
+fn the_tree_and_the_manifest_of_a_stream_stay_the_same() {
+    let sealer = sealer();
+    let mut builder = crate::manifest::StreamTreeBuilder::new(sealer.clone());
+    (0..10_000u32)
+        .try_for_each(|n| builder.push(sealer.chunk_id(&n.to_le_bytes())))
+        .expect("sealed");
+    let tree = builder.finish().expect("sealed").expect("a root");
+    assert_eq!(tree.root_level, 3);
+    let Manifest { point, job, vm, .. } = manifest_with_tree();
+    let stream = crate::manifest::StreamManifest {
+        id: DiskId::from_bytes([7; 16]),
+        file_name: "dump".into(),
+        size: 40_000,
+        tree,
+    };
+    let manifest = Manifest {
+        stream: Some(stream),
+        ..Manifest::empty(point, job, vm, "dump".into(), 1 << 20)
+    };
+    let sealed = manifest.seal(&sealer).expect("seals");
+    assert_eq!(Manifest::open(&sealer, &sealed).expect("opens"), manifest);
+    compare(
+        "streams-v4.txt",
+        &[
+            ("links".into(), sealed.clear().to_vec()),
+            ("manifest".into(), sealer.open(&sealed).expect("opens")),
+        ],
+    );
+}

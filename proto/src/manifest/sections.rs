@@ -20,6 +20,7 @@ const TRACKING: u16 = 8;
 const HARDWARE: u16 = 9;
 const EXCLUDED_DISKS: u16 = 10;
 const GUARDIAN_KEYS: u16 = 11;
+const STREAM: u16 = 12;
 
 /// Why the sections of a manifest cannot be read.
 #[derive(Debug, thiserror::Error)]
@@ -82,6 +83,9 @@ pub(super) fn of(manifest: &Manifest) -> Result<Vec<(u16, Vec<u8>)>, postcard::E
     if !manifest.guardian_keys.is_empty() {
         sections.push((GUARDIAN_KEYS, postcard::to_stdvec(&manifest.guardian_keys)?));
     }
+    if let Some(stream) = &manifest.stream {
+        sections.push((STREAM, postcard::to_stdvec(stream)?));
+    }
     Ok(sections)
 }
 
@@ -136,6 +140,7 @@ fn read_one(manifest: &mut Manifest, number: u16, content: &[u8]) -> Result<(), 
             manifest.excluded_disks = postcard::from_bytes(content).map_err(failed)?;
         }
         GUARDIAN_KEYS => manifest.guardian_keys = postcard::from_bytes(content).map_err(failed)?,
+        STREAM => manifest.stream = Some(postcard::from_bytes(content).map_err(failed)?),
         // Written by a later release and not needed by this one.
         _ => {}
     }

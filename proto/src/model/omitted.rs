@@ -63,6 +63,8 @@ impl From<&rpc::OmittedDisk> for OmittedDisk {
 /// What the point of a source without a hypervisor records for [`disks_only`]. Such a point lacks nothing.
 /// The text is part of the manifest format.
 pub const NOT_A_VM: &str = "it holds the volumes of a machine";
+/// The same for a stream.
+pub const A_STREAM: &str = "it holds a stream";
 
 /// Why no VM can be created from a point: what it records, or, for a point of version 0.1.0, what
 /// its reasons say.
@@ -79,6 +81,16 @@ fn resolve(recorded: &[rpc::OmittedDisk], reasons: &[String]) -> Vec<OmittedDisk
 }
 
 impl rpc::Point {
+    /// What it holds: `vm`, `volumes` or `stream`.
+    #[must_use]
+    pub fn content(&self) -> &'static str {
+        match self.disks_only.as_str() {
+            NOT_A_VM => "volumes",
+            A_STREAM => "stream",
+            _ => "vm",
+        }
+    }
+
     /// Why no VM can be created from the point, whichever release sent the message.
     #[must_use]
     pub fn disks_only_reason(&self) -> Option<&str> {

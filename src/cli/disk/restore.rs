@@ -18,7 +18,7 @@ pub(crate) struct Args {
     /// The disk: its id, its slot, or its number in the point, from 1
     #[arg(long)]
     disk: String,
-    /// Attach it to this Hyper-V VM (name or id), which may be running
+    /// Attach it to this Hyper-V or libvirt VM (name or id), which may be running
     #[arg(long, value_name = "VM")]
     attach_to: Option<String>,
     /// The host that writes it; without it where the VM ran last

@@ -10,7 +10,7 @@ use indicatif::ProgressBar;
 use outrider_client::Operator;
 use outrider_node::pipeline::{JobCounters, WorkerPool};
 use outrider_node::restore::{self, ImageKind, RestoreReader};
-use outrider_proto::manifest::DiskManifest;
+use outrider_proto::manifest::{DiskManifest, Manifest};
 use outrider_proto::model::find_disk;
 use outrider_proto::{error_code, rpc};
 use outrider_repository::OpenPoint;
@@ -64,13 +64,7 @@ pub(crate) async fn export_from(
 ) -> Result<Vec<PathBuf>, CommandError> {
     std::fs::create_dir_all(to)
         .map_err(|e| CommandError::from(e).during(format!("cannot make {}", to.display())))?;
-    let workers = std::thread::available_parallelism().map_or(2, std::num::NonZero::get);
-    let reader = RestoreReader {
-        store: reading.backend(),
-        sealer: reading.sealer.clone(),
-        pool: WorkerPool::new(workers, MAX_IN_FLIGHT),
-        stats: Arc::default(),
-    };
+    let reader = reader(&reading);
     let work = async {
         let manifest = restore::fetch_manifest(&reader, reading.manifest_id).await?;
         Ok(match scope {
@@ -82,15 +76,14 @@ pub(crate) async fn export_from(
                     None => manifest,
                 };
                 if let Some(wanted) = disk {
-                    let disks =
-                        manifest.disks.iter().map(|d| (d.disk_id.to_string(), d.slot.as_str()));
-                    let at =
-                        find_disk(disks, wanted).map_err(|e| CommandError::usage(e.to_string()))?;
-                    manifest.disks = vec![manifest.disks.swap_remove(at)];
+                    manifest.disks = vec![disk_of(&manifest, wanted)?];
                 }
                 check_sectors(&manifest.disks, kind)?;
                 restore::export_disks(&reader, &manifest, kind, outrider_backends::create_image, to)
                     .await?
+            }
+            ExportScope::Tree if manifest.stream.is_some() => {
+                return Err(CommandError::usage("a stream has no checkpoints"));
             }
             ExportScope::Tree => {
                 let files = restore::export_tree(&reader, &manifest, to).await?;
@@ -104,6 +97,23 @@ pub(crate) async fn export_from(
     reading.close().await;
     result
         .map_err(|f| f.during(format!("cannot export recovery point {point} to {}", to.display())))
+}
+
+pub(crate) fn reader(reading: &OpenPoint) -> RestoreReader {
+    let workers = std::thread::available_parallelism().map_or(2, std::num::NonZero::get);
+    RestoreReader {
+        store: reading.backend(),
+        sealer: reading.sealer.clone(),
+        pool: WorkerPool::new(workers, MAX_IN_FLIGHT),
+        stats: Arc::default(),
+    }
+}
+
+/// The disk with this id, slot or number.
+pub(crate) fn disk_of(manifest: &Manifest, wanted: &str) -> Result<DiskManifest, CommandError> {
+    let disks = manifest.disks.iter().map(|d| (d.disk_id.to_string(), d.slot.as_str()));
+    Ok(manifest.disks[find_disk(disks, wanted).map_err(|e| CommandError::usage(e.to_string()))?]
+        .clone())
 }
 
 /// Refuses a format that has only sectors of 512 bytes for a disk with others, and warns if the
@@ -129,7 +139,7 @@ fn check_sectors(disks: &[DiskManifest], kind: ImageKind) -> Result<(), CommandE
 }
 
 /// Works, and shows the progress on a terminal.
-async fn with_progress<T>(stats: &JobCounters, work: impl Future<Output = T>) -> T {
+pub(crate) async fn with_progress<T>(stats: &JobCounters, work: impl Future<Output = T>) -> T {
     let bar = output::bar();
     let done = tokio::select! {
         done = work => done,

@@ -8,7 +8,8 @@ use outrider_api::enrolment::{CreatedJoinToken, JoinTokenAnswer, JoinTokenList};
 use outrider_process::identity::token::JoinToken;
 use outrider_proto::role::Role;
 use outrider_proto::rpc;
-use outrider_terminal::{CommandResult, duration, output};
+use outrider_proto::source::GUEST_PREFIX;
+use outrider_terminal::{CommandError, CommandResult, duration, output};
 
 use crate::cli::connect::Connection;
 use crate::cli::show;
@@ -37,12 +38,15 @@ pub(crate) enum Command {
 
 #[derive(Debug, Args)]
 pub(crate) struct Create {
-    /// What the machine becomes
+    /// What the machine becomes; a guest is trusted only with its own backups
     #[arg(long, value_enum)]
     role: Joining,
     /// The only name that may join by it; without it any name that is not taken
     #[arg(long, value_name = "NAME")]
     name: Option<String>,
+    /// The VM that a guest runs in; also its name, without --name
+    #[arg(long)]
+    vm: Option<String>,
     /// How long it can be used
     #[arg(long, default_value = "24h", value_parser = duration, value_name = "TIME")]
     valid: Duration,
@@ -64,6 +68,7 @@ pub(crate) struct Create {
 enum Joining {
     Node,
     Storage,
+    Guest,
 }
 
 pub(crate) async fn run(command: Command, json: bool) -> CommandResult {
@@ -102,11 +107,22 @@ pub(crate) async fn run(command: Command, json: bool) -> CommandResult {
     }
 }
 
-async fn create(options: Create, json: bool) -> CommandResult {
+async fn create(mut options: Create, json: bool) -> CommandResult {
+    if matches!(options.role, Joining::Guest) {
+        let name = options
+            .name
+            .as_ref()
+            .or(options.vm.as_ref())
+            .ok_or_else(|| CommandError::usage("a guest needs --name or --vm"))?;
+        options.name = Some(format!(
+            "{GUEST_PREFIX}{}",
+            name.trim_start_matches(GUEST_PREFIX).replace('/', "-")
+        ));
+    }
     let operator = options.connection.open()?;
     let identity = operator.identity();
     let role = match options.role {
-        Joining::Node => Role::Node,
+        Joining::Node | Joining::Guest => Role::Node,
         Joining::Storage => Role::Storage,
     };
     let addresses =
@@ -128,6 +144,7 @@ async fn create(options: Create, json: bool) -> CommandResult {
         valid_ms: u64::try_from(options.valid.as_millis()).unwrap_or(u64::MAX),
         uses: options.uses,
         replace: options.replace,
+        vm: options.vm.unwrap_or_default(),
     };
     let made = operator.create_join_token(request).await?;
     let text = token.to_text();

@@ -2,14 +2,17 @@
 
 use std::path::PathBuf;
 use std::process::ExitCode;
+use std::sync::Arc;
 
 use async_trait::async_trait;
 use clap::Args as ClapArgs;
+use clap::builder::NonEmptyStringValueParser;
 use indicatif::ProgressBar;
 use outrider_client::Operator;
 use outrider_process::secret::kit::RecoveryKit;
 use outrider_proto::rpc;
-use outrider_reader::ExternalCopy;
+use outrider_proto::seal::DomainKeys;
+use outrider_reader::{ExternalCopy, ImagePoint};
 use outrider_repository::import::{
     ImportCatalogue, ImportError, ImportEvent, ImportedPoint, Importer,
 };
@@ -24,8 +27,14 @@ use crate::cli::external_copy::{TargetAccess, open_copy};
 #[derive(Debug, ClapArgs)]
 pub(crate) struct Args {
     /// The address of an off-site target, or a folder that `outrider point copy` made
-    #[arg(long, value_name = "TARGET")]
-    from: PathBuf,
+    #[arg(long, value_name = "TARGET", required_unless_present = "image")]
+    from: Option<PathBuf>,
+    /// A disk image instead: VHDX, VHD, or raw with the extension raw or img
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["from", "point", "vm", "kit"], requires = "name")]
+    image: Option<PathBuf>,
+    /// With --image: the name under which its point is listed
+    #[arg(long, requires = "image", value_parser = NonEmptyStringValueParser::new())]
+    name: Option<String>,
     /// Only this recovery point, by its id there
     #[arg(long, conflicts_with = "vm")]
     point: Option<String>,
@@ -63,8 +72,12 @@ struct ImportResult {
 
 pub(super) async fn run(args: Args, json: bool) -> CommandResult {
     let operator = args.connection.open()?;
+    if let Some((image, name)) = args.image.zip(args.name) {
+        return Box::pin(import_image(&operator, &image, &name, json)).await;
+    }
+    let from = args.from.unwrap_or_default();
     let kit = args.kit.as_deref().map(RecoveryKit::load).transpose()?;
-    let copy = open_copy(&args.from, &args.access, kit.as_ref()).await?;
+    let copy = open_copy(&from, &args.access, kit.as_ref()).await?;
     let (backend, catalogue) = (copy.backend(), Coordinators(&operator));
     let mut importer = Importer::new(&*backend, &catalogue, operator.identity());
     // A point whose entry cannot be read is missing from an import of all points.
@@ -111,15 +124,49 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
     if let (Some(repository), Some(kit)) = (copy.target(), &kit)
         && kit.fabric.to_string() != operator.identity().peer().fabric
     {
-        crate::cli::settings::offer(repository, &args.from, kit).await;
+        crate::cli::settings::offer(repository, &from, kit).await;
     }
     if json {
-        output::result(ok, &ImportOutput { dir: &args.from, points: done });
+        output::result(ok, &ImportOutput { dir: &from, points: done });
     }
     Ok(if ok { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-/// Imports one point, and shows the progress on a terminal.
+async fn import_image(
+    operator: &Operator,
+    file: &std::path::Path,
+    name: &str,
+    json: bool,
+) -> CommandResult {
+    let fabric = operator.identity().peer().fabric.parse()?;
+    let image = tokio::task::block_in_place(|| ImagePoint::read(file, name, fabric))?;
+    let catalogue = Coordinators(operator);
+    let mut importer = Importer::new(&image, &catalogue, operator.identity());
+    let ImportedPoint { point_id, new } =
+        with_progress(&mut importer, &image.point, Some(&image.keys)).await?;
+    let sent_bytes = importer.sent_bytes();
+    if json {
+        let (source_point_id, vm_name) = (image.point.point_id.clone(), name.to_owned());
+        let point = ImportResult {
+            source_point_id,
+            vm_name,
+            ok: true,
+            sent_bytes,
+            point_id: Some(point_id),
+            new: Some(new),
+            error: None,
+        };
+        output::result(true, &ImportOutput { dir: file, points: vec![point] });
+    } else {
+        println!(
+            "{} is recovery point {point_id}, {} were sent",
+            file.display(),
+            bytes(sent_bytes)
+        );
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
 async fn import(
     importer: &mut Importer<'_>,
     copy: &ExternalCopy,
@@ -128,6 +175,15 @@ async fn import(
 ) -> Result<ImportedPoint, CommandError> {
     let keys = kit.map(|kit| copy.keys(point, kit)).transpose()?;
     copy.load(point).await?;
+    with_progress(importer, point, keys.as_ref()).await
+}
+
+/// Imports one point, and shows the progress on a terminal.
+async fn with_progress(
+    importer: &mut Importer<'_>,
+    point: &rpc::Point,
+    keys: Option<&Arc<DomainKeys>>,
+) -> Result<ImportedPoint, CommandError> {
     let spinner = ProgressBar::new_spinner();
     let show = |event: ImportEvent<'_>| match event {
         ImportEvent::Progress { checked_records, sent_bytes } => {
@@ -140,7 +196,7 @@ async fn import(
             spinner.suspend(|| eprintln!("note: trying again: {error}"));
         }
     };
-    let imported = importer.import(point, keys.as_ref(), &show).await;
+    let imported = importer.import(point, keys, &show).await;
     spinner.finish_and_clear();
     imported.map_err(|error| match error {
         ImportError::Coordinator(status) => status.into(),

@@ -10,7 +10,6 @@ use outrider_proto::ids::{ChunkId, FabricId, ParseIdError, WriterId};
 use outrider_proto::layout::Layout;
 use outrider_proto::model::{FieldError, required};
 use outrider_proto::record::Record;
-use outrider_proto::role::Role;
 use outrider_proto::rpc;
 use outrider_proto::seal::{DomainKeys, Sealer};
 use outrider_storage_client::{
@@ -47,10 +46,7 @@ pub(crate) fn client(
     limits: Limits,
 ) -> Result<StoreClient, AccessError> {
     let layout = Layout::try_from(required("access to storage", "layout", layout)?)?;
-    let role = match identity.peer().role {
-        Role::Coordinator => ClientRole::Coordinator,
-        _ => ClientRole::Operator,
-    };
+    let role = ClientRole::from(identity.peer().role);
     let fabric = identity.peer().fabric.parse()?;
     Ok(StoreClient::new(identity, fabric, watch::channel(layout).1, role, limits)?)
 }

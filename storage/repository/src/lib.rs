@@ -5,6 +5,7 @@
 //! | `backend` | [`ReadBackend`] and [`WriteBackend`]: all that a place for records has to offer |
 //! | `cluster` | the storage nodes of a fabric as a backend |
 //! | `point` | [`OpenPoint`]: one recovery point with its keys |
+//! | `stream` | [`read_stream`]: the bytes of a point that holds a stream |
 //! | `copy` | [`copy_point`]: copies a point's records, unchanged, from one backend to another |
 //! | [`import`] | takes a point from any backend into a fabric, under other keys if necessary |
 //!
@@ -15,8 +16,10 @@ mod cluster;
 mod copy;
 pub mod import;
 mod point;
+mod stream;
 
 pub use backend::{BackendError, BarrierError, ReadBackend, WriteBackend, get_one};
 pub use cluster::AccessError;
 pub use copy::{CopyError, CopyStats, copy_point};
 pub use point::{OpenPoint, PointError, missing_records};
+pub use stream::{StreamReadError, read_stream};

@@ -118,6 +118,25 @@ impl SessionAccess {
         }
     }
 
+    /// Refuses a guest that has used up its quota.
+    pub(super) fn within_quota(&self, context: &RequestContext) -> Result<(), RequestError> {
+        let Some(Ticket { domain, quota: quota @ 1.., host, .. }) = &self.ticket else {
+            return Ok(());
+        };
+        let Some(left) = context.quotas.exhausted(*domain, *quota, context.clock.monotonic())
+        else {
+            return Ok(());
+        };
+        let (hours, argument) = (left.as_secs().div_ceil(3600), outrider_proto::shell::quote(host));
+        refuse(
+            Refusal::Denied,
+            format!(
+                "{host} has used up its daily quota of {} MiB: wait {hours} hours, or raise it with `outrider host limit {argument} --quota SIZE`",
+                quota >> 20
+            ),
+        )
+    }
+
     /// Refuses all clients except other storage nodes.
     pub(super) fn storage_only(&self) -> Result<(), RequestError> {
         if self.is_storage() {

@@ -46,6 +46,18 @@ pub(super) async fn put(
     if let Err(error) = permit(&context.store, &context.locks, space, &key, &record) {
         return refuse(Refusal::Denied, error.to_string());
     }
+    access.within_quota(context)?;
+    context.quotas.count(record.header().domain, record.bytes().len());
+    if let Some(ticket) = access.ticket().filter(|_| space == Space::Root)
+        && let Some(entry) = context.store.find_named(space, &key)?
+        && let Some(known) = context.store.get_named(space, &entry).await
+        && Root::decode(known.clear()).is_ok_and(|root| root.job != ticket.job)
+    {
+        return refuse(
+            Refusal::Denied,
+            format!("job {} may not replace another job's root", ticket.job),
+        );
+    }
     let name = Name { space: space as u8, key: key.clone(), fence };
     context.store.put_named(name, provenance, record).await?;
     acknowledge(context, space, key, id, send).await

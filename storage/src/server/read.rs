@@ -33,6 +33,8 @@ pub(super) async fn have(
     send: &mut impl FrameSink,
 ) -> Result<(), RequestError> {
     access.permit(context, Operations::HAVE)?;
+    // A client learns of a failed put only here, when it asks what has arrived.
+    access.within_quota(context)?;
     let layout = layout_of(context, head.layout_epoch)?;
     let needed = usize::from(layout.min_durable.max(1));
     // A complete replica has the same records as the others. An incomplete one must ask them.

@@ -64,6 +64,8 @@ pub(super) async fn put(
             );
         }
         access.same_domain(record.header())?;
+        access.within_quota(context)?;
+        context.quotas.count(record.header().domain, record.bytes().len());
         keeps(context, &layout, pg)?;
         let numbered = NumberedRecord { pg, sequence, record };
         if forwards {

@@ -181,6 +181,7 @@ impl Cluster {
             lease_epoch: LeaseEpoch(5),
             not_after_unix_ms: u64::MAX,
             host: host.to_owned(),
+            quota: 0,
         }
     }
 

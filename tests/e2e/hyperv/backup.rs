@@ -303,6 +303,7 @@ async fn a_restore_under_another_name_defines_and_starts_a_vm_with_the_exact_dis
         metrics: NodeMetrics::default(),
         commands: Arc::default(),
         command_reports: HookReports::default(),
+        streams: Default::default(),
     };
     let message = JobLease {
         job_id: restoring.id.to_string(),

@@ -33,7 +33,7 @@ async fn attach(world: &World, file: &std::path::Path) {
     lease.renew(clock.monotonic());
     let host = world.hypervisor("alpha").await;
     for _ in 0..2 {
-        host.attach_disk(&lease, VmGuid(world.vm.id), file).await.expect("attached once");
+        host.attach_disk(&lease, VmGuid(world.vm.id), file, None).await.expect("attached once");
     }
 }
 

@@ -256,6 +256,7 @@ impl World {
             metrics: NodeMetrics::default(),
             commands: Arc::default(),
             command_reports: HookReports::default(),
+            streams: Default::default(),
         };
         let message = JobLease {
             job_id: job.id.to_string(),

@@ -56,13 +56,17 @@ async fn a_domain_is_restored_as_new_elsewhere_instantly_in_place_and_for_a_test
     let point = fabric.operator().backed_up("web", BackupKind::Full).await;
     assert_eq!(point.consistency(), Consistency::FileSystem, "{point:?}");
     guest.write(2, MIB).await.expect("it was thawed");
-    for line in [
-        "disk restore --vm web --disk 1 --attach-to web",
-        "files restore --vm web /etc --into-vm --to /tmp",
-    ] {
-        let outcome = fabric.operator().cli(&line.split(' ').collect::<Vec<_>>());
-        assert!(outcome.stderr.contains("runs libvirt, and cannot"), "{outcome:?}");
-    }
+    let outcome = fabric.operator().cli(&[
+        "files",
+        "restore",
+        "--vm",
+        "web",
+        "/etc",
+        "--into-vm",
+        "--to",
+        "/tmp",
+    ]);
+    assert!(outcome.stderr.contains("runs libvirt, and cannot"), "{outcome:?}");
     let (uuid, mac) = (first.virsh("domuuid web"), mac_address(&fabric, 0, "web"));
 
     assert_boots(&fabric, "--vm web --name copy --to-host kvm2", &verified);
@@ -147,4 +151,30 @@ async fn uefi_variables_and_tpm_state_are_those_of_the_point() {
         &verified,
     );
     assert_eq!(state_of("copy"), state, "they share no file");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_disk_of_a_point_is_attached_to_a_running_and_to_a_stopped_domain() {
+    let Some(fabric) = LibvirtFabric::start(1, "").await else { return };
+    let mut vm = super::tracked_vm::TrackedVm::install(&fabric, "web", 4, 9).await;
+    let (point, content) = (vm.back_up().await.point_id, vm.content.clone());
+    vm.write();
+    let attach = format!("disk restore --wait --point {point} --disk 1 --attach-to web");
+    fabric.outrider(&attach);
+    let host = vm.daemon();
+    assert!(
+        host.virsh("qemu-monitor-command web --hmp info block").contains(&host.disk("web", "vdb"))
+    );
+    host.virsh("destroy web");
+    fabric.outrider(&attach);
+    std::fs::write(fabric.image("expected.raw"), content).expect("written");
+    for target in ["vdb", "vdc"] {
+        host.run(&[
+            "qemu-img",
+            "compare",
+            &host.disk("web", target),
+            &format!("{IMAGES}/expected.raw"),
+        ]);
+    }
+    host.virsh("start web");
 }

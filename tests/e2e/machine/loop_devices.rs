@@ -5,12 +5,13 @@ use std::io::Read;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 
+use outrider_format::segment::SegmentKind;
 use outrider_prerequisites::{have, unsupported};
 use outrider_proto::rpc::{BackupKind, Consistency};
 use outrider_tests::binary::Program;
 use outrider_tests::command::{cli, done, refused, text};
 use outrider_tests::process::Process;
-use outrider_tests::{Fabric, Plan};
+use outrider_tests::{Fabric, Plan, corruption};
 
 use super::{
     NAME, WRITER, assert_fails, assert_one_instant, config, export, fabric, held_backup, output,
@@ -156,4 +157,37 @@ async fn a_device_is_backed_up_only_unchanged_and_restores_that_need_a_hyperviso
         "has no hypervisor",
     );
     assert_eq!(fabric.operator.jobs("").await.len(), jobs);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_imported_image_is_written_only_to_a_free_device_that_is_large_enough() {
+    let Some(server) = Server::start().await else { return };
+    let fabric = &server.fabric;
+    server.sh("mkdir files; head -c 3M /dev/urandom >files/data; truncate -s 41943552 ext.img; mkfs.ext4 -q -d files ext.img");
+    let image = fabric.dir().join("ext.img");
+    let import = ["point", "import", "--image", text(&image), "--name", NAME];
+    assert_eq!(done(fabric, &import)["points"][0]["new"], true);
+    assert_eq!(done(fabric, &import)["points"][0]["new"], false);
+    assert!(cli(fabric, &["files", "ls", "--vm", NAME, "/"]).stdout.contains("data"));
+
+    let device = server.sh("yes | head -c 8M >target; losetup --find --show target");
+    let _attached = File::open(&device).expect("a device");
+    server.sh(&format!("losetup --detach {device}"));
+    let write = |to, option| ["disk", "write", "--vm", NAME, "--disk", "1", "--to", to, option];
+    refused(fabric, &write(text(&image), "--overwrite"), "not a block device");
+    refused(fabric, &write(&device, "--overwrite"), "use a larger one");
+    server.sh(&format!(
+        "yes | head -c 40M >>target; losetup --set-capacity {device}; cp target before"
+    ));
+    refused(fabric, &write(&device, "")[..8], "add --overwrite");
+    assert_eq!(done(fabric, &write(&device, "--dry-run"))["written"], false);
+    server.sh(&format!("cmp before {device}"));
+    assert_eq!(done(fabric, &write(&device, "--overwrite"))["written"], true);
+    server.sh(&format!("cmp -n 41943552 ext.img target; cmp -i 41943552 before target; mkdir back; mount {device} back"));
+    refused(fabric, &write(&device, "--overwrite"), "mounted or in use");
+
+    server.sh("umount back");
+    assert!(corruption::corrupt(&fabric.storage_dir(0), SegmentKind::Data, 0) > 0);
+    refused(fabric, &write(&device, "--overwrite"), "of no use until");
+    server.sh(&format!("cmp -n 1048576 /dev/zero {device}"));
 }

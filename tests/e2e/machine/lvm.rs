@@ -5,9 +5,11 @@ use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
 use std::process::Command;
 
+use outrider_lab::DiskSource;
 use outrider_prerequisites::{have, program};
 use outrider_proto::rpc::BackupKind;
 use outrider_tests::binary::outrider;
+use outrider_tests::command::done;
 use outrider_tests::fabric::free_address;
 use outrider_tests::power::machine::{AttachedDisk, MACHINE_TIMEOUT, Machine, Port, Tools};
 use outrider_tests::power::site::strip;
@@ -19,7 +21,7 @@ use super::{
     output, release,
 };
 
-const PROGRAMS: [&str; 4] = ["lvm", "dmsetup", "findmnt", "mkfs.ext4"];
+const PROGRAMS: [&str; 5] = ["lvm", "dmsetup", "lsblk", "findmnt", "mkfs.ext4"];
 const VOLUMES: [&str; 4] = ["/first", "/thin", "/second", "/plain"];
 const SETUP: &str = r#"
 export DM_DISABLE_UDEV=1 PATH=/bin
@@ -53,11 +55,8 @@ impl Guest {
             &format!("cd {dir:?}; truncate -s 192M vda; truncate -s 16M vdb; mkfs.fat -C vdc 2048"),
         );
         strip(outrider(), &dir.join("outrider"));
-        let settings = format!(
-            "volumes = {:?}\nsnapshot_percent = 20\nfreeze_timeout = '5m'",
-            [&VOLUMES[..], &["/efi"]].concat()
-        );
-        let config = config(fabric, "/identity".as_ref(), "/scratch".as_ref(), &settings);
+        let settings = "snapshot_percent = 20\nfreeze_timeout = '5m'";
+        let config = config(fabric, "/identity".as_ref(), "/scratch".as_ref(), settings);
         let job = format!("{SETUP}\nnc -ll -p {} -e sh", shell.port());
         let initramfs = tools.initramfs_with(
             &["dm_snapshot", "dm_thin_pool", "vfat", "nls_cp437"],
@@ -83,7 +82,7 @@ impl Guest {
         let machine = Machine::start(
             tools,
             dir,
-            NAME,
+            "server",
             &initramfs.expect("an initramfs"),
             &disks,
             &[Port::Tcp(shell.port())],
@@ -159,6 +158,16 @@ async fn lvm_volumes_give_an_exact_point_or_a_clear_failure_and_keep_no_snapshot
     );
     guest.assert_clean();
 
+    println!("its VM has the first disk as a pass-through disk");
+    let disk = |size| DiskSource::Empty { size, block_size: 1 << 20 };
+    fabric.vm_with("erp", "alpha", vec![disk(16 << 20), DiskSource::PassThrough]).await;
+    done(&fabric, &["group", "create", "all", "--vm", "erp", "--vm", NAME]);
+    fabric.operator.backed_up("erp", BackupKind::Full).await;
+    vm_shows(&fabric, "--role guest --vm erp").await;
+    done(&fabric, &["host", "link", NAME, "--vm", "erp"]);
+    // The foreign snapshot is in no backup.
+    vm_shows(&fabric, "backs up: /dev/vda").await;
+
     println!("the snapshot overflows");
     guest.sh("dd if=/dev/urandom of=/first/large bs=1M count=20");
     let job = held_backup(&fabric).await;
@@ -179,4 +188,18 @@ async fn lvm_volumes_give_an_exact_point_or_a_clear_failure_and_keep_no_snapshot
     assert_eq!(fabric.operator.points(NAME).await.len(), 2);
     assert_eq!(export(&fabric, "/first").metadata().expect("an image").len(), 40 << 20);
     guest.assert_clean();
+
+    guest.sh("lvm lvremove -y data/foreign");
+    assert_backs_up(&fabric, &guest).await;
+    vm_shows(&fabric, "\"protected\"").await;
+    done(&fabric, &["vm", "pause", NAME]);
+    vm_shows(&fabric, "relies for /dev/vda").await;
+}
+
+async fn vm_shows(fabric: &Fabric, text: &str) {
+    within(MACHINE_TIMEOUT, text, async || {
+        let shown = done(fabric, &["vm", "show", "erp"]).to_string();
+        if shown.contains(text) { Ok(()) } else { Err(shown) }
+    })
+    .await;
 }

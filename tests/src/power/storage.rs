@@ -104,6 +104,7 @@ impl StorageNodes {
             lease_epoch: LeaseEpoch(1),
             not_after_unix_ms: u64::MAX,
             host: "host".to_owned(),
+            quota: 0,
         };
         let signer = site.identity(Role::Coordinator, "c1");
         let signed = ticket.sign(signer.signing_key().pair()).into();

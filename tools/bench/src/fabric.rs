@@ -110,7 +110,9 @@ impl BenchFabric {
         // No guest writes during a backup. By default, jobs wait for each other unless the volume has
         // room for a share of each running one's disks.
         let policy = rpc::Policy { chunk_size, checkpoint_space: 1 << 20, ..Default::default() };
-        operator.create_group(GROUP, keys, policy).await?;
+        if !keys.is_empty() {
+            operator.create_group(GROUP, keys, policy).await?;
+        }
         Ok(Self { processes, dir, restore_target: None, lab, operator, vms, restores: 0 })
     }
 
@@ -127,7 +129,7 @@ impl BenchFabric {
             true => vec![request("", GROUP)],
             false => self.vms[..count].iter().map(|vm| request(vm, "")).collect(),
         };
-        let meter = CostMeter::start(&self.processes);
+        let meter = self.meter();
         let jobs = try_join_all(requests).await?.concat();
         if jobs.len() != count {
             return Err(CommandError::new(format!("{} of {count} backups started", jobs.len())));
@@ -148,7 +150,7 @@ impl BenchFabric {
         let names = self.vms[..originals.len()].iter();
         let names: Vec<_> = names.map(|vm| format!("{vm}-restored-{}", self.restores)).collect();
         files::forget(&self.segments())?;
-        let meter = CostMeter::start(&self.processes);
+        let meter = self.meter();
         let requests = self.vms.iter().zip(&names).map(|(vm, name)| {
             self.operator.restore(rpc::RestoreRequest {
                 vm: vm.clone(),
@@ -184,7 +186,7 @@ impl BenchFabric {
         let gc =
             |run| self.operator.collection(rpc::CollectionRequest { run, ..Default::default() });
         let before = gc(false).await?.last_unix_ms;
-        let meter = CostMeter::start(&self.processes);
+        let meter = self.meter();
         self.operator.delete_points(rpc::PointsRequest { point_ids, ..Default::default() }).await?;
         wait_until("the space of deleted points is free", GC_TIMEOUT, async || {
             let now = gc(false).await?;
@@ -198,6 +200,15 @@ impl BenchFabric {
         })
         .await?;
         Ok(meter.stop(Instant::now()))
+    }
+
+    /// Of the first agent.
+    pub(super) fn socket(&self) -> PathBuf {
+        self.dir.path().join("host-1.sock")
+    }
+
+    pub(super) fn meter(&self) -> CostMeter {
+        CostMeter::start(&self.processes)
     }
 
     /// Bytes of one replica.

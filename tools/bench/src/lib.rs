@@ -26,6 +26,7 @@ mod sample;
 mod scale;
 mod stages;
 mod storage;
+mod stream;
 mod tier;
 mod year;
 
@@ -59,6 +60,8 @@ pub enum Command {
     Offsite(offsite::Args),
     /// A year of backups, retention and garbage collection, on a real store
     Year(year::Args),
+    /// Streams: backups of successive dumps , beside other backup programs
+    Stream(stream::Args),
 }
 
 /// Runs a benchmark and prints its results.
@@ -66,6 +69,7 @@ pub async fn run(command: Command, json: bool) -> CommandResult {
     match command {
         Command::Compare(args) => until_interrupted(Box::pin(compare::run(args, json)), json).await,
         Command::Scale(args) => until_interrupted(Box::pin(scale::run(args, json)), json).await,
+        Command::Stream(args) => until_interrupted(Box::pin(stream::run(args, json)), json).await,
         Command::Index(args) => index::run(&args, json),
         Command::Pipeline(args) => Box::pin(pipeline::run(args, json)).await,
         Command::Restore(args) => Box::pin(restore::run(args, json)).await,

@@ -68,12 +68,21 @@ pub(super) struct Repository {
 
 impl Repository {
     pub(super) async fn create(peer: Peer, inside: &Path) -> Result<Self, CommandError> {
+        Self::initialize(peer, inside, RUSTIC_INIT).await
+    }
+
+    /// With the program's own way to cut by content.
+    pub(super) async fn for_streams(peer: Peer, inside: &Path) -> Result<Self, CommandError> {
+        Self::initialize(peer, inside, "init --set-compression 1").await
+    }
+
+    async fn initialize(peer: Peer, inside: &Path, for_rustic: &str) -> Result<Self, CommandError> {
         let dir = tempfile::tempdir_in(std::path::absolute(inside)?)?;
         let repository = Self { peer, dir, backups: 0, remote: Vec::new() };
         let arguments = match peer {
             Peer::Restic => "init",
             Peer::Borg => "init -e repokey-blake2",
-            Peer::Rustic => RUSTIC_INIT,
+            Peer::Rustic => for_rustic,
         };
         repository.run(arguments, inside, &repository.path()).await?;
         Ok(repository)
@@ -90,6 +99,21 @@ impl Repository {
             ),
         };
         self.run(&arguments, folder, &self.path()).await
+    }
+
+    /// Backs a stream up, until the backup is durable.
+    pub(super) async fn back_up_stream(
+        &mut self,
+        input: std::io::PipeReader,
+    ) -> Result<PeerCost, CommandError> {
+        self.backups += 1;
+        let mut command = self.command(&match self.peer {
+            Peer::Restic => "backup --stdin".to_owned(),
+            Peer::Rustic => "backup -".to_owned(),
+            Peer::Borg => format!("create -C zstd,1 ::{} -", self.backups),
+        });
+        command.stdin(input);
+        PeerCost::of(self.peer.name(), command, self.dir.path(), &self.path()).await
     }
 
     /// Copies all backups into a new bucket. Restores then read from there.
@@ -177,8 +201,13 @@ impl Repository {
         folder: &Path,
         written: &Path,
     ) -> Result<PeerCost, CommandError> {
-        let name = self.peer.name();
-        let mut command = Command::new(name);
+        let mut command = self.command(arguments);
+        command.current_dir(folder).stdin(Stdio::null());
+        PeerCost::of(self.peer.name(), command, self.dir.path(), written).await
+    }
+
+    fn command(&self, arguments: &str) -> Command {
+        let mut command = Command::new(self.peer.name());
         for variable in ["RESTIC_REPOSITORY", "BORG_REPO", "RUSTIC_REPOSITORY"] {
             command.env(variable, self.path());
         }
@@ -189,8 +218,21 @@ impl Repository {
             command.env(variable, self.dir.path().join("cache"));
         }
         command.envs(self.remote.iter().cloned());
-        command.args(arguments.split(' ')).current_dir(folder).stdin(Stdio::null());
-        let errors = self.dir.path().join("errors");
+        command.args(arguments.split(' '));
+        command
+    }
+}
+
+impl PeerCost {
+    /// Runs a command, and makes what is in `written` durable.
+    pub(super) async fn of(
+        name: &str,
+        mut command: Command,
+        scratch: &Path,
+        written: &Path,
+    ) -> Result<Self, CommandError> {
+        let arguments = Vec::from_iter(command.get_args().map(|it| it.to_string_lossy())).join(" ");
+        let errors = scratch.join("errors");
         command.stdout(Stdio::null()).stderr(std::fs::File::create(&errors)?);
         let children = || CpuUse::of(std::process::id()).children;
         let (began, cpu_before, mut peak_bytes) = (Instant::now(), children(), 0);
@@ -213,6 +255,6 @@ impl Repository {
         super::files::sync(written)?;
         let cpu_seconds = children() - cpu_before;
         let process = ProcessCost { name: name.to_owned(), cpu_seconds, peak_bytes };
-        Ok(PeerCost { took: began.elapsed(), process })
+        Ok(Self { took: began.elapsed(), process })
     }
 }

@@ -349,6 +349,7 @@ fn of_one(disk: DiskManifest) -> Manifest {
         machine: Machine::default(),
         tree: CheckpointTree::default(),
         tracking: Vec::new(),
+        stream: None,
     }
 }
 

@@ -155,6 +155,7 @@ impl StorageTier {
             lease_epoch: LeaseEpoch(1),
             not_after_unix_ms: u64::MAX,
             host: agent.peer().name.clone(),
+            quota: 0,
         };
         let limits = Limits { in_flight: IN_FLIGHT, ..Limits::default() };
         let layout = self.layout.subscribe();

@@ -134,10 +134,13 @@ impl FabricPlan {
             })?;
         }
         for (host, hypervisor) in self.hosts {
-            let more = hypervisor.unwrap_or_else(|| {
+            let mut more = hypervisor.unwrap_or_else(|| {
                 let lab = table([("address", text(lab_address))]);
                 table([("hypervisor", text(LAB)), (LAB, lab.into())])
             });
+            if cfg!(unix) {
+                more.insert("socket".into(), text(dir.join(format!("{host}.sock")).display()));
+            }
             add(Role::Node, &host, &|member| shared.node(member, self.realm, more.clone()))?;
         }
         let operator = fabric.issue(Role::Operator, self.operator, CERTIFICATE_LIFETIME)?;

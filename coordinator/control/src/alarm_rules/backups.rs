@@ -70,6 +70,7 @@ fn of_group(state: &State, code: AlarmCode, id: Option<GroupId>, names: &[&str])
         AlarmCode::BackupIncomplete => {
             "have recovery points that lack a disk or restore as disks only"
         }
+        AlarmCode::WalGap => "are WAL archives with a gap",
         AlarmCode::ObjectiveMissed => "miss a recovery objective",
         AlarmCode::ProofFailed => "failed their last test restore or verification",
         _ if group.is_none_or(|group| group.policy.every_ms == 0) => {

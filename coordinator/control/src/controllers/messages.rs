@@ -36,7 +36,10 @@ impl Controllers {
         cx: &Context<'_>,
     ) -> Result<Vec<Action>, FieldError> {
         use agent_up::What;
-        let (reporter, agent) = (Reporter { host: &id.name, realm }, self.sessions.agent(id));
+        let (reporter, agent) = (
+            Reporter { host: &id.name, realm, fabric: cx.settings.fabric },
+            self.sessions.agent(id),
+        );
         let report = |event| Action::Report(Box::new(event));
         Ok(match message {
             What::Heartbeat(beat) => vec![Action::CheckLeadership(FollowUp::Heartbeat {

@@ -1,18 +1,20 @@
 //! Turns the inventory messages of an agent into events.
 
-use outrider_proto::ids::VmKey;
+use outrider_proto::ids::{FabricId, VmGuid, VmKey};
 use outrider_proto::model::{self, FieldError, required};
 use outrider_proto::rpc::{self, vm_change};
+use outrider_proto::source::is_guest;
 use outrider_state::points::test_restores::is_test_vm;
 
 use crate::events::{FollowEvent, VmInstance};
 use crate::wire;
 
-/// The agent that sent a message. It may report only on its own realm.
+/// The agent that sent a message. It may report only on its own realm, and a guest only on its own machine.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Reporter<'a> {
     pub(crate) host: &'a str,
     pub(crate) realm: &'a str,
+    pub(crate) fabric: FabricId,
 }
 
 impl Reporter<'_> {
@@ -55,11 +57,16 @@ impl Reporter<'_> {
     }
 
     fn counts(self, instance: &VmInstance) -> bool {
-        self.is_own(&instance.facts.vm) && !is_test_vm(&instance.facts.name)
+        let name = &instance.facts.name;
+        self.is_own(&instance.facts.vm)
+            && !is_test_vm(name)
+            && (!is_guest(self.host) || name == self.host)
     }
 
     fn is_own(self, vm: &VmKey) -> bool {
-        let is_own = vm.realm == self.realm;
+        let is_machine = || vm.guid == VmGuid::of_machine(self.fabric, self.host);
+        let is_own =
+            vm.realm == self.realm && !vm.is_stream() && (!is_guest(self.host) || is_machine());
         if !is_own {
             tracing::warn!(host = self.host, %vm, "ignoring a VM of another realm");
         }

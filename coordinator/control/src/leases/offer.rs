@@ -3,6 +3,7 @@
 use outrider_proto::ids::VmKey;
 use outrider_proto::rpc;
 use outrider_proto::rpc::job_lease::Work as WireWork;
+use outrider_proto::source::is_guest;
 use outrider_state::State;
 use outrider_state::groups::BackupPolicy;
 use outrider_state::inventory::guardians::KeyCustody;
@@ -112,7 +113,8 @@ pub fn preview_request<'j>(
     let (Work::Restore(planned), state, keys) = (&job.work, cx.state, cx.keys?) else {
         return None;
     };
-    if agent_version(state, &planned.host)? < FIRST_VERSION_WITH_PREVIEWS {
+    if agent_version(state, &planned.host)? < FIRST_VERSION_WITH_PREVIEWS || is_guest(&planned.host)
+    {
         return None;
     }
     let (point, mut work) = (state.points.get(&planned.point)?, restore(planned));

@@ -47,6 +47,12 @@ pub(super) fn issue(
         lease_epoch: lease.epoch,
         not_after_unix_ms: expires_ms,
         host: lease.host.clone(),
+        quota: cx
+            .state
+            .guests
+            .get(&lease.host)
+            .filter(|_| operations.allows(Operations::PUT))
+            .map_or(0, |guest| guest.quota),
     });
     (ticket, expires_ms)
 }
@@ -68,6 +74,7 @@ pub(super) fn for_preview(
         lease_epoch: LeaseEpoch(0),
         not_after_unix_ms: cx.now.unix_ms.saturating_add(millis(PREVIEW_VALIDITY)),
         host: host.to_owned(),
+        quota: 0,
     })
 }
 
@@ -89,6 +96,7 @@ pub fn for_operator(
         lease_epoch: LeaseEpoch(0),
         not_after_unix_ms: now_ms.saturating_add(millis(MAX_RESTORE_TIME)),
         host: operator.to_owned(),
+        quota: 0,
     })
 }
 

@@ -62,9 +62,11 @@ pub fn warnings(state: &State, point: &Point) -> Vec<String> {
 /// Why a request to create a VM from the point is refused.
 pub fn disks_only_refusal(point: &Point) -> Option<String> {
     let (why, id) = (point.disks_only()?, point.id);
-    Some(format!(
-        "no VM can be created from recovery point {id}: {why}; `outrider export --point {id} --to DIR` writes its disks"
-    ))
+    let remedy = match point.origin().is_stream() {
+        true => format!("`outrider restore --point {id} --to -` prints it"),
+        false => format!("`outrider export --point {id} --to DIR` writes its disks"),
+    };
+    Some(format!("no VM can be created from recovery point {id}: {why}; {remedy}"))
 }
 
 pub(super) fn unavailable(state: &State, outage: &[String]) -> Option<Finding> {
@@ -78,28 +80,23 @@ pub(super) fn unavailable(state: &State, outage: &[String]) -> Option<Finding> {
     })
 }
 
-/// What the newest point of a VM lacks. `accept`: the command that silences the alarm; `None` if
-/// there is to be no alarm.
-pub(super) fn incomplete(point: &Point, accept: Option<impl Fn() -> String>) -> Option<Finding> {
-    let missing = point.missing_disks();
-    let lacks = format!("is backed up without {} of its disks", missing.len());
+/// What the newest point of a VM lacks. `missing`: the disks that no backup holds, and the remedy. `accept`:
+/// the command that silences the alarm; `None` if there is to be no alarm.
+pub(super) fn incomplete(
+    point: &Point,
+    missing: Option<(String, String)>,
+    accept: Option<impl Fn() -> String>,
+) -> Option<Finding> {
     let (condition, why, mut next) = match point.disks_only().filter(|_| point.is_of_vm()) {
         Some(why) => {
-            let also = if missing.is_empty() { String::new() } else { format!("{lacks}, and ") };
+            let also = missing.map(|(lacks, _)| format!("{lacks}, and ")).unwrap_or_default();
             let why = format!("{also}can be restored as disks only: {why}");
             (Condition::DisksOnly, why, "keep a copy of the VM's definition elsewhere".to_owned())
         }
-        None if missing.is_empty() => return None,
-        None => {
-            let next = format!(
-                "`outrider point show {}` shows which and why; back them up from inside the guest",
-                point.id
-            );
-            (Condition::Incomplete, lacks, next)
-        }
+        None => missing.map(|(lacks, next)| (Condition::Incomplete, lacks, next))?,
     };
     if let Some(accept) = &accept {
-        next = format!("{next}, then end the alarm with `{}`", accept());
+        next = format!("{next}; to do without, end the alarm with `{}`", accept());
     }
     Some(Finding::new(condition, why, next).alarm_if(accept.is_some(), AlarmCode::BackupIncomplete))
 }

@@ -1,6 +1,8 @@
 //! Judges one VM: first whether it is backed up as its group asks, then whether its newest recovery
 //! point can be restored.
 
+mod guests;
+
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, HashSet};
 
@@ -9,6 +11,7 @@ use outrider_proto::shell::quote;
 use outrider_state::State;
 use outrider_state::groups::Group;
 use outrider_state::groups::roster::MembershipIndex;
+use outrider_state::inventory::guests::Guest;
 use outrider_state::inventory::vms::Vm;
 use outrider_state::jobs::{Job, JobEnd, JobStage, Work};
 use outrider_state::points::{Point, order};
@@ -40,6 +43,8 @@ pub(super) struct ProtectionEvaluator<'s> {
     present: OnceCell<HashSet<(GroupId, &'s str)>>,
     restored: OnceCell<RestoredVms<'s>>,
     copies: NewestCopies<'s>,
+    /// The guest that runs in each VM, with its name.
+    guests: BTreeMap<&'s VmKey, (&'s str, &'s Guest)>,
 }
 
 /// A VM, with what its history says.
@@ -73,6 +78,9 @@ impl Subject<'_> {
     }
 
     fn back_up(&self) -> String {
+        if self.vm.traits.is_pushed {
+            return "check the program that sends this stream to its agent".to_owned();
+        }
         format!("run `outrider backup run --vm {}`", self.argument())
     }
 }
@@ -90,6 +98,11 @@ impl<'s> ProtectionEvaluator<'s> {
             present: OnceCell::new(),
             restored: OnceCell::new(),
             copies: NewestCopies::of(state, now_ms),
+            guests: state
+                .guests
+                .iter()
+                .filter_map(|(name, it)| Some((it.vm.as_ref()?, (name.as_str(), it))))
+                .collect(),
         }
     }
 
@@ -216,7 +229,8 @@ impl<'s> ProtectionEvaluator<'s> {
             flaws::unavailable(self.state, self.outage),
             flaws::failed_test(self.state, key, point, self.now_ms),
             flaws::mismatched(self.state, point, || subject.back_up()),
-            flaws::incomplete(point, accept),
+            flaws::incomplete(point, self.missing_disks(subject, point), accept),
+            super::wal::gap(self.state, key, self.now_ms),
         ];
         all.into_iter().flatten().collect()
     }

@@ -459,3 +459,34 @@ fn a_look_at_all_vms_finds_the_groups_that_single_looks_find() {
         assert_eq!(overview.vms[vm].group, w.state.group_of(vm).map(|(id, _)| id));
     }
 }
+
+#[test]
+fn a_guest_completes_its_vm_only_with_each_disk_that_could_be_the_missing_one() {
+    use outrider_state::facts::DiskInfo;
+    use outrider_state::inventory::guests::{BlockDevice, uncovered_disks};
+    let (mut w, vm, _) = protected();
+    let point = change_point(&mut w, &vm, |point| {
+        point.disks = [DiskInfo { id: String::new(), size_bytes: 10, slot: "0/0".into() }].into();
+        point.omitted = vec![OmittedDisk::new("0/1", "lun", "it is passed through")];
+    });
+    let cases: [(&[(u64, bool)], &str); 6] = [
+        (&[(10, false), (99, true)], ""),
+        (&[(10, true), (99, false)], "b"),
+        (&[(10, true), (10, true)], ""),
+        (&[(10, false), (10, true)], "a"),
+        (&[(10, true)], "lun"),
+        (&[(10, false), (99, true), (5, false)], "c"),
+    ];
+    for (seen, expected) in cases {
+        let device = |(&(size_bytes, is_backed_up), name): (_, char)| BlockDevice {
+            name: name.into(),
+            size_bytes,
+            is_backed_up,
+        };
+        assert_eq!(
+            uncovered_disks(&Vec::from_iter(seen.iter().zip('a'..).map(device)), &point).concat(),
+            expected,
+            "{seen:?}"
+        );
+    }
+}

@@ -82,10 +82,9 @@ impl Runs {
             state.hosts.keys().filter(|host| state.is_draining(host)).collect();
         let stays = |vm: &Vm| !vm.host.as_ref().is_some_and(|host| leaving.contains(&host));
         let workable_in = |key: &VmKey| {
-            let vm = state
-                .vms
-                .get(key)
-                .filter(|vm| vm.is_workable() && vm.paused.is_none() && stays(vm))?;
+            let vm = state.vms.get(key).filter(|vm| {
+                vm.is_workable() && vm.paused.is_none() && !vm.traits.is_pushed && stays(vm)
+            })?;
             roster.group_of(key, vm).map(|(group, _)| group)
         };
         // A job that waits for its backup window would keep a cleanup from its VM.

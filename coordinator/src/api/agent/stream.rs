@@ -6,6 +6,7 @@ use outrider_control::leases::end_for_earlier_process;
 use outrider_control::sessions::{AgentHello, Claimant};
 use outrider_proto::role::Role;
 use outrider_proto::rpc::agent_up::What;
+use outrider_proto::source::is_guest;
 use outrider_proto::status::status;
 use outrider_proto::{error_code, rpc};
 use outrider_raft::caller;
@@ -14,7 +15,7 @@ use outrider_state::{Change, levels};
 use tonic::{Request, Status, Streaming};
 
 use super::AgentService;
-use crate::api::{attach, proposal};
+use crate::api::{attach, guests, proposal};
 use crate::leader::Downlink;
 
 impl AgentService {
@@ -34,6 +35,7 @@ impl AgentService {
             return Err(Status::invalid_argument("the first message must be Hello"));
         };
         caller::same_name(&peer, &hello.host)?;
+        guests::check(&hello)?;
         if hello.realm.is_empty() || hello.realm.contains('/') {
             return Err(Status::invalid_argument(format!(
                 "realm {:?} is empty or holds a slash; set `realm` of the agent to the name of its cluster",
@@ -49,6 +51,9 @@ impl AgentService {
                 &error_code::NO_LEADER,
                 "the coordinators have just begun to lead and have no keys yet; try again",
             ));
+        }
+        if is_guest(&host) {
+            guests::record(leader, &host).await?;
         }
         let level = self.read(|state| state.members.level);
         let attached = HostAttachment {

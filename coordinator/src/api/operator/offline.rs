@@ -21,6 +21,15 @@ impl DiscoveredFabric {
         list_points(&self.state, vm)
     }
 
+    /// The id of the point that a request means; `None` for a WAL file outside the archived log.
+    ///
+    /// # Errors
+    /// There is no such point, or the file is in a gap.
+    pub fn choose(&self, request: &rpc::ReadAccessRequest) -> Result<Option<String>, Status> {
+        Ok(super::points::read_access::find(&self.state, request)?
+            .map(|point| point.id.to_string()))
+    }
+
     /// Ticket, keys and layout that allow `operator` to read a point, given by its id or as the
     /// latest one of a VM.
     ///

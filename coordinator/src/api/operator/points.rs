@@ -2,6 +2,6 @@
 
 pub(super) mod imports;
 pub mod index;
-pub(super) mod read_access;
+pub(in crate::api) mod read_access;
 mod retrievals;
 pub(super) mod verification;

@@ -54,6 +54,13 @@ pub(super) fn hosts(
             restore_limit: host.restore_limit,
             job_limit: host.job_limit,
             features: host_features(host),
+            quota: state.guests.get(name).map_or(0, |guest| guest.quota),
+            vm: state
+                .guests
+                .get(name)
+                .and_then(|guest| guest.vm.as_ref())
+                .map(ToString::to_string)
+                .unwrap_or_default(),
         })
         .collect()
 }

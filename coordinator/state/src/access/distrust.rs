@@ -41,6 +41,7 @@ impl State {
     /// The domains in which new backups are stored.
     pub fn domains_in_use(&self) -> BTreeSet<DomainId> {
         let own = self.groups.values().filter_map(|group| group.domain);
+        let own = own.chain(self.guests.values().map(|guest| guest.domain));
         own.chain(self.shared_domain.or(self.first_domain())).collect()
     }
 
@@ -77,7 +78,12 @@ impl State {
         for group in self.groups.values_mut() {
             group.domain = successor(group.domain);
         }
-        for (id, domain) in keys.into_values() {
+        for guest in self.guests.values_mut() {
+            guest.domain = successor(Some(guest.domain)).unwrap_or(guest.domain);
+        }
+        for (id, mut domain) in keys.into_values() {
+            let owner = self.guests.iter().find(|(_, guest)| guest.domain == id);
+            domain.guest = owner.map(|(name, _)| name.clone()).unwrap_or_default();
             self.add_domain(GroupKeys::Own(id, Box::new(domain)));
         }
         Outcome::Done

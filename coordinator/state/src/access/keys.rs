@@ -67,6 +67,9 @@ pub struct DedupDomain {
     pub current: KeyEpoch,
     /// Size of a chunk, bytes.
     pub chunk_size: u32,
+    /// The guest whose backups alone are in it; empty: it is no guest's.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub guest: String,
 }
 
 impl State {
@@ -123,6 +126,7 @@ impl State {
 
     /// The domain in which a VM is backed up. `None`: the fabric's first one.
     pub fn domain_of(&self, vm: &VmKey) -> Option<DomainId> {
-        self.group_of(vm).and_then(|(_, group)| group.domain).or(self.shared_domain)
+        let of_guest = self.guests.get(&vm.realm).map(|guest| guest.domain);
+        of_guest.or_else(|| self.group_of(vm)?.1.domain).or(self.shared_domain)
     }
 }

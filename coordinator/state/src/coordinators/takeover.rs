@@ -168,6 +168,9 @@ impl State {
         self.retention.dates.misdated.extend(other.retention.dates.misdated);
         self.add_keys(other.keys);
         self.merge_offsite(other.offsite);
+        for (name, guest) in other.guests {
+            self.guests.entry(name).or_insert(guest);
+        }
         for (month, report) in other.reports {
             self.reports.entry(month).or_insert(report);
         }

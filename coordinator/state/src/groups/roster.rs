@@ -11,6 +11,7 @@ use crate::inventory::vms::{Vm, is_primary};
 /// The groups at one moment, prepared for many look-ups. Gives the same results as
 /// [`State::group_of`].
 pub struct MembershipIndex<'s> {
+    state: &'s State,
     named: BTreeMap<&'s VmKey, (GroupId, &'s Group)>,
     /// Groups with patterns, in the order in which they claim VMs.
     rules: Vec<(GroupId, &'s Group, MemberMatcher)>,
@@ -55,10 +56,13 @@ impl<'s> MembershipIndex<'s> {
                 }
             }
         }
-        Self { named, rules, starts }
+        Self { state, named, rules, starts }
     }
 
     pub fn group_of(&self, key: &VmKey, vm: &Vm) -> Option<(GroupId, &'s Group)> {
+        if let Some(stream) = key.base_backups() {
+            return self.group_of(&stream, self.state.vms.get(&stream)?);
+        }
         if let Some(group) = self.named.get(key) {
             return Some(*group);
         }

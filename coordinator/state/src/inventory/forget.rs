@@ -46,7 +46,8 @@ impl State {
     /// Why the VM cannot be taken off the list: it is there, or a job works on it.
     pub(crate) fn stays_on_the_list(&self, key: &VmKey) -> Option<Refusal> {
         let Some(vm) = self.vms.get(key) else { return Some(Refusal::UnknownVm(key.clone())) };
-        if vm.gone_since_ms.is_none() {
+        // No host reports that a stream is gone.
+        if vm.gone_since_ms.is_none() && !key.is_stream() {
             let why =
                 "a host has it; only a VM that is gone can be forgotten, or pass on its history";
             return Some(kept(key, why));

@@ -69,6 +69,9 @@ pub struct VmTraits {
     pub cluster_group: String,
     #[serde(skip_serializing_if = "VmImages::is_empty")]
     pub images: VmImages,
+    /// A stream that programs send to its agent. No schedule or operator can start its backup.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_pushed: bool,
 }
 
 impl VmTraits {
@@ -94,6 +97,23 @@ pub struct VmReport {
     #[serde(default)]
     #[serde(rename = "is_copy")]
     pub is_clone: bool,
+}
+
+impl VmReport {
+    pub fn of_stream(vm: VmKey, name: String, is_pushed: bool) -> Self {
+        Self {
+            vm,
+            name,
+            state: "stream".to_owned(),
+            generation: 0,
+            config_version: String::new(),
+            disks: Vec::new(),
+            clustered: false,
+            traits: VmTraits { is_pushed, ..VmTraits::default() },
+            held_back: String::new(),
+            is_clone: false,
+        }
+    }
 }
 
 impl Vm {

@@ -21,8 +21,11 @@ impl State {
             (None, _) => return Refusal::UnknownVm(new.vm).into(),
         };
         if let Work::Restore(restore) = &new.work {
-            if !self.points.contains_key(&restore.point) {
+            let Some(point) = self.points.get(&restore.point) else {
                 return Refusal::UnknownPoint(restore.point).into();
+            };
+            if !self.may_have_keys(&restore.host, point.domain) {
+                return Refusal::ForeignToGuest(restore.host.clone()).into();
             }
             if !self.hosts.contains_key(&restore.host) {
                 return Refusal::UnknownHost(restore.host.clone()).into();
@@ -50,7 +53,7 @@ impl State {
                 domain
             }
             Work::Restore(restore) => self.points.get(&restore.point).and_then(|p| p.domain),
-            Work::Cleanup { .. } => None,
+            Work::Cleanup { .. } => self.guests.get(&new.vm.realm).map(|guest| guest.domain),
         };
         // Members of older releases do not number jobs.
         let number = if self.keeps_places() { self.jobs.next_number() } else { 0 };
@@ -106,7 +109,10 @@ impl State {
                 vm.is_some_and(|vm| vm.host.as_deref() == Some(host) && vm.placement == placement)
             }
         };
-        if !fits || !self.hosts.get(host).is_some_and(|h| h.up) {
+        if !fits
+            || !self.may_have_keys(host, job.domain)
+            || !self.hosts.get(host).is_some_and(|h| h.up)
+        {
             return Refusal::NotLeasable(id).into();
         }
         let epoch = job.lease_epoch.next();

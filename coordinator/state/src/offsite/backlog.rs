@@ -13,7 +13,7 @@ use crate::State;
 use crate::facts::BackupKind;
 use crate::points::Point;
 use crate::points::imports::job_of;
-use crate::retention::policy::{RetentionCandidate, RetentionVerdict, judge};
+use crate::retention::policy::{RetentionCandidate, RetentionVerdict, judge, rule_for};
 
 /// Points that a policy asks for, and that are neither on its target nor in its queue.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -84,6 +84,9 @@ impl PolicyReview<'_> {
         let is_superseded =
             history.iter().rev().take_while(|p| Some(p.id) != latest).any(|p| !is_open(p));
         let kept = match self.policy.settings.select {
+            _ if vm.is_wal_archive() => {
+                open.iter().filter(|it| state.is_needed_wal(it)).map(|it| it.id).collect()
+            }
             CopySelection::All => self.kept(vm, &history),
             CopySelection::Latest => BTreeSet::new(),
         };
@@ -118,7 +121,12 @@ impl PolicyReview<'_> {
         let mut all: Vec<_> = unlisted.chain(listed).collect();
         all.sort_by_key(|candidate| candidate.taken_ms);
         let zone = self.target.settings.time_zone();
-        let verdicts = all.iter().zip(judge(&all, Some(self.policy.settings.keep), false, &zone));
+        let verdicts = all.iter().zip(judge(
+            &all,
+            Some(rule_for(vm, self.policy.settings.keep)),
+            false,
+            &zone,
+        ));
         verdicts.filter(|(_, v)| *v != RetentionVerdict::Expire).map(|(c, _)| c.id).collect()
     }
 

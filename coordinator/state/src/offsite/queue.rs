@@ -31,7 +31,7 @@ impl State {
         let policy = self.offsite.targets.get_mut(&target).and_then(|t| t.policies.get_mut(name));
         let (Some(policy), Some(point)) = (policy, self.points.get(&id)) else { return };
         let is_continuous = policy.settings.schedule.is_empty();
-        if policy.settings.select == CopySelection::Latest {
+        if policy.settings.select == CopySelection::Latest && !point.vm.is_wal_archive() {
             let queued = self.points.of(&point.vm).filter(|p| policy.queue.contains_key(&p.id));
             // The oldest may be on its way. If each backup replaced it, a slow copy would never end.
             for earlier in order::sorted(queued).into_iter().skip(usize::from(is_continuous)) {

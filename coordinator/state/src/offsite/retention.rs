@@ -7,7 +7,10 @@ use outrider_proto::ids::{PointId, VmKey};
 use super::{CopyPolicy, OffsiteCopy, Repository, Target};
 use crate::State;
 use crate::points::{Point, order};
-use crate::retention::policy::{RetentionCandidate, RetentionVerdict, judge};
+use crate::retention::policy::{RetentionCandidate, RetentionVerdict, judge, rule_for};
+
+/// A target keeps the WAL files from this long before its oldest base backup, in case a clock was set.
+const WAL_MARGIN_MS: u64 = 24 * 3_600_000;
 
 impl State {
     /// The copies in a repository that an operator has deleted, or that all of their policies
@@ -32,6 +35,21 @@ impl State {
             held.filter_map(|id| self.points.get(id)).filter(|p| p.taken_of.is_some()).collect();
         let mut kept = BTreeSet::new();
         for ((name, vm), mut history) in histories {
+            if let Some(stream) = vm.base_backups() {
+                let bases = repository.copies.values().filter(|copy| copy.vm == stream);
+                let since_ms = bases
+                    .map(|copy| copy.taken_ms.saturating_sub(WAL_MARGIN_MS))
+                    .min()
+                    .unwrap_or(0);
+                let is_needed =
+                    |id| self.points.get(id).is_some_and(|point| self.is_needed_wal(point));
+                kept.extend(
+                    history
+                        .iter()
+                        .filter(|(id, copy)| copy.taken_ms >= since_ms || is_needed(id))
+                        .map(|(id, _)| *id),
+                );
+            }
             // A held point may be the last clean one, and may have no copy itself.
             let is_held = |p: &&Point| self.hold_of(&p.id).is_some() || self.precedes_rise(p);
             let passed_on = inherited.iter().copied().filter(|point| point.origin() == vm);
@@ -39,7 +57,11 @@ impl State {
                 let earlier = history.iter().filter(|(_, copy)| copy.taken_ms <= held.taken_ms);
                 kept.extend(earlier.max_by_key(|(_, copy)| copy.taken_ms).map(|(id, _)| *id));
             }
-            let rule = target.policies.get(name).filter(|p| applies(p)).map(|p| p.settings.keep);
+            let rule = target
+                .policies
+                .get(name)
+                .filter(|p| applies(p))
+                .map(|p| rule_for(vm, p.settings.keep));
             // No order is certain: a clock may be wrong, a copy may be late, or both.
             history.sort_by_key(|(_, copy)| copy.sequence);
             let (by_commit, mut by_date) = (self.in_commit_order(&history), history.clone());

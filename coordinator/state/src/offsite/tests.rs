@@ -1,5 +1,6 @@
 mod backlog;
 mod coverage;
+mod streams;
 
 use outrider_proto::ids::CleanupTaskId;
 

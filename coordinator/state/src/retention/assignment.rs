@@ -13,7 +13,7 @@ use outrider_settings::retention::RetentionRule;
 
 use crate::groups::Group;
 use crate::groups::roster::MembershipIndex;
-use crate::retention::policy::{KeepReason, RetentionVerdict, judge};
+use crate::retention::policy::{KeepReason, RetentionVerdict, judge, rule_for};
 use crate::{Outcome, Refusal, State, levels};
 
 /// How the points of a group's VMs are retained. The default, for VMs without a group, keeps everything.
@@ -79,7 +79,7 @@ impl State {
     ) -> Vec<(PointId, RetentionVerdict)> {
         let zone = TimeZone::get(&policy.zone).unwrap_or(TimeZone::UTC);
         let candidates = self.candidates(vm, now);
-        let verdicts = judge(&candidates, Some(policy.rule), failed, &zone);
+        let verdicts = judge(&candidates, Some(rule_for(vm, policy.rule)), failed, &zone);
         let spared = |id: PointId, verdict: RetentionVerdict| {
             let doomed =
                 verdict == RetentionVerdict::Expire || verdict.is_only(&KeepReason::LastRunFailed);

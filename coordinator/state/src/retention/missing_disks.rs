@@ -17,7 +17,7 @@ impl State {
     /// Compares the disks of a point that was just added with those of its neighbours in the VM's
     /// history. Only a recovery adds points before others.
     pub(crate) fn hold_missing_disks(&mut self, vm: &VmKey, id: PointId, now: u64) {
-        if self.members.level < levels::RETENTION {
+        if self.members.level < levels::RETENTION || vm.is_stream() {
             return;
         }
         let Some((before, point, after)) = self.neighbours(vm, id) else { return };
@@ -38,7 +38,10 @@ impl State {
 
     /// The warning for the backup that made this point, if it lacks disks of the point before.
     pub(crate) fn missing_disks_warning(&self, id: PointId) -> Option<String> {
-        let point = self.points.get(&id).filter(|_| self.members.level >= levels::RETENTION)?;
+        let point = self
+            .points
+            .get(&id)
+            .filter(|it| self.members.level >= levels::RETENTION && !it.vm.is_stream())?;
         let before = self.neighbours(&point.vm, id)?.0?;
         let (what, held) = (describe_missing(before, point)?, before.id);
         self.retention.holds.contains_key(&held).then(|| {

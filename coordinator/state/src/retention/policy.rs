@@ -9,7 +9,7 @@ use std::fmt;
 
 use jiff::tz::TimeZone;
 use jiff::{Timestamp, Zoned};
-use outrider_proto::ids::PointId;
+use outrider_proto::ids::{PointId, VmKey};
 use outrider_settings::retention::RetentionRule;
 
 /// Number of points of a VM that are always kept, regardless of the rule and the clock.
@@ -136,6 +136,15 @@ impl fmt::Display for KeepReason {
             }
         }
     }
+}
+
+/// The rule for the points of this VM. A host decides how many points its streams get, and must not displace
+/// the old ones with new ones. So a rule that counts their points also keeps as many days.
+pub fn rule_for(vm: &VmKey, rule: RetentionRule) -> RetentionRule {
+    if !vm.is_stream() || vm.is_wal_archive() {
+        return rule;
+    }
+    RetentionRule { daily: rule.daily.max(rule.last).max(rule.cycles), ..rule }
 }
 
 /// Decides about the points of one VM, oldest first. The result is in the same order.

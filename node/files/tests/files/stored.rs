@@ -107,6 +107,7 @@ fn manifest(layer: Layer) -> Manifest {
         machine: Machine::default(),
         tree: CheckpointTree::default(),
         tracking: Vec::new(),
+        stream: None,
     }
 }
 

@@ -241,6 +241,7 @@ impl DiskAttachment for HyperV {
         lease: &Lease,
         vm: VmGuid,
         file: &Path,
+        _sector_bytes: Option<u32>,
     ) -> Result<(), HypervisorError> {
         let parts = self.parts_of(vm).await?;
         if parts.uses(file) {

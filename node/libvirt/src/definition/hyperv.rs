@@ -123,14 +123,14 @@ fn disks(new: &NewVm, notes: &mut Vec<String>) -> String {
     xml
 }
 
-fn driver(file: &Path, pause_on_error: bool) -> String {
+pub(crate) fn driver(file: &Path, pause_on_error: bool) -> String {
     let policies = PAUSE_ON_ERROR.iter().filter(|_| pause_on_error);
     let policies: String = policies.map(|(name, value)| format!(" {name}='{value}'")).collect();
     format!("<driver name='qemu' type='{}'{policies}/>", image_format(file))
 }
 
 /// a to z, then aa.
-fn letters(index: usize) -> String {
+pub(crate) fn letters(index: usize) -> String {
     let last = char::from(b'a' + (index % 26) as u8);
     if index < 26 { last.into() } else { format!("{}{last}", letters(index / 26 - 1)) }
 }

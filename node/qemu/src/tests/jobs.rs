@@ -195,6 +195,7 @@ impl World {
             metrics: NodeMetrics::default(),
             commands: Arc::default(),
             command_reports: HookReports::default(),
+            streams: Default::default(),
         };
         let key = VmKey { realm: "kvm".into(), guid: self.guid, role: VmRole::Primary };
         let message = JobLease {

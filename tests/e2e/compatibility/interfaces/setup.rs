@@ -101,6 +101,18 @@ impl Setup {
             }
             ["stop-vm", vm] => self.fabric.lab.stop_vm(vm).await.expect("stopped"),
             ["delete-vm", vm] => self.fabric.lab.delete_vm(vm).await.expect("deleted"),
+            ["listen-for-streams", host] => {
+                let (config, socket) = (
+                    self.fabric.dir().join(format!("node-{host}.toml")),
+                    self.fabric.dir().join(format!("{host}.sock")),
+                );
+                let config = format!(
+                    "socket = {socket:?}\n{}",
+                    std::fs::read_to_string(config).expect("read")
+                );
+                self.fabric.agent(host).restart_with(&config);
+                self.fabric.agent(host).ready().await;
+            }
             ["add-storage"] => drop(self.fabric.add_storage().await),
             ["stop", role, number] => drop(self.process(role, place(number)).stop().await),
             ["start", role, number] => {

@@ -87,6 +87,7 @@ impl Fixture {
             lease_epoch: input.lease_epoch,
             not_after_unix_ms: u64::MAX,
             host: "h1".to_owned(),
+            quota: 0,
         };
         let transport = tier.transport("h1", Role::Node);
         let client = StoreClient::over(transport, watch::channel(layout).1, Limits::default());

@@ -142,7 +142,7 @@ impl World {
     }
 
     async fn is_shown_as_good(&self, point: PointId) -> bool {
-        let request = rpc::ReadAccessRequest { point_id: point.to_string() };
+        let request = rpc::ReadAccessRequest { point_id: point.to_string(), ..Default::default() };
         let access = self.ask(method!(OperatorClient::read_access), request).await;
         access.is_ok_and(|access| access.point.is_some_and(|point| point.damage.is_empty()))
     }

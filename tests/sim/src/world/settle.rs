@@ -355,7 +355,7 @@ impl World {
         &self,
         point: PointId,
     ) -> Result<Vec<u64>, Box<dyn std::error::Error>> {
-        let request = rpc::ReadAccessRequest { point_id: point.to_string() };
+        let request = rpc::ReadAccessRequest { point_id: point.to_string(), ..Default::default() };
         let access = self.ask(method!(OperatorClient::read_access), request).await?;
         let (_layout, seen) = watch::channel(Layout::try_from(&access.layout.unwrap_or_default())?);
         let client = StoreClient::over(

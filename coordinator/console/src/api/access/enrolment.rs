@@ -77,6 +77,7 @@ async fn create_token(call: Call, new: NewJoinToken) -> ApiResult<CreatedJoinTok
         valid_ms,
         uses: new.uses.unwrap_or(1),
         replace: new.replace,
+        vm: new.vm,
     };
     let created = call.operator().create_join_token(call.request(request)).await?;
     Ok(CreatedJoinToken { join: token.to_text(), token: created.get_ref().into() })

@@ -70,13 +70,15 @@ async fn orphans(call: Call, OrphanQuery { host }: OrphanQuery) -> ApiResult<Orp
 
 async fn limit(
     call: Call,
-    LimitHostRequest { backup_limit, restore_limit, job_limit }: LimitHostRequest,
+    LimitHostRequest { backup_limit, restore_limit, job_limit, quota, vm }: LimitHostRequest,
 ) -> ApiResult<HostAnswer> {
     let request = rpc::LimitHostRequest {
         host: call.parameter("host"),
         backup_limit,
         restore_limit,
         job_limit,
+        quota,
+        vm,
     };
     Ok(HostAnswer {
         host: call.operator().limit_host(call.request(request)).await?.get_ref().into(),

@@ -203,7 +203,7 @@ async fn access(call: &Call, query: &FileQuery) -> ApiResult<PointAccess> {
     if let Some(reply) = files.recent_access(&key, now) {
         return Ok(PointAccess { reply, identity });
     }
-    let mut request = call.request(rpc::ReadAccessRequest { point_id });
+    let mut request = call.request(rpc::ReadAccessRequest { point_id, ..Default::default() });
     if let Some(inside) = request.extensions_mut().get_mut::<InProcessCaller>() {
         // The ticket is for this coordinator, which reads on behalf of the user.
         inside.peer.name.clone_from(&identity.peer().name);

@@ -20,6 +20,9 @@ import { addToGroup, backUpAll, clearChange, excludeDisk, forget, hold, includeD
 const POINT_ROWS = 15;
 const JOB_ROWS = 8;
 
+const isOfVm = (/** @type {Api.RecoveryPoint} */ point) => point?.content === "vm";
+const hasDisks = (/** @type {Api.RecoveryPoint} */ point) => isOfVm(point) || point?.content === "volumes";
+
 export const vm = definePage({
   topics: ["vms", "points", "jobs", "groups", "targets"],
   async load({ vm: wanted }) {
@@ -39,7 +42,7 @@ export const vm = definePage({
     const name = found?.name ?? points[0]?.vm_name ?? wanted;
     const present = found && !["gone", "off"].includes(found.condition);
     return [
-      pageTitle([name, " ", found && condition(found)], points.length > 0 && [restoreLink(wanted, null, "primary"), filesLink(wanted)], present && backUp(wanted), moreMenu(data, wanted, present)),
+      pageTitle([name, " ", found && condition(found)], [isOfVm(points[0]) && restoreLink(wanted, null, "primary"), hasDisks(points[0]) && filesLink(wanted)], present && backUp(wanted), moreMenu(data, wanted, present)),
       found?.unusual_change && changeNotice(found),
       found?.condition_why && h("div", { class: "notice plain" }, vmProblem(found)),
       found &&
@@ -51,8 +54,9 @@ export const vm = definePage({
           found.compared_unix_ms > 0 && [t("compared"), when(found.compared_unix_ms)],
           ["Id", id(found.vm)],
         ]),
+      points.length > 0 && !isOfVm(points[0]) && wayBack(points[0]),
       found && vmRecovery(found),
-      h("div", { class: "cards" }, points.length > 0 && calendarCard(points, query), found && diskCard(found, data.host_features.includes("disk_exclusion")), found && points.length > 0 && testCard(found)),
+      h("div", { class: "cards" }, points.length > 0 && calendarCard(points, query), found && found.state !== "stream" && diskCard(found, data.host_features.includes("disk_exclusion")), found && isOfVm(points[0]) && testCard(found)),
       points.length > 0 ? pointCard(data, wanted, query) : empty(t("noPoints"), t("noPointsNext")),
       deleted.length > 0 && deletedCard(deleted),
       jobs.length > 0 && card(h("a", { href: `#/jobs${toQuery({ vm: wanted })}` }, t("latestJobs")), jobTable(jobs.slice(0, JOB_ROWS), { label: t("latestJobs"), named: false })),
@@ -60,6 +64,12 @@ export const vm = definePage({
     ];
   },
 });
+
+/** Volumes and streams are written by a command on the machine that needs them. */
+function wayBack(/** @type {Api.RecoveryPoint} */ { content, point_id }) {
+  const command = content === "stream" ? `outrider restore --point ${point_id} --to -` : `outrider disk write --point ${point_id} --disk 1 --to DEVICE`;
+  return h("div", { class: "notice plain" }, h("p", null, t("vm.wayBack"), " ", h("code", null, command)));
+}
 
 function changeNotice(/** @type {Api.Vm} */ { vm: key, unusual_change: change }) {
   const restoreHeld = may("restore-operator") && h("a", { class: "button", href: `#/restore/${encodeURIComponent(key)}?point=${change.held_point_id}` }, t("vm.restoreHeld"));
@@ -69,13 +79,13 @@ function changeNotice(/** @type {Api.Vm} */ { vm: key, unusual_change: change })
 function moreMenu(/** @type {Api.VmDetails} */ { vm: found, points }, wanted, present) {
   const restores = (mode, text) => h("a", { href: `#/restore/${encodeURIComponent(wanted)}/${mode}` }, text);
   return menu(t("more"), [
-    points.length > 0 && may("restore-operator") && [restores("instant", t("instantRecovery")), restores("disk", t("restoreDisk"))],
+    hasDisks(points[0]) && may("restore-operator") && [isOfVm(points[0]) && restores("instant", t("instantRecovery")), restores("disk", t("restoreDisk"))],
     points.length > 0 && may("operator") && action(t("verify"), () => verify([points[0]])),
     present && may("operator") && [action(t("vm.fullBackup"), () => backUpAll([found], "full")), action(t("compareNow"), () => backUpAll([found], "consistency check"))],
     present && may("admin") && action(found.group_id ? t("vm.changeGroup") : t("protect"), () => addToGroup([found.vm])),
     found?.group_id && may("admin") && action(t("policy.ofVm"), () => editVmPolicy(found)),
     found?.group_id && may("operator") && action(found.paused_by ? t("resume") : t("pause"), () => pauseAll([found], !found.paused_by)),
-    found && !present && may("admin") && action(t("forget"), () => forget(found.vm)),
+    found && (!present || found.state === "stream") && may("admin") && action(t("forget"), () => forget(found.vm)),
   ]);
 }
 
@@ -118,7 +128,7 @@ function pointCard(/** @type {Api.VmDetails & { kept: Map<string, Api.RetainedPo
   const isHeld = (point) => Boolean(kept.get(point.point_id)?.held_by);
   const actions = (selected) => [
     action(t("verify"), () => verify(selected)),
-    selected.length === 1 && may("restore-operator") && action(t("testRestore"), () => testRestore({ vms: [{ point_id: selected[0].point_id }] })),
+    selected.length === 1 && isOfVm(selected[0]) && may("restore-operator") && action(t("testRestore"), () => testRestore({ vms: [{ point_id: selected[0].point_id }] })),
     may("admin") && [
       !selected.every(isHeld) && action(t("action.hold"), () => hold(selected.filter((point) => !isHeld(point)))),
       selected.some(isHeld) && action(t("remedy.release"), () => release(selected.filter(isHeld))),
@@ -134,7 +144,7 @@ function pointCard(/** @type {Api.VmDetails & { kept: Map<string, Api.RetainedPo
     { title: t("read"), number: true, minor: true, sort: (point) => point.stats?.read_bytes ?? 0, cell: (point) => bytes(point.stats?.read_bytes) },
     { title: t("host"), minor: true, cell: (point) => point.hosts.join(" → ") },
     { title: "Id", minor: true, cell: (point) => id(point.point_id) },
-    { title: "", cell: (point) => h("span", { class: "buttons" }, filesLink(wanted, point.point_id), restoreLink(wanted, point.point_id)) },
+    { title: "", cell: (point) => h("span", { class: "buttons" }, hasDisks(point) && filesLink(wanted, point.point_id), isOfVm(point) && restoreLink(wanted, point.point_id)) },
   ];
   return card(
     t("vm.points"),
@@ -148,7 +158,7 @@ function pointCard(/** @type {Api.VmDetails & { kept: Map<string, Api.RetainedPo
 function pointState(/** @type {Api.RecoveryPoint} */ point, /** @type {Api.RetainedPoint} */ kept) {
   const checks = point.verified ?? [];
   const faults = [point.damage && [point.damage, point.remedy], point.suspicion && [point.suspicion], ...checks.filter((check) => !check.ok).map((check) => [check.failure])];
-  const flaws = [...(point.missing ?? []), point.disks_only].filter(Boolean);
+  const flaws = [...(point.missing ?? []), isOfVm(point) && point.disks_only].filter(Boolean);
   const tag = (text, title = null, level = "") => h("span", { class: `tag ${level}`, title }, text);
   const copy = (one) => {
     const locked = one.immutable_until_unix_ms > Date.now() ? t("vm.lockedUntil", { day: date(one.immutable_until_unix_ms) }) : null;

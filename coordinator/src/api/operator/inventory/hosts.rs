@@ -2,14 +2,21 @@
 
 use outrider_proto::rpc;
 use outrider_state::Change;
+use outrider_state::inventory::guests::GuestChange;
 use tonic::{Request, Response, Status};
 
-use crate::api::departures;
 use crate::api::operator::names::NameError;
 use crate::api::operator::refusals::{check_bandwidth_limit, named};
 use crate::api::operator::{OperatorService, names, view};
+use crate::api::{departures, guests};
 
 impl OperatorService {
+    /// Links a guest to the VM of this name or id, or to none if it is empty.
+    pub(in crate::api::operator) fn link_to(&self, vm: &str) -> Result<GuestChange, Status> {
+        let key = (!vm.is_empty()).then(|| self.read(|state| names::vm(state, vm)));
+        Ok(GuestChange::Link(key.transpose().map_err(named)?))
+    }
+
     /// Has the VM's host start it.
     pub(crate) async fn power_on(
         &self,
@@ -45,11 +52,26 @@ impl OperatorService {
             backup_limit: backups,
             restore_limit: restores,
             job_limit: jobs,
+            quota,
+            vm,
         } = request.into_inner();
         for limit in [backups, restores].into_iter().flatten() {
             self.read(|state| check_bandwidth_limit(state, limit))?;
         }
-        self.propose(Change::LimitHost { host: host.clone(), backups, restores, jobs }).await?;
+        let link = vm.map(|vm| self.link_to(&vm)).transpose()?;
+        let of_guest: Vec<_> = quota.map(GuestChange::SetQuota).into_iter().chain(link).collect();
+        if !of_guest.is_empty() {
+            guests::require_guest(&host)?;
+            if !self.read(|state| state.hosts.contains_key(&host)) {
+                return Err(named(NameError::UnknownHost(host)));
+            }
+        }
+        if of_guest.is_empty() || (backups, restores, jobs) != (None, None, None) {
+            self.propose(Change::LimitHost { host: host.clone(), backups, restores, jobs }).await?;
+        }
+        for change in of_guest {
+            self.propose(Change::Guest { name: host.clone(), change }).await?;
+        }
         let (live, heard) = (self.leader.live(), self.leader.ask(|c, _| c.sessions.last_seen_ms()));
         let hosts = self.read(|state| view::hosts(state, &live, &heard));
         Ok(Response::new(hosts.into_iter().find(|h| h.name == host).unwrap_or_default()))

@@ -41,7 +41,8 @@ pub(crate) fn choose(
         }
         ("", group) if !group.is_empty() => {
             let id = names::group(state, group).map_err(named)?;
-            let members = without_replaced(state, state.members(id));
+            let mut members = without_replaced(state, state.members(id));
+            members.retain(|vm| !vm.is_wal_archive());
             if members.is_empty() {
                 return Err(status(
                     &error_code::UNKNOWN_VM,
@@ -88,6 +89,12 @@ fn hindrance(state: &State, key: &VmKey, now_ms: u64) -> Option<Status> {
         return Some(error);
     }
     let vm = state.vms.get(key)?;
+    if vm.traits.is_pushed {
+        return Some(Status::failed_precondition(format!(
+            "stream {:?} has no command in its agent's configuration: send it with `outrider backup stream` on its host",
+            vm.name
+        )));
+    }
     let passed = now_ms.saturating_sub(vm.gone_since_ms?);
     if passed < MAX_MIGRATION_GAP_MS && !state.is_off(vm) {
         return None;

@@ -62,6 +62,7 @@ impl OperatorService {
             lease_epoch: epoch,
             not_after_unix_ms: self.now().saturating_add(IMPORT_TIMEOUT_MS),
             host,
+            quota: 0,
         }
     }
 

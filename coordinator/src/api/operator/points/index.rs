@@ -38,6 +38,17 @@ impl PointIndex {
         index
     }
 
+    /// The id of the point that a request means; `None` for a WAL file outside the archived log.
+    ///
+    /// # Errors
+    /// There is no such point, or the file is in a gap.
+    pub fn choose(
+        &self,
+        request: &rpc::ReadAccessRequest,
+    ) -> Result<Option<String>, tonic::Status> {
+        Ok(super::read_access::find(&self.state, request)?.map(|point| point.id.to_string()))
+    }
+
     /// The points in the order of their commits. If `vm` is not empty, those of all VMs that it may
     /// refer to.
     #[must_use]
@@ -87,9 +98,9 @@ fn outline(id: PointId, vm: VmKey, point: &rpc::Point) -> Point {
         kind: BackupKind::Full,
         stats: RunStats::default(),
         reasons: [].into(),
-        checkpoint: String::new(),
+        checkpoint: point.checkpoint_id.clone(),
         tracking_unproven: false,
-        disks: [].into(),
+        disks: point.disks.iter().cloned().map(outrider_control::wire::to_disk).collect(),
         hosts: [].into(),
         parent: None,
         taken_of: None,

@@ -1,5 +1,6 @@
 //! Parses a request to restore one disk onto a host, and to attach it to a VM.
 
+use outrider_control::protection::flaws;
 use outrider_proto::ids::JobId;
 use outrider_proto::model::{HostFeature, find_disk};
 use outrider_proto::rpc;
@@ -14,6 +15,9 @@ use crate::leader::new_job;
 
 pub(crate) fn job(state: &State, r: rpc::RestoreDiskRequest) -> Result<NewJob, Status> {
     let point = names::point(state, &r.point_id, &r.vm).map_err(named)?;
+    if let Some(why) = flaws::disks_only_refusal(point).filter(|_| point.origin().is_stream()) {
+        return Err(Status::failed_precondition(why));
+    }
     let at =
         find_disk(point.disks.iter().map(|disk| (disk.id.clone(), disk.slot.as_str())), &r.disk);
     let disk = &point.disks

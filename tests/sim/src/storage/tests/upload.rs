@@ -99,5 +99,6 @@ fn manifest(input: &BackupInput, root: ChunkId) -> Manifest {
         tracking: Vec::new(),
         excluded_disks: Vec::new(),
         guardian_keys: Vec::new(),
+        stream: None,
     }
 }

@@ -1,0 +1,100 @@
+//! Retention of streams and WAL files, in the fabric and on a target.
+
+use outrider_proto::ids::{FabricId, VmGuid};
+use outrider_proto::wal::WalPosition;
+
+use super::*;
+use crate::facts::DiskInfo;
+use crate::inventory::vms::VmReport;
+
+const DAY_MS: u64 = 24 * HOUR_MS;
+
+/// Its `vm` is a stream with a WAL archive. The target gets only latest points, and keeps five.
+fn scene() -> Scene {
+    let mut s = Scene::new(CopyPolicySettings { select: CopySelection::Latest, ..keeping(5) });
+    s.vm.guid = VmGuid::of_stream(FabricId::random(), "hv1", "main");
+    for (key, name) in [(s.vm.clone(), "main"), (s.vm.wal_archive(), "main.wal")] {
+        s.w.apply(Change::VmSeen(VmReport::of_stream(key.clone(), name.into(), true).into()));
+        s.w.place(&key, "hv1");
+    }
+    s.edit_group(GroupEdit { patterns: Some(vec!["main".into()]), ..GroupEdit::default() });
+    s
+}
+
+fn commit(s: &mut Scene, vm: &VmKey, segment: u64) -> PointId {
+    let (job, epoch) = s.w.leased(vm, "hv1");
+    let mut proposal = s.w.proposal(job, epoch);
+    proposal.taken_ms = s.w.now;
+    proposal.checkpoint =
+        WalPosition::to_checkpoint(Some(WalPosition { timeline: 1, lsn: segment << 24 }))
+            .to_string();
+    proposal.disks = vec![DiskInfo {
+        id: segment.to_string(),
+        size_bytes: 1 << 24,
+        slot: format!("00000001{segment:016X}"),
+    }];
+    let point = proposal.point;
+    assert_eq!(s.w.apply(Change::Commit(proposal.into())), Outcome::Committed(point));
+    s.w.finish(job, epoch, true, None);
+    point
+}
+
+fn expire(s: &mut Scene) {
+    let points =
+        s.w.state.expired(s.w.now).into_iter().map(|id| (id, CleanupTaskId::random())).collect();
+    let delete = RetentionChange::Delete {
+        points,
+        by: String::new(),
+        why: String::new(),
+        mode: DeleteMode::Expired,
+    };
+    s.w.apply(Change::Retention(delete.into()));
+}
+
+#[test]
+fn each_place_keeps_the_wal_of_its_own_base_backups() {
+    let mut s = scene();
+    let (stream, archive, mut bases, mut files) =
+        (s.vm.clone(), s.vm.wal_archive(), Vec::new(), Vec::new());
+    for first in (0..28).step_by(4) {
+        s.w.now += 2 * DAY_MS;
+        bases.push(commit(&mut s, &stream, first));
+        files.extend((first..first + 4).map(|segment| commit(&mut s, &archive, segment)));
+        assert_eq!(s.queue().len(), 5, "no file is superseded by a later one");
+        s.queue().into_iter().for_each(|point| store_copy(&mut s.w, s.target, point));
+    }
+    let listed =
+        |s: &Scene| Vec::from_iter(s.w.state.history(&archive).iter().map(|point| point.id));
+    expire(&mut s);
+    expire(&mut s);
+    assert_eq!(listed(&s), files[16..]);
+    assert_eq!(s.expired(), bases[..2].iter().copied().collect());
+    let copies = &mut s
+        .w
+        .state
+        .offsite
+        .targets
+        .get_mut(&s.target)
+        .expect("a target")
+        .repositories
+        .get_mut("")
+        .expect("one")
+        .copies;
+    bases[..2].iter().for_each(|base| _ = copies.remove(base));
+    assert_eq!(s.expired(), files[..8].iter().copied().collect());
+
+    s.w.apply(Change::Retention(
+        RetentionChange::Undelete { points: vec![bases[3]], hold_by: None }.into(),
+    ));
+    assert_eq!(listed(&s), files[12..]);
+}
+
+#[test]
+fn a_flood_of_new_points_does_not_displace_those_of_earlier_days() {
+    let mut s = scene();
+    let earlier = s.copied(1)[0];
+    s.w.now += DAY_MS;
+    let flood = s.copied(10);
+    assert_eq!(s.w.state.expired(s.w.now), flood[..7]);
+    assert!(!s.expired().contains(&earlier));
+}

@@ -1,0 +1,157 @@
+//! Writes one disk or volume of a recovery point over a block device of this machine.
+
+use std::fs::File;
+use std::io::{self, Seek, SeekFrom, Write};
+use std::path::{Path, PathBuf};
+
+use outrider_disk::DiskError;
+use outrider_hypervisor::NewDisk;
+use outrider_proto::manifest::DiskManifest;
+use tokio::sync::oneshot;
+
+use super::disk::{self, WriteOptions};
+use super::{RestoreError, RestoreReader};
+use crate::pipeline::PoolError;
+
+/// This much of the beginning is zeroed first and written last. It holds superblocks and partition tables,
+/// so an interrupted restore does not look like a volume.
+const HEAD_BYTES: u64 = 1 << 20;
+
+/// Why a device is not written to.
+#[derive(Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages describe the variants")]
+pub enum DeviceRefusal {
+    #[error("it is not a block device of Linux; `outrider export --format raw` writes a file")]
+    NotADevice,
+    #[error(
+        "it or a part of it is mounted or in use; unmount it, and deactivate what is built on it"
+    )]
+    InUse,
+    #[error("it has {found} bytes, and the disk has {needed}; use a larger one")]
+    TooSmall { found: u64, needed: u64 },
+    #[error(
+        "it has sectors of {found} bytes, and the disk had {needed}; use a device with that size"
+    )]
+    Sectors { found: u32, needed: u32 },
+    #[error("it cannot be opened for writing")]
+    Io(#[from] io::Error),
+}
+
+/// A device that suits a disk. Nothing can mount it while this exists.
+#[derive(Debug)]
+pub struct TargetDevice {
+    file: File,
+    path: PathBuf,
+    disk: DiskManifest,
+    head: Vec<u8>,
+    /// Everything before this offset is written, or in `head`.
+    position: u64,
+    /// Takes the device back from the writer, which also finishes after a failure to fetch.
+    written: Option<oneshot::Sender<Box<Self>>>,
+}
+
+impl TargetDevice {
+    /// Checks and locks a device. Writes nothing.
+    ///
+    /// # Errors
+    /// [`DeviceRefusal`].
+    pub fn open(path: &Path, disk: &DiskManifest) -> Result<Self, DeviceRefusal> {
+        let (mut file, sector) = lock(path)?;
+        let found = file.seek(SeekFrom::End(0))?;
+        if found < disk.size {
+            return Err(DeviceRefusal::TooSmall { found, needed: disk.size });
+        }
+        if sector != disk.logical_sector {
+            return Err(DeviceRefusal::Sectors { found: sector, needed: disk.logical_sector });
+        }
+        let head = vec![0; HEAD_BYTES.min(disk.size) as usize];
+        Ok(Self {
+            file,
+            path: path.to_owned(),
+            disk: disk.clone(),
+            head,
+            position: 0,
+            written: None,
+        })
+    }
+
+    /// Writes the disk, with zeros for its holes. What lies behind it on the device stays.
+    ///
+    /// # Errors
+    /// [`RestoreError`].
+    pub async fn restore(
+        mut self,
+        reader: &RestoreReader,
+        chunk_size: u32,
+    ) -> Result<(), RestoreError> {
+        let (disk, path) = (self.disk.clone(), self.path.clone());
+        let (written, device) = oneshot::channel();
+        self.written = Some(written);
+        let begin = move || self.write_head().map(|()| (Box::new(self) as Box<dyn NewDisk>, 0));
+        let options = WriteOptions { is_device: true, ..WriteOptions::default() };
+        let writing = disk::write_rest(reader, &disk, None, chunk_size, &path, begin, options);
+        disk::counted(reader, vec![(disk.clone(), None)], chunk_size, writing).await?;
+        let mut device = device.await.map_err(|_| PoolError)?;
+        Ok(reader
+            .pool
+            .run(move || device.write_at(disk.size, &[]).and_then(|()| device.write_head()))
+            .await??)
+    }
+
+    fn write_head(&mut self) -> Result<(), DiskError> {
+        let Self { file, head, .. } = self;
+        let written =
+            file.sync_all().and_then(|()| file.rewind()).and_then(|()| file.write_all(head));
+        written.and_then(|()| self.file.sync_all()).map_err(|source| self.failed(source))
+    }
+
+    fn failed(&self, source: io::Error) -> DiskError {
+        DiskError::Io { path: self.path.clone(), op: "write", source }
+    }
+}
+
+impl NewDisk for TargetDevice {
+    fn write_at(&mut self, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {
+        let gap =
+            offset.checked_sub(self.position).expect("a restore writes at increasing offsets");
+        self.write_zeroes(self.position, gap)?;
+        let in_head = self.head.get_mut(offset as usize..).unwrap_or_default();
+        let (first, rest) = bytes.split_at(in_head.len().min(bytes.len()));
+        in_head[..first.len()].copy_from_slice(first);
+        self.position = offset + bytes.len() as u64;
+        self.file.write_all(rest).map_err(|source| self.failed(source))
+    }
+
+    fn finish(mut self: Box<Self>) -> Result<(), DiskError> {
+        if let Some(written) = self.written.take() {
+            let _ = written.send(self);
+        }
+        Ok(())
+    }
+}
+
+/// Returns the device and its sector size.
+#[cfg(target_os = "linux")]
+fn lock(path: &Path) -> Result<(File, u32), DeviceRefusal> {
+    use std::os::unix::fs::FileTypeExt;
+
+    use rustix::fs::{Mode, OFlags};
+    if !path.metadata()?.file_type().is_block_device() {
+        return Err(DeviceRefusal::NotADevice);
+    }
+    let file = match rustix::fs::open(
+        path,
+        OFlags::WRONLY | OFlags::EXCL | OFlags::CLOEXEC,
+        Mode::empty(),
+    ) {
+        Err(rustix::io::Errno::BUSY) => return Err(DeviceRefusal::InUse),
+        opened => File::from(opened.map_err(io::Error::from)?),
+    };
+    let sector = rustix::fs::ioctl_blksszget(&file).map_err(io::Error::from)?;
+    Ok((file, sector))
+}
+
+#[cfg(not(target_os = "linux"))]
+fn lock(_path: &Path) -> Result<(File, u32), DeviceRefusal> {
+    Err(DeviceRefusal::NotADevice)
+}

@@ -1,0 +1,114 @@
+//! Streams: the output of a configured command, or what a local program sends to the agent
+//! (docs/guides/streams.md). `backup::stream` is the job that stores one.
+//!
+//! | file | job |
+//! | --- | --- |
+//! | `command` | runs the configured command |
+//! | `upload` | cuts a stream into chunks, and stores them with their tree |
+//! | `protocol` | what programs and the agent exchange |
+//! | `socket` | the Unix socket or named pipe, and who is at its other end |
+//! | `server`, [`client`] | the two ends |
+
+pub mod client;
+pub(crate) mod command;
+mod protocol;
+pub(crate) mod server;
+mod socket;
+pub(crate) mod upload;
+
+use std::collections::{BTreeMap, HashMap};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::stream::BoxStream;
+use outrider_proto::source::check_stream_name;
+use outrider_proto::wal::InvalidWalFile;
+use serde::Deserialize;
+use tokio::sync::{Mutex, oneshot};
+
+pub use self::protocol::{Failure, StoredStream};
+pub use self::socket::DEFAULT_SOCKET;
+
+/// `[streams.NAME]`
+#[derive(Debug, Clone, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct StreamConfig {
+    /// The program that writes the stream, and its arguments. Empty: programs send it.
+    pub command: Vec<String>,
+    /// Runs the command, and may send and read this stream.
+    pub user: Option<String>,
+    /// The command is killed after this time.
+    #[serde(with = "humantime_serde")]
+    pub timeout: Duration,
+}
+
+impl Default for StreamConfig {
+    fn default() -> Self {
+        Self { command: Vec::new(), user: None, timeout: Duration::from_secs(24 * 3600) }
+    }
+}
+
+impl StreamConfig {
+    /// Why the entry of this name is invalid.
+    pub(crate) fn flaw(&self, name: &str) -> Option<String> {
+        let flaw = if self.command.first().is_some_and(|it| std::path::Path::new(it).is_relative())
+        {
+            "expected an absolute path in `command`: the search path is not used"
+        } else if self.timeout.is_zero() {
+            "expected a timeout of more than 0s"
+        } else if cfg!(windows) && self.user.is_some() {
+            "`user` is not supported on Windows"
+        } else {
+            return check_stream_name(name).err().map(|error| error.to_string());
+        };
+        Some(flaw.to_owned())
+    }
+}
+
+/// Why a stream has no recovery point.
+#[derive(Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages describe the variants")]
+pub enum StreamError {
+    #[error("the stream's command failed: {0}")]
+    Command(String),
+    #[error("the sender of the stream stopped before its end")]
+    Interrupted,
+    #[error("the stream is empty; check the command that writes it")]
+    Empty,
+    #[error(
+        "the stream's sender is no longer connected, and the agent's configuration has no command for it; send it again"
+    )]
+    NoInput,
+    #[error(transparent)]
+    Wal(#[from] InvalidWalFile),
+    #[error(
+        "the archive has another WAL file {0}, and never replaces one; give each PostgreSQL cluster a stream of its own"
+    )]
+    Conflict(String),
+}
+
+/// The bytes of a stream. They end with an error unless the stream is complete.
+pub(crate) type StreamInput = BoxStream<'static, Result<Bytes, StreamError>>;
+
+/// Where the jobs of a host get their streams.
+#[derive(Default)]
+pub struct StreamSources {
+    pub(crate) configured: BTreeMap<String, StreamConfig>,
+    /// By the id of their job. Locked while a job is created, because its lease may arrive before its id.
+    pub(crate) pushed: Mutex<HashMap<String, PushedStream>>,
+}
+
+/// What a local program is sending.
+pub(crate) struct PushedStream {
+    pub(crate) input: StreamInput,
+    pub(crate) wal_file: Option<WalUpload>,
+    pub(crate) answer: oneshot::Sender<StreamAnswer>,
+}
+
+pub(crate) type StreamAnswer = Result<StoredStream, Failure>;
+
+pub(crate) struct WalUpload {
+    pub(crate) name: String,
+    /// Of the file with that name in the archive; empty: it has none.
+    pub(crate) archived_hash: String,
+}

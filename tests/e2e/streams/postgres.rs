@@ -1,0 +1,176 @@
+//! A real PostgreSQL is recovered to a named moment, and its rows are counted.
+
+use std::os::unix::process::CommandExt;
+use std::path::PathBuf;
+use std::process::Command;
+
+use outrider_proto::rpc::BackupKind;
+use outrider_tests::command::refused;
+use outrider_tests::{Plan, eventually};
+
+use super::{GUEST, Site, succeed};
+
+const NOBODY: u32 = 65534;
+const FUNCTIONS: &str = r#"
+export PGHOST=$PWD PGUSER=test PGDATABASE=postgres PGCTLTIMEOUT=300 HOME=$PWD
+sql() { psql -XAtc "$1"; }
+await() { for _ in $(seq 3000); do [ "$(sql "$1")" != t ] || return 0; sleep 0.1; done; cat ./*.log >&2; return 1; }
+start() { pg_ctl -s -D $1 -l $1.log start || { cat $1.log >&2; return 1; }; }
+stop() { pg_ctl -s -D $1 -m immediate stop; }
+archived() { await "select count(*) = 0 from pg_ls_archive_statusdir() where name like '%.ready'"; }
+work() { pgbench -n -t 100 >&2; sql 'select pg_switch_wal()' >&2; archived; }
+count() { sql 'select count(*), sum(delta) = (select sum(abalance) from pgbench_accounts) from pgbench_history'; }
+unpack() { mkdir -m 700 $1; outrider restore --vm main --to - --agent socket | tar -xi -C $1; touch $1/recovery.signal; }
+recover() { unpack $1; echo "$2" >>$1/postgresql.conf; start $1; await 'select not pg_is_in_recovery()'; }
+"#;
+
+struct Database {
+    site: Site,
+    programs: PathBuf,
+}
+
+impl Database {
+    /// With a base backup that has 100 transactions.
+    async fn start() -> Option<Self> {
+        let versions = std::fs::read_dir("/usr/lib/postgresql").into_iter().flatten().flatten();
+        let Some(programs) =
+            versions.map(|it| it.path().join("bin")).find(|it| it.join("pgbench").exists())
+        else {
+            outrider_prerequisites::missing("PostgreSQL");
+            return None;
+        };
+        let user = if is_root() { "user = 'nobody'" } else { "" };
+        let streams = format!(
+            "[streams.main]\n{user}\ncommand = [{:?}, '-h', 'HOME', '-U', 'test', '-D', '-', '-Ft', '-X', 'fetch', '-c', 'fast']",
+            programs.join("pg_basebackup")
+        );
+        let coordinator_settings = "[retention]\ncollect_every = '1s'\n".to_owned();
+        let database = Self {
+            site: Site::start(Plan { coordinator_settings, ..Plan::default() }, &streams).await,
+            programs,
+        };
+        database.site.fabric.operator.placed_on("main", GUEST).await;
+        database.site.sh("outrider group create databases --vm main");
+        database.sh(
+            r#"initdb -D live -U test -A trust --no-sync --no-locale --wal-segsize=1
+            printf '%s\n' "listen_addresses = ''" "unix_socket_directories = '$PWD'" "fsync = off" "autovacuum = off" "wal_keep_size = 64MB" \
+                "archive_mode = on" "archive_command = 'test -e $PWD/skip || outrider postgres archive --name main %p'" \
+                "restore_command = 'outrider postgres fetch --name main %f %p --agent $PWD/socket'" >>live/postgresql.conf
+            start live; pgbench -iq; work"#,
+        );
+        database.base_backup().await;
+        Some(database)
+    }
+
+    async fn base_backup(&self) {
+        self.site.fabric.operator.backed_up("main", BackupKind::Incremental).await;
+        self.sh("archived");
+    }
+
+    /// PostgreSQL does not run as root. Its user has no identity.
+    fn shell(&self, script: &str) -> Command {
+        let mut shell = self.site.shell(&format!(
+            "PATH=$PWD:{}:/usr/bin:/bin\n{FUNCTIONS}\n{script}",
+            self.programs.display()
+        ));
+        if is_root() {
+            shell.uid(NOBODY).gid(NOBODY);
+        }
+        shell.env_remove("OUTRIDER_IDENTITY");
+        shell
+    }
+
+    fn sh(&self, script: &str) -> String {
+        succeed(self.shell(script))
+    }
+
+    /// The group has no schedule.
+    async fn archive_has_no_gap(&self) {
+        let condition = "only on demand";
+        eventually(condition, async || match self.site.sh("outrider vm list | grep main.wal") {
+            line if line.contains(condition) => Ok(()),
+            line => Err(line),
+        })
+        .await;
+    }
+}
+
+impl Drop for Database {
+    fn drop(&mut self) {
+        let _ = self.shell("for it in */postmaster.pid; do stop ${it%/*} || true; done").output();
+    }
+}
+
+fn is_root() -> bool {
+    rustix::process::geteuid().is_root()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_database_returns_to_a_named_moment_after_retention_and_again_on_its_new_timeline() {
+    let Some(mut database) = Database::start().await else { return };
+    let site = &database.site;
+    let first = site.fabric.operator.points("main.wal").await.remove(0);
+    database.sh(r#"work; pgbench -n -t 37; sql "select pg_create_restore_point('before')"; work; work; work; work; stop live"#);
+    site.sh("outrider group retention set databases --keep-last 1");
+    eventually("files from before the base backup have expired", async || {
+        match site.fabric.operator.points("main.wal").await.remove(0) {
+            oldest if oldest.point_id == first.point_id => Err(String::new()),
+            _ => Ok(()),
+        }
+    })
+    .await;
+    let target = "recovery_target_name = 'before'\nrecovery_target_action = promote";
+    assert_eq!(
+        database.sh(&format!("recover second \"{target}\"; count; work; stop second")),
+        "237|t"
+    );
+    assert_eq!(database.sh("recover third 'archive_mode = off'; count; stop third"), "337|t");
+    database.archive_has_no_gap().await;
+
+    let last = site.fabric.operator.points("main.wal").await.pop().expect("a file");
+    let file = &last.disks[0].slot;
+    refused(&site.fabric, &["point", "delete", &last.point_id], "a base backup needs");
+    let (copy, site) = (database.site.copy_off_site("databases").await, &database.site);
+    site.sh(&format!("outrider postgres fetch --name main {file} {file} {copy}; cmp {file} second/pg_wal/{file}; outrider postgres archive --name main {file}"));
+    assert_eq!(
+        site.fails(
+            &format!("outrider postgres fetch --name main 00000009.history none {copy}"),
+            "beyond"
+        ),
+        1
+    );
+    site.fails(&format!("printf changed | dd of={file} seek=100 conv=notrunc; outrider postgres archive --name main {file}"), "never replaces");
+    site.fails(
+        &format!("truncate -s 512K {file}; outrider postgres archive --name main {file}"),
+        "another position or size",
+    );
+    for (options, why) in [
+        ("--name mian", "mian"),
+        ("--nmae main", "--nmae"),
+        ("--name main --agent nowhere", "no agent"),
+    ] {
+        assert_eq!(site.fails(&format!("outrider postgres fetch {file} none {options}"), why), 255);
+    }
+    if is_root() {
+        assert!(
+            database
+                .sh("outrider backup stream --name other -- echo x 2>&1 || true")
+                .contains("may not use")
+        );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_gap_raises_an_alarm_and_stops_a_recovery_until_the_next_base_backup() {
+    let Some(database) = Database::start().await else { return };
+    database.sh("work; touch skip; work; rm skip; work");
+    let alarm = database.site.fabric.alarm("wal-gap").await;
+    let log = database
+        .sh("unpack second; ! timeout 300 postgres -D second -p 5433 -c archive_mode=off 2>&1");
+    let gap = &alarm.what[alarm.what.find("WAL file").expect("a file")..];
+    assert!(log.contains(gap) && log.contains("FATAL:  could not restore"), "{gap}: {log}");
+
+    database.base_backup().await;
+    database.archive_has_no_gap().await;
+    assert_eq!(database.sh("work; stop live; recover third 'archive_mode = off'; count"), "500|t");
+}

@@ -1,0 +1,121 @@
+//! `outrider bench stream`: backs files up as successive versions of one stream. All programs read a pipe,
+//! and cut by content.
+
+use std::fs::File;
+use std::io::{self, Read};
+use std::path::{Path, PathBuf};
+use std::process::{Command, ExitCode};
+
+use outrider_terminal::output::{self, bytes};
+use outrider_terminal::{CommandError, CommandResult};
+use serde::Serialize;
+
+use crate::cost::{ProcessCost, time};
+use crate::fabric::{BenchFabric, FabricSettings};
+use crate::files;
+use crate::peers::{Peer, PeerCost, Repository};
+
+#[derive(Debug, clap::Args)]
+pub struct Args {
+    /// Versions of a stream, such as the dumps of two days
+    #[arg(required = true, value_name = "FILE")]
+    versions: Vec<PathBuf>,
+    /// Also measure these programs
+    #[arg(long, value_enum, value_delimiter = ',')]
+    beside: Vec<Peer>,
+    /// Folder for the repositories
+    #[arg(long)]
+    dir: Option<PathBuf>,
+}
+
+#[derive(Serialize)]
+struct Report {
+    backups: Vec<StreamBackup>,
+}
+
+#[derive(Serialize)]
+struct StreamBackup {
+    program: &'static str,
+    version: usize,
+    seconds: f64,
+    added_bytes: u64,
+    processes: Vec<ProcessCost>,
+}
+
+pub(super) async fn run(args: Args, json: bool) -> CommandResult {
+    let scratch = files::scratch(args.dir.as_deref())?;
+    let (volume, mut backups) = (files::temporary_in(scratch.path())?, Vec::new());
+    let settings = FabricSettings { replicas: 1, hosts: 1, jobs_per_host: 1, chunk_size: 0 };
+    let fabric = BenchFabric::start(scratch.path(), volume.path(), &[], settings).await?;
+    for (version, file) in (1..).zip(&args.versions) {
+        let mut command = Command::new(std::env::current_exe()?);
+        command
+            .args(["backup", "stream", "--name", "bench", "--agent"])
+            .arg(fabric.socket())
+            .stdin(piped(file)?);
+        let (before, meter) = (fabric.stored_bytes(), fabric.meter());
+        let PeerCost { took, process } =
+            PeerCost::of("command", command, scratch.path(), "".as_ref()).await?;
+        let mut processes = meter.stop(std::time::Instant::now()).processes;
+        processes.push(process);
+        backups.push(StreamBackup {
+            program: "outrider",
+            version,
+            seconds: took.as_secs_f64(),
+            added_bytes: fabric.stored_bytes() - before,
+            processes,
+        });
+    }
+    drop(fabric);
+    for peer in args.beside {
+        let mut repository = Repository::for_streams(peer, scratch.path()).await?;
+        for (version, file) in (1..).zip(&args.versions) {
+            let before = files::size_of(&repository.path());
+            let PeerCost { took, process } = repository.back_up_stream(piped(file)?).await?;
+            let added_bytes = files::size_of(&repository.path()) - before;
+            backups.push(StreamBackup {
+                program: peer.name(),
+                version,
+                seconds: took.as_secs_f64(),
+                added_bytes,
+                processes: vec![process],
+            });
+        }
+    }
+    if json {
+        output::result(true, &Report { backups });
+        return Ok(ExitCode::SUCCESS);
+    }
+    let row = |it: &StreamBackup| {
+        let mut all = ProcessCost::default();
+        it.processes.iter().for_each(|process| all.add(process));
+        [
+            it.program.to_owned(),
+            it.version.to_string(),
+            time(it.seconds),
+            bytes(it.added_bytes),
+            all.to_string(),
+        ]
+    };
+    println!(
+        "{}",
+        output::table(
+            ["program", "version", "time", "added", "processor, largest process"],
+            backups.iter().map(row).collect()
+        )
+    );
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Reads the file into the page cache, and then from a thread into a pipe. The thread ends with the pipe.
+fn piped(path: &Path) -> Result<io::PipeReader, CommandError> {
+    let open = || {
+        File::open(path).map_err(|error| {
+            CommandError::from(error).during(format!("cannot read {}", path.display()))
+        })
+    };
+    let size = io::copy(&mut open()?, &mut io::sink())?;
+    let (mut file, (reader, mut writer)) = (open()?.take(size), io::pipe()?);
+    std::thread::spawn(move || io::copy(&mut file, &mut writer));
+    Ok(reader)
+}
