@@ -20,7 +20,7 @@ jobs:
         # Windows PowerShell 5.1, as on Windows Server.
         shell: powershell
         timeout-minutes: 60
-        run: .\packaging\windows\Test-HyperVHost.ps1 -Program target\release\outrider.exe -WorkDir $env:RUNNER_TEMP -ResultDir results
+        run: .\packaging\windows\Test-HyperVHost.ps1 -Program target\release\outrider.exe -WorkDir $env:RUNNER_TEMP -ResultDir results -ShadowCopy
       - name: Keep the recording and the logs
         if: always()
         uses: actions/upload-artifact@v4

@@ -10,6 +10,8 @@ The path of outrider.exe.
 A folder on a volume with 10 GiB free. The test makes a subfolder there, and removes it.
 .PARAMETER ResultDir
 Receives the report, the recording of WMI calls and the logs, also after a failure. Only the recording has masked names.
+.PARAMETER ShadowCopy
+Also tests VSS as a guest uses it. That involves all writers, so do not use it on a host with other VMs.
 .EXAMPLE
 .\Test-HyperVHost.ps1 -Program ..\outrider.exe -WorkDir D:\
 #>
@@ -18,7 +20,8 @@ Receives the report, the recording of WMI calls and the logs, also after a failu
 param(
     [Parameter(Mandatory)] [string] $Program,
     [Parameter(Mandatory)] [string] $WorkDir,
-    [string] $ResultDir = 'outrider-results'
+    [string] $ResultDir = 'outrider-results',
+    [switch] $ShadowCopy
 )
 Set-StrictMode -Version 3
 $ErrorActionPreference = 'Stop'
@@ -81,6 +84,12 @@ function Test-Qualification {
     Invoke-Outrider config example node | Set-Content -LiteralPath $config -Encoding UTF8
     Invoke-Outrider node qualify --config $config --dir $work --record (Join-Path $ResultDir 'recording.jsonl') --json |
         Tee-Object -LiteralPath (Join-Path $ResultDir 'qualification.json')
+}
+
+function Test-ShadowCopy {
+    $config = Join-Path $work 'guest.toml'
+    @('hypervisor = "none"') + @((Invoke-Outrider config example node) -notmatch '^hypervisor') | Set-Content -LiteralPath $config -Encoding UTF8
+    Invoke-Outrider node qualify --config $config --json | Tee-Object -LiteralPath (Join-Path $ResultDir 'shadow-copy.json')
 }
 
 # Runs the action while a fabric runs and the module is connected to it.
@@ -167,6 +176,7 @@ try {
             }
         }
     }
+    if ($ShadowCopy) { Invoke-Step 'Qualify shadow copies' { Test-ShadowCopy } }
 }
 finally {
     Invoke-Step "Remove $work" { Remove-Item -LiteralPath $work -Recurse -Force }

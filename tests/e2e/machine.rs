@@ -1,9 +1,10 @@
-//! The volumes of Linux machines. Exports are judged by the tools of their file systems.
+//! The volumes of machines. Exports are judged by the tools of their file systems.
 
 #![cfg(target_os = "linux")]
 
 mod loop_devices;
 mod lvm;
+mod windows;
 
 use std::path::{Path, PathBuf};
 use std::process::Command;

@@ -29,6 +29,12 @@ impl Program {
         Self(vec![outrider().to_owned()])
     }
 
+    /// A copy of the program.
+    #[must_use]
+    pub fn at(file: PathBuf) -> Self {
+        Self(vec![file])
+    }
+
     /// The agent built for Windows: `OUTRIDER_WINDOWS_EXE`, run by `OUTRIDER_WINDOWS_RUNNER` (.ci/windows sets both).
     #[must_use]
     pub fn windows() -> Option<Self> {

@@ -24,8 +24,8 @@ pub(crate) async fn connect(
         HypervisorKind::None if config.machine.is_off() => {
             Ok(Backend::Source(Arc::new(crate::empty::EmptySource::default())))
         }
-        #[cfg(target_os = "linux")]
-        HypervisorKind::None => Ok(Backend::Source(Arc::new(outrider_machine::LinuxMachine::new(
+        #[cfg(any(target_os = "linux", windows))]
+        HypervisorKind::None => Ok(Backend::Source(Arc::new(outrider_machine::Machine::new(
             &config.name,
             fabric,
             config.machine.clone(),
@@ -33,11 +33,11 @@ pub(crate) async fn connect(
             &config.jobs,
             tasks.child("machine"),
         )))),
-        #[cfg(not(target_os = "linux"))]
+        #[cfg(not(any(target_os = "linux", windows)))]
         HypervisorKind::None => Err(NodeError::Config {
             key: "hypervisor",
             value: "none".into(),
-            reason: "it needs Linux".into(),
+            reason: "it needs Linux or Windows".into(),
         }),
         HypervisorKind::Lab => {
             let lab = config.lab.as_ref().ok_or_else(|| NodeError::Config {

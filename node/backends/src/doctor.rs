@@ -27,6 +27,10 @@ const ANSWER: Duration = Duration::from_secs(60);
 
 /// Checks the configured hypervisor.
 pub(crate) async fn examine(config: &Config) -> Vec<Finding> {
+    #[cfg(any(target_os = "linux", windows))]
+    if config.hypervisor == HypervisorKind::None {
+        return outrider_machine::examine(&config.machine, &config.scratch_dir);
+    }
     let mut out = Vec::new();
     match transport(config).await {
         Ok(None) => hypervisor(config, &mut out).await,
@@ -45,10 +49,6 @@ pub(crate) async fn examine(config: &Config) -> Vec<Finding> {
 /// Checks a hypervisor without WMI.
 #[cfg(unix)]
 async fn hypervisor(config: &Config, out: &mut Vec<Finding>) {
-    #[cfg(target_os = "linux")]
-    if config.hypervisor == HypervisorKind::None {
-        return out.extend(outrider_machine::examine(&config.machine, &config.scratch_dir));
-    }
     if config.hypervisor == HypervisorKind::Libvirt {
         return out.extend(outrider_libvirt::examine(&config.qemu).await);
     }

@@ -25,7 +25,9 @@ pub struct Options {
 #[derive(Debug, thiserror::Error)]
 pub enum QualifyError {
     /// The host has another hypervisor.
-    #[error("only Hyper-V hosts need to be qualified; check this host with `outrider node doctor`")]
+    #[error(
+        "only Hyper-V hosts and Windows guests need to be qualified; check this host with `outrider node doctor`"
+    )]
     NotHyperV,
     /// WMI does not answer.
     #[error("cannot reach Hyper-V: {0}")]
@@ -50,6 +52,10 @@ pub async fn run(
     progress: impl Fn(&Outcome) + Send + Sync + 'static,
     stop: impl Future<Output = ()>,
 ) -> Result<Vec<Outcome>, QualifyError> {
+    #[cfg(windows)]
+    if config.hypervisor == outrider_node::config::HypervisorKind::None {
+        return Ok(vec![shadow_copies(config).await]);
+    }
     let transport = crate::doctor::transport(config)
         .await
         .map_err(|finding| QualifyError::Unreachable(finding.detail))?;
@@ -83,4 +89,26 @@ pub async fn run(
         )?;
     }
     Ok(outcomes)
+}
+
+#[cfg(windows)]
+async fn shadow_copies(config: &Config) -> Outcome {
+    let machine = config.machine.clone();
+    let result = tokio::task::spawn_blocking(|| {
+        outrider_machine::qualify(machine).map_err(|error| error.to_string())
+    })
+    .await;
+    let (verdict, detail, consequence) = match result.unwrap_or_else(|panic| Err(panic.to_string()))
+    {
+        Ok(seen) => (Verdict::Holds, seen, ""),
+        Err(why) => (Verdict::Fails, why, "do not rely on backups of this machine's volumes"),
+    };
+    Outcome {
+        id: "shadow-copy".into(),
+        assumption: "The used blocks of a shadow copy hold each file as it was at the snapshot."
+            .into(),
+        verdict,
+        detail,
+        consequence: consequence.into(),
+    }
 }

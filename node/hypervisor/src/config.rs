@@ -29,6 +29,8 @@ pub struct MachineConfig {
     /// Longest time for which writes to a volume are blocked.
     #[serde(with = "humantime_serde")]
     pub freeze_timeout: Duration,
+    /// Whether applications on Windows prepare for a shadow copy.
+    pub vss_writers: bool,
 }
 
 impl MachineConfig {
@@ -41,7 +43,12 @@ impl MachineConfig {
 
 impl Default for MachineConfig {
     fn default() -> Self {
-        Self { volumes: None, snapshot_percent: 10, freeze_timeout: Duration::from_secs(30) }
+        Self {
+            volumes: None,
+            snapshot_percent: 10,
+            vss_writers: true,
+            freeze_timeout: Duration::from_secs(30),
+        }
     }
 }
 

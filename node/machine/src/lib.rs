@@ -1,26 +1,25 @@
-//! The volumes of the Linux machine that the agent runs on (docs/operations/machines.md).
+//! The volumes of the machine that the agent runs on (docs/operations/machines.md).
 //!
 //! | file | job |
 //! | --- | --- |
 //! | `source` | the machine as the agent sees it |
-//! | `volume` | finds each configured volume, and chooses how it is frozen |
-//! | `snapshot` | freezes all volumes at one instant |
-//! | `freeze` | blocks writes for a limited time, also if the agent dies |
-//! | `disks` | which whole disks the volumes cover |
-//! | `lvm` | LVM's snapshots |
-//! | `device` | reads a frozen volume, and notices when it is no longer frozen |
+//! | `frozen` | volumes as they were at a checkpoint |
+//! | `linux`, `windows` | find and freeze the volumes |
 
-#![cfg(target_os = "linux")]
+#![cfg(any(target_os = "linux", windows))]
 
-mod command;
-mod device;
-mod disks;
-mod error;
-mod freeze;
-mod lvm;
-mod snapshot;
+mod frozen;
+#[cfg(target_os = "linux")]
+mod linux;
 mod source;
-mod volume;
+#[cfg(windows)]
+mod windows;
 
-pub use source::LinuxMachine;
-pub use volume::examine;
+#[cfg(target_os = "linux")]
+use self::linux as platform;
+pub use self::platform::examine;
+pub use self::source::Machine;
+#[cfg(windows)]
+use self::windows as platform;
+#[cfg(windows)]
+pub use self::windows::qualify;

@@ -7,33 +7,26 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use outrider_disk::DiskError;
-use outrider_disk::block_file::ByteSource;
 use outrider_hypervisor::config::{JobTimes, MachineConfig};
-use outrider_hypervisor::facts::{DiskFileFormat, VmFacts};
+use outrider_hypervisor::facts::VmFacts;
 use outrider_hypervisor::lease::Lease;
 use outrider_hypervisor::orphans::{CheckpointArtifact, CheckpointKind, VmArtifacts};
 use outrider_hypervisor::{
     BackupSource, CHECKPOINT_PREFIX, Checkpoint, CheckpointRequest, FrozenDisk, FrozenSource,
-    HostInventory, HypervisorError, Inventory, InventoryEvent, PowerState, ReplicaRole, VmDisk,
+    HostInventory, HypervisorError, Inventory, InventoryEvent, PowerState, ReplicaRole,
     VmOperation, VmState, VmSummary,
 };
 use outrider_process::runtime::tasks::TaskGroup;
-use outrider_proto::ids::{CheckpointId, DiskId, FabricId, VmGuid};
-use outrider_proto::rpc::{BlockDevice, Consistency};
+use outrider_proto::ids::{CheckpointId, FabricId, VmGuid};
+use outrider_proto::rpc::BlockDevice;
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
-use crate::device::Device;
-use crate::error::MachineError;
-use crate::lvm;
-use crate::snapshot::{FrozenVolume, Settings};
-use crate::volume::{Method, Storage, Volume, is_omitted};
-
-const SEPARATE_INSTANTS: &str = "the machine has several thin or system volumes, whose snapshots are taken one after the other: \
-    keep the data of each application on one of them, or stop the application with a pre-backup hook";
+use crate::frozen::{FrozenMachine, FrozenVolume, Settings};
+use crate::platform;
 
 /// The volumes of this machine. Its id follows from its name, so a reinstalled agent continues its history.
-pub struct LinuxMachine {
+pub struct Machine {
     name: String,
     shared: Arc<Shared>,
     timeout: Duration,
@@ -49,11 +42,10 @@ struct Shared {
 
 struct OpenCheckpoint {
     checkpoint: Checkpoint,
-    volumes: Vec<FrozenVolume>,
-    devices: Vec<BlockDevice>,
+    frozen: FrozenMachine,
 }
 
-impl LinuxMachine {
+impl Machine {
     /// Reads and changes nothing yet.
     #[must_use]
     pub fn new(
@@ -105,7 +97,7 @@ impl LinuxMachine {
 }
 
 #[async_trait]
-impl HostInventory for LinuxMachine {
+impl HostInventory for Machine {
     fn name(&self) -> &'static str {
         "none"
     }
@@ -144,12 +136,12 @@ impl HostInventory for LinuxMachine {
 
     async fn vm(&self, vm: VmGuid) -> Result<VmState, HypervisorError> {
         let name = self.name.clone();
-        self.run(vm, "list the volumes", |settings, _| Ok(state(name, settings)?)).await
+        self.run(vm, "list the volumes", |settings, _| state(name, settings)).await
     }
 }
 
 #[async_trait]
-impl BackupSource for LinuxMachine {
+impl BackupSource for Machine {
     async fn create_checkpoint(
         &self,
         lease: &Lease,
@@ -161,21 +153,9 @@ impl BackupSource for LinuxMachine {
             Checkpoint { id: CheckpointId::random(), name: name.to_owned(), path: String::new() };
         let lease = lease.clone();
         self.run(vm, "freeze the volumes", move |settings, open| {
-            let storage = Storage::scan()?;
-            let (_, mut volumes) = storage.volumes(&settings.config, &settings.scratch);
-            if volumes.iter().any(Result::is_ok) {
-                volumes.retain(|volume| !is_omitted(&settings.config, volume));
-            }
-            let volumes = volumes.into_iter().collect::<Result<Vec<_>, _>>()?;
-            if volumes.is_empty() {
-                return Err(MachineError::NoVolumes.into());
-            }
-            let devices = storage.block_devices(&volumes);
-            lease.may_mutate()?;
             *open = Some(OpenCheckpoint {
                 checkpoint: checkpoint.clone(),
-                volumes: settings.freeze(&volumes)?,
-                devices,
+                frozen: platform::freeze(settings, &lease)?,
             });
             Ok(checkpoint)
         })
@@ -189,7 +169,7 @@ impl BackupSource for LinuxMachine {
             if let Some(open) = open {
                 return Ok(vec![open.checkpoint.clone()]);
             }
-            let left = lvm::snapshots(&settings.tag())?;
+            let left = platform::snapshots(settings)?;
             let name = format!("{CHECKPOINT_PREFIX}LVM snapshots {}", left.join(", "));
             let checkpoint =
                 Checkpoint { id: CheckpointId(settings.machine), name, path: String::new() };
@@ -210,7 +190,7 @@ impl BackupSource for LinuxMachine {
                 slot: volume.name.display().to_string(),
                 path: open.path_of(volume),
             };
-            Ok(open.volumes.iter().map(disk).collect())
+            Ok(open.frozen.volumes.iter().map(disk).collect())
         })
         .await
     }
@@ -220,14 +200,16 @@ impl BackupSource for LinuxMachine {
         _checkpoint: &Checkpoint,
     ) -> Result<Vec<BlockDevice>, HypervisorError> {
         self.run(self.guid(), "list the disks", |_, open| {
-            Ok(open.iter().flat_map(|it| it.devices.clone()).collect())
+            Ok(open.iter().flat_map(|it| it.frozen.devices.clone()).collect())
         })
         .await
     }
 
     fn open_disk(&self, path: &Path) -> Result<Box<dyn FrozenSource>, DiskError> {
         let open = self.shared.open.lock();
-        match open.as_ref().and_then(|open| open.volumes.iter().find(|it| open.path_of(it) == path))
+        match open
+            .as_ref()
+            .and_then(|open| open.frozen.volumes.iter().find(|it| open.path_of(it) == path))
         {
             Some(volume) => Ok(Box::new(volume.clone())),
             None => Err(DiskError::Io {
@@ -249,7 +231,7 @@ impl BackupSource for LinuxMachine {
             lease.may_mutate()?;
             open.take_if(|open| open.checkpoint.id == id);
             if open.is_none() {
-                lvm::remove_snapshots(&settings.tag())?;
+                platform::remove_snapshots(settings)?;
             }
             Ok(())
         })
@@ -263,43 +245,11 @@ impl OpenCheckpoint {
     }
 }
 
-/// A volume that cannot be backed up is listed, too. It is omitted, or makes the checkpoint fail.
-fn state(name: String, settings: &Settings) -> Result<VmState, MachineError> {
-    let (names, volumes) = Storage::scan()?.volumes(&settings.config, &settings.scratch);
-    let disk = |(name, volume): (&PathBuf, &Result<Volume, MachineError>)| {
-        let device = volume.as_ref().map_or(name, |volume| &volume.device);
-        VmDisk {
-            disk_id: Some(DiskId(settings.disk_id(name))),
-            size: volume
-                .as_ref()
-                .ok()
-                .and_then(|_| Device::open(device).ok()?.size().ok())
-                .unwrap_or(0),
-            slot: name.display().to_string(),
-            path: device.display().to_string(),
-            format: DiskFileFormat::Device,
-            uncapturable: is_omitted(&settings.config, volume)
-                .then_some("it cannot be frozen; `outrider node doctor` on the machine shows why"),
-        }
-    };
-    let is_unflushed =
-        |it: &Volume| it.mount.is_none() && matches!(it.method, Method::Snapshot { .. });
+fn state(name: String, settings: &Settings) -> Result<VmState, HypervisorError> {
+    let (disks, facts) = platform::describe(settings)?;
     let facts = VmFacts {
-        consistency: Some(match volumes.iter().flatten().any(is_unflushed) {
-            true => (
-                Consistency::Crash,
-                "a logical volume is not mounted, so whatever uses it was not flushed",
-            ),
-            false => (Consistency::FileSystem, "each volume was frozen or not in use"),
-        }),
         untracked: Some("everything is read: changes of a machine's volumes are not tracked"),
-        caveat: volumes
-            .iter()
-            .flatten()
-            .filter(|it| it.is_never_blocked())
-            .nth(1)
-            .map(|_| SEPARATE_INSTANTS),
-        ..VmFacts::default()
+        ..facts
     };
     let vm = VmSummary {
         guid: VmGuid(settings.machine),
@@ -312,7 +262,7 @@ fn state(name: String, settings: &Settings) -> Result<VmState, MachineError> {
         cluster_group: None,
         generation: 0,
         version: String::new(),
-        disks: names.iter().zip(&volumes).map(disk).collect(),
+        disks,
         volumes: Vec::new(),
         notes: String::new(),
         blocker: None,

@@ -41,15 +41,15 @@ impl Config {
                 wrong("[lab] address", "", "it is needed with hypervisor = \"lab\"")
             }
             HypervisorKind::None if self.machine.is_off() => Ok(()),
-            HypervisorKind::None if cfg!(not(target_os = "linux")) => wrong(
+            HypervisorKind::None if cfg!(not(any(target_os = "linux", windows))) => wrong(
                 "hypervisor",
                 "none",
-                "only the volumes of Linux machines can be backed up; for streams alone, set `[machine] volumes = []`",
+                "only the volumes of Linux and Windows machines can be backed up; for streams alone, set `[machine] volumes = []`",
             ),
             HypervisorKind::None if volumes.iter().any(|path| path.is_relative()) => wrong(
                 "[machine] volumes",
                 &format!("{volumes:?}"),
-                "expected the absolute paths of mount points or block devices",
+                "expected the absolute paths of mount points or block devices, such as /srv or D:/",
             ),
             HypervisorKind::None if !(1..=100).contains(&percent) => {
                 wrong("[machine] snapshot_percent", &percent.to_string(), "expected 1 to 100")

@@ -191,7 +191,7 @@ async fn lvm_volumes_give_an_exact_point_or_a_clear_failure_and_keep_no_snapshot
 
     guest.sh("lvm lvremove -y data/foreign");
     assert_backs_up(&fabric, &guest).await;
-    vm_shows(&fabric, "\"protected\"").await;
+    vm_shows(&fabric, "\"on-demand\"").await;
     done(&fabric, &["vm", "pause", NAME]);
     vm_shows(&fabric, "relies for /dev/vda").await;
 }

@@ -9,6 +9,7 @@ use outrider_proto::ids::VmGuid;
 
 use super::{allow_traversal, folder_of};
 use crate::definition::hyperv::{driver, letters};
+use crate::domain::Disk;
 use crate::xml::escape;
 use crate::{Libvirt, blocking};
 
@@ -27,7 +28,7 @@ impl DiskAttachment for Libvirt {
         sector_bytes: Option<u32>,
     ) -> Result<(), HypervisorError> {
         let (client, disks) = (&self.host.client, self.host.all_disks(vm).await?);
-        if disks.iter().flat_map(|disk| disk.images()).any(|image| Path::new(&image.path) == file) {
+        if disks.iter().flat_map(Disk::images).any(|image| Path::new(&image.path) == file) {
             return Ok(());
         }
         let mut targets = (0..=disks.len()).map(|index| format!("vd{}", letters(index)));

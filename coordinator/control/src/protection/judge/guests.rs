@@ -64,7 +64,7 @@ fn remedy(subject: &Subject<'_>, point: &Point) -> String {
             "back them up from inside the guest: `outrider fabric token create --role guest --vm {}`",
             subject.argument()
         ),
-        false => "move them to LVM, or list the others in `[machine] volumes`".to_owned(),
+        false => "move them to LVM or NTFS, or list the others in `[machine] volumes`".to_owned(),
     };
     format!("`outrider point show {}` shows which and why; {cure}", point.id)
 }

@@ -8,8 +8,7 @@ use std::path::{Path, PathBuf};
 use outrider_disk::block_file::ByteSource;
 use rustix::fs::{Mode, OFlags, major, minor};
 
-/// What direct reads need for their address, offset and length, in bytes.
-const ALIGNMENT: usize = 4096;
+use crate::frozen::read_aligned;
 
 pub(crate) struct Device {
     file: File,
@@ -65,14 +64,7 @@ impl Device {
     }
 
     fn read(&self, offset: u64, buf: &mut [u8]) -> io::Result<()> {
-        let sector = u64::from(self.sector);
-        let skipped = (offset % sector) as usize;
-        let len = (skipped + buf.len()).next_multiple_of(sector as usize);
-        let mut memory = vec![0; len + ALIGNMENT];
-        let start = memory.as_ptr().align_offset(ALIGNMENT);
-        self.file.read_exact_at(&mut memory[start..][..len], offset - skipped as u64)?;
-        buf.copy_from_slice(&memory[start + skipped..][..buf.len()]);
-        Ok(())
+        read_aligned(self.sector, offset, buf, |offset, buf| self.file.read_exact_at(buf, offset))
     }
 }
 

@@ -4,8 +4,8 @@ use outrider_proto::rpc::BlockDevice;
 use rustix::fs::{Dev, makedev};
 use serde::Deserialize;
 
-use crate::command::report;
-use crate::error::MachineError;
+use super::command::report;
+use super::error::MachineError;
 
 /// A node of the tree that `lsblk` prints.
 #[derive(Deserialize)]

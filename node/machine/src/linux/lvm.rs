@@ -5,8 +5,8 @@ use std::path::PathBuf;
 use rustix::fs::{Dev, major, minor};
 use serde::Deserialize;
 
-use crate::command::{report, run};
-use crate::error::MachineError;
+use super::command::{report, run};
+use super::error::MachineError;
 
 const COLUMNS: &str = "vg_name,lv_name,lv_dm_path,lv_kernel_major,lv_kernel_minor,segtype,pool_lv,data_percent,metadata_percent,lv_tags,lv_suspended";
 /// A snapshot keeps blocks that the pool would free, and a full pool stops all its volumes.

@@ -10,10 +10,10 @@ use outrider_proto::rpc::BlockDevice;
 use rustix::fs::Dev;
 use serde::Deserialize;
 
-use crate::command::report;
-use crate::disks;
-use crate::error::MachineError;
-use crate::lvm::{self, LogicalVolume};
+use super::command::report;
+use super::disks;
+use super::error::MachineError;
+use super::lvm::{self, LogicalVolume};
 
 /// File systems that are on one device, and complete on it while they are frozen.
 const FREEZABLE: [&str; 4] = ["ext2", "ext3", "ext4", "xfs"];
@@ -122,7 +122,12 @@ impl Storage {
     /// The machine's disks, and which of them these volumes cover. Without the list, no VM counts as complete.
     pub(crate) fn block_devices(&self, volumes: &[Volume]) -> Vec<BlockDevice> {
         let covered: Vec<Dev> = volumes.iter().filter_map(|it| device_number(&it.device)).collect();
-        let is_pool = |number| self.logical.iter().any(|lv| lv.is_device(number) && lv.is_pool());
+        // For a pool, `lvs` gives the number of an inner layer.
+        let is_pool = |number| {
+            self.logical
+                .iter()
+                .any(|lv| lv.is_pool() && device_number(&lv.lv_dm_path) == Some(number))
+        };
         disks::list(&|number| covered.contains(&number), &is_pool).unwrap_or_else(|error| {
             tracing::warn!(%error, "cannot list the machine's disks");
             Vec::new()

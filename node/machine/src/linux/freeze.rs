@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use crate::command::failed;
-use crate::error::MachineError;
+use super::command::failed;
+use super::error::MachineError;
 
 /// Arguments: the tool, its two verbs, the volume, seconds. Exits with 0 only if the volume stayed
 /// frozen until standard input was closed.

@@ -6,7 +6,7 @@ use std::process::Command;
 
 use serde::de::DeserializeOwned;
 
-use crate::error::MachineError;
+use super::error::MachineError;
 
 /// The standard output of a command that succeeds.
 pub(crate) fn run(program: &str, arguments: &[&str]) -> Result<Vec<u8>, MachineError> {

@@ -3,51 +3,27 @@
 
 use std::fs::File;
 use std::io;
-use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::FileExt;
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use outrider_disk::block_file::ByteSource;
 use outrider_disk::guest::{GuestDisk, GuestError, Limits};
-use outrider_disk::{DiskError, DiskInfo, DiskKind, MaskedDisk, RangeSet, RawDisk, ReadDisk};
-use outrider_hypervisor::FrozenSource;
-use outrider_hypervisor::config::MachineConfig;
-use outrider_proto::source::derived_id;
-use uuid::Uuid;
+use outrider_disk::{MaskedDisk, RangeSet, RawDisk, ReadDisk};
 
-use crate::device::Device;
-use crate::error::MachineError;
-use crate::freeze::Freeze;
-use crate::volume::{Method, Volume};
+use super::device::Device;
+use super::error::MachineError;
+use super::freeze::Freeze;
+use super::volume::{Method, Volume};
+use crate::frozen::{FrozenVolume, Settings};
 
 const COPY_BYTES: usize = 4 << 20;
 /// What a copy leaves free in the scratch folder, in bytes.
 const MIN_FREE_BYTES: u64 = 64 << 20;
 
-/// The settings of this machine's snapshots.
-pub(crate) struct Settings {
-    pub(crate) config: MachineConfig,
-    pub(crate) scratch: PathBuf,
-    pub(crate) machine: Uuid,
-}
-
-/// A volume as it was at a checkpoint.
-#[derive(Clone)]
-pub(crate) struct FrozenVolume {
-    pub(crate) name: PathBuf,
-    info: DiskInfo,
-    content: Arc<MaskedDisk>,
-}
-
 impl Settings {
     /// Marks the LVM snapshots of this agent.
     pub(crate) fn tag(&self) -> String {
         format!("outrider-{:.13}", self.machine.to_string())
-    }
-
-    pub(crate) fn disk_id(&self, volume: &Path) -> Uuid {
-        derived_id(self.machine, volume.as_os_str().as_bytes())
     }
 
     /// After a failure nothing is frozen, but LVM snapshots may remain.
@@ -87,18 +63,12 @@ impl Settings {
     fn open(&self, volume: &Volume, device: Device) -> Result<FrozenVolume, MachineError> {
         let (name, logical_sector) = (volume.name.clone(), device.sector);
         let disk = Arc::new(RawDisk::from_source(name.clone(), Arc::new(device))?);
-        let info = DiskInfo {
-            disk_id: self.disk_id(&name),
-            kind: DiskKind::Dynamic,
-            logical_sector,
-            ..disk.info().clone()
-        };
         // On a device that is not mounted, a superblock may be a leftover below other data.
         let free = volume.freezable().map_or(Ok(RangeSet::new()), |_| free_space(disk.clone())).unwrap_or_else(|error| {
             tracing::warn!(volume = %name.display(), %error, "cannot determine the free space; reading the whole volume");
             RangeSet::new()
         });
-        Ok(FrozenVolume { name, info, content: Arc::new(MaskedDisk::new(disk, free)) })
+        Ok(self.frozen_volume(name, disk, logical_sector, free))
     }
 
     /// Copies a volume into a file without a name, which cannot outlive the agent. Without a freeze, a
@@ -196,28 +166,6 @@ impl FrozenVolume {
             }
         }
         Ok(hasher.finalize())
-    }
-}
-
-impl ReadDisk for FrozenVolume {
-    fn info(&self) -> &DiskInfo {
-        &self.info
-    }
-
-    fn read_at(&self, offset: u64, buf: &mut [u8]) -> Result<(), DiskError> {
-        self.content.read_at(offset, buf)
-    }
-
-    fn allocated(&self) -> Result<RangeSet, DiskError> {
-        self.content.allocated()
-    }
-}
-
-impl FrozenSource for FrozenVolume {
-    /// Such as `srv-data.raw` for `/srv/data`.
-    fn files(&self) -> Vec<PathBuf> {
-        let stem = self.name.to_string_lossy().trim_matches('/').replace('/', "-");
-        vec![format!("{}.raw", if stem.is_empty() { "root" } else { &stem }).into()]
     }
 }
 

@@ -1,0 +1,107 @@
+//! Volumes as they were at a checkpoint.
+
+use std::io;
+use std::path::{Path, PathBuf, is_separator};
+use std::sync::Arc;
+
+use outrider_disk::{DiskError, DiskInfo, DiskKind, MaskedDisk, RangeSet, ReadDisk};
+use outrider_hypervisor::FrozenSource;
+use outrider_hypervisor::config::MachineConfig;
+use outrider_proto::rpc::BlockDevice;
+use outrider_proto::source::derived_id;
+use uuid::Uuid;
+
+/// What direct reads need for their address, offset and length, in bytes.
+const ALIGNMENT: usize = 4096;
+
+/// The settings of this machine's snapshots.
+pub(crate) struct Settings {
+    pub(crate) config: MachineConfig,
+    #[cfg_attr(windows, expect(dead_code, reason = "shadow copies need no folder"))]
+    pub(crate) scratch: PathBuf,
+    pub(crate) machine: Uuid,
+}
+
+/// A volume as it was at a checkpoint.
+#[derive(Clone)]
+pub(crate) struct FrozenVolume {
+    pub(crate) name: PathBuf,
+    pub(crate) info: DiskInfo,
+    pub(crate) content: Arc<MaskedDisk>,
+}
+
+/// All volumes of a checkpoint.
+pub(crate) struct FrozenMachine {
+    pub(crate) volumes: Vec<FrozenVolume>,
+    /// The whole disks, and which of them the volumes cover.
+    pub(crate) devices: Vec<BlockDevice>,
+    #[cfg(windows)]
+    pub(crate) shadow_copies: crate::windows::ShadowCopySet,
+}
+
+impl Settings {
+    pub(crate) fn disk_id(&self, volume: &Path) -> Uuid {
+        derived_id(self.machine, volume.as_os_str().as_encoded_bytes())
+    }
+
+    /// `free` is not read, and comes back as zeros.
+    pub(crate) fn frozen_volume(
+        &self,
+        name: PathBuf,
+        disk: Arc<dyn ReadDisk>,
+        logical_sector: u32,
+        free: RangeSet,
+    ) -> FrozenVolume {
+        let info = DiskInfo {
+            disk_id: self.disk_id(&name),
+            kind: DiskKind::Dynamic,
+            logical_sector,
+            ..disk.info().clone()
+        };
+        FrozenVolume { name, info, content: Arc::new(MaskedDisk::new(disk, free)) }
+    }
+}
+
+impl ReadDisk for FrozenVolume {
+    fn info(&self) -> &DiskInfo {
+        &self.info
+    }
+
+    fn read_at(&self, offset: u64, buf: &mut [u8]) -> Result<(), DiskError> {
+        self.content.read_at(offset, buf)
+    }
+
+    fn allocated(&self) -> Result<RangeSet, DiskError> {
+        self.content.allocated()
+    }
+}
+
+impl FrozenSource for FrozenVolume {
+    /// Such as `srv-data.raw` for `/srv/data`.
+    fn files(&self) -> Vec<PathBuf> {
+        let stem = self
+            .name
+            .to_string_lossy()
+            .trim_matches(is_separator)
+            .replace(is_separator, "-")
+            .replace(':', "");
+        vec![format!("{}.raw", if stem.is_empty() { "root" } else { &stem }).into()]
+    }
+}
+
+/// Reads any range from a device that `read` reads in whole sectors.
+pub(crate) fn read_aligned(
+    sector: u32,
+    offset: u64,
+    buf: &mut [u8],
+    read: impl FnOnce(u64, &mut [u8]) -> io::Result<()>,
+) -> io::Result<()> {
+    let sector = u64::from(sector);
+    let skipped = (offset % sector) as usize;
+    let len = (skipped + buf.len()).next_multiple_of(sector as usize);
+    let mut memory = vec![0; len + ALIGNMENT];
+    let start = memory.as_ptr().align_offset(ALIGNMENT);
+    read(offset - skipped as u64, &mut memory[start..][..len])?;
+    buf.copy_from_slice(&memory[start + skipped..][..buf.len()]);
+    Ok(())
+}

@@ -1,0 +1,122 @@
+//! The volumes of a Windows machine. Blocks.
+//!
+//! | file | job |
+//! | --- | --- |
+//! | `volume` | finds the volumes, and the disks that they cover |
+//! | `vss` | makes their shadow copies |
+//! | `device` | reads and queries a disk, a volume or a shadow copy |
+//! | `free_space` | what need not be read |
+//! | `qualification` | tests all that on this machine |
+
+mod device;
+mod error;
+mod free_space;
+mod qualification;
+mod volume;
+mod vss;
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use outrider_disk::{RangeSet, RawDisk};
+use outrider_hypervisor::config::MachineConfig;
+use outrider_hypervisor::facts::{DiskFileFormat, VmFacts};
+use outrider_hypervisor::lease::Lease;
+use outrider_hypervisor::{HypervisorError, VmDisk};
+use outrider_process::doctor::{Finding, Verdict};
+use outrider_proto::ids::DiskId;
+use outrider_proto::rpc::Consistency;
+
+use self::device::ShadowCopy;
+use self::error::MachineError;
+pub use self::qualification::qualify;
+use self::volume::Volume;
+pub(crate) use self::vss::ShadowCopySet;
+use crate::frozen::{FrozenMachine, FrozenVolume, Settings};
+
+pub(crate) fn freeze(settings: &Settings, lease: &Lease) -> Result<FrozenMachine, HypervisorError> {
+    let volumes = volume::to_back_up(&settings.config)?;
+    lease.may_mutate()?;
+    Ok(freeze_volumes(settings, &volumes)?)
+}
+
+fn freeze_volumes(settings: &Settings, volumes: &[Volume]) -> Result<FrozenMachine, MachineError> {
+    let devices = volume::block_devices(volumes).unwrap_or_else(|error| {
+        tracing::warn!(%error, "cannot list the machine's disks");
+        Vec::new()
+    });
+    let shadow_copies = ShadowCopySet::create(volumes.to_vec(), settings.config.vss_writers)?;
+    let opened = volumes
+        .iter()
+        .zip(&shadow_copies.content.devices)
+        .map(|(volume, device)| open(settings, volume, device));
+    Ok(FrozenMachine { volumes: opened.collect::<Result<_, _>>()?, devices, shadow_copies })
+}
+
+fn open(settings: &Settings, volume: &Volume, device: &Path) -> Result<FrozenVolume, MachineError> {
+    let name = volume.name.clone();
+    let copy = ShadowCopy::open(device, volume.sector_bytes);
+    let copy =
+        Arc::new(copy.map_err(|source| MachineError::Open { volume: name.clone(), source })?);
+    let disk = Arc::new(RawDisk::from_source(name.clone(), copy.clone())?);
+    let free = if volume.is_ntfs() {
+        free_space::of_ntfs(&copy, disk.clone())
+    } else {
+        Ok(RangeSet::new())
+    };
+    let free = free.unwrap_or_else(|error| {
+        tracing::warn!(volume = %name.display(), %error, "cannot determine the free space; reading the whole volume");
+        RangeSet::new()
+    });
+    Ok(settings.frozen_volume(name, disk, volume.sector_bytes, free))
+}
+
+/// VSS deletes the shadow copies of a process that has released them, or has died.
+pub(crate) fn snapshots(_settings: &Settings) -> Result<Vec<String>, MachineError> {
+    Ok(Vec::new())
+}
+
+pub(crate) fn remove_snapshots(_settings: &Settings) -> Result<(), MachineError> {
+    Ok(())
+}
+
+pub(crate) fn describe(settings: &Settings) -> Result<(Vec<VmDisk>, VmFacts), MachineError> {
+    let config = &settings.config;
+    let disk = |volume: Volume| VmDisk {
+        disk_id: Some(DiskId(settings.disk_id(&volume.name))),
+        size: volume.size_bytes,
+        slot: volume.name.display().to_string(),
+        uncapturable: volume.obstacle().filter(|_| config.volumes.is_none()),
+        path: volume.guid_path,
+        format: DiskFileFormat::Device,
+    };
+    let consistency = Some(match config.vss_writers {
+        true => (Consistency::Application, "the VSS writers prepared a copy backup"),
+        false => (Consistency::FileSystem, "`[machine] vss_writers` is off"),
+    });
+    Ok((
+        volume::chosen(config)?.into_iter().map(disk).collect(),
+        VmFacts { consistency, ..VmFacts::default() },
+    ))
+}
+
+/// For `outrider node doctor`: how each volume would be backed up.
+#[must_use]
+pub fn examine(config: &MachineConfig, _scratch: &Path) -> Vec<Finding> {
+    let finding = |name: PathBuf, verdict, detail: &str| {
+        Finding::new("volumes", name.display().to_string(), verdict, detail)
+    };
+    let describe = |volume: Volume| match volume.obstacle() {
+        None => finding(
+            volume.name,
+            Verdict::Good,
+            "is read from a shadow copy, which `outrider node qualify` tests",
+        ),
+        Some(why) if config.volumes.is_none() => finding(volume.name, Verdict::Differs, why),
+        Some(why) => finding(volume.name, Verdict::Stops, why),
+    };
+    match volume::chosen(config) {
+        Ok(volumes) => volumes.into_iter().map(describe).collect(),
+        Err(error) => vec![finding("all".into(), Verdict::Stops, &error.to_string())],
+    }
+}

@@ -1,0 +1,171 @@
+//! Finds the volumes, and the disks that they cover. Changes nothing.
+
+#![expect(unsafe_code, reason = "calls of the Windows API")]
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::PathBuf;
+
+use outrider_hypervisor::config::MachineConfig;
+use outrider_proto::rpc::BlockDevice;
+use windows::Win32::Foundation::{ERROR_NO_MORE_FILES, MAX_PATH};
+use windows::Win32::Storage::FileSystem::{
+    FindFirstVolumeW, FindNextVolumeW, FindVolumeClose, GetDiskFreeSpaceExW, GetDiskFreeSpaceW,
+    GetDriveTypeW, GetVolumeInformationW, GetVolumePathNamesForVolumeNameW,
+};
+use windows::core::HSTRING;
+
+use super::device::{disk_size, disks_of};
+use super::error::MachineError;
+
+/// `DRIVE_REMOVABLE` and `DRIVE_CDROM`. A volume of an unknown type must not go unnoticed.
+const REMOVABLE_TYPES: [u32; 2] = [2, 5];
+/// The numbers of disks have gaps.
+const MAX_DISKS: u32 = 1024;
+const MAX_MOUNT_CHARS: usize = 32 << 10;
+
+#[derive(Clone, Default)]
+pub(super) struct Volume {
+    /// Its mount point, such as `D:` or `C:\Data`.
+    pub(super) name: PathBuf,
+    /// `\\?\Volume{GUID}\`; empty if a configured volume is missing.
+    pub(super) guid_path: String,
+    pub(super) size_bytes: u64,
+    pub(super) sector_bytes: u32,
+    /// Empty if it cannot be read.
+    file_system: String,
+}
+
+impl Volume {
+    fn at(mount: &str, guid_path: &str) -> Self {
+        let (root, mut kind, mut size_bytes, mut sector_bytes) =
+            (HSTRING::from(format!("{mount}\\")), [0; MAX_PATH as usize + 1], 0, 0);
+        // SAFETY: all pointers are to locals.
+        let read = unsafe {
+            GetVolumeInformationW(&root, None, None, None, None, Some(&mut kind))
+                .and_then(|()| GetDiskFreeSpaceExW(&root, None, Some(&raw mut size_bytes), None))
+                .and_then(|()| {
+                    GetDiskFreeSpaceW(&root, None, Some(&raw mut sector_bytes), None, None)
+                })
+        };
+        let file_system = read.ok().and_then(|()| strings(&kind).next()).unwrap_or_default();
+        Self {
+            name: mount.into(),
+            guid_path: guid_path.to_owned(),
+            size_bytes,
+            sector_bytes,
+            file_system,
+        }
+    }
+
+    pub(super) fn is_ntfs(&self) -> bool {
+        self.file_system == "NTFS"
+    }
+
+    /// Why it gets no shadow copy.
+    pub(super) fn obstacle(&self) -> Option<&'static str> {
+        match self.file_system.as_str() {
+            "NTFS" | "ReFS" => None,
+            _ if self.guid_path.is_empty() => Some("no volume of a fixed disk is mounted there"),
+            "" => Some("it is locked or not formatted"),
+            _ => Some("only NTFS and ReFS outside Cluster Shared Volumes get shadow copies"),
+        }
+    }
+}
+
+/// The configured volumes, or else all that are mounted.
+pub(super) fn chosen(config: &MachineConfig) -> Result<Vec<Volume>, MachineError> {
+    let mut mounted = BTreeMap::new();
+    for guid_path in fixed_volumes().map_err(MachineError::List)? {
+        let mounts = mount_points(&guid_path).map_err(MachineError::List)?;
+        let names = if config.volumes.is_some() { mounts.len() } else { 1 };
+        mounted.extend(
+            mounts
+                .iter()
+                .take(names)
+                .map(|mount| (mount.to_lowercase(), Volume::at(mount, &guid_path))),
+        );
+    }
+    let Some(names) = &config.volumes else { return Ok(mounted.into_values().collect()) };
+    let find = |name: &PathBuf| {
+        let key = name.to_string_lossy().to_lowercase().replace('/', "\\");
+        mounted
+            .get(key.trim_end_matches('\\'))
+            .cloned()
+            .unwrap_or(Volume { name: name.clone(), ..Volume::default() })
+    };
+    Ok(names.iter().map(find).collect())
+}
+
+/// A volume that the configuration names is never left out.
+pub(super) fn to_back_up(config: &MachineConfig) -> Result<Vec<Volume>, MachineError> {
+    let mut volumes = Vec::new();
+    for volume in chosen(config)? {
+        match volume.obstacle() {
+            None => volumes.push(volume),
+            Some(_) if config.volumes.is_none() => {}
+            Some(why) => return Err(MachineError::Unsuitable { volume: volume.name, why }),
+        }
+    }
+    if volumes.is_empty() { Err(MachineError::NoVolumes) } else { Ok(volumes) }
+}
+
+/// A disk is covered if it has volumes, and all of them are backed up.
+pub(super) fn block_devices(backed_up: &[Volume]) -> io::Result<Vec<BlockDevice>> {
+    let (mut covered, mut devices) = (BTreeMap::new(), Vec::new());
+    for guid_path in fixed_volumes()? {
+        for disk in disks_of(&guid_path)? {
+            *covered.entry(disk).or_insert(true) &=
+                backed_up.iter().any(|it| it.guid_path == guid_path);
+        }
+    }
+    for number in 0..MAX_DISKS {
+        let name = format!(r"\\.\PhysicalDrive{number}");
+        match disk_size(&name) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            size => devices.push(BlockDevice {
+                name,
+                size_bytes: size?,
+                is_backed_up: covered.get(&number) == Some(&true),
+            }),
+        }
+    }
+    Ok(devices)
+}
+
+fn fixed_volumes() -> io::Result<Vec<String>> {
+    let (mut name, mut all) = ([0; MAX_PATH as usize], Vec::new());
+    // SAFETY: the search is closed once, after its last use.
+    unsafe {
+        let search = FindFirstVolumeW(&mut name)?;
+        let end = loop {
+            all.extend(
+                strings(&name)
+                    .next()
+                    .filter(|it| !REMOVABLE_TYPES.contains(&GetDriveTypeW(&HSTRING::from(it)))),
+            );
+            if let Err(end) = FindNextVolumeW(search, &mut name) {
+                break end;
+            }
+        };
+        FindVolumeClose(search)?;
+        if end.code() == ERROR_NO_MORE_FILES.to_hresult() { Ok(all) } else { Err(end.into()) }
+    }
+}
+
+/// The shortest comes first.
+fn mount_points(guid_path: &str) -> io::Result<Vec<String>> {
+    let mut list = vec![0; MAX_MOUNT_CHARS];
+    // SAFETY: all pointers are to locals.
+    unsafe {
+        GetVolumePathNamesForVolumeNameW(&HSTRING::from(guid_path), Some(&mut list), &mut 0)
+    }?;
+    let mut mounts: Vec<String> =
+        strings(&list).map(|it| it.trim_end_matches('\\').to_owned()).collect();
+    mounts.sort_by_key(String::len);
+    Ok(mounts)
+}
+
+fn strings(list: &[u16]) -> impl Iterator<Item = String> {
+    list.split(|unit| *unit == 0).take_while(|it| !it.is_empty()).map(String::from_utf16_lossy)
+}
