@@ -13,8 +13,9 @@ use crate::http::dispatch::authorize;
 use crate::http::output::SchemaSet;
 
 /// The gRPC services that are not for operators.
-const INTERNAL_SERVICES: [&str; 8] = [
+const INTERNAL_SERVICES: [&str; 9] = [
     "Agent",
+    "Streams",
     "StorageRegistry",
     "Raft",
     "Enrolment",
