@@ -5,6 +5,7 @@
 //! | `context` | refuses a host without a hypervisor |
 //! | `export` | writes a point's disks into a folder, without a VM |
 //! | `disk` | writes a tree of chunks to a sparse disk file and checks every chunk against its id |
+//! | `machine` | assembles the disks of a machine from its volumes |
 //! | `old_disk` | reads what did not change from the disk that is replaced |
 //! | `disks` | writes all disks of a restore, and continues inside one after a crash |
 //! | `takeover` | lets another host continue if this one goes down meanwhile |
@@ -41,6 +42,7 @@ mod guardians;
 pub(crate) mod guest_files;
 pub(crate) mod host_record;
 mod instant_recovery;
+mod machine;
 mod new_vm;
 mod old_disk;
 mod plan;

@@ -22,6 +22,43 @@ pub fn is_guest(name: &str) -> bool {
     name.starts_with(GUEST_PREFIX)
 }
 
+/// The name of a guest: `guest:NAME`, or `guest:CLUSTER:NAME` for a node of a guest cluster.
+#[must_use]
+pub fn guest_name(cluster: Option<&str>, name: &str) -> String {
+    let plain = |text: &str| text.replace(['/', ':'], "-");
+    match cluster {
+        Some(cluster) => format!(
+            "{GUEST_PREFIX}{}:{}",
+            plain(cluster),
+            plain(name.trim_start_matches(GUEST_PREFIX))
+        ),
+        None => format!("{GUEST_PREFIX}{}", plain(name.trim_start_matches(GUEST_PREFIX))),
+    }
+}
+
+fn guest_cluster(name: &str) -> Option<&str> {
+    Some(name.strip_prefix(GUEST_PREFIX)?.split_once(':')?.0)
+}
+
+/// The realm of a guest, to which its keys and its quota belong. The nodes of a guest cluster share one.
+#[must_use]
+pub fn guest_realm(host: &str) -> String {
+    guest_cluster(host).map_or_else(|| host.to_owned(), |it| format!("{GUEST_PREFIX}{it}:cluster"))
+}
+
+/// The name of a shared disk of this host's guest cluster. `None` if it is in none.
+#[must_use]
+pub fn shared_disk_name(host: &str, disk: &str) -> Option<String> {
+    Some(format!("{GUEST_PREFIX}{}:shared:{disk}", guest_cluster(host)?))
+}
+
+/// Whether `name` is that of a shared disk of this host's guest cluster.
+#[must_use]
+pub fn is_shared_disk(host: &str, name: &str) -> bool {
+    let disk = shared_disk_name(host, "").and_then(|prefix| name.strip_prefix(&prefix));
+    disk.is_some_and(|disk| check_stream_name(disk).is_ok())
+}
+
 /// An id that follows from another one and a name.
 #[must_use]
 pub fn derived_id(parent: Uuid, name: &[u8]) -> Uuid {
@@ -50,7 +87,7 @@ pub fn check_stream_name(name: &str) -> Result<(), InvalidStreamName> {
 }
 
 impl VmGuid {
-    /// The id of the volumes of a host's own machine.
+    /// The id of the volumes of a host's own machine, or of the shared disk with this name.
     #[must_use]
     pub fn of_machine(fabric: FabricId, host: &str) -> Self {
         Self(derived_id(fabric.0, host.as_bytes()))
@@ -98,6 +135,27 @@ impl VmKey {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_the_nodes_of_one_guest_cluster_share_a_realm_and_disks() {
+        let [a, b] = ["a", "b"].map(|node| guest_name(Some("sql"), node));
+        let disk = shared_disk_name(&a, "data").expect("a node");
+        assert!(guest_realm(&a) == guest_realm(&b) && is_shared_disk(&b, &disk));
+        for (cluster, name) in [
+            (None, "sql"),
+            (None, "sql:a"),
+            (None, "guest:sql:a"),
+            (Some("sql:x"), "a"),
+            (Some("sq"), "a"),
+        ] {
+            let other = guest_name(cluster, name);
+            assert!(
+                guest_realm(&other) != guest_realm(&a) && !is_shared_disk(&other, &disk),
+                "{other}"
+            );
+        }
+        assert!(!is_shared_disk(&a, &b));
+    }
 
     #[test]
     fn the_id_of_a_stream_never_changes() {

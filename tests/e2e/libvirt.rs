@@ -4,7 +4,7 @@
 mod administration;
 mod boot_disk;
 mod daemon;
-mod fixture;
+pub(crate) mod fixture;
 mod hyperv_points;
 mod in_place;
 mod kills;

@@ -11,6 +11,7 @@ use std::process::Command;
 
 use outrider_proto::role::Role;
 use outrider_proto::rpc::{BackupKind, Job};
+use outrider_proto::source::guest_realm;
 use outrider_tests::command::{done, text};
 use outrider_tests::fabric::DAY;
 use outrider_tests::power::machine::MACHINE_TIMEOUT;
@@ -38,8 +39,19 @@ async fn fabric(plan: Plan) -> (Fabric, PathBuf) {
 }
 
 fn config(fabric: &Fabric, identity: &Path, scratch: &Path, machine: &str) -> String {
+    config_of(NAME, fabric, identity, scratch, machine)
+}
+
+fn config_of(
+    name: &str,
+    fabric: &Fabric,
+    identity: &Path,
+    scratch: &Path,
+    machine: &str,
+) -> String {
+    let realm = guest_realm(name);
     format!(
-        "name = {NAME:?}\nrealm = {NAME:?}\nfabric = {:?}\ncoordinators = {:?}\nidentity_dir = {identity:?}\nscratch_dir = {scratch:?}\n\
+        "name = {name:?}\nrealm = {realm:?}\nfabric = {:?}\ncoordinators = {:?}\nidentity_dir = {identity:?}\nscratch_dir = {scratch:?}\n\
          hypervisor = 'none'\nlimits = {{ read_size = '1 MiB', in_flight = '2 MiB' }}\n[machine]\n{machine}\n",
         fabric.ca.fabric(),
         fabric.addresses
@@ -48,8 +60,12 @@ fn config(fabric: &Fabric, identity: &Path, scratch: &Path, machine: &str) -> St
 
 /// Starts a backup that has frozen the volumes, and is too slow to end before [`release`].
 async fn held_backup(fabric: &Fabric) -> Job {
-    done(fabric, &["host", "limit", NAME, "--backups", "64KiB"]);
-    let job = fabric.operator.backup(NAME, BackupKind::Incremental).await;
+    held_backup_of(fabric, NAME, NAME).await
+}
+
+async fn held_backup_of(fabric: &Fabric, source: &str, host: &str) -> Job {
+    done(fabric, &["host", "limit", host, "--backups", "64KiB"]);
+    let job = fabric.operator.backup(source, BackupKind::Incremental).await;
     within(MACHINE_TIMEOUT, "the backup reads", async || {
         let job = fabric.operator.job(&job.job_id).await.map_err(|e| e.to_string())?;
         assert_eq!(job.ended_unix_ms, 0, "{job:?}");

@@ -1,6 +1,6 @@
 //! Admits guests, and gives each its own keys.
 
-use outrider_proto::source::{GUEST_PREFIX, is_guest};
+use outrider_proto::source::{GUEST_PREFIX, guest_realm, is_guest};
 use outrider_proto::status::status;
 use outrider_proto::{error_code, rpc};
 use outrider_state::Change;
@@ -15,9 +15,12 @@ pub(super) fn check(hello: &rpc::Hello) -> Result<(), Status> {
     if !is_guest(host) && !is_guest(realm) {
         return Ok(());
     }
-    if host != realm || hello.capabilities.as_ref().is_none_or(|it| !it.restores.is_empty()) {
+    if guest_realm(host) != *realm
+        || hello.capabilities.as_ref().is_none_or(|it| !it.restores.is_empty())
+    {
         let why = format!(
-            "a guest has a realm of its own name, and no hypervisor: correct `realm` and `hypervisor` of {host}"
+            "a guest has a realm of its own, and no hypervisor: correct `hypervisor` of {host}, and set `realm` to {:?}",
+            guest_realm(host)
         );
         return Err(status(&error_code::DENIED, why));
     }

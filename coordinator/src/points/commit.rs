@@ -276,7 +276,8 @@ fn proposal(
             .devices
             .iter()
             .cloned()
-            .map(|rpc::BlockDevice { name, size_bytes, is_backed_up }| BlockDevice {
+            .map(|rpc::BlockDevice { name, size_bytes, is_backed_up, id }| BlockDevice {
+                id,
                 name,
                 size_bytes,
                 is_backed_up,

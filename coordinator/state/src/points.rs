@@ -18,6 +18,7 @@ use outrider_proto::ids::{
     PointId, VmIncarnation, VmKey,
 };
 use outrider_proto::model::{self, OmittedDisk};
+use outrider_proto::source::is_guest;
 use serde::{Deserialize, Serialize};
 
 use crate::facts::{BackupKind, Consistency, DiskInfo, RunStats};
@@ -79,9 +80,11 @@ impl Point {
         (self.disks_only().is_none() || !self.is_of_vm()) && self.missing_disks().is_empty()
     }
 
-    /// False if its source has no hypervisor, so that the disks are all there is to restore.
+    /// False if its source has no hypervisor. What a guest says of its own point does not count.
     pub fn is_of_vm(&self) -> bool {
-        ![model::NOT_A_VM, model::A_STREAM].contains(&self.disks_only.as_str())
+        !is_guest(&self.origin().realm)
+            && ![model::NOT_A_VM, model::A_MACHINE, model::A_STREAM]
+                .contains(&self.disks_only.as_str())
     }
 
     /// The omitted disks that hold data of the guest.
@@ -230,10 +233,7 @@ impl State {
         if let Some(report) = p.guardians {
             self.guardians.note(&point.vm, report);
         }
-        if let Some(guest) = self.guests.get_mut(&point.vm.realm).filter(|_| !point.vm.is_stream())
-        {
-            guest.devices = Some((point.id, p.devices));
-        }
+        self.note_devices(&point, p.devices);
         let is_incomplete = !point.is_complete() && self.members.level >= levels::REPORTS;
         let vm = point.vm.clone();
         self.points.insert(point.id, point);

@@ -44,6 +44,18 @@ pub fn libvirt_hook(root: &Path) -> Option<PathBuf> {
     hook.metadata().is_ok_and(|file| file.len() > 0).then_some(hook)
 }
 
+#[cfg(any(target_os = "linux", windows))]
+pub use outrider_machine::lock_for_writing;
+
+/// Devices are written only on Linux and Windows.
+///
+/// # Errors
+/// Always.
+#[cfg(not(any(target_os = "linux", windows)))]
+pub fn lock_for_writing(_path: &Path) -> std::io::Result<(std::fs::File, u64, u32)> {
+    Err(std::io::ErrorKind::Unsupported.into())
+}
+
 /// All backends of this build.
 pub struct BuiltIn;
 

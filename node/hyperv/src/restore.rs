@@ -4,6 +4,7 @@ mod adapters;
 mod adjust;
 mod files;
 mod import;
+pub(crate) mod machine;
 mod planned;
 pub(crate) mod replace;
 pub(crate) mod slots;
@@ -13,6 +14,7 @@ use std::path::{Path, PathBuf};
 
 use async_trait::async_trait;
 use outrider_disk::{DiskError, DiskWriter, ReadDisk};
+use outrider_hypervisor::layout::LAYOUT_FILE;
 use outrider_hypervisor::lease::Lease;
 use outrider_hypervisor::{
     DefinedVm, HypervisorError, NewDisk, NewVm, PlannedVms, RestoreTarget, VmDisk, VmFiles,
@@ -56,11 +58,15 @@ impl RestoreTarget for HyperV {
     }
 
     fn is_definition(&self, file: &Path) -> bool {
-        file.extension().is_some_and(|e| e.eq_ignore_ascii_case("vmcx"))
+        file.ends_with(LAYOUT_FILE)
+            || file.extension().is_some_and(|e| e.eq_ignore_ascii_case("vmcx"))
     }
 
     async fn define_vm(&self, lease: &Lease, new: &NewVm) -> Result<DefinedVm, HypervisorError> {
-        self.import_vm(lease, new).await
+        match new.definition.ends_with(LAYOUT_FILE) {
+            true => self.define_machine(lease, new).await,
+            false => self.import_vm(lease, new).await,
+        }
     }
 
     async fn restore_effects(&self, new: &NewVm) -> Result<RestoreEffects, HypervisorError> {
@@ -128,6 +134,9 @@ impl PlannedVms for HyperV {
         vm: VmGuid,
         new: &NewVm,
     ) -> Result<Vec<String>, HypervisorError> {
+        if new.definition.ends_with(LAYOUT_FILE) {
+            self.equip_machine(lease, vm, new).await?;
+        }
         self.finish(lease, vm, new).await
     }
 

@@ -2,6 +2,7 @@
 
 mod qemu;
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -24,6 +25,8 @@ pub struct HyperVConfig {
 pub struct MachineConfig {
     /// Mount points and block devices. `None`: all that are mounted.
     pub volumes: Option<Vec<PathBuf>>,
+    /// The mount points of each shared disk of a guest cluster, by its name.
+    pub shared: BTreeMap<String, Vec<PathBuf>>,
     /// Size of an LVM snapshot, in percent of its volume.
     pub snapshot_percent: u8,
     /// Longest time for which writes to a volume are blocked.
@@ -37,7 +40,7 @@ impl MachineConfig {
     /// Whether no volume is to be backed up.
     #[must_use]
     pub fn is_off(&self) -> bool {
-        self.volumes.as_ref().is_some_and(Vec::is_empty)
+        self.volumes.as_ref().is_some_and(Vec::is_empty) && self.shared.is_empty()
     }
 }
 
@@ -45,6 +48,7 @@ impl Default for MachineConfig {
     fn default() -> Self {
         Self {
             volumes: None,
+            shared: BTreeMap::new(),
             snapshot_percent: 10,
             vss_writers: true,
             freeze_timeout: Duration::from_secs(30),

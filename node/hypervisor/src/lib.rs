@@ -23,6 +23,7 @@ mod guest_files;
 pub mod history;
 mod instant_recovery;
 mod inventory;
+pub mod layout;
 pub mod lease;
 mod names;
 mod new_disk;
@@ -126,6 +127,7 @@ pub trait Hypervisor: BackupSource + RestoreTarget {
             HostFeature::GuestFileCopy => self.guest_file_copy().is_some(),
             HostFeature::CheckpointTrees => self.checkpoint_trees().is_some(),
             HostFeature::ClusterRoles => self.cluster().is_some(),
+            HostFeature::MachineRestore => self.is_definition(layout::LAYOUT_FILE.as_ref()),
         });
         offered.map(|feature| feature.as_str().to_owned()).collect()
     }

@@ -12,7 +12,7 @@ const VHD_BLOCKS: [u32; 2] = [512 << 10, 2 << 20];
 /// Bytes of zeros per write, for formats without a cheaper way.
 const ZEROS_PER_WRITE: u64 = 1 << 20;
 
-/// A disk that a restore writes, at increasing offsets. Ranges that are not written read as zeros.
+/// A disk that a restore writes. Ranges that are not written read as zeros.
 pub trait NewDisk: Send {
     /// Writes bytes.
     ///

@@ -11,7 +11,7 @@ use outrider_process::identity::token::JoinToken;
 use outrider_process::identity::{Identity, IdentityError};
 use outrider_proto::ids::FabricId;
 use outrider_proto::role::Role;
-use outrider_proto::source::is_guest;
+use outrider_proto::source::{guest_realm, is_guest};
 use outrider_setup::config::ProcessRole;
 use outrider_setup::join::{host_name, is_refusal, read_token};
 use serde::Serialize;
@@ -153,8 +153,11 @@ fn configuration(
     coordinators: &[String],
     more: &str,
 ) -> String {
-    let (cluster, hypervisor) =
-        if is_guest(name) { (None, "none") } else { (machine.cluster(), machine.hypervisor()) };
+    let (cluster, hypervisor) = if is_guest(name) {
+        (Some(guest_realm(name)), "none")
+    } else {
+        (machine.cluster(), machine.hypervisor())
+    };
     let realm = options.realm.clone().or(cluster);
     config_file::text(
         &machine.paths_inside(),

@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 
 use async_trait::async_trait;
 use outrider_disk::{DiskError, ReadDisk};
+use outrider_hypervisor::layout::LAYOUT_FILE;
 use outrider_hypervisor::lease::Lease;
 use outrider_hypervisor::requirements::BOOT_PREFIX;
 use outrider_hypervisor::{
@@ -153,6 +154,7 @@ impl RestoreTarget for Libvirt {
 
     fn is_definition(&self, file: &Path) -> bool {
         file.ends_with(DOMAIN_XML)
+            || file.ends_with(LAYOUT_FILE)
             || file.extension().is_some_and(|e| e.eq_ignore_ascii_case("vmcx"))
     }
 

@@ -11,15 +11,19 @@ use outrider_proto::rpc::BlockDevice;
 use outrider_proto::source::derived_id;
 use uuid::Uuid;
 
+use crate::layout::SavedLayout;
+
 /// What direct reads need for their address, offset and length, in bytes.
 const ALIGNMENT: usize = 4096;
 
 /// The settings of this machine's snapshots.
 pub(crate) struct Settings {
     pub(crate) config: MachineConfig,
-    #[cfg_attr(windows, expect(dead_code, reason = "shadow copies need no folder"))]
+
     pub(crate) scratch: PathBuf,
     pub(crate) machine: Uuid,
+    /// Whether the volumes are those of a shared disk, and not the machine's own.
+    pub(crate) is_shared: bool,
 }
 
 /// A volume as it was at a checkpoint.
@@ -35,6 +39,8 @@ pub(crate) struct FrozenMachine {
     pub(crate) volumes: Vec<FrozenVolume>,
     /// The whole disks, and which of them the volumes cover.
     pub(crate) devices: Vec<BlockDevice>,
+    /// `None` if the volumes do not make a machine that boots.
+    pub(crate) layout: io::Result<Option<SavedLayout>>,
     #[cfg(windows)]
     pub(crate) shadow_copies: crate::windows::ShadowCopySet,
 }

@@ -4,11 +4,13 @@
 //! | --- | --- |
 //! | `source` | the machine as the agent sees it |
 //! | `frozen` | volumes as they were at a checkpoint |
+//! | `layout` | saves what lies outside the volumes |
 //! | `linux`, `windows` | find and freeze the volumes |
 
 #![cfg(any(target_os = "linux", windows))]
 
 mod frozen;
+mod layout;
 #[cfg(target_os = "linux")]
 mod linux;
 mod source;
@@ -17,7 +19,7 @@ mod windows;
 
 #[cfg(target_os = "linux")]
 use self::linux as platform;
-pub use self::platform::examine;
+pub use self::platform::{examine, lock_for_writing};
 pub use self::source::Machine;
 #[cfg(windows)]
 use self::windows as platform;

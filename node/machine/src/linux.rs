@@ -6,6 +6,7 @@
 //! | `snapshot` | freezes all volumes at one instant |
 //! | `freeze` | blocks writes for a limited time, also if the agent dies |
 //! | `disks` | which whole disks the volumes cover |
+//! | `layout` | where they lie on these disks |
 //! | `lvm` | LVM's snapshots |
 //! | `device` | reads a frozen volume, and notices when it is no longer frozen |
 
@@ -14,6 +15,7 @@ mod device;
 mod disks;
 mod error;
 mod freeze;
+mod layout;
 mod lvm;
 mod snapshot;
 mod volume;
@@ -28,10 +30,13 @@ use outrider_proto::ids::DiskId;
 use outrider_proto::rpc::Consistency;
 
 use self::device::Device;
+pub use self::device::lock_for_writing;
 use self::error::MachineError;
 pub use self::volume::examine;
+pub(crate) use self::volume::is_mounted;
 use self::volume::{Method, Storage, Volume, is_omitted};
 use crate::frozen::{FrozenMachine, Settings};
+use crate::layout::SavedLayout;
 
 const SEPARATE_INSTANTS: &str = "the machine has several thin or system volumes, whose snapshots are taken one after the other: \
     keep the data of each application on one of them, or stop the application with a pre-backup hook";
@@ -47,8 +52,14 @@ pub(crate) fn freeze(settings: &Settings, lease: &Lease) -> Result<FrozenMachine
         return Err(MachineError::NoVolumes.into());
     }
     let devices = storage.block_devices(&volumes);
+    // Before the snapshots, which must not be in LVM's saved metadata.
+    let layout = layout::survey(&volumes).and_then(|found| {
+        found
+            .map(|(machine, disks)| SavedLayout::save(machine, disks, &settings.scratch))
+            .transpose()
+    });
     lease.may_mutate()?;
-    Ok(FrozenMachine { volumes: settings.freeze(&volumes)?, devices })
+    Ok(FrozenMachine { volumes: settings.freeze(&volumes)?, devices, layout })
 }
 
 pub(crate) fn snapshots(settings: &Settings) -> Result<Vec<String>, MachineError> {

@@ -1,9 +1,10 @@
-//! The machine as the agent sees it: one running VM, whose disks are the configured volumes.
+//! The machine as the agent sees it: one running VM, whose disks are the configured volumes. Each shared disk
+//! that it owns is another one.
 
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use outrider_disk::DiskError;
@@ -11,6 +12,7 @@ use outrider_hypervisor::config::{JobTimes, MachineConfig};
 use outrider_hypervisor::facts::VmFacts;
 use outrider_hypervisor::lease::Lease;
 use outrider_hypervisor::orphans::{CheckpointArtifact, CheckpointKind, VmArtifacts};
+use outrider_hypervisor::requirements::StartRequirements;
 use outrider_hypervisor::{
     BackupSource, CHECKPOINT_PREFIX, Checkpoint, CheckpointRequest, FrozenDisk, FrozenSource,
     HostInventory, HypervisorError, Inventory, InventoryEvent, PowerState, ReplicaRole,
@@ -19,25 +21,49 @@ use outrider_hypervisor::{
 use outrider_process::runtime::tasks::TaskGroup;
 use outrider_proto::ids::{CheckpointId, FabricId, VmGuid};
 use outrider_proto::rpc::BlockDevice;
+use outrider_proto::source::shared_disk_name;
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
 use crate::frozen::{FrozenMachine, FrozenVolume, Settings};
 use crate::platform;
 
+/// How often the shared disks are looked for.
+const OWNER_INTERVAL: Duration = Duration::from_secs(1);
+
 /// The volumes of this machine. Its id follows from its name, so a reinstalled agent continues its history.
 pub struct Machine {
-    name: String,
-    shared: Arc<Shared>,
+    sets: Vec<Arc<VolumeSet>>,
     timeout: Duration,
     inventory_interval: Duration,
     tasks: TaskGroup,
 }
 
-struct Shared {
+/// Volumes that are backed up together: the machine's own, or those of a shared disk.
+struct VolumeSet {
+    name: String,
     settings: Settings,
     /// Locked throughout each operation, so that a cleanup waits for the snapshots of a cancelled job.
     open: Mutex<Option<OpenCheckpoint>>,
+}
+
+impl VolumeSet {
+    fn guid(&self) -> VmGuid {
+        VmGuid(self.settings.machine)
+    }
+
+    /// A node that does not own a shared disk must not touch it, not even its snapshots. Blocks.
+    fn is_here(&self) -> bool {
+        !self.settings.is_shared
+            || self
+                .settings
+                .config
+                .volumes
+                .iter()
+                .flatten()
+                .next()
+                .is_some_and(|it| platform::is_mounted(it))
+    }
 }
 
 struct OpenCheckpoint {
@@ -56,22 +82,56 @@ impl Machine {
         times: &JobTimes,
         tasks: TaskGroup,
     ) -> Self {
-        let settings = Settings {
-            config,
-            scratch: scratch.to_owned(),
-            machine: VmGuid::of_machine(fabric, name).0,
+        let set = |name: String, config, is_shared| {
+            let machine = VmGuid::of_machine(fabric, &name).0;
+            Arc::new(VolumeSet {
+                name,
+                settings: Settings { config, scratch: scratch.to_owned(), machine, is_shared },
+                open: Mutex::default(),
+            })
         };
+        let shared = config.shared.iter().filter_map(|(disk, mounts)| {
+            Some(set(
+                shared_disk_name(name, disk)?,
+                MachineConfig { volumes: Some(mounts.clone()), ..config.clone() },
+                true,
+            ))
+        });
+        let own = config
+            .volumes
+            .as_ref()
+            .is_none_or(|it| !it.is_empty())
+            .then(|| set(name.to_owned(), config.clone(), false));
         Self {
-            name: name.to_owned(),
-            shared: Arc::new(Shared { settings, open: Mutex::default() }),
+            sets: own.into_iter().chain(shared).collect(),
             timeout: times.hypervisor_job,
             inventory_interval: times.inventory_interval,
             tasks,
         }
     }
 
-    fn guid(&self) -> VmGuid {
-        VmGuid(self.shared.settings.machine)
+    fn set(&self, vm: VmGuid) -> Result<&Arc<VolumeSet>, HypervisorError> {
+        self.sets.iter().find(|it| it.guid() == vm).ok_or(HypervisorError::NoSuchVm { vm })
+    }
+
+    /// The handles of checkpoints and of their disks begin with the id of their set.
+    fn set_of(&self, handle: &str) -> Option<&Arc<VolumeSet>> {
+        self.sets.iter().find(|it| handle.starts_with(&it.guid().to_string()))
+    }
+
+    async fn read<T: Send + 'static>(
+        &self,
+        checkpoint: &Checkpoint,
+        read: fn(&OpenCheckpoint) -> T,
+    ) -> Result<T, HypervisorError> {
+        let (id, gone) = (checkpoint.id, || HypervisorError::CheckpointGone {
+            checkpoint: checkpoint.name.clone(),
+        });
+        let vm = self.set_of(&checkpoint.path).ok_or_else(gone)?.guid();
+        let found = self.run(vm, "list the frozen volumes", move |_, open| {
+            Ok(open.as_ref().filter(|it| it.checkpoint.id == id).map(read))
+        });
+        found.await?.ok_or_else(gone)
     }
 
     async fn run<T: Send + 'static>(
@@ -82,12 +142,15 @@ impl Machine {
         + Send
         + 'static,
     ) -> Result<T, HypervisorError> {
-        if vm != self.guid() {
-            return Err(HypervisorError::NoSuchVm { vm });
-        }
-        let shared = self.shared.clone();
-        let work =
-            tokio::task::spawn_blocking(move || work(&shared.settings, &mut shared.open.lock()));
+        let set = self.set(vm)?.clone();
+        let work = tokio::task::spawn_blocking(move || {
+            let mut open = set.open.lock();
+            if !set.is_here() {
+                *open = None;
+                return Err(HypervisorError::NoSuchVm { vm });
+            }
+            work(&set.settings, &mut open)
+        });
         match tokio::time::timeout(self.timeout, work).await {
             Ok(Ok(result)) => result,
             Ok(Err(_)) => Err(HypervisorError::OutcomeUnknown { doing: doing.into() }),
@@ -103,22 +166,37 @@ impl HostInventory for Machine {
     }
 
     async fn inventory(&self) -> Result<Inventory, HypervisorError> {
-        Ok(Inventory { vms: vec![self.vm(self.guid()).await?.vm], ..Inventory::default() })
+        let mut vms = Vec::new();
+        for set in &self.sets {
+            vms.extend(if_here(self.vm(set.guid()).await)?.map(|state| state.vm));
+        }
+        Ok(Inventory { vms, ..Inventory::default() })
     }
 
-    /// Only the sizes of the volumes change.
+    /// Shared disks come and go. Otherwise only the sizes of the volumes change.
     async fn watch(&self) -> Result<mpsc::Receiver<InventoryEvent>, HypervisorError> {
         let ((events, receiver), interval) = (mpsc::channel(1), self.inventory_interval);
+        let sets = self.sets.clone();
         self.tasks.spawn("inventory", async move {
-            while tokio::time::timeout(interval, events.closed()).await.is_err() {
-                let _ = events.try_send(InventoryEvent::EventsLost);
+            let (mut known, mut listed) = (None, Instant::now());
+            while tokio::time::timeout(OWNER_INTERVAL, events.closed()).await.is_err() {
+                let sets = sets.clone();
+                let here = tokio::task::spawn_blocking(move || {
+                    Vec::from_iter(sets.iter().map(|it| it.is_here()))
+                })
+                .await
+                .ok();
+                if here != known || listed.elapsed() >= interval {
+                    (known, listed) = (here, Instant::now());
+                    let _ = events.try_send(InventoryEvent::EventsLost);
+                }
             }
         });
         Ok(receiver)
     }
 
     async fn artifacts(&self) -> Result<Vec<VmArtifacts>, HypervisorError> {
-        let artifacts = |Checkpoint { id, name, .. }| {
+        let artifacts = |set: &VolumeSet, Checkpoint { id, name, .. }| {
             let found = CheckpointArtifact {
                 id: id.to_string(),
                 name,
@@ -128,14 +206,19 @@ impl HostInventory for Machine {
             };
             VmArtifacts {
                 checkpoints: vec![found],
-                ..VmArtifacts::of(self.guid(), &self.name, ReplicaRole::None)
+                ..VmArtifacts::of(set.guid(), &set.name, ReplicaRole::None)
             }
         };
-        Ok(self.checkpoints(self.guid()).await?.into_iter().map(artifacts).collect())
+        let mut all = Vec::new();
+        for set in &self.sets {
+            let found = if_here(self.checkpoints(set.guid()).await)?;
+            all.extend(found.into_iter().flatten().map(|it| artifacts(set, it)));
+        }
+        Ok(all)
     }
 
     async fn vm(&self, vm: VmGuid) -> Result<VmState, HypervisorError> {
-        let name = self.name.clone();
+        let name = self.set(vm)?.name.clone();
         self.run(vm, "list the volumes", |settings, _| state(name, settings)).await
     }
 }
@@ -150,9 +233,11 @@ impl BackupSource for Machine {
         _request: CheckpointRequest,
     ) -> Result<Checkpoint, HypervisorError> {
         let checkpoint =
-            Checkpoint { id: CheckpointId::random(), name: name.to_owned(), path: String::new() };
+            Checkpoint { id: CheckpointId::random(), name: name.to_owned(), path: vm.to_string() };
         let lease = lease.clone();
         self.run(vm, "freeze the volumes", move |settings, open| {
+            // An earlier one would remove the new files of the layout.
+            *open = None;
             *open = Some(OpenCheckpoint {
                 checkpoint: checkpoint.clone(),
                 frozen: platform::freeze(settings, &lease)?,
@@ -182,33 +267,44 @@ impl BackupSource for Machine {
         &self,
         checkpoint: &Checkpoint,
     ) -> Result<Vec<FrozenDisk>, HypervisorError> {
-        let Checkpoint { id, name, .. } = checkpoint.clone();
-        self.run(self.guid(), "list the frozen volumes", move |_, open| {
-            let open = open.as_ref().filter(|open| open.checkpoint.id == id);
-            let open = open.ok_or(HypervisorError::CheckpointGone { checkpoint: name })?;
+        self.read(checkpoint, |open| {
             let disk = |volume: &FrozenVolume| FrozenDisk {
                 slot: volume.name.display().to_string(),
                 path: open.path_of(volume),
             };
-            Ok(open.frozen.volumes.iter().map(disk).collect())
+            open.frozen.volumes.iter().map(disk).collect()
         })
         .await
     }
 
     async fn block_devices(
         &self,
-        _checkpoint: &Checkpoint,
+        checkpoint: &Checkpoint,
     ) -> Result<Vec<BlockDevice>, HypervisorError> {
-        self.run(self.guid(), "list the disks", |_, open| {
-            Ok(open.iter().flat_map(|it| it.frozen.devices.clone()).collect())
-        })
-        .await
+        self.read(checkpoint, |open| open.frozen.devices.clone()).await
+    }
+
+    async fn start_requirements(
+        &self,
+        checkpoint: &Checkpoint,
+        _with_secrets: bool,
+    ) -> Result<StartRequirements, HypervisorError> {
+        self.read(checkpoint, |OpenCheckpoint { frozen, .. }| {
+        let files = match &frozen.layout {
+            Ok(Some(layout)) => layout.files(&frozen.volumes).map_err(|error| error.to_string()),
+            Ok(None) => Ok(Vec::new()),
+            Err(error) => Err(error.to_string()),
+        };
+        let warning = |why| format!("no VM can be made of this point, because the layout of the disks was not saved: {why}; back up again");
+        StartRequirements { warnings: Vec::from_iter(files.as_ref().err().map(warning)), files: files.clone().unwrap_or_default(), ..StartRequirements::default() }
+    }).await
     }
 
     fn open_disk(&self, path: &Path) -> Result<Box<dyn FrozenSource>, DiskError> {
-        let open = self.shared.open.lock();
+        let open = self.set_of(&path.to_string_lossy()).map(|set| set.open.lock());
         match open
-            .as_ref()
+            .as_deref()
+            .and_then(Option::as_ref)
             .and_then(|open| open.frozen.volumes.iter().find(|it| open.path_of(it) == path))
         {
             Some(volume) => Ok(Box::new(volume.clone())),
@@ -241,7 +337,14 @@ impl BackupSource for Machine {
 
 impl OpenCheckpoint {
     fn path_of(&self, volume: &FrozenVolume) -> PathBuf {
-        format!("{}:{}", self.checkpoint.id, volume.name.display()).into()
+        format!("{}:{}:{}", self.checkpoint.path, self.checkpoint.id, volume.name.display()).into()
+    }
+}
+
+fn if_here<T>(result: Result<T, HypervisorError>) -> Result<Option<T>, HypervisorError> {
+    match result {
+        Err(HypervisorError::NoSuchVm { .. }) => Ok(None),
+        other => other.map(Some),
     }
 }
 

@@ -5,12 +5,14 @@
 //! | `volume` | finds the volumes, and the disks that they cover |
 //! | `vss` | makes their shadow copies |
 //! | `device` | reads and queries a disk, a volume or a shadow copy |
+//! | `layout` | where the volumes lie on their disks |
 //! | `free_space` | what need not be read |
 //! | `qualification` | tests all that on this machine |
 
 mod device;
 mod error;
 mod free_space;
+mod layout;
 mod qualification;
 mod volume;
 mod vss;
@@ -27,17 +29,23 @@ use outrider_process::doctor::{Finding, Verdict};
 use outrider_proto::ids::DiskId;
 use outrider_proto::rpc::Consistency;
 
-use self::device::ShadowCopy;
+use self::device::Device;
+pub use self::device::lock_for_writing;
 use self::error::MachineError;
 pub use self::qualification::qualify;
 use self::volume::Volume;
+pub(crate) use self::volume::is_mounted;
 pub(crate) use self::vss::ShadowCopySet;
 use crate::frozen::{FrozenMachine, FrozenVolume, Settings};
 
 pub(crate) fn freeze(settings: &Settings, lease: &Lease) -> Result<FrozenMachine, HypervisorError> {
     let volumes = volume::to_back_up(&settings.config)?;
     lease.may_mutate()?;
-    Ok(freeze_volumes(settings, &volumes)?)
+    let frozen = freeze_volumes(settings, &volumes)?;
+    Ok(FrozenMachine {
+        layout: layout::save(&volumes, &frozen.volumes, &settings.scratch),
+        ..frozen
+    })
 }
 
 fn freeze_volumes(settings: &Settings, volumes: &[Volume]) -> Result<FrozenMachine, MachineError> {
@@ -50,12 +58,17 @@ fn freeze_volumes(settings: &Settings, volumes: &[Volume]) -> Result<FrozenMachi
         .iter()
         .zip(&shadow_copies.content.devices)
         .map(|(volume, device)| open(settings, volume, device));
-    Ok(FrozenMachine { volumes: opened.collect::<Result<_, _>>()?, devices, shadow_copies })
+    Ok(FrozenMachine {
+        volumes: opened.collect::<Result<_, _>>()?,
+        devices,
+        layout: Ok(None),
+        shadow_copies,
+    })
 }
 
 fn open(settings: &Settings, volume: &Volume, device: &Path) -> Result<FrozenVolume, MachineError> {
     let name = volume.name.clone();
-    let copy = ShadowCopy::open(device, volume.sector_bytes);
+    let copy = Device::open(device, volume.sector_bytes);
     let copy =
         Arc::new(copy.map_err(|source| MachineError::Open { volume: name.clone(), source })?);
     let disk = Arc::new(RawDisk::from_source(name.clone(), copy.clone())?);

@@ -18,11 +18,12 @@ pub(super) use disks::{SourceFacts, open_disks};
 use futures::FutureExt;
 use machine::machine;
 use outrider_disk::{ByteRange, RangeSet};
+use outrider_hypervisor::layout::LAYOUT_FILE;
 use outrider_hypervisor::{Hypervisor, HypervisorError};
 use outrider_proto::ids::{ChunkId, PointId};
 use outrider_proto::journal::{JournalEntry, JournalStart};
 use outrider_proto::manifest::{ConfigFile, ExcludedDisk, GuardianKeys, Machine, Manifest};
-use outrider_proto::model::{Binding, NOT_A_VM, parse};
+use outrider_proto::model::{A_MACHINE, Binding, NOT_A_VM, parse};
 use outrider_proto::record::Record;
 use outrider_proto::rpc;
 use outrider_repository::get_one;
@@ -206,6 +207,11 @@ pub(super) async fn run(
     };
     let kept = tree(context, work, &begun, &mut sets, warnings).await?;
     sets.add_to(stats);
+    let disks_only = match hypervisor {
+        Some(_) => disks_only.unwrap_or_default(),
+        None if config.iter().any(|file| file.name == LAYOUT_FILE) => A_MACHINE.into(),
+        None => NOT_A_VM.into(),
+    };
     let layers = match kept {
         Some(Ok(layers)) => {
             said.push(layers.said.clone());
@@ -229,11 +235,7 @@ pub(super) async fn run(
         journal,
         layers,
         said,
-        disks_only: if hypervisor.is_some() {
-            disks_only.unwrap_or_default()
-        } else {
-            NOT_A_VM.into()
-        },
+        disks_only,
         excluded_disks,
         guardian_keys,
     })

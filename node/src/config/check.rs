@@ -3,6 +3,7 @@
 use super::{Config, HypervisorKind};
 use crate::error::NodeError;
 use crate::hooks;
+use outrider_proto::source::{is_shared_disk, shared_disk_name};
 
 impl Config {
     /// Finds settings with which the agent cannot start. Reads nothing but the configuration.
@@ -27,6 +28,26 @@ impl Config {
             self.streams.iter().find_map(|(name, it)| Some((name, it.flaw(name)?)))
         {
             return wrong("streams", name, &flaw);
+        }
+        for (disk, mounts) in &self.machine.shared {
+            let Some(name) = shared_disk_name(&self.name, disk) else {
+                return wrong(
+                    "[machine] shared",
+                    disk,
+                    "only the nodes of a guest cluster have shared disks; join with a token that was created with --cluster",
+                );
+            };
+            let is_own = |path| self.machine.volumes.as_ref().is_some_and(|own| own.contains(path));
+            if !is_shared_disk(&self.name, &name)
+                || mounts.is_empty()
+                || mounts.iter().any(|it| it.is_relative() || it.starts_with("/dev") || is_own(it))
+            {
+                return wrong(
+                    "[machine] shared",
+                    disk,
+                    "expected a name of letters, digits and `-`, and absolute mount points that are not in `volumes`",
+                );
+            }
         }
         let (volumes, percent) =
             (self.machine.volumes.as_deref().unwrap_or_default(), self.machine.snapshot_percent);

@@ -1,7 +1,7 @@
 //! Writes one disk or volume of a recovery point over a block device of this machine.
 
 use std::fs::File;
-use std::io::{self, Seek, SeekFrom, Write};
+use std::io::{self, Seek, Write};
 use std::path::{Path, PathBuf};
 
 use outrider_disk::DiskError;
@@ -21,10 +21,12 @@ const HEAD_BYTES: u64 = 1 << 20;
 #[derive(Debug, thiserror::Error)]
 #[expect(missing_docs, reason = "the messages describe the variants")]
 pub enum DeviceRefusal {
-    #[error("it is not a block device of Linux; `outrider export --format raw` writes a file")]
+    #[error(
+        "it is not a block device (on Windows: a volume such as \\\\.\\E:); `outrider export --format raw` writes a file"
+    )]
     NotADevice,
     #[error(
-        "it or a part of it is mounted or in use; unmount it, and deactivate what is built on it"
+        "it or a part of it is mounted or in use; unmount it, and deactivate what is built on it (on Windows, use a new volume that is not formatted)"
     )]
     InUse,
     #[error("it has {found} bytes, and the disk has {needed}; use a larger one")]
@@ -51,13 +53,20 @@ pub struct TargetDevice {
 }
 
 impl TargetDevice {
-    /// Checks and locks a device. Writes nothing.
+    /// Checks a device, which `lock` opens and returns with its size and sector size. Writes nothing.
     ///
     /// # Errors
     /// [`DeviceRefusal`].
-    pub fn open(path: &Path, disk: &DiskManifest) -> Result<Self, DeviceRefusal> {
-        let (mut file, sector) = lock(path)?;
-        let found = file.seek(SeekFrom::End(0))?;
+    pub fn open(
+        path: &Path,
+        disk: &DiskManifest,
+        lock: impl FnOnce(&Path) -> io::Result<(File, u64, u32)>,
+    ) -> Result<Self, DeviceRefusal> {
+        let (file, found, sector) = lock(path).map_err(|error| match error.kind() {
+            io::ErrorKind::InvalidInput => DeviceRefusal::NotADevice,
+            io::ErrorKind::ResourceBusy => DeviceRefusal::InUse,
+            _ => error.into(),
+        })?;
         if found < disk.size {
             return Err(DeviceRefusal::TooSmall { found, needed: disk.size });
         }
@@ -88,7 +97,7 @@ impl TargetDevice {
         let (written, device) = oneshot::channel();
         self.written = Some(written);
         let begin = move || self.write_head().map(|()| (Box::new(self) as Box<dyn NewDisk>, 0));
-        let options = WriteOptions { is_device: true, ..WriteOptions::default() };
+        let options = WriteOptions { is_borrowed: true, ..WriteOptions::default() };
         let writing = disk::write_rest(reader, &disk, None, chunk_size, &path, begin, options);
         disk::counted(reader, vec![(disk.clone(), None)], chunk_size, writing).await?;
         let mut device = device.await.map_err(|_| PoolError)?;
@@ -128,30 +137,4 @@ impl NewDisk for TargetDevice {
         }
         Ok(())
     }
-}
-
-/// Returns the device and its sector size.
-#[cfg(target_os = "linux")]
-fn lock(path: &Path) -> Result<(File, u32), DeviceRefusal> {
-    use std::os::unix::fs::FileTypeExt;
-
-    use rustix::fs::{Mode, OFlags};
-    if !path.metadata()?.file_type().is_block_device() {
-        return Err(DeviceRefusal::NotADevice);
-    }
-    let file = match rustix::fs::open(
-        path,
-        OFlags::WRONLY | OFlags::EXCL | OFlags::CLOEXEC,
-        Mode::empty(),
-    ) {
-        Err(rustix::io::Errno::BUSY) => return Err(DeviceRefusal::InUse),
-        opened => File::from(opened.map_err(io::Error::from)?),
-    };
-    let sector = rustix::fs::ioctl_blksszget(&file).map_err(io::Error::from)?;
-    Ok((file, sector))
-}
-
-#[cfg(not(target_os = "linux"))]
-fn lock(_path: &Path) -> Result<(File, u32), DeviceRefusal> {
-    Err(DeviceRefusal::NotADevice)
 }

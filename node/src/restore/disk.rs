@@ -49,8 +49,8 @@ pub(super) struct WriteOptions {
     pub(super) marks: Option<DurabilityMarks>,
     /// The disk that is replaced.
     pub(super) old: Option<OldDisk>,
-    /// The path is that of a block device, and stays after a failure.
-    pub(super) is_device: bool,
+    /// The caller owns the file or device, which stays after a failure.
+    pub(super) is_borrowed: bool,
 }
 
 /// Reports how far a disk is durable, so that it can be continued after a crash.
@@ -92,7 +92,7 @@ pub(super) async fn write_rest(
         return Err(RestoreError::NoLayers { slot: disk.slot.clone() });
     };
     let (begun, from) = reader.pool.run(begin).await??;
-    let guard = (!more.is_device).then(|| PartialFileGuard::new(path));
+    let guard = (!more.is_borrowed).then(|| PartialFileGuard::new(path));
     let (sender, receiver) = mpsc::channel(PARTS_IN_FLIGHT);
     let writing = writer::start(begun, path.to_owned(), receiver, more.marks);
     let leaves = LeafCursor::new(reader, disk.size, chunk_size, layer.root, below);
@@ -259,7 +259,7 @@ mod tests {
             CHUNK,
             &path,
             begin,
-            WriteOptions { marks: Some(marks), old: None, is_device: false },
+            WriteOptions { marks: Some(marks), old: None, is_borrowed: false },
         )
         .await;
         died.expect_err("the process died");

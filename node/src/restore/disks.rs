@@ -12,6 +12,7 @@ use tokio::sync::watch;
 use super::disk::{self, DurabilityMarks, WriteOptions};
 use super::disk_files;
 use super::disk_files::DiskFile;
+use super::machine::MachinePoint;
 use super::old_disk::OldDisk;
 use super::progress_file::PartialDisk;
 use super::steps::VmRestore;
@@ -30,7 +31,15 @@ impl VmRestore<'_> {
             (self.reader, self.manifest.chunk_size, self.files.clone());
         let left = files.iter().filter(|file| !self.progress.disks.contains(&file.name));
         let left = left.map(|file| (file.disk.clone(), below(&files, file)));
-        let left: Vec<_> = left.collect();
+        let mut left: Vec<_> = left.collect();
+        if self.work.from_layout {
+            left.extend(
+                MachinePoint::open(reader, self.work)
+                    .await?
+                    .placed_volumes()
+                    .map(|it| (it.clone(), None)),
+            );
+        }
         let old = self.old_disks().await;
         disk::counted(reader, left, chunk_size, self.write_each(&files, &old)).await
     }
@@ -116,12 +125,16 @@ impl VmRestore<'_> {
                 Ok((disk?, 0))
             }
         };
+        if self.work.from_layout && file.disk.layers.is_empty() {
+            let machine = MachinePoint::open(self.reader, self.work).await?;
+            return Ok(machine.assemble(self.reader, &file.slot, path, begin).boxed().await?);
+        }
         let (durable, mut marks) = watch::channel(from);
         let (reader, chunk_size) = (self.reader, self.manifest.chunk_size);
         let more = WriteOptions {
             marks: Some(DurabilityMarks { every: SYNC_INTERVAL, durable }),
             old,
-            is_device: false,
+            is_borrowed: false,
         };
         let mut writing =
             disk::write_rest(reader, &file.disk, below, chunk_size, path, begin, more).boxed();

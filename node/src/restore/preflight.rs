@@ -11,6 +11,7 @@ use outrider_proto::model::parse;
 use outrider_proto::rpc::{MissingResource, RestoreWork};
 
 use super::disk_files::{self, DiskFile};
+use super::machine::MachinePoint;
 use super::target::{self, RestoreLocation};
 use super::{
     RestoreContext, RestoreReader, blocking, boot, export, fetch_manifest, instant_recovery, plan,
@@ -46,6 +47,9 @@ pub(super) async fn manifest(
             work.point_id
         )));
     }
+    if work.from_layout {
+        return MachinePoint::open(reader, work).await?.as_vm(work);
+    }
     match work.checkpoint.as_str() {
         "" => Ok(manifest),
         wanted => manifest.at(wanted).map_err(|e| JobError::HostUnsuitable(e.to_string())),
@@ -67,6 +71,9 @@ impl<'a> RestoreInputs<'a> {
     pub(super) fn check_options(self, facts: &HostFacts) -> Result<Vec<String>, JobError> {
         let Self { hypervisor, manifest, work, .. } = self;
         let mut warnings = plan::check(manifest, work, facts, self.host)?;
+        if work.from_layout {
+            warnings.extend_from_slice(&manifest.reasons);
+        }
         if work.highly_available && self.hypervisor.cluster().is_none() {
             warnings.push(format!(
                 "host {} has no failover cluster, so the VM is not made a cluster role",

@@ -41,7 +41,7 @@ view! {
         omitted_disks: Vec<OmittedDisk> = list(&point.omitted_disks()),
         /// Left out on purpose; the point is complete without them.
         excluded_disks: Vec<Disk>,
-        /// What it holds: `vm`, `volumes` of a machine, or `stream`.
+        /// What it holds: `vm`, a whole `machine`, `volumes` of one, or `stream`.
         content: String = point.content().into(),
         /// Why no VM can be created from it.
         disks_only: Option<String> = point.disks_only_reason().map(Into::into),

@@ -33,12 +33,28 @@ pub enum HostFeature {
     CheckpointTrees,
     /// Makes a restored VM a role of its failover cluster.
     ClusterRoles,
+    /// Makes a VM of the recovery point of a whole machine.
+    MachineRestore,
 }
 
 impl HostFeature {
     /// All features.
-    pub const ALL: [Self; 4] =
-        [Self::DiskAttachment, Self::GuestFileCopy, Self::CheckpointTrees, Self::ClusterRoles];
+    pub const ALL: [Self; 5] = [
+        Self::DiskAttachment,
+        Self::GuestFileCopy,
+        Self::CheckpointTrees,
+        Self::ClusterRoles,
+        Self::MachineRestore,
+    ];
+
+    /// Whether a Hyper-V agent that reports no features has it.
+    #[must_use]
+    pub fn is_implied(self) -> bool {
+        matches!(
+            self,
+            Self::DiskAttachment | Self::GuestFileCopy | Self::CheckpointTrees | Self::ClusterRoles
+        )
+    }
 
     /// The stable name.
     #[must_use]
@@ -48,6 +64,7 @@ impl HostFeature {
             Self::GuestFileCopy => "guest_file_copy",
             Self::CheckpointTrees => "checkpoint_trees",
             Self::ClusterRoles => "cluster_roles",
+            Self::MachineRestore => "machine_restore",
         }
     }
 }

@@ -63,6 +63,8 @@ impl From<&rpc::OmittedDisk> for OmittedDisk {
 /// What the point of a source without a hypervisor records for [`disks_only`]. Such a point lacks nothing.
 /// The text is part of the manifest format.
 pub const NOT_A_VM: &str = "it holds the volumes of a machine";
+/// The same for volumes with the layout of their disks, from which a new VM can be assembled.
+pub const A_MACHINE: &str = "it holds a whole machine";
 /// The same for a stream.
 pub const A_STREAM: &str = "it holds a stream";
 
@@ -81,11 +83,12 @@ fn resolve(recorded: &[rpc::OmittedDisk], reasons: &[String]) -> Vec<OmittedDisk
 }
 
 impl rpc::Point {
-    /// What it holds: `vm`, `volumes` or `stream`.
+    /// What it holds: `vm`, `machine`, `volumes` or `stream`.
     #[must_use]
     pub fn content(&self) -> &'static str {
         match self.disks_only.as_str() {
             NOT_A_VM => "volumes",
+            A_MACHINE => "machine",
             A_STREAM => "stream",
             _ => "vm",
         }
@@ -94,7 +97,7 @@ impl rpc::Point {
     /// Why no VM can be created from the point, whichever release sent the message.
     #[must_use]
     pub fn disks_only_reason(&self) -> Option<&str> {
-        disks_only(&self.disks_only, &self.reasons)
+        disks_only(&self.disks_only, &self.reasons).filter(|why| *why != A_MACHINE)
     }
 
     /// The disks that the point lacks, whichever release sent the message.

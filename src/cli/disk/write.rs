@@ -54,7 +54,7 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
 async fn write(args: &Args, point: &OpenPoint, json: bool) -> CommandResult {
     let manifest = point.manifest().await?;
     let disk = disk_of(&manifest, &args.disk)?;
-    let device = TargetDevice::open(&args.to, &disk)
+    let device = TargetDevice::open(&args.to, &disk, outrider_backends::lock_for_writing)
         .map_err(|why| CommandError::from(why).with_exit(Exit::Refused))?;
     let plan = format!(
         "the first {} of {} with disk {}",

@@ -8,7 +8,7 @@ use outrider_api::enrolment::{CreatedJoinToken, JoinTokenAnswer, JoinTokenList};
 use outrider_process::identity::token::JoinToken;
 use outrider_proto::role::Role;
 use outrider_proto::rpc;
-use outrider_proto::source::GUEST_PREFIX;
+use outrider_proto::source::guest_name;
 use outrider_terminal::{CommandError, CommandResult, duration, output};
 
 use crate::cli::connect::Connection;
@@ -47,6 +47,9 @@ pub(crate) struct Create {
     /// The VM that a guest runs in; also its name, without --name
     #[arg(long)]
     vm: Option<String>,
+    /// The guest cluster that a guest is a node of; its nodes share their keys and their shared disks
+    #[arg(long, value_name = "NAME")]
+    cluster: Option<String>,
     /// How long it can be used
     #[arg(long, default_value = "24h", value_parser = duration, value_name = "TIME")]
     valid: Duration,
@@ -114,10 +117,9 @@ async fn create(mut options: Create, json: bool) -> CommandResult {
             .as_ref()
             .or(options.vm.as_ref())
             .ok_or_else(|| CommandError::usage("a guest needs --name or --vm"))?;
-        options.name = Some(format!(
-            "{GUEST_PREFIX}{}",
-            name.trim_start_matches(GUEST_PREFIX).replace('/', "-")
-        ));
+        options.name = Some(guest_name(options.cluster.as_deref(), name));
+    } else if options.cluster.is_some() {
+        return Err(CommandError::usage("--cluster is only for the role guest"));
     }
     let operator = options.connection.open()?;
     let identity = operator.identity();

@@ -8,20 +8,20 @@ use std::process::{Child, Command, Stdio};
 use outrider_tests::eventually;
 
 /// The folder of all hosts' images, as the hosts see it.
-pub(super) const IMAGES: &str = "/var/lib/libvirt/images";
+pub(crate) const IMAGES: &str = "/var/lib/libvirt/images";
 /// The user and group of QEMU, as set in `daemon.sh`.
-pub(super) const QEMU_OWNER: &str = "65534:65534";
+pub(crate) const QEMU_OWNER: &str = "65534:65534";
 /// A bridge without DHCP and firewall rules, which would need more programs.
 const NETWORK: &str = "<network><name>default</name><bridge name='virbr0'/></network>";
 
-pub(super) struct Daemon {
+pub(crate) struct Daemon {
     keeper: Child,
     dir: PathBuf,
 }
 
 impl Daemon {
     /// Whether daemons can be started. If not, the calling test is reported as skipped.
-    pub(super) fn is_possible() -> bool {
+    pub(crate) fn is_possible() -> bool {
         let programs = [
             "libvirtd",
             "virsh",
@@ -46,7 +46,7 @@ impl Daemon {
         true
     }
 
-    pub(super) async fn start(dir: &Path, images: &Path, name: &str) -> Self {
+    pub(crate) async fn start(dir: &Path, images: &Path, name: &str) -> Self {
         std::fs::create_dir_all(dir).expect("a folder");
         let mut keeper = Command::new("unshare")
             .args(["--mount", "--uts", "--net", "sh", "-c", include_str!("daemon.sh"), "daemon.sh"])
@@ -71,12 +71,12 @@ impl Daemon {
     }
 
     /// Ends the daemon, and waits for the next one. Domains keep running.
-    pub(super) async fn restart(&self) {
+    pub(crate) async fn restart(&self) {
         self.restart_by("TERM").await;
     }
 
     /// Like [`Self::restart`], by a crash.
-    pub(super) async fn kill(&self) {
+    pub(crate) async fn kill(&self) {
         self.restart_by("KILL").await;
     }
 
@@ -93,18 +93,18 @@ impl Daemon {
     }
 
     /// The address of this daemon for other hosts.
-    pub(super) fn uri(&self) -> String {
+    pub(crate) fn uri(&self) -> String {
         format!("qemu+unix:///system?socket={}/run/libvirt/libvirt-sock", self.dir.display())
     }
 
     /// Runs a program with this host's files, and with the test's network.
-    pub(super) fn runner(&self) -> Vec<OsString> {
+    pub(crate) fn runner(&self) -> Vec<OsString> {
         ["nsenter", "--mount", "--uts", "--target", &self.keeper.id().to_string()]
             .map(OsString::from)
             .into()
     }
 
-    pub(super) fn try_run(&self, command: &[&str]) -> Result<String, String> {
+    pub(crate) fn try_run(&self, command: &[&str]) -> Result<String, String> {
         let runner = self.runner();
         let output =
             Command::new(&runner[0]).args(&runner[1..]).args(command).stdin(Stdio::null()).output();
@@ -115,20 +115,20 @@ impl Daemon {
         }
     }
 
-    pub(super) fn run(&self, command: &[&str]) -> String {
+    pub(crate) fn run(&self, command: &[&str]) -> String {
         self.try_run(command).unwrap_or_else(|error| panic!("{error}"))
     }
 
-    pub(super) fn try_virsh(&self, command: &str) -> Result<String, String> {
+    pub(crate) fn try_virsh(&self, command: &str) -> Result<String, String> {
         self.try_run(&["virsh", "--quiet", "--connect", "qemu:///system", command])
     }
 
-    pub(super) fn virsh(&self, command: &str) -> String {
+    pub(crate) fn virsh(&self, command: &str) -> String {
         self.try_virsh(command).unwrap_or_else(|error| panic!("{error}"))
     }
 
     /// Creates and starts a domain with the defaults of `virt-install`, apart from its size.
-    pub(super) fn install(&self, name: &str, memory_mib: u32, options: &str) {
+    pub(crate) fn install(&self, name: &str, memory_mib: u32, options: &str) {
         let command = format!(
             "virt-install --connect qemu:///system --quiet --import --osinfo debian11 --noautoconsole --virt-type qemu --vcpus 1 \
              --name {name} --memory {memory_mib} {options}"
@@ -137,7 +137,7 @@ impl Daemon {
     }
 
     /// The top image of a domain's disk.
-    pub(super) fn disk(&self, vm: &str, target: &str) -> String {
+    pub(crate) fn disk(&self, vm: &str, target: &str) -> String {
         let list = self.virsh(&format!("domblklist {vm}"));
         let path = list.lines().find_map(|line| line.trim().strip_prefix(target));
         path.unwrap_or_else(|| panic!("no {target} in {list}")).trim().to_owned()

@@ -15,22 +15,26 @@ use outrider_tests::{Fabric, Plan, eventually};
 use super::daemon::{Daemon, IMAGES};
 
 /// A read rate at which a backup takes several seconds, so that tests can act while it runs.
-pub(super) const SLOW: &str = "max_read_rate = \"4 MiB\"";
-pub(super) const HOSTS: [&str; 2] = ["kvm1", "kvm2"];
+pub(crate) const SLOW: &str = "max_read_rate = \"4 MiB\"";
+pub(crate) const HOSTS: [&str; 2] = ["kvm1", "kvm2"];
 
-pub(super) struct LibvirtFabric {
-    pub(super) agents: Vec<Process>,
-    pub(super) hosts: Vec<Daemon>,
-    pub(super) installation: Installation,
+pub(crate) struct LibvirtFabric {
+    pub(crate) agents: Vec<Process>,
+    pub(crate) hosts: Vec<Daemon>,
+    pub(crate) installation: Installation,
     // Dropped last, because it holds the folder.
-    pub(super) fabric: Fabric,
+    pub(crate) fabric: Fabric,
 }
 
 impl LibvirtFabric {
     /// `settings` are those of `[qemu]`. `None` if the test is skipped.
-    pub(super) async fn start(hosts: usize, settings: &str) -> Option<Self> {
+    pub(crate) async fn start(hosts: usize, settings: &str) -> Option<Self> {
+        Self::start_with(Plan::default(), hosts, settings).await
+    }
+
+    pub(crate) async fn start_with(plan: Plan, hosts: usize, settings: &str) -> Option<Self> {
         let installation = Installation::for_test().filter(|_| Daemon::is_possible())?;
-        let fabric = Fabric::start(Plan { hosts: vec!["hyperv".into()], ..Plan::default() }).await;
+        let fabric = Fabric::start(Plan { hosts: vec!["hyperv".into()], ..plan }).await;
         let mut this = Self { agents: Vec::new(), hosts: Vec::new(), installation, fabric };
         std::fs::create_dir(this.image("")).expect("a folder");
         for name in &HOSTS[..hosts] {
@@ -49,7 +53,7 @@ impl LibvirtFabric {
         Some(this)
     }
 
-    pub(super) fn agent_config(&self, host: &str, hypervisor: &str, settings: &str) -> String {
+    pub(crate) fn agent_config(&self, host: &str, hypervisor: &str, settings: &str) -> String {
         let Fabric { plan, ca, addresses, .. } = &self.fabric;
         let ground = ConfigWriter {
             plan,
@@ -66,12 +70,12 @@ impl LibvirtFabric {
         config.replace("hypervisor = \"qemu\"", &format!("hypervisor = {hypervisor:?}"))
     }
 
-    pub(super) fn operator(&self) -> &Operator {
+    pub(crate) fn operator(&self) -> &Operator {
         &self.fabric.operator
     }
 
     /// A file of the hosts' image folder, as the test sees it. `name` may be the hosts' path of it.
-    pub(super) fn image(&self, name: &str) -> PathBuf {
+    pub(crate) fn image(&self, name: &str) -> PathBuf {
         self.fabric
             .dir()
             .join("images")
@@ -79,14 +83,14 @@ impl LibvirtFabric {
     }
 
     /// Creates a folder in the image folder in which QEMU may create sockets.
-    pub(super) fn socket_folder(&self, name: &str) -> String {
+    pub(crate) fn socket_folder(&self, name: &str) -> String {
         let folder = format!("{IMAGES}/{name}");
         self.hosts[0].run(&["mkdir", "-p", "-m", "777", &folder]);
         folder
     }
 
     /// Waits until the coordinators have the VM on this host, in this state.
-    pub(super) async fn known(&self, name: &str, host: usize, state: &str) -> rpc::Vm {
+    pub(crate) async fn known(&self, name: &str, host: usize, state: &str) -> rpc::Vm {
         eventually(&format!("{name} is {state} on {}", HOSTS[host]), async || {
             let vm = self.operator().vm(name).await.map_err(|e| e.to_string())?;
             if vm.host == HOSTS[host] && vm.state == state {
@@ -99,7 +103,7 @@ impl LibvirtFabric {
     }
 
     /// Starts a full backup, and waits until it has read some data.
-    pub(super) async fn in_mid_backup(&self, vm: &str) -> rpc::Job {
+    pub(crate) async fn in_mid_backup(&self, vm: &str) -> rpc::Job {
         let job = self.operator().backup(vm, BackupKind::Full).await;
         eventually("the backup reads", async || {
             let now = self.operator().job(&job.job_id).await.map_err(|e| e.to_string())?;
@@ -115,7 +119,7 @@ impl LibvirtFabric {
 
     /// Runs a command line that must succeed, and returns all its output. `_` stands for a space
     /// within an argument.
-    pub(super) fn outrider(&self, arguments: &str) -> String {
+    pub(crate) fn outrider(&self, arguments: &str) -> String {
         let arguments: Vec<String> =
             arguments.split_whitespace().map(|word| word.replace('_', " ")).collect();
         let outcome =
@@ -125,7 +129,7 @@ impl LibvirtFabric {
     }
 
     /// Exports a point with raw disks into a new folder.
-    pub(super) fn export(&self, point: &str) -> PathBuf {
+    pub(crate) fn export(&self, point: &str) -> PathBuf {
         let folder = self.fabric.dir().join(format!("export-{point}"));
         let to = folder.to_str().expect("UTF-8");
         let outcome =

@@ -2,6 +2,7 @@
 
 use std::process::Command;
 
+use outrider_proto::role::Role;
 use outrider_proto::rpc::{BackupKind, Consistency, Point};
 use outrider_tests::Plan;
 use outrider_tests::binary::Program;
@@ -109,6 +110,14 @@ async fn a_shadow_copy_gives_an_exact_point_or_a_clear_failure_and_is_released()
         Vec::from_iter(points.iter().map(Point::consistency)),
         [Consistency::Application; 3]
     );
+    for (device, why) in [(r"\\.\C:", "mounted or in use"), (r"C:\file", "not a block device")] {
+        let identity = fabric.identity(Role::Operator, "op");
+        let refusal = sh(&format!(
+            r#"! "$OUTRIDER_WINDOWS_RUNNER" "$OUTRIDER_WINDOWS_EXE" disk write --vm {NAME} --disk 1 --to '{device}' --dry-run --identity {identity:?} --coordinators {} >said 2>&1; cat said"#,
+            fabric.addresses.join(",")
+        ));
+        assert!(refusal.contains(why), "{refusal}");
+    }
     assert!(!agent.logged().contains("cannot list the machine's disks"), "{}", agent.logged());
 }
 

@@ -61,6 +61,23 @@ impl BenchFabric {
         disks: &[PathBuf],
         settings: FabricSettings,
     ) -> Result<Self, CommandError> {
+        Self::start_with(scratch, volume, disks, settings, None).await
+    }
+
+    /// Likewise. With a `device`, the agents have no hypervisor, and back that up.
+    pub(super) async fn start_with(
+        scratch: &Path,
+        volume: &Path,
+        disks: &[PathBuf],
+        settings: FabricSettings,
+        device: Option<&Path>,
+    ) -> Result<Self, CommandError> {
+        let source = device.map(|it| it.display().to_string()).map(|device| {
+            toml! {
+                hypervisor = "none"
+                machine = { volumes = [device] }
+            }
+        });
         let FabricSettings { replicas, hosts, jobs_per_host, chunk_size } = settings;
         let (dir, min_durable) = (files::temporary_in(scratch)?, replicas / 2 + 1);
         let host = |index: usize| format!("host-{}", index % hosts + 1);
@@ -72,7 +89,7 @@ impl BenchFabric {
             realm: REALM,
             operator: "bench",
             replicas: replicas.into(),
-            hosts: (0..hosts).map(|index| (host(index), None)).collect(),
+            hosts: (0..hosts).map(|index| (host(index), source.clone())).collect(),
             volume: volume.to_owned(),
             lab,
             coordinator: toml! {
@@ -98,6 +115,10 @@ impl BenchFabric {
             let key = rpc::VmKey { realm: REALM.into(), guid, role };
             keys.push(outrider_api::text::vm_key(Some(&key)));
             vms.push(vm.name);
+        }
+        if source.is_some() {
+            vms.push(host(0));
+            keys.push(host(0));
         }
         for member in &configs.members {
             processes.push(member.start(dir.path(), Attachment::Supervised)?);

@@ -60,8 +60,10 @@ pub enum Command {
     Offsite(offsite::Args),
     /// A year of backups, retention and garbage collection, on a real store
     Year(year::Args),
-    /// Streams: backups of successive dumps , beside other backup programs
+    /// Streams: backups of successive dumps, beside other backup programs
     Stream(stream::Args),
+    /// Volumes: two backups of a block device, beside other backup programs
+    Volume(stream::VolumeArgs),
 }
 
 /// Runs a benchmark and prints its results.
@@ -70,6 +72,9 @@ pub async fn run(command: Command, json: bool) -> CommandResult {
         Command::Compare(args) => until_interrupted(Box::pin(compare::run(args, json)), json).await,
         Command::Scale(args) => until_interrupted(Box::pin(scale::run(args, json)), json).await,
         Command::Stream(args) => until_interrupted(Box::pin(stream::run(args, json)), json).await,
+        Command::Volume(args) => {
+            until_interrupted(Box::pin(stream::run_volume(args, json)), json).await
+        }
         Command::Index(args) => index::run(&args, json),
         Command::Pipeline(args) => Box::pin(pipeline::run(args, json)).await,
         Command::Restore(args) => Box::pin(restore::run(args, json)).await,

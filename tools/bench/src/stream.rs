@@ -1,5 +1,6 @@
 //! `outrider bench stream`: backs files up as successive versions of one stream. All programs read a pipe,
 //! and cut by content.
+//! `outrider bench volume`: Outrider reads a block device, and the others get it through a pipe.
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -15,11 +16,28 @@ use crate::fabric::{BenchFabric, FabricSettings};
 use crate::files;
 use crate::peers::{Peer, PeerCost, Repository};
 
+const SETTINGS: FabricSettings =
+    FabricSettings { replicas: 1, hosts: 1, jobs_per_host: 1, chunk_size: 0 };
+
 #[derive(Debug, clap::Args)]
 pub struct Args {
     /// Versions of a stream, such as the dumps of two days
     #[arg(required = true, value_name = "FILE")]
     versions: Vec<PathBuf>,
+    #[command(flatten)]
+    options: Options,
+}
+
+#[derive(Debug, clap::Args)]
+pub struct VolumeArgs {
+    /// A block device that is not mounted; it is only read
+    device: PathBuf,
+    #[command(flatten)]
+    options: Options,
+}
+
+#[derive(Debug, clap::Args)]
+struct Options {
     /// Also measure these programs
     #[arg(long, value_enum, value_delimiter = ',')]
     beside: Vec<Peer>,
@@ -43,10 +61,10 @@ struct StreamBackup {
 }
 
 pub(super) async fn run(args: Args, json: bool) -> CommandResult {
-    let scratch = files::scratch(args.dir.as_deref())?;
+    let scratch = files::scratch(args.options.dir.as_deref())?;
     let (volume, mut backups) = (files::temporary_in(scratch.path())?, Vec::new());
-    let settings = FabricSettings { replicas: 1, hosts: 1, jobs_per_host: 1, chunk_size: 0 };
-    let fabric = BenchFabric::start(scratch.path(), volume.path(), &[], settings).await?;
+
+    let fabric = BenchFabric::start(scratch.path(), volume.path(), &[], SETTINGS).await?;
     for (version, file) in (1..).zip(&args.versions) {
         let mut command = Command::new(std::env::current_exe()?);
         command
@@ -67,21 +85,70 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
         });
     }
     drop(fabric);
-    for peer in args.beside {
-        let mut repository = Repository::for_streams(peer, scratch.path()).await?;
-        for (version, file) in (1..).zip(&args.versions) {
-            let before = files::size_of(&repository.path());
-            let PeerCost { took, process } = repository.back_up_stream(piped(file)?).await?;
-            let added_bytes = files::size_of(&repository.path()) - before;
-            backups.push(StreamBackup {
-                program: peer.name(),
-                version,
-                seconds: took.as_secs_f64(),
-                added_bytes,
-                processes: vec![process],
-            });
-        }
+    for peer in args.options.beside {
+        backups.extend(
+            by_peer(Repository::for_streams(peer, scratch.path()).await?, &args.versions).await?,
+        );
     }
+    report(backups, json)
+}
+
+pub(super) async fn run_volume(
+    VolumeArgs { device, options }: VolumeArgs,
+    json: bool,
+) -> CommandResult {
+    let scratch = files::scratch(options.dir.as_deref())?;
+    let (volume, mut backups) = (files::temporary_in(scratch.path())?, Vec::new());
+    let mut fabric =
+        BenchFabric::start_with(scratch.path(), volume.path(), &[], SETTINGS, Some(&device))
+            .await?;
+    for version in 1..=2 {
+        // As for the others, whatever lies below the device has it in its cache.
+        drop(piped(&device)?);
+        let before = fabric.stored_bytes();
+        let (cost, _) = fabric.back_up(1).await?;
+        backups.push(StreamBackup {
+            program: "outrider",
+            version,
+            seconds: cost.seconds,
+            added_bytes: fabric.stored_bytes() - before,
+            processes: cost.processes,
+        });
+    }
+    drop(fabric);
+    for peer in options.beside {
+        backups.extend(
+            by_peer(
+                Repository::create(peer, scratch.path()).await?,
+                &[device.clone(), device.clone()],
+            )
+            .await?,
+        );
+    }
+    report(backups, json)
+}
+
+async fn by_peer(
+    mut repository: Repository,
+    versions: &[PathBuf],
+) -> Result<Vec<StreamBackup>, CommandError> {
+    let mut backups = Vec::new();
+    for (version, file) in (1..).zip(versions) {
+        let before = files::size_of(&repository.path());
+        let PeerCost { took, process } = repository.back_up_stream(piped(file)?).await?;
+        let added_bytes = files::size_of(&repository.path()) - before;
+        backups.push(StreamBackup {
+            program: repository.peer.name(),
+            version,
+            seconds: took.as_secs_f64(),
+            added_bytes,
+            processes: vec![process],
+        });
+    }
+    Ok(backups)
+}
+
+fn report(backups: Vec<StreamBackup>, json: bool) -> CommandResult {
     if json {
         output::result(true, &Report { backups });
         return Ok(ExitCode::SUCCESS);

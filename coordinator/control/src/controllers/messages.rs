@@ -37,7 +37,7 @@ impl Controllers {
     ) -> Result<Vec<Action>, FieldError> {
         use agent_up::What;
         let (reporter, agent) = (
-            Reporter { host: &id.name, realm, fabric: cx.settings.fabric },
+            Reporter { host: &id.name, realm, fabric: cx.settings.fabric, state: cx.state },
             self.sessions.agent(id),
         );
         let report = |event| Action::Report(Box::new(event));

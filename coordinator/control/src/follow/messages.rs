@@ -3,18 +3,24 @@
 use outrider_proto::ids::{FabricId, VmGuid, VmKey};
 use outrider_proto::model::{self, FieldError, required};
 use outrider_proto::rpc::{self, vm_change};
-use outrider_proto::source::is_guest;
+use outrider_proto::source::{is_guest, is_shared_disk};
+use outrider_state::State;
 use outrider_state::points::test_restores::is_test_vm;
 
 use crate::events::{FollowEvent, VmInstance};
 use crate::wire;
 
-/// The agent that sent a message. It may report only on its own realm, and a guest only on its own machine.
+/// A guest must not fill the state.
+const MAX_SHARED_DISKS: usize = 200;
+
+/// The agent that sent a message. It may report only on its own realm, and a guest only on its own machine
+/// and shared disks.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Reporter<'a> {
     pub(crate) host: &'a str,
     pub(crate) realm: &'a str,
     pub(crate) fabric: FabricId,
+    pub(crate) state: &'a State,
 }
 
 impl Reporter<'_> {
@@ -22,6 +28,9 @@ impl Reporter<'_> {
         let vms = inventory.vms.into_iter().map(wire::to_instance);
         let mut vms = vms.collect::<Result<Vec<_>, _>>()?;
         vms.retain(|instance| self.counts(instance));
+        if is_guest(self.host) {
+            vms.truncate(MAX_SHARED_DISKS);
+        }
         Ok(FollowEvent::Inventory {
             host: self.host.to_owned(),
             realm: self.realm.to_owned(),
@@ -57,10 +66,18 @@ impl Reporter<'_> {
     }
 
     fn counts(self, instance: &VmInstance) -> bool {
-        let name = &instance.facts.name;
-        self.is_own(&instance.facts.vm)
-            && !is_test_vm(name)
-            && (!is_guest(self.host) || name == self.host)
+        let (vm, name) = (&instance.facts.vm, &instance.facts.name);
+        self.is_shared_disk(vm, name)
+            || self.is_own(vm) && !is_test_vm(name) && (!is_guest(self.host) || name == self.host)
+    }
+
+    fn is_shared_disk(self, vm: &VmKey, name: &str) -> bool {
+        let known =
+            || self.state.vms.values().filter(|it| is_shared_disk(self.host, &it.name)).count();
+        is_shared_disk(self.host, name)
+            && vm.realm == self.realm
+            && vm.guid == VmGuid::of_machine(self.fabric, name)
+            && (self.state.vms.contains_key(vm) || known() < MAX_SHARED_DISKS)
     }
 
     fn is_own(self, vm: &VmKey) -> bool {

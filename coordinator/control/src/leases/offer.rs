@@ -28,7 +28,7 @@ pub(super) fn describe(
 ) -> rpc::JobLease {
     let state = cx.state;
     let policy = state.policy_of(&job.vm).cloned().unwrap_or_default();
-    let mut work = work(&job.work, &policy);
+    let mut work = work(&job.work, &policy, state);
     if let WireWork::Backup(backup) = &mut work {
         backup.images =
             state.vms.get(&job.vm).map(|vm| vm.traits.images.paths()).unwrap_or_default();
@@ -117,7 +117,7 @@ pub fn preview_request<'j>(
     {
         return None;
     }
-    let (point, mut work) = (state.points.get(&planned.point)?, restore(planned));
+    let (point, mut work) = (state.points.get(&planned.point)?, restore(planned, state));
     work.excluded_disks = excluded_from_replaced(&work, &job.vm, state);
     let request = rpc::RestorePreviewRequest {
         work: Some(work),
@@ -134,7 +134,7 @@ fn agent_version(state: &State, host: &str) -> Option<(u32, u32)> {
     Some((parts.next()?.parse().ok()?, parts.next()?.parse().ok()?))
 }
 
-fn work(work: &Work, policy: &BackupPolicy) -> WireWork {
+fn work(work: &Work, policy: &BackupPolicy, state: &State) -> WireWork {
     match work {
         Work::Backup { kind, why, point } => WireWork::Backup(rpc::BackupWork {
             kind: wire::backup_kind(*kind).into(),
@@ -169,16 +169,16 @@ fn work(work: &Work, policy: &BackupPolicy) -> WireWork {
                     .unwrap_or_default(),
                 undo,
             }),
-            (RestoreKind::Test(_), _) => WireWork::TestRestore(restore(r)),
-            (RestoreKind::Instant, true) => WireWork::DiscardRestore(restore(r)),
-            (RestoreKind::Vm, true) => WireWork::UndoRestore(restore(r)),
-            (RestoreKind::Vm | RestoreKind::Instant, false) => WireWork::Restore(restore(r)),
+            (RestoreKind::Test(_), _) => WireWork::TestRestore(restore(r, state)),
+            (RestoreKind::Instant, true) => WireWork::DiscardRestore(restore(r, state)),
+            (RestoreKind::Vm, true) => WireWork::UndoRestore(restore(r, state)),
+            (RestoreKind::Vm | RestoreKind::Instant, false) => WireWork::Restore(restore(r, state)),
         },
         Work::Cleanup { why } => WireWork::Cleanup(rpc::CleanupWork { why: why.clone() }),
     }
 }
 
-fn restore(r: &Restore) -> rpc::RestoreWork {
+fn restore(r: &Restore, state: &State) -> rpc::RestoreWork {
     rpc::RestoreWork {
         point_id: r.point.to_string(),
         manifest_id: r.manifest.to_string(),
@@ -210,6 +210,7 @@ fn restore(r: &Restore) -> rpc::RestoreWork {
         discard: matches!(r.kind, RestoreKind::Test(_)),
         discard_only: r.only_discards(),
         volume: r.options.volume.clone(),
+        from_layout: state.points.get(&r.point).is_some_and(|point| !point.is_of_vm()),
         excluded_disks: Vec::new(),
     }
 }
@@ -239,7 +240,7 @@ mod tests {
         let restore = Job { work: Work::Restore(Box::new(restore)), ..backup.clone() };
         let extended = |state: &State, policy: &BackupPolicy| {
             [&backup, &restore].map(|job| {
-                let work = with_vm_settings(work(&job.work, policy), job, state);
+                let work = with_vm_settings(work(&job.work, policy, state), job, state);
                 matches!(work, WireWork::ExtendedBackup(_) | WireWork::ExtendedRestore(_))
             })
         };
@@ -256,7 +257,7 @@ mod tests {
             let host = w.state.hosts.get_mut("hv1").expect("attached");
             (host.version, host.hypervisor, host.capabilities) =
                 (version.into(), "qemu".into(), None);
-            let work = with_vm_settings(work(&restore.work, &policy), &restore, &w.state);
+            let work = with_vm_settings(work(&restore.work, &policy, &w.state), &restore, &w.state);
             assert_eq!(
                 matches!(work, WireWork::Restore(work) if work.keep_replaced),
                 keeps,

@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 
 use outrider_proto::ids::VmKey;
+use outrider_proto::model::A_MACHINE;
 
 use outrider_proto::shell::quote;
 use outrider_state::State;
@@ -61,7 +62,7 @@ pub fn warnings(state: &State, point: &Point) -> Vec<String> {
 
 /// Why a request to create a VM from the point is refused.
 pub fn disks_only_refusal(point: &Point) -> Option<String> {
-    let (why, id) = (point.disks_only()?, point.id);
+    let (why, id) = (point.disks_only().filter(|why| *why != A_MACHINE)?, point.id);
     let remedy = match point.origin().is_stream() {
         true => format!("`outrider restore --point {id} --to -` prints it"),
         false => format!("`outrider export --point {id} --to DIR` writes its disks"),

@@ -481,6 +481,7 @@ fn a_guest_completes_its_vm_only_with_each_disk_that_could_be_the_missing_one() 
         let device = |(&(size_bytes, is_backed_up), name): (_, char)| BlockDevice {
             name: name.into(),
             size_bytes,
+            id: String::new(),
             is_backed_up,
         };
         assert_eq!(

@@ -11,8 +11,10 @@ use outrider_control::schedule;
 use outrider_proto::ids::{JobId, VmKey};
 use outrider_proto::model::HostFeature;
 use outrider_proto::rpc;
+use outrider_proto::source::GUEST_PREFIX;
 use outrider_state::inventory::vms::Vm;
 use outrider_state::jobs::{BootCheck, NewJob, Restore, RestoreKind, RestoreOptions, Work};
+use outrider_state::points::Point;
 use outrider_state::{State, levels};
 use tonic::Status;
 
@@ -27,8 +29,30 @@ pub(super) fn feasible_job(state: &State, r: rpc::RestoreRequest) -> Result<NewJ
     let Work::Restore(restore) = &job.work else { return Ok(job) };
     match state.points.get(&restore.point).and_then(flaws::disks_only_refusal) {
         Some(refusal) => Err(Status::failed_precondition(refusal)),
-        None => require_hypervisor(state, &restore.host).map(|()| job),
+        None => check_target(state, restore).map(|()| job),
     }
+}
+
+/// Refuses a host that cannot make a VM of the point, and options that do not apply to a machine.
+fn check_target(state: &State, restore: &Restore) -> Result<(), Status> {
+    require_hypervisor(state, &restore.host)?;
+    if state.points.get(&restore.point).is_none_or(Point::is_of_vm) {
+        return Ok(());
+    }
+    if restore.options.keep_guid
+        || restore.options.overwrite
+        || restore.kind == RestoreKind::Instant
+    {
+        return Err(Status::failed_precondition(
+            "a machine is restored only as a new VM, which starts when its disks are written: leave out --instant, --keep-guid, --overwrite and --replace",
+        ));
+    }
+    require(
+        state,
+        &restore.host,
+        HostFeature::MachineRestore,
+        "make a VM of a machine: choose a Hyper-V or libvirt host with an agent of this release",
+    )
 }
 
 /// The restore job, if the point, the host and the names are valid.
@@ -58,7 +82,13 @@ pub(super) fn job(state: &State, r: rpc::RestoreRequest) -> Result<NewJob, Statu
     if !state.hosts.contains_key(&host) {
         return Err(named(NameError::UnknownHost(host)));
     }
-    let name = if r.new_name.is_empty() { point.vm_name.clone() } else { r.new_name };
+    let name = match r.new_name.is_empty() {
+        true if point.is_of_vm() => point.vm_name.clone(),
+        true => {
+            format!("{}-restored", point.vm_name.trim_start_matches(GUEST_PREFIX).replace(':', "-"))
+        }
+        false => r.new_name,
+    };
     let replace = replaced(state, &r.replace, &name, &host)?;
     let options = RestoreOptions {
         keep_guid: r.keep_guid,

@@ -8,6 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use outrider_proto::ids::{DomainId, VmKey};
+use outrider_proto::source::guest_realm;
 use serde::{Deserialize, Serialize};
 
 use super::keys::{DedupDomain, GroupKeys};
@@ -83,7 +84,7 @@ impl State {
         }
         for (id, mut domain) in keys.into_values() {
             let owner = self.guests.iter().find(|(_, guest)| guest.domain == id);
-            domain.guest = owner.map(|(name, _)| name.clone()).unwrap_or_default();
+            domain.guest = owner.map(|(name, _)| guest_realm(name)).unwrap_or_default();
             self.add_domain(GroupKeys::Own(id, Box::new(domain)));
         }
         Outcome::Done

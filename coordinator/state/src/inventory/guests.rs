@@ -1,7 +1,9 @@
 //! Guests: hosts that are trusted only with their own backups (docs/operations/guests.md).
 
+use std::collections::BTreeMap;
+
 use outrider_proto::ids::{DomainId, PointId, VmKey};
-use outrider_proto::source::is_guest;
+use outrider_proto::source::{guest_realm, is_guest, is_shared_disk};
 use serde::{Deserialize, Serialize};
 
 use crate::access::keys::{DedupDomain, GroupKeys};
@@ -22,6 +24,9 @@ pub struct Guest {
     pub vm: Option<VmKey>,
     /// The last point of its volumes, and the disks that it had then.
     pub devices: Option<(PointId, Vec<BlockDevice>)>,
+    /// For the realm of a guest cluster: the same for each shared disk, by its name.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub shared: BTreeMap<String, (PointId, Vec<BlockDevice>)>,
 }
 
 /// A whole disk, as a guest sees it.
@@ -31,6 +36,9 @@ pub struct BlockDevice {
     pub size_bytes: u64,
     /// Whether the guest's point holds all of its volumes.
     pub is_backed_up: bool,
+    /// The same on all machines that share it; empty if unknown.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub id: String,
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -43,17 +51,32 @@ pub enum GuestChange {
 
 impl State {
     pub(crate) fn change_guest(&mut self, name: String, change: GuestChange) -> Outcome {
+        let realm = guest_realm(&name);
         match (change, self.guests.get_mut(&name)) {
             (GuestChange::Add(..), Some(_)) => {}
             (GuestChange::Add(domain, keys), None) => {
-                self.add_domain(GroupKeys::Own(
+                let new = |domain, quota| Guest {
                     domain,
-                    Box::new(DedupDomain { guest: name.clone(), ..*keys }),
-                ));
-                self.guests
-                    .insert(name, Guest { domain, quota: DEFAULT_QUOTA, vm: None, devices: None });
+                    quota,
+                    vm: None,
+                    devices: None,
+                    shared: BTreeMap::new(),
+                };
+                if !self.guests.contains_key(&realm) {
+                    self.add_domain(GroupKeys::Own(
+                        domain,
+                        Box::new(DedupDomain { guest: realm.clone(), ..*keys }),
+                    ));
+                }
+                let of_realm =
+                    self.guests.entry(realm).or_insert_with(|| new(domain, DEFAULT_QUOTA));
+                let guest = new(of_realm.domain, of_realm.quota);
+                self.guests.insert(name, guest);
             }
-            (GuestChange::SetQuota(quota), Some(guest)) => guest.quota = quota,
+            (GuestChange::SetQuota(quota), Some(_)) => {
+                let nodes = self.guests.iter_mut().filter(|(name, _)| guest_realm(name) == realm);
+                nodes.for_each(|(_, guest)| guest.quota = quota);
+            }
             (GuestChange::Link(vm), Some(guest)) => guest.vm = vm,
             (_, None) => return Refusal::UnknownHost(name).into(),
         }
@@ -63,7 +86,21 @@ impl State {
     /// Whether a host may learn the keys of a domain. `None`: the fabric's first one.
     pub fn may_have_keys(&self, host: &str, domain: Option<DomainId>) -> bool {
         let keys = || self.keys.as_ref()?.domains.get(&domain?);
-        !is_guest(host) || keys().is_some_and(|keys| keys.guest == host)
+        !is_guest(host) || keys().is_some_and(|keys| keys.guest == guest_realm(host))
+    }
+
+    /// Records the disks that a guest saw when it made a point of volumes.
+    pub(crate) fn note_devices(&mut self, point: &Point, devices: Vec<BlockDevice>) {
+        let (realm, name) = (&point.vm.realm, &point.vm_name);
+        if is_shared_disk(realm, name) {
+            if let Some(cluster) = self.guests.get_mut(realm) {
+                cluster.shared.insert(name.clone(), (point.id, devices));
+            }
+        } else if let Some(guest) =
+            self.guests.get_mut(name).filter(|_| guest_realm(name) == *realm)
+        {
+            guest.devices = Some((point.id, devices));
+        }
     }
 }
 

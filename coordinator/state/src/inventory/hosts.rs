@@ -57,7 +57,7 @@ impl Host {
     pub fn supports(&self, feature: HostFeature) -> bool {
         let features = &self.capabilities().features;
         features.iter().any(|name| name == feature.as_str())
-            || features.is_empty() && self.hypervisor == "hyperv"
+            || features.is_empty() && self.hypervisor == "hyperv" && feature.is_implied()
     }
 
     /// How the host's hypervisor behaves.

@@ -74,31 +74,10 @@ impl Qualification {
             .await?
             .pop();
         let fixed = [("StaticMacAddress", Value::from(true)), ("Address", STATIC_ADDRESS.into())];
-        for (number, address) in [&fixed[..], &[]].into_iter().enumerate() {
-            let id = format!("{{4F555452-0000-4000-8000-00000000000{number}}}");
-            let address = &[address, &[("VirtualSystemIdentifiers", vec![id].into())]].concat();
-            let port = provider
-                .add_device(
-                    lease,
-                    &settings.path,
-                    (PORT, "Microsoft:Hyper-V:Synthetic Ethernet Port"),
-                    address,
-                )
+        for address in [&fixed[..], &[]] {
+            self.hyperv
+                .add_adapter(lease, &settings, address, switch.as_ref().map(|it| it.path.clone()))
                 .await?;
-            if let Some(switch) = &switch {
-                let connection = [
-                    ("Parent", Value::Ref(port.path)),
-                    ("HostResource", vec![Value::Ref(switch.path.clone())].into()),
-                ];
-                provider
-                    .add_device(
-                        lease,
-                        &settings.path,
-                        (CONNECTION, "Microsoft:Hyper-V:Ethernet Connection"),
-                        &connection,
-                    )
-                    .await?;
-            }
         }
         let definition = self.capture(&self.hyperv, vm, "13").await?;
         let new = self.prepare(&definition, "9").await?;

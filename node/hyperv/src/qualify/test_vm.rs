@@ -5,16 +5,15 @@ use std::time::Duration;
 
 use outrider_hypervisor::{BackupSource, HostInventory, InventoryEvent};
 use outrider_proto::ids::VmGuid;
+use outrider_proto::manifest::Hardware;
 use outrider_wmi::{Object, Value};
 
 use super::{Answer, Failure, Qualification, VM_NAME, guest};
 use crate::inventory::disks::SCSI;
-use crate::provider::Call;
+use crate::restore::machine::is_first_ide;
 use crate::vm::drives::{DriveLocation, DriveMedium};
-use crate::wql::{RESOURCE, SETTINGS};
+use crate::wql::RESOURCE;
 
-const IDE: &str = "Microsoft:Hyper-V:Emulated IDE Controller";
-const MEMORY_MIB: u64 = 64;
 /// How often, and at which interval, a checkpoint is searched for the guest's write.
 const BOOT_CHECKS: u32 = 20;
 const BOOT_CHECK_INTERVAL: Duration = Duration::from_secs(2);
@@ -22,26 +21,12 @@ const BOOT_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 impl Qualification {
     /// Defines a VM without devices, which does not start with its host.
     pub(super) async fn define(&self, generation: u8, folder: &Path) -> Answer<VmGuid> {
-        let provider = &self.hyperv.provider;
-        let root = folder.display().to_string();
-        let settings = Object::new(SETTINGS, "")
-            .with("ElementName", format!("{VM_NAME} {generation}"))
-            .with("VirtualSystemSubType", format!("Microsoft:Hyper-V:SubType:{generation}"))
-            .with("ConfigurationDataRoot", root.as_str())
-            .with("SnapshotDataRoot", root.as_str())
-            .with("SwapFileDataRoot", root.as_str())
-            .with("AutomaticStartupAction", 2_u16);
-        let memory =
-            provider.default_device("Msvm_MemorySettingData", "Microsoft:Hyper-V:Memory").await?;
-        let memory = memory
-            .with("VirtualQuantity", MEMORY_MIB)
-            .with("Reservation", MEMORY_MIB)
-            .with("DynamicMemoryEnabled", false);
-        let call = Call::management("define a test VM", "DefineSystem")
-            .arg("SystemSettings", settings)
-            .arg("ResourceSettings", vec![memory]);
-        let defined = provider.change(&self.lease, call).await?;
-        Ok(defined.read_back("it does not exist", || self.hyperv.realized_vm_in(folder)).await?)
+        let hardware = Hardware { memory_bytes: 64 << 20, processors: 1, secure_boot: true };
+        let name = format!("{VM_NAME} {generation}");
+        Ok(self
+            .hyperv
+            .define_empty(&self.lease, &name, generation.into(), &hardware, folder)
+            .await?)
     }
 
     pub(super) async fn settings(&self, vm: VmGuid) -> Answer<Object> {
@@ -61,11 +46,10 @@ impl Qualification {
         let (provider, settings) = (&self.hyperv.provider, self.settings(vm).await?);
         let scsi = provider.add_device(&self.lease, &settings.path, (RESOURCE, SCSI), &[]).await?;
         let devices = self.hyperv.components(&settings).await?;
-        let is_first_ide =
-            |o: &&Object| o.str("ResourceSubType") == Some(IDE) && o.str("Address") == Some("0");
+
         let ide = devices
             .iter()
-            .find(is_first_ide)
+            .find(|it| is_first_ide(it))
             .ok_or_else(|| Failure::error("the test VM has no IDE controller"))?;
         for (location, (controller, disk)) in
             [ide, &scsi].into_iter().zip(guest::disk_paths(&folder)).enumerate()

@@ -25,7 +25,7 @@ enum Connection<'a> {
     Off,
 }
 
-fn find<'a>(switches: &'a [Switch], wanted: &str) -> Option<&'a Switch> {
+pub(super) fn find<'a>(switches: &'a [Switch], wanted: &str) -> Option<&'a Switch> {
     let by_id = switches.iter().find(|s| s.id.eq_ignore_ascii_case(wanted));
     by_id.or_else(|| switches.iter().find(|s| s.name == wanted))
 }

@@ -1,9 +1,10 @@
-//! Builds a domain for a recovery point of Hyper-V. Its devices are those for which Windows and
+//! Builds a domain for a recovery point of Hyper-V or of a machine. Its devices are those for which Windows and
 //! common Linux kernels have drivers of their own. Pure.
 
 use std::path::Path;
 
 use outrider_hypervisor::NewVm;
+use outrider_hypervisor::layout::LAYOUT_FILE;
 use outrider_proto::ids::VmGuid;
 use outrider_proto::manifest::Nic;
 use outrider_proto::rpc::DiskConversion;
@@ -70,13 +71,16 @@ pub(crate) fn convert(
         devices += &adapter(nic, adapter_model, new, host, &mut notes);
     }
     let (kind, cpu_mode) = if host.has_kvm { ("kvm", "host-model") } else { ("qemu", "maximum") };
-    // Hyper-V's clock shows local time. One socket, because Windows limits their number.
+    // The clocks of Hyper-V and Windows show local time.
+    let is_linux = new.disks.iter().any(|(slot, _)| slot.starts_with("/dev/"));
+    let clock = if is_linux { "utc" } else { "localtime" };
+    // One socket, because Windows limits their number.
     let xml = format!(
         "<domain type='{kind}'><name>{name}</name><uuid>{vm}</uuid><genid/>\
          <memory unit='b'>{memory}</memory><vcpu>{processors}</vcpu>{os}\
          <features><acpi/><apic/></features>\
          <cpu mode='{cpu_mode}'><topology sockets='1' cores='{processors}' threads='1'/></cpu>\
-         <clock offset='localtime'/>\
+         <clock offset='{clock}'/>\
          <devices>{devices}<serial type='pty'/>\
          <channel type='unix'><target type='virtio' name='org.qemu.guest_agent.0'/></channel>\
          <input type='tablet' bus='usb'/><graphics type='vnc' autoport='yes'/><video><model type='vga'/></video>\
@@ -84,9 +88,14 @@ pub(crate) fn convert(
         name = escape(&new.name),
     );
     let mut plan = DomainPlan { xml, notes, ..DomainPlan::default() };
+    let kind = if new.definition.ends_with(LAYOUT_FILE) {
+        "disk of a machine"
+    } else {
+        "virtual hard disk of Hyper-V"
+    };
     plan.effects.conversions.extend(new.disks.iter().map(|(slot, file)| DiskConversion {
         disk: slot.clone(),
-        from: "virtual hard disk of Hyper-V".into(),
+        from: kind.into(),
         to: format!("{} file", image_format(file)),
     }));
     Ok(plan)
@@ -107,6 +116,8 @@ fn disks(new: &NewVm, notes: &mut Vec<String>) -> String {
                 file.display()
             ));
             ("virtio", "vd", "<blockio logical_block_size='4096' physical_block_size='4096'/>")
+        } else if new.disks[0].0.starts_with("/dev/vd") {
+            ("virtio", "vd", "")
         } else if new.machine.generation == 1 && index < MAX_IDE_DISKS {
             ("ide", "hd", "")
         } else {

@@ -2,17 +2,19 @@
 
 use std::fs::File;
 use std::io::{self, Seek, SeekFrom};
-use std::os::unix::fs::{FileExt, MetadataExt};
+use std::os::unix::fs::{FileExt, FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 use outrider_disk::block_file::ByteSource;
 use rustix::fs::{Mode, OFlags, major, minor};
 
+use super::volume::is_mounted;
 use crate::frozen::read_aligned;
 
 pub(crate) struct Device {
     file: File,
-    size: u64,
+    pub(crate) path: PathBuf,
+    pub(crate) size: u64,
     /// Logical sector size in bytes.
     pub(crate) sector: u32,
     guard: Guard,
@@ -60,7 +62,7 @@ impl Device {
         if size == 0 {
             return Err(io::Error::other("it has no medium"));
         }
-        Ok(Self { file, size, sector, guard: Guard::None })
+        Ok(Self { file, path: path.to_owned(), size, sector, guard: Guard::None })
     }
 
     fn read(&self, offset: u64, buf: &mut [u8]) -> io::Result<()> {
@@ -87,6 +89,47 @@ impl ByteSource for Device {
             _ => read,
         }
     }
+}
+
+/// The snapshot of a shared volume. It is open only during a read, because an open one keeps the cluster
+/// from deactivating its volume group.
+pub(crate) struct SharedSnapshot {
+    pub(crate) path: PathBuf,
+    pub(crate) origin: PathBuf,
+    pub(crate) size: u64,
+}
+
+impl ByteSource for SharedSnapshot {
+    fn size(&self) -> io::Result<u64> {
+        Ok(self.size)
+    }
+
+    fn read_exact_at(&self, offset: u64, buf: &mut [u8]) -> io::Result<()> {
+        if !is_mounted(&self.origin) {
+            return Err(io::Error::new(
+                io::ErrorKind::ResourceBusy,
+                "this node has given up the shared disk",
+            ));
+        }
+        Device::snapshot(&self.path)?.read_exact_at(offset, buf)
+    }
+}
+
+/// Opens a block device that is not in use, and keeps it so. Returns it with its size and sector size in bytes.
+///
+/// # Errors
+/// [`io::ErrorKind::InvalidInput`] if it is no block device, [`io::ErrorKind::ResourceBusy`] if it is in use.
+pub fn lock_for_writing(path: &Path) -> io::Result<(File, u64, u32)> {
+    if !path.metadata()?.file_type().is_block_device() {
+        return Err(io::ErrorKind::InvalidInput.into());
+    }
+    let mut file = File::from(rustix::fs::open(
+        path,
+        OFlags::WRONLY | OFlags::EXCL | OFlags::CLOEXEC,
+        Mode::empty(),
+    )?);
+    let (size, sector) = (file.seek(SeekFrom::End(0))?, rustix::fs::ioctl_blksszget(&file)?);
+    Ok((file, size, sector))
 }
 
 /// The kernel's counts of written and of discarded sectors.

@@ -9,21 +9,35 @@ use super::error::MachineError;
 
 /// A node of the tree that `lsblk` prints.
 #[derive(Deserialize)]
-struct Node {
-    name: String,
+pub(crate) struct Node {
+    pub(crate) name: String,
     #[serde(rename = "maj:min")]
     number: String,
     #[serde(rename = "type")]
-    kind: String,
-    size: u64,
-    fstype: Option<String>,
+    pub(crate) kind: String,
+    pub(crate) size: u64,
+    pub(crate) fstype: Option<String>,
+    ptuuid: Option<String>,
+    uuid: Option<String>,
     #[serde(default)]
-    children: Vec<Node>,
+    pub(crate) children: Vec<Node>,
 }
 
 #[derive(Deserialize)]
 struct Tree {
     blockdevices: Vec<Node>,
+}
+
+/// The whole disks, with what is built on them.
+pub(crate) fn tree() -> Result<Vec<Node>, MachineError> {
+    let columns = "--output=NAME,MAJ:MIN,TYPE,SIZE,FSTYPE,PTUUID,UUID";
+    Ok(report::<Tree>("lsblk", &["--json", "--bytes", "--paths", columns])?.blockdevices)
+}
+
+/// Parses `MAJOR:MINOR`.
+pub(crate) fn parse_number(text: &str) -> Option<Dev> {
+    let (major, minor) = text.split_once(':')?;
+    Some(makedev(major.trim().parse().ok()?, minor.trim().parse().ok()?))
 }
 
 type DeviceTest<'a> = &'a dyn Fn(Dev) -> bool;
@@ -33,29 +47,31 @@ pub(crate) fn list(
     is_backed_up: DeviceTest<'_>,
     is_pool: DeviceTest<'_>,
 ) -> Result<Vec<BlockDevice>, MachineError> {
-    let tree: Tree = report(
-        "lsblk",
-        &["--json", "--bytes", "--paths", "--output=NAME,MAJ:MIN,TYPE,SIZE,FSTYPE"],
-    )?;
     let is_virtual =
         |name: &str| ["/dev/zram", "/dev/fd"].iter().any(|prefix| name.starts_with(prefix));
-    let disks = tree
-        .blockdevices
-        .into_iter()
-        .filter(|it| it.kind == "disk" && it.size > 0 && !is_virtual(&it.name));
+    let disks =
+        tree()?.into_iter().filter(|it| it.kind == "disk" && it.size > 0 && !is_virtual(&it.name));
     let device = |disk: Node| BlockDevice {
         is_backed_up: disk.is_covered(is_backed_up, is_pool),
         size_bytes: disk.size,
         name: disk.name,
+        id: disk.ptuuid.or(disk.uuid).unwrap_or_default(),
     };
     Ok(disks.map(device).collect())
 }
 
 impl Node {
+    pub(crate) fn number(&self) -> Option<Dev> {
+        parse_number(&self.number)
+    }
+
+    /// It, and all that is built on it.
+    pub(crate) fn descendants(&self) -> Vec<&Self> {
+        std::iter::once(self).chain(self.children.iter().flat_map(Self::descendants)).collect()
+    }
+
     fn is_covered(&self, is_backed_up: DeviceTest<'_>, is_pool: DeviceTest<'_>) -> bool {
-        let number = self.number.split_once(':').and_then(|(major, minor)| {
-            Some(makedev(major.trim().parse().ok()?, minor.trim().parse().ok()?))
-        });
+        let number = self.number();
         number.is_some_and(is_backed_up)
             || match &self.children[..] {
                 [] => self.fstype.as_deref() == Some("swap") || number.is_some_and(is_pool),

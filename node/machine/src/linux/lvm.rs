@@ -28,12 +28,13 @@ pub(crate) struct LogicalVolume {
     lv_suspended: String,
 }
 
+#[derive(Deserialize)]
+struct Output<R> {
+    report: [R; 1],
+}
+
 /// All logical volumes. A machine without an active one need not have LVM installed.
 pub(crate) fn list() -> Result<Vec<LogicalVolume>, MachineError> {
-    #[derive(Deserialize)]
-    struct Output {
-        report: [Report; 1],
-    }
     #[derive(Deserialize)]
     struct Report {
         #[serde(alias = "seg")]
@@ -44,9 +45,37 @@ pub(crate) fn list() -> Result<Vec<LogicalVolume>, MachineError> {
     if !ids.any(|id| id.starts_with(b"LVM-")) {
         return Ok(Vec::new());
     }
-    let Output { report: [all] } =
+    let Output { report: [Report { lv }] } =
         report("lvm", &["lvs", "--reportformat=json", "--binary", "--options", COLUMNS])?;
-    Ok(all.lv)
+    Ok(lv)
+}
+
+/// A row of `pvs`. Its numbers are bytes.
+#[derive(Deserialize)]
+pub(crate) struct PhysicalVolume {
+    pub(crate) pv_name: PathBuf,
+    pub(crate) vg_name: String,
+    pe_start: String,
+    pv_size: String,
+}
+
+impl PhysicalVolume {
+    /// Where its extents start and end. LVM's metadata lies before and behind them.
+    pub(crate) fn data_area(&self) -> Option<(u64, u64)> {
+        let start = self.pe_start.parse().ok()?;
+        Some((start, start + self.pv_size.parse::<u64>().ok()?))
+    }
+}
+
+pub(crate) fn physical_volumes() -> Result<Vec<PhysicalVolume>, MachineError> {
+    #[derive(Deserialize)]
+    struct Report {
+        pv: Vec<PhysicalVolume>,
+    }
+    let options = "--options=pv_name,vg_name,pe_start,pv_size";
+    let Output { report: [Report { pv }] } =
+        report("lvm", &["pvs", "--reportformat=json", "--units=b", "--nosuffix", options])?;
+    Ok(pv)
 }
 
 /// The snapshots with this tag, as `GROUP/NAME`.

@@ -10,7 +10,7 @@ use outrider_disk::block_file::ByteSource;
 use outrider_disk::guest::{GuestDisk, GuestError, Limits};
 use outrider_disk::{MaskedDisk, RangeSet, RawDisk, ReadDisk};
 
-use super::device::Device;
+use super::device::{Device, SharedSnapshot};
 use super::error::MachineError;
 use super::freeze::Freeze;
 use super::volume::{Method, Volume};
@@ -62,7 +62,15 @@ impl Settings {
 
     fn open(&self, volume: &Volume, device: Device) -> Result<FrozenVolume, MachineError> {
         let (name, logical_sector) = (volume.name.clone(), device.sector);
-        let disk = Arc::new(RawDisk::from_source(name.clone(), Arc::new(device))?);
+        let source: Arc<dyn ByteSource> = match volume.method {
+            Method::Snapshot { .. } if self.is_shared => Arc::new(SharedSnapshot {
+                path: device.path,
+                origin: name.clone(),
+                size: device.size,
+            }),
+            _ => Arc::new(device),
+        };
+        let disk = Arc::new(RawDisk::from_source(name.clone(), source)?);
         // On a device that is not mounted, a superblock may be a leftover below other data.
         let free = volume.freezable().map_or(Ok(RangeSet::new()), |_| free_space(disk.clone())).unwrap_or_else(|error| {
             tracing::warn!(volume = %name.display(), %error, "cannot determine the free space; reading the whole volume");

@@ -11,9 +11,9 @@ use rustix::fs::Dev;
 use serde::Deserialize;
 
 use super::command::report;
-use super::disks;
 use super::error::MachineError;
 use super::lvm::{self, LogicalVolume};
+use super::{disks, layout};
 
 /// File systems that are on one device, and complete on it while they are frozen.
 const FREEZABLE: [&str; 4] = ["ext2", "ext3", "ext4", "xfs"];
@@ -66,6 +66,10 @@ impl Volume {
         self.mount.as_ref().filter(|mount| mount.is_freezable()).map(|mount| &*mount.target)
     }
 
+    pub(crate) fn is_mounted_at(&self, path: &str) -> bool {
+        self.mount.as_ref().is_some_and(|it| it.target == Path::new(path))
+    }
+
     /// Whether it is written to until its own snapshot. Two such volumes have no common instant.
     pub(crate) fn is_never_blocked(&self) -> bool {
         matches!(self.method, Method::Snapshot { may_wait: false, .. })
@@ -100,15 +104,17 @@ impl Storage {
         let names = config
             .volumes
             .clone()
-            .unwrap_or_else(|| self.local_mounts().map(|it| it.target.clone()).collect());
+            .unwrap_or_else(|| self.local_mounts(config).map(|it| it.target.clone()).collect());
         let mut seen = Vec::new();
         let volumes = names.iter().map(|name| self.volume(name, scratch, &mut seen)).collect();
         (names, volumes)
     }
 
     /// The first mount of each file system that holds data of this machine.
-    fn local_mounts(&self) -> impl Iterator<Item = &Mount> {
-        let mut seen = HashSet::new();
+    fn local_mounts(&self, config: &MachineConfig) -> impl Iterator<Item = &Mount> {
+        let shared = config.shared.values().flatten().filter(|path| is_mounted(path));
+        let mut seen: HashSet<Dev> =
+            shared.filter_map(|path| Some(path.metadata().ok()?.dev())).collect();
         let writable = self.mounts.iter().filter(|it| !READ_ONLY.contains(&it.fstype.as_str()));
         writable.filter(move |it| match it.device() {
             Some(number) => seen.insert(number),
@@ -209,7 +215,16 @@ pub(crate) fn is_omitted(config: &MachineConfig, volume: &Result<Volume, Machine
     config.volumes.is_none() && matches!(volume, Err(MachineError::Unsuitable { .. }))
 }
 
-fn device_number(path: &Path) -> Option<Dev> {
+/// Whether a file system is mounted at this path.
+pub(crate) fn is_mounted(path: &Path) -> bool {
+    let Ok((own, parent)) = path.metadata().and_then(|own| Ok((own, path.join("..").metadata()?)))
+    else {
+        return false;
+    };
+    own.dev() != parent.dev() || own.ino() == parent.ino()
+}
+
+pub(crate) fn device_number(path: &Path) -> Option<Dev> {
     let found = path.is_absolute().then(|| path.metadata())?.ok()?;
     found.file_type().is_block_device().then(|| found.rdev())
 }
@@ -251,12 +266,20 @@ pub fn examine(config: &MachineConfig, scratch: &Path) -> Vec<Finding> {
     let is_listed = |mount: &Mount| {
         names.contains(&mount.target) || mount.device().is_some_and(|it| seen.contains(&it))
     };
-    for mount in storage.local_mounts().filter(|mount| !is_listed(mount)) {
+    for mount in storage.local_mounts(config).filter(|mount| !is_listed(mount)) {
         findings.push(finding(
             &mount.target,
             Verdict::Differs,
             "is in no backup of this agent; add it to `[machine] volumes` if it needs one",
         ));
+    }
+    if volumes.iter().flatten().any(|it| it.is_mounted_at("/")) {
+        let (verdict, detail) = match layout::survey(&Vec::from_iter(volumes.into_iter().flatten())) {
+        Ok(Some(_)) => (Verdict::Good, "can be restored as a VM".to_owned()),
+        Ok(None) => (Verdict::Differs, "cannot be restored as a VM: a volume that it boots from is not backed up, or is encrypted, thin, striped or on RAID".to_owned()),
+        Err(error) => (Verdict::Differs, format!("cannot be restored as a VM: {error}")),
+    };
+        findings.push(Finding::new("volumes", "the machine", verdict, detail));
     }
     findings
 }

@@ -7,27 +7,29 @@ use std::os::windows::fs::{FileExt, OpenOptionsExt};
 use std::os::windows::io::AsRawHandle;
 use std::path::Path;
 
+use outrider_disk::ByteRange;
 use outrider_disk::block_file::ByteSource;
-use windows::Win32::Foundation::{ERROR_MORE_DATA, HANDLE};
+use windows::Win32::Foundation::{ERROR_MORE_DATA, ERROR_UNRECOGNIZED_VOLUME, HANDLE};
 use windows::Win32::Storage::FileSystem::IOCTL_VOLUME_GET_VOLUME_DISK_EXTENTS;
 use windows::Win32::System::IO::DeviceIoControl;
 use windows::Win32::System::Ioctl::{
-    DISK_EXTENT, DISK_GEOMETRY_EX, FSCTL_ALLOW_EXTENDED_DASD_IO, FSCTL_GET_VOLUME_BITMAP,
-    IOCTL_DISK_GET_DRIVE_GEOMETRY_EX, IOCTL_DISK_GET_LENGTH_INFO, VOLUME_BITMAP_BUFFER,
-    VOLUME_DISK_EXTENTS,
+    DISK_EXTENT, DISK_GEOMETRY_EX, FSCTL_ALLOW_EXTENDED_DASD_IO, FSCTL_DISMOUNT_VOLUME,
+    FSCTL_GET_VOLUME_BITMAP, FSCTL_LOCK_VOLUME, IOCTL_DISK_GET_DRIVE_GEOMETRY_EX,
+    IOCTL_DISK_GET_LENGTH_INFO, IOCTL_STORAGE_QUERY_PROPERTY, STORAGE_DEVICE_ID_DESCRIPTOR,
+    STORAGE_PROPERTY_QUERY, StorageDeviceIdProperty, VOLUME_BITMAP_BUFFER, VOLUME_DISK_EXTENTS,
 };
 
 use crate::frozen::read_aligned;
 
 const REPLY_BYTES: usize = 64 << 10;
 
-pub(super) struct ShadowCopy {
+pub(super) struct Device {
     file: File,
     size: u64,
     sector: u32,
 }
 
-impl ShadowCopy {
+impl Device {
     pub(super) fn open(device: &Path, sector: u32) -> io::Result<Self> {
         let file = File::open(device)?;
         // For the sectors behind the file system. If it is needed and fails, so does their read.
@@ -61,7 +63,7 @@ impl ShadowCopy {
     }
 }
 
-impl ByteSource for ShadowCopy {
+impl ByteSource for Device {
     fn size(&self) -> io::Result<u64> {
         Ok(self.size)
     }
@@ -76,20 +78,70 @@ impl ByteSource for ShadowCopy {
     }
 }
 
-pub(super) fn disk_size(disk: &str) -> io::Result<u64> {
-    let reply = query(disk, IOCTL_DISK_GET_DRIVE_GEOMETRY_EX)?;
-    field(&reply, offset_of!(DISK_GEOMETRY_EX, DiskSize)).map(u64::from_le_bytes)
+pub(super) fn disk_name(number: u32) -> String {
+    format!(r"\\.\PhysicalDrive{number}")
 }
 
-/// The numbers of the disks that hold a volume.
-pub(super) fn disks_of(guid_path: &str) -> io::Result<Vec<u32>> {
+/// Its size and its sector size, in bytes.
+pub(super) fn disk_geometry(disk: &str) -> io::Result<(u64, u32)> {
+    let reply = query(disk, IOCTL_DISK_GET_DRIVE_GEOMETRY_EX)?;
+    Ok((
+        u64::from_le_bytes(field(&reply, offset_of!(DISK_GEOMETRY_EX, DiskSize))?),
+        u32::from_le_bytes(field(&reply, offset_of!(DISK_GEOMETRY_EX, Geometry.BytesPerSector))?),
+    ))
+}
+
+/// A hash of its SCSI identifiers, which also a node without its reservation can read.
+pub(super) fn disk_id(disk: &str) -> Option<String> {
+    let mut request = [0; size_of::<STORAGE_PROPERTY_QUERY>()];
+    request[..4].copy_from_slice(&StorageDeviceIdProperty.0.to_le_bytes());
+    let reply = control(
+        &File::options().access_mode(0).open(disk).ok()?,
+        IOCTL_STORAGE_QUERY_PROPERTY,
+        &request,
+    )
+    .ok()?;
+    let count =
+        field(&reply, offset_of!(STORAGE_DEVICE_ID_DESCRIPTOR, NumberOfIdentifiers)).ok()?;
+    (u32::from_le_bytes(count) > 0).then(|| blake3::hash(&reply).to_string())
+}
+
+/// Opens and locks a volume without a file system, such as `\\.\E:`. Returns it with its size and sector size in bytes.
+///
+/// # Errors
+/// [`io::ErrorKind::InvalidInput`] if it is no volume, [`io::ErrorKind::ResourceBusy`] if Windows can mount it.
+pub fn lock_for_writing(path: &Path) -> io::Result<(File, u64, u32)> {
+    let name = path.to_string_lossy();
+    let drive = name.strip_prefix(r"\\.\").filter(|it| it.len() == 2 && it.ends_with(':'));
+    match std::fs::read_dir(format!("{}\\", drive.ok_or(io::ErrorKind::InvalidInput)?)) {
+        Ok(_) => return Err(io::ErrorKind::ResourceBusy.into()),
+        Err(error) if error.raw_os_error() == Some(ERROR_UNRECOGNIZED_VOLUME.0 as i32) => {}
+        Err(error) => return Err(error),
+    }
+    let (_, sector) = disk_geometry(&name)?;
+    let file = File::options().read(true).write(true).open(path)?;
+    // Dismounted, so that Windows looks for a file system afterwards.
+    control(&file, FSCTL_LOCK_VOLUME, &[])
+        .and_then(|_| control(&file, FSCTL_DISMOUNT_VOLUME, &[]))?;
+    let size = u64::from_le_bytes(field(&control(&file, IOCTL_DISK_GET_LENGTH_INFO, &[])?, 0)?);
+    Ok((file, size, sector))
+}
+
+/// The ranges that hold a volume, each with the number of its disk.
+pub(super) fn extents_of(guid_path: &str) -> io::Result<Vec<(u32, ByteRange)>> {
     let reply = query(guid_path.trim_end_matches('\\'), IOCTL_VOLUME_GET_VOLUME_DISK_EXTENTS)?;
     let count =
         u32::from_le_bytes(field(&reply, offset_of!(VOLUME_DISK_EXTENTS, NumberOfDiskExtents))?);
-    let first = offset_of!(VOLUME_DISK_EXTENTS, Extents) + offset_of!(DISK_EXTENT, DiskNumber);
-    (0..count as usize)
-        .map(|n| field(&reply, first + n * size_of::<DISK_EXTENT>()).map(u32::from_le_bytes))
-        .collect()
+    let extent = |n| {
+        let start = offset_of!(VOLUME_DISK_EXTENTS, Extents) + n * size_of::<DISK_EXTENT>();
+        let long = |offset| field(&reply, start + offset).map(u64::from_le_bytes);
+        let range = ByteRange::new(
+            long(offset_of!(DISK_EXTENT, StartingOffset))?,
+            long(offset_of!(DISK_EXTENT, ExtentLength))?,
+        );
+        Ok((u32::from_le_bytes(field(&reply, start + offset_of!(DISK_EXTENT, DiskNumber))?), range))
+    };
+    (0..count as usize).map(extent).collect()
 }
 
 fn query(device: &str, code: u32) -> io::Result<Vec<u8>> {

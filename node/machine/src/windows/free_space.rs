@@ -7,13 +7,13 @@ use std::sync::Arc;
 use outrider_disk::guest::{FileId, FileSystem, GuestDisk, GuestError, Limits};
 use outrider_disk::{RangeSet, ReadDisk};
 
-use super::device::ShadowCopy;
+use super::device::Device;
 
 /// The record of `$Bitmap` in the master file table.
 const BITMAP_FILE: FileId = FileId(6);
 
 /// In steps of 8 clusters.
-pub(super) fn of_ntfs(copy: &ShadowCopy, disk: Arc<dyn ReadDisk>) -> io::Result<RangeSet> {
+pub(super) fn of_ntfs(copy: &Device, disk: Arc<dyn ReadDisk>) -> io::Result<RangeSet> {
     let ntfs = file_system(disk).map_err(io::Error::other)?;
     let step = 8 * u64::from(ntfs.facts().cluster);
     let (steps, mut next, mut free) = (ntfs.facts().size / step, 0, RangeSet::new());

@@ -35,7 +35,7 @@ pub fn qualify(config: MachineConfig) -> Result<String, HypervisorError> {
     };
     let files = volumes.iter().map(create).collect::<Result<Vec<_>, _>>()?;
     let frozen = freeze_volumes(
-        &Settings { config, scratch: "".into(), machine: uuid::Uuid::nil() },
+        &Settings { config, scratch: "".into(), machine: uuid::Uuid::nil(), is_shared: false },
         &volumes,
     )?;
     let mut seen = Vec::new();

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use outrider_hypervisor::config::MachineConfig;
 use outrider_proto::rpc::BlockDevice;
@@ -15,7 +15,7 @@ use windows::Win32::Storage::FileSystem::{
 };
 use windows::core::HSTRING;
 
-use super::device::{disk_size, disks_of};
+use super::device::{disk_geometry, disk_id, disk_name, extents_of};
 use super::error::MachineError;
 
 /// `DRIVE_REMOVABLE` and `DRIVE_CDROM`. A volume of an unknown type must not go unnoticed.
@@ -86,15 +86,26 @@ pub(super) fn chosen(config: &MachineConfig) -> Result<Vec<Volume>, MachineError
                 .map(|mount| (mount.to_lowercase(), Volume::at(mount, &guid_path))),
         );
     }
-    let Some(names) = &config.volumes else { return Ok(mounted.into_values().collect()) };
+    let key = |name: &PathBuf| {
+        name.to_string_lossy().to_lowercase().replace('/', "\\").trim_end_matches('\\').to_owned()
+    };
+    let Some(names) = &config.volumes else {
+        mounted.retain(|mount, _| !config.shared.values().flatten().any(|it| key(it) == *mount));
+        return Ok(mounted.into_values().collect());
+    };
     let find = |name: &PathBuf| {
-        let key = name.to_string_lossy().to_lowercase().replace('/', "\\");
         mounted
-            .get(key.trim_end_matches('\\'))
+            .get(&key(name))
             .cloned()
             .unwrap_or(Volume { name: name.clone(), ..Volume::default() })
     };
     Ok(names.iter().map(find).collect())
+}
+
+/// Only the node that owns a shared disk has its volumes.
+pub(crate) fn is_mounted(path: &Path) -> bool {
+    let config = MachineConfig { volumes: Some(vec![path.to_owned()]), ..MachineConfig::default() };
+    chosen(&config).is_ok_and(|found| found.iter().any(|it| !it.guid_path.is_empty()))
 }
 
 /// A volume that the configuration names is never left out.
@@ -114,18 +125,19 @@ pub(super) fn to_back_up(config: &MachineConfig) -> Result<Vec<Volume>, MachineE
 pub(super) fn block_devices(backed_up: &[Volume]) -> io::Result<Vec<BlockDevice>> {
     let (mut covered, mut devices) = (BTreeMap::new(), Vec::new());
     for guid_path in fixed_volumes()? {
-        for disk in disks_of(&guid_path)? {
+        for (disk, _) in extents_of(&guid_path)? {
             *covered.entry(disk).or_insert(true) &=
                 backed_up.iter().any(|it| it.guid_path == guid_path);
         }
     }
     for number in 0..MAX_DISKS {
-        let name = format!(r"\\.\PhysicalDrive{number}");
-        match disk_size(&name) {
+        let name = disk_name(number);
+        match disk_geometry(&name) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            size => devices.push(BlockDevice {
+            geometry => devices.push(BlockDevice {
+                id: disk_id(&name).unwrap_or_default(),
                 name,
-                size_bytes: size?,
+                size_bytes: geometry?.0,
                 is_backed_up: covered.get(&number) == Some(&true),
             }),
         }
@@ -133,7 +145,7 @@ pub(super) fn block_devices(backed_up: &[Volume]) -> io::Result<Vec<BlockDevice>
     Ok(devices)
 }
 
-fn fixed_volumes() -> io::Result<Vec<String>> {
+pub(super) fn fixed_volumes() -> io::Result<Vec<String>> {
     let (mut name, mut all) = ([0; MAX_PATH as usize], Vec::new());
     // SAFETY: the search is closed once, after its last use.
     unsafe {
@@ -154,7 +166,7 @@ fn fixed_volumes() -> io::Result<Vec<String>> {
 }
 
 /// The shortest comes first.
-fn mount_points(guid_path: &str) -> io::Result<Vec<String>> {
+pub(super) fn mount_points(guid_path: &str) -> io::Result<Vec<String>> {
     let mut list = vec![0; MAX_MOUNT_CHARS];
     // SAFETY: all pointers are to locals.
     unsafe {

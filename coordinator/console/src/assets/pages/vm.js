@@ -21,7 +21,8 @@ const POINT_ROWS = 15;
 const JOB_ROWS = 8;
 
 const isOfVm = (/** @type {Api.RecoveryPoint} */ point) => point?.content === "vm";
-const hasDisks = (/** @type {Api.RecoveryPoint} */ point) => isOfVm(point) || point?.content === "volumes";
+const makesVm = (/** @type {Api.RecoveryPoint} */ point) => isOfVm(point) || point?.content === "machine";
+const hasDisks = (/** @type {Api.RecoveryPoint} */ point) => makesVm(point) || point?.content === "volumes";
 
 export const vm = definePage({
   topics: ["vms", "points", "jobs", "groups", "targets"],
@@ -42,7 +43,7 @@ export const vm = definePage({
     const name = found?.name ?? points[0]?.vm_name ?? wanted;
     const present = found && !["gone", "off"].includes(found.condition);
     return [
-      pageTitle([name, " ", found && condition(found)], [isOfVm(points[0]) && restoreLink(wanted, null, "primary"), hasDisks(points[0]) && filesLink(wanted)], present && backUp(wanted), moreMenu(data, wanted, present)),
+      pageTitle([name, " ", found && condition(found)], [makesVm(points[0]) && restoreLink(wanted, null, "primary"), hasDisks(points[0]) && filesLink(wanted)], present && backUp(wanted), moreMenu(data, wanted, present)),
       found?.unusual_change && changeNotice(found),
       found?.condition_why && h("div", { class: "notice plain" }, vmProblem(found)),
       found &&
@@ -144,7 +145,7 @@ function pointCard(/** @type {Api.VmDetails & { kept: Map<string, Api.RetainedPo
     { title: t("read"), number: true, minor: true, sort: (point) => point.stats?.read_bytes ?? 0, cell: (point) => bytes(point.stats?.read_bytes) },
     { title: t("host"), minor: true, cell: (point) => point.hosts.join(" → ") },
     { title: "Id", minor: true, cell: (point) => id(point.point_id) },
-    { title: "", cell: (point) => h("span", { class: "buttons" }, hasDisks(point) && filesLink(wanted, point.point_id), isOfVm(point) && restoreLink(wanted, point.point_id)) },
+    { title: "", cell: (point) => h("span", { class: "buttons" }, hasDisks(point) && filesLink(wanted, point.point_id), makesVm(point) && restoreLink(wanted, point.point_id)) },
   ];
   return card(
     t("vm.points"),

@@ -1,7 +1,8 @@
 //! Judges whether the backups of a VM and of the guest in it together hold every disk.
 
+use outrider_proto::ids::PointId;
 use outrider_proto::shell::quote;
-use outrider_proto::source::is_guest;
+use outrider_proto::source::{guest_realm, is_guest};
 use outrider_state::inventory::guests::uncovered_disks;
 use outrider_state::points::Point;
 
@@ -25,36 +26,58 @@ impl ProtectionEvaluator<'_> {
             return (omitted > 0).then(|| remedy(subject, point)).and_then(lacks);
         };
         let argument = quote(name);
-        let inside = guest.devices.as_ref().and_then(|(id, devices)| {
-            let point = self.state.points.get(id).filter(|point| self.state.is_good(point))?;
-            Some((self.state.vms.get_key_value(&point.vm)?, devices))
-        });
-        let Some(((key, machine), devices)) = inside.filter(|((key, _), _)| is_guest(&key.realm))
-        else {
+        let inside = guest
+            .devices
+            .as_ref()
+            .and_then(|(id, devices)| Some((self.guest_lag(subject, *id)?, devices)));
+        let Some((lag, devices)) = inside else {
             return lacks(format!(
                 "install the agent of {name}, add it to a group, and run `outrider backup run --vm {argument}`"
             ));
         };
-        // Volumes that the machine's point omits are weighed below.
-        let machine = self.subject(key, machine);
-        let flaw = self
-            .restorability(&machine)
-            .into_iter()
-            .find(|it| it.condition != Condition::Incomplete);
-        let state = flaw.unwrap_or_else(|| self.backups(&machine));
-        let is_on_demand = subject.group.is_none_or(|(_, group)| group.policy.every_ms == 0);
-        let is_current = state.condition == Condition::Protected
-            || state.condition == Condition::OnDemand && is_on_demand;
         let mut devices = devices.clone();
-        devices.iter_mut().for_each(|device| device.is_backed_up &= is_current);
+        devices.iter_mut().for_each(|device| device.is_backed_up &= lag.is_ok());
+        let shared =
+            self.state.guests.get(&guest_realm(name)).into_iter().flat_map(|it| it.shared.values());
+        let current = shared.filter(|(id, _)| self.guest_lag(subject, *id) == Some(Ok(())));
+        for held in
+            current.flat_map(|(_, all)| all).filter(|it| it.is_backed_up && !it.id.is_empty())
+        {
+            let same = devices
+                .iter_mut()
+                .find(|it| (&it.id, it.size_bytes) == (&held.id, held.size_bytes));
+            same.into_iter().for_each(|device| device.is_backed_up = true);
+        }
         let uncovered = uncovered_disks(&devices, point).join(", ");
-        (!uncovered.is_empty()).then(|| match is_current {
-            true => (
+        (!uncovered.is_empty()).then(|| match lag {
+            Ok(()) => (
                 format!("may have disks that neither its host nor {name} backs up: {uncovered}"),
                 format!("add all their volumes to `[machine] volumes` there, and run `outrider backup run --vm {argument}`"),
             ),
-            false => (format!("relies for {uncovered} on {name}, which {}", state.why), format!("see `outrider vm show {argument}`")),
+            Err(why) => (format!("relies for {uncovered} on {name}, which {why}"), format!("see `outrider vm show {argument}`")),
         })
+    }
+
+    /// Whether the source of a guest's point is as well protected as the VM asks for, or why not. `None` if
+    /// the point cannot be used.
+    fn guest_lag(&self, vm: &Subject<'_>, point: PointId) -> Option<Result<(), String>> {
+        let point = self
+            .state
+            .points
+            .get(&point)
+            .filter(|it| self.state.is_good(it) && is_guest(&it.vm.realm))?;
+        let (key, source) = self.state.vms.get_key_value(&point.vm)?;
+        let source = self.subject(key, source);
+        // The caller weighs the volumes that the point omits.
+        let flaw = self
+            .restorability(&source)
+            .into_iter()
+            .find(|it| it.condition != Condition::Incomplete);
+        let state = flaw.unwrap_or_else(|| self.backups(&source));
+        let is_on_demand = vm.group.is_none_or(|(_, group)| group.policy.every_ms == 0);
+        let is_current = state.condition == Condition::Protected
+            || state.condition == Condition::OnDemand && is_on_demand;
+        Some(if is_current { Ok(()) } else { Err(state.why) })
     }
 }
 

@@ -70,7 +70,7 @@ pub(crate) fn plan(
     let disk_bytes = size(point);
     let mut all = flaws::obstacles(state, point, &live.storage_outage);
     all.extend(obstacles(state, live, point, &restore, in_the_way));
-    let converted = conversion(state, point, &restore.host).unwrap_or_else(|obstacle| {
+    let converted = conversion(state, point, &restore).unwrap_or_else(|obstacle| {
         all.push(obstacle);
         Vec::new()
     });
@@ -121,11 +121,12 @@ fn copy_warnings(
 }
 
 /// What is lost if the host has to convert the point from another hypervisor, or why it cannot.
-fn conversion(state: &State, point: &Point, host: &str) -> Result<Vec<String>, String> {
+fn conversion(state: &State, point: &Point, restore: &Restore) -> Result<Vec<String>, String> {
+    super::check_target(state, restore).map_err(|refusal| refusal.message().to_owned())?;
     if !point.is_of_vm() {
         return Ok(Vec::new());
     }
-    super::require_hypervisor(state, host).map_err(|refusal| refusal.message().to_owned())?;
+    let host = &restore.host;
     let source = point.hosts.last().and_then(|source| state.hosts.get(source));
     let (Some(source), Some(target)) = (source, state.hosts.get(host)) else {
         return Ok(Vec::new());

@@ -132,6 +132,7 @@ pub(super) fn defaults() -> impl Iterator<Item = Object> {
         (PORT, "Microsoft:Hyper-V:Synthetic Ethernet Port"),
         (CONNECTION, "Microsoft:Hyper-V:Ethernet Connection"),
         (MEMORY, "Microsoft:Hyper-V:Memory"),
+        (PROCESSOR, "Microsoft:Hyper-V:Processor"),
     ];
     kinds.into_iter().map(|(class, kind)| {
         settings(class, &format!("Microsoft:Definition\\{kind}\\Default"))

@@ -1,0 +1,227 @@
+//! Makes a VM of the recovery point of a machine, by writing each volume back to its place on a whole disk.
+//!
+//! A guest wrote the point, so nothing in it may name a file, a device or a network of this host.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use outrider_disk::DiskError;
+use outrider_hypervisor::NewDisk;
+use outrider_hypervisor::layout::{DiskLayout, Extent, LAYOUT_FILE, METADATA_FILE, MachineLayout};
+use outrider_proto::ids::DiskId;
+use outrider_proto::manifest::{
+    CheckpointTree, ConfigFile, DiskManifest, Hardware, ImageFormat, Machine, Manifest, Nic, Switch,
+};
+use outrider_proto::model::parse;
+use outrider_proto::rpc::RestoreWork;
+use parking_lot::Mutex;
+
+use super::disk::{self, PartialFileGuard, WriteOptions};
+use super::{RestoreError, RestoreReader, export, fetch_manifest};
+use crate::job::JobError;
+use crate::pipeline::PoolError;
+
+const MAX_LAYOUT_BYTES: u64 = 1 << 20;
+/// A kernel reports a little less memory than its machine has.
+const MEMORY_STEP_BYTES: u64 = 256 << 20;
+const MAX_MEMORY_BYTES: u64 = 1 << 40;
+const MAX_PROCESSORS: u32 = 64;
+const BLOCK_BYTES: u32 = 32 << 20;
+
+pub(super) struct MachinePoint {
+    manifest: Manifest,
+    layout: MachineLayout,
+}
+
+impl MachinePoint {
+    pub(super) async fn open(reader: &RestoreReader, work: &RestoreWork) -> Result<Self, JobError> {
+        let manifest =
+            fetch_manifest(reader, parse("RestoreWork", "manifest_id", &work.manifest_id)?).await?;
+        let refuse = |why: String| {
+            JobError::HostUnsuitable(format!(
+                "no VM can be created from recovery point {}: {why}; `outrider export` writes its volumes",
+                work.point_id
+            ))
+        };
+        let file = config_file(&manifest, LAYOUT_FILE).filter(|it| {
+            it.size <= MAX_LAYOUT_BYTES
+                && it.chunks.len() as u64 == it.size.div_ceil(manifest.chunk_size.into())
+        });
+        let file = file.ok_or_else(|| refuse("it has no layout of its disks".into()))?;
+        let size_of = |source: Option<&str>| match source {
+            Some(slot) => Some(manifest.disks.iter().find(|it| it.slot == slot)?.size),
+            None => Some(config_file(&manifest, METADATA_FILE)?.size),
+        };
+        let layout =
+            MachineLayout::parse(&export::read_config(reader, file, manifest.chunk_size).await?)
+                .and_then(|layout| layout.check(size_of).map(|()| layout))
+                .map_err(|error| refuse(error.to_string()))?;
+        Ok(Self { manifest, layout })
+    }
+
+    fn is_placed(&self, volume: &DiskManifest) -> bool {
+        self.layout.extents_of(Some(&volume.slot)).next().is_some()
+    }
+
+    pub(super) fn placed_volumes(&self) -> impl Iterator<Item = &DiskManifest> {
+        self.manifest.disks.iter().filter(|it| self.is_placed(it))
+    }
+
+    /// The manifest of the new VM. Its disks without layers are those to [assemble](Self::assemble), and
+    /// its reasons tell how it differs from the machine.
+    pub(super) fn as_vm(&self, work: &RestoreWork) -> Result<Manifest, JobError> {
+        if work.keep_guid || work.overwrite || work.instant {
+            return Err(JobError::HostUnsuitable(
+                "a machine is restored only as a new VM, and not instantly".into(),
+            ));
+        }
+        let Self { manifest, layout } = self;
+        let separate = manifest.disks.iter().filter(|it| !self.is_placed(it));
+        let mut reasons: Vec<String> = separate
+            .clone()
+            .map(|it| {
+                format!(
+                    "volume {:?} is a disk of its own in the new VM: mount it by its UUID",
+                    it.slot
+                )
+            })
+            .collect();
+        if !layout.empty.is_empty() {
+            reasons.push(format!(
+                "these come back empty, and the VM may wait for them at boot: {:?}",
+                layout.empty
+            ));
+        }
+        if layout.is_uefi {
+            reasons.push("UEFI boot entries are lost, and Secure Boot is off: the VM starts EFI/BOOT/BOOTX64.EFI".into());
+        }
+        let adapter = |name: String| Nic {
+            switch: Some(Switch { id: String::new(), name: name.clone() }),
+            name,
+            ..Nic::default()
+        };
+        let mut nics: Vec<Nic> = work.switches.iter().map(|it| adapter(it.from.clone())).collect();
+        if nics.is_empty() {
+            nics.push(Nic::default());
+            reasons.push(
+                "its network adapter is disconnected; `--switch lan=NETWORK` connects one".into(),
+            );
+        }
+        let hardware = Hardware {
+            memory_bytes: layout
+                .memory_bytes
+                .clamp(1, MAX_MEMORY_BYTES)
+                .next_multiple_of(MEMORY_STEP_BYTES),
+            processors: layout.processors.clamp(1, MAX_PROCESSORS),
+            secure_boot: false,
+        };
+        Ok(Manifest {
+            reasons,
+            config: Vec::from_iter(config_file(manifest, LAYOUT_FILE).cloned()),
+            disks: layout.disks.iter().map(whole_disk).chain(separate.cloned()).collect(),
+            machine: Machine {
+                generation: 1 + u32::from(layout.is_uefi),
+                nics,
+                hardware,
+                ..Machine::default()
+            },
+            tree: CheckpointTree::default(),
+            excluded_disks: Vec::new(),
+            guardian_keys: Vec::new(),
+            ..manifest.clone()
+        })
+    }
+
+    /// Writes the disk in this slot to the file that `create` makes. Returns the number of bytes fetched.
+    pub(super) async fn assemble(
+        &self,
+        reader: &RestoreReader,
+        slot: &str,
+        path: &Path,
+        create: impl FnOnce() -> Result<(Box<dyn NewDisk>, u64), DiskError> + Send + 'static,
+    ) -> Result<u64, RestoreError> {
+        let layout = self.layout.disks.iter().find(|disk| disk.name == slot);
+        let layout = layout.ok_or_else(|| RestoreError::NoLayers { slot: slot.to_owned() })?;
+        let disk = Arc::new(Mutex::new(reader.pool.run(create).await??.0));
+        let (guard, chunk_size, mut fetched) =
+            (PartialFileGuard::new(path), self.manifest.chunk_size, 0);
+        let writer_of = |source: Option<&str>| ExtentWriter {
+            disk: disk.clone(),
+            extents: layout
+                .extents
+                .iter()
+                .filter(|it| it.volume.as_deref() == source)
+                .cloned()
+                .collect(),
+        };
+        let metadata = config_file(&self.manifest, METADATA_FILE).map_or(&[][..], |it| &it.chunks);
+        for (number, id) in (0..).zip(metadata) {
+            if !id.is_hole() {
+                let (bytes, mut writer) = (disk::open_chunk(reader, *id).await?, writer_of(None));
+                reader
+                    .pool
+                    .run(move || writer.write_at(number * u64::from(chunk_size), &bytes))
+                    .await??;
+            }
+        }
+        for volume in &self.manifest.disks {
+            let writer = writer_of(Some(&volume.slot));
+            if !writer.extents.is_empty() {
+                let begin = || Ok((Box::new(writer) as Box<dyn NewDisk>, 0));
+                let options = WriteOptions { is_borrowed: true, ..WriteOptions::default() };
+                fetched += disk::write_rest(reader, volume, None, chunk_size, path, begin, options)
+                    .await?;
+            }
+        }
+        let disk = Arc::into_inner(disk).ok_or(PoolError)?.into_inner();
+        reader.pool.run(|| disk.finish()).await??;
+        guard.keep();
+        Ok(fetched)
+    }
+}
+
+fn config_file<'m>(manifest: &'m Manifest, name: &str) -> Option<&'m ConfigFile> {
+    manifest.config.iter().find(|file| file.name == name)
+}
+
+fn whole_disk(disk: &DiskLayout) -> DiskManifest {
+    DiskManifest {
+        disk_id: DiskId::random(),
+        slot: disk.name.clone(),
+        file_name: "disk.vhdx".into(),
+        size: disk.size_bytes,
+        logical_sector: disk.sector_bytes,
+        physical_sector: 4096,
+        block_size: BLOCK_BYTES,
+        fixed: false,
+        layers: Vec::new(),
+        excluded: Vec::new(),
+        format: ImageFormat::Vhdx,
+    }
+}
+
+/// Takes the bytes of one source, and writes those that belong on this disk.
+struct ExtentWriter {
+    disk: Arc<Mutex<Box<dyn NewDisk>>>,
+    extents: Vec<Extent>,
+}
+
+impl NewDisk for ExtentWriter {
+    fn write_at(&mut self, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {
+        for Extent { source_offset, disk_offset, len, .. } in &self.extents {
+            let (start, end) = (
+                offset.max(*source_offset),
+                (offset + bytes.len() as u64).min(source_offset + len),
+            );
+            if start < end {
+                let part = &bytes[(start - offset) as usize..(end - offset) as usize];
+                self.disk.lock().write_at(disk_offset + (start - source_offset), part)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn finish(self: Box<Self>) -> Result<(), DiskError> {
+        Ok(())
+    }
+}
