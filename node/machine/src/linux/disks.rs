@@ -1,10 +1,12 @@
 //! Which whole disks of the machine its backed-up volumes cover. Blocks.
 
+use outrider_disk::block_file::ByteSource;
 use outrider_proto::rpc::BlockDevice;
 use rustix::fs::{Dev, makedev};
 use serde::Deserialize;
 
 use super::command::report;
+use super::device::Device;
 use super::error::MachineError;
 
 /// A node of the tree that `lsblk` prints.
@@ -54,8 +56,8 @@ pub(crate) fn list(
     let device = |disk: Node| BlockDevice {
         is_backed_up: disk.is_covered(is_backed_up, is_pool),
         size_bytes: disk.size,
+        id: disk.id().unwrap_or_default(),
         name: disk.name,
-        id: disk.ptuuid.or(disk.uuid).unwrap_or_default(),
     };
     Ok(disks.map(device).collect())
 }
@@ -63,6 +65,29 @@ pub(crate) fn list(
 impl Node {
     pub(crate) fn number(&self) -> Option<Dev> {
         parse_number(&self.number)
+    }
+
+    /// Without udev, `lsblk` knows nothing of what a device holds.
+    fn head(&self) -> Option<[u8; 4096]> {
+        let mut bytes = [0; 4096];
+        Device::open(self.name.as_ref()).ok()?.read_exact_at(0, &mut bytes).ok().map(|()| bytes)
+    }
+
+    pub(crate) fn is_swap(&self) -> bool {
+        self.fstype.as_ref().map_or_else(
+            || self.head().is_some_and(|it| it.ends_with(b"SWAPSPACE2")),
+            |it| it == "swap",
+        )
+    }
+
+    /// The first two sectors hold the ids of partition tables and of LVM.
+    fn id(&self) -> Option<String> {
+        let of_head = || {
+            self.head()
+                .filter(|it| it[..1024] != [0; 1024])
+                .map(|it| blake3::hash(&it[..1024]).to_string())
+        };
+        self.ptuuid.clone().or_else(|| self.uuid.clone()).or_else(of_head)
     }
 
     /// It, and all that is built on it.
@@ -74,7 +99,7 @@ impl Node {
         let number = self.number();
         number.is_some_and(is_backed_up)
             || match &self.children[..] {
-                [] => self.fstype.as_deref() == Some("swap") || number.is_some_and(is_pool),
+                [] => number.is_some_and(is_pool) || self.is_swap(),
                 children => children.iter().all(|child| child.is_covered(is_backed_up, is_pool)),
             }
     }

@@ -198,7 +198,7 @@ pub(crate) fn survey(volumes: &[Volume]) -> io::Result<Option<(MachineLayout, Ve
 fn metadata_of(node: &Node, physical: Option<&PhysicalVolume>) -> Vec<Span> {
     let ranges = match (physical.and_then(PhysicalVolume::data_area), node.fstype.as_deref()) {
         (Some((start, end)), _) => vec![(0, start), (end, end + MAX_LVM_TAIL_BYTES)],
-        (None, Some("swap")) => vec![(0, SWAP_HEADER_BYTES)],
+        (None, _) if node.children.is_empty() && node.is_swap() => vec![(0, SWAP_HEADER_BYTES)],
         (None, None) if node.kind == "part" && node.size <= MAX_LOADER_BYTES => {
             vec![(0, node.size)]
         }
