@@ -38,6 +38,7 @@ mod service;
 mod settings;
 mod shell;
 mod show;
+mod standby;
 mod status;
 mod storage;
 mod stream;
@@ -123,6 +124,9 @@ enum Command {
     /// Instant recovery: run VMs from their recovery points
     #[command(subcommand)]
     Instant(instant::Command),
+    /// Standby VMs: keep copies on other hosts, fail over and back
+    #[command(subcommand)]
+    Standby(standby::Command),
     /// Write the disks of a point as VHDX, VHD, raw, qcow2 or VMDK
     Export(export::Args),
     /// Write and read off-site copies as a stream, for tape
@@ -204,6 +208,7 @@ impl Cli {
             Command::Point(command) => point::run(command, json).await,
             Command::Restore(args) => restore::run(args, json).await,
             Command::Instant(command) => instant::run(command, json).await,
+            Command::Standby(command) => standby::run(command, json).await,
             Command::Export(args) => export::run(args, json).await,
             Command::Stream(command) => Box::pin(stream::run(command, json)).await,
             Command::Verify(command) => Box::pin(verify::run(command, json)).await,

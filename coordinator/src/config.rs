@@ -47,6 +47,9 @@ pub struct Config {
     /// "host:port" where agents, storage nodes and operators reach this member. Defaults to its
     /// address in `members`.
     pub advertise: Option<String>,
+    /// Its failure domain, as the storage nodes there call it.
+    #[serde(default)]
+    pub zone: String,
     /// Addresses of all coordinators, this one included. A new fabric starts with them; later the
     /// Raft log holds the membership.
     pub members: Vec<MemberConfig>,

@@ -1,6 +1,7 @@
 //! Metrics of a coordinator, named `outrider_coordinator_*`.
 
 mod recovery;
+mod standbys;
 mod targets;
 
 use std::sync::atomic::AtomicU64;
@@ -13,6 +14,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 
 use self::recovery::RecoveryGauges;
+use self::standbys::StandbyGauges;
 use self::targets::TargetGauges;
 
 /// Label with the outcome of an operation.
@@ -74,6 +76,7 @@ pub(crate) struct Metrics {
     pub(crate) point_age: Family<GroupLabel, Gauge>,
     pub(crate) proof_age: Family<GroupLabel, Gauge>,
     pub(crate) targets: TargetGauges,
+    pub(crate) standbys: StandbyGauges,
     pub(crate) recovery: RecoveryGauges,
 }
 
@@ -141,6 +144,7 @@ impl Metrics {
             m.proof_age.clone(),
         );
         m.targets.register(registry);
+        m.standbys.register(registry);
         m.recovery.register(registry);
         m
     }

@@ -130,6 +130,7 @@ async fn run_once(
     };
     let member = Member::start(store, setup).await?;
     member.report_key_ids(kek.ids());
+    member.report_zone(&config.zone);
     let mut process_metrics = ProcessMetrics::new("coordinator", &config.name);
     let environment = Environment {
         member: Arc::new(member.clone()),

@@ -8,6 +8,7 @@
 //! | `free_space` | free space for restored VMs, when the leader asks |
 //! | `restore_preview` | what a restore would do here, when the leader asks |
 //! | `survey` | backup artifacts on this host, when the leader asks |
+//! | `standbys` | surveys the standby VMs, also without a leader, and reports them |
 //! | `jobs` | the leases that this host holds, and their tasks |
 //! | `attempt` | one attempt at the work of a lease, and its report |
 //! | `late_hooks` | post-backup hooks of attempts that no longer run |
@@ -23,6 +24,7 @@ mod messages;
 mod queries;
 mod restore_preview;
 mod session;
+mod standbys;
 pub mod status;
 mod survey;
 mod watcher;
@@ -44,6 +46,7 @@ use outrider_process::telemetry::observability::{self, Readiness};
 use outrider_proto::ids::FabricId;
 use outrider_proto::layout::Layout;
 use outrider_proto::role::Role;
+use outrider_proto::rpc::StandbyReports;
 use outrider_storage_client::{ClientRole, Limits as StoreLimits, StoreClient};
 use tokio::sync::{oneshot, watch};
 use tokio_util::sync::CancellationToken;
@@ -88,6 +91,8 @@ pub struct Agent {
     pub(crate) boot_id: u64,
     pub(crate) commands: Arc<hooks::HostHooks>,
     pub(crate) streams: Arc<StreamSources>,
+    /// The last survey of this host's standbys.
+    pub(crate) standbys: watch::Sender<StandbyReports>,
     /// Coordinators of an older generation (from before a recovery) are ignored.
     pub(crate) generation: Generation,
 }
@@ -142,6 +147,7 @@ impl Agent {
             metrics,
             network,
             boot_id: rand::random(),
+            standbys: watch::Sender::default(),
             commands: Arc::new(hooks::HostHooks::new(config.commands.clone())),
             streams: Arc::new(StreamSources {
                 configured: config.streams.clone(),
@@ -257,7 +263,11 @@ pub async fn scan_orphans(
     found
 }
 
-fn fabric_of(config: &Config) -> Result<FabricId, NodeError> {
+/// The fabric that a configuration names.
+///
+/// # Errors
+/// It is no UUID.
+pub fn fabric_of(config: &Config) -> Result<FabricId, NodeError> {
     config.fabric.parse().map_err(|_| NodeError::Config {
         key: "fabric",
         value: config.fabric.clone(),

@@ -14,6 +14,7 @@ use outrider_hypervisor::config::JobTimes;
 use outrider_hypervisor::lease::Lease;
 use outrider_process::runtime::clock::Clock;
 use outrider_proto::ids::VmKey;
+use outrider_proto::rpc::StandbyReport;
 use outrider_proto::seal::Sealer;
 use tokio::sync::{oneshot, watch};
 
@@ -103,6 +104,8 @@ pub(crate) struct JobOutcome {
     pub(crate) restored_vm: Option<VmKey>,
     /// What a successful attempt observed, such as the sign of a boot. It needs no action.
     pub(crate) summary: String,
+    /// The standby that the job has worked on.
+    pub(crate) standby: Option<StandbyReport>,
     /// The program that has sent a stream, and what it is told when the job has ended.
     pub(crate) sender: Option<(oneshot::Sender<StreamAnswer>, StreamAnswer)>,
 }

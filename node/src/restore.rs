@@ -21,6 +21,7 @@
 //! | `boot` | checks whether the restored VM boots |
 //! | `screenshots` | keeps the screen of a test restore's VM, and gives it to the leader |
 //! | `instant_recovery` | runs the VM from its recovery point while its disks are written |
+//! | [`standby`] | keeps standby VMs, and starts them |
 //! | `test_restore` | removes the VM of a test restore |
 //! | `undo` | ends a restore that was given up: its files go, and a VM that it was to replace is there again |
 //! | `replace` | replaces a VM so that one of the two always exists |
@@ -54,6 +55,7 @@ mod progress_file;
 mod replace;
 pub(crate) mod screenshots;
 pub(crate) mod single_disk;
+pub mod standby;
 mod steps;
 mod takeover;
 mod target;
@@ -162,6 +164,7 @@ async fn restore(
             error: None,
             summary,
             sender: None,
+            standby: None,
         },
         Err(RestoreFailure { error, made, clean }) => JobOutcome {
             // If the VM exists but could not be started, the restore has failed. If it was started
@@ -207,7 +210,7 @@ async fn restore_vm(
     warnings: &mut Vec<String>,
 ) -> Result<RestoreResult, RestoreFailure> {
     context.phase("reading the manifest");
-    let manifest = preflight::manifest(reader, work).await?;
+    let manifest = preflight::manifest(&context.hypervisor, reader, work).await?;
     let inputs = RestoreInputs::of(context, reader, &manifest, work);
     context.phase("planning");
     let facts = context.hypervisor.host_facts().await?;
@@ -277,7 +280,7 @@ async fn remove_planned(
     let begun = blocking(move || target::begun(&work, &name, &roots, job)).await??;
     if let Some((folder, _)) = begun {
         context.lease.wait_to_mutate().await?;
-        planned_vms::remove(context, &folder).await?;
+        planned_vms::remove(&context.hypervisor, &context.lease, &folder).await?;
     }
     Ok(())
 }

@@ -24,6 +24,7 @@ pub mod rpc;
 pub mod seal;
 pub mod shell;
 pub mod source;
+pub mod standby;
 pub mod state_backup;
 pub mod status;
 pub mod target;

@@ -7,7 +7,7 @@ use clap::Command;
 const TASKS: [(&str, &[&str]); 7] = [
     ("Get started", &["up", "demo"]),
     ("Protect", &["vm", "group", "backup", "postgres", "target", "stream", "settings"]),
-    ("Restore", &["point", "restore", "instant", "files", "export", "disk", "verify"]),
+    ("Restore", &["point", "restore", "instant", "standby", "files", "export", "disk", "verify"]),
     ("Monitor", &["status", "alarm", "notification", "job", "report", "statistics", "audit"]),
     ("Administer", &["host", "storage", "coordinator", "user", "fabric", "key"]),
     ("Install", &["node", "service", "config", "completions", "manual"]),

@@ -14,6 +14,7 @@ use serde::Serialize;
 
 use super::doctor::{self, Doctor};
 use super::qualify::{self, QualifyArgs};
+use super::standby;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum NodeCommand {
@@ -35,6 +36,8 @@ pub(crate) enum NodeCommand {
     Doctor(Doctor),
     /// Test what the agent assumes of Hyper-V, with small VMs that it creates and removes. Exits with 1 when backups or restores cannot be relied on
     Qualify(QualifyArgs),
+    /// List the standby VMs of this host, or start them, without coordinators
+    Standby(standby::local::Args),
     /// The entry point for the Windows service manager
     #[cfg(windows)]
     #[command(hide = true)]
@@ -112,6 +115,7 @@ pub(crate) async fn run(command: NodeCommand, json: bool) -> CommandResult {
         NodeCommand::Start => Ok(print_service(outrider_install::start().await?, json)),
         NodeCommand::Stop => Ok(print_service(outrider_install::stop().await?, json)),
         NodeCommand::Status { root } => status(root, json),
+        NodeCommand::Standby(args) => standby::local::run(args, json).await,
         NodeCommand::Qualify(args) => qualify::run(args, json).await,
         NodeCommand::Doctor(options) => doctor::run(ProcessRole::Node, options, json).await,
         #[cfg(windows)]

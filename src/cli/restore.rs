@@ -1,7 +1,7 @@
 //! `outrider restore`
 
 mod many;
-mod map;
+pub(super) mod map;
 pub(super) mod stream;
 
 use std::path::{Path, PathBuf};
@@ -190,12 +190,12 @@ impl Args {
 }
 
 /// Parses "OLD=NEW". A switch whose name contains "=" can only be given by its id.
-fn switch(text: &str) -> Result<rpc::SwitchChoice, String> {
+pub(super) fn switch(text: &str) -> Result<rpc::SwitchChoice, String> {
     match text.split_once('=') {
         Some((from, to)) if !from.is_empty() && !to.is_empty() => {
             Ok(rpc::SwitchChoice { from: from.to_owned(), to: to.to_owned() })
         }
-        _ => Err("expected OLD=NEW: a switch of the VM, and one of the host".to_owned()),
+        _ => Err("expected OLD=NEW: what the VM had, and what it gets on the host".to_owned()),
     }
 }
 

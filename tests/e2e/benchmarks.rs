@@ -145,3 +145,9 @@ async fn an_interrupted_benchmark_leaves_no_process_and_no_file() {
     started.expect("a fabric");
     assert_nothing_left(dir.path());
 }
+
+#[test]
+fn a_standby_is_updated_and_started() {
+    let (code, answer) = bench(&["standby", "--data", "4MiB"]);
+    assert!(code == Some(0) && answer["failover_seconds"].as_f64() > Some(0.0), "{answer}");
+}

@@ -17,4 +17,5 @@ pub(crate) mod scoped_users;
 #[cfg(target_os = "linux")]
 mod screenshots;
 #[cfg(target_os = "linux")]
+mod standbys;
 mod targets;

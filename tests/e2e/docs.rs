@@ -6,4 +6,5 @@ pub(crate) mod consistency;
 pub(crate) mod dependencies;
 pub(crate) mod metrics;
 pub(crate) mod ransomware_page;
+pub(crate) mod reader;
 pub(crate) mod start_page;

@@ -10,4 +10,5 @@ mod in_place;
 mod kills;
 mod migration;
 mod restore;
+mod standby;
 mod tracked_vm;

@@ -21,5 +21,6 @@ mod qemu;
 mod restore;
 mod retention;
 mod security;
+mod standby;
 mod storage;
 mod streams;

@@ -4,7 +4,7 @@ groups:
       # Every alarm of the fabric; docs/operations/alarms.md explains each code. The coordinators' own messages (`[alerts]`) have
       # more detail. These codes mean that VMs are not protected, or that data is in danger:
       - alert: OutriderAlarm
-        expr: max by (namespace, service, code) (outrider_coordinator_alarms{code=~"no-majority|fabric-lost|keys-missing|no-layout|storage-unreadable|storage-empty|storage-full|storage-read-only|copies-missing|target-tampered|copy-missed|copy-lock-expiring|backup-failing|backup-late|backup-missing|wal-gap|point-damaged|tracking-mismatch|unusual-change"}) > 0
+        expr: max by (namespace, service, code) (outrider_coordinator_alarms{code=~"no-majority|fabric-lost|keys-missing|no-layout|storage-unreadable|storage-empty|storage-full|storage-read-only|copies-missing|target-tampered|copy-missed|copy-lock-expiring|backup-failing|backup-late|backup-missing|wal-gap|point-damaged|tracking-mismatch|unusual-change|failover-failed|split-brain"}) > 0
         for: 1m
         labels:
           severity: critical
@@ -13,7 +13,7 @@ groups:
           description: "`outrider status` and the console's page Alarms name the object and say what to do."
           runbook: "docs/operations/alarms.md, row {{ $labels.code }}"
       - alert: OutriderAlarm
-        expr: max by (namespace, service, code) (outrider_coordinator_alarms{code!~"no-majority|fabric-lost|keys-missing|no-layout|storage-unreadable|storage-empty|storage-full|storage-read-only|copies-missing|target-tampered|copy-missed|copy-lock-expiring|backup-failing|backup-late|backup-missing|wal-gap|point-damaged|tracking-mismatch|unusual-change"}) > 0
+        expr: max by (namespace, service, code) (outrider_coordinator_alarms{code!~"no-majority|fabric-lost|keys-missing|no-layout|storage-unreadable|storage-empty|storage-full|storage-read-only|copies-missing|target-tampered|copy-missed|copy-lock-expiring|backup-failing|backup-late|backup-missing|wal-gap|point-damaged|tracking-mismatch|unusual-change|failover-failed|split-brain"}) > 0
         for: 1m
         labels:
           severity: warning

@@ -6,6 +6,7 @@ mod http;
 mod inventory;
 mod points;
 mod retention;
+pub mod standbys;
 mod storage;
 mod targets;
 mod users;

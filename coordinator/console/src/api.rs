@@ -17,6 +17,7 @@ mod restores;
 mod retention;
 mod settings;
 mod setup;
+mod standbys;
 mod status;
 mod storage;
 mod targets;
@@ -52,6 +53,7 @@ static ROUTE_GROUPS: LazyLock<Vec<RouteGroup>> = LazyLock::new(|| {
         ("Off-site targets", targets::routes()),
         ("Settings", settings::routes()),
         ("Restores", restores::routes()),
+        ("Standby VMs", standbys::routes()),
         ("Files", restores::files::routes()),
         ("Reports", reports::routes()),
         ("Storage", storage::routes()),

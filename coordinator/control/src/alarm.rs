@@ -125,6 +125,12 @@ codes! {
     TrackingMismatch = "tracking-mismatch",
     /// A VM has written far more incompressible data than its history explains.
     UnusualChange = "unusual-change",
+    /// A standby is missing, lags, was changed, or has failed its test.
+    StandbyNotReady = "standby-not-ready",
+    /// A failover or its end has stopped with neither side running.
+    FailoverFailed = "failover-failed",
+    /// An original runs although its standby has taken over.
+    SplitBrain = "split-brain",
     /// The keys that open a virtual TPM exist only on its hosts.
     GuardiansUnsaved = "guardians-unsaved",
     /// Two hosts run a VM of one identity.
@@ -168,6 +174,8 @@ impl AlarmCode {
                 | Self::WalGap
                 | Self::TrackingMismatch
                 | Self::UnusualChange
+                | Self::FailoverFailed
+                | Self::SplitBrain
         )
     }
 }

@@ -15,6 +15,7 @@ use outrider_state::State;
 
 use crate::alarm::Alarm;
 use crate::protection::ProtectionOverview;
+use crate::standby;
 
 /// The alarms about VMs and their recovery points.
 pub fn of_vms(state: &State, overview: &ProtectionOverview, now_ms: u64) -> Vec<Alarm> {
@@ -24,6 +25,7 @@ pub fn of_vms(state: &State, overview: &ProtectionOverview, now_ms: u64) -> Vec<
     alarms.extend(comparisons::alarms(state));
     alarms.extend(unusual_change::alarms(state));
     alarms.extend(guardians::alarms(state));
+    alarms.extend(standby::status::alarms(state, now_ms));
     alarms.extend(stopped_copies::alarms(state));
     alarms
 }

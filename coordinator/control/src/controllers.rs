@@ -29,6 +29,7 @@ use crate::retention::{self, RetentionController};
 use crate::schedule::controller::ScheduleController;
 use crate::sessions::{SessionController, wire_layout};
 use crate::settings::Settings;
+use crate::standby::StandbyController;
 use crate::test_restores::TestRestoreController;
 use crate::time::Now;
 use crate::verification::{self, VerificationController};
@@ -49,6 +50,7 @@ pub struct Controllers {
     follow: FollowController,
     schedule: ScheduleController,
     test_restores: TestRestoreController,
+    standbys: StandbyController,
     orphans: OrphanController,
     layout: LayoutController,
     verification: VerificationController,
@@ -96,6 +98,12 @@ const DISPATCH: &[Step] = &[
         })
     },
     |c, cx| only_if(cx.keys.is_some(), || c.test_restores.check(cx)),
+    |c, cx| {
+        only_if(cx.keys.is_some() && !cx.state.standbys.is_empty(), || {
+            let live = c.live(cx);
+            c.standbys.tick(&live, cx)
+        })
+    },
 ];
 
 const RETENTION: &[Step] = &[
@@ -171,6 +179,7 @@ impl Controllers {
             follow: FollowController::new(settings.absent_after),
             schedule: ScheduleController::default(),
             test_restores: TestRestoreController::default(),
+            standbys: StandbyController::default(),
             orphans: OrphanController::default(),
             layout: LayoutController::default(),
             verification: VerificationController::default(),

@@ -34,6 +34,7 @@ mod retention;
 pub mod schedule;
 pub mod sessions;
 pub mod settings;
+pub mod standby;
 pub mod state_backups;
 pub mod test_restores;
 #[cfg(test)]
@@ -42,6 +43,7 @@ pub mod time;
 pub mod unusual_change;
 pub mod verification;
 pub mod wire;
+pub mod zones;
 
 pub use action::{Action, Counter, FollowUp, Scan};
 pub use context::{Context, FabricKeys};

@@ -288,6 +288,7 @@ fn ready(
     let vm = state.vms.get(&job.vm);
     let host = match &job.work {
         Work::Restore(restore) => restore.host.clone(),
+        Work::Standby(job) => job.host.clone(),
         Work::Backup { .. } | Work::Cleanup { .. } => {
             let host = vm.filter(|vm| vm.is_workable()).and_then(|vm| vm.host.clone());
             let off = vm.is_some_and(|vm| state.is_off(vm));
@@ -297,7 +298,7 @@ fn ready(
     let cleans = match &job.work {
         Work::Cleanup { .. } => true,
         Work::Restore(restore) => restore.only_discards(),
-        Work::Backup { .. } => false,
+        Work::Backup { .. } | Work::Standby(_) => false,
     };
     if !cleans && state.is_draining(&host) {
         return Err(WaitReason::HostLeaving(host));

@@ -5,7 +5,7 @@
 //! reachable, and nothing else is known about it.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use openraft::{RaftMetrics, ServerState};
@@ -64,6 +64,9 @@ pub struct MemberFacts {
     pub process: u64,
     /// Ids of the keys in the member's key file, oldest first.
     pub key_ids: Vec<String>,
+    /// Its failure domain; empty if none is configured.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub zone: String,
     /// The membership, as far as the member knows.
     #[serde(rename = "roll")]
     pub membership: MembershipView,
@@ -121,6 +124,7 @@ pub(super) struct Peers {
     seen: Arc<Mutex<BTreeMap<u64, PeerObservation>>>,
     /// What this member answers as [`MemberFacts::key_ids`].
     own_key_ids: Arc<Mutex<Vec<String>>>,
+    own_zone: Arc<OnceLock<String>>,
 }
 
 #[derive(Debug, Clone)]
@@ -213,7 +217,13 @@ impl Member {
             process: self.process(),
             key_ids: self.peers().own_key_ids().clone(),
             membership: MembershipView::of(&metrics),
+            zone: self.peers().own_zone.get().cloned().unwrap_or_default(),
         }
+    }
+
+    /// Sets the zone that this member reports.
+    pub fn report_zone(&self, zone: &str) {
+        self.peers().own_zone.get_or_init(|| zone.to_owned());
     }
 
     /// Sets the key ids that this member reports.

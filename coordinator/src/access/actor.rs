@@ -17,6 +17,7 @@ use outrider_state::change::Change;
 use outrider_state::coordinators::recovery::RecoveryChange;
 use outrider_state::groups::change::GroupChange;
 use outrider_state::jobs::{NewJob, RestoreKind, Work};
+use outrider_state::standby::StandbyChange;
 use tonic::body::Body;
 use tonic::codegen::Service;
 use tonic::codegen::http::{Request, Response};
@@ -107,6 +108,18 @@ pub fn describe(state: &State, change: &Change) -> (String, String) {
         }
         Change::LimitHost { host, jobs: None, .. } => ("limit bandwidth", host.clone()),
         Change::LimitHost { host, .. } => ("limit host", host.clone()),
+        Change::Standby(change) => match &**change {
+            StandbyChange::SetPolicy(id, Some(policy)) => {
+                ("set standby policy", format!("{} on {}", group(id), policy.hosts.join(", ")))
+            }
+            StandbyChange::SetPolicy(id, None) => ("remove standby policy", group(id)),
+            StandbyChange::Begin(all) => (
+                "operate standby",
+                Vec::from_iter(all.iter().map(|(key, it)| format!("{} of {}", it.kind, vm(key))))
+                    .join(", "),
+            ),
+            _ => ("change standby", String::new()),
+        },
         Change::Guest { name, .. } => ("change guest", name.clone()),
         Change::Alerts(change) => change.describe(),
         Change::ConfirmRecoveryKit { .. } => ("confirm stored recovery kit", String::new()),
@@ -160,6 +173,7 @@ fn new_job(state: &State, new: &NewJob) -> (String, String) {
     let vm = || state.vms.get(&new.vm).map_or_else(|| new.vm.to_string(), |vm| vm.name.clone());
     match &new.work {
         Work::Backup { .. } => ("back up".to_owned(), vm()),
+        Work::Standby(_) => ("operate standby".to_owned(), vm()),
         Work::Cleanup { .. } => ("clean up".to_owned(), vm()),
         Work::Restore(restore) => {
             let point = state.points.get(&restore.point);

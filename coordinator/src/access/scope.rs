@@ -50,6 +50,7 @@ impl Scope {
             }
             Change::CreateJob(new) => match &new.work {
                 Work::Backup { .. } | Work::Cleanup { .. } => self.holds(state, &new.vm),
+                Work::Standby(_) => false,
                 Work::Restore(restore) => {
                     // The host's refusal to overwrite another VM would reveal its id.
                     let mut replaced = state.vms.iter().filter(|(key, vm)| {

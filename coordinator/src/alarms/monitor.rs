@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use outrider_control::alarm::{Alarm, AlarmCode};
 use outrider_control::protection::Condition;
+use outrider_control::standby;
 use outrider_control::test_restores::due;
 
 use super::rules::own::no_quorum;
@@ -43,12 +44,14 @@ pub(crate) async fn run(leader: &Leader) {
 
 /// Only the leader's are meaningful.
 fn update_protection_gauges(leader: &Leader) {
-    let Metrics { protection, point_age, proof_age, targets, recovery, .. } = &leader.metrics;
+    let Metrics { protection, point_age, proof_age, targets, recovery, standbys, .. } =
+        &leader.metrics;
     if leader.member().leads().is_none() {
         protection.clear();
         point_age.clear();
         proof_age.clear();
         targets.clear();
+        standbys.update(&[]);
         recovery.clear();
         return;
     }
@@ -61,8 +64,10 @@ fn update_protection_gauges(leader: &Leader) {
             .set(gauge(count));
     }
     let now_ms = leader.now().unix_ms;
+    let attached = leader.live().attached;
     leader.member().replica().read(|state| {
         targets.update(state, now_ms);
+        standbys.update(&standby::status::list(state, |host| attached.contains_key(host), now_ms));
         recovery.update(state, &overview);
         let oldest = [
             (point_age, overview.oldest_by_group()),

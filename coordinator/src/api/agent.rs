@@ -17,13 +17,14 @@ use outrider_proto::ids::{ChunkId, CleanupTaskId, JobId, VmKey};
 use outrider_proto::model::{self, parse, required};
 use outrider_proto::role::Role;
 use outrider_proto::rpc::agent_server::{Agent, AgentServer};
-use outrider_proto::source::is_guest;
+use outrider_proto::source::{guest_realm, is_guest};
 use outrider_proto::status::status;
 use outrider_proto::{error_code, rpc};
 use outrider_raft::caller;
 use outrider_state::jobs::cleanup::{CleanupStep, NewCleanupTask};
 use outrider_state::jobs::takeover::TakeoverOffer;
 use outrider_state::jobs::{AttemptReport, Job, Work};
+use outrider_state::standby::StandbyChange;
 use outrider_state::{Change, Outcome, State, levels};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::metadata::MetadataMap;
@@ -360,7 +361,7 @@ impl Agent for AgentService {
                 // alarms show it.
                 self.leader.verify(&job.to_string(), manifest.0.to_vec(), "");
             }
-            let report = AttemptReport {
+            let mut report = AttemptReport {
                 data_safe: r.data_safe,
                 host_clean: r.host_clean,
                 error_code: r.error_code,
@@ -375,8 +376,22 @@ impl Agent for AgentService {
                     .transpose()?,
                 hooks: r.commands.into_iter().map(wire::to_command).collect(),
             };
+            // The agent names it in the realm of the original.
+            if let Some((vm, realm)) = report
+                .restored_vm
+                .as_mut()
+                .zip(self.read(|state| Some(state.hosts.get(&peer.name)?.realm.clone())))
+            {
+                vm.realm = realm;
+            }
             if let Some(vm) = report.restored_vm.as_ref().filter(|_| report.data_safe) {
                 self.until_listed(vm).await;
+            }
+            if let Some((vm, report)) =
+                self.read(|state| Some(state.jobs.get(job)?.vm.clone())).zip(r.standby)
+            {
+                let change = StandbyChange::Report { vm, host: peer.name.clone(), report };
+                self.propose(Change::Standby(Box::new(change))).await?;
             }
             let report = Box::new(report);
             self.propose(Change::Finish { job, epoch, report, retry_at_ms }).await?;
@@ -390,6 +405,7 @@ impl Agent for AgentService {
 fn restored_manifest(state: &State, job: JobId) -> Option<ChunkId> {
     match &state.jobs.get(job)?.work {
         Work::Restore(restore) => Some(restore.manifest),
+        Work::Standby(job) => job.work.manifest_id.parse().ok(),
         Work::Backup { .. } | Work::Cleanup { .. } => None,
     }
 }
@@ -435,7 +451,7 @@ fn answer(
     let vm = state.vms.get(key);
     let concerns = job.is_some_and(|job| job.was_held_by(host))
         || vm.is_some_and(|vm| vm.host.as_deref() == Some(host));
-    if !concerns || is_guest(host) && key.realm != host {
+    if !concerns || is_guest(host) && key.realm != guest_realm(host) {
         return None;
     }
     Some(rpc::AskReply {

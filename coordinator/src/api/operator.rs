@@ -12,6 +12,7 @@ mod refusals;
 mod restores;
 mod retention;
 mod settings;
+mod standbys;
 mod status;
 mod storage;
 mod targets;

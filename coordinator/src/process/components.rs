@@ -105,6 +105,7 @@ impl Components {
             ))
             .add_service(ByCertificate(UserService::server(Arc::clone(leader))))
             .add_service(ByCertificate(OperatorService::groups(Arc::clone(leader), tasks.clone())))
+            .add_service(OperatorService::standbys(Arc::clone(leader), tasks.clone()))
             .add_service(OperatorService::plans(Arc::clone(leader), tasks.clone()))
             .add_service(ByCertificate(OperatorService::restores(
                 Arc::clone(leader),

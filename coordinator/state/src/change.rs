@@ -37,6 +37,7 @@ use crate::points::verification::{VerificationLevel, VerificationResult};
 use crate::pruning::PruneBatch;
 use crate::reports::MonthlyReport;
 use crate::retention::RetentionChange;
+use crate::standby::StandbyChange;
 use crate::storage::NewLayout;
 use crate::storage::desired_layout::{LayoutChange, LayoutRefusal};
 use crate::storage::disks::DiskEvent;
@@ -78,6 +79,7 @@ pub enum Change {
         name: String,
         change: GuestChange,
     },
+    Standby(Box<StandbyChange>),
     /// The cluster reports a host as up.
     HostUp {
         host: String,
@@ -423,6 +425,9 @@ pub enum Refusal {
     UnknownHost(String),
     #[error("host {0} is a guest, and gets only its own recovery points: choose another host")]
     ForeignToGuest(String),
+    /// `why` ends with the remedy.
+    #[error("the standby of VM {name:?} {why}")]
+    Standby { name: String, why: String },
     #[error("no duty {0} is known for this VM")]
     #[serde(rename = "UnknownDuty")]
     UnknownCleanupTask(CleanupTaskId),
@@ -569,6 +574,7 @@ impl Refusal {
             | Self::PointDeleted(_)
             | Self::TooLate(_)
             | Self::Unconfirmed => &error_code::POINT_RETAINED,
+            Self::Standby { .. } => &error_code::STANDBY_REFUSED,
             Self::Offsite(_) => &error_code::TARGET_REFUSED,
             Self::Layout(_) => &error_code::LAYOUT_REFUSED,
             Self::UnknownCleanupTask(_)

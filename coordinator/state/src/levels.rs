@@ -117,6 +117,8 @@ pub const HOST_FEATURES: u32 = 10;
 const STREAMS: u32 = 10;
 /// Since this level, hosts can be guests.
 const GUESTS: u32 = 10;
+/// Since this level, VMs can have standbys.
+pub const STANDBYS: u32 = 10;
 /// Since this level, single VMs can be paused.
 const VM_PAUSES: u32 = 9;
 /// Since this level, hosts and groups have bandwidth limits.
@@ -150,6 +152,7 @@ pub fn level_of(change: &Change) -> u32 {
     match change {
         Change::Many(all) => all.iter().map(level_of).max().unwrap_or(0),
         Change::Guest { .. } => GUESTS,
+        Change::Standby(_) => STANDBYS,
         Change::VmSeen(facts) if facts.vm.is_stream() => STREAMS,
         Change::Commit(proposal) if proposal.change.is_some() => UNUSUAL_CHANGE,
         Change::Commit(proposal) if !proposal.excluded_disks.is_empty() => SINGLE_DISKS,
@@ -197,6 +200,7 @@ pub fn level_of(change: &Change) -> u32 {
         Change::EditGroup { policy, .. } => of_policy(policy),
         Change::CreateJob(job) => match &job.work {
             Work::Restore(restore) => of_restore(restore),
+            Work::Standby(_) => STANDBYS,
             Work::Backup { .. } | Work::Cleanup { .. } => 0,
         },
         // The log may hold a level only if all members understand it.

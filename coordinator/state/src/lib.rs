@@ -40,6 +40,7 @@ pub mod points;
 pub mod pruning;
 pub mod reports;
 pub mod retention;
+pub mod standby;
 pub mod storage;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
@@ -195,6 +196,8 @@ pub struct State {
     /// Off-site targets and their copies.
     #[serde(skip_serializing_if = "OffsiteState::is_empty")]
     pub offsite: OffsiteState,
+    #[serde(skip_serializing_if = "standby::Standbys::is_empty")]
+    pub standbys: standby::Standbys,
     /// Storage nodes and the layout.
     pub storage: StorageState,
     /// Users of the console and the HTTP API.
@@ -242,6 +245,7 @@ impl State {
             Change::RevokeToken { public_key, by } => self.revoke_token(public_key, by),
             Change::Enrol(enrol) => self.enrol(*enrol, now),
             Change::HostAttached(host) => self.host_attached(host, now),
+            Change::Standby(change) => self.change_standby(*change, now),
             Change::Guest { name, change } => self.change_guest(name, change),
             Change::HostUp { host } => self.host_up(&host, now),
             Change::HostDown { host } => self.host_down(&host, now),

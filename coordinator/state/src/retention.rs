@@ -377,6 +377,7 @@ impl State {
     fn restored_by(&self, point: &PointId) -> Option<JobId> {
         let reads = |work: &Work| match work {
             Work::Restore(restore) => restore.point == *point && !restore.only_discards(),
+            Work::Standby(job) => job.point() == Some(*point),
             Work::Backup { .. } | Work::Cleanup { .. } => false,
         };
         self.jobs.restores().find(|job| reads(&job.work)).map(|job| job.id)

@@ -8,10 +8,12 @@ pub mod qualify;
 mod without_qemu;
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use async_trait::async_trait;
-use outrider_hypervisor::Backend;
+use outrider_hypervisor::{Backend, Hypervisor};
 use outrider_node::backend::Backends;
+use outrider_node::config::HypervisorKind;
 use outrider_node::{Config, NodeError};
 use outrider_process::doctor::Finding;
 use outrider_process::runtime::tasks::TaskGroup;
@@ -54,6 +56,30 @@ pub use outrider_machine::lock_for_writing;
 #[cfg(not(any(target_os = "linux", windows)))]
 pub fn lock_for_writing(_path: &Path) -> std::io::Result<(std::fs::File, u64, u32)> {
     Err(std::io::ErrorKind::Unsupported.into())
+}
+
+/// The hypervisor for a command that runs beside the agent, if it can keep standbys.
+///
+/// # Errors
+/// It cannot be reached.
+pub async fn connect_for_standbys(
+    config: &Config,
+    tasks: &TaskGroup,
+) -> Result<Option<Arc<dyn Hypervisor>>, NodeError> {
+    let fabric = outrider_node::agent::fabric_of(config)?;
+    Ok(match config.hypervisor {
+        #[cfg(unix)]
+        HypervisorKind::Libvirt => Some(Arc::new(outrider_libvirt::Libvirt::beside_agent(
+            config.qemu.clone(),
+            &config.scratch_dir,
+            fabric,
+            tasks.child("libvirt"),
+        ))),
+        HypervisorKind::Hyperv | HypervisorKind::Lab => {
+            connect::connect(config, fabric, tasks).await?.hypervisor().cloned()
+        }
+        _ => None,
+    })
 }
 
 /// All backends of this build.

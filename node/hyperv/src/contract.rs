@@ -165,7 +165,7 @@ pub const METHODS: &[Method] = &[
     Method { class: "Msvm_VirtualSystemManagementService", name: "ValidatePlannedSystem", arguments: "PlannedSystem: reference", answer: "4096 with a job", unsure: "", source: "R S A" },
     Method { class: "Msvm_VirtualSystemManagementService", name: "RealizePlannedSystem", arguments: "PlannedSystem: reference", answer: "4096 with a job", unsure: "", source: "R S A" },
     Method { class: "Msvm_VirtualSystemManagementService", name: "DestroySystem", arguments: "AffectedSystem: reference", answer: "0 or 4096", unsure: "", source: "R A O" },
-    Method { class: "Msvm_ComputerSystem", name: "RequestStateChange", arguments: "RequestedState: 2 run, 3 off, 6 save", answer: "0 or 4096", unsure: "", source: "R O" },
+    Method { class: "Msvm_ComputerSystem", name: "RequestStateChange", arguments: "RequestedState: 2 run, 3 off, 4 shut down, 6 save", answer: "0 or 4096", unsure: "", source: "R O" },
     Method { class: "MSCluster_Cluster", name: "AddVirtualMachine", arguments: "VirtualMachine: the VM's GUID; where that is refused, its name if no other VM of the host has it", answer: "none, or an error of the provider", unsure: "which of the two it wants", source: "C B O" },
     Method { class: "MSCluster_ResourceGroup", name: "DestroyGroup", arguments: "Options: 1", answer: "none, or an error of the provider", unsure: "", source: "B O" },
     Method { class: "MSCluster_Resource", name: "TakeOffline", arguments: "TimeOut: seconds", answer: "none, or an error that says that it is on its way (258, 997, 1460); the VM is saved when its OfflineAction is 1", unsure: "that leaving Parameters and Flags out is accepted", source: "B" },

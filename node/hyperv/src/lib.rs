@@ -34,7 +34,7 @@ use std::sync::Arc;
 use outrider_hypervisor::config::JobTimes;
 use outrider_hypervisor::{
     BootTest, CheckpointTrees, DiskAttachment, FailoverCluster, GuardianStore, GuestFileCopy,
-    Hypervisor, InstantRecovery, PlannedVms, SavedState,
+    Hypervisor, InstantRecovery, PlannedVms, SavedState, StandbyHost,
 };
 use outrider_wmi::Wmi;
 use outrider_wmi::files::HostFiles;
@@ -74,6 +74,10 @@ impl HyperV {
 
 impl Hypervisor for HyperV {
     fn instant_recovery(&self) -> Option<&dyn InstantRecovery> {
+        Some(self)
+    }
+
+    fn standby_host(&self) -> Option<&dyn StandbyHost> {
         Some(self)
     }
 

@@ -8,6 +8,7 @@ pub(crate) mod machine;
 mod planned;
 pub(crate) mod replace;
 pub(crate) mod slots;
+mod standby;
 pub(crate) mod target_path;
 
 use std::path::{Path, PathBuf};

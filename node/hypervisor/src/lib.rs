@@ -34,6 +34,7 @@ mod planned_vms;
 pub mod requirements;
 mod restore;
 mod saved_state;
+mod standby;
 mod user_checkpoints;
 mod vm_files;
 
@@ -64,6 +65,7 @@ pub use new_vm::{
 pub use planned_vms::PlannedVms;
 pub use restore::RestoreTarget;
 pub use saved_state::SavedState;
+pub use standby::StandbyHost;
 pub use user_checkpoints::{CheckpointTrees, UserCheckpoint, UserCheckpoints};
 pub use vm_files::{DiskFiles, StateKind, VmFiles, files_among};
 
@@ -115,6 +117,11 @@ pub trait Hypervisor: BackupSource + RestoreTarget {
         None
     }
 
+    /// Keeps standby VMs, and takes part in failovers.
+    fn standby_host(&self) -> Option<&dyn StandbyHost> {
+        None
+    }
+
     /// Reads the cluster database.
     fn cluster(&self) -> Option<&dyn FailoverCluster> {
         None
@@ -127,6 +134,7 @@ pub trait Hypervisor: BackupSource + RestoreTarget {
             HostFeature::GuestFileCopy => self.guest_file_copy().is_some(),
             HostFeature::CheckpointTrees => self.checkpoint_trees().is_some(),
             HostFeature::ClusterRoles => self.cluster().is_some(),
+            HostFeature::Standbys => self.standby_host().is_some(),
             HostFeature::MachineRestore => self.is_definition(layout::LAYOUT_FILE.as_ref()),
         });
         offered.map(|feature| feature.as_str().to_owned()).collect()

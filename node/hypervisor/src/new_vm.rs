@@ -25,6 +25,8 @@ pub struct NewVm {
     pub name: String,
     /// Whether to keep the GUID of the definition.
     pub keep_guid: bool,
+    /// Whether it runs in the original's place under a new GUID, and so keeps its addresses and its autostart.
+    pub takes_over: bool,
     /// The VM that was backed up; `None` if the VM is defined from its own files.
     pub original: Option<OriginalVm>,
     /// The VM of this host that it replaces.

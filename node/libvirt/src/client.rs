@@ -220,8 +220,12 @@ impl Client {
         self.query("read the autostart setting of", remote(15), vm, |a| a, read_flag).await
     }
 
-    pub(crate) async fn enable_autostart(&self, vm: VmGuid) -> Result<(), LibvirtError> {
-        self.command("enable autostart of", remote(29), vm, |a| a.u32(1)).await
+    pub(crate) async fn set_autostart(&self, vm: VmGuid, is_on: bool) -> Result<(), LibvirtError> {
+        self.command("set autostart of", remote(29), vm, |a| a.u32(is_on.into())).await
+    }
+
+    pub(crate) async fn shut_down(&self, vm: VmGuid) -> Result<(), LibvirtError> {
+        self.command("shut down", remote(33), vm, |a| a).await
     }
 
     pub(crate) async fn snapshot_count(&self, vm: VmGuid) -> Result<u32, LibvirtError> {

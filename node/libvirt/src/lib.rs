@@ -32,7 +32,7 @@ use std::sync::Arc;
 
 use outrider_hypervisor::config::QemuConfig;
 use outrider_hypervisor::{
-    BootTest, DirtyBitmaps, DiskAttachment, Hypervisor, InstantRecovery, PlannedVms,
+    BootTest, DirtyBitmaps, DiskAttachment, Hypervisor, InstantRecovery, PlannedVms, StandbyHost,
 };
 use outrider_process::runtime::tasks::{TaskGroup, TaskSpawner};
 use outrider_proto::ids::{FabricId, VmGuid};
@@ -90,6 +90,23 @@ impl Libvirt {
         fabric: FabricId,
         tasks: TaskGroup,
     ) -> Self {
+        let libvirt = Self::beside_agent(config, agent_scratch, fabric, tasks);
+        let (host, tasks) = (&libvirt.host, &libvirt.host.tasks);
+        tasks.spawn("events", host.clone().follow_events());
+        tasks.spawn("backup jobs", host.clone().supervise_jobs());
+        tasks.spawn("bitmaps", host.clone().guard_bitmaps());
+        tasks.spawn("orphans", host.clone().remove_orphans());
+        libvirt
+    }
+
+    /// Does only what it is called for, and so leaves the backups of a running agent alone.
+    #[must_use]
+    pub fn beside_agent(
+        config: QemuConfig,
+        agent_scratch: &Path,
+        fabric: FabricId,
+        tasks: TaskGroup,
+    ) -> Self {
         let host = Arc::new(Host {
             client: Client::default(),
             admin: tokio::sync::Mutex::default(),
@@ -102,10 +119,7 @@ impl Libvirt {
             exports: ExportServers::default(),
             tasks: tasks.spawner(),
         });
-        tasks.spawn("events", host.clone().follow_events());
-        tasks.spawn("backup jobs", host.clone().supervise_jobs());
-        tasks.spawn("bitmaps", host.clone().guard_bitmaps());
-        tasks.spawn("orphans", host.clone().remove_orphans());
+
         Self { host, runtime: tokio::runtime::Handle::current(), _tasks: tasks }
     }
 }
@@ -120,6 +134,10 @@ impl Hypervisor for Libvirt {
     }
 
     fn disk_attachment(&self) -> Option<&dyn DiskAttachment> {
+        Some(self)
+    }
+
+    fn standby_host(&self) -> Option<&dyn StandbyHost> {
         Some(self)
     }
 

@@ -5,6 +5,7 @@ mod boot;
 mod files;
 mod instant_recovery;
 mod interrupted;
+mod standby;
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
@@ -100,6 +101,14 @@ impl Host {
             Ok(())
         })
         .await
+    }
+
+    /// Turning a transient domain off would remove it.
+    async fn make_persistent(&self, vm: VmGuid) -> Result<(), LibvirtError> {
+        if !self.client.is_persistent(vm).await? {
+            self.client.define(vm, &self.client.migratable_xml(vm).await?).await?;
+        }
+        Ok(())
     }
 
     async fn undefine(&self, vm: VmGuid) -> Result<(), LibvirtError> {
@@ -239,10 +248,7 @@ impl RestoreTarget for Libvirt {
         let (host, client) = (&self.host, &self.host.client);
         let was_running = client.state(vm).await? == DomainState::Running;
         lease.may_mutate()?;
-        if !client.is_persistent(vm).await? {
-            // Turning it off would remove it.
-            client.define(vm, &client.migratable_xml(vm).await?).await?;
-        }
+        host.make_persistent(vm).await?;
         let disks = host.all_disks(vm).await?;
         host.destroy(vm).await?;
         let domain = host.read_domain(vm).await?;

@@ -89,6 +89,7 @@ pub async fn run(context: JobContext, message: rpc::JobLease) -> bool {
         warnings: outcome.warnings,
         restored_vm: outcome.restored_vm.as_ref().map(Into::into),
         commands: context.command_reports.reports(),
+        standby: outcome.standby,
     };
     let ends_restore = !request.retry
         && matches!(
@@ -140,6 +141,9 @@ async fn dispatch(
         ) => restore::run(&context, message, vm, work, stats).boxed().await,
         (Some(Work::UndoRestore(work) | Work::DiscardRestore(work)), Ok(context)) => {
             restore::undo(&context, &vm, work).boxed().await
+        }
+        (Some(Work::Standby(work)), Ok(context)) => {
+            restore::standby::run(&context, &vm, work, stats).boxed().await
         }
         (Some(Work::RestoreDisk(work)), Ok(context)) => {
             restore::single_disk::run(&context, message, work, stats).boxed().await

@@ -334,6 +334,7 @@ fn context(
     // A VM that runs from its recovery point must not wait for the end of a pause.
     let restores = match &message.work {
         Some(Work::Restore(work)) => !work.instant,
+        Some(Work::Standby(work)) => !work.is_urgent,
         work => matches!(
             work,
             Some(Work::TestRestore(_) | Work::RestoreFiles(_) | Work::RestoreDisk(_))

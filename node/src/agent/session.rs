@@ -21,7 +21,7 @@ use tonic::Status;
 use super::jobs::JobTable;
 use super::queries::PendingQueries;
 use super::survey::SurveyQueue;
-use super::{Agent, free_space, restore_preview, watcher};
+use super::{Agent, free_space, restore_preview, standbys, watcher};
 use crate::restore::screenshots;
 
 /// Capacity of the queue of outgoing messages.
@@ -40,6 +40,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Keeps a stream to the leader open, forever. Jobs run in `tasks`.
 pub async fn serve(agent: &Arc<Agent>, tasks: &TaskGroup, readiness: &watch::Sender<Readiness>) {
+    standbys::start_surveys(agent, tasks);
     let mut jobs = JobTable::new(agent.clone(), tasks.child("jobs"));
     let mut backoff = Backoff::new(MIN_BACKOFF, MAX_BACKOFF, Backoff::any_seed());
     let mut lost: Option<Instant> = None;
@@ -100,7 +101,10 @@ async fn attach(
         Err(status) => return status,
     };
     // Ends with this function, because its channel closes.
-    let watching = watcher::report(agent, up, readiness);
+    let watching = futures::future::join(
+        watcher::report(agent, up.clone(), readiness),
+        standbys::report(agent, up),
+    );
     let talking = async {
         let mut beats = Heartbeats::new(agent);
         let mut surveys = SurveyQueue::new(agent);
@@ -238,7 +242,7 @@ async fn attach(
     };
     tokio::select! {
         status = talking => status,
-        () = watching => Status::internal("the watcher ended"),
+        _ = watching => Status::internal("the watcher ended"),
     }
 }
 

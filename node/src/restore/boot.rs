@@ -34,7 +34,7 @@ pub(super) fn check_supported(
     boot_test(hypervisor)?.boot_obstacle(&check).map_or(Ok(()), |why| Err(unsupported(why)))
 }
 
-fn boot_test(hypervisor: &dyn Hypervisor) -> Result<&dyn BootTest, JobError> {
+pub(super) fn boot_test(hypervisor: &dyn Hypervisor) -> Result<&dyn BootTest, JobError> {
     hypervisor
         .boot_test()
         .ok_or_else(|| unsupported("its hypervisor does not report whether a VM boots"))

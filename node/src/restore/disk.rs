@@ -9,6 +9,8 @@ mod fetch;
 mod leaves;
 mod writer;
 
+pub(super) use self::leaves::ExistingDisk;
+
 use std::convert::Infallible;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -49,6 +51,8 @@ pub(super) struct WriteOptions {
     pub(super) marks: Option<DurabilityMarks>,
     /// The disk that is replaced.
     pub(super) old: Option<OldDisk>,
+    /// Only the chunks that differ from this disk are written.
+    pub(super) existing: Option<ExistingDisk>,
     /// The caller owns the file or device, which stays after a failure.
     pub(super) is_borrowed: bool,
 }
@@ -95,7 +99,8 @@ pub(super) async fn write_rest(
     let guard = (!more.is_borrowed).then(|| PartialFileGuard::new(path));
     let (sender, receiver) = mpsc::channel(PARTS_IN_FLIGHT);
     let writing = writer::start(begun, path.to_owned(), receiver, more.marks);
-    let leaves = LeafCursor::new(reader, disk.size, chunk_size, layer.root, below);
+    let leaves =
+        LeafCursor::new(reader, disk.size, chunk_size, layer.root, below).over(more.existing);
     let fetcher = PartFetcher::new(reader, more.old);
     let fetched = tokio::select! {
         fetched = fetcher.fetch_all(leaves, from, &sender) => fetched,
@@ -259,7 +264,12 @@ mod tests {
             CHUNK,
             &path,
             begin,
-            WriteOptions { marks: Some(marks), old: None, is_borrowed: false },
+            WriteOptions {
+                marks: Some(marks),
+                old: None,
+                is_borrowed: false,
+                ..Default::default()
+            },
         )
         .await;
         died.expect_err("the process died");

@@ -134,7 +134,7 @@ impl VmRestore<'_> {
         let more = WriteOptions {
             marks: Some(DurabilityMarks { every: SYNC_INTERVAL, durable }),
             old,
-            is_borrowed: false,
+            ..WriteOptions::default()
         };
         let mut writing =
             disk::write_rest(reader, &file.disk, below, chunk_size, path, begin, more).boxed();

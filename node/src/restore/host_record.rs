@@ -181,6 +181,15 @@ impl From<RecordedOutcome> for JobOutcome {
             message,
             retry: false,
         });
-        Self { data_safe, host_clean, error, warnings, restored_vm, summary, sender: None }
+        Self {
+            data_safe,
+            host_clean,
+            error,
+            warnings,
+            restored_vm,
+            summary,
+            sender: None,
+            standby: None,
+        }
     }
 }

@@ -39,6 +39,7 @@ impl RestoreInputs<'_> {
             folder: target.folder.clone(),
             name: target.name.clone(),
             keep_guid: work.keep_guid,
+            takes_over: false,
             original: Some(OriginalVm {
                 guid: manifest.vm.guid,
                 ran_here: machine.host.is_empty() || machine.host == self.host,

@@ -34,6 +34,7 @@ pub(super) struct RestoreInputs<'a> {
 
 /// The manifest of the recovery point, or of its checkpoint that is to be restored.
 pub(super) async fn manifest(
+    hypervisor: &Arc<dyn Hypervisor>,
     reader: &RestoreReader,
     work: &RestoreWork,
 ) -> Result<Manifest, JobError> {
@@ -46,6 +47,14 @@ pub(super) async fn manifest(
             manifest.point,
             work.point_id
         )));
+    }
+    if !work.original_manifest_id.is_empty() {
+        let id = parse("RestoreWork", "original_manifest_id", &work.original_manifest_id)?;
+        return super::standby::failback_manifest(
+            fetch_manifest(reader, id).await?,
+            manifest,
+            |file| hypervisor.is_definition(file),
+        );
     }
     if work.from_layout {
         return MachinePoint::open(reader, work).await?.as_vm(work);

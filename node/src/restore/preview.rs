@@ -24,7 +24,7 @@ pub(crate) async fn run(
     preview: &mut RestorePreview,
 ) -> Result<(), JobError> {
     let work = required("RestorePreviewRequest", "work", request.work.as_ref())?;
-    let manifest = &preflight::manifest(reader, work).await?;
+    let manifest = &preflight::manifest(hypervisor, reader, work).await?;
     let inputs = RestoreInputs { hypervisor, host, scratch, reader, manifest, work };
     let facts = hypervisor.host_facts().await?;
     preview.remarks = inputs.check_options(&facts)?;

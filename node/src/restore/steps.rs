@@ -140,7 +140,7 @@ impl<'a> VmRestore<'a> {
         let (context, lease) = (self.context, &self.context.lease);
         context.phase("defining the VM");
         lease.wait_to_mutate().await?;
-        planned_vms::remove(context, &self.target.folder).await?;
+        planned_vms::remove(&context.hypervisor, &context.lease, &self.target.folder).await?;
         let new = self.new_vm();
         // Again, because writing the disks may have taken hours.
         let effects = context.hypervisor.restore_effects(&new).await?;
@@ -260,10 +260,13 @@ impl<'a> VmRestore<'a> {
             let folder = self.target.folder.clone();
             // Remove planned VMs first, so that a VM that was realized meanwhile is found by the
             // second query.
-            let looked = match planned_vms::remove(self.context, &folder).await {
-                Ok(()) => planned_vms::realized_in(self.context, &folder).await,
-                Err(e) => Err(e),
-            };
+            let looked =
+                match planned_vms::remove(&self.context.hypervisor, &self.context.lease, &folder)
+                    .await
+                {
+                    Ok(()) => planned_vms::realized_in(&self.context.hypervisor, &folder).await,
+                    Err(e) => Err(e),
+                };
             if self.work.instant && matches!(looked, Ok(None)) {
                 self.end_export().await;
             }
@@ -340,7 +343,7 @@ impl<'a> VmRestore<'a> {
 
 /// Writes a configuration file chunk by chunk: with a saved state, it is as large as the VM's
 /// memory.
-async fn write_config_file(
+pub(super) async fn write_config_file(
     reader: &RestoreReader,
     file: &ConfigFile,
     chunk_size: u32,

@@ -190,7 +190,7 @@ fn conflicting_vm(
 
 /// The volume that the plan of the restore names; otherwise the one with the original's disks;
 /// otherwise the one with the most free space.
-fn root_for(
+pub(super) fn root_for(
     planned: &str,
     original: Option<&VmSummary>,
     roots: &[(PathBuf, u64)],
@@ -215,7 +215,7 @@ fn root_for(
 
 /// A folder with the VM's name that does not exist yet. If the volume does not answer, this is an
 /// error: the original's folder may be there.
-fn free_folder(root: &Path, name: &str) -> Result<PathBuf, JobError> {
+pub(super) fn free_folder(root: &Path, name: &str) -> Result<PathBuf, JobError> {
     // On Windows, every path on an unavailable volume appears not to exist.
     std::fs::metadata(root).map_err(JobError::file("look into", root))?;
     for folder in folders(root, name).take(MAX_FOLDER_NUMBER) {

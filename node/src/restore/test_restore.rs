@@ -83,7 +83,7 @@ async fn remove(
     let begun = move || target::begun(&wanted, &wanted.target_name, &roots, job);
     let begun = blocking(begun).await??;
     if let Some((folder, progress)) = &begun {
-        planned_vms::remove(context, folder).await?;
+        planned_vms::remove(&context.hypervisor, &context.lease, folder).await?;
         // From here on, another attempt must not go on with this VM: parts of it may be missing.
         ProgressFile { writes: progress.writes.clone(), ..ProgressFile::new(job, progress.point) }
             .keep(folder)

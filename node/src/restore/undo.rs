@@ -60,11 +60,11 @@ async fn undo(
     let Some((folder, mut progress)) = blocking(begun).await?? else { return Ok(None) };
     if progress.made.is_none() {
         // First, so that a VM that was realized meanwhile is found by the query below.
-        planned_vms::remove(context, &folder).await?;
+        planned_vms::remove(&context.hypervisor, &context.lease, &folder).await?;
     }
     let made = match progress.made {
         Some(vm) => Some(vm),
-        None => match planned_vms::realized_in(context, &folder).await? {
+        None => match planned_vms::realized_in(&context.hypervisor, &folder).await? {
             Some(vm) => Some(vm),
             None => defined_in(&hypervisor.inventory().await?, &folder),
         },

@@ -14,6 +14,7 @@
         'Start-OutriderBackup', 'Get-OutriderJob', 'Wait-OutriderJob', 'Stop-OutriderJob'
         'Get-OutriderPoint', 'Lock-OutriderPoint', 'Protect-OutriderPoint', 'Unprotect-OutriderPoint'
         'Remove-OutriderPoint', 'Restore-OutriderVM'
+        'Get-OutriderStandby', 'Enable-OutriderStandby', 'Disable-OutriderStandby', 'Invoke-OutriderStandby'
     )
     CmdletsToExport      = @()
     AliasesToExport      = @()

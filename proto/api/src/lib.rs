@@ -26,6 +26,7 @@ pub mod restores;
 pub mod retention;
 pub mod settings;
 pub mod setup;
+pub mod standbys;
 pub mod status;
 pub mod storage;
 pub mod targets;

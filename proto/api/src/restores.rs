@@ -295,6 +295,6 @@ pub struct DiskRestoreRequest {
     pub folder: String,
 }
 
-fn switches(map: BTreeMap<String, String>) -> Vec<rpc::SwitchChoice> {
+pub(crate) fn switches(map: BTreeMap<String, String>) -> Vec<rpc::SwitchChoice> {
     map.into_iter().map(|(from, to)| rpc::SwitchChoice { from, to }).collect()
 }

@@ -45,6 +45,18 @@ view! {
         stale: bool,
         state_copy: Option<StateBackup>,
         recovery: Option<RecoverySummary>,
+        zones: Vec<ZoneLoss>,
+    }
+}
+
+view! {
+    /// What the loss of a zone would leave now.
+    ZoneLoss from |loss: rpc::ZoneLoss| {
+        zone: String,
+        /// `survives`, `lost`, or `unknown` if coordinators have no zone.
+        quorum: String,
+        /// `survives`, `lost`, or `partial` if the newest backups may be only there.
+        data: String,
     }
 }
 

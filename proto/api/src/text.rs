@@ -21,7 +21,7 @@ pub fn backup_kind(kind: rpc::BackupKind) -> &'static str {
 }
 
 /// All results of [`job_type`].
-pub const JOB_TYPES: [&str; 12] = [
+pub const JOB_TYPES: [&str; 14] = [
     "backup",
     "cleanup",
     "restore",
@@ -34,6 +34,8 @@ pub const JOB_TYPES: [&str; 12] = [
     "verification",
     "maintenance",
     "garbage_collection",
+    "standby",
+    "failover",
 ];
 
 /// Empty if the type is unknown.
@@ -53,6 +55,8 @@ pub fn job_type(job_type: rpc::JobType) -> &'static str {
         rpc::JobType::Verification => "verification",
         rpc::JobType::Maintenance => "maintenance",
         rpc::JobType::GarbageCollection => "garbage_collection",
+        rpc::JobType::Standby => "standby",
+        rpc::JobType::Failover => "failover",
     }
 }
 

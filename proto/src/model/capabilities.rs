@@ -35,16 +35,19 @@ pub enum HostFeature {
     ClusterRoles,
     /// Makes a VM of the recovery point of a whole machine.
     MachineRestore,
+    /// Keeps standby VMs, and shuts VMs down for a failover.
+    Standbys,
 }
 
 impl HostFeature {
     /// All features.
-    pub const ALL: [Self; 5] = [
+    pub const ALL: [Self; 6] = [
         Self::DiskAttachment,
         Self::GuestFileCopy,
         Self::CheckpointTrees,
         Self::ClusterRoles,
         Self::MachineRestore,
+        Self::Standbys,
     ];
 
     /// Whether a Hyper-V agent that reports no features has it.
@@ -65,6 +68,7 @@ impl HostFeature {
             Self::CheckpointTrees => "checkpoint_trees",
             Self::ClusterRoles => "cluster_roles",
             Self::MachineRestore => "machine_restore",
+            Self::Standbys => "standbys",
         }
     }
 }

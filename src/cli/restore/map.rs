@@ -24,10 +24,10 @@ const NO_HEADER: &str = "no row names the columns: `vm`, and what is wanted of `
 
 /// What a file says.
 #[derive(Debug, PartialEq)]
-pub(super) struct Map {
-    pub(super) vms: Vec<rpc::WantedVm>,
+pub(crate) struct Map {
+    pub(crate) vms: Vec<rpc::WantedVm>,
     /// Columns that mean nothing to a restore.
-    pub(super) unused: Vec<String>,
+    pub(crate) unused: Vec<String>,
 }
 
 /// Why a file cannot be used, as a clause.
@@ -60,7 +60,7 @@ impl Column {
 }
 
 /// Reads a file.
-pub(super) fn read(path: &Path) -> Result<Map, CommandError> {
+pub(crate) fn read(path: &Path) -> Result<Map, CommandError> {
     let failed = || format!("the map {} cannot be used", path.display());
     let bytes =
         text::read_bytes(path).map_err(|e| CommandError::new(failed()).because(e.to_string()))?;

@@ -80,6 +80,14 @@ Assert-Refused { $waiting | Wait-OutriderJob -Timeout 0 } '*pending*'
 $waiting | Stop-OutriderJob
 Assert-Refused { $waiting | Wait-OutriderJob } '*cancelled*'
 
+Assert-Refused { Enable-OutriderStandby $group.name -HostName nowhere } '*nowhere*'
+Enable-OutriderStandby $group.name -HostName beta -MaxLag 2:00
+$deadline = (Get-Date).AddMinutes(2)
+while (-not (Get-OutriderStandby web | Where-Object last_update) -and (Get-Date) -lt $deadline) { Start-Sleep -Milliseconds 200 }
+Assert-Equal (Get-OutriderStandby web | Invoke-OutriderStandby Test -Confirm:$false).last_test.failure '' 'a test of a standby'
+Assert-Refused { Invoke-OutriderStandby UnplannedFailover web -Confirm:$false } '*is running*'
+Disable-OutriderStandby $group.name
+
 Connect-Outrider $Server -CaFile $CaFile -Token (ConvertTo-SecureString $ViewerToken -AsPlainText)
 Assert-Refused { $group | Remove-OutriderGroup -Confirm:$false } '*admin*'
 Connect-Outrider $Server -CaFile $CaFile

@@ -2,46 +2,18 @@
 //! attack that ends with a new fabric.
 #![cfg(target_os = "linux")]
 
-use std::path::Path;
-
 use outrider_harness::object_store::{ObjectServer, ServerKind};
 use outrider_lab::Comparison;
 use outrider_proto::rpc::BackupKind;
-use outrider_tests::command::{cli, done, text};
+use outrider_tests::command::{done, text};
 use outrider_tests::fabric::MIB;
 use outrider_tests::process::Process;
 use outrider_tests::{Fabric, Plan};
 
+use super::reader::Reader;
 use crate::retention::unusual_change::encrypt;
 
 const PAGE: &str = "guides/ransomware.md";
-
-/// The words that a reader replaces in the commands, each with its replacement.
-struct Reader(Vec<(&'static str, String)>);
-
-impl Reader {
-    /// The latest replacement counts.
-    fn replace<'a>(&'a self, word: &'a str) -> &'a str {
-        self.0.iter().rfind(|(of, _)| *of == word).map_or(word, |(_, own)| own)
-    }
-
-    /// Runs the commands of a section, up to its first subsection.
-    fn follow(&self, fabric: &Fabric, page: &str, heading: &str) {
-        let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs").join(page);
-        let page = std::fs::read_to_string(page).expect("the page");
-        let (_, rest) = page.split_once(&format!("\n## {heading}\n")).expect(heading);
-        let section = rest.split("\n##").next().unwrap_or_default();
-        let blocks = section.split("```").skip(1).step_by(2);
-        let lines: Vec<&str> = blocks.flat_map(|block| block.trim().lines().skip(1)).collect();
-        assert!(!lines.is_empty(), "{heading} has no commands");
-        for line in lines {
-            let command = line.trim().strip_prefix("outrider ").expect(line);
-            let outcome =
-                cli(fabric, &command.split(' ').map(|word| self.replace(word)).collect::<Vec<_>>());
-            assert_eq!(outcome.code, Some(0), "{line}: {outcome:?}");
-        }
-    }
-}
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_commands_of_the_ransomware_page_bring_a_vm_back_in_a_new_fabric() {

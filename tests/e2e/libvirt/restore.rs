@@ -15,7 +15,7 @@ use super::fixture::LibvirtFabric;
 
 /// Installs `web`, whose boot disk has a backing file and whose data disk is raw, and lets it write.
 /// Returns its guest, and what a restored guest prints if it has all that was written.
-async fn install(fabric: &LibvirtFabric, options: &str) -> (Guest, String) {
+pub(super) async fn install(fabric: &LibvirtFabric, options: &str) -> (Guest, String) {
     boot_disk::create(&fabric.image("template.raw"), &fabric.installation, 2);
     image::create(&fabric.image("data.img"), Format::Raw, 32 * MIB).expect("a disk");
     let port = format!("{}/web", fabric.socket_folder("ports"));
@@ -40,7 +40,7 @@ fn assert_boots(fabric: &LibvirtFabric, options: &str, verified: &str) {
     assert!(output.contains("has booted"), "{output}");
 }
 
-fn mac_address(fabric: &LibvirtFabric, host: usize, vm: &str) -> String {
+pub(super) fn mac_address(fabric: &LibvirtFabric, host: usize, vm: &str) -> String {
     let list = fabric.hosts[host].virsh(&format!("domiflist {vm}"));
     list.split_whitespace().last().expect("an adapter").to_owned()
 }

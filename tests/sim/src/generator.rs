@@ -9,6 +9,7 @@ mod disks;
 mod incidents;
 mod jobs;
 mod offsite;
+mod standbys;
 
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
@@ -95,8 +96,14 @@ pub fn generate(seed: u64) -> Story {
         clustered: rng.random(),
         delete_delay_minutes: [0, HOUR, 3 * DAY][rng.random_range(..3_usize)],
         hdd: seed % 4 == 3,
+        standbys: false,
         disk_kib: if seed % 8 == 5 { rng.random_range(64..256) } else { 0 },
     };
+    if has_standbys(seed) {
+        let shape = Shape { clustered: true, standbys: true, disk_kib: 0, ..shape };
+        return Generator { rng, shape, steps: Vec::new(), off: Vec::new(), nodes, last_point: 0 }
+            .standby_story();
+    }
     let mut families = COMMON.to_vec();
     if shape.disk_kib > 0 {
         families.push((Generator::make_room, 2));
@@ -122,6 +129,11 @@ pub fn generate(seed: u64) -> Story {
         }
     }
     Story { shape: generator.shape, steps: generator.steps }
+}
+
+/// Whether the story of a seed is about standbys. The first seeds stay those that find the mutants.
+pub(crate) fn has_standbys(seed: u64) -> bool {
+    seed >= 1000 && seed.is_multiple_of(5)
 }
 
 impl Generator {

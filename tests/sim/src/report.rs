@@ -9,6 +9,17 @@ use crate::oracle::Oracle;
 
 const HOUR_MS: f64 = 3_600_000.0;
 
+/// What only stories with standbys reach.
+pub(crate) const STANDBY_STATES: &[&str] = &[
+    "a changed standby was resynced",
+    "a failback",
+    "a failover was undone",
+    "a planned failover",
+    "a standby was tested",
+    "an unplanned failover",
+    "an update was torn",
+];
+
 /// What the coordinators, agents and operators must get into for a set of runs to prove anything.
 pub(crate) const RARE_STATES: &[&str] = &[
     "a VM inherited a history",

@@ -5,6 +5,7 @@
 
 mod bucket;
 
+use outrider_proto::rpc::StandbyOperation;
 use std::fmt;
 use std::str::FromStr;
 
@@ -49,6 +50,9 @@ pub struct Shape {
     /// Size of the storage nodes' disks, whose `min_free` is then below `segment_size`. 0: they never fill.
     #[serde(default)]
     pub disk_kib: u16,
+    /// Whether `h3` keeps a standby of each VM. It needs `clustered`.
+    #[serde(default)]
+    pub standbys: bool,
 }
 
 /// Number of storage nodes that an operator can add.
@@ -77,6 +81,26 @@ pub enum Step {
     Vm(u8, VmEvent),
     /// An operator acts.
     Operator(Command),
+    /// Something happens to the standby of the VM with this number.
+    Standby(u8, StandbyEvent),
+}
+
+/// What operators, administrators and guests do to a VM with a standby.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum StandbyEvent {
+    /// An operator begins an operation.
+    Operate(StandbyOperation),
+    /// An operator starts the standby on its own host.
+    FailOverLocally,
+    /// The side that has the VM's name is backed up.
+    BackUp,
+    /// Each running side writes.
+    Write,
+    /// An administrator starts the standby if it is off, lets it write, and turns it off.
+    Tamper,
+    /// The next update of any standby fails after its first write to the disk.
+    TearUpdate,
 }
 
 /// A fault of a machine or of the network. It lasts until a step ends it.

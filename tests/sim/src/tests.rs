@@ -1,7 +1,9 @@
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
 
-use crate::generator::generate;
+use crate::generator::{generate, has_standbys};
+use crate::report::STANDBY_STATES;
 use crate::search::{SearchLimits, StoryRun, search};
 use crate::story::{Command, Step, Story};
 
@@ -61,5 +63,18 @@ fn the_oracle_uses_nothing_of_the_product() {
     for path in parts.chain([source.join("oracle.rs")]) {
         let text = std::fs::read_to_string(&path).unwrap();
         assert!(!text.contains("outrider_") && !text.contains("crate::"), "{}", path.display());
+    }
+}
+
+#[test]
+fn standbys_keep_their_promises_when_their_operations_are_interrupted() {
+    let mut reached = BTreeSet::new();
+    for seed in (0..).filter(|seed| has_standbys(*seed)).take(12) {
+        let run = StoryRun::of(generate(seed));
+        assert!(run.report.failure.is_none(), "{run}");
+        reached.extend(run.report.reached);
+    }
+    for state in STANDBY_STATES {
+        assert!(reached.contains(*state), "no story has reached this: {state}");
     }
 }

@@ -15,6 +15,7 @@ mod operator;
 mod recorder;
 mod rpc;
 mod settle;
+mod standbys;
 mod vms;
 
 use std::cell::RefCell;
@@ -71,10 +72,16 @@ struct World {
 pub(crate) async fn run(story: Story) -> Report {
     let world = World::start(story.shape).await;
     let tell = async {
+        if world.shape.standbys {
+            world.enable_standbys().await;
+        }
         for step in story.steps {
             world.step(step).await;
             world.audit_copies();
             world.renew_certificates();
+        }
+        if world.shape.standbys {
+            world.settle_standbys().await;
         }
         world.settle().await;
     };
@@ -161,6 +168,7 @@ impl World {
             }
             Step::Mount(node) => self.remount(&node, None).await,
             Step::Heal => self.heal(),
+            Step::Standby(vm, event) => Box::pin(self.standby_event(vm, event)).await,
             Step::Fault(fault) => self.inject(fault).await,
             Step::Vm(vm, event) => self.vms.change(vm, event),
             Step::Operator(command) => self.operate(command).await,

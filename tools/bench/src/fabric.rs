@@ -20,7 +20,7 @@ use crate::cost::{CostMeter, WorkCost};
 use crate::files;
 
 const REALM: &str = "bench";
-const GROUP: &str = "all";
+pub(super) const GROUP: &str = "all";
 /// The one whose replica is measured.
 const STORAGE_NODE: &str = "s1";
 /// Interval at which the processes are checked for unexpected exits.
@@ -45,7 +45,7 @@ pub(super) struct BenchFabric {
     /// The folder of the running restore.
     restore_target: Option<tempfile::TempDir>,
     pub(super) lab: LabControl,
-    operator: Operator,
+    pub(super) operator: Operator,
     /// Names of the VMs, in the order of their disks.
     pub(super) vms: Vec<String>,
     /// Number of restores so far, which keeps the names of restored VMs apart.

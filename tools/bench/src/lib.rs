@@ -25,6 +25,7 @@ mod restore;
 mod sample;
 mod scale;
 mod stages;
+mod standby;
 mod storage;
 mod stream;
 mod tier;
@@ -64,6 +65,8 @@ pub enum Command {
     Stream(stream::Args),
     /// Volumes: two backups of a block device, beside other backup programs
     Volume(stream::VolumeArgs),
+    /// Standby VMs: an update beside a restore, and a failover
+    Standby(standby::Args),
 }
 
 /// Runs a benchmark and prints its results.
@@ -75,6 +78,7 @@ pub async fn run(command: Command, json: bool) -> CommandResult {
         Command::Volume(args) => {
             until_interrupted(Box::pin(stream::run_volume(args, json)), json).await
         }
+        Command::Standby(args) => until_interrupted(Box::pin(standby::run(args, json)), json).await,
         Command::Index(args) => index::run(&args, json),
         Command::Pipeline(args) => Box::pin(pipeline::run(args, json)).await,
         Command::Restore(args) => Box::pin(restore::run(args, json)).await,

@@ -35,10 +35,20 @@ mod writer;
 
 #[cfg(target_os = "linux")]
 fn main() {
+    const SHUTDOWN: &str = "/sbin/shutdown";
+    // The guest agent runs that to shut the machine down.
+    if std::env::args().next().is_some_and(|name| name.ends_with("shutdown"))
+        && std::env::current_exe().is_ok_and(|it| it.as_os_str() == "/init")
+    {
+        kernel::sync_all();
+        kernel::power_off();
+    }
     if std::process::id() != 1 {
         eprintln!("this is the first process of a virtual machine; it does nothing elsewhere");
         std::process::exit(2);
     }
+    let _ = std::fs::create_dir_all("/sbin")
+        .and_then(|()| std::os::unix::fs::symlink("/init", SHUTDOWN));
     if let Err(error) = boot::boot().and_then(steer::serve) {
         // The message stays in the console's log. The first process must not return.
         eprintln!("guest: {error}");

@@ -115,6 +115,7 @@ impl Console {
             ("receivers", old.receivers != new.receivers),
             ("storage", old.storage != new.storage),
             ("targets", old.offsite != new.offsite),
+            ("standbys", old.standbys != new.standbys),
         ];
         (seen.alarms, seen.conditions) = (alarms, conditions);
         seen.topics

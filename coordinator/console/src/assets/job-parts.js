@@ -111,7 +111,7 @@ export function cancelJobs(/** @type {Api.Job[]} */ jobs) {
 /** Cancels a running job, or repeats one that failed: a backup at once, a restore after a look at its plan. */
 export function jobButton(/** @type {Api.Job} */ job) {
   if (isOpen(job)) return mayCancel(job) ? action(t("cancel"), () => cancelJobs([job])) : null;
-  if (!["failed", "cancelled"].includes(job.state) || ["disk_restore", "test_restore"].includes(job.type)) return null;
+  if (!["failed", "cancelled"].includes(job.state) || ["disk_restore", "test_restore", "standby", "failover"].includes(job.type)) return null;
   if (job.kind === "restore") return (job.type === "file_restore" ? filesLink : restoreLink)(job.vm, job.point_id);
   return job.kind === "backup" && may("operator") ? action(t("tryAgain"), () => ask("POST", "/backups", { vm: job.vm }), { done: t("backUpStarted") }) : null;
 }

@@ -63,6 +63,7 @@ const REMEDIES = [
   ["host", "viewer", () => link(t("hosts"), "#/hosts")],
   ["notification", "admin", () => link(t("notifications"), "#/notifications")],
   ["target confirm-stop", "admin", ({ name, vm, command }) => name && confirmed(t("remedy.confirmStop"), command, () => ask("POST", `/targets/${path(name)}/confirm-stop`, { vms: vm ? [vm] : [] }))],
+  ["standby", "viewer", () => link(t("standbys"), "#/standbys")],
   ["target", "viewer", () => link(t("targets"), "#/targets")],
 ];
 

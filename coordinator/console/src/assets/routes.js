@@ -17,6 +17,7 @@ export const ROUTES = [
   { path: "jobs", title: "jobs", from: "jobs", page: "jobs", section: "protection" },
   { path: "jobs/:job", title: "jobs", from: "job", page: "job" },
   { path: "restore", title: "restoreMany", from: "restore-many", page: "restoreMany", section: "protection", role: "restore-operator" },
+  { path: "standbys", title: "standbys", from: "standbys", page: "standbys", section: "protection" },
   { path: "restore/:vm", title: "restore", from: "restore", page: "restore" },
   { path: "restore/:vm/:mode", title: "restore", from: "restore", page: "restore" },
   { path: "files/:vm", title: "files", from: "files", page: "files" },

@@ -65,6 +65,10 @@ impl Controllers {
                 let (job, epoch) = wire::held("SourcesClosed", &closed.job_id, closed.lease_epoch)?;
                 leases::closed(&id.name, job, epoch, cx)
             }
+            What::Standbys(reports) => {
+                self.standbys.reported(&id.name, reports);
+                vec![Action::Wake]
+            }
             What::Survey(survey) => {
                 agent.map(|agent| self.orphans.answered(agent, survey, cx)).unwrap_or_default()
             }

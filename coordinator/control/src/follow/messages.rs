@@ -4,6 +4,7 @@ use outrider_proto::ids::{FabricId, VmGuid, VmKey};
 use outrider_proto::model::{self, FieldError, required};
 use outrider_proto::rpc::{self, vm_change};
 use outrider_proto::source::{is_guest, is_shared_disk};
+use outrider_proto::standby::is_standby_name;
 use outrider_state::State;
 use outrider_state::points::test_restores::is_test_vm;
 
@@ -68,7 +69,10 @@ impl Reporter<'_> {
     fn counts(self, instance: &VmInstance) -> bool {
         let (vm, name) = (&instance.facts.vm, &instance.facts.name);
         self.is_shared_disk(vm, name)
-            || self.is_own(vm) && !is_test_vm(name) && (!is_guest(self.host) || name == self.host)
+            || self.is_own(vm)
+                && !is_test_vm(name)
+                && !is_standby_name(name)
+                && (!is_guest(self.host) || name == self.host)
     }
 
     fn is_shared_disk(self, vm: &VmKey, name: &str) -> bool {

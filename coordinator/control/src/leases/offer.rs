@@ -174,6 +174,7 @@ fn work(work: &Work, policy: &BackupPolicy, state: &State) -> WireWork {
             (RestoreKind::Vm, true) => WireWork::UndoRestore(restore(r, state)),
             (RestoreKind::Vm | RestoreKind::Instant, false) => WireWork::Restore(restore(r, state)),
         },
+        Work::Standby(job) => WireWork::Standby(job.work.clone()),
         Work::Cleanup { why } => WireWork::Cleanup(rpc::CleanupWork { why: why.clone() }),
     }
 }
@@ -210,6 +211,11 @@ fn restore(r: &Restore, state: &State) -> rpc::RestoreWork {
         discard: matches!(r.kind, RestoreKind::Test(_)),
         discard_only: r.only_discards(),
         volume: r.options.volume.clone(),
+        original_manifest_id: r
+            .options
+            .original_manifest
+            .map(|id| id.to_string())
+            .unwrap_or_default(),
         from_layout: state.points.get(&r.point).is_some_and(|point| !point.is_of_vm()),
         excluded_disks: Vec::new(),
     }

@@ -105,6 +105,7 @@ pub fn for_operator(
 fn source_vm(state: &State, job: &Job) -> VmGuid {
     let point = match &job.work {
         Work::Restore(restore) => state.points.get(&restore.point),
+        Work::Standby(job) => job.point().and_then(|id| state.points.get(&id)),
         Work::Backup { .. } | Work::Cleanup { .. } => None,
     };
     point.map_or(job.vm.guid, |point| point.origin().guid)
@@ -118,7 +119,8 @@ fn operations(work: &Work) -> Operations {
         }
         Work::Backup { .. } => Operations::BACKUP,
         Work::Restore(_) => Operations::RESTORE,
-        // A cleanup needs only the hypervisor, not the storage nodes.
-        Work::Cleanup { .. } => Operations(0),
+        Work::Standby(job) if job.point().is_some() => Operations::RESTORE,
+        // These need only the hypervisor, not the storage nodes.
+        Work::Cleanup { .. } | Work::Standby(_) => Operations(0),
     }
 }

@@ -143,5 +143,6 @@ fn uses_storage(job: &Job) -> bool {
         Work::Backup { .. } => true,
         Work::Restore(restore) => !restore.only_discards(),
         Work::Cleanup { .. } => false,
+        Work::Standby(job) => job.point().is_some(),
     }
 }

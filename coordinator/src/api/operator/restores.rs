@@ -110,6 +110,7 @@ pub(super) fn job(state: &State, r: rpc::RestoreRequest) -> Result<NewJob, Statu
             port: check.port,
         }),
         volume: String::new(),
+        original_manifest: None,
     };
     let restore = Restore {
         kind: if r.instant { RestoreKind::Instant } else { RestoreKind::Vm },

@@ -2,6 +2,7 @@
 
 use outrider_control::protection::{Condition, recovery};
 use outrider_control::sessions::wire_layout;
+use outrider_control::zones::{self, ZoneMember};
 use outrider_proto::rpc;
 use outrider_raft::peers::PeerView;
 
@@ -22,6 +23,19 @@ pub(super) fn status(leader: &Leader, stale: bool) -> rpc::StatusReply {
     let layout = leader.layout();
     let metrics = leader.member().metrics().borrow().clone();
     let members = members(leader, metrics.current_leader);
+    let views = leader.member().views();
+    let voters = views.iter().filter(|it| it.member && it.votes);
+    let voters: Vec<_> = voters
+        .map(|it| ZoneMember {
+            zone: it.facts.as_ref().map_or("", |facts| &facts.zone),
+            is_up: it.reachable,
+        })
+        .collect();
+    let zones = if stale {
+        Vec::new()
+    } else {
+        zones::losses(&voters, &layout, |node| statuses.contains_key(node))
+    };
     let overview = leader.protection();
     let counts = overview.counts();
     let protected = counts.get(&Condition::Protected).copied().unwrap_or_default();
@@ -59,6 +73,7 @@ pub(super) fn status(leader: &Leader, stale: bool) -> rpc::StatusReply {
             .collect::<Vec<_>>();
         rpc::StatusReply {
             state_copy,
+            zones,
             recovery: Some(recovery::summary(overview.vms.values())),
             fabric: leader.settings().fabric.to_string(),
             members,

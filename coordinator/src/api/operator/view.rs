@@ -280,6 +280,7 @@ pub fn job(state: &State, outlook: &JobOutlook, job: &Job) -> rpc::Job {
             (job.committed.map(|p| p.to_string()).unwrap_or_default(), wire::backup_kind(*kind))
         }
         Work::Restore(restore) => (restore.point.to_string(), rpc::BackupKind::Unspecified),
+        Work::Standby(job) => (job.work.point_id.clone(), rpc::BackupKind::Unspecified),
         Work::Cleanup { .. } => (String::new(), rpc::BackupKind::Unspecified),
     };
     let target_name = match &job.work {
@@ -287,11 +288,12 @@ pub fn job(state: &State, outlook: &JobOutlook, job: &Job) -> rpc::Job {
             RestoreKind::Vm | RestoreKind::Instant | RestoreKind::Test(_) => restore.name.clone(),
             RestoreKind::Files(_) | RestoreKind::Disk(_) => restore.folder.clone(),
         },
-        Work::Backup { .. } | Work::Cleanup { .. } => String::new(),
+        Work::Backup { .. } | Work::Cleanup { .. } | Work::Standby(_) => String::new(),
     };
     let point = job.committed.and_then(|id| state.points.get(&id));
     let why = match &job.work {
         Work::Backup { why, .. } | Work::Cleanup { why } => why.clone(),
+        Work::Standby(job) => job.step.describe().to_owned(),
         Work::Restore(restore) => match (&restore.kind, restore.only_discards()) {
             (RestoreKind::Vm | RestoreKind::Instant, false) => String::new(),
             (RestoreKind::Vm | RestoreKind::Instant, true) => {
@@ -357,6 +359,8 @@ pub(super) fn job_type(kind: JobKind) -> rpc::JobType {
         JobKind::TestRestore => rpc::JobType::TestRestore,
         JobKind::FileRestore => rpc::JobType::FileRestore,
         JobKind::DiskRestore => rpc::JobType::DiskRestore,
+        JobKind::Standby => rpc::JobType::Standby,
+        JobKind::Failover => rpc::JobType::Failover,
     }
 }
 

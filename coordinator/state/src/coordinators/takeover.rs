@@ -168,6 +168,10 @@ impl State {
         self.retention.dates.misdated.extend(other.retention.dates.misdated);
         self.add_keys(other.keys);
         self.merge_offsite(other.offsite);
+        // The hosts report the standbys themselves.
+        for (group, policy) in other.standbys.policies {
+            self.standbys.policies.entry(group).or_insert(policy);
+        }
         for (name, guest) in other.guests {
             self.guests.entry(name).or_insert(guest);
         }

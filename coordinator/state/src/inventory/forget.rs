@@ -99,7 +99,7 @@ impl State {
     }
 
     /// Whether a group lists the VM by its id.
-    pub(super) fn is_listed(&self, key: &VmKey) -> bool {
+    pub(crate) fn is_listed(&self, key: &VmKey) -> bool {
         self.groups.values().any(|group| group.vms.contains(key))
     }
 

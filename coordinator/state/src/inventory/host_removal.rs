@@ -82,12 +82,13 @@ impl State {
         // Its test VM must be removed before the host leaves.
         let discards = |job: &Job| match &job.work {
             Work::Restore(restore) => restore.host == host && restore.only_discards(),
-            Work::Backup { .. } | Work::Cleanup { .. } => false,
+            Work::Backup { .. } | Work::Cleanup { .. } | Work::Standby(_) => false,
         };
         let is_pending = |job: &&Job| matches!(job.stage, JobStage::Pending { .. });
         let waits_for_host = |job: &Job| match &job.work {
             Work::Restore(restore) => restore.host == host && !restore.only_discards(),
             Work::Backup { .. } => here(&job.vm),
+            Work::Standby(job) => job.host == host,
             Work::Cleanup { .. } => false,
         };
         DrainStatus {

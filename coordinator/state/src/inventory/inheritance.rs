@@ -6,6 +6,7 @@ use outrider_proto::ids::{CleanupTaskId, VmKey};
 
 use super::forget::{ORPHANS_REASON, kept};
 use crate::jobs::cleanup::CleanupTask;
+use crate::points::Point;
 use crate::{Outcome, Refusal, State};
 
 impl State {
@@ -18,14 +19,7 @@ impl State {
         if let Some(refusal) = self.cannot_inherit(heir, from) {
             return refusal.into();
         }
-        self.points.hand_over(from, heir);
-        let deleted =
-            self.retention.deleted.iter().filter(|(_, deleted)| deleted.point.vm == *from);
-        for id in deleted.map(|(id, _)| *id).collect::<Vec<_>>() {
-            if let Some(deleted) = self.retention.deleted.get_mut(&id) {
-                deleted.point.pass_to(heir);
-            }
-        }
+        self.edit_points(from, |point| point.pass_to(heir));
         if let Some(proof) = self.test_restores.get(from).cloned()
             && !self.test_restores.contains_key(heir)
         {
@@ -44,6 +38,15 @@ impl State {
         self.stand_in(from, heir);
         self.take_off_the_list(from);
         Outcome::Done
+    }
+
+    /// Includes deleted points, which can come back.
+    pub(crate) fn edit_points(&mut self, vm: &VmKey, edit: impl Fn(&mut Point)) {
+        self.points.edit(vm, &edit);
+        let deleted = self.retention.deleted.iter().filter(|(_, it)| it.point.vm == *vm);
+        for id in deleted.map(|(id, _)| *id).collect::<Vec<_>>() {
+            self.retention.deleted.get_mut(&id).into_iter().for_each(|it| edit(&mut it.point));
+        }
     }
 
     fn cannot_inherit(&self, heir: &VmKey, from: &VmKey) -> Option<Refusal> {

@@ -186,7 +186,8 @@ impl State {
         })
     }
 
-    pub(crate) fn vm_seen(&mut self, s: VmReport, now: u64) -> Outcome {
+    pub(crate) fn vm_seen(&mut self, mut s: VmReport, now: u64) -> Outcome {
+        self.note_standby_side(&mut s, now);
         let incarnation = self.first_incarnation(&s.vm);
         let vm = self.vms.entry(s.vm).or_insert_with(|| Vm {
             name: String::new(),

@@ -37,7 +37,11 @@ impl JobQueue {
         let Job { id, created_ms, newest_point_ms, group, .. } = *job;
         let place = QueuePosition { created_ms, newest_point_ms, job: id };
         let (open, begun) = (!job.has_ended(), !job.attempts.is_empty());
-        set(&mut self.restores, id, open && matches!(job.work, Work::Restore(_)));
+        set(
+            &mut self.restores,
+            id,
+            open && matches!(job.work, Work::Restore(_) | Work::Standby(_)),
+        );
         set(&mut self.begun, place, open && begun);
         let fresh = self.fresh.entry(group).or_default();
         set(fresh, place, open && !begun);

@@ -65,6 +65,8 @@ pub struct RestoreOptions {
     pub boot_check: Option<BootCheck>,
     /// The volume on which the host makes a folder. Empty: the host chooses it.
     pub volume: String,
+    /// For a failback: the manifest that defines the VM. The point gives only the content of its disks.
+    pub original_manifest: Option<ChunkId>,
 }
 
 /// The place of a restore among those that were started together.

@@ -13,7 +13,7 @@ impl Job {
     fn undone_as(&self) -> Option<JobEnd> {
         match &self.work {
             Work::Restore(restore) => restore.rollback,
-            Work::Backup { .. } | Work::Cleanup { .. } => None,
+            Work::Backup { .. } | Work::Cleanup { .. } | Work::Standby(_) => None,
         }
     }
 

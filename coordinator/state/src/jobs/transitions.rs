@@ -2,7 +2,7 @@
 
 use outrider_proto::ids::{CleanupTaskId, JobId, LeaseEpoch, PlacementEpoch, VmIncarnation, VmKey};
 
-use super::{AttemptReport, Job, JobEnd, JobStage, Lease, NewJob, Work};
+use super::{AttemptReport, Job, JobEnd, JobStage, Lease, NewJob, RestoreOptions, Work};
 use crate::jobs::cleanup::CleanupTask;
 use crate::{Outcome, Refusal, State};
 
@@ -12,6 +12,7 @@ impl State {
             return Outcome::Jobs(vec![new.id]);
         }
         let name = match (self.vms.get(&new.vm), &new.work) {
+            (_, Work::Standby(job)) => job.work.name.clone(),
             (Some(vm), _) => vm.name.clone(),
             // The point's VM may be unknown by now. Its disks can still be restored.
             (None, Work::Restore(restore)) => match self.points.get(&restore.point) {
@@ -26,6 +27,13 @@ impl State {
             };
             if !self.may_have_keys(&restore.host, point.domain) {
                 return Refusal::ForeignToGuest(restore.host.clone()).into();
+            }
+            let RestoreOptions { overwrite, keep_guid, original_manifest, .. } = restore.options;
+            if let Some(refusal) = self
+                .failover_refusal(&new.vm)
+                .filter(|_| (overwrite || keep_guid) && original_manifest.is_none())
+            {
+                return refusal.into();
             }
             if !self.hosts.contains_key(&restore.host) {
                 return Refusal::UnknownHost(restore.host.clone()).into();
@@ -53,6 +61,7 @@ impl State {
                 domain
             }
             Work::Restore(restore) => self.points.get(&restore.point).and_then(|p| p.domain),
+            Work::Standby(job) => job.point().and_then(|id| self.points.get(&id)?.domain),
             Work::Cleanup { .. } => self.guests.get(&new.vm.realm).map(|guest| guest.domain),
         };
         // Members of older releases do not number jobs.
@@ -105,6 +114,7 @@ impl State {
         let vm = self.vms.get(&job.vm);
         let fits = match &job.work {
             Work::Restore(restore) => restore.host == host,
+            Work::Standby(job) => job.host == host,
             Work::Backup { .. } | Work::Cleanup { .. } => {
                 vm.is_some_and(|vm| vm.host.as_deref() == Some(host) && vm.placement == placement)
             }
@@ -240,7 +250,7 @@ impl State {
         // For a backup, the commit decides whether data is safe, not the agent's report.
         job.data_safe = match job.work {
             Work::Backup { .. } => job.committed.is_some(),
-            Work::Restore(_) => report.data_safe,
+            Work::Restore(_) | Work::Standby(_) => report.data_safe,
             Work::Cleanup { .. } => true,
         };
         job.host_clean = clean;

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Restore, RestoreKind};
 use crate::facts::BackupKind;
+use crate::standby::StandbyJob;
 
 /// What a job does, with its parameters.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -18,6 +19,8 @@ pub enum Work {
     Restore(Box<Restore>),
     /// Carries out the VM's open cleanup tasks.
     Cleanup { why: String },
+    /// A step of an operation on the VM's standby.
+    Standby(Box<StandbyJob>),
 }
 
 /// The kind of a job, without its parameters.
@@ -30,6 +33,8 @@ pub enum JobKind {
     TestRestore,
     FileRestore,
     DiskRestore,
+    Standby,
+    Failover,
 }
 
 impl Work {
@@ -37,6 +42,8 @@ impl Work {
         match self {
             Self::Backup { .. } => JobKind::Backup,
             Self::Cleanup { .. } => JobKind::Cleanup,
+            Self::Standby(job) if job.work.is_urgent => JobKind::Failover,
+            Self::Standby(_) => JobKind::Standby,
             Self::Restore(restore) => match restore.kind {
                 RestoreKind::Vm => JobKind::Restore,
                 RestoreKind::Instant => JobKind::InstantRecovery,
@@ -47,12 +54,13 @@ impl Work {
         }
     }
 
-    /// `backup`, `restore` or `cleanup`: the value of `kind` in the API and in metrics.
+    /// `backup`, `restore`, `cleanup` or `standby`: the value of `kind` in the API and in metrics.
     pub fn name(&self) -> &'static str {
         match self {
             Self::Backup { .. } => "backup",
             Self::Restore(_) => "restore",
             Self::Cleanup { .. } => "cleanup",
+            Self::Standby(_) => "standby",
         }
     }
 
@@ -60,7 +68,7 @@ impl Work {
     pub fn follows_vm(&self) -> bool {
         match self {
             Self::Backup { .. } | Self::Cleanup { .. } => true,
-            Self::Restore(_) => false,
+            Self::Restore(_) | Self::Standby(_) => false,
         }
     }
 
@@ -69,6 +77,7 @@ impl Work {
         match self {
             Self::Backup { .. } | Self::Cleanup { .. } => true,
             Self::Restore(restore) => restore.options.overwrite,
+            Self::Standby(_) => false,
         }
     }
 }
@@ -83,8 +92,9 @@ impl JobKind {
             | Self::Restore
             | Self::TestRestore
             | Self::FileRestore
-            | Self::DiskRestore => true,
-            Self::InstantRecovery => false,
+            | Self::DiskRestore
+            | Self::Standby => true,
+            Self::InstantRecovery | Self::Failover => false,
         }
     }
 
@@ -92,7 +102,12 @@ impl JobKind {
     pub fn writes_disks(self) -> bool {
         match self {
             Self::Restore | Self::InstantRecovery | Self::TestRestore => true,
-            Self::Backup | Self::Cleanup | Self::FileRestore | Self::DiskRestore => false,
+            Self::Backup
+            | Self::Cleanup
+            | Self::FileRestore
+            | Self::DiskRestore
+            | Self::Standby
+            | Self::Failover => false,
         }
     }
 
@@ -100,7 +115,9 @@ impl JobKind {
     pub fn is_recovery(self) -> bool {
         match self {
             Self::Restore | Self::InstantRecovery | Self::FileRestore | Self::DiskRestore => true,
-            Self::Backup | Self::Cleanup | Self::TestRestore => false,
+            Self::Backup | Self::Cleanup | Self::TestRestore | Self::Standby | Self::Failover => {
+                false
+            }
         }
     }
 }

@@ -68,12 +68,12 @@ impl PointCatalogue {
         }
     }
 
-    /// Gives the points of one VM to another.
-    pub(crate) fn hand_over(&mut self, from: &VmKey, to: &VmKey) {
+    /// Changes each point of a VM, and may pass it to another one.
+    pub(crate) fn edit(&mut self, from: &VmKey, edit: impl Fn(&mut Point)) {
         for point in self.by_vm.remove(from).unwrap_or_default() {
             self.by_id.remove(&point.id);
             let mut point = Arc::unwrap_or_clone(point);
-            point.pass_to(to);
+            edit(&mut point);
             self.insert(point.id, point);
         }
     }

@@ -21,8 +21,8 @@ impl State {
             return;
         }
         let Some((before, point, after)) = self.neighbours(vm, id) else { return };
-        let lost_before = before.map(|before| (before.id, describe_missing(before, point)));
-        let lost_after = after.and_then(|after| describe_missing(point, after));
+        let lost_before = before.map(|before| (before.id, describe_missing(self, before, point)));
+        let lost_after = after.and_then(|after| describe_missing(self, point, after));
         match lost_before {
             Some((before, Some(what))) => self.hold_for_disks(before, &what, now),
             // This point has the disks, too, and takes the hold over.
@@ -43,7 +43,7 @@ impl State {
             .get(&id)
             .filter(|it| self.members.level >= levels::RETENTION && !it.vm.is_stream())?;
         let before = self.neighbours(&point.vm, id)?.0?;
-        let (what, held) = (describe_missing(before, point)?, before.id);
+        let (what, held) = (describe_missing(self, before, point)?, before.id);
         self.retention.holds.contains_key(&held).then(|| {
             format!(
                 "{what} since the previous backup; recovery point {held} is the last one with that data and is held. If this is \
@@ -73,7 +73,7 @@ impl State {
 }
 
 /// Names the disks of `earlier` that `later` lacks. `None` if it has or excludes them all.
-fn describe_missing(earlier: &Point, later: &Point) -> Option<String> {
+fn describe_missing(state: &State, earlier: &Point, later: &Point) -> Option<String> {
     let describe = |disk: &DiskInfo| {
         let swapped =
             later.disks.iter().any(|new| new.slot == disk.slot && !earlier.disks.contains(new));
@@ -82,7 +82,19 @@ fn describe_missing(earlier: &Point, later: &Point) -> Option<String> {
     };
     let is_backed_up =
         |disk: &&DiskInfo| later.excluded_disks.iter().all(|other| other.id != disk.id);
-    let missing = missing(&earlier.disks, &later.disks).into_iter().filter(is_backed_up);
+    // On libvirt the ids of disks follow from that of their VM, which a failover changes.
+    let has_switched = earlier.origin() != later.origin()
+        && [earlier, later].iter().any(|it| state.standbys.vms.contains_key(it.origin()));
+    let is_same = |old: &DiskInfo| {
+        has_switched
+            && later
+                .disks
+                .iter()
+                .any(|new| new.slot == old.slot && new.size_bytes >= old.size_bytes)
+    };
+    let missing = missing(&earlier.disks, &later.disks)
+        .into_iter()
+        .filter(|disk| is_backed_up(disk) && !is_same(disk));
     let missing: Vec<_> = missing.map(describe).collect();
     (!missing.is_empty()).then(|| missing.join(" and "))
 }

@@ -38,7 +38,7 @@ impl HyperV {
             set_disks(planned, &parts, &new.disks, new.from_own_files, "the VM").await?;
         self.adjust_checkpoints(planned, new, beside, &mut adjustments).await?;
         self.fit_devices(planned, &parts, new, beside, &mut adjustments).await?;
-        if !new.keep_guid {
+        if !new.keep_guid && !new.takes_over {
             adjustments.extend(release_addresses(planned, &parts, beside).await?);
         }
         set_folders(planned, new, &mut adjustments).await?;
@@ -48,7 +48,7 @@ impl HyperV {
     /// Whether the new VM is a copy of one that exists, or that ran where this host cannot look.
     async fn is_beside_original(&self, new: &NewVm) -> Result<bool, HypervisorError> {
         let Some(original) = new.original else { return Ok(false) };
-        if new.keep_guid || new.replaces == Some(original.guid) {
+        if new.keep_guid || new.takes_over || new.replaces == Some(original.guid) {
             return Ok(false);
         }
         let cluster = self.cluster.view().await?;

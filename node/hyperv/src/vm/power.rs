@@ -13,6 +13,7 @@ use crate::{HyperV, wql};
 /// Values of RequestedState.
 const RUN: u16 = 2;
 const TURN_OFF: u16 = 3;
+const SHUT_DOWN: u16 = 4;
 const SAVE: u16 = 6;
 /// A value of OfflineAction.
 const OFFLINE_SAVES: u64 = 1;
@@ -76,6 +77,11 @@ impl HyperV {
         let doing = format!("turn off VM {vm}");
         let change = self.request_state(lease, &doing, vm, TURN_OFF).await?;
         self.confirm_power(change, &doing, vm, &[PowerState::Off]).await
+    }
+
+    /// The guest's shutdown service may take minutes, or ignore it.
+    pub(crate) async fn shut_down(&self, lease: &Lease, vm: VmGuid) -> Result<(), HypervisorError> {
+        self.request_state(lease, &format!("shut down VM {vm}"), vm, SHUT_DOWN).await.map(drop)
     }
 
     async fn request_state(

@@ -193,7 +193,9 @@ impl Rewriter<'_> {
             None => (is_exclusive && !new.keep_guid).then_some(None),
         };
         let Some(attachment) = replacement else {
-            let own = node.children().filter(|n| n.has_tag_name("mac") || n.has_tag_name("target"));
+            let own = node
+                .children()
+                .filter(|n| n.has_tag_name("mac") && !new.takes_over || n.has_tag_name("target"));
             own.filter(|_| !new.keep_guid).for_each(|part| self.edits.remove(part));
             source.into_iter().for_each(|source| self.edits.remove_attribute(source, "portid"));
             return;
@@ -209,7 +211,7 @@ impl Rewriter<'_> {
             });
         }
         let is_kept = |part: &Node<'_, '_>| match part.tag_name().name() {
-            "mac" => new.keep_guid,
+            "mac" => new.keep_guid || new.takes_over,
             name => matches!(name, "model" | "address" | "boot" | "rom"),
         };
         let text = node.document().input_text();

@@ -30,8 +30,8 @@ impl Host {
         new: &NewVm,
     ) -> Result<(), LibvirtError> {
         let marker = new.definition.with_file_name(AUTOSTART);
-        if new.keep_guid && blocking(move || marker.exists()).await {
-            self.client.enable_autostart(vm).await?;
+        if (new.keep_guid || new.takes_over) && blocking(move || marker.exists()).await {
+            self.client.set_autostart(vm, true).await?;
         }
         let folders = DEFINITION_FOLDERS.map(Path::new).into_iter();
         let sync = move || folders.filter(|folder| folder.is_dir()).try_for_each(sync_dir);

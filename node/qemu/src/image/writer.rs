@@ -27,8 +27,8 @@ const FLUSH_INTERVAL_BYTES: u64 = 1 << 30;
 /// Creates an empty disk. The extension of the file name determines the format.
 pub fn create(path: &Path, disk: &DiskManifest) -> Result<Box<dyn NewDisk>, DiskError> {
     let failed = |source| DiskError::Io { path: path.to_owned(), op: "make", source };
-    let format = path.extension().and_then(OsStr::to_str).filter(|e| NBD_FORMATS.contains(e));
-    if let Some(format) = format {
+    let format = format_of(path);
+    if format != "raw" {
         Ok(Box::new(ImageWriter::create(path, format, disk).map_err(failed)?))
     } else {
         let file = BlockFile::create_new(path)?;
@@ -46,10 +46,40 @@ pub fn resume(path: &Path) -> Result<Option<Box<dyn NewDisk>>, DiskError> {
     if path.extension().is_some_and(|e| e == "qcow2") {
         return Ok(None);
     }
-    Ok(Some(Box::new(RawWriter {
-        file: BlockFile::open_writable(path)?,
-        written: FlushCounter::default(),
-    })))
+    open(path).map(Some)
+}
+
+/// Opens a raw or qcow2 image to overwrite parts of it.
+///
+/// # Errors
+/// It cannot be opened, or a VM uses it.
+pub fn open(path: &Path) -> Result<Box<dyn NewDisk>, DiskError> {
+    Ok(match format_of(path) {
+        "raw" => Box::new(RawWriter {
+            file: BlockFile::open_writable(path)?,
+            written: FlushCounter::default(),
+        }),
+        format => Box::new(ImageWriter::open(path, format).map_err(|source| DiskError::Io {
+            path: path.to_owned(),
+            op: "open",
+            source,
+        })?),
+    })
+}
+
+/// Creates a qcow2 image whose backing file is `parent`.
+///
+/// # Errors
+/// `qemu-img` has failed.
+pub fn create_overlay(path: &Path, parent: &Path) -> Result<(), DiskError> {
+    let created = run(Command::new("qemu-img")
+        .args(["create", "-q", "-f", "qcow2", "-F", format_of(parent), "-b"])
+        .args([parent, path]));
+    created.map_err(|source| DiskError::Io { path: path.to_owned(), op: "make", source })
+}
+
+fn format_of(path: &Path) -> &str {
+    path.extension().and_then(OsStr::to_str).filter(|it| NBD_FORMATS.contains(it)).unwrap_or("raw")
 }
 
 /// Counts the bytes written since the last flush.
@@ -154,16 +184,18 @@ impl ImageWriter {
             make.args(["-o", &format!("cluster_size={cluster}")]);
         }
         run(make.arg(path).arg(disk.size.to_string()))?;
+        let writer = Self::open(path, format)?;
+        match writer.nbd.as_ref().map_or(0, NbdClient::size) {
+            size if size == disk.size => Ok(writer),
+            size => Err(io::Error::other(format!("qemu-img made {size} bytes of {}", disk.size))),
+        }
+    }
+
+    fn open(path: &Path, format: &str) -> io::Result<Self> {
         let format = format!("--format={format}");
         let options = [&format, "--cache=writeback", "--discard=unmap", "--detect-zeroes=unmap"];
         let (server, nbd) = QemuNbd::start(&options, path.as_os_str())?;
-        if nbd.size() != disk.size {
-            return Err(io::Error::other(format!(
-                "qemu-img made {} bytes of {}",
-                nbd.size(),
-                disk.size
-            )));
-        }
+
         let written = FlushCounter::default();
         Ok(Self { path: path.to_owned(), nbd: Some(nbd), written, server })
     }

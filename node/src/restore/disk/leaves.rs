@@ -1,6 +1,10 @@
 //! Cuts the tree of a disk into the parts that are fetched and written.
 
+use std::sync::Arc;
+
+use outrider_disk::{DiskError, RangeSet, ReadDisk};
 use outrider_proto::ids::ChunkId;
+use outrider_proto::seal::{Sealer, is_zero};
 use outrider_proto::tree::open_page;
 
 use crate::pipeline::{DiskPlan, JobCounters, PipelineError, TreeReader};
@@ -27,11 +31,36 @@ pub(super) struct DiskPart {
     pub(super) leaves_done: u64,
 }
 
+/// A disk whose tree is unknown, and follows from its content.
+#[derive(Clone)]
+pub(in crate::restore) struct ExistingDisk {
+    disk: Arc<dyn ReadDisk>,
+    allocated: Arc<RangeSet>,
+}
+
+impl ExistingDisk {
+    /// Blocks.
+    pub(in crate::restore) fn new(disk: Arc<dyn ReadDisk>) -> Result<Self, DiskError> {
+        Ok(Self { allocated: disk.allocated()?.into(), disk })
+    }
+
+    /// Blocks.
+    fn chunk_id(&self, sealer: &Sealer, (offset, len): (u64, usize)) -> Result<ChunkId, DiskError> {
+        if !self.allocated.overlaps(offset, len as u64) {
+            return Ok(ChunkId::HOLE);
+        }
+        let mut bytes = vec![0; len];
+        self.disk.read_at(offset, &mut bytes)?;
+        Ok(if is_zero(&bytes) { ChunkId::HOLE } else { sealer.chunk_id(&bytes) })
+    }
+}
+
 /// The leaf pages of a disk that have to be read.
 pub(super) struct LeafCursor {
     plan: DiskPlan,
     tree: TreeReader,
     below: TreeReader,
+    existing: Option<ExistingDisk>,
     next: u64,
 }
 
@@ -45,13 +74,18 @@ impl LeafCursor {
     ) -> Self {
         // The plan of a full read over the whole disk lists every leaf once; only ranges with chunks
         // are fetched.
-        let plan = DiskPlan::full(size, chunk_size, &outrider_disk::RangeSet::new());
+        let plan = DiskPlan::full(size, chunk_size, &RangeSet::new());
         let tree = |root| {
             TreeReader::new(reader.store.clone(), reader.sealer.clone(), root, plan.root_level())
         };
         // Without a parent, every chunk that is not a hole differs.
         let (tree, below) = (tree(root), tree(below.unwrap_or(ChunkId::HOLE)));
-        Self { plan, tree, below, next: 0 }
+        Self { plan, tree, below, existing: None, next: 0 }
+    }
+
+    /// Compares with a disk instead of a parent.
+    pub(super) fn over(self, existing: Option<ExistingDisk>) -> Self {
+        Self { existing, ..self }
     }
 
     /// The next leaf page that differs from that of the parent, with both ids.
@@ -62,7 +96,10 @@ impl LeafCursor {
             let leaf = self.next;
             let pages = (self.tree.page_id(1, leaf).await?, self.below.page_id(1, leaf).await?);
             self.next += 1;
-            if pages.0 != pages.1 {
+            let has_data = |disk: &ExistingDisk| {
+                disk.allocated.overlaps(self.plan.chunk_range(leaf, 0).0, self.bytes_of(leaf))
+            };
+            if pages.0 != pages.1 || self.existing.as_ref().is_some_and(has_data) {
                 return Ok(Some((leaf, pages)));
             }
         }
@@ -93,10 +130,8 @@ impl LeafCursor {
         }
         let ids = leaves.iter().flat_map(|&(_, (own, below))| [own, below]);
         let ids: Vec<ChunkId> = ids.filter(|id| !id.is_hole()).collect();
-        if ids.is_empty() {
-            return Ok(Vec::new());
-        }
-        let mut records = reader.store.get(&ids).await?.into_iter();
+        let mut records =
+            if ids.is_empty() { Vec::new() } else { reader.store.get(&ids).await? }.into_iter();
         let mut children = |id: ChunkId| -> Result<_, PipelineError> {
             if id.is_hole() {
                 return Ok(Vec::new());
@@ -106,7 +141,21 @@ impl LeafCursor {
         };
         let mut parts = Vec::new();
         for (leaf, (own, below)) in leaves {
-            parts.extend(self.parts(leaf, &children(own)?, &children(below)?));
+            let (own, mut below) = (children(own)?, children(below)?);
+            if let Some(disk) = self.existing.clone() {
+                let chunks: Vec<_> = (0..self.plan.leaf_len(leaf))
+                    .map(|child| self.plan.chunk_range(leaf, child))
+                    .collect();
+                let sealer = reader.sealer.clone();
+                let hash = move || {
+                    chunks
+                        .into_iter()
+                        .map(|chunk| disk.chunk_id(&sealer, chunk))
+                        .collect::<Result<_, _>>()
+                };
+                below = reader.pool.run(hash).await?.map_err(PipelineError::Source)?;
+            }
+            parts.extend(self.parts(leaf, &own, &below));
         }
         Ok(parts)
     }

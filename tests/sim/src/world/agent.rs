@@ -75,14 +75,7 @@ impl World {
             Arc::new(AgentClock { machine: self.clocks.of(host), renewed: Mutex::default() });
         let agent = Rc::new(Agent {
             world: Rc::clone(self),
-            host: Arc::new(Host {
-                name: host.to_owned(),
-                started_ms: clock.unix_millis(),
-                vms: Arc::clone(&self.vms),
-                claims: Arc::clone(&self.claims),
-                recorder: Arc::clone(&self.recorder),
-                points: Mutex::default(),
-            }),
+            host: self.hypervisor_of(host),
             clock,
             uplink: RefCell::default(),
             seen: Observations::default(),
@@ -90,6 +83,17 @@ impl World {
         });
         self.agents.borrow_mut().insert(host.to_owned(), Rc::clone(&agent));
         spawn_local(agent.run());
+    }
+
+    pub(super) fn hypervisor_of(&self, host: &str) -> Arc<Host> {
+        Arc::new(Host {
+            name: host.to_owned(),
+            started_ms: self.clocks.of(host).unix_millis(),
+            vms: Arc::clone(&self.vms),
+            claims: Arc::clone(&self.claims),
+            recorder: Arc::clone(&self.recorder),
+            points: Mutex::default(),
+        })
     }
 
     pub(super) fn stop_agent(&self, host: &str) {

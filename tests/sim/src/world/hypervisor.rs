@@ -3,6 +3,7 @@
 mod backup;
 mod disk;
 mod restore;
+mod standby;
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -18,9 +19,9 @@ use outrider_hypervisor::orphans::{
     CheckpointArtifact, CheckpointKind, TrackingArtifact, VmArtifacts,
 };
 use outrider_hypervisor::{
-    DirtyBitmaps, FailoverCluster, HostInventory, Hypervisor, HypervisorError, Inventory,
-    InventoryEvent, PowerState, ReplicaRole, VmDisk, VmImages, VmOperation, VmSearchResult,
-    VmState, VmSummary,
+    BootTest, DirtyBitmaps, FailoverCluster, HostInventory, Hypervisor, HypervisorError, Inventory,
+    InventoryEvent, PowerState, ReplicaRole, StandbyHost, VmDisk, VmImages, VmOperation,
+    VmSearchResult, VmState, VmSummary,
 };
 use outrider_process::net::network::Subnet;
 use outrider_proto::ids::{JobId, PointId, VmGuid};
@@ -80,6 +81,14 @@ impl Host {
 }
 
 impl Hypervisor for Host {
+    fn standby_host(&self) -> Option<&dyn StandbyHost> {
+        self.vms.standbys.as_ref().map(|_| self as _)
+    }
+
+    fn boot_test(&self) -> Option<&dyn BootTest> {
+        self.vms.standbys.as_ref().map(|_| self as _)
+    }
+
     fn dirty_bitmaps(&self) -> Option<&dyn DirtyBitmaps> {
         if self.vms.is_clustered { None } else { Some(self) }
     }

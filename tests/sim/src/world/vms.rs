@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use outrider_hypervisor::{InventoryEvent, ReplicaRole};
 use outrider_proto::ids::{CheckpointId, DiskId, VmGuid, VmKey, VmRole};
@@ -11,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 
 use super::recorder::Recorder;
+use super::standbys::StandbyFacts;
 use crate::runtime;
 use crate::story::{Shape, VmEvent};
 
@@ -25,6 +27,8 @@ const HDD_BLOCKS: usize = 16;
 pub(super) struct Vms {
     pub(super) is_clustered: bool,
     originals: usize,
+    /// `None` in stories without standbys.
+    pub(super) standbys: Option<Mutex<StandbyFacts>>,
     recorder: Arc<Recorder>,
     /// The originals by their number, then a clone of each, which may never start, then all others.
     pub(super) instances: Mutex<Vec<Instance>>,
@@ -43,6 +47,15 @@ pub(super) struct Definition {
     pub(super) disk_id: DiskId,
 }
 
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Side {
+    Original,
+    /// A standby without a network.
+    Idle,
+    /// A standby that has taken over.
+    Active,
+}
+
 #[derive(Clone)]
 pub(super) struct Instance {
     pub(super) definition: Definition,
@@ -50,6 +63,7 @@ pub(super) struct Instance {
     /// `None` if the VM does not exist.
     pub(super) host: Option<String>,
     pub(super) is_running: bool,
+    pub(super) side: Side,
     /// Whether a restore has removed the VM, and so has to define it again.
     pub(super) is_being_replaced: bool,
     pub(super) definition_file: PathBuf,
@@ -103,6 +117,7 @@ impl Instance {
             name,
             host: None,
             is_running: true,
+            side: Side::Original,
             is_being_replaced: false,
             definition_file,
             image,
@@ -116,6 +131,17 @@ impl Instance {
 
     pub(super) fn is_on(&self, host: &str) -> bool {
         self.host.as_deref() == Some(host)
+    }
+
+    /// Writes the disk to its file. Real time hardly passes in a run, so this moves the file's date itself.
+    pub(super) fn flush(&self) {
+        let old = self.image.metadata().and_then(|it| it.modified());
+        if std::fs::read(&self.image).ok() != serde_json::to_vec(&self.disk).ok() {
+            write_json(&self.image, &self.disk).expect("a VM has its disk");
+            let _ = old.and_then(|old| {
+                std::fs::File::open(&self.image)?.set_modified(old + Duration::from_secs(1))
+            });
+        }
     }
 
     /// The guest overwrites one block.
@@ -132,6 +158,7 @@ impl Vms {
         let vms = Self {
             is_clustered: shape.clustered,
             originals: shape.vms.into(),
+            standbys: shape.standbys.then(Mutex::default),
             recorder: Arc::clone(recorder),
             instances: Mutex::default(),
             checkpoints: Mutex::default(),

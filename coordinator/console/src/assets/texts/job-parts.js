@@ -9,6 +9,8 @@ addTexts({
   "type.instant_recovery": ["Instant recovery", "Sofortwiederherstellung", "即时恢复"],
   "type.test_restore": ["Test restore", "Testwiederherstellung", "测试恢复"],
   "type.file_restore": ["File restore", "Dateiwiederherstellung", "文件恢复"],
+  "type.standby": ["Standby", "Standby", "备用虚拟机"],
+  "type.failover": ["Failover", "Failover", "故障转移"],
   "type.disk_restore": ["Disk restore", "Datenträgerwiederherstellung", "磁盘恢复"],
   "state.running": ["copying data", "kopiert Daten", "正在复制数据"],
   "state.creating the checkpoint": ["creating the checkpoint", "erstellt den Prüfpunkt", "正在创建检查点"],

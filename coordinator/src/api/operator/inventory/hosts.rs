@@ -30,6 +30,9 @@ impl OperatorService {
             Some((found.name.clone(), found.host.clone()?))
         });
         let (name, host) = found.ok_or_else(|| named(NameError::UnknownVm(wanted)))?;
+        if let Some(refusal) = self.read(|state| state.failover_refusal(&vm)) {
+            return Err(crate::api::refused(&refusal));
+        }
         self.note("start VM", &name).await?;
         let started = self.leader.start_vm(&host, vm.guid).await;
         let failed = |error| {

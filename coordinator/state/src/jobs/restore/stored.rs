@@ -55,6 +55,8 @@ pub(super) struct StoredRestore {
     disk: Option<DiskRestore>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     offer: Option<TakeoverOffer>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    original_manifest: Option<ChunkId>,
 }
 
 impl From<StoredRestore> for Restore {
@@ -80,6 +82,7 @@ impl From<StoredRestore> for Restore {
             replace: stored.replace,
             boot_check: stored.boot_check,
             volume: stored.volume,
+            original_manifest: stored.original_manifest,
         };
         Self {
             kind,
@@ -133,6 +136,7 @@ impl From<Restore> for StoredRestore {
             replace: options.replace,
             boot_check: options.boot_check,
             volume: options.volume,
+            original_manifest: options.original_manifest,
         }
     }
 }

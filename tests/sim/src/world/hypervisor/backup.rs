@@ -74,14 +74,22 @@ impl BackupSource for Host {
     ) -> Result<Checkpoint, HypervisorError> {
         let create = || {
             let (id, mut vm) = (CheckpointId::random(), self.instance(vm)?);
-            vm.write();
+            if vm.side == vms::Side::Idle {
+                self.recorder.fail("a standby is never backed up", vm.name.clone());
+            }
+            let writes = vm.is_running || self.vms.standbys.is_none();
+            if writes {
+                vm.write();
+            }
             let checkpoint = vms::Checkpoint {
                 instance: vm.definition.identity,
                 disk: vm.disk.clone(),
                 writes: vm.writes.len(),
                 is_encrypted: std::mem::take(&mut vm.is_encrypted),
             };
-            vm.write();
+            if writes {
+                vm.write();
+            }
             vm.checkpoints.insert(id, name.to_owned());
             if !self.vms.is_clustered {
                 vm.reference_points.insert(self.point_of(id), checkpoint.writes);

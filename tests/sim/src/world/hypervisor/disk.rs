@@ -14,7 +14,7 @@ use crate::world::vms::{Vms, write_json};
 
 const BLOCK_BYTES: u64 = CHUNK_SIZE as u64;
 
-fn offset_of(block: usize) -> u64 {
+pub(super) fn offset_of(block: usize) -> u64 {
     (block / CHUNKS_PER_LEAF * FANOUT + block % CHUNKS_PER_LEAF) as u64 * BLOCK_BYTES
 }
 

@@ -13,9 +13,9 @@ use outrider_proto::ids::VmGuid;
 use outrider_proto::manifest::DiskManifest;
 use serde::de::DeserializeOwned;
 
-use super::disk::{OpenDisk, RestoredDisk};
+use super::disk::{OpenDisk, RestoredDisk, size};
 use super::{Host, SLOT};
-use crate::world::vms::{DEFINITION_FILE, Definition, Instance, write_json};
+use crate::world::vms::{DEFINITION_FILE, Definition, Instance, Side, write_json};
 
 fn refusal(reason: String) -> HypervisorError {
     HypervisorError::Refused {
@@ -28,14 +28,13 @@ fn refusal(reason: String) -> HypervisorError {
     }
 }
 
-fn read_json<T: DeserializeOwned>(path: &Path) -> Result<T, HypervisorError> {
+pub(super) fn read_json<T: DeserializeOwned>(path: &Path) -> Result<T, HypervisorError> {
     let value = std::fs::read(path).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?));
     value.map_err(|error| refusal(format!("{}: {error}", path.display())))
 }
 
 /// The VM that the files describe. The hypervisor keeps its definition in the VM's own folder.
 fn load(new: &NewVm) -> Result<Instance, HypervisorError> {
-    assert!(new.keep_guid, "stories restore VMs in place");
     let definition: Definition = read_json(&new.definition)?;
     let (file, image) =
         (new.folder.join("Virtual Machines").join(DEFINITION_FILE), new.disks[0].1.clone());
@@ -46,6 +45,9 @@ fn load(new: &NewVm) -> Result<Instance, HypervisorError> {
 impl Host {
     fn define(&self, lease: &Lease, new: &NewVm) -> Result<DefinedVm, HypervisorError> {
         let vm = load(new)?;
+        if !new.keep_guid {
+            return Ok(self.define_standby(vm, new.takes_over));
+        }
         let Definition { identity, guid, .. } = vm.definition;
         if self.place_of(guid).is_ok() || self.owner(guid).is_some() {
             return Err(refusal(format!("VM {guid} exists")));
@@ -106,6 +108,16 @@ impl RestoreTarget for Host {
     }
 
     fn open_old_disk(&self, disk: &VmDisk) -> Option<Box<dyn ReadDisk>> {
+        // That of a standby, which need not be registered.
+        if disk.size == 0 {
+            let blocks: Vec<u64> = read_json(disk.path.as_ref()).ok()?;
+            return Some(Box::new(OpenDisk {
+                image: disk.path.clone().into(),
+                info: DiskInfo::raw(size(blocks.len())),
+                blocks,
+                checkpoint: None,
+            }));
+        }
         let instances = self.vms.instances.lock();
         let vm = instances.iter().find(|vm| vm.image == Path::new(&disk.path))?;
         let (image, blocks) = (vm.image.clone(), vm.disk.clone());
@@ -153,7 +165,11 @@ impl RestoreTarget for Host {
     }
 
     async fn start_vm(&self, lease: &Lease, vm: VmGuid) -> Result<(), HypervisorError> {
-        self.mutate(lease, || self.set_power(vm, true)).await
+        self.mutate(lease, || {
+            self.judge_start(self.place_of(vm)?);
+            self.set_power(vm, true)
+        })
+        .await
     }
 
     async fn stop_vm(&self, lease: &Lease, vm: VmGuid) -> Result<(), HypervisorError> {
@@ -164,9 +180,10 @@ impl RestoreTarget for Host {
         let remove = || {
             let Ok(place) = self.place_of(vm) else { return Ok(()) };
             let vm = self.vms.get(place);
-            write_json(&vm.image, &vm.disk).expect("a VM has its disk");
+            self.judge_removal(&vm);
+            vm.flush();
             std::fs::remove_file(&vm.definition_file).expect("a VM has its definition");
-            self.vms.instances.lock()[place].is_being_replaced = true;
+            self.vms.instances.lock()[place].is_being_replaced = vm.side == Side::Original;
             self.vms.place(place, None);
             Ok(())
         };

@@ -60,7 +60,7 @@ impl World {
         Ok(reply.groups.into_iter().find(|group| group.name == name))
     }
 
-    pub(super) async fn create_or_edit_group(
+    pub(in crate::world) async fn create_or_edit_group(
         &self,
         name: String,
         changes: rpc::GroupChanges,

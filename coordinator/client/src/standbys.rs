@@ -1,0 +1,84 @@
+//! Standby VMs and their policies.
+
+use std::time::Duration;
+
+use outrider_proto::rpc;
+use outrider_proto::rpc::standbys_client::StandbysClient;
+use tonic::Status;
+
+use super::Operator;
+use crate::call::ask;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+impl Operator {
+    /// The standby of this VM, or all if it is empty.
+    pub async fn standbys(&self, vm: &str) -> Result<rpc::StandbyList, Status> {
+        ask!(self, StandbysClient, list_standbys, rpc::ListStandbysRequest { vm: vm.to_owned() })
+    }
+
+    /// Sets or removes the standby policy of a group.
+    pub async fn set_standby_policy(
+        &self,
+        group: String,
+        policy: Option<rpc::StandbyPolicy>,
+    ) -> Result<rpc::StandbyList, Status> {
+        ask!(self, StandbysClient, set_standby_policy, rpc::GroupStandbyPolicy { group, policy })
+    }
+
+    /// Begins an operation.
+    pub async fn operate_standbys(
+        &self,
+        request: rpc::OperateStandbysRequest,
+    ) -> Result<rpc::StandbyList, Status> {
+        ask!(self, StandbysClient, operate_standbys, request)
+    }
+
+    /// Keeps each of `standbys` current until its operation `id` has ended, and passes it to `on_step` at each
+    /// new step. Removed ones leave the list.
+    pub async fn follow_standbys(
+        &self,
+        id: &str,
+        standbys: &mut Vec<rpc::Standby>,
+        on_step: impl Fn(&rpc::Standby, &str),
+    ) -> Result<(), Status> {
+        standbys
+            .iter()
+            .for_each(|it| step_of(it, id).into_iter().for_each(|step| on_step(it, step)));
+        while standbys.iter().any(|it| step_of(it, id).is_some()) {
+            tokio::time::sleep(POLL_INTERVAL).await;
+            let all = self.standbys("").await?.standbys;
+            standbys.retain_mut(|known| {
+                let Some(progress) = known.progress.clone().filter(|it| it.id == id) else {
+                    return true;
+                };
+                let Some(now) = all.iter().find(|it| it.vm == known.vm) else { return false };
+                known.clone_from(now);
+                step_of(now, id)
+                    .filter(|step| *step != progress.step)
+                    .into_iter()
+                    .for_each(|step| on_step(now, step));
+                // A policy replaces a removed standby at once.
+                progress.operation() != rpc::StandbyOperation::Remove
+                    || step_of(now, id).is_some()
+                    || result_of(now, id).is_some()
+            });
+        }
+        Ok(())
+    }
+}
+
+/// What the operation `id` is doing, until it ends.
+#[must_use]
+pub fn step_of<'s>(standby: &'s rpc::Standby, id: &str) -> Option<&'s str> {
+    standby.progress.as_ref().filter(|it| it.id == id).map(|it| it.step.as_str())
+}
+
+/// How the operation `id` has ended, unless another one has taken its place.
+#[must_use]
+pub fn result_of<'s>(standby: &'s rpc::Standby, id: &str) -> Option<&'s rpc::StandbyResult> {
+    [&standby.last_update, &standby.last_test, &standby.last_operation]
+        .into_iter()
+        .flatten()
+        .find(|it| it.id == id)
+}

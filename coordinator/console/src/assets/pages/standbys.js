@@ -1,0 +1,107 @@
+// Standby VMs, their policies, and failovers.
+
+import { ask } from "../api.js";
+import { confirm, dialog } from "../dialog.js";
+import { h } from "../dom.js";
+import { check, choice, lines, number, text } from "../form.js";
+import { duration } from "../format.js";
+import { action, badge, empty, may, menu, pageTitle, problem, vmName, when } from "../parts.js";
+import { definePage, frame } from "../routes.js";
+import { table } from "../table.js";
+/** @import { Column } from "../table.js" */
+import { t, word } from "../texts.js";
+import "../texts/standbys.js";
+
+const ROUTINE = ["test", "update", "verify"];
+const FAILOVERS = ["planned_failover", "unplanned_failover"];
+const ENDS = ["failback", "undo", "commit"];
+const SHUT_DOWN = ["planned_failover", "failback", "undo"];
+
+const change = (label, run, kind = "") => action(label, () => run().then(() => frame.reload()), { kind });
+
+function operate(operation, name, selection) {
+  const turnOff = check("turn_off", t("standby.turnOff"));
+  const before = text("before", t("standby.before"), "", { type: "datetime-local" });
+  const yes = word("standbyAction", operation);
+  const options = {
+    title: `${yes}: ${name}`,
+    text: word("standbyEffect", operation),
+    content: [SHUT_DOWN.includes(operation) && turnOff.element, operation === "unplanned_failover" && before.element],
+    yes,
+    submit: () => ask("POST", "/standbys/operations", { ...selection, operation, turn_off: turnOff.read(), before_unix_ms: Date.parse(before.read()) || 0 }),
+  };
+  return ROUTINE.includes(operation) ? dialog(options) : confirm({ ...options, name });
+}
+
+const actions = (operations, name, selection) => may("restore-operator") && operations.map((one) => change(word("standbyAction", one), () => operate(one, name, selection)));
+
+function operationsOf(/** @type {Api.Standby} */ { state, active_vm: active, host }) {
+  if (state === "permanent" || !host) return [];
+  if (active) return state === "interrupted" ? [...ENDS, "unplanned_failover"] : ENDS;
+  if (state === "interrupted") return [...FAILOVERS, "undo"];
+  return state === "changed" ? ["verify", "resync"] : [...ROUTINE, ...FAILOVERS, "remove"];
+}
+
+function stateOf(/** @type {Api.Standby} */ { state, problem: what, progress, missing_disks: n, last_operation: last }) {
+  const sound = state === "ready" && n === 0 ? "good" : "warn";
+  const notes = [n > 0 && t("standby.lacks", { n }), progress ? progress.step : last?.failure && `${word("standbyAction", last.operation)}: ${last.failure}`];
+  return [badge(what ? "bad" : sound, word("standbyState", state)), notes.map((note) => note && h("small", { class: "quiet next" }, note))];
+}
+
+function testOf(/** @type {Api.Standby} */ { last_test: test }) {
+  return test && [when(test.ended_unix_ms), h("small", { class: "quiet next" }, test.failure ? word("standbyState", "test-failed") : duration(test.ended_unix_ms - test.began_unix_ms))];
+}
+
+async function editPolicy(/** @type {Api.GroupStandbyPolicy} */ known, taken = []) {
+  const [{ groups }, { hosts }] = await Promise.all([ask("GET", "/groups"), ask("GET", "/hosts")]);
+  const names = known ? [known.group] : groups.map(({ name }) => name).filter((name) => !taken.includes(name));
+  const group = choice("group", t("group"), names[0], names.map((name) => [name, name]));
+  const policy = known?.policy ?? {};
+  const boxes = hosts.filter(({ features }) => features.includes("standbys")).map(({ name }) => check(name, name, policy.hosts?.includes(name)));
+  const pairs = (path, label) => lines(path, label, Object.entries(policy[path] ?? {}).map((pair) => pair.join("=")), { placeholder: t("standby.pair") });
+  const read = (part) => Object.fromEntries(part.read().map((line) => [...line.split(/\s*=\s*(.*)/), ""]));
+  const [switches, volumes] = [pairs("switches", t("standby.switches")), pairs("volumes", t("standby.volumes"))];
+  const lag = number("max_lag_ms", t("standby.maxLag"), policy.max_lag_ms ?? 3_600_000, { unit: 60_000 });
+  const tests = number("test_every_ms", t("standby.testEvery"), policy.test_every_ms, { unit: 3_600_000 });
+  const chosen = () => boxes.filter((box) => box.read()).map((box) => box.path);
+  return dialog({
+    title: known?.group ?? t("standby.add"),
+    content: [group.element, h("fieldset", null, h("legend", null, t("hosts")), boxes.map((box) => box.element)), [switches, volumes, lag, tests].map((part) => part.element)],
+    yes: t("standby.save"),
+    submit: () => ask("POST", `/groups/${encodeURIComponent(group.read())}/standby`, { hosts: chosen(), switches: read(switches), volumes: read(volumes), max_lag_ms: lag.read(), test_every_ms: tests.read() }),
+  });
+}
+
+function policyTable(/** @type {Api.GroupStandbyPolicy[]} */ policies) {
+  const disable = (group) => confirm({ title: group, text: t("standby.disableText"), yes: t("standby.disable"), submit: () => ask("DELETE", `/groups/${encodeURIComponent(group)}/standby`) });
+  const edits = (one) => may("admin") && [change(t("edit"), () => editPolicy(one)), change(t("standby.disable"), () => disable(one.group))];
+  /** @type {Column<Api.GroupStandbyPolicy>[]} */
+  const columns = [
+    { title: t("group"), main: true, cell: (one) => one.group },
+    { title: t("hosts"), text: true, cell: (one) => one.policy.hosts.join(", ") },
+    { title: "", cell: (one) => menu(t("standby.actions"), [actions(["test", ...FAILOVERS, ...ENDS], one.group, { group: one.group }), edits(one)]) },
+  ];
+  return [h("h2", null, t("standby.policies")), table(columns, policies, { label: t("standby.policies"), key: (one) => one.group })];
+}
+
+export const standbys = definePage({
+  topics: ["standbys", "vms", "hosts", "alarms"],
+  load: () => ask("GET", "/standbys"),
+  render({ standbys: all, policies }) {
+    /** @type {Column<Api.Standby>[]} */
+    const columns = [
+      { title: t("name"), main: true, cell: (one) => vmName(one.active_vm ?? one.vm, one.name) },
+      { title: t("host"), cell: (one) => one.host },
+      { title: t("state"), text: true, cell: stateOf },
+      { title: t("standby.dataFrom"), cell: (one) => [one.taken_unix_ms > 0 && when(one.taken_unix_ms), one.lag_ms > 0 && h("small", { class: "quiet next" }, t("standby.lag", { time: duration(one.lag_ms) }))] },
+      { title: t("standby.lastTest"), cell: testOf },
+      { title: "", cell: (one) => menu(t("standby.actions"), [actions(operationsOf(one), one.name, { vms: [{ vm: one.vm }] })]) },
+    ];
+    return [
+      pageTitle(t("standbys"), may("admin") && change(t("standby.add"), () => editPolicy(null, policies.map((one) => one.group)), "primary")),
+      all.map((one) => one.problem && problem({ level: "bad", what: `${one.name}: ${one.problem}`, next: one.remedy, actions: [] })),
+      all.length > 0 ? table(columns, all, { label: t("standbys"), key: (one) => one.vm }) : empty(t("standby.none"), t("standby.noneText")),
+      policies.length > 0 && policyTable(policies),
+    ];
+  },
+});

@@ -1,0 +1,209 @@
+//! Gives the VMs of a standby policy their standbys, keeps these current, and drives their operations.
+
+pub mod status;
+mod steps;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use outrider_proto::ids::VmKey;
+use outrider_proto::model::HostFeature;
+use outrider_proto::rpc::{
+    StandbyOperation as Kind, StandbyPhase, StandbyPolicy, StandbyReport, StandbyReports,
+};
+use outrider_state::groups::roster::MembershipIndex;
+use outrider_state::inventory::vms::Vm;
+use outrider_state::points::Point;
+use outrider_state::standby::{Operation, Standby, StandbyChange};
+use outrider_state::{Change, State};
+
+pub use self::steps::running_original;
+use crate::action::Action;
+use crate::context::Context;
+use crate::schedule::LeaderFacts;
+
+const REVIEW_INTERVAL: Duration = Duration::from_secs(1);
+/// After a failed update, unless there is a newer point.
+const RETRY_MS: u64 = 5 * 60_000;
+
+#[derive(Debug, Default)]
+pub(crate) struct StandbyController {
+    last_review: Option<Duration>,
+    /// The last reports of each host, by the key of the original.
+    reports: BTreeMap<String, BTreeMap<String, StandbyReport>>,
+    /// Hosts whose last reports were not compared with the state yet.
+    unread: BTreeSet<String>,
+    /// Originals in an unknown power state, with their hosts.
+    refreshed: BTreeSet<(VmKey, String)>,
+}
+
+impl StandbyController {
+    pub(crate) fn reported(&mut self, host: &str, reports: StandbyReports) {
+        self.reports.insert(
+            host.to_owned(),
+            reports.all.into_iter().map(|it| (it.vm.clone(), it)).collect(),
+        );
+        self.unread.insert(host.to_owned());
+    }
+
+    pub(crate) fn tick(&mut self, live: &LeaderFacts, cx: &Context<'_>) -> Vec<Action> {
+        let (standbys, unread) = (&cx.state.standbys.vms, std::mem::take(&mut self.unread));
+        let reported = standbys.iter().filter(|(_, it)| unread.contains(&it.host));
+        let mut changes: Vec<_> = reported.filter_map(|(vm, it)| self.news(vm, it)).collect();
+        changes.extend(standbys.iter().filter_map(|(vm, it)| steps::advance(vm, it, live, cx)));
+        if self.last_review.is_none_or(|last| cx.now.since(last) >= REVIEW_INTERVAL) {
+            self.last_review = Some(cx.now.monotonic);
+            changes.extend(self.additions(live, cx.state));
+            changes.extend(standbys.iter().filter_map(|(vm, it)| routine(vm, it, live, cx)));
+        }
+        let proposals =
+            changes.into_iter().map(|change| Action::propose(Change::Standby(Box::new(change))));
+        proposals.chain(self.refresh_originals(live, cx.state)).collect()
+    }
+
+    /// A failover makes the power state of the original unknown. Its agent reports all VMs when it attaches again.
+    fn refresh_originals(&mut self, live: &LeaderFacts, state: &State) -> Vec<Action> {
+        let failed_over = state.standbys.vms.iter().filter(|(_, it)| it.failover.is_some());
+        let unknown = failed_over.filter_map(|(vm, _)| {
+            Some((
+                vm.clone(),
+                steps::present(state, vm).filter(|it| it.state == "unknown")?.host.clone()?,
+            ))
+        });
+        let before = std::mem::replace(&mut self.refreshed, unknown.collect());
+        let hosts = self
+            .refreshed
+            .difference(&before)
+            .map(|(_, host)| host)
+            .filter(|it| live.attached.contains_key(*it));
+        hosts.cloned().map(Action::CloseAgent).collect()
+    }
+
+    fn news(&self, vm: &VmKey, standby: &Standby) -> Option<StandbyChange> {
+        let report =
+            self.reports.get(&standby.host)?.get(&vm.to_string()).cloned().unwrap_or_default();
+        standby.is_news(&report).then(|| StandbyChange::Report {
+            vm: vm.clone(),
+            host: standby.host.clone(),
+            report,
+        })
+    }
+
+    /// A host may have the standby from before a recovery, so all attached hosts report first.
+    fn additions(&self, live: &LeaderFacts, state: &State) -> Vec<StandbyChange> {
+        let mut load: BTreeMap<&String, usize> = BTreeMap::new();
+        state.standbys.vms.values().for_each(|it| *load.entry(&it.host).or_default() += 1);
+        let mut changes = Vec::new();
+        for (key, vm, policy) in without_standby(state) {
+            let hosts =
+                suitable_hosts(state, vm, policy).filter(|it| live.attached.contains_key(*it));
+            let ranks = hosts.map(|host| {
+                Some((
+                    !self.reports.get(host)?.contains_key(&key.to_string()),
+                    load.get(host).copied(),
+                    host,
+                ))
+            });
+            if let Some((.., host)) = ranks.min().flatten() {
+                *load.entry(host).or_default() += 1;
+                changes.push(StandbyChange::Add { vm: key.clone(), host: host.clone() });
+            }
+        }
+        changes
+    }
+}
+
+/// The VMs for which a policy asks for a standby that they do not have.
+fn without_standby(state: &State) -> Vec<(&VmKey, &Vm, &StandbyPolicy)> {
+    if state.standbys.policies.is_empty() {
+        return Vec::new();
+    }
+    let roster = MembershipIndex::of(state);
+    let runs_vms = |vm: &Vm| {
+        vm.host
+            .as_ref()
+            .and_then(|it| state.hosts.get(it))
+            .is_some_and(|it| it.capabilities().runs_vms())
+    };
+    let vms = state
+        .vms
+        .iter()
+        .filter(|(key, vm)| !key.is_stream() && vm.gone_since_ms.is_none() && runs_vms(vm));
+    let covered = vms.filter_map(|(key, vm)| {
+        Some((key, vm, state.standbys.policies.get(&roster.group_of(key, vm)?.0)?))
+    });
+    covered.filter(|(key, ..)| state.standbys.of(key).is_none()).collect()
+}
+
+/// A failback could not convert the VM back, so both sides need the same hypervisor.
+fn suitable_hosts<'s>(
+    state: &'s State,
+    vm: &'s Vm,
+    policy: &'s StandbyPolicy,
+) -> impl Iterator<Item = &'s String> {
+    let own = vm.host.as_ref().and_then(|it| state.hosts.get(it)).map(|it| &it.hypervisor);
+    policy.hosts.iter().filter(move |name| {
+        let host = state
+            .hosts
+            .get(*name)
+            .filter(|it| it.draining.is_none() && it.supports(HostFeature::Standbys));
+        vm.host.as_ref() != Some(*name) && host.is_some_and(|it| Some(&it.hypervisor) == own)
+    })
+}
+
+/// The point that an update writes. A standby never goes back by itself: it may be the last copy of a
+/// point that was damaged or deleted.
+fn wanted_point<'s>(state: &'s State, vm: &VmKey, standby: &Standby) -> Option<&'s Point> {
+    let held = state.standby_point(standby);
+    let is_undone = held.is_some_and(|it| it.vm != *vm);
+    let latest = state.latest(vm).filter(|it| state.suspicion(it).is_none());
+    latest
+        .filter(|it| is_undone || state.is_ahead_of_standby(it, standby))
+        .or(held.filter(|_| !is_undone))
+}
+
+fn routine(
+    vm: &VmKey,
+    standby: &Standby,
+    live: &LeaderFacts,
+    cx: &Context<'_>,
+) -> Option<StandbyChange> {
+    let (state, now_ms, phase) = (cx.state, cx.now.unix_ms, standby.report.phase());
+    let is_over = match &standby.failover {
+        Some(failover) => failover.is_permanent && !state.vms.contains_key(vm),
+        None => !state.hosts.contains_key(&standby.host),
+    };
+    if is_over && standby.operation.is_none() {
+        return Some(StandbyChange::Forget(vm.clone()));
+    }
+    if standby.operation.is_some()
+        || standby.failover.is_some()
+        || !live.attached.contains_key(&standby.host)
+    {
+        return None;
+    }
+    let begin = |kind, point| {
+        Some(StandbyChange::Begin(vec![(vm.clone(), Operation::new(cx.ids.job(), kind, point))]))
+    };
+    if standby.to_verify.is_some() {
+        return begin(Kind::Verify, None);
+    }
+    let policy = state.standby_policy(vm).filter(|_| phase != StandbyPhase::Changed)?;
+    let is_due = |point: &Point| match &standby.last_update {
+        None => true,
+        Some(last) if last.failure.is_empty() => point.id.to_string() != standby.report.point_id,
+        Some(last) => {
+            now_ms.abs_diff(last.ended_unix_ms) >= RETRY_MS
+                || (last.ended_unix_ms..now_ms).contains(&point.committed_ms)
+        }
+    };
+    if wanted_point(state, vm, standby).is_some_and(is_due) {
+        return begin(Kind::Update, None);
+    }
+    let is_tested = standby
+        .last_test
+        .as_ref()
+        .is_some_and(|it| now_ms.abs_diff(it.ended_unix_ms) < policy.test_every_ms);
+    (policy.test_every_ms > 0 && !is_tested && phase == StandbyPhase::Ready)
+        .then(|| begin(Kind::Test, None))?
+}

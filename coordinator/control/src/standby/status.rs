@@ -1,0 +1,213 @@
+//! Judges each standby, for lists, metrics and alarms alike. Pure.
+
+use outrider_proto::ids::VmKey;
+use outrider_proto::rpc::{self, StandbyOperation, StandbyPhase, StandbyResult};
+use outrider_proto::shell::quote;
+use outrider_state::State;
+use outrider_state::standby::Standby;
+
+use super::steps::present;
+use crate::alarm::{Alarm, AlarmCode};
+
+pub const DEFAULT_MAX_LAG_MS: u64 = 3_600_000;
+/// So long after a failed failover, a VM that is off is taken to be off on purpose.
+const INTERRUPTION_MS: u64 = 24 * 3_600_000;
+
+/// The state of a standby that needs an operator, what is wrong, and the remedy.
+type Problem = (&'static str, String, String);
+
+/// All standbys, and the VMs that should have one.
+pub fn list(state: &State, is_attached: impl Fn(&str) -> bool, now_ms: u64) -> Vec<rpc::Standby> {
+    let group = |vm| state.group_of(vm).map(|(_, it)| it.name.clone()).unwrap_or_default();
+    let mut all = Vec::new();
+    for (key, standby) in &state.standbys.vms {
+        let lag_ms = lag_ms(state, key, standby, now_ms);
+        let (shown, problem, remedy) =
+            problem(state, key, standby, lag_ms, now_ms).unwrap_or_else(|| {
+                let shown = match &standby.failover {
+                    Some(failover) if failover.is_permanent => "permanent",
+                    None if !is_attached(&standby.host) => "unreachable",
+                    None if standby.to_verify.is_some() => "verifying",
+                    _ => standby.report.phase().name(),
+                };
+                (shown, String::new(), String::new())
+            });
+        let progress = standby.operation.as_ref().map(|it| rpc::StandbyProgress {
+            id: it.id.to_string(),
+            operation: it.kind.into(),
+            step: it.steps.front().map(|step| step.describe().to_owned()).unwrap_or_default(),
+            job_id: it.job.map(|id| id.to_string()).unwrap_or_default(),
+        });
+        all.push(rpc::Standby {
+            vm: Some(key.into()),
+            name: standby.name.clone(),
+            group: group(key),
+            host: standby.host.clone(),
+            state: shown.to_owned(),
+            problem,
+            remedy,
+            point_id: standby.report.point_id.clone(),
+            taken_unix_ms: standby.report.taken_unix_ms,
+            lag_ms,
+            active_vm: standby.failover.as_ref().map(|it| (&it.active).into()),
+            failed_over_unix_ms: standby.failover.as_ref().map_or(0, |it| it.since_ms),
+            progress,
+            last_update: standby.last_update.clone(),
+            last_test: standby.last_test.clone(),
+            last_operation: standby.last_operation.clone(),
+            missing_disks: state
+                .standby_point(standby)
+                .map_or(0, |it| (it.missing_disks().len() + it.excluded_disks.len()) as u32),
+        });
+    }
+    for (key, vm, policy) in super::without_standby(state) {
+        let mut shown = rpc::Standby {
+            vm: Some(key.into()),
+            name: vm.name.clone(),
+            group: group(key),
+            state: "empty".into(),
+            ..rpc::Standby::default()
+        };
+        if super::suitable_hosts(state, vm, policy).next().is_none() {
+            "its policy names no other host with the VM's hypervisor"
+                .clone_into(&mut shown.problem);
+            shown.remedy =
+                format!("run `outrider standby enable {} --to-host HOST`", quote(&shown.group));
+        }
+        all.push(shown);
+    }
+    all.sort_by(|a, b| a.name.cmp(&b.name));
+    all
+}
+
+/// An unreachable host has an alarm of its own.
+pub(crate) fn alarms(state: &State, now_ms: u64) -> Vec<Alarm> {
+    let alarm = |it: rpc::Standby| {
+        let code = match it.state.as_str() {
+            "split-brain" => AlarmCode::SplitBrain,
+            "interrupted" => AlarmCode::FailoverFailed,
+            _ => AlarmCode::StandbyNotReady,
+        };
+        let key = VmKey::try_from(it.vm.as_ref()?).ok()?;
+        Some(Alarm::new(
+            code,
+            format!("vm/{key}"),
+            format!("the standby of VM {:?}: {}", it.name, it.problem),
+            it.remedy,
+        ))
+    };
+    list(state, |_| true, now_ms)
+        .into_iter()
+        .filter(|it| !it.problem.is_empty())
+        .filter_map(alarm)
+        .collect()
+}
+
+/// How long the standby has lacked a recovery point of its VM.
+fn lag_ms(state: &State, vm: &VmKey, standby: &Standby, now_ms: u64) -> u64 {
+    let later = state
+        .points
+        .of(vm)
+        .filter(|it| standby.failover.is_none() && state.is_ahead_of_standby(it, standby));
+    later
+        .map(|it| now_ms.saturating_sub(it.committed_ms.max(standby.created_ms)))
+        .max()
+        .unwrap_or(0)
+}
+
+fn problem(
+    state: &State,
+    vm: &VmKey,
+    standby: &Standby,
+    lag_ms: u64,
+    now_ms: u64,
+) -> Option<Problem> {
+    let command = |verb: &str| format!("`outrider standby {verb} --vm {}`", quote(&standby.name));
+    let failed = |result: &Option<StandbyResult>| {
+        result
+            .as_ref()
+            .filter(|it| !it.failure.is_empty())
+            .map(|it| format!("its {} failed {}", it.operation(), it.failure))
+    };
+    let runs = |vm| present(state, vm).is_some_and(|it| it.state == "running");
+    if standby.failover.is_some() && runs(vm) {
+        let host = present(state, vm).and_then(|it| it.host.as_deref()).unwrap_or_default();
+        let what = format!(
+            "it has taken over, but the original runs on host {host}, too, and is not backed up"
+        );
+        return Some((
+            "split-brain",
+            what,
+            format!(
+                "turn the original off; {} keeps the standby's data, and {} the original's",
+                command("failback"),
+                command("undo")
+            ),
+        ));
+    }
+    let is_switch = standby.last_operation.as_ref().is_some_and(|it| {
+        it.operation() != StandbyOperation::Remove
+            && now_ms.abs_diff(it.ended_unix_ms) < INTERRUPTION_MS
+    });
+    let is_idle = standby.operation.as_ref().is_none_or(|it| it.kind.is_routine());
+    if let Some(what) = failed(&standby.last_operation)
+        .filter(|_| is_switch && is_idle && !runs(standby.active().unwrap_or(vm)))
+    {
+        let next = format!(
+            "remove the cause and repeat it; {} starts the original, and {} the standby",
+            command("undo"),
+            command("failover --unplanned")
+        );
+        return Some(("interrupted", format!("neither side runs: {what}"), next));
+    }
+    if standby.failover.is_some() || standby.to_verify.is_some() {
+        return None;
+    }
+    let (detail, policy) = (&standby.report.detail, state.standby_policy(vm));
+    match standby.report.phase() {
+        StandbyPhase::Changed => {
+            let next = format!(
+                "{} discards the changes, and {} takes over with them",
+                command("resync"),
+                command("failover --unplanned --force")
+            );
+            Some(("changed", format!("{detail}, so it is no longer updated"), next))
+        }
+        StandbyPhase::Broken => Some((
+            "broken",
+            detail.clone(),
+            format!(
+                "remove the cause on host {}, or build it anew with {}",
+                standby.host,
+                command("remove")
+            ),
+        )),
+        _ if policy.is_none() => Some((
+            "detached",
+            "no standby policy covers the VM any more".into(),
+            format!("run {}, or `outrider standby enable` for its group", command("remove")),
+        )),
+        _ => {
+            let is_late = policy.is_some_and(|it| lag_ms > it.max_lag_ms);
+            let late = failed(&standby.last_update).or_else(|| {
+                is_late.then(|| {
+                    "it lags behind the backups for longer than its policy allows".to_owned()
+                })
+            });
+            let late = late.map(|what| {
+                (
+                    "lagging",
+                    what,
+                    format!("check host {}, and run {}", standby.host, command("update")),
+                )
+            });
+            late.or_else(|| {
+                Some((
+                    "test-failed",
+                    failed(&standby.last_test)?,
+                    format!("remove the cause, and run {}", command("test")),
+                ))
+            })
+        }
+    }
+}

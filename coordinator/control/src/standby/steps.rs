@@ -1,0 +1,252 @@
+//! Turns the current step of an operation into a job.
+
+use outrider_proto::ids::VmKey;
+use outrider_proto::rpc::{StandbyAction, StandbyPolicy, StandbyWork};
+use outrider_state::State;
+use outrider_state::facts::BackupKind;
+use outrider_state::inventory::vms::Vm;
+use outrider_state::jobs::{Job, Restore, RestoreOptions, Work};
+use outrider_state::points::Point;
+use outrider_state::standby::{Advance, Operation, Standby, StandbyChange, StandbyJob, Step};
+
+use crate::context::Context;
+use crate::schedule::LeaderFacts;
+
+pub(super) fn advance(
+    vm: &VmKey,
+    standby: &Standby,
+    live: &LeaderFacts,
+    cx: &Context<'_>,
+) -> Option<StandbyChange> {
+    let operation = standby.operation.as_ref()?;
+    let current =
+        CurrentStep { original: vm, standby, operation, step: *operation.steps.front()?, cx };
+    let by = match operation.job {
+        Some(job) => {
+            cx.state.jobs.get(job).is_none_or(Job::has_ended).then_some(Advance::EndStep)?
+        }
+        None if current.waits() => return None,
+        None => current.begin(live).unwrap_or_else(Advance::Fail),
+    };
+    Some(StandbyChange::Advance {
+        vm: vm.clone(),
+        id: operation.id,
+        steps_left: operation.steps.len(),
+        by,
+    })
+}
+
+/// Why the standby must not start: a host that answers runs the original.
+pub fn running_original(state: &State, live: &LeaderFacts, original: &VmKey) -> Option<String> {
+    let vm = present(state, original).filter(|it| it.state != "off")?;
+    let host = vm.host.as_ref().filter(|it| live.attached.contains_key(*it))?;
+    Some(format!(
+        "VM {:?} is {} on host {host}, whose agent is connected: turn it off, or make a planned failover",
+        vm.name, vm.state
+    ))
+}
+
+pub(super) fn present<'s>(state: &'s State, vm: &VmKey) -> Option<&'s Vm> {
+    state.vms.get(vm).filter(|it| it.gone_since_ms.is_none() && it.host.is_some())
+}
+
+struct CurrentStep<'a> {
+    original: &'a VmKey,
+    standby: &'a Standby,
+    operation: &'a Operation,
+    step: Step,
+    cx: &'a Context<'a>,
+}
+
+impl CurrentStep<'_> {
+    /// The side that the step works on.
+    fn side(&self) -> &VmKey {
+        match (self.step, self.standby.active()) {
+            (Step::StopStandby | Step::BackUpStandby | Step::Deactivate, Some(active)) => active,
+            _ => self.original,
+        }
+    }
+
+    fn waits(&self) -> bool {
+        let state = self.cx.state;
+        // The host of a cancelled job may still be starting a side.
+        let is_open = state
+            .jobs
+            .open()
+            .any(|(job, _)| job.vm == *self.original && matches!(job.work, Work::Standby(_)));
+        is_open
+            || match self.step {
+                Step::StopOriginal
+                | Step::StopStandby
+                | Step::Deactivate
+                | Step::BackUpOriginal
+                | Step::BackUpStandby
+                | Step::RestoreOriginal => {
+                    state.jobs.active(self.side()).is_some_and(|job| job.lease().is_some())
+                }
+                Step::Activate | Step::StartOriginal | Step::Test => self.waits_for_turn(),
+                _ => false,
+            }
+    }
+
+    fn waits_for_turn(&self) -> bool {
+        let (Operation { id, order, delay_ms, .. }, now_ms) = (self.operation, self.cx.now.unix_ms);
+        let text = id.to_string();
+        self.cx.state.standbys.vms.values().any(|other| {
+            other.operation.as_ref().is_some_and(|it| it.id == *id && it.order < *order)
+                || other.results().any(|it| {
+                    it.id == text
+                        && it.order < *order
+                        && now_ms.abs_diff(it.ended_unix_ms) < *delay_ms
+                })
+        })
+    }
+
+    fn begin(&self, live: &LeaderFacts) -> Result<Advance, String> {
+        let Self { original, standby, operation, step, cx } = *self;
+        let (state, side) = (cx.state, self.side());
+        let host_of_side = present(state, side).and_then(|vm| vm.host.as_ref());
+        let is_lost = !state.hosts.contains_key(&standby.host);
+        let is_deleted =
+            host_of_side.is_none() && !operation.steps.contains(&Step::RestoreOriginal);
+        let host_of_side = host_of_side.ok_or_else(|| format!("no host has VM {side}"));
+        let at_standby = |action, point| self.work(&standby.host, action, point);
+        let work = match step {
+            Step::StopStandby | Step::BackUpStandby if is_deleted => return Ok(Advance::EndStep),
+            Step::Deactivate | Step::ConfirmIdle | Step::Release if is_lost => {
+                return Ok(Advance::EndStep);
+            }
+            Step::Update => at_standby(
+                StandbyAction::Update,
+                Some(self.point(super::wanted_point(state, original, standby))?),
+            ),
+            Step::Resync => {
+                at_standby(StandbyAction::Resync, Some(self.point(state.latest(original))?))
+            }
+            Step::Verify => {
+                let held = standby
+                    .to_verify
+                    .map_or(state.standby_point(standby), |id| state.points.get(&id));
+                at_standby(
+                    StandbyAction::Verify,
+                    Some(held.ok_or("its recovery point was deleted")?),
+                )
+            }
+            Step::Test => at_standby(StandbyAction::Test, None),
+            Step::Activate => match running_original(state, live, original) {
+                Some(why) => return Err(why),
+                None => at_standby(StandbyAction::Activate, None),
+            },
+            Step::Deactivate if host_of_side.as_ref().is_ok_and(|it| **it != standby.host) => {
+                return Err(format!("it has moved: move it back to host {}", standby.host));
+            }
+            Step::Deactivate => at_standby(StandbyAction::Deactivate, None),
+            Step::ConfirmIdle => at_standby(StandbyAction::ConfirmIdle, None),
+            Step::Release => at_standby(StandbyAction::Release, None),
+            Step::Remove => at_standby(StandbyAction::Remove, None),
+            Step::StopOriginal | Step::StopStandby => {
+                self.work(host_of_side?, StandbyAction::ShutDown, None)
+            }
+            Step::StartOriginal if standby.failover.is_some() => {
+                return Err("its host has started the standby meanwhile".into());
+            }
+            Step::StartOriginal => self.work(host_of_side?, StandbyAction::Start, None),
+            Step::BackUpOriginal | Step::BackUpStandby => Work::Backup {
+                kind: BackupKind::Incremental,
+                why: format!("for its {}", operation.kind),
+                point: cx.ids.point(),
+            },
+            Step::RestoreOriginal => self.failback(host_of_side?)?,
+        };
+        let vm = if step == Step::BackUpStandby { side } else { original };
+        Ok(Advance::StartJob(Box::new(cx.ids.new_job(
+            vm.clone(),
+            state.group_of(vm).map(|(id, _)| id),
+            |_| work,
+        ))))
+    }
+
+    fn point<'s>(&'s self, default: Option<&'s Point>) -> Result<&'s Point, String> {
+        let found = self.operation.point.map_or(default, |id| self.cx.state.points.get(&id));
+        found.ok_or_else(|| {
+            "its recovery point was deleted, or there is none yet: back the VM up".to_owned()
+        })
+    }
+
+    fn failback(&self, host: &str) -> Result<Work, String> {
+        let point = self.point(None)?;
+        let replaced = self
+            .operation
+            .earlier_point
+            .and_then(|id| self.cx.state.points.get(&id))
+            .ok_or("the backup of the original was deleted")?;
+        if replaced.domain != point.domain {
+            return Err("the two sides have different keys: put them into one group".into());
+        }
+        let options = RestoreOptions {
+            keep_guid: true,
+            overwrite: true,
+            original_manifest: Some(replaced.manifest),
+            ..RestoreOptions::default()
+        };
+        Ok(Work::Restore(Box::new(Restore {
+            options,
+            ..Restore::copy(point.id, point.manifest, host.to_owned(), self.standby.name.clone())
+        })))
+    }
+
+    fn work(&self, host: &str, action: StandbyAction, point: Option<&Point>) -> Work {
+        let (policy, vm) =
+            (self.cx.state.standby_policy(self.original), self.cx.state.vms.get(self.original));
+        let work = StandbyWork {
+            action: action.into(),
+            name: self.standby.name.clone(),
+            point_id: point.map(|it| it.id.to_string()).unwrap_or_default(),
+            manifest_id: point.map(|it| it.manifest.to_string()).unwrap_or_default(),
+            folder: policy
+                .zip(vm)
+                .and_then(|(policy, vm)| folder(policy, &vm.traits.folders))
+                .unwrap_or_default(),
+            policy: policy.cloned(),
+            options: Some(self.operation.options.clone()),
+            guid: self.side().guid.to_string(),
+            is_urgent: !self.operation.kind.is_routine(),
+        };
+        Work::Standby(Box::new(StandbyJob { host: host.to_owned(), step: self.step, work }))
+    }
+}
+
+/// The longest volume that holds one of the folders decides.
+fn folder(policy: &StandbyPolicy, folders: &[String]) -> Option<String> {
+    let plain =
+        |path: &str| path.to_lowercase().replace('\\', "/").trim_end_matches('/').to_owned() + "/";
+    let holds = |volume: &str| {
+        volume == "*" || folders.iter().any(|it| plain(it).starts_with(&plain(volume)))
+    };
+    Some(
+        policy
+            .volumes
+            .iter()
+            .filter(|it| holds(&it.from))
+            .max_by_key(|it| it.from.len())?
+            .to
+            .clone(),
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use outrider_proto::rpc::SwitchChoice;
+
+    use super::*;
+
+    #[test]
+    fn a_volume_matches_whole_names_in_either_spelling() {
+        let volumes = [(r"C:\CSV\Volume1\", "one"), ("*", "other")]
+            .map(|(from, to)| SwitchChoice { from: from.into(), to: to.into() });
+        let policy = StandbyPolicy { volumes: volumes.into(), ..StandbyPolicy::default() };
+        let found = [r"c:\csv\volume1\web", "C:/CSV/Volume1", r"C:\CSV\Volume10"]
+            .map(|it| folder(&policy, &[it.into()]).unwrap());
+        assert_eq!(found, ["one", "one", "other"]);
+    }
+}

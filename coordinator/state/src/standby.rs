@@ -1,0 +1,207 @@
+//! Standby VMs (docs/internals/standby.md). A standby's host has the truth about it, and this state follows
+//! the host's reports: a failover may happen without any coordinator.
+
+mod failover;
+mod operation;
+
+use std::collections::BTreeMap;
+
+use imbl::OrdMap;
+use outrider_proto::ids::{GroupId, JobId, PointId, VmKey};
+use outrider_proto::rpc::{StandbyPhase, StandbyPolicy, StandbyReport, StandbyResult, StandbyWork};
+use serde::{Deserialize, Serialize};
+
+pub use self::failover::Failover;
+pub use self::operation::{Operation, Step};
+use crate::jobs::NewJob;
+use crate::points::Point;
+use crate::{Outcome, Refusal, State};
+
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+pub struct Standbys {
+    pub policies: BTreeMap<GroupId, StandbyPolicy>,
+    /// By the key of the original.
+    #[serde(with = "crate::pairs")]
+    pub vms: OrdMap<VmKey, Standby>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Standby {
+    /// Of the original, as its hypervisor calls it.
+    pub name: String,
+    pub host: String,
+    pub created_ms: u64,
+    pub report: StandbyReport,
+    pub failover: Option<Failover>,
+    /// After a failover has ended: the last backup of the standby. It is overwritten only if it equals that.
+    pub to_verify: Option<PointId>,
+    pub operation: Option<Operation>,
+    pub last_update: Option<StandbyResult>,
+    pub last_test: Option<StandbyResult>,
+    /// The last one that was not routine.
+    pub last_operation: Option<StandbyResult>,
+}
+
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct StandbyJob {
+    pub host: String,
+    pub step: Step,
+    pub work: StandbyWork,
+}
+
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub enum StandbyChange {
+    SetPolicy(GroupId, Option<StandbyPolicy>),
+    Add {
+        vm: VmKey,
+        host: String,
+    },
+    /// Its host has left the fabric, or its failover is permanent and the original is gone.
+    Forget(VmKey),
+    Report {
+        vm: VmKey,
+        host: String,
+        report: StandbyReport,
+    },
+    /// Begins all of them, or none.
+    Begin(Vec<(VmKey, Operation)>),
+    /// Goes on with an operation that still has so many steps left.
+    Advance {
+        vm: VmKey,
+        id: JobId,
+        steps_left: usize,
+        by: Advance,
+    },
+}
+
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub enum Advance {
+    StartJob(Box<NewJob>),
+    /// Its job has ended, or it needs none.
+    EndStep,
+    Fail(String),
+}
+
+impl Standbys {
+    pub fn is_empty(&self) -> bool {
+        self.policies.is_empty() && self.vms.is_empty()
+    }
+
+    /// The standby of which this VM is either side.
+    pub fn of(&self, vm: &VmKey) -> Option<(&VmKey, &Standby)> {
+        self.vms
+            .get_key_value(vm)
+            .or_else(|| self.vms.iter().find(|(_, it)| it.active() == Some(vm)))
+    }
+}
+
+impl Standby {
+    /// The VM that runs in the original's place, until that is permanent.
+    pub fn active(&self) -> Option<&VmKey> {
+        self.failover.as_ref().filter(|it| !it.is_permanent).map(|it| &it.active)
+    }
+
+    pub fn results(&self) -> impl Iterator<Item = &StandbyResult> {
+        [&self.last_update, &self.last_test, &self.last_operation].into_iter().flatten()
+    }
+
+    fn refusal(&self, why: impl Into<String>) -> Refusal {
+        Refusal::Standby { name: self.name.clone(), why: why.into() }
+    }
+}
+
+impl StandbyJob {
+    pub fn point(&self) -> Option<PointId> {
+        self.work.point_id.parse().ok()
+    }
+}
+
+impl State {
+    pub fn standby_policy(&self, vm: &VmKey) -> Option<&StandbyPolicy> {
+        self.standbys.policies.get(&self.group_of(vm)?.0)
+    }
+
+    /// The point that a standby holds, unless it has left the catalogue.
+    pub fn standby_point(&self, standby: &Standby) -> Option<&Point> {
+        self.points.get(&standby.report.point_id.parse().ok()?)
+    }
+
+    /// Whether a point of the original is later than what its standby holds.
+    pub fn is_ahead_of_standby(&self, point: &Point, standby: &Standby) -> bool {
+        match self.standby_point(standby) {
+            Some(held) if held.number > 0 && point.number > 0 => point.number > held.number,
+            _ => point.taken_ms > standby.report.taken_unix_ms,
+        }
+    }
+
+    pub(crate) fn change_standby(&mut self, change: StandbyChange, now: u64) -> Outcome {
+        match change {
+            StandbyChange::SetPolicy(group, None) => drop(self.standbys.policies.remove(&group)),
+            StandbyChange::SetPolicy(group, Some(policy)) => {
+                self.standbys.policies.insert(group, policy);
+                // An update brings the new mappings to the hosts.
+                let members = self
+                    .standbys
+                    .vms
+                    .keys()
+                    .filter(|vm| self.group_of(vm).is_some_and(|(id, _)| id == group));
+                for vm in members.cloned().collect::<Vec<_>>() {
+                    self.standbys.vms[&vm].last_update = None;
+                }
+            }
+            StandbyChange::Add { vm, host } => {
+                let name = self.vms.get(&vm).map(|it| it.name.clone()).unwrap_or_default();
+                self.standbys.vms.entry(vm).or_insert(Standby {
+                    name,
+                    host,
+                    created_ms: now,
+                    ..Standby::default()
+                });
+            }
+            StandbyChange::Forget(vm) => {
+                self.end_operation(&vm, "its standby was forgotten", now);
+                self.standbys.vms.remove(&vm);
+            }
+            StandbyChange::Report { vm, host, report } => {
+                self.standby_reported(&vm, &host, report, now);
+            }
+            StandbyChange::Begin(operations) => return self.begin_operations(operations, now),
+            StandbyChange::Advance { vm, id, steps_left, by } => {
+                let current = self.standbys.vms.get(&vm).and_then(|it| it.operation.as_ref());
+                if current.is_some_and(|it| it.id == id && it.steps.len() == steps_left) {
+                    self.advance_operation(&vm, by, now);
+                }
+            }
+        }
+        Outcome::Done
+    }
+
+    fn standby_reported(&mut self, vm: &VmKey, host: &str, report: StandbyReport, now: u64) {
+        let Some(standby) =
+            self.standbys.vms.get_mut(vm).filter(|it| it.host == host && it.is_news(&report))
+        else {
+            return;
+        };
+        let guid = report.guid.parse().ok().filter(|_| report.phase() == StandbyPhase::FailedOver);
+        let known = standby.active().map(|it| it.guid);
+        standby.report = report;
+        if known != guid {
+            self.end_failover(vm, now);
+            guid.into_iter().for_each(|guid| self.begin_failover(vm, guid, now));
+        }
+    }
+}
+
+impl Standby {
+    /// Reports overtake each other. A host that has lost its record cannot end a failover.
+    pub fn is_news(&self, report: &StandbyReport) -> bool {
+        match report.id == self.report.id {
+            true => {
+                report.revision > self.report.revision
+                    && self.failover.as_ref().is_none_or(|it| !it.is_permanent)
+            }
+            false => self.failover.is_none(),
+        }
+    }
+}

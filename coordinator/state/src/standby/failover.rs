@@ -1,0 +1,148 @@
+//! Passes the history and the group of a VM to its standby, and back.
+//!
+//! The two sides are separate VMs. Only the points up to the one that the standby started from go along, so
+//! no history ever holds both branches.
+
+use outrider_proto::ids::{CleanupTaskId, PointId, VmGuid, VmKey, VmRole};
+use outrider_proto::source::derived_id;
+use serde::{Deserialize, Serialize};
+
+use super::Step;
+use crate::groups::change::PauseRecord;
+use crate::inventory::vms::VmReport;
+use crate::jobs::cleanup::CleanupTask;
+use crate::{Refusal, State};
+
+const ORIGINAL_SUFFIX: &str = " (original)";
+const STANDBY_SUFFIX: &str = " (standby)";
+const PAUSED_BY: &str = "its failover";
+
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct Failover {
+    /// The standby as a VM.
+    pub active: VmKey,
+    /// When the coordinators learned of it.
+    pub since_ms: u64,
+    /// Whether a group named the original itself before.
+    pub was_listed: bool,
+    /// The last backup of the standby, if a failback or undo has turned it off.
+    pub last_point: Option<PointId>,
+    /// Whether a failback has written that to the original.
+    pub is_restored: bool,
+    pub is_permanent: bool,
+}
+
+impl State {
+    /// Why nothing else may start or replace this VM now.
+    pub fn failover_refusal(&self, vm: &VmKey) -> Option<Refusal> {
+        let (_, standby) = self.standbys.of(vm)?;
+        let is_switching = standby.operation.as_ref().is_some_and(|it| !it.kind.is_routine());
+        (standby.failover.is_some() || is_switching).then(|| standby.refusal("has taken the original's place, or is about to: restore a copy under another name, or end the failover with `outrider standby failback`, `undo` or `commit`"))
+    }
+
+    pub(super) fn begin_failover(&mut self, original: &VmKey, guid: VmGuid, now: u64) {
+        let standby = &self.standbys.vms[original];
+        let Some(host) = self.hosts.get(&standby.host) else { return };
+        let active = VmKey { realm: host.realm.clone(), guid, role: VmRole::Primary };
+        let later: Vec<PointId> = self
+            .stored_points()
+            .filter(|it| it.vm == *original && self.is_ahead_of_standby(it, standby))
+            .map(|it| it.id)
+            .collect();
+        let (name, was_listed) =
+            (format!("{}{ORIGINAL_SUFFIX}", standby.name), self.is_listed(original));
+        // Neither side need match the group's patterns any longer.
+        if let Some(group) =
+            self.group_of(original).map(|(id, _)| id).and_then(|id| self.groups.get_mut(&id))
+        {
+            group.vms.insert(original.clone());
+        }
+        self.stand_in(original, &active);
+        self.edit_points(original, |point| match later.contains(&point.id) {
+            true => point.vm_name.clone_from(&name),
+            false => point.pass_to(&active),
+        });
+        if let Some(base) = self.bases.remove(original) {
+            let task = CleanupTask::to_remove_base(CleanupTaskId(base.job.0), original, base);
+            self.cleanup_tasks.insert(task.id, task);
+        }
+        if let Some(vm) = self.vms.get_mut(original) {
+            vm.name = name;
+            // The last word of a lost host. One that answers reports the VM again.
+            if vm.state != "off" {
+                "unknown".clone_into(&mut vm.state);
+            }
+            vm.paused.get_or_insert(PauseRecord { by: PAUSED_BY.to_owned(), since_ms: now });
+        }
+        self.standbys.vms[original].to_verify = None;
+        self.standbys.vms[original].failover = Some(Failover {
+            active,
+            since_ms: now,
+            was_listed,
+            last_point: None,
+            is_restored: false,
+            is_permanent: false,
+        });
+    }
+
+    /// The points of the branch that ends belong to no VM afterwards, so no policy expires them.
+    pub(super) fn end_failover(&mut self, original: &VmKey, now: u64) {
+        let standby = &mut self.standbys.vms[original];
+        let Some(Failover { active, was_listed, last_point, is_restored, .. }) =
+            standby.failover.take()
+        else {
+            return;
+        };
+        standby.to_verify = last_point;
+        let name = standby.name.clone();
+        let replaced =
+            VmKey { guid: VmGuid(derived_id(active.guid.0, b"replaced")), ..original.clone() };
+        self.edit_points(original, |point| match is_restored {
+            true => {
+                point.pass_to(&replaced);
+                point.vm_name = format!("{name}{ORIGINAL_SUFFIX}");
+            }
+            false => point.vm_name.clone_from(&name),
+        });
+        self.edit_points(&active, |point| match is_restored || *point.origin() != active {
+            true => point.pass_to(original),
+            false => point.vm_name = format!("{name}{STANDBY_SUFFIX}"),
+        });
+        if let Some(job) = self.jobs.active(&active).map(|job| job.id) {
+            self.cancel(job, "the end of its failover", now);
+        }
+        self.cleanup_tasks.retain(|_, task| task.vm != active);
+        self.offsite.pass_expectations(&active, original);
+        self.take_off_the_list(&active);
+        if let Some(vm) = self.vms.get_mut(original) {
+            vm.name = name;
+            vm.paused.take_if(|pause| pause.by == PAUSED_BY);
+        }
+        if !was_listed {
+            self.groups.values_mut().for_each(|group| _ = group.vms.remove(original));
+        }
+    }
+
+    /// Gives an original that was failed over a name of its own, and ends an operation that relies on a side
+    /// which has started again.
+    pub(crate) fn note_standby_side(&mut self, seen: &mut VmReport, now: u64) {
+        if let Some(standby) = self.standbys.vms.get_mut(&seen.vm) {
+            standby.name.clone_from(&seen.name);
+            seen.name += if standby.failover.is_some() { ORIGINAL_SUFFIX } else { "" };
+        }
+        let has_started =
+            seen.state == "running" && self.vms.get(&seen.vm).is_some_and(|it| it.state == "off");
+        let Some((original, standby)) = has_started.then(|| self.standbys.of(&seen.vm)).flatten()
+        else {
+            return;
+        };
+        let stop = if *original == seen.vm { Step::StopOriginal } else { Step::StopStandby };
+        if standby.operation.as_ref().is_some_and(|it| it.relies_on(stop)) {
+            self.end_operation(
+                &original.clone(),
+                &format!("VM {:?} was started outside Outrider", seen.name),
+                now,
+            );
+        }
+    }
+}

@@ -1,0 +1,52 @@
+//! The disks and the power state of standby VMs and their originals.
+
+use std::path::{Path, PathBuf};
+
+use async_trait::async_trait;
+use outrider_disk::{DiskError, DiskWriter};
+use outrider_hypervisor::lease::Lease;
+use outrider_hypervisor::{HypervisorError, NewDisk, PowerState, StandbyHost, new_child};
+use outrider_proto::ids::VmGuid;
+
+use crate::HyperV;
+
+/// A value of AutomaticStartupAction.
+const NO_START: u16 = 2;
+
+#[async_trait]
+impl StandbyHost for HyperV {
+    fn open_for_update(&self, path: &Path) -> Result<Box<dyn NewDisk>, DiskError> {
+        Ok(Box::new(DiskWriter::open(path)?))
+    }
+
+    /// Not named `.avhdx`: Hyper-V might take that for a checkpoint's, and merge it.
+    fn create_overlay(&self, stem: &Path, parent: &Path) -> Result<PathBuf, DiskError> {
+        let path = stem.with_extension(parent.extension().unwrap_or_default());
+        new_child(&path, parent)?.finish().map(|()| path)
+    }
+
+    async fn request_shutdown(&self, lease: &Lease, vm: VmGuid) -> Result<(), HypervisorError> {
+        self.shut_down(lease, vm).await
+    }
+
+    async fn autostart(&self, vm: VmGuid) -> Result<Option<u16>, HypervisorError> {
+        Ok(self.start_action(vm).await?.filter(|action| *action != NO_START))
+    }
+
+    async fn set_autostart(
+        &self,
+        lease: &Lease,
+        vm: VmGuid,
+        action: Option<u16>,
+    ) -> Result<(), HypervisorError> {
+        if action.is_none() && self.power(vm).await? == PowerState::Off {
+            self.take_offline(lease, vm).await?;
+            // The cluster may have started it again, and then saves it.
+            self.turn_off(lease, vm).await?;
+        }
+        match self.autostart(vm).await? == action {
+            true => Ok(()),
+            false => self.set_start_action(lease, vm, action.unwrap_or(NO_START)).await,
+        }
+    }
+}

@@ -1,0 +1,134 @@
+//! Standby VMs on this host (docs/internals/standby.md).
+//!
+//! | file | job |
+//! | --- | --- |
+//! | `record` | what the host knows of a standby, and the lock on it |
+//! | `open` | registers a standby, notices changes, and completes what a crash has interrupted |
+//! | `update` | brings it to another recovery point |
+//! | `redo` | the log that makes an update atomic |
+//! | `failover` | tests and starts it, and ends a failover |
+//! | `power` | shuts a side down, and keeps it off |
+//! | `local` | what works without coordinators |
+
+mod failover;
+mod local;
+mod open;
+mod power;
+mod record;
+mod redo;
+mod update;
+
+use std::path::Path;
+use std::sync::Arc;
+
+use outrider_hypervisor::lease::Lease;
+use outrider_hypervisor::{Hypervisor, StandbyHost};
+use outrider_proto::ids::{VmGuid, VmKey};
+use outrider_proto::model::parse;
+use outrider_proto::rpc::{StandbyAction, StandbyWork};
+
+pub(super) use self::failover::failback_manifest;
+pub use self::local::LocalStandbys;
+use self::open::OpenStandby;
+use self::record::{Phase, RecordFile};
+use super::{RestoreContext, RestoreReader};
+use crate::job::{JobError, JobOutcome};
+use crate::pipeline::JobCounters;
+
+/// A host, and the right to change its VMs.
+#[derive(Clone, Copy)]
+struct Host<'a> {
+    hypervisor: &'a Arc<dyn Hypervisor>,
+    lease: &'a Lease,
+    scratch: &'a Path,
+}
+
+fn support(hypervisor: &Arc<dyn Hypervisor>) -> Result<&dyn StandbyHost, JobError> {
+    hypervisor.standby_host().ok_or_else(|| {
+        JobError::HostUnsuitable(
+            "this host's hypervisor keeps no standbys: use Hyper-V or libvirt".into(),
+        )
+    })
+}
+
+pub(crate) async fn run(
+    context: &RestoreContext,
+    vm: &VmKey,
+    work: &StandbyWork,
+    stats: &Arc<JobCounters>,
+) -> JobOutcome {
+    let mut outcome = JobOutcome { host_clean: true, ..JobOutcome::default() };
+    match carry_out(context, vm, work, &RestoreReader::of(context, stats), &mut outcome).await {
+        Ok(summary) => JobOutcome { data_safe: true, summary, ..outcome },
+        Err(error) => JobOutcome { error: Some(error), ..outcome },
+    }
+}
+
+async fn carry_out(
+    context: &RestoreContext,
+    vm: &VmKey,
+    work: &StandbyWork,
+    reader: &RestoreReader,
+    outcome: &mut JobOutcome,
+) -> Result<String, JobError> {
+    use StandbyAction::{
+        Activate, ConfirmIdle, Deactivate, Release, Remove, Resync, ShutDown, Start, Test,
+        Unspecified, Update, Verify,
+    };
+    let host =
+        Host { hypervisor: &context.hypervisor, lease: &context.lease, scratch: &context.scratch };
+    let (options, side): (_, VmGuid) =
+        (work.options.clone().unwrap_or_default(), parse("StandbyWork", "guid", &work.guid)?);
+    context.lease.wait_to_mutate().await?;
+    context.phase("running");
+    match work.action() {
+        ShutDown => return host.shut_down(side, options.turn_off).await.map(|()| String::new()),
+        Start => return host.start(side, &work.name, options.boot_check).await,
+        _ => {}
+    }
+    let file =
+        RecordFile::lock(RecordFile::path(host.scratch, &vm.to_string()), host.lease).await?;
+    let record = match (file.read().await?, work.action()) {
+        (Some(record), _) => record,
+        (None, Update | Resync) => update::new_record(host, vm, work).await?,
+        (None, Release | Remove | ConfirmIdle) => return Ok(String::new()),
+        (None, _) => {
+            return Err(JobError::HostUnsuitable(format!(
+                "host {} has no record of this standby in {}: put that folder back, or run `outrider standby commit` or `remove`",
+                context.host,
+                host.scratch.display()
+            )));
+        }
+    };
+    let mut standby = OpenStandby { host, file, record, notes: Vec::new() };
+    if let Some(policy) = &work.policy {
+        standby.record.switches.clone_from(&policy.switches);
+    }
+    let result = match work.action() {
+        Update | Verify | Resync => Box::pin(standby.update(context, reader, work)).await,
+        Test => Box::pin(standby.test(options.boot_check)).await,
+        Activate => Box::pin(standby.activate(options)).await,
+        Deactivate => standby.deactivate().await.map(|()| String::new()),
+        ConfirmIdle => standby.confirm_idle().await.map(|()| String::new()),
+        Release => return standby.release().await.map(|()| String::new()),
+        Remove => return Box::pin(standby.remove(options.force)).await.map(|()| String::new()),
+        ShutDown | Start | Unspecified => Err(JobError::HostUnsuitable(
+            "this agent is older than the coordinators: upgrade it".into(),
+        )),
+    };
+    // Only what is on disk counts.
+    let Some(record) = standby.file.read().await? else { return result };
+    standby.record = record;
+    let repaired = standby.repair().await;
+    outcome.standby = standby.file.read().await?.map(|it| it.report());
+    outcome.warnings = standby.notes;
+    outcome.restored_vm = standby
+        .record
+        .guid
+        .filter(|_| standby.record.phase == Phase::FailedOver)
+        .map(|guid| VmKey { guid, ..vm.clone() });
+    // A broken standby must not keep the original from starting.
+    result.and_then(|summary| {
+        if work.action() == ConfirmIdle { Ok(summary) } else { repaired.map(|()| summary) }
+    })
+}

@@ -1,0 +1,165 @@
+//! Tests a standby, starts it in the original's place, and ends that.
+
+use std::path::{Path, PathBuf};
+
+use outrider_proto::manifest::{CheckpointTree, DiskManifest, Manifest};
+use outrider_proto::rpc::{BootCheck, StandbyOptions};
+
+use super::open::OpenStandby;
+use super::record::{Contents, Phase, StandbyDisk};
+use super::support;
+use super::update::take_same;
+use crate::job::JobError;
+use crate::restore::{DEFINITION_FOLDER, DISKS_FOLDER};
+
+const OVERLAYS_FOLDER: &str = "Test Disks";
+
+impl OpenStandby<'_> {
+    /// Boots it without a network, on overlays. [`Self::repair`] discards the VM and these.
+    pub(super) async fn test(&mut self, check: Option<BootCheck>) -> Result<String, JobError> {
+        self.confirm_idle().await?;
+        self.recover().await?;
+        self.require_unchanged().await?;
+        self.unregister().await?;
+        self.save(|it| {
+            (it.phase, it.guid, it.garbage) = (Phase::Testing, None, vec![OVERLAYS_FOLDER.into()]);
+        })
+        .await?;
+        let (hypervisor, folder, disks) = (
+            self.host.hypervisor.clone(),
+            self.record.folder.join(OVERLAYS_FOLDER),
+            self.record.disk_paths(),
+        );
+        let create = move |(number, disk): (u32, PathBuf)| {
+            std::fs::create_dir_all(&folder).map_err(JobError::file("create", &folder))?;
+            Ok(support(&hypervisor)?.create_overlay(&folder.join(number.to_string()), &disk)?)
+        };
+        let overlays = self.file.locked(|_| (1..).zip(disks).map(create).collect()).await?;
+        let vm = self.define(overlays, false).await?.vm;
+        self.host.start(vm, &self.record.name, Some(check.unwrap_or_default())).await
+    }
+
+    /// Registers it with the name and the networks of the original, and starts it. It can be repeated.
+    pub(super) async fn activate(&mut self, options: StandbyOptions) -> Result<String, JobError> {
+        self.recover().await?;
+        let vm = match self.record.guid.filter(|_| self.record.phase == Phase::FailedOver) {
+            Some(vm) => vm,
+            None => {
+                if !options.force {
+                    self.require_unchanged().await?;
+                } else if self.vm().await?.is_some_and(|vm| self.has_other_disks(&vm)) {
+                    return Err(self.refusal(
+                        "would lose data: merge its checkpoints and detach added disks first",
+                    ));
+                }
+                self.unregister().await?;
+                self.save(|it| (it.phase, it.guid) = (Phase::Activating, None)).await?;
+                let defined = self.define(self.record.disk_paths(), true).await?;
+                self.notes.extend(defined.adjustments);
+                self.save(|it| (it.phase, it.guid) = (Phase::FailedOver, Some(defined.vm))).await?;
+                defined.vm
+            }
+        };
+        self.host.start(vm, &self.record.name, options.boot_check).await
+    }
+
+    /// Unregisters the VM of a failover. Its disks stay as they are until they were compared with its last backup.
+    pub(super) async fn deactivate(&mut self) -> Result<(), JobError> {
+        if self.record.phase != Phase::FailedOver {
+            return self.confirm_idle().await;
+        }
+        self.unregister().await?;
+        if let Some(vm) = self.record.guid {
+            self.host.forget_autostart(vm).await;
+        }
+        self.save(|it| {
+            (it.phase, it.guid, it.change) =
+                (Phase::Idle, None, Some("it has run in a failover".into()));
+        })
+        .await
+    }
+
+    /// Leaves the VM and its disks to the hypervisor.
+    pub(super) async fn release(mut self) -> Result<(), JobError> {
+        if self.record.phase != Phase::FailedOver {
+            return Err(self.refusal("has not taken over"));
+        }
+        self.save(|it| {
+            it.garbage.extend(it.contents.as_ref().map(|contents| contents.subfolder.clone()));
+        })
+        .await?;
+        self.remove_garbage().await?;
+        self.remove_record().await
+    }
+
+    pub(super) async fn remove(mut self, force: bool) -> Result<(), JobError> {
+        self.confirm_idle().await?;
+        if !force {
+            self.require_unchanged().await?;
+        }
+        self.unregister().await?;
+        self.save(|it| {
+            let contents = it.contents.take();
+            it.garbage.extend(
+                contents
+                    .iter()
+                    .flat_map(|it| &it.disks)
+                    .map(StandbyDisk::file)
+                    .chain(contents.iter().flat_map(Contents::config_paths)),
+            );
+            (it.phase, it.guid, it.change, it.stamps) = (Phase::Idle, None, None, Vec::new());
+        })
+        .await?;
+        self.remove_garbage().await?;
+        self.remove_record().await
+    }
+
+    async fn remove_record(self) -> Result<(), JobError> {
+        let folder = self.record.folder;
+        let remove = move |record: &Path| {
+            for own in [DISKS_FOLDER, DEFINITION_FOLDER, ""] {
+                // One that is not empty stays.
+                let _ = std::fs::remove_dir(folder.join(own));
+            }
+            std::fs::remove_file(record).map_err(JobError::file("remove", record))
+        };
+        self.file.locked(remove).await
+    }
+}
+
+/// The original's definition, with what its standby has written: disks, UEFI variables and TPM state.
+pub(in crate::restore) fn failback_manifest(
+    mut original: Manifest,
+    standby: Manifest,
+    is_definition: impl Fn(&Path) -> bool,
+) -> Result<Manifest, JobError> {
+    let refuse = |what: String| {
+        JobError::HostUnsuitable(format!(
+            "{what}, and repeat the failback; or keep the standby with `outrider standby commit`"
+        ))
+    };
+    if original.chunk_size != standby.chunk_size {
+        return Err(refuse(
+            "the two sides were backed up with different chunk sizes: put them into one group"
+                .into(),
+        ));
+    }
+    let mut disks = Vec::new();
+    for new in standby.disks {
+        let old = take_same(&mut original.disks, &new, |it| it).ok_or_else(|| {
+            refuse(format!("the original has no disk at {}: attach an empty one there", new.slot))
+        })?;
+        disks.push(DiskManifest {
+            size: new.size,
+            layers: new.layers,
+            excluded: new.excluded,
+            ..old
+        });
+    }
+    for file in original.config.iter_mut().filter(|it| !is_definition(it.name.as_ref())) {
+        if let Some(newer) = standby.config.iter().find(|it| it.name == file.name) {
+            file.clone_from(newer);
+        }
+    }
+    Ok(Manifest { point: standby.point, disks, tree: CheckpointTree::default(), ..original })
+}

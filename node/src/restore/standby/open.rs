@@ -1,0 +1,340 @@
+//! A locked standby: its registration with the hypervisor, changes from outside, and the steps after a crash.
+
+use std::fs;
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+
+use outrider_hypervisor::requirements::{PointConfig, SECRET_PREFIX};
+use outrider_hypervisor::{DefinedVm, NetworkMapping, NewVm, PowerState, VmSummary, paths};
+use outrider_process::causes::with_causes;
+use outrider_process::io::fs::write_private;
+use outrider_proto::standby::standby_name;
+
+use super::record::{Contents, Phase, Record, RecordFile, Stamp};
+use super::{Host, redo, support};
+use crate::job::JobError;
+use crate::restore::{DEFINITION_FOLDER, planned_vms, safe_name};
+
+pub(super) struct OpenStandby<'a> {
+    pub(super) host: Host<'a>,
+    pub(super) file: RecordFile,
+    pub(super) record: Record,
+    /// For the job's report.
+    pub(super) notes: Vec<String>,
+}
+
+impl OpenStandby<'_> {
+    /// Changes the record, durably or not at all.
+    pub(super) async fn save(&mut self, edit: impl FnOnce(&mut Record)) -> Result<(), JobError> {
+        let mut record = Record { revision: self.record.revision + 1, ..self.record.clone() };
+        edit(&mut record);
+        let text = serde_json::to_vec_pretty(&record);
+        let write = move |path: &Path| {
+            write_private(path, &text?).map_err(|error| io::Error::other(with_causes(&error)))
+        };
+        self.file.locked(|path| write(path).map_err(JobError::file("write", path))).await?;
+        self.record = record;
+        Ok(())
+    }
+
+    pub(super) fn refusal(&self, why: &str) -> JobError {
+        JobError::TargetTaken(format!(
+            "the standby of VM {:?} in {} {why}",
+            self.record.name,
+            self.record.folder.display()
+        ))
+    }
+
+    /// Leaves the standby registered and ready, or records why it is not.
+    pub(super) async fn repair(&mut self) -> Result<(), JobError> {
+        let repaired = async {
+            self.recover().await?;
+            self.inspect().await?;
+            if let Record {
+                phase: Phase::Idle, contents: Some(_), guid: None, change: None, ..
+            } = self.record
+            {
+                let vm = self.define(self.record.disk_paths(), false).await?.vm;
+                support(self.host.hypervisor)?.set_autostart(self.host.lease, vm, None).await?;
+                // No source says whether an import touches the disks.
+                let stamps = self.stamps().await?;
+                self.save(|it| (it.guid, it.stamps) = (Some(vm), stamps)).await?;
+                self.inspect().await?;
+            }
+            Ok(())
+        };
+        let result: Result<(), JobError> = Box::pin(repaired).await;
+        self.host.lease.check()?;
+        let failure = result.as_ref().err().map(ToString::to_string);
+        if failure != self.record.failure {
+            self.save(|it| it.failure = failure).await?;
+        }
+        result
+    }
+
+    /// Completes or undoes what was interrupted. It never starts a VM.
+    pub(super) async fn recover(&mut self) -> Result<(), JobError> {
+        self.find_vm().await?;
+        if self.record.phase == Phase::Applying {
+            self.apply().await?;
+        }
+        self.remove_garbage().await
+    }
+
+    /// Finds a VM that was registered right before a crash.
+    pub(super) async fn find_vm(&mut self) -> Result<(), JobError> {
+        let Host { hypervisor, lease, .. } = self.host;
+        if self.record.guid.is_some()
+            || self.record.contents.is_none()
+            || self.record.phase == Phase::Applying
+        {
+            return Ok(());
+        }
+        planned_vms::remove(hypervisor, lease, &self.record.folder).await?;
+        match (self.record.phase, planned_vms::realized_in(hypervisor, &self.record.folder).await?)
+        {
+            (Phase::Idle, None) => Ok(()),
+            (_, None) => self.save(|it| it.phase = Phase::Idle).await,
+            (Phase::Testing, Some(vm)) => {
+                hypervisor.discard_vm(lease, vm).await?;
+                self.save(|it| it.phase = Phase::Idle).await
+            }
+            (Phase::Activating, guid) => {
+                self.save(|it| (it.phase, it.guid) = (Phase::FailedOver, guid)).await
+            }
+            (_, Some(vm)) => {
+                support(hypervisor)?.set_autostart(lease, vm, None).await?;
+                self.save(|it| it.guid = Some(vm)).await
+            }
+        }
+    }
+
+    async fn apply(&mut self) -> Result<(), JobError> {
+        let mut logs = Vec::new();
+        for disk in self.record.disks() {
+            let Some((log, len)) = disk.redo.clone() else { continue };
+            let (hypervisor, folder, file) =
+                (self.host.hypervisor.clone(), self.record.folder.clone(), disk.file());
+            logs.push(log.clone());
+            let apply = move |_: &Path| {
+                Ok(redo::apply(
+                    &folder.join(log),
+                    len,
+                    support(&hypervisor)?.open_for_update(&folder.join(file))?,
+                )?)
+            };
+            if len > 0 {
+                self.file.locked(apply).await?;
+            }
+        }
+        let stamps = self.stamps().await?;
+        self.save(|it| {
+            (it.phase, it.stamps) = (Phase::Idle, stamps);
+            it.garbage.extend(logs);
+        })
+        .await
+    }
+
+    pub(super) async fn remove_garbage(&mut self) -> Result<(), JobError> {
+        if self.record.garbage.is_empty() {
+            return Ok(());
+        }
+        let paths: Vec<PathBuf> =
+            self.record.garbage.iter().map(|it| self.record.folder.join(it)).collect();
+        self.file.locked(move |_| paths.iter().try_for_each(|path| remove(path))).await?;
+        self.save(|it| it.garbage.clear()).await
+    }
+
+    pub(super) async fn stamps(&self) -> Result<Vec<Stamp>, JobError> {
+        let stamp = |path: PathBuf| {
+            fs::metadata(&path)
+                .and_then(|it| Ok((it.len(), it.modified()?)))
+                .map_err(JobError::file("read", &path))
+        };
+        let paths = self.record.disk_paths();
+        self.file.locked(move |_| paths.into_iter().map(stamp).collect()).await
+    }
+
+    /// The registered VM, unless it was removed.
+    pub(super) async fn vm(&self) -> Result<Option<VmSummary>, JobError> {
+        let Some(guid) = self.record.guid else { return Ok(None) };
+        match self.host.hypervisor.vm(guid).await {
+            Err(error) if error.is_absent() => Ok(None),
+            state => Ok(Some(state?.vm)),
+        }
+    }
+
+    /// Whether a checkpoint or an administrator has given the VM other disk files.
+    pub(super) fn has_other_disks(&self, vm: &VmSummary) -> bool {
+        let attached =
+            |path: &PathBuf| vm.disks.iter().any(|disk| paths::is_same(disk.path.as_ref(), path));
+        let own = self.record.disk_paths();
+        !own.iter().all(attached)
+            || vm.disks.iter().filter(|it| it.uncapturable.is_none()).count() > own.len()
+    }
+
+    /// Records a change from outside.
+    pub(super) async fn inspect(&mut self) -> Result<(), JobError> {
+        if self.record.phase != Phase::Idle || self.record.change.is_some() {
+            return Ok(());
+        }
+        let change = match self.vm().await? {
+            Some(vm) if is_started(&vm) => "it was started outside Outrider",
+            Some(vm) if self.has_other_disks(&vm) => "it was given a checkpoint or other disks",
+            Some(vm) if vm.name != standby_name(&self.record.name, self.record.id) => {
+                "it was renamed"
+            }
+            _ if self.stamps().await? != self.record.stamps => {
+                "its disks were written to outside Outrider"
+            }
+            None if self.record.guid.is_some() => return self.save(|it| it.guid = None).await,
+            _ => return Ok(()),
+        };
+        self.save(|it| it.change = Some(change.into())).await
+    }
+
+    pub(super) async fn require_unchanged(&mut self) -> Result<(), JobError> {
+        self.inspect().await?;
+        self.record.change.as_ref().map_or(Ok(()), |why| {
+            Err(self.refusal(&format!(
+                "is left alone, because {why}: `outrider standby resync` discards that"
+            )))
+        })
+    }
+
+    pub(super) async fn require_off(&self) -> Result<(), JobError> {
+        match self.vm().await?.filter(is_started) {
+            Some(vm) => Err(self.refusal(&format!(
+                "is {}: turn VM {:?} off first",
+                vm.power.as_str(),
+                vm.name
+            ))),
+            None => Ok(()),
+        }
+    }
+
+    /// Refuses a standby that runs or has taken over.
+    pub(super) async fn confirm_idle(&mut self) -> Result<(), JobError> {
+        self.find_vm().await?;
+        match self.record.phase {
+            Phase::FailedOver => {
+                Err(self.refusal("has taken over: `outrider standby show` tells what to do"))
+            }
+            _ => self.require_off().await,
+        }
+    }
+
+    /// Takes the VM away from the hypervisor, so that nobody can start it.
+    pub(super) async fn unregister(&self) -> Result<(), JobError> {
+        let Host { hypervisor, lease, .. } = self.host;
+        self.require_off().await?;
+        let Some(vm) = self.vm().await? else { return Ok(()) };
+        if self.has_other_disks(&vm) {
+            // Waits for the merges of its checkpoints.
+            hypervisor.prepare_replacement(lease, vm.guid, &mut Vec::new()).await?;
+        }
+        hypervisor.remove_vm(lease, vm.guid).await?;
+        // libvirt lets a domain run on that was started just now.
+        self.require_off().await
+    }
+
+    /// Registers a VM with these disk files. Unless it `takes_over`, it has no network.
+    pub(super) async fn define(
+        &self,
+        files: Vec<PathBuf>,
+        takes_over: bool,
+    ) -> Result<DefinedVm, JobError> {
+        let contents = self
+            .record
+            .contents
+            .as_ref()
+            .ok_or_else(|| self.refusal("holds no recovery point yet"))?;
+        let (from, to) = (
+            self.record.folder.join(&contents.subfolder),
+            self.record.folder.join(DEFINITION_FOLDER),
+        );
+        let names: Vec<String> = contents
+            .config
+            .iter()
+            .filter(|it| !it.starts_with(SECRET_PREFIX))
+            .map(|it| config_name(it))
+            .collect();
+        let copy = move |name: String| {
+            fs::create_dir_all(&to)
+                .and_then(|()| fs::copy(from.join(&name), to.join(&name)))
+                .and_then(|_| fs::File::options().write(true).open(to.join(&name))?.sync_all())
+                .map_err(JobError::file("copy", &from.join(name)))
+        };
+        self.file.locked(move |_| names.into_iter().try_for_each(copy)).await?;
+        let new = self.new_vm(contents, files, takes_over).await?;
+        Ok(self.host.hypervisor.define_vm(self.host.lease, &new).await?)
+    }
+
+    pub(super) async fn new_vm(
+        &self,
+        contents: &Contents,
+        files: Vec<PathBuf>,
+        takes_over: bool,
+    ) -> Result<NewVm, JobError> {
+        let (Record { name, id, folder, switches, .. }, hypervisor) =
+            (&self.record, self.host.hypervisor);
+        let is_definition = |name: &&String| hypervisor.is_definition(name.as_ref());
+        let definition = contents.config.iter().rfind(is_definition).ok_or_else(|| {
+            self.refusal("cannot be made of a recovery point without a definition")
+        })?;
+        let mut config = PointConfig::default();
+        for name in &contents.config {
+            let path = folder.join(&contents.subfolder).join(config_name(name));
+            let read =
+                self.file.locked(move |_| fs::read(&path).map_err(JobError::file("read", &path)));
+            let is_needed = is_definition(&name) || name.starts_with(SECRET_PREFIX);
+            config.0.insert(name.clone(), if is_needed { Some(read.await?) } else { None });
+        }
+        let group =
+            contents.machine.group.clone().filter(|_| takes_over && hypervisor.cluster().is_some());
+        Ok(NewVm {
+            definition: folder.join(DEFINITION_FOLDER).join(config_name(definition)),
+            config,
+            machine: contents.machine.clone(),
+            folder: folder.clone(),
+            name: if takes_over { name.clone() } else { standby_name(name, *id) },
+            takes_over,
+            disks: contents.disks.iter().map(|it| it.manifest.slot.clone()).zip(files).collect(),
+            clustered: group.is_some(),
+            group,
+            networks: NetworkMapping {
+                choices: switches.iter().map(|it| (it.from.clone(), it.to.clone())).collect(),
+                disconnect: !takes_over,
+            },
+            discard_saved_state: true,
+            ..NewVm::default()
+        })
+    }
+}
+
+impl Contents {
+    /// All that it has below the standby's folder, except disks.
+    pub(super) fn config_paths(&self) -> impl Iterator<Item = PathBuf> {
+        self.config
+            .iter()
+            .map(|name| Path::new(DEFINITION_FOLDER).join(config_name(name)))
+            .chain([self.subfolder.clone()])
+    }
+}
+
+pub(super) fn config_name(name: &str) -> String {
+    safe_name(name, "configuration")
+}
+
+fn is_started(vm: &VmSummary) -> bool {
+    vm.power != PowerState::Off
+}
+
+fn remove(path: &Path) -> Result<(), JobError> {
+    match if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) } {
+        Err(error) if error.kind() != ErrorKind::NotFound => {
+            Err(JobError::file("remove", path)(error))
+        }
+        _ => Ok(()),
+    }
+}

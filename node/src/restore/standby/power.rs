@@ -1,0 +1,104 @@
+//! Shuts one side of a failover down so that it stays off, and starts one.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use outrider_hypervisor::PowerState;
+use outrider_proto::ids::VmGuid;
+use outrider_proto::rpc::{BootCheck, RestoreWork};
+use tokio::time::{Instant, sleep};
+
+use super::{Host, support};
+use crate::job::{JobError, record_file};
+use crate::restore::boot;
+
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(600);
+/// A guest that is still booting ignores the request.
+const REQUEST_INTERVAL: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+impl Host<'_> {
+    /// Also turns its autostart off, until [`Self::start`].
+    pub(super) async fn shut_down(self, vm: VmGuid, turn_off: bool) -> Result<(), JobError> {
+        let support = support(self.hypervisor)?;
+        if let Some(action) = support.autostart(vm).await? {
+            record_file::write(self.autostart_file(vm), &action).await?;
+        }
+        support.set_autostart(self.lease, vm, None).await?;
+        if let Err(error) = self.until_off(vm, turn_off).await {
+            self.restore_autostart(vm).await?;
+            return Err(error);
+        }
+        Ok(support.set_autostart(self.lease, vm, None).await?)
+    }
+
+    async fn until_off(self, vm: VmGuid, turn_off: bool) -> Result<(), JobError> {
+        if turn_off {
+            self.hypervisor.stop_vm(self.lease, vm).await?;
+        }
+        let (began, mut asked) = (Instant::now(), None::<Instant>);
+        loop {
+            let found = self.hypervisor.vm(vm).await?.vm;
+            match found.power {
+                PowerState::Off => return Ok(()),
+                power
+                    if began.elapsed() > SHUTDOWN_TIMEOUT
+                        || asked.is_none()
+                            && matches!(power, PowerState::Saved | PowerState::Paused) =>
+                {
+                    return Err(JobError::HostUnsuitable(format!(
+                        "VM {:?} is {}, and does not shut down: shut it down yourself, or add --turn-off",
+                        found.name,
+                        power.as_str()
+                    )));
+                }
+                PowerState::Running if asked.is_none_or(|it| it.elapsed() > REQUEST_INTERVAL) => {
+                    let requested =
+                        support(self.hypervisor)?.request_shutdown(self.lease, vm).await;
+                    // A guest that is shutting down may refuse further requests.
+                    if asked.replace(Instant::now()).is_none() {
+                        requested?;
+                    }
+                }
+                _ => sleep(POLL_INTERVAL).await,
+            }
+            self.lease.check()?;
+        }
+    }
+
+    /// Returns what was seen.
+    pub(super) async fn start(
+        self,
+        vm: VmGuid,
+        name: &str,
+        boot_check: Option<BootCheck>,
+    ) -> Result<String, JobError> {
+        self.restore_autostart(vm).await?;
+        let work = RestoreWork { boot_check, ..RestoreWork::default() };
+        let Some(check) = boot::requested(&work) else {
+            self.hypervisor.start_vm(self.lease, vm).await?;
+            return Ok(format!("VM {name:?} was started"));
+        };
+        boot::check_supported(self.hypervisor.as_ref(), &work)?;
+        let report =
+            boot::boot_test(self.hypervisor.as_ref())?.boot_vm(self.lease, vm, &check).await?;
+        let sentence = report.sentence(name);
+        if report.evidence.is_some() { Ok(sentence) } else { Err(JobError::NotBooted(sentence)) }
+    }
+
+    async fn restore_autostart(self, vm: VmGuid) -> Result<(), JobError> {
+        if let Some(action) = record_file::read(self.autostart_file(vm)).await? {
+            support(self.hypervisor)?.set_autostart(self.lease, vm, Some(action)).await?;
+            self.forget_autostart(vm).await;
+        }
+        Ok(())
+    }
+
+    pub(super) async fn forget_autostart(self, vm: VmGuid) {
+        record_file::remove(self.autostart_file(vm)).await;
+    }
+
+    fn autostart_file(self, vm: VmGuid) -> PathBuf {
+        self.scratch.join("autostart").join(format!("{vm}.json"))
+    }
+}

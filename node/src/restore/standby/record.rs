@@ -1,0 +1,180 @@
+//! What a host knows of a standby: enough to start it without coordinators and storage.
+
+use std::fs::{File, TryLockError};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use outrider_hypervisor::lease::Lease;
+use outrider_process::io::fs::create_dir_durable;
+use outrider_proto::ids::{JobId, PointId, VmGuid};
+use outrider_proto::manifest::{DiskManifest, Machine};
+use outrider_proto::rpc::{StandbyPhase, StandbyReport, SwitchChoice};
+use serde::{Deserialize, Serialize};
+
+use crate::job::{JobError, record_file};
+use crate::restore::{DISKS_FOLDER, blocking};
+
+const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// The names of the fields are the format of the file.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub(super) struct Record {
+    /// Key of the original.
+    pub(super) vm: String,
+    pub(super) name: String,
+    pub(super) id: JobId,
+    pub(super) revision: u64,
+    pub(super) folder: PathBuf,
+    pub(super) switches: Vec<SwitchChoice>,
+    pub(super) phase: Phase,
+    pub(super) contents: Option<Contents>,
+    /// The registered VM. Without it, a crash may still have left one.
+    pub(super) guid: Option<VmGuid>,
+    /// Of the disk files, when Outrider last wrote them.
+    pub(super) stamps: Vec<Stamp>,
+    /// Why its disks may hold data that no recovery point has. Only a comparison clears it.
+    pub(super) change: Option<String>,
+    /// Why it could not be checked or registered the last time.
+    pub(super) failure: Option<String>,
+    /// Files and folders below `folder` that are to be removed.
+    pub(super) garbage: Vec<PathBuf>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Phase {
+    Idle,
+    /// The redo logs are durable, and the disks hold any part of them. No VM is registered.
+    Applying,
+    /// A registered VM runs on overlays.
+    Testing,
+    /// A registered VM has taken over.
+    Activating,
+    FailedOver,
+}
+
+/// The recovery point that a standby holds.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub(super) struct Contents {
+    pub(super) point: PointId,
+    pub(super) taken_ms: u64,
+    pub(super) chunk_size: u32,
+    pub(super) machine: Machine,
+    /// Holds the configuration files and the redo logs. Hypervisors delete the copies that they are given.
+    pub(super) subfolder: PathBuf,
+    pub(super) config: Vec<String>,
+    pub(super) disks: Vec<StandbyDisk>,
+}
+
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub(super) struct StandbyDisk {
+    pub(super) manifest: DiskManifest,
+    pub(super) file_name: String,
+    /// Its redo log, below the standby's folder, with its length in bytes.
+    pub(super) redo: Option<(PathBuf, u64)>,
+}
+
+/// Length and modification time of a file.
+pub(super) type Stamp = (u64, SystemTime);
+
+impl StandbyDisk {
+    /// Below the standby's folder.
+    pub(super) fn file(&self) -> PathBuf {
+        Path::new(DISKS_FOLDER).join(&self.file_name)
+    }
+}
+
+impl Record {
+    pub(super) fn disks(&self) -> &[StandbyDisk] {
+        self.contents.as_ref().map_or(&[], |it| &it.disks)
+    }
+
+    pub(super) fn disk_paths(&self) -> Vec<PathBuf> {
+        self.disks().iter().map(|disk| self.folder.join(disk.file())).collect()
+    }
+
+    pub(super) fn report(&self) -> StandbyReport {
+        let (phase, detail) = match self {
+            Self { phase: Phase::FailedOver, .. } => (StandbyPhase::FailedOver, None),
+            Self { change: Some(why), .. } => (StandbyPhase::Changed, Some(why)),
+            Self { failure: Some(why), .. } => (StandbyPhase::Broken, Some(why)),
+            Self { contents: None, .. } => (StandbyPhase::Empty, None),
+            _ => (StandbyPhase::Ready, None),
+        };
+        StandbyReport {
+            vm: self.vm.clone(),
+            name: self.name.clone(),
+            id: self.id.to_string(),
+            revision: self.revision,
+            phase: phase.into(),
+            detail: detail.cloned().unwrap_or_default(),
+            point_id: self.contents.as_ref().map(|it| it.point.to_string()).unwrap_or_default(),
+            taken_unix_ms: self.contents.as_ref().map_or(0, |it| it.taken_ms),
+            guid: self.guid.map(|it| it.to_string()).unwrap_or_default(),
+        }
+    }
+}
+
+/// The file of a record. While any clone exists, no other task or process works on the standby.
+#[derive(Clone)]
+pub(super) struct RecordFile {
+    pub(super) path: PathBuf,
+    _lock: Arc<File>,
+}
+
+impl RecordFile {
+    pub(super) fn folder(scratch: &Path) -> PathBuf {
+        scratch.join("standbys")
+    }
+
+    pub(super) fn path(scratch: &Path, vm: &str) -> PathBuf {
+        Self::folder(scratch).join(format!("{:.32}.json", blake3::hash(vm.as_bytes()).to_string()))
+    }
+
+    pub(super) async fn try_lock(path: PathBuf) -> Result<Option<Self>, JobError> {
+        let lock_path = path.with_extension("lock");
+        let failed = JobError::file("lock", &lock_path);
+        let lock = move || {
+            path.parent().map_or(Ok(()), create_dir_durable).map_err(std::io::Error::other)?;
+            let file = File::options()
+                .write(true)
+                .create(true)
+                .truncate(false)
+                .open(path.with_extension("lock"))?;
+            match file.try_lock() {
+                Ok(()) => Ok(Some(Self { path, _lock: Arc::new(file) })),
+                Err(TryLockError::WouldBlock) => Ok(None),
+                Err(TryLockError::Error(error)) => Err(error),
+            }
+        };
+        blocking(lock).await?.map_err(failed)
+    }
+
+    pub(super) async fn lock(path: PathBuf, lease: &Lease) -> Result<Self, JobError> {
+        loop {
+            lease.check()?;
+            if let Some(file) = Self::try_lock(path.clone()).await? {
+                return Ok(file);
+            }
+            tokio::time::sleep(LOCK_POLL_INTERVAL).await;
+        }
+    }
+
+    pub(super) async fn read(&self) -> Result<Option<Record>, JobError> {
+        record_file::read(self.path.clone()).await
+    }
+
+    /// Runs `work` on another thread, which keeps the lock also if the job is cancelled.
+    pub(super) async fn locked<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&Path) -> Result<T, JobError> + Send + 'static,
+    ) -> Result<T, JobError> {
+        let file = self.clone();
+        blocking(move || {
+            let result = work(&file.path);
+            drop(file);
+            result
+        })
+        .await?
+    }
+}

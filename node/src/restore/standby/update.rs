@@ -1,0 +1,368 @@
+//! Brings a standby to another recovery point. Everything is fetched beside its disks first, and one write of
+//! the record then decides between the old point and the new one.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::{fs, io};
+
+use outrider_disk::{ByteRange, MaskedDisk, ReadDisk};
+use outrider_hypervisor::facts::DiskFileFormat;
+use outrider_hypervisor::{NewDisk, VmDisk};
+use outrider_process::io::fs::{create_dir_durable, free_space, sync_dir};
+use outrider_proto::ids::{ChunkId, VmKey};
+use outrider_proto::manifest::{DiskManifest, Manifest};
+use outrider_proto::rpc::{RestoreWork, StandbyAction, StandbyWork};
+use outrider_proto::standby::standby_name;
+
+use super::Host;
+use super::open::{OpenStandby, config_name};
+use super::record::{Contents, Phase, Record, StandbyDisk};
+use super::redo::RedoWriter;
+use crate::job::JobError;
+use crate::restore::disk::{self, ExistingDisk, WriteOptions};
+use crate::restore::old_disk::OldDisk;
+use crate::restore::preflight::{self, RestoreInputs};
+use crate::restore::{
+    DISKS_FOLDER, RestoreContext, RestoreError, RestoreReader, blocking, guardians, steps, target,
+};
+
+pub(super) async fn new_record(
+    host: Host<'_>,
+    vm: &VmKey,
+    work: &StandbyWork,
+) -> Result<Record, JobError> {
+    let root = match work.folder.as_str() {
+        "" => target::root_for("", None, &host.hypervisor.storage_roots().await?).map_err(|_| {
+            JobError::HostUnsuitable("this host has no shared volume for standbys: name a folder with `outrider standby enable --volume '*=FOLDER'`".into())
+        })?,
+        folder => folder.into(),
+    };
+    let (id, name) = (host.lease.job(), standby_name(&work.name, host.lease.job()));
+    Ok(Record {
+        vm: vm.to_string(),
+        name: work.name.clone(),
+        id,
+        revision: 0,
+        folder: blocking(move || target::free_folder(&root, &name)).await??,
+        switches: Vec::new(),
+        phase: Phase::Idle,
+        contents: None,
+        guid: None,
+        stamps: Vec::new(),
+        change: None,
+        failure: None,
+        garbage: Vec::new(),
+    })
+}
+
+/// Takes the earlier version of a disk from `earlier`. Hyper-V keeps the id of a disk for a VM with a new
+/// GUID, and libvirt its slot.
+pub(super) fn take_same<T>(
+    earlier: &mut Vec<T>,
+    disk: &DiskManifest,
+    manifest: fn(&T) -> &DiskManifest,
+) -> Option<T> {
+    let likeness = |it: &T| (manifest(it).disk_id == disk.disk_id, manifest(it).slot == disk.slot);
+    let (at, _) = earlier
+        .iter()
+        .map(likeness)
+        .enumerate()
+        .filter(|(_, it)| *it != (false, false))
+        .rev()
+        .max_by_key(|(_, it)| *it)?;
+    Some(earlier.remove(at))
+}
+
+/// A recovery point on its way into a standby.
+struct Update<'a> {
+    reader: &'a RestoreReader,
+    manifest: &'a Manifest,
+    action: StandbyAction,
+    /// Makes the names of its files unique.
+    number: u64,
+}
+
+impl Update<'_> {
+    fn subfolder(&self) -> PathBuf {
+        format!("point-{}", self.number).into()
+    }
+}
+
+impl OpenStandby<'_> {
+    pub(super) async fn update(
+        &mut self,
+        context: &RestoreContext,
+        reader: &RestoreReader,
+        work: &StandbyWork,
+    ) -> Result<String, JobError> {
+        let action = work.action();
+        self.confirm_idle().await?;
+        self.recover().await?;
+        match action {
+            StandbyAction::Update => self.require_unchanged().await?,
+            StandbyAction::Verify
+                if self.vm().await?.is_some_and(|vm| self.has_other_disks(&vm)) =>
+            {
+                self.require_unchanged().await?;
+            }
+            StandbyAction::Verify => {}
+            _ => self.unregister().await?,
+        }
+        let before = self.stamps().await.ok();
+        let restore = RestoreWork {
+            point_id: work.point_id.clone(),
+            manifest_id: work.manifest_id.clone(),
+            target_folder: self.record.folder.display().to_string(),
+            switches: self.record.switches.clone(),
+            discard_saved_state: true,
+            ..RestoreWork::default()
+        };
+        let manifest = &preflight::manifest(&context.hypervisor, reader, &restore).await?;
+        let (inputs, facts) = (
+            RestoreInputs::of(context, reader, manifest, &restore),
+            context.hypervisor.host_facts().await?,
+        );
+        // Its warnings are about mappings, which a policy has for all VMs of a group.
+        inputs.check_options(&facts)?;
+        let guardians = guardians::provide(inputs, Some(&context.lease), &facts, false).await?;
+        self.notes.extend(
+            guardians.into_iter().chain(manifest.omitted.iter().map(|it| it.message.clone())),
+        );
+
+        context.phase("writing disks");
+        let contents = Box::pin(self.stage(&Update {
+            reader,
+            manifest,
+            action,
+            number: self.record.revision,
+        }))
+        .await?;
+        self.check(&contents, action).await?;
+        self.unregister().await?;
+        if self.stamps().await.ok() != before {
+            return Err(self.refusal(
+                "was written to during its update: `outrider standby show` tells what to do",
+            ));
+        }
+        context.lease.may_mutate()?;
+        self.save(|record| {
+            let dropped = record
+                .disks()
+                .iter()
+                .filter(|old| contents.disks.iter().all(|new| new.file_name != old.file_name));
+            record.garbage = dropped
+                .map(StandbyDisk::file)
+                .chain(record.contents.iter().flat_map(Contents::config_paths))
+                .collect();
+            (record.phase, record.contents, record.guid, record.change) =
+                (Phase::Applying, Some(contents), None, None);
+            record.name.clone_from(&work.name);
+        })
+        .await?;
+        let verb = if action == StandbyAction::Update { "holds" } else { "was read, and equals" };
+        Ok(format!("the standby {verb} recovery point {}", manifest.point))
+    }
+
+    /// Writes the configuration, new disks, and redo logs for the others.
+    async fn stage(&mut self, update: &Update<'_>) -> Result<Contents, JobError> {
+        let (manifest, subfolder) = (update.manifest, update.subfolder());
+        let planned = |(number, disk): (usize, &DiskManifest)| StandbyDisk {
+            file_name: format!(
+                "disk{}-{}.{}",
+                number + 1,
+                update.number,
+                self.host.hypervisor.disk_extension(disk)
+            ),
+            manifest: disk.clone(),
+            redo: None,
+        };
+        let planned: Vec<StandbyDisk> = manifest.disks.iter().enumerate().map(planned).collect();
+        self.save(|it| {
+            it.garbage.extend(planned.iter().map(StandbyDisk::file).chain([subfolder.clone()]));
+        })
+        .await?;
+        let folders = [&subfolder, Path::new(DISKS_FOLDER)].map(|it| self.record.folder.join(it));
+        let for_folders = |doing, work: fn(&Path) -> Result<(), _>| {
+            let folders = folders.clone();
+            self.file.locked(move |_| {
+                folders.iter().try_for_each(|it| {
+                    work(it).map_err(io::Error::other).map_err(JobError::file(doing, it))
+                })
+            })
+        };
+        for_folders("create", create_dir_durable).await?;
+        for file in &manifest.config {
+            steps::write_config_file(
+                update.reader,
+                file,
+                manifest.chunk_size,
+                &folders[0].join(config_name(&file.name)),
+            )
+            .await?;
+        }
+        let mut contents = Contents {
+            point: manifest.point,
+            taken_ms: manifest.taken_unix_ms,
+            chunk_size: manifest.chunk_size,
+            machine: manifest.machine.clone(),
+            config: manifest.config.iter().map(|it| it.name.clone()).collect(),
+            subfolder,
+            disks: planned,
+        };
+        self.check_host(&contents).await?;
+        let mut earlier = self.record.disks().to_vec();
+        for disk in &mut contents.disks {
+            let old = take_same(&mut earlier, &disk.manifest, |it| &it.manifest);
+            *disk = self.stage_disk(update, disk.clone(), old).await?;
+        }
+        for_folders("sync", sync_dir).await?;
+        Ok(contents)
+    }
+
+    async fn stage_disk(
+        &self,
+        update: &Update<'_>,
+        new: StandbyDisk,
+        old: Option<StandbyDisk>,
+    ) -> Result<StandbyDisk, JobError> {
+        let Some(old) = old else { return self.write_whole(update, new, None).await };
+        let (was, is) = (&old.manifest, &new.manifest);
+        let is_alike = (was.disk_id == is.disk_id
+            || !self.host.hypervisor.capabilities().stable_disk_ids)
+            && was.logical_sector == is.logical_sector;
+        let has_tree = update.action == StandbyAction::Update
+            && self
+                .record
+                .contents
+                .as_ref()
+                .is_some_and(|it| it.chunk_size == update.manifest.chunk_size);
+        if let Some(layer) =
+            was.layers.last().filter(|_| has_tree && is_alike && was.size == is.size)
+        {
+            match self.write_log(update, &new, &old, Some(layer.root), None).await {
+                // Its point was deleted, or has other keys.
+                Err(JobError::Restore(error @ RestoreError::Tree(_))) => {
+                    tracing::info!(%error, "comparing with the standby's disk instead of its tree");
+                }
+                written => return written,
+            }
+        }
+        let path = self.record.folder.join(old.file()).display().to_string();
+        let (hypervisor, slot) = (self.host.hypervisor.clone(), was.slot.clone());
+        let file = VmDisk {
+            disk_id: None,
+            size: 0,
+            slot,
+            path,
+            format: DiskFileFormat::Image,
+            uncapturable: None,
+        };
+        match blocking(move || hypervisor.open_old_disk(&file)).await? {
+            Some(disk) if is_alike && disk.info().size == is.size => {
+                let mut disk: Arc<dyn ReadDisk> = disk.into();
+                if update.action == StandbyAction::Verify {
+                    disk = Arc::new(MaskedDisk::new(
+                        disk,
+                        is.excluded
+                            .iter()
+                            .map(|(start, len)| ByteRange::new(*start, *len))
+                            .collect(),
+                    ));
+                }
+                let existing = blocking(|| ExistingDisk::new(disk)).await??;
+                self.write_log(update, &new, &old, None, Some(existing)).await
+            }
+            other => self.write_whole(update, new, other.map(OldDisk::new)).await,
+        }
+    }
+
+    async fn write_whole(
+        &self,
+        update: &Update<'_>,
+        new: StandbyDisk,
+        old: Option<OldDisk>,
+    ) -> Result<StandbyDisk, JobError> {
+        let path = self.record.folder.join(new.file());
+        let (hypervisor, file, like) =
+            (self.host.hypervisor.clone(), path.clone(), new.manifest.clone());
+        let create = move || Ok((hypervisor.create_disk(&file, &like, true)?, 0));
+        let options = WriteOptions { old, ..WriteOptions::default() };
+        disk::write_rest(
+            update.reader,
+            &new.manifest,
+            None,
+            update.manifest.chunk_size,
+            &path,
+            create,
+            options,
+        )
+        .await?;
+        Ok(new)
+    }
+
+    async fn write_log(
+        &self,
+        update: &Update<'_>,
+        new: &StandbyDisk,
+        old: &StandbyDisk,
+        below: Option<ChunkId>,
+        existing: Option<ExistingDisk>,
+    ) -> Result<StandbyDisk, JobError> {
+        let log = update.subfolder().join(format!("{}.redo", new.file_name));
+        let (path, file) = (self.record.folder.join(&log), self.record.folder.join(&log));
+        let create = || Ok((Box::new(RedoWriter::create(file)?) as Box<dyn NewDisk>, 0));
+        let options = WriteOptions { existing, ..WriteOptions::default() };
+        disk::write_rest(
+            update.reader,
+            &new.manifest,
+            below,
+            update.manifest.chunk_size,
+            &path,
+            create,
+            options,
+        )
+        .await?;
+        let len = blocking(move || fs::metadata(&path).map_err(JobError::file("read", &path)))
+            .await??
+            .len();
+        Ok(StandbyDisk {
+            manifest: new.manifest.clone(),
+            file_name: old.file_name.clone(),
+            redo: Some((log, len)),
+        })
+    }
+
+    /// The last chance to stay at the old point.
+    async fn check(&mut self, contents: &Contents, action: StandbyAction) -> Result<(), JobError> {
+        let logs: Vec<u64> =
+            contents.disks.iter().filter_map(|it| Some(it.redo.as_ref()?.1)).collect();
+        let (folder, needed) = (self.record.folder.clone(), logs.iter().sum::<u64>());
+        if action == StandbyAction::Verify && (needed > 0 || logs.len() < self.record.disks().len())
+        {
+            self.save(|it| {
+                it.change =
+                    Some(format!("its disks differ from recovery point {}", contents.point));
+            })
+            .await?;
+            return self.require_unchanged().await;
+        }
+        if blocking(move || free_space(&folder).is_ok_and(|free| free < needed)).await? {
+            return Err(self.refusal(&format!("stays at its point, because its volume has no room for {} MiB twice: free space there", needed >> 20)));
+        }
+        Ok(())
+    }
+
+    /// Refuses a point from which this host could not run the VM.
+    async fn check_host(&self, contents: &Contents) -> Result<(), JobError> {
+        let files = contents.disks.iter().map(|it| self.record.folder.join(it.file())).collect();
+        let new = self.new_vm(contents, files, true).await?;
+        for missing in self.host.hypervisor.restore_effects(&new).await?.missing {
+            let lack = format!("lacks the {} {}: {}", missing.kind, missing.name, missing.remedy);
+            // Without its network, a failover would be of no use.
+            if missing.prevents_start || missing.kind == "network" {
+                return Err(self.refusal(&lack));
+            }
+        }
+        Ok(())
+    }
+}

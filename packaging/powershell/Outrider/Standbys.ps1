@@ -1,0 +1,84 @@
+# Standby VMs and their policies.
+
+function Get-OutriderStandby {
+    <#
+    .SYNOPSIS
+    Gets the standbys of VMs. Name takes wildcards.
+    #>
+    [CmdletBinding()]
+    param([Parameter(Position = 0)] [SupportsWildcards()] [string] $Name = '*')
+    (Invoke-Api GET '/standbys').standbys | Where-Object { $_.name -eq $Name -or $_.name -like $Name } | Add-OutriderType Standby
+}
+
+function Enable-OutriderStandby {
+    <#
+    .SYNOPSIS
+    Keeps a standby of each VM of a group. Replaces the group's standby policy.
+    .EXAMPLE
+    Enable-OutriderStandby gold -HostName dr1, dr2 -SwitchMap @{ Production = 'DR' }
+    #>
+    [CmdletBinding(SupportsShouldProcess)]
+    param(
+        [Parameter(Mandatory, Position = 0)] [string] $Group,
+        [Parameter(Mandatory)] [string[]] $HostName,
+        [hashtable] $SwitchMap = @{},
+        [hashtable] $VolumeMap = @{},
+        [timespan] $MaxLag = 0,
+        [timespan] $TestEvery = 0
+    )
+    if (-not $PSCmdlet.ShouldProcess($Group, 'Enable standbys')) { return }
+    $policy = @{ hosts = $HostName; switches = $SwitchMap; volumes = $VolumeMap; max_lag_ms = [long] $MaxLag.TotalMilliseconds; test_every_ms = [long] $TestEvery.TotalMilliseconds }
+    $null = Invoke-Api POST "/groups/$(Format-Segment $Group)/standby" -Body $policy
+}
+
+function Disable-OutriderStandby {
+    <#
+    .SYNOPSIS
+    Stops updating the standbys of a group.
+    #>
+    [CmdletBinding(SupportsShouldProcess)]
+    param([Parameter(Mandatory, Position = 0)] [string] $Group)
+    if ($PSCmdlet.ShouldProcess($Group, 'Disable standbys')) { $null = Invoke-Api DELETE "/groups/$(Format-Segment $Group)/standby" }
+}
+
+function Invoke-OutriderStandby {
+    <#
+    .SYNOPSIS
+    Carries out an operation on standbys, all at once, and waits for it. Each failure is an error.
+    .EXAMPLE
+    Get-OutriderStandby sql* | Invoke-OutriderStandby PlannedFailover
+    #>
+    [CmdletBinding(SupportsShouldProcess, ConfirmImpact = 'High')]
+    param(
+        [Parameter(Mandatory, Position = 0)]
+        [ValidateSet('Update', 'Verify', 'Resync', 'Test', 'PlannedFailover', 'UnplannedFailover', 'Failback', 'Undo', 'Commit', 'Remove')] [string] $Operation,
+        [Parameter(Mandatory, Position = 1, ValueFromPipeline)] [object[]] $VM,
+        [datetime] $Before,
+        [switch] $TurnOff,
+        [switch] $EvenIfChanged
+    )
+    begin {
+        $id = "$([guid]::NewGuid())"
+        $request = @{ id = $id; operation = $Operation -replace 'Failover', '_failover'; vms = @(); turn_off = [bool] $TurnOff; force = [bool] $EvenIfChanged }
+        if ($Before) { $request.before_unix_ms = ([DateTimeOffset] $Before).ToUnixTimeMilliseconds() }
+    }
+    process {
+        foreach ($one in $VM) {
+            if ($PSCmdlet.ShouldProcess((Get-Key $one name), $Operation)) { $request.vms += @{ vm = Get-Key $one vm } }
+        }
+    }
+    end {
+        if (-not $request.vms) { return }
+        foreach ($standby in (Invoke-Api POST '/standbys/operations' -Body $request).standbys) {
+            while ($standby -and $standby.progress -and $standby.progress.id -eq $id) {
+                Start-Sleep -Milliseconds 500
+                $standby = Get-OutriderStandby | Where-Object vm -EQ $standby.vm
+            }
+            if (-not $standby) { continue }
+            $result = $standby.last_update, $standby.last_test, $standby.last_operation | Where-Object { $_ -and $_.id -eq $id }
+            if ($result -and $result.failure) { Write-Error "$($standby.name): $Operation failed $($result.failure)" }
+            elseif ($result) { $standby }
+            elseif ($Operation -ne 'Remove') { Write-Error "$($standby.name): another operation has taken the place of this one" }
+        }
+    }
+}

@@ -1,0 +1,190 @@
+//! Standby VMs, their policies, and operations on them.
+
+use std::collections::BTreeMap;
+
+use outrider_proto::rpc;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::restores::switches;
+use crate::view::view;
+
+view! {
+    StandbyList from |list: rpc::StandbyList| {
+        standbys: Vec<Standby>,
+        policies: Vec<GroupStandbyPolicy>,
+    }
+}
+
+view! {
+    Standby from |standby: rpc::Standby| {
+        /// Key of the original.
+        vm: String,
+        name: String,
+        group: String,
+        host: String,
+        /// `empty`, `ready`, `verifying`, `unreachable`, `failed-over` or `permanent`; with a problem also `lagging`,
+        /// `changed`, `broken`, `detached`, `test-failed`, `interrupted` or `split-brain`.
+        state: String,
+        problem: String,
+        remedy: String,
+        /// The recovery point that it holds, or has started from.
+        point_id: String,
+        taken_unix_ms: u64,
+        /// How long it has lacked a newer point.
+        lag_ms: u64,
+        /// Disks of the original that the point does not hold.
+        missing_disks: u32,
+        /// Key of the VM that has taken over.
+        active_vm: Option<String> = standby.active_vm.as_ref().map(|vm| crate::text::vm_key(Some(vm))),
+        failed_over_unix_ms: u64,
+        progress: Option<StandbyProgress>,
+        last_update: Option<StandbyResult>,
+        last_test: Option<StandbyResult>,
+        /// The last failover, failback, undo, commit or removal.
+        last_operation: Option<StandbyResult>,
+    }
+}
+
+view! {
+    StandbyProgress from |progress: rpc::StandbyProgress| {
+        id: String,
+        operation: String = progress.operation().name(),
+        step: String,
+        job_id: String,
+    }
+}
+
+view! {
+    StandbyResult from |result: rpc::StandbyResult| {
+        id: String,
+        operation: String = result.operation().name(),
+        began_unix_ms: u64,
+        ended_unix_ms: u64,
+        /// Empty after a success.
+        failure: String,
+        summary: String,
+        warnings: Vec<String>,
+        job_id: String,
+    }
+}
+
+view! {
+    /// A standby, as its own host knows it.
+    LocalStandby from |report: rpc::StandbyReport| {
+        vm: String,
+        name: String,
+        state: String = report.phase().name().into(),
+        problem: String = report.detail.clone(),
+        point_id: String,
+        taken_unix_ms: u64,
+    }
+}
+
+view! {
+    GroupStandbyPolicy from |of_group: rpc::GroupStandbyPolicy| {
+        group: String,
+        policy: StandbyPolicy = of_group.policy.clone().unwrap_or_default().into(),
+    }
+}
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct StandbyPolicy {
+    /// The standbys are spread over these.
+    pub hosts: Vec<String>,
+    /// Switches of the originals, or `*`, and those that the standbys get instead.
+    pub switches: BTreeMap<String, String>,
+    /// Volumes of the originals, or `*`, and the folders for their standbys.
+    pub volumes: BTreeMap<String, String>,
+    /// 0: an hour.
+    pub max_lag_ms: u64,
+    /// 0: never.
+    pub test_every_ms: u64,
+}
+
+impl From<rpc::StandbyPolicy> for StandbyPolicy {
+    fn from(policy: rpc::StandbyPolicy) -> Self {
+        let rpc::StandbyPolicy { hosts, switches, volumes, max_lag_ms, test_every_ms } = policy;
+        let [switches, volumes] =
+            [switches, volumes].map(|pairs| pairs.into_iter().map(|it| (it.from, it.to)).collect());
+        Self { hosts, switches, volumes, max_lag_ms, test_every_ms }
+    }
+}
+
+impl From<StandbyPolicy> for rpc::StandbyPolicy {
+    fn from(policy: StandbyPolicy) -> Self {
+        let StandbyPolicy { hosts, switches: networks, volumes, max_lag_ms, test_every_ms } =
+            policy;
+        Self {
+            hosts,
+            switches: switches(networks),
+            volumes: switches(volumes),
+            max_lag_ms,
+            test_every_ms,
+        }
+    }
+}
+
+/// Names a group, or VMs.
+#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct StandbyRequest {
+    /// `update`, `verify`, `resync`, `test`, `planned_failover`, `unplanned_failover`, `failback`, `undo`, `commit` or `remove`.
+    pub operation: String,
+    /// A UUID that progress and result carry. Repeating a call with it begins nothing twice.
+    pub id: String,
+    pub group: String,
+    pub vms: Vec<WantedStandby>,
+    /// An unplanned failover to the newest recovery points before this time.
+    pub before_unix_ms: u64,
+    /// Wait so long for each VM to boot; 0: only a test does.
+    pub boot_check_ms: u64,
+    /// Turn VMs off instead of asking their guests to shut down.
+    pub turn_off: bool,
+    /// Start or remove a standby although it was changed outside Outrider.
+    pub force: bool,
+}
+
+#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct WantedStandby {
+    pub vm: String,
+    /// Of an unplanned failover; empty: the one that the standby holds.
+    pub point_id: String,
+    /// Lower numbers start first, VMs without one last.
+    pub order: Option<u32>,
+    /// Pause after those with lower numbers.
+    pub delay_ms: u64,
+}
+
+impl From<StandbyRequest> for rpc::OperateStandbysRequest {
+    fn from(request: StandbyRequest) -> Self {
+        let StandbyRequest {
+            operation,
+            id,
+            group,
+            vms,
+            before_unix_ms,
+            boot_check_ms,
+            turn_off,
+            force,
+        } = request;
+        let wanted = |WantedStandby { vm, point_id, order, delay_ms }| rpc::WantedStandby {
+            vm,
+            point_id,
+            order,
+            delay_ms,
+        };
+        let boot_check = (boot_check_ms > 0)
+            .then(|| rpc::BootCheck { patience_ms: boot_check_ms, ..rpc::BootCheck::default() });
+        Self {
+            operation: rpc::StandbyOperation::named(&operation).unwrap_or_default().into(),
+            vms: vms.into_iter().map(wanted).collect(),
+            options: Some(rpc::StandbyOptions { boot_check, turn_off, force }),
+            id,
+            group,
+            before_unix_ms,
+        }
+    }
+}

@@ -1,0 +1,67 @@
+//! The names of standby VMs and of their operations.
+
+use crate::ids::JobId;
+use crate::rpc::{StandbyOperation, StandbyPhase};
+
+const INFIX: &str = "-outrider-standby-";
+const ID_DIGITS: usize = 8;
+/// Hyper-V accepts 100 in all.
+const MAX_NAME_CHARS: usize = 70;
+
+/// What a hypervisor calls a standby until its failover. Coordinators do not list a VM of such a name.
+#[must_use]
+pub fn standby_name(vm: &str, id: JobId) -> String {
+    let id = id.0.simple().to_string();
+    format!("{vm:.MAX_NAME_CHARS$}{INFIX}{}", &id[id.len() - ID_DIGITS..])
+}
+
+/// Whether `name` is the [`standby_name`] of any VM.
+#[must_use]
+pub fn is_standby_name(name: &str) -> bool {
+    name.rsplit_once(INFIX)
+        .is_some_and(|(_, id)| id.len() == ID_DIGITS && id.bytes().all(|it| it.is_ascii_hexdigit()))
+}
+
+impl StandbyOperation {
+    /// Its name in JSON, such as `planned_failover`.
+    #[must_use]
+    pub fn name(self) -> String {
+        self.as_str_name().trim_start_matches("STANDBY_OPERATION_").to_lowercase()
+    }
+
+    /// The inverse of [`Self::name`].
+    #[must_use]
+    pub fn named(name: &str) -> Option<Self> {
+        Self::from_str_name(&format!("STANDBY_OPERATION_{}", name.to_uppercase()))
+    }
+
+    /// Whether it only looks after a standby, and gives way to all other operations.
+    #[must_use]
+    pub fn is_routine(self) -> bool {
+        matches!(self, Self::Update | Self::Verify | Self::Resync | Self::Test)
+    }
+}
+
+impl std::fmt::Display for StandbyOperation {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::Verify => f.write_str("verification"),
+            Self::Remove => f.write_str("removal"),
+            _ => f.write_str(&self.name().replace('_', " ")),
+        }
+    }
+}
+
+impl StandbyPhase {
+    /// Its name in JSON.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Empty => "empty",
+            Self::Ready => "ready",
+            Self::Broken => "broken",
+            Self::Changed => "changed",
+            Self::FailedOver => "failed-over",
+        }
+    }
+}

@@ -1,0 +1,231 @@
+//! `outrider standby`: policies, and the state of the standbys.
+
+pub(super) mod local;
+mod operation;
+
+use std::process::ExitCode;
+use std::time::Duration;
+
+use clap::Subcommand;
+use outrider_api::standbys::{Standby, StandbyList};
+use outrider_proto::rpc::{self, StandbyOperation};
+use outrider_terminal::{CommandResult, duration, output};
+
+use self::operation::{FailoverArgs, Selection, StartArgs, SwitchArgs};
+use super::connect::Connection;
+use super::restore::switch;
+use super::show;
+
+const HEADERS: [&str; 7] = ["VM", "host", "state", "data from", "lag", "last test", "doing"];
+
+#[derive(Debug, Subcommand)]
+pub(super) enum Command {
+    /// Keep a standby of each VM of a group; replaces the group's standby policy
+    Enable {
+        /// Its name or id
+        group: String,
+        /// The standbys are spread over these hosts
+        #[arg(long, required = true, value_name = "HOST")]
+        to_host: Vec<String>,
+        /// After a failover, connect what was connected to the switch OLD to NEW (* is any other)
+        #[arg(long = "switch", value_name = "OLD=NEW", value_parser = switch)]
+        switches: Vec<rpc::SwitchChoice>,
+        /// Create the standbys of VMs on the volume OLD in the folder NEW (* is any other); by default the host chooses
+        #[arg(long = "volume", value_name = "OLD=NEW", value_parser = switch)]
+        volumes: Vec<rpc::SwitchChoice>,
+        /// Raise an alarm if a standby lacks a recovery point for so long
+        #[arg(long, default_value = "1h", value_parser = duration, value_name = "TIME")]
+        max_lag: Duration,
+        /// Test each standby at this interval
+        #[arg(long, value_parser = duration, value_name = "TIME")]
+        test_every: Option<Duration>,
+        #[command(flatten)]
+        connection: Connection,
+    },
+    /// Stop updating the standbys of a group; they stay until `remove`
+    Disable {
+        /// Its name or id
+        group: String,
+        #[command(flatten)]
+        connection: Connection,
+    },
+    /// List the standbys and their policies
+    List(Connection),
+    /// Show the standby of a VM
+    Show {
+        /// Its name or id
+        vm: String,
+        #[command(flatten)]
+        connection: Connection,
+    },
+    /// Boot standbys without a network, and discard what they write
+    Test(StartArgs),
+    /// Run standbys in the place of their originals
+    Failover(FailoverArgs),
+    /// Go back to the originals, with all that the standbys have written
+    Failback(SwitchArgs),
+    /// Go back to the originals as they are; what the standbys have written is kept only as recovery points
+    Undo(SwitchArgs),
+    /// Make a failover permanent
+    Commit(Selection),
+    /// Bring standbys to the newest recovery point now
+    Update(Selection),
+    /// Read standbys, and compare them with their recovery points
+    Verify(Selection),
+    /// Discard what was changed in standbys outside Outrider
+    Resync(Selection),
+    /// Delete standbys; a policy builds them anew
+    Remove {
+        #[command(flatten)]
+        selection: Selection,
+        /// Also if they were changed outside Outrider, or lack files
+        #[arg(long)]
+        force: bool,
+    },
+}
+
+pub(super) async fn run(command: Command, json: bool) -> CommandResult {
+    let pending = match command {
+        Command::Enable {
+            group,
+            to_host: hosts,
+            switches,
+            volumes,
+            max_lag,
+            test_every,
+            connection,
+        } => {
+            let policy = rpc::StandbyPolicy {
+                hosts,
+                switches,
+                volumes,
+                max_lag_ms: millis(max_lag),
+                test_every_ms: test_every.map_or(0, millis),
+            };
+            return Ok(list(
+                &connection.open()?.set_standby_policy(group, Some(policy)).await?,
+                json,
+            ));
+        }
+        Command::Disable { group, connection } => {
+            return Ok(list(&connection.open()?.set_standby_policy(group, None).await?, json));
+        }
+        Command::List(connection) => {
+            return Ok(list(&connection.open()?.standbys("").await?, json));
+        }
+        Command::Show { vm, connection } => {
+            let standby =
+                show::one("standby", &vm, connection.open()?.standbys(&vm).await?.standbys)?;
+            show::print(
+                json,
+                ("standby", Standby::from(&standby)),
+                HEADERS.into_iter().zip(row(&standby)).chain(details(&standby)),
+            );
+            return Ok(ExitCode::SUCCESS);
+        }
+        Command::Test(args) => args.prepare(StandbyOperation::Test),
+        Command::Failover(args) => args.prepare(),
+        Command::Failback(args) => args.prepare(StandbyOperation::Failback),
+        Command::Undo(args) => args.prepare(StandbyOperation::Undo),
+        Command::Commit(selection) => selection.prepare(StandbyOperation::Commit),
+        Command::Update(selection) => selection.prepare(StandbyOperation::Update),
+        Command::Verify(selection) => selection.prepare(StandbyOperation::Verify),
+        Command::Resync(selection) => selection.prepare(StandbyOperation::Resync),
+        Command::Remove { selection, force } => {
+            selection.prepare(StandbyOperation::Remove).with(|it| it.force = force)
+        }
+    };
+    pending.run(json).await
+}
+
+fn millis(time: Duration) -> u64 {
+    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
+}
+
+fn list(all: &rpc::StandbyList, json: bool) -> ExitCode {
+    if json {
+        output::result(true, &StandbyList::from(all));
+        return ExitCode::SUCCESS;
+    }
+    match all.standbys.is_empty() {
+        true => println!(
+            "no VM has a standby; `outrider standby enable GROUP --to-host HOST` gives one to each VM of a group"
+        ),
+        false => println!("{}", output::table(HEADERS, all.standbys.iter().map(row).collect())),
+    }
+    for (group, policy) in
+        all.policies.iter().filter_map(|it| Some((&it.group, it.policy.as_ref()?)))
+    {
+        let mappings: String = policy
+            .switches
+            .iter()
+            .chain(&policy.volumes)
+            .map(|it| format!("; {}={}", it.from, it.to))
+            .collect();
+        println!(
+            "{}",
+            output::plain(&format!(
+                "group {group} has its standbys on {}{mappings}",
+                policy.hosts.join(", ")
+            ))
+        );
+    }
+    for standby in all.standbys.iter().filter(|it| !it.problem.is_empty()) {
+        println!(
+            "{}",
+            output::plain(&format!("{}: {}; {}", standby.name, standby.problem, standby.remedy))
+        );
+    }
+    ExitCode::SUCCESS
+}
+
+fn row(standby: &rpc::Standby) -> [String; 7] {
+    let test = standby.last_test.as_ref().map(|it| {
+        format!(
+            "{}, {}",
+            if it.failure.is_empty() { took(it) } else { "failed".into() },
+            output::ago(it.ended_unix_ms)
+        )
+    });
+    let lack = Some(standby.missing_disks)
+        .filter(|it| *it > 0)
+        .map(|it| format!(", without {it} of its disks"));
+    [
+        standby.name.clone(),
+        standby.host.clone(),
+        standby.state.clone() + &lack.unwrap_or_default(),
+        output::time(standby.taken_unix_ms),
+        Some(standby.lag_ms).filter(|it| *it > 0).map(output::millis).unwrap_or_default(),
+        test.unwrap_or_default(),
+        standby.progress.as_ref().map(|it| it.step.clone()).unwrap_or_default(),
+    ]
+    .map(|it| output::or_dash(&it))
+}
+
+fn details(standby: &rpc::Standby) -> impl Iterator<Item = (&'static str, String)> {
+    let result = |it: &Option<rpc::StandbyResult>| it.as_ref().map(sentence).unwrap_or_default();
+    let all = [
+        ("job", standby.progress.as_ref().map(|it| it.job_id.clone()).unwrap_or_default()),
+        ("recovery point", standby.point_id.clone()),
+        ("update", result(&standby.last_update)),
+        ("test", result(&standby.last_test)),
+        ("operation", result(&standby.last_operation)),
+        ("problem", standby.problem.clone()),
+        ("next", standby.remedy.clone()),
+    ];
+    all.into_iter().filter(|(_, value)| !value.is_empty())
+}
+
+fn took(result: &rpc::StandbyResult) -> String {
+    output::millis(result.ended_unix_ms.saturating_sub(result.began_unix_ms))
+}
+
+fn sentence(result: &rpc::StandbyResult) -> String {
+    let outcome = match result.failure.as_str() {
+        "" => format!("the {} took {}", result.operation(), took(result)),
+        failure => format!("the {} failed {failure}", result.operation()),
+    };
+    let parts =
+        [&outcome, &result.summary].into_iter().chain(&result.warnings).filter(|it| !it.is_empty());
+    Vec::from_iter(parts.map(String::as_str)).join("; ")
+}

@@ -1,0 +1,44 @@
+//! Standby VMs in a browser.
+
+use outrider_proto::rpc;
+use outrider_tests::browser::{self, Browser};
+use outrider_tests::fabric::MIB;
+use outrider_tests::{Fabric, Plan};
+
+use super::browser::{is_open_to_all, log_in, picture};
+use super::http::{console, user};
+
+const VM: &str = "web <b>";
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_vm_gets_a_standby_and_fails_over_by_clicking() {
+    if !browser::is_there() {
+        return;
+    }
+    let mut fabric = Fabric::start(Plan::default()).await;
+    let second = fabric.second_cluster("dr", "dr1").await;
+    fabric.vm(VM, "alpha", 4 * MIB).await;
+    fabric.operator.group("gold", &[VM], rpc::Policy::default()).await;
+    let point = fabric.operator.backed_up(VM, rpc::BackupKind::Full).await;
+    let password = user(&fabric, "Ann", "admin").await;
+    let browser = Browser::open(1280, 900, false);
+    log_in(&browser, console(&mut fabric, 0).await, "Ann", &password).await;
+
+    browser.press("Standby VMs").await;
+    browser.press("Add a policy").await;
+    browser.press("Save the policy").await;
+    browser.shows("needs a host").await;
+    is_open_to_all(&browser, "new standby policy");
+    browser.choose("dr1").await;
+    browser.press("Save the policy").await;
+    crate::standby::holds(&fabric, VM, &point).await;
+    browser.shows("Ready").await;
+    browser.click("(//summary[.='Actions'])[1]").await;
+    picture(&browser, "standbys");
+    browser.press("Planned failover").await;
+    browser.fill("confirm", VM).await;
+    browser.click("//dialog//button[@type='submit']").await;
+    assert!(browser.shows("Has taken over").await.contains(VM));
+    is_open_to_all(&browser, "standbys");
+    fabric.assert_disks_are(&second.lab.vm(VM).await.expect("it has the name"), &point).await;
+}

@@ -1,0 +1,130 @@
+//! Standbys of domains. Each guest that starts compares its disks with its own journal.
+
+use std::path::Path;
+use std::time::Duration;
+
+use outrider_proto::rpc::BackupKind;
+use outrider_qemulab::Guest;
+use outrider_tests::binary::outrider;
+use outrider_tests::command::text;
+use outrider_tests::fabric::MIB;
+
+use super::boot_disk;
+use super::daemon::IMAGES;
+use super::fixture::LibvirtFabric;
+use super::restore::{install, mac_address};
+use super::tracked_vm::TrackedVm;
+use crate::standby::{holds, reaches};
+
+fn on_its_host(site: &LibvirtFabric, arguments: &[&str]) -> String {
+    let config = site.fabric.dir().join("node-kvm2.toml");
+    site.hosts[1].run(
+        &[&[text(outrider()), "node", "standby", "--config", text(&config)], arguments].concat(),
+    )
+}
+
+/// Lets the guest write, and returns what a guest prints at its start if it has all of that.
+async fn write(site: &LibvirtFabric, folder: &str, seed: u64) -> String {
+    // The path of a socket is short.
+    let link = site.fabric.dir().join(seed.to_string());
+    std::os::unix::fs::symlink(site.image(folder), &link).expect("a link");
+    let mut guest = Guest::everything("web", &link.join("web.sock"), &link.join("web.log"));
+    assert_eq!(guest.verified().await.expect("it runs").bad, 0);
+    guest.write(seed, MIB).await.expect("it writes");
+    format!("verified_committed={}_", guest.stop().await.expect("it stops"))
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_guest_loses_only_the_stated_writes_when_its_site_is_cut_off_and_none_on_its_way_back() {
+    let Some(mut site) = LibvirtFabric::start(2, "").await.filter(|_| boot_disk::is_possible())
+    else {
+        return;
+    };
+    drop(install(&site, "--autostart").await);
+    let (uuid, mac) = (site.hosts[0].virsh("domuuid web"), mac_address(&site, 0, "web"));
+    site.outrider("group create gold --every 0s --match *");
+    site.outrider("standby enable gold --to-host kvm2");
+    holds(&site.fabric, "web", &site.operator().backed_up("web", BackupKind::Full).await).await;
+    let backed_up = write(&site, "ports", 2).await;
+    holds(&site.fabric, "web", &site.operator().backed_up("web", BackupKind::Incremental).await)
+        .await;
+    site.outrider(&format!("standby test --vm web --boot-text {backed_up}"));
+    site.outrider("standby verify --vm web");
+    let stranded = write(&site, "ports", 3).await;
+
+    site.agents[0].kill();
+    site.fabric.coordinators[0].kill();
+    site.fabric.storage.iter_mut().for_each(outrider_tests::process::Process::kill);
+    on_its_host(&site, &["--failover", "web", "--boot-text", &backed_up.replace('_', " ")]);
+    assert_eq!(mac_address(&site, 1, "web"), mac);
+    let disk = site.hosts[1].disk("web", "vda");
+    let on_standby =
+        write(&site, text(Path::new(&disk).ancestors().nth(2).expect("its folder")), 4).await;
+
+    site.fabric.coordinators[0].restart();
+    site.fabric.storage.iter_mut().for_each(outrider_tests::process::Process::restart);
+    site.agents[0].restart();
+    site.fabric.settled().await;
+    reaches(&site.fabric, "split-brain").await;
+    let report = site.outrider("backup run --vm web --wait");
+    assert!(!report.contains("replaced"), "{report}");
+    site.outrider(&format!("standby failback --vm web --boot-text {on_standby}"));
+    assert_eq!(
+        [site.hosts[0].virsh("list --uuid --autostart"), site.hosts[1].virsh("list")],
+        [uuid, String::new()]
+    );
+
+    reaches(&site.fabric, "ready").await;
+    let last = write(&site, "ports", 5).await;
+    site.outrider(&format!("standby failover --vm web --planned --boot-text {last}"));
+    assert_eq!(site.hosts[0].virsh("list --inactive --no-autostart --name"), "web");
+    let kept = site
+        .operator()
+        .points("")
+        .await
+        .into_iter()
+        .find(|it| it.vm_name == "web (original)")
+        .expect("a point");
+    site.outrider(&format!("restore --wait --point {} --name kept --to-host kvm1 --boot-check 4m --boot-text {stranded}", kept.point_id));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_agent_that_is_killed_during_an_update_leaves_the_old_point_or_the_new_one() {
+    let Some(mut site) = LibvirtFabric::start(2, "").await else { return };
+    let mut agent = site.agents.remove(1);
+    let mut vm = TrackedVm::install(&site, "web", 16, 1).await;
+    site.outrider("group create gold --every 0s --vm web");
+    site.outrider("standby enable gold --to-host kvm2");
+    holds(&site.fabric, "web", &vm.back_up().await).await;
+    let host = &site.hosts[1];
+    let content = || {
+        let (disk, copy) =
+            (host.disk(&host.virsh("list --all --name"), "vda"), format!("{IMAGES}/copy"));
+        host.run(&["qemu-img", "convert", "-O", "raw", &disk, &copy]);
+        std::fs::read(site.image(&copy)).expect("read")
+    };
+    let disk = site.image(&host.disk(&host.virsh("list --all --name"), "vda"));
+    let modified = |path: &Path| path.metadata().and_then(|it| it.modified()).expect("it exists");
+    // An update first creates a folder, and later writes to the disk.
+    for watched in [disk.ancestors().nth(2).expect("its folder"), &disk] {
+        let (old, before) = (vm.content.clone(), modified(watched));
+        (0..30).for_each(|_| vm.write());
+        site.operator().backup("web", BackupKind::Incremental).await;
+        let changed = async {
+            while modified(watched) == before {
+                tokio::time::sleep(Duration::from_millis(1)).await;
+            }
+        };
+        tokio::time::timeout(Duration::from_secs(120), changed).await.expect("it is updated");
+        agent.kill();
+        // Its `qemu-nbd` may still have the image.
+        outrider_tests::eventually("it is ready", async || {
+            Some(on_its_host(&site, &[])).filter(|it| it.contains(" ready")).ok_or(String::new())
+        })
+        .await;
+        assert!(content() == vm.content || watched != disk && content() == old);
+        agent.restart();
+        holds(&site.fabric, "web", &vm.back_up().await).await;
+        assert!(content() == vm.content);
+    }
+}

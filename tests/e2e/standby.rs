@@ -1,0 +1,277 @@
+//! Standby VMs between two simulated Hyper-V clusters. Disks are compared with the clusters' own copies.
+
+mod faults;
+
+use outrider_lab::{GuestWrite, HostSetup, NicSetup, VmSetup, VmState};
+use outrider_proto::rpc::{BackupKind, Point};
+use outrider_tests::command::{cli, done, text};
+use outrider_tests::fabric::MIB;
+use outrider_tests::second_cluster::SecondCluster;
+use outrider_tests::{Fabric, Plan, eventually};
+use serde_json::Value;
+
+use crate::docs::reader::Reader;
+
+const RUNNING: u16 = 2;
+
+/// `web` in the group `gold` on `alpha`, and the host `dr1`.
+struct Sites {
+    second: SecondCluster,
+    fabric: Fabric,
+}
+
+impl Sites {
+    async fn start() -> Self {
+        let coordinator_settings =
+            "[retention]\ndelete_delay = '0s'\nconfirm_percent = 100\n".to_owned();
+        let fabric = Fabric::start(Plan {
+            hosts: vec!["alpha".into()],
+            coordinator_settings,
+            ..Plan::default()
+        })
+        .await;
+        let second = fabric.second_cluster("dr", "dr1").await;
+        fabric.vm("web", "alpha", 16 * MIB).await;
+        run(&fabric, "group create gold --every 0s --match *");
+        Self { second, fabric }
+    }
+
+    async fn with_standby(options: &str) -> Self {
+        let sites = Self::start().await;
+        run(&sites.fabric, &format!("standby enable gold --to-host dr1 {options}"));
+        sites.assert_follows(1).await;
+        sites
+    }
+
+    async fn back_up(&self, seed: u64) -> Point {
+        self.fabric.write("web", MIB, seed).await;
+        self.fabric.operator.backed_up("web", BackupKind::Incremental).await
+    }
+
+    async fn assert_follows(&self, seed: u64) -> Point {
+        let point = self.back_up(seed).await;
+        holds(&self.fabric, "web", &point).await;
+        self.fabric.assert_disks_are(&self.standby().await, &point).await;
+        point
+    }
+
+    /// The only VM of the second cluster.
+    async fn standby(&self) -> VmState {
+        let mut vms = self.second.lab.state().await.expect("a state").vms;
+        assert_eq!(vms.len(), 1, "{vms:?}");
+        vms.remove(0)
+    }
+
+    /// Returns the content of its disk afterwards.
+    async fn standby_writes(&self, seed: u64) -> Vec<u8> {
+        let standby = self.standby().await;
+        self.second
+            .lab
+            .guest_write(GuestWrite::scattered(&standby.name, MIB, seed))
+            .await
+            .expect("written");
+        content(&standby)
+    }
+
+    async fn running(&self) -> [bool; 2] {
+        let standbys = self.second.lab.state().await.expect("a state").vms;
+        [
+            self.fabric.seen("web").await.enabled_state == RUNNING,
+            standbys.iter().any(|vm| vm.enabled_state == RUNNING),
+        ]
+    }
+
+    fn on_its_host(&self, arguments: &str) -> Value {
+        run(
+            &self.fabric,
+            &format!(
+                "node standby --config {} {arguments}",
+                text(&self.fabric.dir().join("node-dr1.toml"))
+            ),
+        )
+    }
+}
+
+fn content(vm: &VmState) -> Vec<u8> {
+    let disk = outrider_disk::open_disk(vm.disks[0].chain.last().expect("a file")).expect("a disk");
+    let mut bytes = vec![0; disk.info().size as usize];
+    disk.read_at(0, &mut bytes).expect("read");
+    bytes
+}
+
+fn run(fabric: &Fabric, line: &str) -> Value {
+    done(fabric, &Vec::from_iter(line.split_whitespace()))
+}
+
+fn refuses(fabric: &Fabric, line: &str, why: &str) {
+    let outcome = cli(fabric, &Vec::from_iter(line.split_whitespace()));
+    assert!(
+        outcome.code != Some(0)
+            && [&outcome.stdout, &outcome.stderr].iter().any(|it| it.contains(why)),
+        "{line}: {outcome:?}"
+    );
+}
+
+async fn until(fabric: &Fabric, vm: &str, key: &str, value: &str) -> Value {
+    eventually(&format!("the standby has the {key} {value}"), async || {
+        let shown = cli(fabric, &["--json", "standby", "show", vm]).json()["standby"].take();
+        if shown[key] == value && shown["progress"].is_null() {
+            Ok(shown)
+        } else {
+            Err(shown.to_string())
+        }
+    })
+    .await
+}
+
+pub(crate) async fn reaches(fabric: &Fabric, state: &str) -> Value {
+    until(fabric, "web", "state", state).await
+}
+
+pub(crate) async fn holds(fabric: &Fabric, vm: &str, point: &Point) {
+    until(fabric, vm, "point_id", &point.point_id).await;
+    until(fabric, vm, "state", "ready").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_commands_of_the_guide_move_a_vm_to_another_cluster_and_back_without_loss() {
+    let sites = Sites::start().await;
+    let fabric = &sites.fabric;
+    for (lab, host, switch) in
+        [(&fabric.lab, "alpha", "Production"), (&sites.second.lab, "dr1", "DR")]
+    {
+        lab.set_up_host(
+            host,
+            HostSetup { switches: Some(vec![switch.into()]), ..HostSetup::default() },
+        )
+        .await
+        .expect("set up");
+    }
+    fabric
+        .lab
+        .set_up_vm("web", VmSetup { nics: vec![NicSetup::on("Production")], ..VmSetup::default() })
+        .await
+        .expect("set up");
+    let (before, follow) = (fabric.seen("web").await, |heading| {
+        Reader(Vec::new()).follow(fabric, "guides/standby.md", heading);
+    });
+    follow("Set up");
+    sites.back_up(1).await;
+    eventually("its scheduled test has passed", async || {
+        let shown = reaches(fabric, "ready").await;
+        if shown["last_test"]["failure"] == "" { Ok(()) } else { Err(shown.to_string()) }
+    })
+    .await;
+    let point = sites.assert_follows(2).await;
+    assert_eq!(run(fabric, "vm list")["vms"].as_array().map(Vec::len), Some(1));
+    follow("Test");
+    fabric.assert_disks_are(&sites.standby().await, &point).await;
+    assert_eq!(sites.standby().await.nics[0].1, None);
+    refuses(fabric, "standby failover --vm web --unplanned", "is running on host alpha");
+    refuses(fabric, "standby failback --vm web", "is not failed over");
+
+    fabric.write("web", MIB, 3).await;
+    follow("Fail over");
+    let active = sites.standby().await;
+    assert!(content(&active) == content(&fabric.seen("web").await));
+    assert_eq!(
+        (sites.running().await, &active.nics[0]),
+        ([false, true], &(before.nics[0].0.clone(), Some("DR".into())))
+    );
+    refuses(
+        fabric,
+        "restore --vm web --overwrite --keep-guid --to-host alpha",
+        "has taken the original's place",
+    );
+    run(fabric, "backup run --vm web --wait");
+    assert_eq!(fabric.operator.points("web").await.len(), 4);
+
+    let written = sites.standby_writes(4).await;
+    follow("Fail back");
+    let back = fabric.seen("web").await;
+    assert!(content(&back) == written);
+    assert_eq!(
+        (sites.running().await, back.id, &back.nics, back.start_action),
+        ([true, false], before.id, &before.nics, before.start_action)
+    );
+    sites.assert_follows(5).await;
+    assert_eq!(fabric.operator.points("web").await.len(), 6);
+
+    follow("Undo or commit");
+    reaches(fabric, "permanent").await;
+    assert_eq!(
+        (sites.running().await, sites.on_its_host("")["standbys"].to_string()),
+        ([false, true], "[]".into())
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_host_fails_over_alone_and_both_branches_are_kept_apart() {
+    let mut sites = Sites::with_standby("").await;
+    let first = sites.fabric.operator.points("web").await.remove(0);
+    sites.second.agent.kill();
+    let missed = sites.back_up(2).await;
+    reaches(&sites.fabric, "unreachable").await;
+    assert_eq!(sites.on_its_host("--failover web")["standbys"][0]["state"], "failed-over");
+    let written = sites.standby_writes(3).await;
+    sites.second.agent.restart();
+
+    let fabric = &sites.fabric;
+    fabric.alarm("split-brain").await;
+    let ids = async |vm| {
+        Vec::from_iter(fabric.operator.points(vm).await.into_iter().map(|it| it.point_id))
+    };
+    assert_eq!(
+        [ids("web").await, ids("web (original)").await],
+        [[first.point_id], [missed.point_id.clone()]]
+    );
+    run(fabric, "standby undo --vm web");
+    assert_eq!((sites.running().await, ids("web").await.len()), ([true, false], 2));
+    holds(fabric, "web", &missed).await;
+    fabric.assert_disks_are(&sites.standby().await, &missed).await;
+    done(
+        fabric,
+        &["restore", "--vm", "web (standby)", "--to-host", "alpha", "--name", "kept", "--wait"],
+    );
+    assert!(content(&fabric.seen("kept").await) == written);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_group_fails_over_to_earlier_points_in_the_order_of_its_map() {
+    let mut sites = Sites::with_standby("").await;
+    let earlier = sites.assert_follows(2).await;
+    sites.fabric.vm("db", "alpha", 4 * MIB).await;
+    holds(&sites.fabric, "db", &sites.fabric.operator.backed_up("db", BackupKind::Full).await)
+        .await;
+    let before = jiff::Timestamp::now();
+    holds(&sites.fabric, "web", &sites.back_up(3).await).await;
+    sites.fabric.agent("alpha").kill();
+    let (fabric, map) = (&sites.fabric, sites.fabric.dir().join("map.csv"));
+    host_is_lost(fabric, "alpha").await;
+    std::fs::write(&map, "vm,order,delay\ndb,2,1s\nweb,1,\n").expect("written");
+    let ended = run(
+        fabric,
+        &format!(
+            "standby failover --unplanned --map {} --before {before} --boot-check 1m",
+            text(&map)
+        ),
+    );
+    let [db, web] = [0, 1]
+        .map(|n| ended["standbys"][n]["last_operation"]["ended_unix_ms"].as_u64().expect("a time"));
+    assert!(db >= web + 1000, "{ended}");
+    fabric.assert_disks_are(&sites.second.lab.vm("web").await.expect("a VM"), &earlier).await;
+    reaches(fabric, "failed-over").await;
+    refuses(fabric, "standby failback --group gold", "alpha is not connected");
+}
+
+pub(crate) async fn host_is_lost(fabric: &Fabric, name: &str) {
+    eventually("the host is unreachable", async || {
+        let hosts = fabric.operator.hosts().await.map_err(|error| error.to_string())?;
+        if hosts.iter().any(|it| it.name == name && it.state != "up") {
+            Ok(())
+        } else {
+            Err(format!("{hosts:?}"))
+        }
+    })
+    .await;
+}

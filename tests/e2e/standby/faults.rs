@@ -1,0 +1,90 @@
+//! Whatever happens to a standby or its VM, it stays usable or raises an alarm.
+
+use outrider_lab::DiskSource;
+use outrider_tests::command::text;
+use outrider_tests::fabric::MIB;
+use outrider_tests::small_disk::SmallDisk;
+
+use super::{Sites, content, holds, reaches, refuses, run};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_standby_follows_resized_added_and_removed_disks_and_outlives_its_point() {
+    let mut sites = Sites::with_standby("").await;
+    let lab = &sites.fabric.lab;
+    lab.resize_disk("web", 0, 24 * MIB).await.expect("resized");
+    lab.add_disk("web", DiskSource::Empty { size: 8 * MIB, block_size: 1 << 20 })
+        .await
+        .expect("added");
+    sites.assert_follows(2).await;
+    assert_eq!(Vec::from_iter(sites.standby().await.disks.iter().map(|it| it.size / MIB)), [24, 8]);
+    lab.remove_disk("web", 1).await.expect("removed");
+    let held = sites.assert_follows(3).await;
+    let file = sites.standby().await.disks[0].chain[0].clone();
+    assert_eq!(file.parent().and_then(|it| it.read_dir().ok()).map(Iterator::count), Some(1));
+
+    sites.second.agent.kill();
+    let newest = sites.back_up(4).await;
+    run(&sites.fabric, &format!("point delete {}", held.point_id));
+    outrider_tests::eventually("its pages are gone", async || {
+        run(&sites.fabric, "gc run --wait");
+        let stored = outrider_tests::oracle::records(&sites.fabric.storage_dir(0));
+        let manifest: outrider_proto::ids::ChunkId = held.manifest_id.parse().expect("an id");
+        if stored.contains_key(&manifest.0) { Err(String::new()) } else { Ok(()) }
+    })
+    .await;
+    sites.second.agent.restart();
+    holds(&sites.fabric, "web", &newest).await;
+    sites.fabric.assert_disks_are(&sites.standby().await, &newest).await;
+    assert!(sites.second.agent.logged().contains("instead of its tree"));
+
+    run(&sites.fabric, "standby disable gold");
+    reaches(&sites.fabric, "detached").await;
+    run(&sites.fabric, "standby remove --vm web");
+    assert!(file.ancestors().nth(2).is_some_and(|folder| !folder.exists()));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_standby_that_was_used_outside_outrider_waits_for_an_operator() {
+    let sites = Sites::with_standby("").await;
+    let (fabric, lab, name) = (&sites.fabric, &sites.second.lab, sites.standby().await.name);
+    lab.start_vm(&name).await.expect("started");
+    let written = sites.standby_writes(2).await;
+    let point = sites.back_up(3).await;
+    reaches(fabric, "changed").await;
+    fabric.alarm("standby-not-ready").await;
+    refuses(fabric, "standby resync --vm web", "is running");
+    lab.stop_vm(&name).await.expect("stopped");
+    refuses(fabric, "standby verify --vm web", "differ from recovery point");
+    for command in ["update", "test", "remove", "failover --planned"] {
+        refuses(fabric, &format!("standby {command} --vm web"), "was changed");
+    }
+    assert!(content(&sites.standby().await) == written);
+    run(fabric, "standby resync --vm web");
+    fabric.assert_disks_are(&sites.standby().await, &point).await;
+
+    lab.start_vm(&name).await.expect("started");
+    let written = sites.standby_writes(4).await;
+    lab.stop_vm(&name).await.expect("stopped");
+    sites.on_its_host("--failover-all --force");
+    assert!(content(&lab.vm("web").await.expect("a VM")) == written);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_standby_on_a_full_volume_stays_at_its_point() {
+    if !SmallDisk::is_supported() {
+        return;
+    }
+    let folder = tempfile::tempdir().expect("a folder");
+    let mut volume = SmallDisk::mount(folder.path(), 128 * MIB);
+    let sites = Sites::with_standby(&format!("--volume *={}", text(folder.path()))).await;
+    let (fabric, old) = (&sites.fabric, sites.assert_follows(2).await);
+    volume.fill();
+    let new = sites.back_up(3).await;
+    assert!(reaches(fabric, "lagging").await["problem"].to_string().contains("space"));
+    refuses(fabric, "standby failover --vm web --planned", "space");
+    assert_eq!(sites.running().await, [true, false]);
+    fabric.assert_disks_are(&sites.standby().await, &old).await;
+    volume.free();
+    run(fabric, "standby update --vm web");
+    fabric.assert_disks_are(&sites.standby().await, &new).await;
+}

@@ -1,0 +1,133 @@
+//! `outrider bench standby`: an update beside a restore, and a failover. The hypervisor is simulated.
+
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::time::Duration;
+
+use outrider_client::standbys::result_of;
+use outrider_disk::{DiskFormat, DiskKind, DiskWriter, NewDisk};
+use outrider_harness::fabric::wait_until;
+use outrider_lab::GuestWrite;
+use outrider_process::config::ByteSize;
+use outrider_proto::ids::JobId;
+use outrider_proto::rpc::{self, StandbyOperation};
+use outrider_terminal::output::{self, bytes};
+use outrider_terminal::{CommandError, CommandResult};
+use serde::Serialize;
+
+use super::fabric::{BenchFabric, FabricSettings, GROUP};
+use super::files;
+
+const MIB: u64 = 1 << 20;
+const TIMEOUT: Duration = Duration::from_secs(3600);
+
+#[derive(Debug, clap::Args)]
+pub struct Args {
+    /// Data on the disk, of which 1% changes in runs of 1 MiB
+    #[arg(long, default_value = "4GiB")]
+    data: ByteSize,
+    /// Size of the disk, if it is larger
+    #[arg(long)]
+    size: Option<ByteSize>,
+    /// Folder for the disks and the fabric; it needs three times the data
+    #[arg(long)]
+    dir: Option<PathBuf>,
+}
+
+#[derive(Serialize)]
+struct Report {
+    restore_seconds: f64,
+    update_seconds: f64,
+    failover_seconds: f64,
+}
+
+pub(super) async fn run(args: Args, json: bool) -> CommandResult {
+    let scratch = files::scratch(args.dir.as_deref())?;
+    let volume = files::temporary_in(scratch.path())?;
+    let (disks, data_mib) = ([volume.path().join("vm.vhdx")], args.data.0.div_ceil(MIB).max(1));
+    let size = args.size.map_or(0, |it| it.0).max(data_mib * MIB);
+    create(&disks[0], size, data_mib)?;
+    let settings = FabricSettings { replicas: 1, hosts: 2, jobs_per_host: 1, chunk_size: 0 };
+    let mut fabric = BenchFabric::start(scratch.path(), volume.path(), &disks, settings).await?;
+    fabric.back_up(1).await?;
+    let restore_seconds = fabric.restore(volume.path(), &disks).await?.0.seconds;
+
+    let policy =
+        rpc::StandbyPolicy { hosts: vec!["host-2".into()], ..rpc::StandbyPolicy::default() };
+    fabric.operator.set_standby_policy(GROUP.into(), Some(policy)).await?;
+    wait_until("the standby is built", TIMEOUT, async || {
+        let all = fabric.operator.standbys("").await?.standbys;
+        Ok(all
+            .iter()
+            .find_map(|it| it.last_update.as_ref())
+            .map(seconds)
+            .transpose()?
+            .ok_or_else(String::new))
+    })
+    .await?;
+    // So that the update begins only when storage is out of the cache, as it was for the restore.
+    fabric.operator.set_standby_policy(GROUP.into(), None).await?;
+    for mib in (0..data_mib).step_by(100) {
+        fabric.lab.guest_write(GuestWrite::at("vm", 0, mib * MIB, MIB, mib)).await?;
+    }
+    fabric.lab.stop_vm("vm").await?;
+    fabric.back_up(1).await?;
+    files::sync(volume.path())?;
+    files::forget(&fabric.segments())?;
+    let update_seconds = operate(&fabric, StandbyOperation::Update).await?;
+    let failover_seconds = operate(&fabric, StandbyOperation::UnplannedFailover).await?;
+    for vm in fabric.lab.state().await?.vms.iter().filter(|vm| vm.host == "host-2") {
+        vm.disks
+            .iter()
+            .flat_map(|disk| &disk.chain)
+            .try_for_each(|file| files::compare(&disks[0], file))?;
+    }
+    if json {
+        output::result(true, &Report { restore_seconds, update_seconds, failover_seconds });
+    } else {
+        println!("restore of {}: {restore_seconds:.2} s", bytes(data_mib * MIB));
+        println!(
+            "update of 1%: {update_seconds:.2} s, which is {:.1}% of that",
+            100.0 * update_seconds / restore_seconds
+        );
+        println!("failover of {}: {failover_seconds:.2} s", bytes(size));
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+fn create(path: &Path, size: u64, data_mib: u64) -> Result<(), CommandError> {
+    let mut disk =
+        DiskWriter::create(path, &NewDisk::of(DiskFormat::Vhdx, DiskKind::Dynamic, size))?;
+    let (mut random, mut block) = (blake3::Hasher::new().finalize_xof(), vec![0; MIB as usize]);
+    for mib in 0..data_mib {
+        random.fill(&mut block);
+        disk.write_at(mib * MIB, &block)?;
+    }
+    Ok(disk.close()?)
+}
+
+async fn operate(fabric: &BenchFabric, operation: StandbyOperation) -> Result<f64, CommandError> {
+    let id = JobId::random().to_string();
+    let request = rpc::OperateStandbysRequest {
+        id: id.clone(),
+        operation: operation.into(),
+        group: GROUP.into(),
+        ..Default::default()
+    };
+    let mut standbys = fabric.operator.operate_standbys(request).await?.standbys;
+    fabric.operator.follow_standbys(&id, &mut standbys, |_, _| ()).await?;
+    seconds(
+        standbys
+            .iter()
+            .find_map(|it| result_of(it, &id))
+            .ok_or_else(|| CommandError::new("the standby is gone"))?,
+    )
+}
+
+fn seconds(result: &rpc::StandbyResult) -> Result<f64, CommandError> {
+    match result.failure.as_str() {
+        "" => Ok(Duration::from_millis(result.ended_unix_ms.saturating_sub(result.began_unix_ms))
+            .as_secs_f64()),
+        failure => Err(CommandError::new(format!("the {} failed {failure}", result.operation()))),
+    }
+}
