@@ -8,7 +8,7 @@ use outrider_proto::ids::ChunkId;
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
 /// Bytes shared by several readers.
-pub(crate) type SharedBytes = Arc<[u8]>;
+pub(crate) type SharedBytes = Arc<Vec<u8>>;
 
 pub(crate) struct ChunkCache {
     state: Mutex<CacheState>,
@@ -35,14 +35,14 @@ enum Slot {
 
 impl ChunkCache {
     /// Creates a cache of up to `limit` bytes, not counting bytes that readers still hold.
-    pub(crate) fn new(limit: usize) -> Self {
-        Self { state: Mutex::default(), changed: Condvar::new(), limit }
+    pub(crate) fn new(limit: usize) -> Arc<Self> {
+        Arc::new(Self { state: Mutex::default(), changed: Condvar::new(), limit })
     }
 
     /// Returns the bytes of `wanted`, in the same order. Fetches all missing ids in one call, and
     /// each only once for all threads.
     pub(crate) fn get<E>(
-        &self,
+        self: &Arc<Self>,
         wanted: &[ChunkId],
         mut fetch: impl FnMut(&[ChunkId]) -> Result<Vec<SharedBytes>, E>,
     ) -> Result<Vec<SharedBytes>, E> {
@@ -52,23 +52,27 @@ impl ChunkCache {
             let (claimed, waits) = state.look(wanted, &mut found);
             if !claimed.is_empty() {
                 drop(state);
-                let claim = FetchClaim { cache: self, ids: &claimed };
-                let fetched = fetch(&claimed)?;
-                std::mem::forget(claim);
-                state = self.lock();
-                for (id, bytes) in claimed.iter().zip(fetched) {
+                let claim = FetchClaim { cache: self.clone(), ids: claimed };
+                let fetched = fetch(&claim.ids)?;
+                for (id, bytes) in claim.ids.iter().zip(&fetched) {
                     for (_, found) in wanted.iter().zip(&mut found).filter(|(w, _)| *w == id) {
                         *found = Some(bytes.clone());
                     }
-                    state.keep(*id, bytes, self.limit);
                 }
-                self.changed.notify_all();
+                claim.fill(fetched);
+                state = self.lock();
             } else if waits {
                 self.changed.wait(&mut state);
             } else {
                 return Ok(found.into_iter().flatten().collect());
             }
         }
+    }
+
+    /// Claims those of `wanted` that are neither cached nor being fetched. Never waits.
+    pub(crate) fn claim(self: &Arc<Self>, wanted: &[ChunkId]) -> FetchClaim {
+        let (ids, _) = self.lock().look(wanted, &mut vec![None; wanted.len()]);
+        FetchClaim { cache: self.clone(), ids }
     }
 
     fn lock(&self) -> MutexGuard<'_, CacheState> {
@@ -120,15 +124,24 @@ impl CacheState {
 }
 
 /// Releases claimed slots if the fetch fails.
-struct FetchClaim<'a> {
-    cache: &'a ChunkCache,
-    ids: &'a [ChunkId],
+pub(crate) struct FetchClaim {
+    cache: Arc<ChunkCache>,
+    pub(crate) ids: Vec<ChunkId>,
 }
 
-impl Drop for FetchClaim<'_> {
+impl FetchClaim {
+    pub(crate) fn fill(mut self, fetched: Vec<SharedBytes>) {
+        let mut state = self.cache.lock();
+        for (id, bytes) in self.ids.drain(..).zip(fetched) {
+            state.keep(id, bytes, self.cache.limit);
+        }
+    }
+}
+
+impl Drop for FetchClaim {
     fn drop(&mut self) {
         let mut state = self.cache.lock();
-        for id in self.ids {
+        for id in &self.ids {
             state.slots.remove(id);
         }
         drop(state);
@@ -147,7 +160,7 @@ mod tests {
     }
 
     fn content(ids: &[ChunkId]) -> Vec<SharedBytes> {
-        ids.iter().map(|id| SharedBytes::from(&id.0[..10])).collect()
+        ids.iter().map(|id| Arc::new(id.0[..10].to_vec())).collect()
     }
 
     #[test]

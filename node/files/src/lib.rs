@@ -33,6 +33,7 @@ mod mounts;
 pub mod names;
 pub mod point;
 mod point_disk;
+mod read_ahead;
 #[cfg(unix)]
 #[path = "system/unix.rs"]
 mod system;

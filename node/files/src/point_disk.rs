@@ -1,5 +1,6 @@
 //! A disk of a recovery point, read on demand from its tree of chunks.
 
+use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -7,9 +8,11 @@ use outrider_disk::{DiskError, DiskInfo, RangeSet, ReadDisk};
 use outrider_proto::ids::ChunkId;
 use outrider_proto::manifest::{DiskManifest, Layer};
 use outrider_proto::tree;
+use parking_lot::Mutex;
 
 use crate::chunks::ChunkReader;
 use crate::error::ReadError;
+use crate::read_ahead::ReadAhead;
 
 /// Number of chunks fetched together: 4 MiB at the usual chunk size.
 const FETCH_BATCH: u64 = 16;
@@ -20,6 +23,7 @@ pub struct PointDisk {
     layer: Layer,
     chunk_size: u64,
     info: DiskInfo,
+    read_ahead: Mutex<ReadAhead>,
     /// The name in error messages.
     name: PathBuf,
 }
@@ -40,7 +44,8 @@ impl PointDisk {
             disk_id: disk.disk_id.0,
             ..DiskInfo::raw(disk.size)
         };
-        Self { chunks, layer, chunk_size: chunk_size.into(), info, name: name.into() }
+        let read_ahead = Mutex::new(ReadAhead::new(chunk_size.into(), chunks.memory as u64));
+        Self { chunks, layer, read_ahead, chunk_size: chunk_size.into(), info, name: name.into() }
     }
 
     /// Looks up the id of a chunk, starting at the root page.
@@ -58,6 +63,7 @@ impl PointDisk {
     fn read(&self, offset: u64, buf: &mut [u8]) -> Result<(), ReadError> {
         let end = offset + buf.len() as u64;
         let mut first = offset / self.chunk_size;
+        self.prefetch_after(first..end.div_ceil(self.chunk_size));
         while first * self.chunk_size < end {
             let last = (first + FETCH_BATCH).min(end.div_ceil(self.chunk_size));
             let ids =
@@ -105,16 +111,16 @@ impl PointDisk {
         }
     }
 
-    /// Fetches the chunks of a range into the cache, for a read that is expected soon.
-    ///
-    /// # Errors
-    /// [`ReadError`].
-    pub fn prefetch(&self, offset: u64, len: u64) -> Result<(), ReadError> {
-        let end = offset.saturating_add(len).min(self.info.size);
-        let chunks = offset / self.chunk_size..end.div_ceil(self.chunk_size);
-        let ids = chunks.map(|chunk| self.id_of(chunk)).collect::<Result<Vec<_>, _>>()?;
-        let there: Vec<ChunkId> = ids.into_iter().filter(|id| !id.is_hole()).collect();
-        self.chunks.data(&there).map(drop)
+    /// A page that cannot be read fails only the read that needs it.
+    fn prefetch_after(&self, chunks: Range<u64>) {
+        let batches = self.read_ahead.lock().after(chunks);
+        let end = self.info.size.div_ceil(self.chunk_size);
+        for batch in batches {
+            let ids = (batch.start..batch.end.min(end)).map(|chunk| self.id_of(chunk));
+            let Ok(mut ids) = ids.collect::<Result<Vec<_>, _>>() else { return };
+            ids.retain(|id| !id.is_hole());
+            self.chunks.prefetch(&ids);
+        }
     }
 }
 

@@ -69,7 +69,7 @@ impl Gateway {
                 fs::sync_dir(&dir).map_err(io::Error::other)?;
             }
             images.push(image);
-            exports.push(NbdExport { name, disk: Arc::new(disk), last: 0.into() });
+            exports.push(NbdExport { name, disk: Arc::new(disk) });
         }
         let server = server::serve(&below, exports)?;
         let mut disks = Vec::new();

@@ -7,7 +7,6 @@
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use outrider_disk::ReadDisk;
 use outrider_files::PointDisk;
@@ -44,9 +43,6 @@ const EIO: u32 = 5;
 const EINVAL: u32 = 22;
 /// Requests of one connection that are answered at the same time.
 const MAX_CONCURRENT_REQUESTS: usize = 16;
-/// How far ahead of a sequential reader chunks are fetched, and how many such fetches run at once.
-const READ_AHEAD_BYTES: u64 = 4 << 20;
-const MAX_READ_AHEADS: usize = 4;
 
 /// A disk under the name by which clients ask for it.
 pub struct NbdExport {
@@ -54,8 +50,6 @@ pub struct NbdExport {
     pub name: String,
     /// Its content.
     pub disk: Arc<PointDisk>,
-    /// End of the last read, to notice sequential readers.
-    pub last: AtomicU64,
 }
 
 /// A running server. Dropping it ends all connections.
@@ -215,7 +209,7 @@ async fn transmit(
 ) -> io::Result<()> {
     let (write, free) =
         (Arc::new(Mutex::new(write)), Arc::new(Semaphore::new(MAX_CONCURRENT_REQUESTS)));
-    let fetches = Arc::new(Semaphore::new(MAX_READ_AHEADS));
+
     let mut answers = JoinSet::new();
     loop {
         if read.read_u32().await? != REQUEST {
@@ -239,7 +233,7 @@ async fn transmit(
         }
         let Ok(permit) = free.clone().acquire_owned().await else { return Ok(()) };
         while answers.try_join_next().is_some() {}
-        let (exports, write, fetches) = (exports.clone(), write.clone(), fetches.clone());
+        let (exports, write) = (exports.clone(), write.clone());
         answers.spawn(async move {
             let _permit = permit;
             let answered = {
@@ -250,34 +244,8 @@ async fn transmit(
             let bytes = answered.unwrap_or_else(|_| failed(asked, EIO, "the reader failed"));
             // A broken connection is noticed by the next read of a request.
             let _ = write.lock().await.write_all(&bytes).await;
-            if asked.command == command::READ {
-                read_ahead(&exports, chosen, asked, &fetches);
-            }
         });
     }
-}
-
-/// Fetches what a sequential reader will ask for next.
-fn read_ahead(
-    exports: &Arc<[NbdExport]>,
-    chosen: usize,
-    asked: NbdRequest,
-    fetches: &Arc<Semaphore>,
-) {
-    let end = asked.offset.saturating_add(asked.len.into());
-    let sequential = exports[chosen].last.swap(end, Ordering::Relaxed) == asked.offset;
-    let Some(permit) = sequential.then(|| fetches.clone().try_acquire_owned().ok()).flatten()
-    else {
-        return;
-    };
-    let exports = exports.clone();
-    tokio::task::spawn_blocking(move || {
-        let _permit = permit;
-        // An error appears again when the client reads this range.
-        if let Err(error) = exports[chosen].disk.prefetch(end, READ_AHEAD_BYTES) {
-            tracing::debug!(%error, "nothing was read ahead");
-        }
-    });
 }
 
 /// The complete answer to a request. Blocks.

@@ -68,11 +68,10 @@ impl ExportServers {
             source: disk.source.clone(),
         });
         let images = ExportedImages(images.collect());
-        let exports = disks.into_iter().enumerate().map(|(at, disk)| NbdExport {
-            name: name(at),
-            disk: disk.source,
-            last: 0.into(),
-        });
+        let exports = disks
+            .into_iter()
+            .enumerate()
+            .map(|(at, disk)| NbdExport { name: name(at), disk: disk.source });
         // One that went on without coordinators ends before the next one takes its socket.
         self.end(job);
         let server = server::serve(socket, exports.collect());
