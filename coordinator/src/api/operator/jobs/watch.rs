@@ -6,6 +6,7 @@ use std::time::Duration;
 use outrider_proto::ids::JobId;
 use outrider_proto::rpc;
 use outrider_proto::status::not_leader;
+use outrider_state::jobs::JobStage;
 use tokio::sync::mpsc;
 use tonic::Status;
 
@@ -19,6 +20,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// at once that its last jobs have ended, and many jobs cost the leader no more than a few.
 const PAUSE_PER_JOB: Duration = Duration::from_millis(2);
 
+/// Jobs that still wait take turns, this many in each update. So the cost of one does not grow with the queue.
+const WAITING_JOBS_PER_UPDATE: usize = 64;
+
 /// Sends jobs whenever they change. With ids: those jobs, until all have ended. Without ids: all
 /// jobs that are unfinished or change. Also ends when the reader is gone, the certificate of
 /// `caller` is revoked, or this member no longer leads.
@@ -31,7 +35,7 @@ pub(crate) async fn watch(
     let mut applied = leader.member().replica().changes();
     let mut progressed = leader.progresses();
     let mut sent: BTreeMap<JobId, rpc::Job> = BTreeMap::new();
-    loop {
+    for round in 0.. {
         applied.mark_unchanged();
         progressed.mark_unchanged();
         if leader.member().leads().is_none() {
@@ -46,12 +50,17 @@ pub(crate) async fn watch(
             let _ = sender.send(Err(revoked)).await;
             return;
         }
-        let (changed, unfinished) = look(leader, &ids, &sent);
+        let (changed, unfinished) = look(leader, &ids, &sent, round);
         for (id, job) in changed {
             if sender.send(Ok(job.clone())).await.is_err() {
                 return;
             }
-            sent.insert(id, job);
+            // Without ids, a job that has ended is never looked at again.
+            if ids.is_empty() && job.ended_unix_ms > 0 {
+                sent.remove(&id);
+            } else {
+                sent.insert(id, job);
+            }
         }
         let pause = match (ids.is_empty(), unfinished) {
             (true, _) => POLL_INTERVAL,
@@ -76,6 +85,7 @@ fn look(
     leader: &Leader,
     ids: &[JobId],
     sent: &BTreeMap<JobId, rpc::Job>,
+    round: usize,
 ) -> (Vec<(JobId, rpc::Job)>, u32) {
     let outlook = leader.outlook();
     leader.member().replica().read(|state| {
@@ -89,9 +99,16 @@ fn look(
             let is_open = |id: &&JobId| sent.get(*id).is_none_or(|job| job.ended_unix_ms == 0);
             ids.iter().filter(is_open).copied().collect()
         };
-        let mut unfinished = 0;
+        let still_waits = |id: &JobId| {
+            state.jobs.get(*id).is_some_and(|job| matches!(job.stage, JobStage::Pending { .. }))
+                && sent.get(id).is_some_and(|job| job.state == "pending")
+        };
+        let (waiting, others): (Vec<JobId>, Vec<JobId>) = named.into_iter().partition(still_waits);
+        let turns = waiting.len().div_ceil(WAITING_JOBS_PER_UPDATE).max(1);
+        let due = waiting.chunks(WAITING_JOBS_PER_UPDATE).nth(round % turns).unwrap_or_default();
+        let mut unfinished = (waiting.len() - due.len()) as u32;
         let mut changed = Vec::new();
-        for id in named {
+        for &id in others.iter().chain(due) {
             let Some(shown) = super::list::find(state, &outlook, id) else { continue };
             unfinished += u32::from(shown.ended_unix_ms == 0);
             if sent.get(&id) != Some(&shown) {
