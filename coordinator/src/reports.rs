@@ -16,6 +16,7 @@ use outrider_state::State;
 use outrider_state::access::audit;
 use outrider_state::groups::Group;
 use outrider_state::jobs::{JobEnd, JobStage, RestoreKind, Work};
+use outrider_state::standby::Step;
 
 use self::history::ProtectionHistory;
 use crate::leader::Leader;
@@ -92,32 +93,39 @@ fn policy(state: &State, id: GroupId, group: &Group) -> ReportedPolicy {
     }
 }
 
-/// The restores of whole VMs that have passed or failed in a period.
+/// The restores of whole VMs and the starts of standbys that have passed or failed in a period.
 fn restores<'s>(
     state: &'s State,
     period: &Range<u64>,
 ) -> impl Iterator<Item = (&'s VmKey, ReportedRestore)> {
     state.jobs.iter().filter_map(|job| {
-        let (Work::Restore(restore), &JobStage::Ended { at_ms, end }) = (&job.work, &job.stage)
-        else {
-            return None;
+        let JobStage::Ended { at_ms, end } = job.stage else { return None };
+        let (is_test, boot_check) = match &job.work {
+            Work::Restore(restore)
+                if !matches!(restore.kind, RestoreKind::Files(_) | RestoreKind::Disk(_)) =>
+            {
+                (job.test_restore().is_some(), restore.options.boot_check.is_some())
+            }
+            Work::Standby(it) if it.step == Step::Test => (true, true),
+            Work::Standby(it) if it.step == Step::Activate => {
+                (false, it.work.options.iter().any(|it| it.boot_check.is_some()))
+            }
+            _ => return None,
         };
-        let is_partial = matches!(restore.kind, RestoreKind::Files(_) | RestoreKind::Disk(_));
         let reported =
-            (period.contains(&at_ms) && end != JobEnd::Cancelled && !is_partial).then(|| {
-                ReportedRestore {
-                    job_id: job.id.to_string(),
-                    vm_name: job.vm_name.clone(),
-                    is_test: job.test_restore().is_some(),
-                    boot_check: restore.options.boot_check.is_some(),
-                    ended_unix_ms: at_ms,
-                    took_ms: job
-                        .attempts
-                        .first()
-                        .map_or(0, |first| at_ms.saturating_sub(first.started_ms)),
-                    failure: (end == JobEnd::Failed || !job.error_code.is_empty())
-                        .then(|| job.message.clone()),
-                }
+            (period.contains(&at_ms) && end != JobEnd::Cancelled).then(|| ReportedRestore {
+                job_id: job.id.to_string(),
+                vm_name: job.vm_name.clone(),
+                is_test,
+                is_standby: matches!(job.work, Work::Standby(_)),
+                boot_check,
+                ended_unix_ms: at_ms,
+                took_ms: job
+                    .attempts
+                    .first()
+                    .map_or(0, |first| at_ms.saturating_sub(first.started_ms)),
+                failure: (end == JobEnd::Failed || !job.error_code.is_empty())
+                    .then(|| job.message.clone()),
             });
         Some((&job.vm, reported?))
     })

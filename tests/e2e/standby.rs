@@ -23,7 +23,8 @@ struct Sites {
 impl Sites {
     async fn start() -> Self {
         let coordinator_settings =
-            "[retention]\ndelete_delay = '0s'\nconfirm_percent = 100\n".to_owned();
+            "[retention]\ndelete_delay = '0s'\nread_time = '1s'\nconfirm_percent = 100\n"
+                .to_owned();
         let fabric = Fabric::start(Plan {
             hosts: vec!["alpha".into()],
             coordinator_settings,
@@ -70,7 +71,11 @@ impl Sites {
             .guest_write(GuestWrite::scattered(&standby.name, MIB, seed))
             .await
             .expect("written");
-        content(&standby)
+        // The file is complete only while it is closed.
+        self.second.lab.stop_vm(&standby.name).await.expect("stopped");
+        let written = content(&standby);
+        self.second.lab.start_vm(&standby.name).await.expect("started");
+        written
     }
 
     async fn running(&self) -> [bool; 2] {
@@ -165,6 +170,8 @@ async fn the_commands_of_the_guide_move_a_vm_to_another_cluster_and_back_without
     let point = sites.assert_follows(2).await;
     assert_eq!(run(fabric, "vm list")["vms"].as_array().map(Vec::len), Some(1));
     follow("Test");
+    let reported = run(fabric, "report").to_string();
+    assert!(reported.contains("\"is_standby\":true"), "{reported}");
     fabric.assert_disks_are(&sites.standby().await, &point).await;
     assert_eq!(sites.standby().await.nics[0].1, None);
     refuses(fabric, "standby failover --vm web --unplanned", "is running on host alpha");
@@ -190,6 +197,17 @@ async fn the_commands_of_the_guide_move_a_vm_to_another_cluster_and_back_without
     follow("Fail back");
     let back = fabric.seen("web").await;
     assert!(content(&back) == written);
+    let restore = fabric
+        .operator
+        .jobs("")
+        .await
+        .into_iter()
+        .find(|job| job.kind == "restore")
+        .expect("a restore");
+    assert!(
+        restore.stats.is_some_and(|it| it.known_bytes > MIB),
+        "it has fetched everything: {restore:?}"
+    );
     assert_eq!(
         (sites.running().await, back.id, &back.nics, back.start_action),
         ([true, false], before.id, &before.nics, before.start_action)

@@ -20,7 +20,8 @@ const HELPER: &str = r#"mount -t tmpfs -o size=$1 tmpfs "$0" && echo 0 &&
 #[derive(Debug)]
 pub struct SmallDisk {
     helper: Child,
-    path: PathBuf,
+    /// Where other processes reach it.
+    pub path: PathBuf,
     size: u64,
 }
 

@@ -182,11 +182,14 @@ fn routine(
     {
         return None;
     }
-    let begin = |kind, point| {
-        Some(StandbyChange::Begin(vec![(vm.clone(), Operation::new(cx.ids.job(), kind, point))]))
+    let begin = |kind| {
+        Some(StandbyChange::Begin(vec![(
+            vm.clone(),
+            Operation { is_automatic: true, ..Operation::new(cx.ids.job(), kind, None) },
+        )]))
     };
     if standby.to_verify.is_some() {
-        return begin(Kind::Verify, None);
+        return begin(Kind::Verify);
     }
     let policy = state.standby_policy(vm).filter(|_| phase != StandbyPhase::Changed)?;
     let is_due = |point: &Point| match &standby.last_update {
@@ -198,12 +201,12 @@ fn routine(
         }
     };
     if wanted_point(state, vm, standby).is_some_and(is_due) {
-        return begin(Kind::Update, None);
+        return begin(Kind::Update);
     }
     let is_tested = standby
         .last_test
         .as_ref()
         .is_some_and(|it| now_ms.abs_diff(it.ended_unix_ms) < policy.test_every_ms);
     (policy.test_every_ms > 0 && !is_tested && phase == StandbyPhase::Ready)
-        .then(|| begin(Kind::Test, None))?
+        .then(|| begin(Kind::Test))?
 }

@@ -150,7 +150,12 @@ fn restore(restore: &ReportedRestore) -> [String; 5] {
         (None, true) => "restored and booted".to_owned(),
         (None, false) => "restored; no boot check".to_owned(),
     };
-    let kind = if restore.is_test { "test restore" } else { "restore" };
+    let kind = match (restore.is_standby, restore.is_test) {
+        (true, true) => "test failover",
+        (true, false) => "failover",
+        (false, true) => "test restore",
+        (false, false) => "restore",
+    };
     [
         time(restore.ended_unix_ms),
         restore.vm_name.clone(),

@@ -156,8 +156,8 @@ fn count_copies_and_tests<'s>(
             totals.copies_failed += u32::from(end == JobEnd::Failed);
         }
     }
-    for (vm, test) in
-        super::restores(state, period).filter(|(_, it)| it.is_test && it.failure.is_none())
+    for (vm, test) in super::restores(state, period)
+        .filter(|(_, it)| it.is_test && !it.is_standby && it.failure.is_none())
     {
         let proven = &mut runs.entry(vm).or_default().totals.proven_unix_ms;
         *proven = Some(test.ended_unix_ms).max(*proven);

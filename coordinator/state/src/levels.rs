@@ -153,6 +153,11 @@ pub fn level_of(change: &Change) -> u32 {
         Change::Many(all) => all.iter().map(level_of).max().unwrap_or(0),
         Change::Guest { .. } => GUESTS,
         Change::Standby(_) => STANDBYS,
+        Change::RunGroup { jobs, .. }
+            if jobs.iter().any(|job| matches!(job.work, Work::Standby(_))) =>
+        {
+            STANDBYS
+        }
         Change::VmSeen(facts) if facts.vm.is_stream() => STREAMS,
         Change::Commit(proposal) if proposal.change.is_some() => UNUSUAL_CHANGE,
         Change::Commit(proposal) if !proposal.excluded_disks.is_empty() => SINGLE_DISKS,

@@ -21,6 +21,9 @@ pub trait StandbyHost: Send + Sync {
     /// `stem` with an extension. Blocks.
     fn create_overlay(&self, stem: &Path, parent: &Path) -> Result<PathBuf, DiskError>;
 
+    /// The VM's memory, processors and network adapters, as a text that changes only with them.
+    async fn hardware_fingerprint(&self, vm: VmGuid) -> Result<String, HypervisorError>;
+
     /// Asks the guest to shut down, and need not wait for it.
     async fn request_shutdown(&self, lease: &Lease, vm: VmGuid) -> Result<(), HypervisorError>;
 

@@ -112,6 +112,9 @@ pub struct ReportedRestore {
     pub job_id: String,
     pub vm_name: String,
     pub is_test: bool,
+    /// A failover to a standby, or a test of one.
+    #[serde(default)]
+    pub is_standby: bool,
     /// Whether the VM had to boot.
     pub boot_check: bool,
     pub ended_unix_ms: u64,

@@ -33,9 +33,11 @@ async fn a_vm_gets_a_standby_and_fails_over_by_clicking() {
     browser.press("Save the policy").await;
     crate::standby::holds(&fabric, VM, &point).await;
     browser.shows("Ready").await;
-    browser.click("(//summary[.='Actions'])[1]").await;
     picture(&browser, "standbys");
-    browser.press("Planned failover").await;
+    browser.press("Actions").await;
+    browser.choose("Planned failover").await;
+    picture(&browser, "standby-actions");
+    browser.press("Continue").await;
     browser.fill("confirm", VM).await;
     browser.click("//dialog//button[@type='submit']").await;
     assert!(browser.shows("Has taken over").await.contains(VM));

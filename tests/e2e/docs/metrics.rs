@@ -12,6 +12,7 @@ const REGISTRIES: [(&str, &[&str]); 3] = [
             "coordinator/src/metrics.rs",
             "coordinator/src/metrics/targets.rs",
             "coordinator/src/metrics/recovery.rs",
+            "coordinator/src/metrics/standbys.rs",
         ],
     ),
     ("outrider_storage_", &["storage/src/metrics.rs"]),

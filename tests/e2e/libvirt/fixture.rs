@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use outrider_proto::role::Role;
 use outrider_proto::rpc::{self, BackupKind};
-use outrider_qemulab::Installation;
+use outrider_qemulab::{Installation, Network};
 use outrider_tests::binary::Program;
 use outrider_tests::config::{ConfigWriter, QemuHost};
 use outrider_tests::fabric::{DAY, MIB};
@@ -22,6 +22,8 @@ pub(crate) struct LibvirtFabric {
     pub(crate) agents: Vec<Process>,
     pub(crate) hosts: Vec<Daemon>,
     pub(crate) installation: Installation,
+    /// Connects the agents to the rest of the fabric, unless all use loopback.
+    pub(crate) network: Option<Network>,
     // Dropped last, because it holds the folder.
     pub(crate) fabric: Fabric,
 }
@@ -33,16 +35,36 @@ impl LibvirtFabric {
     }
 
     pub(crate) async fn start_with(plan: Plan, hosts: usize, settings: &str) -> Option<Self> {
+        Self::start_on(plan, hosts, settings, || None).await
+    }
+
+    /// Two hosts whose agents have network namespaces of their own.
+    pub(crate) async fn start_apart() -> Option<Self> {
+        Self::start_on(Plan::default(), 2, "", || Some(Network::new(&HOSTS).expect("a network")))
+            .await
+    }
+
+    async fn start_on(
+        plan: Plan,
+        hosts: usize,
+        settings: &str,
+        network: fn() -> Option<Network>,
+    ) -> Option<Self> {
         let installation = Installation::for_test().filter(|_| Daemon::is_possible())?;
-        let fabric = Fabric::start(Plan { hosts: vec!["hyperv".into()], ..plan }).await;
-        let mut this = Self { agents: Vec::new(), hosts: Vec::new(), installation, fabric };
+        let network = network();
+        let address = network.as_ref().map_or(plan.address, |it| it.outside);
+        let fabric = Fabric::start(Plan { hosts: vec!["hyperv".into()], address, ..plan }).await;
+        let mut this =
+            Self { agents: Vec::new(), hosts: Vec::new(), installation, network, fabric };
         std::fs::create_dir(this.image("")).expect("a folder");
         for name in &HOSTS[..hosts] {
             let (fabric, config) = (&this.fabric, this.agent_config(name, "libvirt", settings));
             let daemon = Daemon::start(&fabric.dir().join(name), &this.image(""), name).await;
             let identity = fabric.ca.issue(Role::Node, name, DAY).expect("issued");
             identity.save(&fabric.identity(Role::Node, name)).expect("saved");
-            let program = Program::native().behind(daemon.runner());
+            let on_network = this.network.as_ref().map(|it| it.on(name).expect("a host"));
+            let program = Program::native()
+                .behind([on_network.unwrap_or_default(), daemon.runner()].concat());
             let mut agent = Process::start_with(program, "node", name, fabric.dir(), &config);
             agent.ready().await;
             this.hosts.push(daemon);

@@ -36,8 +36,7 @@ async fn write(site: &LibvirtFabric, folder: &str, seed: u64) -> String {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_guest_loses_only_the_stated_writes_when_its_site_is_cut_off_and_none_on_its_way_back() {
-    let Some(mut site) = LibvirtFabric::start(2, "").await.filter(|_| boot_disk::is_possible())
-    else {
+    let Some(site) = LibvirtFabric::start_apart().await.filter(|_| boot_disk::is_possible()) else {
         return;
     };
     drop(install(&site, "--autostart").await);
@@ -52,18 +51,18 @@ async fn a_guest_loses_only_the_stated_writes_when_its_site_is_cut_off_and_none_
     site.outrider("standby verify --vm web");
     let stranded = write(&site, "ports", 3).await;
 
-    site.agents[0].kill();
-    site.fabric.coordinators[0].kill();
-    site.fabric.storage.iter_mut().for_each(outrider_tests::process::Process::kill);
+    // The coordinator and the storage node are on the first site, which keeps running.
+    let cut = |is_cut| site.network.as_ref().expect("a network").cut("kvm2", is_cut).expect("set");
+    cut(true);
+    reaches(&site.fabric, "unreachable").await;
+    site.operator().backed_up("web", BackupKind::Incremental).await;
     on_its_host(&site, &["--failover", "web", "--boot-text", &backed_up.replace('_', " ")]);
     assert_eq!(mac_address(&site, 1, "web"), mac);
     let disk = site.hosts[1].disk("web", "vda");
     let on_standby =
         write(&site, text(Path::new(&disk).ancestors().nth(2).expect("its folder")), 4).await;
 
-    site.fabric.coordinators[0].restart();
-    site.fabric.storage.iter_mut().for_each(outrider_tests::process::Process::restart);
-    site.agents[0].restart();
+    cut(false);
     site.fabric.settled().await;
     reaches(&site.fabric, "split-brain").await;
     let report = site.outrider("backup run --vm web --wait");
@@ -126,5 +125,41 @@ async fn an_agent_that_is_killed_during_an_update_leaves_the_old_point_or_the_ne
         agent.restart();
         holds(&site.fabric, "web", &vm.back_up().await).await;
         assert!(content() == vm.content);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_standby_follows_new_and_resized_disks_and_keeps_what_an_administrator_has_changed() {
+    let Some(site) = LibvirtFabric::start(2, "").await else { return };
+    let mut vm = TrackedVm::install(&site, "web", 4, 1).await;
+    site.outrider("group create gold --every 0s --vm web");
+    site.outrider("standby enable gold --to-host kvm2");
+    holds(&site.fabric, "web", &vm.back_up().await).await;
+    let (host, large) = (&site.hosts[1], format!("{IMAGES}/large.qcow2"));
+    let name = host.virsh("list --all --name");
+    host.virsh(&format!("setmaxmem {name} 96M --config"));
+    reaches(&site.fabric, "changed").await;
+
+    vm.virsh("blockresize VM vda 64M");
+    vm.content.resize(64 << 20, 0);
+    vm.write();
+    host.run(&["qemu-img", "create", "-f", "qcow2", &large, "1T"]);
+    host.run(&["qemu-io", "-c", "write -P 7 1000G 1M", &large]);
+    vm.virsh(&format!("attach-disk VM {large} vdb --subdriver qcow2 --persistent"));
+    let point = site.operator().backed_up("web", BackupKind::Incremental).await;
+    reaches(&site.fabric, "changed").await;
+    site.outrider("standby resync --vm web");
+    holds(&site.fabric, "web", &point).await;
+
+    vm.virsh("destroy VM");
+    site.known("web", 0, "off").await;
+    println!("{}", site.outrider("standby failover --vm web --unplanned"));
+    host.virsh("destroy web");
+    for target in ["vda", "vdb"] {
+        let [original, standby] = [0, 1].map(|at| site.hosts[at].disk("web", target));
+        assert_eq!(
+            host.run(&["qemu-img", "compare", &original, &standby]),
+            "Images are identical."
+        );
     }
 }

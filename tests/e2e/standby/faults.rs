@@ -5,7 +5,7 @@ use outrider_tests::command::text;
 use outrider_tests::fabric::MIB;
 use outrider_tests::small_disk::SmallDisk;
 
-use super::{Sites, content, holds, reaches, refuses, run};
+use super::{NicSetup, Sites, VmSetup, content, holds, reaches, refuses, run};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_standby_follows_resized_added_and_removed_disks_and_outlives_its_point() {
@@ -25,13 +25,7 @@ async fn a_standby_follows_resized_added_and_removed_disks_and_outlives_its_poin
     sites.second.agent.kill();
     let newest = sites.back_up(4).await;
     run(&sites.fabric, &format!("point delete {}", held.point_id));
-    outrider_tests::eventually("its pages are gone", async || {
-        run(&sites.fabric, "gc run --wait");
-        let stored = outrider_tests::oracle::records(&sites.fabric.storage_dir(0));
-        let manifest: outrider_proto::ids::ChunkId = held.manifest_id.parse().expect("an id");
-        if stored.contains_key(&manifest.0) { Err(String::new()) } else { Ok(()) }
-    })
-    .await;
+    crate::retention::lifecycle::collected(&sites.fabric).await;
     sites.second.agent.restart();
     holds(&sites.fabric, "web", &newest).await;
     sites.fabric.assert_disks_are(&sites.standby().await, &newest).await;
@@ -62,6 +56,11 @@ async fn a_standby_that_was_used_outside_outrider_waits_for_an_operator() {
     run(fabric, "standby resync --vm web");
     fabric.assert_disks_are(&sites.standby().await, &point).await;
 
+    let nics = vec![NicSetup { switch: None, ..NicSetup::on("") }];
+    lab.set_up_vm(&name, VmSetup { nics, ..VmSetup::default() }).await.expect("set up");
+    refuses(fabric, "standby verify --vm web", "network adapters were changed");
+    run(fabric, "standby resync --vm web");
+
     lab.start_vm(&name).await.expect("started");
     let written = sites.standby_writes(4).await;
     lab.stop_vm(&name).await.expect("stopped");
@@ -75,8 +74,9 @@ async fn a_standby_on_a_full_volume_stays_at_its_point() {
         return;
     }
     let folder = tempfile::tempdir().expect("a folder");
-    let mut volume = SmallDisk::mount(folder.path(), 128 * MIB);
-    let sites = Sites::with_standby(&format!("--volume *={}", text(folder.path()))).await;
+    let folder = folder.path().join("volume");
+    let mut volume = SmallDisk::mount(&folder, 128 * MIB);
+    let sites = Sites::with_standby(&format!("--volume *={}", text(&volume.path))).await;
     let (fabric, old) = (&sites.fabric, sites.assert_follows(2).await);
     volume.fill();
     let new = sites.back_up(3).await;

@@ -1,6 +1,7 @@
 //! Standby policies, and operations on standbys.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use outrider_control::schedule::LeaderFacts;
 use outrider_control::standby::{running_original, status};
@@ -20,6 +21,7 @@ use crate::api::refused;
 use crate::leader::Leader;
 
 const MIN_TEST_INTERVAL_MS: u64 = 3_600_000;
+const PLACEMENT_TIMEOUT: Duration = Duration::from_secs(4);
 
 type Answer = Result<Response<rpc::StandbyList>, Status>;
 
@@ -61,6 +63,19 @@ impl Standbys for OperatorService {
         let group = self.read(|state| names::group(state, &group)).map_err(named)?;
         let policy = policy.map(|policy| self.read(|state| checked(state, policy))).transpose()?;
         self.propose(Change::Standby(Box::new(StandbyChange::SetPolicy(group, policy)))).await?;
+        // So that the next command finds the standbys. Their hosts may be unreachable.
+        let mut changes = self.leader.member().replica().changes();
+        let is_placed = || {
+            self.standby_list(&[])
+                .get_ref()
+                .standbys
+                .iter()
+                .all(|it| !it.host.is_empty() || !it.problem.is_empty())
+        };
+        let _ = tokio::time::timeout(PLACEMENT_TIMEOUT, async {
+            while !is_placed() && changes.changed().await.is_ok() {}
+        })
+        .await;
         Ok(self.standby_list(&[]))
     }
 

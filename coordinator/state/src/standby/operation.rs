@@ -16,6 +16,8 @@ pub struct Operation {
     /// Shared by those that began together.
     pub id: JobId,
     pub kind: Kind,
+    /// The leader has begun it, and not an operator.
+    pub is_automatic: bool,
     pub options: StandbyOptions,
     /// Its VM starts after those with lower numbers, and after a pause of `delay_ms`.
     pub order: u32,
@@ -78,6 +80,7 @@ impl Operation {
             kind,
             point,
             options: StandbyOptions::default(),
+            is_automatic: false,
             order: u32::MAX,
             delay_ms: 0,
             earlier_point: None,
@@ -106,9 +109,11 @@ impl Operation {
         let refuse = |why: &str| Err(standby.refusal(why));
         let (phase, is_forced) =
             (standby.report.phase(), self.options.force || standby.to_verify.is_some());
-        if let Some(running) =
-            standby.operation.as_ref().filter(|it| !it.kind.is_routine() || self.kind.is_routine())
-        {
+        let gives_way = |running: &&Self| {
+            running.kind.is_routine() && !self.kind.is_routine()
+                || running.is_automatic && !self.is_automatic
+        };
+        if let Some(running) = standby.operation.as_ref().filter(|it| !gives_way(it)) {
             return refuse(&format!(
                 "is busy with its {}: wait, or cancel the job that `outrider standby show` names",
                 running.kind
@@ -198,13 +203,25 @@ impl State {
                 Err(refusal) => return refusal.into(),
             }
         }
-        for (vm, operation) in planned {
-            let by = format!("the {}", operation.kind);
-            if let Some(job) =
-                self.standbys.vms[&vm].operation.replace(operation).and_then(|routine| routine.job)
-            {
-                self.cancel(job, &by, now);
+        for (vm, mut operation) in planned {
+            match self.standbys.vms[&vm].operation.take() {
+                // It may have run for hours.
+                Some(running)
+                    if running.kind == Kind::Update
+                        && matches!(
+                            operation.kind,
+                            Kind::Update | Kind::Verify | Kind::Test | Kind::PlannedFailover
+                        ) =>
+                {
+                    operation.job = running.job;
+                    operation.steps = running.steps.into_iter().chain(operation.steps).collect();
+                }
+                Some(Operation { job: Some(job), .. }) => {
+                    drop(self.cancel(job, &format!("the {}", operation.kind), now));
+                }
+                _ => {}
             }
+            self.standbys.vms[&vm].operation = Some(operation);
         }
         Outcome::Done
     }

@@ -115,7 +115,7 @@ impl HyperV {
     }
 }
 
-fn hardware(settings: &Object, parts: &[Object]) -> Hardware {
+pub(crate) fn hardware(settings: &Object, parts: &[Object]) -> Hardware {
     let quantity = |class| {
         parts.iter().find(|o| o.class == class).and_then(|o| o.u64("VirtualQuantity")).unwrap_or(0)
     };
@@ -128,7 +128,7 @@ fn hardware(settings: &Object, parts: &[Object]) -> Hardware {
 }
 
 /// Network adapters with the switches that they are configured for.
-fn adapters(parts: &[Object], switches: &[Switch]) -> Vec<Nic> {
+pub(crate) fn adapters(parts: &[Object], switches: &[Switch]) -> Vec<Nic> {
     let ports = parts.iter().filter(|o| o.class == PORT || o.class == OLD_PORT);
     let nic = |port: &Object| {
         let slot = port.str("InstanceID").and_then(wql::slot)?.to_owned();

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use outrider_hypervisor::lease::Lease;
-use outrider_hypervisor::{DefinedVm, DiskAttachment, HypervisorError, NewVm};
+use outrider_hypervisor::{DefinedVm, HypervisorError, NewVm};
 use outrider_proto::ids::VmGuid;
 use outrider_proto::manifest::Hardware;
 use outrider_wmi::{Object, Value};
@@ -118,25 +118,28 @@ impl HyperV {
     ) -> Result<(), HypervisorError> {
         let settings = self.active_settings(vm).await?.ok_or(HypervisorError::NoSuchVm { vm })?;
         let devices = self.components(&settings).await?;
-        let count =
-            |kind| devices.iter().filter(|it| it.str("ResourceSubType") == Some(kind)).count();
-        if let Some((_, boot_disk)) = new.disks.first().filter(|_| new.machine.generation == 1) {
-            let ide =
-                devices.iter().find(|it| is_first_ide(it)).and_then(|it| it.str("InstanceID"));
-            let controller = ide.ok_or_else(|| {
-                unexpected("attach the boot disk", "the VM has no IDE controller")
-            })?;
-            let place = DriveLocation { controller: controller.into(), location: "0".into() };
-            self.put_into(lease, vm, &place, Some(DriveMedium::File(boot_disk))).await?;
-        }
-        if count(SCSI) == 0 {
-            self.provider.add_device(lease, &settings.path, (RESOURCE, SCSI), &[]).await?;
-        }
-        for (_, file) in &new.disks {
-            self.attach_disk(lease, vm, file, None).await?;
+        let existing =
+            devices.iter().filter(|it| it.str("ResourceSubType") == Some(ADAPTER.1)).count();
+        let scsi = match devices.iter().find(|it| it.str("ResourceSubType") == Some(SCSI)) {
+            Some(found) => found.clone(),
+            None => self.provider.add_device(lease, &settings.path, (RESOURCE, SCSI), &[]).await?,
+        };
+        for (number, (_, file)) in new.disks.iter().enumerate() {
+            let boots_from_ide = number == 0 && new.machine.generation == 1;
+            let controller = if boots_from_ide {
+                devices.iter().find(|it| is_first_ide(it))
+            } else {
+                Some(&scsi)
+            };
+            let controller = controller
+                .and_then(|it| it.str("InstanceID"))
+                .ok_or_else(|| unexpected("attach a disk", "the VM lacks its controller"))?;
+            let place =
+                DriveLocation { controller: controller.into(), location: number.to_string() };
+            self.put_into(lease, vm, &place, Some(DriveMedium::File(file))).await?;
         }
         let switches = self.switches().await?;
-        for number in count(ADAPTER.1)..new.machine.nics.len() {
+        for number in existing..new.machine.nics.len() {
             let choice = new.networks.choices.get(number).filter(|_| !new.networks.disconnect);
             let switch = choice.and_then(|(_, to)| adapters::find(&switches, to));
             self.add_adapter(lease, &settings, &[], switch.map(|it| switch_path(&it.id))).await?;

@@ -25,6 +25,10 @@ impl StandbyHost for HyperV {
         new_child(&path, parent)?.finish().map(|()| path)
     }
 
+    async fn hardware_fingerprint(&self, vm: VmGuid) -> Result<String, HypervisorError> {
+        self.fingerprint_of(vm).await
+    }
+
     async fn request_shutdown(&self, lease: &Lease, vm: VmGuid) -> Result<(), HypervisorError> {
         self.shut_down(lease, vm).await
     }

@@ -1,5 +1,6 @@
 //! Adds and exchanges the disks of a VM. Each step looks at the VM first, so it can be repeated.
 
+use crate::backup::machine::{adapters, hardware};
 use crate::provider::is_same_path;
 use std::path::{Path, PathBuf};
 
@@ -7,6 +8,7 @@ use async_trait::async_trait;
 use outrider_hypervisor::lease::Lease;
 use outrider_hypervisor::{DiskAttachment, HostInventory, HypervisorError, PowerState};
 use outrider_proto::ids::VmGuid;
+use outrider_proto::manifest::Hardware;
 use outrider_wmi::{Object, Value};
 use serde::{Deserialize, Serialize};
 
@@ -132,6 +134,18 @@ impl HyperV {
         let settings = found.await?.pop().ok_or(HypervisorError::NoSuchVm { vm })?;
         let all = self.provider.components(doing, &settings.path).await?;
         Ok(VmDevices { settings, all })
+    }
+
+    /// Its memory, processors and adapters, without MAC addresses, which Hyper-V assigns.
+    pub(crate) async fn fingerprint_of(&self, vm: VmGuid) -> Result<String, HypervisorError> {
+        let parts = self.parts_of(vm).await?;
+        let Hardware { memory_bytes, processors, .. } = hardware(&parts.settings, &parts.all);
+        let mut nics: Vec<String> = adapters(&parts.all, &self.switches().await?)
+            .into_iter()
+            .map(|nic| format!("{}={}", nic.slot, nic.switch.is_some()))
+            .collect();
+        nics.sort();
+        Ok(format!("{memory_bytes} {processors} {}", nics.join(" ")))
     }
 
     /// What the VM does when its host starts.

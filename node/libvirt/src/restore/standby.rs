@@ -10,6 +10,8 @@ use outrider_proto::ids::VmGuid;
 use outrider_qemu::image::writer;
 
 use crate::Libvirt;
+use crate::error::LibvirtError;
+use crate::xml::{child_attribute, child_text};
 
 #[async_trait]
 impl StandbyHost for Libvirt {
@@ -20,6 +22,20 @@ impl StandbyHost for Libvirt {
     fn create_overlay(&self, stem: &Path, parent: &Path) -> Result<PathBuf, DiskError> {
         let path = stem.with_extension("qcow2");
         writer::create_overlay(&path, parent).map(|()| path)
+    }
+
+    /// Not the whole definition, to which an upgrade of libvirt adds defaults.
+    async fn hardware_fingerprint(&self, vm: VmGuid) -> Result<String, HypervisorError> {
+        let xml = self.host.client.inactive_xml(vm).await?;
+        let document = roxmltree::Document::parse(&xml).map_err(LibvirtError::from)?;
+        let sizes =
+            ["memory", "currentMemory", "vcpu"].map(|it| child_text(document.root_element(), it));
+        let nics =
+            document.descendants().filter(|it| it.has_tag_name("interface")).flat_map(|nic| {
+                [("mac", "address"), ("source", "network"), ("source", "bridge"), ("link", "state")]
+                    .map(|(element, name)| child_attribute(nic, element, name))
+            });
+        Ok(sizes.into_iter().chain(nics).flatten().collect::<Vec<_>>().join(" "))
     }
 
     async fn request_shutdown(&self, lease: &Lease, vm: VmGuid) -> Result<(), HypervisorError> {

@@ -28,6 +28,7 @@ impl OpenStandby<'_> {
     pub(super) async fn save(&mut self, edit: impl FnOnce(&mut Record)) -> Result<(), JobError> {
         let mut record = Record { revision: self.record.revision + 1, ..self.record.clone() };
         edit(&mut record);
+        record.hardware.take_if(|_| record.guid.is_none());
         let text = serde_json::to_vec_pretty(&record);
         let write = move |path: &Path| {
             write_private(path, &text?).map_err(|error| io::Error::other(with_causes(&error)))
@@ -173,6 +174,21 @@ impl OpenStandby<'_> {
             || vm.disks.iter().filter(|it| it.uncapturable.is_none()).count() > own.len()
     }
 
+    /// The first call for a VM records its hardware.
+    async fn has_other_hardware(&mut self, vm: &VmSummary) -> Result<bool, JobError> {
+        let now = support(self.host.hypervisor)?.hardware_fingerprint(vm.guid).await?;
+        match &self.record.hardware {
+            Some(registered) => Ok(*registered != now),
+            None => self.save(|it| it.hardware = Some(now)).await.map(|()| false),
+        }
+    }
+
+    /// Whether the VM has changes that a comparison of its disks would not find.
+    pub(super) async fn is_reconfigured(&mut self) -> Result<bool, JobError> {
+        let Some(vm) = self.vm().await? else { return Ok(false) };
+        Ok(self.has_other_disks(&vm) || self.has_other_hardware(&vm).await?)
+    }
+
     /// Records a change from outside.
     pub(super) async fn inspect(&mut self) -> Result<(), JobError> {
         if self.record.phase != Phase::Idle || self.record.change.is_some() {
@@ -186,6 +202,9 @@ impl OpenStandby<'_> {
             }
             _ if self.stamps().await? != self.record.stamps => {
                 "its disks were written to outside Outrider"
+            }
+            Some(vm) if self.has_other_hardware(&vm).await? => {
+                "its memory, processors or network adapters were changed"
             }
             None if self.record.guid.is_some() => return self.save(|it| it.guid = None).await,
             _ => return Ok(()),

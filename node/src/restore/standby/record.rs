@@ -31,6 +31,8 @@ pub(super) struct Record {
     pub(super) contents: Option<Contents>,
     /// The registered VM. Without it, a crash may still have left one.
     pub(super) guid: Option<VmGuid>,
+    /// Fingerprint of that VM's hardware, as it was registered.
+    pub(super) hardware: Option<String>,
     /// Of the disk files, when Outrider last wrote them.
     pub(super) stamps: Vec<Stamp>,
     /// Why its disks may hold data that no recovery point has. Only a comparison clears it.

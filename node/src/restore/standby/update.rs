@@ -48,6 +48,7 @@ pub(super) async fn new_record(
         phase: Phase::Idle,
         contents: None,
         guid: None,
+        hardware: None,
         stamps: Vec::new(),
         change: None,
         failure: None,
@@ -100,9 +101,7 @@ impl OpenStandby<'_> {
         self.recover().await?;
         match action {
             StandbyAction::Update => self.require_unchanged().await?,
-            StandbyAction::Verify
-                if self.vm().await?.is_some_and(|vm| self.has_other_disks(&vm)) =>
-            {
+            StandbyAction::Verify if self.is_reconfigured().await? => {
                 self.require_unchanged().await?;
             }
             StandbyAction::Verify => {}

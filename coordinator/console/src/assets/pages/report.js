@@ -104,7 +104,7 @@ function restoreSection(/** @type {Api.ProtectionReport} */ { restores }) {
   const columns = [
     { title: t("vm"), main: true, cell: (one) => h("span", { class: "name" }, one.vm_name) },
     { title: t("when"), cell: (one) => moment(one.ended_unix_ms) },
-    { title: t("kind"), cell: (one) => (one.is_test ? t("testRestore") : t("restore")) },
+    { title: t("kind"), cell: (one) => (one.is_standby ? [t("report.failover"), t("report.testFailover")] : [t("restore"), t("testRestore")])[Number(one.is_test)] },
     { title: t("took"), number: true, cell: (one) => duration(one.took_ms) },
     { title: t("state"), text: true, cell: (one) => (one.failure === null ? badge("good", one.boot_check ? t("report.booted") : t("report.restored")) : badge("bad", one.failure)) },
   ];

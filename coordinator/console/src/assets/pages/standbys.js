@@ -5,7 +5,7 @@ import { confirm, dialog } from "../dialog.js";
 import { h } from "../dom.js";
 import { check, choice, lines, number, text } from "../form.js";
 import { duration } from "../format.js";
-import { action, badge, empty, may, menu, pageTitle, problem, vmName, when } from "../parts.js";
+import { action, badge, empty, may, option, pageTitle, problem, vmName, when } from "../parts.js";
 import { definePage, frame } from "../routes.js";
 import { table } from "../table.js";
 /** @import { Column } from "../table.js" */
@@ -30,10 +30,17 @@ function operate(operation, name, selection) {
     yes,
     submit: () => ask("POST", "/standbys/operations", { ...selection, operation, turn_off: turnOff.read(), before_unix_ms: Date.parse(before.read()) || 0 }),
   };
-  return ROUTINE.includes(operation) ? dialog(options) : confirm({ ...options, name });
+  return ROUTINE.includes(operation) ? options.submit() : confirm({ ...options, name });
 }
 
-const actions = (operations, name, selection) => may("restore-operator") && operations.map((one) => change(word("standbyAction", one), () => operate(one, name, selection)));
+async function chooseOperation(operations, name, selection) {
+  const radios = operations.map((value, n) => h("input", { type: "radio", name: "operation", value, checked: n === 0 }));
+  const content = radios.map((radio) => option(radio, word("standbyAction", radio.value), word("standbyEffect", radio.value)));
+  const chosen = await dialog({ title: name, content, yes: t("standby.continue"), submit: () => radios.find((radio) => radio.checked).value });
+  return chosen && operate(chosen, name, selection);
+}
+
+const actions = (operations, name, selection) => may("restore-operator") && operations.length > 0 && change(t("standby.actions"), () => chooseOperation(operations, name, selection));
 
 function operationsOf(/** @type {Api.Standby} */ { state, active_vm: active, host }) {
   if (state === "permanent" || !host) return [];
@@ -79,7 +86,7 @@ function policyTable(/** @type {Api.GroupStandbyPolicy[]} */ policies) {
   const columns = [
     { title: t("group"), main: true, cell: (one) => one.group },
     { title: t("hosts"), text: true, cell: (one) => one.policy.hosts.join(", ") },
-    { title: "", cell: (one) => menu(t("standby.actions"), [actions(["test", ...FAILOVERS, ...ENDS], one.group, { group: one.group }), edits(one)]) },
+    { title: "", cell: (one) => h("span", { class: "buttons" }, actions(["test", ...FAILOVERS, ...ENDS], one.group, { group: one.group }), edits(one)) },
   ];
   return [h("h2", null, t("standby.policies")), table(columns, policies, { label: t("standby.policies"), key: (one) => one.group })];
 }
@@ -95,7 +102,7 @@ export const standbys = definePage({
       { title: t("state"), text: true, cell: stateOf },
       { title: t("standby.dataFrom"), cell: (one) => [one.taken_unix_ms > 0 && when(one.taken_unix_ms), one.lag_ms > 0 && h("small", { class: "quiet next" }, t("standby.lag", { time: duration(one.lag_ms) }))] },
       { title: t("standby.lastTest"), cell: testOf },
-      { title: "", cell: (one) => menu(t("standby.actions"), [actions(operationsOf(one), one.name, { vms: [{ vm: one.vm }] })]) },
+      { title: "", cell: (one) => actions(operationsOf(one), one.name, { vms: [{ vm: one.vm }] }) },
     ];
     return [
       pageTitle(t("standbys"), may("admin") && change(t("standby.add"), () => editPolicy(null, policies.map((one) => one.group)), "primary")),

@@ -29,6 +29,8 @@ addTexts({
   "report.schedule": ["Schedule", "Zeitplan", "计划"],
   "report.copies": ["Off-site copies", "Externe Kopien", "异地副本"],
   "report.locked": ["locked for {time}", "für {time} gesperrt", "锁定 {time}"],
+  "report.failover": ["Failover", "Failover", "故障转移"],
+  "report.testFailover": ["Test failover", "Test-Failover", "测试故障转移"],
   "report.restores": ["Restores and test restores", "Wiederherstellungen und Tests", "恢复与测试恢复"],
   "report.booted": ["restored and booted", "wiederhergestellt und gestartet", "已恢复并引导"],
   "report.restored": ["restored; no boot check", "wiederhergestellt; ohne Startprüfung", "已恢复；未检查引导"],

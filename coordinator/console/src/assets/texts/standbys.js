@@ -19,6 +19,7 @@ addTexts({
   "standby.lag": ["{time} behind", "{time} im Rückstand", "滞后 {time}"],
   "standby.lastTest": ["Last test", "Letzter Test", "上次测试"],
   "standby.actions": ["Actions", "Aktionen", "操作"],
+  "standby.continue": ["Continue", "Weiter", "继续"],
   "standby.lacks": ["without {n} of its disks", "ohne {n} ihrer Datenträger", "缺少 {n} 个磁盘"],
   "standby.turnOff": ["Turn off instead of shutting down", "Ausschalten statt herunterfahren", "直接断电而不是关机"],
   "standby.before": ["Recovery point before (empty: as it is)", "Wiederherstellungspunkt vor (leer: wie er ist)", "早于此时间的恢复点（留空则保持现状）"],

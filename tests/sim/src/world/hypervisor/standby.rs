@@ -127,6 +127,10 @@ impl StandbyHost for Host {
         Ok(stem.to_owned())
     }
 
+    async fn hardware_fingerprint(&self, _vm: VmGuid) -> Result<String, HypervisorError> {
+        Ok(String::new())
+    }
+
     async fn request_shutdown(&self, lease: &Lease, vm: VmGuid) -> Result<(), HypervisorError> {
         self.instance(vm)?.write();
         self.stop_vm(lease, vm).await
