@@ -109,7 +109,8 @@ impl Repository {
         self.backups += 1;
         let mut command = self.command(&match self.peer {
             Peer::Restic => "backup --stdin".to_owned(),
-            Peer::Rustic => "backup -".to_owned(),
+            // With a parent, it takes its input for unchanged and reads nothing.
+            Peer::Rustic => "backup --force -".to_owned(),
             Peer::Borg => format!("create -C zstd,1 ::{} -", self.backups),
         });
         command.stdin(input);
