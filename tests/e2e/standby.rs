@@ -23,7 +23,7 @@ struct Sites {
 impl Sites {
     async fn start() -> Self {
         let coordinator_settings =
-            "[retention]\ndelete_delay = '0s'\nread_time = '1s'\nconfirm_percent = 100\n"
+            "[retention]\ndelete_delay = '0s'\nread_time = '1s'\nconfirm_percent = 100\n[state_backups]\nevery = '3s'\n"
                 .to_owned();
         let fabric = Fabric::start(Plan {
             hosts: vec!["alpha".into()],

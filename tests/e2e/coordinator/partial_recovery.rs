@@ -21,7 +21,7 @@ fn plan(coordinators: usize, copies_every: &str) -> Plan {
 }
 
 /// Waits for a copy of the state that is newer than this time.
-async fn copied_since(fabric: &Fabric, unix_ms: u64) {
+pub(crate) async fn copied_since(fabric: &Fabric, unix_ms: u64) {
     eventually("a newer copy of the state lies on the storage nodes", async || {
         let status = fabric.operator.status().await.map_err(|e| e.to_string())?;
         let copy = status.state_copy.map_or(0, |copy| copy.unix_ms);

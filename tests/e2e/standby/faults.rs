@@ -1,11 +1,13 @@
 //! Whatever happens to a standby or its VM, it stays usable or raises an alarm.
 
 use outrider_lab::DiskSource;
+use outrider_proto::rpc::BackupKind;
 use outrider_tests::command::text;
 use outrider_tests::fabric::MIB;
 use outrider_tests::small_disk::SmallDisk;
 
 use super::{NicSetup, Sites, VmSetup, content, holds, reaches, refuses, run};
+use crate::coordinator::partial_recovery::copied_since;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_standby_follows_resized_added_and_removed_disks_and_outlives_its_point() {
@@ -87,4 +89,46 @@ async fn a_standby_on_a_full_volume_stays_at_its_point() {
     volume.free();
     run(fabric, "standby update --vm web");
     fabric.assert_disks_are(&sites.standby().await, &new).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn coordinators_that_are_recovered_from_before_a_failover_learn_of_it() {
+    let mut sites = Sites::with_standby("").await;
+    let kit = sites.fabric.recovery_kit().await;
+    copied_since(&sites.fabric, jiff::Timestamp::now().as_millisecond().unsigned_abs()).await;
+    let config = sites.fabric.dir().join("coordinator-c1.toml");
+    let settings = std::fs::read_to_string(&config).expect("read");
+    let rarely = settings.replace("every = \"3s\"", "every = \"1h\"");
+    assert_ne!(rarely, settings);
+    std::fs::write(&config, rarely).expect("written");
+    sites.fabric.coordinators[0].kill();
+    sites.fabric.start_coordinator(0).await;
+    sites.fabric.plan.hosts.push("dr1".into());
+    sites.fabric.settled().await;
+
+    let shared = sites.assert_follows(2).await;
+    sites.on_its_host("--failover web");
+    reaches(&sites.fabric, "split-brain").await;
+    sites.fabric.operator.placed_on("web", "dr1").await;
+    let later = sites.fabric.operator.backed_up("web", BackupKind::Incremental).await;
+    sites.fabric.lose_coordinator(0);
+    let written = sites.standby_writes(3).await;
+    assert_eq!(sites.fabric.recover(&kit, 0).code, Some(0));
+    sites.fabric.start_coordinator(0).await;
+
+    let fabric = &sites.fabric;
+    fabric.settled().await;
+    fabric.alarm("split-brain").await;
+    outrider_tests::eventually("the standby has its history", async || {
+        let listed = run(fabric, "point list --vm web").to_string();
+        if [&shared, &later].iter().all(|it| listed.contains(&it.point_id)) {
+            Ok(())
+        } else {
+            Err(run(fabric, "point list").to_string())
+        }
+    })
+    .await;
+    run(fabric, "standby failback --vm web");
+    assert!(content(&fabric.seen("web").await) == written);
+    sites.assert_follows(4).await;
 }

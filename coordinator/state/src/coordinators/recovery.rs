@@ -125,7 +125,7 @@ impl State {
     }
 
     /// Adds a point, unless it is known, or its job is known to have ended without a commit.
-    pub fn take_in(&mut self, point: Point) {
+    pub fn take_in(&mut self, mut point: Point) {
         if self.points.contains_key(&point.id)
             || self.retention.has_ended(&point.id)
             || !self.may_be_of(point.job, point.id, point.taken_ms)
@@ -142,6 +142,7 @@ impl State {
                 self.unread_since_recovery.insert(point.vm.clone());
             }
         }
+        self.assign_to_branch(&mut point);
         let (id, vm, at_ms) = (point.id, point.vm.clone(), point.committed_ms);
         let imported = point.job == job_of(id);
         let group = self.group_for_new_point(&vm);

@@ -7,10 +7,11 @@ use outrider_proto::ids::{CleanupTaskId, PointId, VmGuid, VmKey, VmRole};
 use outrider_proto::source::derived_id;
 use serde::{Deserialize, Serialize};
 
-use super::Step;
+use super::{Standby, Step};
 use crate::groups::change::PauseRecord;
 use crate::inventory::vms::VmReport;
 use crate::jobs::cleanup::CleanupTask;
+use crate::points::Point;
 use crate::{Refusal, State};
 
 const ORIGINAL_SUFFIX: &str = " (original)";
@@ -83,6 +84,19 @@ impl State {
             is_restored: false,
             is_permanent: false,
         });
+    }
+
+    /// Gives a point that a recovery has found the place that a known failover would have given it.
+    pub(crate) fn assign_to_branch(&self, point: &mut Point) {
+        let Some(standby @ Standby { failover: Some(failover), .. }) =
+            self.standbys.vms.get(&point.vm)
+        else {
+            return;
+        };
+        match self.is_ahead_of_standby(point, standby) {
+            true => point.vm_name = format!("{}{ORIGINAL_SUFFIX}", standby.name),
+            false => point.pass_to(&failover.active),
+        }
     }
 
     /// The points of the branch that ends belong to no VM afterwards, so no policy expires them.
