@@ -69,7 +69,7 @@ fn the_oracle_uses_nothing_of_the_product() {
 #[test]
 fn standbys_keep_their_promises_when_their_operations_are_interrupted() {
     let mut reached = BTreeSet::new();
-    for seed in (0..).filter(|seed| has_standbys(*seed)).take(12) {
+    for seed in (0..).filter(|seed| has_standbys(*seed)).take(16) {
         let run = StoryRun::of(generate(seed));
         assert!(run.report.failure.is_none(), "{run}");
         reached.extend(run.report.reached);

@@ -122,7 +122,7 @@ fn problem(
     lag_ms: u64,
     now_ms: u64,
 ) -> Option<Problem> {
-    let command = |verb: &str| format!("`outrider standby {verb} --vm {}`", quote(&standby.name));
+    let name = quote(&standby.name);
     let failed = |result: &Option<StandbyResult>| {
         result
             .as_ref()
@@ -139,9 +139,7 @@ fn problem(
             "split-brain",
             what,
             format!(
-                "turn the original off; {} keeps the standby's data, and {} the original's",
-                command("failback"),
-                command("undo")
+                "turn the original off; `outrider standby failback --vm {name}` keeps the standby's data, and `outrider standby undo --vm {name}` the original's"
             ),
         ));
     }
@@ -154,9 +152,7 @@ fn problem(
         .filter(|_| is_switch && is_idle && !runs(standby.active().unwrap_or(vm)))
     {
         let next = format!(
-            "remove the cause and repeat it; {} starts the original, and {} the standby",
-            command("undo"),
-            command("failover --unplanned")
+            "remove the cause and repeat it; `outrider standby undo --vm {name}` starts the original, and `outrider standby failover --unplanned --vm {name}` the standby"
         );
         return Some(("interrupted", format!("neither side runs: {what}"), next));
     }
@@ -167,9 +163,7 @@ fn problem(
     match standby.report.phase() {
         StandbyPhase::Changed => {
             let next = format!(
-                "{} discards the changes, and {} takes over with them",
-                command("resync"),
-                command("failover --unplanned --force")
+                "`outrider standby resync --vm {name}` discards the changes, and `outrider standby failover --unplanned --force --vm {name}` takes over with its data"
             );
             Some(("changed", format!("{detail}, so it is no longer updated"), next))
         }
@@ -177,15 +171,16 @@ fn problem(
             "broken",
             detail.clone(),
             format!(
-                "remove the cause on host {}, or build it anew with {}",
-                standby.host,
-                command("remove")
+                "remove the cause on host {}, or build it anew with `outrider standby remove --vm {name}`",
+                standby.host
             ),
         )),
         _ if policy.is_none() => Some((
             "detached",
             "no standby policy covers the VM any more".into(),
-            format!("run {}, or `outrider standby enable` for its group", command("remove")),
+            format!(
+                "run `outrider standby remove --vm {name}`, or `outrider standby enable` for its group"
+            ),
         )),
         _ => {
             let is_late = policy.is_some_and(|it| lag_ms > it.max_lag_ms);
@@ -198,14 +193,17 @@ fn problem(
                 (
                     "lagging",
                     what,
-                    format!("check host {}, and run {}", standby.host, command("update")),
+                    format!(
+                        "check host {}, and run `outrider standby update --vm {name}`",
+                        standby.host
+                    ),
                 )
             });
             late.or_else(|| {
                 Some((
                     "test-failed",
                     failed(&standby.last_test)?,
-                    format!("remove the cause, and run {}", command("test")),
+                    format!("remove the cause, and run `outrider standby test --vm {name}`"),
                 ))
             })
         }
