@@ -24,6 +24,12 @@ use crate::metrics::gauge;
 /// leader in less.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(2);
 const QUORUM_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+/// A dispatch round looks at the waiting jobs, and each job causes about ten events. So with a longer
+/// queue, a round has to serve more events.
+const PAUSE_PER_WAITING_JOB: Duration = Duration::from_micros(125);
+/// The numbers of waiting jobs at which the pause begins, and at which it stops growing.
+const SHORT_QUEUE: usize = 32;
+const LONG_QUEUE: usize = 800;
 
 /// The tasks that drive the controllers whenever this member leads.
 pub(crate) struct Runner {
@@ -91,6 +97,10 @@ async fn lead(leader: &Leader) {
             Err(error) => tracing::debug!(%error, "this leader is not recorded in the state yet"),
         }
         run_round(leader, Round::Announce).await;
+        let waiting = leader.member.replica().read(|state| state.jobs.pending());
+        if waiting > SHORT_QUEUE {
+            tokio::time::sleep(PAUSE_PER_WAITING_JOB * waiting.min(LONG_QUEUE) as u32).await;
+        }
     }
 }
 

@@ -20,8 +20,10 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// at once that its last jobs have ended, and many jobs cost the leader no more than a few.
 const PAUSE_PER_JOB: Duration = Duration::from_millis(2);
 
-/// Jobs that still wait take turns, this many in each update. So the cost of one does not grow with the queue.
-const WAITING_JOBS_PER_UPDATE: usize = 64;
+/// An update looks up each job that has not ended. This least pause for each keeps the leader's load the same.
+const MIN_PAUSE_PER_JOB: Duration = Duration::from_micros(500);
+/// Jobs that still wait take turns to have their reason worked out, this many in each update.
+const WAITING_JOBS_PER_UPDATE: usize = 16;
 
 /// Sends jobs whenever they change. With ids: those jobs, until all have ended. Without ids: all
 /// jobs that are unfinished or change. Also ends when the reader is gone, the certificate of
@@ -76,7 +78,7 @@ pub(crate) async fn watch(
             // Leadership can end without a change of the state.
             () = tokio::time::sleep(POLL_INTERVAL * 5) => continue,
         }
-        tokio::time::sleep(pause).await;
+        tokio::time::sleep(pause.max(MIN_PAUSE_PER_JOB * unfinished)).await;
     }
 }
 
