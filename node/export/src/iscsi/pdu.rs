@@ -2,6 +2,7 @@
 
 use std::io;
 
+use bytes::Buf;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 /// Most bytes of data in a message that the target takes.
@@ -95,9 +96,19 @@ impl Pdu {
         Ok(Self { header, data })
     }
 
-    pub(super) async fn write(self, to: &mut (impl AsyncWrite + Unpin)) -> io::Result<()> {
-        let len = self.data.len();
-        let Self { header, data } = self.with(4, len as u32);
-        to.write_all(&[&header, &data[..], &[0; 3][..len.next_multiple_of(4) - len]].concat()).await
+    pub(super) async fn write(mut self, to: &mut (impl AsyncWrite + Unpin)) -> io::Result<()> {
+        let data = std::mem::take(&mut self.data);
+        self.write_with(&data, to).await
+    }
+
+    /// Sends the header with this data, which is not copied.
+    pub(super) async fn write_with(
+        self,
+        data: &[u8],
+        to: &mut (impl AsyncWrite + Unpin),
+    ) -> io::Result<()> {
+        let (header, padding) =
+            (self.with(4, data.len() as u32).header, data.len().wrapping_neg() % 4);
+        to.write_all_buf(&mut Buf::chain(&header[..], data).chain(&[0; 3][..padding])).await
     }
 }

@@ -235,7 +235,7 @@ impl Session<'_> {
                         .with(at::TRANSFER, NO_TAG)
                         .with(at::SEQUENCE, number)
                         .with(at::OFFSET, number * size as u32);
-                    self.send(Pdu { data: part.to_vec(), ..data }).await?;
+                    self.numbered(data).write_with(part, &mut self.to).await?;
                     status = status.with(at::SEQUENCE, number + 1);
                 }
                 bytes.len()
@@ -261,9 +261,11 @@ impl Session<'_> {
     }
 
     async fn send(&mut self, message: Pdu) -> io::Result<()> {
-        let message =
-            message.with(at::EXP_CMD_SN, self.agreed.request).with(at::MAX_CMD_SN, self.last);
-        message.write(&mut self.to).await
+        self.numbered(message).write(&mut self.to).await
+    }
+
+    fn numbered(&self, message: Pdu) -> Pdu {
+        message.with(at::EXP_CMD_SN, self.agreed.request).with(at::MAX_CMD_SN, self.last)
     }
 }
 
