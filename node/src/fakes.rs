@@ -182,6 +182,13 @@ impl WriteBackend for MemoryStore {
 
 #[async_trait]
 impl ChunkStore for MemoryStore {
+    async fn fingerprints(&self, ids: &[ChunkId]) -> HashMap<ChunkId, Bytes> {
+        let kept = self.inner.lock();
+        ids.iter()
+            .filter_map(|id| Some((*id, kept.durable.get(id)?.clear().to_vec().into())))
+            .collect()
+    }
+
     fn claims(&self) -> Vec<WindowClaim> {
         Vec::new()
     }

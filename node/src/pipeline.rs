@@ -8,6 +8,7 @@
 //! | `compression` | how thoroughly chunks are compressed (pure) |
 //! | `plan` | which leaf pages and chunks have to be read (pure) |
 //! | `leaf` | one leaf page (128 chunks): the unit of work |
+//! | `patches` | replaces a chunk of which little has changed with the changed blocks |
 //! | `run` | several leaves in flight, barriers, the journal, and repeating lost work |
 //! | `tree` | inner pages up to the root; subtrees that did not change are taken from the parent |
 //! | `tree_reader` | reads a tree in storage, along the requested paths only |
@@ -28,6 +29,7 @@ mod downloads;
 pub mod erased;
 pub mod journal;
 mod leaf;
+mod patches;
 mod plain_chunk;
 pub mod plan;
 mod pool;
@@ -120,7 +122,7 @@ pub struct DiskJob {
     pub plan: DiskPlan,
 }
 
-/// A finished leaf page: its id, and its children for as long as they may be needed to find lost
+/// A finished leaf page: its id, and its records for as long as they may be needed to find lost
 /// chunks.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct LeafDone {
@@ -149,6 +151,8 @@ pub struct Pipeline {
     chunk_size: u32,
     disks: Vec<DiskJob>,
     parents: Vec<tokio::sync::Mutex<TreeReader>>,
+    /// The trees whose chunks may be patched, by disk.
+    patched: HashMap<usize, patches::PatchedTree>,
     journal: Option<SharedJournal>,
     /// The number of each disk in the journal.
     numbers: Vec<u32>,
@@ -229,6 +233,7 @@ impl Pipeline {
             bounds,
             chunk_size,
             disks,
+            patched: HashMap::new(),
             parents,
             journal: None,
             numbers,

@@ -4,6 +4,8 @@ mod folding;
 mod limited;
 mod retrying;
 
+use std::collections::HashMap;
+
 use async_trait::async_trait;
 use bytes::Bytes;
 pub use folding::LeaderFolds;
@@ -45,6 +47,9 @@ pub trait ChunkStore: WriteBackend {
     /// Encrypted bytes so far, times the replicas that confirmed them.
     fn stored_bytes(&self) -> u64;
 
+    /// The fingerprints of up to one leaf page of chunks, as far as storage offers them.
+    async fn fingerprints(&self, ids: &[ChunkId]) -> HashMap<ChunkId, Bytes>;
+
     /// The PG of an id in the current layout.
     fn pg_of(&self, id: &ChunkId) -> Option<PgId>;
 
@@ -67,6 +72,10 @@ pub trait ChunkStore: WriteBackend {
 
 #[async_trait]
 impl ChunkStore for client::JobStore {
+    async fn fingerprints(&self, ids: &[ChunkId]) -> HashMap<ChunkId, Bytes> {
+        Self::fingerprints(self, ids).await
+    }
+
     fn claims(&self) -> Vec<rpc::WindowClaim> {
         Self::claims(self)
     }

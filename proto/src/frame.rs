@@ -11,6 +11,7 @@
 //! | have | `Have` | `HaveAnswer` |
 //! | get | `Get` | `Chunk` or `Missing` for each id, in order |
 //! | read ahead (from version 6) | `ReadAhead` | `End` |
+//! | fingerprints (from version 7) | `AskFingerprints` | `Fingerprints` |
 //! | barrier | `Barrier` | `Receipts` |
 //! | put named | `PutNamed` | `Named` |
 //! | list named | `ListNamed` | `NamedRecord`... then `End` |
@@ -34,8 +35,8 @@ use crate::wire::DecodeError;
 pub const ALPN: &[u8] = b"outrider-chunk/1";
 /// Protocol version of this release. Version 2 added [`Frame::ListNames`] and [`Frame::Names`];
 /// version 3 removes old backups of the coordinators' state; version 4 added digests; version 5
-/// added [`Frame::VerifyLocal`], version 6 [`Frame::ReadAhead`].
-pub const PROTOCOL_VERSION: u16 = 6;
+/// added [`Frame::VerifyLocal`], version 6 [`Frame::ReadAhead`], version 7 fingerprints.
+pub const PROTOCOL_VERSION: u16 = 7;
 /// Oldest version that this release understands.
 pub const OLDEST_VERSION: u16 = 1;
 /// Largest frame: the largest record with its prefix, rounded up. Checked before anything is allocated.
@@ -322,6 +323,16 @@ pub enum Frame {
         /// Ids of records, the most urgent first.
         ids: Vec<ChunkId>,
     },
+    /// Asks for the fingerprints of the blocks of chunks.
+    AskFingerprints {
+        /// At most those of one leaf page.
+        ids: Vec<ChunkId>,
+    },
+    /// Answers [`Frame::AskFingerprints`].
+    Fingerprints {
+        /// For each id; empty if the chunk is not to be patched.
+        chunks: Vec<Bytes>,
+    },
     /// The request was refused.
     Refused {
         /// Reason, for programs.
@@ -383,6 +394,8 @@ impl Frame {
             Self::ListIds { .. } => "ListIds",
             Self::VerifyLocal { .. } => "VerifyLocal",
             Self::ReadAhead { .. } => "ReadAhead",
+            Self::AskFingerprints { .. } => "AskFingerprints",
+            Self::Fingerprints { .. } => "Fingerprints",
             Self::Refused { .. } => "Refused",
         }
     }

@@ -9,6 +9,7 @@
 //! links:  0 1 version (1) · 1 1 node: 1 page, 3 manifest · 2 1 level (page: 1 leaf, 2.. inner; manifest: 0) · 3 1 zero
 //!         4 4 count · then, page: count x 32 byte id (children of level - 1; level 0 is data)
 //!                       manifest: count x (1 byte level of the child, 32 byte id)
+//! version 2, a leaf page with patches: as above, then 4 count · count x (1 position, 32 base, 32 blocks), ascending
 //! ```
 
 use crate::ids::ChunkId;
@@ -16,8 +17,10 @@ use crate::wire::{DecodeError, Put, Reader};
 
 /// Maximum number of children of a page.
 pub const FANOUT: usize = 128;
-/// Version of the links.
+/// Version of links without patches.
 pub const LINKS_VERSION: u8 = 1;
+/// Version of a leaf page with patches.
+pub const VERSION_WITH_PATCHES: u8 = 2;
 /// Maximum number of links in a manifest: configuration chunks, and one tree per layer of each
 /// disk.
 pub const MAX_MANIFEST_LINKS: usize = 65_536;
@@ -36,6 +39,54 @@ pub struct Link {
     pub id: ChunkId,
 }
 
+/// The two data records that stand for a chunk.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Patch {
+    /// A whole chunk of the same length.
+    pub base: ChunkId,
+    /// The blocks that differ from it.
+    pub blocks: ChunkId,
+}
+
+/// A chunk of a disk, and how it is stored.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ChunkRef {
+    /// Id of the content. With a patch, no record need have it.
+    pub id: ChunkId,
+    /// `None` if the chunk is a record of its own.
+    pub patch: Option<Patch>,
+}
+
+impl ChunkRef {
+    /// A chunk of zeros.
+    pub const HOLE: Self = Self { id: ChunkId::HOLE, patch: None };
+
+    /// The whole chunk among its records.
+    #[must_use]
+    pub fn base(&self) -> ChunkId {
+        self.patch.map_or(self.id, |patch| patch.base)
+    }
+
+    /// The records that it needs, the base first.
+    pub fn records(&self) -> impl Iterator<Item = ChunkId> + use<> {
+        std::iter::once(self.base())
+            .chain(self.patch.map(|patch| patch.blocks))
+            .filter(|id| !id.is_hole())
+    }
+}
+
+impl From<ChunkId> for ChunkRef {
+    fn from(id: ChunkId) -> Self {
+        Self { id, patch: None }
+    }
+}
+
+/// The records that these chunks need, in their order.
+#[must_use]
+pub fn records_of(chunks: &[ChunkRef]) -> Vec<ChunkId> {
+    chunks.iter().flat_map(ChunkRef::records).collect()
+}
+
 /// The clear bytes of a page or manifest record.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Links {
@@ -46,6 +97,8 @@ pub enum Links {
         /// Children in order; positions past the end of the disk are absent.
         children: Vec<ChunkId>,
     },
+    /// A leaf page. Without a patch, it is encoded as [`Self::Page`].
+    Leaf(Vec<ChunkRef>),
     /// A manifest: children of any level.
     Manifest(Vec<Link>),
 }
@@ -61,6 +114,20 @@ impl Links {
                 out.put_u32(children.len() as u32);
                 for id in children {
                     out.extend_from_slice(&id.0);
+                }
+            }
+            Self::Leaf(chunks) => {
+                out = Self::Page { level: 1, children: chunks.iter().map(|it| it.id).collect() }
+                    .encode();
+                let patches: Vec<_> =
+                    (0..).zip(chunks).filter_map(|(at, it)| Some((at, it.patch?))).collect();
+                if !patches.is_empty() {
+                    out[0] = VERSION_WITH_PATCHES;
+                    out.put_u32(patches.len() as u32);
+                }
+                for (position, Patch { base, blocks }) in patches {
+                    out.push(position);
+                    out.extend(base.0.iter().chain(&blocks.0));
                 }
             }
             Self::Manifest(links) => {
@@ -80,8 +147,12 @@ impl Links {
     pub(crate) fn decode(clear: &[u8]) -> Result<Self, DecodeError> {
         let mut r = Reader::new("links", clear);
         let version = r.u8()?;
-        if version != LINKS_VERSION {
-            return Err(value("links version", version, "1"));
+        if !(LINKS_VERSION..=VERSION_WITH_PATCHES).contains(&version) {
+            return Err(value(
+                "links version",
+                version,
+                "1 or 2 (a newer release wrote this: upgrade)",
+            ));
         }
         let node = r.u8()?;
         let level = r.u8()?;
@@ -114,25 +185,45 @@ impl Links {
             }
             n => return Err(value("links node", n, "1 or 3")),
         };
+        let links = match links {
+            _ if version == LINKS_VERSION => links,
+            Self::Page { level: 1, children } => Self::Leaf(with_patches(children, &mut r)?),
+            _ => return Err(value("links version", version, "1, except in a leaf page")),
+        };
         r.finish()?;
         Ok(links)
     }
 
-    /// All children that are not holes.
-    pub(crate) fn children(&self) -> impl Iterator<Item = Link> + '_ {
-        let (page, manifest): (&[ChunkId], &[Link]) = match self {
-            Self::Page { children, .. } => (children, &[]),
-            Self::Manifest(links) => (&[], links),
+    /// The records that it refers to.
+    pub(crate) fn children(self) -> Vec<Link> {
+        let at_level =
+            |level, ids: Vec<ChunkId>| ids.into_iter().map(|id| Link { level, id }).collect();
+        let mut links: Vec<Link> = match self {
+            Self::Page { level, children } => at_level(level - 1, children),
+            Self::Leaf(chunks) => at_level(0, records_of(&chunks)),
+            Self::Manifest(links) => links,
         };
-        let below = match self {
-            Self::Page { level, .. } => level - 1,
-            Self::Manifest(_) => 0,
-        };
-        page.iter()
-            .map(move |&id| Link { level: below, id })
-            .chain(manifest.iter().copied())
-            .filter(|l| !l.id.is_hole())
+        links.retain(|link| !link.id.is_hole());
+        links
     }
+}
+
+fn with_patches(ids: Vec<ChunkId>, r: &mut Reader<'_>) -> Result<Vec<ChunkRef>, DecodeError> {
+    let mut chunks: Vec<_> = ids.into_iter().map(ChunkRef::from).collect();
+    let mut next = 0;
+    for _ in 0..r.count(1 + 2 * ChunkId::LEN)? {
+        let (position, base, blocks) =
+            (usize::from(r.u8()?), ChunkId(r.array()?), ChunkId(r.array()?));
+        let is_valid = |chunk: &&mut ChunkRef| {
+            position >= next && ![chunk.id, base, blocks].contains(&ChunkId::HOLE)
+        };
+        let chunk = chunks.get_mut(position).filter(is_valid);
+        chunk
+            .ok_or_else(|| value("patch position", position, "ascending, and without holes"))?
+            .patch = Some(Patch { base, blocks });
+        next = position + 1;
+    }
+    Ok(chunks)
 }
 
 fn value(what: &'static str, found: impl ToString, expected: &'static str) -> DecodeError {

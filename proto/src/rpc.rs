@@ -48,6 +48,8 @@ macro_rules! job_counters {
             sampled_chunks,
             /// Bytes that the policy excludes.
             excluded_bytes,
+            /// Unchanged bytes of changed chunks, which patches leave out.
+            patch_saved_bytes,
         }
     };
 }

@@ -5,6 +5,8 @@
 //!   under it: a record is sealed again only when two hosts meet the same chunk at the same time.
 //! - AEAD: AES-256-GCM over the compressed bytes; the header up to the nonce and the clear bytes are associated data.
 
+pub mod patch;
+
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -176,9 +178,7 @@ impl Sealer {
         clear: &[u8],
         plain: &[u8],
     ) -> Result<Record, SealError> {
-        let mut nonce = [0u8; 12];
-        SystemRandom::new().fill(&mut nonce).map_err(|_| SealError::NoRandom)?;
-        self.seal_with_nonce(kind, id, clear, plain, nonce)
+        self.seal_with_nonce(kind, id, clear, plain, random_nonce()?)
     }
 
     /// Seals a page of `level`.
@@ -186,7 +186,15 @@ impl Sealer {
     /// # Errors
     /// As [`Sealer::seal`].
     pub fn seal_page(&self, level: u8, children: Vec<ChunkId>) -> Result<Record, SealError> {
-        let clear = Links::Page { level, children }.encode();
+        self.seal_links(&Links::Page { level, children })
+    }
+
+    /// Seals a page with these links.
+    ///
+    /// # Errors
+    /// As [`Sealer::seal`].
+    pub fn seal_links(&self, links: &Links) -> Result<Record, SealError> {
+        let clear = links.encode();
         self.seal(Kind::Page, self.id_of(Kind::Page, &clear, &[]), &clear, &[])
     }
 
@@ -199,18 +207,33 @@ impl Sealer {
         plain: &[u8],
         nonce: [u8; 12],
     ) -> Result<Record, SealError> {
-        let bound = HEADER_LEN + clear.len() + plain.len().max(64) + TAG_LEN;
-        if bound > MAX_PAYLOAD + HEADER_LEN {
-            return Err(SealError::TooLong { len: plain.len() });
-        }
+        self.seal_compressed(kind, id, plain, nonce, |_| clear.to_vec())
+    }
+
+    /// `clear_for` gives the clear bytes for the length of the compressed content.
+    fn seal_compressed(
+        &self,
+        kind: Kind,
+        id: ChunkId,
+        plain: &[u8],
+        nonce: [u8; 12],
+        clear_for: impl FnOnce(usize) -> Vec<u8>,
+    ) -> Result<Record, SealError> {
+        let fits = |clear: usize| clear + plain.len().max(64) + TAG_LEN <= MAX_PAYLOAD;
+        let assemble = |buffer: &mut [u8]| {
+            let (codec, body) = match compress_at(self.level, plain, buffer) {
+                Some(len) => (Codec::Zstd, &buffer[..len]),
+                None => (Codec::Stored, plain),
+            };
+            let clear = clear_for(body.len());
+            // Budgets count the length of a record, so it must not occupy more memory than that.
+            (codec, [&[0; HEADER_LEN], &clear[..], body, &[0; TAG_LEN]].concat(), clear)
+        };
+        let assembled = fits(0).then(|| with_scratch(plain.len(), assemble));
+        let (codec, mut out, clear) = assembled
+            .filter(|(.., clear)| fits(clear.len()))
+            .ok_or(SealError::TooLong { len: plain.len() })?;
         let start = HEADER_LEN + clear.len();
-        // Budgets count the length of a record, so it must not occupy more memory than that.
-        let assemble = |body: &[u8]| [&[0; HEADER_LEN], clear, body, &[0; TAG_LEN]].concat();
-        let (codec, mut out) =
-            with_scratch(plain.len(), |buffer| match compress_at(self.level, plain, buffer) {
-                Some(len) => (Codec::Zstd, assemble(&buffer[..len])),
-                None => (Codec::Stored, assemble(plain)),
-            });
         let body_len = out.len() - start - TAG_LEN;
         let mut header = Header {
             kind,
@@ -226,7 +249,7 @@ impl Sealer {
             nonce,
             payload_hash: [0; 32],
         };
-        let aad = associated(&header.encode()[..AAD_LEN], clear);
+        let aad = associated(&header.encode()[..AAD_LEN], &clear);
         let key = self.record_key(id, self.keys.current)?;
         let tag = key
             .seal_in_place_separate_tag(
@@ -260,6 +283,17 @@ impl Sealer {
     /// # Errors
     /// As [`Sealer::open`].
     pub fn open_into(&self, record: &Record, plain: &mut [u8]) -> Result<(), SealError> {
+        self.unpack(record, plain)?;
+        let (kind, id) = (record.header().kind, record.id());
+        if matches!(kind, Kind::Data | Kind::Page) && self.id_of(kind, record.clear(), plain) != id
+        {
+            return Err(SealError::WrongContent { id });
+        }
+        Ok(())
+    }
+
+    /// Authenticates and decompresses, and leaves the check of the content to the caller.
+    fn unpack(&self, record: &Record, plain: &mut [u8]) -> Result<(), SealError> {
         let (header, id) = (record.header(), record.id());
         let fits = self.decrypt(record, |body| match header.codec {
             Codec::Stored => (body.len() == plain.len()).then(|| plain.copy_from_slice(body)),
@@ -268,11 +302,7 @@ impl Sealer {
         if fits.is_none() || plain.len() != header.plain_len as usize {
             return Err(SealError::Codec { id, plain_len: header.plain_len });
         }
-        if matches!(header.kind, Kind::Data | Kind::Page)
-            && self.id_of(header.kind, record.clear(), plain) != id
-        {
-            return Err(SealError::WrongContent { id });
-        }
+
         Ok(())
     }
 
@@ -316,6 +346,12 @@ fn with_scratch<T>(len: usize, work: impl FnOnce(&mut [u8]) -> T) -> T {
         buffer.resize(buffer.len().max(len), 0);
         work(&mut buffer[..len])
     })
+}
+
+fn random_nonce() -> Result<[u8; 12], SealError> {
+    let mut nonce = [0; 12];
+    SystemRandom::new().fill(&mut nonce).map_err(|_| SealError::NoRandom)?;
+    Ok(nonce)
 }
 
 fn length(len: usize) -> Result<u32, SealError> {

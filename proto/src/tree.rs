@@ -13,7 +13,7 @@
 use std::collections::HashSet;
 
 use crate::ids::ChunkId;
-use crate::page::{FANOUT, Link, Links};
+use crate::page::{ChunkRef, FANOUT, Link, Links};
 use crate::record::Record;
 use crate::seal::{SealError, Sealer};
 use crate::wire::DecodeError;
@@ -114,7 +114,7 @@ impl<const KEY_LEN: usize> TreeWalk<KEY_LEN> {
 /// # Errors
 /// [`PageError::Malformed`].
 pub fn children(record: &Record) -> Result<Vec<Link>, PageError> {
-    Ok(decode(record)?.children().collect())
+    Ok(decode(record)?.children())
 }
 
 /// Like [`children`], for a record that must be a page of `level`.
@@ -122,7 +122,11 @@ pub fn children(record: &Record) -> Result<Vec<Link>, PageError> {
 /// # Errors
 /// [`PageError::Malformed`], [`PageError::Unexpected`].
 pub fn children_of_page(record: &Record, level: u8) -> Result<Vec<Link>, PageError> {
-    Ok(Links::Page { level, children: page_slots(record, level)? }.children().collect())
+    Ok(page_slots(record, level)?
+        .iter()
+        .flat_map(ChunkRef::records)
+        .map(|id| Link { level: level - 1, id })
+        .collect())
 }
 
 /// The children of a page of `level` by position, holes included. Positions past the end of the
@@ -130,9 +134,12 @@ pub fn children_of_page(record: &Record, level: u8) -> Result<Vec<Link>, PageErr
 ///
 /// # Errors
 /// [`PageError::Malformed`], [`PageError::Unexpected`].
-pub fn page_slots(record: &Record, level: u8) -> Result<Vec<ChunkId>, PageError> {
+pub fn page_slots(record: &Record, level: u8) -> Result<Vec<ChunkRef>, PageError> {
     match decode(record)? {
-        Links::Page { level: found, children } if found == level => Ok(children),
+        Links::Page { level: found, children } if found == level => {
+            Ok(children.into_iter().map(ChunkRef::from).collect())
+        }
+        Links::Leaf(chunks) if level == 1 => Ok(chunks),
         _ => Err(PageError::Unexpected { id: record.id(), level }),
     }
 }
@@ -146,7 +153,7 @@ pub fn open_page(
     record: &Record,
     id: ChunkId,
     level: u8,
-) -> Result<Vec<ChunkId>, PageError> {
+) -> Result<Vec<ChunkRef>, PageError> {
     sealer.open(record)?;
     if record.id() != id {
         return Err(PageError::Unexpected { id, level });
@@ -222,7 +229,10 @@ mod tests {
     fn a_page_of_another_level_or_id_is_refused() {
         let slots = [ChunkId::HOLE, ChunkId([1; 32])];
         let leaf = page(1, &slots);
-        assert_eq!(open_page(&sealer(), &leaf, leaf.id(), 1).expect("the page"), slots);
+        assert_eq!(
+            open_page(&sealer(), &leaf, leaf.id(), 1).expect("the page"),
+            slots.map(ChunkRef::from)
+        );
         assert_eq!(
             children_of_page(&leaf, 1).expect("the page"),
             [Link { level: 0, id: slots[1] }]

@@ -35,6 +35,9 @@ pub struct Config {
     /// Type of the disk with `data_dir`.
     #[serde(default)]
     pub disk_type: DiskType,
+    /// Whether backups may patch the chunks on this node; absent: not on hard disks.
+    #[serde(default)]
+    pub patches: Option<bool>,
     /// Folder for the chunk index, used by this node alone; absent: `data_dir`.
     #[serde(default)]
     pub index_dir: Option<PathBuf>,

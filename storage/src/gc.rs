@@ -60,7 +60,8 @@ use self::unfinished::UnfinishedJobs;
 
 /// Version of the GC protocol between coordinators and storage nodes. Older nodes report 0,
 /// and then nothing is collected. Nodes of version 1 erase surplus copies without asking the replicas.
-pub const PROTOCOL_VERSION: u32 = 2;
+/// Those of version 2 cannot read pages with patches.
+pub const PROTOCOL_VERSION: u32 = 3;
 /// Number of entries examined or removed at once. It is limited because backups use the same
 /// writing thread.
 const ENTRY_BATCH: usize = 1024;

@@ -295,6 +295,7 @@ async fn dispatch(
             read::verify_local(context, access, layout_epoch, &ids, send).await
         }
         Frame::Get { ids } => read::get(context, access, ids, send).await,
+        Frame::AskFingerprints { ids } => read::fingerprints(context, access, ids, send).await,
         Frame::ReadAhead { ids } => read::read_ahead(context, access, ids, send).await,
         Frame::AskDigests { ranges } => read::digests(context, access, ranges, send).await,
         Frame::ListIds { after, last } => read::list_ids(context, access, after, last, send).await,

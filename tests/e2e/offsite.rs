@@ -7,4 +7,4 @@ pub(crate) mod imports;
 mod recovery_status;
 mod settings;
 mod stopped_copies;
-mod targets;
+pub(crate) mod targets;

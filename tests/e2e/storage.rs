@@ -8,4 +8,5 @@ pub(crate) mod last_replica;
 pub(crate) mod layout;
 pub(crate) mod missing_disks;
 pub(crate) mod node_loss;
+pub(crate) mod patches;
 pub(crate) mod scrub;

@@ -83,7 +83,15 @@ pub fn examine(folders: &[PathBuf], manifest: &str) -> StoredReplicas {
             // Each link of a manifest begins with its level.
             let level = usize::from(links[1] == NODE_MANIFEST);
             let children = links[8..].chunks(32 + level).take(number(links, 4));
-            open.extend(children.map(|link| id(&link[level..])));
+            let mut children: Vec<Id> = children.map(|link| id(&link[level..])).collect();
+            // In version 2, patches follow their count: a position, and the two records that stand for it.
+            for patch in
+                links.get(12 + children.len() * (32 + level)..).unwrap_or_default().chunks(65)
+            {
+                children[usize::from(patch[0])] = id(&patch[1..33]);
+                open.push(id(&patch[33..]));
+            }
+            open.extend(children);
         }
     }
     StoredReplicas {

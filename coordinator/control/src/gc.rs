@@ -47,6 +47,8 @@ use crate::sessions::{PerSession, SessionController, StorageSession};
 
 /// Lowest protocol version of storage nodes that collect garbage safely.
 const MIN_VERSION: u32 = 1;
+/// Lowest protocol version of storage nodes that read pages with patches.
+pub(crate) const PATCHES_VERSION: u32 = 3;
 
 #[derive(Debug, Default)]
 pub(crate) struct GcController {
@@ -126,7 +128,7 @@ enum GcObstacle {
     Unreachable(String),
     #[error("all storage nodes are needed, and {0} has found its data folder empty")]
     MissingDisk(String),
-    #[error("{0} runs an older release without garbage collection: upgrade it")]
+    #[error("{0} runs an older release, which cannot take part in garbage collection: upgrade it")]
     OldStorage(String),
     #[error(
         "the leader cannot read the root records of {0}: check that UDP from the coordinators to its address is not blocked"
@@ -324,5 +326,10 @@ fn obstacle(state: &State, nodes: &BTreeMap<String, GcNode>) -> Option<GcObstacl
         (!names.is_empty()).then(|| names.join(", "))
     };
     let unreachable = names(|node| !node.attached).map(GcObstacle::Unreachable);
-    unreachable.or_else(|| names(|node| node.version < MIN_VERSION).map(GcObstacle::OldStorage))
+    // A node that joins or is downgraded later would take such a page for lost, and miss its chunks.
+    let old = match state.members.level >= levels::PATCHES {
+        true => names(|node| node.version < PATCHES_VERSION),
+        false => names(|node| node.version < MIN_VERSION),
+    };
+    unreachable.or(old.map(GcObstacle::OldStorage))
 }

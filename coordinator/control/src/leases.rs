@@ -83,7 +83,7 @@ impl LeaseController {
             };
             let (ticket, ticket_expires_ms) =
                 tickets::issue(keys, job, lease, agent.hello.renews_tickets, cx);
-            let offer = offer::describe(job, lease, domain, cx);
+            let offer = offer::describe(job, lease, domain, sessions, cx);
             let awaits_predecessor = offer.predecessor_open;
             let offer =
                 rpc::JobLease { ticket, layout: layout.cloned(), beat: agent.beat, ..offer };

@@ -188,7 +188,7 @@ impl TestLeader {
     pub(crate) fn attach_storage(&mut self, name: &str) {
         let (id, node) = (self.next_session(name), self.w.state.storage.nodes[name].clone());
         let hello = rpc::StorageHello {
-            collects: 2,
+            collects: crate::gc::PATCHES_VERSION,
             reports_locks: true,
             runs_target_jobs: true,
             ..Default::default()

@@ -64,8 +64,13 @@ impl BackupFigures {
         }
     }
 
-    /// The new data before compression, bytes. Chunks that were only compared count as read, too.
+    /// The new data before compression, bytes.
     fn plain_bytes(&self) -> u64 {
+        self.touched_bytes().saturating_sub(self.stats.patch_saved_bytes)
+    }
+
+    /// The size of the chunks with new data, bytes. Chunks that were only compared count as read, too.
+    fn touched_bytes(&self) -> u64 {
         let RunStats { read_bytes, zero_bytes, known_bytes, chunks_new, sampled_chunks, .. } =
             self.stats;
         let unknown = read_bytes.saturating_sub(zero_bytes).saturating_sub(known_bytes);
@@ -161,7 +166,7 @@ fn advance(
         .max(MIN_LIMIT_BYTES);
     rise.excess_bytes = rise.excess_bytes.saturating_add(bytes).saturating_sub(drained);
     let mut is_unusual = rise.excess_bytes >= limit;
-    let is_widespread = backup.plain_bytes()
+    let is_widespread = backup.touched_bytes()
         >= scale(history.data_bytes, WIDESPREAD_PERCENT, 100).max(MIN_LIMIT_BYTES);
     let doubt = (is_unusual || is_widespread).then_some(rise.after);
     if let Some(files) = backup.files {

@@ -119,6 +119,8 @@ const STREAMS: u32 = 10;
 const GUESTS: u32 = 10;
 /// Since this level, VMs can have standbys.
 pub const STANDBYS: u32 = 10;
+/// Coordinators read pages with patches.
+pub const PATCHES: u32 = 10;
 /// Since this level, single VMs can be paused.
 const VM_PAUSES: u32 = 9;
 /// Since this level, hosts and groups have bandwidth limits.

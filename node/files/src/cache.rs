@@ -10,33 +10,36 @@ use parking_lot::{Condvar, Mutex, MutexGuard};
 /// Bytes shared by several readers.
 pub(crate) type SharedBytes = Arc<Vec<u8>>;
 
-pub(crate) struct ChunkCache {
-    state: Mutex<CacheState>,
+pub(crate) struct ChunkCache<T> {
+    state: Mutex<CacheState<T>>,
     /// Signals that a fetch succeeded or failed.
     changed: Condvar,
     limit: usize,
 }
 
-#[derive(Default)]
-struct CacheState {
-    slots: HashMap<ChunkId, Slot>,
+struct CacheState<T> {
+    slots: HashMap<ChunkId, Slot<T>>,
     bytes: usize,
     clock: u64,
 }
 
-enum Slot {
+enum Slot<T> {
     /// A thread is fetching it.
     Coming,
     Here {
-        bytes: SharedBytes,
+        bytes: Arc<Vec<T>>,
         used: u64,
     },
 }
 
-impl ChunkCache {
+impl<T> ChunkCache<T> {
     /// Creates a cache of up to `limit` bytes, not counting bytes that readers still hold.
     pub(crate) fn new(limit: usize) -> Arc<Self> {
-        Arc::new(Self { state: Mutex::default(), changed: Condvar::new(), limit })
+        Arc::new(Self {
+            state: Mutex::new(CacheState { slots: HashMap::new(), bytes: 0, clock: 0 }),
+            changed: Condvar::new(),
+            limit,
+        })
     }
 
     /// Returns the bytes of `wanted`, in the same order. Fetches all missing ids in one call, and
@@ -44,9 +47,9 @@ impl ChunkCache {
     pub(crate) fn get<E>(
         self: &Arc<Self>,
         wanted: &[ChunkId],
-        mut fetch: impl FnMut(&[ChunkId]) -> Result<Vec<SharedBytes>, E>,
-    ) -> Result<Vec<SharedBytes>, E> {
-        let mut found: Vec<Option<SharedBytes>> = vec![None; wanted.len()];
+        mut fetch: impl FnMut(&[ChunkId]) -> Result<Vec<Arc<Vec<T>>>, E>,
+    ) -> Result<Vec<Arc<Vec<T>>>, E> {
+        let mut found: Vec<Option<Arc<Vec<T>>>> = vec![None; wanted.len()];
         let mut state = self.lock();
         loop {
             let (claimed, waits) = state.look(wanted, &mut found);
@@ -70,23 +73,23 @@ impl ChunkCache {
     }
 
     /// Claims those of `wanted` that are neither cached nor being fetched. Never waits.
-    pub(crate) fn claim(self: &Arc<Self>, wanted: &[ChunkId]) -> FetchClaim {
+    pub(crate) fn claim(self: &Arc<Self>, wanted: &[ChunkId]) -> FetchClaim<T> {
         let (ids, _) = self.lock().look(wanted, &mut vec![None; wanted.len()]);
         FetchClaim { cache: self.clone(), ids }
     }
 
-    fn lock(&self) -> MutexGuard<'_, CacheState> {
+    fn lock(&self) -> MutexGuard<'_, CacheState<T>> {
         self.state.lock()
     }
 }
 
-impl CacheState {
+impl<T> CacheState<T> {
     /// Takes the cached ids and claims those that no thread is fetching. Returns the claimed ids,
     /// and whether another thread is fetching some of the rest.
     fn look(
         &mut self,
         wanted: &[ChunkId],
-        found: &mut [Option<SharedBytes>],
+        found: &mut [Option<Arc<Vec<T>>>],
     ) -> (Vec<ChunkId>, bool) {
         let (mut claimed, mut waits) = (Vec::new(), false);
         for (id, found) in wanted.iter().zip(found).filter(|(_, found)| found.is_none()) {
@@ -107,13 +110,13 @@ impl CacheState {
     }
 
     /// Adds bytes to the cache and evicts the least recently used entries.
-    fn keep(&mut self, id: ChunkId, bytes: SharedBytes, limit: usize) {
-        self.bytes += bytes.len();
+    fn keep(&mut self, id: ChunkId, bytes: Arc<Vec<T>>, limit: usize) {
+        self.bytes += size_of_val(&bytes[..]);
         self.clock += 1;
         self.slots.insert(id, Slot::Here { bytes, used: self.clock });
         while self.bytes > limit {
             let here = self.slots.iter().filter_map(|(id, slot)| match slot {
-                Slot::Here { bytes, used } => Some((*used, *id, bytes.len())),
+                Slot::Here { bytes, used } => Some((*used, *id, size_of_val(&bytes[..]))),
                 Slot::Coming => None,
             });
             let Some((_, oldest, len)) = here.min() else { return };
@@ -124,13 +127,13 @@ impl CacheState {
 }
 
 /// Releases claimed slots if the fetch fails.
-pub(crate) struct FetchClaim {
-    cache: Arc<ChunkCache>,
+pub(crate) struct FetchClaim<T> {
+    cache: Arc<ChunkCache<T>>,
     pub(crate) ids: Vec<ChunkId>,
 }
 
-impl FetchClaim {
-    pub(crate) fn fill(mut self, fetched: Vec<SharedBytes>) {
+impl<T> FetchClaim<T> {
+    pub(crate) fn fill(mut self, fetched: Vec<Arc<Vec<T>>>) {
         let mut state = self.cache.lock();
         for (id, bytes) in self.ids.drain(..).zip(fetched) {
             state.keep(id, bytes, self.cache.limit);
@@ -138,7 +141,7 @@ impl FetchClaim {
     }
 }
 
-impl Drop for FetchClaim {
+impl<T> Drop for FetchClaim<T> {
     fn drop(&mut self) {
         let mut state = self.cache.lock();
         for id in &self.ids {

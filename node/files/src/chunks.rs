@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use outrider_proto::ids::ChunkId;
+use outrider_proto::page::{ChunkRef, records_of};
 use outrider_proto::record::Record;
 use outrider_proto::seal::Sealer;
 use outrider_proto::tree;
@@ -15,12 +16,15 @@ use crate::cache::{ChunkCache, SharedBytes};
 use crate::error::ReadError;
 
 const MAX_PREFETCHES: usize = 16;
+/// For the pages of 20 GiB at the default chunk size.
+const PAGE_CACHE_BYTES: usize = 8 << 20;
 
 pub(crate) struct ChunkReader {
     backend: Arc<dyn ReadBackend>,
     runtime: Handle,
     sealer: Sealer,
-    cache: Arc<ChunkCache>,
+    cache: Arc<ChunkCache<u8>>,
+    pages: Arc<ChunkCache<ChunkRef>>,
     /// Size of the cache in bytes.
     pub(crate) memory: usize,
     prefetches: Mutex<JoinSet<Option<()>>>,
@@ -34,21 +38,26 @@ impl ChunkReader {
             runtime: Handle::current(),
             sealer,
             cache: ChunkCache::new(memory),
+            pages: ChunkCache::new(PAGE_CACHE_BYTES),
             memory,
             prefetches: Mutex::default(),
         }
     }
 
-    /// Reads data chunks, in the order of `ids`.
-    pub(crate) fn data(&self, ids: &[ChunkId]) -> Result<Vec<SharedBytes>, ReadError> {
-        self.cache.get(ids, |missing| {
-            let records = self.records(missing)?;
-            records.iter().map(|record| Ok(self.sealer.open(record)?.into())).collect()
+    /// Reads data chunks, in their order.
+    pub(crate) fn data(&self, chunks: &[ChunkRef]) -> Result<Vec<SharedBytes>, ReadError> {
+        self.cache.get(&ids_of(chunks), |missing| {
+            let missing = select(chunks, missing);
+            let ids = records_of(&missing);
+            // Opening checks everything. Only if it fails, storage has to find an intact replica.
+            let unverified = self.runtime.block_on(self.backend.get_unverified(&ids))?;
+            open_all(&self.sealer, &missing, &unverified)
+                .or_else(|_| open_all(&self.sealer, &missing, &self.records(&ids)?))
         })
     }
 
     /// Begins to fetch data chunks into the cache. A failure shows only when they are read.
-    pub(crate) fn prefetch(&self, ids: &[ChunkId]) {
+    pub(crate) fn prefetch(&self, chunks: &[ChunkRef]) {
         let mut running = self.prefetches.lock();
         while running.try_join_next().is_some() {}
         // The reader might be the only thread that could run the task.
@@ -58,18 +67,15 @@ impl ChunkReader {
             return;
         }
         let (claim, backend, sealer) =
-            (self.cache.claim(ids), self.backend.clone(), self.sealer.clone());
+            (self.cache.claim(&ids_of(chunks)), self.backend.clone(), self.sealer.clone());
         if claim.ids.is_empty() {
             return;
         }
+        let missing = select(chunks, &claim.ids);
         let fetch = async move {
-            let records = backend.get_unverified(&claim.ids).await.ok()?;
+            let records = backend.get_unverified(&records_of(&missing)).await.ok()?;
             let open = move || {
-                let open = |(at, id): (usize, &ChunkId)| {
-                    sealer.open(records.get(at).filter(|it| it.id() == *id)?).ok().map(Arc::new)
-                };
-                let chunks = claim.ids.iter().enumerate().map(open).collect::<Option<_>>()?;
-                claim.fill(chunks);
+                claim.fill(open_all(&sealer, &missing, &records).ok()?);
                 Some(())
             };
             tokio::task::spawn_blocking(open).await.ok()?
@@ -77,29 +83,40 @@ impl ChunkReader {
         running.spawn_on(fetch, &self.runtime);
     }
 
-    /// The id of a page's child, or [`ChunkId::HOLE`] if it has none there.
+    /// A page's child, or a hole if it has none there.
     pub(crate) fn child(
         &self,
         page: ChunkId,
         level: u8,
         child: usize,
-    ) -> Result<ChunkId, ReadError> {
-        let children = self.cache.get(&[page], |missing| {
-            let records = self.records(missing)?;
-            let pages = records.iter().zip(missing);
-            let slots = pages.map(|(record, id)| tree::open_page(&self.sealer, record, *id, level));
-            slots
-                .map(|slots| {
-                    Ok::<_, ReadError>(Arc::new(slots?.iter().flat_map(|id| id.0).collect()))
-                })
-                .collect()
+    ) -> Result<ChunkRef, ReadError> {
+        let children = self.pages.get(&[page], |missing| {
+            let open = |record| {
+                Ok::<_, ReadError>(tree::open_page(&self.sealer, &record, page, level)?.into())
+            };
+            self.records(missing)?.into_iter().map(open).collect()
         })?;
-        let ids = children.first().map(|c| c.as_slice()).unwrap_or_default();
-        let id = ids.chunks_exact(ChunkId::LEN).nth(child).and_then(|id| id.try_into().ok());
-        Ok(id.map_or(ChunkId::HOLE, ChunkId))
+        Ok(children.first().and_then(|it| it.get(child)).copied().unwrap_or(ChunkRef::HOLE))
     }
 
     fn records(&self, ids: &[ChunkId]) -> Result<Vec<Record>, ReadError> {
         Ok(self.runtime.block_on(self.backend.get(ids))?)
     }
+}
+
+fn ids_of(chunks: &[ChunkRef]) -> Vec<ChunkId> {
+    chunks.iter().map(|chunk| chunk.id).collect()
+}
+
+/// One of `chunks` for each id.
+fn select(chunks: &[ChunkRef], ids: &[ChunkId]) -> Vec<ChunkRef> {
+    ids.iter().filter_map(|id| chunks.iter().find(|chunk| chunk.id == *id)).copied().collect()
+}
+
+fn open_all(
+    sealer: &Sealer,
+    chunks: &[ChunkRef],
+    mut records: &[Record],
+) -> Result<Vec<SharedBytes>, ReadError> {
+    chunks.iter().map(|chunk| Ok(sealer.open_chunk(*chunk, &mut records)?.into())).collect()
 }

@@ -4,9 +4,9 @@ use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use outrider_disk::{DiskError, DiskInfo, RangeSet, ReadDisk};
-use outrider_proto::ids::ChunkId;
+use outrider_disk::{ByteRange, DiskError, DiskInfo, RangeSet, ReadDisk};
 use outrider_proto::manifest::{DiskManifest, Layer};
+use outrider_proto::page::ChunkRef;
 use outrider_proto::tree;
 use parking_lot::Mutex;
 
@@ -48,16 +48,16 @@ impl PointDisk {
         Self { chunks, layer, read_ahead, chunk_size: chunk_size.into(), info, name: name.into() }
     }
 
-    /// Looks up the id of a chunk, starting at the root page.
-    fn id_of(&self, chunk: u64) -> Result<ChunkId, ReadError> {
-        let mut id = self.layer.root;
+    /// Looks up a chunk, starting at the root page.
+    fn find(&self, chunk: u64) -> Result<ChunkRef, ReadError> {
+        let mut found = ChunkRef::from(self.layer.root);
         for level in (1..=self.layer.root_level).rev() {
-            if id.is_hole() {
+            if found.id.is_hole() {
                 break;
             }
-            id = self.chunks.child(id, level, tree::ancestor(0, chunk, level).slot)?;
+            found = self.chunks.child(found.id, level, tree::ancestor(0, chunk, level).slot)?;
         }
-        Ok(id)
+        Ok(found)
     }
 
     fn read(&self, offset: u64, buf: &mut [u8]) -> Result<(), ReadError> {
@@ -66,11 +66,11 @@ impl PointDisk {
         self.prefetch_after(first..end.div_ceil(self.chunk_size));
         while first * self.chunk_size < end {
             let last = (first + FETCH_BATCH).min(end.div_ceil(self.chunk_size));
-            let ids =
-                (first..last).map(|chunk| self.id_of(chunk)).collect::<Result<Vec<_>, _>>()?;
-            let there: Vec<ChunkId> = ids.iter().copied().filter(|id| !id.is_hole()).collect();
+            let stored =
+                (first..last).map(|chunk| self.find(chunk)).collect::<Result<Vec<_>, _>>()?;
+            let there: Vec<_> = stored.iter().copied().filter(|it| !it.id.is_hole()).collect();
             let mut bytes = self.chunks.data(&there)?.into_iter();
-            for (chunk, id) in (first..last).zip(ids) {
+            for (chunk, ChunkRef { id, .. }) in (first..last).zip(stored) {
                 let start = chunk * self.chunk_size;
                 let len = self.chunk_size.min(self.info.size - start);
                 let (from, to) = (start.max(offset), (start + len).min(end));
@@ -101,14 +101,24 @@ impl PointDisk {
     pub fn extent(&self, offset: u64, len: u64) -> Result<(u64, bool), ReadError> {
         let end = offset.saturating_add(len).min(self.info.size);
         let mut chunk = offset / self.chunk_size;
-        let has_data = !self.id_of(chunk)?.is_hole();
+        let has_data = !self.find(chunk)?.id.is_hole();
         loop {
             chunk += 1;
             let at = chunk * self.chunk_size;
-            if at >= end || self.id_of(chunk)?.is_hole() == has_data {
+            if at >= end || self.find(chunk)?.id.is_hole() == has_data {
                 return Ok((at.min(end).saturating_sub(offset), has_data));
             }
         }
+    }
+
+    /// Whether the trees of both disks have the same chunks in this range. Reads no data. Blocks.
+    pub fn has_same_chunks(&self, other: &Self, range: ByteRange) -> bool {
+        let is_same =
+            |chunk| matches!((self.find(chunk), other.find(chunk)), (Ok(a), Ok(b)) if a.id == b.id);
+        let end = range.start.saturating_add(range.len);
+        self.chunk_size == other.chunk_size
+            && end <= self.info.size.min(other.info.size)
+            && (range.start / self.chunk_size..end.div_ceil(self.chunk_size)).all(is_same)
     }
 
     /// A page that cannot be read fails only the read that needs it.
@@ -116,10 +126,10 @@ impl PointDisk {
         let batches = self.read_ahead.lock().after(chunks);
         let end = self.info.size.div_ceil(self.chunk_size);
         for batch in batches {
-            let ids = (batch.start..batch.end.min(end)).map(|chunk| self.id_of(chunk));
-            let Ok(mut ids) = ids.collect::<Result<Vec<_>, _>>() else { return };
-            ids.retain(|id| !id.is_hole());
-            self.chunks.prefetch(&ids);
+            let stored = (batch.start..batch.end.min(end)).map(|chunk| self.find(chunk));
+            let Ok(mut stored) = stored.collect::<Result<Vec<_>, _>>() else { return };
+            stored.retain(|it| !it.id.is_hole());
+            self.chunks.prefetch(&stored);
         }
     }
 }

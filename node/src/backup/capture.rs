@@ -35,7 +35,7 @@ use super::layers::{self, StoredLayers};
 use super::{BackupAttempt, CheckpointOrigin, OpenCheckpoint, exclude};
 use crate::job::{JobContext, JobError};
 use crate::pipeline::journal::{Journal, JournalWriter};
-use crate::pipeline::{DiskJob, DiskPlan, JobCounters, Pipeline, SharedJournal};
+use crate::pipeline::{DiskJob, DiskPlan, JobCounters, Pipeline, SharedJournal, TreeRoot};
 
 /// The result after everything was read and sent: the input of the manifest.
 pub(super) struct CaptureResult {
@@ -180,9 +180,15 @@ pub(super) async fn run(
     let journal = Arc::new(tokio::sync::Mutex::new(appender));
     let resumed =
         matches!(open.origin, CheckpointOrigin::Adopted(_) | CheckpointOrigin::Made(_, Some(_)));
-    let pipeline = pipeline.with_journal(journal.clone(), journalled).resumed(resumed);
+    let earlier = earlier_trees(attempt, &start, parent.as_ref(), &disks).await;
+    let pipeline =
+        pipeline.with_patches(earlier).with_journal(journal.clone(), journalled).resumed(resumed);
     // The commit calls this again. It then has nothing to do unless storage lost something.
     let roots = pipeline.capture().boxed().await?;
+    if start.disks.iter().all(|disk| disk.incremental) && stats.snapshot().patch_saved_bytes == 0 {
+        let volumes: Vec<_> = tracking.bases.iter().flatten().map(|base| base.volume).collect();
+        said.extend(small_writes::chunk_size_advice(&volumes));
+    }
     let checked = tracking.finish(attempt, &start, &disks, &roots).boxed().await?;
     if let Some(sentence) = checked.comparison.mismatch.as_ref().map(mismatch_warning) {
         tracing::error!(sentence, "change tracking missed a change");
@@ -265,6 +271,33 @@ async fn tree(
             Some(Err(sentence))
         }
     })
+}
+
+/// For each disk, a tree whose chunks it may patch.
+async fn earlier_trees(
+    attempt: BackupAttempt<'_>,
+    start: &JournalStart,
+    parent: Option<&Manifest>,
+    disks: &[SourceFacts],
+) -> Vec<(usize, TreeRoot)> {
+    let earlier = match (attempt.work.patch_manifest_id.parse(), parent) {
+        (Err(_), _) => None,
+        (Ok(_), Some(parent)) => Some(parent.clone()),
+        // It may have been deleted since.
+        (Ok(id), None) => fetch_manifest(attempt.context, id).await.ok(),
+    };
+    let Some(earlier) = earlier.filter(|it| it.chunk_size == start.chunk_size) else {
+        return Vec::new();
+    };
+    let tree = |(number, disk): (usize, &SourceFacts)| {
+        let same = earlier.disks.iter().find(|it| it.disk_id == disk.facts.disk);
+        let layer = same
+            .or_else(|| earlier.disks.iter().find(|it| it.slot == disk.facts.slot))?
+            .layers
+            .last()?;
+        Some((number, TreeRoot { level: layer.root_level, id: layer.root }))
+    };
+    disks.iter().enumerate().filter_map(tree).collect()
 }
 
 fn disk_jobs(

@@ -5,6 +5,7 @@ use std::collections::{HashMap, HashSet};
 
 use outrider_proto::frame::Presence;
 use outrider_proto::ids::ChunkId;
+use outrider_proto::page::records_of;
 use outrider_proto::tree::open_page;
 use outrider_repository::BackendError;
 
@@ -57,9 +58,7 @@ impl Pipeline {
         };
         let mut children: HashMap<ChunkId, Vec<ChunkId>> = HashMap::new();
         for (id, record) in ids.iter().zip(&records) {
-            let mut below = open_page(&self.sealer, record, *id, 1)?;
-            below.retain(|id| !id.is_hole());
-            children.insert(*id, below);
+            children.insert(*id, records_of(&open_page(&self.sealer, record, *id, 1)?));
         }
         let present = self.confirmed(children.values().flatten().copied().collect()).await?;
         let whole = |page: &ChunkId| {
@@ -69,7 +68,10 @@ impl Pipeline {
         Ok(())
     }
 
-    async fn confirmed(&self, mut ids: Vec<ChunkId>) -> Result<HashSet<ChunkId>, PipelineError> {
+    pub(super) async fn confirmed(
+        &self,
+        mut ids: Vec<ChunkId>,
+    ) -> Result<HashSet<ChunkId>, PipelineError> {
         ids.sort_unstable();
         ids.dedup();
         if ids.is_empty() {
@@ -103,6 +105,6 @@ impl Pipeline {
             return None;
         }
         let children = fetch_page(&*self.store, &self.sealer, page, 1).await;
-        Some(children.map(|c| c.into_iter().collect()).unwrap_or_default())
+        Some(children.map(|c| records_of(&c).into_iter().collect()).unwrap_or_default())
     }
 }

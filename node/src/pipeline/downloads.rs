@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use outrider_proto::ids::ChunkId;
+use outrider_proto::page::ChunkRef;
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::{Instant, timeout_at};
@@ -22,8 +23,8 @@ const CACHE_BYTES: usize = 128 << 20;
 /// How long a restore waits for chunks that another one is fetching.
 const SHARED_FETCH_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The id and the length of a chunk.
-pub(crate) type SizedChunk = (ChunkId, usize);
+/// A chunk and its length.
+pub(crate) type SizedChunk = (ChunkRef, usize);
 type Slot = watch::Receiver<Option<PlainChunk>>;
 
 /// The chunks that the restores of a host have listed.
@@ -68,7 +69,7 @@ impl ChunkListing {
     /// The total length of those chunks that no other restore delivers.
     pub(crate) fn bytes_to_fetch(&self, chunks: impl Iterator<Item = SizedChunk>) -> usize {
         let listed = self.all.listed.lock();
-        chunks.filter(|(id, _)| slot_of(&listed, id).is_none()).map(|(_, len)| len).sum()
+        chunks.filter(|(chunk, _)| slot_of(&listed, &chunk.id).is_none()).map(|(_, len)| len).sum()
     }
 
     /// The content of the chunks. Calls `fetch` for those that no other restore delivers.
@@ -80,7 +81,7 @@ impl ChunkListing {
         let (slots, own, senders) = {
             let mut listed = self.all.listed.lock();
             let slots: Vec<_> =
-                wanted.iter().map(|(id, _)| slot_of(&listed, id).cloned()).collect();
+                wanted.iter().map(|(chunk, _)| slot_of(&listed, &chunk.id).cloned()).collect();
             let own = wanted.iter().zip(&slots).filter(|(_, slot)| slot.is_none());
             let own: Vec<SizedChunk> = own.map(|(chunk, _)| *chunk).collect();
             let senders = self.offer(&mut listed, &own);
@@ -116,7 +117,7 @@ impl ChunkListing {
         let bytes = u32::try_from(own.iter().map(|(_, len)| len).sum::<usize>());
         let room = Arc::clone(&self.all.cache).try_acquire_many_owned(bytes.unwrap_or(u32::MAX));
         let Ok(room) = room.map(Arc::new) else { return Vec::new() };
-        let offer = |(at, (id, _)): (usize, &SizedChunk)| {
+        let offer = |(at, (ChunkRef { id, .. }, _)): (usize, &SizedChunk)| {
             let chunk = listed.get_mut(id)?;
             chunk.uses.iter().find(|restore| **restore != self.restore)?;
             let (sender, slot) = watch::channel(None);
@@ -157,7 +158,7 @@ mod tests {
     async fn restores_share_listed_chunks_within_a_bound_and_never_a_failure() {
         let (downloads, fetched) = (Arc::<SharedDownloads>::default(), &Mutex::new(Vec::new()));
         let fetch = |wanted: Vec<SizedChunk>| async move {
-            let numbers: Vec<u8> = wanted.into_iter().map(|(id, _)| id.0[0]).collect();
+            let numbers: Vec<u8> = wanted.into_iter().map(|(chunk, _)| chunk.id.0[0]).collect();
             tokio::task::yield_now().await;
             fetched.lock().extend(&numbers);
             match numbers.contains(&9) {
@@ -170,7 +171,7 @@ mod tests {
                 .list(Uuid::from_u128(restore), numbers.iter().map(|n| ChunkId([*n; 32])).collect())
         };
         let get = async |listing: ChunkListing| {
-            let wanted: Vec<_> = listing.ids.iter().map(|id| (*id, CHUNK)).collect();
+            let wanted: Vec<_> = listing.ids.iter().map(|id| ((*id).into(), CHUNK)).collect();
             let chunks = listing.get(&wanted, fetch).await;
             chunks.map(|chunks| chunks.iter().map(|chunk| chunk[0]).collect::<Vec<_>>())
         };
@@ -186,7 +187,7 @@ mod tests {
         for numbers in [&[1, 2, 3, 4][..], &[5]] {
             assert_eq!(get(list(1, numbers)).await.as_deref(), Ok(numbers));
         }
-        assert_eq!(late.bytes_to_fetch(late.ids.iter().map(|id| (*id, 1))), 1);
+        assert_eq!(late.bytes_to_fetch(late.ids.iter().map(|id| ((*id).into(), 1))), 1);
         assert_eq!((get(late).await, fetched()), (Ok(vec![1, 2, 3, 4, 5]), vec![1, 2, 3, 4, 5, 5]));
 
         let own = list(1, &[1]);

@@ -177,7 +177,8 @@ impl Comparer<'_> {
             Some(page) => readable(self.parent.leaf_by_id(page, len).await)?,
             None => None,
         };
-        let chunk = |i| (self.plan.chunk_range(leaf.index, i), ids.as_ref().map(|ids| ids[i]));
+        let chunk =
+            |i| (self.plan.chunk_range(leaf.index, i), ids.as_ref().map(|chunks| chunks[i].id));
         Ok((0..len)
             .map(chunk)
             .filter(|((offset, _), id)| ranges.contains(*offset) && *id != Some(ChunkId::HOLE))

@@ -12,7 +12,8 @@ use outrider_disk::{DiskError, ReadDisk};
 use outrider_process::io::buffers::BufferPool;
 use outrider_proto::frame::Presence;
 use outrider_proto::ids::ChunkId;
-use outrider_proto::record::{Kind, Record};
+use outrider_proto::page::{ChunkRef, Links, records_of};
+use outrider_proto::record::Record;
 use outrider_proto::seal::{SealError, Sealer, is_zero};
 
 use super::plan::batches;
@@ -27,7 +28,7 @@ const MAX_CONCURRENT_READS: usize = 8;
 const SEAL_BATCH_BYTES: usize = 1 << 20;
 
 /// The id and the bytes of a chunk that was read; `None` if it is all zeros.
-type ReadChunk = Option<(ChunkId, Bytes)>;
+pub(super) type ReadChunk = Option<(ChunkId, Bytes)>;
 
 impl Pipeline {
     /// Captures one leaf: reads the chunks that have to be read, takes the others from the parent,
@@ -38,45 +39,51 @@ impl Pipeline {
         let plan = &self.disks[disk].plan;
         let forced = self.state().forced.contains(&key);
         let mut wanted = plan.chunks_to_read(leaf);
-        let mut children = vec![ChunkId::HOLE; wanted.len()];
+        let mut children = vec![ChunkRef::HOLE; wanted.len()];
+        let mut has_parent = false;
         if forced {
             wanted.fill(true);
         } else if wanted.iter().any(|w| !w) {
-            let parent = self.parents[disk].lock().await.leaf(leaf, wanted.len()).await;
+            let parent = self.parents[disk].lock().await.chunks(leaf, wanted.len()).await;
             match readable(parent)? {
                 Some(known) => {
-                    children = known;
+                    (children, has_parent) = (known, true);
                     self.require_unchanged(&children, &mut wanted).await?;
                 }
                 None => wanted.fill(true),
             }
         }
+        let bases = self.bases(key, has_parent.then_some(&children)).await;
         let earlier = self.earlier_children(key).await;
         let longest = (self.bounds.read_size / self.chunk_size as usize).max(1);
-        let groups: Vec<Vec<(usize, ChunkId)>> = futures::stream::iter(batches(&wanted, longest))
-            .map(|batch| self.do_read(key, batch, earlier.as_ref()).boxed())
+        let groups: Vec<Vec<(usize, ChunkRef)>> = futures::stream::iter(batches(&wanted, longest))
+            .map(|batch| self.do_read(key, batch, &bases, earlier.as_ref()).boxed())
             .buffer_unordered(MAX_CONCURRENT_READS)
             .try_collect()
             .await?;
-        for (child, id) in groups.into_iter().flatten() {
-            children[child] = id;
+        for (child, chunk) in groups.into_iter().flatten() {
+            children[child] = chunk;
         }
-        let page = self.put_leaf_page(&children).await?;
-        Ok(LeafDone { key, page, children })
+        Ok(LeafDone {
+            key,
+            children: records_of(&children),
+            page: self.put_leaf_page(children).await?,
+        })
     }
 
     /// Checks that storage still has the unchanged chunks. Missing ones are read again.
     async fn require_unchanged(
         &self,
-        children: &[ChunkId],
+        children: &[ChunkRef],
         wanted: &mut [bool],
     ) -> Result<(), PipelineError> {
-        let kept: Vec<usize> =
-            (0..children.len()).filter(|&i| !wanted[i] && !children[i].is_hole()).collect();
+        let kept = (0..children.len()).filter(|&i| !wanted[i]);
+        let (kept, ids): (Vec<_>, Vec<_>) =
+            kept.flat_map(|i| children[i].records().map(move |id| (i, id))).unzip();
         if kept.is_empty() {
             return Ok(());
         }
-        let ids: Vec<ChunkId> = kept.iter().map(|&i| children[i]).collect();
+
         let answers = self.store.have(&ids).await?;
         for (i, _) in kept.into_iter().zip(answers).filter(|(_, a)| *a != Presence::Yes) {
             wanted[i] = true;
@@ -89,8 +96,9 @@ impl Pipeline {
         &self,
         (disk, leaf): LeafKey,
         children: Vec<usize>,
+        bases: &[ChunkId],
         earlier: Option<&HashSet<ChunkId>>,
-    ) -> Result<Vec<(usize, ChunkId)>, PipelineError> {
+    ) -> Result<Vec<(usize, ChunkRef)>, PipelineError> {
         let plan = &self.disks[disk].plan;
         let ranges: Vec<_> = children.iter().map(|&child| plan.chunk_range(leaf, child)).collect();
         let total: usize = ranges.iter().map(|(_, len)| len).sum();
@@ -102,16 +110,17 @@ impl Pipeline {
         // The budget is held until all data from this read is sent. This bounds the agent's memory.
         let (read, _budget) = self.pool.read(total, read).await?;
         drop(turn);
-        let read = read?;
+        let mut read = read?;
         JobCounters::add(&self.stats.read_bytes, total as u64);
         if earlier.is_some() {
             JobCounters::add(&self.stats.reread_bytes, total as u64);
         }
         let data: usize = read.iter().flatten().map(|(_, bytes)| bytes.len()).sum();
         JobCounters::add(&self.stats.zero_bytes, (total - data) as u64);
-        let ids = children.into_iter().zip(read.iter().map(id_of)).collect();
+        let bases: Vec<ChunkId> = children.iter().map(|&child| bases[child]).collect();
+        let chunks = self.patch(&mut read, &bases).await?;
         self.send_unknown(read, earlier).await?;
-        Ok(ids)
+        Ok(children.into_iter().zip(chunks).collect())
     }
 
     async fn send_unknown(
@@ -160,8 +169,10 @@ impl Pipeline {
         let sealed = Instant::now();
         for record in records {
             let (id, length) = (record.id(), record.bytes().len() as u64);
+            let saved = self.left_out(record.header().plain_len as usize);
             self.put(record).await?;
             JobCounters::add(&self.stats.chunks_new, 1);
+            JobCounters::add(&self.stats.patch_saved_bytes, saved);
             if earlier.is_some_and(|e| e.is_empty() || e.contains(&id)) {
                 JobCounters::add(&self.stats.resent_bytes, length);
             }
@@ -181,7 +192,7 @@ impl Pipeline {
         let mut parts = Vec::new();
         for part in chunks.chunks((SEAL_BATCH_BYTES / self.chunk_size as usize).max(1)) {
             let (part, sealer) = (part.to_vec(), sealer.clone());
-            let seal = move |(id, bytes): (_, Bytes)| sealer.seal(Kind::Data, id, &[], &bytes);
+            let seal = move |(id, bytes): (_, Bytes)| sealer.seal_base(id, &bytes);
             parts.push(
                 self.pool.run_in_background(move || part.into_iter().map(seal).collect::<Vec<_>>()),
             );
@@ -190,29 +201,20 @@ impl Pipeline {
     }
 
     pub(super) fn count_known(&self, plain: usize) {
-        JobCounters::add(&self.stats.known_bytes, plain as u64);
+        JobCounters::add(&self.stats.known_bytes, plain as u64 + self.left_out(plain));
         JobCounters::add(&self.stats.chunks_known, 1);
     }
 
-    async fn put_leaf_page(&self, children: &[ChunkId]) -> Result<ChunkId, PipelineError> {
-        let Some(record) = self.seal_page(1, children)? else { return Ok(ChunkId::HOLE) };
+    async fn put_leaf_page(&self, chunks: Vec<ChunkRef>) -> Result<ChunkId, PipelineError> {
+        if chunks.iter().all(|chunk| chunk.id.is_hole()) {
+            return Ok(ChunkId::HOLE);
+        }
+        let record = self.sealer.seal_links(&Links::Leaf(chunks))?;
         let id = record.id();
         if self.store.have(&[id]).await?[0] != Presence::Yes {
             self.put(record).await?;
         }
         Ok(id)
-    }
-
-    /// The record of a page; `None` when all its chunks are zeros.
-    pub(super) fn seal_page(
-        &self,
-        level: u8,
-        children: &[ChunkId],
-    ) -> Result<Option<Record>, PipelineError> {
-        if children.iter().all(ChunkId::is_hole) {
-            return Ok(None);
-        }
-        Ok(Some(self.sealer.seal_page(level, children.to_vec())?))
     }
 }
 

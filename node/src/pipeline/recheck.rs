@@ -5,6 +5,7 @@ use std::collections::HashSet;
 
 use outrider_proto::frame::Presence;
 use outrider_proto::ids::{ChunkId, PgId};
+use outrider_proto::page::records_of;
 use outrider_proto::tree::open_page;
 
 use super::{LeafKey, Pipeline, PipelineError};
@@ -80,8 +81,7 @@ impl Pipeline {
                 continue;
             };
             let children = open_page(&self.sealer, &record, *page, 1)?;
-            let ids =
-                std::iter::once(*page).chain(children).filter(|id| !id.is_hole() && concerned(id));
+            let ids = std::iter::once(*page).chain(records_of(&children)).filter(concerned);
             of_leaf.push((*key, ids.collect()));
         }
         let all: Vec<ChunkId> = of_leaf.iter().flat_map(|(_, ids)| ids.iter().copied()).collect();

@@ -1,5 +1,6 @@
 mod clones;
 mod erased;
+mod patches;
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};

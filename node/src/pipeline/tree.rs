@@ -6,6 +6,7 @@ use futures::future::BoxFuture;
 use outrider_proto::frame::Presence;
 use outrider_proto::ids::ChunkId;
 use outrider_proto::page::FANOUT;
+use outrider_proto::record::Record;
 use outrider_repository::BackendError;
 
 use super::stats::JobCounters;
@@ -104,6 +105,7 @@ impl Pipeline {
                     forced.extend(self.force(disk, level, index));
                     continue;
                 };
+                let children: Vec<ChunkId> = children.iter().map(|page| page.id).collect();
                 // The page itself may have too few replicas.
                 if let Some(record) = self.seal_page(level, &children)? {
                     self.put_small(record).await?;
@@ -114,6 +116,14 @@ impl Pipeline {
             }
         }
         Ok(forced)
+    }
+
+    /// The record of an inner page; `None` when all below it is zeros.
+    fn seal_page(&self, level: u8, children: &[ChunkId]) -> Result<Option<Record>, PipelineError> {
+        if children.iter().all(ChunkId::is_hole) {
+            return Ok(None);
+        }
+        Ok(Some(self.sealer.seal_page(level, children.to_vec())?))
     }
 
     /// Marks the leaves of a subtree as to be read completely.

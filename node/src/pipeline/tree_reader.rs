@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use outrider_proto::ids::ChunkId;
+use outrider_proto::page::ChunkRef;
 use outrider_proto::seal::Sealer;
 use outrider_proto::tree;
 use outrider_repository::{ReadBackend, get_one};
@@ -17,7 +18,7 @@ pub struct TreeReader {
     root: ChunkId,
     root_level: u8,
     /// The most recently used page of each level from 1 up: its index and children.
-    path: Vec<Option<(u64, Vec<ChunkId>)>>,
+    path: Vec<Option<(u64, Vec<ChunkRef>)>>,
 }
 
 impl TreeReader {
@@ -44,26 +45,36 @@ impl TreeReader {
         Ok(id)
     }
 
-    /// The children of a leaf; all holes if the page does not exist.
+    /// The ids of the content of a leaf's chunks; all holes if the page does not exist.
     ///
     /// # Errors
     /// [`PipelineError`].
     pub async fn leaf(&mut self, leaf: u64, len: usize) -> Result<Vec<ChunkId>, PipelineError> {
         let id = self.page_id(1, leaf).await?;
+        Ok(self.leaf_by_id(id, len).await?.iter().map(|chunk| chunk.id).collect())
+    }
+
+    /// Like [`Self::leaf`], with the way in which each chunk is stored.
+    pub(super) async fn chunks(
+        &mut self,
+        leaf: u64,
+        len: usize,
+    ) -> Result<Vec<ChunkRef>, PipelineError> {
+        let id = self.page_id(1, leaf).await?;
         self.leaf_by_id(id, len).await
     }
 
-    /// Like [`Self::leaf`], for a page whose id is known.
+    /// Like [`Self::chunks`], for a page whose id is known.
     pub(super) async fn leaf_by_id(
         &self,
         id: ChunkId,
         len: usize,
-    ) -> Result<Vec<ChunkId>, PipelineError> {
+    ) -> Result<Vec<ChunkRef>, PipelineError> {
         if id.is_hole() {
-            return Ok(vec![ChunkId::HOLE; len]);
+            return Ok(vec![ChunkRef::HOLE; len]);
         }
         let mut children = fetch_page(&*self.store, &self.sealer, id, 1).await?;
-        children.resize(len, ChunkId::HOLE);
+        children.resize(len, ChunkRef::HOLE);
         Ok(children)
     }
 
@@ -80,7 +91,7 @@ impl TreeReader {
             *slot = Some((index, children));
         }
         let children = slot.as_ref().map(|(_, c)| c.as_slice()).unwrap_or_default();
-        Ok(children.get(child).copied().unwrap_or(ChunkId::HOLE))
+        Ok(children.get(child).map_or(ChunkId::HOLE, |page| page.id))
     }
 }
 
@@ -90,7 +101,7 @@ pub(super) async fn fetch_page(
     sealer: &Sealer,
     id: ChunkId,
     level: u8,
-) -> Result<Vec<ChunkId>, PipelineError> {
+) -> Result<Vec<ChunkRef>, PipelineError> {
     let record = get_one(store, id).await?;
     Ok(tree::open_page(sealer, &record, id, level)?)
 }

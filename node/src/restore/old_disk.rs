@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use outrider_disk::ReadDisk;
-use outrider_proto::ids::ChunkId;
+use outrider_proto::page::ChunkRef;
 use outrider_proto::seal::Sealer;
 
 /// After this many chunks in a row that differ, only samples are compared: a disk that was encrypted
@@ -18,7 +18,7 @@ const MAX_CONSECUTIVE_MISSES: u32 = 256;
 /// A chunk with its place on the disk.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct ChunkRequest {
-    pub(super) id: ChunkId,
+    pub(super) stored: ChunkRef,
     pub(super) offset: u64,
     pub(super) len: usize,
 }
@@ -56,7 +56,7 @@ impl OldDisk {
         let mut bytes = vec![0; chunk.len];
         // An error is not fatal: the chunk is fetched.
         self.disk.read_at(chunk.offset, &mut bytes).ok()?;
-        (sealer.chunk_id(&bytes) == chunk.id).then_some(bytes)
+        (sealer.chunk_id(&bytes) == chunk.stored.id).then_some(bytes)
     }
 }
 
@@ -79,7 +79,7 @@ mod tests {
         writer.close().expect("closed");
         let old = OldDisk::new(open_disk(&path).expect("opens"));
         let wanted = |at: u64, byte: u8| ChunkRequest {
-            id: sealer().chunk_id(&[byte; CHUNK]),
+            stored: sealer().chunk_id(&[byte; CHUNK]).into(),
             offset: at * CHUNK as u64,
             len: CHUNK,
         };

@@ -1,5 +1,6 @@
 //! A store that keeps within the bandwidth limits of the host.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -125,6 +126,10 @@ impl WriteBackend for LimitedStore {
 
 #[async_trait]
 impl ChunkStore for LimitedStore {
+    async fn fingerprints(&self, ids: &[ChunkId]) -> HashMap<ChunkId, Bytes> {
+        self.inner.fingerprints(ids).await
+    }
+
     async fn resumed(&self) -> bool {
         self.bandwidth.backups.resumed(&self.lease).await
     }

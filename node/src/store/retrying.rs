@@ -1,5 +1,6 @@
 //! A store with retries: a job pauses while storage is unavailable, and continues afterwards.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -166,6 +167,10 @@ impl WriteBackend for RetryingStore {
 
 #[async_trait]
 impl ChunkStore for RetryingStore {
+    async fn fingerprints(&self, ids: &[ChunkId]) -> HashMap<ChunkId, Bytes> {
+        self.inner.fingerprints(ids).await
+    }
+
     fn claims(&self) -> Vec<rpc::WindowClaim> {
         self.inner.claims()
     }

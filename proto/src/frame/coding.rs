@@ -54,7 +54,8 @@ impl Frame {
             Self::Get { ids }
             | Self::PgIds { ids }
             | Self::HaveLocal { ids }
-            | Self::ReadAhead { ids } => {
+            | Self::ReadAhead { ids }
+            | Self::AskFingerprints { ids } => {
                 put_ids(&mut out, ids);
             }
             Self::VerifyLocal { layout_epoch, ids } => {
@@ -71,9 +72,9 @@ impl Frame {
                 }
                 out.put_text(traceparent);
             }
-            Self::Receipts { receipts } => {
-                out.put_u32(receipts.len() as u32);
-                for r in receipts {
+            Self::Receipts { receipts: list } | Self::Fingerprints { chunks: list } => {
+                out.put_u32(list.len() as u32);
+                for r in list {
                     out.put_u32(r.len() as u32);
                     out.extend_from_slice(r);
                 }
@@ -207,17 +208,7 @@ impl Frame {
                     .collect::<Result<_, DecodeError>>()?;
                 Self::Barrier { job, session, window, layout_epoch, pgs, traceparent: r.text()? }
             }
-            12 => {
-                let count = r.count(4)?;
-                let mut receipts = Vec::with_capacity(count.min(64));
-                for _ in 0..count {
-                    let len = r.count(1)?;
-                    let at = bytes.len() - r.remaining();
-                    r.bytes(len)?;
-                    receipts.push(bytes.slice(at..at + len));
-                }
-                Self::Receipts { receipts }
-            }
+            12 => Self::Receipts { receipts: read_slices(&mut r, bytes)? },
             13 => {
                 let space = Space::try_from(r.u8()?)?;
                 let key = read_key(&mut r)?;
@@ -260,6 +251,8 @@ impl Frame {
             26 => Self::ListIds { after: ChunkId(r.array()?), last: ChunkId(r.array()?) },
             40 => Self::VerifyLocal { layout_epoch: LayoutEpoch(r.u64()?), ids: read_ids(&mut r)? },
             41 => Self::ReadAhead { ids: read_ids(&mut r)? },
+            42 => Self::AskFingerprints { ids: read_ids(&mut r)? },
+            43 => Self::Fingerprints { chunks: read_slices(&mut r, bytes)? },
             n => return Err(value("frame type", n, "a type of this protocol version")),
         };
         r.finish()?;
@@ -296,6 +289,8 @@ impl Frame {
             Self::ListIds { .. } => 26,
             Self::VerifyLocal { .. } => 40,
             Self::ReadAhead { .. } => 41,
+            Self::AskFingerprints { .. } => 42,
+            Self::Fingerprints { .. } => 43,
         }
     }
 }
@@ -337,6 +332,16 @@ fn read_ids(r: &mut Reader<'_>) -> Result<Vec<ChunkId>, DecodeError> {
         return Err(value("id count", count, "at most 32768"));
     }
     (0..count).map(|_| Ok(ChunkId(r.array()?))).collect()
+}
+
+/// `r` reads `bytes`.
+fn read_slices(r: &mut Reader<'_>, bytes: &Bytes) -> Result<Vec<Bytes>, DecodeError> {
+    (0..r.count(4)?)
+        .map(|_| {
+            let len = r.count(1)?;
+            Ok(bytes.slice_ref(r.bytes(len)?))
+        })
+        .collect()
 }
 
 fn read_ranges(r: &mut Reader<'_>) -> Result<Vec<IdRange>, DecodeError> {

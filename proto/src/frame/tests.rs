@@ -71,6 +71,14 @@ fn samples_of_version_6() -> Vec<Frame> {
     vec![Frame::ReadAhead { ids: vec![ChunkId([5; 32])] }]
 }
 
+/// Frames that version 7 added.
+fn samples_of_version_7() -> Vec<Frame> {
+    vec![
+        Frame::AskFingerprints { ids: vec![ChunkId([5; 32])] },
+        Frame::Fingerprints { chunks: vec![Bytes::new(), vec![7; 24].into()] },
+    ]
+}
+
 fn all_samples() -> impl Iterator<Item = Frame> {
     [
         samples(),
@@ -78,6 +86,7 @@ fn all_samples() -> impl Iterator<Item = Frame> {
         samples_of_version_4(),
         samples_of_version_5(),
         samples_of_version_6(),
+        samples_of_version_7(),
     ]
     .into_iter()
     .flatten()
@@ -125,6 +134,7 @@ fn golden_frames_of_later_versions_never_change() {
         (4, samples_of_version_4()),
         (5, samples_of_version_5()),
         (6, samples_of_version_6()),
+        (7, samples_of_version_7()),
     ] {
         let added: Vec<_> = added.iter().map(|f| (f.name().to_owned(), wire(f))).collect();
         crate::golden::compare(&format!("frames-v{version}.txt"), &added);

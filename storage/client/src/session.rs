@@ -204,6 +204,20 @@ impl<C: FrameConnection> ChunkSession for FrameSession<C> {
         .await
     }
 
+    async fn fingerprints(&self, ids: Vec<ChunkId>) -> Result<Vec<Bytes>, TransportError> {
+        if self.opened().version < 7 {
+            return Ok(Vec::new());
+        }
+        self.within(self.limits.request, async {
+            let mut recv = self.ask(Frame::AskFingerprints { ids }).await?;
+            match self.answer(&mut recv, "Fingerprints").await? {
+                Frame::Fingerprints { chunks } => Ok(chunks),
+                other => Err(self.unexpected("Fingerprints", other)),
+            }
+        })
+        .await
+    }
+
     async fn read_ahead(&self, ids: Vec<ChunkId>) -> Result<(), TransportError> {
         if self.opened().version < 6 {
             return Ok(());

@@ -162,6 +162,11 @@ pub trait ChunkSession: Send + Sync + 'static {
         Ok(())
     }
 
+    /// The fingerprints of each chunk. The list may end early, and an entry may be empty.
+    async fn fingerprints(&self, _ids: Vec<ChunkId>) -> Result<Vec<Bytes>, TransportError> {
+        Ok(Vec::new())
+    }
+
     /// Closes a window. Returns signed receipts, starting with the node's own.
     async fn barrier(
         &self,

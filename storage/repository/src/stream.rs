@@ -81,7 +81,7 @@ async fn next_chunks(
             ids.push(id);
         } else {
             let children = open_page(sealer, &get_one(backend, id).await?, id, level)?;
-            pending.extend(children.into_iter().rev().map(|child| (level - 1, child)));
+            pending.extend(children.into_iter().rev().map(|child| (level - 1, child.id)));
         }
     }
     Ok(ids)

@@ -7,6 +7,7 @@ use futures::{StreamExt, TryStreamExt};
 use outrider_proto::digest::IdRange;
 use outrider_proto::frame::{Frame, MAX_IDS, Presence, Refusal};
 use outrider_proto::ids::{ChunkId, LayoutEpoch, PgId};
+use outrider_proto::page::FANOUT;
 use outrider_proto::record::{Kind, Record};
 use outrider_proto::ticket::Operations;
 use outrider_storage_client::transport::WindowHead;
@@ -204,6 +205,25 @@ pub(super) async fn read_ahead(
     access.permit(context, Operations::GET_DATA)?;
     context.store.read_ahead(ids).await;
     Ok(send.end_with(Frame::End).await?)
+}
+
+/// Sends the fingerprints of chunks, which show nothing of their content.
+pub(super) async fn fingerprints(
+    context: &RequestContext,
+    access: &SessionAccess,
+    ids: Vec<ChunkId>,
+    send: &mut impl FrameSink,
+) -> Result<(), RequestError> {
+    access.permit(context, Operations::GET_PAGES)?;
+    if ids.len() > FANOUT {
+        return refuse(Refusal::Protocol, format!("at most {FANOUT} ids are allowed"));
+    }
+    let mut chunks = Vec::with_capacity(ids.len());
+    for found in context.store.fingerprints(&ids).await? {
+        let allowed = found.filter(|(header, _)| access.same_domain(header).is_ok());
+        chunks.push(allowed.map(|(_, bytes)| bytes).unwrap_or_default());
+    }
+    Ok(send.end_with(Frame::Fingerprints { chunks }).await?)
 }
 
 /// The answer for one record, given what the store has found.

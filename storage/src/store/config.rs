@@ -57,6 +57,8 @@ pub struct StoreConfig {
     pub index_dir: Option<PathBuf>,
     /// Type of the disk with the data folder.
     pub disk_type: DiskType,
+    /// Whether backups get the fingerprints that they need for patches.
+    pub patches: bool,
     /// Memory for records that are read ahead from a hard disk, bytes.
     pub read_ahead_memory: u64,
     /// Replaces the databases in the data folder.
@@ -90,6 +92,7 @@ impl StoreConfig {
             index: IndexKind::Disk,
             index_dir: None,
             disk_type: DiskType::Ssd,
+            patches: true,
             read_ahead_memory: 512 << 20,
             tables: None,
             clock: Arc::new(SystemClock::new()),

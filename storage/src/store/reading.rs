@@ -3,13 +3,14 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use futures::future::join_all;
 use outrider_format::scan::decode_entry;
 use outrider_format::segment;
 use outrider_process::runtime::blocking;
 use outrider_proto::frame::Space;
 use outrider_proto::ids::{ChunkId, PointId};
-use outrider_proto::record::Record;
+use outrider_proto::record::{Header, Record};
 use outrider_proto::removal::REMOVAL_FENCE;
 use outrider_proto::root::Root;
 
@@ -65,6 +66,20 @@ impl Store {
             });
         }
         Ok(found)
+    }
+
+    /// The header and the unverified fingerprints of each chunk that this store offers as a base.
+    pub(crate) async fn fingerprints(
+        &self,
+        ids: &[ChunkId],
+    ) -> Result<Vec<Option<(Header, Bytes)>>, StoreError> {
+        if !self.shared.config.patches {
+            return Ok(vec![None; ids.len()]);
+        }
+        let places = ids.iter().map(|id| self.place(id)).collect::<Result<Vec<_>, _>>()?;
+        let reader = Arc::clone(&self.reader);
+        let read = move || places.into_iter().map(|at| reader.fingerprints(at?).ok()).collect();
+        Ok(blocking::spawn(read).await.unwrap_or_default())
     }
 
     /// The positions of those ids that the index answers for, in their order. Unlike

@@ -109,6 +109,7 @@ impl Cluster {
             fabric: self.fabric,
             data_dir: self.dir.path().join(format!("data-{name}")),
             disk_type: Default::default(),
+            patches: None,
             index_dir: None,
             listen: "127.0.0.1:0".parse().expect("an address"),
             advertise: vec![],

@@ -36,7 +36,8 @@ async fn changed_between(fabric: &Fabric, vm: &str, a: &rpc::Point, b: &rpc::Poi
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_vm_with_small_writes_is_advised_to_use_smaller_chunks_and_then_sends_less() {
-    let fabric = Fabric::start(Plan::default()).await;
+    let storage_node_settings = "patches = false\n".to_owned();
+    let fabric = Fabric::start(Plan { storage_node_settings, ..Plan::default() }).await;
     fabric.vm("sql", "alpha", 64 * MIB).await;
     fabric.operator.group("daily", &["sql"], rpc::Policy::default()).await;
     let write_and_back_up = async |seed| {

@@ -31,7 +31,7 @@ fn issue(fabric: &Fabric, role: Role, name: &str) -> PathBuf {
 }
 
 /// A VM in the group `nightly`, with one recovery point.
-pub(super) async fn backed_up(fabric: &Fabric, size: u64) -> rpc::Point {
+pub(crate) async fn backed_up(fabric: &Fabric, size: u64) -> rpc::Point {
     fabric.vm(VM, "alpha", size).await;
     eventually("the VM is known", async || fabric.operator.vm(VM).await.map_err(|e| e.to_string()))
         .await;
@@ -46,7 +46,7 @@ pub(super) async fn next_point(fabric: &Fabric, seed: u64) -> rpc::Point {
 
 /// Runs `outrider target` with the words of `command`, followed by `more`.
 #[track_caller]
-pub(super) fn target(fabric: &Fabric, command: &str, more: &[&str]) -> Value {
+pub(crate) fn target(fabric: &Fabric, command: &str, more: &[&str]) -> Value {
     done(fabric, &words(command, more))
 }
 
@@ -65,7 +65,7 @@ fn number(value: &Value) -> u64 {
 }
 
 /// Retrieves a point, and compares a VM that is restored from it with the original.
-async fn assert_comes_back(fabric: &Fabric, name: &str, point: &rpc::Point) -> Value {
+pub(crate) async fn assert_comes_back(fabric: &Fabric, name: &str, point: &rpc::Point) -> Value {
     let answer = target(fabric, "retrieve --wait --timeout 2m --point", &[&point.point_id, name]);
     let back = fabric
         .operator

@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::process::Stdio;
 
+use outrider_lab::GuestWrite;
 use outrider_prerequisites::{have, have_qemu_iscsi};
 use outrider_proto::role::Role;
 use outrider_proto::rpc::BackupKind;
@@ -94,8 +95,10 @@ async fn a_client_reads_the_point_and_keeps_its_writes_when_the_gateway_is_kille
     }
     let fabric = Fabric::start(Plan::default()).await;
     fabric.vm("web", "alpha", 8 * MIB).await;
-    let point = fabric.operator.backed_up("web", BackupKind::Full).await;
-    let other = fabric.operator.backed_up("web", BackupKind::Incremental).await;
+    let other = fabric.operator.backed_up("web", BackupKind::Full).await;
+    fabric.lab.guest_write(GuestWrite::at("web", 0, 300 << 10, 8192, 5)).await.expect("written");
+    let point = fabric.operator.backed_up("web", BackupKind::Incremental).await;
+    assert!(point.stats.expect("measured").patch_saved_bytes > 0);
     let mut expected = content(&fabric, &point.point_id);
     let dir = tempfile::tempdir().expect("a short path");
     let socket = dir.path().join("disk1.sock");

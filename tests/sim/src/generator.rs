@@ -17,6 +17,8 @@ use rand::{Rng, SeedableRng};
 
 use crate::story::{Command, Fault, SPARE_NODES, Shape, Step, Story, VmEvent};
 
+/// Earlier seeds stay those that find the other mutants.
+pub(crate) const FIRST_SEED_WITH_PATCHES: u64 = 2000;
 const HOUR: u32 = 60;
 const DAY: u32 = 24 * HOUR;
 /// The offset of a clock whose battery is empty, seconds.
@@ -97,6 +99,7 @@ pub fn generate(seed: u64) -> Story {
         delete_delay_minutes: [0, HOUR, 3 * DAY][rng.random_range(..3_usize)],
         hdd: seed % 4 == 3,
         standbys: false,
+        patches: seed >= FIRST_SEED_WITH_PATCHES && seed % 8 != 5 && seed % 5 < 3,
         disk_kib: if seed % 8 == 5 { rng.random_range(64..256) } else { 0 },
     };
     if has_standbys(seed) {

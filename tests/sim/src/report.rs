@@ -62,6 +62,9 @@ pub(crate) const RARE_STATES: &[&str] = &[
     "two coordinators led at once",
 ];
 
+/// What only stories with patches reach.
+pub(crate) const PATCH_STATE: &str = "a backup stored a patch";
+
 /// An invariant that did not hold.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Failure {

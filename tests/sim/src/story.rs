@@ -53,6 +53,9 @@ pub struct Shape {
     /// Whether `h3` keeps a standby of each VM. It needs `clustered`.
     #[serde(default)]
     pub standbys: bool,
+    /// Whether chunks are large and similar enough for patches.
+    #[serde(default)]
+    pub patches: bool,
 }
 
 /// Number of storage nodes that an operator can add.

@@ -2,8 +2,8 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
 
-use crate::generator::{generate, has_standbys};
-use crate::report::STANDBY_STATES;
+use crate::generator::{FIRST_SEED_WITH_PATCHES, generate, has_standbys};
+use crate::report::{PATCH_STATE, STANDBY_STATES};
 use crate::search::{SearchLimits, StoryRun, search};
 use crate::story::{Command, Step, Story};
 
@@ -77,4 +77,15 @@ fn standbys_keep_their_promises_when_their_operations_are_interrupted() {
     for state in STANDBY_STATES {
         assert!(reached.contains(*state), "no story has reached this: {state}");
     }
+}
+
+#[test]
+fn stories_with_patches_keep_all_invariants() {
+    let stories = (FIRST_SEED_WITH_PATCHES..).map(generate).filter(|story| story.shape.patches);
+    let mut patched = 0;
+    for run in stories.take(6).map(StoryRun::of) {
+        assert!(run.report.failure.is_none(), "{run}");
+        patched += usize::from(run.report.reached.contains(PATCH_STATE));
+    }
+    assert!(patched >= 3, "only {patched} stories stored a patch");
 }

@@ -4,19 +4,22 @@ use outrider_proto::ids::VmKey;
 use outrider_proto::rpc;
 use outrider_proto::rpc::job_lease::Work as WireWork;
 use outrider_proto::source::is_guest;
-use outrider_state::State;
 use outrider_state::groups::BackupPolicy;
 use outrider_state::inventory::guardians::KeyCustody;
 use outrider_state::jobs::{Job, Lease, NewJob, Restore, RestoreKind, Work};
+use outrider_state::{State, levels};
 
 use crate::context::Context;
+use crate::gc::PATCHES_VERSION;
 use crate::schedule::backup_window::BackupWindows;
 use crate::schedule::churn;
+use crate::sessions::SessionController;
 use crate::wire;
 
 /// Reads of this size reach a disk's full speed.
 const READ_BYTES: u32 = 4 << 20;
 const FIRST_VERSION_WITH_PREVIEWS: (u32, u32) = (0, 3);
+const FIRST_VERSION_WITH_PATCHES: (u32, u32) = (0, 3);
 
 /// Everything that the agent needs to work, except what depends on its session: the ticket, the
 /// layout and the heartbeat.
@@ -24,6 +27,7 @@ pub(super) fn describe(
     job: &Job,
     lease: &Lease,
     (keys, default_chunk_size): (rpc::DomainKeys, u32),
+    sessions: &SessionController,
     cx: &Context<'_>,
 ) -> rpc::JobLease {
     let state = cx.state;
@@ -35,6 +39,10 @@ pub(super) fn describe(
         let group = state.group_of(&job.vm).filter(|(_, group)| group.paused.is_none());
         let next_run_ms = group.and_then(|(_, group)| group.next_run_ms).unwrap_or(0);
         backup.next_run_in_ms = next_run_ms.saturating_sub(cx.now.unix_ms);
+        let newest = state.history(&job.vm).into_iter().rfind(|point| point.domain == job.domain);
+        if let Some(point) = newest.filter(|_| all_read_patches(state, sessions)) {
+            backup.patch_manifest_id = point.manifest.to_string();
+        }
     }
     let work = with_vm_settings(work, job, state);
     rpc::JobLease {
@@ -59,6 +67,19 @@ pub(super) fn describe(
         layout: None,
         beat: 0,
     }
+}
+
+/// Any host may have to restore a point. The release of a storage node is known only while it is attached.
+fn all_read_patches(state: &State, sessions: &SessionController) -> bool {
+    let is_current = |name: &String| {
+        sessions.storage_node(name).is_some_and(|node| node.gc_version >= PATCHES_VERSION)
+    };
+    state.members.level >= levels::PATCHES
+        && state.storage.layout.nodes.iter().all(is_current)
+        && state
+            .hosts
+            .keys()
+            .all(|host| agent_version(state, host) >= Some(FIRST_VERSION_WITH_PATCHES))
 }
 
 /// Adds the VM's excluded disks and the state of its guardians. Work that an older agent would do
@@ -228,6 +249,25 @@ mod tests {
     use outrider_state::{Change, levels};
 
     use super::*;
+    use crate::testing::TestLeader;
+
+    #[test]
+    fn patches_wait_for_every_coordinator_storage_node_and_host() {
+        let allowed = |change: fn(&mut TestLeader)| {
+            let mut leader = TestLeader::with_storage();
+            leader.w.vm(1, "hv1");
+            leader.w.state.members.level = levels::PATCHES;
+            for name in leader.w.state.hosts.keys().cloned().collect::<Vec<_>>() {
+                leader.w.state.hosts.get_mut(&name).unwrap().version = "0.3.0".into();
+            }
+            change(&mut leader);
+            all_read_patches(&leader.w.state, &leader.controllers.sessions)
+        };
+        assert!(allowed(|_| ()));
+        assert!(!allowed(|it| it.w.state.members.level -= 1));
+        assert!(!allowed(|it| it.w.state.hosts.get_mut("hv1").unwrap().version = "0.2.0".into()));
+        assert!(!allowed(|it| it.detach_storage("s1")));
+    }
 
     #[test]
     fn only_work_that_an_older_agent_would_do_differently_gets_a_case_that_it_refuses() {

@@ -15,7 +15,7 @@ use outrider_proto::rpc::{self, BackupKind};
 use tokio::time::Instant;
 
 use super::disks::SourceFacts;
-use super::small_writes::{ChangeVolume, chunk_size_advice};
+use super::small_writes::ChangeVolume;
 use super::tracking::{DiskBase, TrackingCheck, allocated, comparer};
 use super::{pairs, ranges};
 use crate::backup::base::{BaseDecision, BaseInputs, DiskFacts, plan_base};
@@ -176,10 +176,7 @@ pub(super) async fn plan_reads(
             }
         }
     }
-    if out.iter().all(|d| d.incremental) {
-        let volumes: Vec<_> = tracking.bases.iter().flatten().map(|base| base.volume).collect();
-        reasons.extend(chunk_size_advice(&volumes));
-    }
+
     let any_incremental = out.iter().any(|d| d.incremental);
     if kind == BackupKind::Incremental && !any_incremental && !out.is_empty() {
         kind = BackupKind::Full;

@@ -120,7 +120,7 @@ async fn mostly_equals(
         let chunks = chunks.filter(|(_, id)| !id.is_hole()).map(|(index, id)| {
             let offset = index * chunk_size;
             ChunkRequest {
-                id,
+                stored: id.into(),
                 offset,
                 len: then.size.saturating_sub(offset).min(chunk_size) as usize,
             }

@@ -6,8 +6,9 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use futures::{FutureExt, StreamExt, TryStreamExt, future, stream};
 use outrider_process::io::buffers::BufferPool;
 use outrider_proto::ids::ChunkId;
+use outrider_proto::page::ChunkRef;
 use outrider_proto::record::Record;
-use outrider_proto::seal::{SealError, Sealer};
+use outrider_proto::seal::Sealer;
 use outrider_repository::BackendError;
 use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
@@ -52,7 +53,11 @@ impl<'a> PartFetcher<'a> {
         let (planned, windows) = mpsc::channel(1);
         let restore = Uuid::new_v4();
         let with_listing = move |part: DiskPart| {
-            (self.downloads.list(restore, part.chunks.iter().map(|chunk| chunk.id).collect()), part)
+            (
+                self.downloads
+                    .list(restore, part.chunks.iter().map(|chunk| chunk.stored.id).collect()),
+                part,
+            )
         };
         let planning = async move {
             // Only one window ahead, because storage nodes hold it in memory.
@@ -73,7 +78,7 @@ impl<'a> PartFetcher<'a> {
             // The writer has failed, and its error is the one that is reported.
             queue.send(queued).await.map_err(|_| PoolError)?;
             // Shared chunks take no more memory, so a clone that lags behind can catch up.
-            let bytes = listing.bytes_to_fetch(part.chunks.iter().map(|c| (c.id, c.len)));
+            let bytes = listing.bytes_to_fetch(part.chunks.iter().map(|c| (c.stored, c.len)));
             Ok((listing, part, self.reader.pool.reserve(bytes).await, done))
         };
         let fetching = ReceiverStream::new(windows)
@@ -92,8 +97,11 @@ impl<'a> PartFetcher<'a> {
     async fn announce(&self, window: &[(ChunkListing, DiskPart)]) {
         let [chunks, missing] = [&self.chunks, &self.missing].map(|n| n.load(Ordering::Relaxed));
         if missing >= chunks / MIN_READ_AHEAD_DIVISOR {
-            let ids: Vec<_> =
-                window.iter().flat_map(|(_, part)| &part.chunks).map(|c| c.id).collect();
+            let ids: Vec<_> = window
+                .iter()
+                .flat_map(|(_, part)| &part.chunks)
+                .flat_map(|c| c.stored.records())
+                .collect();
             self.reader.store.read_ahead(&ids).await;
         }
     }
@@ -113,11 +121,14 @@ impl<'a> PartFetcher<'a> {
             None => vec![None; chunks.len()],
         };
         let missing = chunks.iter().zip(&at_hand).filter(|(_, bytes)| bytes.is_none());
-        let missing: Vec<_> = missing.map(|(chunk, _)| (chunk.id, chunk.len)).collect();
+        let missing: Vec<_> = missing.map(|(chunk, _)| (chunk.stored, chunk.len)).collect();
         self.chunks.fetch_add(chunks.len(), Ordering::Relaxed);
         self.missing.fetch_add(missing.len(), Ordering::Relaxed);
         let mut fetched = listing.get(&missing, |own| self.download(own)).await?.into_iter();
-        let content = |(&ChunkRequest { id, len, .. }, at_hand): (_, Option<Vec<u8>>)| {
+        let content = |(&ChunkRequest { stored: ChunkRef { id, .. }, len, .. }, at_hand): (
+            _,
+            Option<Vec<u8>>,
+        )| {
             if let Some(bytes) = at_hand {
                 JobCounters::add(&reader.stats.known_bytes, bytes.len() as u64);
                 return Ok(bytes.into());
@@ -133,7 +144,7 @@ impl<'a> PartFetcher<'a> {
         if wanted.is_empty() {
             return Ok(Vec::new());
         }
-        let ids: Vec<ChunkId> = wanted.iter().map(|(id, _)| *id).collect();
+        let ids: Vec<ChunkId> = wanted.iter().flat_map(|(chunk, _)| chunk.records()).collect();
         let open = |records: Vec<Record>| {
             let (sealer, buffers) = (self.reader.sealer.clone(), self.buffers.clone());
             let wanted = wanted.clone();
@@ -152,19 +163,16 @@ fn open_all(
     sealer: &Sealer,
     buffers: &Arc<BufferPool>,
     wanted: &[SizedChunk],
-    records: &[Record],
+    mut records: &[Record],
 ) -> Result<Vec<PlainChunk>, RestoreError> {
     let lengths = wanted.iter().map(|(_, len)| *len);
     let buffer = buffers.filled(lengths.clone().sum(), |mut rest| {
-        for (at, &(id, len)) in wanted.iter().enumerate() {
-            let record = records.get(at).ok_or(BackendError::Missing { id })?;
-            if record.id() != id {
-                return Err(SealError::WrongContent { id }.into());
-            }
-            check_length(id, record.header().plain_len as usize, len)?;
+        for &(chunk, len) in wanted {
+            let base = records.first().ok_or(BackendError::Missing { id: chunk.base() })?;
+            check_length(chunk.id, base.header().plain_len as usize, len)?;
             let plain;
             (plain, rest) = rest.split_at_mut(len);
-            sealer.open_into(record, plain)?;
+            sealer.open_chunk_into(chunk, &mut records, plain)?;
         }
         Ok::<_, RestoreError>(())
     })?;

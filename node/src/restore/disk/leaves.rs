@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use outrider_disk::{DiskError, RangeSet, ReadDisk};
 use outrider_proto::ids::ChunkId;
+use outrider_proto::page::ChunkRef;
 use outrider_proto::seal::{Sealer, is_zero};
 use outrider_proto::tree::open_page;
 
@@ -150,7 +151,7 @@ impl LeafCursor {
                 let hash = move || {
                     chunks
                         .into_iter()
-                        .map(|chunk| disk.chunk_id(&sealer, chunk))
+                        .map(|chunk| disk.chunk_id(&sealer, chunk).map(ChunkRef::from))
                         .collect::<Result<_, _>>()
                 };
                 below = reader.pool.run(hash).await?.map_err(PipelineError::Source)?;
@@ -161,11 +162,12 @@ impl LeafCursor {
     }
 
     /// The parts of a leaf with these children, of which there is at least one.
-    fn parts(&self, leaf: u64, own: &[ChunkId], below: &[ChunkId]) -> Vec<DiskPart> {
+    fn parts(&self, leaf: u64, own: &[ChunkRef], below: &[ChunkRef]) -> Vec<DiskPart> {
         let mut parts = Vec::new();
         let mut part = DiskPart::default();
         for child in 0..self.plan.leaf_len(leaf) {
-            let [id, parent] = [own, below].map(|ids| *ids.get(child).unwrap_or(&ChunkId::HOLE));
+            let [stored, parent] = [own, below].map(|it| *it.get(child).unwrap_or(&ChunkRef::HOLE));
+            let (id, parent) = (stored.id, parent.id);
             let (offset, len) = self.plan.chunk_range(leaf, child);
             if id != parent && id.is_hole() {
                 part.zeros.push((offset, len as u64));
@@ -176,7 +178,7 @@ impl LeafCursor {
                 if part.chunks.first().is_some_and(is_full) {
                     parts.push(DiskPart { leaves_done: leaf, ..std::mem::take(&mut part) });
                 }
-                part.chunks.push(ChunkRequest { id, offset, len });
+                part.chunks.push(ChunkRequest { stored, offset, len });
             }
             part.progress += len as u64;
         }
@@ -204,7 +206,8 @@ mod tests {
         };
         let size = (128 + 9) * CHUNK - 512;
         let leaves = LeafCursor::new(&reader, size, CHUNK as u32, ChunkId::HOLE, None);
-        let ids = |numbers: &[u8]| numbers.iter().map(|n| ChunkId([*n; 32])).collect::<Vec<_>>();
+        let ids =
+            |numbers: &[u8]| numbers.iter().map(|n| ChunkId([*n; 32]).into()).collect::<Vec<_>>();
         let parts = leaves.parts(1, &ids(&[1, 2, 0, 0, 3, 4, 5, 6, 7]), &ids(&[1, 9, 9]));
         let places = |part: &DiskPart| -> Vec<u64> {
             part.chunks.iter().map(|chunk| chunk.offset / CHUNK - 128).collect()

@@ -6,6 +6,7 @@ use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
+use bytes::Bytes;
 use futures::StreamExt;
 use futures::future::join_all;
 use futures::stream::FuturesUnordered;
@@ -55,12 +56,35 @@ impl JobStore {
     /// Announces records to the nodes that will be asked for them first, and waits until these are
     /// prepared. Failures are left to the requests that follow.
     pub async fn read_ahead(&self, ids: &[ChunkId]) {
-        let Ok(layout) = self.inner.layout() else { return };
+        let announced =
+            self.by_first_node(ids).await.into_iter().map(|(session, ids)| async move {
+                if let Err(error) = session.link().read_ahead(ids).await {
+                    tracing::debug!(%error, node = session.node(), "records were not read ahead");
+                }
+            });
+        join_all(announced).await;
+    }
+
+    /// The fingerprints of up to one leaf page of chunks. It lacks those of a node that fails.
+    pub async fn fingerprints(&self, ids: &[ChunkId]) -> HashMap<ChunkId, Bytes> {
+        let asked = self.by_first_node(ids).await.into_iter().map(|(session, ids)| async move {
+            let answer = session.link().fingerprints(ids.clone()).await;
+            let answer = answer.inspect_err(
+                |error| tracing::debug!(%error, node = session.node(), "no fingerprints"),
+            );
+            ids.into_iter().zip(answer.unwrap_or_default())
+        });
+        join_all(asked).await.into_iter().flatten().collect()
+    }
+
+    /// Groups ids by the node that a read asks first, without those whose nodes are all down.
+    async fn by_first_node(&self, ids: &[ChunkId]) -> Vec<(Arc<NodeSession>, Vec<ChunkId>)> {
+        let Ok(layout) = self.inner.layout() else { return Vec::new() };
         let mut by_pg: BTreeMap<PgId, Option<Arc<NodeSession>>> = BTreeMap::new();
         let mut by_node: BTreeMap<String, (Arc<NodeSession>, Vec<ChunkId>)> = BTreeMap::new();
         let mut tried = Vec::new();
         for id in ids.iter().take(MAX_IDS) {
-            let Some(pg) = layout.pg_of(id) else { return };
+            let Some(pg) = layout.pg_of(id) else { break };
             let session = match by_pg.entry(pg) {
                 Entry::Occupied(known) => known.into_mut(),
                 Entry::Vacant(new) => new
@@ -71,12 +95,7 @@ impl JobStore {
                 of_node.or_insert_with(|| (Arc::clone(session), Vec::new())).1.push(*id);
             }
         }
-        let announced = by_node.into_values().map(|(session, ids)| async move {
-            if let Err(error) = session.link().read_ahead(ids).await {
-                tracing::debug!(%error, node = session.node(), "records were not read ahead");
-            }
-        });
-        join_all(announced).await;
+        by_node.into_values().collect()
     }
 
     async fn fetch(

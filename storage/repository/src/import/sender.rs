@@ -10,7 +10,7 @@ use futures::future::try_join_all;
 use outrider_proto::frame::Presence;
 use outrider_proto::ids::{ChunkId, DomainId, PgId};
 use outrider_proto::manifest::Manifest;
-use outrider_proto::page::{FANOUT, Links};
+use outrider_proto::page::{ChunkRef, FANOUT, Links, records_of};
 use outrider_proto::record::{Kind, Record};
 use outrider_proto::seal::{SealError, Sealer};
 use outrider_proto::tree;
@@ -44,25 +44,64 @@ impl TreeSender<'_> {
     /// Sends everything below a manifest, and replaces its links with the ids in the fabric.
     pub(super) async fn trees(&mut self, manifest: &mut Manifest) -> Result<(), ImportError> {
         let batch = (BATCH_BYTES / manifest.chunk_size as usize).min(FANOUT);
-        let links = manifest.links_mut().collect();
-        self.links(links, batch).await
-    }
-
-    async fn links(
-        &mut self,
-        links: Vec<(u8, &mut ChunkId)>,
-        batch: usize,
-    ) -> Result<(), ImportError> {
-        let mut chunks = Vec::new();
-        for (level, id) in links.into_iter().filter(|(_, id)| !id.is_hole()) {
+        let mut ids = Vec::new();
+        for (level, id) in manifest.links_mut() {
             match level {
-                0 => chunks.push(id),
-                _ => *id = Box::pin(self.page(*id, level, batch)).await?,
+                0 => ids.push(id),
+                _ => *id = self.page(*id, level, batch).await?,
             }
         }
+        let mut chunks: Vec<_> = ids.iter().map(|id| ChunkRef::from(**id)).collect();
+        self.chunks(&mut chunks, batch).await?;
+        ids.into_iter().zip(chunks).for_each(|(old, new)| *old = new.id);
+        Ok(())
+    }
+
+    async fn page(&mut self, id: ChunkId, level: u8, batch: usize) -> Result<ChunkId, ImportError> {
+        if id.is_hole() {
+            return Ok(id);
+        }
+        if let Some(sent) = self.pages.get(&(self.to.domain(), id)) {
+            return Ok(*sent);
+        }
+        let record = get_one(self.source, id).await.map_err(ImportError::Source)?;
+        let plain =
+            self.from.open(&record).map_err(|source| ImportError::Corrupt { id, source })?;
+        let mut slots = tree::page_slots(&record, level)?;
+        let clear = if level == 1 {
+            self.chunks(&mut slots, batch).await?;
+            Links::Leaf(slots).encode()
+        } else {
+            let mut children = Vec::with_capacity(slots.len());
+            for slot in slots {
+                children.push(Box::pin(self.page(slot.id, level - 1, batch)).await?);
+            }
+            Links::Page { level, children }.encode()
+        };
+        let new = self.to.id_of(Kind::Page, &clear, &plain);
+        offer(self.store, vec![self.to.seal(Kind::Page, new, &clear, &plain)?]).await?;
+        self.pages.insert((self.to.domain(), id), new);
+        Ok(new)
+    }
+
+    /// Sends chunks, and replaces them with what they are in the fabric. Under other keys they are whole.
+    async fn chunks(&mut self, chunks: &mut [ChunkRef], batch: usize) -> Result<(), ImportError> {
+        let mut chunks: Vec<_> = chunks.iter_mut().filter(|chunk| !chunk.id.is_hole()).collect();
         for part in chunks.chunks_mut(batch) {
-            let ids = self.chunks(part.iter().map(|id| **id).collect()).await?;
-            part.iter_mut().zip(ids).for_each(|(old, new)| **old = new);
+            if self.from.domain() == self.to.domain() {
+                // The ids stay, so what storage has is not even read.
+                let ids: Vec<ChunkId> = part.iter().flat_map(|chunk| chunk.records()).collect();
+                let answers = self.store.have(&ids).await?;
+                let lacking =
+                    ids.iter().zip(answers).filter(|(_, answer)| *answer != Presence::Yes);
+                for record in try_join_all(lacking.map(|(id, _)| self.chunk((*id).into()))).await? {
+                    self.store.put(record).await?;
+                }
+            } else {
+                let records = try_join_all(part.iter().map(|chunk| self.chunk(**chunk))).await?;
+                part.iter_mut().zip(&records).for_each(|(old, new)| **old = new.id().into());
+                offer(self.store, records).await?;
+            }
             self.unsynced += part.len();
             if self.unsynced >= CHUNKS_PER_BARRIER {
                 self.sync().await?;
@@ -71,51 +110,18 @@ impl TreeSender<'_> {
         Ok(())
     }
 
-    async fn page(&mut self, id: ChunkId, level: u8, batch: usize) -> Result<ChunkId, ImportError> {
-        if let Some(sent) = self.pages.get(&(self.to.domain(), id)) {
-            return Ok(*sent);
-        }
-        let record = get_one(self.source, id).await.map_err(ImportError::Source)?;
-        let plain =
-            self.from.open(&record).map_err(|source| ImportError::Corrupt { id, source })?;
-        let mut children = tree::page_slots(&record, level)?;
-        self.links(children.iter_mut().map(|id| (level - 1, id)).collect(), batch).await?;
-        let clear = Links::Page { level, children }.encode();
-        let new = self.to.id_of(Kind::Page, &clear, &plain);
-        offer(self.store, vec![self.to.seal(Kind::Page, new, &clear, &plain)?]).await?;
-        self.pages.insert((self.to.domain(), id), new);
-        Ok(new)
-    }
-
-    /// Sends chunks, and returns their ids in the fabric.
-    async fn chunks(&self, ids: Vec<ChunkId>) -> Result<Vec<ChunkId>, ImportError> {
-        if self.from.domain() != self.to.domain() {
-            let records = try_join_all(ids.iter().map(|id| self.chunk(*id))).await?;
-            let ids = records.iter().map(Record::id).collect();
-            offer(self.store, records).await?;
-            return Ok(ids);
-        }
-        // The ids stay, so what storage has is not even read.
-        let answers = self.store.have(&ids).await?;
-        let lacking = ids.iter().zip(answers).filter(|(_, answer)| *answer != Presence::Yes);
-        for record in try_join_all(lacking.map(|(id, _)| self.chunk(*id))).await? {
-            self.store.put(record).await?;
-        }
-        Ok(ids)
-    }
-
-    /// Reads and checks a chunk, and returns it under the keys of the fabric.
-    async fn chunk(&self, id: ChunkId) -> Result<Record, ImportError> {
-        let record = get_one(self.source, id).await.map_err(ImportError::Source)?;
+    /// Reads and checks a chunk, and returns it as one record under the keys of the fabric.
+    async fn chunk(&self, chunk: ChunkRef) -> Result<Record, ImportError> {
+        let records = self.source.get(&records_of(&[chunk])).await.map_err(ImportError::Source)?;
         let (from, to) = (self.from.clone(), self.to.clone());
         let sealed = tokio::task::spawn_blocking(move || -> Result<Record, SealError> {
-            let plain = from.open(&record)?;
-            if from.domain() == to.domain() {
-                return Ok(record);
+            let plain = from.open_chunk(chunk, &mut &records[..])?;
+            match &records[..] {
+                [whole] if from.domain() == to.domain() => Ok(whole.clone()),
+                _ => to.seal_base(to.chunk_id(&plain), &plain),
             }
-            to.seal(Kind::Data, to.chunk_id(&plain), &[], &plain)
         });
-        sealed.await?.map_err(|source| ImportError::Corrupt { id, source })
+        sealed.await?.map_err(|source| ImportError::Corrupt { id: chunk.id, source })
     }
 
     pub(super) async fn sync(&mut self) -> Result<(), ImportError> {

@@ -35,12 +35,14 @@ impl<'a> RegionWalk<'a> {
                 continue;
             };
             let slots = records.filter_map(|record| tree::page_slots(&record, level).ok());
-            let mut slots: Vec<ChunkId> = slots.flatten().collect();
+            let slots = slots.flatten();
             if level == 1 {
                 let is_here = |id| layout.pg_of(&id).is_some_and(|pg| layout.keeps(name, pg));
-                slots.retain(|id| !id.is_hole() && is_here(*id));
-                return Ok(Some(slots));
+                return Ok(Some(
+                    slots.flat_map(|chunk| chunk.records()).filter(|id| is_here(*id)).collect(),
+                ));
             }
+            let slots: Vec<ChunkId> = slots.map(|page| page.id).collect();
             let groups = slots.chunks(if level == 2 { REGION_LEAVES } else { 1 }).rev();
             self.pending.extend(groups.map(|pages| (Some(level - 1), pages.to_vec())));
         }

@@ -47,14 +47,22 @@ impl Facts {
     }
 }
 
-/// A manifest has level 0, and a level in front of each id.
+/// A manifest has level 0, and a level in front of each id. In version 2, a list of patches follows:
+/// each replaces a child with two records.
 fn links(clear: &[u8]) -> Vec<Link> {
     let count = u32::from_le_bytes(field(clear, 4)) as usize;
     let link = |index: usize| match clear[2] {
         0 => (clear[8 + index * 33], field(clear, 9 + index * 33)),
         level => (level - 1, field(clear, 8 + index * 32)),
     };
-    (0..count).map(link).filter(|(_, id)| *id != HOLE).collect()
+    let mut slots: Vec<Vec<Link>> = (0..count).map(|index| vec![link(index)]).collect();
+    if clear[0] == 2 {
+        let list = &clear[8 + count * 32..];
+        for patch in list[4..].chunks(65).take(u32::from_le_bytes(field(list, 0)) as usize) {
+            slots[usize::from(patch[0])] = vec![(0, field(patch, 1)), (0, field(patch, 33))];
+        }
+    }
+    slots.into_iter().flatten().filter(|(_, id)| *id != HOLE).collect()
 }
 
 fn field<const LEN: usize>(bytes: &[u8], offset: usize) -> [u8; LEN] {

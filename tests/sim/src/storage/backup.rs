@@ -4,14 +4,20 @@
 
 use outrider_proto::ids::ChunkId;
 use outrider_proto::manifest::{Manifest, ManifestError};
+use outrider_proto::page::records_of;
 use outrider_proto::seal::{SealError, Sealer};
 use outrider_proto::tree::{self, PageError};
 use outrider_storage_client::{ClientError, JobStore};
+use rand::rngs::StdRng;
+use rand::{RngCore, SeedableRng};
 
 /// The smallest size that the product allows, bytes.
 pub(crate) const CHUNK_SIZE: u32 = 64 << 10;
 /// The other chunks of a leaf page are holes.
 pub(crate) const CHUNKS_PER_LEAF: usize = 2;
+
+/// Marks a content that shares most of its bytes with others, and does not compress to nothing.
+pub(crate) const PATCHABLE: u64 = 1 << 10;
 
 /// Why a recovery point cannot be read.
 #[derive(Debug, thiserror::Error)]
@@ -40,26 +46,32 @@ pub async fn read_back(
     manifest: ChunkId,
 ) -> Result<Vec<u64>, ReadError> {
     let manifest = Manifest::open(sealer, &store.get(&[manifest]).await?[0])?;
-    let mut ids = vec![manifest.disks[0].layers[0].root];
+    let mut slots = vec![manifest.disks[0].layers[0].root.into()];
     for level in [2, 1] {
-        let pages = store.get(&ids).await?;
-        for (id, page) in std::mem::take(&mut ids).into_iter().zip(&pages) {
-            ids.extend(tree::open_page(sealer, page, id, level)?);
+        let pages = store.get(&records_of(&slots)).await?;
+        for (slot, page) in std::mem::take(&mut slots).into_iter().zip(&pages) {
+            slots.extend(tree::open_page(sealer, page, slot.id, level)?);
         }
-        ids.retain(|id| !id.is_hole());
+        slots.retain(|slot| !slot.id.is_hole());
     }
-    store.read_ahead(&ids).await;
-    let mut disk = Vec::new();
-    for chunk in store.get(&ids).await? {
-        disk.push(content_of(&sealer.open(&chunk)?));
-    }
-    Ok(disk)
+    store.read_ahead(&records_of(&slots)).await;
+    let mut records = &store.get(&records_of(&slots)).await?[..];
+    slots
+        .into_iter()
+        .map(|chunk| Ok(content_of(&sealer.open_chunk(chunk, &mut records)?)))
+        .collect()
 }
 
-/// The bytes of a block: its number, then zeros.
+/// The bytes of a block: its number, then zeros unless it is [`PATCHABLE`].
 pub(crate) fn chunk_of(content: u64) -> Vec<u8> {
     let mut chunk = vec![0; CHUNK_SIZE as usize];
     chunk[..8].copy_from_slice(&content.to_le_bytes());
+    if content & PATCHABLE != 0 {
+        StdRng::seed_from_u64(0).fill_bytes(&mut chunk[4096..7500]);
+        // Every fourth content differs from the others too much for a patch.
+        (2..12).for_each(|block| chunk[block * 4096] = content.is_multiple_of(4).into());
+        chunk[CHUNK_SIZE as usize - 1] = (content % 3) as u8;
+    }
     chunk
 }
 

@@ -174,6 +174,7 @@ impl ProcessParts {
             coordinators = ["leader:9600"]
             segment_size = "{segment_size} B"
             scrub_interval = "5m"
+            patches = true
             [limits]
             min_free = "{min_free} B"
             barrier = "3s"

@@ -14,6 +14,7 @@ use tokio::sync::mpsc;
 use super::recorder::Recorder;
 use super::standbys::StandbyFacts;
 use crate::runtime;
+use crate::storage::backup::PATCHABLE;
 use crate::story::{Shape, VmEvent};
 
 /// VMs migrate between the first two. Clones run on the third.
@@ -148,7 +149,7 @@ impl Instance {
     pub(super) fn write(&mut self) {
         let blocks = self.disk.len();
         let block = rand::random_range(..blocks);
-        self.disk[block] = any_content(blocks);
+        self.disk[block] = any_content(blocks) | (self.disk[block] & PATCHABLE);
         self.writes.push(block);
     }
 }
@@ -166,7 +167,8 @@ impl Vms {
         };
         let blocks = if shape.hdd { HDD_BLOCKS } else { BLOCKS };
         for number in 0..vms.originals {
-            let disk = (0..blocks).map(|_| any_content(blocks)).collect();
+            let kind = if shape.patches { PATCHABLE } else { 0 };
+            let disk = (0..blocks).map(|_| any_content(blocks) | kind).collect();
             vms.add(format!("vm{number}"), VmGuid::random(), disk);
             vms.instances.lock()[number].host = Some(HOSTS[0].to_owned());
         }

@@ -316,7 +316,9 @@ impl Storage {
                     return differs(format!("its {name} {} is gone", id.short()));
                 };
                 match level {
-                    Some(level) => below.extend(tree::page_slots(&record, level)?),
+                    Some(level) => {
+                        below.extend(tree::page_slots(&record, level)?.iter().map(|it| it.id));
+                    }
                     None => below.extend(tree::children(&record)?.iter().map(|link| link.id)),
                 }
             }

@@ -252,7 +252,8 @@ fn estimate_day(state: &State, group: Option<GroupId>, now: u64) -> Usage {
 /// The size of all that a backup has read. The fabric may have had some of it from VMs that are not
 /// copied; that part is taken to compress like the rest.
 fn sealed_bytes(stats: &RunStats) -> u64 {
-    let new_bytes = stats.read_bytes.saturating_sub(stats.zero_bytes + stats.known_bytes);
+    let known_bytes = stats.known_bytes + stats.patch_saved_bytes;
+    let new_bytes = stats.read_bytes.saturating_sub(stats.zero_bytes + known_bytes);
     let percent = stats.sent_bytes.saturating_mul(100).checked_div(new_bytes).unwrap_or(100);
     // An attempt that was interrupted may not have reported what it read.
     let unreported_bytes = if stats.adopted_pages > 0 {
@@ -260,6 +261,6 @@ fn sealed_bytes(stats: &RunStats) -> u64 {
     } else {
         0
     };
-    let stored_bytes = stats.known_bytes.saturating_add(unreported_bytes);
+    let stored_bytes = known_bytes.saturating_add(unreported_bytes);
     stats.sent_bytes.saturating_add(stored_bytes / 100 * percent.min(100))
 }

@@ -15,7 +15,8 @@ use tokio::time::sleep;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::Agent;
-use crate::storage::backup::{CHUNK_SIZE, chunk_of};
+use crate::report::PATCH_STATE;
+use crate::storage::backup::{CHUNK_SIZE, PATCHABLE, chunk_of};
 
 /// How often garbage collection is looked at while a backup waits for space.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
@@ -33,6 +34,10 @@ pub(super) struct Observations {
 impl Agent {
     pub(super) fn observe_lease(&self, lease: &mut rpc::JobLease) {
         lease.chunk_size = CHUNK_SIZE;
+        if let (Some(Work::Backup(work)), false) = (&mut lease.work, self.world.shape.patches) {
+            // As in a fabric with an older member.
+            work.patch_manifest_id.clear();
+        }
         let point = match lease.clone().with_plain_work().work {
             Some(Work::Backup(work)) => work.point_id,
             Some(Work::Restore(work)) => work.point_id,
@@ -87,11 +92,8 @@ impl Agent {
         let point: PointId = request.point_id.parse().expect("a point");
         let manifest: ChunkId = request.manifest_id.parse().expect("a manifest");
         let stored = world.oracle.chunks(point.to_bytes(), manifest.0);
-        let matches = |sealer: &Sealer| {
-            let disk = checkpoint.disk.iter().map(|content| sealer.chunk_id(&chunk_of(*content)).0);
-            // The first chunk is the VM's definition.
-            disk.eq(stored.iter().skip(1).copied())
-        };
+        // The first chunk is the VM's definition.
+        let matches = |sealer: &Sealer| is_stored_as(&checkpoint.disk, &stored[1..], sealer);
         if !self.seen.sealers.borrow()[&request.job_id].iter().any(matches) {
             let text = format!("{host} commits a tree that differs from {:?}", checkpoint.disk);
             recorder.fail("a point restores to the bytes of its checkpoint", text);
@@ -105,6 +107,9 @@ impl Agent {
         }
         let stats =
             request.stats.replace(scaled_stats(checkpoint.is_encrypted)).unwrap_or_default();
+        if stats.patch_saved_bytes > 0 {
+            recorder.reach(PATCH_STATE);
+        }
         if stats.reused_pages > 0 {
             recorder.reach("a backup reused pages of its base");
         }
@@ -126,6 +131,29 @@ impl Agent {
                 .tell(format!("a job fails on {}: {}", self.host.name, request.message));
         }
     }
+}
+
+/// Whether each content is a whole chunk, or another content and exactly the blocks that differ from it.
+fn is_stored_as(disk: &[u64], records: &[[u8; 32]], sealer: &Sealer) -> bool {
+    let (mut records, id) =
+        (records.iter().copied(), |bytes: &[u8]| Some(sealer.chunk_id(bytes).0));
+    let is_next = |chunk: Vec<u8>| {
+        let first = records.next();
+        first == id(&chunk)
+            || (PATCHABLE..PATCHABLE + 64).map(chunk_of).find(|base| id(base) == first).is_some_and(
+                |base| {
+                    let (mut bits, mut blocks) = (0_u16, Vec::new());
+                    for (at, (old, new)) in base.chunks(4096).zip(chunk.chunks(4096)).enumerate() {
+                        if old != new {
+                            bits |= 1 << at;
+                            blocks.extend(new);
+                        }
+                    }
+                    records.next() == id(&[&bits.to_le_bytes()[..], &blocks].concat())
+                },
+            )
+    };
+    disk.iter().copied().map(chunk_of).all(is_next) && records.next().is_none()
 }
 
 /// What a backup would report if the disk had a real size.

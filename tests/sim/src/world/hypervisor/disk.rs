@@ -9,7 +9,7 @@ use outrider_hypervisor::{FrozenSource, NewDisk};
 use outrider_proto::ids::CheckpointId;
 use outrider_proto::page::FANOUT;
 
-use crate::storage::backup::{CHUNK_SIZE, CHUNKS_PER_LEAF, content_of};
+use crate::storage::backup::{CHUNK_SIZE, CHUNKS_PER_LEAF, chunk_of, content_of};
 use crate::world::vms::{Vms, write_json};
 
 const BLOCK_BYTES: u64 = CHUNK_SIZE as u64;
@@ -56,8 +56,10 @@ impl ReadDisk for OpenDisk {
         for (block, content) in self.blocks.iter().enumerate() {
             let start =
                 offset_of(block).checked_sub(offset).and_then(|at| usize::try_from(at).ok());
-            if let Some(head) = start.and_then(|start| buf.get_mut(start..)?.first_chunk_mut()) {
-                *head = content.to_le_bytes();
+            if let Some(chunk) =
+                start.and_then(|start| buf.get_mut(start..start + CHUNK_SIZE as usize))
+            {
+                chunk.copy_from_slice(&chunk_of(*content));
             }
         }
         Ok(())

@@ -1,0 +1,114 @@
+//! Small changes are stored as patches, and everything that handles a point takes their bases along.
+
+use outrider_lab::GuestWrite;
+use outrider_proto::rpc::{self, BackupKind};
+use outrider_tests::command::{cli, done, text};
+use outrider_tests::corruption::{corrupt_data, corrupt_disk_chunks};
+use outrider_tests::fabric::MIB;
+use outrider_tests::restores::{copy_to, restored};
+use outrider_tests::{Fabric, Plan, eventually};
+
+use crate::offsite::targets::{assert_comes_back, backed_up, target};
+use crate::retention::lifecycle::{collected, quick};
+
+const VM: &str = "ledger";
+const CHUNKS: u64 = 8;
+
+async fn changed(fabric: &Fabric, day: u64) -> rpc::Point {
+    for chunk in 0..CHUNKS {
+        let write = GuestWrite::at(VM, 0, chunk * MIB / 4 + day * 4096, 512, 100 + day);
+        fabric.lab.guest_write(write).await.unwrap();
+    }
+    fabric.operator.backed_up(VM, BackupKind::Incremental).await
+}
+
+/// The point of the third day, whose bases no other point keeps.
+async fn only_patched_point(fabric: &Fabric) -> rpc::Point {
+    let mut older = vec![backed_up(fabric, 4 * MIB).await];
+    fabric.lab.guest_write(GuestWrite::at(VM, 0, 0, 4 * MIB, 77)).await.unwrap();
+    older.push(fabric.operator.backed_up(VM, BackupKind::Incremental).await);
+    older.push(changed(fabric, 1).await);
+    let point = changed(fabric, 2).await;
+    let stats = point.stats.unwrap();
+    assert_eq!(stats.patch_saved_bytes, CHUNKS * (62 * 4096 - 8), "{stats:?}");
+    assert!(stats.sent_bytes < CHUNKS * 2 * 4096, "{stats:?}");
+    for point in older {
+        done(fabric, &["point", "delete", &point.point_id]);
+    }
+    collected(fabric).await;
+    point
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_locked_point_keeps_its_bases_and_the_scrub_repairs_them() {
+    let mut fabric =
+        Fabric::start(Plan { storage: 2, replicas: 2, min_durable: 2, ..quick("1s") }).await;
+    let point = only_patched_point(&fabric).await;
+    done(&fabric, &["point", "lock", &point.point_id, "--until", "1d"]);
+    collected(&fabric).await;
+    assert!(corrupt_data(&fabric.storage_dir(0)) > 0);
+    done(&fabric, &["storage", "verify", "--point", &point.point_id]);
+    fabric.assert_stored(&point, 2);
+    let full = fabric.operator.backed_up(VM, BackupKind::Full).await;
+    assert_eq!(full.stats.unwrap().chunks_new, 0);
+    done(&fabric, &["verify", "content", "--vm", VM]);
+    fabric.storage[1].kill();
+    fabric.assert_restores_exactly(&point, "beta").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_lost_base_shows_as_damage_and_the_next_backup_does_without_it() {
+    let fabric = Fabric::start(quick("1s")).await;
+    let point = only_patched_point(&fabric).await;
+    assert!(corrupt_disk_chunks(&fabric.storage_dir(0)) > 0);
+    assert_eq!(cli(&fabric, &["storage", "verify"]).code, Some(1));
+    let next = fabric.operator.backed_up(VM, BackupKind::Incremental).await;
+    fabric.assert_exports_exactly(&next).await;
+    assert_eq!(fabric.on_disk(&point).missing as u64, CHUNKS, "the disk no longer has the bases");
+    eventually("the point is shown as damaged", async || {
+        let now = fabric.operator.point(VM, &point.point_id).await;
+        if now.damage.is_empty() { Err(format!("{now:?}")) } else { Ok(()) }
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_offsite_copy_is_read_offline_imported_under_other_keys_and_retrieved() {
+    let (mut fabric, other) =
+        (Fabric::start(quick("1s")).await, Fabric::start(Plan::default()).await);
+    let (kit, point) = (fabric.recovery_kit().await, only_patched_point(&fabric).await);
+    let (nas, out) = (fabric.dir().join("nas"), fabric.dir().join("out"));
+    target(&fabric, "add nas", &[text(&nas)]);
+    target(&fabric, "policy add p --group nightly --to nas", &[]);
+    target(&fabric, "copy nas --wait --timeout 2m", &[]);
+    done(&fabric, &["point", "delete", "--last", &point.point_id]);
+    collected(&fabric).await;
+    target(&fabric, "maintain nas --wait --timeout 2m", &[]);
+
+    let from = ["--from", text(&nas), "--kit", text(&kit), "--vm", VM];
+    let exported =
+        done(&fabric, &[&["export", "--offline", "--to", text(&out)][..], &from].concat());
+    let (file, checkpoint) =
+        (exported["files"][0].as_str().unwrap(), point.checkpoint_id.parse().unwrap());
+    assert_eq!(
+        fabric.lab.compare_disk(file.as_ref(), checkpoint, 0).await.unwrap(),
+        outrider_lab::Comparison::Identical
+    );
+    done(&other, &[&["point", "import"][..], &from].concat());
+    restored(&other, copy_to(&other.operator.points(VM).await[0], "beta", "moved")).await;
+    fabric.assert_disks_are(&other.seen("moved").await, &point).await;
+    assert_comes_back(&fabric, "nas", &point).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn nodes_on_hard_disks_take_patches_only_when_they_are_told_to() {
+    for (setting, patches) in [("", false), ("patches = true\n", true)] {
+        let storage_node_settings = format!("disk_type = \"hdd\"\n{setting}");
+        let fabric = Fabric::start(Plan { storage_node_settings, ..Plan::default() }).await;
+        backed_up(&fabric, 4 * MIB).await;
+        let point = changed(&fabric, 1).await;
+        assert_eq!(point.stats.unwrap().patch_saved_bytes > 0, patches);
+        done(&fabric, &["storage", "gc", "run", "--wait"]);
+        fabric.assert_exports_exactly(&point).await;
+    }
+}
