@@ -91,16 +91,23 @@ impl GuestFiles for ConsoleFiles {
 }
 
 async fn compare(before: &OpenPoint, after: &OpenPoint) -> Option<FileChanges> {
-    let disks = [(before, before.manifest().await.ok()?), (after, after.manifest().await.ok()?)]
-        .map(|(point, manifest)| {
-            outrider_files::sources(point.backend(), point.sealer.clone(), &manifest, MEMORY)
-        });
+    let points = [(before, before.manifest().await.ok()?), (after, after.manifest().await.ok()?)];
+    let [old, new] = points.each_ref().map(|(point, manifest)| {
+        outrider_files::disks(point.backend(), point.sealer.clone(), manifest, 0)
+    });
+    let is_unchanged = move |disk: usize, range| {
+        old.iter().zip(&new).nth(disk - 1).is_some_and(|(old, new)| old.has_same_chunks(new, range))
+    };
+    let disks = points.map(|(point, manifest)| {
+        outrider_files::sources(point.backend(), point.sealer.clone(), &manifest, MEMORY)
+    });
     let (deadline, (result, received)) =
         (Instant::now() + COMPARISON_TIMEOUT, tokio::sync::oneshot::channel());
     tokio::task::spawn_blocking(move || {
         let [before, after] = disks.map(Volumes::open);
-        let changes =
-            changes::compare(&before, &after, &|| Instant::now() < deadline && !result.is_closed());
+        let changes = changes::compare(&before, &after, &is_unchanged, &|| {
+            Instant::now() < deadline && !result.is_closed()
+        });
         result.send(changes)
     });
     received.await.ok()?

@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 
+use outrider_disk::ByteRange;
 use outrider_disk::guest::{FileId, FileKind, Name};
 use outrider_proto::rpc::FileChanges;
 
@@ -45,11 +46,15 @@ enum Fate {
     Encrypted,
 }
 
+/// Whether a range of the disk with this number, from 1, is known to be the same in both points.
+pub type IsUnchanged<'a> = &'a dyn Fn(usize, ByteRange) -> bool;
+
 /// Compares the files of two points. `None` if the earlier one has none that can be read, if there are
 /// too many, or once `goes_on` returns false. Blocks.
 pub fn compare(
     before: &Volumes,
     after: &Volumes,
+    is_unchanged: IsUnchanged<'_>,
     goes_on: &dyn Fn() -> bool,
 ) -> Option<FileChanges> {
     let old = list(before, goes_on).filter(|files| !files.is_empty())?;
@@ -70,7 +75,7 @@ pub fn compare(
         while offset < file.size {
             goes_on().then_some(())?;
             let fate = match new.get(path) {
-                Some(now) => file.fate(now, offset),
+                Some(now) => file.fate(now, offset, is_unchanged),
                 None => file.fate_without_its_name(
                     added.get(&file.size).map_or(&[], Vec::as_slice),
                     offset,
@@ -134,8 +139,14 @@ fn list<'v>(
 
 impl ListedFile<'_> {
     /// Judges the bytes around `offset`, and the header, without which they are of no use.
-    fn fate(&self, now: &Self, offset: u64) -> Fate {
+    fn fate(&self, now: &Self, offset: u64, is_unchanged: IsUnchanged<'_>) -> Fate {
         let fate = |start, len| {
+            let place =
+                self.place(start, len).filter(|place| now.place(start, len) == Some(*place));
+            if place.is_some_and(|(disk, range)| is_unchanged(disk, range)) {
+                return Fate::Unchanged;
+            }
+
             let (old, new) = (self.read(start, len), now.read(start, len));
             let blocks = old.chunks(BLOCK_BYTES).zip(new.chunks(BLOCK_BYTES));
             blocks.map(|(old, new)| fate_of_block(old, new)).max().unwrap_or(Fate::Replaced)
@@ -167,11 +178,26 @@ impl ListedFile<'_> {
         bytes
     }
 
+    /// The disk and the range with these bytes, if they lie in one piece, and not on a logical volume.
+    fn place(&self, offset: u64, len: u64) -> Option<(usize, ByteRange)> {
+        let (rest, len) = (self.extent_from(offset)?, len.min(self.size.checked_sub(offset)?));
+        (self.volume.lvm_id.is_none() && len <= rest.len)
+            .then(|| (self.volume.disk, ByteRange::new(rest.start, len)))
+    }
+
     /// Where a byte lies on the disk.
     fn position(&self, offset: u64) -> Option<u64> {
+        self.extent_from(offset).map(|rest| rest.start)
+    }
+
+    fn extent_from(&self, offset: u64) -> Option<ByteRange> {
         let extents = self.volume.file_system().ok()?.extents(self.id).ok()?;
         let extent = extents.iter().rfind(|extent| extent.file_offset <= offset)?;
-        extent.disk.start.checked_add(offset - extent.file_offset)
+        let skipped = offset - extent.file_offset;
+        Some(ByteRange::new(
+            extent.disk.start.checked_add(skipped)?,
+            extent.disk.len.checked_sub(skipped)?,
+        ))
     }
 }
 

@@ -158,7 +158,8 @@ impl Volume {
                 left_out: RangeSet::new(),
             }])
         });
-        outrider_files::changes::compare(&before, &after, &|| true).expect("readable")
+        outrider_files::changes::compare(&before, &after, &|_, _| false, &|| true)
+            .expect("readable")
     }
 
     fn debugfs(&self, command: &str) -> String {
