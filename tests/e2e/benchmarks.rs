@@ -75,7 +75,16 @@ fn the_comparison_measures_each_process_and_restores_to_both_targets() {
     assert_nothing_left(fast.path());
     assert_eq!(answer["data_bytes"], 60 * MIB);
     let work = column(&answer["rows"], "work");
-    assert_eq!(work[5..], ["day 4", "restore", "restore, fast target", "removing days 1 to 3"]);
+    assert_eq!(
+        work[5..],
+        [
+            "day 4",
+            "restore",
+            "restore, fast target",
+            "removing days 1 to 3",
+            "restore, fast target, no patches"
+        ]
+    );
     let three = &answer["rows"][1]["processes"];
     assert_eq!(column(three, "name").len(), 8, "the lab, an agent, and three of each other role");
     assert!(column(three, "peak_bytes").iter().all(|peak| peak.as_u64() > Some(MIB)), "{three}");

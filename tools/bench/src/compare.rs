@@ -11,7 +11,7 @@ use std::process::ExitCode;
 use outrider_terminal::{CommandError, CommandResult};
 
 use self::disks::DataSet;
-use self::limits::{StageCosts, WorkLimits};
+use self::limits::StageCosts;
 use self::report::{ComparisonReport, ComparisonRow};
 use crate::fabric::{BenchFabric, FabricSettings};
 use crate::peers::{Peer, PeerCost, Repository};
@@ -112,14 +112,25 @@ impl<'a> Comparison<'a> {
             rows.push(self.restore(&mut fabric, "restore, fast target", target).await?);
         }
 
-        let stored_bytes = self.stored_bytes(&fabric);
+        let (stored_bytes, before) = (self.stored_bytes(&fabric), fabric.file_bytes());
         let (cost, mut peers) = (fabric.remove_older_points().await?, Vec::new());
         for peer in &self.peers {
             peers.push(peer.prune().await?);
         }
-        let removal = ComparisonRow::new("removing days 1 to 3", cost, WorkLimits::default());
+        let moved = [0, 1].map(|at| fabric.file_bytes()[at] - before[at]);
+        let removal = ComparisonRow::new(
+            "removing days 1 to 3",
+            cost,
+            self.costs.of_compaction(moved, &fabric.segments())?,
+        );
         rows.push(removal.beside(&peers));
         let left_bytes = self.stored_bytes(&fabric);
+        if let Some(target) = fast_target {
+            fabric.stop().await?;
+            self.peers.clear();
+            let (mut fabric, _) = self.first_backup("day 4 as a first backup", all, 1).await?;
+            rows.push(self.restore(&mut fabric, "restore, fast target, no patches", target).await?);
+        }
         Ok(ComparisonReport { rows, data_bytes, stored_bytes, left_bytes })
     }
 
@@ -181,9 +192,9 @@ impl<'a> Comparison<'a> {
         work: &'static str,
         target: &Path,
     ) -> Result<ComparisonRow, CommandError> {
-        let before = fabric.served_bytes();
+        let before = fabric.file_bytes()[0];
         let (cost, _) = fabric.restore(target, &self.data.images).await?;
-        let (served, written) = (fabric.served_bytes() - before, self.data.bytes()?);
+        let (served, written) = (fabric.file_bytes()[0] - before, self.data.bytes()?);
         let limits = self.costs.of_restores((served, &fabric.segments()), (written, target))?;
         let mut peers = Vec::new();
         for peer in &self.peers {

@@ -68,6 +68,14 @@ impl CostMeter {
 }
 
 impl WorkCost {
+    /// Adds later work of the same processes.
+    pub(super) fn add(&mut self, later: &Self) {
+        self.seconds += later.seconds;
+        self.job_seconds += later.job_seconds;
+        self.cpu_seconds += later.cpu_seconds;
+        self.processes.iter_mut().zip(&later.processes).for_each(|(all, one)| all.add(one));
+    }
+
     /// For each role, the processor time of all its processes and the memory of the largest.
     pub(super) fn by_role(&self) -> [String; 4] {
         ROLE_PREFIXES.map(|role| {

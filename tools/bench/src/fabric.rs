@@ -2,6 +2,8 @@
 //! requests the work. The hypervisor is the simulated cluster, without its delays and its copies of
 //! checkpoints.
 
+mod maintenance;
+
 use std::collections::HashSet;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -9,7 +11,7 @@ use std::time::{Duration, Instant};
 use futures::future::try_join_all;
 use outrider_client::{Follow, Operator, has_succeeded};
 use outrider_harness::config::{table, text};
-use outrider_harness::fabric::{CSV, FabricPlan, WAIT_TIMEOUT, storage_name, wait_until};
+use outrider_harness::fabric::{CSV, FabricFiles, FabricPlan, WAIT_TIMEOUT, storage_name};
 use outrider_harness::process::{Attachment, Process};
 use outrider_lab::{CreateVm, DiskSource, LabControl};
 use outrider_proto::rpc;
@@ -25,7 +27,6 @@ pub(super) const GROUP: &str = "all";
 const STORAGE_NODE: &str = "s1";
 /// Interval at which the processes are checked for unexpected exits.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-const GC_TIMEOUT: Duration = Duration::from_secs(3600);
 
 #[derive(Clone, Copy)]
 pub(super) struct FabricSettings {
@@ -42,6 +43,7 @@ pub(super) struct BenchFabric {
     /// The simulated cluster comes first.
     processes: Vec<Process>,
     dir: tempfile::TempDir,
+    configs: FabricFiles,
     /// The folder of the running restore.
     restore_target: Option<tempfile::TempDir>,
     pub(super) lab: LabControl,
@@ -89,6 +91,7 @@ impl BenchFabric {
             realm: REALM,
             operator: "bench",
             replicas: replicas.into(),
+            has_spare: true,
             hosts: (0..hosts).map(|index| (host(index), source.clone())).collect(),
             volume: volume.to_owned(),
             lab,
@@ -98,8 +101,8 @@ impl BenchFabric {
                 retention = { delete_delay = "0s", confirm_percent = 100 }
                 state_backups = { look = "100ms" }
             },
-            // No backups wait for the disk while it is compacted.
-            storage: toml! { limits = { compact_rate = "1 TiB" } },
+            // No backups wait for the disk during maintenance.
+            storage: toml! { limits = { compact_rate = "1 TiB", scrub_rate = "1 TiB", catch_up_rate = "1 TiB" } },
         };
         let configs = plan.write(dir.path())?;
         let mut processes = vec![configs.lab.start(dir.path(), Attachment::Supervised)?];
@@ -134,7 +137,7 @@ impl BenchFabric {
         if !keys.is_empty() {
             operator.create_group(GROUP, keys, policy).await?;
         }
-        Ok(Self { processes, dir, restore_target: None, lab, operator, vms, restores: 0 })
+        Ok(Self { processes, dir, configs, restore_target: None, lab, operator, vms, restores: 0 })
     }
 
     /// Backs up the first `count` VMs at once. Returns the cost, and the statistics of each job.
@@ -197,32 +200,6 @@ impl BenchFabric {
         Ok((cost, jobs.iter().filter_map(|job| job.stats).collect()))
     }
 
-    /// Deletes all but the newest recovery point of each VM, and waits until their space is free.
-    pub(super) async fn remove_older_points(&self) -> Result<WorkCost, CommandError> {
-        let mut points = self.operator.points("").await?;
-        points.sort_by_key(|point| std::cmp::Reverse(point.commit_number));
-        let mut seen = HashSet::new();
-        let older = points.into_iter().filter(|point| !seen.insert(point.vm_name.clone()));
-        let point_ids = older.map(|point| point.point_id).collect();
-        let gc =
-            |run| self.operator.collection(rpc::CollectionRequest { run, ..Default::default() });
-        let before = gc(false).await?.last_unix_ms;
-        let meter = self.meter();
-        self.operator.delete_points(rpc::PointsRequest { point_ids, ..Default::default() }).await?;
-        wait_until("the space of deleted points is free", GC_TIMEOUT, async || {
-            let now = gc(false).await?;
-            let is_settled = now.deleted_points == 0 && now.state == "idle";
-            if is_settled && now.next_unix_ms != 0 {
-                gc(true).await?;
-            } else if is_settled && now.last_unix_ms != before {
-                return Ok(Ok(()));
-            }
-            Ok(Err(format!("{} {}", now.state, now.reason)))
-        })
-        .await?;
-        Ok(meter.stop(Instant::now()))
-    }
-
     /// Of the first agent.
     pub(super) fn socket(&self) -> PathBuf {
         self.dir.path().join("host-1.sock")
@@ -237,10 +214,11 @@ impl BenchFabric {
         files::size_of(&self.segments())
     }
 
-    /// Bytes that the first storage node has read from files so far. Its own metric lags by seconds.
-    pub(super) fn served_bytes(&self) -> u64 {
+    /// Bytes that the first storage node has read and written so far. Its own metrics lag by seconds.
+    pub(super) fn file_bytes(&self) -> [u64; 2] {
         let node = self.processes.iter().find(|p| p.spec.name == storage_name(STORAGE_NODE));
-        node.and_then(Process::id).and_then(read_bytes).unwrap_or(0)
+        ["rchar: ", "wchar: "]
+            .map(|name| node.and_then(|it| io_counter(it.id()?, name)).unwrap_or(0))
     }
 
     /// Stops the fabric. The disks of its VMs are closed, so that another fabric can use them.
@@ -291,8 +269,8 @@ async fn first_exit(processes: &mut [Process]) -> CommandError {
     }
 }
 
-/// Bytes that a process has read from files, if the system reports them (Linux).
-fn read_bytes(pid: u32) -> Option<u64> {
+/// A counter of a process, if the system reports it (Linux).
+fn io_counter(pid: u32, name: &str) -> Option<u64> {
     let counters = std::fs::read_to_string(format!("/proc/{pid}/io")).ok()?;
-    counters.lines().find_map(|line| line.strip_prefix("rchar: ")?.parse().ok())
+    counters.lines().find_map(|line| line.strip_prefix(name)?.parse().ok())
 }

@@ -3,6 +3,7 @@
 
 mod during_backup;
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -13,6 +14,7 @@ use outrider_process::config::ByteSize;
 use outrider_proto::ids::{JobId, LayoutEpoch, PgId};
 use outrider_proto::page::{FANOUT, Link, Links};
 use outrider_proto::record::{Kind, Record};
+use outrider_storage::gc::GcProgress;
 use outrider_storage::{Append, Store};
 
 use super::index::made_up_id;
@@ -88,9 +90,26 @@ async fn measure(chunks: u64, backup: bool, dir: &Path) -> Result<Vec<Measuremen
     store.sync().await?;
 
     let (stored, before, began) = (store.status().chunks, memory::start_peak(), Instant::now());
-    let freed = tier.keep_only(&agent, &sealer, trees.clone()).await?;
+    let (mut progress, mut phases) = (tier.first().progress.clone(), BTreeMap::new());
+    let note_phase = |now: &GcProgress| {
+        if let Some(began) = now.began {
+            phases.entry(began).or_insert(now.phase);
+        }
+        false
+    };
+    let freed = tokio::select! {
+        freed = tier.keep_only(&agent, &sealer, trees.clone()) => freed?,
+        _ = progress.wait_for(note_phase) => return Err(CommandError::new("the storage node has stopped")),
+    };
     let mut all =
         vec![Measurement::time("until the space is back", began.elapsed(), Some(TIME_GOAL))];
+    let ends = phases.keys().skip(1).copied().chain([Instant::now()]);
+    all.extend(
+        phases
+            .iter()
+            .zip(ends)
+            .map(|((began, phase), end)| Measurement::time(phase, end - *began, None)),
+    );
     if let Some(peak) = before.map(memory::peak_above) {
         all.push(
             Measurement::plain("additional memory", bytes(peak), Facts::Bytes { bytes: peak })

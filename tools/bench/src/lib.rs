@@ -12,6 +12,7 @@ mod end_to_end;
 mod fabric;
 mod facts;
 mod files;
+mod fill;
 mod gc;
 mod index;
 mod link;
@@ -43,6 +44,8 @@ pub enum Command {
     Compare(compare::Args),
     /// A whole fabric at 1, 10 and 100 times the size, with many VMs and with one large disk: time and memory
     Scale(scale::Args),
+    /// A fabric that fills over many days, beside one of a tenth of its size: the cost of each byte
+    Fill(fill::Args),
     /// The backup pipeline: each stage alone, then end to end
     Pipeline(pipeline::Args),
     /// Restores: one, several at once, after many backups, and reading from a recovery point as a VM does
@@ -74,6 +77,7 @@ pub async fn run(command: Command, json: bool) -> CommandResult {
     match command {
         Command::Compare(args) => until_interrupted(Box::pin(compare::run(args, json)), json).await,
         Command::Scale(args) => until_interrupted(Box::pin(scale::run(args, json)), json).await,
+        Command::Fill(args) => until_interrupted(Box::pin(fill::run(args, json)), json).await,
         Command::Stream(args) => until_interrupted(Box::pin(stream::run(args, json)), json).await,
         Command::Volume(args) => {
             until_interrupted(Box::pin(stream::run_volume(args, json)), json).await

@@ -28,6 +28,7 @@ pub(super) fn write(
     let truth =
         table([("dir", text(dir.join("truth").display())), ("keep", KEPT_CHECKPOINTS.into())]);
     let plan = FabricPlan {
+        has_spare: false,
         realm: REALM,
         operator: "demo",
         replicas: STORAGE.len() as u64,

@@ -24,6 +24,8 @@ pub const LAB: &str = "lab";
 pub const CSV: &str = "Volume1";
 /// Timeout for operations that do not depend on the size of disks.
 pub const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
+/// The storage node that can replace another.
+pub const SPARE_NODE: &str = "spare";
 const CERTIFICATE_LIFETIME: Duration = Duration::from_secs(30 * 24 * 3600);
 
 /// The members of a fabric. Its tables add keys to their configuration files.
@@ -35,6 +37,8 @@ pub struct FabricPlan {
     pub operator: &'static str,
     /// Number of coordinators, and of storage nodes: `s1`, `s2`, ..., each in its own zone.
     pub replicas: u64,
+    /// Whether to prepare [`FabricFiles::spare`].
+    pub has_spare: bool,
     /// The hosts with their hypervisor's settings; `None` for the simulated cluster.
     pub hosts: Vec<(String, Option<Table>)>,
     /// The folder of [`CSV`].
@@ -60,6 +64,8 @@ pub struct FabricFiles {
     pub lab_address: SocketAddr,
     /// Coordinators, storage nodes and agents.
     pub members: Vec<MemberProcess>,
+    /// One more storage node, [`SPARE_NODE`], which is not among them.
+    pub spare: Option<MemberProcess>,
     /// Address of the console on the first coordinator.
     pub console: SocketAddr,
     /// Address for metrics and health of each member's process.
@@ -127,7 +133,10 @@ impl FabricPlan {
                 shared.coordinator(id, member, &fabric.kek_file(), more.clone())
             })?;
         }
-        for node in (1..=self.replicas).map(|id| format!("s{id}")) {
+        for node in (1..=self.replicas)
+            .map(|id| format!("s{id}"))
+            .chain(self.has_spare.then(|| SPARE_NODE.to_owned()))
+        {
             let listen = unused()?;
             add(Role::Storage, &node, &|member| {
                 shared.storage(member, listen, &format!("zone-{node}"), self.storage.clone())
@@ -144,7 +153,8 @@ impl FabricPlan {
             add(Role::Node, &host, &|member| shared.node(member, self.realm, more.clone()))?;
         }
         let operator = fabric.issue(Role::Operator, self.operator, CERTIFICATE_LIFETIME)?;
-        Ok(FabricFiles { coordinators, operator, lab, lab_address, members, console, watch })
+        let spare = members.extract_if(.., |it| it.name == storage_name(SPARE_NODE)).next();
+        Ok(FabricFiles { coordinators, operator, lab, lab_address, members, spare, console, watch })
     }
 }
 

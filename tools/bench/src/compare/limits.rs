@@ -31,6 +31,8 @@ pub(super) struct WorkLimits {
     pub(super) disk_seconds: f64,
     /// Reading what a restore fetches. It adds to `disk_seconds` where the target is storage's disk.
     pub(super) read_seconds: Option<f64>,
+    /// What one storage node stores or reads for it.
+    pub(super) sealed_bytes: u64,
 }
 
 /// Seconds per byte of each stage when it has the machine to itself.
@@ -101,7 +103,7 @@ impl StageCosts {
         let sum = |field: fn(&rpc::JobStats) -> u64| jobs.iter().map(field).sum::<u64>() as f64;
         let read = sum(|job| job.read_bytes);
         let hashed = read - sum(|job| job.zero_bytes);
-        let sealed = hashed - sum(|job| job.known_bytes);
+        let sealed = hashed - sum(|job| job.known_bytes + job.patch_saved_bytes);
         // Each storage node receives its replica, checks its hash, and writes it.
         let stored = sum(|job| job.sent_bytes) * f64::from(replicas);
         WorkLimits {
@@ -109,6 +111,7 @@ impl StageCosts {
             transfer_seconds: Some(read * self.read + stored * self.quic),
             disk_seconds: stored * self.disk,
             read_seconds: None,
+            sealed_bytes: jobs.iter().map(|job| job.sent_bytes).sum(),
         }
     }
 
@@ -124,6 +127,22 @@ impl StageCosts {
             transfer_seconds: Some(fetched as f64 * self.quic),
             disk_seconds: write_file(target, written)?,
             read_seconds: Some(read_files(segments, fetched)?),
+            sealed_bytes: fetched,
+        })
+    }
+
+    /// For a compaction that has read and written so many bytes.
+    pub(super) fn of_compaction(
+        &self,
+        [read, written]: [u64; 2],
+        segments: &Path,
+    ) -> Result<WorkLimits, CommandError> {
+        Ok(WorkLimits {
+            processor_seconds: Some(written as f64 * self.hash),
+            transfer_seconds: None,
+            disk_seconds: written as f64 * self.disk,
+            read_seconds: Some(read_files(segments, read)?),
+            sealed_bytes: written,
         })
     }
 }

@@ -46,14 +46,20 @@ impl ComparisonRow {
         self
     }
 
-    fn times(&self) -> [String; 10] {
-        let WorkLimits { processor_seconds, transfer_seconds, disk_seconds, read_seconds } =
-            self.limits;
+    fn times(&self) -> [String; 11] {
+        let WorkLimits {
+            processor_seconds,
+            transfer_seconds,
+            disk_seconds,
+            read_seconds,
+            sealed_bytes,
+        } = self.limits;
         let best = self.peers.iter().map(|(_, seconds)| *seconds).reduce(f64::min);
         let peers: Vec<_> =
             self.peers.iter().map(|(name, seconds)| format!("{name} {}", time(*seconds))).collect();
         [
             self.work.to_owned(),
+            format!("{} MiB", sealed_bytes >> 20),
             time(self.cost.seconds),
             time(self.cost.job_seconds),
             format!("{:.1}", self.busy_cores),
@@ -80,6 +86,7 @@ impl ComparisonReport {
         }
         let head = [
             "work",
+            "stored or read",
             "outrider",
             "jobs ended",
             "busy cores",
