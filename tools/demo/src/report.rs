@@ -49,7 +49,7 @@ impl VmRow {
         if chunks == 0 {
             return 0;
         }
-        let plain = s.read_bytes.saturating_sub(s.zero_bytes + s.known_bytes);
+        let plain = s.read_bytes.saturating_sub(s.zero_bytes + s.known_bytes + s.patch_saved_bytes);
         if plain > 0 { plain } else { s.read_bytes / chunks * s.chunks_new }
     }
 

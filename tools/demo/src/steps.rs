@@ -138,6 +138,7 @@ pub(super) fn sum<'a>(stats: impl Iterator<Item = Option<&'a rpc::JobStats>>) ->
         total.reread_bytes += s.reread_bytes;
         total.zero_bytes += s.zero_bytes;
         total.known_bytes += s.known_bytes;
+        total.patch_saved_bytes += s.patch_saved_bytes;
         total.sent_bytes += s.sent_bytes;
         total.resent_bytes += s.resent_bytes;
         total.reused_pages += s.reused_pages;
