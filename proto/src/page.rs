@@ -40,7 +40,7 @@ pub struct Link {
 }
 
 /// The two data records that stand for a chunk.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Patch {
     /// A whole chunk of the same length.
     pub base: ChunkId,
@@ -49,7 +49,7 @@ pub struct Patch {
 }
 
 /// A chunk of a disk, and how it is stored.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct ChunkRef {
     /// Id of the content. With a patch, no record need have it.
     pub id: ChunkId,

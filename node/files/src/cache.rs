@@ -1,10 +1,11 @@
 //! Caches chunks and pages of recovery points in memory, up to a limit in bytes. Each is fetched
-//! only once, even if several threads request it at the same time.
+//! only once, even if several threads request it at the same time. The key names the records, not
+//! only the content, so that one place of a disk cannot hide the damage of another.
 
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use outrider_proto::ids::ChunkId;
+use outrider_proto::page::ChunkRef;
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
 /// Bytes shared by several readers.
@@ -18,7 +19,7 @@ pub(crate) struct ChunkCache<T> {
 }
 
 struct CacheState<T> {
-    slots: HashMap<ChunkId, Slot<T>>,
+    slots: HashMap<ChunkRef, Slot<T>>,
     bytes: usize,
     clock: u64,
 }
@@ -42,12 +43,12 @@ impl<T> ChunkCache<T> {
         })
     }
 
-    /// Returns the bytes of `wanted`, in the same order. Fetches all missing ids in one call, and
+    /// Returns the bytes of `wanted`, in the same order. Fetches all missing chunks in one call, and
     /// each only once for all threads.
     pub(crate) fn get<E>(
         self: &Arc<Self>,
-        wanted: &[ChunkId],
-        mut fetch: impl FnMut(&[ChunkId]) -> Result<Vec<Arc<Vec<T>>>, E>,
+        wanted: &[ChunkRef],
+        mut fetch: impl FnMut(&[ChunkRef]) -> Result<Vec<Arc<Vec<T>>>, E>,
     ) -> Result<Vec<Arc<Vec<T>>>, E> {
         let mut found: Vec<Option<Arc<Vec<T>>>> = vec![None; wanted.len()];
         let mut state = self.lock();
@@ -55,10 +56,10 @@ impl<T> ChunkCache<T> {
             let (claimed, waits) = state.look(wanted, &mut found);
             if !claimed.is_empty() {
                 drop(state);
-                let claim = FetchClaim { cache: self.clone(), ids: claimed };
-                let fetched = fetch(&claim.ids)?;
-                for (id, bytes) in claim.ids.iter().zip(&fetched) {
-                    for (_, found) in wanted.iter().zip(&mut found).filter(|(w, _)| *w == id) {
+                let claim = FetchClaim { cache: self.clone(), chunks: claimed };
+                let fetched = fetch(&claim.chunks)?;
+                for (chunk, bytes) in claim.chunks.iter().zip(&fetched) {
+                    for (_, found) in wanted.iter().zip(&mut found).filter(|(w, _)| *w == chunk) {
                         *found = Some(bytes.clone());
                     }
                 }
@@ -73,9 +74,9 @@ impl<T> ChunkCache<T> {
     }
 
     /// Claims those of `wanted` that are neither cached nor being fetched. Never waits.
-    pub(crate) fn claim(self: &Arc<Self>, wanted: &[ChunkId]) -> FetchClaim<T> {
-        let (ids, _) = self.lock().look(wanted, &mut vec![None; wanted.len()]);
-        FetchClaim { cache: self.clone(), ids }
+    pub(crate) fn claim(self: &Arc<Self>, wanted: &[ChunkRef]) -> FetchClaim<T> {
+        let (chunks, _) = self.lock().look(wanted, &mut vec![None; wanted.len()]);
+        FetchClaim { cache: self.clone(), chunks }
     }
 
     fn lock(&self) -> MutexGuard<'_, CacheState<T>> {
@@ -84,25 +85,25 @@ impl<T> ChunkCache<T> {
 }
 
 impl<T> CacheState<T> {
-    /// Takes the cached ids and claims those that no thread is fetching. Returns the claimed ids,
+    /// Takes the cached chunks and claims those that no thread is fetching. Returns the claimed chunks,
     /// and whether another thread is fetching some of the rest.
     fn look(
         &mut self,
-        wanted: &[ChunkId],
+        wanted: &[ChunkRef],
         found: &mut [Option<Arc<Vec<T>>>],
-    ) -> (Vec<ChunkId>, bool) {
+    ) -> (Vec<ChunkRef>, bool) {
         let (mut claimed, mut waits) = (Vec::new(), false);
-        for (id, found) in wanted.iter().zip(found).filter(|(_, found)| found.is_none()) {
+        for (chunk, found) in wanted.iter().zip(found).filter(|(_, found)| found.is_none()) {
             self.clock += 1;
-            match self.slots.get_mut(id) {
+            match self.slots.get_mut(chunk) {
                 Some(Slot::Here { bytes, used }) => {
                     *used = self.clock;
                     *found = Some(bytes.clone());
                 }
                 Some(Slot::Coming) => waits = true,
                 None => {
-                    self.slots.insert(*id, Slot::Coming);
-                    claimed.push(*id);
+                    self.slots.insert(*chunk, Slot::Coming);
+                    claimed.push(*chunk);
                 }
             }
         }
@@ -110,16 +111,16 @@ impl<T> CacheState<T> {
     }
 
     /// Adds bytes to the cache and evicts the least recently used entries.
-    fn keep(&mut self, id: ChunkId, bytes: Arc<Vec<T>>, limit: usize) {
+    fn keep(&mut self, chunk: ChunkRef, bytes: Arc<Vec<T>>, limit: usize) {
         self.bytes += size_of_val(&bytes[..]);
         self.clock += 1;
-        self.slots.insert(id, Slot::Here { bytes, used: self.clock });
+        self.slots.insert(chunk, Slot::Here { bytes, used: self.clock });
         while self.bytes > limit {
-            let here = self.slots.iter().filter_map(|(id, slot)| match slot {
-                Slot::Here { bytes, used } => Some((*used, *id, size_of_val(&bytes[..]))),
+            let here = self.slots.iter().filter_map(|(chunk, slot)| match slot {
+                Slot::Here { bytes, used } => Some((*used, *chunk, size_of_val(&bytes[..]))),
                 Slot::Coming => None,
             });
-            let Some((_, oldest, len)) = here.min() else { return };
+            let Some((_, oldest, len)) = here.min_by_key(|(used, ..)| *used) else { return };
             self.slots.remove(&oldest);
             self.bytes -= len;
         }
@@ -129,14 +130,14 @@ impl<T> CacheState<T> {
 /// Releases claimed slots if the fetch fails.
 pub(crate) struct FetchClaim<T> {
     cache: Arc<ChunkCache<T>>,
-    pub(crate) ids: Vec<ChunkId>,
+    pub(crate) chunks: Vec<ChunkRef>,
 }
 
 impl<T> FetchClaim<T> {
     pub(crate) fn fill(mut self, fetched: Vec<Arc<Vec<T>>>) {
         let mut state = self.cache.lock();
-        for (id, bytes) in self.ids.drain(..).zip(fetched) {
-            state.keep(id, bytes, self.cache.limit);
+        for (chunk, bytes) in self.chunks.drain(..).zip(fetched) {
+            state.keep(chunk, bytes, self.cache.limit);
         }
     }
 }
@@ -144,8 +145,8 @@ impl<T> FetchClaim<T> {
 impl<T> Drop for FetchClaim<T> {
     fn drop(&mut self) {
         let mut state = self.cache.lock();
-        for id in &self.ids {
-            state.slots.remove(id);
+        for chunk in &self.chunks {
+            state.slots.remove(chunk);
         }
         drop(state);
         self.cache.changed.notify_all();
@@ -158,19 +159,19 @@ mod tests {
 
     use super::*;
 
-    fn id(n: u8) -> ChunkId {
-        ChunkId([n; 32])
+    fn id(n: u8) -> ChunkRef {
+        outrider_proto::ids::ChunkId([n; 32]).into()
     }
 
-    fn content(ids: &[ChunkId]) -> Vec<SharedBytes> {
-        ids.iter().map(|id| Arc::new(id.0[..10].to_vec())).collect()
+    fn content(ids: &[ChunkRef]) -> Vec<SharedBytes> {
+        ids.iter().map(|chunk| Arc::new(chunk.id.0[..10].to_vec())).collect()
     }
 
     #[test]
     fn the_longest_unused_goes_first() {
         let cache = ChunkCache::new(25);
         let mut fetched = Vec::new();
-        let mut ask = |ids: &[ChunkId]| {
+        let mut ask = |ids: &[ChunkRef]| {
             let got = cache.get(ids, |missing| {
                 fetched.push(missing.to_vec());
                 Ok::<_, ()>(content(missing))

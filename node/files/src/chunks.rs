@@ -46,13 +46,12 @@ impl ChunkReader {
 
     /// Reads data chunks, in their order.
     pub(crate) fn data(&self, chunks: &[ChunkRef]) -> Result<Vec<SharedBytes>, ReadError> {
-        self.cache.get(&ids_of(chunks), |missing| {
-            let missing = select(chunks, missing);
-            let ids = records_of(&missing);
+        self.cache.get(chunks, |missing| {
+            let ids = records_of(missing);
             // Opening checks everything. Only if it fails, storage has to find an intact replica.
             let unverified = self.runtime.block_on(self.backend.get_unverified(&ids))?;
-            open_all(&self.sealer, &missing, &unverified)
-                .or_else(|_| open_all(&self.sealer, &missing, &self.records(&ids)?))
+            open_all(&self.sealer, missing, &unverified)
+                .or_else(|_| open_all(&self.sealer, missing, &self.records(&ids)?))
         })
     }
 
@@ -67,15 +66,15 @@ impl ChunkReader {
             return;
         }
         let (claim, backend, sealer) =
-            (self.cache.claim(&ids_of(chunks)), self.backend.clone(), self.sealer.clone());
-        if claim.ids.is_empty() {
+            (self.cache.claim(chunks), self.backend.clone(), self.sealer.clone());
+        if claim.chunks.is_empty() {
             return;
         }
-        let missing = select(chunks, &claim.ids);
         let fetch = async move {
-            let records = backend.get_unverified(&records_of(&missing)).await.ok()?;
+            let records = backend.get_unverified(&records_of(&claim.chunks)).await.ok()?;
             let open = move || {
-                claim.fill(open_all(&sealer, &missing, &records).ok()?);
+                let opened = open_all(&sealer, &claim.chunks, &records).ok()?;
+                claim.fill(opened);
                 Some(())
             };
             tokio::task::spawn_blocking(open).await.ok()?
@@ -90,11 +89,11 @@ impl ChunkReader {
         level: u8,
         child: usize,
     ) -> Result<ChunkRef, ReadError> {
-        let children = self.pages.get(&[page], |missing| {
+        let children = self.pages.get(&[page.into()], |_| {
             let open = |record| {
                 Ok::<_, ReadError>(tree::open_page(&self.sealer, &record, page, level)?.into())
             };
-            self.records(missing)?.into_iter().map(open).collect()
+            self.records(&[page])?.into_iter().map(open).collect()
         })?;
         Ok(children.first().and_then(|it| it.get(child)).copied().unwrap_or(ChunkRef::HOLE))
     }
@@ -102,15 +101,6 @@ impl ChunkReader {
     fn records(&self, ids: &[ChunkId]) -> Result<Vec<Record>, ReadError> {
         Ok(self.runtime.block_on(self.backend.get(ids))?)
     }
-}
-
-fn ids_of(chunks: &[ChunkRef]) -> Vec<ChunkId> {
-    chunks.iter().map(|chunk| chunk.id).collect()
-}
-
-/// One of `chunks` for each id.
-fn select(chunks: &[ChunkRef], ids: &[ChunkId]) -> Vec<ChunkRef> {
-    ids.iter().filter_map(|id| chunks.iter().find(|chunk| chunk.id == *id)).copied().collect()
 }
 
 fn open_all(

@@ -2,14 +2,14 @@
 //! of clones do.
 //!
 //! Each restore lists the chunks that it is going to need. A chunk is kept only while another restore
-//! has it listed, so unrelated restores keep nothing, and one that lags behind catches up.
+//! has it listed, so unrelated restores keep nothing, and one that lags behind catches up. The same content
+//! in other records is another chunk: a test restore must not pass on the records of another point.
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
 use std::sync::Arc;
 use std::time::Duration;
 
-use outrider_proto::ids::ChunkId;
 use outrider_proto::page::ChunkRef;
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
@@ -29,7 +29,7 @@ type Slot = watch::Receiver<Option<PlainChunk>>;
 
 /// The chunks that the restores of a host have listed.
 pub(crate) struct SharedDownloads {
-    listed: Mutex<HashMap<ChunkId, ListedChunk>>,
+    listed: Mutex<HashMap<ChunkRef, ListedChunk>>,
     cache: Arc<Semaphore>,
 }
 
@@ -49,12 +49,12 @@ impl Default for SharedDownloads {
 
 impl SharedDownloads {
     /// Notes that a restore needs these chunks, until the returned value is dropped.
-    pub(crate) fn list(self: &Arc<Self>, restore: Uuid, ids: Vec<ChunkId>) -> ChunkListing {
+    pub(crate) fn list(self: &Arc<Self>, restore: Uuid, chunks: Vec<ChunkRef>) -> ChunkListing {
         let mut listed = self.listed.lock();
-        for id in &ids {
-            listed.entry(*id).or_default().uses.push(restore);
+        for chunk in &chunks {
+            listed.entry(*chunk).or_default().uses.push(restore);
         }
-        ChunkListing { all: Arc::clone(self), restore, ids }
+        ChunkListing { all: Arc::clone(self), restore, chunks }
     }
 }
 
@@ -62,14 +62,14 @@ impl SharedDownloads {
 pub(crate) struct ChunkListing {
     all: Arc<SharedDownloads>,
     restore: Uuid,
-    ids: Vec<ChunkId>,
+    chunks: Vec<ChunkRef>,
 }
 
 impl ChunkListing {
     /// The total length of those chunks that no other restore delivers.
     pub(crate) fn bytes_to_fetch(&self, chunks: impl Iterator<Item = SizedChunk>) -> usize {
         let listed = self.all.listed.lock();
-        chunks.filter(|(chunk, _)| slot_of(&listed, &chunk.id).is_none()).map(|(_, len)| len).sum()
+        chunks.filter(|(chunk, _)| slot_of(&listed, chunk).is_none()).map(|(_, len)| len).sum()
     }
 
     /// The content of the chunks. Calls `fetch` for those that no other restore delivers.
@@ -81,7 +81,7 @@ impl ChunkListing {
         let (slots, own, senders) = {
             let mut listed = self.all.listed.lock();
             let slots: Vec<_> =
-                wanted.iter().map(|(chunk, _)| slot_of(&listed, &chunk.id).cloned()).collect();
+                wanted.iter().map(|(chunk, _)| slot_of(&listed, chunk).cloned()).collect();
             let own = wanted.iter().zip(&slots).filter(|(_, slot)| slot.is_none());
             let own: Vec<SizedChunk> = own.map(|(chunk, _)| *chunk).collect();
             let senders = self.offer(&mut listed, &own);
@@ -111,14 +111,14 @@ impl ChunkListing {
     /// their positions and senders.
     fn offer(
         &self,
-        listed: &mut HashMap<ChunkId, ListedChunk>,
+        listed: &mut HashMap<ChunkRef, ListedChunk>,
         own: &[SizedChunk],
     ) -> Vec<(usize, watch::Sender<Option<PlainChunk>>)> {
         let bytes = u32::try_from(own.iter().map(|(_, len)| len).sum::<usize>());
         let room = Arc::clone(&self.all.cache).try_acquire_many_owned(bytes.unwrap_or(u32::MAX));
         let Ok(room) = room.map(Arc::new) else { return Vec::new() };
-        let offer = |(at, (ChunkRef { id, .. }, _)): (usize, &SizedChunk)| {
-            let chunk = listed.get_mut(id)?;
+        let offer = |(at, (chunk, _)): (usize, &SizedChunk)| {
+            let chunk = listed.get_mut(chunk)?;
             chunk.uses.iter().find(|restore| **restore != self.restore)?;
             let (sender, slot) = watch::channel(None);
             chunk.download = Some((slot, Arc::clone(&room)));
@@ -131,8 +131,8 @@ impl ChunkListing {
 impl Drop for ChunkListing {
     fn drop(&mut self) {
         let mut listed = self.all.listed.lock();
-        for id in &self.ids {
-            let Entry::Occupied(mut entry) = listed.entry(*id) else { continue };
+        for chunk in &self.chunks {
+            let Entry::Occupied(mut entry) = listed.entry(*chunk) else { continue };
             let uses = &mut entry.get_mut().uses;
             if let Some(at) = uses.iter().position(|restore| *restore == self.restore) {
                 uses.swap_remove(at);
@@ -144,15 +144,34 @@ impl Drop for ChunkListing {
     }
 }
 
-fn slot_of<'a>(listed: &'a HashMap<ChunkId, ListedChunk>, id: &ChunkId) -> Option<&'a Slot> {
-    listed.get(id)?.download.as_ref().map(|(slot, _)| slot)
+fn slot_of<'a>(listed: &'a HashMap<ChunkRef, ListedChunk>, chunk: &ChunkRef) -> Option<&'a Slot> {
+    listed.get(chunk)?.download.as_ref().map(|(slot, _)| slot)
 }
 
 #[cfg(test)]
 mod tests {
+    use outrider_proto::ids::ChunkId;
+    use outrider_proto::page::Patch;
+
     use super::*;
 
     const CHUNK: usize = CACHE_BYTES / 4;
+
+    #[tokio::test]
+    async fn a_restore_does_not_get_its_chunk_from_the_records_of_another_point() {
+        let [id, base, blocks] = [1, 2, 3].map(|n| ChunkId([n; 32]));
+        let downloads = Arc::<SharedDownloads>::default();
+        let [whole, patched] = [None, Some(Patch { base, blocks })]
+            .map(|patch| downloads.list(Uuid::new_v4(), vec![ChunkRef { id, patch }]));
+        let read = |(chunk, _): SizedChunk| match chunk.patch {
+            None => Ok(vec![1].into()),
+            Some(_) => Err("the base is lost"),
+        };
+        let fetch = |wanted: Vec<_>| async move { wanted.into_iter().map(read).collect() };
+        for (listing, error) in [(&whole, None), (&patched, Some("the base is lost"))] {
+            assert_eq!(listing.get(&[(listing.chunks[0], 1)], fetch).await.err(), error);
+        }
+    }
 
     #[tokio::test]
     async fn restores_share_listed_chunks_within_a_bound_and_never_a_failure() {
@@ -167,11 +186,13 @@ mod tests {
             }
         };
         let list = |restore, numbers: &[u8]| {
-            downloads
-                .list(Uuid::from_u128(restore), numbers.iter().map(|n| ChunkId([*n; 32])).collect())
+            downloads.list(
+                Uuid::from_u128(restore),
+                numbers.iter().map(|n| ChunkId([*n; 32]).into()).collect(),
+            )
         };
         let get = async |listing: ChunkListing| {
-            let wanted: Vec<_> = listing.ids.iter().map(|id| ((*id).into(), CHUNK)).collect();
+            let wanted: Vec<_> = listing.chunks.iter().map(|chunk| (*chunk, CHUNK)).collect();
             let chunks = listing.get(&wanted, fetch).await;
             chunks.map(|chunks| chunks.iter().map(|chunk| chunk[0]).collect::<Vec<_>>())
         };
@@ -187,7 +208,7 @@ mod tests {
         for numbers in [&[1, 2, 3, 4][..], &[5]] {
             assert_eq!(get(list(1, numbers)).await.as_deref(), Ok(numbers));
         }
-        assert_eq!(late.bytes_to_fetch(late.ids.iter().map(|id| ((*id).into(), 1))), 1);
+        assert_eq!(late.bytes_to_fetch(late.chunks.iter().map(|chunk| (*chunk, 1))), 1);
         assert_eq!((get(late).await, fetched()), (Ok(vec![1, 2, 3, 4, 5]), vec![1, 2, 3, 4, 5, 5]));
 
         let own = list(1, &[1]);

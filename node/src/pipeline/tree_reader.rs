@@ -50,8 +50,7 @@ impl TreeReader {
     /// # Errors
     /// [`PipelineError`].
     pub async fn leaf(&mut self, leaf: u64, len: usize) -> Result<Vec<ChunkId>, PipelineError> {
-        let id = self.page_id(1, leaf).await?;
-        Ok(self.leaf_by_id(id, len).await?.iter().map(|chunk| chunk.id).collect())
+        Ok(self.chunks(leaf, len).await?.iter().map(|chunk| chunk.id).collect())
     }
 
     /// Like [`Self::leaf`], with the way in which each chunk is stored.

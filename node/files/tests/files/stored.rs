@@ -15,7 +15,7 @@ use outrider_proto::ids::{
 use outrider_proto::manifest::{
     CheckpointTree, DiskManifest, ImageFormat, Layer, Machine, Manifest,
 };
-use outrider_proto::page::{FANOUT, Links};
+use outrider_proto::page::{ChunkRef, FANOUT, Links, Patch};
 use outrider_proto::record::Kind;
 use outrider_proto::seal::{DomainKeys, Key32, Sealer};
 use outrider_storage_client::memory::{MemoryTier, MemoryTransport};
@@ -34,6 +34,20 @@ fn sealer() -> Sealer {
         current: KeyEpoch(1),
     };
     Sealer::new(Arc::new(keys), WriterId([4; 16]))
+}
+
+/// Opens jobs on one storage node in memory.
+fn storage() -> impl Fn() -> JobStore {
+    let tier = MemoryTier::new(1, 16, 1, 1);
+    let (_, layout) = tokio::sync::watch::channel(tier.layout());
+    let client = StoreClient::over(Arc::new(MemoryTransport(tier)), layout, Limits::default());
+    move || {
+        client.open_job(JobAccess {
+            job: JobId::random(),
+            ticket: JobTicket::default(),
+            lease_epoch: LeaseEpoch(1),
+        })
+    }
 }
 
 async fn put(store: &JobStore, kind: Kind, clear: &[u8], plain: &[u8]) -> ChunkId {
@@ -139,22 +153,15 @@ async fn listing_a_terabyte_moves_kilobytes() {
         return;
     }
     let dir = tempfile::tempdir().expect("a temporary folder");
-    let tier = MemoryTier::new(1, 16, 1, 1);
-    let (_sender, layout) = tokio::sync::watch::channel(tier.layout());
-    let client = StoreClient::over(Arc::new(MemoryTransport(tier)), layout, Limits::default());
-    let access = || JobAccess {
-        job: JobId::random(),
-        ticket: JobTicket::default(),
-        lease_epoch: LeaseEpoch(1),
-    };
+    let open_job = storage();
     for kind in ["ext4", "ntfs"] {
         let image = make(kind, dir.path());
-        let writer = client.open_job(access());
+        let writer = open_job();
         let layer = store_disk(&writer, &image).await;
         let manifest = manifest(layer);
         writer.barrier().await.expect("durable");
 
-        let reader = client.open_job(access());
+        let reader = open_job();
         let (store, begun) = (reader.clone(), Instant::now());
         let disks = outrider_files::sources(Arc::new(store), sealer(), &manifest, 64 << 20);
         let worked = tokio::task::spawn_blocking(move || {
@@ -191,4 +198,25 @@ async fn listing_a_terabyte_moves_kilobytes() {
         assert!(byte < 1 << 20, "{kind}: {byte} bytes up to the first byte");
         std::fs::remove_file(image).expect("removed");
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_cached_chunk_does_not_hide_a_lost_patch_with_the_same_content() {
+    let open_job = storage();
+    let (store, content) = (open_job(), noise(1, CHUNK as usize));
+    let id = put(&store, Kind::Data, &[], &content).await;
+    let patch = Some(Patch { base: ChunkId([1; 32]), blocks: ChunkId([2; 32]) });
+    let leaf = Links::Leaf(vec![id.into(), ChunkRef { id, patch }]).encode();
+    let mut manifest =
+        manifest(Layer { root_level: 1, root: put(&store, Kind::Page, &leaf, &[]).await });
+    manifest.disks[0].size = 2 * u64::from(CHUNK);
+    store.barrier().await.expect("durable");
+
+    let disk = outrider_files::disks(Arc::new(open_job()), sealer(), &manifest, 64 << 20).remove(0);
+    tokio::task::block_in_place(|| {
+        let mut sector = [0; 512];
+        disk.read_at(512, &mut sector).expect("the whole chunk");
+        assert_eq!(sector, content[512..1024]);
+        disk.read_at(CHUNK.into(), &mut sector).expect_err("its records are lost");
+    });
 }

@@ -55,7 +55,7 @@ impl<'a> PartFetcher<'a> {
         let with_listing = move |part: DiskPart| {
             (
                 self.downloads
-                    .list(restore, part.chunks.iter().map(|chunk| chunk.stored.id).collect()),
+                    .list(restore, part.chunks.iter().map(|chunk| chunk.stored).collect()),
                 part,
             )
         };
