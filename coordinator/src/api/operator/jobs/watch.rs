@@ -22,6 +22,8 @@ const PAUSE_PER_JOB: Duration = Duration::from_millis(2);
 
 /// An update looks up each job that has not ended. This least pause for each keeps the leader's load the same.
 const MIN_PAUSE_PER_JOB: Duration = Duration::from_micros(500);
+/// Limits that pause, which delays the checks for a revoked caller and a lost leadership.
+const MAX_PAUSE: Duration = Duration::from_secs(5);
 /// Jobs that still wait take turns to have their reason worked out, this many in each update.
 const WAITING_JOBS_PER_UPDATE: usize = 16;
 
@@ -78,7 +80,7 @@ pub(crate) async fn watch(
             // Leadership can end without a change of the state.
             () = tokio::time::sleep(POLL_INTERVAL * 5) => continue,
         }
-        tokio::time::sleep(pause.max(MIN_PAUSE_PER_JOB * unfinished)).await;
+        tokio::time::sleep((MIN_PAUSE_PER_JOB * unfinished).clamp(pause, MAX_PAUSE)).await;
     }
 }
 
