@@ -17,6 +17,7 @@
 mod census;
 pub(crate) mod compact;
 mod defragment;
+mod index_scan;
 pub(crate) mod lost_pages;
 mod mark;
 pub(crate) mod marks;
@@ -50,6 +51,7 @@ use crate::store::gc::{CondemnedSet, PgRole};
 
 use self::census::{Census, CensusResult, RecordOwner, SEVERAL_GROUPS};
 use self::defragment::Defragmenter;
+use self::index_scan::IndexScan;
 pub use self::lost_pages::DamagedTree;
 use self::lost_pages::RootHistory;
 use self::mark::{MarkCoverage, MarkError, Marker, PointTree};
@@ -316,11 +318,8 @@ impl GarbageCollector {
         let unfinished = UnfinishedJobs::new(&self.store, order)?;
         let mut counted = CensusResult::default();
         let mut groups: BTreeMap<u16, (u64, u64)> = BTreeMap::new();
-        let mut after = ChunkId::HOLE;
-        loop {
-            let entries = self.store.entries(after, ENTRY_BATCH)?;
-            let Some((last, _)) = entries.last() else { break };
-            after = *last;
+        let mut scan = IndexScan::start(&self.store);
+        while let Some(entries) = scan.next().await? {
             let unmarked = entries.iter().filter(|(id, at)| condemned.holds(id, at));
             let sent = unfinished.sent(&self.store, unmarked).await;
             sent.iter().for_each(|id| condemned.marks.mark(id));
@@ -372,11 +371,8 @@ impl GarbageCollector {
         if !damaged.is_empty() || !work.walked.damaged.is_empty() {
             RootHistory::read(&self.store).await?.files.iter().for_each(|file| live.pin(file));
         }
-        let mut after = ChunkId::HOLE;
-        loop {
-            let entries = self.store.entries(after, ENTRY_BATCH)?;
-            let Some((last, _)) = entries.last() else { break };
-            after = *last;
+        let mut scan = IndexScan::start(&self.store);
+        while let Some(entries) = scan.next().await? {
             self.count(entries.len());
             self.release_surplus(&work.layout, &condemned, &entries).await;
             let (gone, kept): (Vec<_>, Vec<_>) =

@@ -10,6 +10,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::join;
 use futures::{StreamExt, TryStreamExt};
 use outrider_format::entry::padded;
 use outrider_format::footer::{Footer, FooterLine};
@@ -39,8 +40,8 @@ const MAX_TOTAL_GARBAGE_DIVISOR: u64 = 16;
 const MIN_GARBAGE_TO_SEAL: u64 = 1 << 20;
 /// The records in so many bytes of a segment are moved at once.
 const MOVE_BATCH_BYTES: u64 = 2 << 20;
-/// Batches that are read and verified while an earlier one is written.
-const READ_AHEAD_BATCHES: usize = 4;
+/// Batches that are read and verified while earlier ones are written and synced.
+const READ_AHEAD_BATCHES: usize = 10;
 
 /// Space that an entry takes up in its segment, including its line in the footer, bytes.
 fn taken(at: &Location) -> u64 {
@@ -140,19 +141,42 @@ pub(super) async fn compact(
     chosen.extend(unsealed);
     let (mut freed, mut done, total) = (0_u64, 0, chosen.iter().map(live).sum());
     let mut failure: Option<CompactionFailure> = None;
+    let mut removed = None;
     for file in chosen {
         watcher.seen(done, total);
         done += live(&file);
         throttle.pause().await;
-        match one(store, file, rate, throttle).await {
-            Ok(written) => freed += file.len.saturating_sub(written),
+        if store.spare_bytes() < file.len {
+            release(store, removed.take()).await;
+        }
+        match join(release(store, removed.take()), one(store, file, rate, throttle)).await.1 {
+            Ok(segment) => {
+                freed += file.len.saturating_sub(segment.written);
+                removed = Some(segment);
+            }
             Err(error) => {
                 tracing::warn!(segment = %file.number, %error, "a segment was not compacted; it stays as it is");
                 failure.get_or_insert_default().add(file.number, garbage(&file), &error);
             }
         }
     }
+    release(store, removed).await;
     Ok((freed.saturating_sub(moved), failure))
+}
+
+/// A segment without a name. Its file system frees the blocks when the file is closed, which can take
+/// as long as writing them, so the writing thread must not be the last to have it.
+struct RemovedSegment {
+    file: File,
+    /// What was moved out of it, bytes.
+    written: u64,
+}
+
+async fn release(store: &Store, segment: Option<RemovedSegment>) {
+    let Some(RemovedSegment { file, .. }) = segment else { return };
+    // A task that fails drops the file, too.
+    blocking::spawn(move || drop(file)).await.ok();
+    store.measure_space().await;
 }
 
 /// The segments to rewrite, out of all sealed ones with the size of their referenced data. Those
@@ -174,14 +198,13 @@ fn worthwhile(mut files: Vec<(SegmentFile, u64)>) -> Vec<SegmentFile> {
     files.into_iter().map(|(file, _)| file).collect()
 }
 
-/// Moves the remaining records of a segment and removes its file. Returns the number of bytes
-/// written.
+/// Moves the remaining records of a segment and removes its file.
 async fn one(
     store: &Arc<Store>,
     file: SegmentFile,
     rate: u64,
     throttle: &GcThrottle<'_>,
-) -> Result<u64, CompactionError> {
+) -> Result<RemovedSegment, CompactionError> {
     if !file.sealed {
         store.seal(file.number).await?;
     }
@@ -202,11 +225,15 @@ async fn rewrite(
     number: SegmentNumber,
     rate: u64,
     throttle: &GcThrottle<'_>,
-) -> Result<u64, CompactionError> {
+) -> Result<RemovedSegment, CompactionError> {
     let path = segment::path(&store.segments_dir(), number, true);
-    let (places, contents) = {
+    let ((places, contents), file) = {
         let store = Arc::clone(store);
-        blocking(move || left_in(&store, &File::open(path)?, number)).await?
+        blocking(move || {
+            let file = File::open(path)?;
+            Ok((left_in(&store, &file, number)?, file))
+        })
+        .await?
     };
     check_room(store, &places).await?;
     let reader = Arc::new(SegmentReader::new(store.segments_dir()));
@@ -231,7 +258,7 @@ async fn rewrite(
         written += relocate(store, moves, began, rate, throttle).await?;
     }
     if store.remove_segment(number, contents).await? {
-        Ok(written)
+        Ok(RemovedSegment { file, written })
     } else {
         Err(CompactionError::NotRemoved)
     }

@@ -29,6 +29,7 @@ use outrider_proto::removal::REMOVAL_FENCE;
 use outrider_proto::root::Root;
 use outrider_proto::tree::TreeWalk;
 
+use super::index_scan::IndexScan;
 use super::mark::Marker;
 use super::{ENTRY_BATCH, GcError};
 use crate::store::Store;
@@ -191,11 +192,8 @@ pub(super) async fn retain(
     boundary: &Boundary,
     removable: &HashSet<ChunkId>,
 ) -> Result<u64, GcError> {
-    let (mut after, mut bytes) = (ChunkId::HOLE, 0);
-    loop {
-        let entries = marker.store.entries(after, ENTRY_BATCH)?;
-        let Some((last, _)) = entries.last() else { return Ok(bytes) };
-        after = *last;
+    let (mut scan, mut bytes) = (IndexScan::start(marker.store), 0);
+    while let Some(entries) = scan.next().await? {
         for (id, at) in &entries {
             if boundary.covers(at) && !removable.contains(id) && !marker.marks.contains(id) {
                 marker.marks.mark(id);
@@ -204,4 +202,5 @@ pub(super) async fn retain(
         }
         marker.throttle.pause().await;
     }
+    Ok(bytes)
 }

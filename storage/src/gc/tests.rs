@@ -83,7 +83,7 @@ impl ChunkTransport for NoPeers {
     }
 }
 
-fn sealer() -> Sealer {
+pub(super) fn sealer() -> Sealer {
     let keys = DomainKeys {
         domain: DomainId::from_bytes([1; 16]),
         id_key: Key32([2; 32]),
@@ -402,7 +402,7 @@ async fn placement_groups_that_the_node_does_not_keep_are_left_alone() {
     let marks = Arc::new(MarkSet::new(0, 0, 1));
     let groups = vec![PgRole::Kept, PgRole::Elsewhere, PgRole::Unsure, PgRole::Unsure];
     let condemned = CondemnedSet::new(boundary, marks, groups);
-    for (id, at) in world.store().entries(ChunkId::HOLE, 100).expect("listed") {
+    for (id, at) in world.store().entries(ChunkId::HOLE, ChunkId([255; 32]), 100).expect("listed") {
         assert_eq!(condemned.holds(&id, &at), !foreign.contains(&id));
     }
 }

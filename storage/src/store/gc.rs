@@ -163,13 +163,14 @@ impl Store {
         *self.shared.condemned.write() = None;
     }
 
-    /// Up to `limit` entries that follow `after`, including condemned ones.
+    /// Up to `limit` entries that follow `after`, up to `last`, including condemned ones.
     pub(crate) fn entries(
         &self,
         after: ChunkId,
+        last: ChunkId,
         limit: usize,
     ) -> Result<Vec<(ChunkId, Location)>, StoreError> {
-        let entries = self.shared.index.entries(after, ChunkId([255; 32]), limit);
+        let entries = self.shared.index.entries(after, last, limit);
         entries.map_err(|e| self.shared.tables(&e))
     }
 
