@@ -1,12 +1,13 @@
 //! Prometheus metrics `outrider_storage_*`.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicU64};
 
 use outrider_process::telemetry::metrics::Metrics;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
 
+use crate::segment::reader::SegmentReader;
 use crate::usage::Trend;
 
 /// Metrics of a storage node.
@@ -22,10 +23,6 @@ pub struct StorageMetrics {
     pub left_behind: Counter<u64, AtomicU64>,
     /// Records read.
     pub got_records: Counter<u64, AtomicU64>,
-    /// Bytes read from segments, without scrubs and compaction.
-    pub read_bytes: Counter<u64, AtomicU64>,
-    /// Such reads that did not follow the previous one on the disk.
-    pub read_seeks: Counter<u64, AtomicU64>,
     /// Ids looked up by `Have` requests.
     pub asked_ids: Counter<u64, AtomicU64>,
     /// Barriers answered.
@@ -64,6 +61,13 @@ pub struct StorageMetrics {
     pub growth: Gauge<i64, AtomicI64>,
 }
 
+/// Registers what the store reads, without scrubs and compaction.
+pub(crate) fn register_reads(metrics: &mut Metrics, reader: &SegmentReader) {
+    let r = metrics.of("storage");
+    r.register("read_bytes", "Bytes read from segments", reader.bytes.clone());
+    r.register("read_seeks", "Reads that did not follow the previous one", reader.seeks.clone());
+}
+
 impl StorageMetrics {
     /// Registers all metrics.
     #[must_use]
@@ -79,12 +83,6 @@ impl StorageMetrics {
             m.left_behind.clone(),
         );
         r.register("got_records", "Records read", m.got_records.clone());
-        r.register("read_bytes", "Bytes read from segments", m.read_bytes.clone());
-        r.register(
-            "read_seeks",
-            "Reads that did not follow the previous one",
-            m.read_seeks.clone(),
-        );
         r.register("asked_ids", "Ids asked for", m.asked_ids.clone());
         r.register("barriers", "Barriers answered", m.barriers.clone());
         r.register("refused_requests", "Requests refused", m.refused.clone());
@@ -150,8 +148,6 @@ impl StorageMetrics {
         gauge(&self.chunks, status.chunks);
         gauge(&self.damaged, status.damaged);
         gauge(&self.commits, status.commits);
-        self.read_bytes.inner().fetch_max(status.reads.bytes, Ordering::Relaxed);
-        self.read_seeks.inner().fetch_max(status.reads.seeks, Ordering::Relaxed);
         Arc::new(status)
     }
 }

@@ -31,7 +31,7 @@ use crate::empty_folder::EmptyFolderGate;
 use crate::error::OpenError;
 use crate::gc::{GarbageCollector, GcOrder, GcProgress};
 use crate::locks::PointLocks;
-use crate::metrics::StorageMetrics;
+use crate::metrics::{StorageMetrics, register_reads};
 use crate::peers::{PeerLimits, Peers};
 use crate::put_windows::PutWindows;
 use crate::quotas::DailyQuotas;
@@ -288,6 +288,7 @@ impl StorageServer {
         let peers =
             Arc::new(Peers::new(transport, layout_view.clone(), peer_limits, tasks.child("peers")));
         let storage_metrics = StorageMetrics::register(metrics);
+        register_reads(metrics, &store.reader);
         let context = Arc::new(RequestContext {
             quotas: DailyQuotas::default(),
             fabric: config.fabric,

@@ -120,7 +120,7 @@ pub(crate) struct StoreState {
 /// The store. When it is dropped, it makes all accepted records durable and ends its thread.
 pub struct Store {
     shared: Arc<StoreState>,
-    reader: Arc<SegmentReader>,
+    pub(crate) reader: Arc<SegmentReader>,
     ahead: Arc<ReadAhead>,
     incarnation: NodeIncarnation,
     commands: Option<mpsc::Sender<Command>>,

@@ -16,6 +16,7 @@ use outrider_process::io::uncached;
 use outrider_proto::record::{HEADER_LEN, Header, Record};
 use outrider_proto::seal::patch::MAX_FINGERPRINTS_LEN;
 use parking_lot::{Mutex, MutexGuard};
+use prometheus_client::metrics::counter::Counter;
 
 use crate::index::Location;
 
@@ -60,20 +61,22 @@ pub struct ReadCounts {
 }
 
 /// Reads entries of a store's segments.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct SegmentReader {
     dir: PathBuf,
     files: Mutex<HashMap<SegmentNumber, Arc<File>>>,
     buffers: Arc<BufferPool>,
-    /// With the end of the last read.
-    counts: Mutex<(ReadCounts, SegmentNumber, u64)>,
+    pub(crate) bytes: Counter,
+    pub(crate) seeks: Counter,
+    /// The end of the last read.
+    position: Mutex<(SegmentNumber, u64)>,
 }
 
 impl SegmentReader {
     /// Creates a reader for a segment folder.
     #[must_use]
     pub fn new(dir: PathBuf) -> Self {
-        Self { dir, files: Mutex::default(), buffers: Arc::default(), counts: Mutex::default() }
+        Self { dir, ..Self::default() }
     }
 
     /// Reads and verifies one entry. Blocks.
@@ -123,7 +126,7 @@ impl SegmentReader {
     /// What was read so far.
     #[must_use]
     pub fn counts(&self) -> ReadCounts {
-        self.counts.lock().0
+        ReadCounts { bytes: self.bytes.get(), seeks: self.seeks.get() }
     }
 
     /// Reads the head of one entry. Blocks.
@@ -161,11 +164,11 @@ impl SegmentReader {
     }
 
     fn count(&self, segment: SegmentNumber, offset: u64, len: u64) {
-        let (counts, last_segment, last_end) = &mut *self.counts.lock();
-        counts.bytes += len;
-        counts.seeks +=
-            u64::from(segment != *last_segment || offset.abs_diff(*last_end) >= ALIGNMENT);
-        (*last_segment, *last_end) = (segment, offset + len);
+        let (last_segment, last_end) =
+            std::mem::replace(&mut *self.position.lock(), (segment, offset + len));
+        self.bytes.inc_by(len);
+        self.seeks
+            .inc_by(u64::from(segment != last_segment || offset.abs_diff(last_end) >= ALIGNMENT));
     }
 
     fn file(&self, number: SegmentNumber) -> io::Result<Arc<File>> {

@@ -34,6 +34,12 @@ pub struct Args {
     /// Chunk size of Outrider's protection group, if not the default
     #[arg(long, value_name = "SIZE")]
     chunk_size: Option<bytesize::ByteSize>,
+    /// Set `disk_type = "hdd"` on the storage nodes
+    #[arg(long)]
+    hdd: bool,
+    /// Set `patches` on the storage nodes
+    #[arg(long, value_name = "BOOL")]
+    patches: Option<bool>,
     /// Where disks, storage nodes and repositories are written
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
@@ -54,7 +60,7 @@ struct Comparison<'a> {
     disks: Vec<PathBuf>,
     costs: StageCosts,
     peers: Vec<Repository>,
-    chunk_size: u32,
+    settings: FabricSettings,
 }
 
 pub(super) async fn run(args: Args, json: bool) -> CommandResult {
@@ -82,7 +88,13 @@ impl<'a> Comparison<'a> {
         let disks = data.copy_to_vhdx(&volume).await?;
         files::sync(&source)?;
         let costs = StageCosts::measure(&data, dir).await?;
-        Ok(Self { dir, source, data, volume, disks, costs, peers, chunk_size })
+        let settings = FabricSettings {
+            chunk_size,
+            hdd: args.hdd,
+            patches: args.patches,
+            ..FabricSettings::SMALLEST
+        };
+        Ok(Self { dir, source, data, volume, disks, costs, peers, settings })
     }
 
     async fn measure(
@@ -141,12 +153,8 @@ impl<'a> Comparison<'a> {
         vms: usize,
         replicas: u8,
     ) -> Result<(BenchFabric, ComparisonRow), CommandError> {
-        let settings = FabricSettings {
-            replicas,
-            hosts: 1,
-            jobs_per_host: u32::try_from(vms)?,
-            chunk_size: self.chunk_size,
-        };
+        let settings =
+            FabricSettings { replicas, jobs_per_host: u32::try_from(vms)?, ..self.settings };
         let mut fabric =
             BenchFabric::start(self.dir, &self.volume, &self.disks[..vms], settings).await?;
         let row = self.back_up(&mut fabric, work, replicas).await?;
@@ -192,10 +200,11 @@ impl<'a> Comparison<'a> {
         work: &'static str,
         target: &Path,
     ) -> Result<ComparisonRow, CommandError> {
-        let before = fabric.file_bytes()[0];
+        let (before, seeks) = (fabric.file_bytes()[0], fabric.seeks().await?);
         let (cost, _) = fabric.restore(target, &self.data.images).await?;
         let (served, written) = (fabric.file_bytes()[0] - before, self.data.bytes()?);
-        let limits = self.costs.of_restores((served, &fabric.segments()), (written, target))?;
+        let mut limits = self.costs.of_restores((served, &fabric.segments()), (written, target))?;
+        limits.seeks = fabric.seeks().await?.zip(seeks).map(|(now, before)| now - before);
         let mut peers = Vec::new();
         for peer in &self.peers {
             let target = files::temporary_in(target)?;

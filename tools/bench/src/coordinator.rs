@@ -9,7 +9,6 @@
 
 mod consoles;
 mod fleet;
-mod http;
 mod members;
 mod storage;
 

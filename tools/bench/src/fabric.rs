@@ -19,7 +19,7 @@ use outrider_terminal::CommandError;
 use toml::toml;
 
 use crate::cost::{CostMeter, WorkCost};
-use crate::files;
+use crate::{files, http};
 
 const REALM: &str = "bench";
 pub(super) const GROUP: &str = "all";
@@ -36,6 +36,16 @@ pub(super) struct FabricSettings {
     pub(super) jobs_per_host: u32,
     /// In bytes; 0 selects the default.
     pub(super) chunk_size: u32,
+    /// Whether the storage nodes are set up for hard disks.
+    pub(super) hdd: bool,
+    /// `None` selects the default for the disks.
+    pub(super) patches: Option<bool>,
+}
+
+impl FabricSettings {
+    /// One process of each role, and one job at a time.
+    pub(super) const SMALLEST: Self =
+        Self { replicas: 1, hosts: 1, jobs_per_host: 1, chunk_size: 0, hdd: false, patches: None };
 }
 
 /// Dropping it kills the processes, and then removes their files.
@@ -80,13 +90,20 @@ impl BenchFabric {
                 machine = { volumes = [device] }
             }
         });
-        let FabricSettings { replicas, hosts, jobs_per_host, chunk_size } = settings;
+        let FabricSettings { replicas, hosts, jobs_per_host, chunk_size, hdd, patches } = settings;
         let (dir, min_durable) = (files::temporary_in(scratch)?, replicas / 2 + 1);
         let host = |index: usize| format!("host-{}", index % hosts + 1);
         let truth =
             table([("dir", text(dir.path().join("truth").display())), ("disabled", true.into())]);
         let mut lab = toml! { delays = { job_ms = 0, merge_ms = 0 } };
         lab.insert("truth".into(), truth.into());
+        let disk_type = if hdd { "hdd" } else { "ssd" };
+        // No backups wait for the disk during maintenance.
+        let mut storage = toml! {
+            disk_type = disk_type
+            limits = { compact_rate = "1 TiB", scrub_rate = "1 TiB", catch_up_rate = "1 TiB" }
+        };
+        storage.extend(patches.map(|patches| ("patches".into(), patches.into())));
         let plan = FabricPlan {
             realm: REALM,
             operator: "bench",
@@ -101,8 +118,7 @@ impl BenchFabric {
                 retention = { delete_delay = "0s", confirm_percent = 100 }
                 state_backups = { look = "100ms" }
             },
-            // No backups wait for the disk during maintenance.
-            storage: toml! { limits = { compact_rate = "1 TiB", scrub_rate = "1 TiB", catch_up_rate = "1 TiB" } },
+            storage,
         };
         let configs = plan.write(dir.path())?;
         let mut processes = vec![configs.lab.start(dir.path(), Attachment::Supervised)?];
@@ -219,6 +235,14 @@ impl BenchFabric {
         let node = self.processes.iter().find(|p| p.spec.name == storage_name(STORAGE_NODE));
         ["rchar: ", "wchar: "]
             .map(|name| node.and_then(|it| io_counter(it.id()?, name)).unwrap_or(0))
+    }
+
+    /// That node's reads so far that did not continue the previous one.
+    pub(super) async fn seeks(&self) -> Result<Option<f64>, CommandError> {
+        match self.configs.watch.iter().find(|(name, _)| *name == storage_name(STORAGE_NODE)) {
+            Some((_, address)) => http::metric(*address, "outrider_storage_read_seeks_total").await,
+            None => Ok(None),
+        }
     }
 
     /// Stops the fabric. The disks of its VMs are closed, so that another fabric can use them.

@@ -70,7 +70,7 @@ async fn measure(
         (files::temporary_in(dir)?, (data / DISKS_DIVISOR / VMS).max(1).next_multiple_of(MIB));
     let disks =
         (0..VMS).map(|vm| create_disk(volume.path(), vm, size)).collect::<Result<Vec<_>, _>>()?;
-    let settings = FabricSettings { replicas: 1, hosts: 1, jobs_per_host: 4, chunk_size: 0 };
+    let settings = FabricSettings { jobs_per_host: 4, ..FabricSettings::SMALLEST };
     let mut fabric = BenchFabric::start(dir, volume.path(), &disks, settings).await?;
     record("first backup", VMS * size, fabric.back_up(disks.len()).await?.0);
 

@@ -19,7 +19,7 @@ use outrider_storage::{Append, Store};
 
 use super::index::made_up_id;
 use super::measure::{self, Measurement};
-use super::tier::{self, BenchIdentities, StorageTier};
+use super::tier::{BenchIdentities, StorageTier};
 use super::{files, memory, stages};
 use outrider_terminal::CommandError;
 use outrider_terminal::CommandResult;
@@ -33,7 +33,7 @@ const MEMORY_GOAL: u64 = 256 << 20;
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// Number of chunks that stay; a hundredth as many are garbage
+    /// Number of chunks that stay; a hundredth as many are garbage, and a hundredth are committed during the run
     #[arg(long, default_value_t = 10_000_000, value_parser = clap::value_parser!(u64).range(100..=500_000_000))]
     chunks: u64,
     /// Where the store is written: about 400 bytes for each chunk
@@ -78,11 +78,11 @@ async fn measure(chunks: u64, backup: bool, dir: &Path) -> Result<Vec<Measuremen
         let leaves = parts(part, FANOUT)
             .map(|leaf| Links::Page { level: 1, children: leaf.map(id).collect() });
         let mut pages =
-            leaves.map(|leaf| tier::page(&sealer, &leaf)).collect::<Result<Vec<_>, _>>()?;
-        let top = tier::page(
-            &sealer,
-            &Links::Page { level: 2, children: pages.iter().map(Record::id).collect() },
-        )?;
+            leaves.map(|leaf| sealer.seal_links(&leaf)).collect::<Result<Vec<_>, _>>()?;
+        let top = sealer.seal_links(&Links::Page {
+            level: 2,
+            children: pages.iter().map(Record::id).collect(),
+        })?;
         trees.push(Link { level: 2, id: top.id() });
         pages.push(top);
         append(store, pages).await?;
@@ -98,7 +98,7 @@ async fn measure(chunks: u64, backup: bool, dir: &Path) -> Result<Vec<Measuremen
         false
     };
     let freed = tokio::select! {
-        freed = tier.keep_only(&agent, &sealer, trees.clone()) => freed?,
+        freed = tier.keep_only(&agent, &sealer, &trees, trees.len().div_ceil(100)) => freed?,
         _ = progress.wait_for(note_phase) => return Err(CommandError::new("the storage node has stopped")),
     };
     let mut all =
@@ -118,8 +118,8 @@ async fn measure(chunks: u64, backup: bool, dir: &Path) -> Result<Vec<Measuremen
     }
     let removed =
         (chunks..chunks + garbage).filter(|n| store.contains(&id(*n)) == Ok(false)).count() as u64;
-    // The GC run has added its manifest.
-    if store.status().chunks + removed != stored + 1 {
+    // The GC run has added its two manifests.
+    if store.status().chunks + removed != stored + 2 {
         return Err(CommandError::new("garbage collection has removed chunks that are in use"));
     }
     let value = format!("{removed} of {garbage}, {}", bytes(freed));

@@ -51,3 +51,10 @@ impl Connection {
         Ok(request.send().await?.error_for_status()?)
     }
 }
+
+/// A metric without labels, of the process that serves this address.
+pub(super) async fn metric(address: SocketAddr, name: &str) -> Result<Option<f64>, CommandError> {
+    let text = String::from_utf8(Connection::plain(address)?.get("/metrics").await?)?;
+    let value = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
+    Ok(value.map(str::parse).transpose()?)
+}

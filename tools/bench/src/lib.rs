@@ -14,6 +14,7 @@ mod facts;
 mod files;
 mod fill;
 mod gc;
+mod http;
 mod index;
 mod link;
 mod measure;

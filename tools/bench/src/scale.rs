@@ -123,8 +123,12 @@ async fn measure(
         disks.push(create_disk(&volume, fleet, vm).await?);
     }
     // The limit of jobs is the default.
-    let settings =
-        FabricSettings { replicas, hosts: fleet.hosts.into(), jobs_per_host: 4, chunk_size: 0 };
+    let settings = FabricSettings {
+        replicas,
+        hosts: fleet.hosts.into(),
+        jobs_per_host: 4,
+        ..FabricSettings::SMALLEST
+    };
     let mut fabric = BenchFabric::start(dir, &volume, &disks, settings).await?;
     let mut record = |work, (cost, jobs): (WorkCost, Vec<rpc::JobStats>)| {
         let read_bytes = (work != RESTORE).then(|| jobs.iter().map(|job| job.read_bytes).sum());

@@ -47,7 +47,7 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
     let (disks, data_mib) = ([volume.path().join("vm.vhdx")], args.data.0.div_ceil(MIB).max(1));
     let size = args.size.map_or(0, |it| it.0).max(data_mib * MIB);
     create(&disks[0], size, data_mib)?;
-    let settings = FabricSettings { replicas: 1, hosts: 2, jobs_per_host: 1, chunk_size: 0 };
+    let settings = FabricSettings { hosts: 2, ..FabricSettings::SMALLEST };
     let mut fabric = BenchFabric::start(scratch.path(), volume.path(), &disks, settings).await?;
     fabric.back_up(1).await?;
     let restore_seconds = fabric.restore(volume.path(), &disks).await?.0.seconds;

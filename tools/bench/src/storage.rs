@@ -20,7 +20,7 @@ use serde::Serialize;
 
 use super::link::{self, WanLink};
 use super::sample::{CHUNK, Sample};
-use super::tier::{self, BenchIdentities, StorageTier};
+use super::tier::{BenchIdentities, StorageTier};
 use super::{files, memory, network, stages};
 use outrider_terminal::CommandError;
 use outrider_terminal::CommandResult;
@@ -328,13 +328,13 @@ impl ClientRun<'_> {
             let mut trees = Vec::new();
             for leaf in disk.chunks(FANOUT) {
                 let children = leaf.iter().map(Record::id).collect();
-                let leaf = tier::page(sealer, &Links::Page { level: 1, children })?;
+                let leaf = sealer.seal_links(&Links::Page { level: 1, children })?;
                 trees.push(page::Link { level: 1, id: leaf.id() });
                 new.push(leaf);
             }
             ClientRun { records: &new, ..*self }.put(tier).await?;
             if point % (POINTS / 2) == 0 {
-                let freed = tier.keep_only(self.agent, sealer, trees).await?;
+                let freed = tier.keep_only(self.agent, sealer, &trees, 0).await?;
                 eprintln!("compaction after {point} backups has freed {}", bytes(freed));
             }
         }

@@ -16,9 +16,6 @@ use crate::fabric::{BenchFabric, FabricSettings};
 use crate::files;
 use crate::peers::{Peer, PeerCost, Repository};
 
-const SETTINGS: FabricSettings =
-    FabricSettings { replicas: 1, hosts: 1, jobs_per_host: 1, chunk_size: 0 };
-
 #[derive(Debug, clap::Args)]
 pub struct Args {
     /// Versions of a stream, such as the dumps of two days
@@ -64,7 +61,8 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
     let scratch = files::scratch(args.options.dir.as_deref())?;
     let (volume, mut backups) = (files::temporary_in(scratch.path())?, Vec::new());
 
-    let fabric = BenchFabric::start(scratch.path(), volume.path(), &[], SETTINGS).await?;
+    let fabric =
+        BenchFabric::start(scratch.path(), volume.path(), &[], FabricSettings::SMALLEST).await?;
     for (version, file) in (1..).zip(&args.versions) {
         let mut command = Command::new(std::env::current_exe()?);
         command
@@ -99,9 +97,14 @@ pub(super) async fn run_volume(
 ) -> CommandResult {
     let scratch = files::scratch(options.dir.as_deref())?;
     let (volume, mut backups) = (files::temporary_in(scratch.path())?, Vec::new());
-    let mut fabric =
-        BenchFabric::start_with(scratch.path(), volume.path(), &[], SETTINGS, Some(&device))
-            .await?;
+    let mut fabric = BenchFabric::start_with(
+        scratch.path(),
+        volume.path(),
+        &[],
+        FabricSettings::SMALLEST,
+        Some(&device),
+    )
+    .await?;
     for version in 1..=2 {
         // As for the others, whatever lies below the device has it in its cache.
         drop(piped(&device)?);

@@ -12,7 +12,6 @@ use outrider_process::telemetry::metrics::Metrics;
 use outrider_proto::ids::{ChunkId, DomainId, FabricId, JobId, LayoutEpoch, LeaseEpoch, VmGuid};
 use outrider_proto::layout::Layout;
 use outrider_proto::page::{Link, Links};
-use outrider_proto::record::{Kind, Record};
 use outrider_proto::role::Role;
 use outrider_proto::seal::Sealer;
 use outrider_proto::ticket::{Operations, Ticket};
@@ -166,22 +165,27 @@ impl StorageTier {
     }
 
     /// Collects everything but these trees. Returns the bytes that were freed on the first node.
+    /// The last `late` trees are committed during the run, so only its second mark finds them.
     pub(super) async fn keep_only(
         &self,
         agent: &Identity,
         sealer: &Sealer,
-        trees: Vec<Link>,
+        trees: &[Link],
+        late: usize,
     ) -> Result<u64, CommandError> {
-        let manifest = page(sealer, &Links::Manifest(trees))?;
-        let opened = self.open(agent, sealer.domain(), Operations::BACKUP)?;
-        opened.store.put(manifest.clone()).await?;
-        opened.store.barrier().await?;
-        opened.close().await;
-        let mut freed = 0;
-        for step in [GcStep::Mark, GcStep::Condemn, GcStep::Sweep] {
-            freed = collect(self.first(), step, [manifest.id()].into()).await?.freed_bytes;
-        }
-        Ok(freed)
+        let commit = async |trees: &[Link]| {
+            let manifest = sealer.seal_links(&Links::Manifest(trees.to_vec()))?;
+            let opened = self.open(agent, sealer.domain(), Operations::BACKUP)?;
+            opened.store.put(manifest.clone()).await?;
+            opened.store.barrier().await?;
+            opened.close().await;
+            Ok::<_, CommandError>(manifest.id())
+        };
+        let first = commit(&trees[..trees.len() - late]).await?;
+        collect(self.first(), GcStep::Mark, [first].into()).await?;
+        let second = commit(trees).await?;
+        collect(self.first(), GcStep::Condemn, [first].into()).await?;
+        Ok(collect(self.first(), GcStep::Sweep, [first, second].into()).await?.freed_bytes)
     }
 
     /// Stops all nodes.
@@ -192,12 +196,6 @@ impl StorageTier {
         let report = self.tasks.shutdown(SHUTDOWN_TIMEOUT).await;
         if report.is_clean() { Ok(()) } else { Err(CommandError::new(report.to_string())) }
     }
-}
-
-/// Seals a page or a manifest.
-pub(super) fn page(sealer: &Sealer, links: &Links) -> Result<Record, CommandError> {
-    let clear = links.encode();
-    Ok(sealer.seal(Kind::Page, sealer.id_of(Kind::Page, &clear, &[]), &clear, &[])?)
 }
 
 /// Lets a node take one step of a GC run, and waits for it. The first step begins a new

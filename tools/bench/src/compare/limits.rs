@@ -33,6 +33,8 @@ pub(super) struct WorkLimits {
     pub(super) read_seconds: Option<f64>,
     /// What one storage node stores or reads for it.
     pub(super) sealed_bytes: u64,
+    /// Its reads for a restore that would move the arm of a hard disk.
+    pub(super) seeks: Option<f64>,
 }
 
 /// Seconds per byte of each stage when it has the machine to itself.
@@ -112,6 +114,7 @@ impl StageCosts {
             disk_seconds: stored * self.disk,
             read_seconds: None,
             sealed_bytes: jobs.iter().map(|job| job.sent_bytes).sum(),
+            seeks: None,
         }
     }
 
@@ -128,6 +131,7 @@ impl StageCosts {
             disk_seconds: write_file(target, written)?,
             read_seconds: Some(read_files(segments, fetched)?),
             sealed_bytes: fetched,
+            seeks: None,
         })
     }
 
@@ -143,6 +147,7 @@ impl StageCosts {
             disk_seconds: written as f64 * self.disk,
             read_seconds: Some(read_files(segments, read)?),
             sealed_bytes: written,
+            seeks: None,
         })
     }
 }

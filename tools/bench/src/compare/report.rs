@@ -46,13 +46,14 @@ impl ComparisonRow {
         self
     }
 
-    fn times(&self) -> [String; 11] {
+    fn times(&self) -> [String; 12] {
         let WorkLimits {
             processor_seconds,
             transfer_seconds,
             disk_seconds,
             read_seconds,
             sealed_bytes,
+            seeks,
         } = self.limits;
         let best = self.peers.iter().map(|(_, seconds)| *seconds).reduce(f64::min);
         let peers: Vec<_> =
@@ -60,6 +61,7 @@ impl ComparisonRow {
         [
             self.work.to_owned(),
             format!("{} MiB", sealed_bytes >> 20),
+            seeks.map(|seeks| seeks.to_string()).unwrap_or_default(),
             time(self.cost.seconds),
             time(self.cost.job_seconds),
             format!("{:.1}", self.busy_cores),
@@ -87,6 +89,7 @@ impl ComparisonReport {
         let head = [
             "work",
             "stored or read",
+            "seeks",
             "outrider",
             "jobs ended",
             "busy cores",

@@ -17,8 +17,8 @@ use outrider_terminal::CommandError;
 
 use tokio::sync::Notify;
 
-use super::http::Connection;
 use super::{Args, CoordinatorProcesses, Distribution, Fleet, Measurement};
+use crate::http::{Connection, metric};
 
 /// Goals for 95% of the requests.
 const OVERVIEW_GOAL: Duration = Duration::from_millis(50);
@@ -177,13 +177,11 @@ async fn stay_open(
 async fn cpu_seconds(members: &CoordinatorProcesses) -> Result<f64, CommandError> {
     let mut sum = 0.0;
     for address in members.serving("metrics").into_values() {
-        let text = String::from_utf8(Connection::plain(address)?.get("/metrics").await?)?;
-        let value = text.lines().find_map(|line| line.strip_prefix("process_cpu_seconds_total "));
         let unknown = || {
             CommandError::new("coordinators report their processor time on Linux only")
                 .hint("Omit --consoles.")
         };
-        sum += value.ok_or_else(unknown)?.parse::<f64>()?;
+        sum += metric(address, "process_cpu_seconds_total").await?.ok_or_else(unknown)?;
     }
     Ok(sum)
 }

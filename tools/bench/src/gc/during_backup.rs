@@ -13,7 +13,7 @@ use outrider_proto::seal::Sealer;
 use outrider_proto::ticket::Operations;
 
 use crate::measure::Measurement;
-use crate::tier::{self, StorageTier};
+use crate::tier::StorageTier;
 use outrider_terminal::CommandError;
 
 const CHUNK: usize = 256 << 10;
@@ -37,7 +37,7 @@ pub(super) async fn measure(
     let (before, ids) = back_up(tier, agent, sealer).await?;
     for leaf in ids.chunks(FANOUT) {
         let children = leaf.iter().copied().step_by(2).collect();
-        let page = tier::page(sealer, &Links::Page { level: 1, children })?;
+        let page = sealer.seal_links(&Links::Page { level: 1, children })?;
         trees.push(Link { level: 1, id: page.id() });
         super::append(&tier.first().store, vec![page]).await?;
     }
@@ -51,7 +51,7 @@ pub(super) async fn measure(
         std::future::pending().await
     };
     tokio::select! {
-        ended = tier.keep_only(agent, sealer, trees) => ended,
+        ended = tier.keep_only(agent, sealer, &trees, 0) => ended,
         failed = backups => failed,
     }?;
     if rates.len() < PHASES.len() {

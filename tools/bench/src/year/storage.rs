@@ -184,10 +184,10 @@ impl Storage {
     }
 
     fn page(&self, links: &Links, records: &mut Vec<Record>) -> Result<ChunkId, CommandError> {
-        let clear = links.encode();
-        let id = self.sealer.id_of(Kind::Page, &clear, &[]);
+        let page = self.sealer.seal_links(links)?;
+        let id = page.id();
         if !self.store().contains(&id)? {
-            records.push(self.sealer.seal(Kind::Page, id, &clear, &[])?);
+            records.push(page);
         }
         Ok(id)
     }
