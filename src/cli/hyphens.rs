@@ -14,7 +14,14 @@ const NAMING: [&str; 6] = ["vm", "group", "from", "only-for", "like-group", "rem
 
 /// Parses a command line. One that is valid as written keeps its meaning.
 pub(crate) fn parse(line: &[OsString]) -> Result<Cli, clap::Error> {
-    Cli::try_parse_from(line).or_else(|_| Cli::try_parse_from(explicit(line)))
+    Cli::try_parse_from(line).or_else(|error| {
+        let may_be_name = |word: &str| is_hyphenated(word) && word != "--help";
+        // The second attempt builds the definition of every command.
+        match line.iter().any(|word| may_be_name(&word.to_string_lossy())) {
+            true => Cli::try_parse_from(explicit(line)),
+            false => Err(error),
+        }
+    })
 }
 
 /// Writes `--vm -x` as `--vm=-x`, and moves positional arguments behind `--` if one is such a name.
