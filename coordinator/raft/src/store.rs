@@ -498,8 +498,7 @@ fn set_aside(data_dir: &Path, name: &str, why: &str) -> Result<PathBuf, RaftStor
     for number in now.. {
         let kept = data_dir.join(format!("{name}-{why}-{number}"));
         if !exists(&kept)? {
-            std::fs::rename(&path, &kept).map_err(FsError::io("rename", &path))?;
-            fs::sync_dir(data_dir)?;
+            fs::rename(&path, &kept)?;
             return Ok(kept);
         }
     }

@@ -65,8 +65,7 @@ impl Gateway {
             if !image.try_exists()? {
                 let new = image.with_extension("new");
                 create(&new, disk.info().size, &below, &name).await?;
-                std::fs::rename(new, &image)?;
-                fs::sync_dir(&dir).map_err(io::Error::other)?;
+                fs::rename(&new, &image).map_err(io::Error::other)?;
             }
             images.push(image);
             exports.push(NbdExport { name, disk: Arc::new(disk) });

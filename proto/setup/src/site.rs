@@ -145,7 +145,7 @@ fn create(
         rollback.creates(&options.dir.join(name));
     }
     make(options, &unfinished)?;
-    Ok(std::fs::rename(&unfinished, folder).map_err(fs::FsError::io("rename", &unfinished))?)
+    Ok(fs::rename(&unfinished, folder)?)
 }
 
 fn load(folder: &Path) -> Result<LocalSite, SetupError> {

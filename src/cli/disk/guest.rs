@@ -4,7 +4,6 @@ mod json;
 pub(in crate::cli) mod shown;
 
 use std::ffi::OsStr;
-use std::fs::File;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -14,6 +13,7 @@ use outrider_disk::guest::partition::{self, TableKind};
 use outrider_disk::guest::{
     Content, Entry, FileId, FileKind, FileSystem, GuestDisk, GuestError, Limits, Stat, Volume, path,
 };
+use outrider_process::io::partial::write_complete;
 use outrider_reader::views::{entry_json, stat_json};
 use outrider_terminal::output::{self, bytes};
 use outrider_terminal::{CommandError, CommandResult};
@@ -92,18 +92,7 @@ pub(super) fn cat(
         copy(&*open.fs, id, stat.size, stdout)?;
         return Ok(ExitCode::SUCCESS);
     };
-    let create = File::create_new(&path)
-        .map_err(|e| CommandError::new(format!("could not create {}: {e}", path.display())))?;
-    let copied = copy(&*open.fs, id, stat.size, &create).and_then(|()| {
-        create
-            .sync_all()
-            .map_err(|e| CommandError::new(format!("could not write {}: {e}", path.display())))
-    });
-    if let Err(failure) = copied {
-        // A partial file could be mistaken for a complete one.
-        let _ = std::fs::remove_file(&path);
-        return Err(failure);
-    }
+    write_complete(&path, false, |out| copy(&*open.fs, id, stat.size, out))?;
     if json {
         output::result(true, &CatOutput { out: path, size_bytes: stat.size });
     }

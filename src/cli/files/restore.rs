@@ -1,7 +1,6 @@
 //! `outrider files restore`
 
 use std::ffi::OsString;
-use std::fs::File;
 use std::io::{BufWriter, IsTerminal, Write};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -11,7 +10,7 @@ use outrider_files::archive::{Tar, Zip};
 use outrider_files::folder::{Folder, Options};
 use outrider_files::transfer::Target;
 use outrider_files::{GuestFile, TransferReport, transfer};
-use outrider_process::io::partial::PartialFile;
+use outrider_process::io::partial::write_complete;
 use outrider_terminal::output::bytes;
 use outrider_terminal::{CommandError, CommandResult};
 use serde::Serialize;
@@ -174,15 +173,9 @@ fn archive(
         return Err(CommandError::refused(format!("{} exists", file.display()))
             .hint("Name another file, or add --overwrite to replace it."));
     }
-    let during = || format!("cannot make {}", file.display());
-    let failed = |e: std::io::Error| CommandError::from(e).during(during());
-    let part = PartialFile::beside(file).map_err(failed)?;
-    let mut out = BufWriter::new(File::create_new(part.path()).map_err(failed)?);
-    let report = write(&mut out).map_err(|f| f.during(during()))?;
-    out.flush().and_then(|()| out.get_ref().sync_all()).map_err(failed)?;
-    drop(out);
-    part.finish(overwrite).map_err(failed)?;
-    Ok(report)
+    write_complete(file, overwrite, |out| {
+        write(out).map_err(|f| f.during(format!("cannot make {}", file.display())))
+    })
 }
 
 fn summarize(

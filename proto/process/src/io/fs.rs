@@ -138,6 +138,15 @@ fn replace_with(
     sync_dir(parent_of(path))
 }
 
+/// Renames a file or directory, and makes its new name durable.
+///
+/// # Errors
+/// [`FsError::Io`].
+pub fn rename(from: &Path, to: &Path) -> Result<(), FsError> {
+    std::fs::rename(from, to).map_err(FsError::io("rename", from))?;
+    sync_dir(parent_of(to))
+}
+
 /// Makes the creation, renaming and removal of files in a directory durable.
 ///
 /// # Errors
@@ -244,7 +253,7 @@ fn written_in(mut file: File) -> String {
     if known { holder.trim() } else { "unknown" }.to_owned()
 }
 
-fn parent_of(path: &Path) -> &Path {
+pub(super) fn parent_of(path: &Path) -> &Path {
     match path.parent() {
         Some(parent) if !parent.as_os_str().is_empty() => parent,
         _ => Path::new("."),

@@ -4,15 +4,20 @@
 //! a lock there, by which a later run tells the remains of a killed run from work in progress.
 
 use std::fs::{self, File};
-use std::io;
+use std::io::{self, BufWriter, ErrorKind, Write};
 use std::path::{Path, PathBuf};
 
 use tempfile::TempDir;
+
+use super::fs::{FsError, parent_of, sync_dir};
 
 /// Prefix of the temporary folder's name.
 const PREFIX: &str = ".outrider-unfinished-";
 const DATA: &str = "data";
 const LOCK: &str = "lock";
+/// The answers of a folder that may only be written, and of file systems that cannot sync folders.
+const CANNOT_SYNC: [ErrorKind; 3] =
+    [ErrorKind::PermissionDenied, ErrorKind::InvalidInput, ErrorKind::Unsupported];
 
 /// The place of an incomplete file. Dropping it removes the file.
 #[derive(Debug)]
@@ -26,8 +31,7 @@ pub struct PartialFile {
 impl PartialFile {
     /// Also removes what killed runs have left in the target's folder.
     pub fn beside(target: &Path) -> io::Result<Self> {
-        let parent = target.parent().filter(|parent| !parent.as_os_str().is_empty());
-        let parent = parent.unwrap_or(Path::new("."));
+        let parent = parent_of(target);
         for entry in fs::read_dir(parent).into_iter().flatten().flatten() {
             if entry.file_name().to_string_lossy().starts_with(PREFIX)
                 && entry.file_type().is_ok_and(|kind| kind.is_dir())
@@ -48,14 +52,41 @@ impl PartialFile {
         self.folder.path().join(DATA)
     }
 
-    /// Gives the file its name. Without `replace`, a file that has appeared there meanwhile stays.
+    /// Gives the synced file its name, durably. Without `replace`, a file that has appeared there meanwhile stays.
     pub fn finish(self, replace: bool) -> io::Result<()> {
         if !replace && self.target.symlink_metadata().is_ok() {
             let why = "another file of that name has appeared meanwhile, and is kept";
-            return Err(io::Error::new(io::ErrorKind::AlreadyExists, why));
+            return Err(io::Error::new(ErrorKind::AlreadyExists, why));
         }
-        fs::rename(self.path(), &self.target)
+        fs::rename(self.path(), &self.target)?;
+        match sync_dir(parent_of(&self.target)) {
+            Err(FsError::Io { source, .. }) if !CANNOT_SYNC.contains(&source.kind()) => Err(source),
+            _ => Ok(()),
+        }
     }
+}
+
+/// Writes a [`PartialFile`] from its start, and finishes it.
+pub fn write_complete<T, E: From<FsError>>(
+    target: &Path,
+    replace: bool,
+    write: impl FnOnce(&mut dyn Write) -> Result<T, E>,
+) -> Result<T, E> {
+    let failed = |doing| FsError::io(doing, target);
+    if !replace && target.symlink_metadata().is_ok() {
+        return Err(failed("create")(io::Error::new(
+            ErrorKind::AlreadyExists,
+            "it exists; name another file",
+        ))
+        .into());
+    }
+    let partial = PartialFile::beside(target).map_err(failed("create"))?;
+    let mut out = BufWriter::new(File::create_new(partial.path()).map_err(failed("create"))?);
+    let result = write(&mut out)?;
+    out.flush().and_then(|()| out.get_ref().sync_all()).map_err(failed("write"))?;
+    drop(out);
+    partial.finish(replace).map_err(failed("create"))?;
+    Ok(result)
 }
 
 /// Fails if the folder is in use. Never removes more than the two files of a [`PartialFile`].
@@ -102,6 +133,19 @@ mod tests {
         drop(written(&dir.path().join("failed"), "half"));
         assert_eq!(names(dir.path()), [&*foreign, "out", "out.part"]);
         assert_eq!(names(&dir.path().join(foreign)), [DATA, "notes"]);
+    }
+
+    #[test]
+    fn a_file_has_no_name_while_it_is_written_and_an_existing_one_is_refused_at_once() {
+        let dir = tempfile::tempdir().expect("a folder");
+        let target = dir.path().join("out");
+        let was_named = write_complete(&target, false, |out| {
+            out.write_all(b"new").and_then(|()| out.flush()).expect("written");
+            Ok::<_, FsError>(target.exists())
+        });
+        assert!(!was_named.expect("finished"));
+        write_complete::<(), FsError>(&target, false, |_| unreachable!()).expect_err("it exists");
+        assert_eq!(fs::read(&target).expect("there"), b"new");
     }
 
     #[test]
