@@ -4,7 +4,6 @@
 //! Each role's work is in the `run` function of its crate. This module holds only what the
 //! operating system sees.
 
-mod parent;
 #[cfg(windows)]
 pub(crate) mod service;
 pub(crate) mod up;
@@ -16,7 +15,7 @@ use std::sync::Arc;
 use clap::Args;
 use outrider_console::{ConsoleFrontend, SitePaths};
 use outrider_process::net::ports::Ready;
-use outrider_process::runtime::signals;
+use outrider_process::runtime::{parent, signals};
 use outrider_process::telemetry::{self, LogConfig, TelemetryConfig, host_events};
 use outrider_reader::ConsoleFiles;
 use outrider_setup::config::{ProcessRole, load};

@@ -5,10 +5,10 @@
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
-use std::time::Duration;
 
 use clap::Args;
 use outrider_backends::qualify::{self, Options, Outcome, Verdict};
+use outrider_install::local_system;
 use outrider_node::Config;
 use outrider_node::config::HypervisorKind;
 use outrider_setup::config::{ProcessRole, load_as_service};
@@ -16,7 +16,6 @@ use outrider_terminal::{CommandError, CommandResult, output};
 use serde::{Deserialize, Serialize};
 
 const TASK: &str = "Outrider qualification";
-const TASK_TIMEOUT: Duration = Duration::from_secs(2 * 3600);
 
 #[derive(Debug, Args, Serialize, Deserialize)]
 pub(crate) struct QualifyArgs {
@@ -81,67 +80,24 @@ async fn qualify_host(args: QualifyArgs) -> Result<Vec<Outcome>, CommandError> {
     Ok(Box::pin(qualify::run(&config, options, progress, stop)).await?)
 }
 
-fn report_path(request: &Path) -> PathBuf {
-    request.with_extension("report")
-}
-
 /// The part of the scheduled task.
 async fn answer_request(request: &Path) -> CommandResult {
     let result = qualify_host(serde_json::from_slice(&std::fs::read(request)?)?).await;
     let result = result.map_err(|failure| failure.sentence());
-    let partial = request.with_extension("partial");
-    std::fs::write(&partial, serde_json::to_vec(&result)?)?;
-    std::fs::rename(partial, report_path(request))?;
+    local_system::report(request, &serde_json::to_vec(&result)?)?;
     Ok(ExitCode::SUCCESS)
 }
 
 async fn as_local_system(args: &QualifyArgs) -> Result<Vec<Outcome>, CommandError> {
-    let folder = tempfile::tempdir()?;
-    let request = folder.path().join("qualify.json");
-    std::fs::write(&request, serde_json::to_vec(args)?)?;
-    let program = std::env::current_exe()?;
-    let command =
-        format!("\"{}\" node qualify --request \"{}\"", program.display(), request.display());
-    // The start time is never in the future, so only `/Run` starts the task.
-    schtasks(&[
-        "/Create", "/F", "/TN", TASK, "/RU", "SYSTEM", "/SC", "ONCE", "/ST", "00:00", "/TR",
-        &command,
-    ])
-    .await?;
-    let report = async {
-        schtasks(&["/Run", "/TN", TASK]).await?;
+    let announce = || {
         eprintln!(
             "running as LocalSystem, in the scheduled task \"{TASK}\"; this takes some minutes"
         );
-        tokio::time::timeout(TASK_TIMEOUT, read_when_written(&report_path(&request))).await.map_err(
-            |_| {
-                CommandError::refused("the scheduled task left no report")
-                    .hint("Run it again with --own-account.")
-            },
-        )
     };
-    let report = report.await;
-    schtasks(&["/Delete", "/F", "/TN", TASK]).await?;
-    serde_json::from_slice::<Result<Vec<Outcome>, String>>(&report?)?.map_err(CommandError::refused)
-}
-
-async fn read_when_written(file: &Path) -> Vec<u8> {
-    loop {
-        match tokio::fs::read(file).await {
-            Ok(bytes) => return bytes,
-            Err(_) => tokio::time::sleep(Duration::from_secs(1)).await,
-        }
-    }
-}
-
-async fn schtasks(args: &[&str]) -> Result<(), CommandError> {
-    let output = tokio::process::Command::new("schtasks").args(args).output().await?;
-    if output.status.success() {
-        return Ok(());
-    }
-    let reason = String::from_utf8_lossy(&output.stderr);
-    Err(CommandError::refused(format!("cannot run as LocalSystem: {}", reason.trim()))
-        .hint("Use an elevated prompt, or add --own-account."))
+    let report =
+        local_system::run(TASK, "node qualify --request", &serde_json::to_vec(args)?, announce)
+            .await?;
+    serde_json::from_slice::<Result<Vec<Outcome>, String>>(&report)?.map_err(CommandError::refused)
 }
 
 fn print_outcomes(outcomes: &[Outcome], json: bool) -> ExitCode {

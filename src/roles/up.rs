@@ -6,19 +6,15 @@
 mod greeting;
 
 use std::cell::Cell;
-use std::collections::BTreeMap;
 use std::io::IsTerminal;
-use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::pin::Pin;
 use std::sync::Arc;
 
 use clap::Args;
-use futures::StreamExt;
-use futures::stream::FuturesUnordered;
 use outrider_console::{ConsoleFrontend, SitePaths};
 use outrider_node::config::HypervisorKind;
 use outrider_process::net::ports::Ready;
+use outrider_process::runtime::group::{self, Addresses, GroupMember};
 use outrider_process::telemetry::LogConfig;
 use outrider_reader::ConsoleFiles;
 use outrider_setup::config::{ProcessRole, load};
@@ -30,8 +26,7 @@ use outrider_setup::site::{
     prepare,
 };
 use outrider_terminal::{CommandError, CommandResult};
-use tokio::sync::{mpsc, oneshot};
-use tokio_util::sync::CancellationToken;
+use tokio::sync::oneshot;
 
 use self::greeting::Greeting;
 use crate::roles::{ProcessInfo, RoleArgs, ServiceHandle, serve};
@@ -167,7 +162,7 @@ pub(crate) async fn run(options: UpArgs, service: ServiceHandle) -> CommandResul
         check_storage_dirs(&options.site.storage, &in_use)?;
         let paths = members.paths(&folder);
         let greeting = Greeting { operator: site.operator.clone(), paths: paths.clone(), log_file };
-        let run = |ready, token| members.run(paths, ready, token);
+        let run = |ready, token| group::run(members.into_group(paths), ready, token);
         tokio::select! {
             result = Box::pin(serve(args, process, service, run, announce)) => result,
             never = async {
@@ -216,10 +211,6 @@ struct MemberConfigs {
     node: Option<outrider_node::Config>,
 }
 
-/// Addresses that members listen on, by name.
-type Addresses = BTreeMap<String, SocketAddr>;
-type RunningMember = Pin<Box<dyn Future<Output = Result<(), CommandError>>>>;
-
 impl MemberConfigs {
     fn load(site: &LocalSite) -> Result<Self, CommandError> {
         let coordinator =
@@ -241,104 +232,26 @@ impl MemberConfigs {
         }
     }
 
-    /// Starts the members and returns them in the order in which they stop: the agent needs the
-    /// others to close its jobs.
-    fn start(
-        self,
-        paths: SitePaths,
-        started: &mpsc::Sender<Addresses>,
-    ) -> Vec<(CancellationToken, RunningMember)> {
+    /// The members in the order in which they stop: the agent needs the others to close its jobs.
+    fn into_group(self, paths: SitePaths) -> Vec<GroupMember<CommandError>> {
         let mut members = Vec::new();
         if let Some(config) = self.node {
             let run =
                 |ready, stop| outrider_node::run(config, &outrider_backends::BuiltIn, ready, stop);
-            members.push(start(run, started, |_| Addresses::new()));
+            members.push(GroupMember::new(run, |_| Addresses::new()));
         }
         for config in self.storage {
             let name = format!("storage {}", config.name);
             let run = |ready, stop| outrider_storage::run(config, ready, stop);
-            members.push(start(run, started, move |ready| listed(&name, ready)));
+            members.push(GroupMember::new(run, move |ready| listed(&name, ready)));
         }
         if let Some(config) = self.coordinator {
             let console = Some(ConsoleFrontend::boxed(Arc::new(ConsoleFiles), paths));
             let run = |ready, stop| outrider_coordinator::run(config, console, ready, stop);
-            members.push(start(run, started, |ready| listed("coordinator", ready)));
+            members.push(GroupMember::new(run, |ready| listed("coordinator", ready)));
         }
         members
     }
-
-    /// Runs until the token is cancelled or a member ends by itself. Then all members stop, one
-    /// after the other.
-    async fn run(
-        self,
-        paths: SitePaths,
-        ready: oneshot::Sender<Addresses>,
-        token: CancellationToken,
-    ) -> Result<(), CommandError> {
-        let (started, mut starting) = mpsc::channel(1);
-        let members = self.start(paths, &started);
-        drop(started);
-        let mut stops: Vec<Option<CancellationToken>> = Vec::new();
-        let mut running = FuturesUnordered::new();
-        for (place, (stop, member)) in members.into_iter().enumerate() {
-            stops.push(Some(stop));
-            running.push(async move { (place, member.await) });
-        }
-        let (mut ready, mut addresses, mut waiting) = (Some(ready), Addresses::new(), stops.len());
-        let (mut result, mut stopping) = (Ok(()), false);
-        loop {
-            if stopping && let Some(next) = stops.iter().flatten().next() {
-                next.cancel();
-            }
-            tokio::select! {
-                () = token.cancelled(), if !stopping => stopping = true,
-                Some(more) = starting.recv() => {
-                    addresses.extend(more);
-                    waiting -= 1;
-                    if waiting == 0 && !stopping && let Some(ready) = ready.take() {
-                        // The receiver may be gone.
-                        let _ = ready.send(std::mem::take(&mut addresses));
-                    }
-                }
-                ended = running.next() => match ended {
-                    None => return result,
-                    Some((place, ended)) => {
-                        stops[place] = None;
-                        stopping = true;
-                        result = result.and(ended);
-                    }
-                },
-            }
-        }
-    }
-}
-
-/// Starts a member that runs until its token is cancelled. It reports once, when it serves
-/// requests.
-fn start<R, E, Fut>(
-    run: impl FnOnce(oneshot::Sender<R>, CancellationToken) -> Fut + 'static,
-    started: &mpsc::Sender<Addresses>,
-    addresses: impl FnOnce(R) -> Addresses + 'static,
-) -> (CancellationToken, RunningMember)
-where
-    R: 'static,
-    E: Into<CommandError>,
-    Fut: Future<Output = Result<(), E>>,
-{
-    let (stop, started) = (CancellationToken::new(), started.clone());
-    let asked = stop.clone();
-    let running = async move {
-        let (ready, is_ready) = oneshot::channel();
-        let report = async {
-            if let Ok(bound) = is_ready.await {
-                // The receiver exists as long as any member runs.
-                let _ = started.send(addresses(bound)).await;
-            }
-        };
-        let (ended, ()) = tokio::join!(run(ready, asked), report);
-        ended.map_err(Into::into)
-    };
-    (stop, Box::pin(running))
 }
 
 fn listed(member: &str, ready: Ready) -> Addresses {

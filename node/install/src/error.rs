@@ -81,6 +81,10 @@ pub enum InstallError {
     CleanupTimeout { timeout: Duration, pending: Vec<String>, cancel_failure: Option<Status> },
     #[error("the host is clean, and the coordinators did not forget it: {}", .0.message())]
     NotForgotten(Status),
+    #[error("cannot run as LocalSystem: {0}")]
+    TaskRefused(String),
+    #[error("the scheduled task left no report")]
+    NoTaskReport,
     #[error("cannot {action} {}", path.display())]
     File { action: &'static str, path: PathBuf, source: io::Error },
     #[error("cannot {action}")]
@@ -169,6 +173,8 @@ impl InstallError {
             Self::NotForgotten(_) => {
                 "Run the same command again, or `outrider host forget` as an operator."
             }
+            Self::TaskRefused(_) => "Use an elevated prompt, or add --own-account.",
+            Self::NoTaskReport => "Run it again with --own-account.",
             _ => return None,
         })
     }
@@ -192,6 +198,8 @@ impl InstallError {
                 | Self::NotAHost { .. }
                 | Self::CoordinatorsUnreachable(_)
                 | Self::CleanupTimeout { .. }
+                | Self::TaskRefused(_)
+                | Self::NoTaskReport
         )
     }
 }

@@ -9,6 +9,7 @@
 //! | `config_file` | the configuration file, written once |
 //! | `machine` | the operating system as a trait; files |
 //! | `systemd`, `scm` | Linux and Windows |
+//! | `local_system` | runs a command under the account of the service |
 //! | `apparmor` | rules for libvirt's domains |
 //! | `running_jobs` | waits until no job runs |
 //! | `retire` | removes Outrider's checkpoints from the hypervisor, and the host from the fabric |
@@ -17,6 +18,7 @@ mod apparmor;
 mod config_file;
 mod error;
 mod install;
+pub mod local_system;
 mod machine;
 mod paths;
 mod plan;

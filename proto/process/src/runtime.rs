@@ -5,5 +5,7 @@ pub mod background;
 pub mod backoff;
 pub mod blocking;
 pub mod clock;
+pub mod group;
+pub mod parent;
 pub mod signals;
 pub mod tasks;

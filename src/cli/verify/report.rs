@@ -8,10 +8,11 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use clap::Args;
 use outrider_api::verification::{PointVerification, VerificationReport};
-use outrider_process::io::fs;
+use outrider_process::identity::sign;
+use outrider_process::io::fs::FsError;
+use outrider_process::io::partial::write_complete;
 use outrider_proto::rpc;
 use outrider_terminal::{CommandError, CommandResult, output};
-use ring::signature::{ED25519, UnparsedPublicKey};
 use serde::Serialize;
 
 use crate::cli::connect::Connection;
@@ -57,9 +58,8 @@ pub(super) async fn make(args: Report, json: bool) -> CommandResult {
     let report: VerificationReport = serde_json::from_str(&signed.report)?;
     let key = BASE64_STANDARD.encode(&signed.public_key);
     if let Some(to) = &args.to {
-        let to = std::path::absolute(to)?;
-        fs::write_atomic(&to, signed.report.as_bytes())?;
-        fs::write_atomic(&to.with_added_extension("sig"), &signed.signature)?;
+        write(to, signed.report.as_bytes())?;
+        write(&to.with_added_extension("sig"), &signed.signature)?;
     }
     if json {
         output::result(true, &ReportOutput { key: Some(key), report });
@@ -78,7 +78,7 @@ pub(super) async fn check(args: Signature, json: bool) -> CommandResult {
         Some(key) => key.to_vec(),
         None => args.connection.open()?.verification_report(Default::default()).await?.public_key,
     };
-    if UnparsedPublicKey::new(&ED25519, key).verify(&report, &signature).is_err() {
+    if !sign::verify(&key, &report, &signature) {
         return Err(CommandError::new(format!(
             "the signature of {} is not valid",
             args.file.display()
@@ -95,6 +95,10 @@ pub(super) async fn check(args: Signature, json: bool) -> CommandResult {
         show(&report);
     }
     Ok(ExitCode::SUCCESS)
+}
+
+fn write(path: &Path, content: &[u8]) -> Result<(), FsError> {
+    write_complete(path, true, |out| out.write_all(content).map_err(FsError::io("write", path)))
 }
 
 fn read(path: &Path) -> Result<Vec<u8>, CommandError> {

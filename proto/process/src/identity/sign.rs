@@ -53,7 +53,7 @@ impl fmt::Debug for SigningKey {
 
 /// Whether the owner of `public` signed `message` with `signature`.
 #[must_use]
-pub fn verify(public: &[u8; 32], message: &[u8], signature: &[u8; 64]) -> bool {
+pub fn verify(public: &[u8], message: &[u8], signature: &[u8]) -> bool {
     UnparsedPublicKey::new(&ED25519, public).verify(message, signature).is_ok()
 }
 

@@ -14,8 +14,8 @@ use tokio_util::sync::CancellationToken;
 const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Cancels `token` when standard input closes. Ends the process if it is still running after
-/// [`EXIT_TIMEOUT`].
-pub(super) fn exit_with_parent(token: CancellationToken) {
+/// ten seconds.
+pub fn exit_with_parent(token: CancellationToken) {
     // Uses a separate thread: tokio's stdin would delay the end of the runtime.
     let watch = move || {
         let mut bytes = [0; 64];
