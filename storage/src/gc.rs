@@ -79,7 +79,7 @@ enum GcError {
     Walk(#[from] MarkError),
     #[error(transparent)]
     Roots(#[from] roots::RootsError),
-    #[error("the segments cannot be listed")]
+    #[error("cannot read or write the files of this storage node; check its disk and its log")]
     Io(#[from] std::io::Error),
 }
 

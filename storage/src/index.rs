@@ -23,7 +23,7 @@ pub use self::overlay::OverlayTable;
 use self::rows::{COUNT_KEY, chunk_key, list_key, read_key, read_number, read_place, through_key};
 use self::summary::{BYTES_PER_ID, Summary};
 pub(crate) use self::table::AFTER_ALL;
-pub use self::table::{Batch, MemoryTable, Row, SledTable, Table};
+pub use self::table::{Batch, MemoryTable, Row, RowVisitor, SledTable, Table};
 use crate::segment::binding::Binding;
 
 /// The position of an entry. Positions are ordered as on the disk.
@@ -197,8 +197,12 @@ impl ChunkIndex {
             return Ok(Vec::new());
         }
         let first = [&chunk_key(&after)[..], &[0]].concat();
-        let entry = |(key, value): Row| Ok((ChunkId(read_key(&key)?), read_place(&value)?));
-        self.table.range(&first, &chunk_key(&last), limit)?.into_iter().map(entry).collect()
+        let mut entries = Vec::new();
+        self.table.visit(&first, &chunk_key(&last), limit, &mut |key, value| {
+            entries.push((ChunkId(read_key(key)?), read_place(value)?));
+            Ok(())
+        })?;
+        Ok(entries)
     }
 
     /// The digest of the ids in a range. Only the first call for a range reads the table.

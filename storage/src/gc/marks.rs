@@ -1,15 +1,16 @@
 //! A set of marked ids in limited memory.
 //!
-//! This is a Bloom filter. It always returns true for marked ids, and also for about one in two
-//! thousand others. Those remain until a later GC run, which uses another salt.
+//! This is a split block Bloom filter: the bits of an id lie in eight adjacent words, which saves cache
+//! misses. It always returns true for marked ids, and also for about one in two thousand others. Those
+//! remain until a later GC run, which uses another salt.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use outrider_proto::ids::ChunkId;
 
-/// Bits per id. With eight probes, 0.06% of the garbage remains.
+/// At most 0.1% of the garbage remains, if all expected ids are marked.
 const BITS_PER_ID: u64 = 16;
-const PROBES: u64 = 8;
+const BLOCK_WORDS: usize = 8;
 /// Minimum size in 64-bit words, so that small stores have room for ids that are added during a
 /// GC run.
 const MIN_WORDS: u64 = 1 << 13;
@@ -49,14 +50,9 @@ impl MarkSet {
             bytes.copy_from_slice(&id.0[from..from + 8]);
             u64::from_le_bytes(bytes)
         };
-        let first = mix(part(8) ^ self.salt);
-        let step = mix(part(16) ^ self.salt.rotate_left(32)) | 1;
-        let bits = self.words.len() as u128 * 64;
-        (0..PROBES).map(move |probe| {
-            let hash = first.wrapping_add(probe.wrapping_mul(step));
-            let bit = (u128::from(hash) * bits) >> 64;
-            (usize::try_from(bit / 64).unwrap_or(0), 1 << (bit % 64))
-        })
+        let block = mix(part(8) ^ self.salt) as usize % (self.words.len() / BLOCK_WORDS);
+        let bits: [u8; BLOCK_WORDS] = mix(part(16) ^ self.salt.rotate_left(32)).to_le_bytes();
+        (0..BLOCK_WORDS).map(move |word| (block * BLOCK_WORDS + word, 1 << (bits[word] % 64)))
     }
 }
 

@@ -11,7 +11,7 @@ use fjall::config::{BlockSizePolicy, PartitioningPolicy, PinningPolicy, RestartI
 use fjall::{AbstractTree, Database, Keyspace, KeyspaceCreateOptions, PersistMode};
 
 use super::IndexError;
-use super::table::{Batch, Row, Table};
+use super::table::{Batch, Row, RowVisitor, Table};
 
 /// Size of the changes in memory, and of each file, bytes. With small files, merging them needs
 /// little free space.
@@ -84,11 +84,25 @@ impl Table for LsmTable {
     }
 
     fn range(&self, first: &[u8], last: &[u8], limit: usize) -> Result<Vec<Row>, IndexError> {
-        let rows = self.rows.range(first..=last).take(limit).map(|row| {
+        let mut rows = Vec::new();
+        self.visit(first, last, limit, &mut |key, value| {
+            rows.push((key.to_vec(), value.to_vec()));
+            Ok(())
+        })?;
+        Ok(rows)
+    }
+
+    fn visit(
+        &self,
+        first: &[u8],
+        last: &[u8],
+        limit: usize,
+        each: &mut RowVisitor<'_>,
+    ) -> Result<(), IndexError> {
+        self.rows.range(first..=last).take(limit).try_for_each(|row| {
             let (key, value) = row.into_inner().map_err(|e| self.failed(&e))?;
-            Ok((key.to_vec(), value.to_vec()))
-        });
-        rows.collect()
+            each(&key, &value)
+        })
     }
 
     fn apply(&self, batch: Batch) -> Result<(), IndexError> {

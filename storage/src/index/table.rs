@@ -15,6 +15,9 @@ const CLEAR_BATCH: usize = 256;
 /// A key with its value.
 pub type Row = (Vec<u8>, Vec<u8>);
 
+/// Takes a key and its value.
+pub type RowVisitor<'a> = dyn FnMut(&[u8], &[u8]) -> Result<(), IndexError> + 'a;
+
 /// Keys with their new values; `None` removes a key.
 pub type Batch = BTreeMap<Vec<u8>, Option<Vec<u8>>>;
 
@@ -25,6 +28,17 @@ pub trait Table: Send + Sync + 'static {
 
     /// Up to `limit` rows with keys in `first..=last`, in order.
     fn range(&self, first: &[u8], last: &[u8], limit: usize) -> Result<Vec<Row>, IndexError>;
+
+    /// Visits the rows of [`Table::range`]. A table may do so without copying them.
+    fn visit(
+        &self,
+        first: &[u8],
+        last: &[u8],
+        limit: usize,
+        each: &mut RowVisitor<'_>,
+    ) -> Result<(), IndexError> {
+        self.range(first, last, limit)?.iter().try_for_each(|(key, value)| each(key, value))
+    }
 
     /// Applies all changes of a batch, or none.
     fn apply(&self, batch: Batch) -> Result<(), IndexError>;
