@@ -18,6 +18,8 @@ use crate::walk::{WalkStep, walk};
 const SAMPLES: u64 = 512;
 /// Long enough to contain an encrypted block if only every sixteenth is.
 const SAMPLE_BYTES: u64 = 64 << 10;
+/// Each sample waits for storage, and so does the commit.
+const THREADS: usize = 4;
 const BLOCK_BYTES: usize = 4096;
 /// Shorter data does not show whether it is random.
 const MIN_JUDGED_BYTES: usize = 512;
@@ -47,7 +49,7 @@ enum Fate {
 }
 
 /// Whether a range of the disk with this number, from 1, is known to be the same in both points.
-pub type IsUnchanged<'a> = &'a dyn Fn(usize, ByteRange) -> bool;
+pub type IsUnchanged<'a> = &'a (dyn Fn(usize, ByteRange) -> bool + Sync);
 
 /// Compares the files of two points. `None` if the earlier one has none that can be read, if there are
 /// too many, or once `goes_on` returns false. Blocks.
@@ -55,10 +57,10 @@ pub fn compare(
     before: &Volumes,
     after: &Volumes,
     is_unchanged: IsUnchanged<'_>,
-    goes_on: &dyn Fn() -> bool,
+    goes_on: &(dyn Fn() -> bool + Sync),
 ) -> Option<FileChanges> {
-    let old = list(before, goes_on).filter(|files| !files.is_empty())?;
-    let new = list(after, goes_on)?;
+    let [old, new] = in_parallel([before, after], |volumes| list(volumes, goes_on));
+    let (old, new) = (old.filter(|files| !files.is_empty())?, new?);
     let (mut changes, mut added) = (FileChanges::default(), HashMap::<u64, Vec<_>>::new());
     for (path, file) in &new {
         let earlier = old.get(path).map_or(0, |file| file.size);
@@ -70,29 +72,51 @@ pub fn compare(
     }
     let share =
         old.values().try_fold(0_u64, |sum, file| sum.checked_add(file.size))?.div_ceil(SAMPLES);
-    let mut offset = share / 2;
-    for (path, file) in &old {
+    let samples = samples(&old, share)?;
+    let judge = |&(path, offset): &(u64, u64)| {
+        let file = &old[&path];
+        goes_on().then(|| match new.get(&path) {
+            Some(now) => file.fate(now, offset, is_unchanged),
+            None => {
+                file.fate_without_its_name(added.get(&file.size).map_or(&[], Vec::as_slice), offset)
+            }
+        })
+    };
+    let parts: [_; THREADS] =
+        std::array::from_fn(|first| samples.iter().skip(first).step_by(THREADS));
+    for fate in in_parallel(parts, |part| Vec::from_iter(part.map(judge))).concat() {
+        let sum = match fate? {
+            Fate::Unchanged => continue,
+            Fate::Harmless => &mut changes.harmless_bytes,
+            Fate::Replaced => &mut changes.replaced_bytes,
+            Fate::Encrypted => &mut changes.encrypted_bytes,
+        };
+        *sum = sum.saturating_add(share);
+    }
+    Some(changes)
+}
+
+/// The path and offset of one byte in each `share` bytes of the files.
+fn samples(files: &BTreeMap<u64, ListedFile<'_>>, share: u64) -> Option<Vec<(u64, u64)>> {
+    let (mut samples, mut offset) = (Vec::new(), share / 2);
+    for (path, file) in files {
         while offset < file.size {
-            goes_on().then_some(())?;
-            let fate = match new.get(path) {
-                Some(now) => file.fate(now, offset, is_unchanged),
-                None => file.fate_without_its_name(
-                    added.get(&file.size).map_or(&[], Vec::as_slice),
-                    offset,
-                ),
-            };
-            let sum = match fate {
-                Fate::Unchanged => &mut 0,
-                Fate::Harmless => &mut changes.harmless_bytes,
-                Fate::Replaced => &mut changes.replaced_bytes,
-                Fate::Encrypted => &mut changes.encrypted_bytes,
-            };
-            *sum = sum.saturating_add(share);
+            samples.push((*path, offset));
             offset = offset.checked_add(share)?;
         }
         offset -= file.size;
     }
-    Some(changes)
+    Some(samples)
+}
+
+fn in_parallel<I: Send, T: Send, const N: usize>(
+    inputs: [I; N],
+    work: impl Fn(I) -> T + Sync,
+) -> [T; N] {
+    std::thread::scope(|scope| {
+        let threads = inputs.map(|input| scope.spawn(|| work(input)));
+        threads.map(|thread| thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
+    })
 }
 
 /// The files that are not empty, by a hash of their file system and path.
