@@ -101,11 +101,14 @@ fn the_comparison_replays_recorded_disks_frees_their_earlier_days_and_names_a_mi
     let arguments = ["compare", "--data-set", text(recording.path())];
     assert_eq!(bench(&arguments).0, Some(3), "an empty folder is refused");
     record_disk(&recording.path().join("web"), 4);
-    let (code, answer) = bench(&[&arguments[..], &["--hdd", "--patches", "true"]].concat());
-    assert!(answer["rows"][6]["seeks"].as_f64() > Some(0.0), "{answer}");
-    assert_eq!((code, answer["data_bytes"].as_u64()), (Some(0), Some(MIB)), "{answer}");
-    let mib = ["stored_bytes", "left_bytes"].map(|key| answer[key][0][1].as_u64().map(|n| n / MIB));
-    assert_eq!(mib, [Some(3), Some(1)], "three days of noise, and then the last");
+    for layout in [&[][..], &["--hdd", "--patches", "true"]] {
+        let (code, answer) = bench(&[&arguments, layout].concat());
+        assert!(answer["rows"][6]["seeks"].as_f64() > Some(0.0), "{answer}");
+        assert_eq!((code, answer["data_bytes"].as_u64()), (Some(0), Some(MIB)), "{answer}");
+        let mib =
+            ["stored_bytes", "left_bytes"].map(|key| answer[key][0][1].as_u64().map(|n| n / MIB));
+        assert_eq!(mib, [Some(3), Some(1)], "three days of noise, and then the last");
+    }
     record_disk(&recording.path().join("short"), 1);
     let (code, answer) = bench(&arguments);
     assert!(code == Some(1) && answer.to_string().contains("short/day2.json"), "{answer}");

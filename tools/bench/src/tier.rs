@@ -183,7 +183,7 @@ impl StorageTier {
         };
         let first = commit(&trees[..trees.len() - late]).await?;
         collect(self.first(), GcStep::Mark, [first].into()).await?;
-        let second = commit(trees).await?;
+        let second = if late == 0 { first } else { commit(trees).await? };
         collect(self.first(), GcStep::Condemn, [first].into()).await?;
         Ok(collect(self.first(), GcStep::Sweep, [first, second].into()).await?.freed_bytes)
     }
