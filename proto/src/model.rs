@@ -28,6 +28,8 @@ pub const DEFAULT_COMPARE_WITHIN_MS: u64 = 30 * 24 * 60 * 60 * 1000;
 
 /// Phase of a restore whose VM runs from the recovery point.
 pub const RUNS_FROM_POINT: &str = "copying disks while the VM runs";
+/// The last phase, in which an attempt only reports its outcome.
+pub const FINISHING: &str = "finishing";
 
 impl rpc::JobProgress {
     /// Whether the restored VM runs from the recovery point, whichever release sent the message.

@@ -14,7 +14,7 @@ use outrider_proto::rpc::{
 use outrider_state::groups::roster::MembershipIndex;
 use outrider_state::inventory::vms::Vm;
 use outrider_state::points::Point;
-use outrider_state::standby::{Operation, Standby, StandbyChange};
+use outrider_state::standby::{Operation, Standby, StandbyChange, Step};
 use outrider_state::{Change, State};
 
 pub use self::steps::running_original;
@@ -49,7 +49,8 @@ impl StandbyController {
     pub(crate) fn tick(&mut self, live: &LeaderFacts, cx: &Context<'_>) -> Vec<Action> {
         let (standbys, unread) = (&cx.state.standbys.vms, std::mem::take(&mut self.unread));
         let reported = standbys.iter().filter(|(_, it)| unread.contains(&it.host));
-        let mut changes: Vec<_> = reported.filter_map(|(vm, it)| self.news(vm, it)).collect();
+        let mut changes: Vec<_> =
+            reported.filter_map(|(vm, it)| self.news(vm, it, cx.state)).collect();
         changes.extend(standbys.iter().filter_map(|(vm, it)| steps::advance(vm, it, live, cx)));
         if self.last_review.is_none_or(|last| cx.now.since(last) >= REVIEW_INTERVAL) {
             self.last_review = Some(cx.now.monotonic);
@@ -79,10 +80,13 @@ impl StandbyController {
         hosts.cloned().map(Action::CloseAgent).collect()
     }
 
-    fn news(&self, vm: &VmKey, standby: &Standby) -> Option<StandbyChange> {
+    fn news(&self, vm: &VmKey, standby: &Standby, state: &State) -> Option<StandbyChange> {
         let report =
             self.reports.get(&standby.host)?.get(&vm.to_string()).cloned().unwrap_or_default();
-        standby.is_news(&report).then(|| StandbyChange::Report {
+        let step = standby.operation.as_ref().and_then(|it| it.steps.front());
+        // The job of that step brings the same report, and its end waits for the inventory.
+        let is_early = step == Some(&Step::Deactivate) && state.overtakes_inventory(vm, &report);
+        (standby.is_news(&report) && !is_early).then(|| StandbyChange::Report {
             vm: vm.clone(),
             host: standby.host.clone(),
             report,
@@ -209,4 +213,46 @@ fn routine(
         .is_some_and(|it| now_ms.abs_diff(it.ended_unix_ms) < policy.test_every_ms);
     (policy.test_every_ms > 0 && !is_tested && phase == StandbyPhase::Ready)
         .then(|| begin(Kind::Test))?
+}
+
+#[cfg(test)]
+mod tests {
+    use outrider_proto::ids::JobId;
+    use outrider_state::testing::World;
+
+    use super::*;
+
+    #[test]
+    fn an_undo_ends_the_failover_after_the_last_event_about_its_vm() {
+        let mut w = World::new();
+        let (vm, active) = (w.vm(1, "hv1"), w.vm(2, "hv2"));
+        let report = |revision, phase: StandbyPhase| StandbyReport {
+            vm: vm.to_string(),
+            id: "record".into(),
+            revision,
+            phase: phase.into(),
+            guid: active.guid.to_string(),
+            ..StandbyReport::default()
+        };
+        w.apply(Change::Standby(Box::new(StandbyChange::Add {
+            vm: vm.clone(),
+            host: "hv2".into(),
+        })));
+        let mut controller = StandbyController::default();
+        let mut survey = |report, state: &State| {
+            controller.reported("hv2", StandbyReports { all: vec![report] });
+            controller
+                .news(&vm, &state.standbys.vms[&vm], state)
+                .map(|it| Change::Standby(Box::new(it)))
+        };
+        w.apply(survey(report(1, StandbyPhase::FailedOver), &w.state).expect("it begins"));
+
+        let undo = Operation::new(JobId::random(), Kind::Undo, None);
+        w.state.standbys.vms[&vm].operation =
+            Some(Operation { steps: [Step::Deactivate].into(), ..undo });
+        assert_eq!(survey(report(2, StandbyPhase::Changed), &w.state), None);
+        w.apply(Change::VmGone { vm: active.clone() });
+        w.apply(survey(report(2, StandbyPhase::Changed), &w.state).expect("it ends"));
+        assert_eq!(Vec::from_iter(w.state.vms.keys()), [&vm]);
+    }
 }

@@ -35,7 +35,7 @@ use super::departures;
 use crate::leader::Leader;
 use crate::points::commit;
 
-/// How long the end of a restore waits for the hypervisor's event about the new VM, which may be lost.
+/// How long the end of a job waits for the hypervisor's event about its VM, which may be lost.
 const LISTING_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(crate) struct AgentService {
@@ -385,14 +385,23 @@ impl Agent for AgentService {
                 vm.realm = realm;
             }
             if let Some(vm) = report.restored_vm.as_ref().filter(|_| report.data_safe) {
-                self.until_listed(vm).await;
+                self.await_inventory(vm, |state| {
+                    state.vms.get(vm).is_some_and(|it| {
+                        it.host.is_some() && (it.gone_since_ms.is_none() || state.is_off(it))
+                    })
+                })
+                .await;
             }
             if let Some((vm, report)) =
                 self.read(|state| Some(state.jobs.get(job)?.vm.clone())).zip(r.standby)
             {
+                self.await_inventory(&vm, |state| !state.overtakes_inventory(&vm, &report)).await;
                 let change = StandbyChange::Report { vm, host: peer.name.clone(), report };
                 self.propose(Change::Standby(Box::new(change))).await?;
             }
+            self.leader.tell(|controllers, cx| {
+                controllers.attempt_finishes(&peer.name, (job, epoch), &report.stats, cx)
+            });
             let report = Box::new(report);
             self.propose(Change::Finish { job, epoch, report, retry_at_ms }).await?;
             Ok(rpc::FinishReply {})
@@ -411,13 +420,12 @@ fn restored_manifest(state: &State, job: JobId) -> Option<ChunkId> {
 }
 
 impl AgentService {
-    /// Lets a client that sees a restore end use its VM in the next call.
-    async fn until_listed(&self, vm: &VmKey) {
+    /// Lets a client that sees a job end find its effect on the list of VMs in the next call.
+    async fn await_inventory(&self, vm: &VmKey, is_current: impl Fn(&State) -> bool) {
         let mut changes = self.leader.member().replica().changes();
-        let is_listed = |state: &State| state.vms.get(vm).is_some_and(|vm| vm.host.is_some());
-        let listed = async { while !self.read(is_listed) && changes.changed().await.is_ok() {} };
-        if tokio::time::timeout(LISTING_TIMEOUT, listed).await.is_err() {
-            tracing::info!(%vm, "the host has not reported the restored VM yet");
+        let current = async { while !self.read(&is_current) && changes.changed().await.is_ok() {} };
+        if tokio::time::timeout(LISTING_TIMEOUT, current).await.is_err() {
+            tracing::info!(%vm, "the host has not reported the job's change to its VMs yet");
         }
     }
 

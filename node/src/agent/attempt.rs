@@ -15,8 +15,6 @@ use crate::{backup, restore};
 
 /// How often the counters of a running job are sampled.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(250);
-/// The last phase, in which an attempt only reports its outcome.
-pub(super) const FINISHING: &str = "finishing";
 
 /// Does the work of a lease and reports the outcome. Returns whether both results are good.
 pub async fn run(context: JobContext, message: rpc::JobLease) -> bool {
@@ -101,7 +99,7 @@ pub async fn run(context: JobContext, message: rpc::JobLease) -> bool {
                     | Work::DiscardRestore(_)
             )
         );
-    context.phase(FINISHING);
+    context.phase(model::FINISHING);
     if let Err(e) = context.coordinator.finish(request).await {
         tracing::warn!(error = %e, "cannot report the result of the attempt; its lease will expire");
     } else if ends_restore {

@@ -9,7 +9,7 @@ use outrider_hypervisor::lease::Lease;
 use outrider_process::runtime::tasks::TaskGroup;
 use outrider_process::telemetry::propagate;
 use outrider_proto::ids::{JobId, LeaseEpoch, WriterId};
-use outrider_proto::model::{RUNS_FROM_POINT, parse};
+use outrider_proto::model::{FINISHING, RUNS_FROM_POINT, parse};
 use outrider_proto::rpc::job_lease::Work;
 use outrider_proto::rpc::{self};
 use outrider_proto::seal::{DomainKeys, Sealer};
@@ -60,7 +60,7 @@ impl RunningJob {
         vm.is_some()
             && self.checkpointed_vm.as_ref() == vm
             && self.lease.check().is_ok()
-            && self.progress.borrow().phase != attempt::FINISHING
+            && self.progress.borrow().phase != FINISHING
     }
 }
 

@@ -84,7 +84,8 @@ async fn newest_job(fabric: &Fabric, kind: &str) -> Value {
         let id = listed["jobs"][0]["job_id"].as_str().ok_or_else(|| listed.to_string())?;
         let job = done(fabric, &["job", "show", id])["job"].take();
         let log = if kind == "backup" { "steps" } else { "attempts" };
-        if job[log][0].is_object() { Ok(job) } else { Err(job.to_string()) }
+        assert!(job[log][0].is_object(), "{job}");
+        Ok(job)
     })
     .await
 }

@@ -1,8 +1,9 @@
 //! Hands the messages of agents and storage nodes, and the requests of operators, to the controllers.
 
-use outrider_proto::ids::{JobId, TargetId, VmGuid};
-use outrider_proto::model::FieldError;
+use outrider_proto::ids::{JobId, LeaseEpoch, TargetId, VmGuid};
+use outrider_proto::model::{FINISHING, FieldError};
 use outrider_proto::rpc::{self, agent_up, storage_up};
+use outrider_state::facts::RunStats;
 use outrider_state::offsite::TargetSettings;
 
 use super::Controllers;
@@ -22,6 +23,25 @@ impl Controllers {
     pub fn attach_agent(&mut self, id: &SessionId, hello: AgentHello, cx: &Context<'_>) {
         self.leases.agent_attached(id, hello.boot_id, cx);
         self.sessions.attach_agent(id.clone(), hello, cx.now);
+    }
+
+    /// Records the last step and the final counters of an attempt. A short one ends before its first
+    /// progress report.
+    pub fn attempt_finishes(
+        &mut self,
+        host: &str,
+        lease: (JobId, LeaseEpoch),
+        stats: &RunStats,
+        cx: &Context<'_>,
+    ) {
+        let earlier = self.progress.jobs.get(&lease.0).cloned().unwrap_or_default();
+        let last = JobProgress {
+            phase: FINISHING.to_owned(),
+            stats: *stats,
+            waits: String::new(),
+            ..earlier
+        };
+        self.progress.record(host, lease, last, cx);
     }
 
     /// Handles a message from the agent of a host in `realm`. Its session may just have ended.

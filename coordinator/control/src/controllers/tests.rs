@@ -2,6 +2,7 @@
 
 use outrider_proto::rpc::{self, agent_down, agent_up, storage_down};
 use outrider_state::Change;
+use outrider_state::facts::RunStats;
 use outrider_state::groups::{BackupPolicy, NewGroup};
 use outrider_state::points::test_restores::TestRestorePolicy;
 use outrider_state::testing::backed_up;
@@ -197,4 +198,20 @@ fn ended_jobs_are_pruned_only_if_their_retention_is_limited() {
     assert_eq!(proposals(&leader.round(Round::Pruning)).len(), 0, "their month has no report yet");
     leader.settings.limits.keep_jobs_ms = millis(HOUR);
     assert!(matches!(proposals(&leader.round(Round::Pruning))[..], [Change::Prune(_)]));
+}
+
+#[test]
+fn an_attempt_that_ends_before_its_first_progress_report_has_a_step_and_its_counters() {
+    let mut leader = TestLeader::new();
+    let vm = leader.w.vm(1, "hv1");
+    let lease = leader.w.leased(&vm, "hv1");
+    let stats = RunStats { read_bytes: 7, ..RunStats::default() };
+    let [of_another_host, of_its_host] = ["hv2", "hv1"].map(|host| {
+        leader.decide(|controllers, cx| {
+            controllers.attempt_finishes(host, lease, &stats, cx);
+            controllers.timeline(lease.0, cx)
+        })
+    });
+    assert!(of_another_host.steps.is_empty());
+    assert_eq!((&*of_its_host.steps[0].phase, of_its_host.samples[0].read_bytes), ("finishing", 7));
 }

@@ -4,6 +4,7 @@
 //! no history ever holds both branches.
 
 use outrider_proto::ids::{CleanupTaskId, PointId, VmGuid, VmKey, VmRole};
+use outrider_proto::rpc::{StandbyPhase, StandbyReport};
 use outrider_proto::source::derived_id;
 use serde::{Deserialize, Serialize};
 
@@ -39,6 +40,15 @@ impl State {
         let (_, standby) = self.standbys.of(vm)?;
         let is_switching = standby.operation.as_ref().is_some_and(|it| !it.kind.is_routine());
         (standby.failover.is_some() || is_switching).then(|| standby.refusal("has taken the original's place, or is about to: restore a copy under another name, or end the failover with `outrider standby failback`, `undo` or `commit`"))
+    }
+
+    /// Whether a report ends a failover before the host has reported that its VM is gone. An earlier event about
+    /// that VM may then be under way, which would list it again under the original's name.
+    pub fn overtakes_inventory(&self, original: &VmKey, report: &StandbyReport) -> bool {
+        let standby = self.standbys.vms.get(original).filter(|it| it.is_news(report));
+        let active = standby.and_then(|it| self.vms.get(it.active()?));
+        report.phase() != StandbyPhase::FailedOver
+            && active.is_some_and(|vm| vm.gone_since_ms.is_none())
     }
 
     pub(super) fn begin_failover(&mut self, original: &VmKey, guid: VmGuid, now: u64) {
