@@ -142,6 +142,7 @@ pub(crate) fn program(from: &Path, to: &Path) -> Result<StepOutcome, InstallErro
     file.sync_all().map_err(InstallError::file("sync", &new))?;
     drop(file);
     retry_while_in_use(|| fs::rename(&new, to)).map_err(InstallError::file("replace", to))?;
+    to.parent().map(outrider_process::io::fs::sync_dir).transpose()?;
     Ok(StepOutcome::Changed)
 }
 
@@ -155,20 +156,21 @@ pub(crate) fn config(path: &Path, content: &str) -> Result<StepOutcome, InstallE
 }
 
 /// Retries an operation on a file that a process may still hold open. A Windows service reports its
-/// end shortly before its process exits. Until then its program cannot be replaced or removed.
+/// end shortly before its process exits. Until then its program cannot be replaced or removed. An agent
+/// that was started by hand still writes its status into a folder that is being removed.
 fn retry_while_in_use<T>(mut work: impl FnMut() -> io::Result<T>) -> io::Result<T> {
     /// ERROR_SHARING_VIOLATION, for which the standard library has no `ErrorKind`.
     const SHARING_VIOLATION: i32 = 32;
+    let is_in_use = |error: &io::Error| match error.kind() {
+        io::ErrorKind::DirectoryNotEmpty => true,
+        io::ErrorKind::PermissionDenied => cfg!(windows),
+        _ => cfg!(windows) && error.raw_os_error() == Some(SHARING_VIOLATION),
+    };
     let until = Instant::now() + EXIT_TIMEOUT;
     loop {
         match work() {
-            Err(error)
-                if cfg!(windows)
-                    && Instant::now() < until
-                    && (error.kind() == io::ErrorKind::PermissionDenied
-                        || error.raw_os_error() == Some(SHARING_VIOLATION)) =>
-            {
-                // Windows sends no notification when a file is released.
+            Err(error) if is_in_use(&error) && Instant::now() < until => {
+                // There is no notification when a file is released.
                 std::thread::sleep(RETRY_INTERVAL);
             }
             done => return done,
@@ -218,4 +220,17 @@ pub(crate) fn run(program: &str, args: &[&str]) -> Result<String, InstallError> 
     let output_text = Some(text(&output.stderr)).filter(|text| !text.is_empty());
     let (status, output) = (output.status, output_text.unwrap_or_else(|| text(&output.stdout)));
     Err(InstallError::CommandFailed { command, status, output })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_removal_is_repeated_if_a_file_appeared_during_it_but_not_after_other_errors() {
+        let mut errors =
+            [io::ErrorKind::DirectoryNotEmpty, io::ErrorKind::ReadOnlyFilesystem].into_iter();
+        let removal = retry_while_in_use(|| errors.next().map_or(Ok(()), |kind| Err(kind.into())));
+        assert_eq!(removal.expect_err("read-only").kind(), io::ErrorKind::ReadOnlyFilesystem);
+    }
 }
