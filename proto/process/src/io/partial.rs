@@ -32,6 +32,10 @@ impl PartialFile {
     /// Also removes what killed runs have left in the target's folder.
     pub fn beside(target: &Path) -> io::Result<Self> {
         let parent = parent_of(target);
+        if !parent.try_exists()? {
+            let why = format!("folder {} does not exist; create it first", parent.display());
+            return Err(io::Error::new(ErrorKind::NotFound, why));
+        }
         for entry in fs::read_dir(parent).into_iter().flatten().flatten() {
             if entry.file_name().to_string_lossy().starts_with(PREFIX)
                 && entry.file_type().is_ok_and(|kind| kind.is_dir())
@@ -54,11 +58,14 @@ impl PartialFile {
 
     /// Gives the synced file its name, durably. Without `replace`, a file that has appeared there meanwhile stays.
     pub fn finish(self, replace: bool) -> io::Result<()> {
-        if !replace && self.target.symlink_metadata().is_ok() {
-            let why = "another file of that name has appeared meanwhile, and is kept";
-            return Err(io::Error::new(ErrorKind::AlreadyExists, why));
+        // A link never replaces a file. Where there are no links, only a check comes before the rename.
+        if replace || fs::hard_link(self.path(), &self.target).is_err() {
+            if !replace && self.target.symlink_metadata().is_ok() {
+                let why = "another file of that name has appeared meanwhile, and is kept";
+                return Err(io::Error::new(ErrorKind::AlreadyExists, why));
+            }
+            fs::rename(self.path(), &self.target)?;
         }
-        fs::rename(self.path(), &self.target)?;
         match sync_dir(parent_of(&self.target)) {
             Err(FsError::Io { source, .. }) if !CANNOT_SYNC.contains(&source.kind()) => Err(source),
             _ => Ok(()),
@@ -146,6 +153,13 @@ mod tests {
         assert!(!was_named.expect("finished"));
         write_complete::<(), FsError>(&target, false, |_| unreachable!()).expect_err("it exists");
         assert_eq!(fs::read(&target).expect("there"), b"new");
+    }
+
+    #[test]
+    fn a_missing_folder_is_named() {
+        let dir = tempfile::tempdir().expect("a folder");
+        let error = PartialFile::beside(&dir.path().join("typo/out")).expect_err("no folder");
+        assert!(error.to_string().contains("typo does not exist"), "{error}");
     }
 
     #[test]
