@@ -2,12 +2,11 @@
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
-use std::time::Duration;
 
 use clap::Args;
 use outrider_coordinator::Config;
 use outrider_coordinator::recovery::{self, DiscoveredFabric, RebuildError, Search};
-use outrider_process::identity::Identity;
+use outrider_process::identity::{Identity, TemporaryIdentity};
 use outrider_process::secret::kit::RecoveryKit;
 use outrider_proto::role::Role;
 use outrider_proto::shell::quote;
@@ -16,9 +15,6 @@ use outrider_terminal::{CommandError, CommandResult, output};
 use serde::Serialize;
 
 use super::fabric::address;
-
-/// Validity of an identity that is issued for one recovery.
-const VALID: Duration = Duration::from_secs(24 * 3600);
 
 #[derive(Debug, Args)]
 pub(crate) struct Recover {
@@ -38,20 +34,6 @@ pub(crate) struct ForceNew {
     /// The configuration of the coordinator that continues alone (TOML)
     #[arg(long, value_name = "FILE")]
     config: PathBuf,
-}
-
-/// A temporary identity in the kit's fabric. It is deleted when the command ends.
-pub(super) struct Guest {
-    pub(super) identity: Identity,
-    _dir: tempfile::TempDir,
-}
-
-impl Guest {
-    pub(super) fn new(kit: &RecoveryKit, role: Role, name: &str) -> Result<Self, CommandError> {
-        let dir = tempfile::Builder::new().prefix("outrider-").tempdir()?;
-        kit.ca.issue(role, name, VALID)?.save(dir.path())?;
-        Ok(Self { identity: Identity::load(dir.path())?, _dir: dir })
-    }
 }
 
 #[derive(Serialize)]
@@ -95,9 +77,9 @@ pub(super) async fn search(
 pub(crate) async fn recover(args: Recover, json: bool) -> CommandResult {
     let kit = RecoveryKit::load(&args.kit)?;
     let config: Config = load_as_service(config::ProcessRole::Coordinator, &args.config)?;
-    let guest = Guest::new(&kit, Role::Coordinator, &config.name)?;
-    recovery::check(&config, &kit, &guest.identity).await.map_err(refusal)?;
-    let found = Box::pin(search(&kit, &args.storage, &guest.identity)).await?;
+    let identity = TemporaryIdentity::issue(&kit.ca, Role::Coordinator, &config.name)?;
+    recovery::check(&config, &kit, &identity).await.map_err(refusal)?;
+    let found = Box::pin(search(&kit, &args.storage, &identity)).await?;
     let (has_backup, copy_ms, points) = (found.has_backup, found.copy_ms, found.points);
     let (nodes, newer, remarks) = (found.nodes.clone(), found.newer.clone(), found.remarks.clone());
     let made = recovery::rebuild(&config, &kit, found).map_err(refusal)?;

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use clap::{ArgGroup, Args};
 use outrider_coordinator::recovery::DiscoveredFabric;
+use outrider_process::identity::TemporaryIdentity;
 use outrider_process::secret::kit::RecoveryKit;
 use outrider_proto::role::Role;
 use outrider_proto::rpc;
@@ -13,7 +14,7 @@ use outrider_repository::OpenPoint;
 use outrider_terminal::CommandError;
 
 use super::fabric::address;
-use super::recover::{Guest, search};
+use super::recover::search;
 use crate::cli::external_copy::{TargetAccess, open_copy};
 use crate::report::announce;
 
@@ -45,7 +46,7 @@ pub(super) struct OfflineAccess {
 #[expect(clippy::large_enum_variant, reason = "a command has one")]
 pub(super) enum Fabric {
     /// On the storage nodes, which also hold a copy of the fabric's state.
-    Nodes { found: Box<DiscoveredFabric>, guest: Guest },
+    Nodes { found: Box<DiscoveredFabric>, identity: TemporaryIdentity },
     /// In a target or a folder.
     Copy { copy: ExternalCopy, kit: RecoveryKit },
 }
@@ -64,12 +65,15 @@ impl OfflineAccess {
             let copy = Box::pin(open_copy(from, &self.target, Some(&kit))).await?;
             return Ok(Some(Fabric::Copy { copy, kit }));
         }
-        let reader = Guest::new(&kit, Role::Coordinator, NAME)?;
-        let found = Box::new(Box::pin(search(&kit, &self.storage, &reader.identity)).await?);
+        let reader = TemporaryIdentity::issue(&kit.ca, Role::Coordinator, NAME)?;
+        let found = Box::new(Box::pin(search(&kit, &self.storage, &reader)).await?);
         for remark in &found.remarks {
             eprintln!("note: {remark}");
         }
-        Ok(Some(Fabric::Nodes { found, guest: Guest::new(&kit, Role::Operator, NAME)? }))
+        Ok(Some(Fabric::Nodes {
+            found,
+            identity: TemporaryIdentity::issue(&kit.ca, Role::Operator, NAME)?,
+        }))
     }
 }
 
@@ -87,22 +91,27 @@ impl Fabric {
         &self,
         request: &rpc::ReadAccessRequest,
     ) -> Result<Option<String>, CommandError> {
-        match self {
-Self::Nodes { found, .. } => Ok(found.choose(request)?),
-Self::Copy { copy, .. } => match copy.index().choose(request)? {
-None if copy.has_unreadable_points => Err(CommandError::new("the copy has points that cannot be read, and the file may be one of them").hint("Use another copy, or take the readable points in with `outrider point import`.")),
-chosen => Ok(chosen),
-},
-}
+        let copy = match self {
+            Self::Nodes { found, .. } => return Ok(found.choose(request)?),
+            Self::Copy { copy, .. } => copy,
+        };
+        let chosen = copy.index().choose(request)?;
+        if chosen.is_none() && copy.has_unreadable_points {
+            let why = "the copy has points that cannot be read, and the file may be one of them";
+            return Err(CommandError::new(why).hint(
+                "Use another copy, or take the readable points in with `outrider point import`.",
+            ));
+        }
+        Ok(chosen)
     }
 
     /// Opens a point for reading. The point is given by its id, or is the latest one of a VM.
     pub(super) async fn read(&self, point: &str, vm: &str) -> Result<OpenPoint, CommandError> {
         match self {
-            Self::Nodes { found, guest } => {
+            Self::Nodes { found, identity } => {
                 let access = found.read_access(point, vm, NAME)?;
                 announce(access.point.as_ref());
-                Ok(OpenPoint::in_cluster(&access, &guest.identity)?)
+                Ok(OpenPoint::in_cluster(&access, identity)?)
             }
             Self::Copy { copy, kit } => Ok(copy.read(point, vm, kit).await?),
         }

@@ -20,6 +20,7 @@ pub mod join_tls;
 mod peer;
 pub mod renewal;
 pub mod sign;
+mod temporary;
 mod tls;
 pub mod token;
 mod validity;
@@ -36,6 +37,7 @@ use current::{CurrentCertificate, LoadedCertificate, PemPair};
 pub use error::{IdentityError, PeerError};
 pub use peer::{PeerName, key_of_connection, peer_of, peer_of_connection, peer_of_request};
 pub use sign::SigningKey;
+pub use temporary::TemporaryIdentity;
 pub use tls::ring_provider;
 pub use validity::{Validity, unix_now};
 
