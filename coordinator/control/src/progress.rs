@@ -50,16 +50,30 @@ impl ProgressTracker {
         mut progress: JobProgress,
         cx: &Context<'_>,
     ) -> Vec<Action> {
-        let lease = cx.state.jobs.get(job).and_then(|job| job.current(epoch));
-        if lease.is_none_or(|lease| lease.host != host) {
+        if !self.log(host, (job, epoch), &progress, cx) {
             return Vec::new();
         }
         let earlier = self.jobs.get(&job).and_then(|earlier| earlier.runs_since_ms);
         progress.runs_since_ms = earlier.or(progress.runs_from_point.then_some(cx.now.unix_ms));
-        self.timelines.resume(job, cx.state.job_log.steps(job));
-        self.timelines.record(job, epoch, cx.now.unix_ms, &progress);
         self.jobs.insert(job, progress);
         vec![Action::ProgressChanged]
+    }
+
+    /// Adds a report to the job's timeline. Returns `false` unless the host holds the current lease.
+    pub(crate) fn log(
+        &mut self,
+        host: &str,
+        (job, epoch): (JobId, LeaseEpoch),
+        progress: &JobProgress,
+        cx: &Context<'_>,
+    ) -> bool {
+        let lease = cx.state.jobs.get(job).and_then(|job| job.current(epoch));
+        if lease.is_none_or(|lease| lease.host != host) {
+            return false;
+        }
+        self.timelines.resume(job, cx.state.job_log.steps(job));
+        self.timelines.record(job, epoch, cx.now.unix_ms, progress);
+        true
     }
 
     /// The logs that have grown since they were last taken.

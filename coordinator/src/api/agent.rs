@@ -400,7 +400,7 @@ impl Agent for AgentService {
                 self.propose(Change::Standby(Box::new(change))).await?;
             }
             self.leader.tell(|controllers, cx| {
-                controllers.attempt_finishes(&peer.name, (job, epoch), &report.stats, cx)
+                controllers.attempt_finishes(&peer.name, (job, epoch), &report.stats, cx);
             });
             let report = Box::new(report);
             self.propose(Change::Finish { job, epoch, report, retry_at_ms }).await?;

@@ -34,14 +34,9 @@ impl Controllers {
         stats: &RunStats,
         cx: &Context<'_>,
     ) {
-        let earlier = self.progress.jobs.get(&lease.0).cloned().unwrap_or_default();
-        let last = JobProgress {
-            phase: FINISHING.to_owned(),
-            stats: *stats,
-            waits: String::new(),
-            ..earlier
-        };
-        self.progress.record(host, lease, last, cx);
+        let last =
+            JobProgress { phase: FINISHING.to_owned(), stats: *stats, ..JobProgress::default() };
+        self.progress.log(host, lease, &last, cx);
     }
 
     /// Handles a message from the agent of a host in `realm`. Its session may just have ended.
