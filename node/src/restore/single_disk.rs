@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use outrider_hypervisor::{DiskAttachment, HypervisorError};
-use outrider_process::io::fs::{free_space, rename};
+use outrider_process::io::fs::{free_space, sync_dir};
 use outrider_process::runtime::backoff::Backoff;
 use outrider_proto::ids::{DiskId, VmGuid};
 use outrider_proto::manifest::DiskManifest;
@@ -149,8 +149,11 @@ async fn write(
     let written = disk::write(reader, disk, None, chunk_size, &partial, create).await?;
     context.metrics.restored_bytes.inc_by(written);
     context.lease.check()?;
-    let complete = file.to_owned();
-    let publish = move || rename(&partial, &complete).map_err(std::io::Error::other);
+    let (complete, folder) = (file.to_owned(), folder.to_owned());
+    let publish = move || {
+        std::fs::rename(partial, complete)?;
+        sync_dir(&folder).map_err(std::io::Error::other)
+    };
     blocking(publish).await?.map_err(JobError::file("complete", file))
 }
 
