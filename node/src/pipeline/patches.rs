@@ -2,6 +2,7 @@
 //!
 //! The base is the whole chunk that an earlier point has at the same place. That point is only a hint:
 //! fingerprints show what differs, and storage confirms the base like any deduplicated chunk.
+//! A storage node sends fingerprints only after it has read and verified the whole base.
 
 use std::collections::HashSet;
 

@@ -13,8 +13,7 @@ use outrider_format::scan::{decode_entry, read_entry, read_head};
 use outrider_format::segment::{self, ALIGNMENT, SegmentNumber};
 use outrider_process::io::buffers::BufferPool;
 use outrider_process::io::uncached;
-use outrider_proto::record::{HEADER_LEN, Header, Record};
-use outrider_proto::seal::patch::MAX_FINGERPRINTS_LEN;
+use outrider_proto::record::Record;
 use parking_lot::{Mutex, MutexGuard};
 use prometheus_client::metrics::counter::Counter;
 
@@ -135,14 +134,6 @@ impl SegmentReader {
     /// As [`SegmentReader::read`].
     pub fn head(&self, at: Location) -> io::Result<EntryHead> {
         read_head(&*self.file(at.segment)?, at.offset, at.len)
-    }
-
-    /// Reads the header and the clear bytes of a chunk. Blocks.
-    pub(crate) fn fingerprints(&self, at: Location) -> io::Result<(Header, Bytes)> {
-        let head = self.head(at)?;
-        let offset = at.offset + (head.record_offset() + HEADER_LEN) as u64;
-        let len = u64::from(head.header.clear_len).min(MAX_FINGERPRINTS_LEN as u64);
-        Ok((head.header, self.read_range(at.segment, offset, len)?))
     }
 
     /// Closes the file of a removed segment.

@@ -13,6 +13,7 @@ use outrider_proto::ids::{ChunkId, PointId};
 use outrider_proto::record::{Header, Record};
 use outrider_proto::removal::REMOVAL_FENCE;
 use outrider_proto::root::Root;
+use outrider_proto::seal::patch::MAX_FINGERPRINTS_LEN;
 
 use super::Store;
 use super::committer::{Command, FoundBy};
@@ -68,7 +69,8 @@ impl Store {
         Ok(found)
     }
 
-    /// The header and the unverified fingerprints of each chunk that this store offers as a base.
+    /// The header and the fingerprints of each chunk that this store offers as a base. It verifies
+    /// the whole chunk, because a patch to a corrupt one would damage a new recovery point.
     pub(crate) async fn fingerprints(
         &self,
         ids: &[ChunkId],
@@ -76,10 +78,11 @@ impl Store {
         if !self.shared.config.patches {
             return Ok(vec![None; ids.len()]);
         }
-        let places = ids.iter().map(|id| self.place(id)).collect::<Result<Vec<_>, _>>()?;
-        let reader = Arc::clone(&self.reader);
-        let read = move || places.into_iter().map(|at| reader.fingerprints(at?).ok()).collect();
-        Ok(blocking::spawn(read).await.unwrap_or_default())
+        let offer = |base: Option<Record>| {
+            let base = base.filter(|base| base.clear().len() <= MAX_FINGERPRINTS_LEN)?;
+            Some((base.header().clone(), Bytes::copy_from_slice(base.clear())))
+        };
+        Ok(self.get_all(ids).await?.into_iter().map(offer).collect())
     }
 
     /// The positions of those ids that the index answers for, in their order. Unlike

@@ -112,3 +112,20 @@ async fn nodes_on_hard_disks_take_patches_only_when_they_are_told_to() {
         fabric.assert_exports_exactly(&point).await;
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_corrupt_base_is_reported_and_its_chunk_is_stored_whole() {
+    let fabric = Fabric::start(Plan::default()).await;
+    fabric.vm(VM, "alpha", CHUNKS * MIB / 4).await;
+    fabric.lab.guest_write(GuestWrite::at(VM, 0, 0, CHUNKS * MIB / 4, 77)).await.unwrap();
+    let first = fabric.operator.backed_up(VM, BackupKind::Full).await;
+    assert!(corrupt_disk_chunks(&fabric.storage_dir(0)) > 0);
+    let next = changed(&fabric, 1).await;
+    assert_eq!(next.stats.unwrap().patch_saved_bytes, 0);
+    fabric.assert_exports_exactly(&next).await;
+    eventually("the first point is shown as damaged", async || {
+        let now = fabric.operator.point(VM, &first.point_id).await;
+        if now.damage.is_empty() { Err(format!("{now:?}")) } else { Ok(()) }
+    })
+    .await;
+}
