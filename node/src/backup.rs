@@ -391,7 +391,7 @@ async fn adoptable(
         d.job_id == job && matches!(d.state(), DutyState::Recorded | DutyState::Created)
     };
     let mine: Vec<&rpc::Duty> = known.duties.iter().filter(open).collect();
-    if mine.is_empty() {
+    if mine.is_empty() || journal.is_partial() {
         return Ok(None);
     }
     let checkpoints = context.source.checkpoints(vm.guid).await?;

@@ -21,7 +21,7 @@ use outrider_repository::{BackendError, BarrierError, ReadBackend, WriteBackend}
 use parking_lot::Mutex;
 
 use crate::coordinator_client::{Coordinator, CoordinatorError};
-use crate::store::{ChunkStore, NamedRecord};
+use crate::store::{ChunkStore, NamedList, NamedRecord};
 
 const PGS: usize = 16;
 
@@ -222,21 +222,16 @@ impl ChunkStore for MemoryStore {
         Ok(vec![Bytes::from_static(b"receipt")])
     }
 
-    async fn list_named(
-        &self,
-        space: Space,
-        prefix: &[u8],
-    ) -> Result<Vec<NamedRecord>, BackendError> {
+    async fn list_named(&self, space: Space, prefix: &[u8]) -> Result<NamedList, BackendError> {
         let kept = self.inner.lock();
         let found =
             kept.named.iter().filter(|((s, key), _)| *s == space as u8 && key.starts_with(prefix));
-        Ok(found
-            .map(|((_, key), (fence, record))| NamedRecord {
-                key: key.clone(),
-                fence: *fence,
-                record: record.clone(),
-            })
-            .collect())
+        let records = found.map(|((_, key), (fence, record))| NamedRecord {
+            key: key.clone(),
+            fence: *fence,
+            record: record.clone(),
+        });
+        Ok(NamedList { records: records.collect(), is_complete: true })
     }
 }
 

@@ -16,18 +16,8 @@ use outrider_proto::record::Record;
 use outrider_proto::rpc;
 use outrider_repository::{BackendError, WriteBackend};
 use outrider_storage_client as client;
+pub use outrider_storage_client::{NamedList, NamedRecord};
 pub use retrying::RetryingStore;
-
-/// A record that is stored under a name.
-#[derive(Debug, Clone)]
-pub struct NamedRecord {
-    /// The name.
-    pub key: Vec<u8>,
-    /// Lease epoch under which it was written.
-    pub fence: u64,
-    /// The encrypted record.
-    pub record: Record,
-}
 
 /// One job's session with the storage nodes: a backend that also collects the receipts for a commit,
 /// and stores named records.
@@ -63,11 +53,7 @@ pub trait ChunkStore: WriteBackend {
     ) -> Result<Vec<Bytes>, BackendError>;
 
     /// The records of a space whose key starts with `prefix`, in key order.
-    async fn list_named(
-        &self,
-        space: Space,
-        prefix: &[u8],
-    ) -> Result<Vec<NamedRecord>, BackendError>;
+    async fn list_named(&self, space: Space, prefix: &[u8]) -> Result<NamedList, BackendError>;
 }
 
 #[async_trait]
@@ -102,15 +88,7 @@ impl ChunkStore for client::JobStore {
         Ok(Self::put_named(self, space, key, fence, record).await?)
     }
 
-    async fn list_named(
-        &self,
-        space: Space,
-        prefix: &[u8],
-    ) -> Result<Vec<NamedRecord>, BackendError> {
-        let found = Self::list_named(self, space, prefix).await?;
-        Ok(found
-            .into_iter()
-            .map(|n| NamedRecord { key: n.key, fence: n.fence, record: n.record })
-            .collect())
+    async fn list_named(&self, space: Space, prefix: &[u8]) -> Result<NamedList, BackendError> {
+        Ok(Self::list_named(self, space, prefix).await?)
     }
 }

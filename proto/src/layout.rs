@@ -25,8 +25,8 @@ pub struct StorageNode {
     pub receipt_key: Vec<u8>,
     /// Increases whenever its process starts.
     pub incarnation: NodeIncarnation,
-    /// Whether it is connected to the leader. This is a hint for clients and does not affect the
-    /// validity of receipts.
+    /// Whether it is connected to the leader, and healthy. This is a hint for clients and does not
+    /// affect the validity of receipts.
     pub online: bool,
 }
 

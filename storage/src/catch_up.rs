@@ -47,6 +47,8 @@ pub struct CatchUp {
     pub layout: watch::Receiver<Layout>,
     /// Whether data may be missing on this node. The code that answers `Have` reads it.
     pub incomplete: watch::Sender<bool>,
+    /// Like `incomplete`, but nodes that the leader reports as down do not count.
+    pub behind: watch::Sender<bool>,
     /// Progress in following the layout. The registry reports it to the leader.
     pub followed: watch::Sender<LayoutProgress>,
     /// The process's metrics.
@@ -96,10 +98,11 @@ impl CatchUp {
         let layout = self.layout.borrow().clone();
         self.begin(&layout);
         if layout.node(&self.name).is_none() {
+            self.behind.send_replace(true);
             return false;
         }
-        let (mut complete, mut lacks_names) = (true, false);
-        for peer in layout.nodes.iter().filter(|n| n.name != self.name) {
+        let (mut complete, mut behind, mut lacks_names) = (true, false, false);
+        for peer in self.peers.health().order(layout.nodes.iter().filter(|n| n.name != self.name)) {
             let shared: Vec<PgId> = (0..u16::try_from(layout.pgs.len()).unwrap_or(u16::MAX))
                 .map(PgId)
                 .filter(|&pg| layout.keeps(&self.name, pg) && layout.keeps(&peer.name, pg))
@@ -108,6 +111,7 @@ impl CatchUp {
             if let Err(error) = self.look_at(&layout, peer, &shared, compared).await {
                 tracing::debug!(%error, peer = %peer.name, "could not catch up from this node");
                 lacks_names |= matches!(error, CatchUpError::Names(_));
+                behind |= peer.online || !matches!(error, CatchUpError::Peer(_));
                 complete = false;
             }
         }
@@ -117,9 +121,10 @@ impl CatchUp {
             now.lacks_names = lacks_names;
             now.compared = layout.epoch;
         });
-        complete &= self.take_over(&layout).await;
+        let has_moved = self.take_over(&layout).await;
         self.metrics.catching_up.set(0);
-        complete
+        self.behind.send_replace(behind || !has_moved);
+        complete && has_moved
     }
 
     async fn look_at(

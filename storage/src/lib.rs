@@ -25,6 +25,7 @@ pub mod doctor;
 pub mod empty_folder;
 pub mod error;
 pub mod gc;
+pub mod health;
 pub mod index;
 pub mod locks;
 mod losses;

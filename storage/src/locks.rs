@@ -76,6 +76,8 @@ pub struct PointLocks {
     started: Duration,
     /// In this value, `ran_ms` is the running time before the current start.
     state: Mutex<LockFile>,
+    /// Held from a change until it is saved. Readers of `state` do not wait for the disk.
+    saving: Mutex<()>,
 }
 
 impl PointLocks {
@@ -95,7 +97,7 @@ impl PointLocks {
             Err(error) => return Err(FsError::io("read", &path)(error).into()),
         };
         let started = clock.monotonic();
-        Ok(Self { path, clock, started, state: Mutex::new(kept) })
+        Ok(Self { path, clock, started, state: Mutex::new(kept), saving: Mutex::default() })
     }
 
     /// Adds locks. A known lock does not change, but a later expiry time extends it. The locks are
@@ -104,6 +106,7 @@ impl PointLocks {
     /// # Errors
     /// [`FsError`]: the locks are in force, but not durable until a later attempt to save them succeeds.
     pub fn take(&self, revision: u64, locks: &[NewLock]) -> Result<(), FsError> {
+        let _saving = self.saving.lock();
         let mut state = self.lock();
         let now = self.ran(&state);
         for new in locks {
@@ -172,6 +175,7 @@ impl PointLocks {
     }
 
     fn keep(&self) -> Result<(), FsError> {
+        let _saving = self.saving.lock();
         let mut state = self.lock();
         let now = self.ran(&state);
         // The file may be that of a disk that was mounted over an empty data folder.
@@ -187,13 +191,13 @@ impl PointLocks {
         state.ran_ms.saturating_add(u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
     }
 
-    fn save(&self, state: &mut LockFile) -> Result<(), FsError> {
+    fn save(&self, state: &mut MutexGuard<'_, LockFile>) -> Result<(), FsError> {
         let now =
             LockFile { ran_ms: self.ran(state), locks: state.locks.clone(), ..LockFile::default() };
         let mut bytes = postcard::to_stdvec(&now).expect("numbers always encode");
         let sum = crc32c::crc32c(&bytes);
         bytes.extend_from_slice(&sum.to_le_bytes());
-        fs::write_atomic(&self.path, &bytes)?;
+        MutexGuard::unlocked(state, || fs::write_atomic(&self.path, &bytes))?;
         state.revision = state.received;
         Ok(())
     }

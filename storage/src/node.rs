@@ -30,6 +30,7 @@ use crate::config::Config;
 use crate::empty_folder::EmptyFolderGate;
 use crate::error::OpenError;
 use crate::gc::{GarbageCollector, GcOrder, GcProgress};
+use crate::health::{HealthMonitor, system_probe};
 use crate::locks::PointLocks;
 use crate::metrics::{StorageMetrics, register_reads};
 use crate::peers::{PeerLimits, Peers};
@@ -144,6 +145,9 @@ pub struct StorageServer {
     pub followed: watch::Receiver<LayoutProgress>,
     /// What requests use.
     pub context: Arc<RequestContext>,
+    /// Whether it has yet to fetch data from the nodes that are up.
+    behind: watch::Receiver<bool>,
+    health: Arc<HealthMonitor>,
     disk: Arc<dyn Disk>,
     metrics: StorageMetrics,
     tasks: TaskGroup,
@@ -211,6 +215,7 @@ impl StorageServer {
         let listener = server::listener(&identity, window)?;
         let environment = Environment {
             disk,
+            probe: system_probe(),
             tables: None,
             clock: Arc::new(SystemClock::new()),
             transport: Arc::new(transport),
@@ -236,8 +241,16 @@ impl StorageServer {
         metrics: &mut Metrics,
         tasks: TaskGroup,
     ) -> Result<Self, StorageError> {
-        let Environment { disk, tables, clock, transport, address, signer, registered_incarnation } =
-            environment;
+        let Environment {
+            disk,
+            probe,
+            tables,
+            clock,
+            transport,
+            address,
+            signer,
+            registered_incarnation,
+        } = environment;
         let limits = &config.limits;
         let bytes = |size: outrider_process::config::ByteSize| {
             usize::try_from(size.as_u64()).unwrap_or(usize::MAX)
@@ -278,6 +291,7 @@ impl StorageServer {
         let (ticket_key, ticket_view) = watch::channel(facts.ticket_key);
         let (refused, refused_view) = watch::channel(facts.refused);
         let (incomplete_sender, incomplete) = watch::channel(true);
+        let (behind_sender, behind) = watch::channel(true);
         let (followed_sender, followed) = watch::channel(LayoutProgress::default());
         let client = ClientLimits::default();
         let peer_limits = PeerLimits {
@@ -309,6 +323,7 @@ impl StorageServer {
             barrier: limits.barrier,
             peer_request: limits.peer_request,
         });
+        let health = HealthMonitor::start(probe, &context, config, &tasks);
         let (orders, ordered) = watch::channel(GcOrder::default());
         let (progress_sender, progress) = watch::channel(GcProgress::default());
         let collector = GarbageCollector {
@@ -354,7 +369,7 @@ impl StorageServer {
             store: Arc::clone(&store),
             peers: Arc::clone(&peers),
             layout: layout_view.clone(),
-            incomplete: incomplete.clone(),
+            behind: behind.clone(),
             requests: requests_view,
             progress: scrubbed_sender,
             clock,
@@ -381,6 +396,7 @@ impl StorageServer {
             peers,
             layout: layout_view,
             incomplete: incomplete_sender,
+            behind: behind_sender,
             followed: followed_sender,
             metrics: storage_metrics.clone(),
             rate: limits.catch_up_rate.as_u64(),
@@ -425,6 +441,8 @@ impl StorageServer {
             incomplete,
             followed,
             context,
+            behind,
+            health,
             disk,
             metrics: storage_metrics,
             tasks,

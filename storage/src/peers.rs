@@ -1,8 +1,9 @@
 //! Connections to the other storage nodes: sessions, and queues of records to forward.
 //!
-//! Each node has its own queue with its own memory budget. If a node is slow or unreachable, it is
-//! waited for only once and briefly, and then skipped. Its receipts will not cover the skipped
-//! records, and it fetches them later (see [`crate::catch_up`]).
+//! Each node has its own queue with its own memory budget. A full queue is skipped if its node is
+//! unhealthy, or after a timeout, provided that the other replicas make the record durable. The
+//! node's receipts will not cover the skipped records, and it fetches them later (see
+//! [`crate::catch_up`]).
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -12,9 +13,10 @@ use futures::FutureExt;
 use futures::future::{BoxFuture, Shared};
 use outrider_process::runtime::backoff::Backoff;
 use outrider_process::runtime::tasks::{TaskGroup, TaskSpawner};
-use outrider_proto::ids::SessionId;
+use outrider_proto::ids::{PgId, SessionId};
 use outrider_proto::layout::{Layout, StorageNode};
 use outrider_storage_client::TransportError;
+use outrider_storage_client::health::NodeHealth;
 use outrider_storage_client::put_queue::{PutQueue, QueueLimits, QueuedPut};
 use outrider_storage_client::transport::{
     ChunkSession, ChunkTransport, NumberedRecord, SessionRequest, WindowHead,
@@ -41,6 +43,7 @@ pub struct Peers {
     transport: Arc<dyn ChunkTransport>,
     layout: watch::Receiver<Layout>,
     limits: PeerLimits,
+    health: Arc<NodeHealth>,
     links: Mutex<HashMap<String, Arc<PeerLink>>>,
     tasks: TaskGroup,
 }
@@ -54,7 +57,7 @@ impl Peers {
         limits: PeerLimits,
         tasks: TaskGroup,
     ) -> Self {
-        Self { transport, layout, limits, links: Mutex::default(), tasks }
+        Self { transport, layout, limits, health: Arc::default(), links: Mutex::default(), tasks }
     }
 
     /// A session with a node in the layout.
@@ -68,9 +71,27 @@ impl Peers {
         Ok(Arc::clone(&self.link(&node.name).up(node).await?.session))
     }
 
+    /// How the nodes have served this one.
+    #[must_use]
+    pub fn health(&self) -> &NodeHealth {
+        &self.health
+    }
+
+    /// Whether a PG has `min_durable` healthy replicas without this one.
+    pub(crate) fn is_spare(&self, layout: &Layout, pg: PgId, node: &StorageNode) -> bool {
+        let others = layout.replicas_of(pg).filter(|other| other.name != node.name);
+        others.filter(|other| self.keeps_up(other)).count() >= layout.min_durable.max(1).into()
+    }
+
+    fn keeps_up(&self, node: &StorageNode) -> bool {
+        let is_slow = self.links.lock().get(&node.name).is_some_and(|link| link.is_slow());
+        !is_slow && self.health.is_preferred(node)
+    }
+
     /// Queues a record for a node. Returns false if the record was skipped.
     pub async fn forward(
         &self,
+        layout: &Layout,
         node: &StorageNode,
         head: WindowHead,
         numbered: NumberedRecord,
@@ -80,12 +101,20 @@ impl Peers {
         let token = tracker.token();
         let bytes = numbered.record.bytes().len().clamp(1, self.limits.queue_bytes.max(1));
         let wanted = u32::try_from(bytes).unwrap_or(u32::MAX);
-        let acquire = Arc::clone(&link.budget).acquire_many_owned(wanted);
-        let queue_timeout = if link.is_slow() { Duration::ZERO } else { self.limits.queue_timeout };
-        let Ok(Ok(permit)) = tokio::time::timeout(queue_timeout, acquire).await else {
-            link.call_slow();
-            return false;
-        };
+        let mut acquire = std::pin::pin!(Arc::clone(&link.budget).acquire_many_owned(wanted));
+        let mut permit = Arc::clone(&link.budget).try_acquire_many_owned(wanted).ok();
+        let is_spare = || self.is_spare(layout, numbered.pg, node);
+        // The timeouts of the queue's requests bound the wait for a replica that is needed.
+        while permit.is_none() && (self.keeps_up(node) || !is_spare()) {
+            let timeout = self.limits.queue_timeout.max(Duration::from_millis(1));
+            match tokio::time::timeout(timeout, &mut acquire).await {
+                Ok(Ok(acquired)) => permit = Some(acquired),
+                Ok(Err(_)) => break,
+                Err(_) if is_spare() => link.call_slow(),
+                Err(_) => {}
+            }
+        }
+        let Some(permit) = permit else { return false };
         let item = ForwardedRecord { node: node.clone(), head, numbered, permit, token };
         link.sender.try_send(item).is_ok()
     }
@@ -100,6 +129,7 @@ impl Peers {
             sender,
             budget: Arc::new(Semaphore::new(self.limits.queue_bytes.max(1))),
             transport: Arc::clone(&self.transport),
+            health: Arc::clone(&self.health),
             layout: self.layout.clone(),
             tasks: self.tasks.spawner(),
             slow_until: Mutex::new(Instant::now()),
@@ -156,6 +186,7 @@ const SLOW_PEER_PENALTY: Duration = Duration::from_secs(5);
 struct PeerLink {
     sender: mpsc::Sender<ForwardedRecord>,
     budget: Arc<Semaphore>,
+    health: Arc<NodeHealth>,
     transport: Arc<dyn ChunkTransport>,
     layout: watch::Receiver<Layout>,
     tasks: TaskSpawner,
@@ -192,8 +223,7 @@ impl PeerLink {
                     let error = error.clone();
                     if Instant::now() >= *until {
                         let connecting = self.connect(node.clone());
-                        *slot = LinkState::Connecting(connecting.clone(), Some(error.clone()));
-                        self.tasks.spawn("reconnect", connecting.map(drop));
+                        *slot = LinkState::Connecting(connecting, Some(error.clone()));
                     }
                     return Err(error);
                 }
@@ -231,20 +261,25 @@ impl PeerLink {
 
     fn connect(&self, node: StorageNode) -> ConnectFuture {
         let (transport, tasks) = (Arc::clone(&self.transport), self.tasks.clone());
-        let layout_epoch = self.layout.borrow().epoch;
-        async move {
+        let (layout_epoch, health) = (self.layout.borrow().epoch, Arc::clone(&self.health));
+        let connecting = async move {
             let opening = SessionRequest {
                 session: SessionId::random(),
                 layout_epoch,
                 ticket: bytes::Bytes::new(),
             };
-            let session = transport.open(&node, opening).await?;
+            let session = transport.open(&node, opening).await;
+            health.connected(&node.name, &session);
+            let session = session?;
             let limits = QueueLimits { records: 1024, batch: 4 << 20, lanes: 4 };
-            let queue = PutQueue::start(Arc::clone(&session), limits, &tasks);
+            let queue = PutQueue::start(Arc::clone(&session), health, limits, &tasks);
             Ok(PeerConnection { session, queue })
-        }
-        .boxed()
-        .shared()
+        };
+        let connecting = connecting.boxed().shared();
+        // Callers stop waiting when they have their quorum.
+        let attempt = self.tasks.token().run_until_cancelled_owned(connecting.clone());
+        self.tasks.spawn("connect", attempt.map(drop));
+        connecting
     }
 
     fn is_slow(&self) -> bool {

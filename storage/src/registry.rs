@@ -28,6 +28,7 @@ use crate::catch_up::layout_progress::LayoutProgress;
 use crate::empty_folder::EmptyFolderGate;
 use crate::gc::removal::RootRemover;
 use crate::gc::{self, DamagedTree, GcOrder, GcProgress, GcStep};
+use crate::health::HealthMonitor;
 use crate::locks::NewLock;
 use crate::metrics::StorageMetrics;
 use crate::revoked::RevokedCertificates;
@@ -78,8 +79,10 @@ pub struct Registry {
     pub ticket_key: watch::Sender<Option<[u8; 32]>>,
     /// Publishes the revoked certificates.
     pub refused: watch::Sender<RevokedCertificates>,
-    /// Whether data may be missing on this node.
-    pub incomplete: watch::Receiver<bool>,
+    /// Whether this node has yet to fetch data from the nodes that are up.
+    pub behind: watch::Receiver<bool>,
+    /// Results of the probes of the disk and of the other nodes.
+    pub health: Arc<HealthMonitor>,
     /// Progress of this node in following the layout.
     pub followed: watch::Receiver<LayoutProgress>,
     /// Data folder.
@@ -224,7 +227,7 @@ impl Registry {
                                 self.scrubbing.early.sample(manifest);
                             }
                         }
-                        _ => self.take(message)?,
+                        _ => self.take(message).await?,
                     }
                 }
                 Ok(()) = damage.changed() => {
@@ -260,7 +263,7 @@ impl Registry {
         up.send(message).await.map_err(|_| Status::unavailable("the stream to the leader ended"))
     }
 
-    fn take(&self, message: rpc::StorageDown) -> Result<(), Status> {
+    async fn take(&self, message: rpc::StorageDown) -> Result<(), Status> {
         match message.what {
             Some(rpc::storage_down::What::Layout(layout)) => {
                 let layout = Layout::try_from(&layout)?;
@@ -303,7 +306,8 @@ impl Registry {
             ticket_key: *self.ticket_key.borrow(),
             refused: self.refused.borrow().clone(),
         };
-        if let Err(error) = facts.save(&self.dir) {
+        let dir = self.dir.clone();
+        if let Ok(Err(error)) = blocking::spawn(move || facts.save(&dir)).await {
             tracing::warn!(%error, "cannot save the layout; this node will need a coordinator at its next start");
         }
         Ok(())
@@ -359,7 +363,7 @@ impl Registry {
         self.metrics.filling(free, trend);
         let collection = self.gc.progress.borrow().clone();
         self.metrics.observe_gc(&collection);
-        let catching_up = *self.incomplete.borrow();
+        let catching_up = *self.behind.borrow();
         let state = match (&status.failed, status.full, catching_up) {
             (Some(_), _, _) if self.store.awaits_space() => "full",
             (Some(_), _, _) => "read-only",
@@ -384,6 +388,9 @@ impl Registry {
             harm: wire::damage(&self.scrubbing.damage.borrow(), self.store.losses().revision()),
             growth_bytes_per_day: trend.map(|trend| trend.bytes_per_day),
             full_in_days: trend.and_then(|trend| trend.full_in_days),
+            disk: Some(self.health.disk()),
+            peer_faults: self.health.peer_faults(),
+            next_report_ms: self.every.as_millis() as u64,
         }
     }
 }

@@ -30,6 +30,11 @@ pub(crate) async fn fetch(
     ids: &[ChunkId],
 ) -> Vec<ReplicaRead> {
     let mut copies: Vec<ReplicaRead> = ids.iter().map(|_| ReplicaRead::Nowhere).collect();
+    let mut orders = BTreeMap::new();
+    for pg in ids.iter().filter_map(|id| layout.pg_of(id)) {
+        let others = || holders(layout, pg).filter(|node| node.name != name);
+        orders.entry(pg).or_insert_with(|| peers.health().order(others()));
+    }
     for place in 0..layout.nodes.len() {
         let mut by_node: BTreeMap<&str, (&StorageNode, Vec<usize>)> = BTreeMap::new();
         for (index, id) in ids.iter().enumerate() {
@@ -38,7 +43,7 @@ pub(crate) async fn fetch(
             else {
                 continue;
             };
-            if let Some(node) = holders(layout, pg).filter(|node| node.name != name).nth(place) {
+            if let Some(&node) = orders[&pg].get(place) {
                 by_node.entry(&node.name).or_insert((node, Vec::new())).1.push(index);
             }
         }
@@ -58,6 +63,9 @@ pub(crate) async fn fetch(
                     }
                 }
                 Err(source) => {
+                    if matches!(source, TransportError::Lost { .. }) {
+                        peers.health().penalise(&node.name);
+                    }
                     for index in indexes {
                         copies[index] = ReplicaRead::Unknown {
                             node: node.name.clone(),

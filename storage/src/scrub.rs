@@ -64,7 +64,7 @@ pub(crate) struct Scrubber {
     pub(crate) peers: Arc<Peers>,
     pub(crate) layout: watch::Receiver<Layout>,
     /// Whether data may be missing on this node.
-    pub(crate) incomplete: watch::Receiver<bool>,
+    pub(crate) behind: watch::Receiver<bool>,
     /// Verification requests of operators.
     pub(crate) requests: watch::Receiver<Vec<VerifyRequest>>,
     pub(crate) progress: watch::Sender<ScrubProgress>,
@@ -189,7 +189,7 @@ impl Scrubber {
     /// Counts records that recovery points need and that this node should have, but whose absence
     /// had not been noticed.
     async fn absent(&self) -> Result<u64, ScrubError> {
-        if *self.incomplete.borrow() {
+        if *self.behind.borrow() {
             // Missing records are already being fetched.
             return Ok(0);
         }

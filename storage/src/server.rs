@@ -46,6 +46,8 @@ use self::streams::{FrameSink, FrameSource};
 
 /// Time limit for a handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+/// A request may outlive its connection by this long. On a hung disk, they would fill the memory.
+const ABANDONED_REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The parts of the node that requests use.
 pub struct RequestContext {
@@ -226,8 +228,17 @@ async fn converse(context: &Arc<RequestContext>, connection: &Connection, tasks:
     tracing::debug!(peer = %access, "session opened");
     while let Ok((send, recv)) = connection.accept_bi().await {
         let (context, access) = (Arc::clone(context), Arc::clone(&access));
+        let connection = connection.clone();
         tasks.spawn("request", async move {
-            answer(&context, &access, send, FrameReader::new(recv)).await;
+            let abandoned = async {
+                connection.closed().await;
+                tokio::time::sleep(ABANDONED_REQUEST_TIMEOUT).await;
+            };
+            tokio::select! {
+                biased;
+                () = answer(&context, &access, send, FrameReader::new(recv)) => {}
+                () = abandoned => {}
+            }
         });
     }
 }

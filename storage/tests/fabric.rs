@@ -316,7 +316,7 @@ async fn a_ticket_shows_the_recovery_points_of_its_own_vm_only() {
         assert!(replaced.expect_err("refused").to_string().contains("another job's root"));
     }
     for vm in vms {
-        let seen = open(vm).list_named(Space::Root, &[]).await.expect("listed");
+        let seen = open(vm).list_named(Space::Root, &[]).await.expect("listed").records;
         let owners: Vec<VmGuid> = seen
             .iter()
             .map(|named| Root::decode(named.record.clear()).expect("a root").vm_guid)
@@ -387,7 +387,7 @@ async fn a_stale_lease_cannot_write_the_journal() {
     let (key, sealed) = entry(2);
     let stale = store.put_named(Space::Journal, key, 4, sealed).await;
     assert!(matches!(stale, Err(ClientError::Fenced { .. })), "{stale:?}");
-    let listed = store.list_named(Space::Journal, &job.to_bytes()).await.expect("listed");
+    let listed = store.list_named(Space::Journal, &job.to_bytes()).await.expect("listed").records;
     assert_eq!(listed.len(), 1);
     let foreign = store.list_named(Space::Journal, &[9; 16]).await;
     assert!(matches!(foreign, Err(ClientError::Refused { .. })), "{foreign:?}");

@@ -10,3 +10,5 @@ pub(crate) mod missing_disks;
 pub(crate) mod node_loss;
 pub(crate) mod patches;
 pub(crate) mod scrub;
+#[cfg(target_os = "linux")]
+pub(crate) mod sick_nodes;

@@ -60,6 +60,8 @@ codes! {
     /// Too few storage nodes have joined for a first layout.
     NoLayout = "no-layout",
     StorageOffline = "storage-offline",
+    /// A storage node's disk or a network path to it hangs, or is far slower than the others.
+    StorageUnhealthy = "storage-unhealthy",
     /// Some data is only on storage nodes that are offline.
     StorageUnreadable = "storage-unreadable",
     /// A storage node that held data has found its data folder empty.

@@ -69,6 +69,7 @@ pub enum Round {
     Announce,
     /// Retention, garbage collection and off-site copies.
     Retention,
+    /// Clocks, and the health of storage nodes.
     Clocks,
     Pruning,
 }
@@ -158,7 +159,11 @@ impl Round {
             Self::Announce => &[Controllers::announce],
             Self::Retention if stores_points => RETENTION,
             Self::Retention => &[],
-            Self::Clocks => &[|c, cx| c.clocks.ask(&c.sessions, cx.now), |c, cx| c.timers.save(cx)],
+            Self::Clocks => &[
+                |c, cx| c.clocks.ask(&c.sessions, cx.now),
+                |c, cx| c.sessions.review_storage(cx.now),
+                |c, cx| c.timers.save(cx),
+            ],
             Self::Pruning => &[|_, cx| pruning::search(cx)],
         }
     }

@@ -100,6 +100,8 @@ struct GcResult {
 #[derive(Debug, Clone, Default)]
 struct GcNode {
     attached: bool,
+    /// Whether it is attached, but hung or cut off.
+    is_down: bool,
     version: u32,
     full: bool,
     progress: rpc::CollectionProgress,
@@ -126,6 +128,8 @@ enum GcObstacle {
     DataMoving,
     #[error("all storage nodes are needed, and {0} cannot be reached: start it")]
     Unreachable(String),
+    #[error("all storage nodes are needed, and {0} is hung or cut off: see `outrider status`")]
+    Unhealthy(String),
     #[error("all storage nodes are needed, and {0} has found its data folder empty")]
     MissingDisk(String),
     #[error("{0} runs an older release, which cannot take part in garbage collection: upgrade it")]
@@ -293,6 +297,7 @@ fn nodes(sessions: &SessionController, state: &State) -> BTreeMap<String, GcNode
         let status = node.status.as_ref();
         GcNode {
             attached: status.is_some(),
+            is_down: !sessions.is_working(&node.id.name),
             version: node.gc_version,
             full: status.is_some_and(|status| status.state == "full"),
             progress: status.and_then(|status| status.collection.clone()).unwrap_or_default(),
@@ -331,5 +336,6 @@ fn obstacle(state: &State, nodes: &BTreeMap<String, GcNode>) -> Option<GcObstacl
         true => names(|node| node.version < PATCHES_VERSION),
         false => names(|node| node.version < MIN_VERSION),
     };
-    unreachable.or(old.map(GcObstacle::OldStorage))
+    let unhealthy = names(|node| node.is_down).map(GcObstacle::Unhealthy);
+    unreachable.or(unhealthy).or(old.map(GcObstacle::OldStorage))
 }

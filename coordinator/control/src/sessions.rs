@@ -6,6 +6,7 @@ mod bandwidth;
 mod certificates;
 mod identity;
 mod per_session;
+mod storage_health;
 #[cfg(test)]
 mod tests;
 
@@ -36,6 +37,7 @@ pub struct SessionController {
     certificates: BTreeMap<String, Validity>,
     /// Processes that were refused because their identity is in use, by alarm object.
     refused: BTreeMap<String, identity::RefusedProcess>,
+    health: storage_health::StorageHealth,
     liveness: BTreeMap<String, HostLiveness>,
     /// When each agent last sent a message, Unix milliseconds. It outlives the agent's session.
     last_seen_ms: BTreeMap<String, u64>,
@@ -140,6 +142,7 @@ impl SessionController {
             sent_layout: None,
             sent_revocations: None,
         };
+        self.health.attached(&session.id.name);
         self.storage.insert(session.id.name.clone(), session);
     }
 
@@ -187,6 +190,7 @@ impl SessionController {
         let Some(node) = node else { return Vec::new() };
         let damage = node.status.as_ref().and_then(|last| last.harm.as_ref());
         let is_news = damage != status.harm.as_ref();
+        self.health.node_reported(&id.name, status.peer_faults.clone());
         (node.status, node.last_seen) = (Some(status), now.monotonic);
         Vec::from_iter(is_news.then_some(Action::Wake))
     }
@@ -236,7 +240,14 @@ impl SessionController {
 
     /// The last status reports of the attached storage nodes, by name.
     pub fn storage_statuses(&self) -> BTreeMap<String, Option<rpc::StorageStatus>> {
-        self.storage.iter().map(|(name, node)| (name.clone(), node.status.clone())).collect()
+        let judged = |(name, node): (&String, &StorageSession)| {
+            let mut status = node.status.clone();
+            if let Some((status, state)) = status.as_mut().zip(self.unhealthy_state(name)) {
+                status.state = state.to_owned();
+            }
+            (name.clone(), status)
+        };
+        self.storage.iter().map(judged).collect()
     }
 
     pub(crate) fn agents(&self) -> impl Iterator<Item = &AgentSession> {

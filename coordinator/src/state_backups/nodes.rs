@@ -2,9 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
-use futures::TryStreamExt;
 use futures::future::{join_all, try_join};
+use futures::stream::FuturesUnordered;
+use futures::{StreamExt, TryStreamExt};
 use outrider_control::state_backups::holdings::{Holdings, StateBackupHead};
 use outrider_process::causes::with_causes;
 use outrider_proto::frame::Space;
@@ -16,12 +18,15 @@ use outrider_proto::state_backup::{HEAD_PREFIX, KEY_RECORDS, StateBackupName, St
 use outrider_state::State;
 use outrider_storage_client::TransportError;
 use outrider_storage_client::transport::{ChunkSession, ChunkTransport, SessionRequest};
+use tokio::time::{Instant, timeout_at};
 
 use super::seal::{OpenError, StateBackupSealer};
 
 /// A generation is a date in Unix seconds; this is the year 10000. Nodes cannot prove theirs, and a
 /// false one must not use up the Raft terms.
 const MAX_GENERATION: u64 = 253_402_300_800;
+/// Once a quorum has answered, the others get ten times as long. Healthy ones get at least this.
+const MIN_LAGGARD_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Open sessions with storage nodes.
 pub(crate) struct StorageConnections {
@@ -33,6 +38,10 @@ pub(crate) struct StorageConnections {
     pub(crate) failures: Vec<TransportError>,
     /// Names of the nodes that have answered [`Self::unknown_roots`].
     pub(crate) listed_roots: Vec<String>,
+    /// The number of answers after which a node that lags counts as failed; `None`: all are needed.
+    pub(crate) quorum: Option<usize>,
+    /// Names of the nodes that the leader has found unhealthy.
+    pub(crate) unhealthy: BTreeSet<String>,
 }
 
 /// Why a state backup cannot be read.
@@ -128,7 +137,14 @@ impl StorageConnections {
                 Err(error) => silent.push(error),
             }
         }
-        Self { sessions, found_at, failures: silent, listed_roots: Vec::new() }
+        Self {
+            sessions,
+            found_at,
+            failures: silent,
+            listed_roots: Vec::new(),
+            quorum: None,
+            unhealthy: BTreeSet::new(),
+        }
     }
 
     /// Adds the sessions of `others`.
@@ -167,6 +183,35 @@ impl StorageConnections {
         &self.sessions
     }
 
+    /// Runs one request for each session, and returns the answers in their order.
+    pub(crate) async fn answers<T>(
+        &self,
+        requests: Vec<impl Future<Output = Result<T, TransportError>>>,
+    ) -> Vec<Result<T, TransportError>> {
+        let (mut answers, mut open) = (Vec::new(), FuturesUnordered::new());
+        for (place, request) in requests.into_iter().enumerate() {
+            let node = self.sessions[place].opened().node.clone();
+            let why = "it answers far slower than the other nodes".to_owned();
+            answers.push(Err(TransportError::Lost { node, why }));
+            open.push(async move { (place, request.await) });
+        }
+        let (began, mut deadline) = (Instant::now(), None);
+        while let Some((place, answer)) = match deadline {
+            Some(deadline) => timeout_at(deadline, open.next()).await.ok().flatten(),
+            None => open.next().await,
+        } {
+            answers[place] = answer;
+            if self.quorum.is_some_and(|quorum| answers.iter().flatten().count() >= quorum) {
+                let mut missing = self.sessions.iter().zip(&answers).filter(|(_, it)| it.is_err());
+                let is_expected =
+                    missing.any(|(it, _)| !self.unhealthy.contains(&it.opened().node));
+                let least = if is_expected { MIN_LAGGARD_TIMEOUT } else { Duration::ZERO };
+                deadline = Some(Instant::now() + least.max(began.elapsed() * 10));
+            }
+        }
+        answers
+    }
+
     /// Lists the state backups and key records. A node that fails counts as unreachable from then on, so
     /// nothing is written to a node that has not been read.
     pub(crate) async fn holdings(&mut self, sealer: &StateBackupSealer) -> Holdings {
@@ -174,7 +219,7 @@ impl StorageConnections {
             let list = |prefix: &[u8]| session.list_named(Space::State, prefix.to_vec());
             try_join(list(HEAD_PREFIX), list(KEY_RECORDS))
         });
-        let lists = join_all(lists).await;
+        let lists = self.answers(Vec::from_iter(lists)).await;
         let (mut found, mut failed) = (Holdings::default(), BTreeSet::new());
         for (session, list) in self.sessions.iter().zip(lists) {
             let node = &session.opened().node;

@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::join_all;
 use outrider_control::state_backups::holdings::Holdings;
 use outrider_control::state_backups::{
     BackupRequirements, BackupRound, MAX_RETRY_INTERVAL, StateBackup, next_name,
@@ -117,6 +116,13 @@ impl StateBackupWriter {
                 .collect()
         });
         let mut nodes = StorageConnections::connect(&*leader.transport, &wanted).await;
+        let layout = leader.layout();
+        nodes.quorum = Some(wanted.len().div_ceil(2).max(layout.min_durable.into()));
+        let unhealthy = layout
+            .nodes
+            .into_iter()
+            .filter(|node| !node.online && attached.contains_key(&node.name));
+        nodes.unhealthy = unhealthy.map(|node| node.name).collect();
         let failure = self.update(&mut nodes, round).await.err().map(|error| with_causes(&error));
         nodes.close();
         let is_done = leader.state_backups(|backups, _| backups.end_round(round, failure));
@@ -182,7 +188,7 @@ impl StateBackupWriter {
                     }
                 });
             }
-            let answers = join_all(puts).await;
+            let answers = nodes.answers(puts).await;
             drop_failed(nodes, answers);
         }
         Ok(())
@@ -208,7 +214,7 @@ impl StateBackupWriter {
         while let Some((key, record)) = sealed.recv().await {
             let sessions = nodes.sessions().iter();
             let puts = sessions.map(|s| s.put_named(Space::State, key.clone(), 0, record.clone()));
-            let answers = join_all(puts).await;
+            let answers = nodes.answers(Vec::from_iter(puts)).await;
             drop_failed(nodes, answers);
             if check_enough(nodes, &required).is_err() {
                 break;

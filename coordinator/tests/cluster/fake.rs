@@ -131,7 +131,7 @@ impl Agent {
     }
 
     pub(crate) async fn beat(&self, beat: u64) {
-        self.say(agent_up::What::Heartbeat(rpc::Heartbeat { beat })).await;
+        self.say(agent_up::What::Heartbeat(rpc::Heartbeat { beat, ..Default::default() })).await;
     }
 
     pub(crate) async fn closed(&self, lease: &rpc::JobLease) {

@@ -287,7 +287,7 @@ impl<'a> Heartbeats<'a> {
             self.sent.pop_front();
         }
         self.sent.push_back((self.last, self.agent.clock.monotonic()));
-        rpc::Heartbeat { beat: self.last }
+        rpc::Heartbeat { beat: self.last, storage_faults: self.agent.storage.check_paths() }
     }
 
     fn sent(&self, beat: u64) -> Option<Duration> {

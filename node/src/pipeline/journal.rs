@@ -61,6 +61,7 @@ pub struct BeforeConversion {
 #[derive(Debug, Clone, Default)]
 pub struct Journal {
     entries: Vec<(JournalClear, JournalEntry)>,
+    is_partial: bool,
 }
 
 impl Journal {
@@ -75,22 +76,30 @@ impl Journal {
         job: JobId,
     ) -> Result<Self, JournalError> {
         let named = store.list_named(Space::Journal, &job.to_bytes()).await?;
-        let mut entries = Vec::with_capacity(named.len());
-        for record in named {
+        let mut entries = Vec::with_capacity(named.records.len());
+        for record in named.records {
             match JournalEntry::open(sealer, &record.record) {
                 Ok((clear, entry)) if clear.job == job => entries.push((clear, entry)),
                 Ok(_) => tracing::warn!(%job, "a journal entry of another job was ignored"),
                 Err(e) => tracing::warn!(%job, error = %e, "a journal entry was ignored"),
             }
         }
-        entries.sort_by_key(|(clear, _)| clear.sequence);
-        Ok(Self { entries })
+        // An attempt that saw only a part of the journal reuses sequence numbers.
+        entries.sort_by_key(|(clear, _)| (clear.lease_epoch, clear.sequence));
+        Ok(Self { entries, is_partial: !named.is_complete })
+    }
+
+    /// Whether entries may be on storage nodes that did not answer. One of them may have made
+    /// leaves void, so the source has to be read again.
+    #[must_use]
+    pub fn is_partial(&self) -> bool {
+        self.is_partial
     }
 
     /// The sequence number of the next entry.
     #[must_use]
     pub fn next_sequence(&self) -> u32 {
-        self.entries.last().map_or(0, |(clear, _)| clear.sequence.saturating_add(1))
+        self.entries.iter().map(|(clear, _)| clear.sequence.saturating_add(1)).max().unwrap_or(0)
     }
 
     /// The data about a checkpoint; `None` when nothing was journalled for it.

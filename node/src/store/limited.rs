@@ -13,7 +13,7 @@ use outrider_proto::record::{Kind, Record};
 use outrider_proto::rpc;
 use outrider_repository::{BackendError, BarrierError, ReadBackend, WriteBackend};
 
-use super::{ChunkStore, NamedRecord};
+use super::{ChunkStore, NamedList};
 use crate::bandwidth::{Bandwidth, LimitedLink};
 
 /// Bytes of an id in a question to storage.
@@ -164,13 +164,9 @@ impl ChunkStore for LimitedStore {
         Ok(receipts)
     }
 
-    async fn list_named(
-        &self,
-        space: Space,
-        prefix: &[u8],
-    ) -> Result<Vec<NamedRecord>, BackendError> {
+    async fn list_named(&self, space: Space, prefix: &[u8]) -> Result<NamedList, BackendError> {
         let found = self.inner.list_named(space, prefix).await?;
-        self.bandwidth.restores.count(size(found.iter().map(|named| &named.record)) as f64);
+        self.bandwidth.restores.count(size(found.records.iter().map(|named| &named.record)) as f64);
         Ok(found)
     }
 }

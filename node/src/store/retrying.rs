@@ -16,7 +16,7 @@ use outrider_repository::{BackendError, BarrierError, ReadBackend, WriteBackend}
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
-use super::{ChunkStore, NamedRecord};
+use super::{ChunkStore, NamedList};
 
 /// First and longest pause.
 const MIN_BACKOFF: Duration = Duration::from_millis(100);
@@ -197,11 +197,7 @@ impl ChunkStore for RetryingStore {
         self.again(|| self.inner.put_named(space, key.clone(), fence, record.clone())).await
     }
 
-    async fn list_named(
-        &self,
-        space: Space,
-        prefix: &[u8],
-    ) -> Result<Vec<NamedRecord>, BackendError> {
+    async fn list_named(&self, space: Space, prefix: &[u8]) -> Result<NamedList, BackendError> {
         self.again(|| self.inner.list_named(space, prefix)).await
     }
 }

@@ -14,7 +14,6 @@ use std::sync::Arc;
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use outrider_process::runtime::tasks::TaskGroup;
 use outrider_proto::frame::Presence;
 use outrider_proto::ids::{ChunkId, PgId};
 use outrider_proto::layout::Layout;
@@ -25,16 +24,18 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio_util::sync::CancellationToken;
 
-use crate::client::JobAccess;
+use crate::client::{JobAccess, StoreClient};
 use crate::error::{ClientError, TransportError};
+use crate::health::NodeHealth;
 use crate::limits::Limits;
 use crate::put_queue::QueuedPut;
-use crate::transport::{ChunkTransport, NumberedRecord};
+use crate::transport::NumberedRecord;
 
 use self::sessions::{JobSessions, NodeSession};
 use self::window::ClosedWindow;
 
 pub use self::folding::ClaimFolder;
+pub use self::named::NamedList;
 
 /// Statistics of a job's store.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -78,6 +79,7 @@ struct JobStoreInner {
     folder: Option<Arc<dyn ClaimFolder>>,
     /// Shared with the other jobs of the client.
     in_flight: Arc<Semaphore>,
+    health: Arc<NodeHealth>,
     closed: CancellationToken,
     sessions: JobSessions,
     state: Mutex<JobState>,
@@ -99,22 +101,19 @@ struct JobState {
 
 impl JobStore {
     pub(crate) fn new(
-        transport: Arc<dyn ChunkTransport>,
-        layout: watch::Receiver<Layout>,
-        limits: Limits,
-        in_flight: Arc<Semaphore>,
+        client: &StoreClient,
         access: JobAccess,
         folder: Option<Arc<dyn ClaimFolder>>,
-        tasks: TaskGroup,
     ) -> Self {
-        let state = JobState { fold_at: limits.fold_claims, ..JobState::default() };
-        let sessions = JobSessions::new(transport, access.clone(), limits.clone(), tasks);
+        let state = JobState { fold_at: client.limits.fold_claims, ..JobState::default() };
+        let sessions = JobSessions::new(client, access.clone());
         let inner = JobStoreInner {
             access,
-            layout,
-            limits,
+            layout: client.layout.clone(),
+            limits: client.limits.clone(),
             folder,
-            in_flight,
+            in_flight: Arc::clone(&client.in_flight),
+            health: Arc::clone(&client.health),
             closed: CancellationToken::new(),
             sessions,
             state: Mutex::new(state),
@@ -169,7 +168,11 @@ impl JobStore {
                     let asked: Vec<_> =
                         part.iter().map(|&i| (layout.pg_of(&ids[i]), ids[i])).collect();
                     let session = Arc::clone(&session);
-                    questions.push(async move { (session.have(asked).await, session, part) });
+                    questions.push(async move {
+                        let answer =
+                            self.inner.health.measure(session.node(), 1, session.have(asked)).await;
+                        (answer, session, part)
+                    });
                 }
             }
             let mut again: BTreeMap<PgId, Vec<usize>> = BTreeMap::new();
@@ -184,10 +187,7 @@ impl JobStore {
                         self.inner.failed_over(&session, &error)?;
                         for index in part {
                             let pg = layout.pg_of(&ids[index]).ok_or(ClientError::NoLayout)?;
-                            let tried = rounds.entry(pg).or_default();
-                            if !tried.iter().any(|n| n == session.node()) {
-                                tried.push(session.node().to_owned());
-                            }
+                            session.add_to(rounds.entry(pg).or_default());
                             again.entry(pg).or_default().push(index);
                         }
                         last = Some(error);
@@ -243,7 +243,7 @@ impl JobStore {
             // the copy that was sent to the next replica.
             let error = session.failure();
             self.inner.failed_over(&session, &error)?;
-            tried.push(session.node().to_owned());
+            session.add_to(&mut tried);
             last = Some(error);
         }
     }
@@ -305,15 +305,15 @@ impl JobStoreInner {
         tried: &mut Vec<String>,
         last: &mut Option<TransportError>,
     ) -> Result<Arc<NodeSession>, ClientError> {
-        let online = layout.replicas_of(pg).filter(|n| n.online);
-        // `online` is only a hint: a node without a connection to the leader may still answer.
-        let offline = layout.replicas_of(pg).filter(|n| !n.online);
-        for node in online.chain(offline) {
+        for node in self.health.order(layout.replicas_of(pg)) {
             if tried.contains(&node.name) {
                 continue;
             }
             match self.sessions.with(node, layout.epoch).await {
-                Ok(session) => return Ok(session),
+                Ok(session) => {
+                    session.chosen(self.health.is_preferred(node));
+                    return Ok(session);
+                }
                 Err(error) => {
                     if let Some(refused) = ClientError::final_refusal(&error) {
                         return Err(refused);

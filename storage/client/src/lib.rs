@@ -13,6 +13,7 @@
 pub mod client;
 pub mod error;
 pub mod frame_io;
+pub mod health;
 pub mod job;
 mod job_ticket;
 pub mod limits;
@@ -25,7 +26,7 @@ pub mod transport;
 
 pub use client::{JobAccess, StoreClient};
 pub use error::{BarrierError, ClientError, TransportError};
-pub use job::{ClaimFolder, JobStore, JobStoreStats};
+pub use job::{ClaimFolder, JobStore, JobStoreStats, NamedList};
 pub use job_ticket::JobTicket;
 pub use limits::Limits;
 pub use transport::{ClientRole, NamedRecord};

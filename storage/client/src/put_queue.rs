@@ -10,6 +10,7 @@ use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use crate::error::TransportError;
+use crate::health::NodeHealth;
 use crate::transport::{ChunkSession, NumberedRecord, WindowHead};
 
 /// A queued record. Its permit and token are released when the node has accepted the record, or
@@ -51,14 +52,19 @@ pub struct QueueFailed;
 impl PutQueue {
     /// Starts a queue for a session. It ends when the last handle is dropped, at the first failure,
     /// or with the task group.
-    pub fn start(session: Arc<dyn ChunkSession>, limits: QueueLimits, tasks: &TaskSpawner) -> Self {
+    pub fn start(
+        session: Arc<dyn ChunkSession>,
+        health: Arc<NodeHealth>,
+        limits: QueueLimits,
+        tasks: &TaskSpawner,
+    ) -> Self {
         let (sender, receiver) = mpsc::channel(limits.records.max(1));
         let failure = Arc::new(OnceLock::new());
         let (outcome, token) = (Arc::clone(&failure), tasks.token());
         let node = session.opened().node.clone();
         tasks.spawn("put-queue", async move {
             let worked = tokio::select! {
-                worked = drive(&*session, receiver, limits) => worked,
+                worked = drive(&*session, &health, receiver, limits) => worked,
                 () = token.cancelled() => Err(TransportError::Lost {
                     node,
                     why: "this process closed it".to_owned(),
@@ -103,6 +109,7 @@ impl PutQueue {
 
 async fn drive(
     session: &dyn ChunkSession,
+    health: &NodeHealth,
     mut receiver: mpsc::Receiver<QueuedPut>,
     limits: QueueLimits,
 ) -> Result<(), TransportError> {
@@ -143,7 +150,7 @@ async fn drive(
                 Err(_) => break,
             }
         }
-        in_flight.push(send(session, batch));
+        in_flight.push(health.measure(&session.opened().node, batch.len(), send(session, batch)));
     }
     Ok(())
 }

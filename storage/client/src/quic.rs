@@ -10,6 +10,7 @@ pub mod tuning;
 use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use outrider_process::identity::{Identity, peer_of_connection};
@@ -29,14 +30,24 @@ use crate::transport::{ChunkSession, ChunkTransport, ClientRole, SessionRequest}
 use self::connection::QuicConnection;
 pub use self::socket::{endpoint, enlarge_buffers};
 
+/// Time limit for resolving a name. It lets the resolver pass over one dead name server.
+const RESOLVE_TIMEOUT: Duration = Duration::from_secs(8);
+/// For this long, an address that did not answer is tried after the node's other addresses.
+const ADDRESS_PENALTY: Duration = Duration::from_secs(60);
+
 /// Connects to storage nodes over QUIC. All connections share one UDP socket, unless the operator
 /// restricts the source networks: then there is one socket for each local address in use.
+///
+/// After a connection attempt without an answer, new connections get a new socket. NAT and
+/// firewalls keep a broken flow for as long as its source port keeps sending.
 #[derive(Debug)]
 pub struct QuicTransport {
-    endpoint: Endpoint,
     config: quinn::ClientConfig,
     network: Network,
-    bound: Mutex<HashMap<IpAddr, Endpoint>>,
+    /// By source address; `None`: any.
+    bound: Mutex<HashMap<Option<IpAddr>, Endpoint>>,
+    /// When each address last failed to answer.
+    timeouts: Mutex<HashMap<SocketAddr, Instant>>,
     fabric: FabricId,
     role: ClientRole,
     limits: Limits,
@@ -47,8 +58,8 @@ pub struct QuicTransport {
 enum NoEndpoint {
     #[error(transparent)]
     Network(#[from] NetworkError),
-    #[error("no socket on {address}: {error}")]
-    Socket { address: IpAddr, error: std::io::Error },
+    #[error("no socket on {}: {error}", address.map_or("this host".into(), |ip| ip.to_string()))]
+    Socket { address: Option<IpAddr>, error: std::io::Error },
 }
 
 impl QuicTransport {
@@ -82,10 +93,10 @@ impl QuicTransport {
         let config = identity
             .quinn_client(&[ALPN], Arc::new(settings))
             .map_err(|e| unusable(e.to_string()))?;
-        let mut endpoint = endpoint(None, None).map_err(|e| unusable(e.to_string()))?;
-        endpoint.set_default_client_config(config.clone());
-        let (network, bound) = (Network::default(), Mutex::default());
-        Ok(Self { endpoint, config, network, bound, fabric, role, limits: limits.clone() })
+        let endpoint = endpoint(None, None).map_err(|e| unusable(e.to_string()))?;
+        let (network, timeouts) = (Network::default(), Mutex::default());
+        let bound = Mutex::new([(None, endpoint)].into());
+        Ok(Self { config, network, bound, timeouts, fabric, role, limits: limits.clone() })
     }
 
     /// Restricts connections to these networks.
@@ -97,16 +108,14 @@ impl QuicTransport {
 
     /// The local endpoint for connections to `remote`.
     fn endpoint_to(&self, remote: IpAddr) -> Result<Endpoint, NoEndpoint> {
-        let Some(source) = self.network.source_for(remote)? else {
-            return Ok(self.endpoint.clone());
-        };
+        let source = self.network.source_for(remote)?;
         let mut bound = self.bound.lock();
         if let Some(endpoint) = bound.get(&source) {
             return Ok(endpoint.clone());
         }
-        let made = UdpSocket::bind((source, 0)).and_then(|socket| endpoint(Some(socket), None));
-        let mut made = made.map_err(|error| NoEndpoint::Socket { address: source, error })?;
-        made.set_default_client_config(self.config.clone());
+        let socket = source.map(|source| UdpSocket::bind((source, 0))).transpose();
+        let made = socket.and_then(|socket| endpoint(socket, None));
+        let made = made.map_err(|error| NoEndpoint::Socket { address: source, error })?;
         bound.insert(source, made.clone());
         Ok(made)
     }
@@ -121,14 +130,18 @@ impl QuicTransport {
             address: address.to_owned(),
             why,
         };
-        let resolved: Vec<SocketAddr> = tokio::net::lookup_host(address)
-            .await
-            .map_err(|e| unreachable(format!("the address does not resolve: {e}")))?
-            .collect();
+        let resolved: Vec<SocketAddr> =
+            tokio::time::timeout(RESOLVE_TIMEOUT, tokio::net::lookup_host(address))
+                .await
+                .unwrap_or_else(|elapsed| Err(elapsed.into()))
+                .map_err(|e| unreachable(format!("the address does not resolve: {e}")))?
+                .collect();
         let mut last = unreachable(
             "the name has no address, or none in a network that may be used".to_owned(),
         );
-        for remote in self.network.order(resolved) {
+        let mut remotes = self.network.order(resolved);
+        remotes.sort_by_cached_key(|remote| self.has_timed_out(*remote));
+        for remote in remotes {
             let endpoint = match self.endpoint_to(remote.ip()) {
                 Ok(endpoint) => endpoint,
                 Err(why) => {
@@ -136,7 +149,11 @@ impl QuicTransport {
                     continue;
                 }
             };
-            let connecting = match endpoint.connect(remote, &Role::Storage.server_name()) {
+            let connecting = match endpoint.connect_with(
+                self.config.clone(),
+                remote,
+                &Role::Storage.server_name(),
+            ) {
                 Ok(connecting) => connecting,
                 Err(error) => {
                     last = unreachable(error.to_string());
@@ -147,6 +164,10 @@ impl QuicTransport {
                 Ok(Ok(connection)) => return Ok(connection),
                 Ok(Err(error)) => last = unreachable(error.to_string()),
                 Err(_) => {
+                    self.timeouts.lock().insert(remote, Instant::now());
+                    // Its connections keep the socket open.
+                    let used = endpoint.local_addr().ok();
+                    self.bound.lock().retain(|_, other| other.local_addr().ok() != used);
                     last = unreachable(format!("no answer within {:?}", self.limits.connect));
                 }
             }
@@ -167,7 +188,14 @@ impl QuicTransport {
         if !self.network.is_any() {
             sorted.sort_by_key(rank);
         }
+        sorted.sort_by_cached_key(|text| literal(text).is_some_and(|at| self.has_timed_out(at)));
         sorted
+    }
+
+    fn has_timed_out(&self, address: SocketAddr) -> bool {
+        let mut timeouts = self.timeouts.lock();
+        timeouts.retain(|_, at| at.elapsed() < ADDRESS_PENALTY);
+        timeouts.contains_key(&address)
     }
 
     async fn greet(
@@ -243,7 +271,6 @@ impl ChunkTransport for QuicTransport {
 
 impl Drop for QuicTransport {
     fn drop(&mut self) {
-        self.endpoint.close(close::DONE.into(), b"");
         for endpoint in self.bound.get_mut().values() {
             endpoint.close(close::DONE.into(), b"");
         }

@@ -270,7 +270,7 @@ async fn a_stale_fence_is_refused_and_the_newest_entry_is_listed() {
     let stale = store.put_named(Space::Journal, key(3), 5, record(3)).await;
     assert!(matches!(stale, Err(ClientError::Fenced { .. })), "{stale:?}");
     let listed = store.list_named(Space::Journal, &[7; 16]).await.expect("listed");
-    assert_eq!(listed.iter().map(|n| n.fence).collect::<Vec<_>>(), [5, 6]);
+    assert_eq!(listed.records.iter().map(|n| n.fence).collect::<Vec<_>>(), [5, 6]);
     fixture.tier.stop("s2");
     let few = store.list_named(Space::Journal, &[7; 16]).await;
     assert!(matches!(few, Err(ClientError::TooFewNodes { needed: 2, .. })), "{few:?}");
@@ -285,4 +285,14 @@ async fn dropped_claims_leave_the_other_groups_alone() {
     let of_pg = ids.iter().filter(|id| store.pg_of(id) == Some(pg)).count();
     store.drop_claims(&[pg]);
     assert_eq!(claimed(&store).0 as usize, 60 - of_pg);
+}
+
+#[tokio::test]
+async fn a_listing_needs_no_more_nodes_than_a_write_and_says_if_it_may_lack_records() {
+    let (fixture, store) = fixture(2, 2, 1);
+    store.put_named(Space::Journal, vec![7; 20], 1, record(1)).await.expect("stored");
+    assert!(store.list_named(Space::Journal, &[7; 16]).await.expect("listed").is_complete);
+    fixture.tier.stop("s1");
+    let listed = store.list_named(Space::Journal, &[7; 16]).await.expect("listed");
+    assert_eq!((listed.records.len(), listed.is_complete), (1, false));
 }

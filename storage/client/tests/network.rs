@@ -169,3 +169,25 @@ async fn connections_leave_from_the_preferred_network_and_never_through_a_forbid
     let refused = dial("source = [\"10.99.0.0/16\"]", address).await.expect_err("no such address");
     assert!(refused.message().contains("10.99.0.0/16"), "{refused}");
 }
+
+#[tokio::test]
+async fn an_attempt_without_an_answer_is_repeated_from_another_port() {
+    let dir = tempfile::tempdir().expect("a folder");
+    let limits = Limits { connect: Duration::from_millis(200), ..Limits::default() };
+    let transport =
+        QuicTransport::new(&identity(dir.path()), FabricId::random(), ClientRole::Agent, &limits);
+    let transport = transport.expect("a transport");
+    let silent = tokio::net::UdpSocket::bind("127.0.0.1:0").await.expect("a port");
+    let node = node(vec![silent.local_addr().expect("bound").to_string()]);
+    for _ in 0..2 {
+        let (session, ticket) = (SessionId::random(), bytes::Bytes::new());
+        let opening = SessionRequest { session, layout_epoch: LayoutEpoch(1), ticket };
+        assert!(transport.open(&node, opening).await.is_err());
+    }
+    let source = async || silent.recv_from(&mut [0; 2048]).await.expect("a datagram").1;
+    let two_ports = async {
+        let first = source().await;
+        while source().await == first {}
+    };
+    tokio::time::timeout(DEADLINE, two_ports).await.expect("a packet from a second port");
+}

@@ -57,8 +57,9 @@ impl CatchUp {
     async fn look_at_sources(&self, layout: &Layout, m: &Move, me: u16) -> bool {
         let mut asked = BTreeSet::from([me]);
         let all: BTreeSet<u16> = m.sources.iter().flat_map(|s| s.nodes.iter().copied()).collect();
-        for &place in all.iter().filter(|place| **place != me) {
-            let peer = &layout.nodes[usize::from(place)];
+        let others = all.iter().filter(|place| **place != me);
+        let others = Vec::from_iter(others.map(|place| &layout.nodes[usize::from(*place)]));
+        for peer in self.peers.health().order(others) {
             let pulled = async {
                 let session = self.peers.session(peer).await?;
                 let passed = |id: &ChunkId, bytes| {
@@ -72,7 +73,7 @@ impl CatchUp {
             };
             match pulled.await {
                 Ok(()) => {
-                    asked.insert(place);
+                    asked.extend(layout.place(&peer.name));
                 }
                 Err(CatchUpError::Peer(error)) => {
                     tracing::debug!(%error, peer = %peer.name, pg = %m.pg, "a source of a placement group was not reached");

@@ -242,6 +242,7 @@ async fn catch_up_with(version: u16) -> u32 {
         peers: Arc::new(peers),
         layout: view,
         incomplete: watch::channel(true).0,
+        behind: watch::channel(true).0,
         followed: watch::Sender::default(),
         metrics: StorageMetrics::register(&mut Metrics::new("storage", "s1")),
         rate: u64::MAX,

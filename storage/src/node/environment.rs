@@ -10,12 +10,15 @@ use outrider_process::runtime::clock::Clock;
 use outrider_proto::ids::NodeIncarnation;
 use outrider_storage_client::transport::ChunkTransport;
 
+use crate::health::DiskProbe;
 use crate::store::TableSource;
 
 /// The surroundings of one start of a node.
 pub struct Environment {
     /// Writes the segments.
     pub disk: Arc<dyn Disk>,
+    /// Measures the disk.
+    pub probe: DiskProbe,
     /// Replaces the databases in the data folder.
     pub tables: Option<TableSource>,
     /// The machine's clocks.

@@ -125,7 +125,7 @@ async fn serve(
     let targets = TargetWorker::new(config, Box::new(environment), server.layout.subscribe());
     let mut outranked_by = server.attach(leader, Some(Arc::new(targets)), config, &tasks);
     let catching_up =
-        (config.ready_after_catch_up && !config.read_only).then(|| server.incomplete.clone());
+        (config.ready_after_catch_up && !config.read_only).then(|| server.behind.clone());
     let report = report_readiness(
         readiness,
         server.context.gate.clone(),
@@ -179,7 +179,7 @@ async fn report_readiness(
     }
     drop(layout.wait_for(|layout| layout.epoch.0 > 0).await);
     if let Some(mut catching_up) = catching_up {
-        let why = "catching up with the other storage nodes, which must all be running";
+        let why = "catching up with the other storage nodes";
         readiness.send_replace(Readiness::NotReady(why.to_owned()));
         tokio::select! {
             _ = catching_up.wait_for(|catching_up| !catching_up) => {}

@@ -37,13 +37,19 @@ impl FabricFacts {
         read().unwrap_or_default()
     }
 
-    /// Stores the facts in a data folder.
+    /// Stores the facts in a data folder, unless it has them. Which nodes are online is left out:
+    /// that is out of date at the next start, and changes just when a disk hangs.
     ///
     /// # Errors
     /// [`FsError`].
     pub fn save(&self, dir: &Path) -> Result<(), FsError> {
+        let mut facts = self.clone();
+        facts.layout.nodes.iter_mut().for_each(|node| node.online = true);
         let bytes =
-            postcard::to_stdvec(&(self, &self.refused)).expect("numbers and text always encode");
+            postcard::to_stdvec(&(facts, &self.refused)).expect("numbers and text always encode");
+        if std::fs::read(dir.join(FILE)).is_ok_and(|stored| stored == bytes) {
+            return Ok(());
+        }
         fs::write_atomic(&dir.join(FILE), &bytes)
     }
 }

@@ -1,16 +1,19 @@
 //! Requests that look up or read records.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
-use futures::future::join_all;
+use futures::stream::FuturesUnordered;
 use futures::{StreamExt, TryStreamExt};
 use outrider_proto::digest::IdRange;
 use outrider_proto::frame::{Frame, MAX_IDS, Presence, Refusal};
 use outrider_proto::ids::{ChunkId, LayoutEpoch, PgId};
+use outrider_proto::layout::StorageNode;
 use outrider_proto::page::FANOUT;
 use outrider_proto::record::{Kind, Record};
 use outrider_proto::ticket::Operations;
 use outrider_storage_client::transport::WindowHead;
+use tokio::time::timeout;
 
 use crate::error::StoreError;
 
@@ -23,6 +26,8 @@ use super::{RequestContext, RequestError, refuse};
 const MAX_CONCURRENT_READS: usize = 8;
 /// Number of such groups that a request for records reads while it sends.
 const READ_AHEAD_GROUPS: usize = 2;
+/// How long a lookup waits for an unhealthy replica, if its answer would save sending a record.
+const UNHEALTHY_PEER_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// Answers whether ids are durable on `min_durable` replicas, using this node's index and the
 /// answers of other replicas.
@@ -43,6 +48,7 @@ pub(super) async fn have(
     let here = here(context, access, &ids).await?;
     let mut pgs = Vec::with_capacity(ids.len());
     let mut copies = Vec::with_capacity(ids.len());
+    let mut unanswered = vec![0_u8; ids.len()];
     let mut questions: BTreeMap<&str, Vec<usize>> = BTreeMap::new();
     for (index, id) in ids.iter().enumerate() {
         let Some(pg) = layout.pg_of(id) else {
@@ -58,30 +64,37 @@ pub(super) async fn have(
         if !doubted && (own || incomplete) && usize::from(own) < needed {
             for replica in others(context, &layout, pg) {
                 questions.entry(&replica.name).or_default().push(index);
+                unanswered[index] += 1;
             }
         }
     }
-    let asked = questions.iter().filter_map(|(name, indexes)| {
-        let replica = layout.node(name)?;
-        let ids = &ids;
-        Some(async move {
-            let ids: Vec<ChunkId> = indexes.iter().map(|&i| ids[i]).collect();
-            let question = async {
-                let session = context.peers.session(replica).await.ok()?;
-                session.have_local(ids).await.ok()
-            };
-            let answer = tokio::time::timeout(context.peer_request, question).await.ok().flatten();
-            (indexes, answer)
-        })
-    });
-    let mut unreachable = vec![false; ids.len()];
-    for (indexes, answer) in join_all(asked).await {
-        for (position, &index) in indexes.iter().enumerate() {
-            match answer.as_ref().and_then(|a| a.get(position)) {
-                Some(Presence::Yes) => copies[index] += 1,
-                Some(_) => {}
-                None => unreachable[index] = true,
-            }
+    let (health, mut asked) = (context.peers.health(), FuturesUnordered::new());
+    let mut open = Vec::from_iter(questions.keys().filter_map(|name| layout.node(name)));
+    for &replica in &open {
+        let ids = questions[&*replica.name].iter().map(|&index| ids[index]).collect();
+        let question = async move { context.peers.session(replica).await?.have_local(ids).await };
+        let question = timeout(context.peer_request, health.measure(&replica.name, 1, question));
+        asked.push(async move { (replica, question.await) });
+    }
+    while (0..ids.len()).any(|index| copies[index] < needed && unanswered[index] > 0) {
+        let is_expected = |replica: &&StorageNode| {
+            let mut indexes = questions[&*replica.name].iter();
+            health.is_preferred(replica)
+                || indexes.any(|&index| !context.peers.is_spare(&layout, pgs[index], replica))
+        };
+        let next = if open.iter().any(is_expected) {
+            asked.next().await
+        } else if copies.iter().any(|copies| (1..needed).contains(copies)) {
+            timeout(UNHEALTHY_PEER_TIMEOUT, asked.next()).await.ok().flatten()
+        } else {
+            None
+        };
+        let Some((replica, answer)) = next else { break };
+        open.retain(|other| other.name != replica.name);
+        let answer = answer.ok().and_then(Result::ok).unwrap_or_default();
+        for (&index, presence) in questions[&*replica.name].iter().zip(answer) {
+            copies[index] += usize::from(presence == Presence::Yes);
+            unanswered[index] -= 1;
         }
     }
     let answers = (0..ids.len())
@@ -89,7 +102,7 @@ pub(super) async fn have(
             if copies[i] >= needed {
                 context.windows.note_have(head, pgs[i]);
                 Presence::Yes
-            } else if unreachable[i] {
+            } else if unanswered[i] > 0 {
                 Presence::Unknown
             } else {
                 Presence::No
@@ -219,9 +232,11 @@ pub(super) async fn fingerprints(
         return refuse(Refusal::Protocol, format!("at most {FANOUT} ids are allowed"));
     }
     let mut chunks = Vec::with_capacity(ids.len());
-    for found in context.store.fingerprints(&ids).await? {
-        let allowed = found.filter(|(header, _)| access.same_domain(header).is_ok());
-        chunks.push(allowed.map(|(_, bytes)| bytes).unwrap_or_default());
+    for ids in ids.chunks(MAX_CONCURRENT_READS) {
+        for found in context.store.fingerprints(ids).await? {
+            let allowed = found.filter(|(header, _)| access.same_domain(header).is_ok());
+            chunks.push(allowed.map(|(_, bytes)| bytes).unwrap_or_default());
+        }
     }
     Ok(send.end_with(Frame::Fingerprints { chunks }).await?)
 }
@@ -260,7 +275,8 @@ async fn from_others(context: &RequestContext, id: ChunkId) -> Option<Record> {
         layout.pgs[usize::from(pg.0)].iter().chain(former).copied().collect();
     let mut asked = BTreeSet::new();
     places.retain(|place| asked.insert(*place));
-    for other in places.into_iter().filter_map(|place| layout.nodes.get(usize::from(place))) {
+    let nodes = places.into_iter().filter_map(|place| layout.nodes.get(usize::from(place)));
+    for other in context.peers.health().order(nodes) {
         if other.name == context.name {
             continue;
         }
@@ -268,7 +284,7 @@ async fn from_others(context: &RequestContext, id: ChunkId) -> Option<Record> {
             let session = context.peers.session(other).await.ok()?;
             session.get(vec![id]).await.ok()?.into_iter().next().flatten()
         };
-        let answer = tokio::time::timeout(context.peer_request, asked).await.ok().flatten();
+        let answer = timeout(context.peer_request, asked).await.ok().flatten();
         if let Some(record) = answer.filter(|record| record.id() == id && record.verify().is_ok()) {
             return Some(record);
         }

@@ -128,7 +128,7 @@ async fn forward(
 ) {
     for replica in others(context, layout, numbered.pg) {
         let tracker = context.windows.forwarded(head, &replica.name);
-        if !context.peers.forward(replica, head, numbered.clone(), &tracker).await {
+        if !context.peers.forward(layout, replica, head, numbered.clone(), &tracker).await {
             context.metrics.left_behind.inc();
         }
     }

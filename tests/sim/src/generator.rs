@@ -9,6 +9,7 @@ mod disks;
 mod incidents;
 mod jobs;
 mod offsite;
+pub(crate) mod sickness;
 mod standbys;
 
 use rand::rngs::StdRng;
@@ -106,6 +107,10 @@ pub fn generate(seed: u64) -> Story {
         let shape = Shape { clustered: true, standbys: true, disk_kib: 0, ..shape };
         return Generator { rng, shape, steps: Vec::new(), off: Vec::new(), nodes, last_point: 0 }
             .standby_story();
+    }
+    if sickness::has_sickness(seed) {
+        return Generator { rng, shape, steps: Vec::new(), off: Vec::new(), nodes, last_point: 0 }
+            .sickness_story();
     }
     let mut families = COMMON.to_vec();
     if shape.disk_kib > 0 {

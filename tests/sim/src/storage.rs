@@ -47,6 +47,16 @@ use crate::oracle::{Item, Ledger, Oracle};
 pub trait Links: Send + Sync {
     /// What happens to a message that is sent now.
     fn delivery(&self, from: &str, to: &str) -> Delivery;
+
+    /// The same for the chunk protocol.
+    fn udp_delivery(&self, from: &str, to: &str) -> Delivery {
+        self.delivery(from, to)
+    }
+
+    /// How long a flush or a read takes on a machine now.
+    fn disk_time(&self, _machine: &str, _is_flush: bool) -> Duration {
+        Duration::ZERO
+    }
 }
 
 /// The fate of a message.
@@ -271,6 +281,14 @@ impl StorageTier {
     #[must_use]
     pub fn transport(&self, from: &str, role: Role) -> Arc<dyn ChunkTransport> {
         Arc::new(Transport::new(self.clone(), from, role))
+    }
+
+    /// Files are in memory, so requests and probes wait here instead.
+    async fn use_disk(&self, name: &str, is_flush: bool) {
+        let began = tokio::time::Instant::now();
+        while began.elapsed() < self.links.disk_time(name, is_flush) {
+            tokio::time::sleep(Duration::from_millis(500)).await;
+        }
     }
 
     async fn replace_disk(&self, name: &str, (image, ledger): (DiskImage, Ledger)) {

@@ -86,6 +86,34 @@ pub enum Step {
     Operator(Command),
     /// Something happens to the standby of the VM with this number.
     Standby(u8, StandbyEvent),
+    /// A member of an otherwise healthy fabric falls sick, and stays so until all work is done.
+    Sick(String, Sickness),
+}
+
+/// A fault that a member survives. Those of disks and of UDP are for storage nodes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Sickness {
+    /// No flush returns.
+    HungFlushes,
+    /// No read returns.
+    HungReads,
+    /// Each read and flush takes seconds.
+    SlowDisk,
+    /// The same on all storage nodes, which must not count as a fault of any.
+    AllDisksSlow,
+    /// The process neither sends nor receives.
+    Frozen,
+    /// It receives, but nothing that it sends arrives.
+    Mute,
+    /// It receives no UDP.
+    NoUdp,
+    /// It receives no UDP from the other storage nodes.
+    NoUdpFromPeers,
+    /// It receives no UDP from the hosts.
+    NoUdpFromHosts,
+    /// It has UDP, but reaches no coordinator.
+    NoTcp,
 }
 
 /// What operators, administrators and guests do to a VM with a standby.

@@ -2,6 +2,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
 
+use crate::generator::sickness::{CASES, has_sickness};
 use crate::generator::{FIRST_SEED_WITH_PATCHES, generate, has_standbys};
 use crate::report::{PATCH_STATE, STANDBY_STATES};
 use crate::search::{SearchLimits, StoryRun, search};
@@ -88,4 +89,12 @@ fn stories_with_patches_keep_all_invariants() {
         patched += usize::from(run.report.reached.contains(PATCH_STATE));
     }
     assert!(patched >= 3, "only {patched} stories stored a patch");
+}
+
+#[test]
+fn a_healthy_quorum_outlasts_each_sickness_of_one_member() {
+    for seed in (0..).filter(|seed| has_sickness(*seed)).take(CASES.len()) {
+        let run = StoryRun::of(generate(seed));
+        assert!(run.report.failure.is_none(), "{run}");
+    }
 }

@@ -9,6 +9,7 @@ mod coordinators;
 mod copy_policies;
 mod disks;
 mod hypervisor;
+mod liveness;
 mod log;
 mod network;
 mod operator;
@@ -169,6 +170,7 @@ impl World {
             Step::Mount(node) => self.remount(&node, None).await,
             Step::Heal => self.heal(),
             Step::Standby(vm, event) => Box::pin(self.standby_event(vm, event)).await,
+            Step::Sick(member, sickness) => Box::pin(self.outlast(member, sickness)).await,
             Step::Fault(fault) => self.inject(fault).await,
             Step::Vm(vm, event) => self.vms.change(vm, event),
             Step::Operator(command) => self.operate(command).await,

@@ -57,11 +57,14 @@ impl Controllers {
         );
         let report = |event| Action::Report(Box::new(event));
         Ok(match message {
-            What::Heartbeat(beat) => vec![Action::CheckLeadership(FollowUp::Heartbeat {
-                session: id.clone(),
-                beat: beat.beat,
-                received: cx.now.monotonic,
-            })],
+            What::Heartbeat(beat) => {
+                self.sessions.record_storage_faults(&id.name, beat.storage_faults);
+                vec![Action::CheckLeadership(FollowUp::Heartbeat {
+                    session: id.clone(),
+                    beat: beat.beat,
+                    received: cx.now.monotonic,
+                })]
+            }
             What::Inventory(inventory) => vec![report(reporter.inventory(inventory)?)],
             What::Change(change) => Vec::from_iter(reporter.change(change)?.map(report)),
             What::Progress(p) => {

@@ -85,7 +85,7 @@ impl Controllers {
         self.clocks(cx).is_trusted() && self.dates.are_consistent(cx.now)
     }
 
-    /// The layout, with the online state of each storage node.
+    /// The layout, in which the healthy storage nodes are online.
     pub fn layout(&self, cx: &Context<'_>) -> Layout {
         let mut layout = cx.state.storage.layout();
         if !layout.moves.is_empty() && self.may_expire(cx) {
@@ -93,9 +93,9 @@ impl Controllers {
         }
         layout.drained = cx.state.storage.drained();
         for node in layout.nodes.iter_mut().chain(&mut layout.drained) {
-            node.online = self.sessions.is_online(&node.name);
+            node.online = self.sessions.is_healthy(&node.name);
         }
-        layout.drained.retain(|node| node.online);
+        layout.drained.retain(|node| self.sessions.is_online(&node.name));
         layout
     }
 
@@ -172,6 +172,7 @@ impl Controllers {
         let (live, storage) = (self.live(cx), self.sessions.storage_statuses());
         let mut alarms =
             alarm_rules::fabric::alarms(cx.state, &live, &storage, self.is_settled(cx));
+        alarms.extend(self.sessions.health_alarms());
         alarms.extend(of_vms);
         alarms.extend(self.sessions.certificate_alarms(cx.now));
         alarms.extend(self.sessions.identity_alarms(cx.now));

@@ -22,7 +22,7 @@ const STEP_INTERVAL: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Default)]
 pub(crate) struct LayoutController {
-    /// Since when each detached storage node has been unreachable.
+    /// Since when each storage node has been detached, hung or cut off.
     unreachable: BTreeMap<String, Duration>,
     last_step: Option<Duration>,
 }
@@ -52,7 +52,7 @@ impl LayoutController {
         }
         let storage = &cx.state.storage;
         for name in storage.nodes.keys() {
-            if sessions.is_online(name) {
+            if sessions.is_working(name) {
                 self.unreachable.remove(name);
             } else {
                 self.unreachable.entry(name.clone()).or_insert(cx.now.monotonic);
@@ -94,7 +94,8 @@ impl LayoutController {
         if !may_change(cx) {
             return Vec::new();
         }
-        let reports = progress(sessions.storage_nodes().map(|node| (&node.id.name, &node.status)));
+        let working = || sessions.storage_nodes().filter(|node| sessions.is_working(&node.id.name));
+        let reports = progress(working().map(|node| (&node.id.name, &node.status)));
         let layout = &cx.state.storage.layout;
         let latest = reports.values().map(|report| report.epoch).max().unwrap_or_default();
         if latest > layout.epoch || sessions.storage_nodes().any(|node| is_forgotten(node, cx)) {
@@ -106,7 +107,7 @@ impl LayoutController {
         let is_complete = |node: &StorageSession| {
             !is_collecting(node) && node.status.as_ref().is_some_and(reports_everything)
         };
-        if !layout.moves.is_empty() && !sessions.storage_nodes().all(is_complete) {
+        if !layout.moves.is_empty() && !working().all(is_complete) {
             return Vec::new();
         }
         // Coordinators that are rebuilt from a state backup must not be more than one step behind.

@@ -18,7 +18,7 @@ fn running() -> (TestLeader, SessionId, JobId) {
 }
 
 fn heartbeat(leader: &mut TestLeader, id: &SessionId, beat: u64) -> Vec<Action> {
-    leader.agent_sends(id, agent_up::What::Heartbeat(rpc::Heartbeat { beat }))
+    leader.agent_sends(id, agent_up::What::Heartbeat(rpc::Heartbeat { beat, ..Default::default() }))
 }
 
 fn is_leased(leader: &TestLeader, job: JobId) -> bool {

@@ -6,7 +6,8 @@ use crate::alarm::AlarmCode;
 use crate::testing::{SECOND, TestLeader, proposals, to_agent, to_storage};
 
 fn heartbeat(leader: &mut TestLeader, id: &SessionId, beat: u64) {
-    leader.agent_sends(id, agent_up::What::Heartbeat(rpc::Heartbeat { beat }));
+    leader
+        .agent_sends(id, agent_up::What::Heartbeat(rpc::Heartbeat { beat, ..Default::default() }));
 }
 
 #[test]

@@ -120,14 +120,20 @@ impl JobStore {
             return Some(session.failure());
         }
         let pgs = counts.iter().map(|(&pg, &(puts, _))| (pg, puts)).collect();
-        let receipts = match session.link().barrier(window.head, pgs).await {
+        let (health, barrier) = (&self.inner.health, session.link().barrier(window.head, pgs));
+        let receipts = match health.measure(session.node(), 1, barrier).await {
             Ok(receipts) => receipts,
             Err(error) => {
                 session.give_up(&error);
                 return Some(error);
             }
         };
-        closing.done = Some(judge(&window.head, &counts, receipts, layout));
+        let (claim, lacking) = judge(&window.head, &counts, receipts, layout);
+        if !lacking.is_empty() && window.head.layout_epoch == layout.epoch {
+            // It may be cut off from the other replicas, so one of them gets the next attempt.
+            health.penalise(session.node());
+        }
+        closing.done = Some((claim, lacking));
         None
     }
 }

@@ -2,12 +2,14 @@
 //! on so many nodes that every later reader reaches at least one of them.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use outrider_proto::frame::Space;
-use outrider_proto::layout::{Layout, StorageNode};
+use outrider_proto::layout::Layout;
 use outrider_proto::record::Record;
 use tokio::time::{Instant, timeout_at};
 
@@ -15,6 +17,19 @@ use crate::error::{ClientError, TransportError};
 use crate::transport::NamedRecord;
 
 use super::JobStore;
+use super::sessions::NodeSession;
+
+/// How long a listing waits for more than `min_durable` nodes, if it needs them to be complete.
+const LISTING_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The answer of [`JobStore::list_named`].
+#[derive(Debug, Clone)]
+pub struct NamedList {
+    /// In key order.
+    pub records: Vec<NamedRecord>,
+    /// Whether so many nodes answered that one of them took part in every write.
+    pub is_complete: bool,
+}
 
 impl JobStore {
     /// Stores a record under a name. When this returns, the record is durable on at least
@@ -31,35 +46,83 @@ impl JobStore {
         record: Record,
     ) -> Result<Vec<Bytes>, ClientError> {
         let layout = self.inner.layout()?;
-        let needed = usize::from(layout.min_durable.max(1));
-        let mut writes: FuturesUnordered<_> = layout
-            .nodes
-            .iter()
-            .map(|node| {
-                let (key, record, layout) = (key.clone(), record.clone(), &layout);
-                async move {
-                    let session = self.named_session(layout, node).await?;
-                    let written = session.link().put_named(space, key, fence, record).await;
-                    written.inspect_err(|error| {
-                        if error.ends_session() {
-                            session.give_up(error);
+        let put = |session: Arc<NodeSession>| {
+            let (key, record) = (key.clone(), record.clone());
+            async move { session.link().put_named(space, key, fence, record).await }
+        };
+        let wanted = layout.nodes.len().max(layout.min_durable.into());
+        self.ask_all(&layout, space, wanted, self.inner.limits.laggards, put).await
+    }
+
+    /// The named records whose key starts with `prefix`. Combines the records of the nodes, and
+    /// selects the highest fence for each key.
+    ///
+    /// # Errors
+    /// [`ClientError::TooFewNodes`]: a write would fail, too.
+    pub async fn list_named(&self, space: Space, prefix: &[u8]) -> Result<NamedList, ClientError> {
+        let layout = self.inner.layout()?;
+        let wanted = layout.nodes.len().saturating_sub(layout.min_durable.max(1).into()) + 1;
+        let list = |session: Arc<NodeSession>| async move {
+            session.link().list_named(space, prefix.to_vec()).await
+        };
+        let lists = self.ask_all(&layout, space, wanted, LISTING_TIMEOUT, list).await?;
+        let is_complete = lists.len() >= wanted;
+        let mut merged: BTreeMap<Vec<u8>, NamedRecord> = BTreeMap::new();
+        for named in lists.into_iter().flatten() {
+            let known = merged.get(&named.key).map(|known| known.fence);
+            if known.is_none_or(|fence| fence < named.fence) && named.record.verify().is_ok() {
+                merged.insert(named.key.clone(), named);
+            }
+        }
+        Ok(NamedList { records: merged.into_values().collect(), is_complete })
+    }
+
+    /// Sends a request to all nodes, and collects up to `wanted` answers. After `min_durable` of
+    /// them, it waits only for preferred nodes, and no longer than `timeout`.
+    async fn ask_all<T, F: Future<Output = Result<T, TransportError>>>(
+        &self,
+        layout: &Layout,
+        space: Space,
+        wanted: usize,
+        timeout: Duration,
+        request: impl Fn(Arc<NodeSession>) -> F,
+    ) -> Result<Vec<T>, ClientError> {
+        let (mut open, mut requests) = (Vec::from_iter(&layout.nodes), FuturesUnordered::new());
+        for node in &layout.nodes {
+            let request = &request;
+            let answer = async move {
+                loop {
+                    let session = self.inner.sessions.with(node, layout.epoch).await?;
+                    match request(Arc::clone(&session)).await {
+                        Err(_) if session.is_bypassed() => {}
+                        Err(error) if error.ends_session() => {
+                            session.give_up(&error);
+                            return Err(error);
                         }
-                    })
+                        answer => return answer,
+                    }
                 }
-            })
-            .collect();
-        let mut receipts = Vec::new();
-        let mut last = None;
-        let mut until: Option<Instant> = None;
-        loop {
-            let next = match until {
-                None => writes.next().await,
-                Some(until) => timeout_at(until, writes.next()).await.ok().flatten(),
             };
-            match next {
-                None => break,
-                Some(Ok(receipt)) => receipts.push(receipt),
-                Some(Err(error)) => {
+            requests.push(async move { (node, answer.await) });
+        }
+        let needed = usize::from(layout.min_durable.max(1)).min(wanted);
+        let (mut answers, mut last, began, mut quorum_at) =
+            (Vec::new(), None, Instant::now(), None);
+        while answers.len() < wanted {
+            let next = if answers.len() < needed {
+                requests.next().await
+            } else {
+                let at = *quorum_at.get_or_insert_with(Instant::now);
+                // A node that was misjudged is about as fast as the others.
+                let is_expected = open.iter().any(|node| self.inner.health.is_preferred(node));
+                let wait = if is_expected { timeout } else { timeout.min(at - began) };
+                timeout_at(at + wait, requests.next()).await.ok().flatten()
+            };
+            let Some((node, answer)) = next else { break };
+            open.retain(|other| other.name != node.name);
+            match answer {
+                Ok(answer) => answers.push(answer),
+                Err(error) => {
                     if let Some(refused @ ClientError::Fenced { .. }) =
                         ClientError::final_refusal(&error)
                     {
@@ -68,81 +131,11 @@ impl JobStore {
                     last = Some(error);
                 }
             }
-            if receipts.len() >= needed && until.is_none() {
-                until = Some(Instant::now() + self.inner.limits.laggards);
-            }
         }
-        if receipts.len() >= needed {
-            return Ok(receipts);
+        if answers.len() >= needed {
+            return Ok(answers);
         }
-        if let Some(refused) = last.as_ref().and_then(ClientError::final_refusal) {
-            return Err(refused);
-        }
-        Err(ClientError::TooFewNodes { space, got: receipts.len(), needed, last })
-    }
-
-    /// The named records whose key starts with `prefix`, in key order. Combines the records of all
-    /// nodes and selects the highest fence for each key. It asks so many nodes that at least one of
-    /// them took part in every write.
-    ///
-    /// # Errors
-    /// [`ClientError::TooFewNodes`].
-    pub async fn list_named(
-        &self,
-        space: Space,
-        prefix: &[u8],
-    ) -> Result<Vec<NamedRecord>, ClientError> {
-        let layout = self.inner.layout()?;
-        let writers = usize::from(layout.min_durable.max(1)).min(layout.nodes.len());
-        let needed = layout.nodes.len() + 1 - writers;
-        let mut lists: FuturesUnordered<_> = layout
-            .nodes
-            .iter()
-            .map(|node| {
-                let layout = &layout;
-                async move {
-                    let session = self.named_session(layout, node).await?;
-                    let listed = session.link().list_named(space, prefix.to_vec()).await;
-                    listed.inspect_err(|error| {
-                        if error.ends_session() {
-                            session.give_up(error);
-                        }
-                    })
-                }
-            })
-            .collect();
-        let mut merged: BTreeMap<Vec<u8>, NamedRecord> = BTreeMap::new();
-        let (mut got, mut last) = (0, None);
-        while let Some(list) = lists.next().await {
-            match list {
-                Ok(list) => {
-                    got += 1;
-                    for named in list {
-                        let known = merged.get(&named.key).map(|k| k.fence);
-                        if known.is_none_or(|fence| fence < named.fence)
-                            && named.record.verify().is_ok()
-                        {
-                            merged.insert(named.key.clone(), named);
-                        }
-                    }
-                    if got >= needed {
-                        return Ok(merged.into_values().collect());
-                    }
-                }
-                Err(error) => last = Some(error),
-            }
-        }
-        if let Some(refused) = last.as_ref().and_then(ClientError::final_refusal) {
-            return Err(refused);
-        }
-        Err(ClientError::TooFewNodes { space, got, needed, last })
-    }
-
-    async fn named_session(
-        &self,
-        layout: &Layout,
-        node: &StorageNode,
-    ) -> Result<std::sync::Arc<super::sessions::NodeSession>, TransportError> {
-        self.inner.sessions.with(node, layout.epoch).await
+        let refused = last.as_ref().and_then(ClientError::final_refusal);
+        Err(refused.unwrap_or(ClientError::TooFewNodes { space, got: answers.len(), needed, last }))
     }
 }

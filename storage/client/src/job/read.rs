@@ -58,7 +58,8 @@ impl JobStore {
     pub async fn read_ahead(&self, ids: &[ChunkId]) {
         let announced =
             self.by_first_node(ids).await.into_iter().map(|(session, ids)| async move {
-                if let Err(error) = session.link().read_ahead(ids).await {
+                let request = session.link().read_ahead(ids);
+                if let Err(error) = self.inner.health.measure(session.node(), 1, request).await {
                     tracing::debug!(%error, node = session.node(), "records were not read ahead");
                 }
             });
@@ -68,7 +69,8 @@ impl JobStore {
     /// The fingerprints of up to one leaf page of chunks. It lacks those of a node that fails.
     pub async fn fingerprints(&self, ids: &[ChunkId]) -> HashMap<ChunkId, Bytes> {
         let asked = self.by_first_node(ids).await.into_iter().map(|(session, ids)| async move {
-            let answer = session.link().fingerprints(ids.clone()).await;
+            let request = session.link().fingerprints(ids.clone());
+            let answer = self.inner.health.measure(session.node(), ids.len(), request).await;
             let answer = answer.inspect_err(
                 |error| tracing::debug!(%error, node = session.node(), "no fingerprints"),
             );
@@ -134,7 +136,11 @@ impl JobStore {
                 for part in indexes.chunks(self.inner.limits.ids_per_get.max(1)) {
                     let (part, session) = (part.to_vec(), Arc::clone(&session));
                     let asked = part.iter().map(|&i| ids[i]).collect();
-                    requests.push(async move { (session.link().get(asked).await, session, part) });
+                    requests.push(async move {
+                        let (health, request) = (&self.inner.health, session.link().get(asked));
+                        let answer = health.measure(session.node(), part.len(), request).await;
+                        (answer, session, part)
+                    });
                 }
             }
             open.clear();
@@ -155,10 +161,7 @@ impl JobStore {
                         }
                         _ => {
                             let pg = layout.pg_of(&ids[index]).ok_or(ClientError::NoLayout)?;
-                            let tried = tried.entry(pg).or_default();
-                            if !tried.iter().any(|n| n == session.node()) {
-                                tried.push(session.node().to_owned());
-                            }
+                            session.add_to(tried.entry(pg).or_default());
                             open.push(index);
                         }
                     }
@@ -179,7 +182,7 @@ impl JobStore {
         layout: &Layout,
         tried: &mut Vec<String>,
     ) -> Option<Arc<NodeSession>> {
-        for node in layout.readable_nodes() {
+        for node in self.inner.health.order(layout.readable_nodes()) {
             if tried.contains(&node.name) {
                 continue;
             }

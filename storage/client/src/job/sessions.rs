@@ -2,7 +2,9 @@
 //! with increasing pauses.
 
 use std::collections::HashMap;
-use std::sync::{Arc, OnceLock};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock, Weak};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::FutureExt;
@@ -11,17 +13,22 @@ use outrider_process::runtime::backoff::Backoff;
 use outrider_process::runtime::tasks::{TaskGroup, TaskSpawner};
 use outrider_proto::frame::Presence;
 use outrider_proto::ids::{ChunkId, JobId, LayoutEpoch, PgId, SessionId, Window};
-use outrider_proto::layout::StorageNode;
+use outrider_proto::layout::{Layout, StorageNode};
 use parking_lot::{Mutex, MutexGuard};
+use tokio::sync::watch;
 use tokio::time::Instant;
 
-use crate::client::JobAccess;
+use crate::client::{JobAccess, StoreClient};
 use crate::error::TransportError;
+use crate::health::NodeHealth;
 use crate::limits::Limits;
 use crate::put_queue::{PutQueue, QueueLimits};
 use crate::transport::{ChunkSession, ChunkTransport, SessionRequest, WindowHead};
 
 use super::window::{OpenWindow, PutPosition};
+
+/// Interval at which a session is checked for stalled requests.
+const STALL_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// An active session with one node, and its open window.
 pub(super) struct NodeSession {
@@ -32,6 +39,10 @@ pub(super) struct NodeSession {
     ticket: Bytes,
     window: Mutex<Arc<OpenWindow>>,
     given_up: OnceLock<TransportError>,
+    /// Whether it was given work while its node was preferred.
+    was_preferred: AtomicBool,
+    /// Whether it was abandoned only because other nodes are faster.
+    is_bypassed: AtomicBool,
 }
 
 impl NodeSession {
@@ -40,18 +51,21 @@ impl NodeSession {
         job: JobId,
         opening: SessionRequest,
         limits: &Limits,
+        health: &Arc<NodeHealth>,
         tasks: &TaskSpawner,
     ) -> Self {
         let queue_limits = QueueLimits { records: 1024, batch: limits.batch, lanes: limits.lanes };
         let SessionRequest { session, layout_epoch, ticket } = opening;
         let head = WindowHead { job, session, window: Window(1), layout_epoch };
         Self {
-            queue: PutQueue::start(Arc::clone(&link), queue_limits, tasks),
+            queue: PutQueue::start(Arc::clone(&link), Arc::clone(health), queue_limits, tasks),
             link,
             epoch: layout_epoch,
             ticket,
             window: Mutex::new(Arc::new(OpenWindow::new(head))),
             given_up: OnceLock::new(),
+            was_preferred: false.into(),
+            is_bypassed: false.into(),
         }
     }
 
@@ -65,6 +79,21 @@ impl NodeSession {
 
     pub(super) fn queue(&self) -> &PutQueue {
         &self.queue
+    }
+
+    pub(super) fn chosen(&self, is_preferred: bool) {
+        self.was_preferred.fetch_or(is_preferred, Ordering::Relaxed);
+    }
+
+    pub(super) fn is_bypassed(&self) -> bool {
+        self.is_bypassed.load(Ordering::SeqCst)
+    }
+
+    /// Adds the node to those that a request has tried. A bypassed one remains as the last resort.
+    pub(super) fn add_to(&self, tried: &mut Vec<String>) {
+        if !self.is_bypassed() && !tried.iter().any(|name| name == self.node()) {
+            tried.push(self.node().to_owned());
+        }
     }
 
     /// Assigns a put its number in the open window. Returns `None` if the session has been
@@ -152,6 +181,29 @@ impl NodeSession {
     }
 }
 
+/// Abandons a session when its node stalls, so that its requests go to other replicas. A session
+/// that was a last resort from its start gets the full timeouts.
+async fn bypass_when_stalled(
+    session: Weak<NodeSession>,
+    health: Arc<NodeHealth>,
+    layout: watch::Receiver<Layout>,
+) {
+    loop {
+        tokio::time::sleep(STALL_POLL_INTERVAL).await;
+        let Some(session) = session.upgrade().filter(|it| it.is_usable()) else { return };
+        let layout = layout.borrow();
+        if layout.replicas > 1
+            && session.was_preferred.load(Ordering::Relaxed)
+            && layout.node(session.node()).is_some_and(|node| health.is_stalled(node))
+            && layout.nodes.iter().any(|node| health.is_preferred(node))
+        {
+            session.is_bypassed.store(true, Ordering::SeqCst);
+            let why = "it answers far slower than the other replicas".to_owned();
+            session.give_up(&TransportError::Lost { node: session.node().to_owned(), why });
+        }
+    }
+}
+
 type ConnectFuture = Shared<BoxFuture<'static, Result<Arc<NodeSession>, TransportError>>>;
 
 enum SessionState {
@@ -188,26 +240,27 @@ impl SessionSlot {
 /// The sessions of a job.
 pub(super) struct JobSessions {
     transport: Arc<dyn ChunkTransport>,
+    health: Arc<NodeHealth>,
+    layout: watch::Receiver<Layout>,
     access: JobAccess,
     limits: Limits,
     tasks: TaskGroup,
+    client_tasks: TaskSpawner,
     places: Mutex<HashMap<String, SessionSlot>>,
     /// Failed sessions whose windows are still open.
     retired: Mutex<Vec<Arc<NodeSession>>>,
 }
 
 impl JobSessions {
-    pub(super) fn new(
-        transport: Arc<dyn ChunkTransport>,
-        access: JobAccess,
-        limits: Limits,
-        tasks: TaskGroup,
-    ) -> Self {
+    pub(super) fn new(client: &StoreClient, access: JobAccess) -> Self {
         Self {
-            transport,
+            transport: Arc::clone(&client.transport),
+            health: Arc::clone(&client.health),
+            layout: client.layout.clone(),
             access,
-            limits,
-            tasks,
+            limits: client.limits.clone(),
+            tasks: client.tasks.child("job"),
+            client_tasks: client.tasks.spawner(),
             places: Mutex::default(),
             retired: Mutex::default(),
         }
@@ -264,9 +317,7 @@ impl JobSessions {
                     let error = error.clone();
                     if Instant::now() >= *until {
                         let connecting = self.connect(node, epoch);
-                        place.slot =
-                            SessionState::Connecting(connecting.clone(), Some(error.clone()));
-                        self.tasks.spawn("reconnect", connecting.map(drop));
+                        place.slot = SessionState::Connecting(connecting, Some(error.clone()));
                     }
                     return Err(error);
                 }
@@ -331,15 +382,24 @@ impl JobSessions {
     fn connect(&self, node: &StorageNode, epoch: LayoutEpoch) -> ConnectFuture {
         let (transport, access) = (Arc::clone(&self.transport), self.access.clone());
         let (limits, spawner, node) = (self.limits.clone(), self.tasks.spawner(), node.clone());
-        async move {
+        let (health, layout) = (Arc::clone(&self.health), self.layout.clone());
+        let connecting = async move {
             let session = SessionId::random();
             let ticket = access.ticket.current();
             let opening = SessionRequest { session, layout_epoch: epoch, ticket };
-            let link = transport.open(&node, opening.clone()).await?;
-            Ok(Arc::new(NodeSession::new(link, access.job, opening, &limits, &spawner)))
-        }
-        .boxed()
-        .shared()
+            let link = transport.open(&node, opening.clone()).await;
+            health.connected(&node.name, &link);
+            let session =
+                Arc::new(NodeSession::new(link?, access.job, opening, &limits, &health, &spawner));
+            let watch = bypass_when_stalled(Arc::downgrade(&session), health, layout);
+            spawner.spawn("stalls", spawner.token().run_until_cancelled_owned(watch).map(drop));
+            Ok(session)
+        };
+        let connecting = connecting.boxed().shared();
+        // Callers stop waiting when they have their quorum. Later jobs still need the result.
+        let attempt = self.client_tasks.token().run_until_cancelled_owned(connecting.clone());
+        self.client_tasks.spawn("connect", attempt.map(drop));
+        connecting
     }
 
     fn lock(&self) -> MutexGuard<'_, HashMap<String, SessionSlot>> {

@@ -6,9 +6,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use futures::future::join_all;
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
 use outrider_proto::frame::Refusal;
 use outrider_proto::ids::PgId;
+use outrider_proto::layout::StorageNode;
 
 use super::JobStoreInner;
 use crate::error::{ClientError, TransportError};
@@ -28,15 +30,22 @@ impl JobStoreInner {
         let layout = self.layout()?;
         let nodes = pgs.iter().flat_map(|pg| layout.replicas_of(*pg));
         let nodes: BTreeMap<_, _> = nodes.map(|node| (node.name.as_str(), node)).collect();
-        let mut probes = Vec::new();
+        let mut probes = FuturesUnordered::new();
         for (name, node) in nodes {
             let epoch = layout.epoch;
             probes.push(async move {
                 (name, async { self.sessions.with(node, epoch).await?.probe().await }.await)
             });
         }
-        let answers: BTreeMap<_, _> = join_all(probes).await.into_iter().collect();
         let needed = usize::from(layout.min_durable.max(1));
+        let mut answers = BTreeMap::new();
+        while let Some((name, answer)) = probes.next().await {
+            answers.insert(name, answer);
+            let accepts = |node: &&StorageNode| answers.get(&*node.name) == Some(&Ok(()));
+            if pgs.iter().all(|pg| layout.replicas_of(*pg).filter(accepts).count() >= needed) {
+                break;
+            }
+        }
         for pg in pgs {
             let of_pg = || layout.replicas_of(pg).filter_map(|n| answers.get(n.name.as_str()));
             let got = of_pg().filter(|answer| answer.is_ok()).count();

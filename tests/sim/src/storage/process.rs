@@ -140,7 +140,17 @@ impl ProcessParts {
     }
 
     fn environment(&self, registered_incarnation: NodeIncarnation) -> Environment {
+        let (tier, name) = (self.tier.clone(), self.hardware.name.clone());
+        let probe = move |_, _| {
+            let (tier, name) = (tier.clone(), name.clone());
+            async move {
+                tier.use_disk(&name, true).await;
+                tier.use_disk(&name, false).await;
+            }
+            .boxed()
+        };
         Environment {
+            probe: Arc::new(probe),
             disk: Arc::new(self.disk.clone()),
             tables: Some(self.tables.source()),
             clock: Arc::clone(&self.hardware.clock),

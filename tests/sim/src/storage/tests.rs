@@ -1,5 +1,6 @@
 //! Tests of the simulated machines and the oracle, with a fixed layout instead of a leader.
 
+mod ranking;
 mod upload;
 
 use outrider_process::runtime::clock::ManualClock;

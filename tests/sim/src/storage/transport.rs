@@ -80,7 +80,7 @@ impl ChunkTransport for Transport {
 
 /// Returns when a message arrives, which may be never.
 async fn travel(tier: &StorageTier, from: &str, to: &str) {
-    match tier.links.delivery(from, to) {
+    match tier.links.udp_delivery(from, to) {
         Delivery::After(delay) | Delivery::Twice(delay, _) => sleep(delay).await,
         Delivery::Lost => std::future::pending().await,
     }
@@ -135,8 +135,19 @@ impl FrameConnection for Link {
                 tier.oracle.record_sent(record);
             }
         }
+        // Keep-alive packets hold a connection open while its node waits for the disk.
+        let disk = async {
+            match request[0] {
+                Frame::Barrier { .. } | Frame::PutNamed { .. } => tier.use_disk(node, true).await,
+                Frame::Get { .. } | Frame::AskFingerprints { .. } | Frame::ListNamed { .. } => {
+                    tier.use_disk(node, false).await;
+                }
+                _ => {}
+            }
+        };
+        ended.run_until_cancelled(disk).await;
         let round_trip = async {
-            let answer = match tier.links.delivery(client, node) {
+            let answer = match tier.links.udp_delivery(client, node) {
                 Delivery::After(delay) => self.0.deliver(delay, request),
                 Delivery::Twice(first, second) => {
                     drop(self.0.deliver(second, request.clone()));

@@ -106,7 +106,10 @@ impl World {
 impl Agent {
     /// Stands in for the heartbeats of the time that was skipped.
     pub(super) fn skipped(&self, time: Duration) {
-        let heartbeat = agent_up::What::Heartbeat(rpc::Heartbeat { beat: self.seen.beat.get() });
+        let heartbeat = agent_up::What::Heartbeat(rpc::Heartbeat {
+            beat: self.seen.beat.get(),
+            ..Default::default()
+        });
         let message = rpc::AgentUp { what: Some(heartbeat) };
         let is_sent =
             self.uplink.borrow().as_ref().is_some_and(|uplink| uplink.send(message).is_ok());

@@ -121,6 +121,12 @@ impl Coordinators {
         Some(self.log.database(*self.log.leaders().first()?).applied.state.clone())
     }
 
+    /// The state of the member that has applied most.
+    pub(super) fn newest_state(&self) -> State {
+        let applied = self.ids().map(|id| self.log.database(id).applied);
+        applied.max_by_key(|applied| applied.last).expect("a coordinator").state.clone()
+    }
+
     /// The defaults of the product, except for what the shape sets.
     fn config(&self, id: u64) -> Config {
         let shape = &self.shape;

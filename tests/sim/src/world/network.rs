@@ -7,9 +7,11 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::storage::{Delivery, Links};
+use crate::story::Sickness;
 
 /// The longest delay of a late or repeated message, milliseconds.
 const MAX_DELAY_MS: u64 = 8_000;
+const SLOW_DISK_TIME: Duration = Duration::from_millis(1500);
 
 #[derive(Default)]
 pub(super) struct Network(Mutex<NetworkFaults>);
@@ -22,6 +24,7 @@ struct NetworkFaults {
     paused: BTreeMap<String, Instant>,
     slow: BTreeMap<String, Duration>,
     noise_percent: u8,
+    sick: Option<(String, Sickness)>,
 }
 
 impl Network {
@@ -45,6 +48,16 @@ impl Network {
         self.0.lock().noise_percent = percent;
     }
 
+    pub(super) fn sicken(&self, machine: String, sickness: Sickness) {
+        self.0.lock().sick = Some((machine, sickness));
+    }
+
+    fn sickness(&self, machine: &str) -> Option<Sickness> {
+        let faults = self.0.lock();
+        let (sick, sickness) = faults.sick.as_ref()?;
+        (sick == machine || *sickness == Sickness::AllDisksSlow).then_some(*sickness)
+    }
+
     pub(super) fn heal(&self) {
         *self.0.lock() = NetworkFaults::default();
     }
@@ -60,6 +73,7 @@ impl Network {
         let faults = self.0.lock();
         faults.isolated.is_empty()
             && faults.cuts.is_empty()
+            && faults.sick.is_none()
             && faults.slow.is_empty()
             && faults.noise_percent == 0
             && faults.paused.values().all(|until| *until <= Instant::now())
@@ -72,21 +86,31 @@ impl Network {
 
     /// Whether `to` would answer `from` now.
     pub(super) fn answers(&self, from: &str, to: &str) -> bool {
-        from == to || self.is_linked(from, to) && self.pause_left(to).is_zero()
+        from == to
+            || self.is_linked(from, to, false)
+                && self.is_linked(to, from, false)
+                && self.pause_left(to).is_zero()
     }
 
-    fn is_linked(&self, from: &str, to: &str) -> bool {
+    fn is_linked(&self, from: &str, to: &str, is_udp: bool) -> bool {
+        let is_lost = match (self.sickness(from), self.sickness(to)) {
+            (Some(Sickness::Frozen | Sickness::Mute), _) | (_, Some(Sickness::Frozen)) => true,
+            (Some(Sickness::NoTcp), _) => !is_udp,
+            (_, Some(Sickness::NoUdp)) => is_udp,
+            (_, Some(Sickness::NoUdpFromPeers)) => is_udp && from.starts_with('s'),
+            (_, Some(Sickness::NoUdpFromHosts)) => is_udp && from.starts_with('h'),
+            _ => false,
+        };
         let faults = self.0.lock();
         let is_cut = |(a, b): &(String, String)| (a == from && b == to) || (a == to && b == from);
-        !faults.isolated.contains(from)
+        !is_lost
+            && !faults.isolated.contains(from)
             && !faults.isolated.contains(to)
             && !faults.cuts.iter().any(is_cut)
     }
-}
 
-impl Links for Network {
-    fn delivery(&self, from: &str, to: &str) -> Delivery {
-        if !self.is_linked(from, to) {
+    fn fate(&self, from: &str, to: &str, is_udp: bool) -> Delivery {
+        if !self.is_linked(from, to, is_udp) {
             return Delivery::Lost;
         }
         let slow = |machine: &str| self.0.lock().slow.get(machine).copied().unwrap_or_default();
@@ -101,6 +125,25 @@ impl Links for Network {
             0 => Delivery::Lost,
             1 => Delivery::After(late),
             _ => Delivery::Twice(delay, late),
+        }
+    }
+}
+
+impl Links for Network {
+    fn delivery(&self, from: &str, to: &str) -> Delivery {
+        self.fate(from, to, false)
+    }
+
+    fn udp_delivery(&self, from: &str, to: &str) -> Delivery {
+        self.fate(from, to, true)
+    }
+
+    fn disk_time(&self, machine: &str, is_flush: bool) -> Duration {
+        match self.sickness(machine) {
+            Some(Sickness::HungFlushes) if is_flush => Duration::MAX,
+            Some(Sickness::HungReads) if !is_flush => Duration::MAX,
+            Some(Sickness::SlowDisk | Sickness::AllDisksSlow) => SLOW_DISK_TIME,
+            _ => Duration::ZERO,
         }
     }
 }

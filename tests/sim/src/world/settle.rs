@@ -138,7 +138,7 @@ impl World {
         self.oracle.must_be_readable(&nodes).into_iter().map(PointId::from_bytes).collect()
     }
 
-    async fn status(&self) -> Option<rpc::StatusReply> {
+    pub(super) async fn status(&self) -> Option<rpc::StatusReply> {
         self.ask(method!(OperatorClient::status), rpc::StatusRequest {})
             .await
             .ok()

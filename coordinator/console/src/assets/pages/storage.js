@@ -24,7 +24,7 @@ const STANDING_LEVELS = { new: "warn", away: "bad", draining: "busy" };
 export const nodePath = (name) => encodeURIComponent(name);
 
 export function nodeState(/** @type {StorageNode} */ node) {
-  return badge(node.online && !["full", "read-only"].includes(node.state) ? "plain" : "bad", word("storage.state", node.state));
+  return badge(node.online && !["full", "read-only", "hung", "slow", "unreachable"].includes(node.state) ? "plain" : "bad", word("storage.state", node.state));
 }
 
 /** The part that a node has in the layout. */

@@ -102,7 +102,7 @@ impl SimulatedAgent {
             let message = tokio::select! {
                 _ = beats.tick() => {
                     beat += 1;
-                    self.say(agent_up::What::Heartbeat(rpc::Heartbeat { beat })).await;
+                    self.say(agent_up::What::Heartbeat(rpc::Heartbeat { beat, ..Default::default() })).await;
                     continue;
                 }
                 Some(_) = jobs.join_next() => continue,
