@@ -51,9 +51,9 @@ impl FabricSettings {
 /// Dropping it kills the processes, and then removes their files.
 pub(super) struct BenchFabric {
     /// The simulated cluster comes first.
-    processes: Vec<Process>,
+    pub(super) processes: Vec<Process>,
     dir: tempfile::TempDir,
-    configs: FabricFiles,
+    pub(super) configs: FabricFiles,
     /// The folder of the running restore.
     restore_target: Option<tempfile::TempDir>,
     pub(super) lab: LabControl,

@@ -6,6 +6,8 @@ extern crate outrider_terminal;
 mod compare;
 mod coordinator;
 mod cost;
+#[cfg(unix)]
+mod degraded;
 mod disk;
 mod distribution;
 mod end_to_end;
@@ -71,6 +73,9 @@ pub enum Command {
     Volume(stream::VolumeArgs),
     /// Standby VMs: an update beside a restore, and a failover
     Standby(standby::Args),
+    /// Backups and restores with one of three members sick, beside the same with that member dead
+    #[cfg(unix)]
+    Degraded(degraded::Args),
 }
 
 /// Runs a benchmark and prints its results.
@@ -84,6 +89,10 @@ pub async fn run(command: Command, json: bool) -> CommandResult {
             until_interrupted(Box::pin(stream::run_volume(args, json)), json).await
         }
         Command::Standby(args) => until_interrupted(Box::pin(standby::run(args, json)), json).await,
+        #[cfg(unix)]
+        Command::Degraded(args) => {
+            until_interrupted(Box::pin(degraded::run(args, json)), json).await
+        }
         Command::Index(args) => index::run(&args, json),
         Command::Pipeline(args) => Box::pin(pipeline::run(args, json)).await,
         Command::Restore(args) => Box::pin(restore::run(args, json)).await,

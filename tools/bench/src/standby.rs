@@ -95,10 +95,13 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
     Ok(ExitCode::SUCCESS)
 }
 
-fn create(path: &Path, size: u64, data_mib: u64) -> Result<(), CommandError> {
+/// Writes a disk that begins with random data, which follows from its path.
+pub(super) fn create(path: &Path, size: u64, data_mib: u64) -> Result<(), CommandError> {
     let mut disk =
         DiskWriter::create(path, &NewDisk::of(DiskFormat::Vhdx, DiskKind::Dynamic, size))?;
-    let (mut random, mut block) = (blake3::Hasher::new().finalize_xof(), vec![0; MIB as usize]);
+    let mut random =
+        blake3::Hasher::new().update(path.as_os_str().as_encoded_bytes()).finalize_xof();
+    let mut block = vec![0; MIB as usize];
     for mib in 0..data_mib {
         random.fill(&mut block);
         disk.write_at(mib * MIB, &block)?;
