@@ -1,10 +1,18 @@
 groups:
   - name: outrider
     rules:
+      # A process that is down has no metrics, so this series keeps its fabric, role and name for as long as it is scraped in vain.
+      - record: outrider:process:info
+        expr: topk by (job, instance) (1, max without (version) (outrider_build_info)) or on (job, instance) topk by (job, instance) (1, outrider:process:info or on (job, instance) last_over_time(outrider:process:info[1d])) and on (job, instance) up == 0
+      - record: outrider:alarms:max
+        expr: max by (fabric, namespace, service, code) (outrider_coordinator_alarms * on (job, instance) group_left (fabric) outrider:process:info or on (job, instance) outrider_coordinator_alarms)
+      # Coordinators can also vanish from service discovery. This series stays at 0 while any process of their fabric is scraped.
+      - record: outrider:leader:max
+        expr: max by (fabric, namespace, service) (outrider_coordinator_leader * on (job, instance) group_left (fabric) outrider:process:info or on (job, instance) outrider_coordinator_leader) or 0 * last_over_time(outrider:leader:max[1d]) and on (fabric) outrider:process:info
       # Every alarm of the fabric; docs/operations/alarms.md explains each code. The coordinators' own messages (`[alerts]`) have
       # more detail. These codes mean that VMs are not protected, or that data is in danger:
       - alert: OutriderAlarm
-        expr: max by (namespace, service, code) (outrider_coordinator_alarms{code=~"no-majority|fabric-lost|keys-missing|no-layout|storage-unreadable|storage-empty|storage-full|storage-read-only|copies-missing|target-tampered|copy-missed|copy-lock-expiring|backup-failing|backup-late|backup-missing|wal-gap|point-damaged|tracking-mismatch|unusual-change|failover-failed|split-brain"}) > 0
+        expr: outrider:alarms:max{code=~"no-majority|fabric-lost|keys-missing|no-layout|storage-unreadable|storage-empty|storage-full|storage-read-only|copies-missing|target-tampered|copy-missed|copy-lock-expiring|backup-failing|backup-late|backup-missing|wal-gap|point-damaged|tracking-mismatch|unusual-change|failover-failed|split-brain"} > 0
         for: 1m
         labels:
           severity: critical
@@ -13,14 +21,14 @@ groups:
           description: "`outrider status` and the console's page Alarms name the object and say what to do."
           runbook: "docs/operations/alarms.md, row {{ $labels.code }}"
       - alert: OutriderAlarm
-        expr: max by (namespace, service, code) (outrider_coordinator_alarms{code!~"no-majority|fabric-lost|keys-missing|no-layout|storage-unreadable|storage-empty|storage-full|storage-read-only|copies-missing|target-tampered|copy-missed|copy-lock-expiring|backup-failing|backup-late|backup-missing|wal-gap|point-damaged|tracking-mismatch|unusual-change|failover-failed|split-brain"}) > 0
+        expr: outrider:alarms:max{code!~"no-majority|fabric-lost|keys-missing|no-layout|storage-unreadable|storage-empty|storage-full|storage-read-only|copies-missing|target-tampered|copy-missed|copy-lock-expiring|backup-failing|backup-late|backup-missing|wal-gap|point-damaged|tracking-mismatch|unusual-change|failover-failed|split-brain"} > 0
         for: 1m
         labels:
           severity: warning
         annotations: *alarm
-      # `service` separates two releases in one namespace. The day of history keeps one that is gone from hiding behind the other.
+      # A fabric of which nothing is scraped any more is reported for a day. Release 0.1.0 has no label `fabric`.
       - alert: OutriderWithoutLeader
-        expr: max by (namespace, service) (0 * max_over_time(outrider_coordinator_leader[1d])) unless max by (namespace, service) (outrider_coordinator_leader) == 1 or absent_over_time(outrider_coordinator_leader[1d])
+        expr: 0 * last_over_time(outrider:leader:max{fabric!=""}[1d]) unless on (fabric) outrider:leader:max == 1 or 0 * last_over_time(outrider:leader:max{fabric=""}[1d]) unless on (namespace, service) outrider:leader:max == 1 or absent_over_time(outrider:leader:max[1d])
         for: 1m
         labels:
           severity: critical
@@ -28,13 +36,13 @@ groups:
           summary: "Outrider: no coordinator leads"
           description: "No backup starts and none is completed. Start the coordinators that are down, and check the network between them."
           runbook: "docs/operations/alarms.md, row no-majority"
-      # A process that is gone has no metrics. After an upgrade, a day has two versions of one process.
+      # A process that has never answered is known only by the name of its scrape job.
       - alert: OutriderProcessAway
-        expr: max without (version) (max_over_time(outrider_build_info[1d])) and on (instance) up == 0
+        expr: outrider:process:info and on (job, instance) up == 0 or on (job, instance) up{job=~".*outrider.*"} == 0
         for: 5m
         labels:
           severity: warning
         annotations:
-          summary: "Outrider: {{ $labels.role }} {{ $labels.name }} does not answer"
+          summary: "Outrider: {{ or $labels.role `process` }} {{ or $labels.name $labels.instance }} does not answer"
           description: "Its process or its machine is down, or the network to its metrics is. Start it; its log says why it stopped."
           runbook: "docs/operations/observability.md"

@@ -191,14 +191,15 @@ async fn prometheus_fills_the_dashboards_and_its_rules_see_real_failures() {
         "code='host-silent'",
         "alertname='OutriderProcessAway', name='beta'",
     ] {
-        prometheus.finds(&format!("ALERTS{{{labels}}}")).await;
+        prometheus.finds(&format!("ALERTS{{{labels}, fabric='{id}'}}")).await;
     }
     prometheus.shows(&panels, |title| expected(title).1).await;
     assert_eq!(unreadable(), true, "the first screen does not promise a restore");
     let status = fabric.operator.cli(&["status"]).stdout;
     assert!(status.contains("0 protected, 3 failing, 1 unavailable"), "{status}");
     fabric.coordinators[0].kill();
-    prometheus.finds("ALERTS{alertname='OutriderWithoutLeader', service='watched'}").await;
+    let leaderless = prometheus.finds("ALERTS{alertname='OutriderWithoutLeader',fabric!=''}").await;
+    assert_eq!(leaderless[0]["metric"]["fabric"], id);
 
     // A fabric that is gone leaves no figure that looks healthy.
     fabric.agent("alpha").kill();

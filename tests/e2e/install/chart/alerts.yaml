@@ -80,3 +80,36 @@ tests:
               summary: "Outrider: no coordinator leads"
               description: "No backup starts and none is completed. Start the coordinators that are down, and check the network between them."
               runbook: "docs/operations/alarms.md, row no-majority"
+  - name: fabrics in one scrape job have their own alerts, which last as long as their cause
+    interval: 4m
+    input_series:
+      # Fabric a is healthy but for an alarm.
+      - {series: 'up{job="j",instance="a1"}', values: 1x800}
+      - {series: 'outrider_build_info{job="j",instance="a1",fabric="a"}', values: 1x800}
+      - {series: 'outrider_coordinator_leader{job="j",instance="a1"}', values: 1x800}
+      - {series: 'outrider_coordinator_alarms{job="j",instance="a1",code="clock-off"}', values: 1x800}
+      # The coordinator of b is down for 50 hours.
+      - {series: 'up{job="j",instance="b1"}', values: 1 0x750 1x50}
+      - {series: 'outrider_build_info{job="j",instance="b1",fabric="b"}', values: 1 stale _x750 1x50}
+      - {series: 'outrider_coordinator_leader{job="j",instance="b1"}', values: 1 stale _x750 1x50}
+      # That of c leaves service discovery, and its storage node stays.
+      - {series: 'outrider_build_info{job="j",instance="c1",fabric="c"}', values: 1 stale}
+      - {series: 'outrider_coordinator_leader{job="j",instance="c1"}', values: 1 stale}
+      - {series: 'outrider_build_info{job="j",instance="c2",fabric="c"}', values: 1x800}
+      # Fabric d is uninstalled.
+      - {series: 'outrider_build_info{job="j",instance="d1",fabric="d"}', values: 1 stale}
+      - {series: 'outrider_coordinator_leader{job="j",instance="d1"}', values: 1 stale}
+      - {series: 'up{job="outrider",instance="never"}', values: 0x800}
+      - {series: 'up{job="other",instance="a1"}', values: 0x800}
+    promql_expr_test:
+      - expr: &firing count by (alertname, fabric, instance) (ALERTS{alertstate="firing"})
+        eval_time: 49h
+        exp_samples:
+          - &alarm {labels: '{alertname="OutriderAlarm",fabric="a"}', value: 1}
+          - &vanished {labels: '{alertname="OutriderWithoutLeader",fabric="c"}', value: 1}
+          - &never {labels: '{alertname="OutriderProcessAway",instance="never"}', value: 1}
+          - {labels: '{alertname="OutriderWithoutLeader",fabric="b"}', value: 1}
+          - {labels: '{alertname="OutriderProcessAway",fabric="b",instance="b1"}', value: 1}
+      - expr: *firing
+        eval_time: 51h
+        exp_samples: [*alarm, *vanished, *never]
