@@ -72,7 +72,9 @@ pub fn next(storage: &StorageState, reports: &ProgressByNode, due: bool) -> Opti
     if storage.desired.revision != storage.layout.planned {
         return Some(plan(storage));
     }
-    advance(storage, reports, due).or_else(|| let_go(storage, reports))
+    advance(storage, reports, due)
+        .or_else(|| raise_in_place(storage, reports))
+        .or_else(|| let_go(storage, reports))
 }
 
 /// Starts the moves that the desired layout requires.
@@ -194,6 +196,19 @@ fn advance(storage: &StorageState, reports: &ProgressByNode, due: bool) -> Optio
         raise(&mut next, durable);
     }
     Some(next)
+}
+
+/// Raises `min_durable` where no replica has to move. It waits until all of them run, so that it
+/// stops no backups.
+fn raise_in_place(storage: &StorageState, reports: &ProgressByNode) -> Option<StoredLayout> {
+    let (now, durable) = (&storage.layout, storage.replicas().1);
+    let runs = |node: &u16| reports.contains_key(&now.nodes[usize::from(*node)]);
+    let is_ready = |row: &Vec<u16>| row.len() >= durable.into() && row.iter().all(runs);
+    (durable > now.min_durable && now.moves.is_empty() && now.pgs.iter().all(is_ready)).then(|| {
+        let mut next = StoredLayout { epoch: now.epoch.next(), ..now.clone() };
+        raise(&mut next, durable);
+        next
+    })
 }
 
 /// Raises the number of replicas that make a chunk durable. Chunks that were committed with fewer are

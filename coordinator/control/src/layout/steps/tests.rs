@@ -305,3 +305,18 @@ fn a_state_from_before_a_change_catches_up_with_the_storage_nodes() {
     assert_eq!(world.slots().epoch, LayoutEpoch(10));
     assert!(!world.state.storage.layout().is_as_under(PgId(0), LayoutEpoch(9)));
 }
+
+#[test]
+fn min_durable_alone_rises_once_all_replicas_run_and_earlier_data_is_copied() {
+    let mut world = World::new(2, 2, 1);
+    world.wish(LayoutChange::Apply { copies: Some((2, 2)) }).expect("accepted");
+    for (node, min_durable) in [("s1", 1), ("s2", 2)] {
+        world.reports.insert(node.into(), LayoutProgress::default());
+        while let Some(step) = next(&world.state.storage, &world.reports, true) {
+            world.wish(LayoutChange::Set(Box::new(step))).expect("applied");
+        }
+        assert_eq!(world.slots().min_durable, min_durable);
+    }
+    let needed: Vec<_> = world.slots().moves.iter().map(|m| m.sources[0].enough).collect();
+    assert_eq!(needed, [2; PGS as usize]);
+}

@@ -175,7 +175,7 @@ impl LayoutView<'_> {
         });
         let shortfall = shortfall(self.storage, self.statuses);
         rpc::LayoutReply {
-            unplanned: layout.planned != self.storage.desired.revision,
+            unplanned: layout.planned != self.storage.desired.revision || self.awaits_raise(),
             unconfirmed_pgs: count(shortfall.unconfirmed),
             lost_pgs: count(shortfall.lost),
             epoch: layout.epoch.0,
@@ -187,6 +187,12 @@ impl LayoutView<'_> {
             waits: if self.begun { self.waits(&shortfall) } else { Vec::new() },
             nodes,
         }
+    }
+
+    /// Whether a higher `min_durable` is all that is left to begin.
+    fn awaits_raise(&self) -> bool {
+        let layout = &self.storage.layout;
+        layout.moves.is_empty() && layout.min_durable < self.storage.replicas().1
     }
 
     fn node(&self, name: &str) -> Option<rpc::StoragePlace> {
@@ -289,6 +295,11 @@ impl LayoutView<'_> {
                 "recovery points need records that {} cannot get: start the storage nodes that are down",
                 names.join(", ")
             ));
+        }
+        if self.awaits_raise() {
+            let down = layout.nodes.iter().filter(|name| !self.statuses.contains_key(*name));
+            let now = layout.min_durable;
+            waits.extend(down.map(|name| format!("min_durable stays {now} until {name} is back")));
         }
         if layout.moves.is_empty() {
             return waits;
