@@ -121,19 +121,7 @@ fn show(s: &rpc::StatusReply, alarms: &[rpc::Alarm]) {
         s.open_duties
     );
     s.recovery.iter().filter(|totals| totals.vms > 0).for_each(recovery);
-    for rpc::ZoneLoss { zone, quorum, data } in s.zones.iter().filter(|_| s.zones.len() > 1) {
-        let quorum = match quorum.as_str() {
-            "survives" => "the quorum survives",
-            "lost" => "the quorum is lost",
-            _ => "the quorum is in doubt (set `zone` of the coordinators)",
-        };
-        let data = match data.as_str() {
-            "survives" => "all data survives",
-            "lost" => "data is lost",
-            _ => "the newest backups may be lost",
-        };
-        println!("zone        without {}, {quorum}, and {data}", output::plain(zone));
-    }
+    s.zones.iter().filter(|_| s.zones.len() > 1).for_each(zone_loss);
     if let Some(copy) = &s.state_copy {
         println!("state copy  {}, on {} storage nodes", output::time(copy.unix_ms), copy.nodes);
     }
@@ -176,6 +164,28 @@ fn show(s: &rpc::StatusReply, alarms: &[rpc::Alarm]) {
     unprotected(s, alarms);
     for alarm in alarms {
         println!("\nalarm: {}", sentence(alarm));
+    }
+}
+
+fn zone_loss(loss: &rpc::ZoneLoss) {
+    let quorum = match loss.quorum.as_str() {
+        "survives" => "the quorum survives",
+        "lost" => "the quorum is lost",
+        _ => "the quorum is in doubt",
+    };
+    let data = match loss.data.as_str() {
+        "survives" => "all data survives",
+        "lost" => "data is lost",
+        _ => "the newest backups may be lost",
+    };
+    let backups = match loss.backups.as_str() {
+        "continue" => "backups continue",
+        "stop" => "backups stop",
+        _ => "backups may stop",
+    };
+    println!("zone        without {}, {quorum}, {data}, and {backups}", output::plain(&loss.zone));
+    for remedy in &loss.remedies {
+        println!("              {remedy}");
     }
 }
 

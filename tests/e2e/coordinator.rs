@@ -3,4 +3,5 @@
 pub(crate) mod membership;
 pub(crate) mod partial_recovery;
 pub(crate) mod recovery;
+pub(crate) mod sites;
 pub(crate) mod stale_state;

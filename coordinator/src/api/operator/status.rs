@@ -2,7 +2,7 @@
 
 use outrider_control::protection::{Condition, recovery};
 use outrider_control::sessions::wire_layout;
-use outrider_control::zones::{self, ZoneMember};
+use outrider_control::zones::{self, NodeService, ZoneMember};
 use outrider_proto::rpc;
 use outrider_raft::peers::PeerView;
 
@@ -34,7 +34,13 @@ pub(super) fn status(leader: &Leader, stale: bool) -> rpc::StatusReply {
     let zones = if stale {
         Vec::new()
     } else {
-        zones::losses(&voters, &layout, |node| statuses.contains_key(node))
+        zones::losses(&voters, &layout, |node| {
+            match statuses.get(node).map(|it| it.as_ref().map(|status| status.state.as_str())) {
+                None | Some(Some("hung" | "unreachable")) => NodeService::Down,
+                Some(Some("full" | "read-only")) => NodeService::Reads,
+                Some(_) => NodeService::Writes,
+            }
+        })
     };
     let overview = leader.protection();
     let counts = overview.counts();
