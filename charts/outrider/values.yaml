@@ -13,6 +13,11 @@ nameOverride: ""
 fullnameOverride: ""
 # The DNS domain of this Kubernetes cluster.
 clusterDomain: cluster.local
+# [IPv6] in an IPv6 cluster. For dual stack both, the cluster's primary family first. Empty: IPv4.
+ipFamilies: []
+# Overrides keys in the securityContext of all pods. runAsUser, runAsGroup and fsGroup are 10001, except on OpenShift, which
+# assigns them.
+podSecurityContext: {}
 
 coordinator:
   # Members of the Raft group: 1, 3 or 5. One member survives nothing, three survive one, five two.
@@ -37,6 +42,8 @@ coordinator:
     hostTemplate: ""
     nodePortBase: 30800
     annotations: {}
+  # As storage.zones, with the same names. `outrider status` shows what the loss of each would leave.
+  zones: []
   persistence:
     size: 10Gi
     storageClass: ""
@@ -45,6 +52,7 @@ coordinator:
     limits: {memory: 1Gi}
   # required: two members never share a node of Kubernetes. preferred: they avoid it. none.
   antiAffinity: required
+  # These two also place the reconciler and all Jobs.
   nodeSelector: {}
   tolerations: []
   # Sections of coordinator.toml beyond what the chart sets, such as alerts: {webhooks: [{url: https://...}]}.
@@ -74,7 +82,7 @@ storage:
     # LoadBalancer  one load balancer with UDP a pod; set hostTemplate
     # HostPort      the Kubernetes node's own address; no Service in between, the fastest
     type: ClusterIP
-    # NodePort: a name or address by which agents reach the Kubernetes nodes.
+    # NodePort: a name or address by which agents reach the Kubernetes nodes. It must survive the loss of any one of them.
     host: ""
     # LoadBalancer: the name of each, {ordinal} is replaced: storage-{ordinal}.backup.example.com
     hostTemplate: ""

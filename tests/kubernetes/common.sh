@@ -12,6 +12,14 @@ PODS=10.89.0.0/16
 address_of() { echo "10.88.0.1$1"; }
 pods_of() { echo "10.89.$1.0/24"; }
 
+# KUBE_DUAL_STACK=1 adds IPv6 as the second family.
+SERVICES6=fd96::/112
+PODS6=fd89::/32
+address6_of() { echo "fd88::1$1"; }
+pods6_of() { echo "fd89:$1::/64"; }
+# if_dual_stack COMMAND...
+if_dual_stack() { [ -z "${KUBE_DUAL_STACK:-}" ] || "$@"; }
+
 fail() {
     echo "kubernetes: $*" >&2
     exit 1

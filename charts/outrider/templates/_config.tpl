@@ -8,6 +8,24 @@
 {{- get (dict "coordinator" "TCP" "storage" "UDP") . -}}
 {{- end -}}
 
+{{/* The address on which a pod listens. In a pod, an IPv6 socket accepts IPv4, too. Takes (list $ port). */}}
+{{- define "outrider.listen" -}}
+{{- ternary "[::]" "0.0.0.0" (has "IPv6" (default list (index . 0).Values.ipFamilies)) }}:{{ include "outrider.port" (index . 1) -}}
+{{- end -}}
+
+{{/* The IP families, as indented keys of a Service's spec. */}}
+{{- define "outrider.ipFamilies" -}}
+{{- with .Values.ipFamilies }}
+  ipFamilies: {{ toJson . }}
+  ipFamilyPolicy: {{ ternary "SingleStack" "RequireDualStack" (eq (len .) 1) }}
+{{- end }}
+{{- end -}}
+
+{{/* A name or an IP address as it stands before a port. */}}
+{{- define "outrider.host" -}}
+{{- if contains ":" . }}[{{ trimAll "[]" . }}]{{ else }}{{ . }}{{ end -}}
+{{- end -}}
+
 {{/* Address of a pod inside the cluster. Takes (list $ role ordinal). */}}
 {{- define "outrider.inside" -}}
 {{- $root := index . 0 -}}
@@ -27,11 +45,12 @@
 {{- $ordinal := int (index . 2) -}}
 {{- $port := include "outrider.port" (index . 1) -}}
 {{- if eq $expose.type "NodePort" -}}
-{{- printf "%s:%d" $expose.host (add (int $expose.nodePortBase) $ordinal) -}}
+{{- printf "%s:%d" (include "outrider.host" $expose.host) (add (int $expose.nodePortBase) $ordinal) -}}
 {{- else if eq $expose.type "LoadBalancer" -}}
-{{- printf "%s:%s" (replace "{ordinal}" (toString $ordinal) $expose.hostTemplate) $port -}}
+{{- printf "%s:%s" (replace "{ordinal}" (toString $ordinal) $expose.hostTemplate | include "outrider.host") $port -}}
 {{- else if eq $expose.type "HostPort" -}}
-{{- printf "${OUTRIDER_HOST_IP}:%s" $port -}}
+{{- $family := first (default (list "IPv4") (index . 0).Values.ipFamilies) -}}
+{{- ternary "[${OUTRIDER_HOST_IP}]" "${OUTRIDER_HOST_IP}" (eq $family "IPv6") }}:{{ $port -}}
 {{- else -}}
 {{- include "outrider.inside" . -}}
 {{- end -}}
@@ -75,20 +94,27 @@ name = "{{ include "outrider.set" . }}-{{ index . 2 }}"
 fabric = {{ default "${OUTRIDER_FABRIC}" $root.Values.fabric | quote }}
 identity_dir = "/etc/outrider/identity"
 data_dir = "/var/lib/outrider{{ if eq (index . 1) "coordinator" }}{{ printf "${OUTRIDER_MEMBER_%d_SUBDIR}" (int (index . 2)) }}{{ end }}"
-listen = "0.0.0.0:{{ include "outrider.port" (index . 1) }}"
-observability = "0.0.0.0:{{ include "outrider.port" "observability" }}"
+listen = "{{ include "outrider.listen" . }}"
+observability = "{{ include "outrider.listen" (list $root "observability") }}"
 {{- end -}}
 
-{{/* What the chart sets in sections, under what the values add to them. Takes (list $ role). */}}
+{{/* What the chart sets in sections, under what the values add to them. Takes (list $ role ordinal). */}}
 {{- define "outrider.config.sections" -}}
 {{- $root := index . 0 -}}
 {{- $sections := dict -}}
+{{- /* Beside named zones of storage, a coordinator's own zone would claim that it survives each of them. */ -}}
+{{- $zones := (index $root.Values (index . 1)).zones -}}
+{{- if $zones -}}
+{{- $_ := set $sections "zone" (index $zones (mod (index . 2) (len $zones))) -}}
+{{- else if not $root.Values.storage.zones -}}
+{{- $_ := set $sections "zone" (printf "%s-%d" (include "outrider.set" .) (index . 2)) -}}
+{{- end -}}
 {{- with $root.Values.observability.otlpEndpoint -}}
 {{- $_ := set $sections "telemetry" (dict "otlp_endpoint" .) -}}
 {{- end -}}
 {{- if eq (index . 1) "coordinator" -}}
 {{- $layout := $root.Values.layout -}}
-{{- $console := ternary (dict "listen" (printf "0.0.0.0:%s" (include "outrider.port" "console"))) (dict "enabled" false) $root.Values.console.enabled -}}
+{{- $console := ternary (dict "listen" (include "outrider.listen" (list $root "console"))) (dict "enabled" false) $root.Values.console.enabled -}}
 {{- if and $root.Values.console.enabled $root.Values.console.tlsSecret -}}
 {{- $console = merge $console (dict "certificate" "/etc/outrider/console/tls.crt" "key" "/etc/outrider/console/tls.key") -}}
 {{- end -}}
@@ -129,8 +155,6 @@ members = [
 {{/* storage.toml of one storage node. Takes (list $ "storage" ordinal). */}}
 {{- define "outrider.config.storage" -}}
 {{- $root := index . 0 -}}
-{{- $ordinal := int (index . 2) -}}
-{{- $zones := $root.Values.storage.zones -}}
 {{ include "outrider.config.shared" . }}
 advertise = ["{{ include "outrider.advertised" . }}"]
 coordinators = [
@@ -138,11 +162,6 @@ coordinators = [
   "{{ include "outrider.inside" (list $root "coordinator" $i) }}",
 {{- end }}
 ]
-{{- if $zones }}
-zone = {{ index $zones (mod $ordinal (len $zones)) | quote }}
-{{- else }}
-zone = "{{ include "outrider.set" . }}-{{ $ordinal }}"
-{{- end }}
 capacity = {{ default (include "outrider.capacity" $root.Values.storage.persistence.size) $root.Values.storage.capacity | quote }}
 segment_size = {{ $root.Values.storage.segmentSize | quote }}
 ready_after_catch_up = true

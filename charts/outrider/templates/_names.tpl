@@ -24,12 +24,27 @@ app.kubernetes.io/instance: {{ (index . 0).Release.Name }}
 app.kubernetes.io/component: {{ index . 1 }}
 {{- end -}}
 
-{{/* All labels of an object. Takes (list $ role). */}}
-{{- define "outrider.labels" -}}
+{{/* Labels of a pod. They lack the chart's version, which Flux changes with every commit. Takes (list $ role). */}}
+{{- define "outrider.podLabels" -}}
 {{ include "outrider.selector" . }}
-app.kubernetes.io/version: {{ (index . 0).Chart.AppVersion | quote }}
+app.kubernetes.io/version: {{ include "outrider.labelValue" (index . 0).Chart.AppVersion }}
 app.kubernetes.io/managed-by: {{ (index . 0).Release.Service }}
-helm.sh/chart: {{ printf "%s-%s" (index . 0).Chart.Name (index . 0).Chart.Version }}
+{{- end -}}
+
+{{/* Labels of any other object. Takes (list $ role). */}}
+{{- define "outrider.labels" -}}
+{{ include "outrider.podLabels" . }}
+helm.sh/chart: {{ include "outrider.labelValue" (printf "%s-%s" (index . 0).Chart.Name (index . 0).Chart.Version) }}
+{{- end -}}
+
+{{/* Any text as a valid value of a label. */}}
+{{- define "outrider.labelValue" -}}
+{{- regexReplaceAll "[^A-Za-z0-9_.-]" . "_" | trunc 63 | trimAll "_.-" | quote -}}
+{{- end -}}
+
+{{/* The image of all containers. A tag cannot contain a plus sign. */}}
+{{- define "outrider.image" -}}
+{{- printf "%s:%s" .Values.image.repository (default .Chart.AppVersion .Values.image.tag | replace "+" "_") | quote -}}
 {{- end -}}
 
 {{/* Name of the Secret with the identity of a pod. Takes (list $ role ordinal). */}}

@@ -1,22 +1,32 @@
-{{/* What the pods of the Jobs and of the reconciler have in common. */}}
-{{- define "outrider.job.pod" -}}
+{{/* What the specs of all pods have in common. Takes (list $ role), the role on whose Kubernetes nodes the pod runs. */}}
+{{- define "outrider.pod" -}}
+{{- $root := index . 0 -}}
+{{- $security := dict "runAsNonRoot" true "fsGroupChangePolicy" "OnRootMismatch" "seccompProfile" (dict "type" "RuntimeDefault") -}}
+{{- /* OpenShift assigns ids from the range of the namespace, and refuses others. */ -}}
+{{- if not ($root.Capabilities.APIVersions.Has "security.openshift.io/v1") -}}
+{{- $security = merge $security (dict "runAsUser" 10001 "runAsGroup" 10001 "fsGroup" 10001) -}}
+{{- end -}}
+{{- range $key, $value := $root.Values.podSecurityContext -}}
+{{- $_ := set $security $key $value -}}
+{{- if kindIs "invalid" $value }}{{ $_ = unset $security $key }}{{ end -}}
+{{- end -}}
 enableServiceLinks: false
-{{- with .Values.imagePullSecrets }}
-imagePullSecrets:
-  {{- toYaml . | nindent 2 }}
+securityContext: {{ toJson $security }}
+{{- with $root.Values.imagePullSecrets }}
+imagePullSecrets: {{ toJson . }}
 {{- end }}
-securityContext:
-  runAsNonRoot: true
-  runAsUser: 10001
-  runAsGroup: 10001
-  fsGroup: 10001
-  seccompProfile:
-    type: RuntimeDefault
+{{- range $key, $value := pick (index $root.Values (index . 1)) "nodeSelector" "tolerations" }}
+{{- if $value }}
+{{ $key }}: {{ toJson $value }}
+{{- end }}
+{{- end }}
 {{- end -}}
 
-{{/* The same for their containers, and for init containers. */}}
+{{/* What the containers of the Jobs and of the reconciler have in common with init containers. */}}
 {{- define "outrider.job.container" -}}
-image: "{{ .Values.image.repository }}:{{ default .Chart.AppVersion .Values.image.tag }}"
+image: {{ include "outrider.image" . }}
+# Only the image's own user may enter its default folder.
+workingDir: /
 imagePullPolicy: {{ .Values.image.pullPolicy }}
 resources:
   requests: {cpu: 50m, memory: 64Mi}
@@ -144,10 +154,4 @@ envFrom:
   - configMapRef: {name: {{ include "outrider.membersConfigMap" $root }}-defaults}
   - configMapRef: {name: {{ include "outrider.membersConfigMap" $root }}, optional: true}
 {{- end }}
-{{- end -}}
-
-{{/* The Kubernetes nodes on which a role's pods may run. Takes the role's values. */}}
-{{- define "outrider.placement" -}}
-nodeSelector: {{ toJson (default dict .nodeSelector) }}
-tolerations: {{ toJson (default list .tolerations) }}
 {{- end -}}

@@ -13,13 +13,17 @@ metadata:
     {{- include "outrider.labels" (list $ $role) | nindent 4 }}
 spec:
   failurePolicy: Fail
+  # With the server's defaults, which GitOps tools would otherwise take for drift.
   matchConstraints:
+    matchPolicy: Equivalent
+    objectSelector: {}
     namespaceSelector:
       matchLabels: {kubernetes.io/metadata.name: {{ quote $namespace }}}
     resourceRules:
       - apiGroups: [apps]
         apiVersions: [v1]
         operations: [UPDATE]
+        scope: "*"
         resources: [statefulsets, statefulsets/scale]
         resourceNames: [{{ $set }}]
   variables:

@@ -14,6 +14,15 @@
 {{- end -}}
 {{- $storage := .Values.storage -}}
 {{- $coordinator := .Values.coordinator -}}
+{{- if and $coordinator.zones (not $storage.zones) -}}
+{{- fail "coordinator.zones is set: name the zones of the storage pods in storage.zones, too" -}}
+{{- end -}}
+{{- range $expose := list $coordinator.expose $storage.expose -}}
+{{- $host := get (dict "NodePort" $expose.host "LoadBalancer" $expose.hostTemplate) $expose.type -}}
+{{- if and (contains ":" $host) (not (has "IPv6" (default list $.Values.ipFamilies))) -}}
+{{- fail (printf "%s is not a name or an IPv4 address: leave out any port, or add IPv6 to ipFamilies" $host) -}}
+{{- end -}}
+{{- end -}}
 {{- if and (eq $storage.expose.type "NodePort") (eq $coordinator.expose.type "NodePort") -}}
 {{- range $i := until (int $storage.replicas) -}}
 {{- range $j := until (int $coordinator.replicas) -}}

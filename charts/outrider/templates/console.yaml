@@ -12,6 +12,7 @@ metadata:
     {{- toYaml . | nindent 4 }}
   {{- end }}
 spec:
+  {{- include "outrider.ipFamilies" $ }}
   type: {{ .Values.console.type }}
   # A coordinator without a quorum still shows its last state.
   publishNotReadyAddresses: true

@@ -21,12 +21,12 @@ spec:
   template:
     metadata:
       labels:
-        {{- include "outrider.labels" (list . "fabric") | nindent 8 }}
+        {{- include "outrider.podLabels" (list . "fabric") | nindent 8 }}
     spec:
       serviceAccountName: {{ $name }}
       automountServiceAccountToken: true
       restartPolicy: Never
-      {{- include "outrider.job.pod" . | nindent 6 }}
+      {{- include "outrider.pod" (list . "coordinator") | nindent 6 }}
       containers:
         - name: fabric
           {{- include "outrider.job.container" . | nindent 10 }}

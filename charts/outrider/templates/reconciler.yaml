@@ -25,7 +25,7 @@ spec:
   template:
     metadata:
       labels:
-        {{- include "outrider.labels" (list . "reconciler") | nindent 8 }}
+        {{- include "outrider.podLabels" (list . "reconciler") | nindent 8 }}
       {{- with .Values.podAnnotations }}
       annotations:
         {{- toYaml . | nindent 8 }}
@@ -33,8 +33,7 @@ spec:
     spec:
       serviceAccountName: {{ $name }}
       automountServiceAccountToken: true
-      {{- include "outrider.job.pod" . | nindent 6 }}
-      {{- include "outrider.placement" .Values.coordinator | nindent 6 }}
+      {{- include "outrider.pod" (list . "coordinator") | nindent 6 }}
       containers:
         - name: reconciler
           {{- include "outrider.job.container" . | nindent 10 }}

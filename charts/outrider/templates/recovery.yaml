@@ -48,12 +48,11 @@ spec:
   template:
     metadata:
       labels:
-        {{- include "outrider.labels" (list $ "recover") | nindent 8 }}
+        {{- include "outrider.podLabels" (list $ "recover") | nindent 8 }}
     spec:
       automountServiceAccountToken: false
       restartPolicy: Never
-      {{- include "outrider.job.pod" $ | nindent 6 }}
-      {{- include "outrider.placement" $values | nindent 6 }}
+      {{- include "outrider.pod" (list $ "coordinator") | nindent 6 }}
       containers:
         - name: recover
           {{- /* It holds the whole state in memory, as a coordinator does. */}}

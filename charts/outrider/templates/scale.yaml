@@ -32,13 +32,12 @@ spec:
   template:
     metadata:
       labels:
-        {{- include "outrider.labels" (list . "scale") | nindent 8 }}
+        {{- include "outrider.podLabels" (list . "scale") | nindent 8 }}
     spec:
       serviceAccountName: {{ $name }}
       automountServiceAccountToken: true
       restartPolicy: Never
-      {{- include "outrider.job.pod" . | nindent 6 }}
-      {{- include "outrider.placement" .Values.coordinator | nindent 6 }}
+      {{- include "outrider.pod" (list . "coordinator") | nindent 6 }}
       containers:
         - name: scale
           {{- include "outrider.job.container" . | nindent 10 }}

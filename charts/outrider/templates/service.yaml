@@ -13,6 +13,7 @@ metadata:
   labels:
     {{- include "outrider.labels" (list $ $role) | nindent 4 }}
 spec:
+  {{- include "outrider.ipFamilies" $ }}
   clusterIP: None
   publishNotReadyAddresses: true
   selector:
@@ -38,6 +39,7 @@ metadata:
     {{- end }}
   {{- end }}
 spec:
+  {{- include "outrider.ipFamilies" $ }}
   type: {{ $values.expose.type }}
   {{- if ne $values.expose.type "ClusterIP" }}
   # The sender's address stays visible, and no hop is added.

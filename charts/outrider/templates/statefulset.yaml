@@ -26,7 +26,7 @@ spec:
   template:
     metadata:
       labels:
-        {{- include "outrider.labels" (list $ $role) | nindent 8 }}
+        {{- include "outrider.podLabels" (list $ $role) | nindent 8 }}
       annotations:
         {{- /* The first pod's file and the zones stand for all, so that a new pod restarts no other. The number of storage nodes counts only for the first layout. */}}
         {{- $config := regexReplaceAll "(?m)^nodes = .*$" (include (printf "outrider.config.%s" $role) (list $ $role 0)) "" }}
@@ -36,20 +36,8 @@ spec:
         {{- end }}
     spec:
       automountServiceAccountToken: false
-      enableServiceLinks: false
       terminationGracePeriodSeconds: 60
-      {{- with $.Values.imagePullSecrets }}
-      imagePullSecrets:
-        {{- toYaml . | nindent 8 }}
-      {{- end }}
-      securityContext:
-        runAsNonRoot: true
-        runAsUser: 10001
-        runAsGroup: 10001
-        fsGroup: 10001
-        fsGroupChangePolicy: OnRootMismatch
-        seccompProfile:
-          type: RuntimeDefault
+      {{- include "outrider.pod" (list $ $role) | nindent 6 }}
       {{- if ne $values.antiAffinity "none" }}
       affinity:
         podAntiAffinity:
@@ -69,7 +57,6 @@ spec:
                     {{- include "outrider.selector" (list $ $role) | nindent 20 }}
           {{- end }}
       {{- end }}
-      {{- include "outrider.placement" $values | nindent 6 }}
       # All members share one template, but each is to see its own identity only. A mount with subPath would never
       # show a Secret that comes late, and would lose its files when the Secret of another pod is added.
       initContainers:
@@ -90,7 +77,7 @@ spec:
               mountPath: /etc/outrider/identity
       containers:
         - name: {{ $role }}
-          image: "{{ $.Values.image.repository }}:{{ default $.Chart.AppVersion $.Values.image.tag }}"
+          image: {{ include "outrider.image" $ }}
           imagePullPolicy: {{ $.Values.image.pullPolicy }}
           args:
             - {{ $role }}

@@ -45,7 +45,11 @@ fn render(tools: &Path, values: &Path, set: &[&str]) -> (String, Vec<Value>) {
     for setting in set {
         helm.args(["--set", setting]);
     }
-    let yaml = output(&mut helm);
+    rendered(tools, &mut helm)
+}
+
+fn rendered(tools: &Path, helm: &mut Command) -> (String, Vec<Value>) {
+    let yaml = output(helm);
     let dir = tempfile::tempdir().expect("a directory");
     let file = dir.path().join("rendered.yaml");
     std::fs::write(&file, &yaml).expect("written");
@@ -102,6 +106,60 @@ fn each_storage_pod_has_an_address_of_its_own_outside_the_cluster() {
         let text = config["data"][format!("{pod}.toml")].as_str().expect("a file a pod");
         let advertised = format!("advertise = [\"k8s.example.com:{}\"]", 30811 + ordinal);
         assert!(text.contains(&advertised), "{text}");
+    }
+}
+
+#[test]
+fn every_pod_fits_flux_openshift_and_tainted_nodes() {
+    let Some(tools) = tools() else { return };
+    let dir = tempfile::tempdir().expect("a directory");
+    let pods = |version: &str, kit: &str| -> Vec<Value> {
+        let helm = || Command::new(tools.join("bin/helm"));
+        let package = ["package", "--version", version, "--app-version=1.0.0+a", "-d"];
+        output(helm().args(package).arg(dir.path()).arg(root().join("charts/outrider")));
+        let mut helm = helm();
+        helm.args(["template", RELEASE, "--api-versions=security.openshift.io/v1"]);
+        helm.arg(dir.path().join(format!("outrider-{version}.tgz")));
+        helm.arg(format!("--set=recovery.kitSecret={kit}"));
+        for role in ["coordinator", "storage"] {
+            helm.arg(format!("--set={role}.nodeSelector.pool=p,{role}.tolerations[0].key=k"));
+        }
+        let (_, objects) = rendered(&tools, &mut helm);
+        for labels in objects.iter().filter_map(|it| it["metadata"]["labels"].as_object()) {
+            for label in labels.values().map(|value| value.as_str().expect("text")) {
+                let ends_well = label.ends_with(char::is_alphanumeric);
+                assert!(label.len() <= 63 && !label.contains('+') && ends_well, "{label}");
+            }
+        }
+        objects.iter().filter_map(|it| it["spec"].get("template").cloned()).collect()
+    };
+    for kit in ["", "kit"] {
+        let first = pods(&format!("1.0.0+{}1", "a.".repeat(30)), kit);
+        assert_eq!(first, pods("1.0.0+b", kit), "a new commit restarts no pod");
+        assert_eq!(first.len(), 5);
+        for pod in first.iter().map(|template| &template["spec"]) {
+            assert!(pod["nodeSelector"]["pool"] == "p" && pod["tolerations"][0]["key"] == "k");
+            assert!(!pod.to_string().contains("10001"), "{pod}");
+            assert_eq!(pod["containers"][0]["image"], "outrider:1.0.0_a");
+        }
+    }
+}
+
+#[test]
+fn a_coordinator_has_a_zone_unless_that_would_be_a_guess() {
+    let Some(tools) = tools() else { return };
+    for (set, zone) in [
+        (&[][..], Some("fab-outrider-coordinator-2")),
+        (&["storage.zones={a,b}"], None),
+        (&["storage.zones={a,b}", "coordinator.zones={b,a}"], Some("b")),
+        (&["coordinator.config.zone=own"], Some("own")),
+    ] {
+        let values = root().join("charts/outrider/ci/default-values.yaml");
+        let (_, objects) = render(&tools, &values, set);
+        let files = &object(&objects, "ConfigMap", "fab-outrider-coordinator")["data"];
+        let lines = files["fab-outrider-coordinator-2.toml"].as_str().expect("a file").lines();
+        let zones = lines.filter_map(|line| line.strip_prefix("zone = \"")?.strip_suffix('"'));
+        assert_eq!(zones.collect::<Vec<_>>(), zone.as_slice(), "{set:?}");
     }
 }
 

@@ -91,6 +91,37 @@ async fn no_backup_fails_during_a_rolling_update_and_a_node_drain() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs a cluster, and minutes; .ci/full runs it"]
+async fn on_tainted_dual_stack_nodes_a_pod_that_restarts_while_another_is_down_serves_again() {
+    let mut site = Site::new();
+    site.run(
+        "kubectl taint nodes --all dedicated=backup:NoSchedule
+        kubectl create namespace backup
+        kubectl label namespace backup pod-security.kubernetes.io/enforce=restricted
+        helm package charts/outrider --version 9.0.0+0123456789ab
+        helm install fab outrider-*.tgz -n backup --wait --timeout 10m \\
+            -f charts/outrider/ci/dual-stack-values.yaml",
+    );
+    site.join_host().await;
+    site.back_up();
+    site.shows("outrider status | grep -c 'all data survives, and backups continue'", "6").await;
+
+    // The first node stays, because it is the address of all node ports.
+    let storage = "pod -l app.kubernetes.io/component=storage --field-selector spec.nodeName=node2";
+    let pod = site.run(&format!("kubectl -n backup get -o name {storage}"));
+    site.run("ip link set node3 down");
+    site.shows("outrider storage list", "offline").await;
+    site.back_up();
+    site.run(&format!("kubectl -n backup delete {pod}"));
+    site.run("outrider backup run --vm web --kind full --wait --timeout 5m");
+    site.shows(&format!("kubectl -n backup get {pod}"), "1/1").await;
+    site.restore("two-of-three");
+
+    site.run("ip link set node3 up");
+    site.has_storage_nodes(3).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs a cluster, and minutes; .ci/full runs it"]
 async fn recovery_points_outlast_lost_volumes_and_all_coordinators() {
     let site = Site::install().await;
     site.back_up();
