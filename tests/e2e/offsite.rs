@@ -3,6 +3,7 @@
 pub(crate) mod benchmark;
 pub(crate) mod empty_machine;
 pub(crate) mod folder_copies;
+mod hangs;
 pub(crate) mod imports;
 mod recovery_status;
 mod settings;

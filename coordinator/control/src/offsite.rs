@@ -110,6 +110,7 @@ struct RunningJob {
 struct JobFailure {
     message: String,
     is_transient: bool,
+    is_stalled: bool,
     /// When the first of `count` attempts in a row failed.
     since: Duration,
     count: u32,
@@ -135,6 +136,9 @@ impl OffsiteController {
             |worker: &TargetWorker| sessions.storage_session(&worker.session).is_some();
         let outdated = self.targets.extract_if(.., |id, worker| {
             targets.get(id).is_none_or(|target| !worker.is_current(target, sessions))
+                || !sessions.is_healthy(&worker.session.name)
+                    && choose_node(*id, &worker.settings, sessions)
+                        .is_ok_and(|other| sessions.is_healthy(&other.name))
         });
         let mut actions = Vec::new();
         for (_, worker) in outdated.filter(|(_, worker)| is_attached(worker)) {
@@ -248,7 +252,7 @@ pub(crate) fn run_schedules(cx: &Context<'_>) -> Vec<Action> {
     actions
 }
 
-/// The same node for as long as it is attached, because it caches the target's indexes.
+/// The same node for as long as it is healthy, because it caches the target's indexes.
 fn choose_node<'s>(
     id: TargetId,
     settings: &TargetSettings,
@@ -256,8 +260,10 @@ fn choose_node<'s>(
 ) -> Result<&'s SessionId, NoWorker> {
     let allowed = |node: &&SessionId| settings.node.is_empty() || settings.node == node.name;
     let nodes = sessions.storage_nodes().filter(|node| node.runs_target_jobs).map(|node| &node.id);
-    let weight =
-        |node: &&SessionId| *blake3::hash(format!("{id} {}", node.name).as_bytes()).as_bytes();
+    let weight = |node: &&SessionId| {
+        let hash = blake3::hash(format!("{id} {}", node.name).as_bytes());
+        (sessions.is_healthy(&node.name), *hash.as_bytes())
+    };
     nodes.filter(allowed).max_by_key(weight).ok_or_else(|| match settings.node.as_str() {
         "" => NoWorker::Any,
         name => NoWorker::Named(name.to_owned()),

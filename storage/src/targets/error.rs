@@ -55,7 +55,12 @@ impl From<Status> for TargetJobError {
 
 impl From<TargetJobError> for TargetJobOutcome {
     fn from(error: TargetJobError) -> Self {
-        Self { failure: with_causes(&error), is_transient: error.is_transient(), ..Self::default() }
+        Self {
+            failure: with_causes(&error),
+            is_transient: error.is_transient(),
+            is_stalled: matches!(error, TargetJobError::Target(OffsiteError::Stalled { .. })),
+            ..Self::default()
+        }
     }
 }
 

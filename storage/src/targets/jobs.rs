@@ -17,6 +17,8 @@ use super::{JobReporter, TargetWorker, pull};
 /// An operator waits for a test, so it gives up early.
 const PROBE_ATTEMPTS: u32 = 2;
 const PROBE_STALL_TIMEOUT: Duration = Duration::from_secs(4);
+/// A folder has one attempt, in which its disks may have to spin up.
+const FOLDER_PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Bounds the replicated state. Further damage is known by its marks on the target.
 const MAX_REPORTED_OBJECTS: usize = 10_000;
 
@@ -71,8 +73,9 @@ impl TargetWorker {
 
     async fn probe(&self, access: &rpc::TargetAccess) -> Result<TargetJobOutcome, TargetJobError> {
         let mut config = TargetConfig { cache_dir: None, ..self.config(access)? };
-        (config.tuning.max_attempts, config.tuning.stall_timeout) =
-            (PROBE_ATTEMPTS, PROBE_STALL_TIMEOUT);
+        config.tuning.max_attempts = PROBE_ATTEMPTS;
+        config.tuning.stall_timeout =
+            if config.url.needs_credentials() { PROBE_STALL_TIMEOUT } else { FOLDER_PROBE_TIMEOUT };
         let report = self.environment.probe(config).await?;
         let probe = rpc::TargetProbe {
             node: self.name.clone(),

@@ -77,7 +77,7 @@ pub(crate) async fn assert_comes_back(fabric: &Fabric, name: &str, point: &rpc::
 }
 
 /// The storage node that copies, once it has sent something in a job other than `former_job`.
-async fn copying(fabric: &Fabric, former_job: &str) -> (String, String) {
+pub(super) async fn copying(fabric: &Fabric, former_job: &str) -> (String, String) {
     eventually("a copy is under way", async || {
         let shown = cli(fabric, &["target", "show", "cloud", "--json"]).json()["target"].take();
         let mut jobs = shown["jobs"].as_array().into_iter().flatten();

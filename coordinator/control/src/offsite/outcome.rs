@@ -145,8 +145,9 @@ impl TargetWorker {
         outcome: &rpc::TargetJobOutcome,
         cx: &Context<'_>,
     ) -> Duration {
+        let is_stalled = outcome.is_stalled;
         // Most of the time, a removable disk is not connected.
-        if kind == JobKind::Connect && outcome.is_transient {
+        if kind == JobKind::Connect && outcome.is_transient && !is_stalled {
             return self.succeeded(kind);
         }
         // A target that refuses the settings must not end the wait for the maintenance that makes room.
@@ -155,9 +156,11 @@ impl TargetWorker {
         tracing::warn!(name = self.settings.name, job = ?kind, reason = message, "a job on a target failed; will retry");
         let earlier = self.failures.get(&kind);
         let (since, count) = earlier.map_or((cx.now.monotonic, 0), |e| (e.since, e.count + 1));
-        self.failures.insert(kind, JobFailure { message, is_transient, since, count });
+        self.failures.insert(kind, JobFailure { message, is_transient, is_stalled, since, count });
         let limits = &cx.settings.limits;
-        let pause_ms = limits.back_off_ms.saturating_mul(1 << count.min(16));
+        // While a folder hangs, an attempt fails at once and costs nothing.
+        let doublings = count.min(if is_stalled { 2 } else { 16 });
+        let pause_ms = limits.back_off_ms.saturating_mul(1 << doublings);
         let pause = Duration::from_millis(pause_ms.min(limits.back_off_max_ms));
         if is_transient && matches!(kind, JobKind::Copy(_)) {
             self.copies_resume = cx.now.monotonic + Duration::from_millis(limits.back_off_ms);

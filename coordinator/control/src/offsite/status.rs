@@ -60,7 +60,9 @@ impl OffsiteController {
             };
         };
         let is_serious = |failure: &JobFailure| {
-            !failure.is_transient || cx.now.since(failure.since) >= MAX_TRANSIENT_FAILURE
+            !failure.is_transient
+                || failure.is_stalled
+                || cx.now.since(failure.since) >= MAX_TRANSIENT_FAILURE
         };
         let worst = worker.failures.iter().max_by_key(|(_, failure)| is_serious(failure));
         let is_due =

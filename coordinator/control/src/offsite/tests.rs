@@ -169,6 +169,48 @@ fn a_copy_counts_only_when_a_storage_node_has_completed_it() {
 }
 
 #[test]
+fn a_copy_leaves_a_hung_storage_node_unless_its_target_is_pinned_there() {
+    let hang = |s: &mut Scene, hung: &str| {
+        for node in ["s1", "s2", "s3"] {
+            let waiting_ms = if node == hung { 20_000 } else { 0 };
+            let disk = rpc::DiskHealth { probe_us: vec![1; 4], waiting_ms, ..Default::default() };
+            let status = rpc::StorageStatus { disk: Some(disk), ..Default::default() };
+            s.leader.report_status(node, status);
+        }
+        s.leader.round(Round::Clocks);
+    };
+    let mut s = Scene::new();
+    let point = s.back_up();
+    let [first] = s.round();
+    hang(&mut s, &first.node);
+    let [second] = s.round();
+    assert!(second.copies(point) && second.node != first.node);
+
+    let target = s.leader.w.state.offsite.targets.get_mut(&s.target).expect("a target");
+    target.settings.node.clone_from(&first.node);
+    let [pinned] = s.round();
+    let [] = s.round();
+    assert_eq!(pinned.node, first.node);
+}
+
+#[test]
+fn a_hung_folder_raises_its_alarm_at_once_and_is_tried_again_soon() {
+    let mut s = Scene::new();
+    let point = s.back_up();
+    for _ in 0..8 {
+        let [copy] = s.round();
+        s.end(&copy, &[], rpc::TargetJobOutcome { is_stalled: true, ..failure(true) });
+        let [] = s.round();
+        assert!(s.has_alarm(AlarmCode::TargetFailing));
+        s.leader.pass(21 * SECOND);
+    }
+    let [copy] = s.round();
+    s.end(&copy, &[point], Default::default());
+    let [] = s.round();
+    assert!(!s.has_alarm(AlarmCode::TargetFailing));
+}
+
+#[test]
 fn each_guard_alone_prevents_the_removal_of_a_copy_but_not_the_renewal_of_locks() {
     type Fault = fn(&mut Scene);
     let faults: [(&str, Fault); 6] = [

@@ -75,7 +75,7 @@ pub struct Tuning {
     pub parallel_uploads: usize,
     /// Number of versions that one listing request asks for.
     pub list_page_len: u32,
-    /// A request fails when no byte has moved for this long.
+    /// A request or a file operation fails when it has made no progress for this long.
     pub stall_timeout: Duration,
     /// Number of attempts of one request.
     pub max_attempts: u32,

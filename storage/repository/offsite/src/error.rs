@@ -18,6 +18,11 @@ pub enum OffsiteError {
     )]
     Unavailable { target: String, reason: String },
     #[error(
+        "{target} does not answer: a file operation hangs; check its file server or disk, and the \
+         mount. Work resumes when that operation ends, or after a restart of the storage node"
+    )]
+    Stalled { target: String },
+    #[error(
         "{target} denied access ({reason}); check that the key is valid, has not expired, and may list, read, write, lock and delete versions"
     )]
     Denied { target: String, reason: String },
@@ -95,6 +100,7 @@ impl OffsiteError {
         matches!(
             self,
             Self::Unavailable { .. }
+                | Self::Stalled { .. }
                 | Self::NotConnected { .. }
                 | Self::Contended { .. }
                 | Self::Source(BackendError::Unavailable { .. } | BackendError::Unsure { .. })

@@ -9,8 +9,9 @@ use outrider_proto::target::TargetUrl;
 
 use crate::format::{self, ObjectKind, ObjectName};
 use crate::objects::StoredObject;
+use crate::store::deadline::with_deadline;
 use crate::store::folder;
-use crate::{OffsiteError, Repository, RepositoryId, TargetConfig, blocking};
+use crate::{OffsiteError, Repository, RepositoryId, TargetConfig};
 
 /// For how long the test's object is locked: longer than all retries of the test.
 const PROBE_LOCK_MS: u64 = 3_600_000;
@@ -43,7 +44,7 @@ pub async fn initialize(config: &TargetConfig) -> Result<ProbeReport, OffsiteErr
         && config.identities.is_empty()
     {
         let dir = Path::new(path).join(config.fabric.to_string());
-        blocking(move || folder::enroll(&dir)).await?;
+        with_deadline(config, move |_| Ok(folder::enroll(&dir)?)).await?;
     }
     Box::pin(Repository::open(config.clone()).await?.probe()).await
 }

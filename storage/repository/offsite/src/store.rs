@@ -2,6 +2,7 @@
 //! folder in the target.
 
 mod azure;
+pub(crate) mod deadline;
 pub(crate) mod folder;
 mod http;
 mod s3;
@@ -124,15 +125,18 @@ pub(crate) async fn open(
     config: &TargetConfig,
     meter: &Meter,
 ) -> Result<(Box<dyn ObjectStore>, Option<RepositoryId>), OffsiteError> {
-    let (config, meter) = (config.clone(), meter.clone());
-    blocking(move || match &config.url {
-        TargetUrl::S3(url) => Ok((Box::new(S3Store::new(&config, url, meter)?) as _, None)),
-        TargetUrl::Azure(url) => Ok((Box::new(AzureStore::new(&config, url, meter)?) as _, None)),
+    let (own, meter) = (config.clone(), meter.clone());
+    let open = move || match &own.url {
+        TargetUrl::S3(url) => Ok((Box::new(S3Store::new(&own, url, meter)?) as _, None)),
+        TargetUrl::Azure(url) => Ok((Box::new(AzureStore::new(&own, url, meter)?) as _, None)),
         TargetUrl::Folder(_) | TargetUrl::Disks(_) => {
-            let store = FolderStore::find(&config, meter)?;
+            let store = FolderStore::find(&own, meter)?;
             let identity = store.identity();
             Ok((Box::new(store) as _, identity))
         }
-    })
-    .await
+    };
+    match config.url.needs_credentials() {
+        true => blocking(open).await,
+        false => deadline::with_deadline(config, |_| open()).await,
+    }
 }

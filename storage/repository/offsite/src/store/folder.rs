@@ -1,11 +1,11 @@
 //! A folder or a removable disk: a file for each object, without versions or locks.
 
 use std::fs::File;
-use std::io;
+use std::io::{self, Write};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::UNIX_EPOCH;
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -15,13 +15,16 @@ use outrider_process::io::fs::{self, FsError};
 use outrider_proto::target::TargetUrl;
 use uuid::Uuid;
 
+use super::deadline::{FileOperation, with_deadline};
 use super::{Cursor, ListPage, Lock, Meter, ObjectStore, Version, VersionKey};
-use crate::{OffsiteError, RepositoryId, TargetConfig, blocking};
+use crate::{OffsiteError, RepositoryId, TargetConfig};
 
 /// File with the id of the repository, in the fabric's folder.
 const IDENTITY_FILE: &str = "identity";
 /// Ending of a file that is being written.
 pub(crate) const TEMPORARY_SUFFIX: &str = ".tmp";
+/// Bytes that one step reads, and that the first step of a write syncs.
+const STEP_BYTES: usize = 1 << 20;
 
 #[derive(Clone)]
 pub(super) struct FolderStore {
@@ -92,17 +95,17 @@ impl FolderStore {
     async fn on_disk<T: Send + 'static>(
         &self,
         key: &str,
-        work: impl FnOnce(&Path) -> Result<T, FsError> + Send + 'static,
+        work: impl FnOnce(&Path, &FileOperation) -> Result<T, FsError> + Send + 'static,
     ) -> Result<T, OffsiteError> {
         self.config.bandwidth.unpaused().await;
         let (store, path) = (self.clone(), self.dir.join(key));
-        blocking(move || {
+        with_deadline(&self.config, move |operation| {
             let check = || match store.dir.is_dir() && identity_of(&store.dir) == store.identity {
                 true => Ok(()),
                 false => Err(not_connected(&store.config)),
             };
             check()?;
-            let result = work(&path);
+            let result = work(&path, operation);
             check()?;
             result.map_err(|error| match &error {
                 FsError::Io { source, .. } if fs::is_out_of_space(source) => OffsiteError::Full {
@@ -129,12 +132,21 @@ impl ObjectStore for FolderStore {
         }
         let bytes = content.len();
         self.config.bandwidth.take(bytes).await;
-        let write = move |path: &Path| {
+        // Leaves room for the other uploads, which may begin meanwhile.
+        let step_time = self.config.tuning.stall_timeout / 16;
+        let write = move |path: &Path, operation: &FileOperation| {
             path.parent().map_or(Ok(()), fs::create_dir_durable)?;
-            fs::write_atomic(path, &content).inspect_err(|_| {
+            let mut temporary = path.to_owned();
+            temporary.as_mut_os_string().push(TEMPORARY_SUFFIX);
+            let written = write_in_steps(&temporary, &content, step_time, operation)
+                .and_then(|()| operation.step())
+                .and_then(|()| std::fs::rename(&temporary, path));
+            if written.is_err() {
                 // Gives the space back. Garbage collection removes what remains.
-                let _ = std::fs::remove_file(format!("{}{TEMPORARY_SUFFIX}", path.display()));
-            })
+                let _ = std::fs::remove_file(&temporary);
+            }
+            written.map_err(FsError::io("write", path))?;
+            path.parent().map_or(Ok(()), fs::sync_dir)
         };
         self.on_disk(key, write).await?;
         let mut usage = self.meter.lock();
@@ -146,10 +158,15 @@ impl ObjectStore for FolderStore {
     async fn get(&self, at: &VersionKey, range: Range<u64>) -> Result<Option<Bytes>, OffsiteError> {
         let len = (range.end - range.start) as usize;
         self.config.bandwidth.take(len).await;
-        let read = move |path: &Path| {
+        let read = move |path: &Path, operation: &FileOperation| {
             let mut content = vec![0; len];
-            let result =
-                File::open(path).and_then(|file| file.read_exact_at(&mut content, range.start));
+            let result = File::open(path).and_then(|file| {
+                let mut steps = content.chunks_mut(STEP_BYTES).zip(range.step_by(STEP_BYTES));
+                steps.try_for_each(|(part, offset)| {
+                    operation.step()?;
+                    file.read_exact_at(part, offset)
+                })
+            });
             match result.as_ref().map_err(io::Error::kind) {
                 Err(io::ErrorKind::NotFound | io::ErrorKind::UnexpectedEof) => Ok(None),
                 _ => result.map(|()| Some(content.into())).map_err(FsError::io("read", path)),
@@ -165,7 +182,9 @@ impl ObjectStore for FolderStore {
     async fn list(&self, prefix: &str, _: Cursor) -> Result<ListPage, OffsiteError> {
         let (folder, start) = prefix.split_once('/').unwrap_or((prefix, ""));
         let start = start.to_owned();
-        let list = move |dir: &Path| files(dir, &start).map_err(FsError::io("list", dir));
+        let list = move |dir: &Path, operation: &FileOperation| {
+            files(dir, &start, operation).map_err(FsError::io("list", dir))
+        };
         let files = self.on_disk(folder, list).await?;
         self.meter.lock().lists += 1;
         let versions = files.into_iter().map(|(name, file)| (format!("{folder}/{name}"), file));
@@ -175,14 +194,15 @@ impl ObjectStore for FolderStore {
     async fn delete(&self, versions: &[VersionKey]) -> Result<Vec<VersionKey>, OffsiteError> {
         let mut versions = versions.to_vec();
         self.meter.lock().deletes += 1;
-        self.on_disk("", move |dir| {
+        self.on_disk("", move |dir, operation| {
             let mut folders: Vec<_> = versions
                 .iter()
                 .filter_map(|at| Some(dir.join(&at.key).parent()?.to_owned()))
                 .collect();
             folders.dedup();
             versions.retain(|at| {
-                let removed = std::fs::remove_file(dir.join(&at.key));
+                let removed =
+                    operation.step().and_then(|()| std::fs::remove_file(dir.join(&at.key)));
                 removed.is_err_and(|error| error.kind() != io::ErrorKind::NotFound)
             });
             // A root must not come back after a crash, when its packs are gone.
@@ -205,13 +225,38 @@ impl ObjectStore for FolderStore {
     }
 }
 
+/// Writes and syncs a new file. A sync shows no progress, so each covers only as much as the one
+/// before suggests for `step_time`: a slow link does not count as hung.
+fn write_in_steps(
+    path: &Path,
+    mut content: &[u8],
+    step_time: Duration,
+    operation: &FileOperation,
+) -> io::Result<()> {
+    operation.step()?;
+    // A crash may have left one.
+    let _ = std::fs::remove_file(path);
+    let (mut file, mut step_bytes) = (File::create_new(path)?, STEP_BYTES);
+    while !content.is_empty() {
+        operation.step()?;
+        let (began, (part, rest)) =
+            (Instant::now(), content.split_at(step_bytes.min(content.len())));
+        file.write_all(part)?;
+        file.sync_all()?;
+        let next = part.len() as u128 * step_time.as_millis() / began.elapsed().as_millis().max(1);
+        (content, step_bytes) = (rest, usize::try_from(next).unwrap_or(usize::MAX).max(STEP_BYTES));
+    }
+    Ok(())
+}
+
 /// The files of `dir` whose names begin with `start`.
-fn files(dir: &Path, start: &str) -> io::Result<Vec<(String, Version)>> {
+fn files(dir: &Path, start: &str, operation: &FileOperation) -> io::Result<Vec<(String, Version)>> {
     let mut files = Vec::new();
     if !dir.try_exists()? {
         return Ok(files);
     }
     for entry in std::fs::read_dir(dir)? {
+        operation.step()?;
         let entry = entry?;
         let Some(name) = entry.file_name().into_string().ok().filter(|it| it.starts_with(start))
         else {
