@@ -91,10 +91,12 @@ impl SiteArgs {
                 MemberSpec { name: host.clone(), host: own.map(|ip| ip.to_string()), port: None }
             }
         };
+        let cluster = outrider_install::cluster_name();
         let site_options = SiteOptions {
             dir,
             storage: &self.storage,
             host: &host,
+            cluster: cluster.as_deref(),
             address: &address,
             libvirt: !self.no_libvirt && outrider_backends::has_libvirt(),
         };

@@ -34,7 +34,7 @@ mod uninstall;
 
 pub use error::InstallError;
 pub use install::{InstallOptions, InstallPlan, InstallReport, dry_run, install};
-pub use machine::ServiceStatus;
+pub use machine::{ServiceStatus, cluster_name};
 #[cfg(windows)]
 pub use scm::SERVICE_NAME;
 pub use server::{Server, ServerReport, ServerRole};

@@ -96,6 +96,11 @@ pub(crate) fn open(root: Option<PathBuf>) -> Result<Box<dyn Machine>, InstallErr
     };
 }
 
+/// The failover cluster that this machine belongs to.
+pub fn cluster_name() -> Option<String> {
+    open(None).ok()?.cluster()
+}
+
 /// This machine, for the service of another role than the agent.
 #[cfg(windows)]
 pub(crate) fn open_server(role: ServerRole) -> Result<Box<dyn Machine>, InstallError> {

@@ -41,6 +41,8 @@ pub struct SiteOptions<'a> {
     pub storage: &'a [PathBuf],
     /// Name of this host, as its hypervisor uses it.
     pub host: &'a str,
+    /// The failover cluster of this host. It is the agent's realm.
+    pub cluster: Option<&'a str>,
     /// Address under which other machines reach this one.
     pub address: &'a MemberSpec,
     /// Whether libvirt runs this host's VMs.
@@ -180,7 +182,7 @@ fn make(options: &SiteOptions<'_>, dir: &Path) -> Result<(), SetupError> {
     fabric.write_kit(addresses.storage(), None)?;
     let write = |role: Role, name: &str, listen: &str, more: &[(&str, String)]| {
         let identity = fabric.issue(role, name, CERTIFICATE_LIFETIME)?;
-        let settings = MemberSettings { role, name, id: 1, listen, realm: None, more };
+        let settings = MemberSettings { role, name, id: 1, listen, realm: options.cluster, more };
         let file = fabric.write_config(&addresses, &settings, &identity)?;
         let inside = file.strip_prefix(dir).unwrap_or(&file);
         Ok::<_, SetupError>(quoted(inside.display()))
@@ -242,6 +244,7 @@ mod tests {
             dir: &base,
             storage: &storage,
             host: "kvm 1",
+            cluster: Some("PROD"),
             address: &address,
             libvirt: false,
         };
@@ -259,6 +262,8 @@ mod tests {
 
         let load =
             |path: &Path| -> outrider_storage::Config { config::load(path).expect("a file") };
+        let node = std::fs::read_to_string(made.node.as_ref().expect("an agent")).expect("a file");
+        assert!(node.contains("realm = \"PROD\""), "{node}");
         let store = load(&made.storage[0]);
         assert_eq!((store.data_dir, store.listen.to_string()), (disk, "127.0.0.9:9811".to_owned()));
         let file = made.coordinator.expect("a coordinator");
