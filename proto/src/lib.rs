@@ -14,6 +14,7 @@ pub mod journal;
 pub mod layout;
 pub mod manifest;
 pub mod model;
+pub mod node_name;
 pub mod page;
 pub mod receipt;
 pub mod record;

@@ -101,6 +101,8 @@ codes! {
     HostDown = "host-down",
     /// The host is up, but its agent is not attached.
     HostSilent = "host-silent",
+    /// The agent is attached, but cannot list the VMs of its host.
+    InventoryFailing = "inventory-failing",
     /// Cleanup jobs fail.
     HostNotClean = "host-not-clean",
     /// The last run of a VM failed.

@@ -8,6 +8,7 @@
 mod absence;
 mod clones;
 pub(crate) mod controller;
+mod hosts;
 pub(crate) mod messages;
 mod placement;
 

@@ -52,7 +52,13 @@ impl Controllers {
     ) -> Result<Vec<Action>, FieldError> {
         use agent_up::What;
         let (reporter, agent) = (
-            Reporter { host: &id.name, realm, fabric: cx.settings.fabric, state: cx.state },
+            Reporter {
+                host: &id.name,
+                realm,
+                fabric: cx.settings.fabric,
+                state: cx.state,
+                hosts: &self.follow.hosts,
+            },
             self.sessions.agent(id),
         );
         let report = |event| Action::Report(Box::new(event));
@@ -65,7 +71,21 @@ impl Controllers {
                     received: cx.now.monotonic,
                 })]
             }
-            What::Inventory(inventory) => vec![report(reporter.inventory(inventory)?)],
+            What::Inventory(inventory) => {
+                let event = reporter.inventory(inventory)?;
+                self.follow.hosts.inventory_arrived(&id.name);
+                vec![report(event)]
+            }
+            What::InventoryError(error) => {
+                if agent.is_some() {
+                    self.follow.hosts.inventory_failed(&id.name, &error, cx.now);
+                }
+                Vec::new()
+            }
+            What::ClusterNode(node) => {
+                self.follow.hosts.set_node(&id.name, realm, node.as_str().into(), cx.state);
+                Vec::new()
+            }
             What::Change(change) => Vec::from_iter(reporter.change(change)?.map(report)),
             What::Progress(p) => {
                 let lease = wire::held("JobProgress", &p.job_id, p.lease_epoch)?;
@@ -87,7 +107,10 @@ impl Controllers {
                 self.standbys.reported(&id.name, reports);
                 vec![Action::Wake]
             }
-            What::Survey(survey) => {
+            What::Survey(mut survey) => {
+                if let Some(search) = &mut survey.search {
+                    search.cluster_hosts = reporter.hosts_of(&search.cluster_hosts);
+                }
                 agent.map(|agent| self.orphans.answered(agent, survey, cx)).unwrap_or_default()
             }
             What::Clock(answer) if agent.is_some() => {
@@ -136,6 +159,7 @@ impl Controllers {
     pub fn forget_host(&mut self, host: &str) -> Vec<Action> {
         self.sessions.forget_host(host);
         self.orphans.surveys.forget(host);
+        self.follow.hosts.forget(host);
         let forgotten = Box::new(FollowEvent::Forgotten { host: host.to_owned() });
         vec![Action::CloseAgent(host.to_owned()), Action::Report(forgotten)]
     }

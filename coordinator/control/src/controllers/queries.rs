@@ -179,6 +179,7 @@ impl Controllers {
         alarms.extend(self.clocks.alarms(&self.sessions));
         alarms.extend(self.dates.alarm());
         alarms.extend(self.follow.alarms(cx));
+        alarms.extend(self.follow.hosts.alarms(&self.sessions, cx.now));
         alarms.extend(self.orphan_alarms(cx));
         alarms.extend(self.gc.alarm(cx.now));
         alarms.extend(repair::alarm(&self.sessions, cx));

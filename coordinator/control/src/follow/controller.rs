@@ -8,6 +8,7 @@ use outrider_proto::rpc::agent_down::What;
 use outrider_proto::rpc::{self};
 use outrider_state::{Change, State, levels};
 
+use super::hosts::HostReports;
 use super::{MAX_SOUGHT_VMS, PlacementTracker};
 use crate::action::{Action, FollowUp};
 use crate::alarm::{Alarm, AlarmCode};
@@ -24,6 +25,7 @@ const CLONE_DELAY: Duration = Duration::from_secs(600);
 
 #[derive(Debug)]
 pub(crate) struct FollowController {
+    pub(crate) hosts: HostReports,
     placements: PlacementTracker,
     /// Since when each VM runs on several hosts, and on which.
     conflicts: BTreeMap<VmKey, (Duration, Vec<String>)>,
@@ -31,7 +33,11 @@ pub(crate) struct FollowController {
 
 impl FollowController {
     pub(crate) fn new(absent_after: Duration) -> Self {
-        Self { placements: PlacementTracker::new(absent_after), conflicts: BTreeMap::new() }
+        Self {
+            hosts: HostReports::default(),
+            placements: PlacementTracker::new(absent_after),
+            conflicts: BTreeMap::new(),
+        }
     }
 
     /// Turns a batch of events into one change. The whole batch is judged on one state, so it must

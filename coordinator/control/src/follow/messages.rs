@@ -8,6 +8,7 @@ use outrider_proto::standby::is_standby_name;
 use outrider_state::State;
 use outrider_state::points::test_restores::is_test_vm;
 
+use super::hosts::HostReports;
 use crate::events::{FollowEvent, VmInstance};
 use crate::wire;
 
@@ -22,11 +23,12 @@ pub(crate) struct Reporter<'a> {
     pub(crate) realm: &'a str,
     pub(crate) fabric: FabricId,
     pub(crate) state: &'a State,
+    pub(crate) hosts: &'a HostReports,
 }
 
 impl Reporter<'_> {
     pub(crate) fn inventory(self, inventory: rpc::Inventory) -> Result<FollowEvent, FieldError> {
-        let vms = inventory.vms.into_iter().map(wire::to_instance);
+        let vms = inventory.vms.into_iter().map(|facts| self.instance(facts));
         let mut vms = vms.collect::<Result<Vec<_>, _>>()?;
         vms.retain(|instance| self.counts(instance));
         if is_guest(self.host) {
@@ -36,8 +38,8 @@ impl Reporter<'_> {
             host: self.host.to_owned(),
             realm: self.realm.to_owned(),
             vms,
-            up: inventory.nodes_up,
-            down: inventory.nodes_down,
+            up: self.hosts_of(&inventory.nodes_up),
+            down: self.hosts_of(&inventory.nodes_down),
         })
     }
 
@@ -46,7 +48,7 @@ impl Reporter<'_> {
         let host = self.host.to_owned();
         let event = match required("VmChange", "what", change.what)? {
             vm_change::What::Seen(facts) => {
-                let instance = wire::to_instance(facts)?;
+                let instance = self.instance(facts)?;
                 self.counts(&instance).then_some(FollowEvent::Seen { host, instance })
             }
             vm_change::What::Gone(vm) => {
@@ -55,15 +57,31 @@ impl Reporter<'_> {
             }
             vm_change::What::Owner(change) => {
                 let vm = model::vm_key("OwnerChange", change.vm.as_ref())?;
-                self.is_own(&vm).then_some(FollowEvent::Owner { vm, owner: change.owner })
+                self.is_own(&vm)
+                    .then_some(FollowEvent::Owner { vm, owner: self.host_of(&change.owner) })
             }
             vm_change::What::Host(state) => Some(FollowEvent::Host {
                 realm: self.realm.to_owned(),
-                host: state.host,
+                host: self.host_of(&state.host),
                 up: state.up,
             }),
         };
         Ok(event)
+    }
+
+    /// The hosts that are these nodes of the agent's cluster.
+    pub(crate) fn hosts_of(self, nodes: &[String]) -> Vec<String> {
+        nodes.iter().map(|node| self.host_of(node)).collect()
+    }
+
+    fn host_of(self, node: &str) -> String {
+        self.hosts.host_of(self.realm, node, self.state)
+    }
+
+    fn instance(self, facts: rpc::VmFacts) -> Result<VmInstance, FieldError> {
+        let mut instance = wire::to_instance(facts)?;
+        instance.owner = instance.owner.map(|node| self.host_of(&node));
+        Ok(instance)
     }
 
     fn counts(self, instance: &VmInstance) -> bool {
