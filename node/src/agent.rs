@@ -91,6 +91,8 @@ pub struct Agent {
     pub(crate) boot_id: u64,
     pub(crate) commands: Arc<hooks::HostHooks>,
     pub(crate) streams: Arc<StreamSources>,
+    /// Dry runs of restores share one folder for their trial imports.
+    pub(crate) trial_lock: tokio::sync::Mutex<()>,
     /// The last survey of this host's standbys.
     pub(crate) standbys: watch::Sender<StandbyReports>,
     /// Coordinators of an older generation (from before a recovery) are ignored.
@@ -147,6 +149,7 @@ impl Agent {
             metrics,
             network,
             boot_id: rand::random(),
+            trial_lock: tokio::sync::Mutex::default(),
             standbys: watch::Sender::default(),
             commands: Arc::new(hooks::HostHooks::new(config.commands.clone())),
             streams: Arc::new(StreamSources {

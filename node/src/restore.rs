@@ -12,6 +12,7 @@
 //! | `disk_files` | which disk files are written, and which are children of which (pure) |
 //! | `plan` | obstacles on this host, found before anything is written (pure) |
 //! | `preflight`, `preview` | the checks before anything is changed, and a plan made of them |
+//! | `trial` | has the hypervisor validate a copy of the definition |
 //! | `new_vm` | describes the restored VM to the hypervisor (pure) |
 //! | `deletion` | decides which files are deleted: those of a replaced VM, and those that the job wrote |
 //! | `target` | the place of a restored VM, and what is in its way |
@@ -60,6 +61,7 @@ mod steps;
 mod takeover;
 mod target;
 mod test_restore;
+mod trial;
 mod undo;
 
 use std::path::{Path, PathBuf};

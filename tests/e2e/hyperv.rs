@@ -4,6 +4,7 @@ pub(crate) mod backup;
 pub(crate) mod backup_window;
 pub(crate) mod change_tracking;
 pub(crate) mod checkpoint_trees;
+pub(crate) mod cluster;
 pub(crate) mod events;
 pub(crate) mod excluded_disks;
 pub(crate) mod fixture;

@@ -35,9 +35,13 @@ pub(crate) async fn examine(config: &Config) -> Vec<Finding> {
     match transport(config).await {
         Ok(None) => hypervisor(config, &mut out).await,
         Ok(Some((wmi, files))) => {
-            let hyperv = HyperV::new(wmi, files, config.jobs.clone());
+            // A failure is a finding, and is not waited out.
+            let mut times = config.jobs.clone();
+            times.busy_patience = Duration::ZERO;
+            let hyperv = HyperV::new(wmi, files, times);
             out.extend(hyperv.check_classes().await);
             out.extend(hyperv.check_calls().await);
+            out.extend(hyperv.check_realm(&config.realm).await);
             host(&hyperv, &mut out).await;
             vms(&hyperv, &mut out).await;
         }

@@ -2,11 +2,12 @@
 
 pub(crate) mod group;
 mod networks;
+mod read;
 pub(crate) mod volumes;
 
-use crate::error::{unexpected, wmi_error};
+use crate::error::unexpected;
 use crate::provider::Provider;
-use outrider_wmi::{NS_CIM, NS_CLUSTER, WmiError};
+use outrider_wmi::NS_CIM;
 use std::collections::HashMap;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -14,6 +15,7 @@ use tokio::sync::OnceCell;
 
 use outrider_hypervisor::HypervisorError;
 use outrider_proto::ids::VmGuid;
+use outrider_proto::node_name::NodeName;
 use outrider_wmi::{Object, Value};
 
 /// Resource type of VMs; type names are not localized.
@@ -26,7 +28,7 @@ const PAUSED: u64 = 2;
 const ISOLATED: u64 = 1;
 
 /// The VM and the owner in a cluster resource.
-pub(crate) fn owner_of(resource: &Object) -> Option<(VmGuid, String)> {
+pub(crate) fn owner_of(resource: &Object) -> Option<(VmGuid, NodeName)> {
     if resource.str("Type") != Some(VM_RESOURCE) {
         return None;
     }
@@ -37,13 +39,13 @@ pub(crate) fn owner_of(resource: &Object) -> Option<(VmGuid, String)> {
         .trim_matches(['{', '}'])
         .parse()
         .ok()?;
-    Some((vm, resource.str("OwnerNode")?.to_owned()))
+    Some((vm, resource.str("OwnerNode")?.into()))
 }
 
 /// Whether a node works: up, or paused (drained, but running). An isolated node is neither up nor
 /// down: its VMs keep running, and the cluster restarts them elsewhere only if it stays isolated.
-fn node_state(node: &Object) -> Option<(String, bool)> {
-    let name = node.str("Name")?.to_owned();
+fn node_state(node: &Object) -> Option<(NodeName, bool)> {
+    let name = node.str("Name")?.into();
     if isolated(node) {
         return None;
     }
@@ -58,28 +60,35 @@ fn node_state(node: &Object) -> Option<(String, bool)> {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct ClusterView {
     /// Owner by VM.
-    pub(crate) owners: HashMap<VmGuid, String>,
+    pub(crate) owners: HashMap<VmGuid, NodeName>,
     /// Name of the cluster group by VM.
     pub(crate) groups: HashMap<VmGuid, String>,
     /// Members, and whether each works; those that are neither up nor down are omitted.
-    pub(crate) hosts: HashMap<String, bool>,
-    /// Name of this host in Windows.
-    pub(crate) this: String,
+    pub(crate) hosts: HashMap<NodeName, bool>,
+    /// Name of this host in the cluster, or else in Windows.
+    pub(crate) this: NodeName,
     /// Whether this host is currently part of the cluster. An isolated host may read outdated data
     /// and report running hosts as down. Only the cluster's own view counts.
     pub(crate) is_current: bool,
     /// All members, in any state.
-    pub(crate) members: Vec<String>,
+    pub(crate) members: Vec<NodeName>,
     /// Number of clustered VMs whose resource does not name its VM.
     pub(crate) unidentified: usize,
 }
 
 impl ClusterView {
     /// Whether a VM has a cluster role, and its owner if this host's view of the cluster is valid.
-    pub(crate) fn owner_of(&self, vm: VmGuid) -> (bool, Option<&str>) {
-        let owner = self.owners.get(&vm).map(String::as_str);
+    pub(crate) fn owner_of(&self, vm: VmGuid) -> (bool, Option<String>) {
+        let owner = self.owners.get(&vm).map(NodeName::to_string);
         (owner.is_some(), owner.filter(|_| self.is_current))
     }
+}
+
+/// The node of the host with this computer name, which Windows may have shortened.
+pub(crate) fn own_node<'a>(nodes: &'a [Object], this: &NodeName) -> Option<&'a Object> {
+    let name = |node: &Object| NodeName::from(node.str("Name").unwrap_or_default());
+    let same = nodes.iter().find(|node| name(node) == *this);
+    same.or_else(|| nodes.iter().find(|node| name(node).shortens_to(this)))
 }
 
 /// Whether the cluster's database is valid on a host whose own node has this state.
@@ -132,27 +141,18 @@ pub(crate) struct Cluster {
     provider: Provider,
     pub(crate) usual: Arc<volumes::UsualAccess>,
     /// This host's name, after the first successful query.
-    this_host: Arc<OnceCell<String>>,
+    this_host: Arc<OnceCell<NodeName>>,
+    /// Whether failed reads are repeated.
+    retries: bool,
 }
 
 impl Cluster {
     pub(crate) fn new(provider: Provider) -> Self {
-        Self { provider, usual: Arc::default(), this_host: Arc::default() }
-    }
-
-    pub(crate) async fn query(
-        &self,
-        doing: &str,
-        wql: &str,
-    ) -> Result<Vec<Object>, HypervisorError> {
-        match self.provider.wmi.query(NS_CLUSTER, wql).await {
-            Err(WmiError::NoNamespace { .. }) => Ok(Vec::new()),
-            answer => answer.map_err(wmi_error(doing)),
-        }
+        Self { provider, usual: Arc::default(), this_host: Arc::default(), retries: true }
     }
 
     /// The name of this host in Windows and its cluster.
-    pub(crate) async fn this_host(&self) -> Result<String, HypervisorError> {
+    pub(crate) async fn this_host(&self) -> Result<NodeName, HypervisorError> {
         let doing = "read the name of this host";
         let read = || async {
             let found = self
@@ -162,7 +162,7 @@ impl Cluster {
             found
                 .first()
                 .and_then(|o| o.str("CSName"))
-                .map(str::to_owned)
+                .map(NodeName::from)
                 .ok_or_else(|| unexpected(doing, "Windows reports none"))
         };
         self.this_host.get_or_try_init(read).await.cloned()
@@ -186,12 +186,12 @@ impl Cluster {
         resources: &[Object],
     ) -> Result<ClusterView, HypervisorError> {
         let this = self.this_host().await?;
-        let own =
-            nodes.iter().find(|n| n.str("Name").is_some_and(|n| n.eq_ignore_ascii_case(&this)));
+        let own = own_node(nodes, &this);
+        let this = own.and_then(|node| node.str("Name")).map_or(this, NodeName::from);
         let owners: Vec<_> = resources.iter().filter_map(owner_of).collect();
         let group = |r: &Object| Some((owner_of(r)?.0, r.str("OwnerGroup")?.to_owned()));
         Ok(ClusterView {
-            members: nodes.iter().filter_map(|n| n.str("Name")).map(str::to_owned).collect(),
+            members: nodes.iter().filter_map(|n| n.str("Name")).map(NodeName::from).collect(),
             unidentified: resources.len().saturating_sub(owners.len()),
             owners: owners.into_iter().collect(),
             groups: resources.iter().filter_map(group).collect(),
@@ -281,7 +281,7 @@ mod tests {
         let mut view = ClusterView { is_current: true, ..ClusterView::default() };
         assert_eq!(view.owner_of(vm), (false, None));
         view.owners.insert(vm, "hv1".into());
-        assert_eq!(view.owner_of(vm), (true, Some("hv1")));
+        assert_eq!(view.owner_of(vm), (true, Some("hv1".into())));
         view.is_current = false;
         assert_eq!(view.owner_of(vm), (true, None));
     }

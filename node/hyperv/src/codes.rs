@@ -259,7 +259,8 @@ pub fn from_signed(number: i64) -> Option<u32> {
 pub fn find(code: u32) -> Option<&'static KnownCode> {
     let exact = |code: u32| ALL.iter().find(|k| k.code == code);
     // A Windows error in an HRESULT, which the table lists without one.
-    exact(code).or_else(|| (code >> 16 == 0x8007).then(|| exact(code & 0xFFFF)).flatten())
+    let bare = || exact(code & 0xFFFF).filter(|known| known.origin != CodeOrigin::Method);
+    exact(code).or_else(|| (code >> 16 == 0x8007).then(bare).flatten())
 }
 
 /// Finds the codes in a text, written as "0x" and eight hexadecimal digits; returns the most

@@ -35,7 +35,10 @@ impl HyperV {
                             self.provider.wmi.get(class.namespace, class.name).await.ok();
                         compare(class, definition.as_ref(), &instances)
                     }
-                    Err(WmiError::NoNamespace { .. }) if class.namespace == NS_CLUSTER => {
+                    Err(error)
+                        if class.namespace == NS_CLUSTER
+                            && self.cluster.is_stand_alone(&error).await =>
+                    {
                         is_clustered = false;
                         Finding::new(
                             "classes",
@@ -55,6 +58,22 @@ impl HyperV {
         }
         findings.extend(self.check_services(is_clustered).await);
         findings
+    }
+
+    /// Compares the agent's realm with the name of its cluster, if that can be read.
+    pub async fn check_realm(&self, realm: &str) -> Option<Finding> {
+        let found = self.provider.wmi.query(NS_CLUSTER, "SELECT * FROM MSCluster_Cluster").await;
+        let cluster = found.ok()?.pop()?;
+        let name = cluster.str("Name")?;
+        if name == realm {
+            return Some(Finding::new("cluster", "realm", Verdict::Good, realm));
+        }
+        let detail = format!(
+            "the realm is {realm:?}, and the cluster is {name:?}. A VM that migrates to a node \
+             with another realm leaves its group: unless `outrider host list` shows one realm \
+             for all nodes, set realm = {name:?} and restart the agent"
+        );
+        Some(Finding::new("cluster", "realm", Verdict::Differs, detail))
     }
 
     async fn check_services(&self, is_clustered: bool) -> Vec<Finding> {

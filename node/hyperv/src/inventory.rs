@@ -13,7 +13,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use outrider_hypervisor::{
     FailoverCluster, HostFacts, HostInventory, Hypervisor, HypervisorError, Inventory,
-    InventoryEvent, VmSearchResult, VmState,
+    InventoryEvent, VmSearchResult, VmState, VmSummary,
 };
 use outrider_process::net::network::Subnet;
 use outrider_proto::ids::VmGuid;
@@ -22,6 +22,7 @@ use outrider_wmi::files::HostFiles;
 use tokio::sync::mpsc;
 
 use crate::HyperV;
+use crate::cluster::ClusterView;
 
 #[async_trait]
 impl HostInventory for HyperV {
@@ -61,6 +62,10 @@ impl HostInventory for HyperV {
         self.vm_state(vm).await
     }
 
+    async fn local_vm(&self, vm: VmGuid) -> Result<VmSummary, HypervisorError> {
+        self.one_vm(vm, &ClusterView::default()).await?.ok_or(HypervisorError::NoSuchVm { vm })
+    }
+
     async fn storage_roots(&self) -> Result<Vec<(PathBuf, u64)>, HypervisorError> {
         self.cluster.shared_volumes().await
     }
@@ -85,6 +90,6 @@ impl FailoverCluster for HyperV {
     }
 
     async fn owner_of(&self, vm: VmGuid) -> Result<Option<String>, HypervisorError> {
-        self.cluster.owner_of(vm).await
+        Ok(self.cluster.owner_of(vm).await?.map(|node| node.to_string()))
     }
 }

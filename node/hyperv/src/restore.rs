@@ -10,6 +10,7 @@ pub(crate) mod replace;
 pub(crate) mod slots;
 mod standby;
 pub(crate) mod target_path;
+mod validate;
 
 use std::path::{Path, PathBuf};
 
@@ -127,6 +128,21 @@ impl PlannedVms for HyperV {
     async fn check_definition(&self, lease: &Lease, new: &NewVm) -> Result<(), HypervisorError> {
         self.check_guid(lease, new).await?;
         self.check_checkpoints(lease, new).await
+    }
+
+    fn validates_hardware(&self, new: &NewVm) -> bool {
+        // A saved VM cannot give up its disks.
+        self.is_definition(&new.definition)
+            && !new.definition.ends_with(LAYOUT_FILE)
+            && !new.machine.saved_state
+    }
+
+    async fn validate_hardware(&self, lease: &Lease, new: &NewVm) -> Result<(), HypervisorError> {
+        self.validate_without_disks(lease, new).await
+    }
+
+    fn keeps_refused_disks(&self) -> bool {
+        true
     }
 
     async fn finish_vm(

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use outrider_proto::ids::{DiskId, VmGuid};
 use outrider_proto::model::Capabilities;
+use outrider_proto::node_name::NodeName;
 use outrider_wmi::files::{HostFiles, PlainFiles};
 use tokio::sync::mpsc;
 
@@ -164,6 +165,8 @@ pub struct VmDisk {
 pub struct Inventory {
     /// VMs of this host.
     pub vms: Vec<VmSummary>,
+    /// This host's name in its cluster.
+    pub node: Option<NodeName>,
     /// Cluster members that are up.
     pub nodes_up: Vec<String>,
     /// Cluster members that are down.
@@ -276,6 +279,11 @@ pub trait HostInventory: Send + Sync + 'static {
 
     /// One VM's state.
     async fn vm(&self, vm: VmGuid) -> Result<VmState, HypervisorError>;
+
+    /// One VM, without asking its cluster, which may take seconds. Its cluster role may be missing.
+    async fn local_vm(&self, vm: VmGuid) -> Result<VmSummary, HypervisorError> {
+        Ok(self.vm(vm).await?.vm)
+    }
 
     /// Folders that VMs may be restored to, with the free bytes of each.
     async fn storage_roots(&self) -> Result<Vec<(PathBuf, u64)>, HypervisorError> {

@@ -45,6 +45,8 @@ pub struct NewVm {
     pub group: Option<ClusterGroup>,
     /// How its network adapters are connected.
     pub networks: NetworkMapping,
+    /// The key protector that opens its TPM state, if that is newer than its definition.
+    pub key_protector: Option<Vec<u8>>,
     /// Whether to discard a saved state.
     pub discard_saved_state: bool,
     /// Folder with the definitions of its checkpoints, if they are restored.

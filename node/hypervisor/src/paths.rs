@@ -4,7 +4,11 @@
 use std::path::{Component, Path, PathBuf};
 
 fn plain(path: &Path) -> PathBuf {
-    path.to_string_lossy().replace('\\', "/").to_lowercase().into()
+    let path = path.to_string_lossy().replace('\\', "/").to_lowercase();
+    match path.strip_prefix("//?/unc/") {
+        Some(share) => format!("//{share}").into(),
+        None => path.strip_prefix("//?/").unwrap_or(&path).into(),
+    }
 }
 
 /// Whether both paths name the same file.
@@ -47,6 +51,8 @@ mod tests {
     fn a_file_is_the_same_however_it_is_spelt() {
         let same = |a: &str, b: &str| is_same(Path::new(a), Path::new(b));
         assert!(same(r"C:\ClusterStorage\Volume1\Os.VHDX", r"c:\clusterstorage/volume1\os.vhdx"));
+        assert!(same(r"\\?\C:\VMs\os.vhdx", r"c:\vms\os.vhdx"));
+        assert!(same(r"\\?\UNC\Files\VMs\os.vhdx", r"\\files\vms\os.vhdx"));
         assert!(!same(r"C:\ClusterStorage\Volume1\os.vhdx", r"C:\ClusterStorage\Volume2\os.vhdx"));
     }
 }

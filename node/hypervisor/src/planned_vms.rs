@@ -15,6 +15,22 @@ pub trait PlannedVms: Send + Sync {
     /// for. Needs no disks, and touches no existing VM.
     async fn check_definition(&self, lease: &Lease, new: &NewVm) -> Result<(), HypervisorError>;
 
+    /// Whether [`Self::validate_hardware`] can judge this VM.
+    fn validates_hardware(&self, _new: &NewVm) -> bool {
+        false
+    }
+
+    /// Has the hypervisor validate the VM without its disks, as a planned VM that is removed again.
+    /// This may change or delete the configuration files.
+    async fn validate_hardware(&self, _lease: &Lease, _new: &NewVm) -> Result<(), HypervisorError> {
+        Ok(())
+    }
+
+    /// Whether complete disks stay for a new VM if their own definition is refused.
+    fn keeps_refused_disks(&self) -> bool {
+        false
+    }
+
     /// Repeats the steps of [`crate::RestoreTarget::define_vm`] that follow the realization: an earlier attempt may
     /// have died in between.
     async fn finish_vm(

@@ -24,6 +24,16 @@ pub trait StandbyHost: Send + Sync {
     /// The VM's memory, processors and network adapters, as a text that changes only with them.
     async fn hardware_fingerprint(&self, vm: VmGuid) -> Result<String, HypervisorError>;
 
+    /// Lets the VM open the files in its folder.
+    async fn grant_access(&self, _vm: VmGuid, _folder: &Path) -> std::io::Result<()> {
+        Ok(())
+    }
+
+    /// Takes that away from all VMs that were registered in this folder.
+    async fn revoke_access(&self, _folder: &Path) -> std::io::Result<()> {
+        Ok(())
+    }
+
     /// Asks the guest to shut down, and need not wait for it.
     async fn request_shutdown(&self, lease: &Lease, vm: VmGuid) -> Result<(), HypervisorError>;
 

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
+use outrider_hypervisor::lease::Lease;
 use outrider_proto::ids::{JobId, LeaseEpoch, WriterId};
 use outrider_proto::model::required;
 use outrider_proto::rpc::{RestorePreview, RestorePreviewRequest};
@@ -49,5 +50,9 @@ async fn check(
     let store = Arc::new(agent.storage.open_job(access).with_keys(sealer.clone()));
     let reader = RestoreReader { store, sealer, pool: agent.pool.clone(), stats: Arc::default() };
     let hypervisor = hypervisor_of(&agent.source, &config.name)?;
-    preview::run(hypervisor, (&config.name, &config.scratch_dir), &reader, request, answer).await
+    let lease =
+        Lease::granted(JobId::random(), LeaseEpoch(0), PREVIEW_TIMEOUT, false, agent.clock.clone());
+    lease.renew(agent.clock.monotonic());
+    let host = (config.name.as_str(), config.scratch_dir.as_path());
+    preview::run(hypervisor, host, (&lease, &agent.trial_lock), &reader, request, answer).await
 }

@@ -34,6 +34,9 @@ pub(super) async fn report(
                 tracing::warn!(error = %e, "cannot subscribe to the hypervisor's events; will retry");
                 let why = format!("the hypervisor cannot be watched: {e}");
                 readiness.send_replace(Readiness::NotReady(why));
+                if up.send(What::InventoryError(e.to_string())).await.is_err() {
+                    return;
+                }
             }
         }
         tokio::select! {
@@ -105,5 +108,10 @@ async fn send_inventory(
     exclude_cluster_networks(agent).await;
     *realized =
         inventory.vms.iter().filter(|vm| vm.realized).map(|vm| (vm.guid, vm.replica)).collect();
+    if let Some(node) = &inventory.node
+        && up.send(What::ClusterNode(node.to_string())).await.is_err()
+    {
+        return Ok(false);
+    }
     Ok(up.send(What::Inventory(wire.inventory(&inventory))).await.is_ok())
 }

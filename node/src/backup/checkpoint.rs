@@ -176,7 +176,7 @@ async fn settle(
     let source = &context.source;
     let nothing = refused || source.checkpoints(vm).await.is_ok_and(|all| all.is_empty());
     let runs = !may_have_saved(duty)
-        || source.vm(vm).await.is_ok_and(|state| state.vm.power == PowerState::Running);
+        || source.local_vm(vm).await.is_ok_and(|it| it.power == PowerState::Running);
     if nothing && runs {
         update_duty(context, duty, rpc::DutyState::Done, None, None).await?;
     }
@@ -288,20 +288,25 @@ struct CheckpointAttempt<'a> {
 }
 
 impl CheckpointAttempt<'_> {
-    /// Tries the ways in order, best first. A guest that fails to quiesce is retried before the
-    /// next way is tried; any other error is returned at once.
+    /// Tries the ways in order, best first. Any refusal to quiesce leads to the next way, because no
+    /// list of codes is complete. A failure of the guest and a timeout are retried first.
     async fn try_methods(
         &self,
         ways: &[CheckpointStrategy],
     ) -> Result<(Checkpoint, CheckpointStrategy), JobError> {
-        let mut guest_failure: Option<HypervisorError> = None;
+        let mut refusal: Option<HypervisorError> = None;
         for way in ways {
+            // The VM would stay down while the hypervisor is busy.
+            let is_busy = refusal.as_ref().is_some_and(|e| e.retry() != RetryHint::Never);
+            if is_busy && way.method == PreparationMethod::SaveFirst {
+                continue;
+            }
             for _ in 0..way.attempts.max(1) {
-                match self.take(way).await {
+                let e = match self.take(way).await {
                     Ok(checkpoint) => {
                         let mut way = way.clone();
                         if let Some(failure) =
-                            guest_failure.filter(|_| way.method != PreparationMethod::Quiesce)
+                            refusal.filter(|_| way.method != PreparationMethod::Quiesce)
                         {
                             way.reason = format!(
                                 "{}, because the guest could not quiesce its data: {failure}",
@@ -310,15 +315,25 @@ impl CheckpointAttempt<'_> {
                         }
                         return Ok((checkpoint, way));
                     }
-                    Err(e) if e.is_guest_failure() && way.method == PreparationMethod::Quiesce => {
-                        tracing::warn!(error = %e, "the guest could not quiesce its data");
-                        guest_failure = Some(e);
-                    }
-                    Err(e) => return Err(e.into()),
+                    Err(e) => e,
+                };
+                let is_refusal =
+                    e.is_guest_failure() || matches!(e, HypervisorError::Refused { .. });
+                let may_pass = e.is_guest_failure() || e.retry() == RetryHint::Inspect;
+                // A call that timed out may still make its checkpoint: the cleanup task must stay open.
+                let uncertain = refusal.take().filter(|it| it.retry() == RetryHint::Inspect);
+                let e = uncertain.filter(|_| e.created_nothing()).unwrap_or(e);
+                if !is_refusal || way.method != PreparationMethod::Quiesce {
+                    return Err(e.into());
+                }
+                tracing::warn!(error = %e, "the guest could not quiesce its data");
+                refusal = Some(e);
+                if !may_pass {
+                    break;
                 }
             }
         }
-        Err(guest_failure.map_or_else(
+        Err(refusal.map_or_else(
             || {
                 JobError::Hypervisor(HypervisorError::UnexpectedResponse {
                     doing: "create a checkpoint".into(),
@@ -353,7 +368,7 @@ impl CheckpointAttempt<'_> {
         // The VM has to run again in any case. If resuming fails, the cleanup task makes the next
         // attempt do it. A VM that was shut down meanwhile is not in the saved state, and stays
         // off.
-        let off = source.vm(self.vm).await.is_ok_and(|state| state.vm.power == PowerState::Off);
+        let off = source.local_vm(self.vm).await.is_ok_and(|it| it.power == PowerState::Off);
         let resumed = match off {
             true => Ok(()),
             false => saved_state.resume_vm(lease, self.vm).await,

@@ -85,7 +85,7 @@ pub(super) async fn clear(
 
     if let Some(saved_state) = context.source.feature(Hypervisor::saved_state)
         && open.iter().any(|d| may_have_saved(d))
-        && context.source.vm(vm).await?.vm.power == PowerState::Saved
+        && context.source.local_vm(vm).await?.power == PowerState::Saved
     {
         tracing::warn!(%vm, "starting a VM that an earlier attempt saved");
         saved_state.resume_vm(&context.lease, vm).await?;

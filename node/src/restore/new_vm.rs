@@ -31,6 +31,8 @@ impl RestoreInputs<'_> {
         // A VM that comes back as itself gets its cluster role back. One that is replaced passes on
         // the role that it has now.
         let is_lost_role = work.keep_guid && target.replaces.is_none() && machine.group.is_some();
+        let of_failback =
+            machine.security.as_ref().filter(|_| !work.original_manifest_id.is_empty());
         NewVm {
             definition: paths.rfind(|path| self.hypervisor.is_definition(path)).unwrap_or_default(),
             config,
@@ -54,6 +56,9 @@ impl RestoreInputs<'_> {
                 choices: work.switches.iter().map(|s| (s.from.clone(), s.to.clone())).collect(),
                 disconnect: work.disconnect,
             },
+            key_protector: of_failback
+                .map(|it| it.key_protector.clone())
+                .filter(|it| !it.is_empty()),
             discard_saved_state: work.discard_saved_state,
             checkpoints: self
                 .restores_checkpoints()

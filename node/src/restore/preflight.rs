@@ -8,6 +8,7 @@ use outrider_hypervisor::{HostFacts, Hypervisor, Inventory};
 use outrider_proto::ids::{ChunkId, JobId};
 use outrider_proto::manifest::{DiskManifest, Manifest};
 use outrider_proto::model::parse;
+use outrider_proto::node_name::NodeName;
 use outrider_proto::rpc::{MissingResource, RestoreWork};
 
 use super::disk_files::{self, DiskFile};
@@ -106,10 +107,16 @@ impl<'a> RestoreInputs<'a> {
     /// Chooses the folder, and finds the VM that is replaced.
     pub(super) async fn locate(
         self,
-        inventory: Inventory,
+        mut inventory: Inventory,
         roots: &[(PathBuf, u64)],
         job: JobId,
     ) -> Result<RestoreLocation, JobError> {
+        if self.hypervisor.cluster().is_some() {
+            // The planned VM of another import has the original's name for a moment.
+            inventory.vms.retain(|vm| {
+                vm.realized || vm.guid == self.manifest.vm.guid || vm.name != self.manifest.vm_name
+            });
+        }
         if self.work.keep_guid {
             self.check_guid_is_free(&inventory).await?;
         }
@@ -132,8 +139,9 @@ impl<'a> RestoreInputs<'a> {
         let guid = self.manifest.vm.guid;
         let here = inventory.vms.iter().any(|vm| vm.guid == guid && vm.realized);
         let Some(cluster) = self.hypervisor.cluster() else { return Ok(()) };
+        let this = inventory.node.clone().unwrap_or_else(|| self.host.into());
         match cluster.owner_of(guid).await? {
-            Some(owner) if !here && !owner.eq_ignore_ascii_case(self.host) => {
+            Some(owner) if !here && NodeName::from(owner.as_str()) != this => {
                 Err(JobError::TargetTaken(format!(
                     "VM {:?} ({guid}) runs on host {owner}: restore it there, or with a new GUID here",
                     self.manifest.vm_name

@@ -1,14 +1,14 @@
 //! The steps of a restore: files, planned VM, realized VM. Each step records its progress for a
 //! later attempt.
 //!
-//! If a restore fails before the VM is realized, it removes everything that it wrote. A realized VM
-//! is kept, whatever fails later.
+//! If a restore fails before the VM is realized, it removes everything that it wrote, unless the
+//! hypervisor refuses a new VM whose disks are complete. A realized VM is kept, whatever fails later.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use outrider_hypervisor::requirements::SECRET_PREFIX;
-use outrider_hypervisor::{DefinedVm, ExportGuard, NewVm};
+use outrider_hypervisor::{DefinedVm, ExportGuard, HypervisorError, NewVm, PlannedVms, RetryHint};
 use outrider_proto::ids::VmGuid;
 use outrider_proto::manifest::{ConfigFile, Manifest};
 use outrider_proto::rpc::{DiskConversion, MissingResource, RestoreWork};
@@ -38,6 +38,8 @@ pub(super) struct VmRestore<'a> {
     pub(super) on_shared_volume: bool,
     /// Whether its checkpoints are restored, too.
     with_tree: bool,
+    /// Whether the disks are complete, and only the import was refused.
+    keeps_disks: bool,
     pub(super) files: Vec<DiskFile>,
     /// The disks of the recovery point, while the VM runs from them.
     pub(super) export: Option<ExportGuard>,
@@ -71,6 +73,7 @@ impl<'a> VmRestore<'a> {
             new,
             on_shared_volume: false,
             with_tree,
+            keeps_disks: false,
             files,
             export: None,
             notes,
@@ -150,7 +153,16 @@ impl<'a> VmRestore<'a> {
         self.notes.extend(self.inputs().check_startable(&effects.missing, stops_vm)?);
         let DefinedVm { vm, adjustments: mended } = match self.target.replaces {
             Some(old) => self.replace(old, new).await?,
-            None => context.hypervisor.define_vm(lease, &new).await?,
+            None => context.hypervisor.define_vm(lease, &new).await.inspect_err(|error| {
+                let is_refused = !matches!(error, HypervisorError::Lease(_))
+                    && error.retry() == RetryHint::Never;
+                self.keeps_disks = is_refused
+                    && context
+                        .hypervisor
+                        .planned_vms()
+                        .is_some_and(PlannedVms::keeps_refused_disks)
+                    && !self.work.instant;
+            })?,
         };
         for MissingResource { kind, name, remedy, .. } in
             effects.missing.iter().filter(|it| !it.prevents_start)
@@ -210,6 +222,13 @@ impl<'a> VmRestore<'a> {
         context.hypervisor.precheck_vm(&new).await?;
         if let Some(planned_vms) = context.hypervisor.planned_vms() {
             planned_vms.check_definition(&context.lease, &new).await?;
+            // A test restore is meant to read the disks in any case.
+            let saves_work = self.progress.disks.is_empty() && !self.work.discard;
+            if saves_work && planned_vms.validates_hardware(&new) {
+                planned_vms.validate_hardware(&context.lease, &new).await?;
+                // The trial may have changed or deleted the files.
+                self.write_config(&self.manifest.config, DEFINITION_FOLDER).await?;
+            }
         }
         if self.work.instant {
             return self.export().await;
@@ -272,6 +291,17 @@ impl<'a> VmRestore<'a> {
             }
             match looked {
                 Ok(Some(vm)) => self.record_realized_vm(vm).await,
+                Ok(None) if self.keeps_disks => {
+                    self.clean = false;
+                    self.notes.push(format!(
+                        "the disks in {} are complete and were kept: attach them to a new \
+                         generation {} VM (New-VM -VHDPath), or remove the folder",
+                        folder.display(),
+                        self.manifest.machine.generation
+                    ));
+                    ProgressFile::remove(&folder).await;
+                    return;
+                }
                 Ok(None) if self.progress.replaced.is_none() => {
                     match self.target.remove_what_was_made(&self.progress).await {
                         Ok(true) => {}

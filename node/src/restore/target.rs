@@ -49,10 +49,13 @@ pub(super) fn choose(
     let original = inventory.vms.iter().find(|vm| vm.guid == manifest.vm.guid);
     let mut unfinished = false;
     if let Some((folder, mut progress)) = begun(work, &name, roots, job)? {
+        let is_inside = |path: &Path| {
+            path.starts_with(&folder)
+                || cfg!(windows) && outrider_hypervisor::paths::is_within(path, &folder)
+        };
         let ours = |vm: &&VmSummary| {
             // A restored VM may also have read-only and shared disks of the original.
-            let inside =
-                vm.disks.iter().filter(|d| Path::new(&d.path).starts_with(&folder)).count();
+            let inside = vm.disks.iter().filter(|d| is_inside(Path::new(&d.path))).count();
             let shared =
                 vm.disks.iter().filter(|d| vm.name == name && d.uncapturable.is_some()).count();
             inside > 0 && inside + shared >= vm.disks.len()

@@ -63,6 +63,14 @@ pub trait HostFiles: Send + Sync {
         rights::grant(vm, folder)
     }
 
+    /// Leaves a folder and everything in it with inherited permissions only.
+    ///
+    /// # Errors
+    /// The operating system's error.
+    fn reset_acl(&self, folder: &Path) -> io::Result<()> {
+        rights::reset(folder)
+    }
+
     /// Acts on the guardian certificates with these SHA-1 thumbprints. Returns the export, or else no
     /// bytes; `None` if the host lacks one of them, or its private key, afterwards.
     ///

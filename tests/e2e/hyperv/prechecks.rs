@@ -129,14 +129,22 @@ async fn a_guest_whose_writers_fail_is_crash_consistent_only_where_that_is_allow
     let (commit, end) = world.done(work()).await;
     assert_eq!(commit.achieved(), Consistency::Crash);
     assert!(end.warnings.iter().any(|w| w.contains("less consistent")), "{:?}", end.warnings);
-    // Missing space on the host is not a failure of the guest, so the job does not try a lower
-    // consistency.
+    // A code that does not point to the guest leads to the next way, too.
+    let unsupported = FaultKind::MethodReturns { method: "CreateSnapshot".into(), code: 32770 };
+    world.lab.set_fault(Fault::new(unsupported).times(2)).await.expect("in force");
+    world.refused(least(Consistency::Application), "OUT-N-0001", "not supported").await;
+    assert_eq!(world.done(work()).await.0.achieved(), Consistency::Crash);
+    let timeout = FaultKind::MethodReturns { method: "CreateSnapshot".into(), code: 32772 };
+    for (times, level) in [(1, Consistency::Application), (2, Consistency::Crash)] {
+        world.lab.set_fault(Fault::new(timeout.clone()).times(times)).await.expect("in force");
+        assert_eq!(world.done(work()).await.0.achieved(), level);
+    }
     let full = FaultKind::JobFails {
         method: "CreateSnapshot".into(),
         code: 32768,
         description: "no space (0x80070070)".into(),
     };
-    world.lab.set_fault(Fault::new(full).times(1)).await.expect("in force");
+    world.lab.set_fault(Fault::new(full)).await.expect("in force");
     world.refused(work(), "OUT-N-0001", "free space on the volume").await;
 }
 

@@ -3,8 +3,9 @@
 
 use std::path::{Path, PathBuf};
 
-use outrider_lab::{Comparison, DiskSource, Fault, FaultKind, HoldSpec, WaitFor, When};
+use outrider_lab::{Comparison, DiskSource, Fault, FaultKind, HoldSpec, HostSetup, WaitFor, When};
 use outrider_proto::rpc::{self, BackupKind};
+use outrider_tests::command::cli;
 use outrider_tests::fabric::MIB;
 use outrider_tests::restores::{copy_to, files_of_restores, in_place, restored};
 use outrider_tests::wait::DEADLINE;
@@ -95,7 +96,7 @@ async fn a_planned_vm_that_cannot_be_removed_is_reported_with_its_files() {
     let fabric = Fabric::start(Plan::default()).await;
     fabric.vm(VM, "alpha", 16 * MIB).await;
     let point = fabric.operator.backed_up(VM, BackupKind::Full).await;
-    let before = disks_in(fabric.dir());
+    let before = files_of_restores(&fabric);
     for method in ["ModifySystemSettings", "DestroySystem"] {
         out_of_order(&fabric, method).await;
     }
@@ -105,8 +106,9 @@ async fn a_planned_vm_that_cannot_be_removed_is_reported_with_its_files() {
     let planned = fabric.lab.state().await.expect("the lab").planned;
     assert_eq!(planned.len(), 1, "a VM in the making: {planned:?}");
     let kept: Vec<PathBuf> =
-        disks_in(fabric.dir()).into_iter().filter(|f| !before.contains(f)).collect();
-    let folder = kept.first().and_then(|f| f.parent()?.parent()).expect("its files are there");
+        files_of_restores(&fabric).into_iter().filter(|f| !before.contains(f)).collect();
+    let definition = kept.iter().find(|f| f.extension().is_some_and(|it| it == "vmcx"));
+    let folder = definition.and_then(|f| f.parent()?.parent()).expect("its files are there");
     assert!(reported.contains(&*folder.display().to_string()), "{}: {reported}", folder.display());
     fabric.lab.clear_faults().await.expect("cleared");
 }
@@ -317,4 +319,38 @@ async fn a_cancelled_restore_leaves_no_files_and_the_vm_that_it_was_to_replace_r
         assert_eq!((old.owner.as_deref(), old.enabled_state), (Some("alpha"), 2), "at {method}");
         assert_eq!(now(&fabric), before, "at {method}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_vm_that_does_not_fit_is_adapted_or_refused_early_or_keeps_its_disks() {
+    let fabric = Fabric::start(Plan::default()).await;
+    fabric.vm(VM, "alpha", 4 * MIB).await;
+    let point = fabric.operator.backed_up(VM, BackupKind::Full).await;
+    let small = HostSetup { processors: Some(1), ..HostSetup::default() };
+    fabric.lab.set_up_host("beta", small).await.expect("set up");
+    let dry_run =
+        || cli(&fabric, &["restore", "--vm", VM, "--name", "x", "--to-host", "beta", "--dry-run"]);
+    let plan = dry_run();
+    assert!(!plan.stdout.contains("obstacle") && plan.stdout.contains("2 processors"), "{plan:?}");
+    let job = restored(&fabric, copy_to(&point, "beta", "small")).await;
+    assert!(job.warnings.join("").contains("reduced to the 1"), "{job:?}");
+    assert_eq!(fabric.seen("small").await.processors, 1);
+
+    let before = disks_in(fabric.dir());
+    let fault = out_of_order(&fabric, "ValidatePlannedSystem").await;
+    let plan = dry_run();
+    assert!(plan.stdout.contains("out of order"), "{plan:?}");
+    let job = restored(&fabric, copy_to(&point, "beta", "early")).await;
+    assert!(job.reason.contains("use another host") && job.host_clean, "{job:?}");
+    fabric.lab.clear_fault(fault).await.expect("cleared");
+
+    out_of_order(&fabric, "RealizePlannedSystem").await;
+    let job = restored(&fabric, copy_to(&point, "beta", "late")).await;
+    assert!(job.state == "failed" && job.warnings.join("").contains("New-VM"), "{job:?}");
+    let kept = Vec::from_iter(disks_in(fabric.dir()).into_iter().filter(|it| !before.contains(it)));
+    assert_eq!(kept.len(), 1, "{kept:?}");
+    let checkpoint = point.checkpoint_id.parse().expect("a GUID");
+    let compared = fabric.lab.compare_disk(&kept[0], checkpoint, 0).await.expect("comparable");
+    assert_eq!(compared, Comparison::Identical);
+    assert_eq!(fabric.lab.state().await.expect("the lab").planned, []);
 }

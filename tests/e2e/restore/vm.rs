@@ -291,7 +291,6 @@ async fn a_failure_at_any_step_leaves_no_vm_in_the_making_and_no_file() {
         "ModifyResourceSettings",
         "ModifySystemSettings",
         "ValidatePlannedSystem",
-        "RealizePlannedSystem",
     ] {
         let kind = FaultKind::JobFails {
             method: method.to_owned(),
@@ -303,12 +302,6 @@ async fn a_failure_at_any_step_leaves_no_vm_in_the_making_and_no_file() {
         assert!(job.reason.contains("out of order"), "{method}: {job:?}");
         assert_eq!(planned(&fabric).await, [], "{method} leaves no VM in the making");
         assert_eq!(files_of_restores(&fabric), before, "{method} leaves no file");
-        if method == "RealizePlannedSystem" {
-            // This call would also be needed to bring the old VM back, so a restore in place is not
-            // tested with this fault.
-            fabric.lab.clear_fault(fault).await.expect("cleared");
-            continue;
-        }
         // In place, the old VM stays unchanged, because the rehearsal found the problem.
         let job = restored(&fabric, in_place(&point)).await;
         assert!(!job.error_code.is_empty(), "{method}: {job:?}");

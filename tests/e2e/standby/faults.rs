@@ -1,6 +1,6 @@
 //! Whatever happens to a standby or its VM, it stays usable or raises an alarm.
 
-use outrider_lab::DiskSource;
+use outrider_lab::{DiskSource, Fault, FaultKind};
 use outrider_proto::rpc::BackupKind;
 use outrider_tests::command::text;
 use outrider_tests::fabric::MIB;
@@ -131,4 +131,42 @@ async fn coordinators_that_are_recovered_from_before_a_failover_learn_of_it() {
     run(fabric, "standby failback --vm web");
     assert!(content(&fabric.seen("web").await) == written);
     sites.assert_follows(4).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_standby_keeps_its_point_if_the_next_is_refused_and_is_broken_without_access() {
+    let sites = Sites::with_standby("").await;
+    let (fabric, lab, before) = (&sites.fabric, &sites.second.lab, sites.standby().await);
+    let held = content(&before);
+    let (method, description) = ("ValidatePlannedSystem".into(), "no such GPU".into());
+    let refusal = FaultKind::JobFails { method, code: 32773, description };
+    let refusal = lab.set_fault(Fault::new(refusal)).await.expect("in force");
+    let point = sites.back_up(2).await;
+    reaches(fabric, "lagging").await;
+    let after = sites.standby().await;
+    assert!(after.id == before.id && content(&after) == held);
+
+    lab.set_fault(Fault::new(FaultKind::GrantsFail)).await.expect("in force");
+    lab.clear_fault(refusal).await.expect("cleared");
+    refuses(fabric, "standby failover --vm web --planned", "give the standby access");
+    reaches(fabric, "broken").await;
+    assert_eq!(sites.running().await, [true, false]);
+    lab.clear_faults().await.expect("cleared");
+    run(fabric, "standby update --vm web");
+    holds(fabric, "web", &point).await;
+    assert!(sites.standby().await.rights);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_failback_carries_the_tpm_state_with_its_key_protector() {
+    let sites = Sites::start().await;
+    let fabric = &sites.fabric;
+    fabric.lab.set_up_vm("web", VmSetup { tpm: true, ..VmSetup::default() }).await.expect("set up");
+    run(fabric, "group edit gold --keep-guardians");
+    run(fabric, "standby enable gold --to-host dr1");
+    sites.assert_follows(1).await;
+    run(fabric, "standby failover --vm web --planned");
+    assert_eq!(sites.standby().await.tpm_starts, 1);
+    run(fabric, "standby failback --vm web");
+    assert_eq!((sites.running().await, fabric.seen("web").await.tpm_starts), ([true, false], 2));
 }

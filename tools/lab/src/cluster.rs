@@ -83,6 +83,7 @@ impl Cluster {
             counter: 0,
             outbox: Vec::new(),
             shape: Default::default(),
+            acls: Default::default(),
         };
         Ok(Arc::new(Self {
             config,
@@ -165,6 +166,11 @@ impl Cluster {
 }
 
 impl State {
+    /// The name of a host in the cluster.
+    pub(crate) fn node_name<'a>(&'a self, host: &'a str) -> &'a str {
+        self.hosts.get(host).and_then(|it| it.resources.node_name.as_deref()).unwrap_or(host)
+    }
+
     /// Notifies the subscribers of the VM's host that the VM has changed.
     pub(crate) fn announce_vm(&mut self, id: Uuid) {
         if let Some(vm) = self.vms.get(&id) {

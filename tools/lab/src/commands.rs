@@ -128,7 +128,7 @@ async fn execute(cluster: &Arc<Cluster>, command: Command) -> Result<Json, LabEr
             s.shape.change_host(&host, &shape);
             let was = crate::wmi::classes::nodes(s)
                 .iter()
-                .find(|n| n.str("Name") == Some(host.as_str()))
+                .find(|n| n.str("Name") == Some(s.node_name(&host)))
                 .and_then(|n| n.u64("State"))
                 .and_then(|state| u32::try_from(state).ok())
                 .unwrap_or(0);

@@ -100,6 +100,8 @@ pub enum DiskSource {
 /// The VM's hardware besides its disks; replaces the previous settings.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct VmSetup {
+    /// Number of virtual processors.
+    pub processors: Option<u64>,
     /// Network adapters.
     pub nics: Vec<NicSetup>,
     /// Image in the VM's DVD drive; the file need not exist.
@@ -150,6 +152,10 @@ pub struct GroupSetup {
 /// Settings of a host; `None` keeps the current value.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct HostSetup {
+    /// Its name in the cluster. Its computer name is the first 15 characters, in upper case.
+    pub node_name: Option<String>,
+    /// Number of logical processors.
+    pub processors: Option<u64>,
     /// Names of its switches.
     pub switches: Option<Vec<String>>,
     /// Configuration versions that it supports.

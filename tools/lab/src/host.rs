@@ -47,6 +47,10 @@ pub(crate) fn power(cluster: &Cluster, vm_id: Uuid, wanted: Power) -> Result<(),
             }
             cluster.change(|s| {
                 let vm = s.vm_mut(vm_id)?;
+                if let Some(security) = &mut vm.hardware.security {
+                    security.key += 1;
+                    security.state_key = security.key;
+                }
                 for (id, info) in seen {
                     for disk in vm.disks.iter_mut().filter(|d| d.id == id) {
                         disk.size = info.size;
@@ -82,7 +86,8 @@ impl crate::model::State {
     /// that changed.
     pub(crate) fn announce_group(&mut self, id: Uuid, owner_before: Option<&str>) {
         for target in classes::group_objects(self, id) {
-            let previous = owner_before.map(|owner| target.clone().with("OwnerNode", owner));
+            let previous =
+                owner_before.map(|owner| target.clone().with("OwnerNode", self.node_name(owner)));
             let previous = previous.unwrap_or_else(|| target.clone());
             self.notify(None, MODIFIED, target, Some(previous));
         }
@@ -90,7 +95,8 @@ impl crate::model::State {
 
     /// Notifies all hosts that a host went up or down.
     pub(crate) fn announce_node(&mut self, name: &str, was: u32) {
-        let node = classes::nodes(self).into_iter().find(|n| n.str("Name") == Some(name));
+        let node =
+            classes::nodes(self).into_iter().find(|n| n.str("Name") == Some(self.node_name(name)));
         if let Some(node) = node {
             let previous = node.clone().with("State", was);
             self.notify(None, MODIFIED, node, Some(previous));

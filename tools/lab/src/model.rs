@@ -44,6 +44,8 @@ pub(crate) struct State {
     pub(crate) counter: u64,
     pub(crate) outbox: Vec<Event>,
     pub(crate) shape: ClusterShape,
+    /// The VM accounts in the ACL of each folder, each with the folder's creation time.
+    pub(crate) acls: BTreeMap<PathBuf, Vec<(Uuid, Option<std::time::SystemTime>)>>,
 }
 
 /// A change that subscribers are notified of.

@@ -228,6 +228,15 @@ async fn session(
     }
 }
 
+/// A folder in another mount namespace has no canonical path.
+async fn real_folder(path: String) -> Result<std::path::PathBuf, Refusal> {
+    let folder = host_path(&path);
+    match tokio::fs::try_exists(&folder).await {
+        Ok(true) => Ok(tokio::fs::canonicalize(&folder).await.unwrap_or(folder)),
+        _ => Err(Refusal::NotFound { namespace: "lab".into(), path }),
+    }
+}
+
 async fn read_requests(mut read: OwnedReadHalf, requests: mpsc::Sender<Request>) {
     loop {
         match wire::read::<Request>(&mut read).await {
@@ -276,6 +285,7 @@ impl Session {
         if let Ask::Query { namespace, wql } = &ask
             && namespace == outrider_wmi::NS_CLUSTER
         {
+            self.service_runs(host, namespace)?;
             let fails = |kind: &FaultKind| match kind {
                 FaultKind::ClusterFails { class, code } if wql.contains(class) => Some(*code),
                 _ => None,
@@ -345,10 +355,17 @@ impl Session {
                 }
             }
             Ask::Grant { vm, folder } => {
-                let folder = tokio::fs::canonicalize(host_path(&folder)).await.map_err(|_| {
-                    Refusal::NotFound { namespace: "lab".into(), path: folder.clone() }
-                })?;
+                let folder = real_folder(folder).await?;
                 methods::grant(&self.cluster, &vm, &folder).map(|()| Answer::Done)
+            }
+            Ask::ResetAcl { folder } => {
+                let folder = real_folder(folder).await?;
+                self.cluster.change(|s| {
+                    for (id, _) in s.acls.remove(&folder).unwrap_or_default() {
+                        s.vms.entry(id).and_modify(|vm| vm.rights = false);
+                    }
+                });
+                Ok(Answer::Done)
             }
             Ask::Certificates { thumbprints, action } => {
                 self.cluster.change(|s| crate::certificates::answer(s, host, &thumbprints, &action))
@@ -387,13 +404,23 @@ impl Session {
         }
     }
 
+    fn service_runs(&self, host: &str, namespace: &str) -> Result<(), Refusal> {
+        let stopped = |kind: &FaultKind| matches!(kind, FaultKind::ClusterServiceStopped { .. });
+        if namespace == outrider_wmi::NS_CLUSTER
+            && self.cluster.read(|s| s.has_fault(None, Some(host), stopped))
+        {
+            return Err(Refusal::Paused { what: namespace.into(), code: EPT_S_NOT_REGISTERED });
+        }
+        Ok(())
+    }
+
     /// Confirms a subscription and delivers its events until the connection ends.
     async fn subscribe(&self, id: u64, namespace: &str, wql: &str) {
         let Role::Host(host) = &self.role else {
             let refusal = methods::invalid(wql, "only agents subscribe");
             return reply(&self.outgoing, id, Answer::Failed(refusal)).await;
         };
-        if let Err(refusal) = self.answers(host) {
+        if let Err(refusal) = self.answers(host).and(self.service_runs(host, namespace)) {
             return reply(&self.outgoing, id, Answer::Failed(refusal)).await;
         }
         let query = match Query::parse(wql) {

@@ -1,11 +1,13 @@
 //! The virtual TPM of a VM, its key protector, and the guardians that can open it.
 
 use outrider_hypervisor::HypervisorError;
+use outrider_hypervisor::lease::Lease;
+use outrider_proto::ids::VmGuid;
 use outrider_proto::manifest::{Guardian, Security};
 use outrider_wmi::{NS_HGS, NS_VIRTUALIZATION, Object, Value, WmiError};
 
 use crate::HyperV;
-use crate::error::wmi_error;
+use crate::error::{unexpected, wmi_error};
 use crate::provider::Call;
 use crate::wql::{self, literal};
 
@@ -91,12 +93,33 @@ impl HyperV {
             .then_some(protector))
     }
 
+    /// Gives a VM that is off this key protector, unless it has it.
+    pub(crate) async fn set_key_protector(
+        &self,
+        lease: &Lease,
+        vm: VmGuid,
+        protector: &[u8],
+    ) -> Result<(), HypervisorError> {
+        let doing = "set the key protector of a VM";
+        let settings = self.active_settings(vm).await?.ok_or(HypervisorError::NoSuchVm { vm })?;
+        let security = self.security_settings(&settings).await?;
+        let security = security.ok_or_else(|| unexpected(doing, "it has no security settings"))?;
+        let is_set =
+            || async { Ok(self.key_protector(&security).await?.as_deref() == Some(protector)) };
+        if matches!(is_set().await, Ok(true)) {
+            return Ok(());
+        }
+        let call = Call::service(doing, SECURITY_SERVICE, "SetKeyProtector")
+            .arg("SecuritySettingData", security.clone())
+            .arg("KeyProtector", byte_array(protector));
+        self.provider.change(lease, call).await?.confirm("it has another one", is_set).await
+    }
+
     /// The guardians that can open a key protector; empty when this host cannot determine them.
     async fn guardians_in(&self, protector: &[u8]) -> Vec<Guardian> {
-        let value = Value::Array(protector.iter().map(|b| Value::UInt((*b).into())).collect());
         let call =
             Call::on("read a key protector", NS_HGS, "MSFT_HgsKeyProtector", "ConvertToByRawBytes")
-                .arg("Bytes", value);
+                .arg("Bytes", byte_array(protector));
         let out = match self.provider.read(call).await {
             Ok(out) => out,
             Err(e) => {
@@ -132,4 +155,8 @@ pub(super) fn guardian(object: &Object) -> Guardian {
 
 fn bytes(values: &[Value]) -> Vec<u8> {
     values.iter().filter_map(Value::as_u64).filter_map(|b| u8::try_from(b).ok()).collect()
+}
+
+fn byte_array(bytes: &[u8]) -> Value {
+    Value::Array(bytes.iter().map(|b| Value::UInt((*b).into())).collect())
 }

@@ -8,6 +8,7 @@ use outrider_hypervisor::HypervisorError;
 use outrider_hypervisor::lease::Lease;
 use outrider_proto::ids::VmGuid;
 use outrider_proto::manifest::ClusterGroup;
+use outrider_proto::node_name::NodeName;
 use outrider_wmi::{NS_CLUSTER, Object, Value};
 
 use super::{Cluster, VM_RESOURCE, owner_of};
@@ -36,7 +37,7 @@ impl Cluster {
         let of_kind = format!("SELECT * FROM MSCluster_Resource WHERE Type={}", literal(kind));
         let by_vm = format!("{of_kind} AND PrivateProperties.VmID={}", literal(&vm.to_string()));
         let is_ours = |o: &Object| vm_in(o) == Some(vm);
-        if let Ok(found) = self.query(doing, &by_vm).await
+        if let Ok(found) = self.without_retries().query(doing, &by_vm).await
             && let Some(resource) = found.into_iter().find(is_ours)
         {
             return Ok(Some(resource));
@@ -48,18 +49,30 @@ impl Cluster {
     async fn group_object(&self, vm: VmGuid) -> Result<Option<Object>, HypervisorError> {
         let Some(resource) = self.vm_resource(vm).await? else { return Ok(None) };
         let doing = "read a VM's cluster group";
-        let groups = self.provider.wmi.associators(
-            NS_CLUSTER,
-            &resource.path,
-            "MSCluster_ResourceGroupToResource",
-            GROUP,
-        );
-        let group = groups.await.map_err(wmi_error(doing))?.pop();
+        let groups = || {
+            self.provider.wmi.associators(
+                NS_CLUSTER,
+                &resource.path,
+                "MSCluster_ResourceGroupToResource",
+                GROUP,
+            )
+        };
+        let group =
+            self.retrying(|| async { groups().await.map_err(wmi_error(doing)) }).await?.pop();
         group.map(Some).ok_or_else(|| unexpected(doing, "its resource belongs to no group"))
     }
 
     /// The group of a VM, with the settings that an administrator made.
     pub(crate) async fn group_of(
+        &self,
+        vm: VmGuid,
+    ) -> Result<Option<(Object, ClusterGroup)>, HypervisorError> {
+        // From the start, because the group may have been removed or renamed meanwhile.
+        let once = self.without_retries();
+        self.retrying(|| once.read_group(vm)).await
+    }
+
+    async fn read_group(
         &self,
         vm: VmGuid,
     ) -> Result<Option<(Object, ClusterGroup)>, HypervisorError> {
@@ -76,7 +89,7 @@ impl Cluster {
     }
 
     /// The host that runs a VM, according to the cluster.
-    pub(crate) async fn owner_of(&self, vm: VmGuid) -> Result<Option<String>, HypervisorError> {
+    pub(crate) async fn owner_of(&self, vm: VmGuid) -> Result<Option<NodeName>, HypervisorError> {
         Ok(self.vm_resource(vm).await?.as_ref().and_then(owner_of).map(|(_, owner)| owner))
     }
 
@@ -227,7 +240,9 @@ impl Cluster {
 /// The cluster itself chooses the name, changes the persistent state with the VM's, and may list owners
 /// where none are preferred.
 fn has_settings(group: &ClusterGroup, wanted: &ClusterGroup) -> bool {
-    let owners = |group: &ClusterGroup| group.preferred_owners.join("\n").to_lowercase();
+    let owners = |group: &ClusterGroup| {
+        Vec::from_iter(group.preferred_owners.iter().map(|it| NodeName::from(it.as_str())))
+    };
     let comparable = |group: &ClusterGroup| ClusterGroup {
         name: String::new(),
         persistent: true,

@@ -15,7 +15,9 @@ const CLUSTER_ONLY: u64 = 1;
 impl Cluster {
     pub(crate) async fn reserved_networks(&self) -> Result<Vec<Subnet>, HypervisorError> {
         let doing = "look at the cluster's networks";
-        let networks = self.query(doing, "SELECT * FROM MSCluster_Network").await?;
+        // The agent's start waits for this.
+        let networks =
+            self.without_retries().query(doing, "SELECT * FROM MSCluster_Network").await?;
         Ok(networks
             .iter()
             .filter(|n| n.u64("Role") == Some(CLUSTER_ONLY))

@@ -72,7 +72,7 @@ impl Cluster {
         &self,
         disks: &[VmDisk],
     ) -> Result<Vec<StorageVolume>, HypervisorError> {
-        let free = self.shared_volumes().await.unwrap_or_default();
+        let free = self.without_retries().shared_volumes().await.unwrap_or_default();
         let csvs = self.csvs().await?;
         let mut found: Vec<StorageVolume> = Vec::new();
         for disk in

@@ -63,6 +63,7 @@ pub const MANUAL_ASSUMPTIONS: &[Assumption] = &[
     optional("auto-recovery", "an application-consistent checkpoint names the disks as the guest's writers left them", "test: back up a Windows guest twice, restore it, and check its databases"),
     optional("offline-writes", "change tracking covers writes to a disk that was mounted on the host", "test: back up, write with `Mount-VHD`, back up, and compare a restored disk"),
     optional("guest-file-copy", "Hyper-V may read `scratch_dir`, and takes a folder as destination in Linux guests", "test: restore a file into a guest"),
+    optional("failback-tpm", "a VM opens its standby's TPM state with the standby's key protector", "test: fail a VM with BitLocker over and back"),
     optional("migration-codes", "a checkpoint during a migration is refused with a code that means \"busy\"", "test: start a backup while a large VM migrates"),
     optional("replica", "a replica refuses checkpoints only while it applies a log", "test: back up the receiving side of a replication"),
 ];

@@ -21,17 +21,30 @@ impl HyperV {
         let (vms, view) = self.list_all().await?;
         let hosts = |is_up: bool| {
             let wanted = view.hosts.iter().filter(move |(_, up)| view.is_current && **up == is_up);
-            let mut names: Vec<String> = wanted.map(|(host, _)| host.clone()).collect();
+            let mut names: Vec<String> = wanted.map(|(host, _)| host.to_string()).collect();
             names.sort();
             names
         };
-        Ok(Inventory { nodes_up: hosts(true), nodes_down: hosts(false), vms })
+        let node = (!view.members.is_empty()).then(|| view.this.clone());
+        Ok(Inventory { node, nodes_up: hosts(true), nodes_down: hosts(false), vms })
     }
 
     /// All VMs, including planned ones, and the cluster.
     pub(crate) async fn list_all(&self) -> Result<(Vec<VmSummary>, ClusterView), HypervisorError> {
         // This call also records the volumes, and how each is usually reached.
         self.cluster.csvs().await?;
+        self.list(true).await
+    }
+
+    /// All VMs, without their cluster roles.
+    pub(crate) async fn list_local(&self) -> Result<Vec<VmSummary>, HypervisorError> {
+        Ok(self.list(false).await?.0)
+    }
+
+    async fn list(
+        &self,
+        with_cluster: bool,
+    ) -> Result<(Vec<VmSummary>, ClusterView), HypervisorError> {
         let doing = "list the VMs of this host";
         let systems = self.provider.query(doing, &format!("SELECT * FROM {SYSTEM}")).await?;
         let planned = self.provider.query(doing, &format!("SELECT * FROM {PLANNED}")).await?;
@@ -42,7 +55,7 @@ impl HyperV {
         let mut parts = self.provider.query(listing, &format!("SELECT * FROM {STORAGE}")).await?;
         parts.extend(self.provider.query(listing, &format!("SELECT * FROM {RESOURCE}")).await?);
         let parts = by_settings(parts);
-        let view = self.cluster.view().await?;
+        let view = if with_cluster { self.cluster.view().await? } else { ClusterView::default() };
         let replications = self.replications(&systems).await?;
         let nothing = Vec::new();
         let mut vms = Vec::new();
@@ -167,7 +180,7 @@ pub(crate) fn seen(system: &Object, vm: VmGuid, view: &ClusterView) -> VmSummary
         },
         realized: true,
         clustered,
-        cluster_owner: owner.map(str::to_owned),
+        cluster_owner: owner,
         cluster_group: view.groups.get(&vm).cloned(),
         generation: 2,
         version: String::new(),

@@ -42,7 +42,7 @@ fn found(vms: &[VmGuid], known: &BTreeSet<VmGuid>, view: ClusterView) -> Option<
     let is_known = |vm: &VmGuid| known.contains(vm) || view.owners.contains_key(vm);
     Some(VmSearchResult {
         vms: vms.iter().copied().filter(is_known).collect(),
-        cluster_hosts: view.members,
+        cluster_hosts: view.members.iter().map(ToString::to_string).collect(),
     })
 }
 
@@ -59,7 +59,7 @@ mod tests {
         let sought = [guid(1), guid(2), guid(3)];
         let known = BTreeSet::from([guid(1)]);
         let view = || ClusterView {
-            owners: [(guid(2), "hv2".to_owned())].into(),
+            owners: [(guid(2), "hv2".into())].into(),
             is_current: true,
             members: vec!["hv1".into(), "hv2".into()],
             ..ClusterView::default()

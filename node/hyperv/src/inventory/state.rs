@@ -15,12 +15,13 @@ use outrider_hypervisor::facts::{
     VmFacts,
 };
 use outrider_proto::ids::VmGuid;
-use outrider_wmi::{NS_CIM, NS_CLUSTER, NS_VIRTUALIZATION, Object, Value};
+use outrider_wmi::{NS_CIM, NS_VIRTUALIZATION, Object, Value};
 
 use super::list::configured;
 use super::list::role;
 use super::list::seen;
 use crate::HyperV;
+use crate::cluster::own_node;
 use crate::provider::Call;
 use crate::wql;
 use crate::wql::literal;
@@ -88,7 +89,7 @@ impl HyperV {
         };
         let mut facts = VmFacts {
             replication: replications.remove(&vm).unwrap_or_default(),
-            host: self.host_state().await?,
+            host: self.host_state_among(&nodes).await?,
             ..VmFacts::default()
         };
         if let Some(resource) = resource.filter(|_| seen.clustered) {
@@ -231,23 +232,21 @@ impl HyperV {
     /// # Errors
     /// When a provider does not answer.
     pub async fn host_state(&self) -> Result<HostState, HypervisorError> {
+        self.host_state_among(&self.cluster.nodes().await?).await
+    }
+
+    async fn host_state_among(&self, nodes: &[Object]) -> Result<HostState, HypervisorError> {
         let build = self.build().await?;
         let name = self.cluster.this_host().await?;
         let doing = "look at the cluster";
-        let cluster = self
-            .provider
-            .query_optional(NS_CLUSTER, doing, "SELECT * FROM MSCluster_Cluster")
-            .await?;
-        let nodes =
-            self.provider.query_optional(NS_CLUSTER, doing, "SELECT * FROM MSCluster_Node").await?;
-        let this = |n: &&Object| n.str("Name").is_some_and(|n| n.eq_ignore_ascii_case(&name));
+        let cluster = self.cluster.query(doing, "SELECT * FROM MSCluster_Cluster").await?;
         Ok(HostState {
             build,
             functional_level: cluster
                 .first()
                 .and_then(|c| c.u64("ClusterFunctionalLevel"))
                 .and_then(small),
-            node: nodes.iter().find(this).map(node).unwrap_or_default(),
+            node: own_node(nodes, &name).map(node).unwrap_or_default(),
         })
     }
 
@@ -256,7 +255,7 @@ impl HyperV {
         let doing = "look at a VM's cluster group";
         let group = resource.str("OwnerGroup").unwrap_or_default();
         let wql = format!("SELECT * FROM MSCluster_ResourceGroup WHERE Name={}", literal(group));
-        let group = self.provider.query_optional(NS_CLUSTER, doing, &wql).await?.into_iter().next();
+        let group = self.cluster.query(doing, &wql).await?.into_iter().next();
         Ok(group_of(resource, group.as_ref()))
     }
 }

@@ -29,10 +29,12 @@ use crate::{HyperV, wql};
 const MAX_QUEUED_EVENTS: usize = 256;
 
 const SYSTEMS: &str = "SELECT * FROM __InstanceOperationEvent WITHIN 2 WHERE TargetInstance ISA 'Msvm_ComputerSystem'";
-const RESOURCES: &str = "SELECT * FROM __InstanceOperationEvent WITHIN 2 WHERE TargetInstance ISA 'MSCluster_Resource' \
+/// WMI makes these events by listing the class at the interval after `WITHIN`, which takes the
+/// cluster seconds. Migrations do not wait for them: Hyper-V's events cause a read of the cluster.
+const RESOURCES: &str = "SELECT * FROM __InstanceOperationEvent WITHIN 30 WHERE TargetInstance ISA 'MSCluster_Resource' \
      AND TargetInstance.Type = 'Virtual Machine'";
 const NODES: &str =
-    "SELECT * FROM __InstanceModificationEvent WITHIN 2 WHERE TargetInstance ISA 'MSCluster_Node'";
+    "SELECT * FROM __InstanceModificationEvent WITHIN 20 WHERE TargetInstance ISA 'MSCluster_Node'";
 /// A property that changes constantly and carries no information.
 const CLOCK: &str = "OnTimeInMilliseconds";
 
@@ -47,8 +49,8 @@ pub(crate) async fn start(
         .subscribe(NS_VIRTUALIZATION, SYSTEMS)
         .await
         .map_err(wmi_error(doing))?;
-    let resources = optional(hyperv.provider.wmi.subscribe(NS_CLUSTER, RESOURCES).await, doing)?;
-    let nodes = optional(hyperv.provider.wmi.subscribe(NS_CLUSTER, NODES).await, doing)?;
+    let resources = cluster_events(&hyperv, RESOURCES).await?;
+    let nodes = cluster_events(&hyperv, NODES).await?;
     let events = Events { systems, resources, nodes };
     // Read this before the reader can take its own inventory: a change in between is then reported
     // twice. In the opposite order, a change that this read shows and the reader's inventory lacks
@@ -65,15 +67,13 @@ pub(crate) async fn start(
     Ok(receiver)
 }
 
-fn optional(
-    answer: Result<EventStream, WmiError>,
-    doing: &str,
+async fn cluster_events(
+    hyperv: &HyperV,
+    wql: &str,
 ) -> Result<Option<EventStream>, HypervisorError> {
-    match answer {
-        Ok(stream) => Ok(Some(stream)),
-        // A stand-alone host has no cluster provider.
-        Err(WmiError::NoNamespace { .. }) => Ok(None),
-        Err(e) => Err(wmi_error(doing)(e)),
+    match hyperv.provider.wmi.subscribe(NS_CLUSTER, wql).await {
+        Err(error) if hyperv.cluster.is_stand_alone(&error).await => Ok(None),
+        answer => answer.map(Some).map_err(wmi_error("subscribe to the cluster's events")),
     }
 }
 
@@ -184,7 +184,9 @@ async fn read_due(
     let mut changes = Vec::new();
     // When a VM appears or disappears, read its owner, too: the cluster's own event may be late or
     // lost.
-    let moves = |(vm, deleted): &(_, bool)| *deleted || !reported.has(*vm);
+    let moves = |(vm, deleted): &(_, bool)| {
+        *deleted || !reported.has(*vm) || reported.is_owned_elsewhere(*vm)
+    };
     if round.cluster || round.vms.iter().any(moves) {
         changes = reported.cluster(hyperv.cluster.view().await?);
         for vm in reported.expected() {

@@ -196,9 +196,15 @@ impl Provider {
                 timeout: self.times.hypervisor_job,
                 ..self.unconfirmed(doing, Object::default())
             }),
-            (answer, code) => Err(refusal(doing, code, answer.err())),
+            (answer, code) => Err(refusal(doing, unambiguous(code), answer.err())),
         }
     }
+}
+
+/// A Win32 code below those of the cluster as its HRESULT, since Hyper-V's methods use small numbers
+/// with other meanings.
+fn unambiguous(win32: u32) -> u32 {
+    if win32 < 5000 { 0x8007_0000 | win32 } else { win32 }
 }
 
 fn refusal(doing: &str, code: u32, source: Option<WmiError>) -> HypervisorError {
@@ -226,6 +232,16 @@ fn win32_in(text: &str) -> Option<u32> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_win32_code_is_not_taken_for_one_of_a_method() {
+        let refused = |code| refusal("", unambiguous(code), None);
+        assert!(refused(5).to_string().contains("access denied"));
+        for code in 1..=6 {
+            assert_eq!(refused(code).retry(), RetryHint::Never, "{code}");
+        }
+        assert_eq!([170, 5960].map(|busy| refused(busy).retry()), [RetryHint::Later; 2]);
+    }
 
     #[test]
     fn a_busy_cluster_is_recognized_by_its_code() {

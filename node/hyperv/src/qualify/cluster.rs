@@ -1,8 +1,9 @@
 //! Tests in a failover cluster: the role, shared volumes, and live migration.
 
-use outrider_hypervisor::{BackupSource, HostInventory};
+use outrider_hypervisor::{BackupSource, HostInventory, paths};
 use outrider_proto::ids::VmGuid;
 use outrider_proto::manifest::ClusterGroup;
+use outrider_proto::node_name::NodeName;
 use outrider_wmi::{NS_CLUSTER, Value};
 
 use super::backup::Base;
@@ -46,7 +47,7 @@ impl Qualification {
             .ok_or_else(|| Failure::error("the test VM has no group"))?;
         let wanted = ClusterGroup {
             priority: LOW_PRIORITY,
-            preferred_owners: vec![cluster.this_host().await?],
+            preferred_owners: vec![cluster.view().await?.this.to_string()],
             ..group
         };
         notes.extend(cluster.make_highly_available(&self.lease, vm, Some(&wanted)).await?);
@@ -67,7 +68,7 @@ impl Qualification {
             .storage_roots()
             .await?
             .iter()
-            .find(|(root, _)| self.folder.starts_with(root))
+            .find(|(root, _)| paths::is_within(&self.folder, root))
         {
             Some((_, 0)) => Err(Failure::error("no partition reports free space for the volume")),
             Some((_, free)) => Ok(format!("{} MiB", free >> 20)),
@@ -81,21 +82,21 @@ impl Qualification {
         Ok(saved.map(|()| String::new())?)
     }
 
-    async fn choose_peer(&self, vm: VmGuid, peer: Option<&str>) -> Answer {
+    async fn choose_peer(&self, vm: VmGuid, peer: Option<&str>) -> Answer<NodeName> {
         self.needs_cluster().await?;
         if self.hyperv.cluster.vm_resource(vm).await?.is_none() {
             return Err(Failure::not_tested("the test VM is not highly available"));
         }
-        let here = self.hyperv.cluster.this_host().await?;
-        let is_wanted = |node: &String| {
-            !node.eq_ignore_ascii_case(&here)
-                && peer.is_none_or(|peer| peer.eq_ignore_ascii_case(node))
+        let here = self.hyperv.cluster.view().await?.this;
+        let is_wanted = |node: &NodeName| {
+            *node != here && peer.is_none_or(|peer| NodeName::from(peer) == *node)
         };
-        let found = self.hyperv.inventory().await?.nodes_up.into_iter().find(is_wanted);
+        let up = self.hyperv.inventory().await?.nodes_up;
+        let found = up.iter().map(|node| node.as_str().into()).find(is_wanted);
         found.ok_or_else(|| Failure::not_tested("no other node is up, or none of that name"))
     }
 
-    async fn migrate(&self, vm: VmGuid, node: &str) -> Answer<()> {
+    async fn migrate(&self, vm: VmGuid, node: &NodeName) -> Answer<()> {
         let cluster = &self.hyperv.cluster;
         let (group, _) = cluster
             .group_of(vm)
@@ -107,13 +108,12 @@ impl Qualification {
             &group.path,
             "MoveToNewNodeParams",
         )
-        .arg("NodeName", node)
+        .arg("NodeName", node.to_string())
         .arg("Parameters", Value::Array(vec![Value::UInt(LIVE_MIGRATION)]))
         .arg("Flags", 0_u32);
-        let is_here = node.eq_ignore_ascii_case(&cluster.this_host().await?);
+        let is_here = *node == cluster.view().await?.this;
         let has_arrived = || async {
-            let is_owner =
-                cluster.owner_of(vm).await?.is_some_and(|owner| owner.eq_ignore_ascii_case(node));
+            let is_owner = cluster.owner_of(vm).await?.is_some_and(|owner| owner == *node);
             Ok(is_owner && self.hyperv.system(vm).await?.is_some() == is_here)
         };
         Ok(self
@@ -125,9 +125,9 @@ impl Qualification {
             .await?)
     }
 
-    async fn there_and_back(&self, vm: VmGuid, peer: &str) -> Answer<()> {
+    async fn there_and_back(&self, vm: VmGuid, peer: &NodeName) -> Answer<()> {
         self.migrate(vm, peer).await?;
-        let here = self.hyperv.cluster.this_host().await?;
+        let here = self.hyperv.cluster.view().await?.this;
         // The peer refuses while it merges a checkpoint.
         let is_back = || async { Answer::Ok(self.migrate(vm, &here).await.ok()) };
         match poll(self.patience(), is_back).await? {
@@ -175,9 +175,9 @@ impl Qualification {
             else {
                 continue;
             };
-            let here = cluster.this_host().await?;
+            let here = cluster.view().await?.this;
             // Another host may be running its own qualification.
-            if !owner.eq_ignore_ascii_case(&here) && self.has_definition_of(vm).await? {
+            if owner != here && self.has_definition_of(vm).await? {
                 self.migrate(vm, &here).await?;
             }
         }

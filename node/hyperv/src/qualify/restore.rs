@@ -124,6 +124,7 @@ impl Qualification {
 
     /// The steps of a restore job.
     pub(super) async fn restore(&self, new: &NewVm) -> Answer<VmGuid> {
+        self.hyperv.validate_hardware(&self.lease, new).await?;
         self.hyperv.check_definition(&self.lease, new).await?;
         self.hyperv.rehearse_vm(&self.lease, new).await?;
         Ok(self.hyperv.define_vm(&self.lease, new).await?.vm)

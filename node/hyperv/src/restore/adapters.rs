@@ -57,6 +57,9 @@ fn connection_for<'a>(
         return Ok(Connection::Same);
     }
     let named = switches.iter().find(|s| !asked.name.is_empty() && s.name == asked.name);
+    let is_alike =
+        |s: &&Switch| !s.name.is_empty() && s.name.to_uppercase() == asked.name.to_uppercase();
+    let named = named.or_else(|| switches.iter().find(is_alike));
     Ok(named.map_or(Connection::Off, Connection::To))
 }
 

@@ -53,7 +53,7 @@ impl HyperV {
         }
         let cluster = self.cluster.view().await?;
         let ran_in_cluster = new.machine.group.is_some()
-            && cluster.members.iter().any(|host| host.eq_ignore_ascii_case(&new.machine.host));
+            && cluster.members.contains(&new.machine.host.as_str().into());
         Ok(!(original.ran_here || ran_in_cluster)
             || cluster.owners.contains_key(&original.guid)
             || self.system(original.guid).await?.is_some())
@@ -190,7 +190,7 @@ pub(super) async fn restored_checkpoints<'n>(
 }
 
 /// Points the disks among `parts` to their restored files, and takes out the others.
-async fn set_disks(
+pub(super) async fn set_disks(
     planned: &PlannedVm<'_>,
     parts: &[Object],
     files: &[(String, std::path::PathBuf)],

@@ -23,7 +23,7 @@ impl HyperV {
             self.files_of_vm(vm).await?.into_iter().map(|file| (file, StateKind::Definition));
         let mut files = VmFiles { disks: Vec::new(), state: state.collect() };
         let mut of_checkpoints: Vec<PathBuf> = Vec::new();
-        for disk in self.vm_state(vm).await?.vm.disks.iter().filter(|disk| !disk.path.is_empty()) {
+        for disk in self.local_vm(vm).await?.disks.iter().filter(|disk| !disk.path.is_empty()) {
             let mut chain = if is_image(disk) {
                 self.chain_of(&disk.path).await.0
             } else {
@@ -56,7 +56,7 @@ impl HyperV {
     ) -> Result<Vec<PathBuf>, HypervisorError> {
         let doing = "find the parents of the disks of other VMs";
         let mut used = Vec::new();
-        for vm in self.inventory().await?.vms.into_iter().filter(|vm| Some(vm.guid) != except) {
+        for vm in self.list_local().await?.into_iter().filter(|vm| Some(vm.guid) != except) {
             for disk in vm.disks.into_iter().filter(is_image) {
                 let (chain, broken) = self.chain_of(&disk.path).await;
                 // A missing file has no parent; an unreadable one may have.
@@ -98,6 +98,11 @@ impl HyperV {
             if matches!(tokio::fs::try_exists(&image.path).await, Ok(false)) {
                 missing.push(adapted("medium", &image.path, "its drive is left empty"));
             }
+        }
+        let wanted = u64::from(new.machine.hardware.processors);
+        if let Some(limit) = self.logical_processors().await.filter(|limit| *limit < wanted) {
+            let remedy = format!("it gets {limit} if Hyper-V refuses more");
+            missing.push(adapted("hardware", format!("{wanted} processors"), &remedy));
         }
         Ok(missing)
     }

@@ -4,7 +4,8 @@
 use std::path::Path;
 
 use outrider_hypervisor::lease::Lease;
-use outrider_hypervisor::{DefinedVm, HypervisorError, NewVm, PowerState, VmSummary};
+use outrider_hypervisor::paths::is_within;
+use outrider_hypervisor::{DefinedVm, HypervisorError, NewVm, PowerState, StandbyHost, VmSummary};
 use outrider_proto::ids::VmGuid;
 use outrider_wmi::Object;
 
@@ -76,7 +77,7 @@ impl HyperV {
         let planned = self.import(lease, new, false).await?;
         let checked = async {
             self.adjust(&planned, new).await?;
-            planned.validate().await
+            self.validate(&planned).await.map(drop)
         };
         let checked = checked.await;
         self.end_trial(&planned, new, checked).await
@@ -101,7 +102,7 @@ impl HyperV {
         Ok(())
     }
 
-    async fn import<'a>(
+    pub(super) async fn import<'a>(
         &'a self,
         lease: &'a Lease,
         new: &NewVm,
@@ -122,8 +123,8 @@ impl HyperV {
         new: &NewVm,
     ) -> Result<Vec<String>, HypervisorError> {
         has_wanted_guid(planned, new)?;
-        let adjustments = self.adjust(planned, new).await?;
-        planned.validate().await?;
+        let mut adjustments = self.adjust(planned, new).await?;
+        adjustments.extend(self.validate(planned).await?);
         let exists = || async { Ok(self.system(planned.guid).await?.is_some()) };
         if exists().await? {
             return Err(unexpected(
@@ -153,11 +154,19 @@ impl HyperV {
         new: &NewVm,
     ) -> Result<Vec<String>, HypervisorError> {
         let mut adjustments = Vec::new();
-        if let Err(e) = self.grant(vm, new).await {
+        if let Err(e) = self.grant_access(vm, &new.folder).await {
             adjustments.push(format!(
                 "the VM's account could not be given rights on {} ({e}); if it does not start with \"access denied\", grant \
                  them: icacls FOLDER /grant \"NT VIRTUAL MACHINE\\{vm}:(OI)(CI)F\" /T",
                 new.folder.display()
+            ));
+        }
+        if let Some(protector) = &new.key_protector
+            && let Err(e) = unless_lease_lost(self.set_key_protector(lease, vm, protector).await)?
+        {
+            adjustments.push(format!(
+                "the key protector of its TPM state could not be set ({e}); if the VM does not \
+                 start, restore the last recovery point of its standby as a new VM"
             ));
         }
         if new.discard_saved_state {
@@ -179,14 +188,6 @@ impl HyperV {
         Ok(adjustments)
     }
 
-    /// Grants the VM's account access to its files, on another thread.
-    async fn grant(&self, vm: VmGuid, new: &NewVm) -> std::io::Result<()> {
-        let (files, folder) = (self.files.clone(), new.folder.clone());
-        tokio::task::spawn_blocking(move || files.grant(vm.0, &folder))
-            .await
-            .unwrap_or_else(|e| Err(std::io::Error::other(e)))
-    }
-
     /// The realized VM that has its definition or a disk in this folder.
     pub(crate) async fn realized_vm_in(
         &self,
@@ -195,16 +196,16 @@ impl HyperV {
         let real =
             format!("SELECT * FROM {SETTINGS} WHERE VirtualSystemType={}", literal(REALIZED));
         let is_in = |o: &&Object| {
-            o.str("ConfigurationDataRoot").is_some_and(|root| Path::new(root).starts_with(folder))
+            o.str("ConfigurationDataRoot").is_some_and(|root| is_within(Path::new(root), folder))
         };
         let defined = self.provider.query("look for VMs in a folder", &real).await?;
         if let Some(vm) = defined.iter().find(is_in).and_then(wql::settings_guid) {
             return Ok(Some(VmGuid(vm)));
         }
         let has_disk = |vm: &&VmSummary| {
-            vm.realized && vm.disks.iter().any(|disk| Path::new(&disk.path).starts_with(folder))
+            vm.realized && vm.disks.iter().any(|disk| is_within(Path::new(&disk.path), folder))
         };
-        Ok(self.full_inventory().await?.vms.iter().find(has_disk).map(|vm| vm.guid))
+        Ok(self.list_local().await?.iter().find(has_disk).map(|vm| vm.guid))
     }
 
     async fn discard_saved_state(

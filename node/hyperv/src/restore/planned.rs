@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
-use outrider_hypervisor::HypervisorError;
 use outrider_hypervisor::lease::Lease;
+use outrider_hypervisor::{HypervisorError, RetryHint};
 use outrider_proto::ids::VmGuid;
 use outrider_wmi::Object;
 
@@ -89,7 +89,7 @@ impl<'a> PlannedVm<'a> {
                     .any(|a| is_same_path(&a.to_string_lossy(), &folder.to_string_lossy()))
             })),
             // A VM that arrives in a migration has no settings here.
-            Err(e) if e.retry() == outrider_hypervisor::RetryHint::Never => Ok(false),
+            Err(e) if e.retry() == RetryHint::Never => Ok(false),
             Err(e) => Err(e),
         }
     }
@@ -139,7 +139,12 @@ impl<'a> PlannedVm<'a> {
     pub(super) async fn validate(&self) -> Result<(), HypervisorError> {
         let call = Call::management("validate the planned VM", "ValidatePlannedSystem")
             .reference("PlannedSystem", &self.path);
-        self.provider.change(self.lease, call).await.map(drop)
+        let mut result = self.provider.change(self.lease, call).await.map(drop);
+        if let Err(HypervisorError::Refused { remedy, retry: RetryHint::Never, .. }) = &mut result {
+            *remedy = "give this host what the VM needs, use another host, or attach the disks \
+                       from `outrider export` to a new VM";
+        }
+        result
     }
 
     /// The VM keeps its GUID. The caller reads it back.

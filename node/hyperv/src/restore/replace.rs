@@ -32,7 +32,7 @@ impl HyperV {
             group: self.cluster.group_of(vm).await?.map(|(_, group)| group),
             ..VmToReplace::default()
         };
-        let power = self.vm_state(vm).await?.vm.power;
+        let power = self.power(vm).await?;
         aside.was_running = power == PowerState::Running;
         // What would keep the VM from being turned off is waited for while it still runs.
         self.until_merged(lease, vm).await?;

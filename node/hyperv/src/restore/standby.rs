@@ -29,6 +29,16 @@ impl StandbyHost for HyperV {
         self.fingerprint_of(vm).await
     }
 
+    async fn grant_access(&self, vm: VmGuid, folder: &Path) -> std::io::Result<()> {
+        let (files, folder) = (self.files.clone(), folder.to_owned());
+        tokio::task::spawn_blocking(move || files.grant(vm.0, &folder)).await?
+    }
+
+    async fn revoke_access(&self, folder: &Path) -> std::io::Result<()> {
+        let (files, folder) = (self.files.clone(), folder.to_owned());
+        tokio::task::spawn_blocking(move || files.reset_acl(&folder)).await?
+    }
+
     async fn request_shutdown(&self, lease: &Lease, vm: VmGuid) -> Result<(), HypervisorError> {
         self.shut_down(lease, vm).await
     }

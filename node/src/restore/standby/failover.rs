@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use outrider_proto::manifest::{CheckpointTree, DiskManifest, Manifest};
+use outrider_proto::manifest::{CheckpointTree, ConfigFile, DiskManifest, Manifest};
 use outrider_proto::rpc::{BootCheck, StandbyOptions};
 
 use super::open::OpenStandby;
@@ -157,9 +157,25 @@ pub(in crate::restore) fn failback_manifest(
         });
     }
     for file in original.config.iter_mut().filter(|it| !is_definition(it.name.as_ref())) {
-        if let Some(newer) = standby.config.iter().find(|it| it.name == file.name) {
-            file.clone_from(newer);
+        if let Some(newer) = standby.config.iter().find(|it| is_same_kind(&it.name, &file.name)) {
+            *file = ConfigFile { name: file.name.clone(), ..newer.clone() };
         }
     }
+    // The key of the TPM state changes when a VM starts.
+    if let Some(security) =
+        original.machine.security.as_mut().filter(|it| !it.key_protector.is_empty())
+    {
+        let newer = standby.machine.security.filter(|it| !it.key_protector.is_empty());
+        let lack = "the standby's last backup has no key protector: check its virtual TPM";
+        security.key_protector = newer.ok_or_else(|| refuse(lack.into()))?.key_protector;
+    }
     Ok(Manifest { point: standby.point, disks, tree: CheckpointTree::default(), ..original })
+}
+
+/// Hyper-V names its state files by a GUID, which differs between the two sides.
+fn is_same_kind(a: &str, b: &str) -> bool {
+    let is = |name: &str, kind: &str| {
+        Path::new(name).extension().is_some_and(|it| it.eq_ignore_ascii_case(kind))
+    };
+    a == b || ["vmgs", "vmrs"].into_iter().any(|kind| is(a, kind) && is(b, kind))
 }

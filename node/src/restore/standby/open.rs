@@ -48,6 +48,7 @@ impl OpenStandby<'_> {
 
     /// Leaves the standby registered and ready, or records why it is not.
     pub(super) async fn repair(&mut self) -> Result<(), JobError> {
+        let with_access = self.record.guid.filter(|_| self.record.failure.is_none());
         let repaired = async {
             self.recover().await?;
             self.inspect().await?;
@@ -61,6 +62,12 @@ impl OpenStandby<'_> {
                 let stamps = self.stamps().await?;
                 self.save(|it| (it.guid, it.stamps) = (Some(vm), stamps)).await?;
                 self.inspect().await?;
+            }
+            if let Record { phase: Phase::Idle, guid: Some(vm), folder, .. } = &self.record
+                && with_access != Some(*vm)
+            {
+                let granted = support(self.host.hypervisor)?.grant_access(*vm, folder).await;
+                granted.map_err(JobError::file("give the standby access to", folder))?;
             }
             Ok(())
         };
@@ -78,6 +85,14 @@ impl OpenStandby<'_> {
         self.find_vm().await?;
         if self.record.phase == Phase::Applying {
             self.apply().await?;
+        }
+        // An update may have died in its trial import.
+        let Host { hypervisor, lease, .. } = self.host;
+        if !self.record.garbage.is_empty()
+            && hypervisor.cluster().is_some()
+            && let Err(error) = planned_vms::remove(hypervisor, lease, &self.record.folder).await
+        {
+            tracing::warn!(%error, "cannot remove the planned VMs of a standby");
         }
         self.remove_garbage().await
     }
@@ -159,9 +174,9 @@ impl OpenStandby<'_> {
     /// The registered VM, unless it was removed.
     pub(super) async fn vm(&self) -> Result<Option<VmSummary>, JobError> {
         let Some(guid) = self.record.guid else { return Ok(None) };
-        match self.host.hypervisor.vm(guid).await {
+        match self.host.hypervisor.local_vm(guid).await {
             Err(error) if error.is_absent() => Ok(None),
-            state => Ok(Some(state?.vm)),
+            vm => Ok(Some(vm?)),
         }
     }
 
@@ -286,6 +301,10 @@ impl OpenStandby<'_> {
         };
         self.file.locked(move |_| names.into_iter().try_for_each(copy)).await?;
         let new = self.new_vm(contents, files, takes_over).await?;
+        // Each registration has its own account, and an ACL holds only 64 KiB.
+        if let Err(error) = support(self.host.hypervisor)?.revoke_access(&new.folder).await {
+            tracing::warn!(%error, "cannot revoke the access of a standby's earlier VMs");
+        }
         Ok(self.host.hypervisor.define_vm(self.host.lease, &new).await?)
     }
 

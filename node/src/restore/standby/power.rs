@@ -38,7 +38,7 @@ impl Host<'_> {
         }
         let (began, mut asked) = (Instant::now(), None::<Instant>);
         loop {
-            let found = self.hypervisor.vm(vm).await?.vm;
+            let found = self.hypervisor.local_vm(vm).await?;
             match found.power {
                 PowerState::Off => return Ok(()),
                 power

@@ -24,6 +24,7 @@ use crate::restore::old_disk::OldDisk;
 use crate::restore::preflight::{self, RestoreInputs};
 use crate::restore::{
     DISKS_FOLDER, RestoreContext, RestoreError, RestoreReader, blocking, guardians, steps, target,
+    trial,
 };
 
 pub(super) async fn new_record(
@@ -129,12 +130,9 @@ impl OpenStandby<'_> {
         );
 
         context.phase("writing disks");
-        let contents = Box::pin(self.stage(&Update {
-            reader,
-            manifest,
-            action,
-            number: self.record.revision,
-        }))
+        let contents = Box::pin(
+            self.stage(inputs, &Update { reader, manifest, action, number: self.record.revision }),
+        )
         .await?;
         self.check(&contents, action).await?;
         self.unregister().await?;
@@ -163,7 +161,11 @@ impl OpenStandby<'_> {
     }
 
     /// Writes the configuration, new disks, and redo logs for the others.
-    async fn stage(&mut self, update: &Update<'_>) -> Result<Contents, JobError> {
+    async fn stage(
+        &mut self,
+        inputs: RestoreInputs<'_>,
+        update: &Update<'_>,
+    ) -> Result<Contents, JobError> {
         let (manifest, subfolder) = (update.manifest, update.subfolder());
         let planned = |(number, disk): (usize, &DiskManifest)| StandbyDisk {
             file_name: format!(
@@ -208,7 +210,7 @@ impl OpenStandby<'_> {
             subfolder,
             disks: planned,
         };
-        self.check_host(&contents).await?;
+        self.check_host(inputs, &contents).await?;
         let mut earlier = self.record.disks().to_vec();
         for disk in &mut contents.disks {
             let old = take_same(&mut earlier, &disk.manifest, |it| &it.manifest);
@@ -352,7 +354,11 @@ impl OpenStandby<'_> {
     }
 
     /// Refuses a point from which this host could not run the VM.
-    async fn check_host(&self, contents: &Contents) -> Result<(), JobError> {
+    async fn check_host(
+        &self,
+        inputs: RestoreInputs<'_>,
+        contents: &Contents,
+    ) -> Result<(), JobError> {
         let files = contents.disks.iter().map(|it| self.record.folder.join(it.file())).collect();
         let new = self.new_vm(contents, files, true).await?;
         for missing in self.host.hypervisor.restore_effects(&new).await?.missing {
@@ -362,6 +368,10 @@ impl OpenStandby<'_> {
                 return Err(self.refusal(&lack));
             }
         }
-        Ok(())
+        if self.record.contents.as_ref().is_some_and(|held| held.point == contents.point) {
+            return Ok(());
+        }
+        let parent = self.record.folder.join(&contents.subfolder);
+        trial::validate_copy(inputs, self.host.lease, new, &parent).await
     }
 }

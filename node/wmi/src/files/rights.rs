@@ -11,7 +11,6 @@ use std::path::Path;
 use uuid::Uuid;
 
 /// The security id of a VM's account.
-#[cfg_attr(not(windows), allow(dead_code, reason = "tested everywhere, used on Windows"))]
 fn account(vm: Uuid) -> String {
     let bytes = vm.to_bytes_le();
     let (words, _) = bytes.as_chunks::<4>();
@@ -20,13 +19,24 @@ fn account(vm: Uuid) -> String {
 }
 
 /// Grants full control of the folder, inherited by its current and future content.
-#[cfg(windows)]
 pub(super) fn grant(vm: Uuid, folder: &Path) -> io::Result<()> {
+    icacls(folder, &["/grant", &format!("*{}:(OI)(CI)F", account(vm))])
+}
+
+/// Removes all explicit entries, including those that Hyper-V has added.
+pub(super) fn reset(folder: &Path) -> io::Result<()> {
+    icacls(folder, &["/reset"])
+}
+
+fn icacls(folder: &Path, action: &[&str]) -> io::Result<()> {
+    // Only Windows has accounts for virtual machines.
+    if !cfg!(windows) {
+        return Ok(());
+    }
     let system = std::env::var_os("SystemRoot").unwrap_or_else(|| r"C:\Windows".into());
     let output = std::process::Command::new(Path::new(&system).join(r"System32\icacls.exe"))
         .arg(folder)
-        .arg("/grant")
-        .arg(format!("*{}:(OI)(CI)F", account(vm)))
+        .args(action)
         .arg("/T")
         .arg("/Q")
         .stdin(std::process::Stdio::null())
@@ -36,13 +46,6 @@ pub(super) fn grant(vm: Uuid, folder: &Path) -> io::Result<()> {
     }
     let said = if output.stderr.is_empty() { output.stdout } else { output.stderr };
     Err(io::Error::other(format!("icacls: {}", String::from_utf8_lossy(&said).trim())))
-}
-
-/// Does nothing: only Windows has accounts for virtual machines.
-#[cfg(not(windows))]
-#[allow(clippy::unnecessary_wraps, reason = "the same on every system")]
-pub(super) fn grant(_vm: Uuid, _folder: &Path) -> io::Result<()> {
-    Ok(())
 }
 
 #[cfg(test)]

@@ -79,6 +79,10 @@ impl HostFiles for LabFiles {
         self.value(Ask::Certificates { thumbprints: thumbprints.to_vec(), action: action.clone() })
     }
 
+    fn reset_acl(&self, folder: &Path) -> io::Result<()> {
+        self.link()?.call(Ask::ResetAcl { folder: unicode(folder)?.to_owned() }).map(drop)
+    }
+
     fn grant(&self, vm: uuid::Uuid, folder: &Path) -> io::Result<()> {
         let folder = unicode(folder)?.to_owned();
         self.link()?.call(Ask::Grant { vm: vm.to_string(), folder }).map(drop)

@@ -83,6 +83,11 @@ pub enum Ask {
         /// The folder.
         folder: String,
     },
+    /// Takes the access to a folder away from all VM accounts.
+    ResetAcl {
+        /// The folder.
+        folder: String,
+    },
     /// Acts on guardian certificates. The answer is that of
     /// [`HostFiles::certificates`](crate::files::HostFiles::certificates).
     Certificates {

@@ -88,6 +88,8 @@ pub(super) fn describe_vm(s: &State) -> impl Fn(&Vm) -> VmState + '_ {
             .collect(),
         rights: vm.rights,
         start_action: vm.start_action,
+        processors: vm.hardware.processors(),
+        tpm_starts: vm.hardware.security.as_ref().map_or(0, |it| it.state_key),
         group: vm.owner.as_ref().map(|_| GroupSetup {
             values: vm.group.values.clone(),
             anti_affinity: vm.group.anti_affinity.clone(),

@@ -123,6 +123,13 @@ pub enum FaultKind {
     EndSubscriptions,
     /// WMI does not answer, as for some time after its service or the host has started.
     WmiAway,
+    /// The cluster service does not run, and its provider fails.
+    ClusterServiceStopped {
+        /// Whether it is disabled, as on a host that has the feature and is in no cluster.
+        disabled: bool,
+    },
+    /// No VM is given access to a folder.
+    GrantsFail,
     /// Queries of the cluster's provider fail.
     ClusterFails {
         /// The class that they name.

@@ -82,6 +82,12 @@ pub struct VmState {
     /// What it does when its host starts: 2 nothing, 3 start if it ran, 4 start.
     #[serde(default)]
     pub start_action: u64,
+    /// Number of virtual processors.
+    #[serde(default)]
+    pub processors: u64,
+    /// The number of starts that its TPM state has seen.
+    #[serde(default)]
+    pub tpm_starts: u32,
     /// Its cluster group's settings; `None` when not clustered.
     #[serde(default)]
     pub group: Option<GroupSetup>,

@@ -60,12 +60,14 @@ pub(crate) const CHECKPOINT_FOLDER: &str = "Snapshots";
 fn write_set(vm: &Vm, stem: &Path, checkpoint: Option<Uuid>) -> Result<(), LabError> {
     save(&definition_of(vm, checkpoint), stem)?;
     let what = format!("of {} at {}", vm.guid(), stem.display());
+    let key = vm.hardware.security.as_ref().map(|it| format!(" with key {}", it.state_key));
+    let key = key.unwrap_or_default();
     let mut runtime = format!("runtime state {what}").into_bytes();
     if vm.power == Power::Saved {
         runtime = memory(runtime);
     }
     for (extension, content) in
-        [("vmrs", runtime), ("vmgs", format!("guest state {what}").into_bytes())]
+        [("vmrs", runtime), ("vmgs", format!("guest state {what}{key}").into_bytes())]
     {
         let path = stem.with_extension(extension);
         std::fs::write(&path, content).map_err(LabError::io("write", path))?;

@@ -53,6 +53,8 @@ pub(crate) fn byte(byte: u8) -> Value {
 /// The resources that a host offers to VMs.
 #[derive(Debug, Clone)]
 pub(crate) struct HostResources {
+    pub(crate) node_name: Option<String>,
+    pub(crate) processors: u64,
     pub(crate) switches: Vec<Switch>,
     pub(crate) versions: Vec<String>,
     pub(crate) guardians: Vec<Guardian>,
@@ -67,6 +69,8 @@ impl HostResources {
     /// GUID on each.
     pub(crate) fn of(host: &str) -> Self {
         Self {
+            node_name: None,
+            processors: 64,
             switches: vec![switch(host, "External")],
             versions: VERSIONS.map(str::to_owned).to_vec(),
             imported: Vec::new(),
@@ -101,6 +105,7 @@ fn switch(host: &str, name: &str) -> Switch {
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Hardware {
+    pub(crate) processors: Option<u64>,
     pub(crate) nics: Vec<Nic>,
     pub(crate) drives: Vec<Drive>,
     pub(crate) security: Option<Security>,
@@ -145,8 +150,14 @@ pub(crate) struct Drive {
 }
 
 /// A virtual TPM and its key protector.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Security {
+    /// The key in the key protector. Each start makes the next one.
+    #[serde(default)]
+    pub(crate) key: u32,
+    /// The key of the TPM state, which is in the guest state file.
+    #[serde(skip)]
+    pub(crate) state_key: u32,
     pub(crate) tpm: bool,
     pub(crate) shielded: bool,
     /// Guardians that can open the key protector; the first is the owner.
@@ -156,12 +167,12 @@ pub(crate) struct Security {
 impl Security {
     /// The key protector, which is opaque to callers.
     pub(crate) fn protector(&self) -> Vec<u8> {
-        let text = serde_json::to_vec(&self.guardians).unwrap_or_default();
+        let text = serde_json::to_vec(&(&self.guardians, self.key)).unwrap_or_default();
         [b"lab key protector ".as_slice(), &text].concat()
     }
 
-    /// The guardians in a key protector.
-    pub(crate) fn read(protector: &[u8]) -> Option<Vec<Guardian>> {
+    /// The guardians and the key in a key protector.
+    pub(crate) fn read(protector: &[u8]) -> Option<(Vec<Guardian>, u32)> {
         serde_json::from_slice(protector.strip_prefix(b"lab key protector ")?).ok()
     }
 }
@@ -260,7 +271,7 @@ impl Vm {
         }
         let tpm = hardware.security.as_ref().filter(|s| s.tpm)?;
         let opens = |g: &Guardian| host.resources.private_keys().any(|held| held == g);
-        (!tpm.guardians.iter().any(opens)).then(|| {
+        (!tpm.guardians.iter().any(opens) || tpm.key != tpm.state_key).then(|| {
             format!(
                 "'{}' failed to start: The key protector for the virtual machine could not be unwrapped. Details are \
                  included in the HostGuardianService-Client event log (0x80070057)",
@@ -282,6 +293,12 @@ impl Vm {
     /// of each device, and a message.
     pub(crate) fn device_problems(&self, host: &Host) -> Vec<(String, String)> {
         let mut problems = Vec::new();
+        if self.hardware.processors() > host.resources.processors {
+            problems.push((
+                crate::wmi::classes::checkpoint_path(self.id),
+                "Der Host hat zu wenige Prozessoren.".to_owned(),
+            ));
+        }
         for nic in &self.hardware.nics {
             let Some(port) = nic.port.as_ref().filter(|p| p.enabled) else { continue };
             if !host.resources.switches.iter().any(|s| s.id == port.switch) {
@@ -323,6 +340,10 @@ impl Vm {
 }
 
 impl Hardware {
+    pub(crate) fn processors(&self) -> u64 {
+        self.processors.unwrap_or(2)
+    }
+
     fn missing_image(&self) -> Option<&Path> {
         self.drives.iter().filter_map(|d| d.image.as_deref()).find(|image| !image.exists())
     }
@@ -353,13 +374,14 @@ pub(crate) fn set_up_vm(s: &mut State, id: Uuid, setup: &VmSetup) -> Result<(), 
     let drive = s.new_guid();
     let vm = s.vm_mut(id)?;
     vm.hardware.nics = nics;
+    vm.hardware.processors = setup.processors;
     if let Some(image) = &setup.image {
         let location = u32::try_from(vm.disks.len()).unwrap_or(u32::MAX);
         vm.hardware.drives = vec![Drive { id: drive, location, image: Some(image.clone()) }];
     }
     if setup.tpm {
         let guardians = resources.guardians.iter().take(1).cloned().collect();
-        vm.hardware.security = Some(Security { tpm: true, shielded: false, guardians });
+        vm.hardware.security = Some(Security { tpm: true, guardians, ..Security::default() });
     }
     vm.hardware.snapshot_root.clone_from(&setup.snapshot_root);
     vm.hardware.swap_root.clone_from(&setup.swap_root);
@@ -391,6 +413,8 @@ pub(crate) fn set_up_host(s: &mut State, name: &str, setup: &HostSetup) -> Resul
     if let Some(versions) = &setup.versions {
         host.resources.versions.clone_from(versions);
     }
+    host.resources.node_name = setup.node_name.clone().or(host.resources.node_name.take());
+    host.resources.processors = setup.processors.unwrap_or(host.resources.processors);
     host.resources.exportable = setup.exportable_keys.unwrap_or(host.resources.exportable);
     for guardian in guardians {
         if !host.resources.guardians.contains(&guardian) {

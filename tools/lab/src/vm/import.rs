@@ -43,6 +43,8 @@ pub(crate) fn import(
     let text = std::fs::read(file).map_err(|e| broken(e.to_string()))?;
     let definition: Definition =
         serde_json::from_slice(&text).map_err(|e| broken(e.to_string()))?;
+    let guest_state = std::fs::read_to_string(file.with_extension("vmgs")).unwrap_or_default();
+    let state_key = guest_state.rsplit_once(" with key ").and_then(|(_, key)| key.parse().ok());
     let parent = file.parent().unwrap_or(file);
     let in_subfolder = parent.file_name().is_some_and(|n| n == VM_FOLDER || n == CHECKPOINT_FOLDER);
     let folder = if in_subfolder { parent.parent().unwrap_or(parent) } else { parent };
@@ -72,6 +74,9 @@ pub(crate) fn import(
         vm.disks = disks;
         vm.power = if definition.hardware.saved_on.is_some() { Power::Saved } else { Power::Off };
         vm.hardware = definition.hardware.clone();
+        if let Some(security) = &mut vm.hardware.security {
+            security.state_key = state_key.unwrap_or(security.key);
+        }
         vm.rights = false;
         vm.hardware.fixed_guest_state_root =
             s.has_quirk(Quirk::GuestStateRootIsFixed).then(|| folder.join("original"));

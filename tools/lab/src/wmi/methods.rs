@@ -300,10 +300,22 @@ pub(crate) fn put(
     })
 }
 
+/// A real ACL holds about 1,600 accounts. With few, a leak shows within a test.
+const MAX_ACL_ACCOUNTS: usize = 4;
+
 /// Gives a VM's account access to the files in a folder.
 pub(crate) fn grant(cluster: &Cluster, vm: &str, folder: &Path) -> Result<(), Refusal> {
     let id: Uuid = vm.parse().map_err(|_| invalid("grant", "no GUID"))?;
     cluster.change(|s| {
+        let fails = s.has_fault(None, None, |kind| *kind == FaultKind::GrantsFail);
+        let acl = s.acls.entry(folder.to_owned()).or_default();
+        // The ACL goes with its folder.
+        let created = folder.metadata().and_then(|it| it.created()).ok();
+        acl.retain(|(account, of)| *account != id && *of == created && created.is_some());
+        if fails || acl.len() >= MAX_ACL_ACCOUNTS {
+            return Err(invalid("grant", "the ACL cannot take another entry"));
+        }
+        acl.push((id, created));
         let vm = s.vm_mut(id).map_err(|e| invalid("grant", &e.to_string()))?;
         vm.rights = vm.disks.iter().flat_map(|d| &d.chain).all(|file| file.starts_with(folder));
         Ok(())

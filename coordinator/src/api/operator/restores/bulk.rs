@@ -53,7 +53,7 @@ impl OperatorService {
         for vms in by_host.into_values() {
             hosts.push(async move {
                 for PlannedVm { request, shown, .. } in vms {
-                    let preview = self.host_preview(request.clone(), deadline).await;
+                    let preview = self.host_preview(request.clone(), deadline, false).await;
                     if !preview.obstacles.is_empty() {
                         "blocked".clone_into(&mut shown.state);
                     }

@@ -44,7 +44,7 @@ impl Plans for OperatorService {
         if plan.obstacles.is_empty() && !request.skip_preview {
             request.point_id =
                 plan.point.as_ref().map(|point| point.point_id.clone()).unwrap_or_default();
-            let preview = self.host_preview(request, deadline).await;
+            let preview = self.host_preview(request, deadline, true).await;
             plan.obstacles.extend(preview.obstacles);
             plan.remarks.extend(preview.remarks);
             plan.effects = preview.effects;

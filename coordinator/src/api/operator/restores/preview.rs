@@ -24,14 +24,18 @@ pub(super) fn deadline<T>(request: &tonic::Request<T>) -> Instant {
 }
 
 impl OperatorService {
+    /// A trial import takes too long for a plan of many VMs.
     pub(super) async fn host_preview(
         &self,
         request: rpc::RestoreRequest,
         deadline: Instant,
+        with_trial: bool,
     ) -> rpc::RestorePreview {
         let answer = match self.read(|state| super::job(state, request)) {
             Ok(job) => {
-                self.leader.preview_restore(&job, actor::scope().is_confined(), deadline).await
+                self.leader
+                    .preview_restore(&job, actor::scope().is_confined(), deadline, with_trial)
+                    .await
             }
             Err(_) => None,
         };

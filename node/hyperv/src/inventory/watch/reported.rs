@@ -41,12 +41,12 @@ impl ReportedState {
         if now.is_current {
             for (vm, owner) in &now.owners {
                 if self.view.owners.get(vm) != Some(owner) {
-                    changes.push(InventoryEvent::OwnerChanged(*vm, owner.clone()));
+                    changes.push(InventoryEvent::OwnerChanged(*vm, owner.to_string()));
                 }
             }
             for (host, up) in &now.hosts {
                 if self.view.hosts.get(host) != Some(up) {
-                    changes.push(InventoryEvent::HostChanged { host: host.clone(), up: *up });
+                    changes.push(InventoryEvent::HostChanged { host: host.to_string(), up: *up });
                 }
             }
         }
@@ -56,10 +56,10 @@ impl ReportedState {
             let (clustered, owner) = self.view.owner_of(vm.guid);
             let group = self.view.groups.get(&vm.guid);
             let reported = (vm.clustered, vm.cluster_owner.as_deref(), vm.cluster_group.as_ref());
-            if reported != (clustered, owner, group) {
+            if reported != (clustered, owner.as_deref(), group) {
                 vm.cluster_group = group.cloned();
                 vm.clustered = clustered;
-                vm.cluster_owner = owner.map(str::to_owned);
+                vm.cluster_owner = owner;
                 changes.push(InventoryEvent::VmChanged(Box::new(vm.clone())));
             }
         }
@@ -76,12 +76,19 @@ impl ReportedState {
         self.vms.contains_key(&vm)
     }
 
+    /// Whether the cluster names another owner, as it may right after the VM has arrived.
+    pub(super) fn is_owned_elsewhere(&self, vm: VmGuid) -> bool {
+        self.view.owners.get(&vm).is_some_and(|owner| *owner != self.view.this)
+    }
+
     /// VMs that the cluster assigns to this host but no read has found here: their own event is
     /// late or lost.
     pub(super) fn expected(&self) -> impl Iterator<Item = VmGuid> + '_ {
-        let ours = |owner: &String| owner.eq_ignore_ascii_case(&self.view.this);
-        let owned =
-            self.view.owners.iter().filter(move |(_, owner)| self.view.is_current && ours(owner));
+        let owned = self
+            .view
+            .owners
+            .iter()
+            .filter(move |(_, owner)| self.view.is_current && **owner == self.view.this);
         owned.map(|(vm, _)| *vm).filter(|vm| !self.has(*vm))
     }
 
@@ -184,8 +191,8 @@ mod tests {
 
     fn view(owners: &[(u128, &str)], hosts: &[(&str, bool)]) -> ClusterView {
         ClusterView {
-            owners: owners.iter().map(|(n, owner)| (guid(*n), (*owner).to_owned())).collect(),
-            hosts: hosts.iter().map(|(host, up)| ((*host).to_owned(), *up)).collect(),
+            owners: owners.iter().map(|(n, owner)| (guid(*n), (*owner).into())).collect(),
+            hosts: hosts.iter().map(|(host, up)| ((*host).into(), *up)).collect(),
             this: "HV1".into(),
             is_current: true,
             ..ClusterView::default()

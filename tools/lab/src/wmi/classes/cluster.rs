@@ -21,7 +21,7 @@ pub(crate) fn nodes(state: &State) -> Vec<Object> {
             (true, true) => 2,
             (true, false) => 0,
         };
-        keyed("MSCluster_Node", name)
+        keyed("MSCluster_Node", state.node_name(name))
             .with("Id", id.to_string())
             .with("State", up_down_paused)
             .with("StatusInformation", state.shape.node_status(name))
@@ -49,7 +49,7 @@ fn volume_path(csv: &str) -> String {
 pub(super) fn instances(state: &State, class: &str, filter: &VmFilter) -> Option<Vec<Object>> {
     let groups = || state.vms.values().filter(|vm| vm.owner.is_some() && filter.admits(vm));
     let as_read = |object: Object, vm: &Vm| match state.shown_owner(vm) {
-        Some(owner) => object.with("OwnerNode", owner),
+        Some(owner) => object.with("OwnerNode", state.node_name(owner)),
         None => object,
     };
     Some(match class.to_ascii_lowercase().as_str() {
@@ -120,7 +120,7 @@ pub(super) fn associated(state: &State, source: &Object, assoc: &str) -> Vec<Obj
             .map(|vm| group(state, vm))
             .collect(),
         "MSCluster_Node" if is("MSCluster_NodeToActiveGroup") => clustered()
-            .filter(|vm| vm.owner.as_deref() == source.str("Name"))
+            .filter(|vm| vm.owner.as_deref().map(|it| state.node_name(it)) == source.str("Name"))
             .map(|vm| group(state, vm))
             .collect(),
         _ => Vec::new(),
@@ -173,7 +173,7 @@ fn group(state: &State, vm: &Vm) -> Object {
         .with("GroupType", 111_u32)
         .with("State", u32::from(vm.power == Power::Off || vm.power == Power::Saved))
         .with("AntiAffinityClassNames", vm.group.anti_affinity.clone())
-        .with("OwnerNode", vm.owner.as_deref().unwrap_or_default())
+        .with("OwnerNode", state.node_name(vm.owner.as_deref().unwrap_or_default()))
         .with("StatusInformation", vm.shape.group_status | if queued { 4 } else { 0 })
         .with_settings(vm)
 }
@@ -208,7 +208,7 @@ fn resources(state: &State, vm: &Vm) -> [Object; 2] {
             .with("Type", kind)
             .with("State", state_number)
             .with("OwnerGroup", group.as_str())
-            .with("OwnerNode", vm.owner.as_deref().unwrap_or_default())
+            .with("OwnerNode", state.node_name(vm.owner.as_deref().unwrap_or_default()))
             .with("StatusInformation", vm.shape.resource_status | u64::from(locked))
             .with("PrivateProperties", Value::Object(Box::new(private)))
     };

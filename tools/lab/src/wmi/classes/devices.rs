@@ -100,15 +100,17 @@ pub(super) fn of(config: Uuid, hardware: &Hardware) -> Vec<Object> {
         }
         out.push(slot);
     }
-    // Every VM has 2 GiB of memory and two processors.
-    for (class, kind, quantity) in [(MEMORY, "Memory", 2048_u64), (PROCESSOR, "Processor", 2)] {
-        let part = settings(class, &format!("Microsoft:{}\\{kind}", guid(config)));
+    // Every VM has 2 GiB of memory.
+    for (class, kind, quantity) in
+        [(MEMORY, "Memory", 2048_u64), (PROCESSOR, "Processor", hardware.processors())]
+    {
+        let part = settings(class, &format!("Microsoft:{}\\{}\\{kind}", guid(config), Uuid::nil()));
         out.push(
             part.with("ResourceSubType", format!("Microsoft:Hyper-V:{kind}"))
                 .with("VirtualQuantity", quantity),
         );
     }
-    let none = Security { tpm: false, shielded: false, guardians: Vec::new() };
+    let none = Security::default();
     let security = hardware.security.as_ref().unwrap_or(&none);
     out.push(
         settings(SECURITY, &format!("Microsoft:{}\\Security", guid(config)))

@@ -23,14 +23,20 @@ pub(super) const COMPONENTS: [&str; 6] = [
 pub(super) fn windows(state: &State, host: &str, class: &str) -> Option<Vec<Object>> {
     let is = |name: &str| class.eq_ignore_ascii_case(name);
     Some(if is("Win32_OperatingSystem") {
+        let node = state.hosts.get(host)?.resources.node_name.as_ref();
+        let computer_name = node.map_or_else(|| host.to_owned(), |node| format!("{node:.15}"));
         vec![
             Object::new("Win32_OperatingSystem", "Win32_OperatingSystem=@")
                 .with("BuildNumber", state.shape.build(host).to_string())
                 .with("Version", format!("10.0.{}", state.shape.build(host)))
                 .with("Caption", "Microsoft Windows Server")
-                .with("CSName", host)
+                .with("CSName", computer_name.to_uppercase())
                 .with("LastBootUpTime", datetime(state.hosts.get(host).map_or(0, |h| h.started))),
         ]
+    } else if is("Win32_ComputerSystem") {
+        let class = "Win32_ComputerSystem";
+        let system = Object::new(class, path_of(class, &[("Name", host)])).with("Name", host);
+        vec![system.with("NumberOfLogicalProcessors", state.hosts.get(host)?.resources.processors)]
     } else if is("Win32_Service") {
         let service = |name: &str| {
             Object::new("Win32_Service", path_of("Win32_Service", &[("Name", name)]))
@@ -41,6 +47,13 @@ pub(super) fn windows(state: &State, host: &str, class: &str) -> Option<Vec<Obje
         let mut all = ["vmms", "ClusSvc", "Winmgmt", "MSiSCSI"].map(service);
         if state.hosts.get(host).is_some_and(|host| !host.initiator.running) {
             all[3].set("State", "Stopped");
+        }
+        for (disabled, mode) in [(false, "Auto"), (true, "Disabled")] {
+            let stopped = crate::control::FaultKind::ClusterServiceStopped { disabled };
+            if state.has_fault(None, Some(host), |kind| *kind == stopped) {
+                all[1].set("State", "Stopped");
+                all[1].set("StartMode", mode);
+            }
         }
         all.to_vec()
     } else {

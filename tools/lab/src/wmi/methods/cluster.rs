@@ -130,8 +130,9 @@ fn destroy(cluster: &Cluster, vm: Option<Uuid>) -> u32 {
 
 async fn move_to(cluster: &Arc<Cluster>, vm: Option<Uuid>, node: &str) -> u32 {
     let Some(vm) = vm else { return NO_GROUP };
-    let node =
-        cluster.read(|s| s.hosts.keys().find(|host| host.eq_ignore_ascii_case(node)).cloned());
+    let node = cluster.read(|s| {
+        s.hosts.keys().find(|host| s.node_name(host).eq_ignore_ascii_case(node)).cloned()
+    });
     match migrate::migrate(cluster, vm, &node.unwrap_or_default(), MigrationKind::Live).await {
         Ok(()) => 0,
         Err(LabError::Refused { code, .. }) => code,

@@ -88,6 +88,10 @@ pub(super) fn modify_planned(
     let gone = || JobError::new(32773, "no such part of the planned VM");
     let planned = s.planned.get_mut(&vm).ok_or_else(gone)?;
     let hardware = planned.hardware_of(config).ok_or_else(gone)?;
+    if settings.class == "Msvm_ProcessorSettingData" {
+        hardware.processors = settings.u64("VirtualQuantity");
+        return Ok(());
+    }
     if let Some(nic) = hardware.nics.iter_mut().find(|n| n.id == part) {
         if let Some(address) = settings.str("Address") {
             if !address_is_fixed {

@@ -40,7 +40,7 @@ fn key_protector(cluster: &Arc<Cluster>, call: &Call) -> Result<Outcome, Refusal
 }
 
 fn read(cluster: &Arc<Cluster>, call: &Call) -> Result<Outcome, Refusal> {
-    let Some(guardians) = Security::read(&call.args.bytes("Bytes")) else {
+    let Some((guardians, _)) = Security::read(&call.args.bytes("Bytes")) else {
         return Ok(Outcome::code(INVALID));
     };
     let held = cluster.read(|s| s.hosts.get(&call.host).map(|h| h.resources.guardians.clone()));
@@ -61,7 +61,7 @@ fn new_protector(cluster: &Cluster, call: &Call) -> Result<Outcome, Refusal> {
     let found =
         guardians.unwrap_or_default().into_iter().find(|g| owner.str("Name") == Some(&g.name));
     let Some(guardian) = found else { return Ok(Outcome::code(INVALID)) };
-    let raw = Security { tpm: false, shielded: false, guardians: vec![guardian] }.protector();
+    let raw = Security { guardians: vec![guardian], ..Security::default() }.protector();
     let output = Object::new("MSFT_HgsKeyProtector", "")
         .with("RawData", Value::Array(raw.into_iter().map(byte).collect()));
     Ok(Outcome::code(DONE).with("cmdletOutput", output))
@@ -76,8 +76,9 @@ fn modify(cluster: &Cluster, call: &Call) -> Result<Outcome, Refusal> {
             return INVALID;
         };
         match (guardians, &mut vm.hardware.security) {
-            (Some(guardians), security) => {
-                *security = Some(Security { tpm: false, shielded: false, guardians });
+            (Some((guardians, key)), security) => {
+                *security =
+                    Some(Security { guardians, key, ..security.take().unwrap_or_default() });
             }
             (None, Some(security)) => security.tpm = settings.bool("TpmEnabled") == Some(true),
             (None, None) => return INVALID,
