@@ -15,6 +15,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         "operator",
         "groups",
         "enrolment",
+        "discovery",
         "raft",
         "retention",
         "console",

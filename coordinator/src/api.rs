@@ -6,6 +6,7 @@
 pub(crate) mod agent;
 mod attach;
 mod departures;
+pub(crate) mod discovery;
 pub(crate) mod enrolment;
 pub(crate) mod guard;
 mod guests;
@@ -28,12 +29,17 @@ const STREAM_QUEUE: usize = 64;
 /// Confirms that this member leads, and waits until it is ready to answer as the leader.
 async fn leading(leader: &Leader) -> Result<(), Status> {
     let term =
-        leader.member().confirm_leadership().await.map_err(|error| proposal(leader, error))?;
+        leader.member().confirm_leadership().await.map_err(|error| not_leading(leader, error))?;
     leader.introduce(term).await;
     Ok(())
 }
 
+/// The failure of a proposal. It may still take effect, and so may earlier ones of the same call.
 pub(crate) fn proposal(leader: &Leader, error: ProposeError) -> Status {
+    status::in_doubt(not_leading(leader, error))
+}
+
+fn not_leading(leader: &Leader, error: ProposeError) -> Status {
     match error {
         ProposeError::NotLeader { leader: address } => {
             status::not_leader(address.or_else(|| other_leader(leader)).unwrap_or_default())

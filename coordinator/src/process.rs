@@ -36,6 +36,7 @@ use self::error::cannot_write;
 use self::server::serve;
 use crate::alarms::monitor;
 use crate::alarms::notify::Notifier;
+use crate::api::discovery::DiscoveryService;
 use crate::config::Config;
 use crate::frontend::{Frontend, FrontendContext, RunningFrontend};
 use crate::identity::enrolment::Enroller;
@@ -130,6 +131,7 @@ async fn run_once(
     };
     let member = Member::start(store, setup).await?;
     member.report_key_ids(kek.ids());
+    member.report_address(config.advertised());
     member.report_zone(&config.zone);
     let mut process_metrics = ProcessMetrics::new("coordinator", &config.name);
     let environment = Environment {
@@ -152,6 +154,7 @@ async fn run_once(
         frontend.map(|frontend| frontend.start(context)).transpose()?.unwrap_or_default();
     let routes = components.add_services(routes, &group.spawner());
     let routes = routes.add_service(RaftService::server(member.clone()));
+    let routes = routes.add_service(DiscoveryService::server(Arc::clone(&leader), member.clone()));
     let served = serve(&leader, &enroller, &identity, routes, listener, &group, failed.clone())?;
     let mut keys_failed = components.keys_failed;
     let (start_error, mut start_failed) = oneshot::channel();

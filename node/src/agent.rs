@@ -209,8 +209,11 @@ pub async fn run(
     let storage = StoreClient::through(&identity, fabric, layout_seen, role, store_limits, through)
         .map_err(|e| NodeError::Storage(e.to_string()))?;
     let leader = Arc::new(
-        LeaderClient::new(config.coordinators.clone(), Arc::clone(&identity)).over(network.clone()),
+        LeaderClient::new(config.coordinators.clone(), Arc::clone(&identity))
+            .over(network.clone())
+            .remembering(&config.identity_dir),
     );
+    tasks.spawn("coordinators", Arc::clone(&leader).track_coordinators(tasks.token()));
     tasks.spawn("renewal", keep_fresh(identity.clone(), Arc::clone(&leader), tasks.token()));
     let environment = Environment {
         source,

@@ -4,6 +4,7 @@ mod storage_paths;
 
 use outrider_process::doctor::{self, Finding, Verdict};
 use outrider_process::identity::PeerName;
+use outrider_process::net::leader::known_coordinators;
 use outrider_proto::role::Role;
 
 use crate::backend::Backends;
@@ -21,8 +22,9 @@ pub async fn examine(config: &Config, backends: &dyn Backends) -> Vec<Finding> {
     let (found, identity) = doctor::identity(&config.identity_dir, None, &wanted, false);
     out.push(found);
     if let Some(identity) = identity {
-        out.extend(doctor::any_coordinator(&config.coordinators, &identity).await);
-        out.extend(storage_paths::storage(config, identity).await);
+        let coordinators = known_coordinators(&config.coordinators, &config.identity_dir).await;
+        out.extend(doctor::any_coordinator(&coordinators, &identity).await);
+        out.extend(storage_paths::storage(config, coordinators, identity).await);
     }
     out
 }

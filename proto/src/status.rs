@@ -7,6 +7,8 @@ use tonic::{Code, Status};
 use crate::error_code::{ErrorClass, ErrorCode, NOT_LEADER};
 use crate::rpc;
 
+const IN_DOUBT_KEY: &str = "outrider-in-doubt";
+
 /// A status with a stable code and one sentence that says what happened, to which object, why, and
 /// what to do.
 #[must_use]
@@ -37,6 +39,19 @@ fn with_leader(code: &ErrorCode, message: String, leader: String) -> Status {
     };
     let detail = rpc::ErrorDetail { code: code.code.to_owned(), message: message.clone(), leader };
     Status::with_details(grpc, message, detail.encode_to_vec().into())
+}
+
+/// Marks the failure of a call that may have taken effect, wholly or in part.
+#[must_use]
+pub fn in_doubt(mut status: Status) -> Status {
+    status.metadata_mut().insert(IN_DOUBT_KEY, 1_u32.into());
+    status
+}
+
+/// Whether the status has the mark of [`in_doubt`].
+#[must_use]
+pub fn is_in_doubt(status: &Status) -> bool {
+    status.metadata().contains_key(IN_DOUBT_KEY)
 }
 
 /// Extracts the detail from a status created by this module.

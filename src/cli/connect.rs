@@ -115,7 +115,7 @@ impl Connection {
             ));
         };
         let identity = Identity::load(&identity)?;
-        Ok(Operator::new(members, Arc::new(identity), self.connect_timeout))
+        Ok(Operator::new(members, Arc::new(identity), self.connect_timeout).remembering())
     }
 
     fn file(&self) -> Result<OperatorFile, CommandError> {

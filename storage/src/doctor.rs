@@ -8,6 +8,7 @@ use outrider_format::watermark;
 use outrider_process::doctor::{self, Finding, Protocol, Verdict};
 use outrider_process::identity::PeerName;
 use outrider_process::io::fs::DirLock;
+use outrider_process::net::leader::known_coordinators;
 use outrider_proto::role::Role;
 
 use crate::config::Config;
@@ -40,7 +41,8 @@ pub async fn examine(config: &Config) -> Vec<Finding> {
     }
     out.push(advertised(config));
     if let Some(identity) = identity {
-        out.extend(doctor::any_coordinator(&config.coordinators, &identity).await);
+        let coordinators = known_coordinators(&config.coordinators, &config.data_dir).await;
+        out.extend(doctor::any_coordinator(&coordinators, &identity).await);
     }
     out
 }

@@ -7,7 +7,7 @@ use outrider_proto::rpc::revocations_client::RevocationsClient;
 use tonic::Status;
 
 use super::Operator;
-use crate::call::ask;
+use crate::call::{ask, ask_once};
 
 impl Operator {
     /// All members of the Raft group.
@@ -29,7 +29,7 @@ impl Operator {
     /// `to`: id of the new leader, or 0 for any other coordinator. Returns the id of the new
     /// leader.
     pub async fn transfer_leader(&self, to: u64) -> Result<u64, Status> {
-        Ok(ask!(self, transfer_leader, rpc::TransferLeaderRequest { id: to })?.leader)
+        Ok(ask_once!(self, transfer_leader, rpc::TransferLeaderRequest { id: to })?.leader)
     }
 
     /// Confirms a recovery. Returns whether one was waiting for confirmation.
@@ -47,7 +47,7 @@ impl Operator {
         &self,
         request: rpc::RotateKeyRequest,
     ) -> Result<rpc::KeyStatus, Status> {
-        ask!(self, KeysClient, rotate_key, request)
+        ask_once!(self, KeysClient, rotate_key, request)
     }
 
     /// Creates a join token.

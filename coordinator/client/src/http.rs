@@ -6,7 +6,7 @@ use outrider_proto::rpc::passing_client::PassingClient;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::{MAX_REPLY_BYTES, Operator};
+use super::{Delivery, MAX_REPLY_BYTES, Operator};
 
 /// Why a call of the HTTP API failed.
 #[derive(Debug, thiserror::Error)]
@@ -81,7 +81,8 @@ impl Operator {
             let mut client = PassingClient::new(channel).max_decoding_message_size(MAX_REPLY_BYTES);
             async move { client.pass(request).await }
         };
-        let mut parts = self.call(call).await?;
+        let delivery = if method == "GET" { Delivery::AtLeastOnce } else { Delivery::AtMostOnce };
+        let mut parts = self.call(delivery, call).await?;
         let (mut status, mut answer) = (0, Vec::new());
         while let Some(part) = parts.message().await? {
             status = status.max(part.status);

@@ -7,7 +7,7 @@ use outrider_proto::rpc::revocations_client::RevocationsClient;
 use tonic::Status;
 
 use super::Operator;
-use crate::call::ask;
+use crate::call::{ask, ask_once};
 
 impl Operator {
     /// All hosts.
@@ -36,7 +36,7 @@ impl Operator {
         host: &str,
         force: bool,
     ) -> Result<rpc::ForgetHostReply, Status> {
-        ask!(self, forget_host, rpc::ForgetHostRequest { host: host.to_owned(), force })
+        ask_once!(self, forget_host, rpc::ForgetHostRequest { host: host.to_owned(), force })
     }
 
     /// Marks a host as compromised.
@@ -44,7 +44,7 @@ impl Operator {
         &self,
         request: rpc::DistrustHostRequest,
     ) -> Result<rpc::DistrustHostReply, Status> {
-        ask!(self, RevocationsClient, distrust_host, request)
+        ask_once!(self, RevocationsClient, distrust_host, request)
     }
 
     /// All VMs, or those with this name. An empty name selects all.
@@ -61,25 +61,25 @@ impl Operator {
 
     /// Starts a VM that is off.
     pub async fn start_vm(&self, vm: &str) -> Result<rpc::StartVmReply, Status> {
-        ask!(self, start_vm, rpc::StartVmRequest { vm: vm.to_owned() })
+        ask_once!(self, start_vm, rpc::StartVmRequest { vm: vm.to_owned() })
     }
 
     /// Gives up a VM's change tracking until its next backup. The host removes it soon.
     pub async fn release_vm(&self, vm: &str) -> Result<rpc::Vm, Status> {
         let request = rpc::ReleaseVmRequest { vm: vm.to_owned() };
-        ask!(self, release_vm, request)
+        ask_once!(self, release_vm, request)
     }
 
     /// Removes a deleted VM from the list.
     pub async fn forget_vm(&self, vm: &str) -> Result<rpc::ForgetVmReply, Status> {
         let request = rpc::ForgetVmRequest { vm: vm.to_owned() };
-        ask!(self, GroupsClient, forget_vm, request)
+        ask_once!(self, GroupsClient, forget_vm, request)
     }
 
     /// Lets a VM continue the history of one that is gone.
     pub async fn inherit_vm(&self, vm: &str, from: &str) -> Result<rpc::InheritVmReply, Status> {
         let request = rpc::InheritVmRequest { vm: vm.to_owned(), from: from.to_owned() };
-        ask!(self, GroupsClient, inherit_vm, request)
+        ask_once!(self, GroupsClient, inherit_vm, request)
     }
 
     /// Leaves a disk out of a VM's backups, or takes it in again.

@@ -16,11 +16,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use call::ask;
+use call::{ask, ask_once};
 pub use http::ApiError;
 use outrider_process::identity::renewal::renew;
 use outrider_process::identity::{Identity, unix_now};
-use outrider_process::net::leader::LeaderClient;
+use outrider_process::net::leader::{Delivery, LeaderClient};
 use outrider_process::runtime::backoff::Backoff;
 use outrider_proto::rpc::groups_client::GroupsClient;
 use outrider_proto::rpc::operator_client::OperatorClient;
@@ -61,6 +61,13 @@ impl Operator {
         Self { leader, members, identity, timeout, renewed: AtomicBool::new(false) }
     }
 
+    /// Keeps the coordinators' addresses beside the identity, for later commands.
+    #[must_use]
+    pub fn remembering(mut self) -> Self {
+        self.leader = self.leader.remembering(self.identity.dir());
+        self
+    }
+
     /// The operator's identity.
     pub fn identity(&self) -> &Arc<Identity> {
         &self.identity
@@ -71,15 +78,16 @@ impl Operator {
         &self.members
     }
 
-    async fn call<R, F, Fut>(&self, f: F) -> Result<R, Status>
+    async fn call<R, F, Fut>(&self, delivery: Delivery, f: F) -> Result<R, Status>
     where
         F: Fn(Channel) -> Fut,
         Fut: Future<Output = Result<Response<R>, Status>>,
     {
-        let answer = self.leader.call(self.timeout, f).await.map_err(|failure| {
+        let answer = self.leader.call_as(delivery, self.timeout, f).await.map_err(|failure| {
             // Only failures of the connection have a source. They do not name the address.
             let Some(cause) = std::error::Error::source(&failure) else { return failure };
-            let message = format!("{} (tried {})", failure.message(), self.members.join(", "));
+            let message =
+                format!("{} (tried {})", failure.message(), self.leader.addresses().join(", "));
             let mut named = Status::new(failure.code(), message);
             let cause = outrider_process::causes::with_causes(cause);
             named.set_source(Arc::new(std::io::Error::other(cause)));
@@ -149,7 +157,7 @@ impl Operator {
         &self,
         request: rpc::ChangeGroupRequest,
     ) -> Result<rpc::ChangeGroupReply, Status> {
-        ask!(self, GroupsClient, change_group, request)
+        ask_once!(self, GroupsClient, change_group, request)
     }
 
     /// All protection groups.
@@ -170,7 +178,7 @@ impl Operator {
         &self,
         request: rpc::RunBackupRequest,
     ) -> Result<rpc::RunBackupReply, Status> {
-        ask!(self, run_backup, request)
+        ask_once!(self, run_backup, request)
     }
 
     /// The jobs that match the request.
@@ -213,46 +221,37 @@ impl Operator {
             job_ids.iter().map(|id| id.to_ascii_lowercase()).collect();
         let mut backoff =
             Backoff::new(Duration::from_millis(100), Duration::from_secs(2), Backoff::any_seed());
-        let mut last_message = tokio::time::Instant::now();
         loop {
             let request = rpc::WatchJobsRequest { job_ids: job_ids.to_vec() };
-            let client = OperatorClient::new(self.leader.channel().await?);
-            let mut client = client.max_decoding_message_size(MAX_REPLY_BYTES);
-            let failure = match client.watch_jobs(request).await {
-                Ok(stream) => {
-                    let mut stream = stream.into_inner();
-                    loop {
-                        match stream.message().await {
-                            Ok(Some(job)) => {
-                                last_message = tokio::time::Instant::now();
-                                backoff.reset();
-                                let follow = seen(&job);
-                                if has_ended(&job) {
-                                    // An awaited id may be a prefix.
-                                    let prefixes = (0..=job.job_id.len())
-                                        .filter_map(|end| job.job_id.get(..end));
-                                    prefixes.for_each(|prefix| _ = awaited.remove(prefix));
-                                }
-                                let at = *positions.entry(job.job_id.clone()).or_insert(jobs.len());
-                                match jobs.get_mut(at) {
-                                    Some(known) => *known = job,
-                                    None => jobs.push(job),
-                                }
-                                let all_ended = awaited.is_empty() && !job_ids.is_empty();
-                                if follow == Follow::Stop || all_ended {
-                                    return Ok(jobs);
-                                }
-                            }
-                            Ok(None) => {
-                                break Status::unavailable("the coordinator ended the watch");
-                            }
-                            Err(status) => break status,
+            let mut stream = ask!(self, watch_jobs, request)?;
+            let failure = loop {
+                match stream.message().await {
+                    Ok(Some(job)) => {
+                        backoff.reset();
+                        let follow = seen(&job);
+                        if has_ended(&job) {
+                            // An awaited id may be a prefix.
+                            let prefixes =
+                                (0..=job.job_id.len()).filter_map(|end| job.job_id.get(..end));
+                            prefixes.for_each(|prefix| _ = awaited.remove(prefix));
+                        }
+                        let at = *positions.entry(job.job_id.clone()).or_insert(jobs.len());
+                        match jobs.get_mut(at) {
+                            Some(known) => *known = job,
+                            None => jobs.push(job),
+                        }
+                        let all_ended = awaited.is_empty() && !job_ids.is_empty();
+                        if follow == Follow::Stop || all_ended {
+                            return Ok(jobs);
                         }
                     }
+                    Ok(None) => {
+                        break Status::unavailable("the coordinator ended the watch");
+                    }
+                    Err(status) => break status,
                 }
-                Err(status) => status,
             };
-            if !self.leader.learn(&failure) || last_message.elapsed() > self.timeout {
+            if !self.leader.learn(&failure) {
                 return Err(failure);
             }
             tokio::time::sleep(backoff.next_wait()).await;

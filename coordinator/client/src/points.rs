@@ -11,7 +11,7 @@ use outrider_proto::rpc::verifications_client::VerificationsClient;
 use tonic::Status;
 
 use super::Operator;
-use crate::call::ask;
+use crate::call::{ask, ask_once};
 
 /// How long the leader may wait for the hosts that check a plan.
 const PREVIEW_TIME: Duration = Duration::from_secs(20);
@@ -38,7 +38,7 @@ impl Operator {
 
     /// Starts the restore of a VM.
     pub async fn restore(&self, request: rpc::RestoreRequest) -> Result<rpc::Job, Status> {
-        ask!(self, restore, request)
+        ask_once!(self, restore, request)
     }
 
     /// Starts a restore of files by a host.
@@ -46,12 +46,12 @@ impl Operator {
         &self,
         request: rpc::RestoreFilesRequest,
     ) -> Result<rpc::Job, Status> {
-        ask!(self, RestoresClient, restore_files, request)
+        ask_once!(self, RestoresClient, restore_files, request)
     }
 
     /// Starts the restore of one disk.
     pub async fn restore_disk(&self, request: rpc::RestoreDiskRequest) -> Result<rpc::Job, Status> {
-        ask!(self, RestoresClient, restore_disk, request)
+        ask_once!(self, RestoresClient, restore_disk, request)
     }
 
     /// Returns what a restore of many VMs would do, without starting it.
@@ -81,7 +81,7 @@ impl Operator {
         &self,
         request: rpc::RestoresRequest,
     ) -> Result<rpc::RestoresPlan, Status> {
-        ask!(self, RestoresClient, start_restores, request)
+        ask_once!(self, RestoresClient, start_restores, request)
     }
 
     /// Returns the ticket and keys for an import.

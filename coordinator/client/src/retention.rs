@@ -5,7 +5,7 @@ use outrider_proto::rpc::retention_client::RetentionClient;
 use tonic::Status;
 
 use super::Operator;
-use crate::call::ask;
+use crate::call::{ask, ask_once};
 
 impl Operator {
     /// Deletes recovery points; they can be undeleted until they are removed.
@@ -13,7 +13,7 @@ impl Operator {
         &self,
         request: rpc::PointsRequest,
     ) -> Result<rpc::KeptPoints, Status> {
-        ask!(self, RetentionClient, delete_points, request)
+        ask_once!(self, RetentionClient, delete_points, request)
     }
 
     /// Reverts the deletion of recovery points.
@@ -21,7 +21,7 @@ impl Operator {
         &self,
         request: rpc::PointsRequest,
     ) -> Result<rpc::KeptPoints, Status> {
-        ask!(self, RetentionClient, undelete_points, request)
+        ask_once!(self, RetentionClient, undelete_points, request)
     }
 
     /// Exempts recovery points from retention.

@@ -7,7 +7,7 @@ use outrider_proto::rpc::standbys_client::StandbysClient;
 use tonic::Status;
 
 use super::Operator;
-use crate::call::ask;
+use crate::call::{ask, ask_once};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -31,7 +31,7 @@ impl Operator {
         &self,
         request: rpc::OperateStandbysRequest,
     ) -> Result<rpc::StandbyList, Status> {
-        ask!(self, StandbysClient, operate_standbys, request)
+        ask_once!(self, StandbysClient, operate_standbys, request)
     }
 
     /// Keeps each of `standbys` current until its operation `id` has ended, and passes it to `on_step` at each

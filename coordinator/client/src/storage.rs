@@ -6,7 +6,7 @@ use outrider_proto::rpc::storage_layout_client::StorageLayoutClient;
 use tonic::Status;
 
 use super::Operator;
-use crate::call::ask;
+use crate::call::{ask, ask_once};
 
 impl Operator {
     /// Starts a check in which storage nodes read everything, or all that one point needs. Repeated
@@ -28,7 +28,7 @@ impl Operator {
         &self,
         request: rpc::ChangeLayoutRequest,
     ) -> Result<rpc::LayoutReply, Status> {
-        ask!(self, StorageLayoutClient, change_layout, request)
+        ask_once!(self, StorageLayoutClient, change_layout, request)
     }
 
     /// Lets a storage node continue with an empty data folder.

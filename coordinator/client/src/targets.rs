@@ -5,7 +5,7 @@ use outrider_proto::rpc::targets_client::TargetsClient;
 use tonic::{Code, Status};
 
 use super::Operator;
-use crate::call::ask;
+use crate::call::{ask, ask_once};
 
 impl Operator {
     /// The target of this name, or all if it is empty.
@@ -23,7 +23,7 @@ impl Operator {
         &self,
         request: rpc::ChangeTargetRequest,
     ) -> Result<rpc::ChangeTargetReply, Status> {
-        ask!(self, TargetsClient, change_target, request)
+        ask_once!(self, TargetsClient, change_target, request)
     }
 
     /// Has a storage node test a target.
@@ -36,7 +36,7 @@ impl Operator {
         &self,
         request: rpc::ChangeCopyPolicyRequest,
     ) -> Result<rpc::ChangeCopyPolicyReply, Status> {
-        ask!(self, TargetsClient, change_copy_policy, request)
+        ask_once!(self, TargetsClient, change_copy_policy, request)
     }
 
     /// The copies that a change would stop. A leader of an older release reports none.
@@ -61,7 +61,7 @@ impl Operator {
 
     /// Starts copies, a maintenance or a verification.
     pub async fn run_target(&self, request: rpc::RunTargetRequest) -> Result<rpc::Target, Status> {
-        ask!(self, TargetsClient, run_target, request)
+        ask_once!(self, TargetsClient, run_target, request)
     }
 
     /// The recovery points on a target.
@@ -77,7 +77,7 @@ impl Operator {
         &self,
         request: rpc::DeleteCopiesRequest,
     ) -> Result<rpc::ListCopiesReply, Status> {
-        ask!(self, TargetsClient, delete_copies, request)
+        ask_once!(self, TargetsClient, delete_copies, request)
     }
 
     /// Starts to bring a recovery point back from a target.
@@ -85,6 +85,6 @@ impl Operator {
         &self,
         request: rpc::RetrievePointRequest,
     ) -> Result<rpc::RetrievePointReply, Status> {
-        ask!(self, TargetsClient, retrieve_point, request)
+        ask_once!(self, TargetsClient, retrieve_point, request)
     }
 }

@@ -6,41 +6,28 @@ use outrider_proto::rpc::people_client::PeopleClient;
 use tonic::Status;
 
 use super::Operator;
+use crate::call::{ask, ask_once};
 
 impl Operator {
     /// All users.
     pub async fn users(&self) -> Result<Vec<rpc::User>, Status> {
-        let call = |channel| async move {
-            PeopleClient::new(channel).list_users(rpc::ListUsersRequest {}).await
-        };
-        Ok(self.leader.call(self.timeout, call).await?.into_inner().users)
+        Ok(ask!(self, PeopleClient, list_users, rpc::ListUsersRequest {})?.users)
     }
 
     /// Creates a user.
     pub async fn add_user(&self, request: rpc::AddUserRequest) -> Result<rpc::User, Status> {
-        let call = |channel| {
-            let request = request.clone();
-            async move { PeopleClient::new(channel).add_user(request).await }
-        };
-        Ok(self.leader.call(self.timeout, call).await?.into_inner())
+        ask_once!(self, PeopleClient, add_user, request)
     }
 
     /// Changes a user's role or password; empty fields keep their values.
     pub async fn change_user(&self, request: rpc::ChangeUserRequest) -> Result<rpc::User, Status> {
-        let call = |channel| {
-            let request = request.clone();
-            async move { PeopleClient::new(channel).change_user(request).await }
-        };
-        Ok(self.leader.call(self.timeout, call).await?.into_inner())
+        ask!(self, PeopleClient, change_user, request)
     }
 
     /// Deletes a user.
     pub async fn remove_user(&self, name: &str) -> Result<(), Status> {
-        let call = |channel| {
-            let request = rpc::RemoveUserRequest { name: name.to_owned() };
-            async move { PeopleClient::new(channel).remove_user(request).await }
-        };
-        self.leader.call(self.timeout, call).await.map(drop)
+        let request = rpc::RemoveUserRequest { name: name.to_owned() };
+        ask_once!(self, PeopleClient, remove_user, request).map(drop)
     }
 }
 

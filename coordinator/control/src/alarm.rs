@@ -35,6 +35,8 @@ codes! {
     /// members.
     MemberEmpty = "member-empty",
     MemberBehind = "member-behind",
+    /// A coordinator's disk hangs, or is much slower than those of the others.
+    MemberDiskSlow = "member-disk-slow",
     /// The coordinator's release cannot read what the others write.
     MemberOutdated = "member-outdated",
     /// The coordinator's key file lacks a key that the fabric has activated.

@@ -2,6 +2,7 @@
 //! the same guarantees.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use openraft::{BasicNode, RaftMetrics};
 use outrider_process::runtime::clock::Clock;
@@ -28,6 +29,9 @@ pub trait Consensus: Send + Sync {
     async fn propose(&self, change: Change) -> Result<Outcome, ProposeError>;
     async fn confirm_leadership(&self) -> Result<u64, ProposeError>;
     fn stand_back(&self);
+    fn latency_allowance(&self) -> Duration {
+        Duration::ZERO
+    }
 
     fn facts(&self) -> MemberFacts;
     fn views(&self) -> Vec<PeerView>;
@@ -76,6 +80,10 @@ impl Consensus for Member {
 
     fn stand_back(&self) {
         self.stand_back();
+    }
+
+    fn latency_allowance(&self) -> Duration {
+        self.latency_allowance()
     }
 
     fn facts(&self) -> MemberFacts {

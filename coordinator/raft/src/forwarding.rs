@@ -8,11 +8,8 @@ impl Member {
     /// The address of the leader, as members reach it. `None` if this member leads or none is
     /// known.
     pub fn other_leader(&self) -> Option<String> {
-        let metrics = self.raft().metrics();
-        let metrics = metrics.borrow();
-        let leader = metrics.current_leader.filter(|leader| *leader != metrics.id)?;
-        let members = metrics.membership_config.membership();
-        members.get_node(&leader).map(|node| node.addr.clone())
+        let leader = self.current_leader().filter(|leader| *leader != self.id())?;
+        self.membership().members.remove(&leader)
     }
 
     /// Expiry of the certificate used for connections, Unix seconds. A renewed certificate needs

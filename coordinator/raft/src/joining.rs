@@ -247,7 +247,7 @@ impl Member {
                 "this coordinator is not a member of its fabric and serves no requests; add it with `outrider coordinator add {id} {address}`"
             ),
             MembershipStatus::Removed => {
-                self.raft().runtime_config().elect(false);
+                self.update_candidacy(|it| it.is_admitted = false);
                 tracing::warn!(
                     id,
                     "this coordinator was removed from its fabric and serves no requests; stop it, or give it a new id and an empty \

@@ -15,6 +15,7 @@ use openraft::{
 };
 use tokio::sync::{oneshot, watch};
 
+use crate::latency::LatencyMeter;
 use crate::log::writer::LogWriter;
 use crate::log::{LogIndex, Record};
 use crate::snapshots::LogCoverage;
@@ -31,6 +32,8 @@ pub struct LogStore {
     index: Arc<RwLock<LogIndex>>,
     writing: Arc<WriterThread>,
     coverage: watch::Receiver<LogCoverage>,
+    flushes: watch::Sender<LatencyMeter>,
+    last_vote: Arc<parking_lot::Mutex<Option<Instant>>>,
 }
 
 /// The writing thread. It ends when the last reference to it is dropped, or when it is closed.
@@ -43,6 +46,8 @@ enum WriteRequest {
     Write(Vec<Record>, oneshot::Sender<io::Result<()>>),
     /// [`LogIndex::committed`] has changed.
     Mark,
+    /// Writes the mark now, to measure the disk.
+    Probe,
 }
 
 impl LogStore {
@@ -54,11 +59,14 @@ impl LogStore {
     ) -> io::Result<Self> {
         let index = writer.index();
         let (requests, queue) = sync_channel(QUEUE_LEN);
+        let flushes = watch::Sender::new(LatencyMeter::default());
+        let meter = flushes.clone();
         let thread = std::thread::Builder::new()
             .name("raft log".to_owned())
-            .spawn(move || write(writer, &queue))?;
+            .spawn(move || write(writer, &queue, &meter))?;
         let thread = Mutex::new(Some((requests, thread)));
-        Ok(Self { index, writing: Arc::new(WriterThread { thread }), coverage })
+        let writing = Arc::new(WriterThread { thread });
+        Ok(Self { index, writing, coverage, flushes, last_vote: Arc::default() })
     }
 
     /// Writes the last mark and releases the files. Writing fails from now on, because connections
@@ -70,6 +78,38 @@ impl LogStore {
     /// The in-memory index of the log.
     pub(super) fn index(&self) -> RwLockReadGuard<'_, LogIndex> {
         self.index.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn flushes(&self) -> LatencyMeter {
+        *self.flushes.borrow()
+    }
+
+    /// When this member last began to write a vote.
+    pub(super) fn last_vote(&self) -> Option<Instant> {
+        *self.last_vote.lock()
+    }
+
+    /// Starts a write, unless one is running or has ended within `max_age`.
+    pub(super) fn start_probe(&self, max_age: Duration) {
+        let is_due = self.flushes.send_if_modified(|meter| {
+            let is_due =
+                !meter.is_running() && meter.last_end.is_none_or(|at| at.elapsed() >= max_age);
+            if is_due {
+                meter.begin(Instant::now());
+            }
+            is_due
+        });
+        if is_due {
+            self.writing.send(WriteRequest::Probe);
+        }
+    }
+
+    /// Waits until a write has ended, at most `max_age` before this call.
+    pub(super) async fn probe(&self, max_age: Duration) {
+        let asked = Instant::now();
+        self.start_probe(max_age);
+        let is_fresh = |meter: &LatencyMeter| meter.last_end.is_some_and(|at| asked - at < max_age);
+        let _ = self.flushes.subscribe().wait_for(is_fresh).await;
     }
 
     async fn write(&self, records: Vec<Record>) -> Result<(), StorageError> {
@@ -88,7 +128,7 @@ impl WriterThread {
                 // If the thread has ended, the request is dropped without an answer.
                 WriteRequest::Write(..) => drop(requests.send(request)),
                 // If the queue is full, the next mark follows soon anyway.
-                WriteRequest::Mark => drop(requests.try_send(request)),
+                WriteRequest::Mark | WriteRequest::Probe => drop(requests.try_send(request)),
             }
         }
     }
@@ -110,7 +150,17 @@ impl Drop for WriterThread {
     }
 }
 
-fn write(mut writer: LogWriter, queue: &Receiver<WriteRequest>) {
+fn write(
+    mut writer: LogWriter,
+    queue: &Receiver<WriteRequest>,
+    flushes: &watch::Sender<LatencyMeter>,
+) {
+    let timed = |work: &mut dyn FnMut() -> io::Result<()>| {
+        flushes.send_modify(|meter| meter.begin(Instant::now()));
+        let result = work();
+        flushes.send_modify(|meter| meter.end(Instant::now()));
+        result
+    };
     let mut mark_by: Option<Instant> = None;
     loop {
         let request = match mark_by {
@@ -122,14 +172,17 @@ fn write(mut writer: LogWriter, queue: &Receiver<WriteRequest>) {
         {
             mark_by.get_or_insert_with(|| Instant::now() + MAX_MARK_LAG);
         }
+        if matches!(request, Ok(WriteRequest::Probe)) {
+            mark_by = Some(Instant::now());
+        }
         let ended = matches!(request, Err(RecvTimeoutError::Disconnected));
         if let Ok(WriteRequest::Write(records, done)) = request {
             // The caller may be gone.
-            let _ = done.send(writer.write(&records));
+            let _ = done.send(timed(&mut || writer.write(&records)));
         }
         if mark_by.is_some_and(|by| ended || by <= Instant::now()) {
             mark_by = None;
-            if let Err(error) = writer.mark() {
+            if let Err(error) = timed(&mut || writer.mark()) {
                 // The next write fails, and Raft stops with it.
                 tracing::error!(%error, "the mark of the Raft log cannot be written; check the disk of data_dir");
             }
@@ -146,8 +199,11 @@ impl RaftLogReader<Types> for LogStore {
         range: RB,
     ) -> Result<Vec<Entry>, StorageError> {
         let found = self.index().find(range);
-        // Recent entries are in the system's page cache.
-        found.iter().map(|found| found.read().map_err(failed(ErrorVerb::Read))).collect()
+        // A hung disk must not block the threads that report it.
+        let read = tokio::task::spawn_blocking(move || {
+            found.iter().map(|found| found.read().map_err(failed(ErrorVerb::Read))).collect()
+        });
+        read.await.map_err(|error| failed(ErrorVerb::Read)(error.into()))?
     }
 }
 
@@ -164,6 +220,7 @@ impl RaftLogStorage<Types> for LogStore {
     }
 
     async fn save_vote(&mut self, vote: &Vote<u64>) -> Result<(), StorageError> {
+        *self.last_vote.lock() = Some(Instant::now());
         self.write(vec![Record::Vote(*vote)]).await
     }
 

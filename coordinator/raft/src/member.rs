@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use openraft::error::{CheckIsLeaderError, ClientWriteError, InitializeError, RaftError};
 use openraft::{BasicNode, Config, ServerState, SnapshotPolicy};
@@ -15,7 +15,10 @@ use outrider_state::{Change, Command, Outcome, levels};
 use tokio::sync::{Mutex, watch};
 
 use crate::admission::{Admission, Participation};
+use crate::election::Candidacy;
+use crate::health::HealthState;
 use crate::joining::{MembershipStatus, SharedStatus};
+use crate::log_store::LogStore;
 use crate::network::RaftNetworkPool;
 use crate::peers::Peers;
 use crate::replica::Replica;
@@ -69,7 +72,9 @@ pub struct Member {
     leadership_check: Arc<Mutex<Option<LeadershipCheck>>>,
     id: u64,
     admission: Arc<Admission>,
-    stood_back: Arc<AtomicBool>,
+    candidacy: Arc<parking_lot::Mutex<Candidacy>>,
+    health: Arc<parking_lot::Mutex<HealthState>>,
+    log: LogStore,
     network: RaftNetworkPool,
     snapshots: Snapshots,
     peers: Peers,
@@ -80,8 +85,7 @@ pub struct Member {
     changing: Arc<Mutex<()>>,
     /// Set while leadership is handed over. Nothing is proposed or confirmed meanwhile.
     paused: Arc<AtomicBool>,
-    /// Time without a heartbeat after which others elect a new leader.
-    handover_pause: Duration,
+    times: RaftTimes,
     resumed: Option<ResumedTerm>,
     /// A random number that tells this process from others.
     process: u64,
@@ -96,6 +100,15 @@ pub struct Member {
 struct ResumedTerm {
     term: u64,
     last: u64,
+}
+
+/// Resumes heartbeats and proposals when it is dropped.
+pub(super) struct PauseGuard<'a>(&'a Member);
+
+impl Drop for PauseGuard<'_> {
+    fn drop(&mut self) {
+        self.0.set_paused(false);
+    }
 }
 
 struct LeadershipCheck {
@@ -209,14 +222,14 @@ impl Member {
                 .map(|(vote, last)| ResumedTerm { term: vote.leader_id.term, last: last.index })
         };
         let (network, snapshots) = (RaftNetworkPool::new(identity), store.machine.snapshots());
-        let raft = Raft::new(id, config, network.clone(), store.log, store.machine)
+        let raft = Raft::new(id, config, network.clone(), store.log.clone(), store.machine)
             .await
             .map_err(|fatal| StartError::Raft(Box::new(fatal)))?;
         let admission = Arc::new(store.admission);
-        if admission.participation() != Participation::Full {
-            // The member that creates a new fabric stands for election anyway: see `bootstrap`.
-            raft.runtime_config().elect(false);
-        }
+        // The member that creates a new fabric stands for election anyway: see `bootstrap`.
+        let mut candidacy = Candidacy::default();
+        candidacy.is_admitted = admission.participation() == Participation::Full;
+        raft.runtime_config().elect(candidacy.is_admitted);
         // Until Raft's task has run, its metrics show an empty database. It reports the real ones
         // before it answers a request.
         raft.with_raft_state(|_| ()).await.map_err(|fatal| StartError::Raft(Box::new(fatal)))?;
@@ -227,7 +240,9 @@ impl Member {
             leadership_check: Arc::default(),
             id,
             admission,
-            stood_back: Arc::default(),
+            candidacy: Arc::new(candidacy.into()),
+            health: Arc::default(),
+            log: store.log,
             network,
             snapshots,
             peers: Peers::default(),
@@ -236,7 +251,7 @@ impl Member {
             shown: Arc::default(),
             changing: Arc::default(),
             paused: Arc::default(),
-            handover_pause: times.election_max + Duration::from_millis(50),
+            times,
             resumed,
             process: Backoff::any_seed().max(1),
             leader_seen: watch::Sender::new(false),
@@ -253,11 +268,32 @@ impl Member {
 
     /// How long members must not hear from a leader before they vote for another one.
     pub(super) fn handover_pause(&self) -> Duration {
-        self.handover_pause
+        self.times.election_max + Duration::from_millis(50)
     }
 
-    /// Pauses or resumes this leader's heartbeats and proposals while it hands over.
-    pub(super) fn pause(&self, paused: bool) {
+    pub(super) fn times(&self) -> RaftTimes {
+        self.times
+    }
+
+    pub(super) fn candidacy(&self) -> parking_lot::MutexGuard<'_, Candidacy> {
+        self.candidacy.lock()
+    }
+
+    pub(super) fn health(&self) -> parking_lot::MutexGuard<'_, HealthState> {
+        self.health.lock()
+    }
+
+    pub(super) fn log(&self) -> &LogStore {
+        &self.log
+    }
+
+    /// Pauses this leader's heartbeats and proposals while it hands over.
+    pub(super) fn pause(&self) -> PauseGuard<'_> {
+        self.set_paused(true);
+        PauseGuard(self)
+    }
+
+    fn set_paused(&self, paused: bool) {
         self.paused.store(paused, Ordering::SeqCst);
         self.raft.runtime_config().heartbeat(!paused);
     }
@@ -357,21 +393,37 @@ impl Member {
     /// The term in which this member believes that it leads. That is enough to try something, but
     /// never to promise it: see [`Self::confirm_leadership`].
     pub fn leads(&self) -> Option<u64> {
+        self.current_leader().filter(|leader| *leader == self.id)?;
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow();
         (metrics.state == ServerState::Leader && metrics.current_leader == Some(metrics.id))
             .then_some(metrics.current_term)
     }
 
-    /// Address of the leader, as far as this member knows.
-    pub fn leader_address(&self) -> Option<String> {
+    /// Raft learns of no new leader while it waits for the disk or cannot be called, so another
+    /// member's report of a later term takes precedence.
+    pub(super) fn current_leader(&self) -> Option<u64> {
+        let reported = self.health().reported_leader;
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow();
-        let leader = metrics.current_leader?;
-        let advertised = self.replica.read(|state| state.advertised.get(&leader).cloned());
-        advertised.or_else(|| {
-            metrics.membership_config.membership().get_node(&leader).map(|node| node.addr.clone())
-        })
+        let is_news = |term| {
+            term > metrics.current_term
+                || (term == metrics.current_term && metrics.current_leader.is_none())
+        };
+        reported.filter(|(term, _)| is_news(*term)).map(|(_, id)| id).or(metrics.current_leader)
+    }
+
+    /// Address of the leader, as far as this member knows.
+    pub fn leader_address(&self) -> Option<String> {
+        self.advertised(self.current_leader()?)
+    }
+
+    /// The address at which clients reach a member.
+    pub fn advertised(&self, id: u64) -> Option<String> {
+        let recorded = || self.replica.read(|state| state.advertised.get(&id).cloned());
+        self.reported_address(id)
+            .or_else(recorded)
+            .or_else(|| self.membership().members.remove(&id))
     }
 
     /// Proposes a change with the current time. Returns its outcome once a quorum has it on disk
@@ -391,9 +443,8 @@ impl Member {
             upgrade::check(required, reached, &self.views())?;
         }
         let command = Command { at_ms: self.clock.unix_millis(), change };
-        let written = tokio::time::timeout(QUORUM_TIMEOUT, self.raft.client_write(command));
-        let Ok(written) = written.await else { return Err(ProposeError::NoMajority) };
-        match written {
+        let written = self.within(QUORUM_TIMEOUT, self.raft.client_write(command)).await;
+        match written.ok_or(ProposeError::NoMajority)? {
             Ok(written) => Ok(written.data),
             Err(RaftError::APIError(ClientWriteError::ForwardToLeader(to))) => {
                 let reported = to.leader_node.map(|node| node.addr);
@@ -417,6 +468,11 @@ impl Member {
     /// [`ProposeError`].
     pub async fn confirm_leadership(&self) -> Result<u64, ProposeError> {
         self.may_lead()?;
+        let confirmed = self.within(QUORUM_TIMEOUT, self.ask_quorum()).await;
+        confirmed.unwrap_or(Err(ProposeError::NotLeader { leader: None }))
+    }
+
+    async fn ask_quorum(&self) -> Result<u64, ProposeError> {
         let asked = self.clock.monotonic();
         // Deliberately held during the round, so that waiting callers share its result.
         let mut check = self.leadership_check.lock().await;
@@ -444,6 +500,7 @@ impl Member {
                         applied.await.map_err(|_| ProposeError::NotLeader { leader: None })?;
                     }
                     *check = Some(LeadershipCheck { at, term });
+                    self.health().last_leadership_check = Some(Instant::now());
                     return Ok(term);
                 }
                 Err(RaftError::APIError(CheckIsLeaderError::ForwardToLeader(to))) => {
@@ -473,6 +530,10 @@ impl Member {
             MembershipStatus::Inside if self.paused.load(Ordering::SeqCst) => {
                 Err(ProposeError::NotLeader { leader: None })
             }
+            // Raft would say the same, but not while it waits for the disk.
+            MembershipStatus::Inside if self.current_leader().is_some_and(|id| id != self.id) => {
+                Err(ProposeError::NotLeader { leader: self.leader_address() })
+            }
             MembershipStatus::Inside => Ok(()),
             place => Err(ProposeError::Outside(place)),
         }
@@ -494,20 +555,17 @@ impl Member {
 
     /// Stops this member from ever standing for election again.
     pub fn stand_back(&self) {
-        self.stood_back.store(true, Ordering::SeqCst);
-        self.raft.runtime_config().elect(false);
+        self.update_candidacy(|it| it.has_withdrawn = true);
     }
 
     /// Lets this member stand for election, unless [`Self::stand_back`] was called.
     pub(super) fn stand(&self) {
-        if !self.stood_back.load(Ordering::SeqCst) {
-            self.raft.runtime_config().elect(true);
-        }
+        self.update_candidacy(|it| it.is_admitted = true);
     }
 
     /// Stands for election immediately.
     pub(super) async fn take_over(&self) -> Result<(), openraft::error::Fatal<u64>> {
-        if *self.takes_part().borrow() && !self.stood_back.load(Ordering::SeqCst) {
+        if *self.takes_part().borrow() && !self.candidacy().has_withdrawn {
             tracing::info!("the leader hands over to this member");
             self.raft.trigger().elect().await?;
         }

@@ -292,7 +292,7 @@ impl Member {
             .into_iter()
             .filter(|view| view.id != self.id() && to.is_none_or(|to| to == view.id))
             .collect();
-        fit.sort_by_key(|view| view.round_trip);
+        fit.sort_by_key(|view| (view.impairment.is_some(), view.round_trip));
         if let (Some(id), None) = (to, fit.iter().find(|view| view.member)) {
             return Err(MembershipError::Unknown { id });
         }
@@ -311,13 +311,8 @@ impl Member {
         };
         let (id, address) = (target.id, target.address.clone());
         tracing::info!(to = id, "leadership is handed over");
-        self.pause(true);
-        let taken = self.hand_over(id, &address, term).await;
-        self.pause(false);
-        match taken {
-            Some(leader) => Ok(leader),
-            None => Err(MembershipError::NotTaken { id }),
-        }
+        let _paused = self.pause();
+        self.hand_over(id, &address, term).await.ok_or(MembershipError::NotTaken { id })
     }
 
     async fn hand_over(&self, id: u64, address: &str, term: u64) -> Option<u64> {
@@ -331,7 +326,8 @@ impl Member {
         tokio::time::sleep(self.handover_pause()).await;
         let mut client = self.network().client(address).ok()?;
         let question = rpc::RaftMessage { version: VERSION, body: Vec::new() };
-        if let Err(status) = client.take_over(question).await {
+        let asked = tokio::time::timeout(CHANGE_TIMEOUT, client.take_over(question));
+        if let Err(status) = asked.await.ok()? {
             tracing::warn!(id, %status, "the other coordinator does not take over");
             return None;
         }

@@ -1,6 +1,6 @@
 //! What this member knows of the others. It asks each one about once a second.
 //!
-//! Raft does not need this information. It is shown to operators, alarms are derived from it, and
+//! Raft's safety does not rest on it. It is shown to operators, alarms are derived from it, and
 //! [`outrider_state::levels`] depends on it. A member of a release without this question counts as
 //! reachable, and nothing else is known about it.
 
@@ -17,6 +17,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::Code;
 
 use crate::LogId;
+use crate::health::{HealthReport, Impairment};
 use crate::member::Member;
 use crate::network::{RaftNetworkPool, VERSION};
 
@@ -67,6 +68,11 @@ pub struct MemberFacts {
     /// Its failure domain; empty if none is configured.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub zone: String,
+    /// The address at which clients reach it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub advertised: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub health: Option<HealthReport>,
     /// The membership, as far as the member knows.
     #[serde(rename = "roll")]
     pub membership: MembershipView,
@@ -116,6 +122,8 @@ pub struct PeerView {
     /// The last answer. `None` if the member never answered, or its release does not support the
     /// question.
     pub facts: Option<MemberFacts>,
+    /// A fault that has lasted for a while.
+    pub impairment: Option<Impairment>,
 }
 
 /// The last answers of all members. Clones share them.
@@ -125,6 +133,7 @@ pub(super) struct Peers {
     /// What this member answers as [`MemberFacts::key_ids`].
     own_key_ids: Arc<Mutex<Vec<String>>>,
     own_zone: Arc<OnceLock<String>>,
+    own_address: Arc<OnceLock<String>>,
 }
 
 #[derive(Debug, Clone)]
@@ -217,6 +226,8 @@ impl Member {
             process: self.process(),
             key_ids: self.peers().own_key_ids().clone(),
             membership: MembershipView::of(&metrics),
+            advertised: self.reported_address(self.id()),
+            health: Some(self.health_report()),
             zone: self.peers().own_zone.get().cloned().unwrap_or_default(),
         }
     }
@@ -224,6 +235,18 @@ impl Member {
     /// Sets the zone that this member reports.
     pub fn report_zone(&self, zone: &str) {
         self.peers().own_zone.get_or_init(|| zone.to_owned());
+    }
+
+    /// Sets the address for clients that this member reports.
+    pub fn report_address(&self, address: String) {
+        self.peers().own_address.get_or_init(|| address);
+    }
+
+    pub(super) fn reported_address(&self, id: u64) -> Option<String> {
+        if id == self.id() {
+            return self.peers().own_address.get().cloned();
+        }
+        self.peers().lock().get(&id)?.facts.as_ref().filter(|it| it.id == id)?.advertised.clone()
     }
 
     /// Sets the key ids that this member reports.
@@ -260,7 +283,8 @@ impl Member {
                     self.peers().view(*id, address, now)
                 };
                 let member = roll.members.contains_key(id);
-                PeerView { member, votes: roll.voters.contains(id), ..seen }
+                let impairment = self.impairment(*id);
+                PeerView { member, votes: roll.voters.contains(id), impairment, ..seen }
             })
             .collect()
     }
@@ -272,24 +296,24 @@ impl Member {
         all
     }
 
-    /// Asks the others regularly until `stop` is cancelled.
+    /// Asks the others regularly, and acts on their answers, until `stop` is cancelled.
     pub async fn observe(&self, stop: CancellationToken) {
-        loop {
-            tokio::select! {
-                () = stop.cancelled() => return,
-                () = self.poll_all() => {}
+        let poll = async {
+            loop {
+                self.poll_all().await;
+                self.snapshot_if_due().await;
+                self.await_membership(&self.peers().latest_membership());
+                self.finish_changes().await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
-            self.snapshot_if_due().await;
-            self.await_membership(&self.peers().latest_membership());
-            tokio::select! {
-                () = stop.cancelled() => return,
-                () = self.finish_changes() => {}
-            }
-            tokio::select! {
-                () = stop.cancelled() => return,
-                () = tokio::time::sleep(POLL_INTERVAL) => {}
-            }
-        }
+        };
+        let all = futures::future::join4(
+            poll,
+            self.guard_elections(),
+            self.check_health(),
+            self.give_way_when_impaired(),
+        );
+        stop.run_until_cancelled(Box::pin(all)).await;
     }
 
     /// Asks each of the others once, now.

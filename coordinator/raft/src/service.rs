@@ -1,5 +1,7 @@
 //! The server side of the `Raft` service.
 
+use std::time::{Duration, Instant};
+
 use openraft::raft::{AppendEntriesRequest, InstallSnapshotRequest, VoteRequest};
 use outrider_proto::role::Role;
 use outrider_proto::rpc::RaftMessage;
@@ -14,6 +16,10 @@ use crate::network::VERSION;
 use crate::store::encode;
 use crate::{Member, Types, caller, network};
 
+/// openraft queues requests without a bound while it waits for the disk. They are refused once a
+/// write has taken this long.
+const MAX_DISK_WAIT: Duration = Duration::from_secs(10);
+
 /// Serves requests of other members.
 pub struct RaftService {
     member: Member,
@@ -24,6 +30,13 @@ impl RaftService {
         outrider_proto::rpc::raft_server::RaftServer::new(Self { member })
             .max_decoding_message_size(network::MAX_MESSAGE_LEN)
             .max_encoding_message_size(network::MAX_MESSAGE_LEN)
+    }
+
+    fn raft(&self) -> Result<&crate::Raft, Status> {
+        if self.member.log().flushes().running_for(Instant::now()) > MAX_DISK_WAIT {
+            return Err(Status::unavailable("the disk of this coordinator's data_dir hangs"));
+        }
+        Ok(self.member.raft())
     }
 }
 
@@ -40,7 +53,8 @@ impl RaftRpc for RaftService {
         admission
             .agrees(&request.vote, request.prev_log_id.into_iter().chain(entries))
             .map_err(refused)?;
-        let appended = self.member.raft().append_entries(request).await;
+        self.member.note_heartbeat(&request.vote);
+        let appended = self.raft()?.append_entries(request).await;
         if appended.as_ref().is_ok_and(openraft::raft::AppendEntriesResponse::is_success) {
             self.member.leader_seen().send_if_modified(|seen| !std::mem::replace(seen, true));
         }
@@ -52,7 +66,7 @@ impl RaftRpc for RaftService {
         let request: VoteRequest<u64> = parse(&body)?;
         self.member.admits_term(request.vote.leader_id.term).map_err(former)?;
         self.member.admission().votes().map_err(refused)?;
-        answer(&self.member.raft().vote(request).await)
+        answer(&self.raft()?.vote(request).await)
     }
 
     async fn install_snapshot(
@@ -66,7 +80,7 @@ impl RaftRpc for RaftService {
         admission.takes(request.vote.leader_id.term).map_err(refused)?;
         self.member.check_foreign_vote(&request.vote).map_err(refused)?;
         admission.agrees(&request.vote, request.meta.last_log_id).map_err(refused)?;
-        answer(&self.member.raft().install_snapshot(request).await)
+        answer(&self.raft()?.install_snapshot(request).await)
     }
 
     async fn standing(

@@ -48,9 +48,10 @@ impl Leader {
     pub fn has_leader(&self) -> bool {
         let leader = self.member.metrics().borrow().current_leader;
         leader.is_some_and(|leader| leader != self.settings.id || self.has_term())
+            || self.member.other_leader().is_some()
     }
 
-    pub(super) fn has_term(&self) -> bool {
+    pub(crate) fn has_term(&self) -> bool {
         self.lock().term.is_some()
     }
 

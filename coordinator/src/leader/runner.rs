@@ -127,14 +127,15 @@ async fn follow_raft_term(leader: &Leader) -> bool {
 /// Steps down when no quorum confirms that this member still leads. openraft's leader does not do that
 /// by itself, and the others may have elected a new leader that agents and storage nodes must find.
 async fn check_quorum(leader: &Leader) {
+    let limit = || QUORUM_TIMEOUT + leader.member.latency_allowance();
     let mut confirmed = leader.now().monotonic;
     loop {
         tokio::time::sleep(QUORUM_CHECK_INTERVAL).await;
         let began = leader.now().monotonic;
-        let check = || tokio::time::timeout(QUORUM_TIMEOUT, leader.member.confirm_leadership());
+        let check = || tokio::time::timeout(limit(), leader.member.confirm_leadership());
         if !leader.has_term() || matches!(check().await, Ok(Ok(_))) {
             confirmed = began;
-        } else if leader.now().since(confirmed) > QUORUM_TIMEOUT {
+        } else if leader.now().since(confirmed) > limit() {
             tracing::warn!("stepping down: no quorum confirms that this member leads");
             leader.step_down();
         }

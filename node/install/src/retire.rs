@@ -50,7 +50,9 @@ pub(crate) async fn clean(
     let identity = Identity::load(&paths.identity).map_err(InstallError::IdentityUnusable)?;
     let config: Config = load(&paths.config)?;
     let network = Network::new(config.network.clone());
-    let leader = LeaderClient::new(config.coordinators, Arc::new(identity)).over(network);
+    let leader = LeaderClient::new(config.coordinators, Arc::new(identity))
+        .over(network)
+        .remembering(&paths.identity);
     let mut retirement = HostRetirement { leader, forgotten: false, vms_without_base: 0 };
     let mut reply = match retirement.call(RetireStep::Begin).await {
         Ok(reply) => reply,

@@ -30,8 +30,11 @@ pub trait LeaderLink: Send + Sync {
 #[async_trait]
 impl LeaderLink for LeaderClient {
     async fn attach(&self, up: mpsc::Receiver<AgentUp>) -> Result<LeaderMessages, Status> {
-        let mut client = AgentClient::with_interceptor(self.channel().await?, InjectTrace);
-        Ok(client.attach(ReceiverStream::new(up)).await?.into_inner().boxed())
+        let down = self.open(|channel| async move {
+            let mut client = AgentClient::with_interceptor(channel, InjectTrace);
+            client.attach(ReceiverStream::new(up)).await
+        });
+        Ok(down.await?.into_inner().boxed())
     }
 
     fn stream_ended(&self, failure: &Status) {

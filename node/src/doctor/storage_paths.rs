@@ -22,11 +22,14 @@ const AREA: &str = "storage";
 const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Tries all addresses of all storage nodes concurrently.
-pub(super) async fn storage(config: &Config, identity: Arc<Identity>) -> Vec<Finding> {
+pub(super) async fn storage(
+    config: &Config,
+    coordinators: Vec<String>,
+    identity: Arc<Identity>,
+) -> Vec<Finding> {
     let unknown = |verdict, why: String| vec![Finding::new(AREA, "paths", verdict, why)];
     let network = Network::new(config.network.clone());
-    let leader =
-        LeaderClient::new(config.coordinators.clone(), identity.clone()).over(network.clone());
+    let leader = LeaderClient::new(coordinators, identity.clone()).over(network.clone());
     let asked = leader.call(LEADER_TIMEOUT, |channel| async move {
         Ok(AgentClient::new(channel).storage_places(StoragePlacesRequest {}).await?.into_inner())
     });

@@ -297,7 +297,8 @@ pub struct CoordinatorChecks {
 /// that does not answer is not an obstacle.
 pub async fn coordinators(addresses: &[String], identity: &Identity) -> CoordinatorChecks {
     let asked = addresses.iter().map(|address| async move {
-        let answer = ask(address, identity).await;
+        let answer = tokio::time::timeout(RESPONSE_TIMEOUT * 2, ask(address, identity)).await;
+        let answer = answer.unwrap_or_else(|_| Err("timed out".to_owned()));
         let unreachable = answer.is_err();
         let (verdict, detail) = match answer {
             Ok(ahead) => judge_clock(ahead),

@@ -230,7 +230,8 @@ impl CommandError {
         if unreachable {
             failure = failure.during("no coordinator could be reached").hint(
                 "Check --coordinators, that a quorum of the coordinators is running, and that --identity was issued \
-                 by this fabric.",
+                 by this fabric. If their site is lost, `outrider node standby` on a standby \
+                 host starts its VMs without them.",
             );
         }
         failure

@@ -117,7 +117,9 @@ async fn serve(
         reported = reported.with("observability", bound);
         config.observability = Some(bound);
     }
-    let leader = Arc::new(LeaderClient::new(config.coordinators.clone(), Arc::clone(&identity)));
+    let leader = LeaderClient::new(config.coordinators.clone(), Arc::clone(&identity));
+    let leader = Arc::new(leader.remembering(&config.data_dir));
+    tasks.spawn("coordinators", Arc::clone(&leader).track_coordinators(tasks.token()));
     let renewal = keep_fresh(Arc::clone(&identity), Arc::clone(&leader), tasks.token());
     tasks.spawn("renewal", renewal);
     let environment =

@@ -40,11 +40,11 @@ impl LeaderLink for LeaderClient {
         let up = futures::stream::unfold(up, |mut up| async move {
             up.recv().await.map(|message| (message, up))
         });
-        async move {
-            let client = StorageRegistryClient::new(self.channel().await?);
+        self.open(|channel| async move {
+            let client = StorageRegistryClient::new(channel);
             let down = client.max_decoding_message_size(MAX_MESSAGE).attach(up).await?;
             Ok(down.into_inner().boxed())
-        }
+        })
         .boxed()
     }
 

@@ -38,7 +38,8 @@ pub(super) async fn pull(
     reporter: &JobReporter,
 ) -> Result<(), TargetJobError> {
     let identity = Arc::new(reader(source)?);
-    let leader = LeaderClient::new(source.coordinators.clone(), Arc::clone(&identity));
+    let leader = LeaderClient::new(source.coordinators.clone(), Arc::clone(&identity))
+        .remembering(identity.dir());
     let (mut failure, mut damaged) = (None, work.damaged.clone());
     loop {
         let points = repository.points().await?.points;

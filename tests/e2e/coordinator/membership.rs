@@ -5,6 +5,7 @@ use std::io::Read;
 use std::process::{Child, Stdio};
 
 use outrider_lab::{GateSpec, WaitFor};
+use outrider_process::net::leader::known_coordinators;
 use outrider_proto::role::Role;
 use outrider_proto::rpc::BackupKind;
 use outrider_tests::binary::Program;
@@ -73,6 +74,26 @@ async fn one_coordinator_grows_to_three_and_a_dead_one_is_replaced_under_a_backu
     assert_eq!(job.attempts.len(), 1, "the job went on: {:?}", job.attempts);
     let point = fabric.operator.point("db", &job.point_id).await;
     fabric.assert_restores_exactly(&point, "alpha").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn members_and_commands_find_the_fabric_when_all_configured_coordinators_are_replaced() {
+    let mut fabric = Fabric::start(Plan::default()).await;
+    fabric.vm("db", "alpha", 4 * MIB).await;
+    add(&mut fabric).await;
+    let storage = (0..fabric.storage.len()).map(|place| fabric.storage_dir(place));
+    for folder in storage.chain([fabric.identity(Role::Node, "alpha")]) {
+        eventually("a running member learns of the new coordinator", async || {
+            let known = known_coordinators(&fabric.addresses[..1], &folder).await;
+            if known == fabric.addresses { Ok(()) } else { Err(format!("{folder:?}: {known:?}")) }
+        })
+        .await;
+    }
+    command(&fabric, &["remove", "1"]);
+    fabric.coordinators[0].kill();
+    fabric.storage.iter_mut().for_each(Process::restart);
+    fabric.agent("alpha").restart();
+    super::impaired::back_up(&fabric);
 }
 
 /// A process that is killed when the test ends.

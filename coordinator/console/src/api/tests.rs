@@ -13,8 +13,9 @@ use crate::http::dispatch::authorize;
 use crate::http::output::SchemaSet;
 
 /// The gRPC services that are not for operators.
-const INTERNAL_SERVICES: [&str; 9] = [
+const INTERNAL_SERVICES: [&str; 10] = [
     "Agent",
+    "Discovery",
     "Streams",
     "StorageRegistry",
     "Raft",

@@ -43,7 +43,10 @@ impl Forwarder {
         from: &str,
     ) -> ApiResult<Response> {
         let lost = |why: String| {
-            let text = format!("the leading coordinator ({address}) does not answer: {why}");
+            let text = format!(
+                "the leading coordinator ({address}) does not answer: {why}; check whether the \
+                 change was made before you repeat it"
+            );
             ApiError::new(&NO_LEADER, text).retry_after(2)
         };
         let request = rpc::PassRequest {

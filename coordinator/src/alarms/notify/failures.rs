@@ -173,6 +173,7 @@ const OF_THE_FABRIC: &[(&str, AlarmCode, Harm)] = &[
     ("a configured coordinator is not a member", MemberUnknown, |s| s.members[1].member = false),
     ("two coordinators have one id", MemberMixedUp, |s| s.member().id = 3),
     ("a coordinator has lost its database", MemberEmpty, |s| s.member().takes_part = false),
+    ("a coordinator's disk hangs", MemberDiskSlow, |s| s.members[1].impairment = Some(outrider_raft::health::Impairment::Disk { flush_ms: 40_000 })),
     ("a coordinator falls behind", MemberBehind, |s| s.member().applied = Some(1)),
     ("a coordinator is downgraded", MemberOutdated, |s| s.member().level = 1),
     ("a coordinator runs the first release", MemberOutdated, |s| s.members[1].facts = None),

@@ -3,6 +3,7 @@
 use outrider_control::alarm::{Alarm, AlarmCode};
 use outrider_control::clocks::ClockOffset;
 use outrider_process::config::ByteSize;
+use outrider_raft::health::Impairment;
 use outrider_raft::peers::PeerView;
 use outrider_state::State;
 
@@ -42,6 +43,13 @@ pub(crate) fn alarms(
         if !view.reachable && view.heard.is_none() && !settled {
             continue;
         }
+        if let Some(impairment) = &view.impairment
+            && (view.reachable || matches!(impairment, Impairment::Disk { .. }))
+        {
+            let (code, what, next) = describe(impairment);
+            alarm(code, format!("coordinator {id} at {address} {what}"), next);
+            continue;
+        }
         if !view.reachable {
             let since = view.heard.map_or_else(
                 || "has not answered yet".to_owned(),
@@ -50,7 +58,10 @@ pub(crate) fn alarms(
             alarm(
                 AlarmCode::MemberUnreachable,
                 format!("coordinator {id} at {address} {since}"),
-                "start it, and check its network; if it is lost for good, replace it: `outrider coordinator --help`",
+                &format!(
+                    "start it, and check the network path to it from coordinator {own}; if it is \
+                     lost for good, replace it: `outrider coordinator --help`"
+                ),
             );
             continue;
         }
@@ -113,6 +124,38 @@ pub(crate) fn alarms(
         alarms.extend(ClockOffset { ms: view.clock_offset_ms, error_ms }.alarm(&object));
     }
     alarms
+}
+
+/// A member that crawls also misses questions. Both have one code, and so are one alarm.
+fn describe(impairment: &Impairment) -> (AlarmCode, String, &'static str) {
+    match impairment {
+        Impairment::Disk { flush_ms } => (
+            AlarmCode::MemberDiskSlow,
+            format!("has a slow or hung disk: a write to its data_dir has taken {flush_ms} ms"),
+            "check that disk and its load; the coordinator catches up by itself",
+        ),
+        Impairment::Starved { lag_ms } => (
+            AlarmCode::MemberUnreachable,
+            format!("answers late: its process stalls for {lag_ms} ms at a time"),
+            "check the processor load, the CPU limit and the swapping of its machine",
+        ),
+        Impairment::PeerPath { from, to } => (
+            AlarmCode::MemberUnreachable,
+            format!(
+                "is partly cut off: the network path from coordinator {from} to coordinator {to} \
+                 is down or slow"
+            ),
+            "check routes and firewalls; each coordinator must be able to connect to each other",
+        ),
+        Impairment::ClientPath { members, example } => (
+            AlarmCode::MemberUnreachable,
+            format!(
+                "is cut off from {members} of the agents and storage nodes: the network path from \
+                 {example} is down"
+            ),
+            "check routes and firewalls, and the coordinator's `advertise`",
+        ),
+    }
 }
 
 /// The coordinators that run with a key which their key files no longer hold.

@@ -20,6 +20,8 @@ use outrider_proto::role::Role;
 
 /// Closes connections whose peer does not complete the handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+/// A frozen server accepts connections, but never answers.
+const CLIENT_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Identity {
     /// A server configuration that requires a client certificate of this fabric.
@@ -127,6 +129,7 @@ impl Identity {
             .identity(tonic::transport::Identity::from_pem(&pem.cert, &*pem.key))
             .ca_certificate(tonic::transport::Certificate::from_pem(&self.ca_pem))
             .domain_name(role.server_name())
+            .timeout(CLIENT_HANDSHAKE_TIMEOUT)
     }
 
     fn roots(&self) -> Result<RootCertStore, IdentityError> {

@@ -1,0 +1,210 @@
+//! Watches whether the members complete their work, and makes an impaired leader give way.
+//!
+//! Each member measures its disk, its scheduling and its network paths, and reports them with its
+//! [facts](crate::peers::MemberFacts). None of this bears on the safety of Raft.
+
+mod clients;
+mod diagnosis;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
+
+use serde::{Deserialize, Serialize};
+
+use self::clients::ClientReports;
+pub use self::clients::{ClientReport, CutOffClients};
+pub use self::diagnosis::Impairment;
+use self::diagnosis::{Evidence, MIN_SLOW_MS};
+use crate::election::TICK;
+use crate::latency::LatencyMeter;
+use crate::member::{Member, ProposeError};
+use crate::peers::PeerView;
+
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// How often an idle member writes, to learn whether its disk works.
+const IDLE_PROBE_INTERVAL: Duration = Duration::from_secs(15);
+/// How long a write counts as proof that the disk works, and how long to wait for a new one.
+const WRITE_CHECK_TTL: Duration = Duration::from_millis(50);
+const WRITE_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
+/// An entry may wait for a mark and its own flush, on the leader and then on a follower.
+pub(super) const FLUSHES_PER_COMMIT: u32 = 4;
+const MAX_LATENCY_ALLOWANCE: Duration = Duration::from_secs(30);
+/// A round trip of this length is well beyond that of the most distant supported site.
+const SLOW_ROUND_TRIP: Duration = Duration::from_millis(500);
+/// The number of checks that must find a fault before the leader gives way.
+const CHECKS_BEFORE_HANDOVER: u32 = 4;
+/// How often a single client can make this member hand over. The fault may be the client's.
+const SINGLE_CLIENT_HANDOVER_INTERVAL: Duration = Duration::from_secs(300);
+
+/// What a member has measured.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct HealthReport {
+    /// Whether heartbeats arrive, or a quorum has just confirmed that this member leads.
+    pub has_leader: bool,
+    /// Time for a durable write to the log.
+    pub flush_ms: u64,
+    /// How late the timers of the process fire.
+    pub lag_ms: u64,
+    /// Members that do not answer this one.
+    pub unreachable: BTreeSet<u64>,
+    /// Members that answer it slowly.
+    pub slow: BTreeSet<u64>,
+    /// The clients that reach this member but not another, by the id of the other.
+    pub cut_off: BTreeMap<u64, CutOffClients>,
+}
+
+/// The memory of the checks. No other lock is taken while it is held.
+#[derive(Debug, Default)]
+pub(super) struct HealthState {
+    pub(super) ticks: LatencyMeter,
+    /// Term and id of another member that reports to lead.
+    pub(super) reported_leader: Option<(u64, u64)>,
+    pub(super) last_leadership_check: Option<Instant>,
+    clients: ClientReports,
+    /// The paths, as of the last check.
+    paths: HealthReport,
+    latency_allowance: Duration,
+    evidence: BTreeMap<u64, Evidence>,
+}
+
+impl Member {
+    pub(super) fn health_report(&self) -> HealthReport {
+        let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
+        let now = Instant::now();
+        let (hears_leader, flush) = (self.hears_leader(), self.log().flushes().latency(now));
+        let health = self.health();
+        let is_recent = |at| now - at < self.times().election_max;
+        HealthReport {
+            has_leader: hears_leader || health.last_leadership_check.is_some_and(is_recent),
+            flush_ms: millis(flush),
+            lag_ms: millis(health.ticks.latency(now).saturating_sub(TICK)),
+            ..health.paths.clone()
+        }
+    }
+
+    pub(super) fn impairment(&self, id: u64) -> Option<Impairment> {
+        self.health().evidence.get(&id)?.established.clone()
+    }
+
+    /// The time that the disks and the load of the fastest quorum add to a commit. Time limits
+    /// grow by it, because no other leader would be faster.
+    pub fn latency_allowance(&self) -> Duration {
+        self.health().latency_allowance
+    }
+
+    /// Records which coordinators a client cannot reach.
+    pub fn note_client(&self, mut report: ClientReport) {
+        let members = self.membership().members;
+        let mut health = self.health();
+        // A member that is down says nothing about the client's path.
+        report.unreachable.retain(|id| {
+            *id != self.id() && members.contains_key(id) && !health.paths.unreachable.contains(id)
+        });
+        health.clients.record(report, Instant::now());
+    }
+
+    /// Confirms that this member leads, and that its disk completes a write.
+    ///
+    /// # Errors
+    /// [`ProposeError`].
+    pub async fn check_writable(&self) -> Result<(), ProposeError> {
+        if self.leads().is_some() && self.membership().voters.len() > 1 {
+            let written = self.log().probe(WRITE_CHECK_TTL);
+            let written = self.within(WRITE_CHECK_TIMEOUT, written).await;
+            written.ok_or(ProposeError::NoMajority)?;
+        }
+        self.confirm_leadership().await.map(drop)
+    }
+
+    /// Waits for `limit` plus the [allowance](Self::latency_allowance), which may grow meanwhile.
+    pub(super) async fn within<T>(
+        &self,
+        limit: Duration,
+        work: impl Future<Output = T>,
+    ) -> Option<T> {
+        let (began, mut work) = (Instant::now(), Box::pin(work));
+        loop {
+            let left = (limit + self.latency_allowance()).checked_sub(began.elapsed())?;
+            if let Ok(done) = tokio::time::timeout(left, &mut work).await {
+                return Some(done);
+            }
+        }
+    }
+
+    /// Judges all members regularly. Runs until it is dropped.
+    pub(super) async fn check_health(&self) {
+        loop {
+            tokio::time::sleep(CHECK_INTERVAL).await;
+            let views: Vec<_> = self.views().into_iter().filter(|view| view.member).collect();
+            // A comparison of disks needs fresh figures of all of them.
+            let is_any_slow = self.log().flushes().newest() >= Duration::from_millis(MIN_SLOW_MS)
+                || views.iter().filter_map(PeerView::health).any(|it| it.flush_ms >= MIN_SLOW_MS);
+            self.log().start_probe(if is_any_slow { CHECK_INTERVAL } else { IDLE_PROBE_INTERVAL });
+            self.health().update(&views, self.id());
+        }
+    }
+
+    /// Gives up leadership whenever another member would serve better. Runs until it is dropped.
+    pub(super) async fn give_way_when_impaired(&self) {
+        let (mut cut_off_checks, mut last_handover) = (0, None::<Instant>);
+        loop {
+            tokio::time::sleep(CHECK_INTERVAL).await;
+            if self.leads().is_none() {
+                cut_off_checks = 0;
+                continue;
+            }
+            let views = self.views();
+            let checks = self.health().evidence.get(&self.id()).map_or(0, |it| it.checks);
+            if checks >= CHECKS_BEFORE_HANDOVER
+                && let Some(impairment) = diagnosis::outlier(&views, self.id())
+            {
+                tracing::warn!(?impairment, "giving up leadership: the others work better");
+                self.resign().await;
+                continue;
+            }
+            let may_follow_one =
+                last_handover.is_none_or(|at| at.elapsed() > SINGLE_CLIENT_HANDOVER_INTERVAL);
+            let successor = diagnosis::better_connected(&views, self.id(), may_follow_one);
+            cut_off_checks = successor.map_or(0, |_| cut_off_checks + 1);
+            if cut_off_checks >= CHECKS_BEFORE_HANDOVER {
+                tracing::warn!(successor, "giving up leadership: clients cannot reach this member");
+                cut_off_checks = 0;
+                match self.transfer(successor).await {
+                    Ok(_) => last_handover = Some(Instant::now()),
+                    Err(error) => tracing::warn!(%error, "leadership was not handed over"),
+                }
+            }
+        }
+    }
+
+    /// Sends nothing until the others have had time to elect a leader. Unlike a transfer, this
+    /// needs neither the disk nor the network.
+    async fn resign(&self) {
+        let Ok(_changing) = self.changing().try_lock() else { return };
+        let _paused = self.pause();
+        let until = Instant::now() + self.times().election_max * 8;
+        while self.leads().is_some() && Instant::now() < until {
+            tokio::time::sleep(TICK).await;
+        }
+    }
+}
+
+impl HealthState {
+    fn update(&mut self, views: &[PeerView], own: u64) {
+        let ids = |is: fn(&&PeerView) -> bool| views.iter().filter(is).map(|it| it.id).collect();
+        self.paths.unreachable = ids(|view| !view.reachable);
+        self.paths.slow = ids(|view| view.reachable && view.round_trip >= SLOW_ROUND_TRIP);
+        self.paths.cut_off = self.clients.summary(Instant::now());
+        self.latency_allowance =
+            MAX_LATENCY_ALLOWANCE.min(diagnosis::quorum_flush(views) * FLUSHES_PER_COMMIT);
+        let others = views.iter().filter(|view| view.id != own && view.reachable);
+        let facts = others.filter_map(|view| view.facts.as_ref().filter(|it| it.id == view.id));
+        let leaders = facts.filter(|it| it.role == "leader" && it.membership.voters.contains(&own));
+        self.reported_leader = leaders.map(|facts| (facts.term, facts.id)).max();
+        self.evidence.retain(|id, _| views.iter().any(|view| view.id == *id));
+        for view in views {
+            self.evidence.entry(view.id).or_default().add(diagnosis::diagnose(views, view.id));
+        }
+    }
+}
