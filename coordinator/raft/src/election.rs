@@ -71,9 +71,7 @@ impl Member {
             };
             let is_held = leaderless_rounds < MAX_LEADERLESS_ROUNDS || self.is_waiting();
             self.update_candidacy(|it| it.is_held = is_held);
-            self.health().ticks.begin(Instant::now());
             tokio::time::sleep(TICK).await;
-            self.health().ticks.end(Instant::now());
         }
     }
 

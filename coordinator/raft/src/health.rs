@@ -23,8 +23,11 @@ use crate::peers::PeerView;
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// How often an idle member writes, to learn whether its disk works.
 const IDLE_PROBE_INTERVAL: Duration = Duration::from_secs(15);
-/// How long a write counts as proof that the disk works, and how long to wait for a new one.
-const WRITE_CHECK_TTL: Duration = Duration::from_millis(50);
+/// The last part of each pause between checks is spent in short steps. A CPU quota delays each of
+/// them by its period, and a single long sleep hardly at all.
+const SHORT_STEPS: u32 = 5;
+const SHORT_STEP: Duration = Duration::from_millis(2);
+/// How long to wait for the write that shows that the disk works.
 const WRITE_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 /// An entry may wait for a mark and its own flush, on the leader and then on a follower.
 pub(super) const FLUSHES_PER_COMMIT: u32 = 4;
@@ -44,7 +47,7 @@ pub struct HealthReport {
     pub has_leader: bool,
     /// Time for a durable write to the log.
     pub flush_ms: u64,
-    /// How late the timers of the process fire.
+    /// How late the timers of the process fire, in sum between two checks.
     pub lag_ms: u64,
     /// Members that do not answer this one.
     pub unreachable: BTreeSet<u64>,
@@ -57,7 +60,7 @@ pub struct HealthReport {
 /// The memory of the checks. No other lock is taken while it is held.
 #[derive(Debug, Default)]
 pub(super) struct HealthState {
-    pub(super) ticks: LatencyMeter,
+    pauses: LatencyMeter,
     /// Term and id of another member that reports to lead.
     pub(super) reported_leader: Option<(u64, u64)>,
     pub(super) last_leadership_check: Option<Instant>,
@@ -78,7 +81,7 @@ impl Member {
         HealthReport {
             has_leader: hears_leader || health.last_leadership_check.is_some_and(is_recent),
             flush_ms: millis(flush),
-            lag_ms: millis(health.ticks.latency(now).saturating_sub(TICK)),
+            lag_ms: millis(health.pauses.latency(now).saturating_sub(CHECK_INTERVAL)),
             ..health.paths.clone()
         }
     }
@@ -110,11 +113,16 @@ impl Member {
     /// [`ProposeError`].
     pub async fn check_writable(&self) -> Result<(), ProposeError> {
         if self.leads().is_some() && self.membership().voters.len() > 1 {
-            let written = self.log().probe(WRITE_CHECK_TTL);
+            let written = self.log().probe();
             let written = self.within(WRITE_CHECK_TIMEOUT, written).await;
             written.ok_or(ProposeError::NoMajority)?;
         }
-        self.confirm_leadership().await.map(drop)
+        self.confirm_within(Duration::ZERO).await?;
+        // It is about to give way, which would leave the caller's change in doubt.
+        match diagnosis::outlier(&self.views(), self.id()) {
+            Some(_) => Err(ProposeError::NotLeader { leader: None }),
+            None => Ok(()),
+        }
     }
 
     /// Waits for `limit` plus the [allowance](Self::latency_allowance), which may grow meanwhile.
@@ -135,7 +143,12 @@ impl Member {
     /// Judges all members regularly. Runs until it is dropped.
     pub(super) async fn check_health(&self) {
         loop {
-            tokio::time::sleep(CHECK_INTERVAL).await;
+            self.health().pauses.begin(Instant::now());
+            tokio::time::sleep(CHECK_INTERVAL - SHORT_STEP * SHORT_STEPS).await;
+            for _ in 0..SHORT_STEPS {
+                tokio::time::sleep(SHORT_STEP).await;
+            }
+            self.health().pauses.end(Instant::now());
             let views: Vec<_> = self.views().into_iter().filter(|view| view.member).collect();
             // A comparison of disks needs fresh figures of all of them.
             let is_any_slow = self.log().flushes().newest() >= Duration::from_millis(MIN_SLOW_MS)
@@ -147,17 +160,22 @@ impl Member {
 
     /// Gives up leadership whenever another member would serve better. Runs until it is dropped.
     pub(super) async fn give_way_when_impaired(&self) {
-        let (mut cut_off_checks, mut last_handover) = (0, None::<Instant>);
+        let (mut impaired_checks, mut cut_off_checks) = (0_u32, 0);
+        let mut last_handover = None::<Instant>;
         loop {
             tokio::time::sleep(CHECK_INTERVAL).await;
             if self.leads().is_none() {
-                cut_off_checks = 0;
+                (impaired_checks, cut_off_checks) = (0, 0);
                 continue;
             }
             let views = self.views();
-            let checks = self.health().evidence.get(&self.id()).map_or(0, |it| it.checks);
-            if checks >= CHECKS_BEFORE_HANDOVER
-                && let Some(impairment) = diagnosis::outlier(&views, self.id())
+            let impairment = diagnosis::outlier(&views, self.id());
+            impaired_checks = match impairment {
+                Some(_) => impaired_checks + 1,
+                None => impaired_checks.saturating_sub(1),
+            };
+            if let Some(impairment) =
+                impairment.filter(|_| impaired_checks >= CHECKS_BEFORE_HANDOVER)
             {
                 tracing::warn!(?impairment, "giving up leadership: the others work better");
                 self.resign().await;

@@ -104,11 +104,11 @@ impl LogStore {
         }
     }
 
-    /// Waits until a write has ended, at most `max_age` before this call.
-    pub(super) async fn probe(&self, max_age: Duration) {
+    /// Waits until a write ends, and starts one if none is running.
+    pub(super) async fn probe(&self) {
         let asked = Instant::now();
-        self.start_probe(max_age);
-        let is_fresh = |meter: &LatencyMeter| meter.last_end.is_some_and(|at| asked - at < max_age);
+        self.start_probe(Duration::ZERO);
+        let is_fresh = |meter: &LatencyMeter| meter.last_end.is_some_and(|at| at >= asked);
         let _ = self.flushes.subscribe().wait_for(is_fresh).await;
     }
 

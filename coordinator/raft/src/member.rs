@@ -467,20 +467,24 @@ impl Member {
     /// # Errors
     /// [`ProposeError`].
     pub async fn confirm_leadership(&self) -> Result<u64, ProposeError> {
+        self.confirm_within(LEADERSHIP_CHECK_TTL).await
+    }
+
+    /// As [`Self::confirm_leadership`], by a round that began at most `max_age` ago.
+    pub(super) async fn confirm_within(&self, max_age: Duration) -> Result<u64, ProposeError> {
         self.may_lead()?;
-        let confirmed = self.within(QUORUM_TIMEOUT, self.ask_quorum()).await;
+        let confirmed = self.within(QUORUM_TIMEOUT, self.ask_quorum(max_age)).await;
         confirmed.unwrap_or(Err(ProposeError::NotLeader { leader: None }))
     }
 
-    async fn ask_quorum(&self) -> Result<u64, ProposeError> {
+    async fn ask_quorum(&self, max_age: Duration) -> Result<u64, ProposeError> {
         let asked = self.clock.monotonic();
         // Deliberately held during the round, so that waiting callers share its result.
         let mut check = self.leadership_check.lock().await;
         let leads = self.leads();
         if let Some(check) = &*check
             && leads == Some(check.term)
-            && (check.at >= asked
-                || self.clock.monotonic().saturating_sub(check.at) < LEADERSHIP_CHECK_TTL)
+            && (check.at >= asked || self.clock.monotonic().saturating_sub(check.at) < max_age)
         {
             return Ok(check.term);
         }

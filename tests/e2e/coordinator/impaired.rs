@@ -164,7 +164,20 @@ async fn a_leader_that_an_agent_cannot_reach_hands_over() {
     let mut fabric = start(3).await;
     let silent = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let address = silent.local_addr().expect("bound").to_string();
-    reconfigure(&mut fabric.coordinators[0], toml::toml! { advertise = address }).await;
+    reconfigure(&mut fabric.coordinators[0], toml::toml! { advertise = (address.clone()) }).await;
+    // Then no coordinator knows the former address: neither from its state nor from memory.
+    elect_first(&fabric).await;
+    eventually("all coordinators have the new address", async || {
+        let members = fabric.operator.status().await.map_err(|e| e.to_string())?.members;
+        let holds = members[0].address == address && members.iter().all(|it| it.behind == 0);
+        holds.then_some(()).ok_or(format!("{members:?}"))
+    })
+    .await;
+    for process in &mut fabric.coordinators[1..] {
+        process.stop().await;
+        process.restart();
+        process.ready().await;
+    }
     elect_first(&fabric).await;
     fabric.agent("alpha").kill();
     let remembered = fabric.identity(Role::Node, "alpha").join("coordinators.json");

@@ -127,7 +127,7 @@ async fn one_line_installs_a_host_that_takes_backups_and_uninstalling_leaves_not
     let mut left: Vec<_> =
         files(&root).iter().map(|p| p.file_name().map(ToOwned::to_owned)).collect();
     left.sort();
-    let kept = ["ca.pem", "cert.pem", "key.pem", "node.toml", "sign.pk8"];
+    let kept = ["ca.pem", "cert.pem", "coordinators.json", "key.pem", "node.toml", "sign.pk8"];
     assert_eq!(left, kept.map(|name| Some(name.into())), "only what was to be kept");
     let outcome = outrider(&root, &line.again());
     assert_eq!(outcome.json()["name"], "gamma", "{outcome:?}");

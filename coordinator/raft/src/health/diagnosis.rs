@@ -41,7 +41,7 @@ pub enum Impairment {
 #[derive(Debug, Default)]
 pub(super) struct Evidence {
     /// Checks that found a fault, less those that found none.
-    pub(super) checks: u32,
+    checks: u32,
     pub(super) established: Option<Impairment>,
 }
 

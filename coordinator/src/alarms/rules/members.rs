@@ -136,7 +136,7 @@ fn describe(impairment: &Impairment) -> (AlarmCode, String, &'static str) {
         ),
         Impairment::Starved { lag_ms } => (
             AlarmCode::MemberUnreachable,
-            format!("answers late: its process stalls for {lag_ms} ms at a time"),
+            format!("answers late: its process stalls for {lag_ms} ms between checks"),
             "check the processor load, the CPU limit and the swapping of its machine",
         ),
         Impairment::PeerPath { from, to } => (
