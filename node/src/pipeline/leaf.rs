@@ -96,7 +96,7 @@ impl Pipeline {
         &self,
         (disk, leaf): LeafKey,
         children: Vec<usize>,
-        bases: &[ChunkId],
+        bases: &[ChunkRef],
         earlier: Option<&HashSet<ChunkId>>,
     ) -> Result<Vec<(usize, ChunkRef)>, PipelineError> {
         let plan = &self.disks[disk].plan;
@@ -117,7 +117,7 @@ impl Pipeline {
         }
         let data: usize = read.iter().flatten().map(|(_, bytes)| bytes.len()).sum();
         JobCounters::add(&self.stats.zero_bytes, (total - data) as u64);
-        let bases: Vec<ChunkId> = children.iter().map(|&child| bases[child]).collect();
+        let bases: Vec<ChunkRef> = children.iter().map(|&child| bases[child]).collect();
         let chunks = self.patch(&mut read, &bases).await?;
         self.send_unknown(read, earlier).await?;
         Ok(children.into_iter().zip(chunks).collect())

@@ -38,12 +38,12 @@ impl Pipeline {
         if is_patch { (chunk - len) as u64 } else { 0 }
     }
 
-    /// The base for each chunk of a leaf, or a hole. `of_parent` saves a request.
+    /// The earlier chunks of a leaf, which name the bases; or holes. `of_parent` saves a request.
     pub(super) async fn bases(
         &self,
         (disk, leaf): LeafKey,
         of_parent: Option<&[ChunkRef]>,
-    ) -> Vec<ChunkId> {
+    ) -> Vec<ChunkRef> {
         let len = self.disks[disk].plan.leaf_len(leaf);
         let earlier = match (self.patched.get(&disk), of_parent) {
             (None, _) => None,
@@ -51,23 +51,26 @@ impl Pipeline {
             // A damaged point must not fail the backup that replaces it.
             (Some(tree), _) => tree.reader.lock().await.chunks(leaf, len).await.ok(),
         };
-        earlier
-            .map_or_else(|| vec![ChunkId::HOLE; len], |it| it.iter().map(ChunkRef::base).collect())
+        earlier.unwrap_or_else(|| vec![ChunkRef::HOLE; len])
     }
 
     /// Decides how each chunk is stored, and puts the blocks of each patch in the place of its chunk.
     pub(super) async fn patch(
         &self,
         read: &mut [ReadChunk],
-        bases: &[ChunkId],
+        earlier: &[ChunkRef],
     ) -> Result<Vec<ChunkRef>, PipelineError> {
         let mut chunks: Vec<ChunkRef> = read.iter().map(|chunk| id_of(chunk).into()).collect();
-        let changed = |(at, (chunk, &base)): (usize, (&ReadChunk, &ChunkId))| {
+        let changed = |(at, (chunk, earlier)): (usize, (&ReadChunk, &ChunkRef))| {
             let (id, bytes) = chunk.clone()?;
-            (!base.is_hole() && base != id && bytes.len() == self.chunk_size as usize)
+            let base = earlier.base();
+            // A chunk that was changed back to its base gets no patch, but has that base verified.
+            let is_unchanged = base == id && earlier.patch.is_none();
+            (!base.is_hole() && !is_unchanged && bytes.len() == self.chunk_size as usize)
                 .then_some((at, base, bytes))
         };
-        let mut changed: Vec<_> = read.iter().zip(bases).enumerate().filter_map(changed).collect();
+        let mut changed: Vec<_> =
+            read.iter().zip(earlier).enumerate().filter_map(changed).collect();
         if changed.is_empty() {
             return Ok(chunks);
         }

@@ -129,3 +129,19 @@ async fn a_corrupt_base_is_reported_and_its_chunk_is_stored_whole() {
     })
     .await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_chunk_that_changes_back_to_its_corrupt_base_repairs_it() {
+    let fabric = Fabric::start(Plan::default()).await;
+    fabric.vm(VM, "alpha", CHUNKS * MIB / 4).await;
+    let original = || GuestWrite::at(VM, 0, 0, CHUNKS * MIB / 4, 77);
+    fabric.lab.guest_write(original()).await.unwrap();
+    fabric.operator.backed_up(VM, BackupKind::Full).await;
+    let patched = changed(&fabric, 1).await;
+    assert!(patched.stats.unwrap().patch_saved_bytes > 0);
+    assert!(corrupt_disk_chunks(&fabric.storage_dir(0)) > 0);
+    fabric.lab.guest_write(original()).await.unwrap();
+    let reverted = fabric.operator.backed_up(VM, BackupKind::Incremental).await;
+    fabric.assert_exports_exactly(&reverted).await;
+    fabric.assert_exports_exactly(&patched).await;
+}
