@@ -8,6 +8,7 @@ mod first_keys;
 mod key_file;
 mod listeners;
 mod server;
+mod storage_path;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -169,6 +170,9 @@ async fn run_once(
     }
     {
         let (member, stop) = (member.clone(), group.token());
+        let path = storage_path::watch(member.clone(), Arc::clone(&leader.transport));
+        let path = group.token().run_until_cancelled_owned(Box::pin(path));
+        group.spawn("storage path", async move { path.await.unwrap_or_default() });
         group.spawn_critical("observe", async move { member.observe(stop).await });
         let (space, stop) = (space.clone(), group.token());
         group.spawn_critical("space", async move { space.watch(stop).await });

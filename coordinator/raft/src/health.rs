@@ -55,6 +55,8 @@ pub struct HealthReport {
     pub slow: BTreeSet<u64>,
     /// The clients that reach this member but not another, by the id of the other.
     pub cut_off: BTreeMap<u64, CutOffClients>,
+    /// Whether it reaches any storage node, and for how many milliseconds that has been so.
+    pub storage_path: Option<(bool, u64)>,
 }
 
 /// The memory of the checks. No other lock is taken while it is held.
@@ -65,6 +67,7 @@ pub(super) struct HealthState {
     pub(super) reported_leader: Option<(u64, u64)>,
     pub(super) last_leadership_check: Option<Instant>,
     clients: ClientReports,
+    storage_path: Option<(bool, Instant)>,
     /// The paths, as of the last check.
     paths: HealthReport,
     latency_allowance: Duration,
@@ -82,6 +85,7 @@ impl Member {
             has_leader: hears_leader || health.last_leadership_check.is_some_and(is_recent),
             flush_ms: millis(flush),
             lag_ms: millis(health.pauses.latency(now).saturating_sub(CHECK_INTERVAL)),
+            storage_path: health.storage_path.map(|(works, since)| (works, millis(now - since))),
             ..health.paths.clone()
         }
     }
@@ -94,6 +98,14 @@ impl Member {
     /// grow by it, because no other leader would be faster.
     pub fn latency_allowance(&self) -> Duration {
         self.health().latency_allowance
+    }
+
+    /// Records whether this member has a connection to a storage node.
+    pub fn note_storage_path(&self, works: bool) {
+        let path = &mut self.health().storage_path;
+        if path.is_none_or(|(worked, _)| worked != works) {
+            *path = Some((works, Instant::now()));
+        }
     }
 
     /// Records which coordinators a client cannot reach.

@@ -369,7 +369,8 @@ pub(super) async fn ask(
         tonic::Status::invalid_argument(format!("{address:?} cannot be an address: {e}"))
     };
     let mut client = network.client(address).map_err(unusable)?;
-    let mut question = tonic::Request::new(rpc::RaftMessage { version: VERSION, body: Vec::new() });
+    let mut question =
+        tonic::Request::new(padded(rpc::RaftMessage { version: VERSION, body: Vec::new() }));
     question.set_timeout(RESPONSE_TIMEOUT);
     match tokio::time::timeout(RESPONSE_TIMEOUT, client.observe(question)).await {
         Ok(Ok(answer)) => Ok(serde_json::from_slice(&answer.into_inner().body).ok()),
@@ -377,6 +378,13 @@ pub(super) async fn ask(
         Ok(Err(status)) => Err(status),
         Err(_) => Err(tonic::Status::deadline_exceeded("no answer in time")),
     }
+}
+
+/// Makes a message of JSON larger than an Ethernet frame. A link with a wrong MTU carries heartbeats
+/// but no work, and has to count as down.
+pub(super) fn padded(mut message: rpc::RaftMessage) -> rpc::RaftMessage {
+    message.body.resize(message.body.len().max(2048), b' ');
+    message
 }
 
 #[cfg(test)]

@@ -107,7 +107,7 @@ impl RaftRpc for RaftService {
         request: Request<RaftMessage>,
     ) -> Result<Response<RaftMessage>, Status> {
         open(request)?;
-        answer(&self.member.facts())
+        Ok(answer(&self.member.facts())?.map(crate::peers::padded))
     }
 }
 

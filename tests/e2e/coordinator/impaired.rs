@@ -187,3 +187,16 @@ async fn a_leader_that_an_agent_cannot_reach_hands_over() {
     await_alarm(&fabric, "member-unreachable", "path from node/alpha").await;
     back_up(&fabric);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "takes a minute; .ci/full runs it"]
+async fn a_leader_that_reaches_no_storage_node_gives_way() {
+    let mut fabric = start(3).await;
+    let member = controlled_disk(&mut fabric, 0).await;
+    elect_first(&fabric).await;
+    member.set(Sickness::NO_UDP).expect("set");
+    await_alarm(&fabric, "member-unreachable", "UDP").await;
+    back_up(&fabric);
+    member.set(Sickness::default()).expect("set");
+    await_recovery(&fabric).await;
+}

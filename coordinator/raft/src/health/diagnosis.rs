@@ -10,6 +10,8 @@ pub(super) const MIN_SLOW_MS: u64 = 150;
 const SLOW_FACTOR: u64 = 10;
 /// A disk that takes this long hangs, whatever the others do.
 const HUNG_MS: u64 = 30_000;
+/// Members notice within this time of each other that storage nodes have started or stopped.
+const STORAGE_PATH_MS: u64 = 8_000;
 /// How long a report counts. A slow member misses some questions.
 const REPORT_TTL: Duration = Duration::from_secs(10);
 /// The number of checks after which an impairment is shown, and after which it is withdrawn.
@@ -30,6 +32,8 @@ pub enum Impairment {
         from: u64,
         to: u64,
     },
+    /// It reaches no storage node, so it could neither admit one nor write state backups.
+    StoragePath,
     /// This many agents and storage nodes cannot reach it.
     ClientPath {
         members: usize,
@@ -97,6 +101,14 @@ pub(super) fn outlier(views: &[PeerView], id: u64) -> Option<Impairment> {
     }
     if is_slow(|it| it.flush_ms) {
         return Some(Impairment::Disk { flush_ms: own.flush_ms });
+    }
+    let storage_path_is = |it: &HealthReport, expected| {
+        it.storage_path.is_some_and(|(works, ms)| works == expected && ms >= STORAGE_PATH_MS)
+    };
+    if storage_path_is(own, false)
+        && others.clone().filter(|(_, it)| storage_path_is(it, true)).count() >= quorum(views)
+    {
+        return Some(Impairment::StoragePath);
     }
     let fails = |from: &HealthReport, to| from.unreachable.contains(&to) || from.slow.contains(&to);
     let connected = others.clone().filter(|(_, from)| {
@@ -191,6 +203,16 @@ mod tests {
         check(&[900, 900, 1, 1, 1], [&[0, 1], &[0, 1]], 1);
         check(&[9_000], [&[], &[]], 9_000);
         check(&[40_000], [&[0], &[]], 40_000);
+    }
+
+    #[test]
+    fn a_member_without_storage_gives_way_only_to_others_that_have_had_it_for_a_while() {
+        for (others, count) in [((true, 60_000), 1), ((true, 2_000), 0), ((false, 60_000), 0)] {
+            let views = members(3, |id, it| {
+                it.storage_path = Some(if id == 0 { (false, 60_000) } else { others });
+            });
+            assert_eq!(verdicts(&views), [vec![0; count], vec![0; count]], "{others:?}");
+        }
     }
 
     #[test]

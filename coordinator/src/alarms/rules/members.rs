@@ -147,6 +147,11 @@ fn describe(impairment: &Impairment) -> (AlarmCode, String, &'static str) {
             ),
             "check routes and firewalls; each coordinator must be able to connect to each other",
         ),
+        Impairment::StoragePath => (
+            AlarmCode::MemberUnreachable,
+            "reaches no storage node: its network path to them does not carry UDP".to_owned(),
+            "check routes and firewalls with `outrider storage probe` on its machine",
+        ),
         Impairment::ClientPath { members, example } => (
             AlarmCode::MemberUnreachable,
             format!(
