@@ -200,7 +200,7 @@ impl Cli {
             Command::Host(command) => host::run(command, json).await,
             Command::Vm(command) => vm::run(command, json).await,
             Command::Target(command) => Box::pin(targets::run(command, json)).await,
-            Command::Group(command) => group::run(command, json).await,
+            Command::Group(command) => Box::pin(group::run(command, json)).await,
             Command::Settings(command) => Box::pin(settings::run(command, json)).await,
             Command::Backup(command) => backup::run(command, json).await,
             Command::Postgres(command) => Box::pin(postgres::run(command, json)).await,

@@ -20,10 +20,13 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::config::Config;
 use crate::peers::Peers;
+use crate::segment::reader::SegmentReader;
 use crate::server::RequestContext;
 use crate::store::{DiskType, Store};
 
 const PROBE_INTERVAL: Duration = Duration::from_secs(5);
+/// A probe right after a late one would pass on a machine that runs in bursts.
+const MIN_PROBE_PAUSE: Duration = Duration::from_secs(2);
 /// Number of probes in a report.
 const REPORTED_PROBES: usize = 4;
 const BLOCK: [u8; 4096] = [1; 4096];
@@ -55,6 +58,7 @@ pub struct HealthMonitor {
     folders: Vec<PathBuf>,
     disk_type: DiskType,
     peers: Arc<Peers>,
+    reader: Arc<SegmentReader>,
     times: Mutex<ProbeTimes>,
 }
 
@@ -77,6 +81,7 @@ impl HealthMonitor {
             folders: [segments].into_iter().chain(config.index_dir.clone()).collect(),
             disk_type: config.disk_type,
             peers: Arc::clone(&context.peers),
+            reader: Arc::clone(&context.store.reader),
             times: Mutex::new(ProbeTimes { ended: VecDeque::new(), due }),
         });
         let (this, context) = (Arc::clone(&monitor), Arc::clone(context));
@@ -92,7 +97,7 @@ impl HealthMonitor {
         let folders = Vec::from_iter(self.folders.iter().map(|dir| dir.display().to_string()));
         rpc::DiskHealth {
             probe_us: times.ended.iter().map(|time| time.as_micros() as u64).collect(),
-            waiting_ms: times.due.elapsed().as_millis() as u64,
+            waiting_ms: times.due.elapsed().max(self.reader.longest_wait()).as_millis() as u64,
             folders: folders.join(" or "),
             is_hdd: self.disk_type == DiskType::Hdd,
         }
@@ -117,7 +122,7 @@ impl HealthMonitor {
                 times.ended.pop_front();
             }
             times.ended.push_back(took);
-            times.due = Instant::now().max(due + PROBE_INTERVAL);
+            times.due = (Instant::now() + MIN_PROBE_PAUSE).max(due + PROBE_INTERVAL);
         }
     }
 }
@@ -128,6 +133,8 @@ async fn probe_peers(context: &RequestContext) {
         sleep(PROBE_INTERVAL).await;
         let mut others = context.layout.borrow().nodes.clone();
         others.retain(|node| node.name != context.name);
-        join_all(others.iter().map(|node| context.peers.session(node))).await;
+        // Ranking them also judges the forwarded records that outlast their backup.
+        let others = context.peers.health().order(&others);
+        join_all(others.into_iter().map(|node| context.peers.session(node))).await;
     }
 }

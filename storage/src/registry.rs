@@ -38,7 +38,7 @@ use crate::scrub::verify::{ScrubProgress, VerifyRequest};
 use crate::state_backups::StateBackups;
 use crate::store::Store;
 use crate::targets::{TargetJobs, TargetWorker};
-use crate::usage::UsageHistory;
+use crate::usage::{Trend, UsageHistory};
 
 pub use self::facts::FabricFacts;
 pub use self::link::{LeaderLink, LeaderMessages};
@@ -88,7 +88,7 @@ pub struct Registry {
     /// Data folder.
     pub dir: PathBuf,
     /// History of the data folder's free space.
-    pub usage: UsageHistory,
+    pub usage: Arc<UsageHistory>,
     /// Interval between reports.
     pub every: Duration,
     /// Asks for the node to be reopened above the incarnation that the coordinators have for it.
@@ -207,7 +207,7 @@ impl Registry {
                             if report {
                                 self.report_locks(&up, &locks, Some(revision)).await?;
                             }
-                            self.send(&up, rpc::storage_up::What::Status(self.status())).await?;
+                            self.report(&up).await?;
                         }
                         Some(rpc::storage_down::What::ListLocks(_)) => {
                             let locks = self.gc.remover.locks.list();
@@ -232,23 +232,23 @@ impl Registry {
                 }
                 Ok(()) = damage.changed() => {
                     damage.mark_unchanged();
-                    self.send(&up, rpc::storage_up::What::Status(self.status())).await?;
+                    self.report(&up).await?;
                 }
                 Ok(()) = progress.changed() => {
                     // Report immediately, because the leader waits for each step.
                     let reached = progress.borrow_and_update().reached;
                     if reached != reported {
                         reported = reached;
-                        self.send(&up, rpc::storage_up::What::Status(self.status())).await?;
+                        self.report(&up).await?;
                     }
                 }
                 // Report immediately, because the next step of the layout change waits for this
                 // node.
                 Ok(()) = followed.changed() => {
-                    self.send(&up, rpc::storage_up::What::Status(self.status())).await?;
+                    self.report(&up).await?;
                 }
                 _ = reports.tick() => {
-                    self.send(&up, rpc::storage_up::What::Status(self.status())).await?;
+                    self.report(&up).await?;
                 }
             }
         }
@@ -353,12 +353,22 @@ impl Registry {
         self.send(up, rpc::storage_up::What::Locks(end)).await
     }
 
-    fn status(&self) -> rpc::StorageStatus {
-        let status = self.metrics.observe(&self.store);
-        // Unlike the store's figure, this one does not depend on the quota.
-        let free = self.disk.free_space(&self.dir).ok().filter(|free| *free < u64::MAX);
+    async fn report(&self, up: &mpsc::Sender<rpc::StorageUp>) -> Result<(), Status> {
+        let (disk, dir, usage) =
+            (Arc::clone(&self.disk), self.dir.clone(), Arc::clone(&self.usage));
         let now_ms = self.clock.unix_millis();
-        let trend = free.and_then(|free| self.usage.note(now_ms, free));
+        // On a hung disk, this would stop the thread that keeps the connections alive.
+        let space = blocking::spawn(move || {
+            // Unlike the store's figure, this one does not depend on the quota.
+            let free = disk.free_space(&dir).ok().filter(|free| *free < u64::MAX);
+            (free, free.and_then(|free| usage.note(now_ms, free)))
+        });
+        let (free, trend) = space.await.unwrap_or_default();
+        self.send(up, rpc::storage_up::What::Status(self.status(free, trend))).await
+    }
+
+    fn status(&self, free: Option<u64>, trend: Option<Trend>) -> rpc::StorageStatus {
+        let status = self.metrics.observe(&self.store);
         let trend = trend.map(|trend| trend.within(self.store.quota_left()));
         self.metrics.filling(free, trend);
         let collection = self.gc.progress.borrow().clone();

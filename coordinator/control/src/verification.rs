@@ -260,7 +260,7 @@ fn progress_on(
 }
 
 fn progress(id: &str, node: &str, sessions: &SessionController) -> rpc::NodeVerify {
-    let session = sessions.storage_node(node);
+    let session = sessions.storage_node(node).filter(|_| sessions.is_working(node));
     let status = session.and_then(|session| session.status.as_ref());
     let scrub = status.and_then(|status| status.scrub.as_ref());
     let progress = scrub.and_then(|scrub| scrub.asked.iter().find(|one| one.id == id));

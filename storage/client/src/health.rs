@@ -27,8 +27,8 @@ const LAG_FACTOR: f64 = 5.0;
 const ALARM_FACTOR: f64 = 20.0;
 /// It is above the round trip to a distant site.
 const ALARM_LATENCY: Duration = Duration::from_secs(1);
-/// Number of such comparisons after which a node is reported.
-const ALARM_COMPARISONS: u32 = 4;
+/// A node is reported when such comparisons lie this far apart, which one hiccup does not cause.
+const ALARM_SPAN: Duration = Duration::from_secs(12);
 /// A request that is open for this long is better repeated on another node.
 const STALL_TIME: Duration = Duration::from_secs(3);
 /// How long a node is asked last. It doubles with each strike, up to four times as long.
@@ -60,8 +60,8 @@ struct NodeRecord {
 #[derive(Debug, Clone, Copy)]
 struct Strikes {
     count: u32,
-    /// Those that count towards an alarm.
-    severe: u32,
+    /// The first and the last recent one that counts towards an alarm.
+    severe: Option<(Instant, Instant)>,
     last: Instant,
 }
 
@@ -127,8 +127,8 @@ impl NodeHealth {
     #[must_use]
     pub fn faults(&self) -> Vec<rpc::PathFault> {
         let fault = |(node, record): (&String, &NodeRecord)| {
-            let slow = record.recent_strikes().filter(|it| it.severe >= ALARM_COMPARISONS);
-            let slow = slow.map(|strikes| (strikes.last, String::new()));
+            let slow = record.severe_strikes().filter(|(first, last)| *last - *first >= ALARM_SPAN);
+            let slow = slow.map(|(_, last)| (last, String::new()));
             let (seen, error) = record.failed_connection().cloned().or(slow)?;
             let age_ms = seen.elapsed().as_millis() as u64;
             Some(rpc::PathFault { node: node.clone(), error, age_ms })
@@ -203,16 +203,17 @@ impl NodeRecord {
     }
 
     fn strike(&mut self, is_severe: bool) {
-        let (count, severe) = self.recent_strikes().map_or((0, 0), |it| (it.count, it.severe));
-        self.strikes = Some(Strikes {
-            count: count.saturating_add(1),
-            severe: severe + u32::from(is_severe),
-            last: Instant::now(),
-        });
+        let (now, mut severe) = (Instant::now(), self.severe_strikes());
+        if is_severe {
+            severe.get_or_insert((now, now)).1 = now;
+        }
+        let recent = self.strikes.filter(|strikes| now - strikes.last < STRIKE_MEMORY);
+        let count = recent.map_or(1, |strikes| strikes.count.saturating_add(1));
+        self.strikes = Some(Strikes { count, severe, last: now });
     }
 
-    fn recent_strikes(&self) -> Option<Strikes> {
-        self.strikes.filter(|strikes| strikes.last.elapsed() < STRIKE_MEMORY)
+    fn severe_strikes(&self) -> Option<(Instant, Instant)> {
+        self.strikes?.severe.filter(|(_, last)| last.elapsed() < STRIKE_MEMORY)
     }
 
     fn failed_connection(&self) -> Option<&(Instant, String)> {

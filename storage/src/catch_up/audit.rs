@@ -124,7 +124,7 @@ impl Auditor {
             if std::mem::replace(&mut basis, basis_now) != basis_now {
                 audit.complete.clear();
             }
-            if self.store.has_lost_its_disk() {
+            if self.store.has_lost_its_disk().await {
                 if !std::mem::take(&mut audit.complete).is_empty() {
                     tracing::error!(dir = %self.store.dir().display(), "the segment files are gone; is the disk mounted?");
                 }

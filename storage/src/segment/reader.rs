@@ -5,6 +5,7 @@ use std::fs::File;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use outrider_format::ReadAt;
@@ -69,6 +70,8 @@ pub struct SegmentReader {
     pub(crate) seeks: Counter,
     /// The end of the last read.
     position: Mutex<(SegmentNumber, u64)>,
+    /// When each running read began.
+    running: Mutex<Vec<Instant>>,
 }
 
 impl SegmentReader {
@@ -85,7 +88,7 @@ impl SegmentReader {
     pub fn read(&self, at: Location) -> io::Result<(EntryHead, Record)> {
         let file = self.file(at.segment)?;
         self.count(at.segment, at.offset, at.len.into());
-        read_entry(&*file, at.offset, at.len)
+        self.timed(|| read_entry(&*file, at.offset, at.len))
     }
 
     /// Reads and verifies entries of which each [is close](are_close) to the next one. Blocks.
@@ -145,13 +148,27 @@ impl SegmentReader {
         let file = self.file(segment)?;
         self.count(segment, offset, len);
         if len >= MIN_UNCACHED_READ
-            && let Some(bytes) = uncached::read(&file, offset, len as usize, &self.buffers)
+            && let Some(bytes) =
+                self.timed(|| uncached::read(&file, offset, len as usize, &self.buffers))
         {
             return Ok(bytes);
         }
         let mut buffer = vec![0; len as usize];
-        file.read_exact_at(&mut buffer, offset)?;
+        self.timed(|| file.read_exact_at(&mut buffer, offset))?;
         Ok(buffer.into())
+    }
+
+    /// The age of the oldest running read. A bad area of the disk hangs no probe.
+    pub(crate) fn longest_wait(&self) -> Duration {
+        self.running.lock().iter().min().map(Instant::elapsed).unwrap_or_default()
+    }
+
+    fn timed<T>(&self, read: impl FnOnce() -> T) -> T {
+        let began = Instant::now();
+        self.running.lock().push(began);
+        let result = read();
+        self.running.lock().extract_if(.., |at| *at == began).next();
+        result
     }
 
     fn count(&self, segment: SegmentNumber, offset: u64, len: u64) {

@@ -143,7 +143,7 @@ pub(super) async fn have_local(
     send: &mut impl FrameSink,
 ) -> Result<(), RequestError> {
     if access.is_coordinator() {
-        require_disk(context)?;
+        require_disk(context).await?;
     } else {
         access.storage_only()?;
     }
@@ -165,7 +165,7 @@ pub(super) async fn verify_local(
     send: &mut impl FrameSink,
 ) -> Result<(), RequestError> {
     access.storage_only()?;
-    require_disk(context)?;
+    require_disk(context).await?;
     let layout = layout_of(context, layout_epoch)?;
     for pg in ids.iter().filter_map(|id| layout.pg_of(id)) {
         keeps(context, &layout, pg)?;
@@ -175,8 +175,8 @@ pub(super) async fn verify_local(
 }
 
 /// Deleted segments can still be read while their files are open, but they are not copies.
-fn require_disk(context: &RequestContext) -> Result<(), RequestError> {
-    if context.store.has_lost_its_disk() {
+async fn require_disk(context: &RequestContext) -> Result<(), RequestError> {
+    if context.store.has_lost_its_disk().await {
         return refuse(Refusal::Io, format!("the segment files of {} are gone", context.name));
     }
     Ok(())

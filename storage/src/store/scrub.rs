@@ -4,6 +4,7 @@
 use std::ops::Range;
 
 use outrider_format::segment::{self, HEADER_LEN, SegmentNumber};
+use outrider_process::runtime::blocking;
 use outrider_proto::ids::ChunkId;
 
 use crate::empty_folder::lacks_segments;
@@ -22,8 +23,10 @@ impl Store {
 
     /// Whether the index lists chunks although there are no segment files: the disk was emptied or
     /// unmounted under the running process.
-    pub(crate) fn has_lost_its_disk(&self) -> bool {
-        self.status().chunks > 0 && lacks_segments(&self.dir)
+    pub(crate) async fn has_lost_its_disk(&self) -> bool {
+        let dir = self.dir.clone();
+        self.status().chunks > 0
+            && blocking::spawn(move || lacks_segments(&dir)).await.unwrap_or(true)
     }
 
     /// Numbers of the segments in the tables.

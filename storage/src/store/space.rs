@@ -71,7 +71,7 @@ impl Store {
         loop {
             tokio::time::sleep(POLL_INTERVAL).await;
             self.measure_space().await;
-            if self.has_failed(FailureCause::Displaced) || self.has_lost_its_disk() {
+            if self.has_failed(FailureCause::Displaced) || self.has_lost_its_disk().await {
                 return ReopenReason::FolderChanged;
             }
             if self.awaits_space() {

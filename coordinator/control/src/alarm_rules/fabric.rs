@@ -47,7 +47,7 @@ pub fn alarms(
                 object(),
                 format!("storage node {name} is not connected"),
                 format!(
-                    "start it, and check its network; if it is gone for good, run `outrider storage remove {} --force`", quote(name)
+                    "start it, and check its network and its disk; if it is gone for good, run `outrider storage remove {} --force`", quote(name)
                 ),
             ));
         }
