@@ -52,7 +52,6 @@ pub(crate) use downloads::{ChunkListing, SharedDownloads, SizedChunk};
 use outrider_disk::{DiskError, ReadDisk};
 use outrider_hypervisor::lease::{Lease, LeaseLost};
 use outrider_process::io::buffers::BufferPool;
-use outrider_proto::frame::Presence;
 use outrider_proto::ids::ChunkId;
 use outrider_proto::record::{Kind, Record};
 use outrider_proto::seal::{SealError, Sealer};
@@ -284,7 +283,7 @@ impl Pipeline {
     pub async fn put_small(&self, record: Record) -> Result<(), PipelineError> {
         let id = record.id();
         self.state().small.insert(id, record.clone());
-        if self.store.have(&[id]).await?[0] != Presence::Yes {
+        if self.store.lacking(&[id], &[]).await?.contains(&id) {
             self.put(record).await?;
         }
         Ok(())

@@ -19,7 +19,7 @@
 //! | list names (storage nodes only, from version 2) | `ListNames` | `Names` |
 //! | digests (storage nodes only, from version 4) | `AskDigests` | `Digests` |
 //! | list ids (storage nodes only, from version 4) | `ListIds` | `PgIds`... then `End` |
-//! | verify local (storage nodes only, from version 5) | `VerifyLocal` | `HaveAnswer` |
+//! | verify local (from version 5) | `VerifyLocal` | `HaveAnswer` |
 //! | any | | `Refused` instead of the answer |
 
 mod coding;

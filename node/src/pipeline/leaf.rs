@@ -119,13 +119,20 @@ impl Pipeline {
         JobCounters::add(&self.stats.zero_bytes, (total - data) as u64);
         let bases: Vec<ChunkRef> = children.iter().map(|&child| bases[child]).collect();
         let chunks = self.patch(&mut read, &bases).await?;
-        self.send_unknown(read, earlier).await?;
+        // Otherwise each backup without change tracking would read its whole predecessor.
+        let mut unchanged = Vec::new();
+        if plan.parent_root().is_hole() {
+            let same = chunks.iter().zip(&bases).filter(|(chunk, base)| chunk == base);
+            unchanged.extend(same.flat_map(|(chunk, _)| chunk.records()));
+        }
+        self.send_unknown(read, &unchanged, earlier).await?;
         Ok(children.into_iter().zip(chunks).collect())
     }
 
     async fn send_unknown(
         &self,
         read: Vec<ReadChunk>,
+        unchanged: &[ChunkId],
         earlier: Option<&HashSet<ChunkId>>,
     ) -> Result<(), PipelineError> {
         let mut fresh: Vec<(ChunkId, Bytes)> = Vec::new();
@@ -147,10 +154,10 @@ impl Pipeline {
             return Ok(());
         }
         let ids: Vec<ChunkId> = fresh.iter().map(|(id, _)| *id).collect();
-        let answers = self.store.have(&ids).await?;
+        let lacking = self.store.lacking(&ids, unchanged).await?;
         let mut missing = Vec::new();
-        for ((id, bytes), answer) in fresh.into_iter().zip(answers) {
-            if answer == Presence::Yes {
+        for (id, bytes) in fresh {
+            if !lacking.contains(&id) {
                 self.count_known(bytes.len());
                 // Leaves that are captured again as a whole are counted where they are read.
                 if self.resumed && earlier.is_none() {
@@ -211,7 +218,7 @@ impl Pipeline {
         }
         let record = self.sealer.seal_links(&Links::Leaf(chunks))?;
         let id = record.id();
-        if self.store.have(&[id]).await?[0] != Presence::Yes {
+        if self.store.lacking(&[id], &[]).await?.contains(&id) {
             self.put(record).await?;
         }
         Ok(id)

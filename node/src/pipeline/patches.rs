@@ -64,9 +64,7 @@ impl Pipeline {
         let changed = |(at, (chunk, earlier)): (usize, (&ReadChunk, &ChunkRef))| {
             let (id, bytes) = chunk.clone()?;
             let base = earlier.base();
-            // A chunk that was changed back to its base gets no patch, but has that base verified.
-            let is_unchanged = base == id && earlier.patch.is_none();
-            (!base.is_hole() && !is_unchanged && bytes.len() == self.chunk_size as usize)
+            (!base.is_hole() && base != id && bytes.len() == self.chunk_size as usize)
                 .then_some((at, base, bytes))
         };
         let mut changed: Vec<_> =

@@ -1,6 +1,6 @@
 //! A store that keeps within the bandwidth limits of the host.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -107,6 +107,10 @@ impl ReadBackend for LimitedStore {
 
 #[async_trait]
 impl WriteBackend for LimitedStore {
+    async fn unreadable(&self, ids: &[ChunkId]) -> HashSet<ChunkId> {
+        self.inner.unreadable(ids).await
+    }
+
     async fn put(&self, record: Record) -> Result<(), BackendError> {
         let bytes = record.bytes().len() as u64;
         if record.header().kind == Kind::Data {

@@ -1,6 +1,6 @@
 //! A store with retries: a job pauses while storage is unavailable, and continues afterwards.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -140,6 +140,10 @@ impl ReadBackend for RetryingStore {
 
 #[async_trait]
 impl WriteBackend for RetryingStore {
+    async fn unreadable(&self, ids: &[ChunkId]) -> HashSet<ChunkId> {
+        self.inner.unreadable(ids).await
+    }
+
     async fn put(&self, record: Record) -> Result<(), BackendError> {
         self.again(|| self.inner.put(record.clone())).await
     }

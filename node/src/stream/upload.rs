@@ -14,7 +14,6 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use fastcdc::v2020::{FastCDC, Normalization};
 use futures::{FutureExt, StreamExt, TryStreamExt};
-use outrider_proto::frame::Presence;
 use outrider_proto::ids::ChunkId;
 use outrider_proto::manifest::{Layer, StreamTreeBuilder};
 use outrider_proto::record::{Kind, Record};
@@ -142,8 +141,8 @@ impl<'a> StreamUpload<'a> {
             Entry::Occupied(_) => false,
         });
         let own = ids(&new);
-        let mut answers = self.store.have(&own).await?.into_iter();
-        new.retain(|_| answers.next() != Some(Presence::Yes));
+        let lacking = self.store.lacking(&own, &[]).await?;
+        new.retain(|(id, _)| lacking.contains(id));
         JobCounters::add(&self.stats.known_bytes, total - bytes(&new));
         JobCounters::add(&self.stats.chunks_known, (chunks.len() - new.len()) as u64);
         JobCounters::add(&self.stats.chunks_new, new.len() as u64);
@@ -174,8 +173,8 @@ impl<'a> StreamUpload<'a> {
     /// Stores pages, and makes them durable with all chunks that were sent before.
     pub(crate) async fn confirm(&self, pages: Vec<Record>) -> Result<(), JobError> {
         let ids: Vec<ChunkId> = pages.iter().map(Record::id).collect();
-        let (mut answers, mut new) = (self.store.have(&ids).await?.into_iter(), pages.clone());
-        new.retain(|_| answers.next() != Some(Presence::Yes));
+        let (lacking, mut new) = (self.store.lacking(&ids, &[]).await?, pages.clone());
+        new.retain(|page| lacking.contains(&page.id()));
         self.put(new).await?;
         for round in 0..MAX_RESEND_ROUNDS {
             let lost = match self.store.barrier().await {

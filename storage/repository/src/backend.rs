@@ -1,5 +1,7 @@
 //! The two traits behind which records are stored.
 
+use std::collections::HashSet;
+
 use async_trait::async_trait;
 use outrider_proto::frame::Presence;
 use outrider_proto::ids::ChunkId;
@@ -36,6 +38,26 @@ pub trait WriteBackend: ReadBackend {
 
     /// Makes every record durable whose put has returned.
     async fn barrier(&self) -> Result<(), BarrierError>;
+
+    /// Reads one copy of each record where it is stored, and returns those to put again. A backend
+    /// that cannot do so returns none.
+    async fn unreadable(&self, _ids: &[ChunkId]) -> HashSet<ChunkId> {
+        HashSet::new()
+    }
+
+    /// The records to put: those that are not durable, and those that are corrupt. The caller holds
+    /// their good bytes only now. `trusted` ones are not read.
+    async fn lacking(
+        &self,
+        ids: &[ChunkId],
+        trusted: &[ChunkId],
+    ) -> Result<HashSet<ChunkId>, BackendError> {
+        let mut answers = self.have(ids).await?.into_iter();
+        let (mut stored, absent): (Vec<ChunkId>, _) =
+            ids.iter().partition(|_| answers.next() == Some(Presence::Yes));
+        stored.retain(|id| !trusted.contains(id));
+        Ok(self.unreadable(&stored).await.into_iter().chain(absent).collect())
+    }
 }
 
 /// Reads one record.

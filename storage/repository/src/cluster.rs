@@ -1,5 +1,6 @@
 //! The storage nodes of a fabric as a backend.
 
+use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -84,6 +85,10 @@ impl ReadBackend for JobStore {
 
 #[async_trait]
 impl WriteBackend for JobStore {
+    async fn unreadable(&self, ids: &[ChunkId]) -> HashSet<ChunkId> {
+        Self::unreadable(self, ids).await
+    }
+
     async fn put(&self, record: Record) -> Result<(), BackendError> {
         Ok(Self::put(self, record).await?)
     }

@@ -128,11 +128,13 @@ async fn here(
 
 /// Whether this node keeps the ids, and their records verify when they are read from the disk.
 async fn intact(context: &RequestContext, ids: &[ChunkId]) -> Result<Vec<bool>, StoreError> {
-    let read = |id: &ChunkId| {
-        let id = *id;
-        async move { Ok(context.store.contains(&id)? && context.store.get(id).await?.is_some()) }
-    };
-    futures::stream::iter(ids.iter().map(read)).buffered(MAX_CONCURRENT_READS).try_collect().await
+    let mut answers = Vec::with_capacity(ids.len());
+    for ids in ids.chunks(MAX_CONCURRENT_READS) {
+        for (id, record) in ids.iter().zip(context.store.get_all(ids).await?) {
+            answers.push(record.is_some() && context.store.contains(id)?);
+        }
+    }
+    Ok(answers)
 }
 
 /// Answers whether ids are durable on this node.
@@ -149,14 +151,14 @@ pub(super) async fn have_local(
     }
     let mut answers = Vec::with_capacity(ids.len());
     for id in ids {
-        let doubted = !access.is_coordinator() && context.store.losses().doubts(id);
-        answers.push(presence(context.store.contains(id)? && !doubted));
+        let doubted = || !access.is_coordinator() && context.store.losses().doubts(id);
+        answers.push(presence(!id.is_hole() && context.store.contains(id)? && !doubted()));
     }
     Ok(send.end_with(Frame::HaveAnswer { answers }).await?)
 }
 
-/// Confirms copies to a node that is about to remove its own. Only a replica confirms, so two nodes
-/// with different layouts cannot each rely on the other.
+/// Confirms copies to a job that reuses them, or to a node that is about to remove its own. Only a
+/// replica confirms, so two nodes with different layouts cannot each rely on the other.
 pub(super) async fn verify_local(
     context: &RequestContext,
     access: &SessionAccess,
@@ -164,8 +166,10 @@ pub(super) async fn verify_local(
     ids: &[ChunkId],
     send: &mut impl FrameSink,
 ) -> Result<(), RequestError> {
-    access.storage_only()?;
-    require_disk(context).await?;
+    access.permit(context, Operations::PUT)?;
+    if access.is_storage() {
+        require_disk(context).await?;
+    }
     let layout = layout_of(context, layout_epoch)?;
     for pg in ids.iter().filter_map(|id| layout.pg_of(id)) {
         keeps(context, &layout, pg)?;

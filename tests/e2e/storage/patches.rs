@@ -145,3 +145,18 @@ async fn a_chunk_that_changes_back_to_its_corrupt_base_repairs_it() {
     fabric.assert_exports_exactly(&reverted).await;
     fabric.assert_exports_exactly(&patched).await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_clone_is_not_deduplicated_against_corrupt_chunks_and_repairs_them() {
+    let plan = Plan { storage: 2, replicas: 2, min_durable: 2, ..Plan::default() };
+    let fabric = Fabric::start(plan).await;
+    for vm in [VM, "clone"] {
+        fabric.vm(vm, "alpha", CHUNKS * MIB / 4).await;
+        fabric.lab.guest_write(GuestWrite::at(vm, 0, 0, CHUNKS * MIB / 4, 77)).await.unwrap();
+    }
+    let original = fabric.operator.backed_up(VM, BackupKind::Full).await;
+    assert!((0..2).all(|node| corrupt_disk_chunks(&fabric.storage_dir(node)) > 0));
+    let clone = fabric.operator.backed_up("clone", BackupKind::Incremental).await;
+    fabric.assert_exports_exactly(&clone).await;
+    fabric.assert_exports_exactly(&original).await;
+}

@@ -3,14 +3,14 @@
 //! earlier layout.
 
 use std::collections::btree_map::Entry;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::future::join_all;
 use futures::stream::FuturesUnordered;
-use outrider_proto::frame::MAX_IDS;
+use outrider_proto::frame::{MAX_IDS, Presence};
 use outrider_proto::ids::{ChunkId, PgId};
 use outrider_proto::layout::Layout;
 use outrider_proto::record::Record;
@@ -77,6 +77,21 @@ impl JobStore {
             ids.into_iter().zip(answer.unwrap_or_default())
         });
         join_all(asked).await.into_iter().flatten().collect()
+    }
+
+    /// The records that the first of their replicas cannot read from its disk. It lacks those of a
+    /// node that fails, or that runs release 0.3.
+    pub async fn unreadable(&self, ids: &[ChunkId]) -> HashSet<ChunkId> {
+        let Ok(epoch) = self.inner.layout().map(|it| it.epoch) else { return HashSet::new() };
+        let asked = self.by_first_node(ids).await.into_iter().map(|(session, ids)| async move {
+            let request = session.link().verify_local(epoch, ids.clone());
+            let answer = self.inner.health.measure(session.node(), ids.len(), request).await;
+            let answer = answer
+                .inspect_err(|error| tracing::debug!(%error, node = session.node(), "unverified"));
+            ids.into_iter().zip(answer.unwrap_or_default())
+        });
+        let answers = join_all(asked).await.into_iter().flatten();
+        answers.filter_map(|(id, answer)| (answer == Presence::No).then_some(id)).collect()
     }
 
     /// Groups ids by the node that a read asks first, without those whose nodes are all down.
