@@ -179,6 +179,8 @@ impl Search<'_> {
         // names yet others.
         let mut tried = nodes.names();
         loop {
+            // A hung node counts as one that is down, and is named in the remarks.
+            nodes.quorum = Some(nodes.sessions().len() / 2 + 1);
             let holdings = nodes.holdings(&sealer).await;
             let mut remarks = Vec::new();
             let histories = histories(&nodes, &holdings, &sealer, &mut remarks).await;

@@ -263,7 +263,7 @@ impl StorageConnections {
     pub(crate) async fn highest_generation(&mut self) -> u64 {
         let lists = self.sessions.iter().map(|s| s.list_names(Space::State, Vec::new()));
         let mut highest = 0;
-        for list in join_all(lists).await {
+        for list in self.answers(Vec::from_iter(lists)).await {
             match list {
                 Ok(names) => {
                     let generations = names.into_iter().map(|(_, fence)| fence);
