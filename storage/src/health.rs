@@ -14,9 +14,11 @@ use outrider_format::ReadAt;
 use outrider_process::io::fs;
 use outrider_process::runtime::blocking;
 use outrider_process::runtime::tasks::TaskGroup;
+use outrider_proto::ids::ChunkId;
 use outrider_proto::rpc;
+use outrider_storage_client::health::ALARM_LATENCY;
 use parking_lot::Mutex;
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::config::Config;
 use crate::peers::Peers;
@@ -29,6 +31,10 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(5);
 const MIN_PROBE_PAUSE: Duration = Duration::from_secs(2);
 /// Number of probes in a report.
 const REPORTED_PROBES: usize = 4;
+/// A lookup of this many holes loads a link like two chunks, and no disk.
+const TRANSFER_IDS: usize = 16 << 10;
+/// The pause after such a transfer has found no slow link.
+const TRANSFER_PAUSE: Duration = Duration::from_secs(120);
 const BLOCK: [u8; 4096] = [1; 4096];
 
 /// Does a little work on the disk of a folder. The flag says whether it may write.
@@ -129,12 +135,27 @@ impl HealthMonitor {
 
 /// Keeps a session with each node open. QUIC ends one whose packets are lost in either direction.
 async fn probe_peers(context: &RequestContext) {
+    let (peers, mut next_transfer) = (&context.peers, Instant::now());
     loop {
         sleep(PROBE_INTERVAL).await;
         let mut others = context.layout.borrow().nodes.clone();
         others.retain(|node| node.name != context.name);
         // Ranking them also judges the forwarded records that outlast their backup.
-        let others = context.peers.health().order(&others);
-        join_all(others.into_iter().map(|node| context.peers.session(node))).await;
+        let others = peers.health().order(&others);
+        let sessions = join_all(others.iter().map(|node| peers.session(node))).await;
+        let open = others.into_iter().zip(sessions).filter_map(|(node, it)| Some((node, it.ok()?)));
+        let (open, began) = (Vec::from_iter(open), Instant::now());
+        if began < next_transfer || open.iter().all(|(node, _)| peers.health().is_preferred(node)) {
+            continue;
+        }
+        // A node that lags gets too little work to show whether its link stays slow.
+        let transfers = open.iter().map(|(node, session)| {
+            let transfer = session.have_local(vec![ChunkId::HOLE; TRANSFER_IDS]);
+            timeout(PROBE_INTERVAL, peers.health().measure(&node.name, 2, transfer))
+        });
+        join_all(Vec::from_iter(transfers)).await;
+        if began.elapsed() < ALARM_LATENCY {
+            next_transfer = began + TRANSFER_PAUSE;
+        }
     }
 }

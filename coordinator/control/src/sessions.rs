@@ -142,7 +142,7 @@ impl SessionController {
             sent_layout: None,
             sent_revocations: None,
         };
-        self.health.attached(&session.id.name);
+        self.health.attached(&session.id.name, node.incarnation);
         self.storage.insert(session.id.name.clone(), session);
     }
 

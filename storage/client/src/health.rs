@@ -25,8 +25,8 @@ const COMPARISON_PERIOD: Duration = Duration::from_secs(4);
 const LAG_FACTOR: f64 = 5.0;
 /// A comparison counts towards an alarm above this factor, if a request took [`ALARM_LATENCY`].
 const ALARM_FACTOR: f64 = 20.0;
-/// It is above the round trip to a distant site.
-const ALARM_LATENCY: Duration = Duration::from_secs(1);
+/// Shorter requests raise no alarm. It is above the round trip to a distant site.
+pub const ALARM_LATENCY: Duration = Duration::from_secs(1);
 /// A node is reported when such comparisons lie this far apart, which one hiccup does not cause.
 const ALARM_SPAN: Duration = Duration::from_secs(12);
 /// A request that is open for this long is better repeated on another node.

@@ -9,12 +9,13 @@ mod tests;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use outrider_proto::ids::NodeIncarnation;
 use outrider_proto::rpc;
 
 use self::diagnosis::{Diagnosis, Member, Path};
 use super::SessionController;
 use crate::action::Action;
-use crate::alarm::Alarm;
+use crate::alarm::{Alarm, AlarmCode};
 use crate::time::Now;
 
 /// The most time that counts between two reviews.
@@ -25,6 +26,9 @@ const ALARM_DELAY: Duration = Duration::from_secs(20);
 const RECOVERY_TIME: Duration = Duration::from_secs(10);
 /// Time in which other members notice that a node works again.
 const RECONNECT_TIME: Duration = Duration::from_secs(10);
+/// A process that connects this often, each time within [`STABLE_TIME`], is flapping.
+const FLAPPING_CONNECTIONS: u32 = 4;
+const STABLE_TIME: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Default)]
 pub(super) struct StorageHealth {
@@ -35,6 +39,8 @@ pub(super) struct StorageHealth {
     /// Until when a node's start or its disk explains the faults of its paths.
     explained: BTreeMap<String, Duration>,
     verdicts: BTreeMap<Member, Verdict>,
+    /// When each process of a node last connected, and how often it has in quick succession.
+    connections: BTreeMap<(String, NodeIncarnation), (Duration, u32)>,
 }
 
 #[derive(Debug)]
@@ -47,7 +53,9 @@ struct Verdict {
 }
 
 impl StorageHealth {
-    pub(super) fn attached(&mut self, node: &str) {
+    pub(super) fn attached(&mut self, node: &str, incarnation: NodeIncarnation) {
+        let (last, count) = self.connections.entry((node.to_owned(), incarnation)).or_default();
+        (*last, *count) = (self.clock, *count + 1);
         self.node_reported(node, Vec::new());
         self.explained.insert(node.to_owned(), self.clock + RECONNECT_TIME);
     }
@@ -91,6 +99,7 @@ impl SessionController {
         health.clock += now.since(health.reviewed).min(MAX_STEP);
         health.reviewed = now.monotonic;
         let clock = health.clock;
+        health.connections.retain(|_, (last, _)| clock - *last < STABLE_TIME);
         health.explained.retain(|node, _| storage.contains_key(node));
         health.reports.retain(|member, _| match member {
             Member::Storage(node) => storage.contains_key(node),
@@ -144,6 +153,19 @@ impl SessionController {
     pub(crate) fn health_alarms(&self) -> impl Iterator<Item = Alarm> {
         let verdicts = self.health.verdicts.iter();
         let lasting = verdicts.filter(|(_, it)| it.confirmed - it.since >= ALARM_DELAY);
-        lasting.map(|(member, verdict)| verdict.diagnosis.alarm(member))
+        let flapping = self.storage.iter().filter(|(node, session)| {
+            let connections = self.health.connections.get(&((*node).clone(), session.incarnation));
+            connections.is_some_and(|(_, count)| *count >= FLAPPING_CONNECTIONS)
+        });
+        // With the code that it has while it is disconnected, so that it is one alarm.
+        let flapping = flapping.map(|(node, _)| {
+            Alarm::new(
+                AlarmCode::StorageOffline,
+                format!("storage/{node}"),
+                format!("storage node {node} keeps losing its connection to the leader"),
+                "check that network path for packet loss, and the load of the node's machine",
+            )
+        });
+        lasting.map(|(member, verdict)| verdict.diagnosis.alarm(member)).chain(flapping)
     }
 }

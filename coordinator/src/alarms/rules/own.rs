@@ -48,7 +48,8 @@ pub(crate) fn no_quorum(leaderless: Duration) -> Option<Alarm> {
             AlarmCode::NoMajority,
             "fabric",
             format!(
-                "the coordinators have had no quorum for {} s: no job starts, and no recovery point is committed",
+                "this coordinator has seen no quorum for {} s; without one, no job starts, and no \
+                 recovery point is committed",
                 leaderless.as_secs()
             ),
             "start the coordinators that are down, and check the network between them",

@@ -4,7 +4,6 @@ use outrider_state::storage::desired_layout::LayoutChange;
 
 use super::*;
 use crate::Round;
-use crate::alarm::AlarmCode;
 use crate::testing::{HOUR, SECOND, TestLeader};
 
 fn status(probe_ms: u64, waiting_s: u64, unreachable: &[&str]) -> Option<StorageStatus> {
@@ -70,6 +69,18 @@ fn what_nodes_share_and_a_single_path_take_no_node_out() {
         let found = after(&mut TestLeader::with_storage(), &reports);
         assert_eq!((found.0, found.1.len()), (vec![], alarms), "{reports:?}");
     }
+}
+
+#[test]
+fn a_node_that_keeps_reconnecting_has_its_alarm_until_it_stays_connected() {
+    let mut leader = TestLeader::with_storage();
+    for alarms in [0, 0, 1, 1] {
+        leader.detach_storage("s2");
+        leader.attach_storage("s2");
+        assert_eq!(leader.alarms(AlarmCode::StorageOffline).len(), alarms);
+    }
+    after(&mut leader, &vec![healthy(); 3]);
+    assert_eq!(leader.alarms(AlarmCode::StorageOffline), []);
 }
 
 #[test]
