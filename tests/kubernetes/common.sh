@@ -51,13 +51,9 @@ replace() {
     mount --bind "$file" "$1"
 }
 
-# Shows the devices of this network namespace, and control groups that cannot be changed.
+# Shows the devices of this network namespace, and control groups v2 that cannot be changed, whichever version the machine uses.
 protect_control_groups() {
-    local controller
     mount -o ro -t sysfs sysfs /sys
-    mount -t tmpfs tmpfs /sys/fs/cgroup
-    for controller in blkio cpu cpuacct cpuset devices freezer memory pids; do
-        mount --mkdir -t cgroup -o "$controller" cgroup "/sys/fs/cgroup/$controller"
-        mount -o remount,bind,ro "/sys/fs/cgroup/$controller"
-    done
+    mount -t cgroup2 cgroup2 /sys/fs/cgroup
+    mount -o remount,bind,ro /sys/fs/cgroup
 }
