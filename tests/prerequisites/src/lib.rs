@@ -2,11 +2,17 @@
 //!
 //! Rust's test runner cannot skip a test at run time, and hides the output of one that passes. So
 //! each skip is written past that capture, and appended to the file that `OUTRIDER_SKIP_LOG` names,
-//! which `tests/run` sums up at its end. With `OUTRIDER_CI` set, a missing tool fails the test.
+//! which `tests/run` sums up at its end. With `OUTRIDER_CI` set, a skip fails the test.
 
 use std::fmt::Display;
 use std::io::Write;
 use std::path::PathBuf;
+
+/// What a machine for CI may lack, each with its reason.
+const ALLOWED_IN_CI: &[&str] = &[
+    // It is derived from Microsoft's sources, so it is not part of the repository.
+    "the table of real WMI classes (OUTRIDER_WMI_SCHEMA)",
+];
 
 /// Whether all these programs are installed. If not, the calling test is reported as skipped.
 #[must_use]
@@ -52,8 +58,16 @@ pub fn missing(tool: impl Display) {
 
 /// Reports the calling test, or a part of it, as skipped for lack of something that no installation
 /// provides, such as root's rights or a feature of the kernel.
+///
+/// # Panics
+/// If `OUTRIDER_CI` is set, unless `ALLOWED_IN_CI` lists the need.
 pub fn unsupported(need: impl Display) {
-    report("machine", &need.to_string(), "");
+    let need = need.to_string();
+    assert!(
+        std::env::var_os("OUTRIDER_CI").is_none() || ALLOWED_IN_CI.contains(&&*need),
+        "this test needs {need}, and CI must not skip it; use a machine that has it"
+    );
+    report("machine", &need, "");
 }
 
 fn report(cause: &str, need: &str, advice: &str) {

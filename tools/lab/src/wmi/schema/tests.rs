@@ -88,8 +88,11 @@ fn a_method_of_the_cluster_returns_nothing_or_fails() {
 /// microsoft/wmi. It lists only some methods of each class.
 #[test]
 fn the_schema_agrees_with_the_classes_of_real_hosts() {
-    let table =
-        std::env::var_os("OUTRIDER_WMI_SCHEMA").and_then(|path| std::fs::read_to_string(path).ok());
+    let beside = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../shared/found/hyperv");
+    let table = match std::env::var_os("OUTRIDER_WMI_SCHEMA") {
+        Some(path) => Some(std::fs::read_to_string(path).expect("OUTRIDER_WMI_SCHEMA is a file")),
+        None => std::fs::read_to_string(format!("{beside}/wmi-schema.tsv")).ok(),
+    };
     let Some(table) = table else {
         return outrider_prerequisites::unsupported(
             "the table of real WMI classes (OUTRIDER_WMI_SCHEMA)",
