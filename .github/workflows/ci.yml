@@ -1,6 +1,10 @@
 name: CI
 on:
   workflow_call:
+    inputs:
+      part:
+        description: A part of .ci/full to run instead of .ci/run
+        type: string
   pull_request:
   push:
     branches: [main]
@@ -9,7 +13,7 @@ permissions:
 jobs:
   run:
     runs-on: ubuntu-24.04
-    timeout-minutes: 90
+    timeout-minutes: ${{ inputs.part && 360 || 90 }}
     container:
       # .ci/tools installs packages of Debian 12, and tests make namespaces and mounts.
       image: rust:1.95-bookworm
@@ -24,7 +28,13 @@ jobs:
           node-version: 22
       - uses: mamba-org/setup-micromamba@v2
       - run: git config --global --add safe.directory "$PWD" && rustup component add clippy rustfmt
-      - run: .ci/run
+      # A release relies on no earlier pass.
+      - if: ${{ !inputs.part && github.ref_type != 'tag' }}
+        uses: actions/cache@v4
+        with:
+          path: ~/.cache/outrider-tools/passes
+          key: passes-${{ github.run_id }}
+          restore-keys: passes-
+      - run: if [ -n "$PART" ]; then .ci/full "$PART"; else .ci/run; fi
         env:
-          # For a tag this names no commit, so all suites run.
-          CI_BASE: ${{ github.event.pull_request.base.sha || github.event.before }}
+          PART: ${{ inputs.part }}

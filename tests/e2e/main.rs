@@ -5,6 +5,7 @@ mod judges;
 
 mod backup;
 mod benchmarks;
+mod ci;
 mod cli;
 mod compatibility;
 mod console;
