@@ -3,12 +3,11 @@
 use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
-use outrider_api::alerts::AcknowledgeRequest;
+use outrider_api::alerts::{AcknowledgeRequest, alert_calls};
 use outrider_api::status::AlarmList;
 use outrider_client::Operator;
 use outrider_proto::rpc;
 use outrider_terminal::{CommandError, CommandResult, output};
-use serde::de::IgnoredAny;
 
 use super::connect::Connection;
 
@@ -55,7 +54,7 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
             for alarm in selection.select(&operator).await?.alarm_list {
                 let (code, object) = (alarm.code, alarm.object);
                 let request = AcknowledgeRequest { code, object, note: note.clone(), undo };
-                operator.send::<IgnoredAny>("POST", "/alarms/acknowledge", &request).await?;
+                operator.call_raw(alert_calls::acknowledge(), &request).await?;
             }
             let mut status = active(&operator).await?;
             status.alarm_list.retain(|alarm| selection.matches(alarm));

@@ -4,7 +4,8 @@ use std::io::Write;
 use std::process::ExitCode;
 
 use clap::Args;
-use outrider_api::access::{AuditEntry, AuditLog, AuditQuery};
+use outrider_api::access::{AuditEntry, AuditQuery, audit_calls};
+use outrider_api::call::Endpoint;
 use outrider_api::general::ListFormat;
 
 use outrider_terminal::{CommandResult, output};
@@ -27,12 +28,12 @@ pub(super) struct AuditArgs {
     connection: Connection,
 }
 
-pub(super) async fn print_file(
+pub(super) async fn print_file<Query: Serialize, Answer>(
     connection: &Connection,
-    path: &str,
-    query: &impl Serialize,
+    endpoint: Endpoint<Query, Answer>,
+    query: &Query,
 ) -> CommandResult {
-    let sheet = connection.open()?.get_bytes(path, query).await?;
+    let sheet = connection.open()?.call_raw(endpoint, query).await?;
     std::io::stdout().lock().write_all(&sheet)?;
     Ok(ExitCode::SUCCESS)
 }
@@ -43,12 +44,12 @@ pub(super) async fn audit(args: AuditArgs, json: bool) -> CommandResult {
     if args.csv {
         return print_file(
             &args.connection,
-            "/audit",
+            audit_calls::list(),
             &AuditQuery { format: ListFormat::Csv, ..query },
         )
         .await;
     }
-    let log: AuditLog = args.connection.open()?.get("/audit", &query).await?;
+    let log = args.connection.open()?.call(audit_calls::list(), &query).await?;
     if json {
         output::result(true, &log);
         return Ok(ExitCode::SUCCESS);

@@ -125,7 +125,10 @@ pub(super) async fn run(command: CoordinatorCommand, json: bool) -> CommandResul
         CoordinatorCommand::Recover(args) => Box::pin(recover::recover(args, json)).await,
         CoordinatorCommand::ForceNew(args) => Box::pin(recover::force_new(args, json)).await,
         CoordinatorCommand::Remove(args) => {
-            args.connection.open()?.remove_coordinator(args.id).await?;
+            args.connection
+                .open()?
+                .remove_coordinator(rpc::RemoveCoordinatorRequest { id: args.id })
+                .await?;
             let text = format!(
                 "coordinator {} is removed; stop its process, and take it out of `members` and of the lists of coordinators",
                 args.id
@@ -134,7 +137,8 @@ pub(super) async fn run(command: CoordinatorCommand, json: bool) -> CommandResul
         }
         CoordinatorCommand::TransferLeader(args) => {
             let to = args.id.unwrap_or_default();
-            let leader = args.connection.open()?.transfer_leader(to).await?;
+            let request = rpc::TransferLeaderRequest { id: to };
+            let leader = args.connection.open()?.transfer_leader(request).await?.leader;
             let text = format!("coordinator {leader} leads");
             Ok(describe(json, &text, &NewLeader { leader }))
         }
@@ -173,7 +177,8 @@ async fn add(args: Add, json: bool) -> CommandResult {
     let until = Instant::now() + args.timeout;
     let mut shown = Vec::new();
     loop {
-        let waits = operator.add_coordinator(args.id, &args.address).await?;
+        let request = rpc::AddCoordinatorRequest { id: args.id, address: args.address.clone() };
+        let waits = operator.add_coordinator(request).await?.waits;
         if waits.is_empty() {
             let text = format!(
                 "coordinator {} votes; add {} to `members` of the others and to the lists of coordinators of hosts, storage nodes and \

@@ -14,6 +14,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand, ValueEnum};
 use outrider_api::coordinators::ClockConfirmation;
 use outrider_proto::role::Role;
+use outrider_proto::rpc;
 use outrider_setup::fabric::{FabricDir, FabricSpec, IssuedIdentity, NewFabric};
 use outrider_setup::member::{MemberSpec, member};
 use serde::Serialize;
@@ -233,7 +234,9 @@ struct ConfirmOutput {
 }
 
 async fn confirm_clock(connection: &Connection, json: bool) -> CommandResult {
-    let confirmation = ClockConfirmation::from(connection.open()?.confirm_clock().await?);
+    let confirmation = ClockConfirmation::from(
+        connection.open()?.confirm_clock(rpc::ConfirmClockRequest {}).await?,
+    );
     let now = output::time(confirmation.now_unix_ms);
     match confirmation.misdated_points {
         _ if json => output::result(true, &confirmation),
@@ -246,7 +249,8 @@ async fn confirm_clock(connection: &Connection, json: bool) -> CommandResult {
 }
 
 async fn confirm_recovery(connection: &Connection, json: bool) -> CommandResult {
-    let confirmed = connection.open()?.confirm_recovery().await?;
+    let confirmed =
+        connection.open()?.confirm_recovery(rpc::ConfirmRecoveryRequest {}).await?.confirmed;
     if json {
         output::result(true, &ConfirmOutput { confirmed });
     } else if confirmed {

@@ -3,10 +3,10 @@
 use std::process::ExitCode;
 
 use clap::Args;
-use outrider_api::general::{Empty, ListFormat};
-use outrider_api::inventory::MigrationList;
-use outrider_api::jobs::JobQuery;
-use outrider_api::reports::{BackupTotals, StatisticsAnswer, StatisticsQuery};
+use outrider_api::general::ListFormat;
+use outrider_api::inventory::vm_calls;
+use outrider_api::jobs::{JobQuery, job_calls};
+use outrider_api::reports::{BackupTotals, StatisticsQuery, report_calls};
 use outrider_terminal::{CommandResult, output};
 
 use super::audit::print_file;
@@ -60,7 +60,7 @@ struct ExportedJobs {
 pub(super) async fn statistics(args: StatisticsArgs, json: bool) -> CommandResult {
     let query =
         StatisticsQuery { vm: args.vm.unwrap_or_default(), group: args.group.unwrap_or_default() };
-    let answer: StatisticsAnswer = args.connection.open()?.get("/statistics", &query).await?;
+    let answer = args.connection.open()?.call(report_calls::statistics(), &query).await?;
     if json {
         output::result(true, &answer);
         return Ok(ExitCode::SUCCESS);
@@ -92,15 +92,20 @@ pub(super) async fn export_jobs(args: JobsArgs, json: bool) -> CommandResult {
         format: ListFormat::Json,
     };
     if !json {
-        return print_file(&connection, "/jobs", &JobQuery { format: ListFormat::Csv, ..query })
-            .await;
+        return print_file(
+            &connection,
+            job_calls::list(),
+            &JobQuery { format: ListFormat::Csv, ..query },
+        )
+        .await;
     }
-    output::result(true, &connection.open()?.get::<ExportedJobs>("/jobs", &query).await?);
+    let jobs = connection.open()?.call_raw(job_calls::list(), &query).await?;
+    output::result(true, &serde_json::from_slice::<ExportedJobs>(&jobs)?);
     Ok(ExitCode::SUCCESS)
 }
 
 pub(super) async fn moves(connection: &Connection, json: bool) -> CommandResult {
-    let list: MigrationList = connection.open()?.get("/moves", &Empty {}).await?;
+    let list = connection.open()?.call(vm_calls::migrations(), &()).await?;
     if json {
         output::result(true, &list);
         return Ok(ExitCode::SUCCESS);

@@ -202,7 +202,8 @@ fn limits(host: &rpc::Host) -> String {
 }
 
 async fn orphans(args: Orphans, json: bool) -> CommandResult {
-    let reply = args.connection.open()?.orphans(args.host.as_deref().unwrap_or_default()).await?;
+    let request = rpc::ListOrphansRequest { host: args.host.clone().unwrap_or_default() };
+    let reply = args.connection.open()?.list_orphans(request).await?;
     let blind = reply.looked.iter().filter(|l| !l.failure.is_empty()).count();
     if json {
         output::result(blind == 0, &OrphanList::from(&reply));
@@ -251,7 +252,8 @@ fn show(reply: &rpc::ListOrphansReply) {
 
 async fn retire(args: Retire, json: bool) -> CommandResult {
     let operator = args.connection.open()?;
-    let mut reply = operator.retire_host(&args.host, args.cancel).await?;
+    let request = |cancel| rpc::RetireHostRequest { host: args.host.clone(), cancel };
+    let mut reply = operator.retire_host(request(args.cancel)).await?;
     if args.cancel {
         return describe(&reply, json, "stays");
     }
@@ -271,7 +273,7 @@ async fn retire(args: Retire, json: bool) -> CommandResult {
             return Err(not_clean(&args.host, &reply.waits));
         }
         tokio::time::sleep(POLL_INTERVAL).await;
-        reply = operator.retire_host(&args.host, false).await?;
+        reply = operator.retire_host(request(false)).await?;
     }
     describe(&reply, json, "is clean; it gets no work any more")
 }
@@ -293,7 +295,8 @@ fn not_clean(host: &str, waits: &[String]) -> CommandError {
 }
 
 async fn forget(args: Forget, json: bool) -> CommandResult {
-    let reply = args.connection.open()?.forget_host(&args.host, args.force).await?;
+    let request = rpc::ForgetHostRequest { host: args.host.clone(), force: args.force };
+    let reply = args.connection.open()?.forget_host(request).await?;
     if json {
         output::result(true, &ForgottenHost { host: args.host, left: reply.left });
         return Ok(ExitCode::SUCCESS);

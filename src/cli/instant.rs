@@ -96,7 +96,9 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
         Command::Discard { vm, connection } => {
             let operator = connection.open()?;
             let id = chosen(&running(&operator).await?, &vm)?;
-            operator.discard_instant(&id).await?;
+            operator
+                .cancel_job(rpc::CancelJobRequest { job_id: id.clone(), discard: true })
+                .await?;
             let job::Watched { seen, stopped } = job::watch(&operator, &[id], None, json).await?;
             if json {
                 output::result(stopped.is_none(), &JobList::new(&seen));

@@ -85,7 +85,7 @@ struct InstallOutput<'a> {
 pub(super) async fn run(command: Command, json: bool) -> CommandResult {
     match command {
         Command::Show(connection) => {
-            show(&connection.open()?.keys().await?, json);
+            show(&connection.open()?.show_keys(rpc::ShowKeysRequest {}).await?, json);
             Ok(ExitCode::SUCCESS)
         }
         Command::New { kit, to } => new_kit(&kit, &to, json),

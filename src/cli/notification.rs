@@ -4,13 +4,9 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
-use outrider_api::alerts::{
-    AlertReceivers, AlertTest, AlertTestRequest, ReceiverSecrets, SetReceiverRequest,
-    StoredAlertReceiver,
-};
+use outrider_api::alerts::{AlertTestRequest, ReceiverSecrets, SetReceiverRequest, alert_calls};
 use outrider_api::general::Empty;
 use outrider_coordinator::outgoing::read_secret;
-use outrider_process::io::text::url_encoded;
 use outrider_proto::shell::quote;
 use outrider_settings::alerts::{DeliverySettings, MailSettings, ReceiverSettings, WebhookFormat};
 use outrider_terminal::{CommandError, CommandResult, output};
@@ -118,12 +114,11 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
         }
         Command::Test { name, connection } => {
             let request = AlertTestRequest { receiver: name };
-            let test: AlertTest = connection.open()?.send("POST", "/alerts/test", &request).await?;
+            let test = connection.open()?.call(alert_calls::test(), &request).await?;
             return Ok(print_alert_test(test.receivers, json));
         }
         Command::Remove(ReceiverName { name, connection }) => {
-            let path = format!("/alerts/receivers/{}", url_encoded(&name));
-            connection.open()?.send::<Empty>("DELETE", &path, &Empty {}).await?;
+            connection.open()?.call(alert_calls::remove_receiver().of(&name), &()).await?;
             if json {
                 output::result(true, &Empty {});
             } else {
@@ -148,8 +143,7 @@ async fn add(
     let NewReceiver { name, replace, ca_file, delivery, connection } = common;
     let settings = ReceiverSettings { mail, webhook, ca_pem: read(ca_file)?, delivery };
     let request = SetReceiverRequest { name, settings, secrets, replace };
-    let stored: StoredAlertReceiver =
-        connection.open()?.send("POST", "/alerts/receivers", &request).await?;
+    let stored = connection.open()?.call(alert_calls::set_receiver(), &request).await?;
     if json {
         output::result(true, &stored);
     } else {
@@ -163,7 +157,7 @@ async fn add(
 }
 
 async fn list(connection: &Connection, json: bool) -> Result<(), CommandError> {
-    let all: AlertReceivers = connection.open()?.get("/alerts", &Empty {}).await?;
+    let all = connection.open()?.call(alert_calls::receivers(), &()).await?;
     if json {
         output::result(true, &all);
     } else if all.receivers.is_empty() {
@@ -183,7 +177,7 @@ async fn show(
     ReceiverName { name, connection }: ReceiverName,
     json: bool,
 ) -> Result<(), CommandError> {
-    let all: AlertReceivers = connection.open()?.get("/alerts", &Empty {}).await?;
+    let all = connection.open()?.call(alert_calls::receivers(), &()).await?;
     let found = all.stored.into_iter().filter(|receiver| receiver.name == name);
     let receiver = super::show::one("notification", &name, found)?;
     let ReceiverSettings { mail, delivery, .. } = receiver.settings.clone();

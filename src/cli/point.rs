@@ -89,7 +89,8 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
     };
     let vm = vm.unwrap_or_default();
     if deleted {
-        let points = connection.open()?.deleted_points(&vm).await?;
+        let request = rpc::ListDeletedPointsRequest { vm };
+        let points = connection.open()?.list_deleted_points(request).await?.points;
         if json {
             output::result(
                 true,
@@ -202,7 +203,8 @@ async fn show(id: &str, connection: Connection, json: bool) -> CommandResult {
                 "List them with `outrider point list`. The first 8 characters of an id suffice.",
             ));
     };
-    let copies = operator.count_copies(&p.point_id).await;
+    let copies =
+        operator.count_copies(rpc::CountCopiesRequest { point_id: p.point_id.clone() }).await;
     if json {
         let point =
             PointWithReplicas { point: p.into(), copies: copies.as_ref().ok().map(Into::into) };

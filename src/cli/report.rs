@@ -3,7 +3,9 @@
 use std::process::ExitCode;
 
 use clap::Args;
-use outrider_api::reports::{ProtectionReport, ReportFormat, ReportQuery, VmProtection};
+use outrider_api::reports::{
+    ProtectionReport, ReportFormat, ReportQuery, VmProtection, report_calls,
+};
 use outrider_terminal::{CommandResult, output};
 use serde::Serialize;
 
@@ -54,9 +56,10 @@ pub(super) async fn run(args: ReportArgs, json: bool) -> CommandResult {
         format,
     };
     if format != ReportFormat::Json {
-        return super::audit::print_file(&args.connection, "/report", &query).await;
+        return super::audit::print_file(&args.connection, report_calls::protection(), &query)
+            .await;
     }
-    let report: ProtectionReport = args.connection.open()?.get("/report", &query).await?;
+    let report = args.connection.open()?.call(report_calls::protection(), &query).await?;
     if json {
         output::result(true, &ReportOutput { report });
         return Ok(ExitCode::SUCCESS);

@@ -4,9 +4,8 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
-use outrider_api::general::Empty;
 use outrider_api::settings::{
-    AppliedSettings, ApplySettingsRequest, FabricSettings, SettingsAction,
+    AppliedSettings, ApplySettingsRequest, FabricSettings, SettingsAction, settings_calls,
 };
 use outrider_offsite::Repository;
 use outrider_process::io::fs::FsError;
@@ -59,7 +58,7 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
         Command::Export { backup, connection } => {
             let mut settings = match backup.read().await? {
                 Some(settings) => settings,
-                None => connection.open()?.get("/settings", &Empty {}).await?,
+                None => connection.open()?.call(settings_calls::export(), &()).await?,
             };
             settings.receivers.iter_mut().for_each(|receiver| receiver.secrets = None);
             if json {
@@ -75,8 +74,7 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
                 None => read_file(&file.unwrap_or_default())?,
             };
             let request = ApplySettingsRequest { settings, dry_run };
-            let applied: AppliedSettings =
-                connection.open()?.send("POST", "/settings", &request).await?;
+            let applied = connection.open()?.call(settings_calls::apply(), &request).await?;
             let ok = applied.objects.iter().all(|object| object.error.is_none());
             if json {
                 output::result(ok, &applied);

@@ -103,12 +103,21 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
                 test_every_ms: test_every.map_or(0, millis),
             };
             return Ok(list(
-                &connection.open()?.set_standby_policy(group, Some(policy)).await?,
+                &connection
+                    .open()?
+                    .set_standby_policy(rpc::GroupStandbyPolicy { group, policy: Some(policy) })
+                    .await?,
                 json,
             ));
         }
         Command::Disable { group, connection } => {
-            return Ok(list(&connection.open()?.set_standby_policy(group, None).await?, json));
+            return Ok(list(
+                &connection
+                    .open()?
+                    .set_standby_policy(rpc::GroupStandbyPolicy { group, policy: None })
+                    .await?,
+                json,
+            ));
         }
         Command::List(connection) => {
             return Ok(list(&connection.open()?.standbys("").await?, json));

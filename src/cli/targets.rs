@@ -117,7 +117,8 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
             Ok(ExitCode::SUCCESS)
         }
         Command::Test(TargetName { name, connection }) => {
-            let probe = connection.open()?.test_target(&name).await?;
+            let request = rpc::TestTargetRequest { target: name.clone() };
+            let probe = connection.open()?.test_target(request).await?;
             show::print(json, ("probe", TargetProbe::from(&probe)), text::probe(&probe));
             Ok(ExitCode::SUCCESS)
         }

@@ -3,9 +3,8 @@
 use std::process::ExitCode;
 
 use clap::Subcommand;
-use outrider_api::access::{ApiToken, ApiTokenList, CreatedApiToken, NewApiToken};
+use outrider_api::access::{ApiToken, CreatedApiToken, NewApiToken, user_calls};
 use outrider_api::general::Empty;
-use outrider_process::io::text::url_encoded;
 use outrider_settings::role::UserRole;
 use outrider_terminal::{CommandResult, output};
 use serde::Serialize;
@@ -58,8 +57,7 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
     match command {
         Command::Create { name, role, days, groups, connection } => {
             let request = NewApiToken { name: name.clone(), role, valid_days: days, groups };
-            let token: CreatedApiToken =
-                connection.open()?.send("POST", "/tokens", &request).await?;
+            let token = connection.open()?.call(user_calls::create_token(), &request).await?;
             if json {
                 output::result(true, &TokenOutput { token });
             } else {
@@ -68,7 +66,7 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
             }
         }
         Command::List(connection) => {
-            let list: ApiTokenList = connection.open()?.get("/tokens", &Empty {}).await?;
+            let list = connection.open()?.call(user_calls::list_tokens(), &()).await?;
             if json {
                 output::result(true, &list);
                 return Ok(ExitCode::SUCCESS);
@@ -77,14 +75,13 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
             println!("{}", output::table(HEADERS, rows.collect()));
         }
         Command::Show { name, connection } => {
-            let list: ApiTokenList = connection.open()?.get("/tokens", &Empty {}).await?;
+            let list = connection.open()?.call(user_calls::list_tokens(), &()).await?;
             let token =
                 show::one("user token", &name, list.tokens.iter().filter(|t| t.name == name))?;
             show::print(json, ("token", token), HEADERS.into_iter().zip(row(token)));
         }
         Command::Remove { name, connection } => {
-            let path = format!("/tokens/{}", url_encoded(&name));
-            connection.open()?.send::<Empty>("DELETE", &path, &Empty {}).await?;
+            connection.open()?.call(user_calls::remove_token().of(&name), &()).await?;
             if json {
                 output::result(true, &Empty {});
             } else {

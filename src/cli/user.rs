@@ -7,7 +7,7 @@ use clap::Subcommand;
 use outrider_api::access::{User, UserAnswer, UserList};
 use outrider_api::general::Empty;
 use outrider_api::list;
-use outrider_api::setup::{SetupLink, SetupStatus};
+use outrider_api::setup::setup_calls;
 use outrider_client::{Operator, new_password};
 use outrider_proto::rpc;
 use outrider_settings::role::UserRole;
@@ -133,7 +133,7 @@ async fn with_password(
         eprintln!("that is the password of {:?}; it is not shown again", user.name);
     }
     // Coordinators of older releases do not report the address.
-    let setup = operator.get::<SetupStatus>("/setup", &Empty {}).await.ok();
+    let setup = operator.call(setup_calls::status(), &()).await.ok();
     let console =
         setup.and_then(|setup| setup.console_url).unwrap_or_else(|| "the console".to_owned());
     eprintln!("{:?} logs in at {console} as {}", user.name, user.role);
@@ -191,7 +191,7 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
             }
         }
         Command::SetupLink(connection) => {
-            let link: SetupLink = connection.open()?.send("POST", "/setup/link", &Empty {}).await?;
+            let link = connection.open()?.call(setup_calls::create_link(), &Empty {}).await?;
             if json {
                 output::result(true, &link);
             } else {
@@ -201,7 +201,7 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
         }
         Command::Token(command) => return super::token::run(command, json).await,
         Command::Remove { name, connection } => {
-            connection.open()?.remove_user(&name).await?;
+            connection.open()?.remove_user(rpc::RemoveUserRequest { name: name.clone() }).await?;
             if json {
                 output::result(true, &Empty {});
             } else {
@@ -209,7 +209,8 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
             }
         }
         Command::Show { name, connection } => {
-            let users = connection.open()?.users().await?.into_iter();
+            let users =
+                connection.open()?.list_users(rpc::ListUsersRequest {}).await?.users.into_iter();
             let user = show::one(
                 "user",
                 &name,
@@ -219,7 +220,7 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
             show::print(json, ("user", view), HEADERS.into_iter().zip(row(user)));
         }
         Command::List(connection) => {
-            let users = connection.open()?.users().await?;
+            let users = connection.open()?.list_users(rpc::ListUsersRequest {}).await?.users;
             if json {
                 output::result(true, &UserList { users: list(&users) });
                 return Ok(ExitCode::SUCCESS);

@@ -153,7 +153,7 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
         Command::Forget { vm, connection } => {
             let operator = connection.open()?;
             losses::warn_before(&operator, PlannedChange::ForgetVm(vm.clone()), json).await?;
-            let forgotten = operator.forget_vm(&vm).await?;
+            let forgotten = operator.forget_vm(rpc::ForgetVmRequest { vm }).await?;
             let (name, points) = (&forgotten.name, forgotten.points);
             if json {
                 output::result(true, &ForgottenVm::from(&forgotten));
@@ -172,7 +172,7 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
             let operator = connection.open()?;
             let request = rpc::InheritVmRequest { vm: vm.clone(), from: from.clone() };
             losses::warn_before(&operator, PlannedChange::InheritVm(request), json).await?;
-            let heir = operator.inherit_vm(&vm, &from).await?;
+            let heir = operator.inherit_vm(rpc::InheritVmRequest { vm, from }).await?;
             let (name, points, group) = (&heir.name, heir.points, &heir.group);
             if json {
                 output::result(true, &InheritedHistory::from(&heir));
@@ -189,7 +189,7 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
             Ok(ExitCode::SUCCESS)
         }
         Command::Start { vm, connection } => {
-            let started = connection.open()?.start_vm(&vm).await?;
+            let started = connection.open()?.start_vm(rpc::StartVmRequest { vm }).await?;
             if json {
                 output::result(true, &StartedVm::from(&started));
             } else {
@@ -199,7 +199,7 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
         }
         Command::Release { vm, connection } => release(&vm, &connection, json).await,
         Command::Settle { vm, connection } => {
-            let settled = connection.open()?.settle_vm(&vm).await?;
+            let settled = connection.open()?.settle_vm(rpc::SettleVmRequest { vm }).await?;
             if json {
                 output::result(true, &VmAnswer { vm: (&settled).into() });
             } else {
@@ -229,7 +229,8 @@ async fn show_vm(name: &str, connection: &Connection, json: bool) -> CommandResu
 }
 
 async fn pause(name: &str, paused: bool, connection: &Connection, json: bool) -> CommandResult {
-    let vm = connection.open()?.pause_vm(name, paused).await?;
+    let vm =
+        connection.open()?.pause_vm(rpc::PauseVmRequest { vm: name.to_owned(), paused }).await?;
     if json {
         output::result(true, &VmAnswer { vm: (&vm).into() });
     } else if paused {
@@ -246,7 +247,7 @@ async fn pause(name: &str, paused: bool, connection: &Connection, json: bool) ->
 
 async fn release(name: &str, connection: &Connection, json: bool) -> CommandResult {
     let operator = connection.open()?;
-    let mut vm = operator.release_vm(name).await?;
+    let mut vm = operator.release_vm(rpc::ReleaseVmRequest { vm: name.to_owned() }).await?;
     let id = text::vm_key(vm.key.as_ref());
     let until = Instant::now() + RELEASE_TIMEOUT;
     while !vm.duties.is_empty() {

@@ -1,6 +1,8 @@
-//! The HTTP API of the console, by the operator's certificate.
+//! The HTTP API by the operator's certificate, on the gRPC port: it needs no console port.
 
+use outrider_api::call::Endpoint;
 use outrider_api::general::{ErrorAnswer, ErrorDetails};
+use outrider_process::io::text::url_encoded;
 use outrider_proto::rpc;
 use outrider_proto::rpc::passing_client::PassingClient;
 use serde::Serialize;
@@ -33,38 +35,33 @@ pub enum ApiError {
 }
 
 impl Operator {
-    /// Makes a `GET` of `docs/reference/api.md`. `path` is the part after `/api/v1`.
+    /// Makes a call that `outrider_api` declares.
     ///
     /// # Errors
     /// The coordinators do not answer, or refuse.
-    pub async fn get<T: DeserializeOwned>(
+    pub async fn call<Request: Serialize, Answer: DeserializeOwned>(
         &self,
-        path: &str,
-        query: &impl Serialize,
-    ) -> Result<T, ApiError> {
-        Ok(serde_json::from_slice(&self.get_bytes(path, query).await?)?)
+        endpoint: Endpoint<Request, Answer>,
+        request: &Request,
+    ) -> Result<Answer, ApiError> {
+        Ok(serde_json::from_slice(&self.call_raw(endpoint, request).await?)?)
     }
 
-    /// Like [`Self::get`], for answers that are not JSON.
+    /// Like [`Self::call`], without parsing the answer.
     ///
     /// # Errors
-    /// As for [`Self::get`].
-    pub async fn get_bytes(&self, path: &str, query: &impl Serialize) -> Result<Vec<u8>, ApiError> {
-        self.http("GET", &format!("{path}?{}", serde_urlencoded::to_string(query)?), Vec::new())
-            .await
-    }
-
-    /// Makes a call with a body.
-    ///
-    /// # Errors
-    /// As for [`Self::get`].
-    pub async fn send<T: DeserializeOwned>(
+    /// As for [`Self::call`].
+    pub async fn call_raw<Request: Serialize, Answer>(
         &self,
-        method: &str,
-        path: &str,
-        body: &impl Serialize,
-    ) -> Result<T, ApiError> {
-        Ok(serde_json::from_slice(&self.http(method, path, serde_json::to_vec(body)?).await?)?)
+        endpoint: Endpoint<Request, Answer>,
+        request: &Request,
+    ) -> Result<Vec<u8>, ApiError> {
+        let (method, path) = (endpoint.declaration.method, endpoint.path(url_encoded));
+        let (path, body) = match method {
+            "GET" => (format!("{path}?{}", serde_urlencoded::to_string(request)?), Vec::new()),
+            _ => (path, serde_json::to_vec(request)?),
+        };
+        self.http(method, &path, body).await
     }
 
     async fn http(&self, method: &str, path: &str, body: Vec<u8>) -> Result<Vec<u8>, ApiError> {
@@ -82,7 +79,7 @@ impl Operator {
             async move { client.pass(request).await }
         };
         let delivery = if method == "GET" { Delivery::AtLeastOnce } else { Delivery::AtMostOnce };
-        let mut parts = self.call(delivery, call).await?;
+        let mut parts = self.at_leader(delivery, self.timeout, call).await?;
         let (mut status, mut answer) = (0, Vec::new());
         while let Some(part) = parts.message().await? {
             status = status.max(part.status);

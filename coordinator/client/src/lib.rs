@@ -1,33 +1,25 @@
 //! Calls to the leading coordinator. The CLI, the demo and scripts use only these.
 
-mod call;
-mod coordinators;
+mod grpc;
 mod http;
-mod inventory;
-mod points;
-mod retention;
+mod password;
 pub mod standbys;
-mod storage;
-mod targets;
-mod users;
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use call::{ask, ask_once};
 pub use http::ApiError;
 use outrider_process::identity::renewal::renew;
 use outrider_process::identity::{Identity, unix_now};
 use outrider_process::net::leader::{Delivery, LeaderClient};
 use outrider_process::runtime::backoff::Backoff;
-use outrider_proto::rpc::groups_client::GroupsClient;
 use outrider_proto::rpc::operator_client::OperatorClient;
 use outrider_proto::{rpc, status};
+pub use password::new_password;
 use tonic::transport::Channel;
-use tonic::{Response, Status};
-pub use users::new_password;
+use tonic::{Response, Status, Streaming};
 
 /// Maximum size of a reply. A list of thousands of VMs exceeds gRPC's default of 4 MiB.
 const MAX_REPLY_BYTES: usize = 64 << 20;
@@ -41,6 +33,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const RENEWAL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Code of the alarm that a coordinator without a quorum raises.
 pub const NO_MAJORITY: &str = "no-majority";
+
+/// A boxed future is compiled here, and not again in each crate that awaits it.
+type Pending<'a, T> = std::pin::Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 /// A connection to the fabric as an operator.
 #[derive(Debug)]
@@ -78,12 +73,17 @@ impl Operator {
         &self.members
     }
 
-    async fn call<R, F, Fut>(&self, delivery: Delivery, f: F) -> Result<R, Status>
+    async fn at_leader<R, F, Fut>(
+        &self,
+        delivery: Delivery,
+        timeout: Duration,
+        f: F,
+    ) -> Result<R, Status>
     where
         F: Fn(Channel) -> Fut,
         Fut: Future<Output = Result<Response<R>, Status>>,
     {
-        let answer = self.leader.call_as(delivery, self.timeout, f).await.map_err(|failure| {
+        let answer = self.leader.call_as(delivery, timeout, f).await.map_err(|failure| {
             // Only failures of the connection have a source. They do not name the address.
             let Some(cause) = std::error::Error::source(&failure) else { return failure };
             let message =
@@ -113,7 +113,7 @@ impl Operator {
     pub async fn status(&self) -> Result<rpc::StatusReply, Status> {
         let until = tokio::time::Instant::now() + self.timeout.min(ELECTION_TIMEOUT);
         loop {
-            let answer = ask!(self, status, rpc::StatusRequest {})?;
+            let answer = self.member_status(rpc::StatusRequest {}).await?;
             let hopeless = answer.alarm_list.iter().any(|alarm| alarm.code == NO_MAJORITY);
             if !answer.stale || hopeless || tokio::time::Instant::now() >= until {
                 return Ok(answer);
@@ -123,16 +123,6 @@ impl Operator {
             self.leader.learn(&status::not_leader(leader.map_or("", |l| &l.address)));
             tokio::time::sleep(POLL_INTERVAL).await;
         }
-    }
-
-    /// Sets the bandwidth limits of a host.
-    pub async fn limit_host(&self, request: rpc::LimitHostRequest) -> Result<rpc::Host, Status> {
-        ask!(self, limit_host, request)
-    }
-
-    /// Pauses or resumes the scheduled backups of one VM.
-    pub async fn pause_vm(&self, vm: &str, paused: bool) -> Result<rpc::Vm, Status> {
-        ask!(self, pause_vm, rpc::PauseVmRequest { vm: vm.to_owned(), paused })
     }
 
     /// Creates a group that runs only on request.
@@ -152,58 +142,12 @@ impl Operator {
         self.change_group(request).await.map(drop)
     }
 
-    /// Creates, changes or deletes a group, or returns what that would change.
-    pub async fn change_group(
-        &self,
-        request: rpc::ChangeGroupRequest,
-    ) -> Result<rpc::ChangeGroupReply, Status> {
-        ask_once!(self, GroupsClient, change_group, request)
-    }
-
-    /// All protection groups.
-    pub async fn groups(&self) -> Result<Vec<rpc::Group>, Status> {
-        Ok(ask!(self, list_groups, rpc::ListGroupsRequest {})?.groups)
-    }
-
     /// Starts backups and returns their jobs.
     pub async fn run_backup(
         &self,
         request: rpc::RunBackupRequest,
     ) -> Result<Vec<rpc::Job>, Status> {
         Ok(self.back_up(request).await?.jobs)
-    }
-
-    /// Returns the created jobs, and the VMs of the group that cannot be backed up now.
-    pub async fn back_up(
-        &self,
-        request: rpc::RunBackupRequest,
-    ) -> Result<rpc::RunBackupReply, Status> {
-        ask_once!(self, run_backup, request)
-    }
-
-    /// The jobs that match the request.
-    pub async fn jobs(&self, request: rpc::ListJobsRequest) -> Result<Vec<rpc::Job>, Status> {
-        Ok(self.list_jobs(request).await?.jobs)
-    }
-
-    /// Returns jobs, and the number of older jobs that were removed.
-    pub async fn list_jobs(
-        &self,
-        request: rpc::ListJobsRequest,
-    ) -> Result<rpc::ListJobsReply, Status> {
-        ask!(self, list_jobs, request)
-    }
-
-    /// Cancels a job.
-    pub async fn cancel_job(&self, job_id: &str) -> Result<rpc::Job, Status> {
-        let request = rpc::CancelJobRequest { job_id: job_id.to_owned(), discard: false };
-        ask!(self, cancel_job, request)
-    }
-
-    /// Removes a VM that runs from its recovery point, with all that it has written.
-    pub async fn discard_instant(&self, job_id: &str) -> Result<rpc::Job, Status> {
-        let request = rpc::CancelJobRequest { job_id: job_id.to_owned(), discard: true };
-        ask!(self, cancel_job, request)
     }
 
     /// Follows jobs until all named ones have ended, across changes of leader. Without names it
@@ -222,8 +166,7 @@ impl Operator {
         let mut backoff =
             Backoff::new(Duration::from_millis(100), Duration::from_secs(2), Backoff::any_seed());
         loop {
-            let request = rpc::WatchJobsRequest { job_ids: job_ids.to_vec() };
-            let mut stream = ask!(self, watch_jobs, request)?;
+            let mut stream = self.watch_jobs(job_ids).await?;
             let failure = loop {
                 match stream.message().await {
                     Ok(Some(job)) => {
@@ -256,6 +199,16 @@ impl Operator {
             }
             tokio::time::sleep(backoff.next_wait()).await;
         }
+    }
+
+    fn watch_jobs(&self, job_ids: &[String]) -> Pending<'_, Result<Streaming<rpc::Job>, Status>> {
+        let request = rpc::WatchJobsRequest { job_ids: job_ids.to_vec() };
+        Box::pin(self.at_leader(Delivery::AtLeastOnce, self.timeout, move |channel| {
+            let mut client =
+                OperatorClient::new(channel).max_decoding_message_size(MAX_REPLY_BYTES);
+            let request = request.clone();
+            async move { client.watch_jobs(request).await }
+        }))
     }
 }
 

@@ -3,35 +3,16 @@
 use std::time::Duration;
 
 use outrider_proto::rpc;
-use outrider_proto::rpc::standbys_client::StandbysClient;
 use tonic::Status;
 
 use super::Operator;
-use crate::call::{ask, ask_once};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 impl Operator {
     /// The standby of this VM, or all if it is empty.
     pub async fn standbys(&self, vm: &str) -> Result<rpc::StandbyList, Status> {
-        ask!(self, StandbysClient, list_standbys, rpc::ListStandbysRequest { vm: vm.to_owned() })
-    }
-
-    /// Sets or removes the standby policy of a group.
-    pub async fn set_standby_policy(
-        &self,
-        group: String,
-        policy: Option<rpc::StandbyPolicy>,
-    ) -> Result<rpc::StandbyList, Status> {
-        ask!(self, StandbysClient, set_standby_policy, rpc::GroupStandbyPolicy { group, policy })
-    }
-
-    /// Begins an operation.
-    pub async fn operate_standbys(
-        &self,
-        request: rpc::OperateStandbysRequest,
-    ) -> Result<rpc::StandbyList, Status> {
-        ask_once!(self, StandbysClient, operate_standbys, request)
+        self.list_standbys(rpc::ListStandbysRequest { vm: vm.to_owned() }).await
     }
 
     /// Keeps each of `standbys` current until its operation `id` has ended, and passes it to `on_step` at each

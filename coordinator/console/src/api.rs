@@ -1,4 +1,4 @@
-//! The calls of the HTTP API, by feature. `CONTRIBUTING.md` explains how to add one.
+//! The handlers of the HTTP API, by feature. `CONTRIBUTING.md` explains how to add one.
 //!
 //! The router, the OpenAPI document and `docs/reference/api.md` all come from [`ROUTE_GROUPS`].
 
@@ -28,6 +28,7 @@ use std::sync::LazyLock;
 
 use axum::http::header;
 use axum::response::{IntoResponse, Response};
+use outrider_api::call::NotJson;
 
 use crate::error::ApiResult;
 use crate::http::call::Call;
@@ -36,8 +37,6 @@ use crate::http::output::{JSON, MediaTypes, Output, SchemaSet};
 use crate::http::route::{Route, RouteGroup};
 
 static ROUTE_GROUPS: LazyLock<Vec<RouteGroup>> = LazyLock::new(|| {
-    let document =
-        Route::get("/openapi.json", "the OpenAPI document of this API", openapi).public();
     let groups = [
         ("Sessions", access::sessions::routes()),
         ("Status", status::routes()),
@@ -62,7 +61,7 @@ static ROUTE_GROUPS: LazyLock<Vec<RouteGroup>> = LazyLock::new(|| {
         ("Enrolment", access::enrolment::routes()),
         ("Users and API tokens", access::users::routes()),
         ("Audit log", access::audit::routes()),
-        ("OpenAPI", vec![document]),
+        ("OpenAPI", outrider_api::openapi_calls!(Route::new)),
     ];
     groups.into_iter().map(|(title, routes)| RouteGroup { title, routes }).collect()
 });
@@ -86,6 +85,8 @@ async fn openapi(_: Call) -> ApiResult<OpenApiDocument> {
 struct OpenApiDocument;
 
 impl Output for OpenApiDocument {
+    type Json = NotJson;
+
     fn respond(self) -> Response {
         ([(header::CONTENT_TYPE, JSON)], OPENAPI_JSON.as_str()).into_response()
     }

@@ -12,6 +12,7 @@ use clap::Args;
 use outrider_client::Operator;
 use outrider_process::identity::Identity;
 use outrider_process::io::fs;
+use outrider_proto::rpc;
 use outrider_proto::rpc::{ChangeLayoutRequest, LayoutAction};
 use tempfile::TempDir;
 use tokio::time::Instant;
@@ -236,10 +237,18 @@ impl Reconciler {
                 let Some(address) = self.args.peers.get(ordinal).filter(|_| runs) else {
                     return Ok(outcome(set, ScalingStep::Wait(format!("{pod} does not run yet"))));
                 };
-                operator.add_coordinator(ids[ordinal], address).await?;
+                operator
+                    .add_coordinator(rpc::AddCoordinatorRequest {
+                        id: ids[ordinal],
+                        address: address.to_owned(),
+                    })
+                    .await?;
                 joined = pods.joined.max(Some(ordinal + 1));
             }
-            ScalingStep::Leave(ordinal) => operator.remove_coordinator(ids[ordinal]).await?,
+            ScalingStep::Leave(ordinal) => {
+                let id = ids[ordinal];
+                operator.remove_coordinator(rpc::RemoveCoordinatorRequest { id }).await?;
+            }
             ScalingStep::Shrink(target) => {
                 let mut data = TextMap::new();
                 for (ordinal, id) in ids.iter().enumerate().skip(target) {

@@ -7,13 +7,11 @@ use outrider_proto::role::Role;
 use outrider_proto::status::status;
 use tonic::{Request, Status};
 
-/// A caller from inside this process, in the extensions of a request: a user of the console, which
-/// has already checked the user's role. A request from the network cannot contain it.
+/// A caller from inside this process, in the extensions of a request: a member in the simulator.
+/// A request from the network cannot contain it.
 #[derive(Debug, Clone)]
 pub struct InProcessCaller {
     pub peer: PeerName,
-    /// Answer from this member's state, even if no quorum confirms that it is current.
-    pub stale: bool,
 }
 
 /// The caller, if it has the role.

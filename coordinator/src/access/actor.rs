@@ -4,12 +4,6 @@
 //! The actor is stored with the task that handles the call, so that no function in between has to
 //! pass it on. Changes that the coordinator makes by itself have no actor and no entry.
 
-use std::convert::Infallible;
-use std::future::Future;
-use std::pin::Pin;
-use std::task::{Context, Poll};
-
-use outrider_process::identity::peer_of;
 use outrider_state::State;
 use outrider_state::access::audit::AuditedChange;
 use outrider_state::access::users::{UserChange, UserRefusal};
@@ -18,11 +12,6 @@ use outrider_state::coordinators::recovery::RecoveryChange;
 use outrider_state::groups::change::GroupChange;
 use outrider_state::jobs::{NewJob, RestoreKind, Work};
 use outrider_state::standby::StandbyChange;
-use tonic::body::Body;
-use tonic::codegen::Service;
-use tonic::codegen::http::{Request, Response};
-use tonic::server::NamedService;
-use tonic::transport::server::{TcpConnectInfo, TlsConnectInfo};
 
 use crate::access::scope::Scope;
 
@@ -46,6 +35,11 @@ pub fn out_of_scope(state: &State, change: &Change) -> Option<UserRefusal> {
         (!actor.scope.covers(state, change)).then(|| UserRefusal::OutOfScope(actor.name.clone()))
     };
     ACTOR.try_with(outside).ok().flatten()
+}
+
+/// The name of the current task's actor.
+pub(crate) fn name() -> String {
+    ACTOR.try_with(|actor| actor.name.clone()).unwrap_or_default()
 }
 
 /// The scope of the current task's actor.
@@ -247,46 +241,6 @@ fn words(change: &Change) -> String {
         words.extend(letter.to_lowercase());
     }
     words
-}
-
-/// A gRPC service whose calls are made on behalf of the operator in the caller's certificate.
-#[derive(Debug, Clone)]
-pub struct ByCertificate<S>(pub(crate) S);
-
-impl<S: NamedService> NamedService for ByCertificate<S> {
-    const NAME: &'static str = S::NAME;
-}
-
-impl<S> Service<Request<Body>> for ByCertificate<S>
-where
-    S: Service<Request<Body>, Response = Response<Body>, Error = Infallible>,
-    S::Future: Send + 'static,
-{
-    type Response = S::Response;
-    type Error = S::Error;
-    type Future = Pin<Box<dyn Future<Output = Result<Response<Body>, Infallible>> + Send>>;
-
-    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
-        self.0.poll_ready(context)
-    }
-
-    fn call(&mut self, request: Request<Body>) -> Self::Future {
-        let actor = certified(&request);
-        let answer = self.0.call(request);
-        match actor {
-            Some(actor) => Box::pin(acting(actor, answer)),
-            // The service itself refuses callers without a certificate.
-            None => Box::pin(answer),
-        }
-    }
-}
-
-fn certified(request: &Request<Body>) -> Option<Actor> {
-    let connection = request.extensions().get::<TlsConnectInfo<TcpConnectInfo>>()?;
-    let peer = peer_of(&connection.peer_certs()?).ok()?;
-    let from = connection.get_ref().remote_addr();
-    let from = from.map_or_else(String::new, |address| address.ip().to_string());
-    Some(Actor { name: peer.to_string(), from, ..Actor::default() })
 }
 
 #[cfg(test)]

@@ -1,11 +1,11 @@
 //! Lists, adds and removes coordinators for operators. The log records who did it.
 
-use outrider_process::identity::PeerName;
 use outrider_proto::status::status;
 use outrider_proto::{error_code, rpc};
 use outrider_raft::{MembershipError, PeerView};
 use tonic::Status;
 
+use super::operator::Caller;
 use crate::leader::Leader;
 
 pub(super) fn list(leader: &Leader) -> Vec<rpc::Coordinator> {
@@ -35,7 +35,7 @@ fn view(peer: PeerView) -> rpc::Coordinator {
 
 pub(super) async fn add(
     leader: &Leader,
-    by: &PeerName,
+    by: &Caller,
     r: rpc::AddCoordinatorRequest,
 ) -> Result<rpc::AddCoordinatorReply, Status> {
     if r.id == 0 || !is_address(&r.address) {
@@ -55,13 +55,13 @@ pub(super) async fn add(
     Ok(rpc::AddCoordinatorReply { waits })
 }
 
-pub(super) async fn remove(leader: &Leader, by: &PeerName, id: u64) -> Result<(), Status> {
+pub(super) async fn remove(leader: &Leader, by: &Caller, id: u64) -> Result<(), Status> {
     tracing::info!(operator = by.name, id, "asked to remove a coordinator");
     leader.member().remove(id).await.map_err(|e| refused(leader, e))
 }
 
 /// Hands leadership to the coordinator `to`, or to any other one if it is 0.
-pub(super) async fn transfer(leader: &Leader, by: &PeerName, to: u64) -> Result<u64, Status> {
+pub(super) async fn transfer(leader: &Leader, by: &Caller, to: u64) -> Result<u64, Status> {
     tracing::info!(operator = by.name, to, "asked to transfer leadership");
     let to = (to != 0).then_some(to);
     leader.member().transfer(to).await.map_err(|e| refused(leader, e))

@@ -1,8 +1,10 @@
-//! The gRPC service for operators. The command line, the console and scripts use it.
+//! The operations of operators. The HTTP API and the adapter for gRPC call them, once they have
+//! authorized the caller and confirmed that this member leads.
 
 pub mod access;
 mod alerts;
 mod groups;
+pub(crate) mod grpc;
 mod inventory;
 mod jobs;
 mod names;
@@ -26,26 +28,22 @@ use inventory::{orphans, vm_settings};
 pub use jobs::list::JobFilter;
 use names::NameError;
 use outrider_control::wire;
-use outrider_process::identity::PeerName;
 use outrider_process::runtime::tasks::TaskSpawner;
 use outrider_proto::ids::{CleanupTaskId, GroupId, VmKey};
 use outrider_proto::model::required;
-use outrider_proto::role::Role;
-use outrider_proto::rpc::operator_server::{Operator, OperatorServer};
 use outrider_proto::status::status;
 use outrider_proto::{error_code, rpc};
-use outrider_raft::{ProposeError, caller};
+use outrider_raft::ProposeError;
 use outrider_state::coordinators::recovery::RecoveryChange;
 use outrider_state::points::order;
 use outrider_state::{Change, Outcome, State, levels};
 use refusals::named;
-use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Request, Response, Status};
+use tonic::Status;
 pub use view::{host_features, job as job_view};
 pub(crate) use view::{point as point_view, policy as policy_view};
 
 pub(crate) use self::points::read_access::read_access;
-use super::{departures, guard, members};
+use super::{departures, members};
 use crate::access::actor::{noted, scope};
 use crate::leader::Leader;
 
@@ -57,26 +55,46 @@ pub(crate) fn group_named(state: &State, name: &str) -> Result<GroupId, Status> 
     names::group(state, name).map_err(named)
 }
 
+/// The operations, on behalf of one caller.
+#[derive(Clone)]
 pub struct OperatorService {
     leader: Arc<Leader>,
     tasks: TaskSpawner,
+    caller: Caller,
+}
+
+#[derive(Debug, Clone, Default)]
+pub(super) struct Caller {
+    /// As the state records it with holds, approvals and tickets.
+    pub(super) name: String,
+    /// `None` in the HTTP API.
+    certificate: Option<super::guard::CallerCertificate>,
+    /// A gRPC client that does not announce how long it waits.
+    has_unknown_deadline: bool,
 }
 
 impl OperatorService {
     /// Makes a change, and shows the VM as it is then.
-    async fn change_vm(&self, vm: VmKey, change: Change) -> Result<Response<rpc::Vm>, Status> {
+    async fn change_vm(&self, vm: VmKey, change: Change) -> Result<rpc::Vm, Status> {
         self.propose(change).await?;
         let overview = self.leader.protection();
         let shown = self.read(|state| view::vms(state, &overview, vec![vm.clone()])).pop();
-        shown.map(Response::new).ok_or_else(|| named(NameError::UnknownVm(vm.to_string())))
+        shown.ok_or_else(|| named(NameError::UnknownVm(vm.to_string())))
     }
 
     pub fn new(leader: Arc<Leader>, tasks: TaskSpawner) -> Self {
-        Self { leader, tasks }
+        Self { leader, tasks, caller: Caller::default() }
     }
 
-    pub(crate) fn server(leader: Arc<Leader>, tasks: TaskSpawner) -> OperatorServer<Self> {
-        OperatorServer::new(Self::new(leader, tasks))
+    /// The operations for a caller of the HTTP API.
+    #[must_use]
+    pub fn on_behalf_of(&self, name: String) -> Self {
+        Self { caller: Caller { name, ..Caller::default() }, ..self.clone() }
+    }
+
+    /// Succeeds if this member provably leads, so that what operations read is current.
+    pub async fn confirm_leadership(&self) -> Result<(), Status> {
+        super::leading(&self.leader).await
     }
 
     /// Reads from a copy of the state with what the caller may see. Nothing waits for it, so it
@@ -87,20 +105,6 @@ impl OperatorService {
 
     fn read<T>(&self, look: impl FnOnce(&State) -> T) -> T {
         self.leader.member().replica().read(look)
-    }
-
-    /// The caller, if it is an operator and this member provably leads, so that what it reads is
-    /// current.
-    async fn enter<T>(&self, request: &Request<T>) -> Result<PeerName, Status> {
-        let peer = caller::require(request, Role::Operator)?;
-        if request.extensions().get::<caller::InProcessCaller>().is_some_and(|inside| inside.stale)
-        {
-            return Ok(peer);
-        }
-        super::leading(&self.leader).await?;
-        // A member that has just begun to lead may know only now that the certificate was revoked.
-        guard::admit(self.leader.member().replica(), request)?;
-        Ok(peer)
     }
 
     async fn propose(&self, change: Change) -> Result<Outcome, Status> {
@@ -123,13 +127,12 @@ impl OperatorService {
     }
 
     /// Carries out a change of a group; returns the group as it is then.
-    async fn change_one_group(&self, change: Change) -> Result<Response<rpc::Group>, Status> {
+    async fn change_one_group(&self, change: Change) -> Result<rpc::Group, Status> {
         let id = match self.propose(change).await? {
             Outcome::Group(id) => id,
             other => return Err(Status::internal(format!("the state answered {other:?}"))),
         };
         self.read(|state| view::group(state, id))
-            .map(Response::new)
             .ok_or_else(|| named(NameError::UnknownGroup(id.to_string())))
     }
 
@@ -156,15 +159,8 @@ fn no_keys() -> Status {
     status(&error_code::NO_LEADER, "the coordinators have no keys yet; try again")
 }
 
-#[tonic::async_trait]
-impl Operator for OperatorService {
-    type WatchJobsStream = ReceiverStream<Result<rpc::Job, Status>>;
-
-    async fn status(
-        &self,
-        request: Request<rpc::StatusRequest>,
-    ) -> Result<Response<rpc::StatusReply>, Status> {
-        caller::require(&request, Role::Operator)?;
+impl OperatorService {
+    pub async fn member_status(&self, _: rpc::StatusRequest) -> Result<rpc::StatusReply, Status> {
         // Any member answers. A member that cannot confirm that it leads marks the answer as
         // possibly stale.
         let stale = match self.leader.member().confirm_leadership().await {
@@ -175,25 +171,23 @@ impl Operator for OperatorService {
             }
             Err(_) => true,
         };
-        Ok(Response::new(status::status(&self.leader, stale)))
+        Ok(status::status(&self.leader, stale))
     }
 
-    async fn list_hosts(
+    pub async fn list_hosts(
         &self,
-        request: Request<rpc::ListHostsRequest>,
-    ) -> Result<Response<rpc::ListHostsReply>, Status> {
-        self.enter(&request).await?;
+        _: rpc::ListHostsRequest,
+    ) -> Result<rpc::ListHostsReply, Status> {
         let (live, heard) = (self.leader.live(), self.leader.ask(|c, _| c.sessions.last_seen_ms()));
         let hosts = self.read_copy(|state| view::hosts(state, &live, &heard));
-        Ok(Response::new(rpc::ListHostsReply { hosts }))
+        Ok(rpc::ListHostsReply { hosts })
     }
 
-    async fn list_vms(
+    pub async fn list_vms(
         &self,
-        request: Request<rpc::ListVmsRequest>,
-    ) -> Result<Response<rpc::ListVmsReply>, Status> {
-        self.enter(&request).await?;
-        let wanted = request.into_inner().name;
+        request: rpc::ListVmsRequest,
+    ) -> Result<rpc::ListVmsReply, Status> {
+        let wanted = request.name;
         let overview = self.leader.protection();
         let vms = self.read_copy(|state| {
             if wanted.is_empty() {
@@ -205,87 +199,55 @@ impl Operator for OperatorService {
             }
             Ok(view::vms(state, &overview, found))
         })?;
-        Ok(Response::new(rpc::ListVmsReply { vms }))
+        Ok(rpc::ListVmsReply { vms })
     }
 
-    async fn settle_vm(
-        &self,
-        request: Request<rpc::SettleVmRequest>,
-    ) -> Result<Response<rpc::Vm>, Status> {
-        let peer = self.enter(&request).await?;
-        let wanted = request.into_inner().vm;
+    pub async fn settle_vm(&self, request: rpc::SettleVmRequest) -> Result<rpc::Vm, Status> {
+        let peer = self.caller.clone();
+        let wanted = request.vm;
         let vm = self.read(|state| names::vm(state, &wanted)).map_err(named)?;
         self.propose(Change::SettleVm { vm: vm.clone() }).await?;
         tracing::info!(operator = peer.name, %vm, "the cleanup alarm of a deleted VM was dismissed");
         let overview = self.leader.protection();
         let shown = self.read(|state| view::vms(state, &overview, vec![vm])).pop();
-        shown.map(Response::new).ok_or_else(|| named(NameError::UnknownVm(wanted)))
+        shown.ok_or_else(|| named(NameError::UnknownVm(wanted)))
     }
 
-    async fn pause_vm(
-        &self,
-        request: Request<rpc::PauseVmRequest>,
-    ) -> Result<Response<rpc::Vm>, Status> {
-        let peer = self.enter(&request).await?;
-        let rpc::PauseVmRequest { vm: wanted, paused } = request.into_inner();
+    pub async fn pause_vm(&self, request: rpc::PauseVmRequest) -> Result<rpc::Vm, Status> {
+        let peer = self.caller.clone();
+        let rpc::PauseVmRequest { vm: wanted, paused } = request;
         let vm = self.read(|state| names::vm(state, &wanted)).map_err(named)?;
         self.propose(Change::PauseVm { vm: vm.clone(), by: paused.then_some(peer.name) }).await?;
         let overview = self.leader.protection();
         let shown = self.read(|state| view::vms(state, &overview, vec![vm])).pop();
-        shown.map(Response::new).ok_or_else(|| named(NameError::UnknownVm(wanted)))
+        shown.ok_or_else(|| named(NameError::UnknownVm(wanted)))
     }
 
-    async fn limit_host(
-        &self,
-        request: Request<rpc::LimitHostRequest>,
-    ) -> Result<Response<rpc::Host>, Status> {
-        self.set_host_limits(request).await
-    }
-
-    async fn start_vm(
-        &self,
-        request: Request<rpc::StartVmRequest>,
-    ) -> Result<Response<rpc::StartVmReply>, Status> {
-        self.power_on(request).await
-    }
-
-    async fn release_vm(
-        &self,
-        request: Request<rpc::ReleaseVmRequest>,
-    ) -> Result<Response<rpc::Vm>, Status> {
-        self.enter(&request).await?;
-        let wanted = request.into_inner().vm;
+    pub async fn release_vm(&self, request: rpc::ReleaseVmRequest) -> Result<rpc::Vm, Status> {
+        let wanted = request.vm;
         let vm = self.read(|state| names::vm(state, &wanted)).map_err(named)?;
         let duty = CleanupTaskId::random();
         self.change_vm(vm.clone(), Change::ReleaseTracking { vm, duty }).await
     }
 
-    async fn exclude_disk(
-        &self,
-        request: Request<rpc::ExcludeDiskRequest>,
-    ) -> Result<Response<rpc::Vm>, Status> {
-        self.enter(&request).await?;
-        let (vm, change) = self.read(|state| vm_settings::exclusion(state, request.get_ref()))?;
+    pub async fn exclude_disk(&self, request: rpc::ExcludeDiskRequest) -> Result<rpc::Vm, Status> {
+        let (vm, change) = self.read(|state| vm_settings::exclusion(state, &request))?;
         self.change_vm(vm, change).await
     }
 
-    async fn confirm_guardians(
+    pub async fn confirm_guardians(
         &self,
-        request: Request<rpc::ConfirmGuardiansRequest>,
-    ) -> Result<Response<rpc::Vm>, Status> {
-        self.enter(&request).await?;
-        let (vm, change) =
-            self.read(|state| vm_settings::confirmation(state, request.get_ref()))?;
+        request: rpc::ConfirmGuardiansRequest,
+    ) -> Result<rpc::Vm, Status> {
+        let (vm, change) = self.read(|state| vm_settings::confirmation(state, &request))?;
         self.change_vm(vm, change).await
     }
 
     /// For older clients; newer ones call `change_group`.
-    async fn create_group(
+    pub async fn create_plain_group(
         &self,
-        request: Request<rpc::CreateGroupRequest>,
-    ) -> Result<Response<rpc::Group>, Status> {
-        self.enter(&request).await?;
-        let r = request.into_inner();
+        r: rpc::CreateGroupRequest,
+    ) -> Result<rpc::Group, Status> {
         let changes = rpc::GroupChanges {
             name: Some(r.name),
             add_vms: r.vms,
@@ -301,12 +263,7 @@ impl Operator for OperatorService {
         Ok(group)
     }
 
-    async fn edit_group(
-        &self,
-        request: Request<rpc::EditGroupRequest>,
-    ) -> Result<Response<rpc::Group>, Status> {
-        self.enter(&request).await?;
-        let r = request.into_inner();
+    pub async fn edit_group(&self, r: rpc::EditGroupRequest) -> Result<rpc::Group, Status> {
         let id = self.read(|state| names::group(state, &r.group)).map_err(named)?;
         let wanted = required("EditGroupRequest", "policy", r.policy)?;
         let now_ms = self.leader.member().clock().unix_millis();
@@ -317,31 +274,18 @@ impl Operator for OperatorService {
         self.change_one_group(Change::EditGroup { group: id, policy: Box::new(policy) }).await
     }
 
-    async fn list_groups(
+    pub async fn list_groups(
         &self,
-        request: Request<rpc::ListGroupsRequest>,
-    ) -> Result<Response<rpc::ListGroupsReply>, Status> {
-        self.enter(&request).await?;
+        _: rpc::ListGroupsRequest,
+    ) -> Result<rpc::ListGroupsReply, Status> {
         let groups = self.read_copy(view::groups);
-        Ok(Response::new(rpc::ListGroupsReply { groups }))
+        Ok(rpc::ListGroupsReply { groups })
     }
 
-    async fn run_backup(
-        &self,
-        request: Request<rpc::RunBackupRequest>,
-    ) -> Result<Response<rpc::RunBackupReply>, Status> {
-        self.start_backups(request).await
-    }
-
-    async fn list_jobs(
-        &self,
-        request: Request<rpc::ListJobsRequest>,
-    ) -> Result<Response<rpc::ListJobsReply>, Status> {
-        self.enter(&request).await?;
-        let r = request.into_inner();
+    pub async fn list_jobs(&self, r: rpc::ListJobsRequest) -> Result<rpc::ListJobsReply, Status> {
         if !r.job_id.is_empty() {
             let jobs = vec![self.logged_job(self.job_id(&r.job_id)?)?];
-            return Ok(Response::new(rpc::ListJobsReply { jobs, ..Default::default() }));
+            return Ok(rpc::ListJobsReply { jobs, ..Default::default() });
         }
         self.read_copy(|state| {
             let vms = (!r.vm.is_empty())
@@ -359,69 +303,45 @@ impl Operator for OperatorService {
             let limit = if r.limit == 0 { DEFAULT_LISTED_JOBS } else { r.limit as usize };
             let (jobs, pruned) =
                 (filter.select(&self.leader, state)?.take(limit).collect(), state.jobs.pruned());
-            Ok(Response::new(rpc::ListJobsReply {
+            Ok(rpc::ListJobsReply {
                 jobs,
                 removed: pruned.jobs,
                 removed_until_unix_ms: pruned.ended_until_ms,
-            }))
+            })
         })
     }
 
-    async fn watch_jobs(
-        &self,
-        request: Request<rpc::WatchJobsRequest>,
-    ) -> Result<Response<Self::WatchJobsStream>, Status> {
-        self.stream_jobs(request).await
-    }
-
-    async fn cancel_job(
-        &self,
-        request: Request<rpc::CancelJobRequest>,
-    ) -> Result<Response<rpc::Job>, Status> {
-        let peer = self.enter(&request).await?;
-        let rpc::CancelJobRequest { job_id, discard } = request.into_inner();
+    pub async fn cancel_job(&self, request: rpc::CancelJobRequest) -> Result<rpc::Job, Status> {
+        let peer = self.caller.clone();
+        let rpc::CancelJobRequest { job_id, discard } = request;
         let job = self.job_id(&job_id)?;
         self.read(|state| restores::may_cancel(state, job, discard))?;
         if !(discard && self.read(|state| restores::is_undone(state, job))) {
             self.propose(Change::Cancel { job, by: peer.name }).await?;
         }
-        self.job(job).map(Response::new)
+        self.job(job)
     }
 
-    async fn list_points(
+    pub async fn list_points(
         &self,
-        request: Request<rpc::ListPointsRequest>,
-    ) -> Result<Response<rpc::ListPointsReply>, Status> {
-        self.enter(&request).await?;
-        let r = request.into_inner();
+        r: rpc::ListPointsRequest,
+    ) -> Result<rpc::ListPointsReply, Status> {
         let points = self.read_copy(|state| list_points(state, &r.vm))?;
-        Ok(Response::new(rpc::ListPointsReply { points }))
+        Ok(rpc::ListPointsReply { points })
     }
 
-    async fn restore(
-        &self,
-        request: Request<rpc::RestoreRequest>,
-    ) -> Result<Response<rpc::Job>, Status> {
-        self.enter(&request).await?;
-        let r = request.into_inner();
+    pub async fn restore(&self, r: rpc::RestoreRequest) -> Result<rpc::Job, Status> {
         let job = self.read(|state| restores::feasible_job(state, r))?;
-        self.create(job).await.map(Response::new)
+        self.create(job).await
     }
 
-    async fn read_access(
+    pub async fn create_join_token(
         &self,
-        request: Request<rpc::ReadAccessRequest>,
-    ) -> Result<Response<rpc::ReadAccessReply>, Status> {
-        self.grant_access(request).await
-    }
-
-    async fn create_join_token(
-        &self,
-        request: Request<rpc::CreateJoinTokenRequest>,
-    ) -> Result<Response<rpc::JoinToken>, Status> {
-        let peer = self.enter(&request).await?;
-        let vm = request.get_ref().vm.clone();
-        let new = join_tokens::parse(request.into_inner(), peer.name.clone())?;
+        request: rpc::CreateJoinTokenRequest,
+    ) -> Result<rpc::JoinToken, Status> {
+        let peer = self.caller.clone();
+        let vm = request.vm.clone();
+        let new = join_tokens::parse(request, peer.name.clone())?;
         if !vm.is_empty() {
             let (name, change) = (new.name.clone().unwrap_or_default(), self.link_to(&vm)?);
             super::guests::record(&self.leader, &name).await?;
@@ -435,71 +355,67 @@ impl Operator for OperatorService {
             operator = peer.name, token = token.token_id, %role, name, replace, uses = token.uses,
             "a join token was made"
         );
-        Ok(Response::new(token))
+        Ok(token)
     }
 
-    async fn list_join_tokens(
+    pub async fn list_join_tokens(
         &self,
-        request: Request<rpc::ListJoinTokensRequest>,
-    ) -> Result<Response<rpc::ListJoinTokensReply>, Status> {
-        self.enter(&request).await?;
+        _: rpc::ListJoinTokensRequest,
+    ) -> Result<rpc::ListJoinTokensReply, Status> {
         let now = self.leader.member().clock().unix_millis();
         let tokens = self.read(|state| join_tokens::list(state, now));
-        Ok(Response::new(rpc::ListJoinTokensReply { tokens }))
+        Ok(rpc::ListJoinTokensReply { tokens })
     }
 
-    async fn list_coordinators(
+    pub async fn list_coordinators(
         &self,
-        request: Request<rpc::ListCoordinatorsRequest>,
-    ) -> Result<Response<rpc::ListCoordinatorsReply>, Status> {
-        self.enter(&request).await?;
+        _: rpc::ListCoordinatorsRequest,
+    ) -> Result<rpc::ListCoordinatorsReply, Status> {
         let coordinators = members::list(&self.leader);
-        Ok(Response::new(rpc::ListCoordinatorsReply { coordinators }))
+        Ok(rpc::ListCoordinatorsReply { coordinators })
     }
 
-    async fn add_coordinator(
+    pub async fn add_coordinator(
         &self,
-        request: Request<rpc::AddCoordinatorRequest>,
-    ) -> Result<Response<rpc::AddCoordinatorReply>, Status> {
-        let peer = self.enter(&request).await?;
-        let r = request.into_inner();
+        r: rpc::AddCoordinatorRequest,
+    ) -> Result<rpc::AddCoordinatorReply, Status> {
+        let peer = self.caller.clone();
         let address = r.address.clone();
         let reply = members::add(&self.leader, &peer, r).await?;
         // The client repeats the request until the new member votes.
         if reply.waits.is_empty() {
             self.note("add coordinator", &address).await?;
         }
-        Ok(Response::new(reply))
+        Ok(reply)
     }
 
-    async fn remove_coordinator(
+    pub async fn remove_coordinator(
         &self,
-        request: Request<rpc::RemoveCoordinatorRequest>,
-    ) -> Result<Response<rpc::RemoveCoordinatorReply>, Status> {
-        let peer = self.enter(&request).await?;
-        let id = request.into_inner().id;
+        request: rpc::RemoveCoordinatorRequest,
+    ) -> Result<rpc::RemoveCoordinatorReply, Status> {
+        let peer = self.caller.clone();
+        let id = request.id;
         self.note("remove coordinator", &id.to_string()).await?;
         members::remove(&self.leader, &peer, id).await?;
-        Ok(Response::new(rpc::RemoveCoordinatorReply {}))
+        Ok(rpc::RemoveCoordinatorReply {})
     }
 
-    async fn transfer_leader(
+    pub async fn transfer_leader(
         &self,
-        request: Request<rpc::TransferLeaderRequest>,
-    ) -> Result<Response<rpc::TransferLeaderReply>, Status> {
-        let peer = self.enter(&request).await?;
-        let id = request.into_inner().id;
+        request: rpc::TransferLeaderRequest,
+    ) -> Result<rpc::TransferLeaderReply, Status> {
+        let peer = self.caller.clone();
+        let id = request.id;
         self.note("transfer leader", &id.to_string()).await?;
         let leader = members::transfer(&self.leader, &peer, id).await?;
-        Ok(Response::new(rpc::TransferLeaderReply { leader }))
+        Ok(rpc::TransferLeaderReply { leader })
     }
 
-    async fn list_orphans(
+    pub async fn list_orphans(
         &self,
-        request: Request<rpc::ListOrphansRequest>,
-    ) -> Result<Response<rpc::ListOrphansReply>, Status> {
-        self.enter(&request).await?;
-        let wanted = request.into_inner().host;
+        request: rpc::ListOrphansRequest,
+    ) -> Result<rpc::ListOrphansReply, Status> {
+        let wanted = request.host;
         let hosts: Vec<String> = self.read(|state| {
             let all = state.hosts.keys().filter(|name| wanted.is_empty() || **name == wanted);
             all.cloned().collect()
@@ -507,51 +423,43 @@ impl Operator for OperatorService {
         if hosts.is_empty() && !wanted.is_empty() {
             return Err(named(NameError::UnknownHost(wanted)));
         }
-        Ok(Response::new(orphans::list(&self.leader, hosts).await))
+        Ok(orphans::list(&self.leader, hosts).await)
     }
 
-    async fn retire_host(
+    pub async fn forget_host(
         &self,
-        request: Request<rpc::RetireHostRequest>,
-    ) -> Result<Response<rpc::RetireHostReply>, Status> {
-        self.drain_host(request).await
-    }
-
-    async fn forget_host(
-        &self,
-        request: Request<rpc::ForgetHostRequest>,
-    ) -> Result<Response<rpc::ForgetHostReply>, Status> {
-        let peer = self.enter(&request).await?;
-        let r = request.into_inner();
+        r: rpc::ForgetHostRequest,
+    ) -> Result<rpc::ForgetHostReply, Status> {
+        let peer = self.caller.clone();
         let left = self.read(|state| state.drain_status(&r.host).waits());
         departures::forget(&self.leader, &r.host, peer.name, r.force).await?;
-        Ok(Response::new(rpc::ForgetHostReply { left }))
+        Ok(rpc::ForgetHostReply { left })
     }
 
-    async fn confirm_recovery(
+    pub async fn confirm_recovery(
         &self,
-        request: Request<rpc::ConfirmRecoveryRequest>,
-    ) -> Result<Response<rpc::ConfirmRecoveryReply>, Status> {
-        let peer = self.enter(&request).await?;
+        _: rpc::ConfirmRecoveryRequest,
+    ) -> Result<rpc::ConfirmRecoveryReply, Status> {
+        let peer = self.caller.clone();
         let pending = self.read(State::is_unconfirmed);
         if pending {
             let change = RecoveryChange::Confirm { by: peer.name.clone() };
             self.propose(Change::Recovery(Box::new(change))).await?;
             tracing::info!(operator = peer.name, "the recovery was confirmed");
         }
-        Ok(Response::new(rpc::ConfirmRecoveryReply { confirmed: pending }))
+        Ok(rpc::ConfirmRecoveryReply { confirmed: pending })
     }
 
-    async fn revoke_join_token(
+    pub async fn revoke_join_token(
         &self,
-        request: Request<rpc::RevokeJoinTokenRequest>,
-    ) -> Result<Response<rpc::JoinToken>, Status> {
-        let peer = self.enter(&request).await?;
-        let id = request.into_inner().token_id;
+        request: rpc::RevokeJoinTokenRequest,
+    ) -> Result<rpc::JoinToken, Status> {
+        let peer = self.caller.clone();
+        let id = request.token_id;
         let public_key = self.read(|state| join_tokens::find(state, &id))?;
         self.propose(Change::RevokeToken { public_key, by: peer.name.clone() }).await?;
         let token = self.token(&public_key)?;
         tracing::info!(operator = peer.name, token = token.token_id, "a join token was revoked");
-        Ok(Response::new(token))
+        Ok(token)
     }
 }

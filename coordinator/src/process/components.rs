@@ -16,10 +16,8 @@ use tokio::sync::oneshot;
 use tonic::service::Routes;
 
 use super::first_keys::hold_keys;
-use crate::access::actor::ByCertificate;
 use crate::api::agent::AgentService;
-use crate::api::operator::OperatorService;
-use crate::api::operator::access::users::UserService;
+use crate::api::operator::{OperatorService, grpc};
 use crate::api::storage::StorageService;
 use crate::config::Config;
 use crate::identity::keys::KeysError;
@@ -95,7 +93,7 @@ impl Components {
     /// Adds the gRPC services for agents, storage nodes and operators.
     pub fn add_services(&self, routes: Routes, tasks: &TaskSpawner) -> Routes {
         let leader = &self.leader;
-        routes
+        grpc::add_routes(routes, &OperatorService::new(Arc::clone(leader), tasks.clone()))
             .add_service(AgentService::server(Arc::clone(leader), tasks.clone()))
             .add_service(AgentService::streams(Arc::clone(leader), tasks.clone()))
             .add_service(StorageService::server(
@@ -103,33 +101,8 @@ impl Components {
                 self.sealer.clone(),
                 tasks.clone(),
             ))
-            .add_service(ByCertificate(UserService::server(Arc::clone(leader))))
-            .add_service(ByCertificate(OperatorService::groups(Arc::clone(leader), tasks.clone())))
-            .add_service(OperatorService::standbys(Arc::clone(leader), tasks.clone()))
-            .add_service(OperatorService::plans(Arc::clone(leader), tasks.clone()))
-            .add_service(ByCertificate(OperatorService::restores(
-                Arc::clone(leader),
-                tasks.clone(),
-            )))
-            .add_service(ByCertificate(OperatorService::imports(Arc::clone(leader), tasks.clone())))
-            .add_service(ByCertificate(OperatorService::targets(Arc::clone(leader), tasks.clone())))
             .add_service(OperatorService::retrievals(Arc::clone(leader), tasks.clone()))
             .add_service(OperatorService::pulls(Arc::clone(leader), tasks.clone()))
-            .add_service(ByCertificate(OperatorService::verifications(
-                Arc::clone(leader),
-                tasks.clone(),
-            )))
-            .add_service(ByCertificate(OperatorService::retention(
-                Arc::clone(leader),
-                tasks.clone(),
-            )))
-            .add_service(ByCertificate(OperatorService::layout(Arc::clone(leader), tasks.clone())))
-            .add_service(ByCertificate(OperatorService::revocations(
-                Arc::clone(leader),
-                tasks.clone(),
-            )))
-            .add_service(ByCertificate(OperatorService::keys(Arc::clone(leader), tasks.clone())))
-            .add_service(ByCertificate(OperatorService::server(Arc::clone(leader), tasks.clone())))
     }
 }
 

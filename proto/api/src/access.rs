@@ -7,8 +7,60 @@ use outrider_settings::role::UserRole;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use crate::general::ListFormat;
+use crate::call::calls;
+use crate::general::{Empty, ListFormat};
 use crate::view::view;
+
+calls! {
+    access::session_calls;
+
+    /// the current session with its CSRF token; null without a login
+    session: GET "/session" () -> SessionStatus, Anybody;
+    /// log in
+    log_in: POST "/session" (LoginRequest) -> NewSession, Anybody;
+    /// log out
+    log_out: DELETE "/session" () -> Empty, Viewer;
+    /// begin a login at the identity provider
+    begin_provider_login: POST "/openid" (Empty) -> ProviderRedirect, Anybody, unaudited;
+    /// complete that login with what the provider sent
+    complete_provider_login: POST "/openid/session" (ProviderCallback) -> NewSession, Anybody;
+    /// change your own password
+    change_password: POST "/password" (PasswordChange) -> UserAnswer, Viewer;
+    /// a new secret for an authenticator app; it is not set yet
+    offer_factor: GET "/second-factor" () -> SecondFactorOffer, Viewer;
+    /// set your own second factor
+    set_factor: POST "/second-factor" (SetSecondFactorRequest) -> Empty, Viewer;
+    /// remove your own second factor
+    remove_factor: DELETE "/second-factor" (RemoveSecondFactorRequest) -> Empty, Viewer;
+}
+
+calls! {
+    access::user_calls;
+
+    /// users
+    list_users: GET "/users" () -> UserList, Admin, grpc(&["People.ListUsers"]);
+    /// add a user
+    add_user: POST "/users" (NewUser) -> UserAnswer, Admin, grpc(&["People.AddUser"]);
+    /// change a user's role, password or scope, or remove the second factor
+    change_user: PATCH "/users/{user}" (UserChanges) -> UserAnswer, Admin,
+        grpc(&["People.ChangeUser"]), example(r#"{"role": "restore-operator", "groups": ["web"]}"#);
+    /// remove a user and end its sessions
+    remove_user: DELETE "/users/{user}" () -> Empty, Admin, grpc(&["People.RemoveUser"]);
+    /// API tokens
+    list_tokens: GET "/tokens" () -> ApiTokenList, Admin;
+    /// create an API token; only this answer shows it
+    create_token: POST "/tokens" (NewApiToken) -> CreatedApiToken, Admin,
+        example(r#"{"name": "grafana", "role": "viewer", "valid_days": 90}"#);
+    /// remove an API token
+    remove_token: DELETE "/tokens/{token}" () -> Empty, Admin;
+}
+
+calls! {
+    access::audit_calls;
+
+    /// who did what, newest first; as CSV all entries, oldest first
+    list: GET "/audit" (AuditQuery) -> AuditLog, Auditor;
+}
 
 #[derive(Debug, Clone, Serialize, ToSchema)]
 pub struct Session {

@@ -6,6 +6,30 @@ use outrider_settings::alerts::ReceiverSettings;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use crate::call::calls;
+use crate::general::Empty;
+use crate::status::Alarm;
+
+calls! {
+    alerts::alert_calls;
+
+    /// acknowledge an alarm until it ends, or undo that
+    acknowledge: POST "/alarms/acknowledge" (AcknowledgeRequest) -> Alarm, Operator, unscoped,
+        example(r#"{"code": "host-down", "object": "host/hv3", "note": "new disk on Monday"}"#);
+    /// the receivers of alerts
+    receivers: GET "/alerts" () -> AlertReceivers, Admin;
+    /// add or replace a mail server or a webhook
+    set_receiver: POST "/alerts/receivers" (SetReceiverRequest) -> StoredAlertReceiver, Admin,
+        example(concat!(
+            r#"{"name": "chat", "settings": {"webhook": "teams"}, "secrets": {"url": "#,
+            r#""https://chat.example.com/abc"}}"#,
+        ));
+    /// remove a receiver
+    remove_receiver: DELETE "/alerts/receivers/{receiver}" () -> Empty, Admin;
+    /// send a test message to one receiver, or to each
+    test: POST "/alerts/test" (AlertTestRequest) -> AlertTest, Admin;
+}
+
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct AcknowledgeRequest {

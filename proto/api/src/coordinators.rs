@@ -4,8 +4,40 @@ use outrider_proto::rpc;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use crate::call::calls;
+use crate::general::Empty;
 use crate::list;
 use crate::view::view;
+
+calls! {
+    coordinators::coordinator_calls;
+
+    /// the coordinators, as they last reported themselves
+    list: GET "/coordinators" () -> CoordinatorList, Viewer, any_member, cached;
+    /// the members of Raft, as the leader sees them
+    membership: GET "/membership" () -> RaftMembership, Viewer, leader_only,
+        grpc(&["Operator.ListCoordinators"]);
+    /// add a coordinator that runs and waits; repeat it until nothing is waited for
+    add: POST "/coordinators" (AddCoordinatorRequest) -> CoordinatorAddition, Admin,
+        grpc(&["Operator.AddCoordinator"]);
+    /// remove a coordinator, running or not
+    remove: DELETE "/coordinators/{coordinator}" () -> Empty, Admin,
+        grpc(&["Operator.RemoveCoordinator"]);
+    /// transfer leadership to another coordinator
+    transfer_leader: POST "/leader/transfer" (TransferLeaderRequest) -> NewLeader, Admin,
+        grpc(&["Operator.TransferLeader"]), example(r#"{"id": 2}"#);
+    /// confirm a recovery of the coordinators, so that deletions resume
+    confirm_recovery: POST "/recovery/confirm" (Empty) -> RecoveryConfirmation, Admin,
+        grpc(&["Operator.ConfirmRecovery"]);
+    /// confirm a clock that is before the newest recovery point, so that retention resumes
+    confirm_clock: POST "/clock/confirm" (Empty) -> ClockConfirmation, Admin,
+        grpc(&["Retention.ConfirmClock"]);
+    /// the key-encryption keys by id, and which coordinator has which
+    keys: GET "/keys" () -> KeyStatus, Admin, leader_only, grpc(&["Keys.ShowKeys"]);
+    /// activate a key that every coordinator has
+    rotate_key: POST "/keys/rotate" (RotateKeyRequest) -> KeyStatus, Admin,
+        grpc(&["Keys.RotateKey"]);
+}
 
 view! {
     /// A coordinator, as it last reported itself.

@@ -4,7 +4,27 @@ use outrider_proto::rpc;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use crate::call::calls;
 use crate::view::view;
+
+calls! {
+    enrolment::enrolment_calls;
+
+    /// join tokens and the machines that used them
+    list_tokens: GET "/join-tokens" () -> JoinTokenList, Admin, grpc(&["Operator.ListJoinTokens"]);
+    /// let hosts or storage nodes join; only this answer shows the token
+    create_token: POST "/join-tokens" (NewJoinToken) -> CreatedJoinToken, Admin,
+        grpc(&["Operator.CreateJoinToken"]), example(r#"{"role": "node", "name": "hv3"}"#);
+    /// revoke a join token; machines that joined with it stay
+    revoke_token: DELETE "/join-tokens/{token}" () -> JoinTokenAnswer, Admin,
+        grpc(&["Operator.RevokeJoinToken"]);
+    /// revoked certificates
+    list_revoked: GET "/revocations" () -> RevocationList, Admin,
+        grpc(&["Revocations.ListRevoked"]);
+    /// revoke the certificates of an operator or a removed coordinator, or undo that
+    revoke: POST "/revocations" (RevokeRequest) -> RevocationResult, Admin,
+        grpc(&["Revocations.Revoke"]), example(r#"{"member": "operator/bob"}"#);
+}
 
 view! {
     /// Lets hosts or storage nodes join the fabric.

@@ -3,6 +3,32 @@
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use crate::call::{NotJson, calls};
+use crate::jobs::JobAnswer;
+use crate::restores::FileRestoreRequest;
+
+calls! {
+    files::file_calls;
+
+    /// the volumes in a recovery point, or the directory at `path`
+    list: GET "/files" (FileQuery) -> PointFiles, RestoreOperator;
+    /// files by `name`, on all volumes or below `path`
+    search: GET "/files/search" (FileQuery) -> PointFiles, RestoreOperator,
+        example("vm=web&name=*.conf");
+    /// the file at `path` in the recovery points of a VM, some at a time
+    versions: GET "/files/versions" (FileVersionQuery) -> FileHistory, RestoreOperator,
+        example("vm=web&path=/etc/hosts");
+    /// the file at `path`, or the folder as a zip archive
+    download: GET "/files/download" (FileQuery) -> NotJson, RestoreOperator;
+    /// restore files into a new folder in their running VM
+    restore_into_vm: POST "/files/restore" (FileRestoreRequest) -> JobAnswer, RestoreOperator,
+        grpc(&["Restores.RestoreFiles"]),
+        example(r#"{"vm": "web", "paths": ["/etc/nginx"], "folder": "/tmp"}"#);
+    /// restore files into a new folder on a host
+    restore_onto_host: POST "/hosts/{host}/files/restore" (FileRestoreRequest) -> JobAnswer, Admin,
+        grpc(&["Restores.RestoreFiles"]);
+}
+
 #[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct FileQuery {

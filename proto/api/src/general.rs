@@ -3,6 +3,22 @@
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use crate::call::{NotJson, calls};
+
+calls! {
+    general::event_calls;
+
+    /// server-sent events: `job` with a job that changed, `changed` with what to reload
+    subscribe: GET "/events" () -> NotJson, Viewer, any_member, grpc(&["Operator.WatchJobs"]);
+}
+
+calls! {
+    general::openapi_calls;
+
+    /// the OpenAPI document of this API
+    openapi: GET "/openapi.json" () -> NotJson, Anybody;
+}
+
 /// The answer to a call that failed.
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 pub struct ErrorAnswer {

@@ -1,15 +1,46 @@
 //! Protection groups. Their settings are in `outrider_settings`.
 
 use outrider_proto::rpc;
+use outrider_settings::group::GroupSettings;
 use outrider_settings::objectives::RecoveryObjectives;
 use outrider_settings::policy::BackupPolicy;
 use outrider_settings::retention::RetentionRule;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use crate::call::calls;
 use crate::copy_loss::CopyLoss;
 use crate::text;
 use crate::view::view;
+
+calls! {
+    groups::group_calls;
+
+    /// protection groups
+    list: GET "/groups" () -> GroupList, Viewer, cached, grpc(&["Operator.ListGroups"]);
+    /// create a group
+    create: POST "/groups" (GroupSettings) -> SavedGroup, Admin,
+        grpc(&["Groups.ChangeGroup", "Operator.CreateGroup"]),
+        example(concat!(
+            r#"{"name": "nightly", "name_patterns": ["*"], "schedule": {"rules": ["daily at "#,
+            r#"22:00"], "zone": "Europe/Berlin"}, "keep": {"daily": 14}}"#,
+        ));
+    /// the members, runs and expiring recovery points that these settings would lead to
+    preview: POST "/groups/preview" (GroupSettings) -> GroupPreview, Admin, unaudited,
+        grpc(&["Groups.ChangeGroup"]);
+    /// one group with its members and next runs
+    show: GET "/groups/{group}" () -> GroupDetails, Viewer, cached;
+    /// change a group; omitted fields keep their values
+    edit: PATCH "/groups/{group}" (GroupSettings) -> SavedGroup, Admin,
+        grpc(&["Groups.ChangeGroup", "Operator.EditGroup"]),
+        example(r#"{"only_for": "db1", "policy": {"minimum": "application"}}"#);
+    /// delete a group, and keep or delete its recovery points
+    delete: DELETE "/groups/{group}" (DeleteGroupRequest) -> DeletedGroup, Admin,
+        grpc(&["Groups.ChangeGroup"]), example(r#"{"points": "keep"}"#);
+    /// pause or resume the schedule
+    pause: POST "/groups/{group}/pause" (PauseRequest) -> GroupAnswer, Operator,
+        grpc(&["Groups.ChangeGroup"]);
+}
 
 view! {
     /// A protection group. `GroupSettings` describes the keys that can be set.

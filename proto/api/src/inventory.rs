@@ -4,8 +4,10 @@ use outrider_proto::rpc;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use crate::call::{NotJson, calls};
 use crate::copy_loss::CopyLoss;
-use crate::general::ListFilters;
+use crate::general::{Empty, ListFilters};
+use crate::groups::PauseRequest;
 use crate::jobs::Job;
 use crate::points::{Disk, RecoveryPoint};
 use crate::recovery::RecoveryStatus;
@@ -13,6 +15,71 @@ use crate::retention::RetentionEffect;
 use crate::verification::TestRestoreResult;
 use crate::view::view;
 use crate::{list, text};
+
+calls! {
+    inventory::vm_calls;
+
+    /// VMs
+    list: GET "/vms" (VmQuery) -> VmPage, Viewer, cached, grpc(&["Operator.ListVms"]),
+        example("condition=overdue&limit=20");
+    /// one VM with its recovery points and its latest jobs
+    show: GET "/vms/{vm}" () -> VmDetails, Viewer, cached;
+    /// hosts with their VMs and running jobs
+    map: GET "/map" () -> ClusterMap, Viewer, cached;
+    /// the boot screenshot of a VM's last test restore
+    screenshot: GET "/vms/{vm}/screenshot" () -> NotJson, Viewer;
+    /// the latest migrations of VMs between hosts
+    migrations: GET "/moves" () -> MigrationList, Viewer;
+    /// start a VM that is off
+    start: POST "/vms/{vm}/start" (Empty) -> StartedVm, RestoreOperator,
+        grpc(&["Operator.StartVm"]);
+    /// pause or resume the scheduled backups of one VM
+    pause: POST "/vms/{vm}/pause" (PauseRequest) -> VmAnswer, Operator, grpc(&["Operator.PauseVm"]);
+    /// remove Outrider's change tracking from a VM until its next backup
+    release: POST "/vms/{vm}/release" (Empty) -> VmAnswer, Admin, grpc(&["Operator.ReleaseVm"]);
+    /// dismiss the cleanup alarm of a VM that was deleted during a backup
+    settle: POST "/vms/{vm}/settle" (Empty) -> VmAnswer, Admin, grpc(&["Operator.SettleVm"]);
+    /// let a VM continue the history of one that is gone
+    inherit: POST "/vms/{vm}/inherit" (InheritRequest) -> InheritedHistory, Admin,
+        grpc(&["Groups.InheritVm"]);
+    /// leave a disk out of a VM's backups
+    exclude_disk: POST "/vms/{vm}/exclude-disk" (DiskChoice) -> VmAnswer, Admin,
+        grpc(&["Operator.ExcludeDisk"]), example(r#"{"disk": "2"}"#);
+    /// back up an excluded disk again
+    include_disk: POST "/vms/{vm}/include-disk" (DiskChoice) -> VmAnswer, Admin,
+        grpc(&["Operator.ExcludeDisk"]);
+    /// confirm that the guardian certificates of a VM's virtual TPM are stored elsewhere
+    confirm_guardians: POST "/vms/{vm}/guardians/confirmation" (Empty) -> VmAnswer, Admin,
+        grpc(&["Operator.ConfirmGuardians"]);
+    /// withdraw that confirmation
+    withdraw_guardians: DELETE "/vms/{vm}/guardians/confirmation" () -> VmAnswer, Admin,
+        grpc(&["Operator.ConfirmGuardians"]);
+    /// take a VM that is gone off the list; its recovery points are kept
+    forget: DELETE "/vms/{vm}" () -> ForgottenVm, Admin, grpc(&["Groups.ForgetVm"]);
+}
+
+calls! {
+    inventory::host_calls;
+
+    /// hypervisor hosts
+    list: GET "/hosts" () -> HostList, Viewer, cached, grpc(&["Operator.ListHosts"]);
+    /// scan hosts for orphaned checkpoints, reference points and files
+    orphans: GET "/orphans" (OrphanQuery) -> OrphanList, Viewer, unscoped, leader_only,
+        grpc(&["Operator.ListOrphans"]);
+    /// set the bandwidth and job limits of a host
+    limit: POST "/hosts/{host}/limit" (LimitHostRequest) -> HostAnswer, Admin,
+        grpc(&["Operator.LimitHost"]), example(r#"{"backup_limit": 52428800}"#);
+    /// drain a host, or cancel that; repeat it until the host is clean
+    retire: POST "/hosts/{host}/retire" (RetireHostRequest) -> HostRetirement, Admin,
+        grpc(&["Operator.RetireHost"]), example("{}");
+    /// remove a retired host: frees its name and revokes its certificate
+    forget: DELETE "/hosts/{host}" (ForgetHostRequest) -> ForgottenHost, Admin,
+        grpc(&["Operator.ForgetHost"]);
+    /// remove a compromised host, rotate the keys, and mark suspect recovery points
+    distrust: POST "/hosts/{host}/distrust" (DistrustRequest) -> DistrustResult, Admin,
+        grpc(&["Revocations.DistrustHost"]),
+        example(r#"{"since_unix_ms": 1790000000000, "plan": true}"#);
+}
 
 view! {
     /// A virtual machine.

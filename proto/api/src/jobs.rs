@@ -5,10 +5,35 @@ use outrider_settings::policy::consistency_name;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use crate::general::{ListFilters, ListFormat};
+use crate::call::calls;
+use crate::general::{Empty, ListFilters, ListFormat};
 use crate::points::{BackupStats, OmittedDisk};
 use crate::view::view;
 use crate::{list, text};
+
+calls! {
+    jobs::job_calls;
+
+    /// start backups of a VM or a group
+    back_up: POST "/backups" (BackupRequest) -> JobList, Operator, grpc(&["Operator.RunBackup"]),
+        example(r#"{"vm": "web"}"#);
+    /// jobs, newest first
+    list: GET "/jobs" (JobQuery) -> JobPage, Viewer, cached, grpc(&["Operator.ListJobs"]),
+        example("state=failed&days=7&format=csv");
+    /// one job with its attempts
+    show: GET "/jobs/{job}" () -> JobAnswer, Viewer, cached;
+    /// the steps of a recent job, and its transfers over time
+    timeline: GET "/jobs/{job}/timeline" () -> JobTimeline, Viewer;
+    /// cancel a job
+    cancel: POST "/jobs/{job}/cancel" () -> JobAnswer, Operator, grpc(&["Operator.CancelJob"]);
+    /// cancel an instant recovery, and remove its VM with all that it has written
+    discard: POST "/jobs/{job}/discard" (Empty) -> JobAnswer, RestoreOperator,
+        grpc(&["Operator.CancelJob"]);
+    /// how many jobs have failed since the user last looked
+    unseen_failures: GET "/failures" () -> UnseenFailures, Viewer;
+    /// mark the failed jobs as seen by the user
+    mark_failures_seen: POST "/failures/seen" (Empty) -> Empty, Viewer, unaudited;
+}
 
 view! {
     /// A job of a host or of storage nodes, with its attempts, progress and results.

@@ -4,8 +4,42 @@ use outrider_proto::rpc;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use crate::call::calls;
+use crate::general::Empty;
 use crate::list;
 use crate::view::view;
+
+calls! {
+    layout::layout_calls;
+
+    /// which storage nodes keep each placement group, and what is moving
+    show: GET "/storage/layout" () -> StorageLayout, Viewer, leader_only,
+        grpc(&["StorageLayout.ShowLayout"]);
+    /// what applying the layout would move; changes nothing
+    plan: POST "/storage/layout/plan" (ApplyLayoutRequest) -> StorageLayout, Admin, unaudited,
+        grpc(&["StorageLayout.ChangeLayout"]);
+    /// rebalance data across all storage nodes, new ones included
+    apply: POST "/storage/layout/apply" (ApplyLayoutRequest) -> StorageLayout, Admin,
+        grpc(&["StorageLayout.ChangeLayout"]), example(r#"{"copies": 3}"#);
+    /// move all replicas off a storage node, or cancel that
+    drain: POST "/storage/nodes/{node}/drain" (DrainRequest) -> StorageLayout, Admin,
+        grpc(&["StorageLayout.ChangeLayout"]), example("{}");
+    /// let a new storage node take the place of this one
+    replace: POST "/storage/nodes/{node}/replace" (ReplaceNodeRequest) -> StorageLayout, Admin,
+        grpc(&["StorageLayout.ChangeLayout"]);
+    /// set a storage node's capacity for the next layout
+    set_capacity: POST "/storage/nodes/{node}/capacity" (NodeCapacityRequest) -> StorageLayout,
+        Admin, grpc(&["StorageLayout.ChangeLayout"]);
+    /// set a storage node's zone (failure domain) for the next layout
+    set_zone: POST "/storage/nodes/{node}/zone" (NodeZoneRequest) -> StorageLayout, Admin,
+        grpc(&["StorageLayout.ChangeLayout"]);
+    /// remove a drained or lost storage node
+    remove: DELETE "/storage/nodes/{node}" (RemoveNodeRequest) -> StorageLayout, Admin,
+        grpc(&["StorageLayout.ChangeLayout"]);
+    /// let a storage node whose disk was replaced or lost continue with an empty data folder
+    accept_empty: POST "/storage/nodes/{node}/accept-empty" (Empty) -> StorageLayout, Admin,
+        grpc(&["StorageLayout.AcceptEmptyNode"]);
+}
 
 view! {
     LayoutSummary from |layout: rpc::Layout| {

@@ -1,4 +1,4 @@
-//! The operator's API: every object, request and answer, declared once.
+//! The operator's API: every call, object, request and answer, declared once.
 //!
 //! The HTTP API reads and writes these types, its OpenAPI document is derived from them, and
 //! `outrider --json` prints them. Field names are JSON keys: they are added, never renamed or removed.
@@ -10,12 +10,14 @@
 
 pub mod access;
 pub mod alerts;
+pub mod call;
 pub mod coordinators;
 pub mod copy_loss;
 pub mod enrolment;
 pub mod files;
 pub mod general;
 pub mod groups;
+pub mod grpc;
 pub mod inventory;
 pub mod jobs;
 pub mod layout;

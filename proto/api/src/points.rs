@@ -5,10 +5,49 @@ use outrider_settings::policy::consistency_name;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use crate::call::calls;
+use crate::retention::{
+    DeletePointsRequest, DeletedPointQuery, HoldRequest, LockRequest, LockedPoints, PointIds,
+    RetainedPoints,
+};
 use crate::targets::PointCopy;
 use crate::verification::{TestRestoreResult, VerificationResult};
 use crate::view::view;
 use crate::{list, text};
+
+calls! {
+    points::point_calls;
+
+    /// recovery points, newest first
+    list: GET "/points" (PointQuery) -> PointPage, Viewer, grpc(&["Operator.ListPoints"]),
+        example("vm=web&limit=10");
+    /// ask the storage nodes how many replicas of a recovery point they hold
+    count_replicas: GET "/points/{point}/replicas" () -> ReplicaCount, Viewer, leader_only,
+        grpc(&["StorageLayout.CountCopies"]);
+    /// read back all replicas of a recovery point and record the result; repeat it until it has
+    /// ended
+    verify: POST "/points/{point}/verify" (VerifyPointRequest) -> PointVerificationProgress,
+        Operator, unscoped, grpc(&["Verifications.RecordVerification"]), example("{}");
+    /// recovery points that are deleted and not removed yet
+    list_deleted: GET "/points/deleted" (DeletedPointQuery) -> RetainedPoints, Viewer, unscoped,
+        grpc(&["Retention.ListDeletedPoints"]);
+    /// delete recovery points; they can be undeleted until the delete delay is over
+    delete: POST "/points/delete" (DeletePointsRequest) -> RetainedPoints, Admin,
+        grpc(&["Retention.DeletePoints"]);
+    /// bring deleted recovery points back, and hold them
+    undelete: POST "/points/undelete" (PointIds) -> RetainedPoints, Admin,
+        grpc(&["Retention.UndeletePoints"]);
+    /// keep recovery points until they are released, whatever the retention policy says
+    hold: POST "/points/hold" (HoldRequest) -> RetainedPoints, Admin,
+        grpc(&["Retention.HoldPoints"]),
+        example(r#"{"point_ids": ["3f2a9c1e"], "why": "legal hold"}"#);
+    /// end holds
+    release: POST "/points/release" (PointIds) -> RetainedPoints, Admin,
+        grpc(&["Retention.ReleasePoints"]);
+    /// make recovery points immutable until a time; the storage nodes enforce it
+    lock: POST "/points/lock" (LockRequest) -> LockedPoints, Admin, grpc(&["Retention.LockPoints"]),
+        example(r#"{"point_ids": ["3f2a9c1e"], "until_unix_ms": 1830000000000}"#);
+}
 
 view! {
     RecoveryPoint from |point: rpc::Point| {

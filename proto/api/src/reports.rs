@@ -6,7 +6,24 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::access::AuditEntry;
+use crate::call::calls;
 use crate::recovery::RecoveryStatus;
+use crate::verification::{SignedReport, VerificationReportQuery};
+
+calls! {
+    reports::report_calls;
+
+    /// policies, gaps, copies, restores and changes in a period or a past month
+    protection: GET "/report" (ReportQuery) -> ProtectionReport, Viewer,
+        example("days=90&format=csv");
+    /// how many VMs were protected over time, and the ages of their newest recovery points
+    trends: GET "/trends" () -> ProtectionTrends, Viewer, cached;
+    /// backups of a VM, a group or all VMs: by day, by month, and in total
+    statistics: GET "/statistics" (StatisticsQuery) -> StatisticsAnswer, Viewer, cached;
+    /// the signed report on verifications and measured restore times
+    verification: GET "/verification-report" (VerificationReportQuery) -> SignedReport, Viewer,
+        unscoped, leader_only, grpc(&["Verifications.VerificationReport"]);
+}
 
 #[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]

@@ -6,9 +6,33 @@ use outrider_proto::rpc;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use crate::jobs::Job;
+use crate::call::calls;
+use crate::jobs::{Job, JobAnswer};
 use crate::points::RecoveryPoint;
 use crate::view::view;
+
+calls! {
+    restores::restore_calls;
+
+    /// what a restore would do; changes nothing
+    plan: POST "/restores/plan" (RestoreRequest) -> RestorePlanAnswer, RestoreOperator, unaudited,
+        grpc(&["Plans.PlanRestore"]);
+    /// start a restore or an instant recovery
+    start: POST "/restores" (RestoreRequest) -> JobAnswer, RestoreOperator,
+        grpc(&["Operator.Restore"]),
+        example(r#"{"vm": "web", "name": "web-copy", "disconnect": true}"#);
+    /// restore one disk onto a host, and attach it to a VM
+    start_disk: POST "/restores/disk" (DiskRestoreRequest) -> JobAnswer, RestoreOperator,
+        grpc(&["Restores.RestoreDisk"]),
+        example(r#"{"vm": "web", "disk": "2", "attach_to": "web"}"#);
+    /// what restores of many VMs would do; changes nothing
+    plan_bulk: POST "/restores/bulk/plan" (BulkRestoreRequest) -> BulkRestorePlanAnswer,
+        RestoreOperator, unaudited, unscoped, grpc(&["Restores.PlanRestores"]);
+    /// start restores or test restores of many VMs; repeating it restores nothing twice
+    start_bulk: POST "/restores/bulk" (BulkRestoreRequest) -> StartedRestores, RestoreOperator,
+        unscoped, grpc(&["Restores.StartRestores"]),
+        example(r#"{"group": "nightly", "test": true}"#);
+}
 
 /// The options of `outrider restore`.
 #[derive(Debug, Default, Serialize, Deserialize, ToSchema)]

@@ -5,8 +5,30 @@ use outrider_settings::retention::{RetentionChanges, RetentionRule};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use crate::call::calls;
 use crate::points::RecoveryPoint;
 use crate::view::view;
+
+calls! {
+    retention::retention_calls;
+
+    /// the retention policy of each group
+    list: GET "/retention" () -> GroupRetentionList, Viewer, unscoped,
+        grpc(&["Retention.ListRetention"]);
+    /// which recovery points are kept, which expire, and why; changes nothing
+    preview: POST "/retention/preview" (RetentionPreviewRequest) -> RetentionPreview, Viewer,
+        unaudited, unscoped, grpc(&["Retention.ExplainRetention"]),
+        example(r#"{"group": "nightly", "keep": {"daily": 7}}"#);
+    /// change a group's retention policy; `{}` keeps everything
+    change: PATCH "/groups/{group}/retention" (RetentionChanges) -> RetentionChange, Admin,
+        grpc(&["Retention.SetRetention"]), example(r#"{"daily": 14, "weekly": 8, "monthly": 12}"#);
+    /// apply it to the recovery points that VMs brought along from other groups
+    accept: POST "/groups/{group}/retention/accept" (AcceptRetentionRequest) -> RetentionChange,
+        Admin, grpc(&["Retention.AcceptRetention"]);
+    /// end the alarm about a VM's unusual change, and the hold on the recovery point before it
+    clear_change: POST "/vms/{vm}/unusual-change/clear" (ClearChangeRequest) -> RetainedPoints,
+        Admin, grpc(&["Retention.ClearUnusualChange"]), example(r#"{"expected": true}"#);
+}
 
 view! {
     /// A recovery point with what decides about its expiry.

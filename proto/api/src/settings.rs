@@ -12,6 +12,20 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::alerts::ReceiverSecrets;
+use crate::call::calls;
+
+calls! {
+    settings::settings_calls;
+
+    /// groups, targets, copy policies and receivers, without secrets
+    export: GET "/settings" () -> FabricSettings, Admin;
+    /// create and change what differs from such a document, of up to 1 MiB
+    apply: POST "/settings" (ApplySettingsRequest) -> AppliedSettings, Admin,
+        example(concat!(
+            r#"{"settings": {"groups": [{"name": "nightly", "settings": {"keep": {"daily": "#,
+            r#"30}}}]}, "dry_run": true}"#,
+        ));
+}
 
 /// Everything is known by its name. What is omitted keeps its value.
 #[derive(Clone, Default, Serialize, Deserialize, ToSchema)]

@@ -5,6 +5,25 @@
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use crate::access::NewSession;
+use crate::call::calls;
+use crate::general::Empty;
+
+calls! {
+    setup::setup_calls;
+
+    /// what is set up, and what remains
+    status: GET "/setup" () -> SetupStatus, Admin;
+    /// a one-time link that creates the first user; only this answer shows it
+    create_link: POST "/setup/link" (Empty) -> SetupLink, Admin;
+    /// create the first user by that link, and log in
+    add_first_user: POST "/setup/user" (FirstUserRequest) -> NewSession, Anybody;
+    /// the recovery kit of `outrider up`, until it is confirmed; needs your password
+    recovery_kit: POST "/setup/recovery-kit" (RecoveryKitRequest) -> RecoveryKitSheet, Admin;
+    /// confirm that the recovery kit is stored elsewhere
+    confirm_recovery_kit: POST "/setup/recovery-kit/confirmation" (Empty) -> Empty, Admin;
+}
+
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 pub struct SetupStatus {
     /// Of the leading coordinator. Null if it has no console.

@@ -6,8 +6,27 @@ use outrider_proto::rpc;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use crate::call::calls;
 use crate::restores::switches;
 use crate::view::view;
+
+calls! {
+    standbys::standby_calls;
+
+    /// the standby VMs, and their policies
+    list: GET "/standbys" () -> StandbyList, Viewer, unscoped, grpc(&["Standbys.ListStandbys"]);
+    /// begin a test, a failover, a failback or another operation
+    operate: POST "/standbys/operations" (StandbyRequest) -> StandbyList, RestoreOperator, unscoped,
+        grpc(&["Standbys.OperateStandbys"]),
+        example(r#"{"operation": "test", "group": "nightly"}"#);
+    /// set the standby policy of a group
+    enable: POST "/groups/{group}/standby" (StandbyPolicy) -> StandbyList, Admin,
+        grpc(&["Standbys.SetStandbyPolicy"]),
+        example(r#"{"hosts": ["dr1"], "switches": {"*": "DR"}}"#);
+    /// remove it; the standbys stay
+    disable: DELETE "/groups/{group}/standby" () -> StandbyList, Admin,
+        grpc(&["Standbys.SetStandbyPolicy"]);
+}
 
 view! {
     StandbyList from |list: rpc::StandbyList| {

@@ -6,6 +6,7 @@ use outrider_proto::rpc;
 use serde::Serialize;
 use utoipa::ToSchema;
 
+use crate::call::calls;
 use crate::coordinators::CoordinatorStatus;
 use crate::inventory::{Migration, Vm};
 use crate::jobs::Job;
@@ -14,6 +15,17 @@ use crate::list;
 use crate::recovery::RecoverySummary;
 use crate::storage::{StorageCapacity, StorageNodeStatus};
 use crate::view::view;
+
+calls! {
+    status::status_calls;
+
+    /// whether all VMs could be restored today, and which could not
+    overview: GET "/overview" () -> Overview, Viewer, cached;
+    /// the whole fabric, as `outrider status --json`
+    status: GET "/status" () -> StatusAnswer, Viewer, any_member, grpc(&["Operator.Status"]);
+    /// active alarms
+    alarms: GET "/alarms" () -> AlarmList, Viewer, any_member, cached;
+}
 
 view! {
     FabricStatus from |status: rpc::StatusReply| {

@@ -4,10 +4,34 @@ use outrider_proto::rpc;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use crate::call::calls;
+use crate::general::Empty;
 use crate::layout::LayoutSummary;
 use crate::list;
 use crate::points::RecoveryPoint;
 use crate::view::view;
+
+calls! {
+    storage::storage_calls;
+
+    /// storage nodes, and how long their free space lasts
+    overview: GET "/storage" () -> StorageOverview, Viewer, cached;
+    /// how each protection group fills storage
+    group_space: GET "/storage/groups" () -> GroupSpaceList, Viewer, unscoped, leader_only,
+        grpc(&["Retention.Collection"]);
+    /// the progress of garbage collection
+    gc_status: GET "/storage/gc" () -> GarbageCollection, Viewer, unscoped, leader_only,
+        grpc(&["Retention.Collection"]);
+    /// start garbage collection now instead of at the next interval
+    run_gc: POST "/storage/gc/run" (Empty) -> GarbageCollection, Admin,
+        grpc(&["Retention.Collection"]);
+    /// confirm a garbage collection that would remove an unusual share of the data
+    confirm_gc: POST "/storage/gc/confirm" (Empty) -> GarbageCollection, Admin,
+        grpc(&["Retention.Collection"]);
+    /// have storage nodes read back and repair their data, or get the progress of that
+    verify: POST "/storage/verify" (VerifyStorageRequest) -> StorageVerificationProgress, Operator,
+        unscoped, grpc(&["Retention.VerifyStorage"]), example(r#"{"node": "s1"}"#);
+}
 
 view! {
     StorageNodeStatus from |status: rpc::StorageNodeStatus| {

@@ -6,8 +6,66 @@ use outrider_settings::target::{CopyPolicyChanges, TargetChanges};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use crate::copy_loss::CopyLoss;
+use crate::call::calls;
+use crate::copy_loss::{ConfirmCopyStopRequest, CopyLoss, CopyLossRequest};
+use crate::general::Empty;
+use crate::retention::PointIds;
 use crate::view::view;
+
+calls! {
+    targets::target_calls;
+
+    /// the off-site targets, with their policies and jobs
+    list: GET "/targets" () -> TargetList, Viewer, unscoped, grpc(&["Targets.ListTargets"]);
+    /// test a target, and add it
+    add: POST "/targets" (NewTarget) -> TargetChange, Admin, grpc(&["Targets.ChangeTarget"]),
+        example(concat!(
+            r#"{"name": "cloud", "url": "s3://s3.example.com/backups", "settings": "#,
+            r#"{"credentials": {"key_id": "ID", "secret": "SECRET"}, "immutable_for_ms": "#,
+            r#"2592000000}}"#,
+        ));
+    /// one target
+    show: GET "/targets/{target}" () -> Target, Viewer, unscoped;
+    /// change a target
+    edit: PATCH "/targets/{target}" (TargetChanges) -> TargetChange, Admin,
+        grpc(&["Targets.ChangeTarget"]), example(r#"{"bandwidth": ["mon-fri 08:00-18:00=5MiB"]}"#);
+    /// remove a target; its copies stay there
+    remove: DELETE "/targets/{target}" () -> TargetChange, Admin, grpc(&["Targets.ChangeTarget"]);
+    /// test access and locks from a storage node
+    test: POST "/targets/{target}/test" (Empty) -> TargetProbe, Operator, unscoped,
+        grpc(&["Targets.TestTarget"]);
+    /// copy, maintain or verify now
+    run: POST "/targets/{target}/run" (RunTargetRequest) -> Target, Operator, unscoped,
+        grpc(&["Targets.RunTarget"]), example(r#"{"copy": true}"#);
+    /// the recovery points on a target
+    points: GET "/targets/{target}/points" (OffsitePointQuery) -> OffsitePointList, Viewer,
+        unscoped, grpc(&["Targets.ListCopies"]);
+    /// remove copies once their locks have ended
+    delete_points: POST "/targets/{target}/points/delete" (PointIds) -> OffsitePointList, Admin,
+        grpc(&["Targets.DeleteCopies"]);
+    /// bring a recovery point back into the fabric
+    retrieve: POST "/targets/{target}/retrieve" (RetrieveRequest) -> RetrievalPlan, RestoreOperator,
+        unscoped, grpc(&["Targets.RetrievePoint"]), example(r#"{"vm": "web01"}"#);
+    /// add a copy policy
+    add_policy: POST "/copy-policies" (NewCopyPolicy) -> CopyPolicyChange, Admin,
+        grpc(&["Targets.ChangeCopyPolicy"]),
+        example(concat!(
+            r#"{"name": "nightly-cloud", "group": "nightly", "target": "cloud", "settings": "#,
+            r#"{"keep": {"daily": 30}}}"#,
+        ));
+    /// change a copy policy
+    edit_policy: PATCH "/copy-policies/{policy}" (CopyPolicyChanges) -> CopyPolicyChange, Admin,
+        grpc(&["Targets.ChangeCopyPolicy"]), example(r#"{"schedule": ["daily at 01:00"]}"#);
+    /// remove a copy policy; its copies no longer expire
+    remove_policy: DELETE "/copy-policies/{policy}" () -> CopyPolicyChange, Admin,
+        grpc(&["Targets.ChangeCopyPolicy"]);
+    /// the off-site copies that a change would stop
+    preview_loss: POST "/copy-loss/preview" (CopyLossRequest) -> CopyLoss, Admin, unaudited,
+        grpc(&["Targets.PreviewCopyLoss"]), example(r#"{"delete_group": "nightly"}"#);
+    /// confirm that VMs are no longer copied to a target
+    confirm_stop: POST "/targets/{target}/confirm-stop" (ConfirmCopyStopRequest) -> CopyLoss, Admin,
+        grpc(&["Targets.ConfirmCopyStop"]), example(r#"{"vms": ["web01"]}"#);
+}
 
 view! {
     Target from |target: rpc::Target| {

@@ -47,7 +47,10 @@ pub(super) async fn run(kit: Kit, json: bool) -> CommandResult {
                 let nodes = status.storage.into_iter().filter_map(|s| s.node);
                 storage = nodes.filter_map(|node| node.addresses.into_iter().next()).collect();
                 // Coordinators of older releases do not answer this, and rotate no key.
-                check_keys(&fabric, &operator.keys().await.unwrap_or_default())?;
+                check_keys(
+                    &fabric,
+                    &operator.show_keys(rpc::ShowKeysRequest {}).await.unwrap_or_default(),
+                )?;
             }
             Err(status) => {
                 eprintln!("cannot ask the fabric for its storage nodes: {}", status.message());

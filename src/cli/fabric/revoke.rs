@@ -89,7 +89,7 @@ pub(super) async fn revoke(options: Revoke, json: bool) -> CommandResult {
 }
 
 pub(super) async fn revoked(connection: Connection, json: bool) -> CommandResult {
-    let revoked = connection.open()?.revoked().await?;
+    let revoked = connection.open()?.list_revoked(rpc::ListRevokedRequest {}).await?.revoked;
     let key = |key: &[u8]| key.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
     if json {
         output::result(true, &RevocationList { revoked: outrider_api::list(&revoked) });

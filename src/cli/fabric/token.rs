@@ -78,7 +78,8 @@ pub(crate) async fn run(command: Command, json: bool) -> CommandResult {
     match command {
         Command::Create(options) => create(options, json).await,
         Command::List(connection) => {
-            let tokens = connection.open()?.join_tokens().await?;
+            let tokens =
+                connection.open()?.list_join_tokens(rpc::ListJoinTokensRequest {}).await?.tokens;
             if json {
                 output::result(true, &JoinTokenList { tokens: outrider_api::list(&tokens) });
                 return Ok(ExitCode::SUCCESS);
@@ -88,7 +89,12 @@ pub(crate) async fn run(command: Command, json: bool) -> CommandResult {
             Ok(ExitCode::SUCCESS)
         }
         Command::Show { id, connection } => {
-            let tokens = connection.open()?.join_tokens().await?.into_iter();
+            let tokens = connection
+                .open()?
+                .list_join_tokens(rpc::ListJoinTokensRequest {})
+                .await?
+                .tokens
+                .into_iter();
             let found = tokens.filter(|token| outrider_client::begins(&token.token_id, &id));
             let token = show::one("fabric token", &id, found)?;
             let view = JoinTokenAnswer::from(&token).token;
@@ -96,7 +102,10 @@ pub(crate) async fn run(command: Command, json: bool) -> CommandResult {
             Ok(ExitCode::SUCCESS)
         }
         Command::Revoke { id, connection } => {
-            let token = connection.open()?.revoke_join_token(&id).await?;
+            let token = connection
+                .open()?
+                .revoke_join_token(rpc::RevokeJoinTokenRequest { token_id: id })
+                .await?;
             if json {
                 output::result(true, &JoinTokenAnswer::from(&token));
             } else {

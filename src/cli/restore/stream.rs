@@ -55,7 +55,7 @@ async fn open(
         return fabric.read(&id, "").await.map(Some);
     }
     let operator = connection.open()?;
-    let access = operator.find_readable(request).await?;
+    let access = operator.grant_access(request).await?;
     announce(access.point.as_ref());
     Ok((!access.end_of_wal)
         .then(|| OpenPoint::in_cluster(&access, operator.identity()))

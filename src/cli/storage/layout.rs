@@ -186,7 +186,8 @@ pub(crate) async fn replace(args: Replace, json: bool) -> CommandResult {
 }
 
 pub(crate) async fn accept_empty(node: &str, connection: &Connection, json: bool) -> CommandResult {
-    let now = connection.open()?.accept_empty_node(node).await?;
+    let request = rpc::AcceptEmptyNodeRequest { node: node.to_owned() };
+    let now = connection.open()?.accept_empty_node(request).await?;
     if json {
         show(&now, json);
     } else {

@@ -56,7 +56,7 @@ struct RetrieveOutput {
 
 pub(super) async fn list(ListArgs { target, vm }: ListArgs, json: bool) -> CommandResult {
     let request = rpc::ListCopiesRequest { target: target.name, vm: vm.unwrap_or_default() };
-    print(&target.connection.open()?.copies(request).await?, json);
+    print(&target.connection.open()?.list_copies(request).await?, json);
     Ok(ExitCode::SUCCESS)
 }
 

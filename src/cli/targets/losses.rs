@@ -47,7 +47,12 @@ pub(in crate::cli) async fn warn_before(
     json: bool,
 ) -> Result<(), CommandError> {
     if !json {
-        warn(Some(&operator.preview_copy_loss(change).await?));
+        let request = rpc::PreviewCopyLossRequest { change: Some(change) };
+        match operator.preview_copy_loss(request).await {
+            // A leader of an older release has no such preview.
+            Err(status) if status.code() == tonic::Code::Unimplemented => {}
+            loss => warn(Some(&loss?)),
+        }
     }
     Ok(())
 }

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use outrider_api::general::Empty;
-use outrider_api::setup::{SetupLink, SetupStatus};
+use outrider_api::setup::setup_calls;
 use outrider_console::SitePaths;
 use outrider_proto::error_code::USER_REFUSED;
 use outrider_proto::shell::quote;
@@ -61,10 +61,7 @@ impl Greeting {
                 .to_owned());
         };
         let operator = Connection::of_file(self.operator.clone(), LEADER_TIMEOUT).open()?;
-        match operator
-            .send::<SetupLink>("POST", "/setup/link", &Empty {})
-            .await
-            .map_err(CommandError::from)
+        match operator.call(setup_calls::create_link(), &Empty {}).await.map_err(CommandError::from)
         {
             Ok(link) => Ok(format!(
                 "open this link to create the administrator. It works once, until {}.\n\n  {console}{}\n\n\
@@ -73,7 +70,7 @@ impl Greeting {
                 link.path
             )),
             Err(error) if error.code() == Some(USER_REFUSED.code) => {
-                let status: SetupStatus = operator.get("/setup", &Empty {}).await?;
+                let status = operator.call(setup_calls::status(), &()).await?;
                 Ok(match status.groups {
                     0 => format!("log in, and protect your VMs: {console}/#/setup"),
                     _ => format!("log in at {console}"),

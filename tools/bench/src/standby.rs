@@ -54,7 +54,10 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
 
     let policy =
         rpc::StandbyPolicy { hosts: vec!["host-2".into()], ..rpc::StandbyPolicy::default() };
-    fabric.operator.set_standby_policy(GROUP.into(), Some(policy)).await?;
+    fabric
+        .operator
+        .set_standby_policy(rpc::GroupStandbyPolicy { group: GROUP.into(), policy: Some(policy) })
+        .await?;
     wait_until("the standby is built", TIMEOUT, async || {
         let all = fabric.operator.standbys("").await?.standbys;
         Ok(all
@@ -66,7 +69,10 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
     })
     .await?;
     // So that the update begins only when storage is out of the cache, as it was for the restore.
-    fabric.operator.set_standby_policy(GROUP.into(), None).await?;
+    fabric
+        .operator
+        .set_standby_policy(rpc::GroupStandbyPolicy { group: GROUP.into(), policy: None })
+        .await?;
     for mib in (0..data_mib).step_by(100) {
         fabric.lab.guest_write(GuestWrite::at("vm", 0, mib * MIB, MIB, mib)).await?;
     }

@@ -9,6 +9,7 @@ use axum::http::HeaderMap;
 use axum::response::sse::{Event, KeepAlive, Sse};
 use axum::response::{IntoResponse, Response};
 use futures::{StreamExt, stream};
+use outrider_api::call::NotJson;
 use outrider_api::general::ChangeEvent;
 use outrider_api::jobs::Job;
 use outrider_control::alarm::AlarmCode;
@@ -16,7 +17,6 @@ use outrider_control::protection::Condition;
 use outrider_coordinator::api::operator::job_view;
 use outrider_proto::ids::{GroupId, JobId};
 use outrider_proto::rpc;
-use outrider_settings::role::UserRole;
 use outrider_state::State;
 use outrider_state::jobs::{JobEnd, JobStage};
 use tokio::sync::broadcast;
@@ -40,13 +40,7 @@ const RELOAD_COST_FACTOR: u32 = 100;
 const MAX_DELAY: Duration = Duration::from_secs(5);
 
 pub(super) fn routes() -> Vec<Route> {
-    let summary =
-        "server-sent events: `job` with a job that changed, `changed` with what to reload";
-    vec![
-        Route::get("/events", summary, subscribe)
-            .role(UserRole::Viewer)
-            .grpc(&["Operator.WatchJobs"]),
-    ]
+    outrider_api::event_calls!(Route::new)
 }
 
 /// The fabric at the last check.
@@ -204,6 +198,8 @@ async fn subscribe(call: Call) -> ApiResult<EventStream> {
 }
 
 impl Output for EventStream {
+    type Json = NotJson;
+
     fn respond(self) -> Response {
         // The first event tells the page that it is connected, and makes it reload what it missed.
         let hello = stream::iter([changed(&["everything"])]);

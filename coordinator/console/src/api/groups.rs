@@ -10,13 +10,9 @@ use outrider_api::text;
 use outrider_control::schedule::timing;
 use outrider_control::wire;
 use outrider_proto::ids::{GroupId, VmKey};
-use outrider_proto::rpc::groups_server::Groups;
-use outrider_proto::rpc::operator_server::Operator;
-use outrider_proto::rpc::retention_server::Retention;
 use outrider_proto::{model, rpc};
 use outrider_settings::group::{GroupSettings, policy_of_member};
 use outrider_settings::retention::RetentionRule;
-use outrider_settings::role::UserRole;
 use outrider_state::State;
 use outrider_state::retention::assignment::RetentionPolicy;
 use outrider_state::retention::policy::RetentionVerdict;
@@ -34,31 +30,11 @@ const DAY_MS: u64 = 24 * 3_600_000;
 const MAX_LISTED: usize = 200;
 
 pub(super) fn routes() -> Vec<Route> {
-    vec![
-        Route::get("/groups", "protection groups", list).role(UserRole::Viewer).cached().grpc(&["Operator.ListGroups"]),
-        Route::post("/groups", "create a group", create).grpc(&["Groups.ChangeGroup", "Operator.CreateGroup"]).example(
-            r#"{"name": "nightly", "name_patterns": ["*"], "schedule": {"rules": ["daily at 22:00"], "zone": "Europe/Berlin"}, "keep": {"daily": 14}}"#,
-        ),
-        Route::post("/groups/preview", "the members, runs and expiring recovery points that these settings would lead to", preview)
-            .grpc(&["Groups.ChangeGroup"]),
-        Route::get("/groups/{group}", "one group with its members and next runs", show).role(UserRole::Viewer).cached(),
-        Route::patch("/groups/{group}", "change a group; omitted fields keep their values", edit)
-            .grpc(&["Groups.ChangeGroup", "Operator.EditGroup"])
-            .example(r#"{"only_for": "db1", "policy": {"minimum": "application"}}"#),
-        Route::delete("/groups/{group}", "delete a group, and keep or delete its recovery points", delete)
-            .grpc(&["Groups.ChangeGroup"])
-            .example(r#"{"points": "keep"}"#),
-        Route::post("/groups/{group}/pause", "pause or resume the schedule", pause).role(UserRole::Operator).grpc(&["Groups.ChangeGroup"]),
-    ]
+    outrider_api::group_calls!(Route::new)
 }
 
 async fn list(call: Call) -> ApiResult<GroupList> {
-    let groups = call
-        .operator()
-        .list_groups(call.request(rpc::ListGroupsRequest {}))
-        .await?
-        .into_inner()
-        .groups;
+    let groups = call.operator().list_groups(rpc::ListGroupsRequest {}).await?.groups;
     Ok(GroupList {
         groups: call
             .console
@@ -67,7 +43,7 @@ async fn list(call: Call) -> ApiResult<GroupList> {
 }
 
 async fn show(call: Call) -> ApiResult<GroupDetails> {
-    let (id, group) = call.operator().find_group(call.request(visible_id(&call).await?)).await?;
+    let (id, group) = call.operator().find_group(visible_id(&call)?)?;
     let (state, now) = (call.console.read(State::clone), call.console.now_ms());
     let until = now + u64::from(DEFAULT_DAYS) * DAY_MS;
     let stored = state.groups.get(&id);
@@ -131,14 +107,8 @@ async fn edit(call: Call, settings: GroupSettings) -> ApiResult<SavedGroup> {
 async fn pause(call: Call, PauseRequest { paused }: PauseRequest) -> ApiResult<GroupAnswer> {
     let changes = Some(rpc::GroupChanges { paused: Some(paused), ..Default::default() });
     let request =
-        rpc::ChangeGroupRequest { group: visible_id(&call).await?, changes, ..Default::default() };
-    let group = call
-        .operator()
-        .change_group(call.request(request))
-        .await?
-        .into_inner()
-        .group
-        .unwrap_or_default();
+        rpc::ChangeGroupRequest { group: visible_id(&call)?, changes, ..Default::default() };
+    let group = call.operator().change_group(request).await?.group.unwrap_or_default();
     Ok(GroupAnswer { group: call.console.read(|state| with_retention(state, &group)) })
 }
 
@@ -146,7 +116,7 @@ async fn delete(
     call: Call,
     DeleteGroupRequest { points }: DeleteGroupRequest,
 ) -> ApiResult<DeletedGroup> {
-    let (id, group) = call.operator().find_group(call.request(call.parameter("group"))).await?;
+    let (id, group) = call.operator().find_group(call.parameter("group"))?;
     let point_ids: Vec<String> = call.console.read(|state| {
         let members = state.members(id);
         members
@@ -166,14 +136,14 @@ async fn delete(
         PointDisposal::Delete if count > 0 => {
             let why = format!("deleted with protection group {name:?}");
             let request = rpc::PointsRequest { point_ids, why, last: true, ..Default::default() };
-            call.operator().delete_points(call.request(request)).await?;
+            call.operator().delete_points(request).await?;
             count
         }
         _ => 0,
     };
     let request =
         rpc::ChangeGroupRequest { group: id.to_string(), delete: true, ..Default::default() };
-    let reply = call.operator().change_group(call.request(request)).await?.into_inner();
+    let reply = call.operator().change_group(request).await?;
     Ok(DeletedGroup {
         points_deleted,
         points_kept: count - points_deleted,
@@ -193,14 +163,13 @@ async fn save(call: &Call, group: String, settings: GroupSettings) -> ApiResult<
     if let Some(rule) = keep.map(|keep| keep.applied_to(current)).filter(|rule| *rule != current) {
         let request =
             rpc::SetRetentionRequest { group: saved.group_id.clone(), rule: Some(rule.into()) };
-        let reply =
-            call.operator().set_retention(call.request(request)).await.map_err(|status| {
-                ApiError::from(status).during(&format!(
-                    "the group {:?} is saved, but not its retention policy",
-                    saved.name
-                ))
-            })?;
-        effect = reply.into_inner().effect;
+        let reply = call.operator().set_retention(request).await.map_err(|status| {
+            ApiError::from(status).during(&format!(
+                "the group {:?} is saved, but not its retention policy",
+                saved.name
+            ))
+        })?;
+        effect = reply.effect;
     }
     let rpc::RetentionEffect { expiring, not_durable, .. } = effect.unwrap_or_default();
     Ok(SavedGroup {
@@ -224,15 +193,15 @@ async fn change(
         ("", _) => {
             return Err(ApiError::bad_request("`only_for` is for a member of an existing group"));
         }
-        (group, "") => call.operator().find_group(call.request(group.to_owned())).await?.1.policy,
+        (group, "") => call.operator().find_group(group.to_owned())?.1.policy,
         (_, _) if !settings.policy.prove.is_empty() => {
             return Err(ApiError::bad_request(
                 "test restores are set for the whole group; omit `only_for`",
             ));
         }
         (group, vm) => {
-            let member = rpc::VmKey::from(&call.visible().await?.vm(vm)?);
-            let (_, group) = call.operator().find_group(call.request(group.to_owned())).await?;
+            let member = rpc::VmKey::from(&call.visible().vm(vm)?);
+            let (_, group) = call.operator().find_group(group.to_owned())?;
             policy_of_member(group, |vm| *vm == member)
         }
     };
@@ -243,12 +212,12 @@ async fn change(
         days,
         delete: false,
     };
-    Ok(call.operator().change_group(call.request(request)).await?.into_inner())
+    Ok(call.operator().change_group(request).await?)
 }
 
 /// The id of the group in the path, if the caller may see it.
-async fn visible_id(call: &Call) -> ApiResult<String> {
-    Ok(call.visible().await?.group(&call.parameter("group"))?.to_string())
+fn visible_id(call: &Call) -> ApiResult<String> {
+    Ok(call.visible().group(&call.parameter("group"))?.to_string())
 }
 
 fn rule_of(state: &State, group: &rpc::Group) -> RetentionRule {

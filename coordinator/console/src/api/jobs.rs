@@ -10,8 +10,6 @@ use outrider_api::jobs::{
 use outrider_coordinator::api::operator::access::users;
 use outrider_coordinator::api::operator::{JobFilter, job_view};
 use outrider_proto::rpc;
-use outrider_proto::rpc::operator_server::Operator;
-use outrider_settings::role::UserRole;
 use outrider_state::State;
 use outrider_state::access::users::UserChange;
 use outrider_state::jobs::{Job, JobEnd, JobStage};
@@ -27,58 +25,17 @@ use crate::http::spreadsheet::{self, Spreadsheet};
 const DAY_MS: u64 = 24 * 3_600_000;
 
 pub(super) fn routes() -> Vec<Route> {
-    vec![
-        Route::post("/backups", "start backups of a VM or a group", back_up)
-            .role(UserRole::Operator)
-            .grpc(&["Operator.RunBackup"])
-            .example(r#"{"vm": "web"}"#),
-        Route::get("/jobs", "jobs, newest first", list)
-            .role(UserRole::Viewer)
-            .cached()
-            .grpc(&["Operator.ListJobs"])
-            .example("state=failed&days=7&format=csv"),
-        Route::get("/jobs/{job}", "one job with its attempts", show)
-            .role(UserRole::Viewer)
-            .cached(),
-        Route::get(
-            "/jobs/{job}/timeline",
-            "the steps of a recent job, and its transfers over time",
-            timeline,
-        )
-        .role(UserRole::Viewer),
-        Route::post("/jobs/{job}/cancel", "cancel a job", cancel)
-            .role(UserRole::Operator)
-            .grpc(&["Operator.CancelJob"]),
-        Route::post(
-            "/jobs/{job}/discard",
-            "cancel an instant recovery, and remove its VM with all that it has written",
-            discard,
-        )
-        .role(UserRole::RestoreOperator)
-        .grpc(&["Operator.CancelJob"]),
-        Route::get(
-            "/failures",
-            "how many jobs have failed since the user last looked",
-            unseen_failures,
-        )
-        .role(UserRole::Viewer),
-        Route::post(
-            "/failures/seen",
-            "mark the failed jobs as seen by the user",
-            mark_failures_seen,
-        )
-        .role(UserRole::Viewer),
-    ]
+    outrider_api::job_calls!(Route::new)
 }
 
 async fn back_up(call: Call, request: BackupRequest) -> ApiResult<JobList> {
-    let reply = call.operator().run_backup(call.request(request.into())).await?.into_inner();
+    let reply = call.operator().back_up(request.into()).await?;
     Ok(JobList::with_skipped(&reply.jobs, &reply.skipped))
 }
 
 async fn list(call: Call, query: JobQuery) -> ApiResult<JsonOrCsv<JobPage>> {
     let JobQuery { vm, state, kind, host, group, days, limit, format } = query;
-    let (visible, now) = (call.visible().await?, call.console.now_ms());
+    let (visible, now) = (call.visible(), call.console.now_ms());
     let vm = (!vm.is_empty()).then(|| visible.vm(&vm)).transpose()?;
     let group = (!group.is_empty()).then(|| visible.group(&group)).transpose()?;
     let members = group.map(|id| BTreeSet::from_iter(visible.state.members(id)));
@@ -103,12 +60,12 @@ async fn list(call: Call, query: JobQuery) -> ApiResult<JsonOrCsv<JobPage>> {
 }
 
 async fn show(call: Call) -> ApiResult<JobAnswer> {
-    let id = call.visible().await?.job(&call.parameter("job"))?;
+    let id = call.visible().job(&call.parameter("job"))?;
     Ok((&call.operator().logged_job(id)?).into())
 }
 
 async fn timeline(call: Call) -> ApiResult<JobTimeline> {
-    let id = call.visible().await?.job(&call.parameter("job"))?;
+    let id = call.visible().job(&call.parameter("job"))?;
     let (job, timeline) = (call.operator().logged_job(id)?, call.console.leader.timeline(id));
     let samples = timeline.samples.into_iter().map(|sample| JobSample {
         lease_epoch: sample.epoch.0,
@@ -128,18 +85,13 @@ async fn discard(call: Call, _: Empty) -> ApiResult<JobAnswer> {
 }
 
 async fn end_job(call: &Call, discard: bool) -> ApiResult<JobAnswer> {
-    let job_id = call.visible().await?.job(&call.parameter("job"))?.to_string();
-    Ok(call
-        .operator()
-        .cancel_job(call.request(rpc::CancelJobRequest { job_id, discard }))
-        .await?
-        .get_ref()
-        .into())
+    let job_id = call.visible().job(&call.parameter("job"))?.to_string();
+    Ok((&call.operator().cancel_job(rpc::CancelJobRequest { job_id, discard }).await?).into())
 }
 
 async fn unseen_failures(call: Call) -> ApiResult<UnseenFailures> {
     let since_unix_ms = seen_until(&call);
-    let state = call.visible().await?.state;
+    let state = call.visible().state;
     let is_unseen = |job: &&Job| matches!(job.stage, JobStage::Ended { at_ms, end: JobEnd::Failed } if at_ms > since_unix_ms);
     let of_storage = state
         .job_log

@@ -2,7 +2,6 @@
 
 use std::fmt::Write;
 
-use axum::http::Method;
 use outrider_settings::role::UserRole;
 use utoipa::openapi::{RefOr, Schema};
 
@@ -63,7 +62,7 @@ fn example(route: &Route) -> Option<String> {
     let (method, example) = (&route.method, route.example?);
     let path = route.path.replace('{', "$").replace('}', "");
     Some(match *method {
-        Method::GET => format!("api GET \"{path}?{example}\"\n"),
+        "GET" => format!("api GET \"{path}?{example}\"\n"),
         _ => format!("api {method} {path} '{example}'\n"),
     })
 }

@@ -6,9 +6,7 @@ use outrider_api::retention::{
 };
 use outrider_proto::ids::GroupId;
 use outrider_proto::rpc;
-use outrider_proto::rpc::retention_server::Retention;
 use outrider_settings::retention::{RetentionChanges, RetentionRule};
-use outrider_settings::role::UserRole::Viewer;
 use outrider_state::State;
 
 use crate::error::{ApiError, ApiResult};
@@ -16,41 +14,7 @@ use crate::http::call::Call;
 use crate::http::route::Route;
 
 pub(super) fn routes() -> Vec<Route> {
-    vec![
-        Route::get("/retention", "the retention policy of each group", list)
-            .role(Viewer)
-            .unscoped()
-            .grpc(&["Retention.ListRetention"]),
-        Route::post(
-            "/retention/preview",
-            "which recovery points are kept, which expire, and why; changes nothing",
-            preview,
-        )
-        .role(Viewer)
-        .unscoped()
-        .grpc(&["Retention.ExplainRetention"])
-        .example(r#"{"group": "nightly", "keep": {"daily": 7}}"#),
-        Route::patch(
-            "/groups/{group}/retention",
-            "change a group's retention policy; `{}` keeps everything",
-            change,
-        )
-        .grpc(&["Retention.SetRetention"])
-        .example(r#"{"daily": 14, "weekly": 8, "monthly": 12}"#),
-        Route::post(
-            "/groups/{group}/retention/accept",
-            "apply it to the recovery points that VMs brought along from other groups",
-            accept,
-        )
-        .grpc(&["Retention.AcceptRetention"]),
-        Route::post(
-            "/vms/{vm}/unusual-change/clear",
-            "end the alarm about a VM's unusual change, and the hold on the recovery point before it",
-            clear_change,
-        )
-        .grpc(&["Retention.ClearUnusualChange"])
-        .example(r#"{"expected": true}"#),
-    ]
+    outrider_api::retention_calls!(Route::new)
 }
 
 /// Without a rule, a group keeps everything.
@@ -59,8 +23,8 @@ pub(super) fn rule_of(state: &State, group: Option<GroupId>) -> RetentionRule {
 }
 
 async fn list(call: Call) -> ApiResult<GroupRetentionList> {
-    let reply = call.operator().list_retention(call.request(rpc::ListRetentionRequest {})).await?;
-    Ok(GroupRetentionList { groups: outrider_api::list(&reply.get_ref().groups) })
+    let reply = call.operator().list_retention(rpc::ListRetentionRequest {}).await?;
+    Ok(GroupRetentionList { groups: outrider_api::list(&reply.groups) })
 }
 
 async fn preview(call: Call, request: RetentionPreviewRequest) -> ApiResult<RetentionPreview> {
@@ -71,24 +35,17 @@ async fn preview(call: Call, request: RetentionPreviewRequest) -> ApiResult<Rete
                 "`keep` changes the policy of a group: name the `group`",
             ));
         }
-        Some(changes) => Some(changed_rule(&call, &group, changes).await?),
+        Some(changes) => Some(changed_rule(&call, &group, changes)?),
         None => None,
     };
     let request = rpc::ExplainRetentionRequest { point_id, vm, group, rule };
-    Ok(RetentionPreview::new(
-        &call.operator().explain_retention(call.request(request)).await?.get_ref().points,
-    ))
+    Ok(RetentionPreview::new(&call.operator().explain_retention(request).await?.points))
 }
 
 async fn change(call: Call, changes: RetentionChanges) -> ApiResult<RetentionChange> {
     let group = call.parameter("group");
-    let rule = Some(changed_rule(&call, &group, changes).await?);
-    Ok(call
-        .operator()
-        .set_retention(call.request(rpc::SetRetentionRequest { group, rule }))
-        .await?
-        .get_ref()
-        .into())
+    let rule = Some(changed_rule(&call, &group, changes)?);
+    Ok((&call.operator().set_retention(rpc::SetRetentionRequest { group, rule }).await?).into())
 }
 
 async fn accept(
@@ -96,20 +53,20 @@ async fn accept(
     AcceptRetentionRequest { vm }: AcceptRetentionRequest,
 ) -> ApiResult<RetentionChange> {
     let request = rpc::AcceptRetentionRequest { group: call.parameter("group"), vm };
-    Ok(call.operator().accept_retention(call.request(request)).await?.get_ref().into())
+    Ok((&call.operator().accept_retention(request).await?).into())
 }
 
 async fn clear_change(call: Call, request: ClearChangeRequest) -> ApiResult<RetainedPoints> {
     let ClearChangeRequest { expected, dry_run } = request;
     let request = rpc::ClearUnusualChangeRequest { vm: call.parameter("vm"), expected, dry_run };
-    Ok(call.operator().clear_unusual_change(call.request(request)).await?.get_ref().into())
+    Ok((&call.operator().clear_unusual_change(request).await?).into())
 }
 
-async fn changed_rule(
+fn changed_rule(
     call: &Call,
     group: &str,
     changes: RetentionChanges,
 ) -> ApiResult<rpc::RetentionRule> {
-    let visible = call.visible().await?;
+    let visible = call.visible();
     Ok(changes.applied_to(rule_of(&visible.state, Some(visible.group(group)?))).into())
 }

@@ -23,34 +23,11 @@ use crate::http::output::WithCookies;
 use crate::http::route::Route;
 
 pub(super) fn routes() -> Vec<Route> {
-    vec![
-        Route::get("/setup", "what is set up, and what remains", status),
-        Route::post(
-            "/setup/link",
-            "a one-time link that creates the first user; only this answer shows it",
-            create_link,
-        ),
-        Route::post(
-            "/setup/user",
-            "create the first user by that link, and log in",
-            add_first_user,
-        )
-        .public(),
-        Route::post(
-            "/setup/recovery-kit",
-            "the recovery kit of `outrider up`, until it is confirmed; needs your password",
-            recovery_kit,
-        ),
-        Route::post(
-            "/setup/recovery-kit/confirmation",
-            "confirm that the recovery kit is stored elsewhere",
-            confirm_recovery_kit,
-        ),
-    ]
+    outrider_api::setup_calls!(Route::new)
 }
 
 async fn status(call: Call) -> ApiResult<SetupStatus> {
-    let visible = call.visible().await?;
+    let visible = call.visible();
     let (state, vms) = (&visible.state, || visible.vms().filter_map(|(.., protection)| protection));
     let unbounded = state
         .groups
@@ -124,7 +101,7 @@ async fn recovery_kit(
 }
 
 async fn confirm_recovery_kit(call: Call, _: Empty) -> ApiResult<Empty> {
-    call.operator().confirm_recovery_kit(call.request(())).await?;
+    call.operator().confirm_recovery_kit().await?;
     Ok(Empty {})
 }
 

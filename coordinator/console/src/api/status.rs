@@ -8,8 +8,6 @@ use outrider_coordinator::access::actor::scope;
 use outrider_coordinator::api::operator::VisibleState;
 use outrider_proto::ids::VmKey;
 use outrider_proto::rpc;
-use outrider_proto::rpc::operator_server::Operator;
-use outrider_settings::role::UserRole::Viewer;
 
 use super::inventory::vms::latest_migrations;
 use super::jobs;
@@ -25,23 +23,11 @@ const MAX_RUNNING: usize = 20;
 const MAX_MIGRATIONS: usize = 5;
 
 pub(super) fn routes() -> Vec<Route> {
-    vec![
-        Route::get(
-            "/overview",
-            "whether all VMs could be restored today, and which could not",
-            overview,
-        )
-        .role(Viewer)
-        .cached(),
-        Route::get("/status", "the whole fabric, as `outrider status --json`", status)
-            .role(Viewer)
-            .grpc(&["Operator.Status"]),
-        Route::get("/alarms", "active alarms", alarms).role(Viewer).cached(),
-    ]
+    outrider_api::status_calls!(Route::new)
 }
 
 async fn overview(call: Call) -> ApiResult<Overview> {
-    let (visible, status) = (call.visible().await?, visible_status(&call).await?);
+    let (visible, status) = (call.visible(), visible_status(&call).await?);
     let (state, counts) = (&visible.state, visible.counts());
     let count = |condition| counts.get(&condition).copied().unwrap_or_default();
     let protections = || visible.vms().filter_map(|(_, _, protection)| protection);
@@ -95,8 +81,8 @@ async fn alarms(call: Call) -> ApiResult<AlarmList> {
 
 /// The status as the caller may see it.
 async fn visible_status(call: &Call) -> ApiResult<rpc::StatusReply> {
-    let whole = call.operator().status(call.request(rpc::StatusRequest {})).await?.into_inner();
-    Ok(if scope().is_confined() { scoped_status(whole, &call.visible().await?) } else { whole })
+    let whole = call.operator().member_status(rpc::StatusRequest {}).await?;
+    Ok(if scope().is_confined() { scoped_status(whole, &call.visible()) } else { whole })
 }
 
 /// Replaces what a status says about VMs. The machines of the fabric concern everyone.

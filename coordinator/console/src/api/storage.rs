@@ -13,9 +13,6 @@ use outrider_api::storage::{
 };
 use outrider_proto::ids::{JobId, VmKey};
 use outrider_proto::rpc;
-use outrider_proto::rpc::operator_server::Operator;
-use outrider_proto::rpc::retention_server::Retention;
-use outrider_settings::role::UserRole;
 use outrider_state::State;
 
 use crate::error::{ApiError, ApiResult};
@@ -25,58 +22,18 @@ use crate::http::route::Route;
 const MAX_LARGEST_VMS: usize = 10;
 
 pub(super) fn routes() -> Vec<Route> {
-    vec![
-        Route::get("/storage", "storage nodes, and how long their free space lasts", overview)
-            .role(UserRole::Viewer)
-            .cached(),
-        Route::get("/storage/groups", "how each protection group fills storage", group_space)
-            .role(UserRole::Viewer)
-            .unscoped()
-            .leader_only()
-            .grpc(&["Retention.Collection"]),
-        Route::get("/storage/gc", "the progress of garbage collection", gc_status)
-            .role(UserRole::Viewer)
-            .unscoped()
-            .leader_only()
-            .grpc(&["Retention.Collection"]),
-        Route::post(
-            "/storage/gc/run",
-            "start garbage collection now instead of at the next interval",
-            run_gc,
-        )
-        .grpc(&["Retention.Collection"]),
-        Route::post(
-            "/storage/gc/confirm",
-            "confirm a garbage collection that would remove an unusual share of the data",
-            confirm_gc,
-        )
-        .grpc(&["Retention.Collection"]),
-        Route::post(
-            "/storage/verify",
-            "have storage nodes read back and repair their data, or get the progress of that",
-            verify,
-        )
-        .role(UserRole::Operator)
-        .unscoped()
-        .grpc(&["Retention.VerifyStorage"])
-        .example(r#"{"node": "s1"}"#),
-    ]
+    outrider_api::storage_calls!(Route::new)
 }
 
 async fn overview(call: Call) -> ApiResult<StorageOverview> {
-    let status = call.operator().status(call.request(rpc::StatusRequest {})).await?.into_inner();
+    let status = call.operator().member_status(rpc::StatusRequest {}).await?;
     let room = capacity::capacity(&call.console, &status.storage);
     let nodes = status.storage.iter().map(|node| StorageNodeForecast {
         status: node.into(),
         days_until_full: capacity::days_until_full(node, room.growth_of_each_bytes_per_day),
     });
     let (storage, layout) = (nodes.collect(), status.layout.as_ref().map(Into::into));
-    Ok(StorageOverview {
-        storage,
-        layout,
-        room,
-        largest: largest_vms(&call.visible().await?.state),
-    })
+    Ok(StorageOverview { storage, layout, room, largest: largest_vms(&call.visible().state) })
 }
 
 async fn group_space(call: Call) -> ApiResult<GroupSpaceList> {
@@ -105,7 +62,7 @@ async fn confirm_gc(call: Call, _: Empty) -> ApiResult<GarbageCollection> {
 }
 
 async fn gc(call: &Call, request: rpc::CollectionRequest) -> ApiResult<rpc::CollectionReply> {
-    Ok(call.operator().collection(call.request(request)).await?.into_inner())
+    Ok(call.operator().collection(request).await?)
 }
 
 async fn verify(
@@ -115,8 +72,7 @@ async fn verify(
     let VerifyStorageRequest { id, point_id, node } = request;
     let id = if id.is_empty() { JobId::random().to_string() } else { id };
     let request = rpc::VerifyStorageRequest { id: id.clone(), point_id, node };
-    let verification =
-        call.operator().verify_storage(call.request(request)).await?.get_ref().into();
+    let verification = (&call.operator().verify_storage(request).await?).into();
     Ok(StorageVerificationProgress { id, verification })
 }
 

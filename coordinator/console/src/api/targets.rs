@@ -8,9 +8,7 @@ use outrider_api::targets::{
     RetrieveRequest, RunTargetRequest, Target, TargetChange, TargetList, TargetProbe,
 };
 use outrider_proto::rpc;
-use outrider_proto::rpc::targets_server::Targets;
 use outrider_settings::retention::RetentionRule;
-use outrider_settings::role::UserRole::{Operator, RestoreOperator, Viewer};
 use outrider_settings::target::{CopyPolicyChanges, TargetChanges};
 
 use crate::error::{ApiError, ApiResult};
@@ -18,62 +16,12 @@ use crate::http::call::Call;
 use crate::http::route::Route;
 
 pub(super) fn routes() -> Vec<Route> {
-    const CHANGE_TARGET: &[&str] = &["Targets.ChangeTarget"];
-    const CHANGE_POLICY: &[&str] = &["Targets.ChangeCopyPolicy"];
-    vec![
-        Route::get("/targets", "the off-site targets, with their policies and jobs", list)
-            .role(Viewer)
-            .unscoped()
-            .grpc(&["Targets.ListTargets"]),
-        Route::post("/targets", "test a target, and add it", add).grpc(CHANGE_TARGET).example(
-            r#"{"name": "cloud", "url": "s3://s3.example.com/backups", "settings": {"credentials": {"key_id": "ID", "secret": "SECRET"}, "immutable_for_ms": 2592000000}}"#,
-        ),
-        Route::get("/targets/{target}", "one target", show).role(Viewer).unscoped(),
-        Route::patch("/targets/{target}", "change a target", edit)
-            .grpc(CHANGE_TARGET)
-            .example(r#"{"bandwidth": ["mon-fri 08:00-18:00=5MiB"]}"#),
-        Route::delete("/targets/{target}", "remove a target; its copies stay there", remove)
-            .grpc(CHANGE_TARGET),
-        Route::post("/targets/{target}/test", "test access and locks from a storage node", test)
-            .role(Operator)
-            .unscoped()
-            .grpc(&["Targets.TestTarget"]),
-        Route::post("/targets/{target}/run", "copy, maintain or verify now", run)
-            .role(Operator)
-            .unscoped()
-            .grpc(&["Targets.RunTarget"])
-            .example(r#"{"copy": true}"#),
-        Route::get("/targets/{target}/points", "the recovery points on a target", points)
-            .role(Viewer)
-            .unscoped()
-            .grpc(&["Targets.ListCopies"]),
-        Route::post("/targets/{target}/points/delete", "remove copies once their locks have ended", delete_points)
-            .grpc(&["Targets.DeleteCopies"]),
-        Route::post("/targets/{target}/retrieve", "bring a recovery point back into the fabric", retrieve)
-            .role(RestoreOperator)
-            .unscoped()
-            .grpc(&["Targets.RetrievePoint"])
-            .example(r#"{"vm": "web01"}"#),
-        Route::post("/copy-policies", "add a copy policy", add_policy).grpc(CHANGE_POLICY).example(
-            r#"{"name": "nightly-cloud", "group": "nightly", "target": "cloud", "settings": {"keep": {"daily": 30}}}"#,
-        ),
-        Route::patch("/copy-policies/{policy}", "change a copy policy", edit_policy)
-            .grpc(CHANGE_POLICY)
-            .example(r#"{"schedule": ["daily at 01:00"]}"#),
-        Route::delete("/copy-policies/{policy}", "remove a copy policy; its copies no longer expire", remove_policy)
-            .grpc(CHANGE_POLICY),
-        Route::post("/copy-loss/preview", "the off-site copies that a change would stop", preview_loss)
-            .grpc(&["Targets.PreviewCopyLoss"])
-            .example(r#"{"delete_group": "nightly"}"#),
-        Route::post("/targets/{target}/confirm-stop", "confirm that VMs are no longer copied to a target", confirm_stop)
-            .grpc(&["Targets.ConfirmCopyStop"])
-            .example(r#"{"vms": ["web01"]}"#),
-    ]
+    outrider_api::target_calls!(Route::new)
 }
 
 async fn list(call: Call) -> ApiResult<TargetList> {
     let request = rpc::ListTargetsRequest { target: call.parameter("target") };
-    Ok(call.operator().list_targets(call.request(request)).await?.get_ref().into())
+    Ok((&call.operator().list_targets(request).await?).into())
 }
 
 async fn show(call: Call) -> ApiResult<Target> {
@@ -100,19 +48,19 @@ async fn remove(call: Call) -> ApiResult<TargetChange> {
 }
 
 async fn change(call: &Call, request: rpc::ChangeTargetRequest) -> ApiResult<TargetChange> {
-    Ok(call.operator().change_target(call.request(request)).await?.get_ref().into())
+    Ok((&call.operator().change_target(request).await?).into())
 }
 
 async fn test(call: Call, _: Empty) -> ApiResult<TargetProbe> {
     let request = rpc::TestTargetRequest { target: call.parameter("target") };
-    Ok(call.operator().test_target(call.request(request)).await?.get_ref().into())
+    Ok((&call.operator().test_target(request).await?).into())
 }
 
 async fn run(call: Call, request: RunTargetRequest) -> ApiResult<Target> {
     let RunTargetRequest { copy, maintain, verify_percent } = request;
     let request =
         rpc::RunTargetRequest { target: call.parameter("target"), copy, maintain, verify_percent };
-    Ok(call.operator().run_target(call.request(request)).await?.get_ref().into())
+    Ok((&call.operator().run_target(request).await?).into())
 }
 
 async fn points(
@@ -120,7 +68,7 @@ async fn points(
     OffsitePointQuery { vm }: OffsitePointQuery,
 ) -> ApiResult<OffsitePointList> {
     let request = rpc::ListCopiesRequest { target: call.parameter("target"), vm };
-    Ok(call.operator().list_copies(call.request(request)).await?.get_ref().into())
+    Ok((&call.operator().list_copies(request).await?).into())
 }
 
 async fn delete_points(
@@ -128,14 +76,14 @@ async fn delete_points(
     PointIds { point_ids }: PointIds,
 ) -> ApiResult<OffsitePointList> {
     let request = rpc::DeleteCopiesRequest { target: call.parameter("target"), point_ids };
-    Ok(call.operator().delete_copies(call.request(request)).await?.get_ref().into())
+    Ok((&call.operator().delete_copies(request).await?).into())
 }
 
 async fn retrieve(call: Call, request: RetrieveRequest) -> ApiResult<RetrievalPlan> {
     let RetrieveRequest { point_id, vm, dry_run } = request;
     let request =
         rpc::RetrievePointRequest { target: call.parameter("target"), point_id, vm, dry_run };
-    Ok(call.operator().retrieve_point(call.request(request)).await?.get_ref().into())
+    Ok((&call.operator().retrieve_point(request).await?).into())
 }
 
 async fn add_policy(call: Call, new: NewCopyPolicy) -> ApiResult<CopyPolicyChange> {
@@ -150,7 +98,7 @@ async fn add_policy(call: Call, new: NewCopyPolicy) -> ApiResult<CopyPolicyChang
 }
 
 async fn edit_policy(call: Call, settings: CopyPolicyChanges) -> ApiResult<CopyPolicyChange> {
-    let (policy, visible) = (call.parameter("policy"), call.visible().await?);
+    let (policy, visible) = (call.parameter("policy"), call.visible());
     let keep = visible.state.offsite.find_policy(&policy).map(|(.., policy)| policy.settings.keep);
     let changes = Some(settings.into_request(keep.unwrap_or_default()));
     change_policy(&call, rpc::ChangeCopyPolicyRequest { policy, changes, ..Default::default() })
@@ -170,11 +118,11 @@ async fn change_policy(
     call: &Call,
     request: rpc::ChangeCopyPolicyRequest,
 ) -> ApiResult<CopyPolicyChange> {
-    Ok(call.operator().change_copy_policy(call.request(request)).await?.get_ref().into())
+    Ok((&call.operator().change_copy_policy(request).await?).into())
 }
 
 async fn preview_loss(call: Call, change: CopyLossRequest) -> ApiResult<CopyLoss> {
-    Ok(call.operator().preview_copy_loss(call.request(change.into())).await?.get_ref().into())
+    Ok((&call.operator().preview_copy_loss(change.into()).await?).into())
 }
 
 async fn confirm_stop(
@@ -182,5 +130,5 @@ async fn confirm_stop(
     ConfirmCopyStopRequest { vms }: ConfirmCopyStopRequest,
 ) -> ApiResult<CopyLoss> {
     let request = rpc::ConfirmCopyStopRequest { target: call.parameter("target"), vms };
-    Ok(call.operator().confirm_copy_stop(call.request(request)).await?.get_ref().into())
+    Ok((&call.operator().confirm_copy_stop(request).await?).into())
 }

@@ -1,7 +1,6 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use axum::http::Method;
 use outrider_coordinator::access::scope::Scope;
 use outrider_proto::ids::GroupId;
 use outrider_settings::role::UserRole;
@@ -39,27 +38,60 @@ const GRPC_ONLY: [(&str, &str); 3] = [
     ("Imports.CommitImport", "takes the receipts for data that was sent with such a ticket"),
 ];
 
-#[test]
-fn every_grpc_call_of_operators_has_a_route_or_a_reason() {
-    let calls = outrider_proto::rpc::SCHEMA
-        .lines()
-        .filter_map(|line| line.strip_prefix("rpc outrider.v1.")?.split('(').next());
+/// The gRPC calls of operators in a schema, as `Service.Method`.
+fn operators_calls(schema: &str) -> BTreeSet<&str> {
+    let calls =
+        schema.lines().filter_map(|line| line.strip_prefix("rpc outrider.v1.")?.split('(').next());
     let is_internal =
         |call: &&str| INTERNAL_SERVICES.contains(&call.split('.').next().unwrap_or_default());
-    let calls: BTreeSet<&str> = calls.filter(|call| !is_internal(call)).collect();
+    calls.filter(|call| !is_internal(call)).collect()
+}
+
+#[test]
+fn operators_have_the_released_grpc_calls_and_no_new_ones() {
+    macro_rules! signatures {
+        ($($service:ident {$(
+            $method:ident = $operation:ident($request:ident) -> $reply:ident, $delivery:ident
+            $(, waits_for_hosts: $waits:expr)?;
+        )*})*) => {
+            [$($(concat!(
+                "rpc outrider.v1.", stringify!($service), ".", stringify!($method),
+                "(outrider.v1.", stringify!($request), ") returns outrider.v1.", stringify!($reply)
+            ),)*)*]
+        };
+    }
+    let golden = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/golden");
+    let read = |release| std::fs::read_to_string(golden.join(release).join("protobuf.txt"));
+    let released = ["0.1.0", "0.2.0", "0.3.0"].map(|it| read(it).expect("golden")).concat();
+    assert_eq!(
+        operators_calls(outrider_proto::rpc::SCHEMA),
+        operators_calls(&released),
+        "declare a new call with `calls!`; CONTRIBUTING.md explains it"
+    );
+    let unary = outrider_api::grpc_calls!(signatures);
+    for signature in unary {
+        assert!(released.lines().any(|line| line == signature), "{signature}");
+    }
+    let served = unary.join("\n") + "\nrpc outrider.v1.Operator.WatchJobs(";
+    assert_eq!(operators_calls(&served), operators_calls(&released));
+}
+
+#[test]
+fn every_grpc_call_of_operators_has_a_route_or_a_reason() {
+    let calls = operators_calls(outrider_proto::rpc::SCHEMA);
     let routed = routes().flat_map(|route| route.grpc_calls).copied();
     let covered: BTreeSet<&str> = routed.chain(GRPC_ONLY.map(|(call, _)| call)).collect();
     let differences: Vec<_> = calls.symmetric_difference(&covered).collect();
     assert!(
         differences.is_empty(),
-        "no route names these in `.grpc(..)`, or they do not exist: {differences:?}"
+        "no route names these in `grpc(..)`, or they do not exist: {differences:?}"
     );
 }
 
 /// The changes that a caller may make.
 fn changes(caller: Option<&Caller>) -> BTreeSet<String> {
     let allowed =
-        routes().filter(|route| route.method != Method::GET && authorize(route, caller).is_ok());
+        routes().filter(|route| route.method != "GET" && authorize(route, caller).is_ok());
     allowed.map(|route| format!("{} {}", route.method, route.path)).collect()
 }
 
@@ -121,7 +153,7 @@ fn a_scoped_user_may_not_use_operations_that_look_at_all_vms() {
 
 #[test]
 fn each_example_body_is_accepted() {
-    for route in routes().filter(|route| route.method != Method::GET) {
+    for route in routes().filter(|route| route.method != "GET") {
         let check = (route.signature)(&mut SchemaSet::default()).check_body;
         assert_eq!(
             route.example.map_or(Ok(()), |body| check(body.as_bytes())),

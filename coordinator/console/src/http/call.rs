@@ -6,9 +6,6 @@ use axum::body::Bytes;
 use axum::extract::Query;
 use axum::http::{HeaderMap, Method, Uri};
 use outrider_coordinator::api::operator::{OperatorService, VisibleState};
-use outrider_process::identity::PeerName;
-use outrider_proto::role::Role;
-use outrider_raft::caller::InProcessCaller;
 use serde::de::DeserializeOwned;
 
 use crate::auth::caller::Caller;
@@ -26,8 +23,7 @@ pub(crate) struct Call {
     /// Address of the client.
     pub(crate) from: String,
     pub(crate) headers: HeaderMap,
-    /// No coordinator leads, so the answer comes from this member's state.
-    pub(super) stale: bool,
+    pub(super) operator: OperatorService,
     pub(super) method: Method,
     pub(super) parameters: Vec<(String, String)>,
     pub(super) uri: Uri,
@@ -37,21 +33,12 @@ pub(crate) struct Call {
 impl Call {
     /// The operations. They also serve gRPC, with the same checks, approvals and audit entries.
     pub(crate) fn operator(&self) -> &OperatorService {
-        &self.console.operator
-    }
-
-    /// A request to [`Self::operator`] on behalf of this caller.
-    pub(crate) fn request<T>(&self, message: T) -> tonic::Request<T> {
-        let fabric = self.console.leader.settings().fabric.to_string();
-        let peer = PeerName { fabric, role: Role::Operator, name: self.caller_name() };
-        let mut request = tonic::Request::new(message);
-        request.extensions_mut().insert(InProcessCaller { peer, stale: self.stale });
-        request
+        &self.operator
     }
 
     /// The part of the fabric that the caller may see.
-    pub(crate) async fn visible(&self) -> ApiResult<VisibleState> {
-        Ok(self.operator().visible_state(self.request(())).await?)
+    pub(crate) fn visible(&self) -> VisibleState {
+        self.operator.visible_state()
     }
 
     /// As in the audit log. Empty on public routes.

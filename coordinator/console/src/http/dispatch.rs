@@ -40,7 +40,8 @@ pub(crate) fn router(
     console: Arc<Console>,
 ) -> Router {
     let router = routes.fold(Router::new(), |router, route| {
-        let method = MethodFilter::try_from(route.method.clone()).expect("a standard method");
+        let method = route.method.parse::<Method>().expect("a method");
+        let method = MethodFilter::try_from(method).expect("a standard method");
         let handler = move |State(console), request| dispatch(route, console, request);
         router.route(&route.full_path(), on(method, handler))
     });
@@ -84,12 +85,13 @@ async fn dispatch(
     let is_cached =
         route.is_cached && !is_export && !stale && parts.headers.contains_key(REFRESH_HEADER);
     let scope = caller.as_ref().map(|caller| caller.scope.clone()).unwrap_or_default();
+    let name = caller.as_ref().map(|caller| caller.name.clone()).unwrap_or_default();
     let call = Call {
         console: Arc::clone(&console),
         caller,
         from: from.clone(),
         headers: parts.headers,
-        stale: stale && !route.needs_leader,
+        operator: console.operator.on_behalf_of(name.clone()),
         method: parts.method,
         parameters: parameters
             .iter()
@@ -98,8 +100,15 @@ async fn dispatch(
         uri: parts.uri.clone(),
         body,
     };
-    let actor = Actor { name: call.caller_name(), from, scope: scope.clone() };
-    let answer = acting(actor, (route.run)(call));
+    let actor = Actor { name, from, scope: scope.clone() };
+    let needs_current_state =
+        route.role.is_some() && !route.is_for_any_member && (!stale || route.needs_leader);
+    let answer = async {
+        if needs_current_state {
+            console.operator.confirm_leadership().await?;
+        }
+        acting(actor, (route.run)(call)).await
+    };
     if is_cached {
         console.cache.get_or_compute(scope, parts.uri.to_string(), answer).await
     } else {

@@ -1,6 +1,5 @@
 //! Derives the OpenAPI 3.1 document from the routes.
 
-use axum::http::Method;
 use outrider_api::general::ErrorAnswer;
 use outrider_settings::role::UserRole;
 use utoipa::openapi::extensions::ExtensionsBuilder;
@@ -46,9 +45,9 @@ pub(crate) fn document(groups: &[RouteGroup]) -> OpenApi {
     for group in groups {
         for route in &group.routes {
             let method = match route.method {
-                Method::GET => HttpMethod::Get,
-                Method::PATCH => HttpMethod::Patch,
-                Method::DELETE => HttpMethod::Delete,
+                "GET" => HttpMethod::Get,
+                "PATCH" => HttpMethod::Patch,
+                "DELETE" => HttpMethod::Delete,
                 _ => HttpMethod::Post,
             };
             paths.add_path_operation(
@@ -102,7 +101,7 @@ fn operation(tag: &str, route: &Route, schemas: &mut SchemaSet) -> Operation {
         .extensions(Some(extensions.build()));
 
     let mut parameters = path_parameters(route.path);
-    if route.method == Method::GET {
+    if route.method == "GET" {
         // A query is a list of parameters, and not a schema of the document.
         parameters.extend(
             input.and_then(|name| schemas.0.remove(&name)).into_iter().flat_map(query_parameters),
@@ -123,7 +122,7 @@ fn operation(tag: &str, route: &Route, schemas: &mut SchemaSet) -> Operation {
     });
     operation = operation.response("200", success);
     for (status, name, _) in ERRORS {
-        if route.method != Method::GET || ![413, 415, 429].contains(&status) {
+        if route.method != "GET" || ![413, 415, 429].contains(&status) {
             operation = operation.response(status.to_string(), Ref::from_response_name(name));
         }
     }
@@ -136,7 +135,7 @@ fn operation(tag: &str, route: &Route, schemas: &mut SchemaSet) -> Operation {
 /// `post_groups_by_group_pause`. Generated clients name their functions after it.
 fn operation_id(route: &Route) -> String {
     let path = route.path.replace('{', "by_").replace('}', "").replace(['/', '-', '.'], "_");
-    format!("{}{path}", route.method.as_str().to_lowercase())
+    format!("{}{path}", route.method.to_lowercase())
 }
 
 /// Content with this schema, or with any value.

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use axum::Json;
 use axum::http::{HeaderValue, header};
 use axum::response::{IntoResponse, Response};
+use outrider_api::call::NotJson;
 use outrider_coordinator::leader::Screenshot;
 use serde::Serialize;
 use utoipa::ToSchema;
@@ -35,11 +36,16 @@ impl SchemaSet {
 
 /// The answer of a handler.
 pub(crate) trait Output {
+    /// The answer that its call declares.
+    type Json;
+
     fn respond(self) -> Response;
     fn describe(schemas: &mut SchemaSet) -> MediaTypes;
 }
 
 impl<T: Serialize + ToSchema> Output for T {
+    type Json = T;
+
     fn respond(self) -> Response {
         Json(self).into_response()
     }
@@ -53,6 +59,8 @@ impl<T: Serialize + ToSchema> Output for T {
 pub(crate) struct WithCookies<T>(pub(crate) T, pub(crate) Vec<String>);
 
 impl<T: Output> Output for WithCookies<T> {
+    type Json = T::Json;
+
     fn respond(self) -> Response {
         let mut response = self.0.respond();
         for cookie in self.1.iter().filter_map(|cookie| HeaderValue::from_str(cookie).ok()) {
@@ -73,6 +81,8 @@ pub(crate) enum JsonOrCsv<T> {
 }
 
 impl<T: Output> Output for JsonOrCsv<T> {
+    type Json = T::Json;
+
     fn respond(self) -> Response {
         match self {
             Self::Json(answer) => answer.respond(),
@@ -95,6 +105,8 @@ pub(crate) struct FileDownload {
 }
 
 impl Output for FileDownload {
+    type Json = NotJson;
+
     fn respond(self) -> Response {
         attachment(&self.name, BINARY, self.size, self.body)
     }
@@ -108,6 +120,8 @@ impl Output for FileDownload {
 pub(crate) struct Image(pub(crate) Screenshot);
 
 impl Output for Image {
+    type Json = NotJson;
+
     fn respond(self) -> Response {
         let headers =
             [(header::CONTENT_TYPE, self.0.media_type), (header::CACHE_CONTROL, "no-store")];

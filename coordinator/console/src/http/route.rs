@@ -1,9 +1,8 @@
-//! The declaration of a route. The types of its handler are its schemas, so the two cannot differ.
+//! Pairs the declaration of a call with its handler, which must have the declared types.
 
-use axum::http::Method;
 use axum::response::Response;
 use futures::future::BoxFuture;
-use outrider_settings::role::UserRole;
+use outrider_api::call::{Declaration, Endpoint};
 use serde::de::DeserializeOwned;
 use utoipa::ToSchema;
 
@@ -22,20 +21,7 @@ pub(crate) struct RouteGroup {
 
 /// A call of the HTTP API.
 pub(crate) struct Route {
-    pub(crate) method: Method,
-    /// Without [`PATH_PREFIX`].
-    pub(crate) path: &'static str,
-    /// The lowest role that may make the call. `None`: it needs no login.
-    pub(crate) role: Option<UserRole>,
-    /// What the call does, as a clause.
-    pub(crate) summary: &'static str,
-    /// The gRPC calls that do the same, as `Service.Method`.
-    pub(crate) grpc_calls: &'static [&'static str],
-    /// A body or a query.
-    pub(crate) example: Option<&'static str>,
-    pub(crate) is_cached: bool,
-    pub(crate) refuses_scoped: bool,
-    pub(crate) needs_leader: bool,
+    declaration: Declaration,
     pub(crate) signature: fn(&mut SchemaSet) -> Signature,
     pub(super) run: Box<dyn Fn(Call) -> BoxFuture<'static, ApiResult<Response>> + Send + Sync>,
 }
@@ -50,95 +36,21 @@ pub(crate) struct Signature {
     pub(crate) check_body: fn(&[u8]) -> ApiResult<()>,
 }
 
+impl std::ops::Deref for Route {
+    type Target = Declaration;
+
+    fn deref(&self) -> &Declaration {
+        &self.declaration
+    }
+}
+
 impl Route {
-    /// The handler's second argument, if it has one, is the query.
-    pub(crate) fn get<I>(
-        path: &'static str,
-        summary: &'static str,
-        handler: impl Handler<I>,
-    ) -> Self {
-        Self::new(Method::GET, path, summary, handler)
-    }
-
-    /// The handler's second argument, if it has one, is the body.
-    pub(crate) fn post<I>(
-        path: &'static str,
-        summary: &'static str,
-        handler: impl Handler<I>,
-    ) -> Self {
-        Self::new(Method::POST, path, summary, handler)
-    }
-
-    pub(crate) fn patch<I>(
-        path: &'static str,
-        summary: &'static str,
-        handler: impl Handler<I>,
-    ) -> Self {
-        Self::new(Method::PATCH, path, summary, handler)
-    }
-
-    pub(crate) fn delete<I>(
-        path: &'static str,
-        summary: &'static str,
-        handler: impl Handler<I>,
-    ) -> Self {
-        Self::new(Method::DELETE, path, summary, handler)
-    }
-
-    /// A new route is for administrators only.
-    fn new<I, H: Handler<I>>(
-        method: Method,
-        path: &'static str,
-        summary: &'static str,
+    pub(crate) fn new<Arguments, H: Handler<Arguments>>(
+        endpoint: Endpoint<H::Request, H::Answer>,
         handler: H,
     ) -> Self {
-        Self {
-            method,
-            path,
-            role: Some(UserRole::Admin),
-            summary,
-            grpc_calls: &[],
-            example: None,
-            is_cached: false,
-            refuses_scoped: false,
-            needs_leader: false,
-            signature: H::signature,
-            run: Box::new(move |call| handler.run(call)),
-        }
-    }
-
-    /// Opens the route to a lower role. Such callers may be scoped to groups: the handler reads
-    /// through [`Call::visible`], or the route is [`Self::unscoped`].
-    pub(crate) fn role(self, role: UserRole) -> Self {
-        Self { role: Some(role), ..self }
-    }
-
-    /// Opens the route to callers that are not logged in.
-    pub(crate) fn public(self) -> Self {
-        Self { role: None, ..self }
-    }
-
-    /// Refuses callers that are scoped to groups, because the operation looks at all VMs.
-    pub(crate) fn unscoped(self) -> Self {
-        Self { refuses_scoped: true, ..self }
-    }
-
-    /// Lets open pages share the answer, which must be the same for all callers of one scope.
-    pub(crate) fn cached(self) -> Self {
-        Self { is_cached: true, ..self }
-    }
-
-    /// Fails without a leader, because a follower's answer would be wrong and not merely old.
-    pub(crate) fn leader_only(self) -> Self {
-        Self { needs_leader: true, ..self }
-    }
-
-    pub(crate) fn grpc(self, grpc_calls: &'static [&'static str]) -> Self {
-        Self { grpc_calls, ..self }
-    }
-
-    pub(crate) fn example(self, example: &'static str) -> Self {
-        Self { example: Some(example), ..self }
+        let run = Box::new(move |call| handler.run(call));
+        Self { declaration: endpoint.declaration, signature: H::signature, run }
     }
 
     pub(crate) fn full_path(&self) -> String {
@@ -148,6 +60,9 @@ impl Route {
 
 /// `async fn(Call) -> ApiResult<Output>`, or `async fn(Call, Input) -> ApiResult<Output>`.
 pub(crate) trait Handler<Arguments>: Copy + Send + Sync + 'static {
+    type Request;
+    type Answer;
+
     fn run(self, call: Call) -> BoxFuture<'static, ApiResult<Response>>;
     fn signature(schemas: &mut SchemaSet) -> Signature;
 }
@@ -158,6 +73,9 @@ where
     Answer: Future<Output = ApiResult<O>> + Send,
     O: Output,
 {
+    type Request = ();
+    type Answer = O::Json;
+
     fn run(self, call: Call) -> BoxFuture<'static, ApiResult<Response>> {
         Box::pin(async move { self(call).await.map(O::respond) })
     }
@@ -174,6 +92,9 @@ where
     Answer: Future<Output = ApiResult<O>> + Send,
     O: Output,
 {
+    type Request = I;
+    type Answer = O::Json;
+
     fn run(self, call: Call) -> BoxFuture<'static, ApiResult<Response>> {
         Box::pin(async move {
             let input = call.input()?;

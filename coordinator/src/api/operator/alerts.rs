@@ -8,7 +8,7 @@ use outrider_control::alarm::{Alarm, AlarmCode};
 use outrider_proto::rpc;
 use outrider_state::coordinators::notifications::{AlertChange, StoredReceiver, alarm_key};
 use outrider_state::{Change, State};
-use tonic::{Request, Status};
+use tonic::Status;
 
 use super::OperatorService;
 use crate::alarms::notify::receiver::{self, Receiver};
@@ -33,10 +33,10 @@ impl OperatorService {
     /// Acknowledges an active alarm until it ends, or withdraws that.
     pub async fn acknowledge_alarm(
         &self,
-        request: Request<AcknowledgeRequest>,
+        request: AcknowledgeRequest,
     ) -> Result<rpc::Alarm, Status> {
-        let by = self.enter(&request).await?.name;
-        let AcknowledgeRequest { code, object, note, undo } = request.into_inner();
+        let by = self.caller.name.clone();
+        let AcknowledgeRequest { code, object, note, undo } = request;
         if note.chars().count() > MAX_NOTE_CHARACTERS {
             let text = format!("a note has at most {MAX_NOTE_CHARACTERS} characters");
             return Err(Status::invalid_argument(text));
@@ -78,11 +78,11 @@ impl OperatorService {
     /// Adds a receiver, or replaces one.
     pub async fn set_alert_receiver(
         &self,
-        request: Request<SetReceiverRequest>,
+        request: SetReceiverRequest,
     ) -> Result<StoredAlertReceiver, Status> {
-        let changed_by = self.enter(&request).await?.name;
-        let secrets = self.check_alert_receiver(request.get_ref().clone())?;
-        let SetReceiverRequest { name, settings, .. } = request.into_inner();
+        let changed_by = self.caller.name.clone();
+        let secrets = self.check_alert_receiver(request.clone())?;
+        let SetReceiverRequest { name, settings, .. } = request;
         let (secrets, changed_ms) =
             (stored::seal(&self.leader, &name, &secrets), self.leader.now().unix_ms);
         let receiver = Box::new(StoredReceiver { settings, secrets, changed_by, changed_ms });
@@ -119,9 +119,7 @@ impl OperatorService {
     }
 
     /// Removes the stored receiver with the name in the request.
-    pub async fn remove_alert_receiver(&self, request: Request<String>) -> Result<(), Status> {
-        self.enter(&request).await?;
-        let name = request.into_inner();
+    pub async fn remove_alert_receiver(&self, name: String) -> Result<(), Status> {
         if !self.read(|state| state.receivers.contains_key(&name)) {
             return Err(unknown_receiver(&name));
         }
@@ -131,12 +129,11 @@ impl OperatorService {
     /// Sends a test message to one stored receiver, or to all receivers.
     pub async fn test_alerts(
         &self,
-        request: Request<AlertTestRequest>,
+        request: AlertTestRequest,
         file: &AlertsConfig,
         proxy: &ProxyConfig,
     ) -> Result<Vec<AlertDelivery>, Status> {
-        self.enter(&request).await?;
-        let name = request.into_inner().receiver;
+        let name = request.receiver;
         let mut receivers = self.receivers(file);
         receivers.retain(|receiver| name.is_none() || receiver.stored_as == name);
         if receivers.is_empty() {

@@ -7,19 +7,15 @@
 pub(super) mod changes;
 mod schedules;
 
-use std::sync::Arc;
-
 use outrider_control::schedule::timing;
 use outrider_control::wire;
-use outrider_process::runtime::tasks::TaskSpawner;
 use outrider_proto::ids::GroupId;
 use outrider_proto::rpc;
-use outrider_proto::rpc::groups_server::{Groups, GroupsServer};
 use outrider_state::access::keys::GroupKeys;
 use outrider_state::groups::Group;
 use outrider_state::groups::roster::MembershipIndex;
 use outrider_state::{Change, Command, Outcome, State};
-use tonic::{Request, Response, Status};
+use tonic::Status;
 
 use super::names::NameError;
 use super::refusals::named;
@@ -27,17 +23,12 @@ use super::retention::effects;
 use super::targets::losses;
 use super::{OperatorService, names, no_keys, view};
 use crate::api::refused;
-use crate::leader::Leader;
 
 /// Maximum number of runs in a preview.
 const MAX_PREVIEWED_RUNS: usize = 1_000;
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 
 impl OperatorService {
-    pub(crate) fn groups(leader: Arc<Leader>, tasks: TaskSpawner) -> GroupsServer<Self> {
-        GroupsServer::new(Self { leader, tasks })
-    }
-
     fn keys_of_group(&self, own: bool) -> Result<GroupKeys, Status> {
         if !own {
             return Ok(GroupKeys::Shared);
@@ -49,37 +40,29 @@ impl OperatorService {
     }
 
     /// The group with the requested name or id.
-    pub async fn find_group(
-        &self,
-        request: Request<String>,
-    ) -> Result<(GroupId, rpc::Group), Status> {
-        self.enter(&request).await?;
-        let wanted = request.into_inner();
+    pub fn find_group(&self, wanted: String) -> Result<(GroupId, rpc::Group), Status> {
         self.read(|state| {
             let id = names::group(state, &wanted).map_err(named)?;
             let group = view::group(state, id);
             group.map(|group| (id, group)).ok_or_else(|| named(NameError::UnknownGroup(wanted)))
         })
     }
-}
 
-#[tonic::async_trait]
-impl Groups for OperatorService {
-    async fn change_group(
+    pub async fn change_group(
         &self,
-        request: Request<rpc::ChangeGroupRequest>,
-    ) -> Result<Response<rpc::ChangeGroupReply>, Status> {
-        let peer = self.enter(&request).await?;
-        let (preview, days) = (request.get_ref().preview, request.get_ref().days);
+        request: rpc::ChangeGroupRequest,
+    ) -> Result<rpc::ChangeGroupReply, Status> {
+        let peer = self.caller.clone();
+        let (preview, days) = (request.preview, request.days);
         let now_ms = self.leader.member().clock().unix_millis();
-        let locks = request.get_ref().changes.as_ref().and_then(|changes| changes.lock_for_ms);
+        let locks = request.changes.as_ref().and_then(|changes| changes.lock_for_ms);
         if locks.is_some_and(|time| time > 0) {
             self.can_lock()?;
         }
-        let own_keys = request.get_ref().changes.as_ref().and_then(|changes| changes.own_keys);
+        let own_keys = request.changes.as_ref().and_then(|changes| changes.own_keys);
         let keys = own_keys.map(|own| self.keys_of_group(own)).transpose()?;
         let before = self.read(State::clone);
-        let change = changes::plan(&before, request.into_inner(), keys, &peer.name, now_ms)?;
+        let change = changes::plan(&before, request, keys, &peer.name, now_ms)?;
         let mut after = before.clone();
         let id = match after.apply(Command { at_ms: now_ms, change: change.clone() }) {
             Outcome::Group(id) => id,
@@ -104,7 +87,7 @@ impl Groups for OperatorService {
         };
         let holder = if after.groups.contains_key(&id) { &after } else { &before };
         let points = holder.members(id).iter().map(|vm| holder.points.of(vm).count() as u64).sum();
-        Ok(Response::new(rpc::ChangeGroupReply {
+        Ok(rpc::ChangeGroupReply {
             group: shown,
             unchanged: before.groups == after.groups,
             moves: moves(&before, &after),
@@ -118,15 +101,15 @@ impl Groups for OperatorService {
             points,
             retention: Some(retention),
             copy_loss: Some(losses::between(&before, &after)),
-        }))
+        })
     }
 
-    async fn forget_vm(
+    pub async fn forget_vm(
         &self,
-        request: Request<rpc::ForgetVmRequest>,
-    ) -> Result<Response<rpc::ForgetVmReply>, Status> {
-        let peer = self.enter(&request).await?;
-        let wanted = request.into_inner().vm;
+        request: rpc::ForgetVmRequest,
+    ) -> Result<rpc::ForgetVmReply, Status> {
+        let peer = self.caller.clone();
+        let wanted = request.vm;
         let (vm, name, points, successor) = self
             .read(|state| {
                 let vm = names::vm_to_forget(state, &wanted)?;
@@ -142,15 +125,14 @@ impl Groups for OperatorService {
         self.propose(change).await?;
         tracing::info!(operator = peer.name, %vm, name, "a VM that is gone was forgotten");
         let successor = successor.as_ref().map(Into::into);
-        Ok(Response::new(rpc::ForgetVmReply { name, points, successor, copy_loss }))
+        Ok(rpc::ForgetVmReply { name, points, successor, copy_loss })
     }
 
-    async fn inherit_vm(
+    pub async fn inherit_vm(
         &self,
-        request: Request<rpc::InheritVmRequest>,
-    ) -> Result<Response<rpc::InheritVmReply>, Status> {
-        let peer = self.enter(&request).await?;
-        let r = request.into_inner();
+        r: rpc::InheritVmRequest,
+    ) -> Result<rpc::InheritVmReply, Status> {
+        let peer = self.caller.clone();
         let (vm, from) = self
             .read(|state| Ok((names::vm(state, &r.vm)?, names::former_vm(state, &r.from)?)))
             .map_err(named)?;
@@ -164,13 +146,13 @@ impl Groups for OperatorService {
         self.propose(change).await?;
         let retention = Some(self.made_durable(retention).await);
         tracing::info!(operator = peer.name, %vm, %from, "a VM continues the history of another one");
-        Ok(Response::new(self.read(|state| rpc::InheritVmReply {
+        Ok(self.read(|state| rpc::InheritVmReply {
             name: state.vms.get(heir).map(|vm| vm.name.clone()).unwrap_or_default(),
             points: state.points.of(heir).count() as u64,
             group: state.group_of(heir).map(|(_, group)| group.name.clone()).unwrap_or_default(),
             retention,
             copy_loss,
-        })))
+        }))
     }
 }
 

@@ -18,12 +18,11 @@ use outrider_state::jobs::{Job, NewJob, Work};
 use outrider_state::{Change, Outcome, Refusal, State};
 use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Request, Response, Status};
+use tonic::Status;
 
 use super::jobs::backups::BackupSelection;
 use super::refusals::{named, unknown_job};
 use super::{OperatorService, names};
-use crate::api::guard::CallerCertificate;
 use crate::api::{STREAM_QUEUE, proposal, refused};
 use crate::leader::backup;
 
@@ -36,12 +35,8 @@ const MAX_JOBS_PER_COMMAND: usize = 64;
 
 impl OperatorService {
     /// Creates a backup job for a VM, or one for each member of a group.
-    pub(super) async fn start_backups(
-        &self,
-        request: Request<rpc::RunBackupRequest>,
-    ) -> Result<Response<rpc::RunBackupReply>, Status> {
-        let peer = self.enter(&request).await?;
-        let r = request.into_inner();
+    pub async fn back_up(&self, r: rpc::RunBackupRequest) -> Result<rpc::RunBackupReply, Status> {
+        let peer = self.caller.clone();
         let kind = wire::to_backup_kind(r.kind());
         let now = self.leader.member().clock().unix_millis();
         let BackupSelection { vms, mut skipped } =
@@ -80,22 +75,17 @@ impl OperatorService {
         }
         // A group's run continues with the VMs that can be backed up.
         let skipped = self.read(|state| backups::skipped(state, skipped));
-        Ok(Response::new(rpc::RunBackupReply { jobs, skipped }))
+        Ok(rpc::RunBackupReply { jobs, skipped })
     }
 
     /// Streams the changes of jobs from a task of its own.
     pub(super) async fn stream_jobs(
         &self,
-        request: Request<rpc::WatchJobsRequest>,
-    ) -> Result<Response<ReceiverStream<Result<rpc::Job, Status>>>, Status> {
-        self.enter(&request).await?;
-        let caller = CallerCertificate::by(&request);
-        let ids = request
-            .into_inner()
-            .job_ids
-            .iter()
-            .map(|id| self.job_id(id))
-            .collect::<Result<Vec<JobId>, _>>()?;
+        request: rpc::WatchJobsRequest,
+    ) -> Result<ReceiverStream<Result<rpc::Job, Status>>, Status> {
+        let caller = self.caller.certificate.clone();
+        let ids =
+            request.job_ids.iter().map(|id| self.job_id(id)).collect::<Result<Vec<JobId>, _>>()?;
         let is_unknown = |state: &State, id: JobId| {
             state.jobs.get(id).is_none() && state.job_log.storage_job(id).is_none()
         };
@@ -110,7 +100,7 @@ impl OperatorService {
                 () = watch::watch(&leader, ids, caller.as_ref(), sender) => {}
             }
         });
-        Ok(Response::new(ReceiverStream::new(receiver)))
+        Ok(ReceiverStream::new(receiver))
     }
 
     /// Cancels the backup of a VM if it only waits for the backup window of its group, so that other work on

@@ -6,24 +6,20 @@ mod lost_points;
 mod unusual_change;
 mod verdicts;
 
-use std::sync::Arc;
 use std::time::Duration;
 
-use outrider_process::runtime::tasks::TaskSpawner;
 use outrider_proto::ids::{CleanupTaskId, GroupId, PointId, VmKey};
-use outrider_proto::rpc::retention_server::{Retention, RetentionServer};
 use outrider_proto::status::status;
 use outrider_proto::{error_code, rpc};
 use outrider_settings::retention::RetentionRule;
 use outrider_state::retention::{DeleteMode, RetentionChange, UNDELETED, moment};
 use outrider_state::{Change, State, levels};
-use tonic::{Request, Response, Status};
+use tonic::Status;
 use verdicts::RetentionContext;
 
 use super::names::NameError;
 use super::refusals::named;
 use super::{OperatorService, names, view};
-use crate::leader::Leader;
 
 /// Longest duration of a lock, which cannot be undone.
 pub(super) const MAX_LOCK_MS: u64 = 10 * 366 * 24 * 3_600_000;
@@ -34,10 +30,6 @@ const MAX_REASON_CHARS: usize = 1000;
 const MAX_VERIFICATION_ID_BYTES: usize = 64;
 
 impl OperatorService {
-    pub(crate) fn retention(leader: Arc<Leader>, tasks: TaskSpawner) -> RetentionServer<Self> {
-        RetentionServer::new(Self { leader, tasks })
-    }
-
     pub(super) fn now(&self) -> u64 {
         self.leader.member().clock().unix_millis()
     }
@@ -85,7 +77,7 @@ impl OperatorService {
         (group, vms): (GroupId, &[VmKey]),
         change: RetentionChange,
         (what, approval): (&str, Option<&str>),
-    ) -> Result<Response<rpc::GroupRetention>, Status> {
+    ) -> Result<rpc::GroupRetention, Status> {
         let effect = effects::of_vms(&self.check(&change)?, vms, self.now());
         if let Some(by) = approval {
             self.approved(what, by).await?;
@@ -95,7 +87,7 @@ impl OperatorService {
         let effect = Some(self.made_durable(effect).await);
         let view = self.read(|state| group_view(state, group));
         let view = view.ok_or_else(|| named(NameError::UnknownGroup(group.to_string())))?;
-        Ok(Response::new(rpc::GroupRetention { effect, ..view }))
+        Ok(rpc::GroupRetention { effect, ..view })
     }
 }
 
@@ -130,18 +122,13 @@ fn group_view(state: &State, id: GroupId) -> Option<rpc::GroupRetention> {
     })
 }
 
-#[tonic::async_trait]
-impl Retention for OperatorService {
-    async fn delete_points(
-        &self,
-        request: Request<rpc::PointsRequest>,
-    ) -> Result<Response<rpc::KeptPoints>, Status> {
-        let peer = self.enter(&request).await?;
-        let r = request.into_inner();
+impl OperatorService {
+    pub async fn delete_points(&self, r: rpc::PointsRequest) -> Result<rpc::KeptPoints, Status> {
+        let peer = self.caller.clone();
         self.leader.wait_for_locks().await;
         if let Some(root) = self.lost_point(&r.point_ids) {
             self.remove_lost_point(&root, &peer.name).await?;
-            return Ok(Response::new(self.shown(&[root.point])));
+            return Ok(self.shown(&[root.point]));
         }
         let points = self.read(|state| ids(state, &r))?;
         let change = RetentionChange::Delete {
@@ -159,15 +146,11 @@ impl Retention for OperatorService {
         self.keep(change).await?;
         self.settled(&what).await?;
         tracing::info!(operator = peer.name, points = points.len(), "recovery points were deleted");
-        Ok(Response::new(self.shown(&points)))
+        Ok(self.shown(&points))
     }
 
-    async fn undelete_points(
-        &self,
-        request: Request<rpc::PointsRequest>,
-    ) -> Result<Response<rpc::KeptPoints>, Status> {
-        let peer = self.enter(&request).await?;
-        let r = request.into_inner();
+    pub async fn undelete_points(&self, r: rpc::PointsRequest) -> Result<rpc::KeptPoints, Status> {
+        let peer = self.caller.clone();
         let points = self.read(|state| ids(state, &r))?;
         let by = peer.name.clone();
         if self.read(|state| state.members.level) >= levels::RETENTION {
@@ -182,29 +165,21 @@ impl Retention for OperatorService {
                 .await?;
         }
         tracing::info!(operator = peer.name, points = points.len(), "recovery points came back");
-        Ok(Response::new(self.shown_durably(&points, rpc::RetentionEffect::default()).await))
+        Ok(self.shown_durably(&points, rpc::RetentionEffect::default()).await)
     }
 
-    async fn hold_points(
-        &self,
-        request: Request<rpc::PointsRequest>,
-    ) -> Result<Response<rpc::KeptPoints>, Status> {
-        let peer = self.enter(&request).await?;
-        let r = request.into_inner();
+    pub async fn hold_points(&self, r: rpc::PointsRequest) -> Result<rpc::KeptPoints, Status> {
+        let peer = self.caller.clone();
         let points = self.read(|state| ids(state, &r))?;
         let change =
             RetentionChange::Hold { points: points.clone(), by: peer.name.clone(), why: why(&r)? };
         self.keep(change).await?;
         tracing::info!(operator = peer.name, points = points.len(), "recovery points are held");
-        Ok(Response::new(self.shown_durably(&points, rpc::RetentionEffect::default()).await))
+        Ok(self.shown_durably(&points, rpc::RetentionEffect::default()).await)
     }
 
-    async fn release_points(
-        &self,
-        request: Request<rpc::PointsRequest>,
-    ) -> Result<Response<rpc::KeptPoints>, Status> {
-        let peer = self.enter(&request).await?;
-        let r = request.into_inner();
+    pub async fn release_points(&self, r: rpc::PointsRequest) -> Result<rpc::KeptPoints, Status> {
+        let peer = self.caller.clone();
         let points = self.read(|state| ids(state, &r))?;
         let change = RetentionChange::Release { points: points.clone() };
         let effect = effects::of_points(&self.check(&change)?, &points, self.now());
@@ -214,15 +189,11 @@ impl Retention for OperatorService {
             points = points.len(),
             "recovery points were released"
         );
-        Ok(Response::new(self.shown_durably(&points, effect).await))
+        Ok(self.shown_durably(&points, effect).await)
     }
 
-    async fn lock_points(
-        &self,
-        request: Request<rpc::PointsRequest>,
-    ) -> Result<Response<rpc::KeptPoints>, Status> {
-        let peer = self.enter(&request).await?;
-        let r = request.into_inner();
+    pub async fn lock_points(&self, r: rpc::PointsRequest) -> Result<rpc::KeptPoints, Status> {
+        let peer = self.caller.clone();
         let points = self.read(|state| ids(state, &r))?;
         let (now, until_ms) = (self.now(), r.until_unix_ms);
         if until_ms <= now {
@@ -268,23 +239,21 @@ impl Retention for OperatorService {
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         };
-        Ok(Response::new(rpc::KeptPoints { storage_nodes, lacking_nodes, ..shown }))
+        Ok(rpc::KeptPoints { storage_nodes, lacking_nodes, ..shown })
     }
 
-    async fn confirm_clock(
+    pub async fn confirm_clock(
         &self,
-        request: Request<rpc::ConfirmClockRequest>,
-    ) -> Result<Response<rpc::ConfirmClockReply>, Status> {
-        self.enter(&request).await?;
-        self.mark_future_points().await.map(Response::new)
+        _: rpc::ConfirmClockRequest,
+    ) -> Result<rpc::ConfirmClockReply, Status> {
+        self.mark_future_points().await
     }
 
-    async fn list_deleted_points(
+    pub async fn list_deleted_points(
         &self,
-        request: Request<rpc::ListDeletedPointsRequest>,
-    ) -> Result<Response<rpc::KeptPoints>, Status> {
-        self.enter(&request).await?;
-        let vm = request.into_inner().vm;
+        request: rpc::ListDeletedPointsRequest,
+    ) -> Result<rpc::KeptPoints, Status> {
+        let vm = request.vm;
         let seen = RetentionContext::new(self);
         let points = self.read_copy(|state| {
             let keeping = &state.retention;
@@ -302,15 +271,13 @@ impl Retention for OperatorService {
             points.sort_by_key(|kept| kept.removed_after_unix_ms);
             points
         });
-        Ok(Response::new(rpc::KeptPoints { points, ..rpc::KeptPoints::default() }))
+        Ok(rpc::KeptPoints { points, ..rpc::KeptPoints::default() })
     }
 
-    async fn explain_retention(
+    pub async fn explain_retention(
         &self,
-        request: Request<rpc::ExplainRetentionRequest>,
-    ) -> Result<Response<rpc::KeptPoints>, Status> {
-        self.enter(&request).await?;
-        let r = request.into_inner();
+        r: rpc::ExplainRetentionRequest,
+    ) -> Result<rpc::KeptPoints, Status> {
         self.leader.wait_for_locks().await;
         let seen = RetentionContext::new(self);
         let points = self.read_copy(|state| {
@@ -348,15 +315,14 @@ impl Retention for OperatorService {
             }
             Ok::<_, Status>(points)
         })?;
-        Ok(Response::new(rpc::KeptPoints { points, ..rpc::KeptPoints::default() }))
+        Ok(rpc::KeptPoints { points, ..rpc::KeptPoints::default() })
     }
 
-    async fn set_retention(
+    pub async fn set_retention(
         &self,
-        request: Request<rpc::SetRetentionRequest>,
-    ) -> Result<Response<rpc::GroupRetention>, Status> {
-        let peer = self.enter(&request).await?;
-        let r = request.into_inner();
+        r: rpc::SetRetentionRequest,
+    ) -> Result<rpc::GroupRetention, Status> {
+        let peer = self.caller.clone();
         let group = self.read(|state| names::group(state, &r.group)).map_err(named)?;
         let rule = RetentionRule::from(r.rule.unwrap_or_default());
         let old = self.read(|state| state.retention.rules.get(&group).copied().unwrap_or_default());
@@ -369,12 +335,11 @@ impl Retention for OperatorService {
         Ok(reply)
     }
 
-    async fn accept_retention(
+    pub async fn accept_retention(
         &self,
-        request: Request<rpc::AcceptRetentionRequest>,
-    ) -> Result<Response<rpc::GroupRetention>, Status> {
-        let peer = self.enter(&request).await?;
-        let r = request.into_inner();
+        r: rpc::AcceptRetentionRequest,
+    ) -> Result<rpc::GroupRetention, Status> {
+        let peer = self.caller.clone();
         let (group, vms) = self.read_copy(|state| {
             let group = names::group(state, &r.group).map_err(named)?;
             let mut vms = state.members(group);
@@ -400,30 +365,27 @@ impl Retention for OperatorService {
         Ok(reply)
     }
 
-    async fn clear_unusual_change(
+    pub async fn clear_unusual_change(
         &self,
-        request: Request<rpc::ClearUnusualChangeRequest>,
-    ) -> Result<Response<rpc::KeptPoints>, Status> {
-        let peer = self.enter(&request).await?;
-        self.clear_change(request.into_inner(), &peer.name).await.map(Response::new)
+        request: rpc::ClearUnusualChangeRequest,
+    ) -> Result<rpc::KeptPoints, Status> {
+        let peer = self.caller.clone();
+        self.clear_change(request, &peer.name).await
     }
 
-    async fn list_retention(
+    pub async fn list_retention(
         &self,
-        request: Request<rpc::ListRetentionRequest>,
-    ) -> Result<Response<rpc::ListRetentionReply>, Status> {
-        self.enter(&request).await?;
+        _: rpc::ListRetentionRequest,
+    ) -> Result<rpc::ListRetentionReply, Status> {
         let groups = self
             .read(|state| state.groups.keys().filter_map(|id| group_view(state, *id)).collect());
-        Ok(Response::new(rpc::ListRetentionReply { groups }))
+        Ok(rpc::ListRetentionReply { groups })
     }
 
-    async fn verify_storage(
+    pub async fn verify_storage(
         &self,
-        request: Request<rpc::VerifyStorageRequest>,
-    ) -> Result<Response<rpc::VerifyStorageReply>, Status> {
-        self.enter(&request).await?;
-        let r = request.into_inner();
+        r: rpc::VerifyStorageRequest,
+    ) -> Result<rpc::VerifyStorageReply, Status> {
         if r.id.is_empty() || r.id.len() > MAX_VERIFICATION_ID_BYTES {
             return Err(Status::invalid_argument("a verification needs an id of its own"));
         }
@@ -447,15 +409,14 @@ impl Retention for OperatorService {
             let damaged = wanted.filter(|point| state.missing(&point.id) > 0);
             damaged.map(|point| view::point(state, point)).collect()
         });
-        Ok(Response::new(rpc::VerifyStorageReply { nodes, damaged }))
+        Ok(rpc::VerifyStorageReply { nodes, damaged })
     }
 
-    async fn collection(
+    pub async fn collection(
         &self,
-        request: Request<rpc::CollectionRequest>,
-    ) -> Result<Response<rpc::CollectionReply>, Status> {
-        let peer = self.enter(&request).await?;
-        let r = request.into_inner();
+        r: rpc::CollectionRequest,
+    ) -> Result<rpc::CollectionReply, Status> {
+        let peer = self.caller.clone();
         if r.run || r.confirm {
             let action =
                 if r.confirm { "confirm garbage collection" } else { "start garbage collection" };
@@ -468,6 +429,6 @@ impl Retention for OperatorService {
             );
             self.leader.tell(|c, _| c.request_gc(r.run, r.confirm));
         }
-        Ok(Response::new(self.leader.gc_status(r.groups).await))
+        Ok(self.leader.gc_status(r.groups).await)
     }
 }

@@ -10,12 +10,10 @@ use outrider_api::settings::{
     ReceiverDefinition, SettingsAction, TargetDefinition,
 };
 use outrider_proto::rpc;
-use outrider_proto::rpc::targets_server::Targets;
 use outrider_proto::shell::quote;
 use outrider_state::State;
 use serde::Serialize;
-use tonic::metadata::MetadataMap;
-use tonic::{Extensions, Request, Status};
+use tonic::Status;
 
 use super::OperatorService;
 use crate::settings::export;
@@ -23,7 +21,6 @@ use crate::settings::export;
 /// One application of a document.
 struct Application<'s> {
     service: &'s OperatorService,
-    caller: Extensions,
     dry_run: bool,
     /// The settings before it.
     current: FabricSettings,
@@ -34,22 +31,19 @@ struct Application<'s> {
 
 impl OperatorService {
     /// The settings, without secrets.
-    pub async fn export_settings(&self, request: Request<()>) -> Result<FabricSettings, Status> {
-        self.enter(&request).await?;
-        Ok(self.read_copy(export))
+    pub fn export_settings(&self) -> FabricSettings {
+        self.read_copy(export)
     }
 
     /// Creates and changes what differs from the document.
     pub async fn apply_settings(
         &self,
-        request: Request<ApplySettingsRequest>,
+        request: ApplySettingsRequest,
     ) -> Result<AppliedSettings, Status> {
-        self.enter(&request).await?;
-        let (_, caller, ApplySettingsRequest { settings, dry_run }) = request.into_parts();
+        let ApplySettingsRequest { settings, dry_run } = request;
         let planned = self.read(State::clone);
         let mut run = Application {
             service: self,
-            caller,
             dry_run,
             current: export(&planned),
             planned,
@@ -98,7 +92,7 @@ impl Application<'_> {
             dry_run: self.dry_run,
             remove: false,
         };
-        match self.service.change_target(self.request(request)).await {
+        match self.service.change_target(request).await {
             Err(error) if action == SettingsAction::Create => Err(Status::failed_precondition(
                 format!("add it with `{add}`, and apply the settings again: {}", error.message()),
             )),
@@ -146,7 +140,7 @@ impl Application<'_> {
             dry_run: self.dry_run,
             ..Default::default()
         };
-        let reply = self.service.change_copy_policy(self.request(request)).await?.into_inner();
+        let reply = self.service.change_copy_policy(request).await?;
         self.warn_of_losses(
             (reply.expiring, "off-site copies"),
             reply.copy_loss.unwrap_or_default(),
@@ -178,7 +172,7 @@ impl Application<'_> {
         let checked = self.service.check_alert_receiver(request.clone());
         checked.map_err(|error| Status::invalid_argument(format!("{}{hint}", error.message())))?;
         if !self.dry_run {
-            self.service.set_alert_receiver(self.request(request)).await?;
+            self.service.set_alert_receiver(request).await?;
         }
         Ok(())
     }
@@ -242,9 +236,5 @@ impl Application<'_> {
             |it: &AppliedObject| it.action == SettingsAction::Create && it.error.is_none();
         self.dry_run
             && self.done.iter().any(|it| it.kind == kind && it.name == name && is_created(it))
-    }
-
-    fn request<T>(&self, message: T) -> Request<T> {
-        Request::from_parts(MetadataMap::new(), self.caller.clone(), message)
     }
 }

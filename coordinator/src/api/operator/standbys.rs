@@ -1,40 +1,32 @@
 //! Standby policies, and operations on standbys.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use outrider_control::schedule::LeaderFacts;
 use outrider_control::standby::{running_original, status};
-use outrider_process::runtime::tasks::TaskSpawner;
 use outrider_proto::ids::{JobId, PointId, VmKey};
 use outrider_proto::model::{HostFeature, parse};
-use outrider_proto::rpc::standbys_server::{Standbys, StandbysServer};
 use outrider_proto::rpc::{self, StandbyOperation as Kind};
 use outrider_state::standby::{Operation, StandbyChange};
 use outrider_state::{Change, Refusal, State};
-use tonic::{Request, Response, Status};
+use tonic::Status;
 
 use super::OperatorService;
 use super::names::{self, NameError};
 use super::refusals::named;
 use crate::api::refused;
-use crate::leader::Leader;
 
 const MIN_TEST_INTERVAL_MS: u64 = 3_600_000;
 const PLACEMENT_TIMEOUT: Duration = Duration::from_secs(4);
 
-type Answer = Result<Response<rpc::StandbyList>, Status>;
+type Answer = Result<rpc::StandbyList, Status>;
 
 impl OperatorService {
-    pub(crate) fn standbys(leader: Arc<Leader>, tasks: TaskSpawner) -> StandbysServer<Self> {
-        StandbysServer::new(Self { leader, tasks })
-    }
-
     /// Without `wanted`, all of them.
-    fn standby_list(&self, wanted: &[VmKey]) -> Response<rpc::StandbyList> {
+    fn standby_list(&self, wanted: &[VmKey]) -> rpc::StandbyList {
         let (live, now_ms) = (self.leader.live(), self.leader.now().unix_ms);
         let wanted: Vec<Option<rpc::VmKey>> = wanted.iter().map(|it| Some(it.into())).collect();
-        Response::new(self.read(|state| {
+        self.read(|state| {
             let mut standbys = status::list(state, |host| live.attached.contains_key(host), now_ms);
             standbys.retain(|it| wanted.is_empty() || wanted.contains(&it.vm));
             let policies = state.standbys.policies.iter().filter_map(|(id, policy)| {
@@ -44,22 +36,17 @@ impl OperatorService {
                 })
             });
             rpc::StandbyList { standbys, policies: policies.collect() }
-        }))
+        })
     }
-}
 
-#[tonic::async_trait]
-impl Standbys for OperatorService {
-    async fn list_standbys(&self, request: Request<rpc::ListStandbysRequest>) -> Answer {
-        self.enter(&request).await?;
-        let vm = Some(request.into_inner().vm).filter(|it| !it.is_empty());
+    pub async fn list_standbys(&self, request: rpc::ListStandbysRequest) -> Answer {
+        let vm = Some(request.vm).filter(|it| !it.is_empty());
         let key = vm.map(|vm| self.read(|state| original(state, &vm))).transpose()?;
         Ok(self.standby_list(key.as_slice()))
     }
 
-    async fn set_standby_policy(&self, request: Request<rpc::GroupStandbyPolicy>) -> Answer {
-        self.enter(&request).await?;
-        let rpc::GroupStandbyPolicy { group, policy } = request.into_inner();
+    pub async fn set_standby_policy(&self, request: rpc::GroupStandbyPolicy) -> Answer {
+        let rpc::GroupStandbyPolicy { group, policy } = request;
         let group = self.read(|state| names::group(state, &group)).map_err(named)?;
         let policy = policy.map(|policy| self.read(|state| checked(state, policy))).transpose()?;
         self.propose(Change::Standby(Box::new(StandbyChange::SetPolicy(group, policy)))).await?;
@@ -67,7 +54,6 @@ impl Standbys for OperatorService {
         let mut changes = self.leader.member().replica().changes();
         let is_placed = || {
             self.standby_list(&[])
-                .get_ref()
                 .standbys
                 .iter()
                 .all(|it| !it.host.is_empty() || !it.problem.is_empty())
@@ -79,10 +65,9 @@ impl Standbys for OperatorService {
         Ok(self.standby_list(&[]))
     }
 
-    async fn operate_standbys(&self, request: Request<rpc::OperateStandbysRequest>) -> Answer {
-        self.enter(&request).await?;
+    pub async fn operate_standbys(&self, request: rpc::OperateStandbysRequest) -> Answer {
         let live = self.leader.live();
-        let operations = self.read(|state| operations(state, &live, request.get_ref()))?;
+        let operations = self.read(|state| operations(state, &live, &request))?;
         let keys: Vec<VmKey> = operations.iter().map(|(vm, _)| vm.clone()).collect();
         self.propose(Change::Standby(Box::new(StandbyChange::Begin(operations)))).await?;
         Ok(self.standby_list(&keys))

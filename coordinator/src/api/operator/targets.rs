@@ -8,27 +8,19 @@ mod settings;
 pub(super) mod view;
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 use std::time::Duration;
 
-use outrider_process::runtime::tasks::TaskSpawner;
 use outrider_proto::ids::TargetId;
-use outrider_proto::rpc::targets_server::{Targets, TargetsServer};
 use outrider_proto::status::status;
 use outrider_proto::{error_code, rpc};
 use outrider_state::offsite::{OffsiteRefusal, Target, TargetChange, TargetSettings};
 use outrider_state::{Command, Outcome, Refusal, State};
-use tonic::{Request, Response, Status};
+use tonic::Status;
 
 use super::OperatorService;
 use crate::api::refused;
-use crate::leader::Leader;
 
 impl OperatorService {
-    pub(crate) fn targets(leader: Arc<Leader>, tasks: TaskSpawner) -> TargetsServer<Self> {
-        TargetsServer::new(Self::new(leader, tasks))
-    }
-
     fn target(&self, name: &str) -> Result<(TargetId, Target), Status> {
         let found = self.read(|state| state.offsite.find(name).map(|(id, t)| (id, t.clone())));
         found.ok_or_else(|| refusal(OffsiteRefusal::UnknownTarget(name.to_owned())))
@@ -137,14 +129,12 @@ fn refusal(refusal: OffsiteRefusal) -> Status {
     refused(&Refusal::Offsite(refusal))
 }
 
-#[tonic::async_trait]
-impl Targets for OperatorService {
-    async fn list_targets(
+impl OperatorService {
+    pub async fn list_targets(
         &self,
-        request: Request<rpc::ListTargetsRequest>,
-    ) -> Result<Response<rpc::ListTargetsReply>, Status> {
-        self.enter(&request).await?;
-        let only = match request.get_ref().target.as_str() {
+        request: rpc::ListTargetsRequest,
+    ) -> Result<rpc::ListTargetsReply, Status> {
+        let only = match request.target.as_str() {
             "" => None,
             name => Some(self.target(name)?.0),
         };
@@ -152,17 +142,16 @@ impl Targets for OperatorService {
         let ids = state.offsite.targets.keys().filter(|id| only.is_none_or(|only| only == **id));
         let mut targets: Vec<_> = ids.filter_map(|id| self.show_target(&state, *id)).collect();
         targets.sort_by(|a, b| a.name.cmp(&b.name));
-        Ok(Response::new(rpc::ListTargetsReply { targets }))
+        Ok(rpc::ListTargetsReply { targets })
     }
 
-    async fn change_target(
+    pub async fn change_target(
         &self,
-        request: Request<rpc::ChangeTargetRequest>,
-    ) -> Result<Response<rpc::ChangeTargetReply>, Status> {
-        let peer = self.enter(&request).await?;
-        let r = request.into_inner();
+        r: rpc::ChangeTargetRequest,
+    ) -> Result<rpc::ChangeTargetReply, Status> {
+        let peer = self.caller.clone();
         if r.remove {
-            return self.remove_target(&r, &peer.name).await.map(Response::new);
+            return self.remove_target(&r, &peer.name).await;
         }
         let changes = r.changes.unwrap_or_default();
         let (id, old, base) = if r.url.is_empty() {
@@ -182,58 +171,47 @@ impl Targets for OperatorService {
         if !r.dry_run {
             self.change(id, change, what.as_deref().map(|what| (what, peer.name.as_str()))).await?;
         }
-        Ok(Response::new(rpc::ChangeTargetReply {
-            target: self.show_target(&state, id),
-            probe,
-            copy_loss: None,
-        }))
+        Ok(rpc::ChangeTargetReply { target: self.show_target(&state, id), probe, copy_loss: None })
     }
 
-    async fn test_target(
+    pub async fn test_target(
         &self,
-        request: Request<rpc::TestTargetRequest>,
-    ) -> Result<Response<rpc::TargetProbe>, Status> {
-        self.enter(&request).await?;
-        let (id, target) = self.target(&request.get_ref().target)?;
+        request: rpc::TestTargetRequest,
+    ) -> Result<rpc::TargetProbe, Status> {
+        let (id, target) = self.target(&request.target)?;
         settings::refuse_reader(&target.settings, "tested")?;
         self.note("test target", &target.settings.name).await?;
         let (probe, _) = self.probe((id, &target.settings), target.repositories.keys()).await?;
         self.leader.tell(|controllers, _| controllers.retry_target(id));
-        Ok(Response::new(probe))
+        Ok(probe)
     }
 
-    async fn change_copy_policy(
+    pub async fn change_copy_policy(
         &self,
-        request: Request<rpc::ChangeCopyPolicyRequest>,
-    ) -> Result<Response<rpc::ChangeCopyPolicyReply>, Status> {
-        let peer = self.enter(&request).await?;
-        self.change_policy(request.into_inner(), &peer.name).await.map(Response::new)
+        request: rpc::ChangeCopyPolicyRequest,
+    ) -> Result<rpc::ChangeCopyPolicyReply, Status> {
+        let peer = self.caller.clone();
+        self.change_policy(request, &peer.name).await
     }
 
-    async fn preview_copy_loss(
+    pub async fn preview_copy_loss(
         &self,
-        request: Request<rpc::PreviewCopyLossRequest>,
-    ) -> Result<Response<rpc::CopyLoss>, Status> {
-        self.enter(&request).await?;
-        let planned = request.into_inner().change;
+        request: rpc::PreviewCopyLossRequest,
+    ) -> Result<rpc::CopyLoss, Status> {
+        let planned = request.change;
         let planned = planned.ok_or_else(|| settings::invalid("name exactly one change"))?;
-        self.copy_loss(self.read(|state| losses::command(state, planned))?).map(Response::new)
+        self.copy_loss(self.read(|state| losses::command(state, planned))?)
     }
 
-    async fn confirm_copy_stop(
+    pub async fn confirm_copy_stop(
         &self,
-        request: Request<rpc::ConfirmCopyStopRequest>,
-    ) -> Result<Response<rpc::CopyLoss>, Status> {
-        let peer = self.enter(&request).await?;
-        self.confirm_stop(request.into_inner(), &peer.name).await.map(Response::new)
+        request: rpc::ConfirmCopyStopRequest,
+    ) -> Result<rpc::CopyLoss, Status> {
+        let peer = self.caller.clone();
+        self.confirm_stop(request, &peer.name).await
     }
 
-    async fn run_target(
-        &self,
-        request: Request<rpc::RunTargetRequest>,
-    ) -> Result<Response<rpc::Target>, Status> {
-        self.enter(&request).await?;
-        let r = request.into_inner();
+    pub async fn run_target(&self, r: rpc::RunTargetRequest) -> Result<rpc::Target, Status> {
         let (id, target) = self.target(&r.target)?;
         if r.maintain || r.verify_percent.is_some() {
             settings::refuse_reader(&target.settings, "maintained or verified")?;
@@ -248,32 +226,30 @@ impl Targets for OperatorService {
         }
         self.leader.tell(|controllers, _| controllers.retry_target(id));
         let shown = self.show_target(&self.read(State::clone), id);
-        shown.map(Response::new).ok_or_else(|| refusal(OffsiteRefusal::UnknownTarget(r.target)))
+        shown.ok_or_else(|| refusal(OffsiteRefusal::UnknownTarget(r.target)))
     }
 
-    async fn list_copies(
+    pub async fn list_copies(
         &self,
-        request: Request<rpc::ListCopiesRequest>,
-    ) -> Result<Response<rpc::ListCopiesReply>, Status> {
-        self.enter(&request).await?;
-        let (_, target) = self.target(&request.get_ref().target)?;
-        let points = self.read_copy(|state| copies::list(state, &target, &request.get_ref().vm));
-        Ok(Response::new(rpc::ListCopiesReply { points }))
+        request: rpc::ListCopiesRequest,
+    ) -> Result<rpc::ListCopiesReply, Status> {
+        let (_, target) = self.target(&request.target)?;
+        let points = self.read_copy(|state| copies::list(state, &target, &request.vm));
+        Ok(rpc::ListCopiesReply { points })
     }
 
-    async fn delete_copies(
+    pub async fn delete_copies(
         &self,
-        request: Request<rpc::DeleteCopiesRequest>,
-    ) -> Result<Response<rpc::ListCopiesReply>, Status> {
-        let peer = self.enter(&request).await?;
-        self.give_up_copies(request.into_inner(), &peer.name).await.map(Response::new)
+        request: rpc::DeleteCopiesRequest,
+    ) -> Result<rpc::ListCopiesReply, Status> {
+        let peer = self.caller.clone();
+        self.give_up_copies(request, &peer.name).await
     }
 
-    async fn retrieve_point(
+    pub async fn retrieve_point(
         &self,
-        request: Request<rpc::RetrievePointRequest>,
-    ) -> Result<Response<rpc::RetrievePointReply>, Status> {
-        self.enter(&request).await?;
-        self.retrieve(request.into_inner()).await.map(Response::new)
+        request: rpc::RetrievePointRequest,
+    ) -> Result<rpc::RetrievePointReply, Status> {
+        self.retrieve(request).await
     }
 }

@@ -13,7 +13,7 @@ use outrider_state::State;
 use outrider_state::inventory::vms::Vm;
 
 use outrider_state::points::Point;
-use tonic::{Request, Status};
+use tonic::Status;
 
 use super::refusals::{named, unknown_job};
 use super::{OperatorService, names, view};
@@ -28,13 +28,9 @@ pub struct VisibleState {
 
 impl OperatorService {
     /// What the caller may see now.
-    ///
-    /// # Errors
-    /// This member does not lead.
-    pub async fn visible_state(&self, request: Request<()>) -> Result<VisibleState, Status> {
-        self.enter(&request).await?;
+    pub fn visible_state(&self) -> VisibleState {
         let overview = self.leader.protection();
-        Ok(VisibleState { state: scope().visible(self.read(State::clone)), overview })
+        VisibleState { state: scope().visible(self.read(State::clone)), overview }
     }
 }
 

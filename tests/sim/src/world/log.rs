@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use openraft::{BasicNode, CommittedLeaderId, EntryPayload, Membership, ServerState};
 use outrider_raft::{AppliedState, Entry, LogId, MemberMetrics, Replica, Types};
-use outrider_state::Outcome;
+use outrider_state::{Change, Outcome};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
@@ -239,7 +239,10 @@ impl Log {
         let index = applied.last.map_or(0, |last| last.index + 1);
         let log_id = LogId::new(CommittedLeaderId::new(*term, id), index);
         let change = match &payload {
-            EntryPayload::Normal(command) => Some(command.change.clone()),
+            EntryPayload::Normal(command) => match &command.change {
+                Change::Audited(audited) => audited.change.as_deref().cloned(),
+                change => Some(change.clone()),
+            },
             EntryPayload::Blank | EntryPayload::Membership(_) => None,
         };
         let before = Arc::clone(applied);

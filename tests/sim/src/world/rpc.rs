@@ -48,7 +48,7 @@ impl World {
         let fabric = self.coordinators.fabric().to_string();
         let peer = PeerName { fabric, role, name: name.to_owned() };
         let mut request = Request::new(message);
-        request.extensions_mut().insert(InProcessCaller { peer, stale: false });
+        request.extensions_mut().insert(InProcessCaller { peer });
         request
     }
 

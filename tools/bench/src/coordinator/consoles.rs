@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use crate::facts::Facts;
 use futures::future::try_join_all;
-use outrider_api::access::{CreatedApiToken, NewApiToken};
+use outrider_api::access::{NewApiToken, user_calls};
 use outrider_client::Operator;
 use outrider_process::identity::Identity;
 use outrider_proto::rpc;
@@ -63,7 +63,7 @@ pub(super) async fn measure(
         valid_days: 1,
         groups: Vec::new(),
     };
-    let created: CreatedApiToken = operator.send("POST", "/tokens", &token).await?;
+    let created = operator.call(user_calls::create_token(), &token).await?;
     let (token, identity) = (created.token.as_str(), operator.identity());
 
     let leader = operator.status().await?.leader_id;

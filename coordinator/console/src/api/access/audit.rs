@@ -3,7 +3,6 @@
 use outrider_api::access::{AuditEntry, AuditLog, AuditQuery};
 use outrider_api::general::ListFormat;
 use outrider_coordinator::reports::audit_entry;
-use outrider_settings::role::UserRole;
 use outrider_state::State;
 
 use crate::error::ApiResult;
@@ -13,10 +12,7 @@ use crate::http::route::Route;
 use crate::http::spreadsheet::{self, Spreadsheet};
 
 pub(crate) fn routes() -> Vec<Route> {
-    vec![
-        Route::get("/audit", "who did what, newest first; as CSV all entries, oldest first", list)
-            .role(UserRole::Auditor),
-    ]
+    outrider_api::audit_calls!(Route::new)
 }
 
 async fn list(call: Call, query: AuditQuery) -> ApiResult<JsonOrCsv<AuditLog>> {

@@ -9,8 +9,6 @@ use outrider_process::identity::token::JoinToken;
 use outrider_proto::error_code::NOT_REVOKED;
 use outrider_proto::role::Role;
 use outrider_proto::rpc;
-use outrider_proto::rpc::operator_server::Operator;
-use outrider_proto::rpc::revocations_server::Revocations;
 
 use crate::error::{ApiError, ApiResult};
 use crate::http::call::Call;
@@ -19,38 +17,12 @@ use crate::http::route::Route;
 const DEFAULT_VALID_MS: u64 = 24 * 3_600_000;
 
 pub(crate) fn routes() -> Vec<Route> {
-    vec![
-        Route::get("/join-tokens", "join tokens and the machines that used them", list_tokens)
-            .grpc(&["Operator.ListJoinTokens"]),
-        Route::post(
-            "/join-tokens",
-            "let hosts or storage nodes join; only this answer shows the token",
-            create_token,
-        )
-        .grpc(&["Operator.CreateJoinToken"])
-        .example(r#"{"role": "node", "name": "hv3"}"#),
-        Route::delete(
-            "/join-tokens/{token}",
-            "revoke a join token; machines that joined with it stay",
-            revoke_token,
-        )
-        .grpc(&["Operator.RevokeJoinToken"]),
-        Route::get("/revocations", "revoked certificates", list_revoked)
-            .grpc(&["Revocations.ListRevoked"]),
-        Route::post(
-            "/revocations",
-            "revoke the certificates of an operator or a removed coordinator, or undo that",
-            revoke,
-        )
-        .grpc(&["Revocations.Revoke"])
-        .example(r#"{"member": "operator/bob"}"#),
-    ]
+    outrider_api::enrolment_calls!(Route::new)
 }
 
 async fn list_tokens(call: Call) -> ApiResult<JoinTokenList> {
-    let reply =
-        call.operator().list_join_tokens(call.request(rpc::ListJoinTokensRequest {})).await?;
-    Ok(JoinTokenList { tokens: list(&reply.get_ref().tokens) })
+    let reply = call.operator().list_join_tokens(rpc::ListJoinTokensRequest {}).await?;
+    Ok(JoinTokenList { tokens: list(&reply.tokens) })
 }
 
 /// The state gets only the public key; the secret exists in the answer alone.
@@ -79,18 +51,18 @@ async fn create_token(call: Call, new: NewJoinToken) -> ApiResult<CreatedJoinTok
         replace: new.replace,
         vm: new.vm,
     };
-    let created = call.operator().create_join_token(call.request(request)).await?;
-    Ok(CreatedJoinToken { join: token.to_text(), token: created.get_ref().into() })
+    let created = call.operator().create_join_token(request).await?;
+    Ok(CreatedJoinToken { join: token.to_text(), token: (&created).into() })
 }
 
 async fn revoke_token(call: Call) -> ApiResult<JoinTokenAnswer> {
     let request = rpc::RevokeJoinTokenRequest { token_id: call.parameter("token") };
-    Ok(call.operator().revoke_join_token(call.request(request)).await?.get_ref().into())
+    Ok((&call.operator().revoke_join_token(request).await?).into())
 }
 
 async fn list_revoked(call: Call) -> ApiResult<RevocationList> {
-    let reply = call.operator().list_revoked(call.request(rpc::ListRevokedRequest {})).await?;
-    Ok(RevocationList { revoked: list(&reply.get_ref().revoked) })
+    let reply = call.operator().list_revoked(rpc::ListRevokedRequest {}).await?;
+    Ok(RevocationList { revoked: list(&reply.revoked) })
 }
 
 async fn revoke(
@@ -118,7 +90,7 @@ async fn revoke(
         accept: undo,
         force: false,
     };
-    let last = call.operator().revoke(call.request(request)).await?.get_ref().last_action_unix_ms;
+    let last = call.operator().revoke(request).await?.last_action_unix_ms;
     Ok(RevocationResult {
         member,
         revoked: !undo,

@@ -14,7 +14,6 @@ use outrider_coordinator::access::scope::Scope;
 use outrider_coordinator::api::operator::access::users;
 use outrider_proto::error_code::{CODE_NEEDED, INTERNAL, LOGIN_RATE_LIMITED, NOT_LOGGED_IN};
 use outrider_proto::rpc;
-use outrider_settings::role::UserRole::Viewer;
 use outrider_state::State;
 use outrider_state::access::users::UserChange;
 
@@ -42,34 +41,7 @@ const CLOCK_HINT: &str =
     "If it happens again, compare the clocks of the phone and the coordinators.";
 
 pub(crate) fn routes() -> Vec<Route> {
-    vec![
-        Route::get(
-            "/session",
-            "the current session with its CSRF token; null without a login",
-            session,
-        )
-        .public(),
-        Route::post("/session", "log in", log_in).public(),
-        Route::delete("/session", "log out", log_out).role(Viewer),
-        Route::post("/openid", "begin a login at the identity provider", begin_provider_login)
-            .public(),
-        Route::post(
-            "/openid/session",
-            "complete that login with what the provider sent",
-            complete_provider_login,
-        )
-        .public(),
-        Route::post("/password", "change your own password", change_password).role(Viewer),
-        Route::get(
-            "/second-factor",
-            "a new secret for an authenticator app; it is not set yet",
-            offer_factor,
-        )
-        .role(Viewer),
-        Route::post("/second-factor", "set your own second factor", set_factor).role(Viewer),
-        Route::delete("/second-factor", "remove your own second factor", remove_factor)
-            .role(Viewer),
-    ]
+    outrider_api::session_calls!(Route::new)
 }
 
 async fn session(call: Call) -> ApiResult<SessionStatus> {

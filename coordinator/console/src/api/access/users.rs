@@ -19,23 +19,7 @@ const DAY_MS: u64 = 24 * 3_600_000;
 const MAX_TOKEN_DAYS: u64 = 366;
 
 pub(crate) fn routes() -> Vec<Route> {
-    vec![
-        Route::get("/users", "users", list_users).grpc(&["People.ListUsers"]),
-        Route::post("/users", "add a user", add_user).grpc(&["People.AddUser"]),
-        Route::patch(
-            "/users/{user}",
-            "change a user's role, password or scope, or remove the second factor",
-            change_user,
-        )
-        .grpc(&["People.ChangeUser"])
-        .example(r#"{"role": "restore-operator", "groups": ["web"]}"#),
-        Route::delete("/users/{user}", "remove a user and end its sessions", remove_user)
-            .grpc(&["People.RemoveUser"]),
-        Route::get("/tokens", "API tokens", list_tokens),
-        Route::post("/tokens", "create an API token; only this answer shows it", create_token)
-            .example(r#"{"name": "grafana", "role": "viewer", "valid_days": 90}"#),
-        Route::delete("/tokens/{token}", "remove an API token", remove_token),
-    ]
+    outrider_api::user_calls!(Route::new)
 }
 
 async fn list_users(call: Call) -> ApiResult<UserList> {
@@ -44,7 +28,7 @@ async fn list_users(call: Call) -> ApiResult<UserList> {
 
 async fn add_user(call: Call, NewUser { name, role, password }: NewUser) -> ApiResult<UserAnswer> {
     let request = rpc::AddUserRequest { name, role, password };
-    Ok((&users::add(&call.console.leader, request, call.caller_name()).await?).into())
+    Ok((&call.operator().add_user(request).await?).into())
 }
 
 async fn change_user(call: Call, changes: UserChanges) -> ApiResult<UserAnswer> {

@@ -6,7 +6,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use outrider_api::inventory::{ClusterMap, MappedHost, MappedVm};
 use outrider_control::protection::Protection;
 use outrider_proto::rpc;
-use outrider_proto::rpc::operator_server::Operator;
 
 use super::vms::latest_migrations;
 use crate::api::jobs;
@@ -20,9 +19,9 @@ const MAX_JOBS: usize = 500;
 const MAX_MIGRATIONS: usize = 20;
 
 pub(super) async fn show(call: Call) -> ApiResult<ClusterMap> {
-    let visible = call.visible().await?;
-    let hosts = call.operator().list_hosts(call.request(rpc::ListHostsRequest {})).await?;
-    let (hosts, state) = (hosts.into_inner().hosts, &visible.state);
+    let visible = call.visible();
+    let hosts = call.operator().list_hosts(rpc::ListHostsRequest {}).await?;
+    let (hosts, state) = (hosts.hosts, &visible.state);
     let unfinished = state.jobs.unfinished().filter(|job| !job.attempts.is_empty());
     let jobs: Vec<_> = unfinished.take(MAX_JOBS).collect();
     let busy: BTreeSet<_> = jobs.iter().map(|job| &job.vm).collect();

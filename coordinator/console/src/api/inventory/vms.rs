@@ -9,11 +9,9 @@ use outrider_api::inventory::{
 };
 use outrider_coordinator::api::operator::{JobFilter, host_features};
 use outrider_proto::rpc;
-use outrider_proto::rpc::groups_server::Groups;
-use outrider_proto::rpc::operator_server::Operator;
-use outrider_settings::role::UserRole::{self, RestoreOperator, Viewer};
 use outrider_state::State;
 
+use super::map::show as map;
 use crate::api::jobs;
 use crate::error::{ApiError, ApiResult};
 use crate::http::call::{Call, MAX_PAGE_SIZE, page_size};
@@ -24,77 +22,11 @@ use crate::http::route::Route;
 const MAX_JOBS: usize = 20;
 
 pub(crate) fn routes() -> Vec<Route> {
-    vec![
-        Route::get("/vms", "VMs", list)
-            .role(Viewer)
-            .cached()
-            .grpc(&["Operator.ListVms"])
-            .example("condition=overdue&limit=20"),
-        Route::get("/vms/{vm}", "one VM with its recovery points and its latest jobs", show)
-            .role(Viewer)
-            .cached(),
-        Route::get("/map", "hosts with their VMs and running jobs", super::map::show)
-            .role(Viewer)
-            .cached(),
-        Route::get(
-            "/vms/{vm}/screenshot",
-            "the boot screenshot of a VM's last test restore",
-            screenshot,
-        )
-        .role(Viewer),
-        Route::get("/moves", "the latest migrations of VMs between hosts", migrations).role(Viewer),
-        Route::post("/vms/{vm}/start", "start a VM that is off", start)
-            .role(RestoreOperator)
-            .grpc(&["Operator.StartVm"]),
-        Route::post("/vms/{vm}/pause", "pause or resume the scheduled backups of one VM", pause)
-            .role(UserRole::Operator)
-            .grpc(&["Operator.PauseVm"]),
-        Route::post(
-            "/vms/{vm}/release",
-            "remove Outrider's change tracking from a VM until its next backup",
-            release,
-        )
-        .grpc(&["Operator.ReleaseVm"]),
-        Route::post(
-            "/vms/{vm}/settle",
-            "dismiss the cleanup alarm of a VM that was deleted during a backup",
-            settle,
-        )
-        .grpc(&["Operator.SettleVm"]),
-        Route::post(
-            "/vms/{vm}/inherit",
-            "let a VM continue the history of one that is gone",
-            inherit,
-        )
-        .grpc(&["Groups.InheritVm"]),
-        Route::post("/vms/{vm}/exclude-disk", "leave a disk out of a VM's backups", exclude_disk)
-            .grpc(&["Operator.ExcludeDisk"])
-            .example(r#"{"disk": "2"}"#),
-        Route::post("/vms/{vm}/include-disk", "back up an excluded disk again", include_disk)
-            .grpc(&["Operator.ExcludeDisk"]),
-        Route::post(
-            "/vms/{vm}/guardians/confirmation",
-            "confirm that the guardian certificates of a VM's virtual TPM are stored elsewhere",
-            confirm_guardians,
-        )
-        .grpc(&["Operator.ConfirmGuardians"]),
-        Route::delete(
-            "/vms/{vm}/guardians/confirmation",
-            "withdraw that confirmation",
-            withdraw_guardians,
-        )
-        .grpc(&["Operator.ConfirmGuardians"]),
-        Route::delete(
-            "/vms/{vm}",
-            "take a VM that is gone off the list; its recovery points are kept",
-            forget,
-        )
-        .grpc(&["Groups.ForgetVm"]),
-    ]
+    outrider_api::vm_calls!(Route::new)
 }
 
 async fn list(call: Call, query: VmQuery) -> ApiResult<VmPage> {
-    let visible = call.visible().await?;
+    let visible = call.visible();
     let (search, group) = (query.search.to_lowercase(), visible.group(&query.group).ok());
     let is = |wanted: &str, found: Option<&str>| wanted.is_empty() || found == Some(wanted);
     let found = visible.vms().filter(|(_, vm, protection)| {
@@ -129,7 +61,7 @@ async fn list(call: Call, query: VmQuery) -> ApiResult<VmPage> {
 }
 
 async fn show(call: Call) -> ApiResult<VmDetails> {
-    let visible = call.visible().await?;
+    let visible = call.visible();
     let key = visible.vm(&call.parameter("vm"))?;
     let latest = visible.state.latest(&key).map(|point| point.id);
     let points = visible.state.history(&key).into_iter().rev().enumerate();
@@ -151,7 +83,7 @@ async fn show(call: Call) -> ApiResult<VmDetails> {
 }
 
 async fn screenshot(call: Call) -> ApiResult<Image> {
-    let visible = call.visible().await?;
+    let visible = call.visible();
     let missing = |why: &str| ApiError::with_status(StatusCode::NOT_FOUND, why).hint("");
     let test = visible.state.test_restores.get(&visible.vm(&call.parameter("vm"))?);
     let job = test.ok_or_else(|| missing("this VM has had no test restore"))?.job;
@@ -161,7 +93,7 @@ async fn screenshot(call: Call) -> ApiResult<Image> {
 }
 
 async fn migrations(call: Call) -> ApiResult<MigrationList> {
-    Ok(MigrationList { moves: latest_migrations(&call.visible().await?.state, usize::MAX) })
+    Ok(MigrationList { moves: latest_migrations(&call.visible().state, usize::MAX) })
 }
 
 pub(crate) fn latest_migrations(state: &State, limit: usize) -> Vec<Migration> {
@@ -177,24 +109,24 @@ pub(crate) fn latest_migrations(state: &State, limit: usize) -> Vec<Migration> {
 
 async fn start(call: Call, _: Empty) -> ApiResult<StartedVm> {
     // Starting a VM does not change the state, so only this lookup applies the caller's scope.
-    let vm = call.visible().await?.vm(&call.parameter("vm"))?.to_string();
-    Ok(call.operator().start_vm(call.request(rpc::StartVmRequest { vm })).await?.get_ref().into())
+    let vm = call.visible().vm(&call.parameter("vm"))?.to_string();
+    Ok((&call.operator().start_vm(rpc::StartVmRequest { vm }).await?).into())
 }
 
 async fn pause(call: Call, PauseRequest { paused }: PauseRequest) -> ApiResult<VmAnswer> {
-    let vm = call.visible().await?.vm(&call.parameter("vm"))?.to_string();
+    let vm = call.visible().vm(&call.parameter("vm"))?.to_string();
     let request = rpc::PauseVmRequest { vm, paused };
-    Ok(VmAnswer { vm: call.operator().pause_vm(call.request(request)).await?.get_ref().into() })
+    Ok(VmAnswer { vm: (&call.operator().pause_vm(request).await?).into() })
 }
 
 async fn release(call: Call, _: Empty) -> ApiResult<VmAnswer> {
     let request = rpc::ReleaseVmRequest { vm: call.parameter("vm") };
-    Ok(VmAnswer { vm: call.operator().release_vm(call.request(request)).await?.get_ref().into() })
+    Ok(VmAnswer { vm: (&call.operator().release_vm(request).await?).into() })
 }
 
 async fn settle(call: Call, _: Empty) -> ApiResult<VmAnswer> {
     let request = rpc::SettleVmRequest { vm: call.parameter("vm") };
-    Ok(VmAnswer { vm: call.operator().settle_vm(call.request(request)).await?.get_ref().into() })
+    Ok(VmAnswer { vm: (&call.operator().settle_vm(request).await?).into() })
 }
 
 async fn exclude_disk(call: Call, choice: DiskChoice) -> ApiResult<VmAnswer> {
@@ -211,7 +143,7 @@ async fn set_exclusion(
     include: bool,
 ) -> ApiResult<VmAnswer> {
     let request = rpc::ExcludeDiskRequest { vm: call.parameter("vm"), disk, include };
-    Ok(VmAnswer { vm: call.operator().exclude_disk(call.request(request)).await?.get_ref().into() })
+    Ok(VmAnswer { vm: (&call.operator().exclude_disk(request).await?).into() })
 }
 
 async fn confirm_guardians(call: Call, _: Empty) -> ApiResult<VmAnswer> {
@@ -224,9 +156,7 @@ async fn withdraw_guardians(call: Call) -> ApiResult<VmAnswer> {
 
 async fn set_confirmation(call: &Call, withdraw: bool) -> ApiResult<VmAnswer> {
     let request = rpc::ConfirmGuardiansRequest { vm: call.parameter("vm"), withdraw };
-    Ok(VmAnswer {
-        vm: call.operator().confirm_guardians(call.request(request)).await?.get_ref().into(),
-    })
+    Ok(VmAnswer { vm: (&call.operator().confirm_guardians(request).await?).into() })
 }
 
 async fn inherit(
@@ -234,10 +164,10 @@ async fn inherit(
     InheritRequest { from }: InheritRequest,
 ) -> ApiResult<InheritedHistory> {
     let request = rpc::InheritVmRequest { vm: call.parameter("vm"), from };
-    Ok(call.operator().inherit_vm(call.request(request)).await?.get_ref().into())
+    Ok((&call.operator().inherit_vm(request).await?).into())
 }
 
 async fn forget(call: Call) -> ApiResult<ForgottenVm> {
     let request = rpc::ForgetVmRequest { vm: call.parameter("vm") };
-    Ok(call.operator().forget_vm(call.request(request)).await?.get_ref().into())
+    Ok((&call.operator().forget_vm(request).await?).into())
 }

@@ -3,9 +3,6 @@
 use outrider_api::points::{PointVerificationProgress, VerifyPointRequest};
 use outrider_proto::error_code::STORAGE_UNREACHABLE;
 use outrider_proto::rpc;
-use outrider_proto::rpc::retention_server::Retention;
-use outrider_proto::rpc::storage_layout_server::StorageLayout;
-use outrider_proto::rpc::verifications_server::Verifications;
 use outrider_state::points::verification::VerificationLevel;
 
 use crate::error::{ApiError, ApiResult};
@@ -18,11 +15,11 @@ pub(super) async fn advance(
 ) -> ApiResult<PointVerificationProgress> {
     let now_ms = call.console.now_ms();
     let started_unix_ms = if started_unix_ms == 0 { now_ms } else { started_unix_ms };
-    let point_id = call.visible().await?.point(&call.parameter("point"), "")?.id.to_string();
+    let point_id = call.visible().point(&call.parameter("point"), "")?.id.to_string();
     // With the point in its id, no other verification can pass for this one.
     let id = format!("{point_id}-{started_unix_ms}");
     let request = rpc::VerifyStorageRequest { id, point_id: point_id.clone(), node: String::new() };
-    let reply = call.operator().verify_storage(call.request(request)).await?.into_inner();
+    let reply = call.operator().verify_storage(request).await?;
     let absent = reply.nodes.iter().find(|node| ["offline", "too old"].contains(&&*node.state));
     if let Some(rpc::NodeVerify { node, state, .. }) = absent {
         let message = format!("the recovery point is not verified: storage node {node} is {state}");
@@ -42,7 +39,7 @@ pub(super) async fn advance(
             failure: failure.clone(),
             took_ms: now_ms.saturating_sub(started_unix_ms),
         };
-        call.operator().record_verification(call.request(result)).await?;
+        call.operator().record_verification(result).await?;
     }
     let reads = || reply.nodes.iter().filter_map(|node| node.progress.as_ref());
     Ok(PointVerificationProgress {
@@ -57,7 +54,7 @@ pub(super) async fn advance(
 /// Describes what the storage nodes lack of a point. Empty if it is durable.
 async fn missing_replicas(call: &Call, point_id: &str) -> ApiResult<String> {
     let request = rpc::CountCopiesRequest { point_id: point_id.to_owned() };
-    let count = call.operator().count_copies(call.request(request)).await?.into_inner();
+    let count = call.operator().count_copies(request).await?;
     if let Some(node) = count.unreachable.first() {
         let message =
             format!("the recovery point is not verified: storage node {node} is unreachable");

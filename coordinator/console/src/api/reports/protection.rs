@@ -24,7 +24,7 @@ pub(super) struct FormattedReport(ProtectionReport, ReportFormat);
 
 pub(super) async fn show(call: Call, query: ReportQuery) -> ApiResult<FormattedReport> {
     // The state of a caller who is scoped to groups has neither kept reports nor the audit log.
-    let (state, now_ms) = (call.visible().await?.state, call.console.now_ms());
+    let (state, now_ms) = (call.visible().state, call.console.now_ms());
     let mut report = match &query.month {
         Some(_) if query.days.or(query.from_unix_ms).or(query.to_unix_ms).is_some() => {
             return Err(ApiError::bad_request(
@@ -85,6 +85,8 @@ fn of_month(state: &State, month: &str, now_ms: u64) -> ApiResult<ProtectionRepo
 }
 
 impl Output for FormattedReport {
+    type Json = ProtectionReport;
+
     fn respond(self) -> Response {
         let Self(mut report, format) = self;
         match format {

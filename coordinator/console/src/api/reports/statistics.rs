@@ -21,7 +21,7 @@ pub(super) async fn show(
     call: Call,
     StatisticsQuery { vm, group }: StatisticsQuery,
 ) -> ApiResult<StatisticsAnswer> {
-    let visible = call.visible().await?;
+    let visible = call.visible();
     let vms: Option<HashSet<VmKey>> = match (vm.as_str(), group.as_str()) {
         ("", "") => None,
         (vm, "") => Some([visible.vm(vm)?].into()),

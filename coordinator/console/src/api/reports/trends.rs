@@ -19,7 +19,7 @@ const AGE_CLASS_HOURS: [u64; 6] = [1, 4, 12, 24, 48, 7 * 24];
 type JudgedVm<'s> = (&'s VmKey, &'s Vm, &'s Protection);
 
 pub(super) async fn show(call: Call) -> ApiResult<ProtectionTrends> {
-    let (visible, now_ms) = (call.visible().await?, call.console.now_ms());
+    let (visible, now_ms) = (call.visible(), call.console.now_ms());
     let vms = visible.vms().filter_map(|(key, vm, found)| Some((key, vm, found?)));
     let vms: Vec<_> = vms.filter(|(_, vm, found)| is_reported(vm, found)).collect();
     Ok(ProtectionTrends {

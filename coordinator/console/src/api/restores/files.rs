@@ -8,10 +8,6 @@ use outrider_api::files::{FileHistory, FileInPoint, FileQuery, FileVersionQuery,
 use outrider_api::jobs::JobAnswer;
 use outrider_api::restores::FileRestoreRequest;
 use outrider_proto::rpc;
-use outrider_proto::rpc::operator_server::Operator;
-use outrider_proto::rpc::restores_server::Restores;
-use outrider_raft::caller::InProcessCaller;
-use outrider_settings::role::UserRole::RestoreOperator;
 use tokio::sync::oneshot;
 
 use crate::error::{ApiError, ApiResult};
@@ -32,40 +28,7 @@ const MAX_AUDITED_PATH_CHARS: usize = 300;
 const STALL_TIMEOUT: Duration = Duration::from_secs(120);
 
 pub(crate) fn routes() -> Vec<Route> {
-    vec![
-        Route::get("/files", "the volumes in a recovery point, or the directory at `path`", list)
-            .role(RestoreOperator),
-        Route::get("/files/search", "files by `name`, on all volumes or below `path`", search)
-            .role(RestoreOperator)
-            .example("vm=web&name=*.conf"),
-        Route::get(
-            "/files/versions",
-            "the file at `path` in the recovery points of a VM, some at a time",
-            versions,
-        )
-        .role(RestoreOperator)
-        .example("vm=web&path=/etc/hosts"),
-        Route::get(
-            "/files/download",
-            "the file at `path`, or the folder as a zip archive",
-            download,
-        )
-        .role(RestoreOperator),
-        Route::post(
-            "/files/restore",
-            "restore files into a new folder in their running VM",
-            restore_into_vm,
-        )
-        .role(RestoreOperator)
-        .grpc(&["Restores.RestoreFiles"])
-        .example(r#"{"vm": "web", "paths": ["/etc/nginx"], "folder": "/tmp"}"#),
-        Route::post(
-            "/hosts/{host}/files/restore",
-            "restore files into a new folder on a host",
-            restore_onto_host,
-        )
-        .grpc(&["Restores.RestoreFiles"]),
-    ]
+    outrider_api::file_calls!(Route::new)
 }
 
 async fn list(call: Call, query: FileQuery) -> ApiResult<PointFiles> {
@@ -92,7 +55,7 @@ async fn versions(
     if path.is_empty() || vm.is_empty() {
         return Err(ApiError::bad_request("name the VM and the file: `vm`, `path`"));
     }
-    let (visible, began) = (call.visible().await?, Instant::now());
+    let (visible, began) = (call.visible(), Instant::now());
     let first =
         (!point.is_empty()).then(|| visible.point(&point, "")).transpose()?.map(|point| point.id);
     let mut left = visible.state.history(&visible.vm(&vm)?);
@@ -171,13 +134,13 @@ async fn restore_onto_host(call: Call, request: FileRestoreRequest) -> ApiResult
 async fn restore(call: &Call, request: FileRestoreRequest, host: String) -> ApiResult<JobAnswer> {
     let FileRestoreRequest { point, vm, paths, disk, volume, folder } = request;
     let request = rpc::RestoreFilesRequest {
-        point_id: call.visible().await?.point(&point, &vm)?.id.to_string(),
+        point_id: call.visible().point(&point, &vm)?.id.to_string(),
         files: Some(rpc::WantedFiles { paths, disk, volume }),
         host,
         folder,
         ..Default::default()
     };
-    Ok(call.operator().restore_files(call.request(request)).await?.get_ref().into())
+    Ok((&call.operator().restore_files(request).await?).into())
 }
 
 async fn select(call: &Call, query: FileQuery, selection: FileSelection) -> ApiResult<PointFiles> {
@@ -196,19 +159,17 @@ async fn access(call: &Call, query: &FileQuery) -> ApiResult<PointAccess> {
             "name a recovery point (`point`), or a VM for its newest one (`vm`)",
         ));
     }
-    let point_id = call.visible().await?.point(&query.point, &query.vm)?.id.to_string();
+    let point_id = call.visible().point(&query.point, &query.vm)?.id.to_string();
     let (files, now) = (&call.console.files, call.console.now_ms());
     let identity = Arc::clone(&call.console.identity);
     let key = (call.caller_name(), point_id.clone());
     if let Some(reply) = files.recent_access(&key, now) {
         return Ok(PointAccess { reply, identity });
     }
-    let mut request = call.request(rpc::ReadAccessRequest { point_id, ..Default::default() });
-    if let Some(inside) = request.extensions_mut().get_mut::<InProcessCaller>() {
-        // The ticket is for this coordinator, which reads on behalf of the user.
-        inside.peer.name.clone_from(&identity.peer().name);
-    }
-    let reply = Arc::new(call.operator().read_access(request).await?.into_inner());
+    // The ticket is for this coordinator, which reads on behalf of the user.
+    let reader = call.operator().on_behalf_of(identity.peer().name.clone());
+    let request = rpc::ReadAccessRequest { point_id, ..Default::default() };
+    let reply = Arc::new(reader.grant_access(request).await?);
     files.remember_access(key, Arc::clone(&reply), now);
     Ok(PointAccess { reply, identity })
 }

@@ -3,25 +3,16 @@
 //! No call carries a key. An administrator of each coordinator's machine has to put it into the key
 //! file, so a stolen operator's identity cannot move the fabric to a key that only the thief has.
 
-use std::sync::Arc;
-
 use outrider_control::admission::is_contested;
-use outrider_process::runtime::tasks::TaskSpawner;
 use outrider_proto::error_code::{KEY_NOT_INSTALLED, ROTATION_REFUSED};
 use outrider_proto::rpc;
-use outrider_proto::rpc::keys_server::{Keys, KeysServer};
 use outrider_proto::status::status;
 use outrider_state::{Change, State};
-use tonic::{Request, Response, Status};
+use tonic::Status;
 
 use crate::api::operator::{OperatorService, no_keys};
-use crate::leader::Leader;
 
 impl OperatorService {
-    pub(crate) fn keys(leader: Arc<Leader>, tasks: TaskSpawner) -> KeysServer<Self> {
-        KeysServer::new(Self { leader, tasks })
-    }
-
     /// Asks all members, so that the answer shows their key files as they are now.
     async fn key_status(&self) -> Result<rpc::KeyStatus, Status> {
         self.leader.member().poll_all().await;
@@ -45,24 +36,17 @@ impl OperatorService {
             not_durable: String::new(),
         })
     }
-}
 
-#[tonic::async_trait]
-impl Keys for OperatorService {
-    async fn show_keys(
-        &self,
-        request: Request<rpc::ShowKeysRequest>,
-    ) -> Result<Response<rpc::KeyStatus>, Status> {
-        self.enter(&request).await?;
-        self.key_status().await.map(Response::new)
+    pub async fn show_keys(&self, _: rpc::ShowKeysRequest) -> Result<rpc::KeyStatus, Status> {
+        self.key_status().await
     }
 
-    async fn rotate_key(
+    pub async fn rotate_key(
         &self,
-        request: Request<rpc::RotateKeyRequest>,
-    ) -> Result<Response<rpc::KeyStatus>, Status> {
-        let by = self.enter(&request).await?.name;
-        let rpc::RotateKeyRequest { kit_keys, dry_run } = request.into_inner();
+        request: rpc::RotateKeyRequest,
+    ) -> Result<rpc::KeyStatus, Status> {
+        let by = self.caller.name.clone();
+        let rpc::RotateKeyRequest { kit_keys, dry_run } = request;
         let before = self.key_status().await?;
         let new = key_to_activate(&before, &kit_keys)?;
         // Such a state may have missed a rotation, whose key the kit would then lack unnoticed.
@@ -76,7 +60,7 @@ impl Keys for OperatorService {
             ));
         }
         if dry_run {
-            return Ok(Response::new(before));
+            return Ok(before);
         }
         if let Some(key_id) = new {
             let after = before.keys.len() - 1;
@@ -85,7 +69,7 @@ impl Keys for OperatorService {
             tracing::info!(operator = by, key_id, "the key-encryption key was rotated");
         }
         let not_durable = self.made_durable(rpc::RetentionEffect::default()).await.not_durable;
-        Ok(Response::new(rpc::KeyStatus { not_durable, ..self.key_status().await? }))
+        Ok(rpc::KeyStatus { not_durable, ..self.key_status().await? })
     }
 }
 

@@ -2,7 +2,7 @@
 
 use outrider_state::Change;
 use outrider_state::coordinators::recovery::KitConfirmation;
-use tonic::{Request, Status};
+use tonic::Status;
 
 use crate::api::operator::OperatorService;
 
@@ -18,8 +18,8 @@ impl OperatorService {
         confirmation.filter(|confirmation| confirmation.key_id == self.recovery_kit_key_id())
     }
 
-    pub async fn confirm_recovery_kit(&self, request: Request<()>) -> Result<(), Status> {
-        let (by, key_id) = (self.enter(&request).await?.name, self.recovery_kit_key_id());
+    pub async fn confirm_recovery_kit(&self) -> Result<(), Status> {
+        let (by, key_id) = (self.caller.name.clone(), self.recovery_kit_key_id());
         self.propose(Change::ConfirmRecoveryKit { key_id, by }).await.map(drop)
     }
 }

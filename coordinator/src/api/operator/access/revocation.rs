@@ -1,41 +1,25 @@
 //! Revokes certificates of operators and coordinators, and the trust in hosts.
 
-use std::sync::Arc;
-
 use outrider_process::identity::PeerName;
-use outrider_process::runtime::tasks::TaskSpawner;
 use outrider_proto::error_code::{BAD_NAME, NOT_REVOKED};
 use outrider_proto::role::Role;
 use outrider_proto::rpc;
-use outrider_proto::rpc::revocations_server::{Revocations, RevocationsServer};
 use outrider_proto::status::status;
 use outrider_raft::PeerView;
 use outrider_state::access::distrust::DistrustRequest;
 use outrider_state::access::enrolment::member_key;
 use outrider_state::access::revocation::{CertificateSelector, RevocationChange, RevocationRecord};
 use outrider_state::{Change, Command, Outcome, State};
-use tonic::{Request, Response, Status};
+use tonic::Status;
 
 use crate::api::guard::CallerCertificate;
 use crate::api::operator::{OperatorService, no_keys};
 use crate::api::refused;
-use crate::leader::Leader;
 
 impl OperatorService {
-    pub(crate) fn revocations(leader: Arc<Leader>, tasks: TaskSpawner) -> RevocationsServer<Self> {
-        RevocationsServer::new(Self { leader, tasks })
-    }
-}
-
-#[tonic::async_trait]
-impl Revocations for OperatorService {
-    async fn revoke(
-        &self,
-        request: Request<rpc::RevokeRequest>,
-    ) -> Result<Response<rpc::RevokeReply>, Status> {
-        let by = self.enter(&request).await?.name;
-        let shown = CallerCertificate::by(&request);
-        let r = request.into_inner();
+    pub async fn revoke(&self, r: rpc::RevokeRequest) -> Result<rpc::RevokeReply, Status> {
+        let by = self.caller.name.clone();
+        let shown = self.caller.certificate.clone();
         let certificates = parse(&r)?;
         let last_action_unix_ms = self.read(|state| last_action(state, &certificates.member));
         let change = if r.accept {
@@ -52,25 +36,23 @@ impl Revocations for OperatorService {
         };
         tracing::info!(operator = by, ?change, "asked to change what certificates are accepted");
         self.propose(Change::Revocation(Box::new(change))).await?;
-        Ok(Response::new(rpc::RevokeReply { last_action_unix_ms }))
+        Ok(rpc::RevokeReply { last_action_unix_ms })
     }
 
-    async fn list_revoked(
+    pub async fn list_revoked(
         &self,
-        request: Request<rpc::ListRevokedRequest>,
-    ) -> Result<Response<rpc::ListRevokedReply>, Status> {
-        self.enter(&request).await?;
+        _: rpc::ListRevokedRequest,
+    ) -> Result<rpc::ListRevokedReply, Status> {
         let revoked = self.read(|state| state.enrolment.revoked.iter().map(view).collect());
-        Ok(Response::new(rpc::ListRevokedReply { revoked }))
+        Ok(rpc::ListRevokedReply { revoked })
     }
 
-    async fn distrust_host(
+    pub async fn distrust_host(
         &self,
-        request: Request<rpc::DistrustHostRequest>,
-    ) -> Result<Response<rpc::DistrustHostReply>, Status> {
-        let by = self.enter(&request).await?.name;
-        let rpc::DistrustHostRequest { host, since_unix_ms: since_ms, dry_run } =
-            request.into_inner();
+        request: rpc::DistrustHostRequest,
+    ) -> Result<rpc::DistrustHostReply, Status> {
+        let by = self.caller.name.clone();
+        let rpc::DistrustHostRequest { host, since_unix_ms: since_ms, dry_run } = request;
         let at_ms = self.leader.member().clock().unix_millis();
         if since_ms > at_ms {
             return Err(Status::invalid_argument(
@@ -92,7 +74,7 @@ impl Revocations for OperatorService {
             self.leader.forget_host(&host).await;
             tracing::warn!(host, since_ms, "a host is distrusted");
         }
-        Ok(Response::new(consequences(&state, &host)))
+        Ok(consequences(&state, &host))
     }
 }
 

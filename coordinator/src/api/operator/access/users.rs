@@ -1,78 +1,45 @@
 //! Manages users of the console, for operators and for administrators in the console.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
 use outrider_proto::ids::GroupId;
-use outrider_proto::role::Role;
-use outrider_proto::rpc::people_server::{People, PeopleServer};
 use outrider_proto::status::status;
 use outrider_proto::{error_code, rpc};
-use outrider_raft::caller;
 use outrider_settings::role::UserRole;
 use outrider_state::access::users::{User, UserChange, UserRefusal};
 use outrider_state::{Change, Outcome, Refusal, State};
-use tonic::{Request, Response, Status};
+use tonic::Status;
 
-use crate::access::passwords;
-use crate::api::guard;
-use crate::api::operator::group_named;
+use crate::access::{actor, passwords};
+use crate::api::operator::{OperatorService, group_named};
 use crate::leader::Leader;
 
 /// The link is printed to terminals and logs, so it must not work for long.
 const SETUP_LINK_VALID_MS: u64 = 3_600_000;
 
-pub(crate) struct UserService {
-    leader: Arc<Leader>,
-}
-
-impl UserService {
-    pub(crate) fn server(leader: Arc<Leader>) -> PeopleServer<Self> {
-        PeopleServer::new(Self { leader })
-    }
-
-    /// The name of the operator, if this member provably leads.
-    async fn enter<T>(&self, request: &Request<T>) -> Result<String, Status> {
-        let peer = caller::require(request, Role::Operator)?;
-        crate::api::leading(&self.leader).await?;
-        guard::admit(self.leader.member().replica(), request)?;
-        Ok(peer.to_string())
-    }
-}
-
-#[tonic::async_trait]
-impl People for UserService {
-    async fn list_users(
+impl OperatorService {
+    pub async fn list_users(
         &self,
-        request: Request<rpc::ListUsersRequest>,
-    ) -> Result<Response<rpc::ListUsersReply>, Status> {
-        self.enter(&request).await?;
-        Ok(Response::new(rpc::ListUsersReply { users: list(&self.leader) }))
+        _: rpc::ListUsersRequest,
+    ) -> Result<rpc::ListUsersReply, Status> {
+        Ok(rpc::ListUsersReply { users: list(&self.leader) })
     }
 
-    async fn add_user(
-        &self,
-        request: Request<rpc::AddUserRequest>,
-    ) -> Result<Response<rpc::User>, Status> {
-        let by = self.enter(&request).await?;
-        add(&self.leader, request.into_inner(), by).await.map(Response::new)
+    pub async fn add_user(&self, request: rpc::AddUserRequest) -> Result<rpc::User, Status> {
+        let by = actor::name();
+        add(&self.leader, request, by).await
     }
 
-    async fn change_user(
-        &self,
-        request: Request<rpc::ChangeUserRequest>,
-    ) -> Result<Response<rpc::User>, Status> {
-        self.enter(&request).await?;
-        change(&self.leader, request.into_inner(), None).await.map(Response::new)
+    pub async fn change_user(&self, request: rpc::ChangeUserRequest) -> Result<rpc::User, Status> {
+        change(&self.leader, request, None).await
     }
 
-    async fn remove_user(
+    pub async fn remove_user(
         &self,
-        request: Request<rpc::RemoveUserRequest>,
-    ) -> Result<Response<rpc::RemoveUserReply>, Status> {
-        self.enter(&request).await?;
-        remove(&self.leader, request.into_inner().name).await?;
-        Ok(Response::new(rpc::RemoveUserReply {}))
+        request: rpc::RemoveUserRequest,
+    ) -> Result<rpc::RemoveUserReply, Status> {
+        remove(&self.leader, request.name).await?;
+        Ok(rpc::RemoveUserReply {})
     }
 }
 

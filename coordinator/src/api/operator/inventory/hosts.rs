@@ -3,7 +3,7 @@
 use outrider_proto::rpc;
 use outrider_state::Change;
 use outrider_state::inventory::guests::GuestChange;
-use tonic::{Request, Response, Status};
+use tonic::Status;
 
 use crate::api::operator::names::NameError;
 use crate::api::operator::refusals::{check_bandwidth_limit, named};
@@ -18,12 +18,11 @@ impl OperatorService {
     }
 
     /// Has the VM's host start it.
-    pub(crate) async fn power_on(
+    pub async fn start_vm(
         &self,
-        request: Request<rpc::StartVmRequest>,
-    ) -> Result<Response<rpc::StartVmReply>, Status> {
-        self.enter(&request).await?;
-        let wanted = request.into_inner().vm;
+        request: rpc::StartVmRequest,
+    ) -> Result<rpc::StartVmReply, Status> {
+        let wanted = request.vm;
         let vm = self.read(|state| names::vm(state, &wanted)).map_err(named)?;
         let found = self.read(|state| {
             let found = state.vms.get(&vm)?;
@@ -41,15 +40,11 @@ impl OperatorService {
             ))
         };
         started.map_err(failed)?;
-        Ok(Response::new(rpc::StartVmReply { name, host }))
+        Ok(rpc::StartVmReply { name, host })
     }
 
     /// Sets a host's limits. Its agent gets those of bandwidth with the leader's next announcements.
-    pub(crate) async fn set_host_limits(
-        &self,
-        request: Request<rpc::LimitHostRequest>,
-    ) -> Result<Response<rpc::Host>, Status> {
-        self.enter(&request).await?;
+    pub async fn limit_host(&self, request: rpc::LimitHostRequest) -> Result<rpc::Host, Status> {
         let rpc::LimitHostRequest {
             host,
             backup_limit: backups,
@@ -57,7 +52,7 @@ impl OperatorService {
             job_limit: jobs,
             quota,
             vm,
-        } = request.into_inner();
+        } = request;
         for limit in [backups, restores].into_iter().flatten() {
             self.read(|state| check_bandwidth_limit(state, limit))?;
         }
@@ -77,16 +72,15 @@ impl OperatorService {
         }
         let (live, heard) = (self.leader.live(), self.leader.ask(|c, _| c.sessions.last_seen_ms()));
         let hosts = self.read(|state| view::hosts(state, &live, &heard));
-        Ok(Response::new(hosts.into_iter().find(|h| h.name == host).unwrap_or_default()))
+        Ok(hosts.into_iter().find(|h| h.name == host).unwrap_or_default())
     }
 
     /// Begins or cancels the removal of a host, and reports what the removal waits for.
-    pub(crate) async fn drain_host(
+    pub async fn retire_host(
         &self,
-        request: Request<rpc::RetireHostRequest>,
-    ) -> Result<Response<rpc::RetireHostReply>, Status> {
-        let peer = self.enter(&request).await?;
-        let r = request.into_inner();
+        r: rpc::RetireHostRequest,
+    ) -> Result<rpc::RetireHostReply, Status> {
+        let peer = self.caller.clone();
         let host = r.host;
         if r.cancel {
             self.propose(Change::KeepHost { host: host.clone() }).await?;
@@ -104,6 +98,6 @@ impl OperatorService {
         if !r.cancel && waits.is_empty() {
             waits = departures::describe_orphans(&self.leader, &host).await;
         }
-        Ok(Response::new(rpc::RetireHostReply { host: shown, waits }))
+        Ok(rpc::RetireHostReply { host: shown, waits })
     }
 }

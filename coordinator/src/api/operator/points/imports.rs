@@ -1,36 +1,27 @@
 //! Lets an operator's machine import recovery points: hands out keys and a ticket, and commits on
 //! receipts.
 
-use std::sync::Arc;
-
 use outrider_control::receipts::{CommitEvidence, MissingReceipts, verify};
 use outrider_control::sessions::wire_layout;
 use outrider_control::wire;
 use outrider_process::causes::with_causes;
-use outrider_process::runtime::tasks::TaskSpawner;
 use outrider_proto::ids::{DomainId, LeaseEpoch, PointId, VmKey, WriterId};
 use outrider_proto::model::{FieldError, parse, required, vm_key};
 use outrider_proto::record::Record;
 use outrider_proto::rpc;
-use outrider_proto::rpc::imports_server::{Imports, ImportsServer};
 use outrider_proto::ticket::{Operations, Ticket};
 use outrider_state::offsite::OffsiteCopy;
 use outrider_state::points::Point;
 use outrider_state::points::imports::{IMPORT_TIMEOUT_MS, ImportChange, job_of};
 use outrider_state::{Change, Outcome, Refusal, State};
-use tonic::{Request, Response, Status};
+use tonic::Status;
 
 use crate::api::operator::{OperatorService, no_keys, view};
-use crate::api::{MAX_MESSAGE, refused};
-use crate::leader::Leader;
+use crate::api::refused;
 use crate::points::commit::{claims, committed, judge, receipts_lacking, superseded};
 use crate::recovery::points::{RootKeys, from_records};
 
 impl OperatorService {
-    pub(crate) fn imports(leader: Arc<Leader>, tasks: TaskSpawner) -> ImportsServer<Self> {
-        ImportsServer::new(Self::new(leader, tasks)).max_decoding_message_size(MAX_MESSAGE)
-    }
-
     /// Begins an attempt. Returns the id of the point in this fabric, and the attempt's epoch.
     pub(super) async fn attempt_import(
         &self,
@@ -114,16 +105,12 @@ impl OperatorService {
         point.pass_to(&source.vm);
         Ok(point)
     }
-}
 
-#[tonic::async_trait]
-impl Imports for OperatorService {
-    async fn begin_import(
+    pub async fn begin_import(
         &self,
-        request: Request<rpc::BeginImportRequest>,
-    ) -> Result<Response<rpc::ImportAccess>, Status> {
-        let peer = self.enter(&request).await?;
-        let r = request.into_inner();
+        r: rpc::BeginImportRequest,
+    ) -> Result<rpc::ImportAccess, Status> {
+        let peer = self.caller.clone();
         let source = ImportSource::parse(r.source.as_ref()).map_err(invalid)?;
         let from: DomainId = parse("BeginImportRequest", "domain", &r.domain).map_err(invalid)?;
         let ring = self.leader.keys().ok_or_else(no_keys)?;
@@ -153,7 +140,7 @@ impl Imports for OperatorService {
         let keys = keys.map_err(|error| Status::data_loss(error.to_string()))?.keys;
         let ticket =
             ring.sign(&self.import_ticket(&source, (point, epoch), keys.domain, peer.name));
-        Ok(Response::new(rpc::ImportAccess {
+        Ok(rpc::ImportAccess {
             point_id: point.to_string(),
             job_id: job_of(point).to_string(),
             lease_epoch: epoch.0,
@@ -162,17 +149,15 @@ impl Imports for OperatorService {
             source_keys: source_keys.map(|open| open.keys.as_ref().into()),
             layout: wire_layout(&self.leader.layout()),
             listed: listed.map(|point| view::point(&state, point)),
-        }))
+        })
     }
 
-    async fn commit_import(
+    pub async fn commit_import(
         &self,
-        request: Request<rpc::CommitImportRequest>,
-    ) -> Result<Response<rpc::CommitReply>, Status> {
-        self.enter(&request).await?;
-        let r = request.into_inner();
+        r: rpc::CommitImportRequest,
+    ) -> Result<rpc::CommitReply, Status> {
         let source = ImportSource::parse(r.source.as_ref()).map_err(invalid)?;
-        self.commit_imported(r, &source, "imported from a folder").await.map(Response::new)
+        self.commit_imported(r, &source, "imported from a folder").await
     }
 }
 

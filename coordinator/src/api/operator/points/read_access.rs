@@ -9,7 +9,7 @@ use outrider_raft::ProposeError;
 use outrider_state::points::Point;
 use outrider_state::retention::RetentionChange;
 use outrider_state::{Change, Outcome, State};
-use tonic::{Request, Response, Status};
+use tonic::Status;
 
 use crate::api::operator::refusals::named;
 use crate::api::operator::{OperatorService, names, no_keys, view};
@@ -20,12 +20,11 @@ use outrider_control::sessions::wire_layout;
 
 impl OperatorService {
     /// Returns ticket, keys and layout, and records the access in the audit log.
-    pub(crate) async fn grant_access(
+    pub async fn grant_access(
         &self,
-        request: Request<rpc::ReadAccessRequest>,
-    ) -> Result<Response<rpc::ReadAccessReply>, Status> {
-        let peer = self.enter(&request).await?;
-        let r = request.into_inner();
+        r: rpc::ReadAccessRequest,
+    ) -> Result<rpc::ReadAccessReply, Status> {
+        let peer = self.caller.clone();
         let point = self.read(|state| find(state, &r).map(Option::<&_>::cloned))?;
         let access = grant(&self.leader, point.as_ref(), &peer.name).await?;
         // One recovery reads thousands of WAL files, which would displace the rest of the audit log.
@@ -41,7 +40,7 @@ impl OperatorService {
         if let Some(point) = point.filter(|point| !is_noted(point)) {
             self.note("read recovery point", &point.vm_name).await?;
         }
-        Ok(Response::new(access))
+        Ok(access)
     }
 }
 

@@ -1,43 +1,28 @@
 //! Records verifications of recovery points, and signs the report about them.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
 use outrider_api::verification::{PointVerification, RestoreTimes, VerificationReport, VerifiedVm};
 use outrider_process::runtime::blocking;
-use outrider_process::runtime::tasks::TaskSpawner;
 use outrider_proto::ids::{GroupId, VmKey};
 use outrider_proto::rpc;
-use outrider_proto::rpc::verifications_server::{Verifications, VerificationsServer};
 use outrider_state::points::Point;
 use outrider_state::points::verification::{VerificationLevel, VerificationResult};
 use outrider_state::{Change, State};
-use tonic::{Request, Response, Status};
+use tonic::Status;
 
 use crate::api::operator::refusals::named;
 use crate::api::operator::{OperatorService, names, no_keys};
-use crate::leader::Leader;
 
 /// Longest reason of a failure that is stored, characters.
 const MAX_FAILURE_CHARS: usize = 500;
 
 impl OperatorService {
-    pub(crate) fn verifications(
-        leader: Arc<Leader>,
-        tasks: TaskSpawner,
-    ) -> VerificationsServer<Self> {
-        VerificationsServer::new(Self::new(leader, tasks))
-    }
-}
-
-#[tonic::async_trait]
-impl Verifications for OperatorService {
-    async fn record_verification(
+    pub async fn record_verification(
         &self,
-        request: Request<rpc::RecordVerificationRequest>,
-    ) -> Result<Response<rpc::RecordVerificationReply>, Status> {
-        let peer = self.enter(&request).await?;
-        let r = request.into_inner();
+        r: rpc::RecordVerificationRequest,
+    ) -> Result<rpc::RecordVerificationReply, Status> {
+        let peer = self.caller.clone();
         let level = [VerificationLevel::Presence, VerificationLevel::Content]
             .into_iter()
             .find(|l| l.name() == r.level);
@@ -48,21 +33,20 @@ impl Verifications for OperatorService {
         let check = VerificationResult {
             at_ms: self.leader.member().clock().unix_millis(),
             took_ms: r.took_ms,
-            by: peer.to_string(),
+            by: format!("operator/{}", peer.name),
             failure: r.failure.chars().take(MAX_FAILURE_CHARS).collect(),
         };
         self.propose(Change::Verified { point: point.map_err(named)?, level, check }).await?;
-        Ok(Response::new(rpc::RecordVerificationReply {}))
+        Ok(rpc::RecordVerificationReply {})
     }
 
-    async fn verification_report(
+    pub async fn verification_report(
         &self,
-        request: Request<rpc::VerificationReportRequest>,
-    ) -> Result<Response<rpc::SignedReport>, Status> {
-        self.enter(&request).await?;
+        request: rpc::VerificationReportRequest,
+    ) -> Result<rpc::SignedReport, Status> {
         let keys = self.leader.keys().ok_or_else(no_keys)?;
         let state = self.read(State::clone);
-        let group = match request.get_ref().group.as_str() {
+        let group = match request.group.as_str() {
             "" => None,
             name => Some(names::group(&state, name).map_err(named)?),
         };
@@ -73,7 +57,7 @@ impl Verifications for OperatorService {
         let report = made.await.map_err(|error| Status::internal(error.to_string()))?;
         let (report, signature) =
             keys.sign_report(&report.map_err(|error| Status::internal(error.to_string()))?);
-        Ok(Response::new(rpc::SignedReport { report, signature, public_key: keys.ticket_public() }))
+        Ok(rpc::SignedReport { report, signature, public_key: keys.ticket_public() })
     }
 }
 

@@ -6,29 +6,22 @@ mod places;
 mod plan;
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use outrider_control::test_restores::TestRestoreRequest;
 use outrider_process::runtime::blocking;
-use outrider_process::runtime::tasks::TaskSpawner;
 use outrider_proto::error_code::{NO_LEADER, NOT_LEADER};
 use outrider_proto::ids::JobId;
-use outrider_proto::rpc::restores_server::{Restores, RestoresServer};
 use outrider_proto::{rpc, status};
 use outrider_state::State;
 use outrider_state::jobs::{NewJob, RestoreOrder, Work};
 use plan::{Plan, PlannedVm, Step};
 use tokio::time::Instant;
-use tonic::{Request, Response, Status};
+use tonic::Status;
 
 use crate::api::operator::OperatorService;
-use crate::leader::{Leader, test_job};
+use crate::leader::test_job;
 
 impl OperatorService {
-    pub(crate) fn restores(leader: Arc<Leader>, tasks: TaskSpawner) -> RestoresServer<Self> {
-        RestoresServer::new(Self { leader, tasks })
-    }
-
     /// Asks the hosts for their free space, and plans.
     async fn plan_many(&self, request: &rpc::RestoresRequest) -> Result<Plan, Status> {
         // A large plan takes seconds, in which it must hold neither the state nor a worker thread.
@@ -110,52 +103,40 @@ impl OperatorService {
             volumes: plan.volumes,
         }
     }
-}
 
-#[tonic::async_trait]
-impl Restores for OperatorService {
-    async fn restore_files(
+    pub async fn restore_files(
         &self,
-        request: Request<rpc::RestoreFilesRequest>,
-    ) -> Result<Response<rpc::Job>, Status> {
-        self.enter(&request).await?;
-        let job = self.read(|state| super::files::job(state, request.into_inner()))?;
-        self.create(job).await.map(Response::new)
+        request: rpc::RestoreFilesRequest,
+    ) -> Result<rpc::Job, Status> {
+        let job = self.read(|state| super::files::job(state, request))?;
+        self.create(job).await
     }
 
-    async fn restore_disk(
-        &self,
-        request: Request<rpc::RestoreDiskRequest>,
-    ) -> Result<Response<rpc::Job>, Status> {
-        self.enter(&request).await?;
-        let job = self.read(|state| super::disk::job(state, request.into_inner()))?;
-        self.create(job).await.map(Response::new)
+    pub async fn restore_disk(&self, request: rpc::RestoreDiskRequest) -> Result<rpc::Job, Status> {
+        let job = self.read(|state| super::disk::job(state, request))?;
+        self.create(job).await
     }
 
-    async fn plan_restores(
+    pub async fn plan_restores(
         &self,
-        request: Request<rpc::RestoresRequest>,
-    ) -> Result<Response<rpc::RestoresPlan>, Status> {
-        self.enter(&request).await?;
-        let deadline = super::preview::deadline(&request);
-        let request = request.into_inner();
+        request: rpc::RestoresRequest,
+    ) -> Result<rpc::RestoresPlan, Status> {
+        let deadline = self.preview_deadline();
         let mut plan = self.plan_many(&request).await?;
         // Without options, the caller only looks for the recovery points.
         if !request.test && request.options.is_some_and(|options| !options.skip_preview) {
             self.preview_many(&mut plan, deadline).await;
         }
-        Ok(Response::new(self.with_jobs(plan)))
+        Ok(self.with_jobs(plan))
     }
 
-    async fn start_restores(
+    pub async fn start_restores(
         &self,
-        request: Request<rpc::RestoresRequest>,
-    ) -> Result<Response<rpc::RestoresPlan>, Status> {
-        self.enter(&request).await?;
-        let request = request.into_inner();
+        request: rpc::RestoresRequest,
+    ) -> Result<rpc::RestoresPlan, Status> {
         let mut plan = self.plan_many(&request).await?;
         self.start(&request, &mut plan).await?;
-        Ok(Response::new(self.with_jobs(plan)))
+        Ok(self.with_jobs(plan))
     }
 }
 

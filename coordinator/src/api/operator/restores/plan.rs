@@ -1,45 +1,31 @@
 //! Describes what a restore would do, as far as the coordinators know. `preview` adds what the host
 //! knows.
 
-use std::sync::Arc;
-
 use outrider_control::protection::flaws;
 use outrider_control::schedule::LeaderFacts;
-use outrider_process::runtime::tasks::TaskSpawner;
 use outrider_proto::ids::{VmGuid, VmKey};
 use outrider_proto::rpc;
-use outrider_proto::rpc::plans_server::{Plans, PlansServer};
 use outrider_proto::shell::quote;
 use outrider_state::State;
 use outrider_state::facts::Consistency;
 use outrider_state::inventory::vms::Vm;
 use outrider_state::jobs::{Job, JobEnd, JobStage, Restore, Work};
 use outrider_state::points::Point;
-use tonic::{Request, Response, Status};
+use tonic::Status;
 
 use crate::access::actor;
 use crate::api::operator::{OperatorService, view};
-use crate::leader::Leader;
 
 /// Number of earlier restores that are used to estimate the duration.
 const RATE_SAMPLE_JOBS: usize = 20;
 
 impl OperatorService {
-    pub(crate) fn plans(leader: Arc<Leader>, tasks: TaskSpawner) -> PlansServer<Self> {
-        PlansServer::new(Self { leader, tasks })
-    }
-}
-
-#[tonic::async_trait]
-impl Plans for OperatorService {
-    async fn plan_restore(
+    pub async fn plan_restore(
         &self,
-        request: Request<rpc::RestoreRequest>,
-    ) -> Result<Response<rpc::RestorePlan>, Status> {
-        self.enter(&request).await?;
+        mut request: rpc::RestoreRequest,
+    ) -> Result<rpc::RestorePlan, Status> {
         let live = self.leader.live();
-        let deadline = super::preview::deadline(&request);
-        let mut request = request.into_inner();
+        let deadline = self.preview_deadline();
         let mut plan = self.read(|state| plan(state, &live, request.clone()))?;
         if plan.obstacles.is_empty() && !request.skip_preview {
             request.point_id =
@@ -49,7 +35,7 @@ impl Plans for OperatorService {
             plan.remarks.extend(preview.remarks);
             plan.effects = preview.effects;
         }
-        Ok(Response::new(plan))
+        Ok(plan)
     }
 }
 

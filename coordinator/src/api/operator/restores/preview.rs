@@ -13,17 +13,12 @@ const PREVIEW_TIMEOUT: Duration = Duration::from_secs(20);
 /// For gRPC clients that announce no deadline. The command line before 0.3.0 gives up soon after.
 const SHORT_PREVIEW_TIMEOUT: Duration = Duration::from_secs(5);
 
-pub(super) fn deadline<T>(request: &tonic::Request<T>) -> Instant {
-    let has = |header| request.metadata().contains_key(header);
-    Instant::now()
-        + if has("user-agent") && !has("grpc-timeout") {
-            SHORT_PREVIEW_TIMEOUT
-        } else {
-            PREVIEW_TIMEOUT
-        }
-}
-
 impl OperatorService {
+    pub(super) fn preview_deadline(&self) -> Instant {
+        let is_short = self.caller.has_unknown_deadline;
+        Instant::now() + if is_short { SHORT_PREVIEW_TIMEOUT } else { PREVIEW_TIMEOUT }
+    }
+
     /// A trial import takes too long for a plan of many VMs.
     pub(super) async fn host_preview(
         &self,

@@ -2,8 +2,6 @@
 
 use outrider_api::settings::{GroupDefinition, SettingsAction};
 use outrider_proto::rpc;
-use outrider_proto::rpc::groups_server::Groups;
-use outrider_proto::rpc::retention_server::Retention;
 use outrider_settings::group::GroupSettings;
 use outrider_state::retention::RetentionChange;
 use outrider_state::{Change, Command, Outcome, State};
@@ -54,7 +52,7 @@ impl Application<'_> {
             if !self.dry_run {
                 let request =
                     rpc::SetRetentionRequest { group: group.to_string(), rule: Some(rule.into()) };
-                self.service.set_retention(self.request(request)).await?;
+                self.service.set_retention(request).await?;
             }
         }
         let expiring =
@@ -105,7 +103,7 @@ impl Application<'_> {
         if self.dry_run {
             return self.plan(changes::plan(&self.planned, request, None, "", self.service.now())?);
         }
-        self.service.change_group(self.request(request)).await?;
+        self.service.change_group(request).await?;
         self.planned = self.service.read(State::clone);
         Ok(())
     }

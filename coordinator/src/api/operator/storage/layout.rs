@@ -1,26 +1,22 @@
 //! Shows and changes the storage nodes and the layout, for operators.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 use outrider_control::layout::guard::{ReplicaShortfall, approval, check_copies, shortfall};
 use outrider_control::layout::steps::{blocked, plan};
-use outrider_process::runtime::tasks::TaskSpawner;
 use outrider_proto::layout::Move;
 use outrider_proto::rpc;
 use outrider_proto::rpc::LayoutAction;
-use outrider_proto::rpc::storage_layout_server::{StorageLayout, StorageLayoutServer};
 use outrider_proto::shell::quote;
 use outrider_state::storage::StorageState;
 use outrider_state::storage::desired_layout::LayoutChange;
 use outrider_state::storage::disks::{DiskEvent, found_empty, mount_remedy};
 use outrider_state::{Change, Refusal, levels};
-use tonic::{Request, Response, Status};
+use tonic::Status;
 
 use crate::api::operator::refusals::named;
 use crate::api::operator::{OperatorService, names};
-use crate::leader::Leader;
 use crate::points::replica_count;
 
 /// How long an answer waits for the new plan, which the leader makes right after the request.
@@ -28,10 +24,6 @@ const PLANNING_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 impl OperatorService {
-    pub(crate) fn layout(leader: Arc<Leader>, tasks: TaskSpawner) -> StorageLayoutServer<Self> {
-        StorageLayoutServer::new(Self { leader, tasks })
-    }
-
     fn layout_now(&self) -> rpc::LayoutReply {
         let statuses = self.leader.storage_statuses();
         let (storage, old) =
@@ -42,24 +34,19 @@ impl OperatorService {
         }
         reply
     }
-}
 
-#[tonic::async_trait]
-impl StorageLayout for OperatorService {
-    async fn show_layout(
+    pub async fn storage_layout(
         &self,
-        request: Request<rpc::ShowLayoutRequest>,
-    ) -> Result<Response<rpc::LayoutReply>, Status> {
-        self.enter(&request).await?;
-        Ok(Response::new(self.layout_now()))
+        _: rpc::ShowLayoutRequest,
+    ) -> Result<rpc::LayoutReply, Status> {
+        Ok(self.layout_now())
     }
 
-    async fn change_layout(
+    pub async fn change_layout(
         &self,
-        request: Request<rpc::ChangeLayoutRequest>,
-    ) -> Result<Response<rpc::LayoutReply>, Status> {
-        let peer = self.enter(&request).await?;
-        let r = request.into_inner();
+        r: rpc::ChangeLayoutRequest,
+    ) -> Result<rpc::LayoutReply, Status> {
+        let peer = self.caller.clone();
         let dry_run = r.dry_run;
         let change = self.read(|state| read(r, &state.storage))?;
         self.check_layout_change(&change).await?;
@@ -69,7 +56,7 @@ impl StorageLayout for OperatorService {
             storage.desire(change).map_err(|why| crate::api::refused(&Refusal::Layout(why)))?;
             storage.layout = plan(&storage);
             let shown = LayoutView { storage: &storage, statuses: &statuses, begun: false };
-            return Ok(Response::new(shown.all()));
+            return Ok(shown.all());
         }
         tracing::info!(operator = peer.name, ?change, "the layout is to change");
         let approval = self.read(|state| approval(&state.storage, &change));
@@ -87,28 +74,26 @@ impl StorageLayout for OperatorService {
         while !planned() && tokio::time::Instant::now() < until {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
-        Ok(Response::new(self.layout_now()))
+        Ok(self.layout_now())
     }
 
-    async fn accept_empty_node(
+    pub async fn accept_empty_node(
         &self,
-        request: Request<rpc::AcceptEmptyNodeRequest>,
-    ) -> Result<Response<rpc::LayoutReply>, Status> {
-        self.enter(&request).await?;
-        let node = request.into_inner().node;
+        request: rpc::AcceptEmptyNodeRequest,
+    ) -> Result<rpc::LayoutReply, Status> {
+        let node = request.node;
         self.propose(Change::StorageDisk { node, event: DiskEvent::AcceptedEmpty }).await?;
-        Ok(Response::new(self.layout_now()))
+        Ok(self.layout_now())
     }
 
-    async fn count_copies(
+    pub async fn count_copies(
         &self,
-        request: Request<rpc::CountCopiesRequest>,
-    ) -> Result<Response<rpc::CountCopiesReply>, Status> {
-        self.enter(&request).await?;
-        let id = request.into_inner().point_id;
+        request: rpc::CountCopiesRequest,
+    ) -> Result<rpc::CountCopiesReply, Status> {
+        let id = request.point_id;
         let manifest = self.read_copy(|state| names::point(state, &id, "").map(|p| p.manifest));
         let counted = replica_count::now(&self.leader, manifest.map_err(named)?);
-        Box::pin(counted).await.map(Response::new)
+        Box::pin(counted).await
     }
 }
 

@@ -54,10 +54,6 @@ impl CopyLedger {
             self.confirmed.values_mut().for_each(|is_revoked| *is_revoked = false);
             self.points.values_mut().for_each(|point| point.makers.clear());
         }
-        let change = match change {
-            Some(Change::Audited(audited)) => audited.change.as_deref(),
-            other => other,
-        };
         if let Some(Change::Offsite(command)) = change
             && before.offsite != after.offsite
         {

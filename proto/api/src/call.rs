@@ -1,0 +1,148 @@
+//! The declaration of a call. The router, the role check, the audit entry, the client, the OpenAPI
+//! document and the console's types all follow from it.
+
+use std::marker::PhantomData;
+
+use outrider_settings::role::UserRole;
+
+/// Declares the calls of one feature:
+///
+/// ```text
+/// /// what it does, as a clause
+/// name: METHOD "/path/{object}" (Request) -> Answer, LowestRole, option, option(value);
+/// ```
+///
+/// The request is the query of a `GET`, and else the body. The options are the methods of
+/// [`Declaration`]. Callers below `Admin` may be scoped to groups: the handler reads only what they
+/// may see, or the call is `unscoped`.
+///
+/// It generates a module with an [`Endpoint`] for each call, and a macro of the same name that
+/// pairs each with the handler `name`. So a call without a fitting handler does not compile.
+macro_rules! calls {
+    (
+        $file:ident::$feature:ident;
+        $(
+            $(#[doc = $summary:literal])+
+            $name:ident: $method:ident $path:literal ($($request:ty)?) -> $answer:ty,
+            $role:ident $(, $option:ident $(($value:expr))?)*;
+        )*
+    ) => {
+        pub mod $feature {
+            use super::*;
+            use $crate::call::{Declaration, Endpoint};
+
+            $(
+                $(#[doc = $summary])+
+                pub fn $name() -> Endpoint<calls!(@request $($request)?), $answer> {
+                    let declaration = Declaration {
+                        method: stringify!($method),
+                        path: $path,
+                        summary: concat!($($summary),+).trim_start(),
+                        role: calls!(@role $role),
+                        is_audited: stringify!($method) != "GET",
+                        ..Declaration::default()
+                    };
+                    Endpoint::new(declaration$(.$option($($value)?))*)
+                }
+            )*
+        }
+
+        #[macro_export]
+        macro_rules! $feature {
+            ($pair:path) => { vec![$($pair($crate::$file::$feature::$name(), $name)),*] };
+        }
+    };
+    (@request) => { () };
+    (@request $request:ty) => { $request };
+    (@role Anybody) => { None };
+    (@role $role:ident) => { Some(::outrider_settings::role::UserRole::$role) };
+}
+
+pub(crate) use calls;
+
+/// A call with the types of its request and its answer.
+#[derive(Debug)]
+pub struct Endpoint<Request, Answer> {
+    pub declaration: Declaration,
+    object: String,
+    types: PhantomData<fn(Request) -> Answer>,
+}
+
+impl<Request, Answer> Endpoint<Request, Answer> {
+    pub(crate) fn new(declaration: Declaration) -> Self {
+        Self { declaration, object: String::new(), types: PhantomData }
+    }
+
+    /// Names the object in the path.
+    #[must_use]
+    pub fn of(self, object: &str) -> Self {
+        Self { object: object.to_owned(), ..self }
+    }
+
+    /// The path with that object in the place of its parameter.
+    pub fn path(&self, encode: fn(&str) -> String) -> String {
+        let object = encode(&self.object);
+        let parts = self.declaration.path.split('/');
+        Vec::from_iter(parts.map(|part| if part.starts_with('{') { &object } else { part }))
+            .join("/")
+    }
+}
+
+/// The answer of a call that returns a file, an image or events.
+#[derive(Debug)]
+pub enum NotJson {}
+
+#[derive(Debug, Clone, Default)]
+pub struct Declaration {
+    pub method: &'static str,
+    /// Without `/api/v1`.
+    pub path: &'static str,
+    /// What the call does, as a clause.
+    pub summary: &'static str,
+    /// The lowest role that may make the call. `None`: it needs no login.
+    pub role: Option<UserRole>,
+    pub grpc_calls: &'static [&'static str],
+    pub example: Option<&'static str>,
+    pub is_audited: bool,
+    pub is_cached: bool,
+    pub refuses_scoped: bool,
+    pub needs_leader: bool,
+    pub is_for_any_member: bool,
+}
+
+impl Declaration {
+    /// Refuses callers that are scoped to groups, because the operation looks at all VMs.
+    pub(crate) fn unscoped(self) -> Self {
+        Self { refuses_scoped: true, ..self }
+    }
+
+    /// Lets open pages share the answer, which must be the same for all callers of one scope.
+    pub(crate) fn cached(self) -> Self {
+        Self { is_cached: true, ..self }
+    }
+
+    /// Fails without a leader, because a follower's answer would be wrong and not merely old.
+    pub(crate) fn leader_only(self) -> Self {
+        Self { needs_leader: true, ..self }
+    }
+
+    /// Runs the handler without first confirming that this member leads.
+    pub(crate) fn any_member(self) -> Self {
+        Self { is_for_any_member: true, ..self }
+    }
+
+    /// Needs no audit entry although it is no `GET`, such as a preview.
+    pub(crate) fn unaudited(self) -> Self {
+        Self { is_audited: false, ..self }
+    }
+
+    /// The released gRPC calls that do the same, as `Service.Method`.
+    pub(crate) fn grpc(self, grpc_calls: &'static [&'static str]) -> Self {
+        Self { grpc_calls, ..self }
+    }
+
+    /// A body or a query, for the reference.
+    pub(crate) fn example(self, example: &'static str) -> Self {
+        Self { example: Some(example), ..self }
+    }
+}
