@@ -103,8 +103,7 @@ impl MadeUp {
         let copied = began.elapsed();
         let began = Instant::now();
         let mut counted = ByteCounter(0);
-        serde_json::to_writer(&mut counted, &copy)
-            .expect("the state has text keys, and counting never fails");
+        copy.write_json(&mut counted).expect("the state has text keys, and counting never fails");
         let encode = began.elapsed();
         let mut planner = JobPlanner::default();
         let mut tick = |state: &State, now_ms| {

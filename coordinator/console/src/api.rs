@@ -61,7 +61,7 @@ static ROUTE_GROUPS: LazyLock<Vec<RouteGroup>> = LazyLock::new(|| {
         ("Enrolment", access::enrolment::routes()),
         ("Users and API tokens", access::users::routes()),
         ("Audit log", access::audit::routes()),
-        ("OpenAPI", outrider_api::openapi_calls!(Route::new)),
+        ("OpenAPI", outrider_api::openapi_calls!(Route)),
     ];
     groups.into_iter().map(|(title, routes)| RouteGroup { title, routes }).collect()
 });

@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use openraft::{BasicNode, SnapshotMeta};
 use outrider_process::io::disk::{Disk, DiskFile};
 use outrider_process::io::fs::FsError;
-use outrider_state::parsing::parse_state;
+use outrider_state::parsing::{parse_state, write_stored};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
@@ -165,9 +165,7 @@ impl Snapshots {
     /// # Errors
     /// [`SnapshotError`].
     pub(super) fn write(&self, meta: &Meta, applied: &AppliedState) -> Result<File, SnapshotError> {
-        self.store(meta, |content| {
-            Ok(serde_json::to_writer(content, applied).map_err(io::Error::from)?)
-        })
+        self.store(meta, |content| Ok(write_stored(applied, content).map_err(io::Error::from)?))
     }
 
     /// Stores a snapshot that a leader sent, like [`Self::write`], and returns the state in it.

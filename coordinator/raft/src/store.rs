@@ -520,5 +520,7 @@ fn exists(path: &Path) -> Result<bool, FsError> {
 }
 
 pub(super) fn encode<T: Serialize>(value: &T) -> Vec<u8> {
-    serde_json::to_vec(value).expect("our types have text keys only and serialise always")
+    let mut json = Vec::new();
+    outrider_state::parsing::write_stored(value, &mut json).expect("our types have text keys only");
+    json
 }

@@ -310,7 +310,7 @@ impl StorageConnections {
             }
             text.extend_from_slice(&part?);
         }
-        outrider_state::parsing::parse_state(&mut text.as_slice()).map_err(ReadError::Content)
+        State::read_json(&mut text.as_slice()).map_err(ReadError::Content)
     }
 
     /// Root records of points that `known` does not contain, and known points that were removed,

@@ -157,7 +157,7 @@ impl StateBackupSealer {
             parts: vec![],
             take,
         };
-        serde_json::to_writer(&mut cutter, state)?;
+        state.write_json(&mut cutter)?;
         cutter.close()?;
         let head = StateBackupHead {
             format: HEAD_FORMAT,

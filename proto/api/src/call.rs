@@ -49,7 +49,12 @@ macro_rules! calls {
 
         #[macro_export]
         macro_rules! $feature {
-            ($pair:path) => { vec![$($pair($crate::$file::$feature::$name(), $name)),*] };
+            ($route:ident) => {
+                vec![$($route::new::<{ matches!(stringify!($method).as_bytes(), b"GET") }, _, _>(
+                    $crate::$file::$feature::$name(),
+                    $name,
+                )),*]
+            };
         }
     };
     (@request) => { () };

@@ -12,7 +12,7 @@ use crate::http::call::Call;
 use crate::http::route::Route;
 
 pub(super) fn routes() -> Vec<Route> {
-    outrider_api::alert_calls!(Route::new)
+    outrider_api::alert_calls!(Route)
 }
 
 async fn acknowledge(call: Call, request: AcknowledgeRequest) -> ApiResult<Alarm> {

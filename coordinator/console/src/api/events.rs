@@ -40,7 +40,7 @@ const RELOAD_COST_FACTOR: u32 = 100;
 const MAX_DELAY: Duration = Duration::from_secs(5);
 
 pub(super) fn routes() -> Vec<Route> {
-    outrider_api::event_calls!(Route::new)
+    outrider_api::event_calls!(Route)
 }
 
 /// The fabric at the last check.

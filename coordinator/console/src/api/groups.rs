@@ -30,7 +30,7 @@ const DAY_MS: u64 = 24 * 3_600_000;
 const MAX_LISTED: usize = 200;
 
 pub(super) fn routes() -> Vec<Route> {
-    outrider_api::group_calls!(Route::new)
+    outrider_api::group_calls!(Route)
 }
 
 async fn list(call: Call) -> ApiResult<GroupList> {

@@ -25,7 +25,7 @@ use crate::http::spreadsheet::{self, Spreadsheet};
 const DAY_MS: u64 = 24 * 3_600_000;
 
 pub(super) fn routes() -> Vec<Route> {
-    outrider_api::job_calls!(Route::new)
+    outrider_api::job_calls!(Route)
 }
 
 async fn back_up(call: Call, request: BackupRequest) -> ApiResult<JobList> {

@@ -15,7 +15,7 @@ use crate::http::call::{Call, page_size};
 use crate::http::route::Route;
 
 pub(super) fn routes() -> Vec<Route> {
-    outrider_api::point_calls!(Route::new)
+    outrider_api::point_calls!(Route)
 }
 
 async fn list(call: Call, PointQuery { vm, limit }: PointQuery) -> ApiResult<PointPage> {

@@ -21,7 +21,7 @@ const HOUR_MS: u64 = 3_600_000;
 const DAY_MS: u64 = 24 * HOUR_MS;
 
 pub(super) fn routes() -> Vec<Route> {
-    outrider_api::report_calls!(Route::new)
+    outrider_api::report_calls!(Route)
 }
 
 async fn verification(

@@ -14,7 +14,7 @@ use crate::http::call::Call;
 use crate::http::route::Route;
 
 pub(super) fn routes() -> Vec<Route> {
-    outrider_api::restore_calls!(Route::new)
+    outrider_api::restore_calls!(Route)
 }
 
 async fn plan(call: Call, request: RestoreRequest) -> ApiResult<RestorePlanAnswer> {

@@ -14,7 +14,7 @@ use crate::http::call::Call;
 use crate::http::route::Route;
 
 pub(super) fn routes() -> Vec<Route> {
-    outrider_api::retention_calls!(Route::new)
+    outrider_api::retention_calls!(Route)
 }
 
 /// Without a rule, a group keeps everything.

@@ -7,7 +7,7 @@ use crate::http::call::Call;
 use crate::http::route::Route;
 
 pub(super) fn routes() -> Vec<Route> {
-    outrider_api::settings_calls!(Route::new)
+    outrider_api::settings_calls!(Route)
 }
 
 async fn export(call: Call) -> ApiResult<FabricSettings> {

@@ -23,7 +23,7 @@ use crate::http::output::WithCookies;
 use crate::http::route::Route;
 
 pub(super) fn routes() -> Vec<Route> {
-    outrider_api::setup_calls!(Route::new)
+    outrider_api::setup_calls!(Route)
 }
 
 async fn status(call: Call) -> ApiResult<SetupStatus> {

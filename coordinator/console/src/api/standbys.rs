@@ -8,7 +8,7 @@ use crate::http::call::Call;
 use crate::http::route::Route;
 
 pub(super) fn routes() -> Vec<Route> {
-    outrider_api::standby_calls!(Route::new)
+    outrider_api::standby_calls!(Route)
 }
 
 async fn list(call: Call) -> ApiResult<StandbyList> {

@@ -23,7 +23,7 @@ const MAX_RUNNING: usize = 20;
 const MAX_MIGRATIONS: usize = 5;
 
 pub(super) fn routes() -> Vec<Route> {
-    outrider_api::status_calls!(Route::new)
+    outrider_api::status_calls!(Route)
 }
 
 async fn overview(call: Call) -> ApiResult<Overview> {

@@ -22,7 +22,7 @@ use crate::http::route::Route;
 const MAX_LARGEST_VMS: usize = 10;
 
 pub(super) fn routes() -> Vec<Route> {
-    outrider_api::storage_calls!(Route::new)
+    outrider_api::storage_calls!(Route)
 }
 
 async fn overview(call: Call) -> ApiResult<StorageOverview> {

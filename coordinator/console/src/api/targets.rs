@@ -16,7 +16,7 @@ use crate::http::call::Call;
 use crate::http::route::Route;
 
 pub(super) fn routes() -> Vec<Route> {
-    outrider_api::target_calls!(Route::new)
+    outrider_api::target_calls!(Route)
 }
 
 async fn list(call: Call) -> ApiResult<TargetList> {

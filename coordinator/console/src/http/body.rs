@@ -21,6 +21,17 @@ pub(super) fn parse<T: DeserializeOwned>(body: &[u8]) -> ApiResult<T> {
 /// order, and so read `[7]` as a retention policy that keeps seven points.
 struct StrictJson(Value);
 
+impl StrictJson {
+    fn into_fields(self) -> Result<impl Iterator<Item = (String, Self)>, Error> {
+        let fields = match self.0 {
+            Value::Object(fields) => fields,
+            // Fails, and names what it found.
+            other => serde_json::from_value(other)?,
+        };
+        Ok(fields.into_iter().map(|(key, value)| (key, Self(value))))
+    }
+}
+
 impl<'de> Deserializer<'de> for StrictJson {
     type Error = Error;
 
@@ -29,11 +40,12 @@ impl<'de> Deserializer<'de> for StrictJson {
             Value::Array(items) => {
                 SeqDeserializer::new(items.into_iter().map(Self)).deserialize_any(visitor)
             }
-            Value::Object(fields) => {
-                let fields = fields.into_iter().map(|(key, value)| (key, Self(value)));
-                MapDeserializer::new(fields).deserialize_any(visitor)
-            }
-            other => other.deserialize_any(visitor),
+            Value::Object(_) => self.deserialize_struct("", &[], visitor),
+            // Passing these to `Value` would compile a second parser for each type.
+            Value::String(text) => visitor.visit_string(text),
+            Value::Number(number) => number.deserialize_any(visitor),
+            Value::Bool(value) => visitor.visit_bool(value),
+            Value::Null => visitor.visit_unit(),
         }
     }
 
@@ -43,11 +55,7 @@ impl<'de> Deserializer<'de> for StrictJson {
         _: &[&str],
         visitor: V,
     ) -> Result<V::Value, Error> {
-        if self.0.is_object() {
-            self.deserialize_any(visitor)
-        } else {
-            self.0.deserialize_map(visitor)
-        }
+        visitor.visit_map(MapDeserializer::new(self.into_fields()?))
     }
 
     fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
@@ -89,7 +97,7 @@ mod tests {
         let settings =
             parsed(r#"{"keep": {"last": 7}, "add_vms": ["web"], "policy": {"minimum": "crash"}}"#);
         assert_eq!(settings.expect("valid").keep.and_then(|keep| keep.last), Some(7));
-        for body in ["[]", r#"{"keep": [7]}"#, r#"{"policy": {"prove": []}}"#] {
+        for body in ["[]", "null", r#"{"keep": [7]}"#, r#"{"policy": {"prove": []}}"#] {
             assert!(parsed(body).is_err(), "{body}");
         }
     }

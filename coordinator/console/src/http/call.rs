@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use axum::body::Bytes;
 use axum::extract::Query;
-use axum::http::{HeaderMap, Method, Uri};
+use axum::http::{HeaderMap, Uri};
 use outrider_coordinator::api::operator::{OperatorService, VisibleState};
 use serde::de::DeserializeOwned;
 
@@ -24,7 +24,6 @@ pub(crate) struct Call {
     pub(crate) from: String,
     pub(crate) headers: HeaderMap,
     pub(super) operator: OperatorService,
-    pub(super) method: Method,
     pub(super) parameters: Vec<(String, String)>,
     pub(super) uri: Uri,
     pub(super) body: Bytes,
@@ -52,11 +51,7 @@ impl Call {
         found.map(|(_, value)| value.clone()).unwrap_or_default()
     }
 
-    /// Parses the query of a `GET`, or the body of any other call.
-    pub(super) fn input<T: DeserializeOwned>(&self) -> ApiResult<T> {
-        if self.method != Method::GET {
-            return super::body::parse(&self.body);
-        }
+    pub(super) fn query<T: DeserializeOwned>(&self) -> ApiResult<T> {
         Query::try_from_uri(&self.uri).map(|Query(query)| query).map_err(|error| {
             ApiError::bad_request(format!("the query of {} is invalid: {error}", self.uri.path()))
         })

@@ -92,7 +92,6 @@ async fn dispatch(
         from: from.clone(),
         headers: parts.headers,
         operator: console.operator.on_behalf_of(name.clone()),
-        method: parts.method,
         parameters: parameters
             .iter()
             .map(|(name, value)| (name.to_owned(), value.to_owned()))

@@ -32,7 +32,7 @@ pub(crate) struct Signature {
     pub(crate) input: Option<String>,
     pub(crate) output: MediaTypes,
     /// Whether a body would be accepted.
-    #[cfg_attr(not(test), expect(dead_code, reason = "a test checks the examples"))]
+    #[cfg(test)]
     pub(crate) check_body: fn(&[u8]) -> ApiResult<()>,
 }
 
@@ -45,11 +45,12 @@ impl std::ops::Deref for Route {
 }
 
 impl Route {
-    pub(crate) fn new<Arguments, H: Handler<Arguments>>(
+    /// `IS_GET` is a constant, so that only one parser is compiled for the request.
+    pub(crate) fn new<const IS_GET: bool, Arguments, H: Handler<Arguments>>(
         endpoint: Endpoint<H::Request, H::Answer>,
         handler: H,
     ) -> Self {
-        let run = Box::new(move |call| handler.run(call));
+        let run = Box::new(move |call| handler.run::<IS_GET>(call));
         Self { declaration: endpoint.declaration, signature: H::signature, run }
     }
 
@@ -63,7 +64,7 @@ pub(crate) trait Handler<Arguments>: Copy + Send + Sync + 'static {
     type Request;
     type Answer;
 
-    fn run(self, call: Call) -> BoxFuture<'static, ApiResult<Response>>;
+    fn run<const IS_GET: bool>(self, call: Call) -> BoxFuture<'static, ApiResult<Response>>;
     fn signature(schemas: &mut SchemaSet) -> Signature;
 }
 
@@ -76,12 +77,17 @@ where
     type Request = ();
     type Answer = O::Json;
 
-    fn run(self, call: Call) -> BoxFuture<'static, ApiResult<Response>> {
+    fn run<const IS_GET: bool>(self, call: Call) -> BoxFuture<'static, ApiResult<Response>> {
         Box::pin(async move { self(call).await.map(O::respond) })
     }
 
     fn signature(schemas: &mut SchemaSet) -> Signature {
-        Signature { input: None, output: O::describe(schemas), check_body: |_| Ok(()) }
+        Signature {
+            input: None,
+            output: O::describe(schemas),
+            #[cfg(test)]
+            check_body: |_| Ok(()),
+        }
     }
 }
 
@@ -95,9 +101,9 @@ where
     type Request = I;
     type Answer = O::Json;
 
-    fn run(self, call: Call) -> BoxFuture<'static, ApiResult<Response>> {
+    fn run<const IS_GET: bool>(self, call: Call) -> BoxFuture<'static, ApiResult<Response>> {
         Box::pin(async move {
-            let input = call.input()?;
+            let input = if IS_GET { call.query()? } else { super::body::parse(&call.body)? };
             self(call, input).await.map(O::respond)
         })
     }
@@ -106,6 +112,7 @@ where
         Signature {
             input: Some(schemas.add::<I>()),
             output: O::describe(schemas),
+            #[cfg(test)]
             check_body: |body| super::body::parse::<I>(body).map(drop),
         }
     }

@@ -48,7 +48,9 @@ pub struct MissedChanges {
 impl TakeoverStep {
     /// The steps that carry a backup through the log.
     pub fn parts(backup: &State) -> Vec<Self> {
-        let text = serde_json::to_string(backup).expect("the state has text keys only");
+        let mut json = Vec::new();
+        backup.write_json(&mut json).expect("the state has text keys only");
+        let text = String::from_utf8(json).expect("JSON is UTF-8");
         let (mut parts, mut rest) = (Vec::new(), text.as_str());
         while !rest.is_empty() {
             let mut end = rest.len().min(PART_BYTES);
@@ -78,7 +80,7 @@ impl State {
             }
             TakeoverStep::Replace { position } | TakeoverStep::Merge { position } => {
                 let text = std::mem::take(&mut self.state_backups.staged).concat();
-                match crate::parsing::parse_state(&mut text.as_bytes()) {
+                match State::read_json(&mut text.as_bytes()) {
                     Ok(backup) if matches!(step, TakeoverStep::Replace { .. }) => {
                         self.replace(backup);
                     }

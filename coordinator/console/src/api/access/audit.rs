@@ -12,7 +12,7 @@ use crate::http::route::Route;
 use crate::http::spreadsheet::{self, Spreadsheet};
 
 pub(crate) fn routes() -> Vec<Route> {
-    outrider_api::audit_calls!(Route::new)
+    outrider_api::audit_calls!(Route)
 }
 
 async fn list(call: Call, query: AuditQuery) -> ApiResult<JsonOrCsv<AuditLog>> {

@@ -17,7 +17,7 @@ use crate::http::route::Route;
 const DEFAULT_VALID_MS: u64 = 24 * 3_600_000;
 
 pub(crate) fn routes() -> Vec<Route> {
-    outrider_api::enrolment_calls!(Route::new)
+    outrider_api::enrolment_calls!(Route)
 }
 
 async fn list_tokens(call: Call) -> ApiResult<JoinTokenList> {

@@ -41,7 +41,7 @@ const CLOCK_HINT: &str =
     "If it happens again, compare the clocks of the phone and the coordinators.";
 
 pub(crate) fn routes() -> Vec<Route> {
-    outrider_api::session_calls!(Route::new)
+    outrider_api::session_calls!(Route)
 }
 
 async fn session(call: Call) -> ApiResult<SessionStatus> {

@@ -19,7 +19,7 @@ const DAY_MS: u64 = 24 * 3_600_000;
 const MAX_TOKEN_DAYS: u64 = 366;
 
 pub(crate) fn routes() -> Vec<Route> {
-    outrider_api::user_calls!(Route::new)
+    outrider_api::user_calls!(Route)
 }
 
 async fn list_users(call: Call) -> ApiResult<UserList> {

@@ -11,7 +11,7 @@ use crate::http::call::Call;
 use crate::http::route::Route;
 
 pub(crate) fn routes() -> Vec<Route> {
-    outrider_api::host_calls!(Route::new)
+    outrider_api::host_calls!(Route)
 }
 
 async fn list(call: Call) -> ApiResult<HostList> {

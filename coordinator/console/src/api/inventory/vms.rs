@@ -22,7 +22,7 @@ use crate::http::route::Route;
 const MAX_JOBS: usize = 20;
 
 pub(crate) fn routes() -> Vec<Route> {
-    outrider_api::vm_calls!(Route::new)
+    outrider_api::vm_calls!(Route)
 }
 
 async fn list(call: Call, query: VmQuery) -> ApiResult<VmPage> {

@@ -28,7 +28,7 @@ const MAX_AUDITED_PATH_CHARS: usize = 300;
 const STALL_TIMEOUT: Duration = Duration::from_secs(120);
 
 pub(crate) fn routes() -> Vec<Route> {
-    outrider_api::file_calls!(Route::new)
+    outrider_api::file_calls!(Route)
 }
 
 async fn list(call: Call, query: FileQuery) -> ApiResult<PointFiles> {

@@ -12,7 +12,7 @@ use crate::http::call::Call;
 use crate::http::route::Route;
 
 pub(crate) fn routes() -> Vec<Route> {
-    outrider_api::layout_calls!(Route::new)
+    outrider_api::layout_calls!(Route)
 }
 
 async fn show(call: Call) -> ApiResult<StorageLayout> {
