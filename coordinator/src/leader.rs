@@ -26,7 +26,7 @@ use outrider_control::time::Now;
 use outrider_control::{Context, Controllers, FabricKeys};
 use outrider_process::secret::kek::KeyEncryptionKey;
 use outrider_raft::{Consensus, ProposeError, assert_not_reading};
-use outrider_state::{Change, Outcome, Refusal, State, levels};
+use outrider_state::{Change, Command, Outcome, Refusal, State, levels};
 use outrider_storage_client::transport::ChunkTransport;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, mpsc, watch};
@@ -38,7 +38,8 @@ pub(crate) use self::runner::Runner;
 pub use self::screenshots::Screenshot;
 pub(crate) use self::term::Downlink;
 use self::term::Term;
-use crate::access::actor::{describe, out_of_scope, with_audit_entry};
+use crate::access::actor::{entry_for, out_of_scope};
+use crate::access::values;
 use crate::identity::kek::{self, ActiveKek};
 use crate::identity::keys::KeyRing;
 use crate::metrics::Metrics;
@@ -68,6 +69,8 @@ pub struct Leader {
     protection: protection::ProtectionCache,
     /// The last term for which [`Self::introduce`] has succeeded.
     introduced: tokio::sync::Mutex<Option<u64>>,
+    /// Operators change settings in turn, so that the old values in audit entries are true.
+    changing_settings: tokio::sync::Mutex<()>,
 }
 
 /// All controllers. The lock is held for one decision, and never while anything waits.
@@ -117,6 +120,7 @@ impl Leader {
             serials: AtomicU64::new(1),
             events,
             protection: protection::ProtectionCache::default(),
+            changing_settings: tokio::sync::Mutex::default(),
             introduced: tokio::sync::Mutex::default(),
         });
         (Arc::clone(&leader), Runner { leader, queue })
@@ -163,10 +167,25 @@ impl Leader {
         if let Some(refusal) = replica.read(|state| out_of_scope(state, &change)) {
             return Ok(Refusal::Users(refusal).into());
         }
-        let audited = replica.read(|state| state.members.level) >= levels::AUDITED;
-        let describe = |change: &Change| replica.read(|state| describe(state, change));
-        let change = if audited { with_audit_entry(change, describe) } else { change };
-        self.member.propose(change).await
+        let level = replica.read(|state| state.members.level);
+        let entry = replica.read(|state| entry_for(state, &change));
+        let Some(mut entry) = entry.filter(|_| level >= levels::AUDITED) else {
+            return self.member.propose(change).await;
+        };
+        let _turn;
+        if values::may_change(&change) {
+            _turn = self.changing_settings.lock().await;
+            let command = Command { at_ms: self.now().unix_ms, change: change.clone() };
+            let lines = values::changed_by(command, &replica.read(State::clone), &self.kek());
+            if level >= levels::AUDIT_VALUES {
+                entry.values = lines.join("\n");
+            } else if !lines.is_empty() {
+                // Older members would drop the field.
+                entry.object = format!("{} ({})", entry.object, lines.join("; "));
+            }
+        }
+        entry.change = Some(Box::new(change));
+        self.member.propose(Change::Audited(Box::new(entry))).await
     }
 
     /// Asks the controllers. Returns the default while this member does not lead.

@@ -66,8 +66,9 @@ pub fn build(leader: &Leader, state: &State, asked: Range<u64>, now_ms: u64) -> 
 
 /// A numbered entry of the audit log, as the API shows it.
 pub fn audit_entry((number, entry): (u64, &audit::AuditEntry)) -> AuditEntry {
-    let audit::AuditEntry { at_ms, by, from, action, object, refused, chain } = entry.clone();
-    AuditEntry { number, unix_ms: at_ms, by, from, action, object, refused, chain }
+    let audit::AuditEntry { at_ms, by, from, action, object, values, refused, chain } =
+        entry.clone();
+    AuditEntry { number, unix_ms: at_ms, by, from, action, object, values, refused, chain }
 }
 
 fn policy(state: &State, id: GroupId, group: &Group) -> ReportedPolicy {

@@ -54,11 +54,13 @@ pub(super) async fn audit(args: AuditArgs, json: bool) -> CommandResult {
         output::result(true, &log);
         return Ok(ExitCode::SUCCESS);
     }
-    let row = |AuditEntry { number, unix_ms, by, from, action, object, refused, .. }| {
+    let mut rows = Vec::new();
+    for entry in log.entries {
+        let AuditEntry { number, unix_ms, by, from, action, object, values, refused, .. } = entry;
         let result = if refused.is_empty() { refused } else { format!("refused: {refused}") };
-        [number.to_string(), output::time(unix_ms), by, action, object, from, result]
-    };
-    let rows = log.entries.into_iter().map(row).collect();
+        rows.push([number.to_string(), output::time(unix_ms), by, action, object, from, result]);
+        rows.extend(values.lines().map(|line| ["", "", "", "", line, "", ""].map(str::to_owned)));
+    }
     let headers = ["number", "time", "who", "did", "what", "from", "result"];
     println!("{}", output::right(output::table(headers, rows), &[0]));
     Ok(ExitCode::SUCCESS)

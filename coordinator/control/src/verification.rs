@@ -130,6 +130,10 @@ impl VerificationController {
         self.verifications.iter_mut().filter_map(|one| one.observe_job(sessions, cx)).collect()
     }
 
+    pub(crate) fn knows(&self, id: &str) -> bool {
+        self.verifications.iter().any(|known| known.order.id == id)
+    }
+
     /// Starts or continues the verification of one tree, or of everything, and returns its progress.
     /// A repeated call with the same id continues the verification, also at another leader.
     pub(crate) fn verify(

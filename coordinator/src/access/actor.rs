@@ -4,6 +4,8 @@
 //! The actor is stored with the task that handles the call, so that no function in between has to
 //! pass it on. Changes that the coordinator makes by itself have no actor and no entry.
 
+use std::cell::Cell;
+
 use outrider_state::State;
 use outrider_state::access::audit::AuditedChange;
 use outrider_state::access::users::{UserChange, UserRefusal};
@@ -17,6 +19,7 @@ use crate::access::scope::Scope;
 
 tokio::task_local! {
     static ACTOR: Actor;
+    static HAS_ENTRY: Cell<bool>;
 }
 
 /// The person or program that makes a call, and its address.
@@ -52,23 +55,24 @@ pub async fn acting<T>(actor: Actor, work: impl Future<Output = T>) -> T {
     ACTOR.scope(actor, work).await
 }
 
-/// Adds the audit entry to a change if the current task has an actor.
-pub fn with_audit_entry(
-    change: Change,
-    describe: impl FnOnce(&Change) -> (String, String),
-) -> Change {
-    if matches!(change, Change::Audited(_)) || only_looks(&change) {
-        return change;
+/// Runs `work`, and tells whether it has proposed an audit entry.
+pub async fn noticing_entries<T>(work: impl Future<Output = T>) -> (T, bool) {
+    HAS_ENTRY.scope(Cell::new(false), async { (work.await, HAS_ENTRY.with(Cell::get)) }).await
+}
+
+/// The audit entry for a change, if the current task has an actor.
+pub(crate) fn entry_for(state: &State, change: &Change) -> Option<AuditedChange> {
+    if matches!(change, Change::Audited(_)) || only_looks(change) {
+        return None;
     }
-    let Ok(Actor { name, from, .. }) = ACTOR.try_with(Clone::clone) else { return change };
-    let (action, object) = describe(&change);
-    Change::Audited(Box::new(AuditedChange {
-        by: name,
-        from,
-        action,
-        object,
-        change: Some(Box::new(change)),
-    }))
+    entry(|| describe(state, change))
+}
+
+fn entry(describe: impl FnOnce() -> (String, String)) -> Option<AuditedChange> {
+    let Actor { name: by, from, .. } = ACTOR.try_with(Clone::clone).ok()?;
+    let _ = HAS_ENTRY.try_with(|has_entry| has_entry.set(true));
+    let (action, object) = describe();
+    Some(AuditedChange { by, from, action, object, values: String::new(), change: None })
 }
 
 /// Whether the change only records what a user has seen, or a part of a login.
@@ -79,9 +83,7 @@ fn only_looks(change: &Change) -> bool {
 
 /// An audit entry for an action that does not change the state. `None` without an actor.
 pub fn noted(action: &str, object: &str) -> Option<Change> {
-    let Ok(Actor { name, from, .. }) = ACTOR.try_with(Clone::clone) else { return None };
-    let (action, object) = (action.to_owned(), object.to_owned());
-    Some(Change::Audited(Box::new(AuditedChange { by: name, from, action, object, change: None })))
+    entry(|| (action.to_owned(), object.to_owned())).map(|entry| Change::Audited(Box::new(entry)))
 }
 
 /// Action and object of a change, for the audit log.
@@ -252,14 +254,14 @@ mod tests {
     #[tokio::test]
     async fn only_what_is_asked_for_gets_an_audit_entry() {
         let change = || Change::KeepHost { host: "hv1".into() };
-        let reported = |change: &Change| describe(&State::default(), change);
-        assert_eq!(with_audit_entry(change(), reported), change(), "the coordinator's own work");
+        let entry = || entry_for(&State::default(), &change());
+        assert_eq!(entry(), None, "the coordinator's own work");
         assert_eq!(noted("read keys", "web"), None);
         let ann = Actor { name: "ann".into(), from: "10.0.0.1".into(), ..Actor::default() };
-        let asked = acting(ann, async { with_audit_entry(change(), reported) }).await;
-        let Change::Audited(act) = asked else { panic!("{asked:?}") };
+        let asked = noticing_entries(acting(ann, async { entry() })).await;
+        let (Some(act), true) = asked else { panic!("{asked:?}") };
         assert_eq!((act.by.as_str(), act.action.as_str()), ("ann", "keep host"));
-        assert_eq!((act.object.as_str(), act.change), ("hv1", Some(Box::new(change()))));
+        assert_eq!(act.object, "hv1");
     }
 
     #[test]

@@ -38,6 +38,7 @@ use outrider_state::coordinators::recovery::RecoveryChange;
 use outrider_state::points::order;
 use outrider_state::{Change, Outcome, State, levels};
 use refusals::named;
+pub(crate) use settings::difference::is_blank;
 use tonic::Status;
 pub use view::{host_features, job as job_view};
 pub(crate) use view::{point as point_view, policy as policy_view};

@@ -66,7 +66,8 @@ pub fn render(report: &ProtectionReport) -> String {
                     @if let Some(from_ms) = report.changes_from_unix_ms {
                         p { strong { "The audit log no longer had the entries before " (time(from_ms)) "." } }
                     }
-                    (table(["Number", "Time", "Who", "Action", "Object", "Refused"], changes, change))
+                    (table(["Number", "Time", "Who", "Action", "Object", "Values", "Refused"],
+                        changes, change))
                 }
             }
         }
@@ -165,9 +166,9 @@ fn restore(restore: &ReportedRestore) -> [String; 5] {
     ]
 }
 
-fn change(entry: &AuditEntry) -> [String; 6] {
-    let AuditEntry { number, unix_ms, by, action, object, refused, .. } = entry.clone();
-    [number.to_string(), time(unix_ms), by, action, object, refused]
+fn change(entry: &AuditEntry) -> [String; 7] {
+    let AuditEntry { number, unix_ms, by, action, object, values, refused, .. } = entry.clone();
+    [number.to_string(), time(unix_ms), by, action, object, values, refused]
 }
 
 fn lines(texts: &[String], otherwise: &str) -> String {

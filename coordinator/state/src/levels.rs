@@ -27,6 +27,8 @@ pub const LEVEL: u32 = 11;
 
 /// Since this level, the state has fields for the facts that earlier levels mark only by a text.
 pub const TYPED_FACTS: u32 = 8;
+/// Since this level, audit entries have a field for old and new values.
+pub const AUDIT_VALUES: u32 = 11;
 /// Since this level, changes are recorded in the audit log.
 pub const AUDITED: u32 = 2;
 /// Since this level, VMs can be forgotten.
@@ -226,7 +228,10 @@ pub fn level_of(change: &Change) -> u32 {
             UserChange::AddToken { ref groups, .. } if !groups.is_empty() => LOGINS,
             _ => 2,
         },
-        Change::Audited(act) => act.change.as_deref().map_or(AUDITED, level_of).max(AUDITED),
+        Change::Audited(act) => {
+            let own = if act.values.is_empty() { AUDITED } else { AUDIT_VALUES };
+            act.change.as_deref().map_or(own, level_of).max(own)
+        }
         Change::Group(change) => of_group_change(change).max(GROUPS),
         Change::LogJobs(_) => JOB_LOG,
         Change::SaveReport { .. } => REPORTS,

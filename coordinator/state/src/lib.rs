@@ -352,14 +352,14 @@ impl State {
 
     /// Applies the change and adds its entry to the audit log.
     fn act(&mut self, act: AuditedChange, now: u64) -> Outcome {
-        let AuditedChange { by, from, action, object, change } = act;
+        let AuditedChange { by, from, action, object, values, change } = act;
         let outcome = change.map_or(Outcome::Done, |change| self.change(*change, now));
-        let refused = match &outcome {
-            Outcome::Refused(refusal) => refusal.to_string(),
-            _ => String::new(),
+        let (values, refused) = match &outcome {
+            Outcome::Refused(refusal) => (String::new(), refusal.to_string()),
+            _ => (values, String::new()),
         };
-        let entry =
-            AuditEntry { at_ms: now, by, from, action, object, refused, chain: String::new() };
+        let chain = String::new();
+        let entry = AuditEntry { at_ms: now, by, from, action, object, values, refused, chain };
         self.audit.add(entry, self.members.level >= levels::LOGINS);
         outcome
     }

@@ -262,6 +262,10 @@ pub struct AuditEntry {
     pub from: String,
     pub action: String,
     pub object: String,
+    /// A line for each setting that changed, with its old and its new value.
+    #[serde(default)]
+    #[schema(required)]
+    pub values: String,
     /// Why it was refused; empty if it was done.
     pub refused: String,
     /// Hash of this entry and the one before.

@@ -1,6 +1,7 @@
 //! What scripts, dashboards and other releases rely on stays as every release had it: JSON answers,
 //! the HTTP API, the protobuf schema and the metrics. `docs/internals/formats/golden.md` explains the files.
 
+mod audit;
 mod formats;
 mod pins;
 mod script;

@@ -267,3 +267,7 @@ export function empty(title, text, ...content) {
 export function field(label, input) {
   return h("label", { class: "field" }, h("span", null, label), input);
 }
+
+/** The old and new values of an audit entry, one setting a line. */
+export const changedValues = (/** @type {Api.AuditEntry} */ entry) =>
+  entry.values && entry.values.split("\n").map((line) => h("span", { class: "next" }, line));

@@ -8,7 +8,7 @@ use axum::extract::{FromRequestParts, RawPathParams, Request, State};
 use axum::http::{Method, StatusCode};
 use axum::response::Response;
 use axum::routing::{MethodFilter, on};
-use outrider_coordinator::access::actor::{Actor, acting};
+use outrider_coordinator::access::actor::{Actor, acting, noticing_entries};
 use outrider_proto::error_code::{NOT_LOGGED_IN, ROLE_TOO_LOW};
 
 use super::call::Call;
@@ -106,13 +106,30 @@ async fn dispatch(
         if needs_current_state {
             console.operator.confirm_leadership().await?;
         }
-        acting(actor, (route.run)(call)).await
+        acting(actor, run_audited(route, call)).await
     };
     if is_cached {
         console.cache.get_or_compute(scope, parts.uri.to_string(), answer).await
     } else {
         answer.await
     }
+}
+
+/// Each change of the state has its own audit entry. A call that succeeds without one gets it here.
+async fn run_audited(route: &Route, call: Call) -> ApiResult<Response> {
+    let is_dry_run = || {
+        super::body::parse(&call.body).is_ok_and(|body: serde_json::Value| body["dry_run"] == true)
+    };
+    // Operations that also serve gRPC write their entries themselves, so that both ways agree.
+    if !route.is_audited || !route.grpc_calls.is_empty() || is_dry_run() {
+        return (route.run)(call).await;
+    }
+    let (operator, what) = (call.operator.clone(), format!("{} {}", route.method, call.uri.path()));
+    let (answer, has_entry) = noticing_entries((route.run)(call)).await;
+    if answer.is_ok() && !has_entry {
+        operator.note("call", &what).await?;
+    }
+    answer
 }
 
 /// Checks whether the caller may use the route.

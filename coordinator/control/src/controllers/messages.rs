@@ -190,6 +190,11 @@ impl Controllers {
         ))
     }
 
+    /// Whether the verification of this id has begun.
+    pub fn is_verifying(&self, id: &str) -> bool {
+        self.verification.knows(id)
+    }
+
     /// Starts or continues a verification on one storage node, or on all if `node` is empty, and returns
     /// its progress.
     pub fn verify(

@@ -401,6 +401,11 @@ impl OperatorService {
                 r.node
             )));
         }
+        // The caller repeats the request to get the progress.
+        if !self.leader.ask(|controllers, _| controllers.is_verifying(&r.id)) {
+            let object = point.as_ref().map_or_else(|| r.node.clone(), |it| it.id.to_string());
+            self.note("verify storage", &object).await?;
+        }
         let manifest = point.as_ref().map(|point| point.manifest.0.to_vec());
         let nodes = self.leader.verify(&r.id, manifest.unwrap_or_default(), &r.node);
         let damaged = self.read(|state| {

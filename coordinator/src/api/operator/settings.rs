@@ -1,7 +1,7 @@
 //! Applies a document of settings, one object after the other, by the operations that change single ones.
 //! So their checks, approvals and audit entries apply. Nothing is removed.
 
-mod difference;
+pub(super) mod difference;
 mod groups;
 
 use outrider_api::alerts::SetReceiverRequest;

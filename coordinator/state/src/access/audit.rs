@@ -32,6 +32,9 @@ pub struct AuditEntry {
     pub action: String,
     /// Name of the object that was changed.
     pub object: String,
+    /// A line for each setting that changed, with its old and its new value.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub values: String,
     /// Why the request was refused. Empty if it was not.
     pub refused: String,
     /// Hash of this entry and the one before, hexadecimal. A changed or missing entry breaks the
@@ -43,11 +46,11 @@ pub struct AuditEntry {
 impl AuditEntry {
     /// The link that belongs to this entry after `before`.
     pub fn link(&self, number: u64, before: &str) -> String {
-        let Self { at_ms, by, from, action, object, refused, chain: _ } = self;
+        let Self { at_ms, by, from, action, object, values, refused, chain: _ } = self;
         let numbers = [number.to_string(), at_ms.to_string()];
         let texts = [before, &numbers[0], &numbers[1], by, from, action, object, refused];
         let mut hash = blake3::Hasher::new();
-        for text in texts {
+        for text in texts.into_iter().chain((!values.is_empty()).then_some(values.as_str())) {
             // With its length, so that nothing can move from one field to the next.
             hash.update(format!("{}:", text.len()).as_bytes()).update(text.as_bytes());
         }
@@ -62,6 +65,8 @@ pub struct AuditedChange {
     pub from: String,
     pub action: String,
     pub object: String,
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub values: String,
     /// `None` if the action does not change the state.
     pub change: Option<Box<Change>>,
 }
@@ -99,6 +104,7 @@ mod tests {
             from: "10.0.0.1".into(),
             action: "settle".into(),
             object: object.into(),
+            values: "limit: 1 -> 2".into(),
             change: change.map(Box::new),
         }))
     }
@@ -114,6 +120,7 @@ mod tests {
         assert_eq!((entries[0].0, entries[0].1.object.as_str()), (1, "web"));
         assert_eq!(entries[0].1.refused, "");
         assert!(entries[1].1.refused.contains("no VM"), "{entries:?}");
+        assert_eq!([&entries[0].1.values, &entries[1].1.values], ["limit: 1 -> 2", ""]);
         assert_eq!(world.state.audit.before(1).count(), 1);
     }
 
@@ -126,6 +133,7 @@ mod tests {
             from: String::new(),
             action: "restore".into(),
             object: object.into(),
+            values: "limit: 1 -> 2".into(),
             refused: String::new(),
             chain: String::new(),
         };
@@ -143,6 +151,9 @@ mod tests {
         assert!(holds(&all));
         let mut changed = all.clone();
         changed[2].1.object = "x".into();
+        assert!(!holds(&changed));
+        changed = all.clone();
+        changed[2].1.values.clear();
         assert!(!holds(&changed));
         changed = all;
         changed.remove(2);

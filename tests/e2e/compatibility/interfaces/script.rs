@@ -11,11 +11,23 @@ use outrider_tests::binary::Program;
 use outrider_tests::{Plan, eventually, http};
 use serde_json::{Map, Value, json};
 
+use super::audit::{self, AuditReader};
 use super::pins::Pins;
 use super::setup::Setup;
 use super::shape;
 
 const METHODS: [&str; 4] = ["GET", "POST", "PATCH", "DELETE"];
+/// Parts of the secrets in the scripts, and of a password's hash.
+const SECRETS: [&str; 8] = [
+    "{password}",
+    "{secret}",
+    "{join}",
+    "long password",
+    "odd password",
+    "s3cret",
+    "outrider_",
+    "$argon2",
+];
 
 pub(super) struct Script {
     name: &'static str,
@@ -63,6 +75,8 @@ impl Script {
         }
         let mut setup = Setup::start(plan).await;
         let mut found = BTreeSet::new();
+        let (log, mut flaws) = (AuditReader::new(&setup.fabric), Vec::new());
+        let is_local = ["tools", "bench"].contains(&self.name);
         for step in &self.steps {
             let words: Vec<String> = step.words.iter().map(|word| setup.expand(word)).collect();
             let words: Vec<&str> = words.iter().map(String::as_str).collect();
@@ -70,7 +84,18 @@ impl Script {
                 "skip" => continue,
                 "metrics" => vec![metrics(&mut setup, words[1]).await],
                 first if first == "outrider" || METHODS.contains(&first) => {
-                    step.run(&setup, &words).await
+                    let may_fail = step.values("status").next().is_some();
+                    if is_local || may_fail || step.has("unaudited") || !audit::is_change(&words) {
+                        step.run(&setup, &words).await
+                    } else {
+                        let last = log.after(None).await.first().map(|entry| entry.number);
+                        let answers = step.run(&setup, &words).await;
+                        let secrets = SECRETS.map(|secret| setup.expand(secret));
+                        let flaw =
+                            audit::flaw(&log.after(last).await, step.values("audit"), &secrets);
+                        flaws.extend(flaw.map(|flaw| format!("{}: {flaw}", step.label())));
+                        answers
+                    }
                 }
                 _ => {
                     setup.act(&words).await;
@@ -88,6 +113,7 @@ impl Script {
                 setup.set(name, value.as_str().map_or_else(|| value.to_string(), str::to_owned));
             }
         }
+        assert!(flaws.is_empty(), "{}", flaws.join("\n"));
         Pins::load(&format!("answers-{}", self.name)).assert_same(&found, shape::is_undecided);
     }
 }

@@ -47,10 +47,12 @@ fn to_spreadsheet(newest_first: Vec<AuditEntry>, now_ms: u64) -> Spreadsheet {
         "Refused because",
         "Unix milliseconds",
         "Chain",
+        "Values",
     ];
-    let row = |AuditEntry { number, unix_ms, by, from, action, object, refused, chain }| {
+    let row = |AuditEntry { number, unix_ms, by, from, action, object, values, refused, chain }| {
         let time = spreadsheet::time(Some(unix_ms));
-        [number.to_string(), time, by, from, action, object, refused, unix_ms.to_string(), chain]
+        let [number, unix_ms] = [number, unix_ms].map(|number| number.to_string());
+        [number, time, by, from, action, object, refused, unix_ms, chain, values]
     };
     Spreadsheet::new("audit", now_ms, headers, newest_first.into_iter().rev().map(row))
 }

@@ -3,7 +3,7 @@
 import { ask, query as toQuery } from "../api.js";
 import { confirm, dialog } from "../dialog.js";
 import { h } from "../dom.js";
-import { LADDER, action, badge, copyable, field, me, option, pageTitle, prose, say, when } from "../parts.js";
+import { LADDER, action, badge, changedValues, copyable, field, me, option, pageTitle, prose, say, when } from "../parts.js";
 import { definePage, frame } from "../routes.js";
 import { table } from "../table.js";
 import { t, word } from "../texts.js";
@@ -159,7 +159,7 @@ export const audit = definePage({
             { title: t("when"), sort: (entry) => entry.number, cell: (entry) => when(entry.unix_ms) },
             { title: t("who"), main: true, sort: (entry) => entry.by, cell: (entry) => entry.by },
             { title: t("action"), sort: (entry) => entry.action, cell: (entry) => entry.action },
-            { title: t("object"), text: true, cell: (entry) => [prose(entry.object), entry.refused && h("span", { class: "next" }, badge("warn", t("refusedBecause", { why: entry.refused })))] },
+            { title: t("object"), text: true, cell: (entry) => [prose(entry.object), changedValues(entry), entry.refused && h("span", { class: "next" }, badge("warn", t("refusedBecause", { why: entry.refused })))] },
             { title: t("from"), cell: (entry) => entry.from },
           ],
           entries,

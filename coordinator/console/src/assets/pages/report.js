@@ -5,7 +5,7 @@ import { backupChart } from "../charts.js";
 import { h } from "../dom.js";
 import { choice, filter } from "../filters.js";
 import { day, duration, moment } from "../format.js";
-import { badge, card, condition, failure, field, pageTitle, tabs, vmName } from "../parts.js";
+import { badge, card, changedValues, condition, failure, field, pageTitle, tabs, vmName } from "../parts.js";
 import { definePage } from "../routes.js";
 import { describeObjectives, recoveryColumns } from "../recovery.js";
 import { describeRetention } from "../retention-picker.js";
@@ -117,7 +117,7 @@ function changeSection(/** @type {Api.ProtectionReport} */ { changes, changes_fr
     { title: t("when"), cell: (one) => moment(one.unix_ms) },
     { title: t("who"), main: true, cell: (one) => one.by },
     { title: t("action"), cell: (one) => one.action },
-    { title: t("object"), text: true, cell: (one) => [one.object, one.refused && h("span", { class: "next" }, badge("warn", one.refused))] },
+    { title: t("object"), text: true, cell: (one) => [one.object, changedValues(one), one.refused && h("span", { class: "next" }, badge("warn", one.refused))] },
   ];
   return changes && [section(t("report.changes"), columns, changes), from && h("p", null, badge("warn", t("report.changesFrom", { time: moment(from) })))];
 }

@@ -37,7 +37,7 @@ fn compare(path: &str, old: &Value, new: &Value, replaces: bool) -> Vec<String> 
     keys.keys().chain(dropped).flat_map(below).collect()
 }
 
-fn is_blank(value: &Value) -> bool {
+pub(crate) fn is_blank(value: &Value) -> bool {
     value.is_null()
         || value == false
         || value == 0
