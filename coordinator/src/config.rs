@@ -20,7 +20,7 @@ mod console;
 pub(crate) mod pace;
 
 pub use alerts::{AlertsConfig, MailConfig, OAuthConfig, WebhookConfig};
-pub use console::{ConsoleConfig, OpenIdConfig, PORT as CONSOLE_PORT};
+pub use console::{ConsoleConfig, DirectoryConfig, OpenIdConfig, PORT as CONSOLE_PORT};
 pub use outrider_control::settings::{LeaseConfig, RetentionConfig, StorageConfig};
 pub use outrider_raft::space::SpaceConfig;
 
@@ -303,6 +303,12 @@ pub enum ConfigConflict {
         /// What is wrong, as a clause.
         fault: String,
     },
+    /// The section about the directory cannot be used.
+    #[error("[console.directory] cannot be used: {fault}")]
+    Directory {
+        /// What is wrong, as a clause.
+        fault: String,
+    },
     /// The proxy's address is not understood.
     #[error("{fault}")]
     Proxy {
@@ -374,6 +380,9 @@ impl Config {
         if let Some(url) = self.proxy.url.as_deref().filter(|url| !url.is_empty()) {
             Proxy::parse(url)
                 .map_err(|error| ConfigConflict::Proxy { fault: error.to_string() })?;
+        }
+        if let Some(fault) = self.console.directory.as_ref().and_then(DirectoryConfig::fault) {
+            return Err(ConfigConflict::Directory { fault });
         }
         if let Some(fault) = self.console.openid.as_ref().and_then(OpenIdConfig::fault) {
             return Err(ConfigConflict::OpenId { fault });

@@ -4,6 +4,8 @@
 pub(crate) mod browser;
 #[cfg(target_os = "linux")]
 mod daily_work;
+#[cfg(target_os = "linux")]
+mod directory;
 mod extreme_numbers;
 #[cfg(target_os = "linux")]
 mod first_day;

@@ -16,6 +16,12 @@ coordinator:
         client_id: outrider
         client_secret_file: /etc/outrider/secrets/openid-secret
         roles: {admin: [backup-admins], restore-operator: ["Help Desk"]}
+      directory:
+        servers: ["ldaps://dc1.corp.example.com"]
+        user: outrider@corp.example.com
+        password_file: /etc/outrider/secrets/directory-password
+        roles: {admin: [Backup Admins], restore-operator: [Web Team]}
+        scopes: {Web Team: [web]}
   extraEnv:
     - name: CHAT_WEBHOOK
       valueFrom: {secretKeyRef: {name: outrider-settings, key: chat-webhook}}

@@ -22,6 +22,7 @@ use parking_lot::Mutex;
 use readers::FileReaders;
 
 use crate::auth::caller::Caller;
+use crate::auth::directory::Directory;
 use crate::auth::provider::IdentityProvider;
 use crate::auth::rate_limit::LoginRateLimit;
 use crate::guest_files::GuestFiles;
@@ -47,6 +48,7 @@ pub(crate) struct Console {
     pub(crate) alerts: AlertsConfig,
     pub(crate) proxy: ProxyConfig,
     pub(crate) provider: Option<IdentityProvider>,
+    pub(crate) directory: Option<Directory>,
     pub(crate) logins: Mutex<LoginRateLimit>,
     pub(crate) feed: ChangeFeed,
     pub(crate) cache: AnswerCache,
@@ -78,6 +80,7 @@ impl Console {
             alerts: config.alerts.clone(),
             proxy: config.proxy.clone(),
             provider: provider.map(|openid| IdentityProvider::new(openid, config.proxy.clone())),
+            directory: config.console.directory.clone().map(Directory::new),
             logins: Mutex::default(),
             feed: ChangeFeed::default(),
             cache: AnswerCache::default(),

@@ -12,6 +12,7 @@ use rustls::server::ResolvesServerCert;
 use tokio::net::TcpListener;
 use tonic::service::Routes;
 
+use crate::auth::directory;
 use crate::console::{Console, SitePaths};
 use crate::guest_files::{GuestFiles, PointAccess};
 use crate::server::certificate::ConsoleCertificate;
@@ -77,6 +78,10 @@ impl BoundFrontend for BoundConsole {
         let console = Arc::new(Console::new(&context, self.files, self.site, port));
         let site = Site::new(Arc::clone(&console));
         let routes = Routes::new(TunnelService::server(site.clone(), tasks.spawner()));
+        let (stop, checks) = (tasks.token(), directory::check_accounts(Arc::clone(&console)));
+        tasks.spawn("directory accounts", async move {
+            stop.run_until_cancelled(checks).await;
+        });
         let Some(listener) = self.listener else {
             return Ok(RunningFrontend { routes, address, loopback });
         };

@@ -14,7 +14,7 @@
 //! | `assets` | the pages, which are embedded in the program |
 //! | `http` | what a route is: authorization, typed input and output, OpenAPI |
 //! | `console` | the state that calls share |
-//! | `auth` | who is calling: sessions, tokens, CSRF, TOTP, OpenID Connect, rate limits |
+//! | `auth` | who is calling: sessions, tokens, CSRF, TOTP, OpenID Connect, LDAP, rate limits |
 //! | `error`, `guest_files` | the error of all calls; the seam to the readers of guests' disks |
 
 mod api;

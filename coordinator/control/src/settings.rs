@@ -147,6 +147,15 @@ pub struct RetentionConfig {
     /// Whether a second operator has to agree before recovery points are deleted or a retention policy
     /// keeps less.
     pub second_approver: bool,
+    /// Like `second_approver`, and the second one comes from no directory or identity provider.
+    pub local_approver: bool,
+}
+
+impl RetentionConfig {
+    /// Whether four-eyes approval is on.
+    pub fn needs_approval(&self) -> bool {
+        self.second_approver || self.local_approver
+    }
 }
 
 impl Default for RetentionConfig {
@@ -158,6 +167,7 @@ impl Default for RetentionConfig {
             confirm_percent: 10,
             confirm_bytes: ByteSize::gib(1),
             second_approver: false,
+            local_approver: false,
         }
     }
 }

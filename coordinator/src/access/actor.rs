@@ -50,6 +50,11 @@ pub fn scope() -> Scope {
     ACTOR.try_with(|actor| actor.scope.clone()).unwrap_or_default()
 }
 
+/// Whether the current task has an actor that comes from no directory or identity provider.
+pub(crate) fn is_local(state: &State) -> bool {
+    ACTOR.try_with(|actor| state.access.is_local(&actor.name)).unwrap_or(false)
+}
+
 /// Runs `work` on behalf of `actor`.
 pub async fn acting<T>(actor: Actor, work: impl Future<Output = T>) -> T {
     ACTOR.scope(actor, work).await
@@ -223,6 +228,9 @@ fn person(change: &UserChange) -> (String, String) {
         }
         UserChange::SetScope { user, .. } => ("confine to groups", user.clone()),
         UserChange::UseCode { user, .. } => ("use code", user.clone()),
+        UserChange::SetDirectoryUser { name, role, .. } => {
+            ("update directory user", format!("{name} ({role})"))
+        }
         UserChange::ProviderLogin { name, role, .. } => {
             ("log in by identity provider", format!("{name} ({role})"))
         }

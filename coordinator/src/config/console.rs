@@ -3,9 +3,11 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use outrider_settings::role::UserRole;
 use serde::Deserialize;
+use url::Url;
 
 use crate::outgoing::ContentSource;
 
@@ -27,6 +29,59 @@ pub struct ConsoleConfig {
     pub key: Option<PathBuf>,
     /// An identity provider by which users log in, too.
     pub openid: Option<OpenIdConfig>,
+    /// An Active Directory domain whose users log in, too.
+    pub directory: Option<DirectoryConfig>,
+}
+
+/// `[console.directory]`: an Active Directory domain.
+#[derive(Debug, Clone, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct DirectoryConfig {
+    /// Domain controllers: `ldaps://HOST`, or `ldap://HOST` for StartTLS.
+    pub servers: Vec<String>,
+    /// CA certificates, PEM or DER, that are trusted instead of the system's.
+    pub ca_file: Option<ContentSource>,
+    /// The service account that looks up users and groups.
+    pub user: String,
+    pub password_file: PathBuf,
+    /// By role, the security groups that grant it. The highest role counts.
+    pub roles: BTreeMap<UserRole, Vec<String>>,
+    /// By group of `roles`, the protection groups to which its grant is limited.
+    #[serde(default)]
+    pub scopes: BTreeMap<String, Vec<String>>,
+    /// How often the accounts behind sessions and API tokens are read again.
+    #[serde(default = "DirectoryConfig::default_check_interval", with = "super::time")]
+    pub check_every: Duration,
+}
+
+impl DirectoryConfig {
+    fn default_check_interval() -> Duration {
+        Duration::from_secs(60)
+    }
+
+    /// What is wrong with the section, as a clause.
+    pub(super) fn fault(&self) -> Option<String> {
+        let is_ldap = |url: Url| matches!(url.scheme(), "ldap" | "ldaps") && url.has_host();
+        let is_server = |text: &String| Url::parse(text).is_ok_and(is_ldap);
+        if self.servers.is_empty() || !self.servers.iter().all(is_server) {
+            return Some("write each of `servers` as ldaps://HOST or ldap://HOST".to_owned());
+        }
+        if self.roles.values().all(Vec::is_empty) {
+            return Some("`roles` is empty; set which groups have which role".to_owned());
+        }
+        if self.check_every < Duration::from_secs(1) {
+            return Some("`check_every` is at least 1s".to_owned());
+        }
+        // A misspelt group would leave its members without limits.
+        let (group, _) = self.scopes.iter().find(|(group, scope)| {
+            let highest = self.roles.iter().rfind(|(_, groups)| groups.contains(group));
+            scope.is_empty() || highest.is_none_or(|(role, _)| *role == UserRole::Admin)
+        })?;
+        Some(format!(
+            "{group:?} in `scopes` needs at least one protection group, and with the same \
+             spelling a role below admin in `roles`"
+        ))
+    }
 }
 
 /// `[console.openid]`: an OpenID Connect provider.
@@ -101,6 +156,13 @@ impl OpenIdConfig {
 
 impl Default for ConsoleConfig {
     fn default() -> Self {
-        Self { enabled: true, listen: None, certificate: None, key: None, openid: None }
+        Self {
+            enabled: true,
+            listen: None,
+            certificate: None,
+            key: None,
+            openid: None,
+            directory: None,
+        }
     }
 }

@@ -43,7 +43,7 @@ impl<'p> Trust<'p> {
 
     /// The certificates are read each time, so a change needs no restart. An HTTP client uses one
     /// configuration for the server and the proxy, so `proxy_host` is verified by the system's CAs.
-    pub(super) async fn client_config(
+    pub async fn client_config(
         self,
         proxy_host: Option<&str>,
     ) -> Result<ClientConfig, OutgoingError> {

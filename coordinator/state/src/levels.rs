@@ -76,6 +76,10 @@ pub const STATISTICS: u32 = 7;
 /// Since this level, users have second factors, come from an identity provider, and can be auditors
 /// or scoped to groups.
 pub const LOGINS: u32 = 7;
+/// Since this level, users come from a directory.
+const DIRECTORY_USERS: u32 = 11;
+/// Since this level, the credentials of a target can name a cloud identity instead of a key.
+pub const CLOUD_IDENTITIES: u32 = 11;
 /// Since this level, a VM can continue the history of another one.
 pub const INHERITING: u32 = 7;
 /// Since this level, the state knows clones of VMs that run on other hosts.
@@ -217,6 +221,7 @@ pub fn level_of(change: &Change) -> u32 {
         Change::Prune(_) | Change::KnowMembers { .. } | Change::Recovery(_) => 1,
         Change::Users(change) => match **change {
             UserChange::SeeFailures { .. } => MOVES,
+            UserChange::SetDirectoryUser { .. } => DIRECTORY_USERS,
             UserChange::CreateSetupLink { .. } | UserChange::AddFirstUser { .. } => FIRST_RUN,
             UserChange::SetSecondFactor { .. }
             | UserChange::UseCode { .. }

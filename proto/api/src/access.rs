@@ -77,6 +77,8 @@ pub struct SessionStatus {
     pub session: Option<Session>,
     /// Name of the identity provider, if there is one.
     pub provider: Option<String>,
+    /// Whether users of an Active Directory domain can log in.
+    pub directory: bool,
     /// False until the first user is created.
     pub has_users: bool,
 }

@@ -108,7 +108,7 @@ async fn confirm_recovery_kit(call: Call, _: Empty) -> ApiResult<Empty> {
 /// The kit on this machine, unless it is missing, damaged, or older than the current key. Under
 /// four-eyes approval there is none, because its holder can create the second operator.
 async fn current_kit(call: &Call) -> Option<(PathBuf, RecoveryKit)> {
-    let needs_two = call.console.leader.settings().retention.second_approver;
+    let needs_two = call.console.leader.settings().retention.needs_approval();
     let path = call.console.site.recovery_kit.clone().filter(|_| !needs_two)?;
     let load = move || RecoveryKit::load(&path).ok().map(|kit| (path, kit));
     let found = outrider_process::runtime::blocking::spawn(load).await.ok()?;

@@ -25,7 +25,7 @@ use outrider_coordinator::outgoing::Trust;
 use outrider_process::causes::with_causes;
 use outrider_proto::error_code::{BUSY, PROVIDER_FAILED, ROLE_TOO_LOW};
 use outrider_settings::role::UserRole;
-use outrider_state::access::users::OpenIdSubject;
+use outrider_state::access::users::ExternalSubject;
 use serde_json::Value;
 use tokio::sync::{Mutex, Semaphore};
 
@@ -60,7 +60,7 @@ pub(crate) struct IdentityProvider {
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct ProviderUser {
     pub(crate) name: String,
-    pub(crate) subject: OpenIdSubject,
+    pub(crate) subject: ExternalSubject,
     pub(crate) role: UserRole,
 }
 
@@ -230,7 +230,7 @@ impl IdentityProvider {
         token: &CoreIdToken,
         nonce: &Nonce,
         access_token: &AccessToken,
-    ) -> ApiResult<OpenIdSubject> {
+    ) -> ApiResult<ExternalSubject> {
         // The verifier requires the console among the audiences. The others are checked below.
         let verifier = client.id_token_verifier().set_other_audience_verifier_fn(|_| true);
         let claims = token.claims(&verifier, nonce).map_err(|error| failed(with_causes(&error)))?;
@@ -243,7 +243,7 @@ impl IdentityProvider {
                 return Err(failed("its access token belongs to another login"));
             }
         }
-        Ok(OpenIdSubject {
+        Ok(ExternalSubject {
             issuer: self.config.issuer.clone(),
             id: claims.subject().as_str().to_owned(),
         })
@@ -264,7 +264,7 @@ impl IdentityProvider {
     }
 
     /// Name and role from the claims of a verified token.
-    fn person(&self, claims: &Value, subject: OpenIdSubject) -> ApiResult<ProviderUser> {
+    fn person(&self, claims: &Value, subject: ExternalSubject) -> ApiResult<ProviderUser> {
         let OpenIdConfig { name_claim, role_claim, roles, .. } = &self.config;
         let Some(name) = claims[name_claim].as_str() else {
             return Err(failed(format!("it sent no {name_claim:?} to name you by"))
@@ -322,7 +322,7 @@ mod tests {
         ]);
         let config = OpenIdConfig { roles, ..OpenIdConfig::default() };
         let provider = IdentityProvider::new(config, ProxyConfig::default());
-        let subject = || OpenIdSubject { issuer: "i".into(), id: "1".into() };
+        let subject = || ExternalSubject { issuer: "i".into(), id: "1".into() };
         let role = |groups: Value| {
             let claims = json!({ "preferred_username": "ann", "groups": groups });
             provider.person(&claims, subject()).map(|person| person.role)

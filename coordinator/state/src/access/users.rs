@@ -57,7 +57,7 @@ pub struct User {
     pub second_factor: Option<SecondFactor>,
     /// Who the person is for the identity provider.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub subject: Option<OpenIdSubject>,
+    pub subject: Option<ExternalSubject>,
     /// The groups whose VMs the user may change things of. Empty: all.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub groups: BTreeSet<GroupId>,
@@ -71,11 +71,20 @@ pub struct SecondFactor {
     pub used: u64,
 }
 
-/// A person at an identity provider. Names there may change; this does not.
+/// A person at an identity provider or in a directory. Names there may change; this does not.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct OpenIdSubject {
+pub struct ExternalSubject {
     pub issuer: String,
     pub id: String,
+}
+
+impl ExternalSubject {
+    /// The issuer of a directory's accounts is this, followed by the domain's distinguished name.
+    pub const DIRECTORY_PREFIX: &str = "ldap:///";
+
+    pub fn is_of_directory(&self) -> bool {
+        self.issuer.starts_with(Self::DIRECTORY_PREFIX)
+    }
 }
 
 /// Omits a number that is not set, so that the stored state is the one of older releases.
@@ -180,8 +189,16 @@ pub enum UserChange {
     #[serde(rename = "Arrive")]
     ProviderLogin {
         name: String,
-        subject: OpenIdSubject,
+        subject: ExternalSubject,
         role: UserRole,
+    },
+    /// Creates or updates the user of a directory's account. It follows a renamed account, and
+    /// replaces the user of another account that had the name before.
+    SetDirectoryUser {
+        name: String,
+        subject: ExternalSubject,
+        role: UserRole,
+        groups: BTreeSet<GroupId>,
     },
 }
 
@@ -274,7 +291,7 @@ impl State {
 
 impl UserDirectory {
     /// The name of the person whom an identity provider vouches for.
-    pub fn arrived(&self, subject: &OpenIdSubject) -> Option<&str> {
+    pub fn arrived(&self, subject: &ExternalSubject) -> Option<&str> {
         let found = self.users.iter().find(|(_, user)| user.subject.as_ref() == Some(subject));
         found.map(|(name, _)| name.as_str())
     }
@@ -286,7 +303,7 @@ impl UserDirectory {
     fn provider_login(
         &mut self,
         name: String,
-        subject: OpenIdSubject,
+        subject: ExternalSubject,
         role: UserRole,
         now: u64,
     ) -> Result<(), UserRefusal> {
@@ -313,6 +330,68 @@ impl UserDirectory {
         };
         self.insert(name, user);
         Ok(())
+    }
+
+    fn set_directory_user(
+        &mut self,
+        name: &str,
+        subject: ExternalSubject,
+        role: UserRole,
+        now: u64,
+    ) -> Result<(), UserRefusal> {
+        match self.users.get(name).map(|holder| holder.subject.as_ref()) {
+            None => {}
+            Some(Some(holder)) if *holder == subject => {}
+            Some(Some(holder)) if holder.is_of_directory() => {
+                self.tokens.retain(|_, token| token.created_by != name);
+                self.change(UserChange::RemoveUser { name: name.to_owned() }, now)?;
+            }
+            Some(_) => return Err(UserRefusal::NameHeld(name.to_owned())),
+        }
+        if let Some(former) = self.arrived(&subject).map(str::to_owned)
+            && let Some(user) = self.users.remove(&former)
+        {
+            self.users.insert(name.to_owned(), user);
+            let owners = self.sessions.values_mut().map(|session| &mut session.user);
+            let creators = self.tokens.values_mut().map(|token| &mut token.created_by);
+            owners.chain(creators).filter(|it| **it == former).for_each(|it| name.clone_into(it));
+        }
+        self.provider_login(name.to_owned(), subject, role, now)
+    }
+
+    /// Whether the fabric itself authenticates this caller, who is named as in the audit log: an
+    /// operator, a user with a password, or an API token that one of these has created.
+    pub fn is_local(&self, caller: &str) -> bool {
+        let token = caller.strip_prefix("token/");
+        let token = self.tokens.values().find(|it| Some(&*it.name) == token);
+        let (person, since_ms) =
+            token.map_or((caller, u64::MAX), |it| (&*it.created_by, it.created_ms));
+        // A later user of the same name has not created the token.
+        let user = self.users.get(person).filter(|user| user.created_ms <= since_ms);
+        person.starts_with("operator/") || user.is_some_and(|user| user.subject.is_none())
+    }
+
+    /// Whether a change creates, alters or removes a user with a password, or prepares that.
+    pub fn manages_local_user(&self, change: &UserChange) -> bool {
+        match change {
+            UserChange::AddUser { .. } | UserChange::CreateSetupLink { .. } => true,
+            UserChange::ChangeUser { name, .. }
+            | UserChange::RemoveUser { name }
+            | UserChange::SetSecondFactor { user: name, .. }
+            | UserChange::SetScope { user: name, .. } => {
+                // An unknown user may exist by the time the change is applied.
+                self.users.get(name).is_none_or(|user| user.subject.is_none())
+            }
+            UserChange::AddFirstUser { .. }
+            | UserChange::BeginSession { .. }
+            | UserChange::EndSession { .. }
+            | UserChange::AddToken { .. }
+            | UserChange::RemoveToken { .. }
+            | UserChange::SeeFailures { .. }
+            | UserChange::UseCode { .. }
+            | UserChange::ProviderLogin { .. }
+            | UserChange::SetDirectoryUser { .. } => false,
+        }
     }
 
     fn change(&mut self, change: UserChange, now: u64) -> Result<(), UserRefusal> {
@@ -403,6 +482,10 @@ impl UserDirectory {
             }
             UserChange::ProviderLogin { name, subject, role } => {
                 self.provider_login(name, subject, role, now)?;
+            }
+            UserChange::SetDirectoryUser { name, subject, role, groups } => {
+                self.set_directory_user(&name, subject, role, now)?;
+                self.known(&name)?.groups = groups;
             }
             UserChange::RemoveToken { name } => {
                 let before = self.tokens.len();
@@ -533,7 +616,7 @@ mod tests {
         let mut people = with_user("ann");
         let arrive = |name: &str, id: &str, role| UserChange::ProviderLogin {
             name: name.into(),
-            subject: OpenIdSubject { issuer: "https://login".into(), id: id.into() },
+            subject: ExternalSubject { issuer: "https://login".into(), id: id.into() },
             role,
         };
         let held = Err(UserRefusal::NameHeld("ann".into()));

@@ -1,5 +1,5 @@
-//! Login and logout: by password, with a second factor if the user has one, or by the identity
-//! provider.
+//! Login and logout: by password, with a second factor if the user has one, by the directory, or
+//! by the identity provider.
 
 use axum::http::{StatusCode, header};
 use outrider_api::access::{
@@ -18,6 +18,7 @@ use outrider_state::State;
 use outrider_state::access::users::UserChange;
 
 use crate::auth::caller::{Caller, OpenSession, SESSION_COOKIE, cookie, cookie_value, new_secret};
+use crate::auth::directory::{self, Directory};
 use crate::auth::provider::{IdentityProvider, ProviderUser};
 use crate::auth::totp;
 use crate::error::{ApiError, ApiResult};
@@ -48,6 +49,7 @@ async fn session(call: Call) -> ApiResult<SessionStatus> {
     Ok(SessionStatus {
         session: call.caller.clone().map(|caller| describe(&call, caller)),
         provider: call.console.provider.as_ref().map(|provider| provider.name().to_owned()),
+        directory: call.console.directory.is_some(),
         has_users: call.console.read(|state| !state.access.users.is_empty()),
     })
 }
@@ -56,7 +58,13 @@ async fn log_in(
     call: Call,
     LoginRequest { name, password, code }: LoginRequest,
 ) -> ApiResult<WithCookies<NewSession>> {
-    check(&call, &name, password, &code).await?;
+    // The password of a local user never goes to the directory.
+    let is_local =
+        !name.contains(['\\', '@']) || call.console.read(|state| state.access.is_local(&name));
+    let name = match call.console.directory.as_ref().filter(|_| !is_local) {
+        Some(directory) => check_in_directory(&call, directory, &name, &password).await?,
+        None => check(&call, &name, password, &code).await.map(|()| name)?,
+    };
     begin_session(&call, name).await
 }
 
@@ -230,6 +238,38 @@ async fn check(call: &Call, name: &str, password: String, code: &str) -> ApiResu
     }
     console.logins.lock().succeeded(name, &call.from);
     Ok(())
+}
+
+/// Checks the password of a directory's account, and updates its user. Returns the user's name.
+async fn check_in_directory(
+    call: &Call,
+    directory: &Directory,
+    typed: &str,
+    password: &str,
+) -> ApiResult<String> {
+    const REFUSED: &str =
+        "the name or the password is wrong, or the account is disabled, locked or expired";
+    check_rate_limit(call, typed)?;
+    let login = async {
+        let mut connection = directory.connect().await?;
+        let account = connection.account_named(typed).await?;
+        let account = account.ok_or_else(|| failed_login(call, typed, REFUSED))?;
+        // All spellings of a name share one limit.
+        check_rate_limit(call, &account.name)?;
+        let groups = connection.groups_of(&account).await?;
+        if !connection.accepts(&account, password).await?
+            || !account.is_enabled(call.console.now_ms())
+        {
+            return Err(failed_login(call, &account.name, REFUSED));
+        }
+        Ok((account, groups))
+    };
+    let (account, groups) = directory.limited(Box::pin(login)).await?;
+    call.console.logins.lock().succeeded(&account.name, &call.from);
+    let grant = directory.grant(&call.console, &account, &groups)?;
+    let actor = Actor { name: account.name.clone(), from: call.from.clone(), ..Actor::default() };
+    acting(actor, directory::update_user(&call.console, &account, grant)).await?;
+    Ok(account.name)
 }
 
 /// Refuses a login if too many failed before.

@@ -87,14 +87,17 @@ export function login(done, provider, error) {
       wrong,
       h("button", { type: "submit", class: provider ? null : "primary" }, t("logIn")),
     ),
-    !provider && firstUserHint(),
+    loginHint(provider),
   );
 }
 
-/** Stays empty once there is a user. */
-function firstUserHint() {
+/** Says how domain users write their name, or how to create the first user. */
+function loginHint(provider) {
   const hint = h("div");
-  const show = (status) => status.has_users === false && hint.append(h("p", { class: "quiet" }, prose(t("noUser"))), h("pre", null, "outrider user setup-link"));
+  const show = (/** @type {Api.SessionStatus} */ status) => {
+    if (status.directory) hint.append(h("p", { class: "quiet" }, prose(t("domainLogin"))));
+    else if (!provider && status.has_users === false) hint.append(h("p", { class: "quiet" }, prose(t("noUser"))), h("pre", null, "outrider user setup-link"));
+  };
   ask("GET", "/session").then(show, () => {});
   return hint;
 }

@@ -7,6 +7,7 @@ addTexts({
   oldPassword: ["Old password", "Altes Passwort", "旧密码"],
   newPassword: ["New password", "Neues Passwort", "新密码"],
   logInBy: ["Log in with {name}", "Anmelden mit {name}", "使用 {name} 登录"],
+  domainLogin: ["With a domain account, enter `DOMAIN\\name` or `name@domain`.", "Geben Sie für ein Domänenkonto `DOMAIN\\name` oder `name@domain` ein.", "使用域帐户时，请输入 `DOMAIN\\name` 或 `name@domain`。"],
   providerRefused: ["The identity provider did not log you in. Try again, or log in with a password.", "Der Identitätsanbieter hat Sie nicht angemeldet. Versuchen Sie es noch einmal, oder melden Sie sich mit einem Passwort an.", "身份提供商未能让您登录。请重试，或使用密码登录。"],
   secondFactor: ["Second factor", "Zweiter Faktor", "第二因素"],
   factorOn: ["On. A login also takes the code that your authenticator app shows.", "Ein. Zur Anmeldung gehört auch der Code, den Ihre Authenticator-App zeigt.", "已启用。登录时还需要验证器应用显示的验证码。"],

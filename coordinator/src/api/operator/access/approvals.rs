@@ -9,6 +9,7 @@ use outrider_state::retention::{RetentionChange, moment};
 use outrider_state::{Change, Command, Outcome, State};
 use tonic::Status;
 
+use crate::access::actor;
 use crate::api::operator::OperatorService;
 use crate::api::refused;
 
@@ -18,29 +19,38 @@ impl OperatorService {
     /// # Errors
     /// A second operator has to ask for it. The request is recorded.
     pub(crate) async fn approved(&self, what: &str, by: &str) -> Result<(), Status> {
-        if !self.leader.settings().retention.second_approver {
+        let settings = &self.leader.settings().retention;
+        if !settings.needs_approval() {
             return Ok(());
         }
+        let may_approve = !settings.local_approver || self.read(actor::is_local);
         let by = &self.read(|state| accountable(state, by))?;
         let now = self.now();
         let asked = self.read(|state| state.retention.approvals.waiting(what, now).cloned());
         let first = match asked {
-            Some(first) if first.by != *by => {
+            Some(first) if first.by != *by && may_approve => {
                 tracing::info!(operator = by, first = first.by, what, "a second operator agrees");
                 return Ok(());
             }
-            Some(first) => first,
-            None => {
+            Some(first) if first.by == *by => first,
+            _ => {
+                // The request becomes this caller's, so a local user who asked first can approve.
+                self.settled(what).await?;
                 let (what, by) = (what.to_owned(), by.to_owned());
                 self.keep(RetentionChange::Ask { what, by: by.clone() }).await?;
                 ApprovalRequest { by, at_ms: now }
             }
         };
         let until = moment(first.at_ms.saturating_add(APPROVAL_TIMEOUT_MS));
+        let second = match settings.local_approver {
+            true => "another person, as a local user or with a certificate,",
+            false => "a second operator",
+        };
         Err(status(
             &error_code::SECOND_OPERATOR,
             format!(
-                "{} has asked for this; it is done when a second operator runs the same command before {until}",
+                "{} has asked for this; it is done when {second} runs the same command before \
+                 {until}",
                 first.by
             ),
         ))

@@ -6,7 +6,7 @@ use outrider_proto::ids::GroupId;
 use outrider_proto::status::status;
 use outrider_proto::{error_code, rpc};
 use outrider_settings::role::UserRole;
-use outrider_state::access::users::{User, UserChange, UserRefusal};
+use outrider_state::access::users::{ExternalSubject, User, UserChange, UserRefusal};
 use outrider_state::{Change, Outcome, Refusal, State};
 use tonic::Status;
 
@@ -142,7 +142,15 @@ pub async fn change(
     let role = |state: &State| state.access.users.get(&r.name).map(|user| user.role);
     let role = new_role.or(leader.member().replica().read(role)).unwrap_or(UserRole::Viewer);
     let groups = scope_of(leader, &r.groups, role)?;
-    if let Some(subject) = leader.member().replica().read(subject).filter(|_| changes) {
+    let subject = leader.member().replica().read(subject);
+    if subject.as_ref().is_some_and(ExternalSubject::is_of_directory) {
+        return Err(Status::failed_precondition(format!(
+            "the directory decides about the password, role and groups of {}; change them there, \
+             or `roles` and `scopes` in [console.directory]",
+            r.name
+        )));
+    }
+    if let Some(subject) = subject.filter(|_| changes) {
         return Err(Status::failed_precondition(format!(
             "{:?} comes from the identity provider {}, which decides about password and role; change them there, or `roles` in \
              [console.openid]",
@@ -179,6 +187,15 @@ pub async fn remove(leader: &Leader, name: String) -> Result<(), Status> {
 
 /// Proposes a change of users, sessions or tokens.
 pub async fn propose(leader: &Leader, change: UserChange) -> Result<(), Status> {
+    let is_barred =
+        |state: &State| state.access.manages_local_user(&change) && !actor::is_local(state);
+    if leader.settings().retention.local_approver && leader.member().replica().read(is_barred) {
+        return Err(status(
+            &error_code::ROLE_TOO_LOW,
+            "`local_approver` is on, so only local administrators and operators with a \
+             certificate manage local users",
+        ));
+    }
     match leader.propose(Change::Users(Box::new(change))).await {
         Ok(Outcome::Refused(refusal)) => Err(crate::api::refused(&refusal)),
         Ok(_) => Ok(()),

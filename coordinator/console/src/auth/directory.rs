@@ -1,0 +1,223 @@
+//! Users of an Active Directory domain: their roles and scopes, and how long they keep them.
+
+mod ldap;
+
+use std::collections::BTreeSet;
+use std::fmt::Display;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use outrider_coordinator::access::actor::{Actor, acting};
+use outrider_coordinator::api::operator::access::users;
+use outrider_coordinator::config::DirectoryConfig;
+use outrider_proto::error_code::{BUSY, PROVIDER_FAILED, ROLE_TOO_LOW};
+use outrider_proto::ids::GroupId;
+use outrider_settings::role::UserRole;
+use outrider_state::access::users::{ExternalSubject, UserChange};
+use tokio::sync::Semaphore;
+use tokio::time::timeout;
+
+use self::ldap::{Account, Connection};
+use crate::console::Console;
+use crate::error::{ApiError, ApiResult};
+
+/// After this time, the next domain controller is tried.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// Members that forward a call wait a little longer.
+const LOGIN_TIMEOUT: Duration = Duration::from_secs(15);
+/// Anybody can begin a login.
+const MAX_CONCURRENT_LOGINS: usize = 16;
+/// Names the periodic check in the audit log. No user can have this name.
+const CHECK_ACTOR: &str = "directory/check";
+
+pub(crate) struct Directory {
+    config: DirectoryConfig,
+    permits: Semaphore,
+    /// Index of the server to try first, modulo their number.
+    preferred: AtomicUsize,
+}
+
+/// A role, and the protection groups to which it is limited; none means all.
+pub(crate) type RoleGrant = (UserRole, BTreeSet<GroupId>);
+
+impl Directory {
+    pub(crate) fn new(config: DirectoryConfig) -> Self {
+        Self { config, permits: Semaphore::new(MAX_CONCURRENT_LOGINS), preferred: 0.into() }
+    }
+
+    /// Connects to the first domain controller that works.
+    pub(crate) async fn connect(&self) -> ApiResult<Connection<'_>> {
+        let (servers, first) = (&self.config.servers, self.preferred.load(Ordering::Relaxed));
+        let mut failures = Vec::new();
+        for index in (first..first + servers.len()).map(|index| index % servers.len()) {
+            self.preferred.store(index, Ordering::Relaxed);
+            let server = &servers[index];
+            let opening = Box::pin(Connection::open(&self.config, server));
+            failures.push(match timeout(CONNECT_TIMEOUT, opening).await {
+                Ok(Ok(connection)) => return Ok(connection),
+                Ok(Err(error)) => format!("{server}: {error}"),
+                Err(_) => format!("{server} does not answer"),
+            });
+        }
+        Err(unavailable(failures.join("; ")))
+    }
+
+    /// Bounds the number and the duration of logins.
+    pub(crate) async fn limited<T>(
+        &self,
+        login: impl Future<Output = ApiResult<T>>,
+    ) -> ApiResult<T> {
+        let _permit = self.permits.try_acquire().map_err(|_| {
+            ApiError::new(&BUSY, "too many logins are in progress")
+                .hint("Try again in a moment.")
+                .retry_after(2)
+        })?;
+        self.in_time(login).await
+    }
+
+    async fn in_time<T>(&self, work: impl Future<Output = ApiResult<T>>) -> ApiResult<T> {
+        timeout(LOGIN_TIMEOUT, work).await.unwrap_or_else(|_| {
+            self.preferred.fetch_add(1, Ordering::Relaxed);
+            Err(unavailable(format!("it took longer than {} s", LOGIN_TIMEOUT.as_secs())))
+        })
+    }
+
+    /// The highest role that these groups grant, with the scopes of those that grant it.
+    pub(crate) fn grant(
+        &self,
+        console: &Console,
+        account: &Account,
+        groups: &BTreeSet<&str>,
+    ) -> ApiResult<RoleGrant> {
+        for (&role, granting) in self.config.roles.iter().rev() {
+            let mut scope = BTreeSet::new();
+            for group in granting.iter().filter(|group| groups.contains(group.as_str())) {
+                let Some(names) = self.config.scopes.get(group) else {
+                    return Ok((role, BTreeSet::new()));
+                };
+                // A protection group that does not exist grants nothing.
+                let known = |name| users::scope_of(&console.leader, name, role).ok();
+                scope.extend(names.chunks(1).filter_map(known).flatten());
+            }
+            if !scope.is_empty() {
+                return Ok((role, scope));
+            }
+        }
+        Err(ApiError::new(&ROLE_TOO_LOW, format!("{} has no role here", account.name)).hint(
+            "An administrator adds one of your security groups to `roles` in \
+             [console.directory], and checks that the protection groups in its `scopes` exist.",
+        ))
+    }
+
+    /// Reads the accounts of all users with a session or an API token.
+    async fn check_all(&self, console: &Console) -> ApiResult<()> {
+        let now_ms = console.now_ms();
+        let subjects: Vec<ExternalSubject> = console.read(|state| {
+            let access = &state.access;
+            let sessions = access.sessions.values().map(|it| (&it.user, it.expires_ms));
+            let tokens = access.tokens.values().map(|it| (&it.created_by, it.expires_ms));
+            let active = sessions.chain(tokens).filter(|(_, expires_ms)| now_ms < *expires_ms);
+            let names: BTreeSet<_> = active.map(|(name, _)| name).collect();
+            let subjects = names.into_iter().filter_map(|it| access.users.get(it)?.subject.clone());
+            subjects.filter(ExternalSubject::is_of_directory).collect()
+        });
+        if subjects.is_empty() {
+            return Ok(());
+        }
+        let (mut connection, mut outcome) = (self.connect().await?, Ok(()));
+        for subject in &subjects {
+            let check = Box::pin(self.check(console, &mut connection, subject));
+            // One unreadable account must not keep the others from being checked.
+            outcome = outcome.and(self.in_time(async { Ok(check.await) }).await?);
+        }
+        outcome
+    }
+
+    async fn check(
+        &self,
+        console: &Console,
+        connection: &mut Connection<'_>,
+        subject: &ExternalSubject,
+    ) -> ApiResult<()> {
+        let account = connection.account_of(subject).await?;
+        let Some(account) = account.filter(|it| it.is_enabled(console.now_ms())) else {
+            return revoke(console, subject, None).await;
+        };
+        let groups = connection.groups_of(&account).await?;
+        let Ok(grant) = self.grant(console, &account, &groups) else {
+            return revoke(console, subject, None).await;
+        };
+        revoke(console, subject, Some((grant.0, account.password_ms))).await?;
+        update_user(console, &account, grant).await
+    }
+}
+
+/// While this member leads, applies changes of accounts to their users. A directory that does not
+/// answer changes nothing.
+pub(crate) async fn check_accounts(console: Arc<Console>) {
+    let Some(directory) = &console.directory else { return };
+    loop {
+        tokio::time::sleep(directory.config.check_every).await;
+        let actor = Actor { name: CHECK_ACTOR.to_owned(), ..Actor::default() };
+        if console.leader.member().leads().is_some()
+            && let Err(error) = acting(actor, directory.check_all(&console)).await
+        {
+            tracing::warn!(%error, "cannot check the accounts of directory users; will retry");
+        }
+    }
+}
+
+/// Creates the user of an account, or updates its name, role and scope.
+pub(crate) async fn update_user(
+    console: &Console,
+    account: &Account,
+    (role, groups): RoleGrant,
+) -> ApiResult<()> {
+    let (name, subject) = (users::valid_name(&account.name)?, account.subject.clone());
+    let user = console.read(|state| state.access.users.get(&name).cloned());
+    let is_current = user.is_some_and(|user| {
+        user.subject.as_ref() == Some(&subject) && user.role == role && user.groups == groups
+    });
+    if !is_current {
+        let change = UserChange::SetDirectoryUser { name, subject, role, groups };
+        users::propose(&console.leader, change).await?;
+    }
+    Ok(())
+}
+
+/// `remaining` is the account's role, and when its password was set. Removes API tokens above that
+/// role and sessions before that time; without it, the user with all of both.
+async fn revoke(
+    console: &Console,
+    subject: &ExternalSubject,
+    remaining: Option<(UserRole, u64)>,
+) -> ApiResult<()> {
+    let changes = console.read(|state| {
+        let name = state.access.arrived(subject)?;
+        let tokens = state.access.tokens.values().filter(|token| {
+            token.created_by == name && remaining.is_none_or(|(role, _)| role < token.role)
+        });
+        let mut changes: Vec<_> =
+            tokens.map(|token| UserChange::RemoveToken { name: token.name.clone() }).collect();
+        if let Some((_, password_ms)) = remaining {
+            let sessions = state.access.sessions.iter();
+            let old = sessions.filter(|(_, it)| it.user == name && it.created_ms < password_ms);
+            changes.extend(old.map(|(it, _)| UserChange::EndSession { digest: it.clone() }));
+        } else {
+            changes.push(UserChange::RemoveUser { name: name.to_owned() });
+        }
+        Some(changes)
+    });
+    for change in changes.unwrap_or_default() {
+        users::propose(&console.leader, change).await?;
+    }
+    Ok(())
+}
+
+fn unavailable(why: impl Display) -> ApiError {
+    ApiError::new(&PROVIDER_FAILED, format!("the directory cannot be used: {why}")).hint(
+        "Try again, or log in as a local user. An administrator checks the domain controllers, \
+         and `servers`, `ca_file` and the service account in [console.directory].",
+    )
+}

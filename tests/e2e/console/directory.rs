@@ -1,0 +1,169 @@
+//! Logins by Active Directory, against a real domain controller.
+
+mod samba;
+
+use outrider_proto::role::Role;
+use outrider_tests::command::{done, refused};
+use outrider_tests::fabric::MIB;
+use outrider_tests::https::{Answer, Client};
+use outrider_tests::{Fabric, Plan, eventually};
+use serde_json::{Value, json};
+
+use self::samba::{DomainController, PASSWORD};
+use super::http::{console, logged_in, user};
+use crate::offsite::targets::backed_up;
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn domain_users_have_the_rights_of_their_groups_and_cannot_delete_without_a_local_user() {
+    if !samba::in_namespace() {
+        return;
+    }
+    let mut domain = populated_domain();
+    // The first server is down, and the certificate does not name the second.
+    let coordinator_settings = format!(
+        r#"retention = {{ local_approver = true }}
+[console]
+listen = "127.0.0.1:0"
+[console.directory]
+servers = ["ldaps://127.0.0.1:1", "ldaps://localhost", "ldap://127.0.0.1"]
+ca_file = {:?}
+user = "service@corp.test"
+password_file = {:?}
+check_every = "1s"
+roles.admin = ['corp\backup admins (EU)', "No such group"]
+roles.restore-operator = ["CN=Helpdesk,CN=Users,DC=corp,DC=test"]
+roles.operator = ["Domain Users"]
+roles.viewer = ["S-1-5-32-551"]
+scopes."CN=Helpdesk,CN=Users,DC=corp,DC=test" = ["nightly"]
+scopes."Domain Users" = ["later"]
+"#,
+        domain.file("ca.pem"),
+        domain.file("password")
+    );
+    let mut fabric = Fabric::start(Plan { coordinator_settings, ..Plan::default() }).await;
+    let point = backed_up(&fabric, 4 * MIB).await;
+    let address = console(&mut fabric, 0).await;
+    let stranger = Client::new(address, &fabric.identity(Role::Operator, "op"));
+    let local_password = user(&fabric, "ann", "admin").await;
+    eventually("the domain controller answers", async || {
+        let answer = log_in(&stranger, r"CORP\ann", PASSWORD);
+        if answer.status == 200 { Ok(()) } else { Err(answer.text) }
+    })
+    .await;
+
+    names_and_groups(&fabric, &stranger);
+    approvals(&stranger, &logged_in(&stranger, "ann", &local_password), &point.point_id);
+    changed_accounts(&domain, &stranger).await;
+
+    let open = logged_in(&stranger, r"CORP\service", PASSWORD);
+    domain.stop();
+    let down = log_in(&stranger, r"CORP\service", PASSWORD);
+    assert!(down.text.contains("log in as a local user"), "{down:?}");
+    logged_in(&stranger, "ann", &local_password);
+    assert_eq!(session(&open)["role"], "operator");
+}
+
+fn populated_domain() -> DomainController {
+    let mut domain = DomainController::provision();
+    for name in ["service", "ann", "bob", "cat", "dan"] {
+        domain.tool(&format!("user|create|{name}|{PASSWORD}"));
+    }
+    for (group, members) in [("IT", "ann,bob"), ("Backup Admins (EU)", "IT"), ("Helpdesk", "cat")] {
+        domain.tool(&format!("group|add|{group}"));
+        domain.tool(&format!("group|addmembers|{group}|{members}"));
+    }
+    domain.tool("group|addmembers|Backup Operators|dan");
+    domain.set_principal_name("ann", "ann.lee@mail.test");
+    domain.start();
+    domain
+}
+
+fn names_and_groups(fabric: &Fabric, stranger: &Client) {
+    let session_of = |name| session(&logged_in(stranger, name, PASSWORD));
+    for name in [r"corp\ANN", r"corp.test\ann", "ann@CORP.test", "Ann.Lee@mail.test"] {
+        let session = session_of(name);
+        assert_eq!([&session["name"], &session["role"]], [r"CORP\ann", "admin"], "{name}");
+    }
+    for password in ["", "\0", "wrong"] {
+        assert_eq!(log_in(stranger, r"CORP\ann", password).status, 401, "{password:?}");
+    }
+    for name in ["ann", r"OTHER\ann", r"CORP\an*", r"CORP\ann)(cn=*", r"CORP\\61nn", r"CORP\"] {
+        assert_eq!(log_in(stranger, name, PASSWORD).status, 401, "{name}");
+    }
+    assert_eq!(session_of(r"CORP\dan")["role"], "viewer", "a group is named by its SID");
+    assert_eq!(log_in(stranger, r"CORP\service", PASSWORD).status, 403, "its scope is empty");
+    done(fabric, &["group", "create", "later", "--match", "later-*"]);
+    assert_eq!(session_of(r"CORP\service")["role"], "operator", "by the primary group");
+
+    let cat = logged_in(stranger, r"CORP\cat", PASSWORD);
+    assert_eq!(session(&cat)["role"], "restore-operator");
+    let status = |group| cat.ask("GET", &format!("/api/v1/groups/{group}"), None).status;
+    assert_eq!(["nightly", "later"].map(status), [200, 404]);
+    refused(fabric, &["user", "groups", r"CORP\cat", "later"], "the directory decides");
+}
+
+fn approvals(stranger: &Client, local: &Client, point: &str) {
+    let [ann, bob] = [r"CORP\ann", r"CORP\bob"].map(|name| logged_in(stranger, name, PASSWORD));
+    let token = token_of(stranger, &bob, "script");
+    let deletion = json!({ "point_ids": [point], "last": true });
+    for caller in [local, &ann, &bob, &ann, &token] {
+        let answer = send(caller, "POST", "/points/delete", &deletion);
+        assert!(answer.status == 409 && answer.text.contains("as a local user"), "{answer:?}");
+    }
+    let accomplice = json!({ "name": "eve", "role": "admin", "password": PASSWORD });
+    for caller in [&ann, &token, &token_of(stranger, &token, "derived")] {
+        for (method, path, body) in [
+            ("POST", "/users", accomplice.clone()),
+            ("PATCH", "/users/ann", json!({ "password": PASSWORD })),
+            ("PATCH", "/users/ann", json!({ "second_factor": false })),
+            ("DELETE", "/users/ann", json!({})),
+        ] {
+            let answer = send(caller, method, path, &body);
+            assert!(answer.status == 403 && answer.text.contains("local_approver"), "{answer:?}");
+        }
+    }
+    local.call("POST", "/api/v1/users", &accomplice);
+    let deleted = local.call("POST", "/api/v1/points/delete", &deletion);
+    assert_eq!(deleted["points"][0]["state"], "deleted");
+}
+
+async fn changed_accounts(domain: &DomainController, stranger: &Client) {
+    let login = |name| logged_in(stranger, &format!("{name}@corp.test"), PASSWORD);
+    let [ann, bob, cat, dan] = ["ann", "bob", "cat", "dan"].map(login);
+    let token = token_of(stranger, &bob, "left behind");
+    domain.tool("user|rename|ann|--samaccountname=anna");
+    domain.tool("group|removemembers|IT|anna");
+    domain.tool("user|disable|bob");
+    domain.tool("user|delete|cat");
+    domain.tool(&format!("user|create|cat|{PASSWORD}"));
+    domain.tool("user|setpassword|dan|--newpassword=Another-password-3");
+    assert_eq!(log_in(stranger, r"CORP\bob", PASSWORD).status, 401);
+    assert_eq!(session(&login("cat"))["role"], "operator");
+    eventually("sessions follow their accounts", async || {
+        let roles = json!([&ann, &bob, &token, &cat, &dan].map(|it| session(it)["role"].take()));
+        let expected = json!(["operator", null, null, null, null]);
+        if roles == expected { Ok(()) } else { Err(roles.to_string()) }
+    })
+    .await;
+    assert_eq!(session(&ann)["name"], r"CORP\anna");
+}
+
+fn log_in(stranger: &Client, name: &str, password: &str) -> Answer {
+    let client = stranger.with("content-type: application/json");
+    send(&client, "POST", "/session", &json!({ "name": name, "password": password }))
+}
+
+fn send(client: &Client, method: &str, path: &str, body: &Value) -> Answer {
+    client.ask(method, &format!("/api/v1{path}"), Some(&body.to_string()))
+}
+
+fn session(client: &Client) -> Value {
+    client.ask("GET", "/api/v1/session", None).json()["session"].take()
+}
+
+fn token_of(stranger: &Client, creator: &Client, name: &str) -> Client {
+    let request = json!({ "name": name, "role": "admin", "valid_days": 1 });
+    let token = creator.call("POST", "/api/v1/tokens", &request)["token"].take();
+    let bearer = format!("authorization: Bearer {}", token.as_str().expect("a token"));
+    stranger.with(bearer).with("content-type: application/json")
+}
