@@ -103,6 +103,15 @@ storage:
   antiAffinity: required
   nodeSelector: {}
   tolerations: []
+  # For off-site targets that use a cloud identity instead of a key. The account needs no rights in Kubernetes.
+  serviceAccount:
+    create: false
+    # Empty: RELEASE-outrider-storage if it is created, else the namespace's default.
+    name: ""
+    # Such as eks.amazonaws.com/role-arn or azure.workload.identity/client-id.
+    annotations: {}
+  # Such as azure.workload.identity/use: "true".
+  podLabels: {}
   # Sections of storage.toml beyond what the chart sets, such as limits: {...}.
   config: {}
   # As in a pod's spec. A value in `config` can name a variable as ${NAME}, or a file of a volume.

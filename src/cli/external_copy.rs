@@ -18,7 +18,7 @@ use crate::report::announce;
 /// How to reach a bucket without a fabric.
 #[derive(Debug, Args)]
 pub(super) struct BucketAccess {
-    /// The key of the bucket: a TOML file with key_id and secret
+    /// The key of the bucket: a TOML file with key_id and secret, or with identity
     #[arg(long, value_name = "FILE", requires = "kit")]
     credentials: Option<PathBuf>,
     /// The CA that has signed the certificate of the bucket's server (PEM); without it those of the system

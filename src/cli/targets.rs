@@ -89,7 +89,7 @@ pub(super) struct TargetName {
 
 #[derive(Debug, Args)]
 pub(super) struct TargetOptions {
-    /// A TOML file with `key_id` and `secret`. The coordinators store them encrypted, and never show them
+    /// A TOML file with `key_id` and `secret`, or with `identity`. The coordinators store them encrypted, and never show them
     #[arg(long = "credentials", value_name = "FILE")]
     credentials_file: Option<PathBuf>,
     /// Certificates (PEM) of a private CA that has signed the server's
@@ -146,9 +146,10 @@ fn print(target: &rpc::Target, json: bool) {
 async fn change(target: String, url: String, options: TargetOptions, json: bool) -> CommandResult {
     let TargetOptions { credentials_file, ca_file, mut settings, dry_run, connection } = options;
     let credentials = credentials_file.as_deref().map(Credentials::from_file).transpose()?;
-    settings.credentials = credentials.map(|Credentials { key_id, secret, session_token }| {
-        TargetCredentials { key_id, secret, session_token }
-    });
+    settings.credentials =
+        credentials.map(|Credentials { key_id, secret, session_token, identity }| {
+            TargetCredentials { key_id, secret, session_token, identity }
+        });
     let read =
         |path: PathBuf| outrider_process::io::text::read(&path).map_err(FsError::io("read", &path));
     settings.ca_pem = ca_file.map(read).transpose()?;

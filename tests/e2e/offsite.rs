@@ -1,6 +1,8 @@
 //! Off-site copies of recovery points.
 
 pub(crate) mod benchmark;
+#[cfg(unix)]
+mod cloud_identities;
 pub(crate) mod empty_machine;
 pub(crate) mod folder_copies;
 mod hangs;

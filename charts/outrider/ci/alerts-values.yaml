@@ -39,3 +39,7 @@ console:
     annotations: {nginx.ingress.kubernetes.io/backend-protocol: HTTPS}
 storage:
   persistence: {size: 50Gi}
+  serviceAccount:
+    create: true
+    annotations: {azure.workload.identity/client-id: 00000000-0000-0000-0000-000000000000}
+  podLabels: {azure.workload.identity/use: "true"}

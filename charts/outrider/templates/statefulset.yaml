@@ -27,7 +27,14 @@ spec:
     metadata:
       labels:
         {{- include "outrider.podLabels" (list $ $role) | nindent 8 }}
+        {{- with $values.podLabels }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
       annotations:
+        {{- with ($values.serviceAccount).annotations }}
+        {{- /* A cloud reads them when it admits a pod. */}}
+        checksum/account: {{ toJson . | sha256sum }}
+        {{- end }}
         {{- /* The first pod's file and the zones stand for all, so that a new pod restarts no other. The number of storage nodes counts only for the first layout. */}}
         {{- $config := regexReplaceAll "(?m)^nodes = .*$" (include (printf "outrider.config.%s" $role) (list $ $role 0)) "" }}
         checksum/config: {{ printf "%s%s" $config (toJson $values.zones) | sha256sum }}
@@ -35,6 +42,9 @@ spec:
         {{- toYaml . | nindent 8 }}
         {{- end }}
     spec:
+      {{- if or ($values.serviceAccount).create ($values.serviceAccount).name }}
+      serviceAccountName: {{ $values.serviceAccount.name | default (include "outrider.set" (list $ $role)) | quote }}
+      {{- end }}
       automountServiceAccountToken: false
       terminationGracePeriodSeconds: 60
       {{- include "outrider.pod" (list $ $role) | nindent 6 }}

@@ -65,12 +65,18 @@ pub struct TargetChanges {
 #[serde(deny_unknown_fields)]
 pub struct TargetCredentials {
     /// The access key id.
+    #[serde(default)]
     pub key_id: String,
     /// The secret access key.
+    #[serde(default)]
     pub secret: String,
     /// Of temporary credentials.
     #[serde(default)]
     pub session_token: Option<String>,
+    /// Instead of a secret, the storage node's own identity: `web-identity` or `instance-role` for
+    /// S3, `workload-identity` for Azure.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub identity: String,
 }
 
 /// Changes of a copy policy; omitted fields keep their values.
@@ -154,8 +160,10 @@ impl From<TargetChanges> for rpc::TargetChanges {
 }
 
 impl From<TargetCredentials> for rpc::TargetCredentials {
-    fn from(TargetCredentials { key_id, secret, session_token }: TargetCredentials) -> Self {
-        Self { key_id, secret, session_token: session_token.unwrap_or_default() }
+    fn from(
+        TargetCredentials { key_id, secret, session_token, identity }: TargetCredentials,
+    ) -> Self {
+        Self { key_id, secret, session_token: session_token.unwrap_or_default(), identity }
     }
 }
 

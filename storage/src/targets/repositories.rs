@@ -94,6 +94,7 @@ impl TargetWorker {
                 key_id: given.key_id.clone(),
                 secret: given.secret.clone(),
                 session_token: text(&given.session_token),
+                identity: given.identity.clone(),
             }),
             ca_pem: text(&access.ca_pem),
             proxy: text(&access.proxy),

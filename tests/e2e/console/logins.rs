@@ -1,6 +1,6 @@
 //! Logins to the console: with a second factor, and by an identity provider.
 
-mod provider;
+pub(crate) mod provider;
 
 use std::net::SocketAddr;
 use std::time::SystemTime;

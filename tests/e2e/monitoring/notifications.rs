@@ -91,7 +91,15 @@ fn after_greeting(stream: impl Read + Write) -> std::io::Result<String> {
 }
 
 /// One HTTP request: its head, an empty line, its body.
-pub(crate) fn http(mut stream: TcpStream) -> std::io::Result<String> {
+pub(crate) fn http(stream: TcpStream) -> std::io::Result<String> {
+    http_answering(stream, |_| "HTTP/1.1 204 No Content\r\n\r\n".to_owned())
+}
+
+/// Like [`http`], with a response that depends on the request.
+pub(crate) fn http_answering(
+    mut stream: TcpStream,
+    respond: impl Fn(&str) -> String,
+) -> std::io::Result<String> {
     let mut lines = BufReader::new(stream.try_clone()?);
     let (mut head, mut length) = (String::new(), 0);
     while !head.ends_with("\r\n\r\n") {
@@ -103,8 +111,9 @@ pub(crate) fn http(mut stream: TcpStream) -> std::io::Result<String> {
     }
     let mut body = vec![0; length];
     lines.read_exact(&mut body)?;
-    stream.write_all(b"HTTP/1.1 204 No Content\r\n\r\n")?;
-    Ok(head + &String::from_utf8_lossy(&body))
+    let request = head + &String::from_utf8_lossy(&body);
+    stream.write_all(respond(&request).as_bytes())?;
+    Ok(request)
 }
 
 pub(crate) async fn message(received: &Received, part: &str) -> String {

@@ -71,9 +71,13 @@ pub struct ObjectServer {
 impl ObjectServer {
     /// Starts `program`, and waits until [`BUCKET`] exists and accepts objects.
     pub fn start(kind: ServerKind, program: &Path) -> io::Result<Self> {
+        Self::start_with(kind, Command::new(program))
+    }
+
+    /// Like [`Self::start`], for a command with an environment of its own.
+    pub fn start_with(kind: ServerKind, mut command: Command) -> io::Result<Self> {
         let (dir, address) = (tempfile::tempdir()?, ports::unused(Ipv4Addr::LOCALHOST.into())?);
         let log = File::create(dir.path().join("log"))?;
-        let mut command = Command::new(program);
         command.current_dir(&dir).stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
         configure(kind, &mut command, dir.path(), address)?;
         let mut server = Self { kind, address, child: command.spawn()?, dir };

@@ -14,6 +14,7 @@ import "./texts/targets.js";
 
 const DAY = 86400000;
 const KINDS = ["s3", "azure", "folder", "disks", "reader"];
+const IDENTITIES = { s3: ["web-identity", "instance-role"], azure: ["workload-identity"] };
 const SCHEDULES = { "": "targets.afterBackup", "daily at 01:00": "targets.nightly", "sat at 06:00": "targets.weekly", "monthly on last sun at 06:00": "targets.monthly" };
 
 export const targetPath = (name) => /** @type {const} */ (`/targets/${encodeURIComponent(name)}`);
@@ -22,7 +23,15 @@ const days = (path, label, value, options = {}) => number(path, label, value, { 
 
 function credentials(kind, stored) {
   const [id, key] = kind === "s3" ? [t("targets.keyId"), t("targets.secretKey")] : [t("targets.account"), t("targets.accountKey")];
-  return [text("settings.credentials.key_id", id, "", { required: !stored, placeholder: stored ? t("secretKept") : "" }), secret("settings.credentials.secret", key, stored, { required: true })];
+  const name = text("settings.credentials.key_id", id, "", { required: !stored, placeholder: stored ? t("secretKept") : "" });
+  const password = secret("settings.credentials.secret", key, stored, { required: true });
+  const identity = choice("settings.credentials.identity", t("targets.identity"), "", [["", stored ? t("targets.identityKept") : key], ...IDENTITIES[kind].map((one) => [one, one])]);
+  const onlyWithKey = (one) => {
+    const element = h("fieldset", { class: "bare" }, one.element);
+    identity.element.addEventListener("change", () => (element.hidden = element.disabled = identity.read() !== ""));
+    return { ...one, element, read: () => (identity.read() ? "" : one.read()) };
+  };
+  return [identity, kind === "s3" ? onlyWithKey(name) : name, onlyWithKey(password)];
 }
 
 const immutability = (value) => days("settings.immutable_for_ms", t("targets.immutableDays"), value, { max: 400, hint: t("targets.immutableHint") });

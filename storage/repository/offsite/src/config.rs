@@ -108,9 +108,9 @@ impl fmt::Debug for Tuning {
     }
 }
 
-/// The access key of a bucket.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
+/// The access key of a bucket, or the way to get temporary ones.
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
 pub struct Credentials {
     /// S3: the access key id. Azure: the name of the storage account.
     pub key_id: String,
@@ -119,6 +119,9 @@ pub struct Credentials {
     /// S3: the token of temporary credentials.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub session_token: Option<String>,
+    /// Instead of a secret: `web-identity` or `instance-role` for S3, `workload-identity` for Azure.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub identity: String,
 }
 
 impl Credentials {
@@ -129,7 +132,16 @@ impl Credentials {
     pub fn from_file(path: &Path) -> Result<Self, OffsiteError> {
         let content = text::read(path).map_err(FsError::io("read", path))?;
         // The parser's message would quote the secret.
-        toml::from_str(&content).map_err(|_| OffsiteError::CredentialsFile { path: path.into() })
+        let parsed = toml::from_str(&content).ok().filter(Self::is_complete);
+        parsed.ok_or_else(|| OffsiteError::CredentialsFile { path: path.into() })
+    }
+
+    /// Whether it has either a key or an identity.
+    pub(crate) fn is_complete(&self) -> bool {
+        match self.identity.is_empty() {
+            true => !self.key_id.is_empty() && !self.secret.is_empty(),
+            false => self.secret.is_empty(),
+        }
     }
 }
 

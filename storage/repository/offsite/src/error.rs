@@ -55,10 +55,13 @@ pub enum OffsiteError {
     #[error("{target} cannot be used: {problem}")]
     Settings { target: String, problem: &'static str },
     #[error(
-        "{} holds no credentials: write `key_id = \"...\"` and `secret = \"...\"` on two lines",
+        "{} holds no credentials: write `key_id = \"...\"` and `secret = \"...\"` on two lines, \
+         or only `identity = \"...\"`",
         path.display()
     )]
     CredentialsFile { path: PathBuf },
+    #[error("this machine gets no temporary credentials for {target} ({reason}); {remedy}")]
+    Identity { target: String, reason: String, remedy: &'static str, is_transient: bool },
     #[error(
         "{target} does not enforce locks: {finding}; use a bucket with versioning and Object Lock (Azure: version-level immutability), or a target without immutability"
     )]
@@ -100,6 +103,7 @@ impl OffsiteError {
         matches!(
             self,
             Self::Unavailable { .. }
+                | Self::Identity { is_transient: true, .. }
                 | Self::Stalled { .. }
                 | Self::NotConnected { .. }
                 | Self::Contended { .. }

@@ -5,6 +5,7 @@ mod azure;
 pub(crate) mod deadline;
 pub(crate) mod folder;
 mod http;
+mod identity;
 mod s3;
 mod xml;
 

@@ -201,12 +201,17 @@ impl Provider {
         if URL_SAFE.encode(verifier) != asked["code_challenge"] {
             return Err("the verifier is wrong");
         }
+        let token = self.id_token(&asked["nonce"]);
+        Ok(json!({ "access_token": "x", "token_type": "Bearer", "id_token": token }))
+    }
+
+    pub(crate) fn id_token(&self, nonce: &str) -> String {
         let next = self.0.next.lock().clone();
         let now =
             SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).expect("a time").as_secs();
         let mut claims = json!({
             "iss": self.issuer(), "sub": next.subject, "aud": CLIENT, "iat": now, "exp": now + 300,
-            "nonce": asked["nonce"], "preferred_username": next.name, "groups": next.groups,
+            "nonce": nonce, "preferred_username": next.name, "groups": next.groups,
         });
         for (name, lie) in next.lies.as_object().expect("an object") {
             claims[name] = lie.clone();
@@ -216,7 +221,6 @@ impl Provider {
         let text = [header, claims].map(|part| URL_SAFE.encode(part.to_string())).join(".");
         let key = if next.forged { &self.0.other_key } else { key };
         let signature = key.sign(&SystemRandom::new(), text.as_bytes()).expect("signed");
-        let token = format!("{text}.{}", URL_SAFE.encode(signature));
-        Ok(json!({ "access_token": "x", "token_type": "Bearer", "id_token": token }))
+        format!("{text}.{}", URL_SAFE.encode(signature))
     }
 }

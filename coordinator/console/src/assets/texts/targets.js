@@ -20,6 +20,8 @@ addTexts({
   "targets.bucket": ["Bucket, with an optional prefix", "Bucket, optional mit Präfix", "存储桶，可带前缀"],
   "targets.container": ["Container, with an optional prefix", "Container, optional mit Präfix", "容器，可带前缀"],
   "targets.region": ["Region, if the endpoint does not name it", "Region, falls der Endpunkt sie nicht nennt", "区域（如端点中未包含）"],
+  "targets.identity": ["Authentication", "Authentifizierung", "身份验证"],
+  "targets.identityKept": ["Unchanged, or a new key", "Unverändert oder ein neuer Schlüssel", "保持不变或使用新密钥"],
   "targets.keyId": ["Access key ID", "Zugriffsschlüssel-ID", "访问密钥 ID"],
   "targets.secretKey": ["Secret access key", "Geheimer Zugriffsschlüssel", "秘密访问密钥"],
   "targets.account": ["Storage account", "Speicherkonto", "存储账户"],

@@ -9,6 +9,7 @@ use outrider_proto::ids::TargetId;
 use outrider_proto::rpc;
 use outrider_proto::target::{Immutability, TargetUrl};
 use outrider_settings::target::TargetCredentials;
+use outrider_state::levels::CLOUD_IDENTITIES;
 use outrider_state::offsite::bandwidth::BandwidthRule;
 use outrider_state::offsite::{READER_SCHEME, Target, TargetSettings, credentials_purpose};
 use tonic::Status;
@@ -76,9 +77,17 @@ pub(super) fn changed(
     changes: &rpc::TargetChanges,
 ) -> Result<TargetSettings, Status> {
     let given = changes.clone();
-    let seal = |rpc::TargetCredentials { key_id, secret, session_token }| {
+    if given.credentials.as_ref().is_some_and(|it| !it.identity.is_empty())
+        && leader.member().replica().read(|state| state.members.level) < CLOUD_IDENTITIES
+    {
+        return Err(Status::failed_precondition(
+            "not all coordinators support cloud identities yet; upgrade them, or give a key",
+        ));
+    }
+    let seal = |rpc::TargetCredentials { key_id, secret, session_token, identity }| {
         let session_token = Some(session_token).filter(|token: &String| !token.is_empty());
-        let plain = serde_json::to_vec(&TargetCredentials { key_id, secret, session_token });
+        let plain =
+            serde_json::to_vec(&TargetCredentials { key_id, secret, session_token, identity });
         leader.kek().seal(&credentials_purpose(id), &plain.expect("texts serialize"))
     };
     if given.pull.as_ref().is_some_and(|pull| {

@@ -1,4 +1,4 @@
-//! Azure Blob Storage, with an account key or a shared access signature.
+//! Azure Blob Storage, with an account key, a shared access signature or an access token.
 
 use std::fmt::Write;
 use std::ops::Range;
@@ -185,24 +185,27 @@ impl ObjectStore for AzureStore {
 }
 
 /// `None` if the secret is malformed.
-fn signer(Credentials { key_id: account, secret, .. }: Credentials) -> Option<Signer> {
-    let authorize: Box<dyn Fn(&mut Request) + Send + Sync> =
-        if secret.contains("&sig=") || secret.trim_start_matches('?').starts_with("sig=") {
-            let parameter = |pair: &str| {
-                let (name, value) = pair.split_once('=')?;
-                Some((name.to_owned(), percent_decode_str(value).decode_utf8().ok()?.into_owned()))
-            };
-            let signature: Vec<_> =
-                secret.trim_start_matches('?').split('&').map(parameter).collect::<Option<_>>()?;
-            Box::new(move |request| request.query.extend(signature.iter().cloned()))
-        } else {
-            let key = hmac::Key::new(hmac::HMAC_SHA256, &BASE64_STANDARD.decode(secret).ok()?);
-            Box::new(move |request| sign(request, &account, &key))
+fn signer(Credentials { key_id: account, secret, identity, .. }: Credentials) -> Option<Signer> {
+    let authorize: Signer = if !identity.is_empty() {
+        Box::new(|request, token, _| {
+            request.headers.insert("authorization", format!("Bearer {}", token.secret));
+        })
+    } else if secret.contains("&sig=") || secret.trim_start_matches('?').starts_with("sig=") {
+        let parameter = |pair: &str| {
+            let (name, value) = pair.split_once('=')?;
+            Some((name.to_owned(), percent_decode_str(value).decode_utf8().ok()?.into_owned()))
         };
-    Some(Box::new(move |request, now_unix_ms| {
+        let signature: Vec<_> =
+            secret.trim_start_matches('?').split('&').map(parameter).collect::<Option<_>>()?;
+        Box::new(move |request, _, _| request.query.extend(signature.iter().cloned()))
+    } else {
+        let key = hmac::Key::new(hmac::HMAC_SHA256, &BASE64_STANDARD.decode(secret).ok()?);
+        Box::new(move |request, _, _| sign(request, &account, &key))
+    };
+    Some(Box::new(move |request, credentials, now_unix_ms| {
         request.headers.insert("x-ms-date", xml::http_date(now_unix_ms));
         request.headers.insert("x-ms-version", API_VERSION.into());
-        authorize(request);
+        authorize(request, credentials, now_unix_ms);
     }))
 }
 

@@ -23,6 +23,7 @@ use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use tokio::sync::Notify;
 
+use super::identity::CloudIdentity;
 use super::{Meter, xml};
 use crate::{Bandwidth, Credentials, OffsiteError, TargetConfig, Tuning, blocking};
 
@@ -162,13 +163,15 @@ impl Response {
 }
 
 /// Adds the date and the signature to a request.
-pub(super) type Signer = Box<dyn Fn(&mut Request, u64) + Send + Sync>;
+pub(super) type Signer = Box<dyn Fn(&mut Request, &Credentials, u64) + Send + Sync>;
 
 pub(super) struct HttpClient {
     client: Client,
     url: BucketUrl,
     target: String,
     signer: Signer,
+    credentials: Credentials,
+    identity: Option<CloudIdentity>,
     pub(super) tuning: Tuning,
     bandwidth: Bandwidth,
     meter: Meter,
@@ -178,11 +181,22 @@ pub(super) struct HttpClient {
 
 /// The credentials of a bucket.
 pub(super) fn credentials(config: &TargetConfig) -> Result<Credentials, OffsiteError> {
-    let is_usable = |given: &Credentials| !given.key_id.is_empty() && !given.secret.is_empty();
-    config.credentials.clone().filter(is_usable).ok_or_else(|| OffsiteError::Settings {
-        target: config.url.to_string(),
-        problem: "it needs credentials; name a file with `key_id` and `secret` in --credentials",
+    config.credentials.clone().filter(Credentials::is_complete).ok_or_else(|| {
+        OffsiteError::Settings {
+            target: config.url.to_string(),
+            problem: "it needs credentials; name a file with `key_id` and `secret`, or with \
+                  `identity`, in --credentials",
+        }
     })
+}
+
+/// The error says what is wrong with the target's settings.
+pub(super) fn client(roots: RootCertStore, proxy: Option<&str>) -> Result<Client, &'static str> {
+    let mut builder = http::builder(http::trusting(roots));
+    if let Some(proxy) = proxy {
+        builder = builder.proxy(Proxy::all(proxy).map_err(|_| "its proxy is not a URL")?);
+    }
+    builder.build().map_err(|_| "its TLS settings are invalid")
 }
 
 impl HttpClient {
@@ -206,13 +220,13 @@ impl HttpClient {
         } else if url.tls {
             roots = http::system_roots();
         }
-        let mut builder = http::builder(http::trusting(roots));
-        if let Some(proxy) = &config.proxy {
-            builder =
-                builder.proxy(Proxy::all(proxy).map_err(|_| invalid("its proxy is not a URL"))?);
-        }
+        let credentials = credentials(config)?;
+        let identity = (!credentials.identity.is_empty())
+            .then(|| CloudIdentity::new(config, url, &credentials.identity, &roots));
         Ok(Self {
-            client: builder.build().map_err(|_| invalid("its TLS settings are invalid"))?,
+            identity: identity.transpose().map_err(invalid)?,
+            client: client(roots, config.proxy.as_deref()).map_err(invalid)?,
+            credentials,
             url: url.clone(),
             target,
             signer,
@@ -254,10 +268,16 @@ impl HttpClient {
         let mut attempts = 0;
         loop {
             self.bandwidth.unpaused().await;
+            let credentials = match &self.identity {
+                Some(identity) => &Box::pin(identity.credentials()).await?,
+                None => &self.credentials,
+            };
             let (signed_at, mut delay) = (self.now_unix_ms(), backoff.next_wait());
             let progress = Arc::new(Notify::new());
+            let mut signed = request.clone().header("host", &self.url.authority);
+            (self.signer)(&mut signed, credentials, signed_at);
             let outcome = tokio::select! {
-                outcome = self.attempt(request.clone(), signed_at, &progress) => Some(outcome),
+                outcome = self.attempt(signed, &progress) => Some(outcome),
                 () = stalled(&progress, self.tuning.stall_timeout) => None,
             };
             let was_skewed = self.now_unix_ms().abs_diff(signed_at) > MAX_SIGNING_SKEW_MS;
@@ -316,12 +336,9 @@ impl HttpClient {
 
     async fn attempt(
         &self,
-        mut request: Request,
-        now_unix_ms: u64,
+        request: Request,
         progress: &Arc<Notify>,
     ) -> Result<Response, HttpError> {
-        request.headers.insert("host", self.url.authority.clone());
-        (self.signer)(&mut request, now_unix_ms);
         let (scheme, query) =
             (if self.url.tls { "https" } else { "http" }, request.encoded_query());
         let mark = if query.is_empty() { "" } else { "?" };

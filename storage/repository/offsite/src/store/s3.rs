@@ -15,7 +15,7 @@ use ring::{digest, hmac};
 use roxmltree::Node;
 use tokio::sync::Mutex;
 
-use super::http::{self, HttpClient, Request, RequestClass, Response};
+use super::http::{HttpClient, Request, RequestClass, Response};
 use super::{Cursor, ListPage, Lock, Meter, ObjectStore, Version, VersionKey, xml};
 use crate::format::{self, ObjectKind, ObjectName};
 use crate::{Credentials, OffsiteError, TargetConfig, blocking};
@@ -44,8 +44,9 @@ impl S3Store {
         url: &BucketUrl,
         meter: Meter,
     ) -> Result<Self, OffsiteError> {
-        let (credentials, region) = (http::credentials(config)?, region(url).to_owned());
-        let signer = move |request: &mut Request, now| sign(request, &credentials, &region, now);
+        let region = region(url).to_owned();
+        let signer =
+            move |request: &mut Request, key: &Credentials, now| sign(request, key, &region, now);
         let folders: String = url.path.iter().skip(1).map(|part| format!("{part}/")).collect();
         Ok(Self {
             http: HttpClient::new(config, url, meter, Box::new(signer))?,
@@ -261,7 +262,7 @@ fn with_crc(mut request: Request, crc: u32, body: Bytes) -> Request {
 }
 
 /// The given region, or that in a host such as `s3.eu-central-1.amazonaws.com`.
-fn region(url: &BucketUrl) -> &str {
+pub(super) fn region(url: &BucketUrl) -> &str {
     let in_host = url.authority.strip_prefix("s3.").and_then(|rest| rest.split('.').next());
     let in_host = in_host.filter(|label| label.contains('-') && label.ends_with(char::is_numeric));
     url.region.as_deref().or(in_host).unwrap_or(DEFAULT_REGION)

@@ -161,8 +161,11 @@ impl Clock for SkewedClock {
 /// A target with small packs, short pages and quick retries.
 pub(crate) fn config(url: &str) -> TargetConfig {
     let mut config = TargetConfig::new(url.parse().unwrap(), FABRIC);
-    config.credentials =
-        Some(Credentials { key_id: KEY_ID.into(), secret: SECRET.into(), session_token: None });
+    config.credentials = Some(Credentials {
+        key_id: KEY_ID.into(),
+        secret: SECRET.into(),
+        ..Credentials::default()
+    });
     config.tuning.pack_bytes = PACK_BYTES;
     config.tuning.list_page_len = 4;
     config.tuning.first_retry_delay = Duration::from_millis(1);
