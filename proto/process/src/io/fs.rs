@@ -3,6 +3,9 @@
 //! A rename is durable only after its directory has been synced, and a file's content only after
 //! the file has been synced (POSIX `fsync`, rationale). Windows syncs directories by itself.
 
+#[cfg(windows)]
+mod acl;
+
 use std::fs::{File, OpenOptions, TryLockError};
 use std::io::{self, Read, Seek, Write};
 use std::path::{Path, PathBuf};
@@ -80,25 +83,26 @@ pub fn allocate(mut file: &File, len: u64) -> io::Result<()> {
 /// # Errors
 /// [`FsError::Io`]. After a failed sync the caller must not assume either content.
 pub fn write_atomic(path: &Path, content: &[u8]) -> Result<(), FsError> {
-    replace(path, content, None)
+    replace(path, content, false)
 }
 
-/// As [`write_atomic`]; on Unix only the owner can read the file (mode 0600).
+/// As [`write_atomic`], for secrets. Only the owner can read the file, and on Windows also
+/// administrators and the system, whatever its folder allows.
 ///
 /// # Errors
 /// As [`write_atomic`].
 pub fn write_private(path: &Path, content: &[u8]) -> Result<(), FsError> {
-    replace(path, content, Some(0o600))
+    replace(path, content, true)
 }
 
-/// Like [`write_private`], but an existing file keeps its owner and permissions, and a link to it
-/// stays a link. So a service can still read what an administrator has replaced.
+/// Like [`write_private`], but a link stays a link, and on Unix an existing file keeps its owner and
+/// permissions. So a service can still read what an administrator has replaced.
 ///
 /// # Errors
 /// [`FsError::Io`].
 pub fn update_private(path: &Path, content: &[u8]) -> Result<(), FsError> {
     match std::fs::canonicalize(path) {
-        Ok(target) => replace_with(&target, content, Some(0o600), |file| {
+        Ok(target) => replace_with(&target, content, true, |file| {
             platform::copy_access(&std::fs::metadata(&target)?, file)
         }),
         Err(error) if error.kind() == io::ErrorKind::NotFound => write_private(path, content),
@@ -106,14 +110,14 @@ pub fn update_private(path: &Path, content: &[u8]) -> Result<(), FsError> {
     }
 }
 
-fn replace(path: &Path, content: &[u8], mode: Option<u32>) -> Result<(), FsError> {
-    replace_with(path, content, mode, |_| Ok(()))
+fn replace(path: &Path, content: &[u8], is_private: bool) -> Result<(), FsError> {
+    replace_with(path, content, is_private, |_| Ok(()))
 }
 
 fn replace_with(
     path: &Path,
     content: &[u8],
-    mode: Option<u32>,
+    is_private: bool,
     set_access: impl FnOnce(&File) -> io::Result<()>,
 ) -> Result<(), FsError> {
     let mut temporary = path.as_os_str().to_owned();
@@ -126,10 +130,12 @@ fn replace_with(
         }
         _ => {}
     }
-    let mut options = OpenOptions::new();
-    options.write(true).create_new(true);
-    platform::set_mode(&mut options, mode);
-    let mut file = options.open(&temporary).map_err(FsError::io("create", &temporary))?;
+    let created = if is_private {
+        platform::create_private(&temporary)
+    } else {
+        File::create_new(&temporary)
+    };
+    let mut file = created.map_err(FsError::io("create", &temporary))?;
     set_access(&file).map_err(FsError::io("set the owner of", &temporary))?;
     file.write_all(content).map_err(FsError::io("write", &temporary))?;
     file.sync_all().map_err(FsError::io("sync", &temporary))?;
@@ -272,10 +278,8 @@ mod platform {
         to.set_permissions(from.permissions())
     }
 
-    pub(super) fn set_mode(options: &mut OpenOptions, mode: Option<u32>) {
-        if let Some(mode) = mode {
-            options.mode(mode);
-        }
+    pub(super) fn create_private(path: &Path) -> io::Result<File> {
+        OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)
     }
 
     pub(super) fn sync_dir(dir: &Path) -> io::Result<()> {
@@ -327,9 +331,11 @@ mod platform {
 
 #[cfg(not(unix))]
 mod platform {
-    use std::fs::{File, OpenOptions};
+    use std::fs::File;
     use std::io;
     use std::path::Path;
+
+    pub(super) use super::acl::create_private;
 
     pub(super) fn forget_cached(_file: &File, _offset: u64, _len: u64) {}
 
@@ -337,13 +343,11 @@ mod platform {
         false
     }
 
-    /// Files inherit their access from the folder.
+    /// Services run as the system, which can read every private file.
     #[allow(clippy::unnecessary_wraps, reason = "it can fail on Unix")]
     pub(super) fn copy_access(_from: &std::fs::Metadata, _to: &File) -> io::Result<()> {
         Ok(())
     }
-
-    pub(super) fn set_mode(_options: &mut OpenOptions, _mode: Option<u32>) {}
 
     pub(super) fn sync_dir(_dir: &Path) -> io::Result<()> {
         Ok(())
