@@ -39,8 +39,10 @@ pub struct VmFacts {
     pub group: Option<ClusterGroupState>,
     /// Why changes of its disks cannot be tracked now, as a sentence for the recovery point.
     pub untracked: Option<&'static str>,
-    /// The consistency of its checkpoints, and why, if its source offers no choice.
+    /// The consistency of its checkpoints, and why, if its source determines that.
     pub consistency: Option<(Consistency, &'static str)>,
+    /// Whether that source can do better, by having VSS writers quiesce applications.
+    pub has_vss_writers: bool,
     /// A side effect of backups on this VM, with its remedy. Each backup warns of it.
     pub caveat: Option<&'static str>,
     /// The host it runs on.

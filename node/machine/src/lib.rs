@@ -5,6 +5,7 @@
 //! | `source` | the machine as the agent sees it |
 //! | `frozen` | volumes as they were at a checkpoint |
 //! | `layout` | saves what lies outside the volumes |
+//! | `vss_components` | which components of VSS writers lie on the volumes |
 //! | `linux`, `windows` | find and freeze the volumes |
 
 #![cfg(any(target_os = "linux", windows))]
@@ -14,6 +15,8 @@ mod layout;
 #[cfg(target_os = "linux")]
 mod linux;
 mod source;
+#[cfg(any(windows, test))]
+mod vss_components;
 #[cfg(windows)]
 mod windows;
 

@@ -41,7 +41,11 @@ use crate::layout::SavedLayout;
 const SEPARATE_INSTANTS: &str = "the machine has several thin or system volumes, whose snapshots are taken one after the other: \
     keep the data of each application on one of them, or stop the application with a pre-backup hook";
 
-pub(crate) fn freeze(settings: &Settings, lease: &Lease) -> Result<FrozenMachine, HypervisorError> {
+pub(crate) fn freeze(
+    settings: &Settings,
+    lease: &Lease,
+    _quiesce: bool,
+) -> Result<FrozenMachine, HypervisorError> {
     let storage = Storage::scan()?;
     let (_, mut volumes) = storage.volumes(&settings.config, &settings.scratch);
     if volumes.iter().any(Result::is_ok) {

@@ -230,7 +230,7 @@ impl BackupSource for Machine {
         lease: &Lease,
         vm: VmGuid,
         name: &str,
-        _request: CheckpointRequest,
+        request: CheckpointRequest,
     ) -> Result<Checkpoint, HypervisorError> {
         let checkpoint =
             Checkpoint { id: CheckpointId::random(), name: name.to_owned(), path: vm.to_string() };
@@ -240,7 +240,7 @@ impl BackupSource for Machine {
             *open = None;
             *open = Some(OpenCheckpoint {
                 checkpoint: checkpoint.clone(),
-                frozen: platform::freeze(settings, &lease)?,
+                frozen: platform::freeze(settings, &lease, request.quiesce)?,
             });
             Ok(checkpoint)
         })

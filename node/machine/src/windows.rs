@@ -38,22 +38,31 @@ pub(crate) use self::volume::is_mounted;
 pub(crate) use self::vss::ShadowCopySet;
 use crate::frozen::{FrozenMachine, FrozenVolume, Settings};
 
-pub(crate) fn freeze(settings: &Settings, lease: &Lease) -> Result<FrozenMachine, HypervisorError> {
+pub(crate) fn freeze(
+    settings: &Settings,
+    lease: &Lease,
+    quiesce: bool,
+) -> Result<FrozenMachine, HypervisorError> {
     let volumes = volume::to_back_up(&settings.config)?;
     lease.may_mutate()?;
-    let frozen = freeze_volumes(settings, &volumes)?;
+    let frozen = freeze_volumes(settings, &volumes, quiesce)?;
     Ok(FrozenMachine {
         layout: layout::save(&volumes, &frozen.volumes, &settings.scratch),
         ..frozen
     })
 }
 
-fn freeze_volumes(settings: &Settings, volumes: &[Volume]) -> Result<FrozenMachine, MachineError> {
+fn freeze_volumes(
+    settings: &Settings,
+    volumes: &[Volume],
+    quiesce: bool,
+) -> Result<FrozenMachine, MachineError> {
     let devices = volume::block_devices(volumes).unwrap_or_else(|error| {
         tracing::warn!(%error, "cannot list the machine's disks");
         Vec::new()
     });
-    let shadow_copies = ShadowCopySet::create(volumes.to_vec(), settings.config.vss_writers)?;
+    let with_writers = quiesce && settings.config.vss_writers;
+    let shadow_copies = ShadowCopySet::create(volumes.to_vec(), with_writers)?;
     let opened = volumes
         .iter()
         .zip(&shadow_copies.content.devices)
@@ -104,12 +113,12 @@ pub(crate) fn describe(settings: &Settings) -> Result<(Vec<VmDisk>, VmFacts), Ma
         format: DiskFileFormat::Device,
     };
     let consistency = Some(match config.vss_writers {
-        true => (Consistency::Application, "the VSS writers prepared a copy backup"),
+        true => (Consistency::FileSystem, "shadow copies without VSS writers"),
         false => (Consistency::FileSystem, "`[machine] vss_writers` is off"),
     });
     Ok((
         volume::chosen(config)?.into_iter().map(disk).collect(),
-        VmFacts { consistency, ..VmFacts::default() },
+        VmFacts { consistency, has_vss_writers: config.vss_writers, ..VmFacts::default() },
     ))
 }
 

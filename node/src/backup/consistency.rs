@@ -170,10 +170,12 @@ fn all_strategies(state: &VmState, want: ConsistencyPolicy) -> ConsistencyPlan {
         unmet: vec![UnmetCondition { condition: condition.to_owned(), remedy }],
     };
     if let Some((gives, reason)) = state.facts.consistency {
-        return ConsistencyPlan {
-            ways: vec![way(PreparationMethod::Plain, gives, reason)],
-            unmet: vec![],
-        };
+        let mut ways = vec![way(PreparationMethod::Plain, gives, reason)];
+        if state.facts.has_vss_writers && want.quiesce {
+            let reason = "the VSS writers prepared a copy backup";
+            ways.insert(0, way(PreparationMethod::Quiesce, Consistency::Application, reason));
+        }
+        return ConsistencyPlan { ways, unmet: vec![] };
     }
     if is_replica(state) {
         return only(

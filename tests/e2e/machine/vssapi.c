@@ -39,7 +39,7 @@ static HRESULT set_context(SELF, LONG context) {
     return record(context == VSS_CTX_BACKUP ? "writers" : context == VSS_CTX_FILE_SHARE_BACKUP ? "no-writers" : "persistent");
 }
 static HRESULT set_state(SELF, boolean components, boolean bootable, VSS_BACKUP_TYPE type, boolean partial) {
-    return record(type == VSS_BT_COPY && !components && !partial ? "copy" : "other");
+    return record(type == VSS_BT_COPY && !partial ? components ? "copy-components" : "copy" : "other");
 }
 static HRESULT metadata(SELF, IVssAsync **out) { return start("metadata", out); }
 static HRESULT start_set(SELF, VSS_ID *set) { return record("set"); }
@@ -57,7 +57,8 @@ static HRESULT snapshot(SELF, IVssAsync **out) {
 static HRESULT gather(SELF, IVssAsync **out) { return start("status", out); }
 static HRESULT count(SELF, UINT *writers) { *writers = exists(FOLDER "/silent") ? 0 : 2; return S_OK; }
 static HRESULT writer(SELF, UINT index, VSS_ID *instance, VSS_ID *class, BSTR *name, VSS_WRITER_STATE *state, HRESULT *failure) {
-    BOOL fails = index == 1 && is_frozen && exists(FOLDER "/veto");
+    BOOL fails = is_frozen && (index == 0 || exists(FOLDER "/veto"));
+    *instance = *class = (VSS_ID){index};
     *name = SysAllocString(index ? L"SqlServerWriter" : L"System Writer");
     *state = fails ? VSS_WS_FAILED_AT_FREEZE : VSS_WS_WAITING_FOR_BACKUP_COMPLETE;
     *failure = fails ? VSS_E_WRITERERROR_INCONSISTENTSNAPSHOT : S_OK;
@@ -71,7 +72,38 @@ static HRESULT properties(SELF, VSS_ID copy, VSS_SNAPSHOT_PROP *out) {
 static HRESULT complete(SELF, IVssAsync **out) { return start("complete", out); }
 static HRESULT abort_backup(SELF) { return record("abort"); }
 
+/* Writer 0 has nothing on the volume, and always fails. */
+#define WRITER IVssExamineWriterMetadata *self
+#define COMPONENT(name, folder) \
+    L"<FILE_GROUP logicalPath='SQL' componentName='" name "' selectable='yes'><FILE_LIST path='" folder "'/></FILE_GROUP>"
+static UINT examined;
+static ULONG release_writer(WRITER) { return 0; }
+static HRESULT identity(WRITER, VSS_ID *instance, VSS_ID *class, BSTR *name, VSS_USAGE_TYPE *usage, VSS_SOURCE_TYPE *source) {
+    *instance = *class = (VSS_ID){examined};
+    *name = SysAllocString(examined ? L"SqlServerWriter" : L"System Writer");
+    return S_OK;
+}
+static HRESULT document(WRITER, BSTR *xml) {
+    *xml = SysAllocString(examined ? L"<WRITER_METADATA>" COMPONENT("shop", "%SystemRoot%") COMPONENT("other", "Q:\\data") "</WRITER_METADATA>"
+                                   : L"<WRITER_METADATA/>");
+    return S_OK;
+}
+static IVssExamineWriterMetadataVtbl writer_methods = {.Release = release_writer, .GetIdentity = identity, .SaveAsXML = document};
+static IVssExamineWriterMetadata writer_metadata = {&writer_methods};
+static HRESULT examine(SELF, UINT index, VSS_ID *instance, IVssExamineWriterMetadata **out) {
+    examined = index;
+    *out = &writer_metadata;
+    return S_OK;
+}
+static HRESULT add_component(SELF, VSS_ID instance, VSS_ID class, VSS_COMPONENT_TYPE type, LPCWSTR path, LPCWSTR name) {
+    return instance.Data1 != 1 || type != VSS_CT_FILEGROUP || wcscmp(path, L"SQL") || wcscmp(name, L"shop") ? E_INVALIDARG : record("select");
+}
+static HRESULT succeeded(SELF, VSS_ID instance, VSS_ID class, VSS_COMPONENT_TYPE type, LPCWSTR path, LPCWSTR name, boolean success) {
+    return record("confirm");
+}
+
 static IVssBackupComponentsVtbl methods = {
+    .GetWriterMetadataCount = count, .GetWriterMetadata = examine, .AddComponent = add_component, .SetBackupSucceeded = succeeded,
     .Release = release, .InitializeForBackup = initialize, .SetContext = set_context, .SetBackupState = set_state,
     .GatherWriterMetadata = metadata, .StartSnapshotSet = start_set, .AddToSnapshotSet = add, .PrepareForBackup = prepare,
     .DoSnapshotSet = snapshot, .GatherWriterStatus = gather, .GetWriterStatusCount = count, .GetWriterStatus = writer,

@@ -71,15 +71,11 @@ async fn a_shadow_copy_gives_an_exact_point_or_a_clear_failure_and_is_released()
     assert_fails(&fabric, &job, "has overflowed").await;
     assert!(calls().ends_with("release"));
     sh("cp whole image");
-    for (fault, why) in
-        [("veto", "SqlServerWriter"), ("silent", "no VSS writer"), ("full", "resize shadowstorage")]
-    {
-        sh(&format!("touch {fault}"));
-        assert_fails(&fabric, &fabric.operator.backup(NAME, BackupKind::Incremental).await, why)
-            .await;
-        assert!(calls().ends_with("abort release"));
-        sh(&format!("rm {fault}"));
-    }
+    sh("touch full");
+    let backup = async || fabric.operator.backup(NAME, BackupKind::Incremental).await;
+    assert_fails(&fabric, &backup().await, "resize shadowstorage").await;
+    assert!(calls().ends_with("abort release"));
+    sh("rm full");
 
     // Windows reports the true bitmap, then that all is free, then that all is used.
     for (bitmap, most_mib) in
@@ -94,7 +90,8 @@ async fn a_shadow_copy_gives_an_exact_point_or_a_clear_failure_and_is_released()
         );
         assert_eq!(
             calls(),
-            "initialize writers copy metadata set add prepare status snapshot status complete status release"
+            "initialize writers copy-components metadata select set add prepare status snapshot \
+             status confirm complete status release"
         );
         let restored = export(&fabric, "C:");
         assert_eq!(
@@ -110,6 +107,17 @@ async fn a_shadow_copy_gives_an_exact_point_or_a_clear_failure_and_is_released()
         Vec::from_iter(points.iter().map(Point::consistency)),
         [Consistency::Application; 3]
     );
+    for (fault, why) in [("veto", "SqlServerWriter"), ("silent", "no VSS writer")] {
+        sh(&format!("touch {fault}"));
+        let job = ended(&fabric, &backup().await).await;
+        assert!(job.data_safe && job.warnings.concat().contains(why), "{job:?}");
+        let point = fabric.operator.point(NAME, &job.point_id).await;
+        assert_eq!(point.consistency(), Consistency::FileSystem);
+        assert!(
+            calls().ends_with("abort release initialize no-writers copy set add snapshot release")
+        );
+        sh(&format!("rm {fault}"));
+    }
     for (device, why) in [(r"\\.\C:", "mounted or in use"), (r"C:\file", "not a block device")] {
         let identity = fabric.identity(Role::Operator, "op");
         let refusal = sh(&format!(

@@ -11,6 +11,8 @@ use winapi::um::vsserror::{
     VSS_E_WRITERERROR_INCONSISTENTSNAPSHOT,
 };
 
+use crate::vss_components::SelectionError;
+
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum MachineError {
     #[error("cannot list the volumes: {0}; check them with `mountvol`")]
@@ -26,6 +28,8 @@ pub(crate) enum MachineError {
         remedy(*code)
     )]
     Writer { name: String, code: HRESULT },
+    #[error("VSS writer {name:?} cannot take part: {why}")]
+    Selection { name: String, why: SelectionError },
     #[error(
         "no VSS writer answers; restart the service \"COM+ Event System\", and check `vssadmin list writers`"
     )]
@@ -51,6 +55,15 @@ fn remedy(code: HRESULT) -> &'static str {
 }
 
 impl BackendError for MachineError {
+    /// Writers can also make a call of VSS fail, so any of these may pass without them.
+    fn is_guest_failure(&self) -> bool {
+        match self {
+            Self::Vss { code, .. } => *code != VSS_E_SNAPSHOT_SET_IN_PROGRESS,
+            Self::Writer { .. } | Self::Selection { .. } | Self::NoWriters => true,
+            _ => false,
+        }
+    }
+
     fn retry(&self) -> RetryHint {
         match self {
             Self::Vss { code, .. } | Self::Writer { code, .. } => match *code {

@@ -37,6 +37,7 @@ pub fn qualify(config: MachineConfig) -> Result<String, HypervisorError> {
     let frozen = freeze_volumes(
         &Settings { config, scratch: "".into(), machine: uuid::Uuid::nil(), is_shared: false },
         &volumes,
+        true,
     )?;
     let mut seen = Vec::new();
     for ((volume, copy), file) in volumes.iter().zip(&frozen.volumes).zip(files) {

@@ -11,9 +11,10 @@ use outrider_proto::rpc::BlockDevice;
 use windows::Win32::Foundation::{ERROR_NO_MORE_FILES, MAX_PATH};
 use windows::Win32::Storage::FileSystem::{
     FindFirstVolumeW, FindNextVolumeW, FindVolumeClose, GetDiskFreeSpaceExW, GetDiskFreeSpaceW,
-    GetDriveTypeW, GetVolumeInformationW, GetVolumePathNamesForVolumeNameW,
+    GetDriveTypeW, GetVolumeInformationW, GetVolumeNameForVolumeMountPointW, GetVolumePathNameW,
+    GetVolumePathNamesForVolumeNameW,
 };
-use windows::core::HSTRING;
+use windows::core::{HSTRING, PCWSTR};
 
 use super::device::{disk_geometry, disk_id, disk_name, extents_of};
 use super::error::MachineError;
@@ -100,6 +101,22 @@ pub(super) fn chosen(config: &MachineConfig) -> Result<Vec<Volume>, MachineError
             .unwrap_or(Volume { name: name.clone(), ..Volume::default() })
     };
     Ok(names.iter().map(find).collect())
+}
+
+/// Whether a folder lies on one of these volumes, after following junctions and mount points.
+pub(super) fn contain(volumes: &[Volume], folder: &str) -> bool {
+    let folder = format!("{}\\", folder.trim_end_matches('\\'));
+    let (mut mount, mut name) = (vec![0; MAX_MOUNT_CHARS], [0; MAX_PATH as usize]);
+    // SAFETY: the buffers are locals, and the first call ends `mount` with a null.
+    let found = unsafe {
+        GetVolumePathNameW(&HSTRING::from(&folder), &mut mount)
+            .and_then(|()| GetVolumeNameForVolumeMountPointW(PCWSTR(mount.as_ptr()), &mut name))
+    };
+    // Where Windows cannot tell, the spelling decides.
+    let path = found.ok().and_then(|()| strings(&name).next()).unwrap_or(folder).to_lowercase();
+    let mut roots =
+        volumes.iter().flat_map(|it| [it.guid_path.clone(), format!("{}\\", it.name.display())]);
+    roots.any(|root| path.starts_with(&root.to_lowercase()))
 }
 
 /// Only the node that owns a shared disk has its volumes.

@@ -3,12 +3,14 @@
 
 #![expect(unsafe_code, reason = "calls of COM and VSS")]
 
+use std::collections::HashMap;
 use std::ops::Deref;
 use std::path::PathBuf;
-use std::ptr::{NonNull, null_mut};
+use std::ptr::{NonNull, null, null_mut};
 use std::sync::mpsc;
 use std::thread::JoinHandle;
 
+use winapi::shared::guiddef::IsEqualGUID;
 use winapi::shared::winerror::{E_POINTER, E_UNEXPECTED, HRESULT, RPC_E_TOO_LATE};
 use winapi::um::unknwnbase::IUnknown;
 use winapi::um::vsbackup::{
@@ -18,7 +20,8 @@ use winapi::um::vss::{
     IVssAsync, VSS_BT_COPY, VSS_CTX_BACKUP, VSS_CTX_FILE_SHARE_BACKUP, VSS_ID, VSS_SNAPSHOT_PROP,
     VSS_WS_FAILED_AT_IDENTIFY,
 };
-use winapi::um::vsserror::VSS_S_ASYNC_FINISHED;
+use winapi::um::vsserror::{VSS_E_WRITER_NOT_RESPONDING, VSS_S_ASYNC_FINISHED};
+use winapi::um::vswriter::{VSS_COMPONENT_TYPE, VSS_CT_DATABASE, VSS_CT_FILEGROUP};
 use windows::Win32::System::Com::{
     COINIT_MULTITHREADED, CoInitializeEx, CoInitializeSecurity, CoUninitialize, EOAC_NONE,
     RPC_C_AUTHN_LEVEL_PKT_PRIVACY, RPC_C_IMP_LEVEL_IDENTIFY,
@@ -26,7 +29,8 @@ use windows::Win32::System::Com::{
 use windows::core::{BSTR, HSTRING, PCWSTR};
 
 use super::error::MachineError;
-use super::volume::Volume;
+use super::volume::{self, Volume};
+use crate::vss_components::{self, WriterComponent};
 
 const STEP_TIMEOUT_MS: u32 = 600_000;
 
@@ -49,7 +53,7 @@ impl ShadowCopySet {
         let ((reply, replied), (hold, released)) = (mpsc::sync_channel(1), mpsc::sync_channel(0));
         let thread = std::thread::spawn(move || {
             let created =
-                Requester::new(with_writers).and_then(|it| Ok((it.snapshot(&volumes)?, it)));
+                Requester::new(with_writers).and_then(|mut it| Ok((it.snapshot(&volumes)?, it)));
             match created {
                 Ok((content, requester)) => {
                     let _ = reply.send(Ok(content));
@@ -78,8 +82,17 @@ impl Drop for ShadowCopySet {
 struct Requester {
     components: ComObject<IVssBackupComponents>,
     with_writers: bool,
+    writers: Vec<Writer>,
     /// Dropped last.
     _apartment: Apartment,
+}
+
+struct Writer {
+    name: String,
+    instance: VSS_ID,
+    class: VSS_ID,
+    /// Empty if it has no part in this backup.
+    selected: Vec<WriterComponent>,
 }
 
 impl Requester {
@@ -93,21 +106,26 @@ impl Requester {
             check("set the context", components.SetContext(context.cast_signed()))?;
             check(
                 "select a copy backup",
-                components.SetBackupState(false, with_writers, VSS_BT_COPY, false),
+                components.SetBackupState(with_writers, with_writers, VSS_BT_COPY, false),
             )?;
             components
         };
-        Ok(Self { components, with_writers, _apartment })
+        Ok(Self { components, with_writers, writers: Vec::new(), _apartment })
     }
 
-    fn snapshot(&self, volumes: &[Volume]) -> Result<SetContent, MachineError> {
+    fn snapshot(&mut self, volumes: &[Volume]) -> Result<SetContent, MachineError> {
         // SAFETY: it takes no arguments. Without it, writers would go on waiting for this backup.
         self.try_snapshot(volumes).inspect_err(|_| _ = unsafe { self.components.AbortBackup() })
     }
 
-    fn try_snapshot(&self, volumes: &[Volume]) -> Result<SetContent, MachineError> {
+    fn try_snapshot(&mut self, volumes: &[Volume]) -> Result<SetContent, MachineError> {
         if self.with_writers {
             self.step("list its writers", IVssBackupComponents::GatherWriterMetadata)?;
+            self.writers = self.read_writers(volumes)?;
+            // SAFETY: the strings are valid during the call.
+            self.for_each_component("select", |writer, kind, path, name| unsafe {
+                self.components.AddComponent(writer.instance, writer.class, kind, path, name)
+            })?;
         }
         // SAFETY: the pointer is to a temporary.
         check("start a set of shadow copies", unsafe {
@@ -124,6 +142,54 @@ impl Requester {
             writers,
             devices: ids.into_iter().map(|id| self.device(id)).collect::<Result<_, _>>()?,
         })
+    }
+
+    fn read_writers(&self, volumes: &[Volume]) -> Result<Vec<Writer>, MachineError> {
+        const DOING: &str = "describe its writers";
+        let (mut count, mut writers, mut folders) = (0, Vec::new(), HashMap::new());
+        // SAFETY: the pointer is to a local.
+        check(DOING, unsafe { self.components.GetWriterMetadataCount(&raw mut count) })?;
+        for index in 0..count {
+            let ([mut instance, mut class], [mut name, mut xml]) =
+                ([VSS_ID::default(); 2], [null_mut(); 2]);
+            // SAFETY: all pointers are to locals. The caller owns the object and both strings.
+            let (name, xml) = unsafe {
+                let metadata = ComObject::receive(DOING, |out| {
+                    self.components.GetWriterMetadata(index, &raw mut instance, out)
+                })?;
+                let (instance, class) = (&raw mut instance, &raw mut class);
+                check(DOING, metadata.GetIdentity(instance, class, &raw mut name, &mut 0, &mut 0))?;
+                let name = BSTR::from_raw(name).to_string();
+                check(DOING, metadata.SaveAsXML(&raw mut xml))?;
+                (name, BSTR::from_raw(xml).to_string())
+            };
+            let selected = vss_components::select(&xml, |it| {
+                *folders.entry(it.to_owned()).or_insert_with(|| volume::contain(volumes, it))
+            });
+            match selected {
+                Ok(selected) => writers.push(Writer { name, instance, class, selected }),
+                Err(why) => return Err(MachineError::Selection { name, why }),
+            }
+        }
+        if writers.is_empty() { Err(MachineError::NoWriters) } else { Ok(writers) }
+    }
+
+    /// `call` gets the type, the logical path and the name of each selected component.
+    fn for_each_component(
+        &self,
+        verb: &str,
+        call: impl Fn(&Writer, VSS_COMPONENT_TYPE, *const u16, *const u16) -> HRESULT,
+    ) -> Result<(), MachineError> {
+        for writer in &self.writers {
+            for component in &writer.selected {
+                let [path, name] = [&component.logical_path, &component.name].map(HSTRING::from);
+                let path = if path.is_empty() { null() } else { path.as_ptr() };
+                let kind = if component.is_database { VSS_CT_DATABASE } else { VSS_CT_FILEGROUP };
+                let doing = format!("{verb} {:?} of writer {:?}", component.name, writer.name);
+                check(&doing, call(writer, kind, path, name.as_ptr()))?;
+            }
+        }
+        Ok(())
     }
 
     fn add(&self, volume: &Volume) -> Result<VSS_ID, MachineError> {
@@ -149,14 +215,15 @@ impl Requester {
         }
     }
 
-    /// A step succeeds even if a writer has failed in it.
+    /// A step succeeds even if a writer has failed in it. Only writers that are known to have no
+    /// part in this backup may fail. Returns the others.
     fn healthy_writers(&self) -> Result<Vec<String>, MachineError> {
         const DOING: &str = "ask its writers";
         if !self.with_writers {
             return Ok(Vec::new());
         }
         self.step(DOING, IVssBackupComponents::GatherWriterStatus)?;
-        let (mut count, mut names) = (0, Vec::new());
+        let (mut count, mut answered) = (0, Vec::new());
         // SAFETY: all pointers are to locals, and the caller owns each name.
         unsafe {
             check(DOING, self.components.GetWriterStatusCount(&raw mut count))?;
@@ -175,20 +242,36 @@ impl Requester {
                     ),
                 )?;
                 let name = BSTR::from_raw(name).to_string();
-                if state >= VSS_WS_FAILED_AT_IDENTIFY || code < 0 {
+                let known = self.writers.iter().find(|it| IsEqualGUID(&it.instance, &instance));
+                let is_unrelated = state != VSS_WS_FAILED_AT_IDENTIFY
+                    && known.is_some_and(|it| it.selected.is_empty());
+                if !is_unrelated && (state >= VSS_WS_FAILED_AT_IDENTIFY || code < 0) {
                     return Err(MachineError::Writer { name, code });
                 }
-                names.push(name);
+                answered.push(instance);
             }
             check(DOING, self.components.FreeWriterStatus())?;
         }
-        if names.is_empty() { Err(MachineError::NoWriters) } else { Ok(names) }
+        let confirm = |writer: &Writer| {
+            let name = writer.name.clone();
+            match answered.iter().any(|it| IsEqualGUID(it, &writer.instance)) {
+                true => Ok(name),
+                false => Err(MachineError::Writer { name, code: VSS_E_WRITER_NOT_RESPONDING }),
+            }
+        };
+        self.writers.iter().filter(|it| !it.selected.is_empty()).map(confirm).collect()
     }
 
+    /// The success of a copy backup changes nothing in an application, but a failure makes it log errors.
     fn complete(self) {
+        // SAFETY: the strings are valid during the call.
+        let confirmed = self.for_each_component("confirm", |it, kind, path, name| unsafe {
+            self.components.SetBackupSucceeded(it.instance, it.class, kind, path, name, true)
+        });
         if self.with_writers
             && let Err(error) = self
                 .step("end the backup", IVssBackupComponents::BackupComplete)
+                .and(confirmed)
                 .and_then(|()| self.healthy_writers())
         {
             tracing::warn!(%error, "the VSS writers did not end the backup cleanly");
