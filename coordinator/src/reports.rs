@@ -128,6 +128,6 @@ fn restores<'s>(
                 failure: (end == JobEnd::Failed || !job.error_code.is_empty())
                     .then(|| job.message.clone()),
             });
-        Some((&job.vm, reported?))
+        Some((state.workload_of(&job.vm), reported?))
     })
 }

@@ -169,3 +169,15 @@ async fn a_group_runs_the_configured_commands_and_keeps_only_complete_output() {
     assert_eq!(operator.jobs("sent").await.len(), 1);
     site.sh("outrider vm forget sent");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_guest_of_a_new_fabric_reads_and_continues_its_imported_stream() {
+    let mut old = Site::start(Plan::default(), "").await;
+    old.sh("outrider group create all --match '*'; outrider backup stream --name dump -- echo old");
+    let from = old.copy_off_site("all").await;
+    let new = Site::start(Plan::default(), "").await;
+    new.sh(&format!("cd {:?}; outrider point import {from}", old.home.path()));
+    assert_eq!(new.sh("outrider restore --vm dump --to - --agent socket"), "old");
+    new.sh("outrider backup stream --name dump -- echo new");
+    assert_eq!(new.fabric.operator.points("dump").await.len(), 2);
+}

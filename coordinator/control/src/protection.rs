@@ -131,9 +131,9 @@ impl ProtectionOverview {
     /// Determines the protection of all VMs. `outage`: see [`flaws::storage_outage`].
     pub fn new(state: &State, outage: &[String], now_ms: u64) -> Self {
         let judge = ProtectionEvaluator::new(state, outage, now_ms);
-        let vms = state.vms.iter().map(|(key, vm)| (key.clone(), judge.protection(key, vm)));
+        let vms = state.listed().map(|(key, vm)| (key.clone(), judge.protection(key, vm)));
         let vms: BTreeMap<_, _> = vms.collect();
-        let mut by_name: Vec<_> = state.vms.values().zip(&vms).collect();
+        let mut by_name: Vec<_> = state.listed().map(|(_, vm)| vm).zip(&vms).collect();
         by_name.sort_by_cached_key(|(vm, _)| vm.name.to_lowercase());
         let mut by_condition: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for (_, (key, vm)) in by_name {

@@ -82,7 +82,7 @@ impl StandbyController {
 
     fn news(&self, vm: &VmKey, standby: &Standby, state: &State) -> Option<StandbyChange> {
         let report =
-            self.reports.get(&standby.host)?.get(&vm.to_string()).cloned().unwrap_or_default();
+            report_of(self.reports.get(&standby.host)?, vm, state).cloned().unwrap_or_default();
         let step = standby.operation.as_ref().and_then(|it| it.steps.front());
         // The job of that step brings the same report, and its end waits for the inventory.
         let is_early = step == Some(&Step::Deactivate) && state.overtakes_inventory(vm, &report);
@@ -100,10 +100,10 @@ impl StandbyController {
         let mut changes = Vec::new();
         for (key, vm, policy) in without_standby(state) {
             let hosts =
-                suitable_hosts(state, vm, policy).filter(|it| live.attached.contains_key(*it));
+                suitable_hosts(state, key, vm, policy).filter(|it| live.attached.contains_key(*it));
             let ranks = hosts.map(|host| {
                 Some((
-                    !self.reports.get(host)?.contains_key(&key.to_string()),
+                    report_of(self.reports.get(host)?, key, state).is_none(),
                     load.get(host).copied(),
                     host,
                 ))
@@ -115,6 +115,18 @@ impl StandbyController {
         }
         changes
     }
+}
+
+/// A host keeps its record under the instance for which it has made the standby.
+fn report_of<'r>(
+    reports: &'r BTreeMap<String, StandbyReport>,
+    vm: &VmKey,
+    state: &State,
+) -> Option<&'r StandbyReport> {
+    let recorded = state.standbys.vms.get(vm).map(|standby| standby.report.vm.clone());
+    let instances = state.workloads.instances(vm).iter().rev();
+    let free = instances.filter(|key| *key == vm || !state.standbys.vms.contains_key(*key));
+    recorded.into_iter().chain(free.map(ToString::to_string)).find_map(|key| reports.get(&key))
 }
 
 /// The VMs for which a policy asks for a standby that they do not have.
@@ -142,11 +154,14 @@ fn without_standby(state: &State) -> Vec<(&VmKey, &Vm, &StandbyPolicy)> {
 /// A failback could not convert the VM back, so both sides need the same hypervisor.
 fn suitable_hosts<'s>(
     state: &'s State,
+    key: &VmKey,
     vm: &'s Vm,
     policy: &'s StandbyPolicy,
 ) -> impl Iterator<Item = &'s String> {
     let own = vm.host.as_ref().and_then(|it| state.hosts.get(it)).map(|it| &it.hypervisor);
-    policy.hosts.iter().filter(move |name| {
+    // A former instance that has returned must not share the record of the current one's standby.
+    let taken = state.standby_of_job(key).map(|(_, standby)| &standby.host);
+    policy.hosts.iter().filter(move |name| Some(*name) != taken).filter(move |name| {
         let host = state
             .hosts
             .get(*name)
@@ -194,6 +209,15 @@ fn routine(
     };
     if standby.to_verify.is_some() {
         return begin(Kind::Verify);
+    }
+    // The next instance had a standby of its own before it took the workload over.
+    let heir = Some(state.workload_of(vm)).filter(|heir| *heir != vm);
+    let is_ready = |standby: &Standby| standby.report.phase() == StandbyPhase::Ready;
+    if heir.and_then(|heir| state.standbys.vms.get(heir)).is_some_and(is_ready)
+        && is_ready(standby)
+        && standby.last_operation.as_ref().is_none_or(|last| last.failure.is_empty())
+    {
+        return begin(Kind::Remove);
     }
     let policy = state.standby_policy(vm).filter(|_| phase != StandbyPhase::Changed)?;
     let is_due = |point: &Point| match &standby.last_update {

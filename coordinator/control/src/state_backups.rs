@@ -48,6 +48,8 @@ pub struct StateBackupController {
     /// Number of the last request for a backup, and of the last one that a written backup has met.
     requested: u64,
     served: u64,
+    /// The revision of the workloads for which a backup was last requested.
+    workloads: u64,
     /// How often a storage node has attached, and that count when all were last given what they lacked.
     attachments: u64,
     supplied: u64,
@@ -161,6 +163,9 @@ impl StateBackupController {
         let term = raft_term?;
         let (_, writer) = *self.writer.get_or_insert_with(|| (term, draw()));
         let required = BackupRequirements::of(state)?;
+        if std::mem::replace(&mut self.workloads, state.workloads.revision) != self.workloads {
+            self.request();
+        }
         let reads_all_nodes = !self.has_surveyed(raft_term) || self.is_behind_a_node();
         let writes = self.is_due(&required, now)
             || self.attachments != self.supplied

@@ -125,6 +125,9 @@ pub fn describe(state: &State, change: &Change) -> (String, String) {
         Change::Alerts(change) => change.describe(),
         Change::ConfirmRecoveryKit { .. } => ("confirm stored recovery kit", String::new()),
         Change::ForgetVm { vm: key } => ("forget VM", vm(key)),
+        Change::AdoptLineage(lineage) => {
+            ("import workload", lineage.instances.last().map(vm).unwrap_or_default())
+        }
         Change::InheritVm { vm: key, from } => {
             ("continue history", format!("{} from {from}", vm(key)))
         }

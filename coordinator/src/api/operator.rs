@@ -192,7 +192,11 @@ impl OperatorService {
         let overview = self.leader.protection();
         let vms = self.read_copy(|state| {
             if wanted.is_empty() {
-                return Ok(view::vms(state, &overview, state.vms.keys().cloned().collect()));
+                return Ok(view::vms(
+                    state,
+                    &overview,
+                    state.listed().map(|(key, _)| key.clone()).collect(),
+                ));
             }
             let found = names::vms(state, &wanted);
             if found.is_empty() {

@@ -120,7 +120,7 @@ pub fn backups(
         if at_ms >= to_ms {
             continue;
         }
-        let of_vm = runs.entry(&job.vm).or_default();
+        let of_vm = runs.entry(state.workload_of(&job.vm)).or_default();
         let is_complete = |id| state.points.get(&id).map_or(!job.is_incomplete, Point::is_complete);
         let made = job.committed.is_some_and(is_complete).then_some(at_ms);
         if at_ms < from_ms {
@@ -151,7 +151,7 @@ fn count_copies_and_tests<'s>(
         if let Some((vm, (end, _))) =
             job.vm.as_ref().zip(job.end.filter(|(_, at_ms)| period.contains(at_ms)))
         {
-            let totals = &mut runs.entry(vm).or_default().totals;
+            let totals = &mut runs.entry(state.workload_of(vm)).or_default().totals;
             totals.copies_succeeded += u32::from(end == JobEnd::Completed);
             totals.copies_failed += u32::from(end == JobEnd::Failed);
         }
@@ -175,7 +175,8 @@ fn record(
     let mut made = runs.complete_points(state, key);
     made.retain(|at| *at <= period.end);
     // The sums represent backups whose jobs were removed, which all lie before the period.
-    let is_older = runs.before.is_some() || state.statistics.contains_key(key);
+    let is_older = runs.before.is_some()
+        || state.workloads.instances(key).iter().any(|key| state.statistics.contains_key(key));
     let first_ms = made.iter().min().copied().filter(|first| !is_older && *first > period.start);
     // Today's condition says nothing about a period that is over.
     let ends_protected = match period.end < now_ms {

@@ -3,7 +3,6 @@
 pub mod audit;
 pub mod distrust;
 pub mod enrolment;
-mod excerpt;
 pub mod keys;
 pub mod revocation;
 pub mod secrets;

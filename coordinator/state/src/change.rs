@@ -189,6 +189,8 @@ pub enum Change {
         vm: VmKey,
         from: VmKey,
     },
+    /// An import brings the identity of its workload.
+    AdoptLineage(crate::workloads::Lineage),
     /// A VM has moved to another realm, and takes the place of the absent one in its group.
     VmRelocated {
         vm: VmKey,

@@ -211,8 +211,7 @@ impl State {
     pub fn members(&self, id: GroupId) -> Vec<VmKey> {
         let roster = MembershipIndex::of(self);
         let held = self
-            .vms
-            .iter()
+            .listed()
             .filter(|(key, vm)| roster.group_of(key, vm).is_some_and(|(group, _)| group == id));
         held.map(|(key, _)| key.clone()).collect()
     }

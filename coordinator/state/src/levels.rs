@@ -82,6 +82,8 @@ const DIRECTORY_USERS: u32 = 11;
 pub const CLOUD_IDENTITIES: u32 = 11;
 /// Since this level, a VM can continue the history of another one.
 pub const INHERITING: u32 = 7;
+/// Since this level, a workload keeps its history and its settings when its instance changes.
+pub const WORKLOADS: u32 = 11;
 /// Since this level, the state knows clones of VMs that run on other hosts.
 pub const CLONES: u32 = 7;
 /// Since this level, a clone cannot take the place of a VM while its backup has a checkpoint.
@@ -289,6 +291,7 @@ pub fn level_of(change: &Change) -> u32 {
         Change::RotateKey { .. } => KEY_ROTATION,
         Change::ClearUnusualChange { .. } => UNUSUAL_CHANGE,
         Change::InheritVm { .. } => INHERITING,
+        Change::AdoptLineage(_) => WORKLOADS,
         Change::VmRelocated { .. } => RELOCATIONS,
         Change::PauseVm { .. } => VM_PAUSES,
         Change::LimitHost { .. } => BANDWIDTH,

@@ -8,6 +8,7 @@
 //! | module | holds |
 //! | --- | --- |
 //! | [`inventory`] | hosts and VMs, and where each VM runs |
+//! | [`workloads`] | which instances are one workload, and how it passes between them |
 //! | [`groups`] | protection groups, their members, policies and calendars |
 //! | [`jobs`] | jobs, leases, cleanup tasks and statistics |
 //! | [`points`] | recovery points, and what is known about their integrity |
@@ -36,6 +37,7 @@ pub mod levels;
 pub mod offsite;
 mod pairs;
 pub mod parsing;
+mod parts;
 pub mod points;
 pub mod pruning;
 pub mod reports;
@@ -46,6 +48,7 @@ pub mod storage;
 pub mod testing;
 #[cfg(test)]
 mod tests;
+pub mod workloads;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -125,6 +128,8 @@ pub struct State {
     /// All VMs that agents have reported.
     #[serde(with = "crate::pairs")]
     pub vms: OrdMap<VmKey, Vm>,
+    #[serde(skip_serializing_if = "workloads::Workloads::is_empty")]
+    pub workloads: workloads::Workloads,
     /// The latest moves of VMs between hosts.
     #[serde(skip_serializing_if = "MoveHistory::is_empty")]
     pub moves: MoveHistory,
@@ -280,9 +285,10 @@ impl State {
             Change::ConfirmGuardians { subject, confirmed } => {
                 self.confirm_guardians(subject, confirmed)
             }
-            Change::ForgetVm { vm } => self.forget_vm(&vm),
-            Change::InheritVm { vm, from } => self.inherit(&vm, &from),
-            Change::VmRelocated { vm, from } => self.relocate(&vm, &from),
+            Change::ForgetVm { vm } => self.forget_vm(&vm, now),
+            Change::InheritVm { vm, from } => self.inherit(&vm, &from, now),
+            Change::AdoptLineage(lineage) => self.adopt_lineage(lineage, now),
+            Change::VmRelocated { vm, from } => self.relocate(&vm, &from, now),
             Change::PauseVm { vm, by } => self.pause_vm(&vm, by, now),
             Change::LimitHost { host, backups, restores, jobs } => {
                 self.limit_host(host, backups, restores, jobs)

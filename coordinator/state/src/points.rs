@@ -233,6 +233,7 @@ impl State {
         if let Some(report) = p.guardians {
             self.guardians.note(&point.vm, report);
         }
+        self.note_backup_of(&point.vm, &point.vm_name, point.taken_ms);
         self.note_devices(&point, p.devices);
         let is_incomplete = !point.is_complete() && self.members.level >= levels::REPORTS;
         let vm = point.vm.clone();

@@ -11,6 +11,7 @@ use outrider_proto::ids::{JobId, VmKey};
 use serde::{Deserialize, Serialize};
 
 use crate::jobs::JobStage;
+use crate::parts::StatePart;
 use crate::{Outcome, State};
 
 /// Number of attempts that an unfinished job keeps at least: the first one, and the latest.
@@ -86,7 +87,7 @@ impl State {
             if self.vms.get(&vm).is_some_and(|found| found.gone_since_ms.is_some())
                 && self.left_nothing(&vm)
             {
-                self.remove_vm(&vm);
+                self.forget(&vm);
             }
         }
         self.drop_unused_statistics();

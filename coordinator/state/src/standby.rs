@@ -12,6 +12,7 @@ use outrider_proto::rpc::{StandbyPhase, StandbyPolicy, StandbyReport, StandbyRes
 use serde::{Deserialize, Serialize};
 
 pub use self::failover::Failover;
+pub(crate) use self::failover::ORIGINAL_SUFFIX;
 pub use self::operation::{Operation, Step};
 use crate::jobs::NewJob;
 use crate::points::Point;
@@ -122,6 +123,12 @@ impl State {
         self.standbys.policies.get(&self.group_of(vm)?.0)
     }
 
+    /// The standby of a job, which may have passed to another instance since the job began.
+    pub fn standby_of_job(&self, vm: &VmKey) -> Option<(&VmKey, &Standby)> {
+        let standbys = &self.standbys.vms;
+        standbys.get_key_value(vm).or_else(|| standbys.get_key_value(self.workloads.current(vm)))
+    }
+
     /// The point that a standby holds, unless it has left the catalogue.
     pub fn standby_point(&self, standby: &Standby) -> Option<&Point> {
         self.points.get(&standby.report.point_id.parse().ok()?)
@@ -164,6 +171,7 @@ impl State {
                 self.standbys.vms.remove(&vm);
             }
             StandbyChange::Report { vm, host, report } => {
+                let vm = self.standby_of_job(&vm).map_or(vm, |(key, _)| key.clone());
                 self.standby_reported(&vm, &host, report, now);
             }
             StandbyChange::Begin(operations) => return self.begin_operations(operations, now),

@@ -123,6 +123,8 @@ view! {
         /// Where the keys for its virtual TPM are: `kept` in its newest recovery point, `confirmed` to be elsewhere, or
         /// `unsaved`. Empty without a virtual TPM.
         guardian_keys: String,
+        /// The ids that the workload has had, in order. Each of them still names it.
+        instances: Vec<String>,
         /// Who paused the VM itself; empty otherwise, also in a paused group.
         paused_by: String,
         paused_unix_ms: u64,

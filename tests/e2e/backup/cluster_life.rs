@@ -95,20 +95,12 @@ async fn a_vm_that_moves_to_another_cluster_stays_in_its_group_and_keeps_its_poi
     assert_eq!(far.lab.create_vm(moved).await.expect("imported").id, made.id);
 
     let new = format!("far/{}", made.id);
-    let command = format!("outrider vm inherit {new} --from {old}");
-    eventually("the move is an alarm", async || {
-        let status = cli(&fabric, &["status", "--json"]).stdout;
-        if status.contains("vm-moved") && status.contains(&command) { Ok(()) } else { Err(status) }
+    eventually("it is listed once, in its new cluster", async || {
+        let vms = cli(&fabric, &["vm", "list", "--json"]).json()["vms"].take();
+        if vms[0]["vm"] == new && vms[1].is_null() { Ok(()) } else { Err(vms.to_string()) }
     })
     .await;
     done(&fabric, &["backup", "run", "--group", "nightly", "--wait"]);
-    assert_eq!(fabric.operator.points(&new).await.len(), 1);
-    assert_eq!(fabric.operator.points(&old).await.len(), 1);
-
+    assert_eq!(fabric.operator.points(&old).await.len(), 2);
     assert_eq!(done(&fabric, &["vm", "inherit", &new, "--from", &old])["points"], 2);
-    eventually("the alarm ends", async || {
-        let status = cli(&fabric, &["status", "--json"]).stdout;
-        if status.contains("vm-moved") { Err(status) } else { Ok(()) }
-    })
-    .await;
 }

@@ -35,7 +35,7 @@ async fn overview(call: Call) -> ApiResult<Overview> {
     let running = jobs::newest_first(&call.console, state.jobs.running().map(|(job, _)| job));
     Ok(Overview {
         now_unix_ms: call.console.now_ms(),
-        total: state.vms.len(),
+        total: state.listed().count(),
         counts: Condition::ALL
             .map(|condition| (condition.as_str().to_owned(), count(condition)))
             .into(),
@@ -101,7 +101,7 @@ fn scoped_status(mut whole: rpc::StatusReply, visible: &VisibleState) -> rpc::St
     });
     rpc::StatusReply {
         alarms: whole.alarm_list.iter().map(|a| format!("{}; {}", a.what, a.next)).collect(),
-        vms: count(state.vms.len()),
+        vms: count(state.listed().count()),
         vms_protected: count(counts.get(&Condition::Protected).copied().unwrap_or_default()),
         vms_lacking_disks: count(counts.get(&Condition::Incomplete).copied().unwrap_or_default()),
         conditions: conditions.collect(),

@@ -45,11 +45,14 @@ pub(super) fn describe(
         }
     }
     let work = with_vm_settings(work, job, state);
+    // A host knows a standby by the instance for which it has made it.
+    let standby = state.standby_of_job(&job.vm).filter(|_| matches!(job.work, Work::Standby(_)));
+    let recorded: Option<VmKey> = standby.and_then(|(_, standby)| standby.report.vm.parse().ok());
     rpc::JobLease {
         job_id: job.id.to_string(),
         attempt: job.attempts.last().map_or(0, |a| a.number),
         lease_epoch: lease.epoch.0,
-        vm: Some((&job.vm).into()),
+        vm: Some(recorded.as_ref().unwrap_or(&job.vm).into()),
         vm_name: state.vms.get(&job.vm).map_or_else(|| job.vm_name.clone(), |vm| vm.name.clone()),
         placement_epoch: lease.placement.0,
         incarnation: lease.incarnation.0,

@@ -279,12 +279,14 @@ fn described(id: PointId, stored: &rpc::StoredCopy, cx: &Context<'_>) -> Option<
     let point = cx.keys?.open_description(cx.state, &stored.point.as_ref()?.description)?;
     let vm =
         VmKey::try_from(point.vm.as_ref()?).ok().filter(|_| point.point_id.parse() == Ok(id))?;
-    let copy = OffsiteCopy {
+    let origin = point.taken_of.parse().unwrap_or_else(|_| vm.clone());
+    let mut copy = OffsiteCopy {
         full: point.kind() == rpc::BackupKind::Full,
         good: !point.tracking_unproven && point.suspicion.is_empty(),
         vm_name: point.vm_name,
         ..OffsiteCopy::new(vm, point.manifest_id.parse().ok()?, point.taken_unix_ms)
     };
+    cx.state.workloads.place(&origin, copy.taken_ms, &mut copy.vm, &mut copy.vm_name);
     Some(as_stored(copy, stored))
 }
 

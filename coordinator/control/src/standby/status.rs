@@ -68,7 +68,7 @@ pub fn list(state: &State, is_attached: impl Fn(&str) -> bool, now_ms: u64) -> V
             state: "empty".into(),
             ..rpc::Standby::default()
         };
-        if super::suitable_hosts(state, vm, policy).next().is_none() {
+        if super::suitable_hosts(state, key, vm, policy).next().is_none() {
             "its policy names no other host with the VM's hypervisor"
                 .clone_into(&mut shown.problem);
             shown.remedy =

@@ -110,6 +110,15 @@ impl OperatorService {
     ) -> Result<rpc::ForgetVmReply, Status> {
         let peer = self.caller.clone();
         let wanted = request.vm;
+        // A former instance has left the list by itself, and its id must not forget the workload.
+        let passed_on = self.read(|state| {
+            let (key, vm) = state.vms.get_key_value(names::successor(state, &wanted)?)?;
+            let (name, successor) = (vm.name.clone(), Some(key.into()));
+            Some(rpc::ForgetVmReply { name, successor, ..Default::default() })
+        });
+        if let Some(reply) = passed_on {
+            return Ok(reply);
+        }
         let (vm, name, points, successor) = self
             .read(|state| {
                 let vm = names::vm_to_forget(state, &wanted)?;
@@ -143,7 +152,9 @@ impl OperatorService {
         after.apply(Command { at_ms, change: change.clone() });
         let retention = effects::of_vms(&after, std::slice::from_ref(heir), at_ms);
         let copy_loss = self.copy_loss(change.clone()).ok();
-        self.propose(change).await?;
+        if self.read(|state| names::successor(state, &r.from) != Some(&vm)) {
+            self.propose(change).await?;
+        }
         let retention = Some(self.made_durable(retention).await);
         tracing::info!(operator = peer.name, %vm, %from, "a VM continues the history of another one");
         Ok(self.read(|state| rpc::InheritVmReply {

@@ -71,6 +71,16 @@ pub(super) fn means_replica(text: &str) -> bool {
     text.ends_with(REPLICA) || text.parse::<VmKey>().is_ok_and(|key| key.role == VmRole::Replica)
 }
 
+/// The current instance, if the text is the key or the GUID of a former one that has left nothing
+/// under its own key.
+pub(super) fn successor<'s>(state: &'s State, text: &str) -> Option<&'s VmKey> {
+    let (key, guid) = (text.parse::<VmKey>().ok(), text.parse().ok());
+    let is_meant = |former: &VmKey| Some(former) == key.as_ref() || Some(former.guid) == guid;
+    let mut meant = state.workloads.former().filter(|(former, _)| is_meant(former));
+    let is_over = |key| !state.vms.contains_key(key) && state.points.of(key).next().is_none();
+    meant.find(|(former, _)| is_over(*former)).map(|(_, current)| current)
+}
+
 /// All listed VMs that a name, key or GUID may refer to.
 pub(super) fn vms(state: &State, text: &str) -> Vec<VmKey> {
     if let Ok(key) = text.parse::<VmKey>()
@@ -94,7 +104,13 @@ pub(super) fn vms(state: &State, text: &str) -> Vec<VmKey> {
         }
         None if found.is_empty() => {
             let guid = text.parse().ok();
-            state.vms.keys().filter(|key| Some(key.guid) == guid).cloned().collect()
+            let current = successor(state, text);
+            state
+                .vms
+                .keys()
+                .filter(|key| Some(key.guid) == guid || Some(*key) == current)
+                .cloned()
+                .collect()
         }
         _ => found,
     }
@@ -175,6 +191,9 @@ pub(super) fn vm_at_work(state: &State, text: &str) -> Result<VmKey, NameError> 
 /// restored from it.
 pub(super) fn vm_with_points(state: &State, text: &str) -> Result<VmKey, NameError> {
     let mut keys = match vm(state, text) {
+        Ok(key) if *state.workload_of(&key) != key && state.latest(&key).is_none() => {
+            return Ok(state.workload_of(&key).clone());
+        }
         Ok(key) if is_running_somewhere(state, &key) || key.to_string() == text => return Ok(key),
         Ok(key) => {
             let latest = state.latest(&key);
@@ -209,7 +228,7 @@ pub(super) fn vms_of_points(state: &State, text: &str) -> Vec<VmKey> {
     let of = |fits: &dyn Fn(&Point) -> bool| -> BTreeSet<&VmKey> {
         state.points.values().filter(|point| fits(point)).map(|point| &point.vm).collect()
     };
-    let (key, guid) = (text.parse::<VmKey>().ok(), text.parse().ok());
+    let (key, guid) = (successor(state, text).cloned().or(text.parse().ok()), text.parse().ok());
     let has_guid = |point: &Point| Some(point.vm.guid) == guid;
     let mut found = of(&|point| {
         Some(&point.vm) == key.as_ref()

@@ -89,7 +89,11 @@ pub(super) fn job(state: &State, r: rpc::RestoreRequest) -> Result<NewJob, Statu
         }
         false => r.new_name,
     };
-    let replace = replaced(state, &r.replace, &name, &host)?;
+    let mut replace = replaced(state, &r.replace, &name, &host)?;
+    // By itself, a host replaces only the instance that was backed up.
+    if r.overwrite && replace.is_empty() && point.taken_of.is_some() && state.tracks_workloads() {
+        replace = replaced(state, &point.vm.to_string(), &name, &host).unwrap_or_default();
+    }
     let options = RestoreOptions {
         keep_guid: r.keep_guid,
         overwrite: r.overwrite || !replace.is_empty(),

@@ -74,7 +74,10 @@ impl OperatorService {
     }
 }
 
-fn checked(state: &State, mut policy: rpc::StandbyPolicy) -> Result<rpc::StandbyPolicy, Status> {
+pub(super) fn checked(
+    state: &State,
+    mut policy: rpc::StandbyPolicy,
+) -> Result<rpc::StandbyPolicy, Status> {
     if policy.hosts.is_empty() || (1..MIN_TEST_INTERVAL_MS).contains(&policy.test_every_ms) {
         return Err(Status::invalid_argument(
             "a standby policy needs a host, and at least an hour between two tests",
@@ -199,6 +202,8 @@ fn chosen_point(
     id: &str,
     request: &rpc::OperateStandbysRequest,
 ) -> Result<Option<PointId>, Status> {
+    let standby = &state.standbys.vms[vm];
+    let vm = standby.active().unwrap_or(vm);
     let point = match (id, request.before_unix_ms) {
         ("", 0) => return Ok(None),
         _ if request.operation() != Kind::UnplannedFailover => {
@@ -211,7 +216,7 @@ fn chosen_point(
             Some(names::point(state, id, &vm.to_string()).map_err(named)?).filter(|it| it.vm == *vm)
         }
     };
-    let name = &state.standbys.vms[vm].name;
+    let name = &standby.name;
     point.map(|it| Some(it.id)).ok_or_else(|| {
         Status::invalid_argument(format!(
             "VM {name:?} has no such recovery point: `outrider point list` shows them"

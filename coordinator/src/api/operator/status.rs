@@ -88,7 +88,7 @@ pub(super) fn status(leader: &Leader, stale: bool) -> rpc::StatusReply {
             layout: wire_layout(&layout),
             hosts_up: count(up),
             hosts_down: count(state.hosts.len() - up),
-            vms: count(state.vms.len()),
+            vms: count(state.listed().count()),
             vms_protected: count(protected),
             vms_lacking_disks: count(
                 counts.get(&Condition::Incomplete).copied().unwrap_or_default(),

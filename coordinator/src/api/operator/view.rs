@@ -15,6 +15,7 @@ use outrider_state::inventory::hosts::Host;
 use outrider_state::jobs::{Job, JobEnd, JobKind, JobStage, RestoreKind, Work};
 use outrider_state::points::Point;
 use outrider_state::points::test_restores::{TestRestoreRecord, TestRestoreResult};
+use outrider_state::workloads::Lineage;
 
 use super::wire;
 use crate::leader::JobOutlook;
@@ -92,6 +93,12 @@ pub(super) fn vms(state: &State, overview: &ProtectionOverview, keys: Vec<VmKey>
             });
             Some(rpc::Vm {
                 key: Some((&key).into()),
+                instances: state
+                    .workloads
+                    .instances(&key)
+                    .iter()
+                    .map(ToString::to_string)
+                    .collect(),
                 name: vm.name.clone(),
                 host: vm.host.clone().unwrap_or_default(),
                 placement_epoch: vm.placement.0,
@@ -406,6 +413,8 @@ pub(crate) fn point(state: &State, point: &Point) -> rpc::Point {
         point_id: point.id.to_string(),
         vm: Some((&point.vm).into()),
         vm_name: point.vm_name.clone(),
+        taken_of: point.taken_of.as_ref().map(ToString::to_string).unwrap_or_default(),
+        lineage: state.workloads.lineage(point.origin()).map(Lineage::to_json).unwrap_or_default(),
         manifest_id: point.manifest.to_string(),
         job_id: point.job.to_string(),
         taken_unix_ms: point.taken_ms,

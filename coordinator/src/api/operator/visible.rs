@@ -39,7 +39,7 @@ impl VisibleState {
     pub fn vms(&self) -> impl Iterator<Item = (&VmKey, &Vm, Option<&Protection>)> {
         // Both maps have the same order, so one pass over each suffices.
         let mut judged = self.overview.vms.iter().peekable();
-        self.state.vms.iter().map(move |(key, vm)| {
+        self.state.listed().map(move |(key, vm)| {
             while judged.next_if(|(other, _)| *other < key).is_some() {}
             (key, vm, judged.next_if(|(other, _)| *other == key).map(|(_, found)| found))
         })

@@ -25,6 +25,9 @@ impl State {
         if !self.reconciles_copies() && level >= levels::RECONCILED_COPIES {
             self.complete_target_histories();
         }
+        if !self.tracks_workloads() && level >= levels::WORKLOADS {
+            self.derive_lineages();
+        }
         self.members.level = self.members.level.max(level);
         Outcome::Done
     }

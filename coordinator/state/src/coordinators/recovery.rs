@@ -143,6 +143,7 @@ impl State {
             }
         }
         self.assign_to_branch(&mut point);
+        self.workloads.place_point(&mut point);
         let (id, vm, at_ms) = (point.id, point.vm.clone(), point.committed_ms);
         let imported = point.job == job_of(id);
         let group = self.group_for_new_point(&vm);

@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::recovery::Recovery;
 use super::state_backups::{BackupPosition, BackupStamp};
 use crate::access::keys::DedupDomain;
+use crate::parts::StatePart;
 use crate::points::Point;
 use crate::{Outcome, State};
 
@@ -121,6 +122,7 @@ impl State {
         self.alerts = own.alerts;
         self.add_keys(own.keys);
         self.adopt_unusual_changes(own.changes);
+        self.merge_workloads(&own.workloads);
         // Nodes that have restarted since the backup have registered with this state.
         for node in own.storage.nodes.values() {
             self.storage_seen(node.clone());
@@ -161,29 +163,19 @@ impl State {
             }
             let domain = point.domain.or(other_first).filter(|domain| Some(*domain) != own_first);
             // The numbers of its commits have no meaning here.
-            self.points.insert(id, Point { domain, number: 0, ..point.clone() });
+            let mut point = Point { domain, number: 0, ..point.clone() };
+            self.workloads.place_point(&mut point);
+            self.points.insert(id, point);
             if let Some(hold) = hold {
                 self.retention.holds.entry(id).or_insert_with(|| hold.clone());
             }
         }
         self.spare_points_of_longer_rules(&other);
-        self.retention.dates.misdated.extend(other.retention.dates.misdated);
+        self.merge_part(&other);
         self.add_keys(other.keys);
         self.merge_offsite(other.offsite);
-        // The hosts report the standbys themselves.
-        for (group, policy) in other.standbys.policies {
-            self.standbys.policies.entry(group).or_insert(policy);
-        }
-        for (name, guest) in other.guests {
-            self.guests.entry(name).or_insert(guest);
-        }
-        for (month, report) in other.reports {
-            self.reports.entry(month).or_insert(report);
-        }
         self.adopt_unusual_changes(other.changes);
-        for (entry, revoked) in other.enrolment.revoked {
-            self.enrolment.revoked.entry(entry).or_insert(revoked);
-        }
+        self.merge_workloads(&other.workloads);
     }
 }
 

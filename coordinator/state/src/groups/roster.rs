@@ -24,7 +24,7 @@ impl State {
     pub fn members_by_group(&self) -> BTreeMap<GroupId, Vec<VmKey>> {
         let roster = MembershipIndex::of(self);
         let mut members: BTreeMap<_, Vec<_>> = BTreeMap::new();
-        for (key, vm) in &self.vms {
+        for (key, vm) in self.listed() {
             if let Some((group, _)) = roster.group_of(key, vm) {
                 members.entry(group).or_default().push(key.clone());
             }

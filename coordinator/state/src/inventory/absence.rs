@@ -110,8 +110,8 @@ impl State {
             duty.suspended_since_ms.get_or_insert(now);
         }
         self.failed_cleanups.remove(key);
-        if let Some(successor) = self.successor(key).filter(|_| self.keeps_places()) {
-            self.stand_in(key, &successor);
+        if self.keeps_places() {
+            self.yield_to_restored(key, now);
         }
         Outcome::Done
     }

@@ -24,11 +24,4 @@ impl State {
         }
         Outcome::Done
     }
-
-    /// A VM that takes the place of another one may have that one's excluded disks attached.
-    pub(crate) fn pass_exclusions(&mut self, from: &VmKey, to: &VmKey) {
-        if let Some(disks) = self.exclusions.get(from).cloned() {
-            self.exclusions.entry(to.clone()).or_insert(disks);
-        }
-    }
 }

@@ -1,11 +1,13 @@
 //! Removes VMs from the list at an operator's request: VMs that are gone and have no open cleanup
 //! tasks.
 
-use outrider_proto::ids::{VmIncarnation, VmKey};
+use outrider_proto::ids::{GroupId, VmIncarnation, VmKey};
 use outrider_proto::shell::quote;
 
 use super::vms::Vm;
 use crate::jobs::Work;
+use crate::parts::rules::pass_on;
+use crate::parts::{Handover, StatePart};
 use crate::{Outcome, Refusal, State, levels};
 
 /// Why a VM that a backup left something at stays on the list.
@@ -13,16 +15,21 @@ pub(crate) const ORPHANS_REASON: &str = "a backup left something at the VM; look
 
 impl State {
     /// The VM's recovery points stay. If the VM returns, it is a new VM with an old history.
-    pub(crate) fn forget_vm(&mut self, key: &VmKey) -> Outcome {
+    pub(crate) fn forget_vm(&mut self, key: &VmKey, now: u64) -> Outcome {
+        let is_gone = self.vms.get(key).is_some_and(|vm| vm.gone_since_ms.is_some());
+        if is_gone && self.workloads.current(key) != key {
+            self.retire(key, now);
+            if !self.vms.contains_key(key) {
+                return Outcome::Done;
+            }
+        }
         if let Some(refusal) = self.stays_on_the_list(key) {
             return refusal.into();
         }
         if self.cleanup_tasks.values().any(|duty| duty.vm == *key) {
             return kept(key, ORPHANS_REASON).into();
         }
-        if let Some(successor) = self.successor(key) {
-            self.stand_in(key, &successor);
-        }
+        self.yield_to_restored(key, now);
         self.take_off_the_list(key);
         Outcome::Done
     }
@@ -60,7 +67,7 @@ impl State {
     }
 
     pub(crate) fn take_off_the_list(&mut self, key: &VmKey) {
-        self.remove_vm(key);
+        self.forget(key);
         for group in self.groups.values_mut() {
             group.vms.remove(key);
             group.own_policies.remove(key);
@@ -76,20 +83,21 @@ impl State {
         }
     }
 
-    /// Protects a restored VM as the one whose place it takes, unless a group lists it already. The
-    /// other one stays in its group, too: if it returns, it is protected as before.
-    pub(crate) fn stand_in(&mut self, key: &VmKey, restored: &VmKey) {
-        self.pass_exclusions(key, restored);
-        self.offsite.pass_expectations(key, restored);
-        if !self.is_listed(restored) {
-            for group in self.groups.values_mut().filter(|group| group.vms.contains(key)) {
-                group.vms.insert(restored.clone());
-            }
-        }
-        for group in self.groups.values_mut() {
-            if let Some(policy) = group.own_policies.get(key).cloned() {
-                group.own_policies.entry(restored.clone()).or_insert(policy);
-            }
+    /// Protects a VM like another one that may be a different workload, and so keeps what it has.
+    pub(crate) fn stand_in(&mut self, from: &VmKey, to: &VmKey) {
+        let handover = Handover { from, to, overwrites: false };
+        pass_on::copied(&mut self.exclusions, handover);
+        pass_on::expected(&mut self.offsite.histories, handover);
+        pass_on::places(&mut self.groups, handover);
+    }
+
+    /// Lists a VM in a group whose patterns miss it, unless an operator has chosen another one.
+    pub(crate) fn keep_in_group(&mut self, key: &VmKey, group: Option<GroupId>) {
+        let is_missed = self.group_of(key).map(|(id, _)| id) != group
+            && !self.is_listed(key)
+            && key.base_backups().is_none();
+        if let Some(group) = group.filter(|_| is_missed).and_then(|id| self.groups.get_mut(&id)) {
+            group.vms.insert(key.clone());
         }
     }
 
@@ -106,9 +114,9 @@ impl State {
     /// VMs of groups that are gone and were restored as another VM, which no group lists. It takes
     /// their place once they are proven absent.
     pub(crate) fn succeeded(&self) -> impl Iterator<Item = &VmKey> {
-        let listed = self.groups.values().flat_map(|group| &group.vms);
-        listed.filter(move |key| {
-            self.vms.get(*key).is_some_and(|vm| vm.gone_since_ms.is_some() && !self.is_off(vm))
+        let gone = self.vms.iter().filter(|(_, vm)| vm.gone_since_ms.is_some() && !self.is_off(vm));
+        gone.map(|(key, _)| key).filter(move |key| {
+            (self.is_listed(key) || self.bases.contains_key(*key))
                 && self.successor(key).is_some_and(|successor| !self.is_listed(&successor))
         })
     }
@@ -126,22 +134,6 @@ impl State {
         let (_, _, restored) = restored.max()?;
         let vm = self.vms.get(&restored)?;
         (restored != *key && vm.gone_since_ms.is_none() && !vm.duplicate).then_some(restored)
-    }
-
-    /// Removes everything recorded about a VM except its points.
-    pub(crate) fn remove_vm(&mut self, key: &VmKey) {
-        self.vms.remove(key);
-        self.exclusions.remove(key);
-        self.guardians.vms.remove(key);
-        self.bases.remove(key);
-        self.missing_base_reasons.remove(key);
-        self.unread_since_recovery.remove(key);
-        self.failed_cleanups.remove(key);
-        self.stuck.remove(key);
-        self.test_restores.remove(key);
-        self.verifications.restores.remove(key);
-        self.comparisons.forget(key);
-        self.changes.histories.remove(key);
     }
 
     /// The first incarnation of a VM. It is higher than those of the points that the VM left when

@@ -1,29 +1,24 @@
-//! Joins the histories of two VMs at an operator's request. A VM that moved to another cluster, or that
-//! was restored or rebuilt under a new id, is another VM until an operator says that it is the same:
-//! retention must never count the recovery points of one VM for another.
+//! Joins the histories of two VMs on an operator's word, where nothing proves that they are one
+//! workload: retention must never count the recovery points of one for another.
 
 use outrider_proto::ids::{CleanupTaskId, VmKey};
 
 use super::forget::{ORPHANS_REASON, kept};
 use crate::jobs::cleanup::CleanupTask;
+use crate::parts::Handover;
+use crate::parts::rules::pass_on;
 use crate::points::Point;
 use crate::{Outcome, Refusal, State};
 
 impl State {
     /// Gives the recovery points of `from` to `heir`, and its place in its group. `from` goes off the
     /// list.
-    pub(crate) fn inherit(&mut self, heir: &VmKey, from: &VmKey) -> Outcome {
+    pub(crate) fn inherit(&mut self, heir: &VmKey, from: &VmKey, now: u64) -> Outcome {
         if self.is_clone_of(heir, from) {
             return self.accept_clone(heir, from);
         }
         if let Some(refusal) = self.cannot_inherit(heir, from) {
             return refusal.into();
-        }
-        self.edit_points(from, |point| point.pass_to(heir));
-        if let Some(proof) = self.test_restores.get(from).cloned()
-            && !self.test_restores.contains_key(heir)
-        {
-            self.test_restores.insert(heir.clone(), proof);
         }
         // The reference points may have come along with the disks. A job binds one base, so its number
         // is free for one cleanup task.
@@ -35,8 +30,17 @@ impl State {
             duty.vm = heir.clone();
             duty.suspended_since_ms = None;
         }
-        self.stand_in(from, heir);
-        self.take_off_the_list(from);
+        if self.tracks_workloads() {
+            self.succeed(from, heir, now);
+        } else {
+            self.edit_points(from, |point| point.pass_to(heir));
+            pass_on::copied(
+                &mut self.test_restores,
+                Handover { from, to: heir, overwrites: false },
+            );
+            self.stand_in(from, heir);
+            self.take_off_the_list(from);
+        }
         Outcome::Done
     }
 

@@ -1,8 +1,7 @@
 //! VMs that move to another realm (rule F17 of `docs/internals/follow.md`).
 //!
-//! A wrong guess must cost no data. So the VM in the new realm only takes the old one's place in its
-//! group. The earlier recovery points stay with the old VM, and do not expire, until an operator joins
-//! the two histories.
+//! The VM in the new realm continues the workload. While a backup has left a checkpoint at the old
+//! one, it only takes its place in the group, and the earlier recovery points do not expire.
 
 use std::collections::BTreeSet;
 
@@ -36,7 +35,7 @@ impl State {
                 && self.had_disks_of(key, old, new)
         };
         let (target, _) = self.elsewhere(key).find(|(_, new)| continues(new))?;
-        self.group_of(key).map(|_| target)
+        (self.tracks_workloads() || self.group_of(key).is_some()).then_some(target)
     }
 
     /// A host that loses a VM's files before the VM reports its disks without identifiers. The newest
@@ -60,16 +59,16 @@ impl State {
     }
 
     /// A group that lists the new VM already keeps it, because an operator chose that.
-    pub(crate) fn relocate(&mut self, key: &VmKey, from: &VmKey) -> Outcome {
+    pub(crate) fn relocate(&mut self, key: &VmKey, from: &VmKey, now: u64) -> Outcome {
         if self.relocation_target(from).as_ref() != Some(key) {
             let why = "it has changed since it seemed to have moved".to_owned();
             return Refusal::NotHeir { vm: key.clone(), why }.into();
         }
-        let group_id = |vm: &VmKey| self.group_of(vm).map(|(id, _)| id);
-        let former = group_id(from).filter(|id| group_id(key) != Some(*id) && !self.is_listed(key));
-        if let Some(group) = former.and_then(|id| self.groups.get_mut(&id)) {
-            group.vms.insert(key.clone());
+        let is_free = self.tracks_workloads() && self.failover_refusal(from).is_none();
+        if is_free && self.inherit(key, from, now) == Outcome::Done {
+            return Outcome::Done;
         }
+        self.keep_in_group(key, self.group_of(from).map(|(id, _)| id));
         self.stand_in(from, key);
         let paused = self.vms.get_mut(from).and_then(|old| {
             old.relocated_to = Some(key.realm.clone());

@@ -9,6 +9,7 @@ use super::images::VmImages;
 use super::moves::VmMove;
 use crate::facts::DiskInfo;
 use crate::groups::change::PauseRecord;
+use crate::parts::StatePart;
 use crate::{Outcome, Refusal, State, levels};
 
 /// A VM, as last reported.
@@ -246,6 +247,9 @@ impl State {
             self.moves.add(VmMove { vm: key.clone(), name, from, to, at_ms: now });
         }
         vm.placement = vm.placement.next();
+        if from.is_none() {
+            self.settle_instance(key, now);
+        }
         // A move away from a dead host counts as a crash, whichever of the two is reported first.
         if from.is_some_and(|from| self.hosts.get(&from).is_some_and(|h| !h.up)) {
             self.tracking_unproven(key, now);
@@ -306,12 +310,13 @@ impl State {
             && self.jobs.active(key).is_none()
             && !self.has_open_cleanup_tasks(key);
         if self.vms.get(key).is_some_and(|vm| !vm.held_back.is_empty()) && !has_points && is_free {
-            self.remove_vm(key);
+            self.forget(key);
             return Outcome::Done;
         }
         match self.vms.get_mut(key) {
             Some(vm) => {
                 vm.gone_since_ms.get_or_insert(now);
+                self.settle_instance(key, now);
                 Outcome::Done
             }
             None => Refusal::UnknownVm(key.clone()).into(),

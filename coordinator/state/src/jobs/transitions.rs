@@ -238,6 +238,9 @@ impl State {
         if in_place && (report.data_safe || report.restored_vm.is_some()) {
             self.replaced(&vm, report.restored_vm.as_ref());
         }
+        if let Some(new) = &report.restored_vm {
+            self.note_restored_vm(id, new, now);
+        }
         if let Some(outcome) = self.finish_undoing(id, epoch, &report, now) {
             return outcome;
         }

@@ -257,6 +257,11 @@ impl State {
                     && reconciles
                 {
                     for (id, copy) in copies {
+                        // Another instance may have taken over while the copy was made.
+                        let is_passed_on = self.workloads.lineage(&copy.vm).is_some();
+                        if let Some(point) = self.points.get(id).filter(|_| is_passed_on) {
+                            (copy.vm, copy.vm_name) = (point.vm.clone(), point.vm_name.clone());
+                        }
                         let deleted =
                             self.retention.deleted.get(id).map(|deleted| deleted.point.number);
                         copy.commit_number =

@@ -99,15 +99,6 @@ impl State {
 }
 
 impl OffsiteState {
-    /// The VM that takes the place of another one is expected on the same targets.
-    pub(crate) fn pass_expectations(&mut self, from: &VmKey, to: &VmKey) {
-        for history in self.histories.values_mut() {
-            if let Some(&expectation) = history.vms.get(from) {
-                history.vms.entry(to.clone()).or_insert(expectation);
-            }
-        }
-    }
-
     /// Forgets a point that can no longer return to the catalogue.
     pub(crate) fn forget_point(&mut self, point: &PointId) {
         self.histories.values_mut().for_each(|history| _ = history.given_up.remove(point));

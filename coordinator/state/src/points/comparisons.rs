@@ -50,11 +50,6 @@ impl Comparisons {
     pub(crate) fn is_empty(&self) -> bool {
         self.in_full.is_empty() && self.findings.is_empty() && self.marked.is_empty()
     }
-
-    pub(crate) fn forget(&mut self, vm: &VmKey) {
-        self.in_full.remove(vm);
-        self.findings.remove(vm);
-    }
 }
 
 impl State {

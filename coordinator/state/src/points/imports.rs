@@ -71,7 +71,7 @@ impl State {
                 (import.epoch, import.attempted_ms) = (import.epoch.next(), now);
                 Outcome::Leased(import.epoch)
             }
-            ImportChange::Commit { source, epoch, point, layout, witnesses } => {
+            ImportChange::Commit { source, epoch, mut point, layout, witnesses } => {
                 let id = point.id;
                 if let Some(outcome) = self.import_settled(source, id, epoch) {
                     return outcome;
@@ -81,6 +81,7 @@ impl State {
                 }
                 self.note_disks_in_use(&witnesses);
                 self.imports.remove(&source);
+                self.workloads.place_point(&mut point);
                 let group = self.group_for_new_point(&point.vm);
                 self.points.insert(id, Point { group, ..*point });
                 self.hold_imported(id, now);

@@ -209,12 +209,13 @@ impl State {
     fn record_test_restore(&mut self, id: JobId, result: TestRestoreResult, now: u64) {
         let Some(job) = self.jobs.get(id) else { return };
         let Some(restore) = job.test_restore() else { return };
-        if !self.vms.contains_key(&job.vm) {
+        let vm = self.workload_of(&job.vm).clone();
+        if !self.vms.contains_key(&vm) {
             return;
         }
         let proven_ms = match result {
             TestRestoreResult::Passed => Some(now),
-            _ => self.test_restores.get(&job.vm).and_then(|last| last.passed_ms),
+            _ => self.test_restores.get(&vm).and_then(|last| last.passed_ms),
         };
         let proof = TestRestoreRecord {
             job: id,
@@ -225,7 +226,7 @@ impl State {
             result,
             passed_ms: proven_ms,
         };
-        self.test_restores.insert(job.vm.clone(), proof);
+        self.test_restores.insert(vm, proof);
     }
 }
 

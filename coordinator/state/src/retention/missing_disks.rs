@@ -82,9 +82,13 @@ fn describe_missing(state: &State, earlier: &Point, later: &Point) -> Option<Str
     };
     let is_backed_up =
         |disk: &&DiskInfo| later.excluded_disks.iter().all(|other| other.id != disk.id);
-    // On libvirt the ids of disks follow from that of their VM, which a failover changes.
+    // On libvirt the ids of disks follow from that of their VM, which each new instance changes.
+    let host = later.hosts.last().and_then(|host| state.hosts.get(host));
+    let has_new_ids =
+        state.tracks_workloads() && host.is_some_and(|host| !host.capabilities().stable_disk_ids);
     let has_switched = earlier.origin() != later.origin()
-        && [earlier, later].iter().any(|it| state.standbys.vms.contains_key(it.origin()));
+        && (has_new_ids
+            || [earlier, later].iter().any(|it| state.standbys.vms.contains_key(it.origin())));
     let is_same = |old: &DiskInfo| {
         has_switched
             && later

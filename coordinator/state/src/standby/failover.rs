@@ -12,10 +12,13 @@ use super::{Standby, Step};
 use crate::groups::change::PauseRecord;
 use crate::inventory::vms::VmReport;
 use crate::jobs::cleanup::CleanupTask;
+use crate::parts::Handover;
+use crate::parts::rules::pass_on;
 use crate::points::Point;
+use crate::workloads::Branch;
 use crate::{Refusal, State};
 
-const ORIGINAL_SUFFIX: &str = " (original)";
+pub(crate) const ORIGINAL_SUFFIX: &str = " (original)";
 const STANDBY_SUFFIX: &str = " (standby)";
 const PAUSED_BY: &str = "its failover";
 
@@ -73,6 +76,9 @@ impl State {
             true => point.vm_name.clone_from(&name),
             false => point.pass_to(&active),
         });
+        if self.tracks_workloads() {
+            self.hand_to_standby(original, &active, now);
+        }
         if let Some(base) = self.bases.remove(original) {
             let task = CleanupTask::to_remove_base(CleanupTaskId(base.job.0), original, base);
             self.cleanup_tasks.insert(task.id, task);
@@ -94,6 +100,46 @@ impl State {
             is_restored: false,
             is_permanent: false,
         });
+    }
+
+    /// The points that the original still has become a branch.
+    pub(crate) fn hand_to_standby(&mut self, original: &VmKey, active: &VmKey, now: u64) {
+        let standby = self.standbys.vms[original].clone();
+        let (name, held_ms) = (standby.name + ORIGINAL_SUFFIX, standby.report.taken_unix_ms);
+        self.hand_over(Handover { from: original, to: active, overwrites: false }, held_ms, now);
+        if let Some(vm) = self.vms.get_mut(active) {
+            vm.paused.take_if(|pause| pause.by == PAUSED_BY);
+            vm.host.take_if(|_| vm.gone_since_ms == Some(now));
+        }
+        let branch =
+            Branch::new(original, &name, &self.history(original), held_ms.saturating_add(1));
+        self.workloads.edit_branches(original, |branches| branches.push(branch));
+    }
+
+    /// Closes the branch of an original that continues with the data of `active`, under a key of
+    /// its own.
+    pub(crate) fn set_aside(
+        &mut self,
+        original: &VmKey,
+        active: &VmKey,
+        name: &str,
+        until_ms: u64,
+        is_replaced: impl Fn(&Point) -> bool,
+    ) -> VmKey {
+        let replaced =
+            VmKey { guid: VmGuid(derived_id(active.guid.0, b"replaced")), ..original.clone() };
+        self.edit_points(original, |point| {
+            if is_replaced(point) {
+                point.pass_to(&replaced);
+                point.vm_name = format!("{name}{ORIGINAL_SUFFIX}");
+            }
+        });
+        self.workloads.edit_branches(original, |branches| {
+            for branch in branches.iter_mut().filter(|branch| branch.vm == *original) {
+                (branch.vm, branch.until_ms) = (replaced.clone(), Some(until_ms));
+            }
+        });
+        replaced
     }
 
     /// Gives a point that a recovery has found the place that a known failover would have given it.
@@ -118,16 +164,14 @@ impl State {
             return;
         };
         standby.to_verify = last_point;
-        let name = standby.name.clone();
-        let replaced =
-            VmKey { guid: VmGuid(derived_id(active.guid.0, b"replaced")), ..original.clone() };
-        self.edit_points(original, |point| match is_restored {
-            true => {
-                point.pass_to(&replaced);
-                point.vm_name = format!("{name}{ORIGINAL_SUFFIX}");
-            }
-            false => point.vm_name.clone_from(&name),
-        });
+        let (name, held_ms) = (standby.name.clone(), standby.report.taken_unix_ms);
+        let earlier = if is_restored {
+            let last_ms = self.points.of(original).map(|point| point.taken_ms).max();
+            self.set_aside(original, &active, &name, last_ms.unwrap_or(0), |_| true)
+        } else {
+            self.edit_points(original, |point| point.vm_name.clone_from(&name));
+            original.clone()
+        };
         self.edit_points(&active, |point| match is_restored || *point.origin() != active {
             true => point.pass_to(original),
             false => point.vm_name = format!("{name}{STANDBY_SUFFIX}"),
@@ -136,7 +180,21 @@ impl State {
             self.cancel(job, "the end of its failover", now);
         }
         self.cleanup_tasks.retain(|_, task| task.vm != active);
-        self.offsite.pass_expectations(&active, original);
+        let handover = Handover { from: &active, to: original, overwrites: false };
+        let mut group = None;
+        if self.tracks_workloads() {
+            self.move_copies(original, &earlier, u64::MAX);
+            // A standby that was forgotten has left no settings.
+            let overwrites = self.vms.contains_key(&active);
+            let until_ms = if is_restored { u64::MAX } else { held_ms };
+            self.hand_over(Handover { overwrites, ..handover }, until_ms, now);
+            let name = format!("{name}{STANDBY_SUFFIX}");
+            let undone = (!is_restored).then(|| Branch::new(&active, &name, &[], 0));
+            self.workloads.edit_branches(original, |branches| branches.extend(undone));
+            group = self.group_of(original).map(|(id, _)| id);
+        } else {
+            pass_on::expected(&mut self.offsite.histories, handover);
+        }
         self.take_off_the_list(&active);
         if let Some(vm) = self.vms.get_mut(original) {
             vm.name = name;
@@ -144,6 +202,7 @@ impl State {
         }
         if !was_listed {
             self.groups.values_mut().for_each(|group| _ = group.vms.remove(original));
+            self.keep_in_group(original, group);
         }
     }
 

@@ -101,7 +101,7 @@ impl Operation {
         has_it && !self.steps.contains(&stop) && self.steps != [Step::StartOriginal]
     }
 
-    fn plan(&self, standby: &Standby) -> Result<&'static [Step], Refusal> {
+    fn plan(&self, standby: &Standby, state: &State) -> Result<&'static [Step], Refusal> {
         use Step::{
             Activate, BackUpOriginal, BackUpStandby, Deactivate, StartOriginal, StopOriginal,
             StopStandby, Update,
@@ -136,6 +136,9 @@ impl Operation {
             (Kind::Undo, Some(_)) => &[StopStandby, BackUpStandby, Deactivate, StartOriginal],
             (Kind::Commit, Some(_)) => &[Step::Release],
             (Kind::UnplannedFailover, Some(_)) if self.point.is_none() => &[Activate],
+            (Kind::UnplannedFailover, Some(_)) if state.tracks_workloads() => {
+                &[StopStandby, BackUpStandby, Deactivate, Step::Verify, Update, Activate]
+            }
             (_, Some(_)) => {
                 return refuse(
                     "has taken the original's place: end that with `outrider standby failback`, `undo` or `commit`",
@@ -186,7 +189,7 @@ impl State {
             {
                 continue;
             }
-            match operation.plan(standby) {
+            match operation.plan(standby, self) {
                 Ok(steps) => {
                     let mut steps = VecDeque::from(steps.to_vec());
                     // It has taken the place of the comparison that follows a failover.
@@ -277,7 +280,19 @@ impl State {
         if matches!(operation.steps.front(), Some(Step::Verify | Step::Resync | Step::Activate)) {
             self.standbys.vms[vm].to_verify = None;
         }
+        if self.tracks_workloads()
+            && matches!(operation.steps.front(), Some(Step::RestoreOriginal | Step::Release))
+        {
+            self.workloads.revision += 1;
+        }
         match (operation.steps.pop_front(), &mut self.standbys.vms[vm].failover) {
+            // It starts again from the chosen point. If that is its own, its history goes on.
+            (Some(Step::BackUpStandby), Some(it)) if operation.kind == Kind::UnplannedFailover => {
+                let chosen = operation.earlier_point.take();
+                it.last_point = chosen.and_then(|chosen| operation.point.replace(chosen));
+                let chosen = operation.point.and_then(|id| self.points.get(&id));
+                it.is_restored = chosen.is_some_and(|point| *point.origin() == it.active);
+            }
             (Some(Step::BackUpStandby), Some(it)) => {
                 (it.last_point, it.is_restored) = (operation.point, false);
             }

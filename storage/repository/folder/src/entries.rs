@@ -27,6 +27,11 @@ pub(super) struct PointEntry {
     pub(super) point: PointId,
     pub(super) vm: VmKey,
     pub(super) vm_name: String,
+    /// These two are as in [`rpc::Point`].
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub(super) taken_of: String,
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub(super) lineage: String,
     pub(super) manifest: String,
     pub(super) taken_unix_ms: u64,
     pub(super) committed_unix_ms: u64,
@@ -164,6 +169,8 @@ impl PointEntry {
             point: model::parse("Point", "point_id", &point.point_id)?,
             vm: model::vm_key("Point", point.vm.as_ref())?,
             vm_name: point.vm_name.clone(),
+            taken_of: point.taken_of.clone(),
+            lineage: point.lineage.clone(),
             manifest: point.manifest_id.clone(),
             taken_unix_ms: point.taken_unix_ms,
             committed_unix_ms: point.committed_unix_ms,
@@ -204,6 +211,8 @@ impl From<&PointEntry> for rpc::Point {
             point_id: entry.point.to_string(),
             vm: Some((&entry.vm).into()),
             vm_name: entry.vm_name.clone(),
+            taken_of: entry.taken_of.clone(),
+            lineage: entry.lineage.clone(),
             manifest_id: entry.manifest.clone(),
             taken_unix_ms: entry.taken_unix_ms,
             committed_unix_ms: entry.committed_unix_ms,

@@ -150,8 +150,9 @@ impl FolderRepository {
             let id: PointId = model::parse("Point", "point_id", &point.point_id)?;
             let Some(entry) = self.entries.points.get(&id) else { continue };
             let vm = model::vm_key("Point", point.vm.as_ref())?;
-            if (entry.commit_number, &entry.vm) != (point.commit_number, &vm) {
-                PointEntry { commit_number: point.commit_number, vm, ..entry.clone() }
+            let rpc::Point { commit_number, taken_of, lineage, .. } = point.clone();
+            if (entry.commit_number, &entry.vm, &entry.lineage) != (commit_number, &vm, &lineage) {
+                PointEntry { commit_number, vm, taken_of, lineage, ..entry.clone() }
                     .write(&self.dir)?;
             }
         }

@@ -28,7 +28,8 @@ pub(super) async fn show(
         ("", group) => Some(visible.state.members(visible.group(group)?).into_iter().collect()),
         _ => return Err(ApiError::bad_request("name a `vm` or a `group`, not both")),
     };
-    let wanted = |vm: &VmKey| vms.as_ref().is_none_or(|vms| vms.contains(vm));
+    let wanted =
+        |vm: &VmKey| vms.as_ref().is_none_or(|vms| vms.contains(visible.state.workload_of(vm)));
     Ok(StatisticsAnswer { statistics: count(&visible.state, wanted, call.console.now_ms()) })
 }
 

@@ -43,6 +43,7 @@ fn confirm_absence(l: &mut Lead, vm: &VmKey) {
 #[test]
 fn f17_a_vm_that_moved_stays_in_its_group_and_its_points_wait_for_an_operator() {
     let (mut l, old, new) = protected();
+    l.w.state.members.level = levels::WORKLOADS - 1;
     l.w.apply(Change::PauseVm { vm: old.clone(), by: Some("ann".into()) });
     l.gone("hv1", &old);
     l.seen("far", with_disk(&new, "far", "a"));
@@ -62,6 +63,16 @@ fn f17_a_vm_that_moved_stays_in_its_group_and_its_points_wait_for_an_operator() 
 
     l.w.apply(Change::InheritVm { vm: new.clone(), from: old });
     assert_eq!((l.w.state.history(&new).len(), l.w.state.expired(l.w.now).len()), (6, 3));
+}
+
+#[test]
+fn f17_a_vm_that_moved_continues_its_workload_once_it_is_proven_absent() {
+    let (mut l, old, new) = protected();
+    l.gone("hv1", &old);
+    l.seen("far", with_disk(&new, "far", "a"));
+    assert_eq!(l.w.state.history(&new).len(), 0);
+    confirm_absence(&mut l, &old);
+    assert_eq!((l.w.state.history(&new).len(), l.w.state.vms.len()), (6, 1));
 }
 
 #[test]

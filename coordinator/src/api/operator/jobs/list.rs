@@ -33,7 +33,7 @@ impl JobFilter {
     /// # Errors
     /// The kind does not exist.
     pub fn select(
-        self,
+        mut self,
         leader: &Leader,
         visible: &State,
     ) -> Result<impl Iterator<Item = rpc::Job>, Status> {
@@ -42,6 +42,11 @@ impl JobFilter {
             return Err(Status::invalid_argument(format!(
                 "{kind:?} is no kind of job; choose one of {known}"
             )));
+        }
+        if let Some(vms) = &mut self.vms {
+            let former = visible.workloads.former().map(|(key, _)| key);
+            let former = former.filter(|key| vms.contains(visible.workload_of(key)));
+            vms.extend(Vec::from_iter(former.cloned()));
         }
         // Why a job waits also depends on jobs that the caller may not see.
         let (outlook, whole) = (leader.outlook(), leader.member().replica().read(State::clone));

@@ -5,14 +5,16 @@ use outrider_control::receipts::{CommitEvidence, MissingReceipts, verify};
 use outrider_control::sessions::wire_layout;
 use outrider_control::wire;
 use outrider_process::causes::with_causes;
-use outrider_proto::ids::{DomainId, LeaseEpoch, PointId, VmKey, WriterId};
+use outrider_proto::ids::{DomainId, FabricId, LeaseEpoch, PointId, VmGuid, VmKey, WriterId};
 use outrider_proto::model::{FieldError, parse, required, vm_key};
 use outrider_proto::record::Record;
 use outrider_proto::rpc;
+use outrider_proto::source::{WAL_SUFFIX, is_guest};
 use outrider_proto::ticket::{Operations, Ticket};
 use outrider_state::offsite::OffsiteCopy;
 use outrider_state::points::Point;
 use outrider_state::points::imports::{IMPORT_TIMEOUT_MS, ImportChange, job_of};
+use outrider_state::workloads::Lineage;
 use outrider_state::{Change, Outcome, Refusal, State};
 use tonic::Status;
 
@@ -22,6 +24,27 @@ use crate::points::commit::{claims, committed, judge, receipts_lacking, supersed
 use crate::recovery::points::{RootKeys, from_records};
 
 impl OperatorService {
+    /// Makes the workload of a point known, so that the point joins its history.
+    async fn import_workload(&self, point: &rpc::Point, vm: &VmKey) -> Result<(), Status> {
+        let state = self.read(State::clone);
+        if !state.tracks_workloads() {
+            return Ok(());
+        }
+        // With its own keys, a guest that joins later can read its points.
+        if is_guest(&vm.realm) {
+            crate::api::guests::record(&self.leader, &vm.realm).await?;
+        }
+        let mut lineage = Lineage::from_json(&point.lineage)
+            .unwrap_or_else(|| Lineage { instances: vec![vm.clone()], branches: Vec::new() });
+        lineage.instances.extend(local_instance(&state, self.leader.settings().fabric, point, vm));
+        let mut workloads = state.workloads.clone();
+        workloads.adopt(lineage.clone());
+        if workloads.revision != state.workloads.revision {
+            self.propose(Change::AdoptLineage(lineage)).await?;
+        }
+        Ok(())
+    }
+
     /// Begins an attempt. Returns the id of the point in this fabric, and the attempt's epoch.
     pub(super) async fn attempt_import(
         &self,
@@ -114,6 +137,9 @@ impl OperatorService {
         let source = ImportSource::parse(r.source.as_ref()).map_err(invalid)?;
         let from: DomainId = parse("BeginImportRequest", "domain", &r.domain).map_err(invalid)?;
         let ring = self.leader.keys().ok_or_else(no_keys)?;
+        if let Some(point) = &r.source {
+            self.import_workload(point, &source.vm).await?;
+        }
         let state = self.read(State::clone);
         self.leader.secure_keys().await.map_err(|why| {
             Status::unavailable(format!(
@@ -134,7 +160,10 @@ impl OperatorService {
             }
             None if source_keys.is_some() => (Some(from), self.attempt_import(source.id).await?),
             // The keys of the VM's backups, so that these share data with the point.
-            None => (state.domain_of(&source.vm), self.attempt_import(source.id).await?),
+            None => (
+                state.domain_of(state.workload_of(&source.vm)),
+                self.attempt_import(source.id).await?,
+            ),
         };
         let keys = ring.domain(state.keys.as_ref(), domain);
         let keys = keys.map_err(|error| Status::data_loss(error.to_string()))?.keys;
@@ -191,7 +220,10 @@ impl ImportSource {
         state: &'s State,
     ) -> Result<Option<&'s Point>, Refusal> {
         let same = |point: &&Point| {
-            let of_vm = || point.vm == self.vm || *point.origin() == self.vm;
+            let of_vm = || {
+                let same = |key| state.workloads.current(key) == state.workloads.current(&self.vm);
+                same(&point.vm) || same(point.origin())
+            };
             point.id == self.id || point.taken_ms == self.taken_ms && of_vm()
         };
         let mut deleted = state.retention.deleted.values().map(|deleted| &deleted.point);
@@ -200,6 +232,31 @@ impl ImportSource {
             (listed, _) => Ok(listed),
         }
     }
+}
+
+/// The key that a machine or stream of another fabric has in this one: it follows from the names of
+/// its host and itself. One that has backups here already may be another workload.
+fn local_instance(
+    state: &State,
+    fabric: FabricId,
+    point: &rpc::Point,
+    vm: &VmKey,
+) -> Option<VmKey> {
+    let name = point.vm_name.trim_end_matches(WAL_SUFFIX);
+    let guid = if vm.is_stream() {
+        let guest = Some(&vm.realm).filter(|realm| is_guest(realm));
+        VmGuid::of_stream(fabric, point.hosts.last().or(guest)?, name)
+    } else if is_guest(&vm.realm) || !point.disks_only.is_empty() && vm.realm == name {
+        VmGuid::of_machine(fabric, name)
+    } else {
+        return None;
+    };
+    let local = VmKey { guid, ..vm.clone() };
+    let log = local.wal_archive();
+    let is_new =
+        state.points.of(&local).chain(state.points.of(&log)).all(|it| it.job == job_of(it.id));
+    let local = if vm.base_backups().is_some() { log } else { local };
+    (is_new && local != *vm && !state.vms.contains_key(state.workload_of(vm))).then_some(local)
 }
 
 fn reply(outcome: Outcome) -> rpc::CommitReply {

@@ -8,6 +8,7 @@ use outrider_proto::{model, rpc};
 use outrider_state::State;
 use outrider_state::facts::{BackupKind, Consistency, RunStats};
 use outrider_state::points::{Point, order};
+use outrider_state::workloads::Lineage;
 
 use crate::api::operator::names;
 use crate::api::operator::names::NameError;
@@ -29,9 +30,22 @@ impl PointIndex {
     /// Indexes the points that have a valid id and VM.
     pub fn new(listed: impl IntoIterator<Item = rpc::Point>) -> Self {
         let mut index = Self { state: State::default(), points: BTreeMap::new() };
-        for point in listed {
+        let (listed, workloads) = (Vec::from_iter(listed), &mut index.state.workloads);
+        // A description is never rewritten, so the latest lineage decides for all earlier points.
+        let mut newest_first = Vec::from_iter(&listed);
+        newest_first.sort_by_key(|it| std::cmp::Reverse((it.commit_number, it.taken_unix_ms)));
+        for lineage in newest_first.iter().filter_map(|point| Lineage::from_json(&point.lineage)) {
+            workloads.adopt(lineage);
+        }
+        for mut point in listed {
             let vm = model::vm_key("Point", point.vm.as_ref());
-            let (Ok(id), Ok(vm)) = (point.point_id.parse(), vm) else { continue };
+            let (Ok(id), Ok(mut vm)) = (point.point_id.parse(), vm) else { continue };
+            let origin = point.taken_of.parse().unwrap_or_else(|_| vm.clone());
+            if let Some(lineage) = workloads.lineage(&origin) {
+                workloads.place(&origin, point.taken_unix_ms, &mut vm, &mut point.vm_name);
+                (point.vm, point.taken_of) = (Some((&vm).into()), origin.to_string());
+                point.lineage = lineage.to_json();
+            }
             index.state.points.insert(id, outline(id, vm, &point));
             index.points.entry(id).or_insert(point);
         }

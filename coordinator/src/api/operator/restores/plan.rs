@@ -88,6 +88,9 @@ fn copy_warnings(
     restore: &Restore,
     (old_key, old): (&VmKey, &Vm),
 ) -> Vec<String> {
+    if *old_key == point.vm && !restore.options.keep_guid && state.tracks_workloads() {
+        return Vec::new();
+    }
     let guid =
         if restore.options.keep_guid { point.origin().guid } else { VmGuid::from_bytes([0; 16]) };
     let key = VmKey { guid, ..old_key.clone() };

@@ -274,7 +274,7 @@ fn may_run(state: &State, live: &LeaderFacts, vm: Option<&VmKey>, target: &str) 
 
 /// Whether a test restore of the VM runs: the step, the host, and the reason.
 fn being_tested(state: &State, chosen: &SelectedVm<'_>) -> Option<(Step, String, String)> {
-    let of_vm = |job: &&Job| Some(&job.vm) == chosen.vm.as_ref();
+    let of_vm = |job: &&Job| Some(state.workload_of(&job.vm)) == chosen.vm.as_ref();
     let tests = state.jobs.restores().filter(of_vm);
     let mut tests = tests.filter_map(|job| Some((job.id, job.test_restore()?)));
     let (job, restore) = tests.find(|(_, restore)| !restore.only_discards())?;
@@ -292,7 +292,7 @@ fn done(
     now_ms: u64,
 ) -> Option<(Step, String, String)> {
     let restores = |job: &&Job| restore_of(job).is_some_and(|r| r.name == chosen.name);
-    let of_vm = |job: &&Job| Some(&job.vm) == chosen.vm.as_ref();
+    let of_vm = |job: &&Job| Some(state.workload_of(&job.vm)) == chosen.vm.as_ref();
     if let Some(job) = state.jobs.restores().filter(of_vm).find(restores) {
         let host = restore_of(job).map(|restore| restore.host.clone()).unwrap_or_default();
         let why = match answers(state, live, &host) {
@@ -314,7 +314,7 @@ fn done(
     };
     let still_there = |job: &&Job| {
         let (Some(made), Some(restore)) = (&job.restored_vm, restore_of(job)) else { return false };
-        let seen = state.vms.get(made);
+        let seen = state.vms.get(state.workload_of(made));
         let host = seen.and_then(|vm| vm.host.as_ref()).unwrap_or(&restore.host);
         let exists = seen.is_none_or(|vm| vm.gone_since_ms.is_none() || state.is_off(vm));
         exists && answers(state, live, host)

@@ -1,0 +1,222 @@
+//! Which instances are one workload (docs/internals/workloads.md).
+//!
+//! A [`VmKey`] names an instance. Everything that a workload owns is stored under the key of its
+//! current instance, and `succession` moves it to the next one.
+
+mod succession;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeSet;
+
+use imbl::OrdMap;
+use outrider_proto::ids::VmKey;
+use serde::{Deserialize, Serialize};
+
+use crate::inventory::vms::Vm;
+use crate::points::Point;
+use crate::standby::ORIGINAL_SUFFIX;
+use crate::{State, levels};
+
+/// The workloads that have had more than one instance.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Workloads {
+    /// By the current instance.
+    #[serde(with = "crate::pairs")]
+    lineages: OrdMap<VmKey, Lineage>,
+    /// The current instance for each instance of a lineage.
+    #[serde(with = "crate::pairs")]
+    current: OrdMap<VmKey, VmKey>,
+    /// Grows with each change that a recovery must not lose.
+    pub revision: u64,
+}
+
+/// The identity of a workload. Copies of its recovery points carry it out of the fabric.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Lineage {
+    /// In the order in which they took over; a failback repeats one. Entries are never removed, so
+    /// two versions of a lineage are ordered without a clock.
+    pub instances: Vec<VmKey>,
+    pub branches: Vec<Branch>,
+}
+
+/// Recovery points whose data the current instance does not continue, such as those of the side
+/// that lost a failover. They never count as the workload's latest, nor for its retention.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct Branch {
+    /// The key and the name under which they are listed.
+    pub vm: VmKey,
+    pub name: String,
+    /// The instances that were backed up.
+    pub origins: BTreeSet<VmKey>,
+    /// When the points were taken, inclusive. This recognises those that return from a copy.
+    pub from_ms: u64,
+    /// `None` while `vm` exists and may be backed up.
+    pub until_ms: Option<u64>,
+}
+
+impl Branch {
+    /// An open branch that begins with these points.
+    pub(crate) fn new(vm: &VmKey, name: &str, points: &[&Point], from_ms: u64) -> Self {
+        Self {
+            vm: vm.clone(),
+            name: name.to_owned(),
+            origins: points.iter().map(|point| point.origin()).chain([vm]).cloned().collect(),
+            from_ms: points.iter().map(|point| point.taken_ms).fold(from_ms, u64::min),
+            until_ms: None,
+        }
+    }
+}
+
+impl Workloads {
+    pub(crate) fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+
+    pub fn lineage(&self, instance: &VmKey) -> Option<&Lineage> {
+        self.lineages.get(self.current.get(instance)?)
+    }
+
+    /// All instances of the same workload. The first one is the workload's lasting id.
+    pub fn instances<'a>(&'a self, instance: &'a VmKey) -> &'a [VmKey] {
+        self.lineage(instance).map_or(std::slice::from_ref(instance), |known| &known.instances)
+    }
+
+    pub fn current<'a>(&'a self, instance: &'a VmKey) -> &'a VmKey {
+        self.current.get(instance).unwrap_or(instance)
+    }
+
+    /// The former instances, each with the current one.
+    pub fn former(&self) -> impl Iterator<Item = (&VmKey, &VmKey)> {
+        self.current.iter().filter(|(instance, current)| instance != current)
+    }
+
+    /// Corrects the key and the name of a point that was described earlier or elsewhere.
+    pub fn place(&self, origin: &VmKey, taken_ms: u64, vm: &mut VmKey, name: &mut String) {
+        let Some(lineage) = self.lineage(origin).or_else(|| self.lineage(vm)) else { return };
+        let branch = lineage.branches.iter().find(|branch| {
+            branch.origins.contains(origin)
+                && (branch.from_ms..=branch.until_ms.unwrap_or(u64::MAX)).contains(&taken_ms)
+        });
+        match branch {
+            Some(branch) => (*vm, *name) = (branch.vm.clone(), branch.name.clone()),
+            None => {
+                *vm = lineage.instances.last().unwrap_or(vm).clone();
+                // An undo has ended the branch in which it was described.
+                name.truncate(name.trim_end_matches(ORIGINAL_SUFFIX).len());
+            }
+        }
+    }
+
+    pub(crate) fn place_point(&self, point: &mut Point) {
+        let (origin, mut vm) = (point.origin().clone(), point.vm.clone());
+        self.place(&origin, point.taken_ms, &mut vm, &mut point.vm_name);
+        point.pass_to(&vm);
+    }
+
+    /// Takes in a lineage from elsewhere. If both went on separately, the known current one stays.
+    pub fn adopt(&mut self, mut other: Lineage) {
+        let known = other.instances.iter().filter_map(|instance| self.current.get(instance));
+        for current in known.cloned().collect::<BTreeSet<_>>() {
+            let Some(own) = self.lineages.get(&current) else { continue };
+            let is_as_long = own.instances.len() == other.instances.len();
+            if own.precedes(&other) && (!is_as_long || own.branches.len() < other.branches.len()) {
+                continue;
+            }
+            if other.precedes(own) {
+                return;
+            }
+            other.append(own.clone());
+        }
+        self.insert(other);
+    }
+
+    /// Records that `to` continues `from`.
+    fn link(&mut self, from: &VmKey, to: &VmKey) {
+        let mut lineage = self.lineage(from).cloned().unwrap_or_default();
+        lineage.instances = self.instances(from).to_vec();
+        if self.current(from) == from {
+            if let Some(own) = self.lineage(to).filter(|_| self.current(to) == to) {
+                lineage.append(own.clone());
+            } else if self.current(to) == to || self.current(to) == from {
+                lineage.instances.push(to.clone());
+            }
+        }
+        // The points of a branch go on under another key, or join the history.
+        for branch in lineage.branches.iter_mut().filter(|branch| branch.vm == *from) {
+            branch.vm = to.clone();
+        }
+        lineage.branches.retain(|branch| Some(&branch.vm) != lineage.instances.last());
+        self.insert(lineage);
+    }
+
+    fn insert(&mut self, lineage: Lineage) {
+        let [_, .., current] = &lineage.instances[..] else { return };
+        for instance in &lineage.instances {
+            self.lineages.remove(instance);
+            self.current.insert(instance.clone(), current.clone());
+        }
+        self.lineages.insert(current.clone(), lineage);
+        self.revision += 1;
+    }
+
+    pub(crate) fn edit_branches(&mut self, instance: &VmKey, edit: impl FnOnce(&mut Vec<Branch>)) {
+        if let Some(lineage) = self.current.get(instance).and_then(|it| self.lineages.get_mut(it)) {
+            edit(&mut lineage.branches);
+            self.revision += 1;
+        }
+    }
+
+    fn is_branch(&self, vm: &VmKey) -> bool {
+        self.lineages.values().flat_map(|lineage| &lineage.branches).any(|branch| branch.vm == *vm)
+    }
+}
+
+impl Lineage {
+    pub fn to_json(&self) -> String {
+        serde_json::to_string(self).expect("it has no maps")
+    }
+
+    /// `None` for the empty text of a workload with one instance.
+    pub fn from_json(text: &str) -> Option<Self> {
+        serde_json::from_str(text).ok()
+    }
+
+    /// Whether `later` has all instances of this one, in the same order.
+    fn precedes(&self, later: &Self) -> bool {
+        let mut rest = later.instances.iter();
+        self.instances.iter().all(|instance| rest.any(|other| other == instance))
+    }
+
+    fn append(&mut self, later: Self) {
+        self.instances.extend(later.instances);
+        self.branches.retain(|branch| !later.branches.contains(branch));
+        self.branches.extend(later.branches);
+        self.branches.retain(|branch| Some(&branch.vm) != self.instances.last());
+    }
+}
+
+impl State {
+    pub fn tracks_workloads(&self) -> bool {
+        self.members.level >= levels::WORKLOADS
+    }
+
+    /// The entry of [`Self::listed`] for which an instance and its jobs count. A former instance
+    /// that has returned beside the current one is listed itself.
+    pub fn workload_of<'a>(&'a self, instance: &'a VmKey) -> &'a VmKey {
+        let current = self.workloads.current(instance);
+        let has_returned = || self.vms.contains_key(instance) && !self.is_failed_over(instance);
+        if current == instance || has_returned() { instance } else { current }
+    }
+
+    /// One entry for each workload: without the originals whose standbys have taken over.
+    pub fn listed(&self) -> impl Iterator<Item = (&VmKey, &Vm)> {
+        self.vms.iter().filter(|(key, _)| self.workload_of(key) == *key)
+    }
+
+    fn is_failed_over(&self, original: &VmKey) -> bool {
+        self.standbys.vms.get(original).is_some_and(|standby| standby.failover.is_some())
+    }
+}

@@ -1,0 +1,225 @@
+//! Passes a workload from one instance to the next, and decides what proves that they are one.
+
+use outrider_proto::ids::{CleanupTaskId, JobId, VmKey};
+
+use super::{Branch, Lineage, Workloads};
+use crate::inventory::vms::Vm;
+use crate::jobs::cleanup::CleanupTask;
+use crate::jobs::{RestoreKind, Work};
+use crate::parts::{Handover, StatePart};
+use crate::points::imports::job_of;
+use crate::{Outcome, State};
+
+impl State {
+    /// `to` continues the workload with its whole history, and `from` leaves the list.
+    pub(crate) fn succeed(&mut self, from: &VmKey, to: &VmKey, now: u64) {
+        let log = from.wal_archive();
+        if log != *from && (self.vms.contains_key(&log) || self.points.of(&log).next().is_some()) {
+            self.succeed(&log, &to.wal_archive(), now);
+        }
+        self.edit_points(from, |point| point.pass_to(to));
+        self.hand_over(Handover { from, to, overwrites: false }, u64::MAX, now);
+        if !self.is_failed_over(from)
+            && !self.standbys.vms.contains_key(to)
+            && let Some(standby) = self.standbys.vms.remove(from)
+        {
+            self.standbys.vms.insert(to.clone(), standby);
+        }
+        self.retire(from, now);
+    }
+
+    /// Passes on everything but the recovery points, which the caller has moved, and the standby.
+    pub(crate) fn hand_over(&mut self, handover: Handover<'_>, copies_until_ms: u64, now: u64) {
+        let Handover { from, to, overwrites } = handover;
+        let group = self.group_of(from).map(|(id, _)| id);
+        if let Some(old) = self.vms.get(from).cloned() {
+            // The workload stays on the list until a host reports the new instance.
+            let new = self.vms.entry(to.clone()).or_insert_with(|| {
+                let host = old.host.clone().filter(|_| from.realm == to.realm);
+                let mut new = Vm { host, gone_since_ms: Some(now), ..old.clone() };
+                (new.traits.images, new.clones, new.relocated_to) = Default::default();
+                new
+            });
+            new.first_seen_ms = new.first_seen_ms.min(old.first_seen_ms);
+            new.paused = new.paused.take().filter(|_| !overwrites).or(old.paused);
+        }
+        self.pass_on(handover);
+        self.keep_in_group(to, group);
+        self.move_copies(from, to, copies_until_ms);
+        self.workloads.link(from, to);
+    }
+
+    /// Copies follow their points. Those that have outlived them go to `to`, up to a time.
+    pub(crate) fn move_copies(&mut self, from: &VmKey, to: &VmKey, until_ms: u64) {
+        let targets = self.offsite.targets.values_mut().filter(|target| !target.settings.pulls());
+        for repository in targets.flat_map(|target| target.repositories.values_mut()) {
+            let own = repository.copies.iter().filter(|(_, copy)| copy.vm == *from);
+            for id in Vec::from_iter(own.map(|(id, _)| *id)) {
+                let copy = &mut repository.copies[&id];
+                if let Some(point) = self.points.get(&id) {
+                    (copy.vm, copy.vm_name) = (point.vm.clone(), point.vm_name.clone());
+                } else if copy.taken_ms <= until_ms {
+                    copy.vm = to.clone();
+                }
+            }
+        }
+    }
+
+    /// Takes a former instance off the list, unless a backup has left a checkpoint at it. If it
+    /// returns, its suspended cleanup tasks still identify its reference points.
+    pub(crate) fn retire(&mut self, key: &VmKey, now: u64) {
+        if self.cleanup_tasks.values().any(|task| task.vm == *key && !task.removes_base()) {
+            return;
+        }
+        if let Some(job) = self.jobs.active(key).filter(|job| job.work.follows_vm()) {
+            self.cancel(job.id, "the instance that has taken its VM's place", now);
+        }
+        if let Some(base) = self.bases.remove(key) {
+            let task = CleanupTask::to_remove_base(CleanupTaskId(base.job.0), key, base);
+            self.cleanup_tasks.insert(task.id, task);
+        }
+        for task in self.cleanup_tasks.values_mut().filter(|task| task.vm == *key) {
+            task.suspended_since_ms.get_or_insert(now);
+        }
+        self.take_off_the_list(key);
+    }
+
+    /// A restored VM continues the workload if it has replaced the current instance, or has the
+    /// name of one that no host has. Anything else is a clone.
+    pub(crate) fn note_restored_vm(&mut self, id: JobId, new: &VmKey, now: u64) {
+        let Some(job) = self.jobs.get(id).filter(|_| self.tracks_workloads()) else { return };
+        let Work::Restore(restore) = &job.work else { return };
+        let (key, options) = (job.vm.clone(), &restore.options);
+        let Some(point) = self.points.get(&restore.point).filter(|point| point.vm == key) else {
+            return;
+        };
+        let old = self.vms.get(&key);
+        let has_name = restore.name == *old.map_or(&point.vm_name, |old| &old.name);
+        let is_replaced = !options.keep_guid
+            && (options.replace == key.guid.to_string() || job.in_place && *point.origin() == key)
+            && old.is_some_and(|old| old.host.as_ref() == Some(&restore.host));
+        let is_lost = match old {
+            Some(old) => old.gone_since_ms.is_some() && !self.is_off(old),
+            None => !self.workloads.is_branch(&key),
+        };
+        let is_of_vm = matches!(restore.kind, RestoreKind::Vm | RestoreKind::Instant)
+            && point.is_of_vm()
+            && key.role == new.role;
+        if !is_of_vm || !has_name || *new == key || self.failover_refusal(&key).is_some() {
+            return;
+        }
+        if is_replaced {
+            self.bases.remove(&key);
+            self.replaced(&key, None);
+        }
+        if is_replaced || is_lost {
+            self.succeed(&key, new, now);
+        }
+    }
+
+    /// Lets the VM that was restored for an absent one take over. If the old one was still backed
+    /// up after that restore, they are two workloads, and only the policy is passed on.
+    pub(crate) fn yield_to_restored(&mut self, key: &VmKey, now: u64) {
+        let Some(new) = self.successor(key) else { return };
+        let made = self.jobs.iter().filter(|job| job.restored_vm.as_ref() == Some(&new));
+        let restore = made.map(|job| job.number).min();
+        let backups = self.jobs.iter().filter(|job| job.vm == *key && job.committed.is_some());
+        let is_last = backups.map(|job| job.number).max() < restore;
+        if self.tracks_workloads() && is_last && self.failover_refusal(key).is_none() {
+            self.succeed(key, &new, now);
+        } else {
+            self.stand_in(key, &new);
+        }
+    }
+
+    /// Brings a former instance in line with its lineage, when it appears or disappears.
+    pub(crate) fn settle_instance(&mut self, key: &VmKey, now: u64) {
+        let current = self.workloads.current(key).clone();
+        if current == *key || self.is_failed_over(key) {
+            return;
+        }
+        match self.vms.get(key).filter(|vm| vm.gone_since_ms.is_none()).cloned() {
+            // It is protected like the current one, with a history of its own.
+            Some(_) if self.vms.contains_key(&current) => self.stand_in(&current, key),
+            // The lineage is outdated: it was copied before a failback, for example.
+            Some(vm) => {
+                self.set_aside(key, &current, &vm.name, vm.first_seen_ms, |point| {
+                    point.job == job_of(point.id)
+                });
+                self.succeed(&current, key, now);
+            }
+            None if self.workloads.is_branch(key) => {}
+            None => self.succeed(key, &current, now),
+        }
+    }
+
+    /// The first backup of a former instance that has returned begins a branch.
+    pub(crate) fn note_backup_of(&mut self, key: &VmKey, name: &str, taken_ms: u64) {
+        if self.workloads.current(key) != key && !self.workloads.is_branch(key) {
+            let branch = Branch::new(key, name, &[], taken_ms);
+            self.workloads.edit_branches(key, |branches| branches.push(branch));
+        }
+    }
+
+    /// Takes in what an import or another state knows of a workload.
+    pub(crate) fn adopt_lineage(&mut self, lineage: Lineage, now: u64) -> Outcome {
+        let (instances, revision) = (lineage.instances.clone(), self.workloads.revision);
+        self.workloads.adopt(lineage);
+        if self.workloads.revision != revision {
+            self.place_points_of(&instances);
+            instances.iter().rev().for_each(|key| self.settle_instance(key, now));
+        }
+        Outcome::Done
+    }
+
+    /// Which instances exist is unknown until the hosts have reported. So those that this state
+    /// lists keep what they have until they are gone.
+    pub(crate) fn merge_workloads(&mut self, other: &Workloads) {
+        for lineage in other.lineages.values() {
+            self.workloads.adopt(lineage.clone());
+            self.place_points_of(&lineage.instances);
+        }
+        for (key, _) in other.former() {
+            if let Some(gone_ms) = self.vms.get(key).and_then(|vm| vm.gone_since_ms) {
+                self.settle_instance(key, gone_ms);
+            }
+        }
+    }
+
+    fn place_points_of(&mut self, instances: &[VmKey]) {
+        let workloads = self.workloads.clone();
+        for key in instances {
+            if !self.vms.contains_key(key) {
+                self.edit_points(key, |point| workloads.place_point(point));
+            }
+        }
+    }
+
+    /// Derives the lineages of a state of an earlier release, from its inherited points and its
+    /// failovers. No point changes its history.
+    pub(crate) fn derive_lineages(&mut self) {
+        let is_over = |key| !self.vms.contains_key(key) && self.points.of(key).next().is_none();
+        let mut lineages = Vec::new();
+        for key in self.vms.keys() {
+            let origins = self.history(key).into_iter().filter_map(|point| point.taken_of.as_ref());
+            let mut instances = Vec::from_iter(origins.filter(|key| is_over(*key)).cloned());
+            instances.dedup();
+            // A failover has moved the earlier points of the original to its standby.
+            let side = (!instances.is_empty()).then(|| self.standbys.of(key)).flatten();
+            instances.push(side.map_or(key, |(original, _)| original).clone());
+            lineages.extend((instances.len() > 1).then_some(instances));
+        }
+        for instances in lineages {
+            self.workloads.adopt(Lineage { instances, branches: Vec::new() });
+        }
+        for (from, to) in self.workloads.clone().former() {
+            self.pass_on(Handover { from, to, overwrites: false });
+            self.move_copies(from, to, 0);
+        }
+        for (original, standby) in self.standbys.vms.clone() {
+            if let Some(failover) = &standby.failover {
+                self.hand_to_standby(&original, &failover.active, failover.since_ms);
+            }
+        }
+    }
+}

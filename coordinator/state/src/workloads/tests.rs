@@ -1,0 +1,112 @@
+//! Every kind of workload meets every event that changes its instance.
+
+mod scene;
+
+use outrider_proto::rpc::StandbyOperation;
+
+use self::scene::{Kind, Scene};
+use super::Workloads;
+use crate::jobs::RestoreOptions;
+use crate::testing::{key, sighting};
+use crate::{Change, levels};
+
+type Event = (&'static str, &'static [Kind], fn(&mut Scene));
+
+const ALL: &[Kind] = &[Kind::Vm, Kind::Machine, Kind::Stream, Kind::Database];
+/// Only a hypervisor replaces, moves or fails over an instance.
+const VMS: &[Kind] = &[Kind::Vm];
+
+const EVENTS: &[Event] = &[
+    ("restore in place", VMS, Scene::replace),
+    ("restore after a loss", VMS, Scene::restore_lost),
+    ("move to another cluster", VMS, Scene::relocate),
+    ("failover and failback", VMS, |scene| scene.fail_over_and(StandbyOperation::Failback)),
+    ("failover and undo", VMS, |scene| scene.fail_over_and(StandbyOperation::Undo)),
+    ("vm inherit", ALL, Scene::inherit),
+    ("recovery from an old state", ALL, Scene::recover),
+    ("merge into an old state", ALL, Scene::merge),
+    ("import into a new fabric", ALL, Scene::import_elsewhere),
+];
+
+#[test]
+fn every_kind_keeps_its_history_and_its_settings_through_every_pair_of_events() {
+    for kind in ALL {
+        let events = || EVENTS.iter().filter(|(_, kinds, _)| kinds.contains(kind));
+        for pair in events().flat_map(|first| events().map(move |second| [first, second])) {
+            let mut scene = Scene::new(*kind, levels::LEVEL);
+            for (name, _, event) in pair {
+                println!("{kind:?}: {name}");
+                event(&mut scene);
+                scene.assert_whole();
+                scene.back_up();
+                scene.assert_whole();
+            }
+        }
+    }
+}
+
+#[test]
+fn a_clone_and_a_namesake_are_other_workloads() {
+    let mut scene = Scene::new(Kind::Vm, levels::LEVEL);
+    let (vm, points) = (scene.vm.clone(), scene.points.len());
+    let clone = scene.restore(RestoreOptions::default());
+    scene.back_up();
+    scene.w.apply(Change::VmSeen(sighting(&key(200), "web").into()));
+    scene.w.place(&key(200), "hv1");
+    scene.w.apply(Change::VmAbsent { vm: vm.clone() });
+    let counts = [&vm, &clone, &key(200)].map(|vm| scene.w.state.history(vm).len());
+    assert_eq!(counts, [points + 1, 0, 0]);
+}
+
+#[test]
+fn a_lost_instance_that_returns_is_protected_with_a_history_of_its_own() {
+    let mut scene = Scene::new(Kind::Vm, levels::LEVEL);
+    let lost = scene.vm.clone();
+    scene.restore_lost();
+    scene.appear(&lost, "hv1");
+    let id = scene.commit(&lost);
+    assert_eq!(scene.w.state.members(scene.group).len(), 2);
+
+    let point = scene.w.state.points.remove(&id).expect("listed");
+    scene.w.state.take_in(point);
+    scene.w.apply(Change::VmGone { vm: lost.clone() });
+    assert_eq!(scene.w.state.history(&lost).len(), 1);
+}
+
+#[test]
+fn what_an_operator_changes_during_a_failover_returns_with_the_failback() {
+    let mut scene = Scene::new(Kind::Vm, levels::LEVEL);
+    let original = scene.fail_over();
+    let (vm, disk) = (scene.vm.clone(), scene.w.state.excluded_disks(&scene.vm)[0].clone());
+    scene.w.apply(Change::ExcludeDisk { vm: vm.clone(), disk, excluded: false });
+    scene.w.apply(Change::PauseVm { vm, by: Some("ann".into()) });
+    scene.end_failover(original, StandbyOperation::Failback);
+    assert_eq!(scene.w.state.excluded_disks(&scene.vm), []);
+    assert_eq!(scene.w.state.vms[&scene.vm].paused.as_ref().expect("paused").by, "ann");
+}
+
+#[test]
+fn an_upgrade_in_a_failover_joins_the_instances_that_the_earlier_release_knew() {
+    let mut scene = Scene::new(Kind::Vm, levels::WORKLOADS - 1);
+    scene.inherit();
+    scene.w.state.standbys.vms.clear();
+    scene.add_standby();
+    let original = scene.fail_over();
+    assert_eq!(
+        (&scene.w.state.workloads, scene.w.state.listed().count()),
+        (&Workloads::default(), 2)
+    );
+    scene.w.apply(Change::RaiseLevel { level: levels::WORKLOADS });
+    scene.assert_whole();
+    scene.end_failover(original, StandbyOperation::Failback);
+    scene.assert_whole();
+}
+
+#[test]
+fn below_its_level_a_restore_in_place_leaves_the_history_with_the_old_instance() {
+    let mut scene = Scene::new(Kind::Vm, levels::WORKLOADS - 1);
+    let old = scene.vm.clone();
+    scene.replace();
+    assert_eq!(scene.w.state.history(&old).len(), scene.points.len());
+    assert!(scene.w.state.workloads.is_empty());
+}
