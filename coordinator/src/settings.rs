@@ -3,7 +3,8 @@
 use std::collections::HashMap;
 
 use outrider_api::settings::{
-    CopyPolicyDefinition, FabricSettings, GroupDefinition, ReceiverDefinition, TargetDefinition,
+    CopyPolicyDefinition, DiskDefinition, FabricSettings, GroupDefinition, HostDefinition,
+    ReceiverDefinition, TargetDefinition, VmDefinition,
 };
 use outrider_process::secret::kek::KeyEncryptionKey;
 use outrider_proto::ids::{GroupId, VmKey};
@@ -13,6 +14,7 @@ use outrider_settings::policy::{PolicyChanges, TestRestoreChanges};
 use outrider_settings::schedule::ScheduleChanges;
 use outrider_settings::target::{CopyPolicyChanges, TargetChanges};
 use outrider_state::State;
+use outrider_state::facts::DiskInfo;
 use outrider_state::groups::Group;
 use outrider_state::offsite::{Target, TargetSettings};
 use ring::hmac;
@@ -24,6 +26,7 @@ const PURPOSE: &str = "the settings of the fabric";
 
 /// The document without secrets.
 pub(crate) fn export(state: &State) -> FabricSettings {
+    let state = &state.exported();
     let mut namesakes = HashMap::<&str, usize>::new();
     state.vms.values().for_each(|vm| *namesakes.entry(&vm.name).or_default() += 1);
     // A restored VM has another id in a new fabric, but the same name.
@@ -40,7 +43,21 @@ pub(crate) fn export(state: &State) -> FabricSettings {
         settings: receiver.settings.clone(),
         secrets: None,
     });
+    let standby_policies = state.standbys.policies.iter().filter_map(|(id, policy)| {
+        Some((state.groups.get(id)?.name.clone(), rpc::StandbyPolicy::from(policy.clone()).into()))
+    });
+    let limited = state
+        .hosts
+        .iter()
+        .filter(|(_, host)| (host.backup_limit, host.restore_limit, host.job_limit) != (0, 0, 0));
+    let hosts = limited.map(|(name, _)| name).chain(state.guests.keys());
+    let vms = state
+        .listed()
+        .filter(|(key, vm)| vm.paused.is_some() || !state.excluded_disks(key).is_empty());
     FabricSettings {
+        standby_policies: standby_policies.collect(),
+        hosts: hosts.map(|name| (name.clone(), host(state, name, &vm_name))).collect(),
+        vms: vms.map(|(key, _)| (vm_name(key), vm(state, key))).collect(),
         groups: groups
             .into_iter()
             .map(|(id, it)| group(state, *id, it.clone(), &vm_name))
@@ -79,7 +96,8 @@ fn group(
 ) -> GroupDefinition {
     let (rules, zone) = (group.schedule_rules(), group.zone_name().to_owned());
     let (calendar, only) = (group.schedule.unwrap_or_default(), group.only);
-    let mut add_vms: Vec<_> = group.vms.iter().map(vm_name).collect();
+    let is_current = |vm: &VmKey| state.workload_of(vm) == vm;
+    let mut add_vms: Vec<_> = group.vms.iter().filter(|vm| is_current(vm)).map(vm_name).collect();
     add_vms.sort();
     let settings = GroupSettings {
         add_vms,
@@ -109,19 +127,51 @@ fn group(
         ..GroupSettings::default()
     };
     let is_member = |vm: &VmKey| state.group_of(vm).is_some_and(|(holder, _)| holder == id);
-    let own = group.own_policies.iter().filter(|(vm, _)| is_member(vm)).map(|(vm, policy)| {
-        (
-            vm_name(vm),
-            PolicyChanges { prove: TestRestoreChanges::default(), ..(&policy_view(policy)).into() },
-        )
-    });
-    GroupDefinition { name: group.name, settings, vm_policies: own.collect() }
+    let own = group.own_policies.iter().filter(|(vm, _)| is_member(vm) && is_current(vm)).map(
+        |(vm, policy)| {
+            (
+                vm_name(vm),
+                PolicyChanges {
+                    prove: TestRestoreChanges::default(),
+                    ..(&policy_view(policy)).into()
+                },
+            )
+        },
+    );
+    GroupDefinition {
+        name: group.name,
+        settings,
+        paused: group.paused.map(|_| true),
+        vm_policies: own.collect(),
+    }
+}
+
+fn host(state: &State, name: &str, vm_name: &dyn Fn(&VmKey) -> String) -> HostDefinition {
+    let (host, guest) = (state.hosts.get(name), state.guests.get(name));
+    HostDefinition {
+        backup_limit: host.map(|host| host.backup_limit),
+        restore_limit: host.map(|host| host.restore_limit),
+        job_limit: host.map(|host| host.job_limit),
+        quota: guest.map(|guest| guest.quota),
+        vm: guest.map(|guest| guest.vm.as_ref().map(vm_name).unwrap_or_default()),
+    }
+}
+
+pub(crate) fn vm(state: &State, key: &VmKey) -> VmDefinition {
+    let disks = state.excluded_disks(key).iter().cloned();
+    let disks =
+        disks.map(|DiskInfo { id, slot, size_bytes }| DiskDefinition { id, slot, size_bytes });
+    VmDefinition {
+        paused: state.vms.get(key).map(|vm| vm.paused.is_some()),
+        excluded_disks: Some(disks.collect()),
+    }
 }
 
 fn target(target: TargetSettings) -> TargetDefinition {
     let settings = TargetChanges {
         pull_identity: target.pulls().then_some(target.pull_identity),
         pull_from: target.pull_from,
+        node: Some(target.node),
         ca_pem: Some(target.ca_pem),
         proxy: Some(target.proxy),
         immutable_for_ms: Some(target.immutable_for_ms),

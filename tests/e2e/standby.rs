@@ -1,6 +1,7 @@
 //! Standby VMs between two simulated Hyper-V clusters. Disks are compared with the clusters' own copies.
 
 mod faults;
+mod workload;
 
 use outrider_lab::{GuestWrite, HostSetup, NicSetup, VmSetup, VmState};
 use outrider_proto::rpc::{BackupKind, Point};

@@ -57,7 +57,6 @@ impl Settings {
         all.add_exported(state, other);
         for target in state.offsite.targets.values().map(|target| &target.settings) {
             let object = format!("targets/{}", target.name);
-            all.add(&object, "node", &target.node);
             all.hide(&object, "credentials", &target.credentials);
         }
         for (name, receiver) in &state.receivers {
@@ -114,6 +113,8 @@ impl Settings {
 
     fn add_exported(&mut self, state: &State, other: &State) {
         let mut document = crate::settings::export(state);
+        // These are added with their groups and hosts.
+        (document.standby_policies, document.hosts) = Default::default();
         let exported = std::mem::take(&mut document.groups);
         for (id, group) in &state.groups {
             let standby = state.standbys.policies.get(id);

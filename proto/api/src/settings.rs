@@ -13,11 +13,12 @@ use utoipa::ToSchema;
 
 use crate::alerts::ReceiverSecrets;
 use crate::call::calls;
+use crate::standbys::StandbyPolicy;
 
 calls! {
     settings::settings_calls;
 
-    /// groups, targets, copy policies and receivers, without secrets
+    /// the settings of the fabric, without secrets
     export: GET "/settings" () -> FabricSettings, Admin;
     /// create and change what differs from such a document, of up to 1 MiB
     apply: POST "/settings" (ApplySettingsRequest) -> AppliedSettings, Admin,
@@ -36,6 +37,49 @@ pub struct FabricSettings {
     pub targets: Vec<TargetDefinition>,
     pub copy_policies: Vec<CopyPolicyDefinition>,
     pub receivers: Vec<ReceiverDefinition>,
+    /// By the name of the group.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub standby_policies: BTreeMap<String, StandbyPolicy>,
+    /// An export has the guests, and the hosts with limits.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub hosts: BTreeMap<String, HostDefinition>,
+    /// By name or id. An export has those that are paused or have excluded disks.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub vms: BTreeMap<String, VmDefinition>,
+}
+
+/// A limit of 0 is none.
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct HostDefinition {
+    /// Bytes a second.
+    pub backup_limit: Option<u64>,
+    /// Bytes a second.
+    pub restore_limit: Option<u64>,
+    pub job_limit: Option<u32>,
+    /// Of a guest: bytes a day.
+    pub quota: Option<u64>,
+    /// Of a guest: the VM that it runs in; empty: none.
+    pub vm: Option<String>,
+}
+
+#[derive(Clone, Default, Serialize, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct VmDefinition {
+    pub paused: Option<bool>,
+    /// All other disks are backed up.
+    pub excluded_disks: Option<Vec<DiskDefinition>>,
+}
+
+#[derive(Clone, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct DiskDefinition {
+    pub id: String,
+    /// The other keys describe the disk while it is detached.
+    #[serde(default)]
+    pub slot: String,
+    #[serde(default)]
+    pub size_bytes: u64,
 }
 
 #[derive(Clone, Serialize, Deserialize, ToSchema)]
@@ -43,6 +87,8 @@ pub struct FabricSettings {
 pub struct GroupDefinition {
     pub name: String,
     pub settings: GroupSettings,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub paused: Option<bool>,
     /// The backup policies of single members, by name or id.
     #[serde(default)]
     pub vm_policies: BTreeMap<String, PolicyChanges>,
@@ -96,7 +142,7 @@ pub struct AppliedSettings {
 
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 pub struct AppliedObject {
-    /// `group`, `target`, `copy policy` or `receiver`.
+    /// `group`, `target`, `copy policy`, `receiver`, `standby policy`, `host` or `VM`.
     pub kind: String,
     pub name: String,
     pub action: SettingsAction,

@@ -1,5 +1,7 @@
 //! Settings go through a file and through an off-site target into another fabric.
 
+mod random;
+
 use outrider_tests::command::{cli, done, refused, text};
 use outrider_tests::fabric::MIB;
 use outrider_tests::{Fabric, Plan, eventually};

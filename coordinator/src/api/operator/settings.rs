@@ -3,6 +3,7 @@
 
 pub(super) mod difference;
 mod groups;
+mod inventory;
 
 use outrider_api::alerts::SetReceiverRequest;
 use outrider_api::settings::{
@@ -63,6 +64,18 @@ impl OperatorService {
         }
         for receiver in settings.receivers {
             let result = run.receiver(receiver).await;
+            run.end(result);
+        }
+        for (group, policy) in settings.standby_policies {
+            let result = run.standby_policy(&group, policy).await;
+            run.end(result);
+        }
+        for (name, host) in settings.hosts {
+            let result = run.host(name, host).await;
+            run.end(result);
+        }
+        for (name, vm) in settings.vms {
+            let result = run.vm(&name, vm).await;
             run.end(result);
         }
         Ok(AppliedSettings { dry_run, objects: run.done })
@@ -186,7 +199,7 @@ impl Application<'_> {
         new: &T,
     ) -> Result<SettingsAction, Status> {
         let is_repeated = self.done.iter().any(|it| it.kind == kind && it.name == name);
-        let changes = difference::describe(old, new, kind == "receiver");
+        let changes = difference::describe(old, new, matches!(kind, "receiver" | "standby policy"));
         let action = match old {
             None => SettingsAction::Create,
             Some(_) if changes.is_empty() => SettingsAction::Keep,

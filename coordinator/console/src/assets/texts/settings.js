@@ -20,5 +20,8 @@ addTexts({
   "settings.kind.group": ["Group", "Gruppe", "组"],
   "settings.kind.target": ["Target", "Ziel", "目标"],
   "settings.kind.copy policy": ["Copy policy", "Kopierrichtlinie", "复制策略"],
+  "settings.kind.standby policy": ["Standby policy", "Standby-Richtlinie", "备用策略"],
+  "settings.kind.host": ["Host", "Host", "主机"],
+  "settings.kind.VM": ["VM", "VM", "虚拟机"],
   "settings.kind.receiver": ["Receiver", "Empfänger", "接收方"],
 });

@@ -41,9 +41,10 @@ impl Application<'_> {
             return Ok(());
         }
 
-        let GroupDefinition { name, settings, vm_policies } = new;
+        let GroupDefinition { name, settings, paused, vm_policies } = new;
         let changes = GroupSettings { name: Some(name.clone()), ..settings }
             .into_changes(existing.map(|(_, it)| policy_view(&it.policy)));
+        let changes = rpc::GroupChanges { paused, ..changes };
         self.change_group(existing.map(|(id, _)| id.to_string()).unwrap_or_default(), changes)
             .await?;
         let group = group_named(&self.planned, &name)?;
@@ -80,11 +81,7 @@ impl Application<'_> {
         let host =
             tests.host.take_if(|host| !host.is_empty() && !self.planned.hosts.contains_key(host));
         tests.folder.take_if(|_| host.is_some());
-        let vms = vms.iter().map(|vm| {
-            format!(
-                "VM {vm:?} is not known, and is left out; apply the settings again when it is back"
-            )
-        });
+        let vms = vms.iter().map(|vm| super::inventory::left_out("VM", vm));
         vms.chain(
             host.map(|host| {
                 format!("host {host:?} is not known, and is not used for test restores")

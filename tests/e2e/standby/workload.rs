@@ -1,0 +1,96 @@
+//! A workload outlives its instances.
+
+use outrider_proto::rpc::BackupKind;
+use outrider_tests::command::{cli, text};
+use outrider_tests::{Fabric, Plan, eventually};
+use serde_json::Value;
+
+use super::{Sites, content, holds, reaches, run};
+
+/// Returns the id of the one VM, which has its policy and so many points, here and on the target.
+async fn assert_one_web(fabric: &Fabric, first_id: &str, points: usize) -> Value {
+    let rows = |line: &str, key: &str| {
+        let answer = run(fabric, line);
+        answer[key].as_array().unwrap_or_else(|| panic!("{line}: {answer}")).clone()
+    };
+    let web =
+        eventually("one VM is listed, in its group", async || match &rows("vm list", "vms")[..] {
+            [web] if web["group_name"] == "gold" => Ok(web.clone()),
+            all => Err(format!("{all:?}")),
+        })
+        .await;
+    assert!(web["name"] == "web" && web["instances"][0] == first_id, "{web}");
+    assert_eq!(fabric.operator.points(first_id).await.len(), points);
+    eventually("the target has its history", async || {
+        run(fabric, "target copy nas --wait");
+        let copies = rows("target points nas --vm web", "points");
+        let is_whole = copies.len() == points && copies.iter().all(|copy| copy["vm"] == web["vm"]);
+        if is_whole { Ok(()) } else { Err(format!("{copies:?}")) }
+    })
+    .await;
+    let report = run(fabric, "report").to_string();
+    assert_eq!(report.matches("longest_gap_ms").count(), 1, "{report}");
+    assert_eq!(rows("standby list", "standbys").len(), 1);
+    let settings = cli(fabric, &["settings", "export"]).json();
+    assert_eq!(settings["hosts"]["guest:inside"]["vm"], "web");
+    let oldest = fabric.operator.points("web").await.remove(0).point_id;
+    assert!(run(fabric, &format!("point why {oldest}")).to_string().contains("held by"));
+    web["vm"].clone()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_vm_is_one_row_when_it_is_replaced_failed_over_failed_back_and_imported() {
+    let mut sites = Sites::with_standby("").await;
+    let (kit, nas) = (sites.fabric.recovery_kit().await, tempfile::tempdir().expect("a folder"));
+    let add_target = format!("target add nas {}", text(nas.path()));
+    let fabric = &sites.fabric;
+    let first = fabric.operator.points("web").await.remove(0);
+    let id = run(fabric, "vm list")["vms"][0]["vm"].as_str().expect("an id").to_owned();
+    run(fabric, "fabric token create --role guest --name inside --vm web");
+    run(fabric, &format!("point hold {} --why audit", first.point_id));
+    run(fabric, &add_target);
+    run(fabric, "target policy add all --group gold --to nas --keep-last 20");
+    assert_one_web(fabric, &id, 1).await;
+
+    // The second time, the point is of an earlier instance.
+    for _ in 0..2 {
+        run(fabric, "restore --vm web --overwrite --power-on --wait");
+    }
+    sites.assert_follows(2).await;
+    let replaced = assert_one_web(fabric, &id, 2).await;
+    assert_ne!(replaced, id);
+
+    run(fabric, "standby failover --vm web --planned");
+    assert_ne!(assert_one_web(fabric, &id, 3).await, replaced);
+
+    let written = sites.standby_writes(3).await;
+    run(fabric, "standby failback --vm web");
+    assert_eq!(assert_one_web(fabric, &id, 4).await, replaced);
+    sites.fabric.coordinators[0].kill();
+    sites.fabric.storage[0].kill();
+
+    let new = Fabric::start(Plan { hosts: vec!["alpha".into()], ..Plan::default() }).await;
+    let _second = new.second_cluster("dr", "dr1").await;
+    let from = format!("--from {} --kit {}", text(nas.path()), text(&kit));
+    run(&new, &format!("point import {from}"));
+    run(&new, "restore --vm web --to-host alpha --wait");
+    assert!(content(&new.seen("web").await) == written);
+    run(&new, &add_target);
+    run(&new, &format!("settings apply {from}"));
+    holds(&new, "web", &new.operator.backed_up("web", BackupKind::Incremental).await).await;
+    assert_one_web(&new, &id, 5).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_failed_over_vm_goes_back_to_an_earlier_point_and_can_still_fail_back() {
+    let sites = Sites::with_standby("").await;
+    let fabric = &sites.fabric;
+    let good = fabric.operator.points("web").await.remove(0);
+    sites.assert_follows(2).await;
+    run(fabric, "standby failover --vm web --planned");
+    run(fabric, &format!("standby failover --vm web --unplanned --point {}", good.point_id));
+    reaches(fabric, "failed-over").await;
+    assert_eq!(fabric.operator.points("web (standby)").await.len(), 1, "what it had written");
+    run(fabric, "standby failback --vm web");
+    fabric.assert_disks_are(&fabric.seen("web").await, &good).await;
+}
