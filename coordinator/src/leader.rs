@@ -61,6 +61,8 @@ pub struct Leader {
     pub(crate) board: AlarmBoard,
     pub(crate) signals: Signals,
     pub(crate) file_comparisons: FileComparisons,
+    /// Held while the spelling of a new realm is recorded.
+    pub(crate) attaching: tokio::sync::Mutex<()>,
     memory: Mutex<Memory>,
     /// Numbers terms and sessions.
     serials: AtomicU64,
@@ -117,6 +119,7 @@ impl Leader {
             signals: Signals::default(),
             file_comparisons: FileComparisons::default(),
             memory: Mutex::new(Memory { backups, term: None }),
+            attaching: tokio::sync::Mutex::default(),
             serials: AtomicU64::new(1),
             events,
             protection: protection::ProtectionCache::default(),

@@ -14,7 +14,6 @@ pub mod journal;
 pub mod layout;
 pub mod manifest;
 pub mod model;
-pub mod node_name;
 pub mod page;
 pub mod receipt;
 pub mod record;
@@ -34,6 +33,7 @@ pub mod ticket;
 pub mod time_window;
 pub mod tree;
 pub mod wal;
+pub mod windows_names;
 pub mod wire;
 
 #[cfg(test)]

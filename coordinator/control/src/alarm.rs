@@ -105,6 +105,8 @@ codes! {
     HostSilent = "host-silent",
     /// The agent is attached, but cannot list the VMs of its host.
     InventoryFailing = "inventory-failing",
+    /// The nodes of one failover cluster have different realms.
+    ClusterSplit = "cluster-split",
     /// Cleanup jobs fail.
     HostNotClean = "host-not-clean",
     /// The last run of a VM failed.

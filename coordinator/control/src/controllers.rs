@@ -85,6 +85,7 @@ const DISPATCH: &[Step] = &[
     |c, cx| c.forget_unlisted_hosts(cx),
     |c, cx| c.leases.expire(cx),
     |c, cx| c.sessions.check_liveness(cx),
+    |c, cx| c.follow.hosts.record_nodes(cx.state),
     |c, cx| c.follow.record_clones(cx),
     |c, cx| c.follow.review_clones(&c.sessions, cx.state),
     |c, cx| c.leases.check_renewals(&c.sessions, cx),

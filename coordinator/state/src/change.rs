@@ -80,6 +80,11 @@ pub enum Change {
         change: GuestChange,
     },
     Standby(Box<StandbyChange>),
+    /// An agent reports the name of its host in the failover cluster.
+    HostIsNode {
+        host: String,
+        node: String,
+    },
     /// The cluster reports a host as up.
     HostUp {
         host: String,

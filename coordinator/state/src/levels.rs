@@ -86,6 +86,8 @@ pub const INHERITING: u32 = 7;
 pub const WORKLOADS: u32 = 11;
 /// Since this level, the state knows clones of VMs that run on other hosts.
 pub const CLONES: u32 = 7;
+/// Since this level, hosts record their cluster nodes, and a cluster has one realm in any spelling.
+pub const CLUSTER_NODES: u32 = 11;
 /// Since this level, a clone cannot take the place of a VM while its backup has a checkpoint.
 pub const CLONE_CHECKPOINTS: u32 = 10;
 /// Since this level, the state records comparisons of recovery points with their source disks.
@@ -295,6 +297,7 @@ pub fn level_of(change: &Change) -> u32 {
         Change::VmRelocated { .. } => RELOCATIONS,
         Change::PauseVm { .. } => VM_PAUSES,
         Change::LimitHost { .. } => BANDWIDTH,
+        Change::HostIsNode { .. } => CLUSTER_NODES,
         Change::VmCopied { .. } => CLONES,
         Change::OfferRestore { .. } | Change::TakeOverRestore { .. } => TAKEOVERS,
     }

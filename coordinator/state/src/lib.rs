@@ -252,6 +252,7 @@ impl State {
             Change::HostAttached(host) => self.host_attached(host, now),
             Change::Standby(change) => self.change_standby(*change, now),
             Change::Guest { name, change } => self.change_guest(name, change),
+            Change::HostIsNode { host, node } => self.host_is_node(&host, &node),
             Change::HostUp { host } => self.host_up(&host, now),
             Change::HostDown { host } => self.host_down(&host, now),
             Change::RetireHost { host, by } => self.retire_host(&host, &by, now),

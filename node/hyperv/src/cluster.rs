@@ -15,7 +15,7 @@ use tokio::sync::OnceCell;
 
 use outrider_hypervisor::HypervisorError;
 use outrider_proto::ids::VmGuid;
-use outrider_proto::node_name::NodeName;
+use outrider_proto::windows_names::{NodeName, WindowsPath};
 use outrider_wmi::{Object, Value};
 
 /// Resource type of VMs; type names are not localized.
@@ -120,7 +120,7 @@ fn folder_of(partition: &Object, volumes: &[Object]) -> Option<PathBuf> {
         let own = |name| volume.str(name).unwrap_or_default();
         let guid = volume_guid(own("VolumeName"));
         names.iter().any(|name| {
-            plain(name) == plain(own("Name"))
+            WindowsPath::new(name).is(own("Name"))
                 || guid.is_some() && (volume_guid(name) == guid || Some(plain(name)) == guid)
         })
     };

@@ -4,6 +4,7 @@
 use outrider_hypervisor::{HostInventory, HypervisorError, RetryHint, VmSummary};
 use outrider_process::doctor::{Finding, Verdict};
 use outrider_proto::ids::VmGuid;
+use outrider_proto::windows_names::ClusterName;
 use outrider_wmi::{NS_CIM, NS_CLUSTER, NS_VIRTUALIZATION, Object, Value, WmiError};
 
 use crate::HyperV;
@@ -65,7 +66,7 @@ impl HyperV {
         let found = self.provider.wmi.query(NS_CLUSTER, "SELECT * FROM MSCluster_Cluster").await;
         let cluster = found.ok()?.pop()?;
         let name = cluster.str("Name")?;
-        if name == realm {
+        if ClusterName::from(name).is(realm) {
             return Some(Finding::new("cluster", "realm", Verdict::Good, realm));
         }
         let detail = format!(

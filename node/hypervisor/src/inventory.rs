@@ -7,7 +7,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use outrider_proto::ids::{DiskId, VmGuid};
 use outrider_proto::model::Capabilities;
-use outrider_proto::node_name::NodeName;
+use outrider_proto::windows_names::NodeName;
 use outrider_wmi::files::{HostFiles, PlainFiles};
 use tokio::sync::mpsc;
 

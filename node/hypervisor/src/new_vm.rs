@@ -104,6 +104,8 @@ pub struct HostFacts {
     pub versions: Vec<String>,
     /// Its virtual switches.
     pub switches: Vec<Switch>,
+    /// Whether the names of switches compare as on Windows.
+    pub ignores_case: bool,
     /// Guardians whose keys the host has; `None` when unknown.
     pub guardians: Option<Vec<Guardian>>,
 }

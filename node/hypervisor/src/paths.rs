@@ -1,26 +1,18 @@
 //! Compares paths as Windows does: without regard to case or to the kind of slash. On other systems
 //! this may take two paths for one.
 
-use std::path::{Component, Path, PathBuf};
+use std::path::Path;
 
-fn plain(path: &Path) -> PathBuf {
-    let path = path.to_string_lossy().replace('\\', "/").to_lowercase();
-    match path.strip_prefix("//?/unc/") {
-        Some(share) => format!("//{share}").into(),
-        None => path.strip_prefix("//?/").unwrap_or(&path).into(),
-    }
-}
+use outrider_proto::windows_names::WindowsPath;
 
 /// Whether both paths name the same file.
 pub fn is_same(a: &Path, b: &Path) -> bool {
-    plain(a) == plain(b)
+    WindowsPath::new(a) == WindowsPath::new(b)
 }
 
 /// Whether `path` is `folder`, or certainly inside it.
 pub fn is_within(path: &Path, folder: &Path) -> bool {
-    let path = plain(path);
-    path.strip_prefix(plain(folder))
-        .is_ok_and(|rest| rest.components().all(|part| part != Component::ParentDir))
+    WindowsPath::new(path).is_within(&WindowsPath::new(folder))
 }
 
 /// The server of a UNC path.

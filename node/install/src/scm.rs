@@ -258,9 +258,12 @@ impl Machine for Windows {
     }
 
     fn cluster(&self) -> Option<String> {
-        // Only cluster members load the hive of the cluster database.
-        let name = LOCAL_MACHINE.open("Cluster").and_then(|key| key.get_string("ClusterName"));
-        name.ok().filter(|name| !name.is_empty())
+        // The hive of the cluster database is loaded only while the cluster service runs.
+        let keys = ["Cluster", r"SYSTEM\CurrentControlSet\Services\ClusSvc\Parameters"];
+        keys.into_iter().find_map(|key| {
+            let name = LOCAL_MACHINE.open(key).and_then(|key| key.get_string("ClusterName"));
+            name.ok().filter(|name| !name.is_empty())
+        })
     }
 
     fn is_windows(&self) -> bool {

@@ -2,7 +2,7 @@
 //! written. Pure.
 
 use outrider_hypervisor::HostFacts;
-use outrider_proto::manifest::{Machine, Manifest};
+use outrider_proto::manifest::{Machine, Manifest, Switch};
 use outrider_proto::rpc::RestoreWork;
 
 use crate::job::JobError;
@@ -91,12 +91,13 @@ fn switches(
     facts: &HostFacts,
     host: &str,
 ) -> Result<Vec<String>, JobError> {
+    let is_called = |switch: &Switch, text: &str| match facts.ignores_case {
+        true => switch.is_called(text),
+        false => switch.name == text || switch.id.eq_ignore_ascii_case(text),
+    };
     let mut warnings = Vec::new();
     for choice in &work.switches {
-        let there = facts
-            .switches
-            .iter()
-            .any(|s| s.name == choice.to || s.id.eq_ignore_ascii_case(&choice.to));
+        let there = facts.switches.iter().any(|s| is_called(s, &choice.to));
         if !there {
             let names: Vec<&str> = facts.switches.iter().map(|s| s.name.as_str()).collect();
             return Err(JobError::HostUnsuitable(format!(
@@ -109,7 +110,7 @@ fn switches(
             .nics
             .iter()
             .filter_map(|n| n.switch.as_ref())
-            .any(|s| s.name == choice.from || s.id.eq_ignore_ascii_case(&choice.from));
+            .any(|s| choice.from == "*" || is_called(s, &choice.from));
         if !asked && !machine.nics.is_empty() {
             warnings.push(format!(
                 "no adapter of the recovery point was connected to the switch {:?}",
@@ -141,6 +142,7 @@ mod tests {
             host: String::new(),
             versions: ["8.0", "9.0", "10.0", "254.0"].map(str::to_owned).to_vec(),
             switches: vec![Switch { id: "A1".into(), name: "LAN".into() }],
+            ignores_case: true,
             guardians: Some(vec![]),
         }
     }

@@ -8,8 +8,8 @@ use outrider_hypervisor::{HostFacts, Hypervisor, Inventory};
 use outrider_proto::ids::{ChunkId, JobId};
 use outrider_proto::manifest::{DiskManifest, Manifest};
 use outrider_proto::model::parse;
-use outrider_proto::node_name::NodeName;
 use outrider_proto::rpc::{MissingResource, RestoreWork};
+use outrider_proto::windows_names::NodeName;
 
 use super::disk_files::{self, DiskFile};
 use super::machine::MachinePoint;

@@ -63,6 +63,15 @@ pub struct Switch {
     pub name: String,
 }
 
+impl Switch {
+    /// Whether `text` is its name or GUID, as Hyper-V compares them.
+    #[must_use]
+    pub fn is_called(&self, text: &str) -> bool {
+        let wanted = crate::windows_names::ResourceName::from(text);
+        !text.is_empty() && (wanted.is(&self.id) || wanted.is(&self.name))
+    }
+}
+
 /// An image file in a DVD drive.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Image {

@@ -285,9 +285,17 @@ async fn a_coordinator_and_a_storage_node_keep_backups_as_services() {
 async fn one_service_runs_a_whole_fabric() {
     let dir = tempfile::tempdir().expect("a folder");
     let machine = Machine::new(dir.path());
+    let key = r"HKLM\SYSTEM\CurrentControlSet\Services\ClusSvc\Parameters";
+    let joined = machine.wine(Path::new("reg"), &["add", key, "/v", "ClusterName", "/d", "Prod"]);
+    assert!(joined.status.success(), "{joined:?}");
     let install = ["install", "up", "--address", "127.0.93.2", "--name", "hv1"];
     assert_eq!(machine.service(&install, 0), "running");
     let operator = r"C:\ProgramData\Outrider\up\fabric\operators\admin\operator.toml";
+    eventually("the host is in the realm of its cluster", async || {
+        let hosts = machine.outrider(&["host", "list", "--operator-config", operator]);
+        if hosts.stdout.contains("\"Prod\"") { Ok(()) } else { Err(format!("{hosts:?}")) }
+    })
+    .await;
     for restart in [false, true] {
         if restart {
             assert_eq!(machine.service(&["stop", "up"], 0), "stopped");

@@ -72,8 +72,9 @@ impl Controllers {
                 })]
             }
             What::Inventory(inventory) => {
-                let event = reporter.inventory(inventory)?;
-                self.follow.hosts.inventory_arrived(&id.name);
+                let (nodes_up, event) =
+                    (inventory.nodes_up.clone(), reporter.inventory(inventory)?);
+                self.follow.hosts.inventory_arrived(&id.name, &nodes_up);
                 vec![report(event)]
             }
             What::InventoryError(error) => {
@@ -83,8 +84,8 @@ impl Controllers {
                 Vec::new()
             }
             What::ClusterNode(node) => {
-                self.follow.hosts.set_node(&id.name, realm, node.as_str().into(), cx.state);
-                Vec::new()
+                self.follow.hosts.set_node(&id.name, realm, node.as_str().into());
+                vec![Action::Wake]
             }
             What::Change(change) => Vec::from_iter(reporter.change(change)?.map(report)),
             What::Progress(p) => {

@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use outrider_proto::node_name::NodeName;
-use outrider_state::State;
+use outrider_proto::windows_names::NodeName;
+use outrider_state::{Change, State, levels};
 
+use crate::action::Action;
 use crate::alarm::{Alarm, AlarmCode};
 use crate::sessions::SessionController;
 use crate::time::Now;
@@ -17,18 +18,34 @@ const MAX_ERROR_CHARS: usize = 500;
 /// By host. It outlives sessions: a cluster reports a node as down after its agent has gone.
 #[derive(Debug, Default)]
 pub(crate) struct HostReports {
-    nodes: BTreeMap<String, NodeName>,
+    /// Realm and node. They count before the state has them.
+    nodes: BTreeMap<String, (String, NodeName)>,
+    /// The nodes that were up in its last inventory.
+    peers: BTreeMap<String, Vec<NodeName>>,
     /// Since when the inventory fails, and the last error.
     failures: BTreeMap<String, (Duration, String)>,
 }
 
 impl HostReports {
-    pub(crate) fn set_node(&mut self, host: &str, realm: &str, node: NodeName, state: &State) {
+    pub(crate) fn set_node(&mut self, host: &str, realm: &str, node: NodeName) {
         // The machine may have joined under another name before.
-        self.nodes.retain(|other, known| {
-            state.hosts.get(other).is_some_and(|it| it.realm != realm || *known != node)
-        });
-        self.nodes.insert(host.to_owned(), node);
+        let reported = (realm.to_owned(), node);
+        self.nodes.retain(|_, known| *known != reported);
+        self.nodes.insert(host.to_owned(), reported);
+    }
+
+    /// Stores the nodes for later leaders, to which a host that is down cannot report.
+    pub(crate) fn record_nodes(&self, state: &State) -> Vec<Action> {
+        let change = |(host, (realm, node)): (&String, &(String, NodeName))| {
+            let stored = &state.hosts.get(host).filter(|it| it.realm == *realm)?.cluster_node;
+            let is_new = !stored.as_ref().is_some_and(|it| node.is(it));
+            is_new.then(|| Change::HostIsNode { host: host.clone(), node: node.to_string() })
+        };
+        let changes = Vec::from_iter(self.nodes.iter().filter_map(change));
+        if changes.is_empty() || state.members.level < levels::CLUSTER_NODES {
+            return Vec::new();
+        }
+        vec![Action::propose(Change::Many(changes))]
     }
 
     /// Rule F20: the host that is this node of the realm's cluster, or else a name that no host of
@@ -36,12 +53,22 @@ impl HostReports {
     pub(crate) fn host_of(&self, realm: &str, node: &str, state: &State) -> String {
         let wanted = NodeName::from(node);
         let is_member = |host: &str| state.hosts.get(host).is_some_and(|it| it.realm == realm);
-        let reported = self.nodes.iter().find(|(host, it)| **it == wanted && is_member(host));
+        let reported = self.nodes.iter().find(|(host, it)| it.1 == wanted && is_member(host));
         if let Some((host, _)) = reported {
             return host.clone();
         }
-        // Agents up to 0.3.0 report no node, and others have not attached to this leader yet.
-        let may_be = |host: &str| is_member(host) && !self.nodes.contains_key(host);
+        let is_silent = |host: &str| is_member(host) && !self.nodes.contains_key(host);
+        let stored = |host: &str| state.hosts.get(host)?.cluster_node.as_deref();
+        let found = state.hosts.iter().find(|(host, it)| {
+            it.cluster_node
+                .as_ref()
+                .is_some_and(|node| it.realm == realm && wanted.is(node) && is_silent(host))
+        });
+        if let Some((host, _)) = found {
+            return host.clone();
+        }
+        // Agents up to 0.3.0 report no node.
+        let may_be = |host: &str| is_silent(host) && stored(host).is_none();
         if may_be(node) {
             return node.to_owned();
         }
@@ -59,12 +86,14 @@ impl HostReports {
         self.failures.insert(host.to_owned(), (since, error));
     }
 
-    pub(crate) fn inventory_arrived(&mut self, host: &str) {
+    pub(crate) fn inventory_arrived(&mut self, host: &str, nodes_up: &[String]) {
+        self.peers.insert(host.to_owned(), nodes_up.iter().map(|it| it.as_str().into()).collect());
         self.failures.remove(host);
     }
 
     pub(crate) fn forget(&mut self, host: &str) {
         self.nodes.remove(host);
+        self.peers.remove(host);
         self.failures.remove(host);
     }
 
@@ -80,7 +109,28 @@ impl HostReports {
                 "run `outrider node doctor` on that host",
             )
         });
-        alarms.collect()
+        alarms.chain(self.nodes.keys().filter_map(|host| self.split_alarm(host))).collect()
+    }
+
+    /// Two hosts that list each other as nodes are in one cluster, whatever their realms are.
+    fn split_alarm(&self, host: &str) -> Option<Alarm> {
+        let ((realm, node), peers) = (self.nodes.get(host)?, self.peers.get(host)?);
+        let (other, (theirs, _)) = self.nodes.iter().find(|(other, (theirs, peer))| {
+            theirs < realm
+                && peers.contains(peer)
+                && self.peers.get(*other).is_some_and(|it| it.contains(node))
+                // Clusters in two domains may have nodes of the same names.
+                && self.nodes.values().all(|it| it.0 != *realm || it.1 != *peer)
+        })?;
+        Some(Alarm::new(
+            AlarmCode::ClusterSplit,
+            format!("host/{host}"),
+            format!(
+                "hosts {host} and {other} are in one cluster, but have the realms {realm:?} and \
+                 {theirs:?}: a VM that migrates between them leaves its group"
+            ),
+            "set the same `realm` on all nodes of the cluster, and restart their agents",
+        ))
     }
 }
 
@@ -96,16 +146,30 @@ mod tests {
     fn f20_a_node_is_the_host_that_reports_it_or_else_its_namesake() {
         let (mut w, mut hosts) = (World::new(), HostReports::default());
         w.attach("far", "other");
-        hosts.set_node("far", "other", "HV1".into(), &w.state);
+        hosts.set_node("far", "other", "HV1".into());
         for spelling in ["hv1", "HV1", "Hv1.corp.example"] {
             assert_eq!(hosts.host_of("cluster", spelling, &w.state), "hv1");
         }
-        hosts.set_node("hv1", "cluster", "HV2".into(), &w.state);
+        hosts.set_node("hv1", "cluster", "HV2".into());
         assert_eq!(hosts.host_of("cluster", "hv2", &w.state), "hv1");
         assert_eq!(hosts.host_of("cluster", "hv1", &w.state), "node/hv1");
-        hosts.set_node("hv2", "cluster", "hv2".into(), &w.state);
+        hosts.set_node("hv2", "cluster", "hv2".into());
         assert_eq!(hosts.host_of("cluster", "HV2", &w.state), "hv2", "it has joined again");
         assert_eq!(hosts.host_of("other", "hv1", &w.state), "far");
+    }
+
+    #[test]
+    fn f20_a_new_leader_knows_the_nodes_of_hosts_that_are_down() {
+        let (mut w, mut hosts) = (World::new(), HostReports::default());
+        w.state.members.level = levels::CLUSTER_NODES;
+        for host in ["hv1", "hv2"] {
+            hosts.set_node(host, "cluster", "Rack7".into());
+            assert_eq!(hosts.record_nodes(&w.state).len(), 1);
+            w.apply(Change::HostIsNode { host: host.into(), node: "Rack7".into() });
+            w.attach(host, "cluster");
+            assert!(hosts.record_nodes(&w.state).is_empty());
+            assert_eq!(HostReports::default().host_of("cluster", "RACK7", &w.state), host);
+        }
     }
 
     #[test]

@@ -2,6 +2,7 @@
 
 use outrider_proto::ids::VmKey;
 use outrider_proto::rpc::{StandbyAction, StandbyPolicy, StandbyWork};
+use outrider_proto::windows_names::WindowsPath;
 use outrider_state::State;
 use outrider_state::facts::BackupKind;
 use outrider_state::inventory::vms::Vm;
@@ -218,10 +219,8 @@ impl CurrentStep<'_> {
 
 /// The longest volume that holds one of the folders decides.
 fn folder(policy: &StandbyPolicy, folders: &[String]) -> Option<String> {
-    let plain =
-        |path: &str| path.to_lowercase().replace('\\', "/").trim_end_matches('/').to_owned() + "/";
     let holds = |volume: &str| {
-        volume == "*" || folders.iter().any(|it| plain(it).starts_with(&plain(volume)))
+        volume == "*" || folders.iter().any(|it| WindowsPath::new(it).is_within(&volume.into()))
     };
     Some(
         policy

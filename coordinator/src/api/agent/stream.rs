@@ -43,7 +43,7 @@ impl AgentService {
             )));
         }
         let (leader, boot_id, renews_tickets) = (&self.leader, hello.boot_id, hello.renews_tickets);
-        let (host, realm) = (hello.host.clone(), hello.realm.clone());
+        let (host, spelling) = (hello.host.clone(), hello.realm);
         let claimant = Claimant::Agent { host: &host, boot_id, address: &address };
         let term = attach::check(leader, &peer, claimant).await?;
         if leader.keys().is_none() {
@@ -56,9 +56,18 @@ impl AgentService {
             guests::record(leader, &host).await?;
         }
         let level = self.read(|state| state.members.level);
+        let one_at_a_time = leader.attaching.lock().await;
+        let realm = match hello.hypervisor.as_str() {
+            "hyperv" => self.read(|state| state.known_realm(&spelling).to_owned()),
+            _ => spelling.clone(),
+        };
+        // Only the first host of a realm makes others wait, until its spelling is recorded.
+        let is_first = hello.hypervisor == "hyperv"
+            && self.read(|state| state.hosts.values().all(|it| it.realm != realm));
+        let one_at_a_time = is_first.then_some(one_at_a_time);
         let attached = HostAttachment {
             host: hello.host,
-            realm: hello.realm,
+            realm: realm.clone(),
             version: hello.version,
             hypervisor: hello.hypervisor,
             capabilities: hello
@@ -70,6 +79,7 @@ impl AgentService {
             key,
         };
         leader.propose(Change::HostAttached(attached)).await.map_err(|e| proposal(leader, e))?;
+        drop(one_at_a_time);
         for change in self.read(|state| end_for_earlier_process(state, &host, boot_id)) {
             leader.propose(change).await.map_err(|e| proposal(leader, e))?;
         }
@@ -86,7 +96,10 @@ impl AgentService {
                     message = up.message() => message,
                 };
                 let Ok(Some(message)) = message else { break };
-                if let Some(message) = message.what {
+                if let Some(mut message) = message.what {
+                    for key in keys_in(&mut message).filter(|key| key.realm == spelling) {
+                        key.realm.clone_from(&realm);
+                    }
                     leader.agent_message(&session, &realm, message).await;
                 }
             }
@@ -94,4 +107,21 @@ impl AgentService {
         });
         Ok(downlink)
     }
+}
+
+/// The keys that an agent makes with its own spelling of the realm. Jobs are given theirs.
+fn keys_in(message: &mut What) -> impl Iterator<Item = &mut rpc::VmKey> {
+    use rpc::vm_change::What::{Gone, Owner, Seen};
+    let keys = match message {
+        What::Inventory(all) => all.vms.iter_mut().map(|it| it.vm.as_mut()).collect(),
+        What::Survey(all) => all.vms.iter_mut().map(|it| it.vm.as_mut()).collect(),
+        What::Change(change) => vec![match &mut change.what {
+            Some(Seen(facts)) => facts.vm.as_mut(),
+            Some(Owner(owner)) => owner.vm.as_mut(),
+            Some(Gone(vm)) => Some(vm),
+            _ => None,
+        }],
+        _ => Vec::new(),
+    };
+    keys.into_iter().flatten()
 }

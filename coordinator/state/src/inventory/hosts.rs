@@ -4,6 +4,7 @@ use std::borrow::Cow;
 
 use outrider_proto::ids::VmKey;
 use outrider_proto::model::{Capabilities, HostFeature};
+use outrider_proto::windows_names::{ClusterName, NodeName};
 use serde::{Deserialize, Serialize};
 
 use super::host_removal::DrainRecord;
@@ -50,6 +51,9 @@ pub struct Host {
     /// Jobs that it runs at a time; 0: as configured for all hosts.
     #[serde(default)]
     pub job_limit: u32,
+    /// Its name in the failover cluster, as its agent last reported it.
+    #[serde(default)]
+    pub cluster_node: Option<String>,
 }
 
 impl Host {
@@ -96,6 +100,8 @@ impl State {
     pub(crate) fn host_attached(&mut self, a: HostAttachment, now: u64) -> Outcome {
         let before = self.hosts.get(&a.host);
         let since_ms = before.filter(|h| h.up).map_or(now, |h| h.since_ms);
+        let cluster_node =
+            before.filter(|h| h.realm == a.realm).and_then(|h| h.cluster_node.clone());
         let known_ms = before.map_or(0, |h| h.started_ms);
         let (backup_limit, restore_limit, job_limit) =
             before.map_or((0, 0, 0), |h| (h.backup_limit, h.restore_limit, h.job_limit));
@@ -123,10 +129,35 @@ impl State {
                 backup_limit,
                 restore_limit,
                 job_limit,
+                cluster_node,
                 draining: leaving,
             },
         );
         Outcome::Done
+    }
+
+    /// Takes the node from any other host of the realm: a machine may rejoin under another name.
+    pub(crate) fn host_is_node(&mut self, host: &str, node: &str) -> Outcome {
+        let realm = self.hosts.get(host).map(|it| it.realm.clone());
+        let members = self.hosts.iter().filter(|(_, it)| Some(&it.realm) == realm.as_ref());
+        for name in Vec::from_iter(members.map(|(name, _)| name.clone())) {
+            match self.hosts.get_mut(&name) {
+                Some(own) if name == host => own.cluster_node = Some(node.to_owned()),
+                Some(other) => drop(other.cluster_node.take_if(|it| NodeName::from(node).is(it))),
+                None => {}
+            }
+        }
+        Outcome::Done
+    }
+
+    /// The spelling that the fabric has for the realm of a Hyper-V host.
+    #[must_use]
+    pub fn known_realm<'a>(&'a self, realm: &'a str) -> &'a str {
+        let cluster = ClusterName::from(realm);
+        let hosts = self.hosts.values().filter(|it| it.hypervisor == "hyperv");
+        let alike = hosts.map(|it| it.realm.as_str()).filter(|it| cluster.is(it));
+        let known = alike.min_by_key(|it| *it != realm);
+        known.filter(|_| self.members.level >= levels::CLUSTER_NODES).unwrap_or(realm)
     }
 
     pub(crate) fn limit_host(

@@ -298,7 +298,7 @@ fn joined(root: &str, relative: &str) -> PathBuf {
 }
 
 fn same_but_for_case(a: &std::path::Path, b: &std::path::Path) -> bool {
-    cfg!(windows) && a.as_os_str().eq_ignore_ascii_case(b.as_os_str()) || a == b
+    cfg!(windows) && outrider_hypervisor::paths::is_same(a, b) || a == b
 }
 
 #[cfg(test)]

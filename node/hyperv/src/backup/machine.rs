@@ -72,6 +72,7 @@ impl HyperV {
     pub(crate) async fn facts_of_host(&self) -> Result<HostFacts, HypervisorError> {
         Ok(HostFacts {
             host: String::new(),
+            ignores_case: true,
             versions: self.versions().await,
             switches: self.switches().await?,
             guardians: match self.provider.wmi.query(NS_HGS, "SELECT * FROM MSFT_HgsGuardian").await
@@ -155,7 +156,7 @@ pub(crate) fn asked_switch(connection: &Object, switches: &[Switch]) -> Option<S
     }
     let path = connection.array("HostResource").first().and_then(Value::as_str)?;
     let id = switch_id(path)?;
-    let known = switches.iter().find(|s| s.id.eq_ignore_ascii_case(&id));
+    let known = switches.iter().find(|s| s.is_called(&id));
     let name = known.map(|s| s.name.clone()).or_else(|| {
         let last = connection.str("LastKnownSwitchName").filter(|n| !n.is_empty());
         last.map(str::to_owned)

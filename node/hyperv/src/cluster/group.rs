@@ -8,7 +8,7 @@ use outrider_hypervisor::HypervisorError;
 use outrider_hypervisor::lease::Lease;
 use outrider_proto::ids::VmGuid;
 use outrider_proto::manifest::ClusterGroup;
-use outrider_proto::node_name::NodeName;
+use outrider_proto::windows_names::NodeName;
 use outrider_wmi::{NS_CLUSTER, Object, Value};
 
 use super::{Cluster, VM_RESOURCE, owner_of};

@@ -1,11 +1,12 @@
 //! The volumes of a VM's disks: free space, and how this host reaches them.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{HashMap, HashSet};
 use std::path::{Path, PathBuf};
 
 use outrider_hypervisor::facts::{DiskFileFormat, StorageVolume, VolumeAccess, allocated_bytes};
-use outrider_hypervisor::paths::is_within;
+use outrider_hypervisor::paths::{is_same, is_within};
 use outrider_hypervisor::{HypervisorError, VmDisk};
+use outrider_proto::windows_names::WindowsPath;
 use parking_lot::Mutex;
 
 use super::Cluster;
@@ -14,16 +15,17 @@ use super::Cluster;
 /// Direct are always redirected. A volume that was reached directly since the agent started is not
 /// one of them.
 #[derive(Default)]
-pub(crate) struct UsualAccess(Mutex<HashMap<PathBuf, VolumeAccess>>);
+pub(crate) struct UsualAccess(Mutex<HashMap<WindowsPath, VolumeAccess>>);
 
 impl UsualAccess {
     /// Records how a volume is currently reached; returns how it usually is.
     fn observe(&self, volume: &Path, now: VolumeAccess) -> VolumeAccess {
         let mut usual = self.0.lock();
-        let known = usual.get(volume).copied();
+        let volume = WindowsPath::new(volume);
+        let known = usual.get(&volume).copied();
         match (known, now) {
             (_, VolumeAccess::Direct) | (None, VolumeAccess::Redirected) => {
-                usual.insert(volume.to_owned(), now);
+                usual.insert(volume, now);
                 now
             }
             (known, _) => known.unwrap_or_default(),
@@ -35,13 +37,15 @@ impl UsualAccess {
     pub(crate) fn volumes(&self, disks: &[VmDisk]) -> Vec<String> {
         let usual = self.0.lock();
         let volume = |disk: &VmDisk| {
-            let on = usual.keys().filter(|csv| is_within(Path::new(&disk.path), csv));
-            let csv = on.max_by_key(|csv| depth(csv)).map(|csv| csv.display().to_string());
-            csv.or_else(|| root(&disk.path))
+            let path = WindowsPath::new(&disk.path);
+            let on = usual.keys().filter(|csv| path.is_within(csv));
+            on.max_by_key(|csv| csv.to_string().len()).cloned().or_else(|| path.volume())
         };
         let files = disks.iter().filter(|disk| disk.format != DiskFileFormat::Device);
-        let volumes: BTreeSet<String> = files.filter_map(volume).collect();
-        volumes.into_iter().collect()
+        let volumes: HashSet<WindowsPath> = files.filter_map(volume).collect();
+        let mut names = Vec::from_iter(volumes.iter().map(WindowsPath::to_string));
+        names.sort();
+        names
     }
 }
 
@@ -93,7 +97,7 @@ impl Cluster {
             let (file, size) = (disk.path.clone(), disk.size);
             let taken = move || allocated_bytes(Path::new(&file), size);
             let taken = tokio::task::spawn_blocking(taken).await.unwrap_or(size);
-            match found.iter_mut().find(|v| v.folder == place) {
+            match found.iter_mut().find(|v| is_same(&v.folder, &place)) {
                 Some(volume) => volume.disk_bytes = volume.disk_bytes.saturating_add(taken),
                 None => found.push(StorageVolume {
                     folder: place,
@@ -106,16 +110,6 @@ impl Cluster {
         }
         Ok(found)
     }
-}
-
-/// `D:` or `\\server\share`, from a path of Windows.
-fn root(path: &str) -> Option<String> {
-    if let Some(share) = path.strip_prefix(r"\\") {
-        let parts: Vec<&str> = share.splitn(3, '\\').take(2).collect();
-        return Some(format!(r"\\{}", parts.join(r"\")));
-    }
-    let drive = path.get(..2).filter(|drive| drive.ends_with(':'))?;
-    Some(drive.to_uppercase())
 }
 
 fn depth(path: &Path) -> usize {

@@ -120,7 +120,7 @@ impl HyperV {
                 return (files, None);
             }
             if files.len() == MAX_CHAIN_LENGTH
-                || files.iter().any(|f| f.eq_ignore_ascii_case(parent))
+                || files.iter().any(|f| is_same(f.as_ref(), parent.as_ref()))
             {
                 return (files, Some("the chain does not end".to_owned()));
             }

@@ -25,7 +25,7 @@ impl HyperV {
             names.sort();
             names
         };
-        let node = (!view.members.is_empty()).then(|| view.this.clone());
+        let node = view.members.contains(&view.this).then(|| view.this.clone());
         Ok(Inventory { node, nodes_up: hosts(true), nodes_down: hosts(false), vms })
     }
 

@@ -15,6 +15,7 @@ use outrider_hypervisor::facts::{
     VmFacts,
 };
 use outrider_proto::ids::VmGuid;
+use outrider_proto::windows_names::WindowsPath;
 use outrider_wmi::{NS_CIM, NS_VIRTUALIZATION, Object, Value};
 
 use super::list::configured;
@@ -317,16 +318,7 @@ fn group_of(resource: &Object, group: Option<&Object>) -> ClusterGroupState {
 /// Whether checkpoint files are on the same volume as the disks, as far as the two paths show it.
 fn beside(settings: &Object, disks: &[outrider_hypervisor::VmDisk]) -> Option<bool> {
     let root = settings.str("SnapshotDataRoot").filter(|r| !r.is_empty())?;
-    let volume = |path: &str| {
-        let parts: Vec<String> = path
-            .split(['\\', '/'])
-            .map(str::to_ascii_lowercase)
-            .filter(|p| !p.is_empty())
-            .collect();
-        // Cluster Shared Volumes are mounted in subfolders of one folder on the system drive.
-        let depth = if parts.get(1).is_some_and(|p| p == "clusterstorage") { 3 } else { 1 };
-        parts.into_iter().take(depth).collect::<Vec<_>>()
-    };
+    let volume = |path: &str| WindowsPath::new(path).volume();
     let files = disks.iter().filter(|d| d.uncapturable.is_none());
     let all: Vec<bool> = files.map(|d| volume(&d.path) == volume(root)).collect();
     (!all.is_empty()).then(|| all.iter().all(|same| *same))

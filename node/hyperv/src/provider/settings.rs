@@ -2,6 +2,7 @@
 
 use outrider_hypervisor::HypervisorError;
 use outrider_hypervisor::lease::Lease;
+use outrider_proto::windows_names::WindowsPath;
 use outrider_wmi::{Object, Value};
 
 use super::{Call, Provider, Unconfirmed};
@@ -144,7 +145,7 @@ fn is_same(a: &Value, b: &Value) -> bool {
 /// Whether two texts are equal, or are spellings of one file path or object path.
 pub(crate) fn is_same_path(a: &str, b: &str) -> bool {
     let plain = |text: &str| {
-        let text = text.to_lowercase().replace('/', "\\");
+        let text = text.to_lowercase().replace('/', "\\").replacen(r"\\?\unc", r"\", 1);
         let text = text.strip_prefix(r"\\?\").unwrap_or(&text);
         let object =
             text.split_once(r"\root\virtualization\v2:").map_or(text, |(_, object)| object);
@@ -156,7 +157,7 @@ pub(crate) fn is_same_path(a: &str, b: &str) -> bool {
         short.starts_with('\\')
             && long.get(1..).and_then(|rest| rest.strip_prefix(':')) == Some(short)
     };
-    a == b || lacks_drive(&a, &b) || lacks_drive(&b, &a)
+    WindowsPath::new(&a).is(&b) || lacks_drive(&a, &b) || lacks_drive(&b, &a)
 }
 
 #[cfg(test)]

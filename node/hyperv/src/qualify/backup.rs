@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use outrider_disk::{ByteRange, RangeSet};
 use outrider_hypervisor::history::{DiskHistory, TrackingContinuity};
+use outrider_hypervisor::paths::is_within;
 use outrider_hypervisor::{
     BackupSource, Checkpoint, CheckpointRequest, FrozenDisk, HostInventory, HypervisorError,
     ReferencePoint, open_chain,
@@ -260,7 +261,7 @@ impl Qualification {
                 .vm
                 .disks
                 .iter()
-                .all(|disk| PathBuf::from(&disk.path).starts_with(&target)))
+                .all(|disk| is_within(disk.path.as_ref(), &target)))
         };
         let moved = async {
             self.hyperv

@@ -3,7 +3,7 @@
 use outrider_hypervisor::{BackupSource, HostInventory, paths};
 use outrider_proto::ids::VmGuid;
 use outrider_proto::manifest::ClusterGroup;
-use outrider_proto::node_name::NodeName;
+use outrider_proto::windows_names::NodeName;
 use outrider_wmi::{NS_CLUSTER, Value};
 
 use super::backup::Base;

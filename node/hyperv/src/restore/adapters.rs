@@ -26,8 +26,8 @@ enum Connection<'a> {
 }
 
 pub(super) fn find<'a>(switches: &'a [Switch], wanted: &str) -> Option<&'a Switch> {
-    let by_id = switches.iter().find(|s| s.id.eq_ignore_ascii_case(wanted));
-    by_id.or_else(|| switches.iter().find(|s| s.name == wanted))
+    let exact = switches.iter().find(|s| !wanted.is_empty() && s.name == wanted);
+    exact.or_else(|| switches.iter().find(|s| s.is_called(wanted)))
 }
 
 /// Uses the operator's choice, otherwise the switch with the same GUID, otherwise the one with the
@@ -42,7 +42,7 @@ fn connection_for<'a>(
     }
     let choices = || networks.choices.iter();
     let chosen = choices()
-        .find(|(from, _)| from.eq_ignore_ascii_case(&asked.id) || *from == asked.name)
+        .find(|(from, _)| asked.is_called(from))
         .or_else(|| choices().find(|(from, _)| from == ANY));
     if let Some((from, to)) = chosen {
         let found = find(switches, to).ok_or_else(|| {
@@ -53,14 +53,10 @@ fn connection_for<'a>(
         })?;
         return Ok(Connection::To(found));
     }
-    if switches.iter().any(|s| s.id.eq_ignore_ascii_case(&asked.id)) {
+    if switches.iter().any(|s| s.is_called(&asked.id)) {
         return Ok(Connection::Same);
     }
-    let named = switches.iter().find(|s| !asked.name.is_empty() && s.name == asked.name);
-    let is_alike =
-        |s: &&Switch| !s.name.is_empty() && s.name.to_uppercase() == asked.name.to_uppercase();
-    let named = named.or_else(|| switches.iter().find(is_alike));
-    Ok(named.map_or(Connection::Off, Connection::To))
+    Ok(find(switches, &asked.name).map_or(Connection::Off, Connection::To))
 }
 
 /// Whether an adapter on this switch is disconnected although the operator did not ask for that.
@@ -170,7 +166,7 @@ mod tests {
         assert_eq!(chosen(&switch("X", "DMZ"), &choices), Ok(Connection::To(&here[1])));
         chosen(&switch("A1", "LAN"), &choices).expect_err("no such switch here");
         let rest = NetworkMapping {
-            choices: vec![("*".into(), "LAN".into()), ("DMZ".into(), "B2".into())],
+            choices: vec![("*".into(), "lan".into()), ("dmz".into(), "B2".into())],
             disconnect: false,
         };
         assert_eq!(chosen(&switch("X", "Storage"), &rest), Ok(Connection::To(&here[0])));

@@ -6,6 +6,7 @@
 use outrider_disk::{ByteRange, DiskError, RangeSet};
 use outrider_proto::ids::CheckpointId;
 use outrider_proto::journal::FileStamp;
+use outrider_proto::windows_names::WindowsPath;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
@@ -127,7 +128,7 @@ impl CheckpointHistory {
     }
 
     fn named(&self, like: &ChainFile) -> Option<&ChainFile> {
-        self.files.iter().find(|file| file.name.eq_ignore_ascii_case(&like.name))
+        self.files.iter().find(|file| WindowsPath::new(&file.name).is(&like.name))
     }
 }
 

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use outrider_proto::rpc;
+use outrider_proto::windows_names::WindowsPath;
 use outrider_state::State;
 use outrider_state::jobs::Work;
 
@@ -14,7 +15,7 @@ pub(super) type Rooms = BTreeMap<String, rpc::RoomAnswer>;
 struct Volume {
     /// The host that it belongs to, or the cluster whose hosts share it.
     owner: String,
-    path: String,
+    path: WindowsPath,
     free: u64,
     needed: u64,
     vms: u32,
@@ -87,14 +88,14 @@ impl<'a> TargetInventory<'a> {
         let (owner, path) = if room.volume.is_empty() {
             (cluster, &room.path)
         } else {
-            let shared = self.volumes.iter().any(|v| v.owner == cluster && v.path == room.volume);
+            let shared = self.volumes.iter().any(|v| v.owner == cluster && v.path.is(&room.volume));
             (if shared { cluster } else { host }, &room.volume)
         };
-        match self.volumes.iter_mut().find(|v| v.owner == owner && v.path == *path) {
+        match self.volumes.iter_mut().find(|v| v.owner == owner && v.path.is(path)) {
             Some(volume) => volume.free = volume.free.min(room.free_bytes),
             None => self.volumes.push(Volume {
                 owner: owner.to_owned(),
-                path: path.clone(),
+                path: WindowsPath::new(path),
                 free: room.free_bytes,
                 needed: 0,
                 vms: 0,
@@ -120,7 +121,7 @@ impl<'a> TargetInventory<'a> {
     /// The path of the volume. Empty: the host chooses one.
     pub(super) fn volume(&self, place: &RestoreTarget) -> String {
         let volume = place.volume.and_then(|volume| self.volumes.get(volume));
-        volume.map(|volume| volume.path.clone()).unwrap_or_default()
+        volume.map(|volume| volume.path.to_string()).unwrap_or_default()
     }
 
     /// Plans a restore at a place, so that later ones see what it leaves.
@@ -144,7 +145,7 @@ impl<'a> TargetInventory<'a> {
         };
         let realm = state.hosts.get(host).map(|host| host.realm.as_str()).unwrap_or_default();
         let find = |path: &str| {
-            let is_it = |v: &Volume| v.path == path && (v.owner == host || v.owner == realm);
+            let is_it = |v: &Volume| v.path.is(path) && (v.owner == host || v.owner == realm);
             self.volumes.iter().position(is_it)
         };
         let found = if need.folder.is_empty() {
@@ -171,7 +172,7 @@ impl<'a> TargetInventory<'a> {
         let used = self.volumes.into_iter().filter(|volume| volume.vms > 0);
         used.map(|volume| rpc::PlannedVolume {
             host: volume.owner,
-            path: volume.path,
+            path: volume.path.to_string(),
             free_bytes: volume.free,
             needed_bytes: volume.needed,
             vms: volume.vms,
