@@ -360,7 +360,7 @@ async fn handed_over(
 /// Whether the next run will not use change tracking. A VM that does not answer counts as one whose
 /// changes are tracked.
 async fn untracked_now(context: &JobContext, vm: &VmKey, work: &rpc::BackupWork) -> bool {
-    let state = context.source.vm(vm.guid).await;
+    let state = context.source.cached().vm(vm.guid).await;
     work.no_change_tracking
         || state.is_ok_and(|state| checkpoint::untracked(&state, work).is_some())
 }

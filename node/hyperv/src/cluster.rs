@@ -1,10 +1,12 @@
 //! Reads the failover cluster's database: the owners of VMs, the hosts that are up, and free space.
 
+pub(crate) mod cache;
 pub(crate) mod group;
 mod networks;
 mod read;
 pub(crate) mod volumes;
 
+use self::cache::{Listing, ListingCache};
 use crate::error::unexpected;
 use crate::provider::Provider;
 use outrider_wmi::NS_CIM;
@@ -144,11 +146,21 @@ pub(crate) struct Cluster {
     this_host: Arc<OnceCell<NodeName>>,
     /// Whether failed reads are repeated.
     retries: bool,
+    cache: Arc<parking_lot::Mutex<ListingCache>>,
+    /// Whether reads may be answered from the cache. All listings renew it.
+    pub(crate) is_cached: bool,
 }
 
 impl Cluster {
     pub(crate) fn new(provider: Provider) -> Self {
-        Self { provider, usual: Arc::default(), this_host: Arc::default(), retries: true }
+        Self {
+            provider,
+            usual: Arc::default(),
+            this_host: Arc::default(),
+            retries: true,
+            cache: Arc::default(),
+            is_cached: false,
+        }
     }
 
     /// The name of this host in Windows and its cluster.
@@ -171,12 +183,11 @@ impl Cluster {
     /// The cluster's current state, as this host reads it.
     pub(crate) async fn view(&self) -> Result<ClusterView, HypervisorError> {
         let nodes = self.nodes().await?;
-        let wql = format!("SELECT * FROM MSCluster_Resource WHERE Type='{VM_RESOURCE}'");
-        self.view_of(&nodes, &self.query("list the cluster's VMs", &wql).await?).await
+        self.view_of(&nodes, &self.list(Listing::Vms).await?).await
     }
 
-    pub(crate) async fn nodes(&self) -> Result<Vec<Object>, HypervisorError> {
-        self.query("list the cluster's hosts", "SELECT * FROM MSCluster_Node").await
+    pub(crate) async fn nodes(&self) -> Result<Arc<[Object]>, HypervisorError> {
+        self.list(Listing::Nodes).await
     }
 
     /// A view that knows only the VMs of these resources.
@@ -203,13 +214,16 @@ impl Cluster {
 
     /// Cluster Shared Volumes, each with its free bytes.
     pub(crate) async fn shared_volumes(&self) -> Result<Vec<(PathBuf, u64)>, HypervisorError> {
-        let doing = "ask for the free space of volumes";
-        let partitions = self.query(doing, "SELECT * FROM MSCluster_DiskPartition").await?;
-        let volumes = self.query(doing, "SELECT * FROM MSCluster_ClusterSharedVolume").await?;
-        // FreeSpace is in MiB.
-        let volume = |p: &Object| Some((folder_of(p, &volumes)?, p.u64("FreeSpace")? << 20));
-        Ok(partitions.iter().filter_map(volume).collect())
+        let (partitions, volumes) =
+            tokio::join!(self.list(Listing::Partitions), self.list(Listing::Volumes));
+        Ok(free_bytes(&partitions?, &volumes?))
     }
+}
+
+fn free_bytes(partitions: &[Object], volumes: &[Object]) -> Vec<(PathBuf, u64)> {
+    // FreeSpace is in MiB.
+    let volume = |p: &Object| Some((folder_of(p, volumes)?, p.u64("FreeSpace")? << 20));
+    partitions.iter().filter_map(volume).collect()
 }
 
 #[cfg(test)]

@@ -65,6 +65,10 @@ impl HyperV {
         }
     }
 
+    fn with_cached_cluster(&self) -> Self {
+        Self { cluster: self.cluster.cached(), ..self.clone() }
+    }
+
     /// Replaces the default settings.
     #[must_use]
     pub fn with_config(self, config: HyperVConfig) -> Self {
@@ -107,6 +111,10 @@ impl Hypervisor for HyperV {
 
     fn guardian_store(&self) -> Option<&dyn GuardianStore> {
         Some(self)
+    }
+
+    fn cached(&self) -> Option<Arc<dyn Hypervisor>> {
+        Some(Arc::new(self.with_cached_cluster()))
     }
 
     fn cluster(&self) -> Option<&dyn FailoverCluster> {

@@ -24,6 +24,13 @@ impl Backend {
         }
     }
 
+    /// For polls and plans: it answers from its last view of the cluster, where a query may take
+    /// seconds. The state of a VM then lacks its volumes and the status of its cluster group.
+    #[must_use]
+    pub fn cached(&self) -> Self {
+        self.feature(Hypervisor::cached).map_or_else(|| self.clone(), Self::Hypervisor)
+    }
+
     /// An optional trait of the hypervisor, by its accessor, such as [`Hypervisor::cluster`].
     pub fn feature<'a, T>(
         &'a self,

@@ -122,6 +122,11 @@ pub trait Hypervisor: BackupSource + RestoreTarget {
         None
     }
 
+    /// See [`Backend::cached`].
+    fn cached(&self) -> Option<std::sync::Arc<dyn Hypervisor>> {
+        None
+    }
+
     /// Reads the cluster database.
     fn cluster(&self) -> Option<&dyn FailoverCluster> {
         None

@@ -13,7 +13,7 @@ use super::Agent;
 const MAX_FOLDERS: usize = 1000;
 
 pub(super) async fn answer(agent: Arc<Agent>, question: rpc::RoomQuestion) -> rpc::RoomAnswer {
-    let volumes = match agent.source.storage_roots().await {
+    let volumes = match agent.source.cached().storage_roots().await {
         Ok(volumes) => volumes,
         Err(e) => {
             tracing::warn!(error = %e, "cannot list the volumes for restored VMs");

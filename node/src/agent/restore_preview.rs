@@ -49,7 +49,8 @@ async fn check(
     };
     let store = Arc::new(agent.storage.open_job(access).with_keys(sealer.clone()));
     let reader = RestoreReader { store, sealer, pool: agent.pool.clone(), stats: Arc::default() };
-    let hypervisor = hypervisor_of(&agent.source, &config.name)?;
+    let source = agent.source.cached();
+    let hypervisor = hypervisor_of(&source, &config.name)?;
     let lease =
         Lease::granted(JobId::random(), LeaseEpoch(0), PREVIEW_TIMEOUT, false, agent.clock.clone());
     lease.renew(agent.clock.monotonic());

@@ -193,7 +193,7 @@ pub(super) async fn wait_for_vm(
         Backoff::new(context.times.busy_first, context.times.busy_ceiling, Backoff::any_seed());
     loop {
         context.lease.check()?;
-        match context.source.vm(vm).await {
+        match context.source.cached().vm(vm).await {
             Err(e) if e.is_absent() => {
                 let pause = backoff.next_wait();
                 if started.elapsed() + pause >= context.times.vm_wait {

@@ -167,7 +167,7 @@ async fn wait_until_idle(context: &JobContext, vm: VmGuid) -> Result<(), JobErro
     let until = Instant::now() + context.times.merge_wait;
     let mut backoff =
         Backoff::new(context.times.busy_first, context.times.busy_ceiling, Backoff::any_seed());
-    while context.source.vm(vm).await.is_ok_and(|state| state.busy) {
+    while context.source.cached().vm(vm).await.is_ok_and(|state| state.busy) {
         context.lease.check()?;
         let pause = backoff.next_wait();
         if Instant::now() + pause >= until {
@@ -194,7 +194,7 @@ pub(super) async fn wait_for_merge(context: &JobContext, vm: VmGuid) -> Result<(
     let began = Instant::now();
     loop {
         context.lease.check()?;
-        let state = match context.source.vm(vm).await {
+        let state = match context.source.cached().vm(vm).await {
             Ok(state) => state,
             Err(HypervisorError::NoSuchVm { .. }) => {
                 return Ok(context.source.checkpoints(vm).await.map(drop)?);

@@ -29,11 +29,21 @@ pub(super) async fn until_blocked(context: &JobContext, vm: VmGuid, before: Opti
         tokio::time::sleep(POLL_INTERVAL).await;
         // The reader notices a lost lease, and a VM that is gone.
         if context.lease.check().is_ok()
-            && let Ok(state) = context.source.vm(vm).await
+            && let Ok(state) = poll(context, vm, &watch).await
             && watch.is_blocked(&state, context.clock.monotonic())
         {
             return;
         }
+    }
+}
+
+/// Asks the cluster only during a drain.
+async fn poll(context: &JobContext, vm: VmGuid, watch: &DrainWatch) -> Result<VmState, JobError> {
+    let state = context.source.cached().vm(vm).await?;
+    let node = state.facts.host.node;
+    match node.draining || node.drain_failed && !watch.has_old_failure {
+        true => Ok(context.source.vm(vm).await?),
+        false => Ok(state),
     }
 }
 

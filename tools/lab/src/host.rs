@@ -242,5 +242,6 @@ pub(crate) async fn drain(
     }
     let status = if stayed.is_empty() { 2 } else { 3 };
     cluster.change(|s| s.host_mut(name).map(|host| host.drain_status = status))?;
+    cluster.change(|s| s.announce_node(name, 2));
     Ok(stayed)
 }

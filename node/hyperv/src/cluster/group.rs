@@ -11,7 +11,7 @@ use outrider_proto::manifest::ClusterGroup;
 use outrider_proto::windows_names::NodeName;
 use outrider_wmi::{NS_CLUSTER, Object, Value};
 
-use super::{Cluster, VM_RESOURCE, owner_of};
+use super::{Cluster, Listing, VM_RESOURCE, owner_of};
 use crate::error::{unexpected, unless_lease_lost, wmi_error};
 use crate::provider::{Call, Unconfirmed};
 use crate::wql::{self, literal};
@@ -29,6 +29,14 @@ const RESOURCE_TIMEOUT_SECS: u32 = 60;
 impl Cluster {
     /// The resource of the VM itself; `None` when it is not clustered.
     pub(crate) async fn vm_resource(&self, vm: VmGuid) -> Result<Option<Object>, HypervisorError> {
+        if self.is_cached {
+            return Ok(self
+                .list(Listing::Vms)
+                .await?
+                .iter()
+                .find(|o| vm_in(o) == Some(vm))
+                .cloned());
+        }
         self.resource_of(vm, VM_RESOURCE).await
     }
 
@@ -90,7 +98,16 @@ impl Cluster {
 
     /// The host that runs a VM, according to the cluster.
     pub(crate) async fn owner_of(&self, vm: VmGuid) -> Result<Option<NodeName>, HypervisorError> {
-        Ok(self.vm_resource(vm).await?.as_ref().and_then(owner_of).map(|(_, owner)| owner))
+        // An owner stops a restore, so even a plan confirms it.
+        if self.is_cached && self.vm_resource(vm).await?.is_none() {
+            return Ok(None);
+        }
+        Ok(self
+            .resource_of(vm, VM_RESOURCE)
+            .await?
+            .as_ref()
+            .and_then(owner_of)
+            .map(|(_, owner)| owner))
     }
 
     /// Starts the VM of a resource, or stops it as the resource's settings say. The caller reads the

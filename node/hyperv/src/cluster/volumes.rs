@@ -7,9 +7,10 @@ use outrider_hypervisor::facts::{DiskFileFormat, StorageVolume, VolumeAccess, al
 use outrider_hypervisor::paths::{is_same, is_within};
 use outrider_hypervisor::{HypervisorError, VmDisk};
 use outrider_proto::windows_names::WindowsPath;
+use outrider_wmi::Object;
 use parking_lot::Mutex;
 
-use super::Cluster;
+use super::{Cluster, Listing, free_bytes};
 
 /// How this host usually reaches each Cluster Shared Volume. Volumes on ReFS and Storage Spaces
 /// Direct are always redirected. A volume that was reached directly since the agent started is not
@@ -59,15 +60,17 @@ pub(crate) struct Csv {
 impl Cluster {
     /// Lists the Cluster Shared Volumes, and records each in [`UsualAccess`].
     pub(crate) async fn csvs(&self) -> Result<Vec<Csv>, HypervisorError> {
-        let doing = "look at the cluster's shared volumes";
-        let all = self.query(doing, "SELECT * FROM MSCluster_ClusterSharedVolume").await?;
-        let csv = |o: &outrider_wmi::Object| {
+        Ok(self.observe(&self.list(Listing::Volumes).await?))
+    }
+
+    fn observe(&self, all: &[Object]) -> Vec<Csv> {
+        let csv = |o: &Object| {
             let folder = PathBuf::from(o.str("Name")?);
             let access = VolumeAccess::of(o.u64("FaultState"));
             let usual = self.usual.observe(&folder, access);
             Some(Csv { folder, access, usual })
         };
-        Ok(all.iter().filter_map(csv).collect())
+        all.iter().filter_map(csv).collect()
     }
 
     /// The volumes of a VM's disks, each with the bytes that its disks take there. A
@@ -76,8 +79,11 @@ impl Cluster {
         &self,
         disks: &[VmDisk],
     ) -> Result<Vec<StorageVolume>, HypervisorError> {
-        let free = self.without_retries().shared_volumes().await.unwrap_or_default();
-        let csvs = self.csvs().await?;
+        let once = self.without_retries();
+        let (partitions, all) =
+            tokio::join!(once.list(Listing::Partitions), self.list(Listing::Volumes));
+        let all = all?;
+        let (free, csvs) = (free_bytes(&partitions.unwrap_or_default(), &all), self.observe(&all));
         let mut found: Vec<StorageVolume> = Vec::new();
         for disk in
             disks.iter().filter(|d| d.uncapturable.is_none() && d.format != DiskFileFormat::Device)

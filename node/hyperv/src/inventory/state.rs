@@ -22,6 +22,7 @@ use super::list::configured;
 use super::list::role;
 use super::list::seen;
 use crate::HyperV;
+use crate::cluster::cache::Listing;
 use crate::cluster::own_node;
 use crate::provider::Call;
 use crate::wql;
@@ -111,7 +112,10 @@ impl HyperV {
             facts.user_checkpoints = self.user_checkpoints(vm).await?;
             facts.checkpoints_beside_disks = beside(&settings, &seen.disks);
         }
-        let volumes = self.cluster.volumes_of(&seen.disks).await?;
+        let volumes = match self.cluster.is_cached {
+            true => Vec::new(),
+            false => self.cluster.volumes_of(&seen.disks).await?,
+        };
         Ok(VmState { vm: seen, busy, operation, facts, volumes })
     }
 
@@ -239,8 +243,8 @@ impl HyperV {
     async fn host_state_among(&self, nodes: &[Object]) -> Result<HostState, HypervisorError> {
         let build = self.build().await?;
         let name = self.cluster.this_host().await?;
-        let doing = "look at the cluster";
-        let cluster = self.cluster.query(doing, "SELECT * FROM MSCluster_Cluster").await?;
+        // The functional level only rises.
+        let cluster = self.cluster.cached().list(Listing::Cluster).await?;
         Ok(HostState {
             build,
             functional_level: cluster
@@ -253,6 +257,9 @@ impl HyperV {
 
     /// The state of the VM's group and resource in the cluster; `None` when it has none.
     async fn group_facts(&self, resource: &Object) -> Result<ClusterGroupState, HypervisorError> {
+        if self.cluster.is_cached {
+            return Ok(group_of(resource, None));
+        }
         let doing = "look at a VM's cluster group";
         let group = resource.str("OwnerGroup").unwrap_or_default();
         let wql = format!("SELECT * FROM MSCluster_ResourceGroup WHERE Name={}", literal(group));

@@ -59,7 +59,9 @@ pub(crate) async fn start(
     let reported = ReportedState::new(vms, view);
     let (sender, receiver) = mpsc::channel(MAX_QUEUED_EVENTS);
     // Ends with the reader: sending then fails, and `closed` is watched.
+    let watched = hyperv.cluster.mark_watched();
     tokio::spawn(async move {
+        let _watched = watched;
         if let Err(e) = forward(&hyperv, events, reported, &sender).await {
             tracing::warn!(error = %e, "the hypervisor's event subscription ended; subscribing again");
         }
@@ -114,6 +116,8 @@ async fn forward(
     recheck.all_read(Instant::now());
     loop {
         let (of_hypervisor, event) = tokio::select! {
+            // All events that arrived during a slow read share the next one.
+            biased;
             () = sender.closed() => return Ok(()),
             event = events.next() => event,
             () = tokio::time::sleep_until(recheck.next().into()) => {
@@ -226,6 +230,17 @@ mod tests {
     }
 
     const MODIFIED: &str = "__InstanceModificationEvent";
+
+    #[test]
+    fn an_idle_watch_costs_at_most_six_cluster_queries_a_minute() {
+        let polls = [RESOURCES, NODES].map(|wql| {
+            let seconds = wql.split(' ').skip_while(|word| *word != "WITHIN").nth(1);
+            3600 / seconds.and_then(|it| it.parse::<u64>().ok()).expect("an interval")
+        });
+        let interval = outrider_hypervisor::config::JobTimes::default().inventory_interval;
+        // An inventory lists volumes, nodes and VMs.
+        assert!(polls.iter().sum::<u64>() + 3 * 3600 / interval.as_secs() <= 6 * 60);
+    }
 
     #[test]
     fn an_event_that_only_tells_the_time_is_no_reason_to_look() {

@@ -241,7 +241,9 @@ impl HyperV {
         vm: VmGuid,
     ) -> Result<(), HypervisorError> {
         let group = self.cluster.group_of(vm).await?.map(|(_, group)| group);
-        self.cluster.remove(lease, vm).await?;
+        if group.is_some() {
+            self.cluster.remove(lease, vm).await?;
+        }
         let (doing, path) = (format!("remove the definition of VM {vm}"), wql::vm_path(vm));
         if self.provider.get(&doing, &path).await?.is_none() {
             return Ok(());

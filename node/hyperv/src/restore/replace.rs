@@ -38,7 +38,7 @@ impl HyperV {
         self.until_merged(lease, vm).await?;
         // Do this first: otherwise the cluster treats the stopped VM as failed and starts it again.
         self.take_offline(lease, vm).await?;
-        let state = self.vm_state(vm).await?;
+        let state = self.with_cached_cluster().vm_state(vm).await?;
         aside.name.clone_from(&state.vm.name);
         if state.vm.power != PowerState::Off {
             self.with_short_timeout().turn_off(lease, vm).await?;
@@ -136,7 +136,7 @@ impl HyperV {
         );
         loop {
             lease.may_mutate()?;
-            let state = self.vm_state(vm).await?;
+            let state = self.with_cached_cluster().vm_state(vm).await?;
             if state.operation != VmOperation::Merging && !state.busy {
                 return Ok(state);
             }

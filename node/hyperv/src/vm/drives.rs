@@ -263,7 +263,7 @@ impl DiskAttachment for HyperV {
         }
         let settings = &parts.settings.path;
         // An empty drive may be at an IDE controller, which takes no disk while the VM runs.
-        let is_off = self.vm(vm).await?.vm.power == PowerState::Off;
+        let is_off = self.local_vm(vm).await?.power == PowerState::Off;
         let drive = match parts.empty_drive().filter(|_| is_off) {
             Some(drive) => drive.path.clone(),
             None => {

@@ -28,7 +28,7 @@ pub(super) async fn machine(
                  guardian certificates before it writes"
             ));
             // A virtual TPM must not be forgotten: its alarm would end.
-            let tpm = context.source.vm(vm).await.is_ok_and(|state| state.facts.vtpm);
+            let tpm = context.source.cached().vm(vm).await.is_ok_and(|state| state.facts.vtpm);
             let security = tpm.then(|| Security { tpm, ..Security::default() });
             Ok(Machine { security, ..Machine::default() })
         }

@@ -19,11 +19,17 @@ const CALLERS: usize = 4;
 /// WMI of the local machine, through COM.
 pub struct ComWmi {
     readers: Apartment,
+    /// The cluster's slow provider must not keep Hyper-V from being read.
+    cluster_readers: Apartment,
     callers: Apartment,
     timeout: Duration,
 }
 
 impl ComWmi {
+    fn readers(&self, namespace: &str) -> &Apartment {
+        if namespace == crate::NS_CLUSTER { &self.cluster_readers } else { &self.readers }
+    }
+
     /// Starts the threads. A missing namespace is only detected on first use.
     ///
     /// # Errors
@@ -44,6 +50,7 @@ impl ComWmi {
         };
         Ok(Self {
             readers: Apartment::start("read", READERS).map_err(no_thread)?,
+            cluster_readers: Apartment::start("cluster", READERS).map_err(no_thread)?,
             callers: Apartment::start("call", CALLERS).map_err(no_thread)?,
             timeout: call_timeout,
         })
@@ -54,7 +61,7 @@ impl ComWmi {
 impl Wmi for ComWmi {
     async fn query(&self, namespace: &str, wql: &str) -> Result<Vec<Object>, WmiError> {
         let query = wql.to_owned();
-        self.readers
+        self.readers(namespace)
             .run(namespace, wql, self.timeout, Reconnect::Once, move |session, deadline| {
                 session.query(&query, deadline)
             })
@@ -63,7 +70,7 @@ impl Wmi for ComWmi {
 
     async fn get(&self, namespace: &str, path: &str) -> Result<Object, WmiError> {
         let wanted = path.to_owned();
-        self.readers
+        self.readers(namespace)
             .run(namespace, path, self.timeout, Reconnect::Once, move |session, _| {
                 session.get(&wanted)
             })
