@@ -19,6 +19,21 @@ impl BackendError for ProviderError {
     }
 }
 
+/// A call has failed, and made no checkpoint. The guest may be the cause.
+#[derive(Debug, thiserror::Error)]
+#[error(transparent)]
+pub(crate) struct NoCheckpoint(pub(crate) HypervisorError);
+
+impl BackendError for NoCheckpoint {
+    fn retry(&self) -> RetryHint {
+        self.0.retry()
+    }
+
+    fn is_guest_failure(&self) -> bool {
+        true
+    }
+}
+
 /// A method refused, or its job failed. The table of codes decides whether it is retried.
 pub(crate) struct Refusal {
     pub(crate) doing: String,

@@ -6,7 +6,7 @@
 //! the agent dies in between, the duty covers the checkpoint: see `backup::cleanup`.
 
 use super::definition_export;
-use crate::error::{unexpected, unless_lease_lost};
+use crate::error::{NoCheckpoint, unexpected, unless_lease_lost};
 use std::path::PathBuf;
 
 use outrider_hypervisor::lease::Lease;
@@ -82,17 +82,18 @@ impl HyperV {
         };
         let made = match self.provider.change_unless(lease, call, occupied).await {
             Ok(change) => {
-                change
-                    .read_back("there is no new recovery checkpoint", || {
-                        self.made_since(vm, &before)
-                    })
-                    .await?
+                let made = || self.made_since(vm, &before);
+                change.read_back("there is no new recovery checkpoint", made).await
             }
             Err(e) if e.retry() == RetryHint::Inspect => {
                 tracing::warn!(error = %e, "looking for the checkpoint that may have been made");
-                self.made_since(vm, &before).await?.ok_or(e)?
+                self.made_since(vm, &before).await?.ok_or(e)
             }
-            Err(e) => return Err(self.unless_gone(vm, e).await),
+            Err(e) => Err(self.unless_gone(vm, e).await),
+        };
+        let made = match made {
+            Ok(made) => made,
+            Err(e) => return Err(self.classify(vm, &before, e).await),
         };
         let checkpoint = made.id.to_string();
         match self.name_checkpoint(lease, made, name).await {
@@ -102,6 +103,24 @@ impl HyperV {
                 e => HypervisorError::RenameFailed { checkpoint, source: Box::new(e) },
             }),
         }
+    }
+
+    /// A failure without a code of Hyper-V permits another way, once the VM is idle and has no new
+    /// checkpoint.
+    async fn classify(
+        &self,
+        vm: VmGuid,
+        before: &[Checkpoint],
+        error: HypervisorError,
+    ) -> HypervisorError {
+        use HypervisorError::{Backend, OutcomeUnknown, UnexpectedResponse};
+        if matches!(error, Backend(_) | OutcomeUnknown { .. } | UnexpectedResponse { .. })
+            && self.with_cached_cluster().vm_state(vm).await.is_ok_and(|state| !state.busy)
+            && matches!(self.made_since(vm, before).await, Ok(None))
+        {
+            return NoCheckpoint(error).into();
+        }
+        error
     }
 
     /// Replaces the error of a refusal if the VM has left this host together with its checkpoint:

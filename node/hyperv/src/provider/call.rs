@@ -16,6 +16,12 @@ pub(crate) const JOB_STARTED: u32 = 4096;
 /// WAIT_TIMEOUT, ERROR_IO_PENDING, ERROR_TIMEOUT: a cluster resource is still changing its state.
 const PENDING: [u32; 3] = [258, 997, 1460];
 
+/// Methods that fail now and then without a cause, and do no harm when repeated.
+const UNRELIABLE: [&str; 3] =
+    ["ModifyResourceSettings", "RemoveResourceSettings", "RequestStateChange"];
+const FAILED: u32 = 32768;
+const UNRELIABLE_RETRIES: u32 = 2;
+
 /// A method call that can be repeated.
 pub(crate) struct Call {
     pub(crate) doing: String,
@@ -108,9 +114,14 @@ impl Provider {
         let until = Instant::now() + self.times.busy_patience;
         let mut backoff =
             Backoff::new(self.times.busy_first, self.times.busy_ceiling, Backoff::any_seed());
+        let mut retries = if UNRELIABLE.contains(&call.method) { UNRELIABLE_RETRIES } else { 0 };
         loop {
             let failure = match self.change_once(lease, &call).await {
                 Err(failure) if failure.retry() == RetryHint::Later => failure,
+                Err(failure @ HypervisorError::Refused { code: FAILED, .. }) if retries > 0 => {
+                    retries -= 1;
+                    failure
+                }
                 done => return done,
             };
             obstacle().await?;
