@@ -3,6 +3,7 @@
 mod adapters;
 mod adjust;
 mod files;
+mod hardware;
 mod import;
 pub(crate) mod machine;
 mod planned;
@@ -19,8 +20,8 @@ use outrider_disk::{DiskError, DiskWriter, ReadDisk};
 use outrider_hypervisor::layout::LAYOUT_FILE;
 use outrider_hypervisor::lease::Lease;
 use outrider_hypervisor::{
-    DefinedVm, HypervisorError, NewDisk, NewVm, PlannedVms, RestoreTarget, VmDisk, VmFiles,
-    VmToReplace, image_extension, new_image,
+    DefinedVm, HypervisorError, NewDisk, NewVm, PlannedVms, RestoreTarget, TrialDepth, VmDisk,
+    VmFiles, VmToReplace, image_extension, new_image,
 };
 use outrider_proto::ids::VmGuid;
 use outrider_proto::manifest::DiskManifest;
@@ -131,14 +132,16 @@ impl PlannedVms for HyperV {
     }
 
     fn validates_hardware(&self, new: &NewVm) -> bool {
-        // A saved VM cannot give up its disks.
-        self.is_definition(&new.definition)
-            && !new.definition.ends_with(LAYOUT_FILE)
-            && !new.machine.saved_state
+        self.is_definition(&new.definition) && !new.definition.ends_with(LAYOUT_FILE)
     }
 
-    async fn validate_hardware(&self, lease: &Lease, new: &NewVm) -> Result<(), HypervisorError> {
-        self.validate_without_disks(lease, new).await
+    async fn validate_hardware(
+        &self,
+        lease: &Lease,
+        new: &NewVm,
+        depth: TrialDepth,
+    ) -> Result<Vec<String>, HypervisorError> {
+        self.validate_without_disks(lease, new, depth).await
     }
 
     fn keeps_refused_disks(&self) -> bool {

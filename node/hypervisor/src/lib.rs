@@ -62,7 +62,7 @@ pub use new_vm::{
     DefinedVm, DiskToReplace, HostFacts, NetworkMapping, NewVm, OriginalVm, RestoredCheckpoint,
     VmToReplace,
 };
-pub use planned_vms::PlannedVms;
+pub use planned_vms::{PlannedVms, TrialDepth};
 pub use restore::RestoreTarget;
 pub use saved_state::SavedState;
 pub use standby::StandbyHost;

@@ -8,6 +8,15 @@ use outrider_proto::ids::VmGuid;
 use crate::lease::Lease;
 use crate::{HypervisorError, NewVm};
 
+/// How far a trial import goes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum TrialDepth {
+    /// The planned VM is validated.
+    Validate,
+    /// It is also realized, so a crash may leave a registered VM.
+    Register,
+}
+
 /// Completes or undoes an import that was interrupted between two stages.
 #[async_trait]
 pub trait PlannedVms: Send + Sync {
@@ -21,9 +30,14 @@ pub trait PlannedVms: Send + Sync {
     }
 
     /// Has the hypervisor validate the VM without its disks, as a planned VM that is removed again.
-    /// This may change or delete the configuration files.
-    async fn validate_hardware(&self, _lease: &Lease, _new: &NewVm) -> Result<(), HypervisorError> {
-        Ok(())
+    /// This may change or delete the configuration files. Returns what has to be adapted.
+    async fn validate_hardware(
+        &self,
+        _lease: &Lease,
+        _new: &NewVm,
+        _depth: TrialDepth,
+    ) -> Result<Vec<String>, HypervisorError> {
+        Ok(Vec::new())
     }
 
     /// Whether complete disks stay for a new VM if their own definition is refused.

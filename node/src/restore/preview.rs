@@ -4,15 +4,19 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use outrider_hypervisor::Hypervisor;
 use outrider_hypervisor::lease::Lease;
+use outrider_hypervisor::{Hypervisor, TrialDepth};
 use outrider_proto::ids::JobId;
 use outrider_proto::model::required;
 use outrider_proto::rpc::{RestorePreview, RestorePreviewRequest};
+use tokio::time::timeout_at;
 
 use super::preflight::{self, RestoreInputs};
 use super::{RestoreReader, deletion, guardians, trial};
 use crate::job::JobError;
+
+/// A saved state is as large as the memory of its VM.
+const MAX_TRIAL_BYTES: u64 = 1 << 30;
 
 /// Fills `preview` as far as the checks pass.
 ///
@@ -50,16 +54,25 @@ pub(crate) async fn run(
     preview.effects = Some(effects);
     preview.remarks.extend(guardians::provide(inputs, None, &facts, replaces).await?);
     startable?;
-    if request.trial_ms == 0 {
+    if request.trial_ms == 0
+        || !hypervisor.planned_vms().is_some_and(|it| it.validates_hardware(&new))
+    {
         return Ok(());
     }
-    let trial = async {
-        let _only_trial = trial_lock.lock().await;
-        trial::validate_copy(inputs, lease, new, scratch).await
+    let changes = async {
+        if manifest.config.iter().map(|file| file.size).sum::<u64>() > MAX_TRIAL_BYTES {
+            return Ok(None);
+        }
+        let Ok(_only_trial) = timeout_at(trial_deadline, trial_lock.lock()).await else {
+            return Ok(None);
+        };
+        let trial = trial::validate_copy(inputs, lease, new, scratch, TrialDepth::Validate);
+        match timeout_at(trial_deadline, Box::pin(trial)).await {
+            Ok(changes) => changes.map(Some),
+            Err(_) => trial::clean_up(hypervisor.as_ref(), lease, scratch).await.map(|()| None),
+        }
     };
-    tokio::time::timeout_at(trial_deadline, trial).await.unwrap_or_else(|_| {
-        let remark = "Hyper-V has not validated the VM in time; the restore does that first.";
-        preview.remarks.push(remark.into());
-        Ok(())
-    })
+    let skipped = "Hyper-V has not validated the VM in time; the restore does that first.";
+    preview.remarks.extend(changes.await?.unwrap_or_else(|| vec![skipped.into()]));
+    Ok(())
 }

@@ -28,7 +28,7 @@ impl VmRestore<'_> {
         let (hypervisor, lease) = (&self.context.hypervisor, &self.context.lease);
         if self.progress.replaced.is_none() {
             // The rehearsal finds the host's objections to the new VM while the old one still runs.
-            hypervisor.rehearse_vm(lease, &new).await?;
+            hypervisor.rehearse_vm(lease, &new).await.inspect_err(|e| self.import_failed(e))?;
             if let Some(planned) = hypervisor.planned_vms() {
                 planned.config_files_of(old).await?;
             }
@@ -82,7 +82,10 @@ impl VmRestore<'_> {
         match hypervisor.define_vm(lease, &new).await {
             Ok(defined) => Ok(defined),
             Err(HypervisorError::Lease(lost)) => Err(lost.into()),
-            Err(e) => Err(self.recover_replaced(&replaced, e).await),
+            Err(e) => {
+                self.import_failed(&e);
+                Err(self.recover_replaced(&replaced, e).await)
+            }
         }
     }
 

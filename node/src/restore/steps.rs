@@ -2,13 +2,13 @@
 //! later attempt.
 //!
 //! If a restore fails before the VM is realized, it removes everything that it wrote, unless the
-//! hypervisor refuses a new VM whose disks are complete. A realized VM is kept, whatever fails later.
+//! hypervisor refuses a VM whose disks are complete. A realized VM is kept, whatever fails later.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use outrider_hypervisor::requirements::SECRET_PREFIX;
-use outrider_hypervisor::{DefinedVm, ExportGuard, HypervisorError, NewVm, PlannedVms, RetryHint};
+use outrider_hypervisor::{DefinedVm, ExportGuard, HypervisorError, NewVm, PlannedVms, TrialDepth};
 use outrider_proto::ids::VmGuid;
 use outrider_proto::manifest::{ConfigFile, Manifest};
 use outrider_proto::rpc::{DiskConversion, MissingResource, RestoreWork};
@@ -153,16 +153,11 @@ impl<'a> VmRestore<'a> {
         self.notes.extend(self.inputs().check_startable(&effects.missing, stops_vm)?);
         let DefinedVm { vm, adjustments: mended } = match self.target.replaces {
             Some(old) => self.replace(old, new).await?,
-            None => context.hypervisor.define_vm(lease, &new).await.inspect_err(|error| {
-                let is_refused = !matches!(error, HypervisorError::Lease(_))
-                    && error.retry() == RetryHint::Never;
-                self.keeps_disks = is_refused
-                    && context
-                        .hypervisor
-                        .planned_vms()
-                        .is_some_and(PlannedVms::keeps_refused_disks)
-                    && !self.work.instant;
-            })?,
+            None => context
+                .hypervisor
+                .define_vm(lease, &new)
+                .await
+                .inspect_err(|e| self.import_failed(e))?,
         };
         for MissingResource { kind, name, remedy, .. } in
             effects.missing.iter().filter(|it| !it.prevents_start)
@@ -181,6 +176,37 @@ impl<'a> VmRestore<'a> {
         self.progress.made = Some(vm);
         self.progress.keep(&self.target.folder).await?;
         Ok(vm)
+    }
+
+    pub(super) fn import_failed(&mut self, error: &HypervisorError) {
+        let planned = self.context.hypervisor.planned_vms();
+        self.keeps_disks = planned.is_some_and(PlannedVms::keeps_refused_disks)
+            && !matches!(error, HypervisorError::Lease(_))
+            && !self.work.instant;
+    }
+
+    /// PowerShell that makes a plain VM of the restored disks.
+    fn plain_vm_commands(&self) -> String {
+        // PowerShell also ends a string at a typographic quote.
+        let quoted = |text: &str| {
+            let quotes = ["'", "\u{2018}", "\u{2019}", "\u{201a}", "\u{201b}"];
+            let doubled = |text: String, quote: &str| text.replace(quote, &quote.repeat(2));
+            format!("'{}'", quotes.into_iter().fold(text.to_owned(), doubled))
+        };
+        let machine = &self.manifest.machine;
+        let command = |(number, (_, file)): (usize, &(String, PathBuf))| {
+            let file = quoted(&file.to_string_lossy());
+            match number {
+                0 => format!(
+                    "$vm = New-VM -Name {} -Generation {} -MemoryStartupBytes {}MB -VHDPath {file}",
+                    quoted(&format!("{} (restored)", self.new.name)),
+                    if machine.generation == 1 { 1 } else { 2 },
+                    (machine.hardware.memory_bytes >> 20).max(1024)
+                ),
+                _ => format!("Add-VMHardDiskDrive -VM $vm -ControllerType SCSI -Path {file}"),
+            }
+        };
+        Vec::from_iter(self.new.disks.iter().enumerate().map(command)).join("; ")
     }
 
     /// Writes disks and configuration files. Skips files that an
@@ -225,7 +251,7 @@ impl<'a> VmRestore<'a> {
             // A test restore is meant to read the disks in any case.
             let saves_work = self.progress.disks.is_empty() && !self.work.discard;
             if saves_work && planned_vms.validates_hardware(&new) {
-                planned_vms.validate_hardware(&context.lease, &new).await?;
+                planned_vms.validate_hardware(&context.lease, &new, TrialDepth::Validate).await?;
                 // The trial may have changed or deleted the files.
                 self.write_config(&self.manifest.config, DEFINITION_FOLDER).await?;
             }
@@ -291,15 +317,18 @@ impl<'a> VmRestore<'a> {
             }
             match looked {
                 Ok(Some(vm)) => self.record_realized_vm(vm).await,
-                Ok(None) if self.keeps_disks => {
+                Ok(None) if self.keeps_disks && self.progress.replaced.is_none() => {
                     self.clean = false;
                     self.notes.push(format!(
-                        "the disks in {} are complete and were kept: attach them to a new \
-                         generation {} VM (New-VM -VHDPath), or remove the folder",
+                        "the disks in {} are complete and were kept: remove the folder, or make \
+                         a plain VM of them with `{}`",
                         folder.display(),
-                        self.manifest.machine.generation
+                        self.plain_vm_commands()
                     ));
-                    ProgressFile::remove(&folder).await;
+                    // The next attempt continues with them.
+                    if !error.retry() {
+                        ProgressFile::remove(&folder).await;
+                    }
                     return;
                 }
                 Ok(None) if self.progress.replaced.is_none() => {

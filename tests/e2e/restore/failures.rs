@@ -3,7 +3,9 @@
 
 use std::path::{Path, PathBuf};
 
-use outrider_lab::{Comparison, DiskSource, Fault, FaultKind, HoldSpec, HostSetup, WaitFor, When};
+use outrider_lab::{
+    Comparison, DiskSource, Fault, FaultKind, HoldSpec, HostSetup, Quirk, VmSetup, WaitFor, When,
+};
 use outrider_proto::rpc::{self, BackupKind};
 use outrider_tests::command::cli;
 use outrider_tests::fabric::MIB;
@@ -353,4 +355,39 @@ async fn a_vm_that_does_not_fit_is_adapted_or_refused_early_or_keeps_its_disks()
     let compared = fabric.lab.compare_disk(&kept[0], checkpoint, 0).await.expect("comparable");
     assert_eq!(compared, Comparison::Identical);
     assert_eq!(fabric.lab.state().await.expect("the lab").planned, []);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn pools_and_gpus_are_adapted_and_bulk_plans_and_saved_vms_are_tried() {
+    let fabric = Fabric::start(Plan::default()).await;
+    fabric.vm(VM, "alpha", 4 * MIB).await;
+    let setup = VmSetup { gpu: true, pool: Some("Gold".into()), ..VmSetup::default() };
+    fabric.lab.set_up_vm(VM, setup).await.expect("set up");
+    let point = fabric.operator.backed_up(VM, BackupKind::Full).await;
+    fabric.operator.group("shop", &[VM], rpc::Policy::default()).await;
+    for method in ["ModifyResourceSettings", "RemoveResourceSettings", "RequestStateChange"] {
+        let sporadic = FaultKind::MethodReturns { method: method.into(), code: 32768 };
+        fabric.lab.set_fault(Fault::new(sporadic).times(2)).await.expect("in force");
+    }
+    for (host, is_adapted) in [("alpha", false), ("beta", true)] {
+        let line = format!("restore --group shop --name *-x --to-host {host} --dry-run");
+        let plan = cli(&fabric, &Vec::from_iter(line.split(' ')));
+        let job = restored(&fabric, copy_to(&point, host, host)).await;
+        assert!(job.state.starts_with("completed"), "{job:?}");
+        for report in [format!("{plan:?}"), job.warnings.join("")] {
+            let named = ["GPU partition", "pool Gold"].map(|it| report.contains(it));
+            assert_eq!(named, [is_adapted; 2], "{report}");
+        }
+    }
+
+    fabric.lab.set_fault(Quirk::SavedVmKeepsDevices.into()).await.expect("in force");
+    fabric.lab.save_vm(VM).await.expect("saved");
+    let point = fabric.operator.backed_up(VM, BackupKind::Full).await;
+    let job = restored(&fabric, copy_to(&point, "alpha", "saved")).await;
+    assert!(job.state.starts_with("completed"), "{job:?}");
+    let before = files_of_restores(&fabric);
+    out_of_order(&fabric, "ValidatePlannedSystem").await;
+    let job = restored(&fabric, copy_to(&point, "alpha", "early")).await;
+    assert!(job.reason.contains("out of order") && job.host_clean, "{job:?}");
+    assert_eq!(files_of_restores(&fabric), before);
 }

@@ -307,6 +307,8 @@ async fn a_failure_at_any_step_leaves_no_vm_in_the_making_and_no_file() {
         assert!(!job.error_code.is_empty(), "{method}: {job:?}");
         let old = fabric.seen(VM).await;
         assert_eq!((old.owner.as_deref(), old.enabled_state), (Some("alpha"), 2), "{method}");
+        // Only the rehearsal attaches the disks.
+        assert_eq!(remove_kept_disks(&job), method == "ModifyResourceSettings", "{job:?}");
         assert_eq!(files_of_restores(&fabric), before, "{method} in place leaves no file");
         fabric.lab.clear_fault(fault).await.expect("cleared");
     }
@@ -334,7 +336,8 @@ async fn a_failure_at_any_step_leaves_no_vm_in_the_making_and_no_file() {
         assert!(job.warnings.join("\n").contains("brought back"), "{job:?}");
         let old = fabric.seen(VM).await;
         assert_eq!((old.owner.as_deref(), old.enabled_state), (Some("alpha"), 2), "{old:?}");
-        assert_eq!(files_of_restores(&fabric), before, "no file of the restore stays");
+        assert!(remove_kept_disks(&job), "{job:?}");
+        assert_eq!(files_of_restores(&fabric), before, "no other file of the restore stays");
     }
     assert_eq!(planned(&fabric).await, []);
     assert_eq!(fabric.lab.state().await.expect("the lab").vms.len(), vms);
@@ -449,4 +452,14 @@ async fn the_command_after_a_restore_knows_the_vm_although_its_event_is_lost() {
         done(&fabric, &["vm", "start", name]);
         assert_eq!(fabric.seen(name).await.enabled_state, 2, "{name} runs");
     }
+}
+
+/// Removes the folder of the disk that a failed restore offers for a plain VM, if it does.
+fn remove_kept_disks(job: &rpc::Job) -> bool {
+    let offer = job.warnings.iter().find_map(|it| it.split_once("-VHDPath '")?.1.split_once('\''));
+    let Some((disk, _)) = offer else { return false };
+    outrider_disk::open_disk(disk).expect("a complete disk");
+    let folder = std::path::Path::new(disk).ancestors().nth(2).expect("its folder");
+    std::fs::remove_dir_all(folder).expect("removed");
+    true
 }

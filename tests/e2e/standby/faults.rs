@@ -138,7 +138,7 @@ async fn a_standby_keeps_its_point_if_the_next_is_refused_and_is_broken_without_
     let sites = Sites::with_standby("").await;
     let (fabric, lab, before) = (&sites.fabric, &sites.second.lab, sites.standby().await);
     let held = content(&before);
-    let (method, description) = ("ValidatePlannedSystem".into(), "no such GPU".into());
+    let (method, description) = ("RealizePlannedSystem".into(), "no such GPU".into());
     let refusal = FaultKind::JobFails { method, code: 32773, description };
     let refusal = lab.set_fault(Fault::new(refusal)).await.expect("in force");
     let point = sites.back_up(2).await;

@@ -102,6 +102,11 @@ pub enum DiskSource {
 pub struct VmSetup {
     /// Number of virtual processors.
     pub processors: Option<u64>,
+    /// Resource pool of its processors. Only its present host gets that pool.
+    pub pool: Option<String>,
+    /// Whether it has a partition of a GPU, which only its present host has.
+    #[serde(default)]
+    pub gpu: bool,
     /// Network adapters.
     pub nics: Vec<NicSetup>,
     /// Image in the VM's DVD drive; the file need not exist.

@@ -9,7 +9,7 @@ use outrider_export::iscsi::LogicalUnit;
 use outrider_hypervisor::config::HyperVConfig;
 use outrider_hypervisor::{
     BackupSource, Checkpoint, HostInventory, InstantRecovery, NetworkMapping, NewVm, OriginalVm,
-    PlannedVms, RestoreTarget, RestoredCheckpoint, new_child,
+    PlannedVms, RestoreTarget, RestoredCheckpoint, TrialDepth, new_child,
 };
 use outrider_proto::ids::{DiskId, VmGuid};
 use outrider_proto::manifest::{DiskManifest, ImageFormat, Machine};
@@ -124,7 +124,7 @@ impl Qualification {
 
     /// The steps of a restore job.
     pub(super) async fn restore(&self, new: &NewVm) -> Answer<VmGuid> {
-        self.hyperv.validate_hardware(&self.lease, new).await?;
+        self.hyperv.validate_hardware(&self.lease, new, TrialDepth::Validate).await?;
         self.hyperv.check_definition(&self.lease, new).await?;
         self.hyperv.rehearse_vm(&self.lease, new).await?;
         Ok(self.hyperv.define_vm(&self.lease, new).await?.vm)

@@ -32,8 +32,7 @@ impl HyperV {
         new: &NewVm,
     ) -> Result<Vec<String>, HypervisorError> {
         let beside = self.is_beside_original(new).await?;
-        let settings = planned.settings().await?;
-        let parts = self.provider.components("read the planned VM", &settings.path).await?;
+        let parts = planned.devices().await?;
         let mut adjustments =
             set_disks(planned, &parts, &new.disks, new.from_own_files, "the VM").await?;
         self.adjust_checkpoints(planned, new, beside, &mut adjustments).await?;

@@ -75,11 +75,7 @@ impl HyperV {
     /// Does everything except realizing the VM, under a separate GUID, and undoes it.
     pub(super) async fn rehearse(&self, lease: &Lease, new: &NewVm) -> Result<(), HypervisorError> {
         let planned = self.import(lease, new, false).await?;
-        let checked = async {
-            self.adjust(&planned, new).await?;
-            self.validate(&planned).await.map(drop)
-        };
-        let checked = checked.await;
+        let checked = self.fit(&planned, new).await.map(drop);
         self.end_trial(&planned, new, checked).await
     }
 
@@ -123,8 +119,12 @@ impl HyperV {
         new: &NewVm,
     ) -> Result<Vec<String>, HypervisorError> {
         has_wanted_guid(planned, new)?;
-        let mut adjustments = self.adjust(planned, new).await?;
-        adjustments.extend(self.validate(planned).await?);
+        let adjustments = self.fit(planned, new).await?;
+        self.register(planned).await?;
+        Ok([adjustments.others, adjustments.hardware].concat())
+    }
+
+    pub(super) async fn register(&self, planned: &PlannedVm<'_>) -> Result<(), HypervisorError> {
         let exists = || async { Ok(self.system(planned.guid).await?.is_some()) };
         if exists().await? {
             return Err(unexpected(
@@ -139,7 +139,7 @@ impl HyperV {
             }
             Err(error) => return Err(error),
         }
-        Ok(adjustments)
+        Ok(())
     }
 
     /// Grants rights, handles the saved state, and adds the VM to the cluster. The VM exists
@@ -235,6 +235,20 @@ impl HyperV {
         Ok(())
     }
 
+    /// Removes a VM that has no cluster role.
+    pub(super) async fn destroy_definition(
+        &self,
+        lease: &Lease,
+        vm: VmGuid,
+    ) -> Result<(), HypervisorError> {
+        let (doing, path) = (format!("remove the definition of VM {vm}"), wql::vm_path(vm));
+        if self.provider.get(&doing, &path).await?.is_none() {
+            return Ok(());
+        }
+        let call = Call::management(&doing, "DestroySystem").reference("AffectedSystem", &path);
+        self.provider.confirm_removed(&self.provider.change(lease, call).await?, &path).await
+    }
+
     pub(super) async fn destroy_system(
         &self,
         lease: &Lease,
@@ -244,15 +258,7 @@ impl HyperV {
         if group.is_some() {
             self.cluster.remove(lease, vm).await?;
         }
-        let (doing, path) = (format!("remove the definition of VM {vm}"), wql::vm_path(vm));
-        if self.provider.get(&doing, &path).await?.is_none() {
-            return Ok(());
-        }
-        let call = Call::management(&doing, "DestroySystem").reference("AffectedSystem", &path);
-        let removed = async {
-            self.provider.confirm_removed(&self.provider.change(lease, call).await?, &path).await
-        };
-        let removed = unless_lease_lost(removed.await)?;
+        let removed = unless_lease_lost(self.destroy_definition(lease, vm).await)?;
         if let (Err(_), Some(group)) = (&removed, &group) {
             let again = self.cluster.make_highly_available(lease, vm, Some(group)).await;
             tracing::warn!(%vm, ?again, "the VM could not be removed and was clustered again");

@@ -104,6 +104,10 @@ impl<'a> PlannedVm<'a> {
         found.ok_or_else(|| unexpected(doing, "it has no settings"))
     }
 
+    pub(super) async fn devices(&self) -> Result<Vec<Object>, HypervisorError> {
+        self.provider.components("read the planned VM", &self.settings().await?.path).await
+    }
+
     /// The settings of its checkpoints. Those of a realized VM with the same GUID are left out.
     pub(super) async fn checkpoints(&self) -> Result<Vec<Object>, HypervisorError> {
         let wql = format!(

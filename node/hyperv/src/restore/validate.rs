@@ -1,20 +1,26 @@
-//! Asks Hyper-V whether a planned VM fits this host.
+//! Asks Hyper-V whether a VM fits this host, before its disks exist.
 
+use std::path::PathBuf;
+
+use outrider_disk::{DiskFormat, DiskKind, DiskWriter, NewDisk};
 use outrider_hypervisor::lease::Lease;
-use outrider_hypervisor::{HypervisorError, NewVm, RetryHint};
-use outrider_wmi::NS_CIM;
+use outrider_hypervisor::{HypervisorError, NewVm, TrialDepth};
 
 use super::adjust::set_disks;
 use super::planned::PlannedVm;
 use crate::HyperV;
+use crate::error::unexpected;
+
+const PLACEHOLDER: &str = "outrider-trial";
 
 impl HyperV {
     pub(super) async fn validate_without_disks(
         &self,
         lease: &Lease,
         new: &NewVm,
-    ) -> Result<(), HypervisorError> {
-        let bare = NewVm {
+        depth: TrialDepth,
+    ) -> Result<Vec<String>, HypervisorError> {
+        let mut bare = NewVm {
             disks: Vec::new(),
             checkpoints: None,
             restored_checkpoints: Vec::new(),
@@ -22,49 +28,72 @@ impl HyperV {
         };
         let planned = self.import(lease, &bare, false).await?;
         let checked = async {
-            let settings = planned.settings().await?;
-            let parts = self.provider.components("read the planned VM", &settings.path).await?;
-            match set_disks(&planned, &parts, &[], false, "the VM").await {
-                // The real import does not need this step, so its refusal must not stop a restore.
-                Err(error @ HypervisorError::Refused { .. }) => {
-                    tracing::warn!(%error, "cannot validate the VM before its disks are written");
-                    return Ok(());
-                }
-                removed => removed?,
-            };
-            self.adjust(&planned, &bare).await?;
-            self.validate(&planned).await.map(drop)
+            // A saved VM cannot give up its disks, and may refuse that as if it were busy.
+            let keeps_disks = new.machine.saved_state
+                || match set_disks(&planned, &planned.devices().await?, &[], false, "the VM").await
+                {
+                    Err(HypervisorError::Refused { .. }) => true,
+                    removed => removed.map(|_| false)?,
+                };
+            if keeps_disks {
+                bare.disks = placeholders(new).await?;
+            }
+            self.try_planned(&planned, &bare, depth).await
         };
-        checked.await.and(planned.remove().await)
+        let checked = checked.await;
+        let removed = match self.system(planned.guid).await? {
+            Some(_) => self.destroy_definition(lease, planned.guid).await,
+            None => planned.remove().await,
+        };
+        for (_, file) in &bare.disks {
+            if let Err(error) = tokio::fs::remove_file(file).await {
+                tracing::warn!(file = %file.display(), %error, "cannot remove a placeholder disk");
+            }
+        }
+        match checked {
+            // The real disks may still be accepted.
+            Err(error) if error.to_string().contains(PLACEHOLDER) => {
+                tracing::warn!(%error, "cannot validate the VM before its disks are written");
+                removed.map(|()| Vec::new())
+            }
+            checked => checked.and_then(|changes| removed.map(|()| changes)),
+        }
     }
 
-    /// Returns what was changed so that the VM passes. Windows may see fewer processors than the
-    /// hypervisor, so they are reduced only after a refusal.
-    pub(super) async fn validate(
+    async fn try_planned(
         &self,
         planned: &PlannedVm<'_>,
-    ) -> Result<Option<String>, HypervisorError> {
-        let refusal = match planned.validate().await {
-            Err(refusal @ HypervisorError::Refused { retry: RetryHint::Never, .. }) => refusal,
-            result => return result.map(|()| None),
-        };
-        let doing = "reduce the processors of the planned VM";
-        let parts = self.provider.components(doing, &planned.settings().await?.path).await?;
-        let processors = parts.into_iter().find(|it| it.class == "Msvm_ProcessorSettingData");
-        let Some((processors, limit)) = processors.zip(self.logical_processors().await) else {
-            return Err(refusal);
-        };
-        let wanted = processors.u64("VirtualQuantity").filter(|it| *it > limit).ok_or(refusal)?;
-        let fewer = [processors.with("VirtualQuantity", limit)];
-        self.provider.modify_devices(planned.lease, doing, &fewer, &["VirtualQuantity"]).await?;
-        planned.validate().await?;
-        Ok(Some(format!("its {wanted} processors were reduced to the {limit} of this host")))
+        bare: &NewVm,
+        depth: TrialDepth,
+    ) -> Result<Vec<String>, HypervisorError> {
+        let changes = self.with_cached_cluster().fit(planned, bare).await?.hardware;
+        if depth == TrialDepth::Register {
+            self.register(planned).await?;
+        }
+        Ok(changes)
     }
+}
 
-    /// `None` if unknown.
-    pub(super) async fn logical_processors(&self) -> Option<u64> {
-        let wql = "SELECT NumberOfLogicalProcessors FROM Win32_ComputerSystem";
-        let host = self.provider.wmi.query(NS_CIM, wql).await.ok()?.pop()?;
-        host.u64("NumberOfLogicalProcessors").filter(|count| *count > 0)
-    }
+/// An empty disk for each slot.
+async fn placeholders(new: &NewVm) -> Result<Vec<(String, PathBuf)>, HypervisorError> {
+    let (disks, folder) = (new.disks.clone(), new.folder.clone());
+    let failed = |why: String| unexpected("create a placeholder disk", why);
+    let create = move |(number, (slot, _)): (usize, (String, PathBuf))| {
+        let path = folder.join(format!("{PLACEHOLDER}-{number}.vhdx"));
+        // An interrupted trial may have left it.
+        let _ = std::fs::remove_file(&path);
+        let empty = NewDisk {
+            format: DiskFormat::Vhdx,
+            kind: DiskKind::Dynamic,
+            size: 16 << 20,
+            block_size: Some(1 << 20),
+            logical_sector: 512,
+            physical_sector: 512,
+            disk_id: None,
+        };
+        let made = DiskWriter::create(&path, &empty).and_then(DiskWriter::close);
+        made.map(|()| (slot, path)).map_err(|error| failed(error.to_string()))
+    };
+    let all = tokio::task::spawn_blocking(|| disks.into_iter().enumerate().map(create).collect());
+    all.await.map_err(|error| failed(error.to_string()))?
 }

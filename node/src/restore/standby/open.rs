@@ -13,7 +13,7 @@ use outrider_proto::standby::standby_name;
 use super::record::{Contents, Phase, Record, RecordFile, Stamp};
 use super::{Host, redo, support};
 use crate::job::JobError;
-use crate::restore::{DEFINITION_FOLDER, planned_vms, safe_name};
+use crate::restore::{DEFINITION_FOLDER, planned_vms, safe_name, trial};
 
 pub(super) struct OpenStandby<'a> {
     pub(super) host: Host<'a>,
@@ -86,20 +86,16 @@ impl OpenStandby<'_> {
         if self.record.phase == Phase::Applying {
             self.apply().await?;
         }
-        // An update may have died in its trial import.
-        let Host { hypervisor, lease, .. } = self.host;
-        if !self.record.garbage.is_empty()
-            && hypervisor.cluster().is_some()
-            && let Err(error) = planned_vms::remove(hypervisor, lease, &self.record.folder).await
-        {
-            tracing::warn!(%error, "cannot remove the planned VMs of a standby");
-        }
         self.remove_garbage().await
     }
 
     /// Finds a VM that was registered right before a crash.
     pub(super) async fn find_vm(&mut self) -> Result<(), JobError> {
         let Host { hypervisor, lease, .. } = self.host;
+        // An update may have died in its trial import.
+        for staged in &self.record.garbage {
+            trial::clean_up(hypervisor.as_ref(), lease, &self.record.folder.join(staged)).await?;
+        }
         if self.record.guid.is_some()
             || self.record.contents.is_none()
             || self.record.phase == Phase::Applying

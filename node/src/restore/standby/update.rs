@@ -7,7 +7,7 @@ use std::{fs, io};
 
 use outrider_disk::{ByteRange, MaskedDisk, ReadDisk};
 use outrider_hypervisor::facts::DiskFileFormat;
-use outrider_hypervisor::{NewDisk, VmDisk};
+use outrider_hypervisor::{NewDisk, TrialDepth, VmDisk};
 use outrider_process::io::fs::{create_dir_durable, free_space, sync_dir};
 use outrider_proto::ids::{ChunkId, VmKey};
 use outrider_proto::manifest::{DiskManifest, Manifest};
@@ -210,13 +210,14 @@ impl OpenStandby<'_> {
             subfolder,
             disks: planned,
         };
-        self.check_host(inputs, &contents).await?;
+        let changes = self.check_host(inputs, &contents).await?;
         let mut earlier = self.record.disks().to_vec();
         for disk in &mut contents.disks {
             let old = take_same(&mut earlier, &disk.manifest, |it| &it.manifest);
             *disk = self.stage_disk(update, disk.clone(), old).await?;
         }
         for_folders("sync", sync_dir).await?;
+        self.notes.extend(changes);
         Ok(contents)
     }
 
@@ -353,12 +354,12 @@ impl OpenStandby<'_> {
         Ok(())
     }
 
-    /// Refuses a point from which this host could not run the VM.
+    /// Refuses a point from which this host could not run the VM. Returns what has to be adapted.
     async fn check_host(
         &self,
         inputs: RestoreInputs<'_>,
         contents: &Contents,
-    ) -> Result<(), JobError> {
+    ) -> Result<Vec<String>, JobError> {
         let files = contents.disks.iter().map(|it| self.record.folder.join(it.file())).collect();
         let new = self.new_vm(contents, files, true).await?;
         for missing in self.host.hypervisor.restore_effects(&new).await?.missing {
@@ -369,9 +370,10 @@ impl OpenStandby<'_> {
             }
         }
         if self.record.contents.as_ref().is_some_and(|held| held.point == contents.point) {
-            return Ok(());
+            return Ok(Vec::new());
         }
         let parent = self.record.folder.join(&contents.subfolder);
-        trial::validate_copy(inputs, self.host.lease, new, &parent).await
+        // The old point is gone by the time that the new one is registered.
+        trial::validate_copy(inputs, self.host.lease, new, &parent, TrialDepth::Register).await
     }
 }

@@ -32,6 +32,8 @@ quirks! {
     PlannedVmMayShareId,
     /// The guest state folder of a planned VM cannot be changed.
     GuestStateRootIsFixed,
+    /// No device can be removed from a planned VM with a saved state.
+    SavedVmKeepsDevices,
     /// The dynamic MAC address of a planned VM cannot be cleared.
     DynamicAddressIsFixed,
     /// After an export without storage, merges wait until the VM is turned off.

@@ -15,6 +15,9 @@ use crate::model::{Host, State, Vm};
 const VERSIONS: [&str; 11] =
     ["8.0", "8.1", "8.2", "8.3", "9.0", "9.1", "9.2", "9.3", "10.0", "254.0", "255.0"];
 
+/// The id of the GPU partition in every VM.
+pub(crate) const GPU: Uuid = Uuid::max();
+
 /// A virtual switch of a host.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Switch {
@@ -55,6 +58,8 @@ pub(crate) fn byte(byte: u8) -> Value {
 pub(crate) struct HostResources {
     pub(crate) node_name: Option<String>,
     pub(crate) processors: u64,
+    /// Processor pools. The primordial one has no name.
+    pub(crate) pools: Vec<String>,
     pub(crate) switches: Vec<Switch>,
     pub(crate) versions: Vec<String>,
     pub(crate) guardians: Vec<Guardian>,
@@ -71,6 +76,7 @@ impl HostResources {
         Self {
             node_name: None,
             processors: 64,
+            pools: vec![String::new()],
             switches: vec![switch(host, "External")],
             versions: VERSIONS.map(str::to_owned).to_vec(),
             imported: Vec::new(),
@@ -106,6 +112,9 @@ fn switch(host: &str, name: &str) -> Switch {
 #[serde(default)]
 pub(crate) struct Hardware {
     pub(crate) processors: Option<u64>,
+    pub(crate) pool: String,
+    /// The host whose GPU it has a partition of.
+    pub(crate) gpu_of: Option<String>,
     pub(crate) nics: Vec<Nic>,
     pub(crate) drives: Vec<Drive>,
     pub(crate) security: Option<Security>,
@@ -293,11 +302,13 @@ impl Vm {
     /// of each device, and a message.
     pub(crate) fn device_problems(&self, host: &Host) -> Vec<(String, String)> {
         let mut problems = Vec::new();
-        if self.hardware.processors() > host.resources.processors {
-            problems.push((
-                crate::wmi::classes::checkpoint_path(self.id),
-                "Der Host hat zu wenige Prozessoren.".to_owned(),
-            ));
+        for (lacks, what) in [
+            (self.hardware.processors() > host.resources.processors, "zu wenige Prozessoren"),
+            (!host.resources.pools.contains(&self.hardware.pool), "diesen Ressourcenpool nicht"),
+            (self.hardware.gpu_of.as_ref().is_some_and(|it| *it != self.host), "diese GPU nicht"),
+        ] {
+            let settings = crate::wmi::classes::checkpoint_path(self.id);
+            problems.extend(lacks.then(|| (settings, format!("Der Host hat {what}."))));
         }
         for nic in &self.hardware.nics {
             let Some(port) = nic.port.as_ref().filter(|p| p.enabled) else { continue };
@@ -371,9 +382,12 @@ pub(crate) fn set_up_vm(s: &mut State, id: Uuid, setup: &VmSetup) -> Result<(), 
             port,
         });
     }
+    s.host_mut(&host)?.resources.pools.extend(setup.pool.clone());
     let drive = s.new_guid();
     let vm = s.vm_mut(id)?;
     vm.hardware.nics = nics;
+    vm.hardware.pool = setup.pool.clone().unwrap_or_default();
+    vm.hardware.gpu_of = setup.gpu.then_some(host);
     vm.hardware.processors = setup.processors;
     if let Some(image) = &setup.image {
         let location = u32::try_from(vm.disks.len()).unwrap_or(u32::MAX);

@@ -43,10 +43,11 @@ impl OperatorService {
             by_host.entry(planned.shown.host.clone()).or_default().push(planned);
         }
         let mut hosts = Vec::new();
-        for vms in by_host.into_values() {
+        for (host, vms) in by_host {
             hosts.push(async move {
-                for PlannedVm { request, shown, .. } in vms {
-                    let preview = self.host_preview(request.clone(), deadline, false).await;
+                let requests = vms.iter().map(|it| it.request.clone()).collect();
+                let previews = self.host_previews(&host, requests, deadline).await;
+                for (PlannedVm { shown, .. }, preview) in vms.into_iter().zip(previews) {
                     if !preview.obstacles.is_empty() {
                         "blocked".clone_into(&mut shown.state);
                     }

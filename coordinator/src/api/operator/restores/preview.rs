@@ -19,7 +19,40 @@ impl OperatorService {
         Instant::now() + if is_short { SHORT_PREVIEW_TIMEOUT } else { PREVIEW_TIMEOUT }
     }
 
-    /// A trial import takes too long for a plan of many VMs.
+    /// Previews the restores of one host. Trial imports are slow, so they get the remaining time.
+    pub(super) async fn host_previews(
+        &self,
+        host: &str,
+        requests: Vec<rpc::RestoreRequest>,
+        deadline: Instant,
+    ) -> Vec<rpc::RestorePreview> {
+        let mut previews = Vec::new();
+        for request in &requests {
+            previews.push(self.host_preview(request.clone(), deadline, false).await);
+        }
+        if self.read(|state| state.hosts.get(host).is_none_or(|it| it.hypervisor != "hyperv")) {
+            return previews;
+        }
+        let mut longest = Duration::from_secs(1);
+        for (preview, request) in previews.iter_mut().zip(requests) {
+            if preview.effects.is_none() || !preview.obstacles.is_empty() {
+                continue;
+            }
+            let began = Instant::now();
+            let tried = match began + longest * 2 < deadline {
+                true => Some(self.host_preview(request, deadline, true).await),
+                false => None,
+            };
+            longest = longest.max(began.elapsed());
+            let skipped = "Hyper-V has not validated the VM in time; the restore does that first.";
+            match tried.filter(|it| it.effects.is_some()) {
+                Some(tried) => *preview = tried,
+                None => preview.remarks.push(skipped.into()),
+            }
+        }
+        previews
+    }
+
     pub(super) async fn host_preview(
         &self,
         request: rpc::RestoreRequest,

@@ -4,7 +4,7 @@ use outrider_wmi::{Object, Value};
 use uuid::Uuid;
 
 use crate::model::{Host, guid};
-use crate::vm::hardware::{Drive, Hardware, Nic, Security};
+use crate::vm::hardware::{Drive, GPU, Hardware, Nic, Security};
 use crate::wmi::wql::path_of;
 
 pub(super) const PORT: &str = "Msvm_SyntheticEthernetPortSettingData";
@@ -12,6 +12,7 @@ pub(super) const CONNECTION: &str = "Msvm_EthernetPortAllocationSettingData";
 pub(super) const SWITCH: &str = "Msvm_VirtualEthernetSwitch";
 pub(super) const SECURITY: &str = "Msvm_SecuritySettingData";
 pub(super) const CAPABILITIES: &str = "Msvm_VirtualSystemManagementCapabilities";
+pub(super) const POOL: &str = "Msvm_ProcessorPool";
 const MEMORY: &str = "Msvm_MemorySettingData";
 const PROCESSOR: &str = "Msvm_ProcessorSettingData";
 const SASD: &str = "Msvm_StorageAllocationSettingData";
@@ -30,6 +31,15 @@ fn switch_path(id: Uuid) -> String {
 /// The GUID in the object path of a switch.
 pub(crate) fn switch_of(path: &str) -> Option<Uuid> {
     path.rsplit_once("Name=\"")?.1.trim_end_matches('"').parse().ok()
+}
+
+pub(super) fn pools(host: &Host) -> Vec<Object> {
+    let pool = |name: &String| {
+        settings(POOL, &format!("Microsoft:Pool{name}"))
+            .with("PoolID", name.as_str())
+            .with("ResourceType", 3_u16)
+    };
+    host.resources.pools.iter().map(pool).collect()
 }
 
 pub(super) fn switches(host: &Host) -> Vec<Object> {
@@ -105,10 +115,18 @@ pub(super) fn of(config: Uuid, hardware: &Hardware) -> Vec<Object> {
         [(MEMORY, "Memory", 2048_u64), (PROCESSOR, "Processor", hardware.processors())]
     {
         let part = settings(class, &format!("Microsoft:{}\\{}\\{kind}", guid(config), Uuid::nil()));
+        let part = match class {
+            PROCESSOR => part.with("PoolID", hardware.pool.as_str()).with("ResourceType", 3_u16),
+            _ => part,
+        };
         out.push(
             part.with("ResourceSubType", format!("Microsoft:Hyper-V:{kind}"))
                 .with("VirtualQuantity", quantity),
         );
+    }
+    if hardware.gpu_of.is_some() {
+        let id = format!("Microsoft:{}\\{}", guid(config), guid(GPU));
+        out.push(settings("Msvm_GpuPartitionSettingData", &id));
     }
     let none = Security::default();
     let security = hardware.security.as_ref().unwrap_or(&none);

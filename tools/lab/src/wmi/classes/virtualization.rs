@@ -78,6 +78,8 @@ pub(super) fn instances(
         parts.chain(devices::defaults()).filter(|o| is(&o.class)).collect()
     } else if is(initiator::DRIVE) {
         state.hosts.get(host).map(|host| host.initiator.drives()).unwrap_or_default()
+    } else if is(devices::POOL) {
+        state.hosts.get(host).map(devices::pools).unwrap_or_default()
     } else if is(devices::SWITCH) {
         state.hosts.get(host).map(devices::switches).unwrap_or_default()
     } else if is(devices::CAPABILITIES) {

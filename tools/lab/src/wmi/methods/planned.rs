@@ -89,6 +89,7 @@ pub(super) fn modify_planned(
     let planned = s.planned.get_mut(&vm).ok_or_else(gone)?;
     let hardware = planned.hardware_of(config).ok_or_else(gone)?;
     if settings.class == "Msvm_ProcessorSettingData" {
+        hardware.pool = settings.str("PoolID").unwrap_or_default().to_owned();
         hardware.processors = settings.u64("VirtualQuantity");
         return Ok(());
     }

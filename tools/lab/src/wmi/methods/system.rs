@@ -138,9 +138,13 @@ fn remove_resources(cluster: &Arc<Cluster>, call: &Call) -> Result<Outcome, Refu
     let Some(job) = begun else { return Ok(Outcome::code(INVALID)) };
     Ok(Outcome::job(cluster.run_job(job, move |cluster| {
         cluster.change(|s| {
+            let is_strict = s.has_quirk(crate::control::Quirk::SavedVmKeepsDevices);
             let Some(planned) = s.planned.get_mut(&vm) else {
                 return Err(JobError::new(32773, "no such planned VM"));
             };
+            if is_strict && planned.power == Power::Saved {
+                return Err(JobError::new(32775, "the VM is saved"));
+            }
             for (config, part) in &parsed {
                 if *config == vm {
                     planned.disks.retain(|d| d.id != *part);
@@ -150,6 +154,7 @@ fn remove_resources(cluster: &Arc<Cluster>, call: &Call) -> Result<Outcome, Refu
                     checkpoint.hardware.detached.push(*part);
                 }
                 let Some(hardware) = planned.hardware_of(*config) else { continue };
+                hardware.gpu_of.take_if(|_| *part == crate::vm::hardware::GPU);
                 for drive in hardware.drives.iter_mut().filter(|d| d.id == *part) {
                     drive.image = None;
                 }
