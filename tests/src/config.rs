@@ -173,11 +173,12 @@ impl ConfigWriter<'_> {
             format!("{{ name = {}, path = {} }}", text(name), text(self.dir.join(name).display()))
         };
         format!(
-            "realm = {realm}\nhosts = [{hosts}]\ncsvs = [{csv1}, {csv2}]\nseed = 1\n\
+            "realm = {realm}\nhosts = [{hosts}]\ncsvs = [{csv1}, {csv2}]\nseed = 1\ntidy = {tidy}\n\
              delays = {{ job_ms = 2, migration_ms = 5, merge_ms = 2 }}\n\
              truth = {{ dir = {truth}, keep = 4 }}\n",
             realm = text(self.realm),
             hosts = list(&[&self.plan.hosts[..], &self.plan.unmanned[..]].concat()),
+            tidy = std::env::var_os("OUTRIDER_EARLIER").is_some(),
             csv1 = csv("Volume1"),
             csv2 = csv("Volume2"),
             truth = text(self.dir.join("truth").display()),

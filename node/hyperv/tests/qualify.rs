@@ -57,6 +57,7 @@ async fn run(checkpoint_on_migration: CheckpointOnMigration, faults: Vec<Fault>)
     let config = LabConfig {
         listen: SocketAddr::from(([127, 0, 0, 1], 0)),
         address_file: None,
+        tidy: false,
         realm: "cluster".into(),
         hosts: vec!["alpha".into(), "beta".into()],
         csvs: vec![CsvConfig { name: "Volume1".into(), path: volume.clone() }],

@@ -138,7 +138,7 @@ async fn a_lost_vm_comes_back_as_it_was_and_others_as_copies_disks_and_instantly
     browser.shows("The virtual machine is restored").await;
     let back = fabric.seen("erp").await;
     assert_eq!((back.id, back.owner.as_deref()), (original.id, Some("beta")), "{back:?}");
-    assert_eq!(back.nics[0].1.as_deref(), Some("External"));
+    assert_eq!(back.nics[0].1.as_deref().map(str::to_lowercase), Some("external".into()));
     fabric.assert_disks_are(&back, &point).await;
     assert_eq!(await_condition(&fabric, "erp", "protected").await.group_name, "servers");
 

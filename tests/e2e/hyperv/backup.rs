@@ -327,7 +327,7 @@ async fn a_restore_under_another_name_defines_and_starts_a_vm_with_the_exact_dis
     let Inventory { vms, .. } = hypervisor.inventory().await.expect("listed");
     let made = vms.iter().find(|vm| vm.name == "restored").expect("it is there");
     assert_ne!(made.guid, VmGuid(world.vm.id));
-    assert_eq!(made.cluster_owner.as_deref(), Some("beta"));
+    assert_eq!(made.cluster_owner.as_deref(), Some("beta.corp.example"));
     assert_eq!(made.power, outrider_hypervisor::PowerState::Running);
     let checkpoint = commit.checkpoint_id.parse().expect("a GUID");
     for (index, disk) in made.disks.iter().enumerate() {
@@ -356,7 +356,9 @@ async fn a_vm_that_is_made_is_seen_with_its_cluster_owner() {
                 InventoryEvent::VmChanged(vm) if vm.guid == guid => {
                     seen = vm.realized && vm.disks.len() == 1;
                 }
-                InventoryEvent::OwnerChanged(vm, host) if vm == guid => owner = host == "beta",
+                InventoryEvent::OwnerChanged(vm, host) if vm == guid => {
+                    owner = host.starts_with("beta.")
+                }
                 _ => {}
             }
             if seen && owner {

@@ -1,13 +1,18 @@
 //! Clusters whose nodes have other names than their agents, and whose provider fails.
 
-use outrider_hypervisor::HostInventory;
-use outrider_lab::{Fault, FaultKind, HostSetup, MigrationKind};
+use std::sync::Arc;
+
+use outrider_hypervisor::{HostInventory, InventoryEvent};
+use outrider_lab::{CreateVm, Fault, FaultKind, HostSetup, MigrationKind};
+use outrider_node::restore::standby::LocalStandbys;
 use outrider_process::doctor::Verdict;
-use outrider_proto::ids::VmGuid;
-use outrider_proto::rpc::BackupKind;
+use outrider_process::runtime::clock::SystemClock;
+use outrider_proto::ids::{JobId, VmGuid};
+use outrider_proto::rpc::{BackupKind, StandbyPhase};
+use outrider_proto::standby::standby_name;
 use outrider_tests::{Fabric, Plan};
 
-use super::fixture::{MIB, World};
+use super::fixture::{DEADLINE, Job, MIB, World, times, work};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn vms_are_followed_between_nodes_with_other_names_than_their_hosts() {
@@ -59,4 +64,70 @@ async fn one_attempt_outlasts_any_passing_error_of_the_cluster() {
         world.lab.set_fault(Fault::new(kind).times(3)).await.expect("in force");
     }
     world.back_up("alpha", BackupKind::Full).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_realm_in_another_case_is_the_same_and_any_other_is_an_alarm() {
+    let mut fabric = Fabric::start(Plan::default()).await;
+    fabric.vm("web", "alpha", 4 * MIB).await;
+    let first = fabric.operator.backed_up("web", BackupKind::Full).await;
+    let config = std::fs::read_to_string(fabric.dir().join("node-beta.toml")).expect("a file");
+    let with_realm = |realm| config.replace("realm = \"cluster\"", &format!("realm = '{realm}'"));
+    fabric.agent("beta").kill();
+    fabric.agent("beta").restart_with(&with_realm("CLUSTER"));
+    fabric.lab.migrate("web", "beta", MigrationKind::Live).await.expect("it moves");
+    fabric.operator.placed_on("web", "beta").await;
+    assert_eq!(fabric.operator.backed_up("web", BackupKind::Incremental).await.vm, first.vm);
+    fabric.agent("beta").kill();
+    fabric.agent("beta").restart_with(&with_realm("other"));
+    assert_eq!(fabric.alarm("cluster-split").await.object, "host/beta");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_large_and_slow_cluster_is_rarely_asked_and_still_followed() {
+    let world = World::small().await;
+    let (folder, lab) = (world.folder.path(), &world.lab);
+    std::fs::create_dir(folder.join("standbys")).expect("a folder");
+    for number in 0..200 {
+        let new = CreateVm::new(&format!("vm{number}"), "alpha", "Volume1", Vec::new());
+        lab.create_vm(new).await.expect("a VM");
+    }
+    for number in 0..50 {
+        let (name, id) = (format!("far{number}"), JobId::random());
+        let new = CreateVm::new(&standby_name(&name, id), "alpha", "Volume1", Vec::new());
+        let vm = lab.create_vm(CreateVm { clustered: false, start: false, ..new }).await;
+        let record = serde_json::json!({
+            "vm": name, "name": name, "id": id, "guid": vm.expect("a VM").id, "folder": folder,
+            "revision": 1, "phase": "Idle", "switches": [], "stamps": [], "garbage": [],
+        });
+        let file = folder.join(format!("standbys/{name}.json"));
+        std::fs::write(file, record.to_string()).expect("written");
+    }
+    let queries = async || lab.state().await.expect("a state").hosts[0].cluster_queries;
+    let host = world.hypervisor("alpha").await;
+    let mut changes = host.watch().await.expect("it is watched");
+    let (hypervisor, clock) = (host.clone(), Arc::new(SystemClock::new()));
+    let standbys = LocalStandbys { hypervisor, scratch: folder.into(), clock };
+    let reports = standbys.survey().await.expect("a survey");
+    let is_checked = |phase, guid: &str| phase == StandbyPhase::Empty && !guid.is_empty();
+    assert_eq!(reports.iter().filter(|it| is_checked(it.phase(), &it.guid)).count(), 50);
+    assert_eq!(queries().await, 3, "the first inventory");
+
+    let backup = world.attempt_on(host, Job::new(BackupKind::Full), "alpha", 1, work(), times());
+    assert!(backup.await.end().await);
+    assert_eq!(queries().await, 3 + 7);
+
+    let held = Fault::new(FaultKind::HoldEvents { cluster: true });
+    let held = lab.set_fault(held).await.expect("in force");
+    lab.set_fault(Fault::new(FaultKind::SlowCluster { ms: 4000 })).await.expect("in force");
+    for number in 0..20 {
+        lab.migrate(&format!("vm{number}"), "beta", MigrationKind::Live).await.expect("it moves");
+    }
+    lab.clear_fault(held).await.expect("cleared");
+    let mut left = 0;
+    while left < 20 {
+        let change = tokio::time::timeout(DEADLINE, changes.recv()).await.expect("in time");
+        left += u32::from(matches!(change.expect("it lasts"), InventoryEvent::VmRemoved(..)));
+    }
+    assert!(queries().await < 3 + 7 + 20, "the events share their reads");
 }

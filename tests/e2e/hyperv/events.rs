@@ -8,6 +8,7 @@ use outrider_hypervisor::config::JobTimes;
 use outrider_hypervisor::{HostInventory, InventoryEvent, VmSummary};
 use outrider_lab::{Fault, FaultKind, HoldSpec, HostShape, MigrationKind, WaitFor, When};
 use outrider_proto::ids::VmGuid;
+use outrider_proto::windows_names::NodeName;
 use tokio::sync::mpsc::Receiver;
 
 /// A host's event subscription, started as the agent does it.
@@ -73,7 +74,10 @@ fn gone(vm: VmGuid) -> impl Fn(&InventoryEvent) -> bool {
 }
 
 fn owned_by(vm: VmGuid, host: &str) -> impl Fn(&InventoryEvent) -> bool {
-    move |change| matches!(change, InventoryEvent::OwnerChanged(guid, owner) if *guid == vm && owner == host)
+    move |change| match change {
+        InventoryEvent::OwnerChanged(guid, owner) => *guid == vm && NodeName::from(host).is(owner),
+        _ => false,
+    }
 }
 
 fn one(changes: &[InventoryEvent], wanted: impl Fn(&InventoryEvent) -> bool) {
@@ -257,7 +261,7 @@ async fn an_isolated_host_is_neither_up_nor_down_and_claims_nothing() {
         (Watch::begin(&world, "alpha").await, Watch::begin(&world, "beta").await);
     assert_eq!(
         (alpha.up.as_slice(), alpha.down.as_slice()),
-        (&["alpha".into(), "beta".into()][..], &[][..])
+        (&["ALPHA".into(), "Beta".into()][..], &[][..])
     );
     let vm = world.guid();
     let shape = |status| HostShape { status: Some(status), ..HostShape::default() };
@@ -270,9 +274,10 @@ async fn an_isolated_host_is_neither_up_nor_down_and_claims_nothing() {
     // The cluster assigns the VM to another host. The old host still has the VM, but reports no
     // owner.
     let seen = Watch::begin(&world, "beta").await;
-    assert_eq!((seen.up.as_slice(), seen.down.as_slice()), (&["beta".into()][..], &[][..]));
+    assert_eq!((seen.up.as_slice(), seen.down.as_slice()), (&["Beta".into()][..], &[][..]));
     world.lab.shape_host("alpha", shape(0)).await.expect("back");
-    alpha.until(|c| matches!(c, InventoryEvent::VmChanged(s) if s.guid == vm && s.cluster_owner.as_deref() == Some("alpha"))).await;
+    let is_own = |s: &VmSummary| s.guid == vm && s.cluster_owner.as_deref() == Some("Alpha");
+    alpha.until(|c| matches!(c, InventoryEvent::VmChanged(s) if is_own(s))).await;
     beta.nothing_yet(|c| matches!(c, InventoryEvent::HostChanged { up: false, .. }));
     // A drain only pauses a node, which still counts as up.
     world.lab.drain_host("alpha").await.expect("drained");

@@ -139,6 +139,12 @@ async fn a_guest_whose_writers_fail_is_crash_consistent_only_where_that_is_allow
         world.lab.set_fault(Fault::new(timeout.clone()).times(times)).await.expect("in force");
         assert_eq!(world.done(work()).await.0.achieved(), level);
     }
+    // WBEM_E_FAILED and WBEM_E_TIMED_OUT
+    for code in [0x8004_1001, 0x8004_1069] {
+        let fails = FaultKind::CallFails { method: "CreateSnapshot".into(), code };
+        world.lab.set_fault(Fault::new(fails).times(2)).await.expect("in force");
+        assert_eq!(world.done(work()).await.0.achieved(), Consistency::Crash);
+    }
     let full = FaultKind::JobFails {
         method: "CreateSnapshot".into(),
         code: 32768,
@@ -573,7 +579,7 @@ async fn the_state_of_a_vm_is_read_without_listing_the_other_vms_of_the_cluster(
         recording.matches("OfflineAction").count()
     };
     let state = hyperv.vm(VmGuid(world.vm.id)).await.expect("its state");
-    assert_eq!(state.vm.cluster_owner.as_deref(), Some("alpha"));
+    assert_eq!(state.vm.cluster_owner.as_deref(), Some("Alpha"));
     assert!(state.facts.group.is_some());
     assert_eq!(resources_read(), 1);
     hyperv.inventory().await.expect("all VMs");

@@ -48,7 +48,11 @@ impl Cluster {
         for csv in &mut config.csvs {
             csv.path = csv.path.canonicalize().map_err(LabError::io("find", &csv.path))?;
         }
-        let hosts = config.hosts.iter().map(|name| {
+        let hosts = config.hosts.iter().enumerate().map(|(position, name)| {
+            let mut resources = HostResources::of(name);
+            if !config.tidy {
+                resources.vary(name, position);
+            }
             let host = Host {
                 up: true,
                 paused: false,
@@ -58,7 +62,8 @@ impl Cluster {
                 connections: 0,
                 life: CancellationToken::new(),
                 wmi: CancellationToken::new(),
-                resources: HostResources::of(name),
+                resources,
+                cluster_queries: 0,
                 initiator: Default::default(),
             };
             (name.clone(), host)
@@ -83,6 +88,7 @@ impl Cluster {
             counter: 0,
             outbox: Vec::new(),
             shape: Default::default(),
+            tidy: config.tidy,
             acls: Default::default(),
         };
         Ok(Arc::new(Self {

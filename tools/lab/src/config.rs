@@ -24,6 +24,9 @@ pub struct LabConfig {
     /// Seed of all random decisions of the lab.
     #[serde(default)]
     pub seed: u64,
+    /// Equal hosts with one spelling, and a reliable provider. Releases up to 0.3.0 need that.
+    #[serde(default)]
+    pub tidy: bool,
     /// Duration of simulated operations.
     #[serde(default)]
     pub delays: Delays,

@@ -85,9 +85,12 @@ impl crate::model::State {
     /// Notifies all hosts that the VM's group and resource have changed, with the previous owner if
     /// that changed.
     pub(crate) fn announce_group(&mut self, id: Uuid, owner_before: Option<&str>) {
+        if let Some(host) = owner_before {
+            self.disturb_provider(host);
+        }
         for target in classes::group_objects(self, id) {
             let previous =
-                owner_before.map(|owner| target.clone().with("OwnerNode", self.node_name(owner)));
+                owner_before.map(|owner| target.clone().with("OwnerNode", self.owner_name(owner)));
             let previous = previous.unwrap_or_else(|| target.clone());
             self.notify(None, MODIFIED, target, Some(previous));
         }

@@ -14,6 +14,7 @@
 //! | `vm` | disks, guests, checkpoints, change tracking, import and migration |
 //! | `wmi` | the schema, instances, methods and jobs |
 //! | `shape` | further properties that WMI reports for guests, replication and the cluster |
+//! | `untidy` | spellings, unequal hosts, and a provider that is slow and fails |
 //! | `faults`, `gate` | interference by tests |
 
 mod certificates;
@@ -31,6 +32,7 @@ mod initiator;
 mod model;
 mod serve;
 mod shape;
+mod untidy;
 mod virtdisk;
 mod vm;
 mod wmi;

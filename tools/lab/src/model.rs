@@ -44,6 +44,7 @@ pub(crate) struct State {
     pub(crate) counter: u64,
     pub(crate) outbox: Vec<Event>,
     pub(crate) shape: ClusterShape,
+    pub(crate) tidy: bool,
     /// The VM accounts in the ACL of each folder, each with the folder's creation time.
     pub(crate) acls: BTreeMap<PathBuf, Vec<(Uuid, Option<std::time::SystemTime>)>>,
 }
@@ -72,6 +73,7 @@ pub(crate) struct Host {
     /// Start time in Unix seconds.
     pub(crate) started: u64,
     pub(crate) connections: usize,
+    pub(crate) cluster_queries: u64,
     /// Cancelled when the host crashes, which ends all connections of its agent.
     pub(crate) life: CancellationToken,
     /// Cancelled when the host's WMI service restarts, which ends the agent's WMI connections. Open

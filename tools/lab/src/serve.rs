@@ -286,6 +286,7 @@ impl Session {
             && namespace == outrider_wmi::NS_CLUSTER
         {
             self.service_runs(host, namespace)?;
+            cluster.pause(cluster.change(|s| s.begin_cluster_query(host))).await;
             let fails = |kind: &FaultKind| match kind {
                 FaultKind::ClusterFails { class, code } if wql.contains(class) => Some(*code),
                 _ => None,

@@ -316,7 +316,7 @@ async fn a_restore_imports_realizes_becomes_clustered_and_starts() {
         "SELECT * FROM MSCluster_Resource WHERE Type='Virtual Machine' AND PrivateProperties.VmID='{id}'"
     );
     let resource = beta.wmi.query(NS_CLUSTER, &wql).await.expect("an answer");
-    assert_eq!(resource[0].str("OwnerNode"), Some("beta"));
+    assert_eq!(resource[0].str("OwnerNode"), Some("beta.corp.example"));
     let same = lab.control.compare_disk(&disk, checkpoint_id(&made), 0).await;
     assert_eq!(same.expect("compared"), Comparison::Identical);
     lab.stop().await;

@@ -106,7 +106,8 @@ async fn hand_over_order(lab: &Lab, vm: &VmState, to: &str) -> Vec<&'static str>
                     "realized"
                 }
                 event = groups.next() => {
-                    assert_eq!(target(event).str("OwnerNode"), Some(to));
+                    let owner = target(event).str("OwnerNode").map(str::to_lowercase);
+                    assert!(owner.is_some_and(|it| it.starts_with(to)));
                     "owner"
                 }
             }

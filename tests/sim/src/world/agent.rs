@@ -92,6 +92,7 @@ impl World {
             vms: Arc::clone(&self.vms),
             claims: Arc::clone(&self.claims),
             recorder: Arc::clone(&self.recorder),
+            provider_loaded: Mutex::default(),
             points: Mutex::default(),
         })
     }

@@ -33,12 +33,13 @@ use tokio::time::sleep;
 
 use super::claims::Claims;
 use super::recorder::Recorder;
-use super::vms::{Instance, Vms, volume};
+use super::vms::{Instance, Vms, full_name, volume};
 
 const SLOT: &str = "SCSI 0:0";
 const EVENT_QUEUE_CAPACITY: usize = 16;
 /// The longest time from a call to its effect, and from there to its answer, milliseconds.
 const MAX_CALL_DELAY_MS: u64 = 15;
+const CLUSTER_QUERY_TIME: Duration = Duration::from_millis(400);
 
 pub(super) struct Host {
     pub(super) name: String,
@@ -47,6 +48,8 @@ pub(super) struct Host {
     pub(super) vms: Arc<Vms>,
     pub(super) claims: Arc<Claims>,
     pub(super) recorder: Arc<Recorder>,
+    /// The first subscription to a cluster fails.
+    pub(super) provider_loaded: Mutex<bool>,
     /// The recovery point that each job of this host creates or restores.
     pub(super) points: Mutex<BTreeMap<JobId, PointId>>,
 }
@@ -73,6 +76,11 @@ impl Host {
         let result = effect();
         delay().await;
         result
+    }
+
+    /// As the cluster spells them.
+    fn nodes(&self) -> Vec<String> {
+        self.vms.cluster(&self.name).iter().map(|host| host.to_uppercase()).collect()
     }
 
     fn owner(&self, vm: VmGuid) -> Option<String> {
@@ -124,10 +132,15 @@ impl HostInventory for Host {
         let instances = self.vms.instances.lock();
         let here = instances.iter().filter(|vm| vm.is_on(&self.name));
         let vms = here.map(|vm| self.vms.summary(vm, &self.name)).collect();
-        Ok(Inventory { vms, nodes_up: self.vms.cluster(&self.name), ..Inventory::default() })
+        let nodes_up = self.nodes();
+        let node = (!nodes_up.is_empty()).then(|| self.name.to_uppercase().as_str().into());
+        Ok(Inventory { vms, node, nodes_up, ..Inventory::default() })
     }
 
     async fn watch(&self) -> Result<mpsc::Receiver<InventoryEvent>, HypervisorError> {
+        if !self.nodes().is_empty() && !std::mem::replace(&mut *self.provider_loaded.lock(), true) {
+            return Err(HypervisorError::OutcomeUnknown { doing: "watch the cluster".into() });
+        }
         let (watcher, events) = mpsc::channel(EVENT_QUEUE_CAPACITY);
         self.vms.watchers.lock().insert(self.name.clone(), watcher);
         Ok(events)
@@ -183,7 +196,7 @@ impl FailoverCluster for Host {
     async fn search(&self, vms: &[VmGuid]) -> Result<Option<VmSearchResult>, HypervisorError> {
         let is_known = |vm: &VmGuid| self.place_of(*vm).is_ok() || self.owner(*vm).is_some();
         let vms = vms.iter().copied().filter(is_known).collect();
-        Ok(Some(VmSearchResult { vms, cluster_hosts: self.vms.cluster(&self.name) }))
+        Ok(Some(VmSearchResult { vms, cluster_hosts: self.nodes() }))
     }
 
     async fn cluster_only_networks(&self) -> Result<Vec<Subnet>, HypervisorError> {
@@ -191,7 +204,8 @@ impl FailoverCluster for Host {
     }
 
     async fn owner_of(&self, vm: VmGuid) -> Result<Option<String>, HypervisorError> {
-        Ok(self.owner(vm))
+        sleep(CLUSTER_QUERY_TIME).await;
+        Ok(self.owner(vm).as_deref().map(full_name))
     }
 }
 
@@ -216,7 +230,7 @@ impl Vms {
             replica: ReplicaRole::None,
             realized: true,
             clustered,
-            cluster_owner: clustered.then(|| host.to_owned()),
+            cluster_owner: clustered.then(|| full_name(host)),
             cluster_group: None,
             generation: 2,
             version: String::new(),

@@ -287,7 +287,7 @@ impl Vms {
         }
         let Some(to) = to else { return };
         for member in self.cluster(to) {
-            self.report(&member, InventoryEvent::OwnerChanged(guid, to.to_owned()));
+            self.report(&member, InventoryEvent::OwnerChanged(guid, full_name(to)));
         }
         self.report(to, InventoryEvent::VmChanged(Box::new(self.summary(&self.get(place), to))));
     }
@@ -299,4 +299,9 @@ impl Vms {
             watchers.remove(host);
         }
     }
+}
+
+/// How the cluster names a host as the owner of a VM.
+pub(super) fn full_name(host: &str) -> String {
+    format!("{host}.Corp.example")
 }

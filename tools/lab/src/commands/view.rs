@@ -20,6 +20,7 @@ pub(super) fn describe(s: &State) -> LabState {
         up: h.up,
         paused: h.paused,
         connections: h.connections,
+        cluster_queries: h.cluster_queries,
     });
     let mut vms: Vec<VmState> = s.vms.values().map(describe_vm(s)).collect();
     vms.sort_by(|a, b| (&a.name, a.id).cmp(&(&b.name, b.id)));

@@ -128,6 +128,18 @@ pub enum FaultKind {
         /// Whether it is disabled, as on a host that has the feature and is in no cluster.
         disabled: bool,
     },
+    /// Each query of the cluster's provider takes this long.
+    SlowCluster {
+        /// Milliseconds.
+        ms: u64,
+    },
+    /// `method` fails as a WMI call, without a return value and without effect.
+    CallFails {
+        /// Method name.
+        method: String,
+        /// The HRESULT.
+        code: u32,
+    },
     /// No VM is given access to a folder.
     GrantsFail,
     /// Queries of the cluster's provider fail.

@@ -35,6 +35,9 @@ pub struct HostState {
     pub paused: bool,
     /// Agent connections.
     pub connections: usize,
+    /// Queries that its cluster provider has received.
+    #[serde(default)]
+    pub cluster_queries: u64,
 }
 
 /// A VM.

@@ -57,6 +57,7 @@ pub(crate) fn byte(byte: u8) -> Value {
 #[derive(Debug, Clone)]
 pub(crate) struct HostResources {
     pub(crate) node_name: Option<String>,
+    pub(crate) owner_name: Option<String>,
     pub(crate) processors: u64,
     /// Processor pools. The primordial one has no name.
     pub(crate) pools: Vec<String>,
@@ -75,6 +76,7 @@ impl HostResources {
     pub(crate) fn of(host: &str) -> Self {
         Self {
             node_name: None,
+            owner_name: None,
             processors: 64,
             pools: vec![String::new()],
             switches: vec![switch(host, "External")],
@@ -94,7 +96,7 @@ impl HostResources {
     }
 
     pub(crate) fn switch(&self, name: &str) -> Option<&Switch> {
-        self.switches.iter().find(|s| s.name == name)
+        self.switches.iter().find(|s| s.name.eq_ignore_ascii_case(name))
     }
 }
 
@@ -427,6 +429,7 @@ pub(crate) fn set_up_host(s: &mut State, name: &str, setup: &HostSetup) -> Resul
     if let Some(versions) = &setup.versions {
         host.resources.versions.clone_from(versions);
     }
+    host.resources.owner_name.take_if(|_| setup.node_name.is_some());
     host.resources.node_name = setup.node_name.clone().or(host.resources.node_name.take());
     host.resources.processors = setup.processors.unwrap_or(host.resources.processors);
     host.resources.exportable = setup.exportable_keys.unwrap_or(host.resources.exportable);

@@ -90,6 +90,13 @@ pub(crate) async fn exec(
 ) -> Result<Object, Refusal> {
     let vm = cluster.read(|s| args::vm_of(s, &call));
     wait_if_held(cluster, &call.method, vm, &call.host, caller_gone).await?;
+    let fails = |kind: &FaultKind| match kind {
+        FaultKind::CallFails { method, code } if *method == call.method => Some(*code),
+        _ => None,
+    };
+    if let Some(code) = cluster.change(|s| s.trigger_fault(vm, Some(&call.host), fails)) {
+        return Err(Refusal::Paused { what: call.method, code });
+    }
     let inner = cluster.clone();
     let work = cluster.tasks.spawn(async move { perform(&inner, call, vm).await });
     work.await.unwrap_or_else(|_| Err(invalid("the call", "the lab is ending")))

@@ -49,7 +49,7 @@ fn volume_path(csv: &str) -> String {
 pub(super) fn instances(state: &State, class: &str, filter: &VmFilter) -> Option<Vec<Object>> {
     let groups = || state.vms.values().filter(|vm| vm.owner.is_some() && filter.admits(vm));
     let as_read = |object: Object, vm: &Vm| match state.shown_owner(vm) {
-        Some(owner) => object.with("OwnerNode", state.node_name(owner)),
+        Some(owner) => object.with("OwnerNode", state.owner_name(owner)),
         None => object,
     };
     Some(match class.to_ascii_lowercase().as_str() {
@@ -173,7 +173,7 @@ fn group(state: &State, vm: &Vm) -> Object {
         .with("GroupType", 111_u32)
         .with("State", u32::from(vm.power == Power::Off || vm.power == Power::Saved))
         .with("AntiAffinityClassNames", vm.group.anti_affinity.clone())
-        .with("OwnerNode", state.node_name(vm.owner.as_deref().unwrap_or_default()))
+        .with("OwnerNode", state.owner_name(vm.owner.as_deref().unwrap_or_default()))
         .with("StatusInformation", vm.shape.group_status | if queued { 4 } else { 0 })
         .with_settings(vm)
 }
@@ -203,12 +203,13 @@ fn resources(state: &State, vm: &Vm) -> [Object; 2] {
         Power::Off | Power::Saved => 3,
     };
     let resource = |kind: &str, salt: u128, private: Object| {
-        keyed("MSCluster_Resource", &format!("{kind} {group}"))
+        let translated = kind.replace("Virtual Machine", "Virtueller Computer");
+        keyed("MSCluster_Resource", &format!("{translated} {group}"))
             .with("Id", derived(vm.id, salt))
             .with("Type", kind)
             .with("State", state_number)
             .with("OwnerGroup", group.as_str())
-            .with("OwnerNode", state.node_name(vm.owner.as_deref().unwrap_or_default()))
+            .with("OwnerNode", state.owner_name(vm.owner.as_deref().unwrap_or_default()))
             .with("StatusInformation", vm.shape.resource_status | u64::from(locked))
             .with("PrivateProperties", Value::Object(Box::new(private)))
     };

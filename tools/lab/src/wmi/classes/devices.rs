@@ -82,7 +82,7 @@ pub(super) fn of(config: Uuid, hardware: &Hardware) -> Vec<Object> {
             .with("StaticMacAddress", nic.static_mac);
         if let Some(asked) = &nic.port {
             let connection = settings(CONNECTION, &format!("{id}\\C"))
-                .with("ElementName", "Dynamic Ethernet Switch Port")
+                .with("ElementName", "Dynamischer Ethernet-Switchport")
                 .with("ResourceType", 33_u16)
                 .with("ResourceSubType", "Microsoft:Hyper-V:Ethernet Connection")
                 .with("Parent", Value::Ref(port.path.clone()))

@@ -194,7 +194,7 @@ fn system(class: &str, name: &str) -> Object {
 fn host_system(host: &str) -> Object {
     system("Msvm_ComputerSystem", host)
         .with("ElementName", host)
-        .with("Caption", "Hosting Computer System")
+        .with("Caption", "Hostcomputersystem")
         .with("Description", "Microsoft Hosting Computer System")
         .with("EnabledState", 2_u16)
         .with("HealthState", 5_u16)
@@ -205,7 +205,7 @@ fn host_system(host: &str) -> Object {
 pub(crate) fn computer_system(vm: &Vm) -> Object {
     system("Msvm_ComputerSystem", &vm.guid())
         .with("ElementName", vm.name.as_str())
-        .with("Caption", "Virtual Machine")
+        .with("Caption", "Virtueller Computer")
         .with("Description", "Microsoft Virtual Computer System")
         .with("EnabledState", status::enabled_state(vm))
         .with("RequestedState", 12_u16)
@@ -223,7 +223,7 @@ pub(crate) fn planned_system(vm: &Vm, host: &str) -> Object {
     let arriving = vm.host != host;
     system("Msvm_PlannedComputerSystem", &vm.guid())
         .with("ElementName", vm.name.as_str())
-        .with("Caption", "Planned Virtual Machine")
+        .with("Caption", "Geplanter virtueller Computer")
         .with("EnabledState", 3_u16)
         .with("OperationalStatus", if arriving { vec![11_u16, 32780] } else { vec![2_u16] })
 }
