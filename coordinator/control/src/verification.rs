@@ -9,7 +9,7 @@ use outrider_proto::rpc::storage_down::What;
 use outrider_proto::rpc::{self};
 use outrider_state::jobs::JobEnd;
 use outrider_state::jobs::log::{StorageJob, StorageJobKind};
-use outrider_state::{Change, State};
+use outrider_state::{Change, State, levels};
 
 use crate::action::{Action, Scan};
 use crate::context::Context;
@@ -260,19 +260,25 @@ fn progress_on(
     state: &State,
 ) -> Vec<rpc::NodeVerify> {
     let nodes = state.storage.layout.nodes.iter().filter(|name| node.is_empty() || *name == node);
-    nodes.map(|name| progress(id, name, sessions)).collect()
+    nodes.map(|name| progress(id, name, sessions, state)).collect()
 }
 
-fn progress(id: &str, node: &str, sessions: &SessionController) -> rpc::NodeVerify {
+fn progress(id: &str, node: &str, sessions: &SessionController, state: &State) -> rpc::NodeVerify {
     let session = sessions.storage_node(node).filter(|_| sessions.is_working(node));
     let status = session.and_then(|session| session.status.as_ref());
     let scrub = status.and_then(|status| status.scrub.as_ref());
     let progress = scrub.and_then(|scrub| scrub.asked.iter().find(|one| one.id == id));
     let damage = status.and_then(|status| status.harm.as_ref());
+    // The verdict is read from the state, which learns of the damage after this report.
+    let is_settled = |damage: &rpc::Harm| {
+        let mut points = damage.points.iter().filter_map(|point| point.point_id.parse().ok());
+        let is_recorded = points.all(|point| state.missing(&point) > 0);
+        damage.mending == 0 && (is_recorded || state.members.level < levels::DAMAGE)
+    };
     let state = match (session, status, progress, damage) {
         (None, ..) => "offline",
         (_, Some(status), ..) if status.scrub.is_none() => "too old",
-        (.., Some(progress), Some(damage)) if progress.ended && damage.mending == 0 => "done",
+        (.., Some(progress), Some(damage)) if progress.ended && is_settled(damage) => "done",
         (.., Some(progress), _) if progress.ended => "mending",
         (.., Some(_), _) => "reading",
         _ => "waiting",

@@ -128,6 +128,22 @@ fn damage_counts_only_after_the_node_has_compared_itself_with_the_catalogue() {
 }
 
 #[test]
+fn a_verification_ends_only_when_its_damage_is_in_the_state() {
+    let mut leader = TestLeader::with_storage();
+    let (_, point) = backed_up(&mut leader.w, 1, "hv1");
+    let points = vec![rpc::DamagedPoint { point_id: point.to_string(), missing: 1 }];
+    let harm = Some(rpc::Harm { points, ..Default::default() });
+    let asked = vec![rpc::VerifyProgress { ended: true, ..Default::default() }];
+    let scrub = Some(rpc::ScrubProgress { asked, ..Default::default() });
+    leader.report_status("s1", rpc::StorageStatus { harm, scrub, ..Default::default() });
+    for expected in ["mending", "done"] {
+        let nodes = leader.decide(|c, cx| c.verify(rpc::VerifyOrder::default(), "s1", cx));
+        assert_eq!(nodes[0].state, expected);
+        leader.round(Round::Dispatch);
+    }
+}
+
+#[test]
 fn each_lost_root_record_brings_one_catalogue() {
     let mut leader = TestLeader::with_storage();
     let catalogues = [0, 1, 1, 3].map(|lost_roots| {
