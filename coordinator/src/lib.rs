@@ -38,6 +38,7 @@ pub mod reports;
 pub mod settings;
 pub mod sizing;
 mod state_backups;
+pub mod verdicts;
 
 pub use api::operator::points::index::{AmbiguousPoint, PointIndex, latest_point};
 pub use config::Config;

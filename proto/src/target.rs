@@ -160,6 +160,18 @@ pub fn open_description(sealed: &[u8], sealer: &Sealer) -> Option<rpc::Point> {
     rpc::Point::decode(&sealer.open(&record).ok()?[..]).ok()
 }
 
+/// The bytes of a note on a target.
+#[must_use]
+pub fn encode_note(note: &rpc::CopyNote) -> Vec<u8> {
+    note.encode_to_vec()
+}
+
+/// The reverse of [`encode_note`].
+#[must_use]
+pub fn decode_note(bytes: &[u8]) -> Option<rpc::CopyNote> {
+    rpc::CopyNote::decode(bytes).ok()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

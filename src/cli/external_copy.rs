@@ -106,6 +106,10 @@ fn show(notice: CopyNotice<'_>) {
         CopyNotice::Unreadable(point) => eprintln!(
             "warning: recovery point {point} is left out, and may be the latest of its VM: its root is damaged or cannot be read"
         ),
+        CopyNotice::UnknownVerdict(point) => eprintln!(
+            "warning: recovery point {point} may be suspect: a note on it needs a newer kit, or \
+             is damaged or forged"
+        ),
         CopyNotice::Unauthenticated(stored) => eprintln!(
             "warning: recovery point {}, copied {}, is left out: it needs a newer kit, or is forged",
             stored.source.id,

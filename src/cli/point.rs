@@ -152,6 +152,9 @@ fn remarks(kind: &str, p: &rpc::Point) -> String {
     if !p.suspicion.is_empty() {
         text.insert_str(0, "SUSPECT, ");
     }
+    if p.verdict.as_ref().is_some_and(|verdict| !verdict.hold.is_empty()) {
+        text.push_str(", held");
+    }
     if p.tracking_unproven {
         text.push_str(", tracking unproven");
     }

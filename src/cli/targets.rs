@@ -165,13 +165,17 @@ async fn change(target: String, url: String, options: TargetOptions, json: bool)
         remove: false,
     };
     let reply = connection.open()?.change_target(request).await?;
+    for warning in reply.probe.iter().flat_map(|probe| &probe.warnings).filter(|_| !json) {
+        eprintln!("warning: {}", output::plain(warning));
+    }
     if json {
         output::result(true, &TargetChange::from(&reply));
         return Ok(ExitCode::SUCCESS);
     }
     let target = reply.target.unwrap_or_default();
+    let disks = (target.kind == "disks").then(|| ("disks", text::disks(&target, |_| true)));
     let probe = reply.probe.iter().flat_map(text::probe);
-    println!("{}", output::fields(text::settings(&target).into_iter().chain(probe)));
+    println!("{}", output::fields(text::settings(&target).into_iter().chain(disks).chain(probe)));
     if dry_run {
         eprintln!("nothing was changed");
     } else if is_new {

@@ -27,8 +27,8 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::{AbortHandle, JoinSet};
 
 pub(crate) use self::environment::NetworkEnvironment;
-pub use self::environment::TargetEnvironment;
-use self::error::TargetJobError;
+pub use self::environment::{SourceFabric, TargetEnvironment};
+pub use self::error::TargetJobError;
 use self::repositories::OpenTarget;
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
@@ -44,8 +44,8 @@ pub struct TargetWorker {
     name: String,
     environment: Box<dyn TargetEnvironment>,
     layout: watch::Receiver<Layout>,
-    /// Holds a cache of each target's indexes.
-    cache_dir: PathBuf,
+    /// Its folder `offsite` holds a cache of each target's indexes.
+    data_dir: PathBuf,
     /// By the id of the target.
     targets: Mutex<HashMap<String, Arc<OpenTarget>>>,
 }
@@ -73,9 +73,9 @@ impl TargetWorker {
         environment: Box<dyn TargetEnvironment>,
         layout: watch::Receiver<Layout>,
     ) -> Self {
-        let (fabric, cache_dir) = (config.fabric, config.data_dir.join("offsite"));
+        let (fabric, data_dir) = (config.fabric, config.data_dir.clone());
         let name = config.name.clone();
-        Self { fabric, name, environment, layout, cache_dir, targets: Mutex::default() }
+        Self { fabric, name, environment, layout, data_dir, targets: Mutex::default() }
     }
 
     fn target(&self, id: &str) -> Arc<OpenTarget> {
@@ -89,7 +89,7 @@ impl TargetWorker {
         let progress = async {
             loop {
                 tokio::time::sleep(PROGRESS_INTERVAL).await;
-                reporter.send(Vec::new(), None).await;
+                reporter.send(rpc::TargetJobReport::default()).await;
             }
         };
         let result = tokio::select! {
@@ -100,7 +100,7 @@ impl TargetWorker {
             .unwrap_or_else(|panic| Err(TargetJobError::Panic(panic_text(&*panic).to_owned())));
         let mut outcome = result.unwrap_or_else(Into::into);
         outcome.usage = Some(self.target(&access.target_id).take_usage().into());
-        reporter.send(Vec::new(), Some(outcome)).await;
+        reporter.send(rpc::TargetJobReport { outcome: Some(outcome), ..Default::default() }).await;
     }
 }
 
@@ -142,13 +142,19 @@ impl JobReporter {
 
     async fn copies(&self, copies: &[rpc::StoredCopy]) {
         for page in copies.chunks(COPIES_PER_REPORT) {
-            self.send(page.to_vec(), None).await;
+            self.send(rpc::TargetJobReport { copies: page.to_vec(), ..Default::default() }).await;
         }
     }
 
-    async fn send(&self, copies: Vec<rpc::StoredCopy>, outcome: Option<rpc::TargetJobOutcome>) {
+    async fn notes(&self, notes: &[rpc::CopyNote]) {
+        for page in notes.chunks(COPIES_PER_REPORT) {
+            self.send(rpc::TargetJobReport { notes: page.to_vec(), ..Default::default() }).await;
+        }
+    }
+
+    async fn send(&self, report: rpc::TargetJobReport) {
         let (job_id, done_bytes) = (self.job_id.clone(), self.done_bytes.load(Ordering::Relaxed));
-        let report = rpc::TargetJobReport { job_id, done_bytes, copies, outcome };
+        let report = rpc::TargetJobReport { job_id, done_bytes, ..report };
         // If the stream has ended, the job is about to be dropped.
         let _ = self
             .up

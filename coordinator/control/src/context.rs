@@ -1,11 +1,12 @@
 //! What every controller may read when it decides.
 
-use outrider_proto::ids::{DomainId, TargetId};
+use outrider_proto::ids::{DomainId, PointId, TargetId};
 use outrider_proto::removal::Removal;
 use outrider_proto::rpc;
 use outrider_proto::ticket::Ticket;
 use outrider_state::State;
 use outrider_state::access::secrets::SealedSecret;
+use outrider_state::offsite::{NotedVerdict, PointVerdict};
 use outrider_state::points::Point;
 
 use crate::ids::IdSource;
@@ -49,6 +50,15 @@ pub trait FabricKeys {
     /// Seals the groups, policies and receivers for off-site targets.
     fn seal_settings(&self, state: &State) -> Option<rpc::SealedSettings>;
 
+    /// Seals the verdict on a point for its copies.
+    fn seal_note(
+        &self,
+        state: &State,
+        point: PointId,
+        note: &NotedVerdict,
+    ) -> Option<rpc::CopyNote>;
+    /// Opens such a note, if the fabric's keys authenticate it.
+    fn open_note(&self, note: &rpc::CopyNote) -> Option<PointVerdict>;
     /// Seals the entry with which a target lists a point.
     fn seal_point(&self, state: &State, point: &Point) -> Option<rpc::SealedPoint>;
     /// Opens the description in such an entry, if any keys of the fabric authenticate it.

@@ -138,6 +138,7 @@ const RETENTION: &[Step] = &[
     |c, cx| c.offsite.review_backlog(cx),
     |_, cx| offsite::run_schedules(cx),
     |c, cx| c.offsite.start_jobs(c.offsite_expiry(cx), &c.timers, cx),
+    |c, cx| [c.offsite.record_failures(cx), c.offsite.record_served(cx)].concat(),
 ];
 
 impl Round {

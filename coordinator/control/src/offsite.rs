@@ -7,8 +7,11 @@
 
 mod alarms;
 mod backlog;
+mod disks;
 mod findings;
 mod job_log;
+mod listing;
+pub mod notes;
 mod outcome;
 mod plan;
 mod status;
@@ -36,7 +39,8 @@ pub const PROBE_TIMEOUT: Duration = Duration::from_secs(12);
 
 #[derive(Debug, Default)]
 pub(crate) struct OffsiteController {
-    targets: BTreeMap<TargetId, TargetWorker>,
+    /// By target and repository: each removable disk has jobs and failures of its own.
+    workers: BTreeMap<(TargetId, String), TargetWorker>,
     /// Tests of targets, which need not be in the state, with the time at which each began.
     probes: BTreeMap<JobId, (Duration, Option<rpc::TargetJobOutcome>)>,
     /// When the queues are next compared with what the policies ask for.
@@ -45,7 +49,7 @@ pub(crate) struct OffsiteController {
     sealed_settings: Option<(Option<u64>, Duration, rpc::SealedSettings)>,
 }
 
-/// The storage node that works on a target, and what it does there.
+/// The storage node that works on a repository, and what it does there.
 #[derive(Debug)]
 struct TargetWorker {
     session: SessionId,
@@ -53,8 +57,15 @@ struct TargetWorker {
     settings: TargetSettings,
     /// The bandwidth limit that the node was last given.
     rate: Option<u64>,
-    /// The identity of the repository that can be reached.
-    connected: Option<String>,
+    /// The identity of the repository.
+    repository: String,
+    presence: Presence,
+    /// The result of the last search for a disk.
+    was_found: bool,
+    /// The operators' open requests that a disk has met.
+    met_requests: BTreeSet<JobKind>,
+    /// The kinds of jobs that have succeeded since the last failure.
+    proven: BTreeSet<&'static str>,
     jobs: BTreeMap<JobId, RunningJob>,
     /// When jobs that have ended may run again, by the monotonic clock.
     pauses: BTreeMap<JobKind, Duration>,
@@ -67,10 +78,21 @@ struct TargetWorker {
     damage_found: Option<Duration>,
     /// The damaged copies that the last maintenance was to rebuild.
     rebuilt: BTreeSet<PointId>,
-    /// The repository and the revision of the last backup of the settings.
-    saved_settings: Option<(String, String)>,
+    /// The revision of the last backup of the settings.
+    saved_settings: Option<String>,
     /// Jobs have ended, and the state may not have their outcomes yet.
     is_recording: bool,
+}
+
+/// What is known of a removable disk. Other repositories are always `Ready`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Presence {
+    /// It was not searched for since the operators' last request.
+    Unknown,
+    Absent,
+    /// It may have changed while it was away.
+    Unsurveyed,
+    Ready,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -78,6 +100,8 @@ enum JobKind {
     Connect,
     /// Stores the fabric's settings, and renews their lock.
     Settings,
+    /// Stores the verdicts that have changed since their points were copied.
+    Notes,
     Retrieval(PointId),
     /// A retrieval of a listed point that is damaged in the fabric.
     Repair(PointId),
@@ -103,6 +127,9 @@ struct RunningJob {
     meets_request: bool,
     done_bytes: u64,
     reported: Vec<rpc::StoredCopy>,
+    /// Of a pull: how many of them were proposed.
+    recorded: usize,
+    notes: Vec<rpc::CopyNote>,
     outcome: Option<rpc::TargetJobOutcome>,
 }
 
@@ -134,7 +161,7 @@ impl OffsiteController {
         let targets = &cx.state.offsite.targets;
         let is_attached =
             |worker: &TargetWorker| sessions.storage_session(&worker.session).is_some();
-        let outdated = self.targets.extract_if(.., |id, worker| {
+        let outdated = self.workers.extract_if(.., |(id, _), worker| {
             targets.get(id).is_none_or(|target| !worker.is_current(target, sessions))
                 || !sessions.is_healthy(&worker.session.name)
                     && choose_node(*id, &worker.settings, sessions)
@@ -146,16 +173,20 @@ impl OffsiteController {
                 |job: &JobId| order(&worker.session, target_order::What::Stop(job.to_string()));
             actions.extend(worker.jobs.keys().map(stop));
         }
-        for (id, Target { settings, .. }) in targets {
-            let is_new = !self.targets.contains_key(id);
+        let repositories = targets.iter().flat_map(|(id, target)| {
+            target.repositories.keys().map(move |identity| (id, identity, &target.settings))
+        });
+        for (id, identity, settings) in repositories {
+            let key = (*id, identity.clone());
+            let is_new = !self.workers.contains_key(&key);
             if is_new
                 && settings.reader().is_none()
                 && let Ok(session) = choose_node(*id, settings, sessions)
             {
-                self.targets.insert(*id, TargetWorker::new(session.clone(), settings.clone()));
+                let worker = TargetWorker::new(session.clone(), settings.clone(), identity.clone());
+                self.workers.insert(key.clone(), worker);
             }
-            let Some(worker) = self.targets.get_mut(id) else { continue };
-            worker.is_recording = false;
+            let Some(worker) = self.workers.get_mut(&key) else { continue };
             let rate = settings.rate_at(cx.now.unix_ms);
             if std::mem::replace(&mut worker.rate, rate) != rate || is_new {
                 let rate = rpc::TargetRate { target_id: id.to_string(), bytes_per_second: rate };
@@ -172,10 +203,11 @@ impl OffsiteController {
             *outcome = report.outcome.or(outcome.take());
             return;
         }
-        let mut own = self.targets.values_mut().filter(|worker| worker.session == *session);
+        let mut own = self.workers.values_mut().filter(|worker| worker.session == *session);
         if let Some(job) = own.find_map(|worker| worker.jobs.get_mut(&id)) {
             job.done_bytes = job.done_bytes.max(report.done_bytes);
             job.reported.extend(report.copies);
+            job.notes.extend(report.notes);
             job.outcome = report.outcome.or(job.outcome.take());
         }
     }
@@ -185,12 +217,13 @@ impl OffsiteController {
         &mut self,
         (id, settings): (TargetId, &TargetSettings),
         repositories: Vec<String>,
+        work: rpc::ProbeWork,
         sessions: &SessionController,
         cx: &Context<'_>,
     ) -> Result<(JobId, Action), NoWorker> {
         let (session, job) = (choose_node(id, settings, sessions)?, cx.ids.job());
         self.probes.insert(job, (cx.now.monotonic, None));
-        let work = target_job::Work::Probe(rpc::ProbeWork {});
+        let work = target_job::Work::Probe(work);
         Ok((job, start(session, job, access(id, settings, repositories, cx), work)))
     }
 
@@ -200,26 +233,45 @@ impl OffsiteController {
 
     /// Lets all jobs of a target run without a pause, because an operator has asked for one.
     pub(crate) fn retry(&mut self, id: TargetId) {
-        if let Some(worker) = self.targets.get_mut(&id) {
+        for (_, worker) in self.workers.iter_mut().filter(|((target, _), _)| *target == id) {
+            if worker.settings.has_disks() {
+                worker.presence = Presence::Unknown;
+            }
+            worker.met_requests.clear();
             worker.pauses.clear();
             worker.failures.clear();
             worker.jobs.values_mut().for_each(|job| job.meets_request = false);
             worker.copies_resume = Duration::ZERO;
         }
     }
+
+    fn workers_of(&self, id: TargetId) -> impl Iterator<Item = &TargetWorker> + Clone {
+        let own = self.workers.range((id, String::new())..);
+        own.take_while(move |((target, _), _)| *target == id).map(|(_, worker)| worker)
+    }
 }
 
 impl TargetWorker {
     fn is_current(&self, target: &Target, sessions: &SessionController) -> bool {
-        self.settings == target.settings && sessions.storage_session(&self.session).is_some()
+        self.settings == target.settings
+            && target.repositories.contains_key(&self.repository)
+            && sessions.storage_session(&self.session).is_some()
     }
 
-    fn new(session: SessionId, settings: TargetSettings) -> Self {
+    fn is_connected(&self) -> bool {
+        matches!(self.presence, Presence::Unsurveyed | Presence::Ready)
+    }
+
+    fn new(session: SessionId, settings: TargetSettings, repository: String) -> Self {
         Self {
+            presence: if settings.has_disks() { Presence::Unknown } else { Presence::Ready },
             session,
             settings,
             rate: None,
-            connected: None,
+            repository,
+            was_found: false,
+            met_requests: BTreeSet::new(),
+            proven: BTreeSet::new(),
             jobs: BTreeMap::new(),
             pauses: BTreeMap::new(),
             copies_resume: Duration::ZERO,

@@ -14,6 +14,7 @@ use outrider_proto::ticket::Ticket;
 use outrider_state::access::secrets::SealedSecret;
 use outrider_state::facts::BackupKind;
 use outrider_state::jobs::{NewJob, Work};
+use outrider_state::offsite::{NotedVerdict, PointVerdict};
 use outrider_state::points::Point;
 use outrider_state::testing::{World, keys};
 use outrider_state::{Change, Outcome, State, levels};
@@ -303,6 +304,15 @@ impl FabricKeys for Fakes {
     fn seal_point(&self, _: &State, point: &Point) -> Option<rpc::SealedPoint> {
         let description = point.id.to_bytes().to_vec();
         Some(rpc::SealedPoint { point_id: point.id.to_string(), description, ..Default::default() })
+    }
+
+    fn seal_note(&self, _: &State, point: PointId, note: &NotedVerdict) -> Option<rpc::CopyNote> {
+        let (point_id, verdict) = (point.to_string(), serde_json::to_vec(&note.verdict).ok()?);
+        Some(rpc::CopyNote { point_id, revision: note.revision, verdict, ..Default::default() })
+    }
+
+    fn open_note(&self, note: &rpc::CopyNote) -> Option<PointVerdict> {
+        serde_json::from_slice(&note.verdict).ok()
     }
 
     fn open_description(&self, state: &State, sealed: &[u8]) -> Option<rpc::Point> {

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use outrider_coordinator::recovery::open_keys;
-use outrider_coordinator::{KeysError, PointIndex};
+use outrider_coordinator::{KeysError, PointIndex, verdicts};
 use outrider_folder::{FolderError, FolderRepository};
 use outrider_offsite::{OffsiteError, PointSource, Repository, StoredPoint, TargetConfig};
 use outrider_process::secret::kit::RecoveryKit;
@@ -56,6 +56,8 @@ pub enum CopyNotice<'a> {
     Unreadable(PointId),
     /// A point is left out, because the kit does not authenticate it.
     Unauthenticated(&'a StoredPoint),
+    /// A note on this point does not open, so it may be suspect without a mark.
+    UnknownVerdict(PointId),
     /// The packs and locks of the listed points could not be checked.
     Unchecked(&'a OffsiteError),
     /// This point is about to be read.
@@ -148,6 +150,10 @@ impl ExternalCopy {
                 }
                 None => notify(CopyNotice::Unauthenticated(&stored)),
             }
+        }
+        let notes = repository.notes(None).await?;
+        for point in verdicts::apply(&mut described, &notes, &kit.kek) {
+            notify(CopyNotice::UnknownVerdict(point));
         }
         Ok(Self {
             name,

@@ -8,7 +8,7 @@ use outrider_control::settings::Settings;
 use outrider_process::identity::SigningKey;
 use outrider_process::secret::Secret;
 use outrider_process::secret::kek::{KekError, KeyEncryptionKey};
-use outrider_proto::ids::{DomainId, FabricId, KeyEpoch, TargetId, WriterId};
+use outrider_proto::ids::{DomainId, FabricId, KeyEpoch, PointId, TargetId, WriterId};
 use outrider_proto::receipt::FoldedReceipt;
 use outrider_proto::removal::Removal;
 use outrider_proto::rpc;
@@ -19,7 +19,7 @@ use outrider_settings::target::TargetCredentials;
 use outrider_state::State;
 use outrider_state::access::keys::{DedupDomain, WrappedKeys};
 use outrider_state::access::secrets::SealedSecret;
-use outrider_state::offsite::credentials_purpose;
+use outrider_state::offsite::{NotedVerdict, PointVerdict, credentials_purpose};
 use outrider_state::points::Point;
 use ring::signature::{Ed25519KeyPair, KeyPair};
 
@@ -240,8 +240,22 @@ impl FabricKeys for KeyRing {
         Some(crate::settings::seal(state, &active(&self.kek, state.keys.as_ref()).ok()?))
     }
 
+    fn seal_note(
+        &self,
+        state: &State,
+        point: PointId,
+        note: &NotedVerdict,
+    ) -> Option<rpc::CopyNote> {
+        Some(crate::verdicts::seal(point, note, &active(&self.kek, state.keys.as_ref()).ok()?))
+    }
+
+    fn open_note(&self, note: &rpc::CopyNote) -> Option<PointVerdict> {
+        crate::verdicts::open(note, &self.kek)
+    }
+
     fn seal_point(&self, state: &State, point: &Point) -> Option<rpc::SealedPoint> {
-        let described = rpc::Point { copies: Vec::new(), ..point_view(state, point) };
+        let described =
+            rpc::Point { copies: Vec::new(), verdict: None, ..point_view(state, point) };
         let description =
             seal_description(&described, &self.description_sealer(state, point.domain)?);
         Some(rpc::SealedPoint {

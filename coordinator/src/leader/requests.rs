@@ -94,15 +94,17 @@ impl Leader {
         &self,
         target: (TargetId, &TargetSettings),
         repositories: Vec<String>,
+        work: rpc::ProbeWork,
     ) -> Result<rpc::TargetJobOutcome, ProbeError> {
         let mut started = Err(NoWorker::Any);
         self.decide(None, |term, cx| {
             let mut actions = Vec::new();
-            started =
-                term.controllers.probe_target(target, repositories, cx).map(|(job, order)| {
+            started = term.controllers.probe_target(target, repositories, work, cx).map(
+                |(job, order)| {
                     actions.push(order);
                     job
-                });
+                },
+            );
             actions
         });
         let job = started?;

@@ -109,6 +109,9 @@ pub const OFFSITE: u32 = 9;
 /// Since this level, the leader queues whatever copy policies lack, no policy takes over a copy that was
 /// found or detached, and the state knows which VMs each target has held.
 pub const RECONCILED_COPIES: u32 = 10;
+/// Since this level, verdicts follow points to their copies and back, all connected disks are
+/// served, and the state records the failures of targets.
+pub const COPY_VERDICTS: u32 = 11;
 /// Since this level, points that the catalogue has lost can be removed.
 pub const LOST_POINTS: u32 = 9;
 /// Since this level, the state records the condition of the objects on targets.
@@ -264,12 +267,18 @@ pub fn level_of(change: &Change) -> u32 {
                 update: CopyUpdate::Intact(_) | CopyUpdate::Findings(_),
                 ..
             } => TARGET_FINDINGS,
+            TargetChange::Served { .. }
+            | TargetChange::Update {
+                update: CopyUpdate::Noted(_) | CopyUpdate::Enrolled { .. } | CopyUpdate::Failing(_),
+                ..
+            } => COPY_VERDICTS,
             TargetChange::Queue { .. }
             | TargetChange::Update { update: CopyUpdate::Listed, .. }
             | TargetChange::GiveUp { .. }
             | TargetChange::ConfirmStop { .. } => RECONCILED_COPIES,
             _ => OFFSITE,
         },
+        Change::Import(change) if change.has_verdict() => COPY_VERDICTS,
         Change::Import(_) => IMPORTS,
         Change::CancelWithCode { .. } => TYPED_FACTS,
         Change::Verified { .. } => VERIFIED,

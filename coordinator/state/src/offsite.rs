@@ -14,11 +14,12 @@ mod recovery;
 mod retention;
 #[cfg(test)]
 mod tests;
+mod verdicts;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use imbl::OrdMap;
-use outrider_proto::ids::{ChunkId, GroupId, PointId, TargetId, VmKey};
+use outrider_proto::ids::{ChunkId, GroupId, PointId, TargetId, VmGuid, VmKey, VmRole};
 use outrider_proto::target::Usage;
 use outrider_settings::retention::RetentionRule;
 use outrider_settings::target::CopySelection;
@@ -29,6 +30,7 @@ pub use self::change::{CopyUpdate, OffsiteChange, OffsiteRefusal, TargetChange};
 pub use self::coverage::StoppedCopy;
 pub use self::findings::TargetFindings;
 pub use self::history::{CopyExpectation, TargetHistory};
+pub use self::verdicts::{NotedVerdict, PointVerdict};
 use crate::State;
 use crate::access::secrets::SealedSecret;
 use crate::facts::BackupKind;
@@ -37,6 +39,8 @@ use crate::points::Point;
 
 /// Begins the address of a target that pulls its copies, followed by the name of its identity.
 pub const READER_SCHEME: &str = "reader:";
+/// No host or cluster can have this name.
+const UNKNOWN_REALM: &str = "(unknown)";
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
@@ -47,6 +51,10 @@ pub struct OffsiteState {
     pub histories: BTreeMap<TargetId, TargetHistory>,
     /// The last [`OffsiteCopy::sequence`].
     pub sequence: u64,
+    /// The suspicions that do not follow from the catalogue: of copies whose points it no longer
+    /// has, and of points that were suspect on a target.
+    #[serde(skip_serializing_if = "OrdMap::is_empty")]
+    pub suspects: OrdMap<PointId, PointVerdict>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -109,6 +117,28 @@ pub struct Repository {
     pub was_verified: bool,
     /// The earliest end of a lock among the copies that retention keeps; 0: none is locked.
     pub immutable_until_ms: u64,
+    /// The newest note that it has on each copy.
+    #[serde(skip_serializing_if = "OrdMap::is_empty")]
+    pub notes: OrdMap<PointId, NotedVerdict>,
+    /// See [`Target::disk_label`].
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub label: String,
+    /// It was added on a file system of its storage node.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_local: bool,
+    /// Since a verification was last requested. A quick repair must not let that one pass.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub found_damage: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub failure: Option<TargetFailure>,
+}
+
+/// A failure that needs an operator. It outlasts restarts, and ends when work succeeds.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TargetFailure {
+    /// The kind of job, as the API names it.
+    pub job: String,
+    pub message: String,
 }
 
 /// What the last maintenance of a repository has found.
@@ -233,6 +263,21 @@ impl Target {
         shared.any(|identity| !identity.is_empty() || is_same_bucket)
     }
 
+    /// The name by which operators know a disk. Empty for other repositories.
+    pub fn disk_label<'t>(&'t self, identity: &'t str) -> &'t str {
+        match self.repositories.get(identity).map(|disk| disk.label.as_str()) {
+            _ if !self.settings.has_disks() => "",
+            None | Some("") => identity.get(..8).unwrap_or(identity),
+            Some(label) => label,
+        }
+    }
+
+    /// Whether a repository has an intact copy for all the policies that have the point due.
+    pub fn is_served(&self, repository: &Repository, point: &PointId) -> bool {
+        let copy = repository.copies.get(point).filter(|_| !repository.damaged.contains(point));
+        copy.is_some_and(|copy| self.policies_due(point).iter().all(|name| copy.counts_for(name)))
+    }
+
     pub fn is_queued(&self, point: &PointId) -> bool {
         self.policies.values().any(|policy| policy.queue.contains_key(point))
     }
@@ -305,6 +350,16 @@ impl OffsiteCopy {
             commit_number: 0,
             deleted: false,
         }
+    }
+
+    /// A copy whose VM is not known. It is a history by itself, so it never expires.
+    pub fn unidentified(point: PointId, manifest: ChunkId, taken_ms: u64) -> Self {
+        let (realm, guid) = (UNKNOWN_REALM.to_owned(), VmGuid::from_bytes(point.to_bytes()));
+        Self::new(VmKey { realm, guid, role: VmRole::Primary }, manifest, taken_ms)
+    }
+
+    pub fn is_identified(&self) -> bool {
+        self.vm.realm != UNKNOWN_REALM
     }
 
     /// Whether it stays for at least as long as this policy wants.

@@ -151,6 +151,7 @@ parts! {
         targets:               jointly   kept      jointly   copies    yes;
         histories:             expected  kept      jointly   all       no;
         sequence:              same      kept      jointly   all       no;
+        suspects:              same      kept      jointly   all       no;
     }
     Standbys {
         policies:              same      kept      added     by_group  yes;

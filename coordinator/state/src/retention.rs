@@ -427,6 +427,7 @@ impl State {
             }
             RetentionChange::Remove { points } => {
                 for point in points {
+                    self.leave_suspicion(point);
                     self.remove_point(point, now);
                 }
                 Outcome::Done
@@ -434,6 +435,7 @@ impl State {
             RetentionChange::RemoveLost { point, vm } => self.remove_lost(point, vm, now),
             RetentionChange::Removed { points } => {
                 for id in points {
+                    self.leave_suspicion(id);
                     if let Some(point) = self.points.remove(&id) {
                         self.lose_base(&point, None);
                         self.unqueue_copies(&id, false);

@@ -77,6 +77,8 @@ view! {
         remedy: String,
         /// Why it may be forged or lack writes; empty if it is trusted.
         suspicion: String,
+        /// Who holds it, and why; empty if it is not held.
+        hold: String = point.verdict.as_ref().map(|it| it.hold.clone()).unwrap_or_default(),
         omitted_disks: Vec<OmittedDisk> = list(&point.omitted_disks()),
         /// Left out on purpose; the point is complete without them.
         excluded_disks: Vec<Disk>,

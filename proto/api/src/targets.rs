@@ -108,7 +108,15 @@ view! {
     TargetRepository from |repository: rpc::TargetRepository| {
         /// Empty for a bucket.
         identity: String,
+        /// Of a disk.
+        label: String,
         connected: bool,
+        /// Whether it was added on a file system of the storage node itself.
+        is_local: bool,
+        /// Since a verification was last requested, even if it is repaired.
+        found_damage: bool,
+        /// Suspicions and holds that it does not have yet.
+        due_verdicts: u64,
         points: u64,
         damaged_points: u64,
         /// As of the last maintenance.
@@ -140,6 +148,8 @@ view! {
         state: String,
         /// The id under which the fabric lists the point.
         retrieved_as: String,
+        /// The labels of the disks of which one has to be connected.
+        waits_for_disks: Vec<String>,
         failure: String,
         usage: Option<TargetUsage>,
     }
@@ -166,6 +176,7 @@ view! {
         locks_enforced: bool,
         clock_skew_ms: i64,
         round_trip_ms: u64,
+        warnings: Vec<String>,
     }
 }
 
@@ -209,6 +220,11 @@ view! {
         /// Without any, it is kept until an operator deletes it.
         policies: Vec<String>,
         in_fabric: bool,
+        /// Why it may be forged or lack writes; empty if it is trusted.
+        suspicion: String,
+        /// Who holds it, and why; empty if it is not held.
+        hold: String,
+        disk_label: String,
     }
 }
 

@@ -49,7 +49,15 @@ pub struct TargetChanges {
     /// Enroll the removable disk that is mounted at this folder of the storage node
     #[arg(long, value_name = "DIR")]
     pub add_disk: Option<String>,
-    /// Stop using the removable disk with this identity
+    /// The name by which messages call that disk; that of its folder unless given
+    #[arg(long, value_name = "LABEL", requires = "add_disk")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub disk_label: Option<String>,
+    /// Accept a folder or disk on a file system of the storage node itself
+    #[arg(long)]
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub allow_local: bool,
+    /// Stop using the removable disk with this label or identity
     #[arg(long, value_name = "ID")]
     pub forget_disk: Option<String>,
     /// Fill the target from another fabric, whose coordinator has this address; may be given several times
@@ -153,6 +161,8 @@ impl From<TargetChanges> for rpc::TargetChanges {
             verify_every_ms: changes.verify_every_ms,
             verify_percent: changes.verify_percent,
             add_disk: changes.add_disk.unwrap_or_default(),
+            disk_label: changes.disk_label.unwrap_or_default(),
+            allow_local: changes.allow_local.then_some(true),
             forget_disk: changes.forget_disk.unwrap_or_default(),
             pull,
         }

@@ -71,16 +71,19 @@ fn print(reply: &rpc::ListCopiesReply, json: bool) {
         return output::result(true, &OffsitePointList::from(reply));
     }
     let rows = reply.points.iter().map(|p| {
+        let suspect = if p.suspicion.is_empty() { "" } else { "SUSPECT, " };
+        let held = if p.hold.is_empty() { "" } else { ", held" };
+        let label = Some(p.disk_label.as_str()).filter(|label| !label.is_empty());
         [
             p.point_id.clone(),
             or_dash(&p.vm_name),
             time(p.taken_unix_ms),
-            p.state.clone(),
+            format!("{suspect}{}{held}", p.state),
             time(p.immutable_until_unix_ms),
             bytes(p.stored_bytes),
             or_dash(&p.policies.join(", ")),
             if p.in_fabric { "yes" } else { "no" }.to_owned(),
-            or_dash(p.repository.get(..8).unwrap_or_default()),
+            or_dash(label.or(p.repository.get(..8)).unwrap_or_default()),
         ]
     });
     let headers = [
@@ -112,18 +115,28 @@ pub(super) async fn retrieve(args: RetrieveArgs, json: bool) -> CommandResult {
             text::usage(reply.estimate)
         );
     }
+    if !point.suspicion.is_empty() {
+        eprintln!("warning: recovery point {} is suspect: {}", point.point_id, point.suspicion);
+    }
     let mut retrieval = None;
     if wait.wait {
         let ended = |target: &rpc::Target| {
             target
                 .retrievals
                 .iter()
-                .find(|r| r.point_id == point.point_id && r.state != "running")
+                .find(|r| {
+                    r.point_id == point.point_id
+                        && (r.state != "running" || !r.waits_for_disks.is_empty())
+                })
                 .cloned()
         };
         retrieval = ended(
             &follow(&operator, &name, (wait, "the retrieval"), |t| ended(t).is_some()).await?,
         );
+    }
+    if let Some(disk) = retrieval.as_ref().and_then(text::awaited_disk) {
+        let hint = "It then goes on by itself; repeat this command to wait for it.";
+        return Err(CommandError::new("the retrieval cannot go on").because(disk).hint(hint));
     }
     match &retrieval {
         Some(failed) if failed.state == "failed" => {

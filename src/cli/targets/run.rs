@@ -42,11 +42,35 @@ pub(super) async fn copy(args: RunArgs, json: bool) -> CommandResult {
     let request = rpc::RunTargetRequest { copy: true, ..Default::default() };
     let is_done = |target: &rpc::Target| {
         let is_busy = target.state != "idle" && (target.pull.is_some() || target.kind == "disks");
-        !is_busy && target.policies.iter().all(|policy| policy.due_points == 0)
+        !is_busy
+            && has_verdicts(target)
+            && target.policies.iter().all(|policy| policy.due_points == 0)
     };
+    let waits = args.wait.wait;
     let target = start(args, "the copy", request, is_done).await?;
+    let checks_disks = waits && target.kind == "disks";
+    let damaged = text::disks(&target, |disk| disk.connected && disk.damaged_points > 0);
+    if checks_disks && !damaged.is_empty() {
+        let hint = format!(
+            "`outrider target points {}` lists them, and `outrider target delete` gives them up.",
+            quote(&target.name)
+        );
+        let what = format!("disk {damaged} has damaged recovery points that were not repaired");
+        return Err(CommandError::new(what).hint(hint));
+    }
     print(&target, json);
+    if checks_disks && !json {
+        eprintln!(
+            "up to date, and ready to be unmounted: {}",
+            text::disks(&target, |disk| disk.connected)
+        );
+    }
     Ok(ExitCode::SUCCESS)
+}
+
+/// Whether all that can be reached has the current suspicions and holds.
+fn has_verdicts(target: &rpc::Target) -> bool {
+    target.repositories.iter().all(|it| !it.connected || it.due_verdicts == 0)
 }
 
 pub(super) async fn maintain(args: RunArgs, json: bool) -> CommandResult {
@@ -76,7 +100,8 @@ pub(super) async fn verify(
         rpc::RunTargetRequest { verify_percent: percent.or(Some(0)), ..Default::default() };
     let target =
         start(run, "the verification", request, |target| !target.verification_requested).await?;
-    let is_intact = !waits || target.repositories.iter().all(|r| r.damaged_points == 0);
+    let is_intact =
+        !waits || target.repositories.iter().all(|r| r.damaged_points == 0 && !r.found_damage);
     if json {
         output::result(
             is_intact,
@@ -127,7 +152,8 @@ pub(super) async fn follow(
                 _ if is_done(&target) => return Ok(target),
                 "failing" if !is_running => target.failure,
                 "disconnected" => {
-                    "none of its disks is connected; connect and mount one".to_owned()
+                    let disks = text::disks(&target, |_| true);
+                    format!("none of its disks is connected; connect and mount one of {disks}")
                 }
                 _ => {
                     if !target.failure.is_empty() && target.failure != shown_failure {

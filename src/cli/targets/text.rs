@@ -56,7 +56,16 @@ pub(super) fn target(target: &rpc::Target) -> Fields {
     for repository in &target.repositories {
         if target.kind == "disks" {
             let connected = if repository.connected { ", connected" } else { "" };
-            fields.push(("disk", format!("{}{connected}", repository.identity)));
+            fields.push((
+                "disk",
+                format!("{} ({}){connected}", repository.label, repository.identity),
+            ));
+        }
+        if repository.is_local {
+            fields.push(("warning", "on the storage node's own file system".to_owned()));
+        }
+        if repository.due_verdicts > 0 {
+            fields.push(("lacks", format!("{} suspect marks or holds", repository.due_verdicts)));
         }
         let (points, damaged) = (repository.points, repository.damaged_points);
         let (maintained, verified) =
@@ -82,11 +91,29 @@ pub(super) fn target(target: &rpc::Target) -> Fields {
     for r in target.retrievals.iter().filter(|retrieval| retrieval.state != "done") {
         fields.push((
             "retrieval",
-            format!("{} of {}: {} {}", r.point_id, r.vm_name, r.state, r.failure),
+            format!(
+                "{} of {}: {} {}",
+                r.point_id,
+                r.vm_name,
+                r.state,
+                awaited_disk(r).unwrap_or(r.failure.clone())
+            ),
         ));
     }
     fields.push(("usage", usage(target.usage)));
     fields
+}
+
+/// The labels of some disks.
+pub(super) fn disks(target: &rpc::Target, is_meant: fn(&rpc::TargetRepository) -> bool) -> String {
+    let meant = target.repositories.iter().filter(|disk| is_meant(disk));
+    Vec::from_iter(meant.map(|disk| format!("{:?}", disk.label))).join(", ")
+}
+
+pub(super) fn awaited_disk(retrieval: &rpc::Retrieval) -> Option<String> {
+    let labels = Vec::from_iter(retrieval.waits_for_disks.iter().map(|label| format!("{label:?}")));
+    (!labels.is_empty())
+        .then(|| format!("waiting for disk {}; connect and mount it", labels.join(" or ")))
 }
 
 pub(super) fn job(job: &rpc::RunningTargetJob) -> String {

@@ -13,8 +13,10 @@ use outrider_repository::import::ImportError;
 use outrider_storage_client::TransportError;
 use tonic::{Code, Status};
 
+/// Why a job has failed.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum TargetJobError {
+#[expect(missing_docs, reason = "each message documents its variant")]
+pub enum TargetJobError {
     #[error(transparent)]
     Target(#[from] OffsiteError),
     #[error(transparent)]

@@ -8,6 +8,7 @@ use outrider_proto::ids::{JobId, LeaseEpoch, PointId};
 use outrider_proto::model::parse;
 use outrider_proto::rpc::target_job::Work;
 use outrider_proto::rpc::{self, TargetJobOutcome};
+use outrider_proto::target::TargetUrl;
 use outrider_repository::ReadBackend;
 use outrider_storage_client::{JobAccess, JobTicket, StoreClient};
 
@@ -31,12 +32,14 @@ impl TargetWorker {
     ) -> Result<TargetJobOutcome, TargetJobError> {
         let done = TargetJobOutcome::default();
         match work.ok_or(TargetJobError::UnknownWork)? {
-            Work::Probe(_) => self.probe(access).await,
+            Work::Probe(work) => self.probe(access, work).await,
             Work::Connect(work) => {
                 let repository = self.open(access).await?;
                 if let Some(settings) = work.settings {
                     repository.save_settings(&settings.revision, &settings.content).await?;
                 }
+                repository.save_notes(&work.notes).await?;
+                reporter.notes(&work.notes).await;
                 let identity = repository.identity();
                 Ok(TargetJobOutcome {
                     repository: identity.map(|id| id.to_string()).unwrap_or_default(),
@@ -56,7 +59,7 @@ impl TargetWorker {
             Work::Verify(work) => {
                 let (repository, percent) = (self.open(access).await?, work.percent.min(100) as u8);
                 let report = repository.verify(percent, Backoff::any_seed()).await?;
-                Ok(report_survey(report.survey, done, reporter).await)
+                report_survey(&repository, report.survey, done, reporter).await
             }
             Work::Retrieve(work) => Ok(TargetJobOutcome {
                 retrieved_as: self.retrieve(access, work, reporter).await?,
@@ -65,24 +68,49 @@ impl TargetWorker {
             Work::Pull(work) => {
                 let source = access.pull.as_ref().ok_or(TargetJobError::UnknownWork)?;
                 let repository = self.open(access).await?;
-                let pulled = pull::pull(source, &work, &repository, reporter).await;
+                let source = self.environment.source(source)?;
+                let pulled = pull::pull(&*source, &work, &repository, reporter).await;
                 Ok(outcome_of_copies(&repository, pulled))
             }
         }
     }
 
-    async fn probe(&self, access: &rpc::TargetAccess) -> Result<TargetJobOutcome, TargetJobError> {
+    async fn probe(
+        &self,
+        access: &rpc::TargetAccess,
+        work: rpc::ProbeWork,
+    ) -> Result<TargetJobOutcome, TargetJobError> {
         let mut config = TargetConfig { cache_dir: None, ..self.config(access)? };
         config.tuning.max_attempts = PROBE_ATTEMPTS;
         config.tuning.stall_timeout =
             if config.url.needs_credentials() { PROBE_STALL_TIMEOUT } else { FOLDER_PROBE_TIMEOUT };
+        let mut probe = rpc::TargetProbe { node: self.name.clone(), ..Default::default() };
+        if matches!(config.url, TargetUrl::Folder(_)) && config.identities.is_empty() {
+            let (path, node, dry_run) = (&access.url, &self.name, work.dry_run);
+            let folder = self.environment.examine(&config, work, self.data_dir.clone()).await?;
+            if !folder.exists {
+                let created = if dry_run { "would be created" } else { "was created" };
+                probe.warnings.push(format!("{path} did not exist on {node}, and {created}"));
+            }
+            if folder.is_local {
+                probe.is_local = true;
+                probe.warnings.push(format!(
+                    "{path} is on a file system of storage node {node} itself, so its copies are \
+                     lost with that machine; if a share or disk belongs there, remove the \
+                     target, mount it, and add the target again"
+                ));
+            }
+            if dry_run && !folder.is_enrolled {
+                return Ok(TargetJobOutcome { probe: Some(probe), ..TargetJobOutcome::default() });
+            }
+        }
         let report = self.environment.probe(config).await?;
         let probe = rpc::TargetProbe {
-            node: self.name.clone(),
             versioned: report.versioned,
             locks_enforced: report.locks_enforced,
             clock_skew_ms: report.clock_skew_ms,
             round_trip_ms: u64::try_from(report.round_trip.as_millis()).unwrap_or(u64::MAX),
+            ..probe
         };
         let repository = report.identity.map(|id| id.to_string()).unwrap_or_default();
         Ok(TargetJobOutcome { probe: Some(probe), repository, ..TargetJobOutcome::default() })
@@ -118,7 +146,7 @@ impl TargetWorker {
             };
         // Also after a failure: a target that refuses locks may have lost the earlier ones.
         match repository.survey().await {
-            Ok(survey) => Ok(report_survey(survey, outcome, reporter).await),
+            Ok(survey) => report_survey(&repository, survey, outcome, reporter).await,
             Err(error) if outcome.failure.is_empty() => Err(error.into()),
             Err(_) => Ok(outcome),
         }
@@ -161,12 +189,14 @@ fn outcome_of_copies(
     TargetJobOutcome { needs_maintenance: repository.needs_survey(), ..outcome }
 }
 
-/// Reports all points, and adds the findings to an outcome.
+/// Reports all points and notes, and adds the findings to an outcome.
 async fn report_survey(
+    repository: &Repository,
     mut survey: Survey,
     outcome: TargetJobOutcome,
     reporter: &JobReporter,
-) -> TargetJobOutcome {
+) -> Result<TargetJobOutcome, TargetJobError> {
+    reporter.notes(&repository.notes(None).await?).await;
     reporter.copies(&survey.points.into_iter().map(stored_copy).collect::<Vec<_>>()).await;
     survey.damaged_objects.truncate(MAX_REPORTED_OBJECTS);
     let findings = rpc::TargetFindings {
@@ -175,15 +205,15 @@ async fn report_survey(
         unreadable_objects: survey.unreadable_objects.len() as u64,
         first_unreadable: survey.unreadable_objects.into_iter().next().unwrap_or_default(),
     };
-    TargetJobOutcome {
+    Ok(TargetJobOutcome {
         damaged: survey.damaged_points.iter().map(ToString::to_string).collect(),
         tampered_objects: survey.tampered_objects,
         findings: Some(findings),
         ..outcome
-    }
+    })
 }
 
-fn stored_copy(stored: StoredPoint) -> rpc::StoredCopy {
+pub(super) fn stored_copy(stored: StoredPoint) -> rpc::StoredCopy {
     let point = rpc::SealedPoint {
         point_id: stored.source.id.to_string(),
         manifest_id: stored.source.manifest.to_string(),
@@ -195,6 +225,6 @@ fn stored_copy(stored: StoredPoint) -> rpc::StoredCopy {
         point: Some(point),
         immutable_until_unix_ms: stored.immutable_until_unix_ms.unwrap_or(0),
         stored_bytes: stored.stored_bytes,
-        vm: None,
+        ..rpc::StoredCopy::default()
     }
 }

@@ -1,70 +1,72 @@
 //! Fills a target from another fabric. That fabric only offers points: it has no way to this target,
 //! and nothing that it sends removes anything here.
 
-use std::path::Path;
-use std::sync::Arc;
+use std::collections::BTreeSet;
 
 use outrider_offsite::{Repository, StoredPoint};
-use outrider_process::identity::Identity;
-use outrider_process::net::leader::LeaderClient;
 use outrider_proto::ids::{JobId, LeaseEpoch};
 use outrider_proto::layout::Layout;
 use outrider_proto::model::required;
-use outrider_proto::role::Role;
-use outrider_proto::rpc::pulls_client::PullsClient;
 use outrider_proto::{rpc, ticket};
-use outrider_storage_client::{ClientRole, JobAccess, Limits, StoreClient};
+use outrider_storage_client::JobAccess;
 use tokio::sync::watch;
 
 use super::error::TargetJobError;
-use super::jobs::copy;
-use super::{CALL_TIMEOUT, JobReporter};
+use super::jobs::{copy, stored_copy};
+use super::{JobReporter, SourceFabric};
 
-/// The identity that the other fabric has issued. It is read for each job, so it can be replaced.
-pub(super) fn reader(source: &rpc::PullSource) -> Result<Identity, TargetJobError> {
-    let identity = Identity::load(Path::new(&source.identity_dir))?;
-    match identity.peer().role {
-        Role::Reader => Ok(identity),
-        _ => Err(TargetJobError::NotAReader(identity.peer().to_string())),
-    }
-}
-
-/// Copies what the other fabric offers. The last request only tells it what has arrived.
-/// Damaged points do not count as held, so it offers them again if it still has them.
+/// Copies what the other fabric offers, with its verdicts. The last request only tells it what has
+/// arrived. It offers damaged points again if it still has them.
 pub(super) async fn pull(
-    source: &rpc::PullSource,
+    source: &dyn SourceFabric,
     work: &rpc::PullWork,
     repository: &Repository,
     reporter: &JobReporter,
 ) -> Result<(), TargetJobError> {
-    let identity = Arc::new(reader(source)?);
-    let leader = LeaderClient::new(source.coordinators.clone(), Arc::clone(&identity))
-        .remembering(identity.dir());
     let (mut failure, mut damaged) = (None, work.damaged.clone());
+    let mut identified: BTreeSet<_> = work.immutable_until_unix_ms.keys().cloned().collect();
+    work.unidentified.iter().for_each(|id| _ = identified.remove(id));
+    let (mut notes, mut noted) = (repository.notes(None).await?, BTreeSet::new());
     loop {
-        let points = repository.points().await?.points;
-        let intact = points
-            .iter()
-            .map(|point| held(point, work))
-            .filter(|held| !damaged.contains(&held.point_id));
-        let request = rpc::PullRequest { held: intact.collect() };
-        let ask = |channel| {
-            let request = request.clone();
-            async move { PullsClient::new(channel).pull(request).await }
-        };
-        let mut reply = leader.call(CALL_TIMEOUT, ask).await?.into_inner();
+        let mut points = repository.points().await?.points;
+        points.sort_by_key(|point| point.source.taken_unix_ms);
+        let mut held: Vec<_> = points.iter().map(|point| held(point, work)).collect();
+        held.retain(|held| !damaged.contains(&held.point_id));
+        let intact: BTreeSet<_> = held.iter().map(|held| held.point_id.clone()).collect();
+        let unidentified = intact.difference(&identified).cloned().collect();
+        let request =
+            rpc::PullRequest { held, damaged: damaged.clone(), unidentified, notes: notes.clone() };
+        let mut reply = source.pull(&request).await?;
+        // The report of an interrupted pull may be lost.
+        for point in &points {
+            let id = point.source.id.to_string();
+            if let Some(vm) = reply.vms.remove(&id)
+                && identified.insert(id)
+            {
+                let stored = stored_copy(point.clone());
+                reporter
+                    .copies(&[rpc::StoredCopy { vm: Some(vm), is_earlier: true, ..stored }])
+                    .await;
+            }
+        }
+        reply.notes.retain(|note| {
+            (intact.contains(&note.point_id) || damaged.contains(&note.point_id))
+                && noted.insert((note.point_id.clone(), note.is_held, note.is_suspect))
+        });
+        notes.extend_from_slice(&reply.notes);
+        // First, so that holds apply on a full target, too.
+        reporter.notes(&notes).await;
+        repository.save_notes(&reply.notes).await?;
         // A point that is intact here is never written again.
-        let is_held = |point: &rpc::SealedPoint| {
-            request.held.iter().any(|held| held.point_id == point.point_id)
-        };
-        reply.offers.retain(|offer| !offer.point.as_ref().is_some_and(is_held));
-        if reply.offers.is_empty() || failure.is_some() {
+        let is_held = |point: &rpc::SealedPoint| intact.contains(&point.point_id);
+        reply
+            .offers
+            .retain(|offer| failure.is_none() && !offer.point.as_ref().is_some_and(is_held));
+        if reply.offers.is_empty() && reply.notes.is_empty() {
             return failure.map_or(Ok(()), Err);
         }
         let layout = Layout::try_from(required("PullReply", "layout", reply.layout.as_ref())?)?;
-        let (fabric, layout) = (identity.peer().fabric.parse()?, watch::channel(layout).1);
-        let client =
-            StoreClient::new(&identity, fabric, layout, ClientRole::Operator, Limits::default())?;
+        let client = source.reader(watch::channel(layout).1)?;
         for offer in reply.offers {
             let job = ticket::job_of(&offer.ticket).unwrap_or_else(JobId::random);
             let store = client.open_job(JobAccess {
@@ -74,6 +76,7 @@ pub(super) async fn pull(
             });
             let mut point = required("PullOffer", "point", offer.point)?;
             let id = point.point_id.parse();
+            identified.insert(point.point_id.clone());
             // A repair takes only records from the other fabric, not its word on what the point is.
             if let Some(StoredPoint { source, .. }) =
                 points.iter().find(|it| id == Ok(it.source.id))

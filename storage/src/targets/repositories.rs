@@ -10,8 +10,8 @@ use outrider_proto::rpc;
 use outrider_proto::target::{Immutability, TargetUrl, Usage};
 use parking_lot::Mutex;
 
+use super::TargetWorker;
 use super::error::TargetJobError;
-use super::{TargetWorker, pull};
 
 /// What a node remembers of a target between jobs.
 #[derive(Default)]
@@ -82,7 +82,7 @@ impl TargetWorker {
     ) -> Result<TargetConfig, TargetJobError> {
         let id: TargetId = parse("TargetAccess", "target_id", &access.target_id)?;
         let fabric = match &access.pull {
-            Some(source) => pull::reader(source)?.peer().fabric.parse()?,
+            Some(source) => self.environment.source(source)?.id(),
             None => self.fabric,
         };
         let text = |text: &String| Some(text.clone()).filter(|text| !text.is_empty());
@@ -101,7 +101,7 @@ impl TargetWorker {
             immutability: period.map(Immutability::new).transpose()?,
             min_billed_age: Duration::from_millis(access.min_billed_age_ms),
             identities: identities.collect::<Result<_, _>>()?,
-            cache_dir: Some(self.cache_dir.join(id.to_string())),
+            cache_dir: Some(self.data_dir.join("offsite").join(id.to_string())),
             ..TargetConfig::new(access.url.parse()?, fabric)
         })
     }

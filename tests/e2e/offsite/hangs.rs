@@ -30,7 +30,7 @@ async fn a_hung_nas_stops_only_its_own_target_and_copies_resume() {
     fabric.start_storage([0]).await;
     let first = backed_up(&fabric, 8 * MIB).await;
     for (name, folder) in [("nas", &nas.join("copies")), ("usb", &usb)] {
-        target(&fabric, "add", &[name, text(folder)]);
+        target(&fabric, "add --allow-local", &[name, text(folder)]);
         target(&fabric, "policy add --group nightly --to", &[name, name]);
         assert_arrives(&fabric, name, &first).await;
     }

@@ -228,7 +228,11 @@ async fn rotated_disks_are_known_by_identity_and_each_gets_the_latest_point() {
     let (slot, other_slot) = (media.join("usb0"), media.join("usb1"));
     let swap = |from: &Path, to: &Path| std::fs::rename(from, to).expect("moved");
     let copy = words("copy usb --wait --timeout 2m", &[]);
-    target(&fabric, "add usb --add-disk", &[text(&slot), &format!("disks:{}", text(&media))]);
+    target(
+        &fabric,
+        "add usb --allow-local --add-disk",
+        &[text(&slot), &format!("disks:{}", text(&media))],
+    );
     target(&fabric, "policy add p --group nightly --to usb --select latest", &[]);
     done(&fabric, &copy);
     swap(&slot, &safe);
@@ -237,7 +241,8 @@ async fn rotated_disks_are_known_by_identity_and_each_gets_the_latest_point() {
     let second = next_point(&fabric, 2).await;
     refused(&fabric, &copy, "none of its disks is connected");
     assert_eq!(std::fs::read_dir(&slot).expect("there").count(), 0);
-    target(&fabric, "edit usb --add-disk", &[text(&slot)]);
+    refused(&fabric, &words("edit usb --add-disk", &[text(&slot)]), "nothing is mounted there");
+    target(&fabric, "edit usb --allow-local --disk-label b --add-disk", &[text(&slot)]);
     done(&fabric, &copy);
     swap(&slot, &fabric.dir().join("other safe"));
     swap(&safe, &other_slot);

@@ -70,7 +70,7 @@ export async function addTarget() {
     s3: [required("place.endpoint", t("targets.endpoint"), "s3.eu-central-1.amazonaws.com"), required("place.bucket", t("targets.bucket"), "backups/outrider"), text("place.region", t("targets.region")), ...credentials("s3"), immutability()],
     azure: [...credentials("azure"), required("place.bucket", t("targets.container")), text("place.endpoint", t("targets.azureEndpoint")), immutability()],
     folder: [node(), required("place.folder", t("targets.folder"), "/mnt/nas/outrider")],
-    disks: [node(), required("place.folder", t("targets.mountFolder"), "/media"), required("settings.add_disk", t("targets.diskFolder"), "/media/disk1")],
+    disks: [node(), required("place.folder", t("targets.mountFolder"), "/media"), required("settings.add_disk", t("targets.diskFolder"), "/media/disk1"), text("settings.disk_label", t("targets.diskLabel"))],
     reader: [node(), required("place.reader", t("targets.readerName"))],
   });
   const rare = rareFields();
@@ -93,7 +93,8 @@ export async function editTarget(/** @type {Api.Target} */ target) {
 
 export function addDisk(/** @type {Api.Target} */ target) {
   const folder = required("add_disk", t("targets.diskFolder"), "/media/disk2");
-  return dialog({ title: t("targets.addDisk"), content: folder.element, yes: t("targets.addDisk"), submit: () => ask("PATCH", targetPath(target.name), { add_disk: folder.read() }) });
+  const label = text("disk_label", t("targets.diskLabel"));
+  return dialog({ title: t("targets.addDisk"), content: [folder.element, label.element], yes: t("targets.addDisk"), submit: () => ask("PATCH", targetPath(target.name), { add_disk: folder.read(), disk_label: label.read() }) });
 }
 
 export function scheduleText(rules) {

@@ -216,9 +216,10 @@ impl Controllers {
         &mut self,
         target: (TargetId, &TargetSettings),
         repositories: Vec<String>,
+        work: rpc::ProbeWork,
         cx: &Context<'_>,
     ) -> Result<(JobId, Action), NoWorker> {
-        self.offsite.probe(target, repositories, &self.sessions, cx)
+        self.offsite.probe(target, repositories, work, &self.sessions, cx)
     }
 
     /// Ends the pauses between the jobs of a target.

@@ -6,6 +6,7 @@ use outrider_state::retention::moment;
 
 use super::OffsiteController;
 use super::findings::wanted_damaged;
+use super::status::{on_disk, recorded_failure};
 use crate::alarm::{Alarm, AlarmCode};
 use crate::context::Context;
 use crate::sessions::SessionController;
@@ -25,7 +26,10 @@ impl OffsiteController {
         for (id, target) in &cx.state.offsite.targets {
             let (name, activity) =
                 (&target.settings.name, self.activity(*id, sessions, is_settled, cx));
-            let failure = activity.failure.filter(|_| activity.is_failing);
+            let failure = activity
+                .failure
+                .filter(|_| activity.is_failing)
+                .or_else(|| recorded_failure(target));
             let failing = failure.map(|why| {
                 let next = format!("correct that, then run `outrider target test {}`", quote(name));
                 (AlarmCode::TargetFailing, format!("on target {name:?}, {why}"), next)
@@ -33,7 +37,7 @@ impl OffsiteController {
             let now_ms = cx.now.unix_ms;
             let behind =
                 target.policies.iter().filter_map(|(p, policy)| backlog(name, p, policy, now_ms));
-            let stored = target.repositories.values().flat_map(|r| integrity(target, r, now_ms));
+            let stored = target.repositories.iter().flat_map(|r| integrity(target, r, now_ms));
             let first = alarms.len();
             for (code, what, next) in failing.into_iter().chain(behind).chain(stored) {
                 // Notifications know an alarm by its code and object.
@@ -71,17 +75,25 @@ fn backlog(target: &str, name: &str, policy: &CopyPolicy, now_ms: u64) -> Option
     Some((code, format!("copy policy {name:?} is behind on target {target:?}: {what}"), next))
 }
 
-fn integrity(target: &Target, repository: &Repository, now_ms: u64) -> Vec<Condition> {
+fn integrity(
+    target: &Target,
+    (identity, repository): (&String, &Repository),
+    now_ms: u64,
+) -> Vec<Condition> {
     let (name, mut conditions) = (&target.settings.name, Vec::new());
     let quoted = quote(name);
     let damaged = wanted_damaged(repository).count();
     if damaged > 0 {
+        let disk = on_disk(target, identity);
+        let place =
+            if target.settings.reader().is_some() { " in the fabric that pulls" } else { "" };
         conditions.push((
             AlarmCode::CopyDamaged,
-            format!("{damaged} recovery points on target {name:?} are incomplete or missing"),
+            format!("{damaged} recovery points on target {name:?} are incomplete or missing{disk}"),
             format!(
-                "those whose data the fabric or the target still has are repaired; `outrider target points {quoted}` lists the others, and \
-                 `outrider target delete` gives them up"
+                "those whose data the fabric or the target still has are repaired; `outrider \
+                 target points {quoted}` lists the others, and `outrider target delete`{place} \
+                 gives them up"
             ),
         ));
     }

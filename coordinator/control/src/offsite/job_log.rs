@@ -1,7 +1,9 @@
 //! Describes the jobs on targets for the job log.
 
+use std::collections::BTreeSet;
+
 use outrider_process::config::ByteSize;
-use outrider_proto::ids::JobId;
+use outrider_proto::ids::{JobId, PointId};
 use outrider_proto::rpc;
 use outrider_proto::shell::quote;
 use outrider_state::jobs::JobEnd;
@@ -16,7 +18,7 @@ impl OffsiteController {
     /// The jobs that run, and those whose outcomes are about to be recorded.
     pub(crate) fn storage_jobs(&self, cx: &Context<'_>) -> Vec<StorageJob> {
         let mut jobs = Vec::new();
-        for (id, worker) in &self.targets {
+        for ((id, _), worker) in &self.workers {
             let Some(target) = cx.state.offsite.targets.get(id) else { continue };
             jobs.extend(
                 worker
@@ -47,7 +49,7 @@ impl RunningJob {
             JobKind::Retrieval(_) | JobKind::Repair(_) => StorageJobKind::Retrieval,
             JobKind::Maintenance => StorageJobKind::Maintenance,
             JobKind::Verification => StorageJobKind::Verification,
-            JobKind::Connect | JobKind::Pull | JobKind::Settings => return None,
+            JobKind::Connect | JobKind::Pull | JobKind::Settings | JobKind::Notes => return None,
         };
         let (copy, now_ms) = (self.subject(target), cx.now.unix_ms);
         let job = cx.state.job_log.running().get(&id).cloned().unwrap_or_else(|| StorageJob {
@@ -70,7 +72,18 @@ impl RunningJob {
         if !outcome.failure.is_empty() {
             return Err(outcome.failure.clone());
         }
-        let (points, damaged) = (self.reported.len(), outcome.damaged.len());
+        let mut damaged: BTreeSet<PointId> =
+            outcome.damaged.iter().flat_map(|id| id.parse()).collect();
+        if outcome.findings.is_some()
+            && let Some(known) = target.repositories.get(&self.repository)
+        {
+            let listed =
+                self.reported.iter().filter_map(|it| it.point.as_ref()?.point_id.parse().ok());
+            let explained: BTreeSet<PointId> = listed.chain(self.expired.iter().copied()).collect();
+            let older = known.copies.iter().filter(|(_, copy)| copy.sequence <= self.sequence);
+            damaged.extend(older.map(|(id, _)| *id).filter(|id| !explained.contains(id)));
+        }
+        let (points, damaged) = (self.reported.len(), damaged.len());
         let list = format!("`outrider target points {}`", quote(&target.settings.name));
         match self.kind {
             JobKind::Verification if damaged > 0 => {
@@ -91,7 +104,12 @@ impl RunningJob {
             JobKind::Repair(_) => {
                 Ok("fetched for a recovery point that was damaged in the fabric".to_owned())
             }
-            JobKind::Copy(_) | JobKind::Connect | JobKind::Settings => Ok(String::new()),
+            JobKind::Copy(_) if target.settings.has_disks() => {
+                Ok(format!("on disk {:?}", target.disk_label(&self.repository)))
+            }
+            JobKind::Copy(_) | JobKind::Connect | JobKind::Settings | JobKind::Notes => {
+                Ok(String::new())
+            }
         }
     }
 }

@@ -1,16 +1,14 @@
 //! Turns the outcomes of jobs into changes of the state, and pauses the jobs that have failed.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use outrider_proto::ids::{PointId, VmKey};
 use outrider_proto::rpc;
 use outrider_proto::target::Usage;
-use outrider_state::offsite::{
-    CopyUpdate, OffsiteCopy, Repository, RetrievalEnd, Target, TargetChange,
-};
+use outrider_state::offsite::{CopyUpdate, RetrievalEnd, Target, TargetChange};
 
-use super::{JobFailure, JobKind, OffsiteController, RunningJob, TargetWorker, findings};
+use super::disks::is_requested;
+use super::listing::{reconcile, record_stored};
+use super::{JobFailure, JobKind, OffsiteController, Presence, RunningJob, TargetWorker};
 use crate::action::Action;
 use crate::context::Context;
 
@@ -27,16 +25,26 @@ impl OffsiteController {
     /// If a proposal fails, the state still asks for the job, and it runs again.
     pub(crate) fn record_outcomes(&mut self, cx: &Context<'_>) -> Vec<Action> {
         let mut actions = Vec::new();
-        for (id, worker) in &mut self.targets {
+        for ((id, _), worker) in &mut self.workers {
             let Some(target) = cx.state.offsite.targets.get(id) else { continue };
+            worker.met_requests.retain(|kind| is_requested(target, *kind));
+            for job in worker.jobs.values_mut().filter(|job| job.kind == JobKind::Pull) {
+                let changes = record_stored(target, job, cx);
+                actions.extend(changes.into_iter().map(|change| Action::propose(change.of(*id))));
+            }
             let mut ended: Vec<_> =
                 worker.jobs.extract_if(.., |_, job| job.outcome.is_some()).collect();
-            worker.is_recording = !ended.is_empty();
+            worker.is_recording |= !ended.is_empty();
             // Findings first, because they concern the copies that end with them.
             ended.sort_by_key(|(_, job)| std::cmp::Reverse(job.kind));
             for (_, mut job) in ended {
-                let outcome = job.outcome.take().unwrap_or_default();
-                let changes = worker.job_ended(target, &job, &outcome, cx);
+                let mut outcome = job.outcome.take().unwrap_or_default();
+                if job.kind == JobKind::Notes && job.notes.is_empty() && outcome.failure.is_empty()
+                {
+                    "the storage node runs an older release; upgrade it"
+                        .clone_into(&mut outcome.failure);
+                }
+                let changes = worker.job_ended(target, &mut job, &outcome, cx);
                 actions.extend(changes.into_iter().map(|change| Action::propose(change.of(*id))));
             }
             worker.repair_pauses.retain(|id, _| cx.state.missing(id) > 0);
@@ -50,7 +58,7 @@ impl TargetWorker {
     fn job_ended(
         &mut self,
         target: &Target,
-        job: &RunningJob,
+        job: &mut RunningJob,
         outcome: &rpc::TargetJobOutcome,
         cx: &Context<'_>,
     ) -> Vec<TargetChange> {
@@ -65,7 +73,9 @@ impl TargetWorker {
         let known = target.repositories.get(&job.repository);
         let repository = job.repository.clone();
         let mut changes = match (job.kind, known) {
-            (JobKind::Connect, _) => return self.disk_searched(target, outcome, cx),
+            (JobKind::Connect, _) if target.settings.has_disks() && job.meets_request => {
+                return self.disk_searched(target, outcome, cx);
+            }
             (JobKind::Retrieval(point), _) => {
                 let end = match outcome.retrieved_as.parse() {
                     Ok(id) => Some(RetrievalEnd::Done(id)),
@@ -74,10 +84,7 @@ impl TargetWorker {
                 };
                 vec![TargetChange::Retrieved { point, usage, end }]
             }
-            // A pull may have stored some points before it failed.
-            (JobKind::Copy(_) | JobKind::Pull, _) => {
-                updates(&repository, &stored(target, job), CopyUpdate::Stored)
-            }
+            (JobKind::Copy(_) | JobKind::Notes, _) => record_stored(target, job, cx),
             (JobKind::Maintenance, Some(known)) if !failed => {
                 let mut changes = reconcile(target, known, job, outcome, cx).0;
                 let maintained = TargetChange::Maintained {
@@ -103,12 +110,17 @@ impl TargetWorker {
             }
             (
                 JobKind::Repair(_)
+                | JobKind::Connect
+                | JobKind::Pull
                 | JobKind::Settings
                 | JobKind::Maintenance
                 | JobKind::Verification,
                 _,
             ) => Vec::new(),
         };
+        if matches!(job.kind, JobKind::Maintenance | JobKind::Verification) {
+            self.survey_ended(target, job, outcome, cx);
+        }
         // So the settings are checked, and their lock is renewed, as often as the copies.
         if job.kind == if failed { JobKind::Settings } else { JobKind::Maintenance } {
             self.saved_settings = None;
@@ -116,6 +128,7 @@ impl TargetWorker {
         if self.needs_maintenance(target, job, outcome, cx) {
             let running = self.jobs.values_mut().filter(|job| job.kind == JobKind::Maintenance);
             running.for_each(|job| job.meets_request = false);
+            self.met_requests.remove(&JobKind::Maintenance);
             changes.push(TargetChange::Request { maintenance: true, verify_percent: None });
         }
         // First, so that whoever waits for the job's end sees its cost.
@@ -123,9 +136,36 @@ impl TargetWorker {
         changes
     }
 
+    fn survey_ended(
+        &mut self,
+        target: &Target,
+        job: &RunningJob,
+        outcome: &rpc::TargetJobOutcome,
+        cx: &Context<'_>,
+    ) {
+        let has_succeeded = outcome.failure.is_empty();
+        if job.meets_request && self.is_connected() && (has_succeeded || outcome.findings.is_some())
+        {
+            self.presence = Presence::Ready;
+        }
+        if job.meets_request && has_succeeded && target.serves_each_disk(cx.state.members.level) {
+            self.met_requests.extend(is_requested(target, job.kind).then_some(job.kind));
+        }
+        // The other fabric has to learn what is damaged or gone.
+        if has_succeeded {
+            self.pauses.remove(&JobKind::Pull);
+            let pulls = self.jobs.values_mut().filter(|job| job.kind == JobKind::Pull);
+            pulls.for_each(|job| job.meets_request = false);
+        }
+    }
+
     /// Returns the pause before the job runs again.
     fn succeeded(&mut self, kind: JobKind) -> Duration {
         self.failures.remove(&kind);
+        self.proven.insert(kind.name());
+        if kind != JobKind::Connect {
+            self.pauses.remove(&JobKind::Notes);
+        }
         match kind {
             JobKind::Connect => CONNECT_INTERVAL,
             JobKind::Pull => PULL_INTERVAL,
@@ -147,12 +187,18 @@ impl TargetWorker {
     ) -> Duration {
         let is_stalled = outcome.is_stalled;
         // Most of the time, a removable disk is not connected.
-        if kind == JobKind::Connect && outcome.is_transient && !is_stalled {
-            return self.succeeded(kind);
+        if self.settings.has_disks() && outcome.is_transient && !is_stalled {
+            if kind == JobKind::Connect {
+                return self.succeeded(kind);
+            }
+            self.pauses.remove(&JobKind::Connect);
         }
+        self.proven.clear();
         // A target that refuses the settings must not end the wait for the maintenance that makes room.
-        let (message, is_transient) =
-            (outcome.failure.clone(), outcome.is_transient || kind == JobKind::Settings);
+        let (message, is_transient) = (
+            outcome.failure.clone(),
+            outcome.is_transient || matches!(kind, JobKind::Settings | JobKind::Notes),
+        );
         tracing::warn!(name = self.settings.name, job = ?kind, reason = message, "a job on a target failed; will retry");
         let earlier = self.failures.get(&kind);
         let (since, count) = earlier.map_or((cx.now.monotonic, 0), |e| (e.since, e.count + 1));
@@ -167,24 +213,6 @@ impl TargetWorker {
         }
         pause
     }
-
-    /// A disk that was just connected gets the latest point of each VM, and all that is queued.
-    fn disk_searched(
-        &mut self,
-        target: &Target,
-        outcome: &rpc::TargetJobOutcome,
-        cx: &Context<'_>,
-    ) -> Vec<TargetChange> {
-        let found = outcome.failure.is_empty().then(|| outcome.repository.clone());
-        if std::mem::replace(&mut self.connected, found.clone()) == found {
-            return Vec::new();
-        }
-        // They are about another disk.
-        self.failures.retain(|kind, _| *kind == JobKind::Connect);
-        let missing = found.map(|disk| cx.state.uncopied_latest(target, &disk)).unwrap_or_default();
-        let run = |(name, points)| TargetChange::RunPolicy { name, points, next_run_ms: None };
-        missing.into_iter().map(run).collect()
-    }
 }
 
 /// Whether a job that has failed will be tried again.
@@ -198,96 +226,11 @@ fn is_wanted(kind: JobKind, target: &Target, cx: &Context<'_>) -> bool {
         JobKind::Repair(id) => cx.state.missing(&id) > 0,
         JobKind::Connect
         | JobKind::Settings
+        | JobKind::Notes
         | JobKind::Pull
         | JobKind::Maintenance
         | JobKind::Verification => true,
     }
-}
-
-/// The points that a copy or a pull has completed.
-fn stored(target: &Target, job: &RunningJob) -> Vec<(PointId, OffsiteCopy)> {
-    let copy = |stored: &rpc::StoredCopy| {
-        let point = stored.point.as_ref()?;
-        let pulled = || {
-            let vm = VmKey::try_from(stored.vm.as_ref()?).ok()?;
-            let copy = OffsiteCopy::new(vm, point.manifest_id.parse().ok()?, point.taken_unix_ms);
-            Some(OffsiteCopy { policies: target.policies.keys().cloned().collect(), ..copy })
-        };
-        let copy = job.copy.clone().or_else(pulled)?;
-        Some((point.point_id.parse().ok()?, as_stored(copy, stored)))
-    };
-    job.reported.iter().filter_map(copy).collect()
-}
-
-fn as_stored(copy: OffsiteCopy, stored: &rpc::StoredCopy) -> OffsiteCopy {
-    let (stored_bytes, immutable_until_ms) = (stored.stored_bytes, stored.immutable_until_unix_ms);
-    OffsiteCopy { stored_bytes, immutable_until_ms, ..copy }
-}
-
-/// Makes the state agree with a complete listing of a repository. Also returns the damaged copies.
-///
-/// Points that the state lacks are listed without a policy, so they never expire by themselves.
-fn reconcile(
-    target: &Target,
-    known: &Repository,
-    job: &RunningJob,
-    outcome: &rpc::TargetJobOutcome,
-    cx: &Context<'_>,
-) -> (Vec<TargetChange>, BTreeSet<PointId>) {
-    let id_of = |stored: &rpc::StoredCopy| stored.point.as_ref()?.point_id.parse().ok();
-    let listed: BTreeMap<PointId, _> =
-        job.reported.iter().filter_map(|s| Some((id_of(s)?, s))).collect();
-    let (mut found, mut locks, mut removed) = (Vec::new(), Vec::new(), Vec::new());
-    for (id, stored) in &listed {
-        match known.copies.get(id) {
-            // Its copy is under way, or will be repeated, and then has its policies.
-            None if !known.is_outdated && !target.policies_due(id).is_empty() => {}
-            None => found.extend(described(*id, stored, cx).map(|copy| (*id, copy))),
-            Some(copy) if copy.immutable_until_ms != stored.immutable_until_unix_ms => {
-                locks.push((*id, stored.immutable_until_unix_ms));
-            }
-            Some(_) => {}
-        }
-    }
-    let mut damaged: BTreeSet<PointId> = outcome.damaged.iter().flat_map(|id| id.parse()).collect();
-    for (id, copy) in known.copies.iter().filter(|(id, _)| !listed.contains_key(id)) {
-        // A root that cannot be read is still there.
-        if job.expired.contains(id) && !damaged.contains(id) {
-            removed.push(*id);
-        } else if copy.sequence <= job.sequence {
-            damaged.insert(*id);
-            locks.extend((copy.immutable_until_ms > 0).then_some((*id, 0)));
-        }
-    }
-    let newly_damaged: Vec<_> = damaged.difference(&known.damaged).copied().collect();
-    let changes = [
-        findings::record(target, job, outcome, &damaged, cx),
-        updates(&job.repository, &found, CopyUpdate::Stored),
-        updates(&job.repository, &locks, CopyUpdate::Locked),
-        updates(&job.repository, &removed, CopyUpdate::Removed),
-        updates(&job.repository, &newly_damaged, CopyUpdate::Damaged),
-        Vec::from_iter(known.is_outdated.then(|| TargetChange::Update {
-            repository: job.repository.clone(),
-            update: CopyUpdate::Listed,
-        })),
-    ];
-    (changes.concat(), damaged)
-}
-
-/// The copy that a sealed description stands for, if this fabric's keys authenticate it.
-fn described(id: PointId, stored: &rpc::StoredCopy, cx: &Context<'_>) -> Option<OffsiteCopy> {
-    let point = cx.keys?.open_description(cx.state, &stored.point.as_ref()?.description)?;
-    let vm =
-        VmKey::try_from(point.vm.as_ref()?).ok().filter(|_| point.point_id.parse() == Ok(id))?;
-    let origin = point.taken_of.parse().unwrap_or_else(|_| vm.clone());
-    let mut copy = OffsiteCopy {
-        full: point.kind() == rpc::BackupKind::Full,
-        good: !point.tracking_unproven && point.suspicion.is_empty(),
-        vm_name: point.vm_name,
-        ..OffsiteCopy::new(vm, point.manifest_id.parse().ok()?, point.taken_unix_ms)
-    };
-    cx.state.workloads.place(&origin, copy.taken_ms, &mut copy.vm, &mut copy.vm_name);
-    Some(as_stored(copy, stored))
 }
 
 /// The commands that update many copies of a repository.

@@ -10,7 +10,7 @@ use outrider_proto::target::Immutability;
 use outrider_state::offsite::{CopyPolicy, OffsiteCopy, Repository, Target};
 use outrider_state::points::{Point, order};
 
-use super::{JobKind, OffsiteController, RunningJob, TargetWorker, access, start};
+use super::{JobKind, OffsiteController, Presence, RunningJob, TargetWorker, access, notes, start};
 use crate::action::Action;
 use crate::admission;
 use crate::clocks::timers::Timers;
@@ -25,6 +25,10 @@ const MAX_RETRIEVALS: usize = 2;
 const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 /// Settings also change without an operator, as when a member of a group is renamed.
 const SETTINGS_INTERVAL: Duration = Duration::from_secs(600);
+/// Pause between two comparisons of the verdicts with the notes on a target.
+const NOTES_INTERVAL: Duration = Duration::from_secs(5);
+/// How long a maintenance waits for a pull, which may bring new holds.
+const PULL_HEAD_START: Duration = Duration::from_secs(15);
 /// A time that is this far ahead was recorded by a wrong clock.
 const MAX_CLOCK_LEAD_MS: u64 = 3_600_000;
 
@@ -38,11 +42,13 @@ pub(crate) enum Expiry {
     Undecided,
 }
 
-/// One decision about one target.
+/// One decision about one repository.
 struct Planner<'a> {
     id: TargetId,
     target: &'a Target,
     worker: &'a mut TargetWorker,
+    /// The target's other disks, unless they are known to be absent.
+    others: Vec<&'a TargetWorker>,
     timers: &'a Timers,
     settings: Option<&'a rpc::SealedSettings>,
     cx: &'a Context<'a>,
@@ -56,7 +62,7 @@ impl OffsiteController {
         timers: &Timers,
         cx: &Context<'_>,
     ) -> Vec<Action> {
-        if self.targets.is_empty() {
+        if self.workers.is_empty() {
             return Vec::new();
         }
         self.seal_settings(cx);
@@ -67,10 +73,14 @@ impl OffsiteController {
             .map(|(.., sealed)| sealed)
             .filter(|_| admission::deletion_obstacle(cx).is_none());
         let mut actions = Vec::new();
-        for (id, worker) in &mut self.targets {
-            let Some(target) = cx.state.offsite.targets.get(id) else { continue };
-            Planner { id: *id, target, worker, timers, settings, cx, actions: &mut actions }
+        for key in Vec::from_iter(self.workers.keys().cloned()) {
+            let Some(target) = cx.state.offsite.targets.get(&key.0) else { continue };
+            let Some(mut own) = self.workers.remove(&key) else { continue };
+            let (id, worker) = (key.0, &mut own);
+            let others = self.workers_of(id).filter(|it| it.presence != Presence::Absent).collect();
+            Planner { id, target, worker, others, timers, settings, cx, actions: &mut actions }
                 .plan(expiry);
+            self.workers.insert(key, TargetWorker { is_recording: false, ..own });
         }
         actions
     }
@@ -92,30 +102,38 @@ impl Planner<'_> {
     fn plan(&mut self, expiry: Expiry) {
         let (target, now) = (self.target, self.cx.now.monotonic);
         self.worker.pauses.retain(|_, until| *until > now);
-        if !target.settings.has_disks() {
-            self.worker.connected = target.repositories.keys().next().cloned();
-        } else if self.may_start(JobKind::Connect) && !target.repositories.is_empty() {
+        let Some(repository) = target.repositories.get(&self.worker.repository) else { return };
+        // A recorded failure ends only by a success, for which there may be no other work.
+        let needs_proof = repository.failure.is_some()
+            && self.worker.proven.is_empty()
+            && self.worker.failures.is_empty();
+        let has_failed = self.worker.failures.contains_key(&JobKind::Connect);
+        if (target.settings.has_disks() || has_failed) && self.may_start(JobKind::Connect) {
             self.start(JobKind::Connect, Work::Connect(rpc::ConnectWork::default()));
         }
-        let connected = self.worker.connected.as_ref();
-        let Some(repository) = connected.and_then(|id| target.repositories.get(id)) else { return };
+        if self.worker.is_connected() {
+            self.work_on(repository, expiry);
+        }
+        if needs_proof && self.worker.jobs.is_empty() && self.may_start(JobKind::Connect) {
+            self.start(JobKind::Connect, Work::Connect(rpc::ConnectWork::default()));
+        }
+    }
+
+    fn work_on(&mut self, repository: &Repository, expiry: Expiry) {
+        let target = self.target;
         self.retrieve(repository);
         if self.worker.rate == Some(0) {
             return;
         }
         if !target.settings.pulls() {
             self.save_settings();
+            self.write_notes(repository);
             self.copy(repository);
-        } else if !target.policies.is_empty() && self.may_start(JobKind::Pull) {
-            let damaged = repository.damaged.iter().map(ToString::to_string).collect();
-            let locks = repository
-                .copies
-                .iter()
-                .map(|(id, copy)| (id.to_string(), copy.immutable_until_ms));
-            self.start(
-                JobKind::Pull,
-                Work::Pull(rpc::PullWork { damaged, immutable_until_unix_ms: locks.collect() }),
-            );
+        } else if !target.policies.is_empty()
+            && !repository.is_outdated
+            && self.may_start(JobKind::Pull)
+        {
+            self.pull(repository);
         }
         // A verification would take the packs that a maintenance removes for lost.
         if self.count(|kind| matches!(kind, JobKind::Maintenance | JobKind::Verification)) == 0
@@ -125,16 +143,44 @@ impl Planner<'_> {
         }
     }
 
+    fn pull(&mut self, repository: &Repository) {
+        let mut work = rpc::PullWork {
+            damaged: repository.damaged.iter().map(ToString::to_string).collect(),
+            ..rpc::PullWork::default()
+        };
+        for (id, copy) in &repository.copies {
+            work.immutable_until_unix_ms.insert(id.to_string(), copy.immutable_until_ms);
+            work.unidentified
+                .extend((!copy.is_identified() && !copy.deleted).then(|| id.to_string()));
+        }
+        self.start(JobKind::Pull, Work::Pull(work));
+    }
+
+    fn write_notes(&mut self, repository: &Repository) {
+        let cx = self.cx;
+        let Some(keys) = cx.keys.filter(|_| self.may_start(JobKind::Notes)) else { return };
+        let notes = notes::missing(cx.state, (self.target, repository), keys, cx.now.unix_ms);
+        if notes.is_empty() {
+            self.worker.failures.remove(&JobKind::Notes);
+            self.worker.pauses.insert(JobKind::Notes, cx.now.monotonic + NOTES_INTERVAL);
+        } else {
+            self.start(JobKind::Notes, Work::Connect(rpc::ConnectWork { settings: None, notes }));
+        }
+    }
+
     fn save_settings(&mut self) {
         let Some(sealed) = self.settings.filter(|_| !self.target.policies.is_empty()) else {
             return;
         };
-        let wanted = self.worker.connected.clone().zip(Some(sealed.revision.clone()));
+        let wanted = Some(sealed.revision.clone());
         if self.worker.saved_settings != wanted && self.may_start(JobKind::Settings) {
             self.worker.saved_settings = wanted;
             self.start(
                 JobKind::Settings,
-                Work::Connect(rpc::ConnectWork { settings: Some(sealed.clone()) }),
+                Work::Connect(rpc::ConnectWork {
+                    settings: Some(sealed.clone()),
+                    notes: Vec::new(),
+                }),
             );
         }
     }
@@ -172,6 +218,8 @@ impl Planner<'_> {
         }
         let (state, keys) = (self.cx.state, self.cx.keys);
         let due = self.target.policies.values().flat_map(CopyPolicy::due).map(|(id, _)| id);
+        let stays_queued = self.target.serves_each_disk(state.members.level);
+        let due = due.filter(|id| !stays_queued || !self.target.is_served(repository, id));
         let is_kept = |id: &PointId| repository.copies.get(id).is_some_and(|copy| !copy.deleted);
         let wanted: BTreeSet<_> =
             due.chain(repository.damaged.iter().copied().filter(is_kept)).collect();
@@ -198,12 +246,20 @@ impl Planner<'_> {
     /// Returns whether a maintenance was started.
     fn maintain(&mut self, repository: &Repository, expiry: Expiry) -> bool {
         let (target, cx) = (self.target, self.cx);
+        let is_asking = |job: &RunningJob| {
+            job.kind == JobKind::Pull && cx.now.since(job.began) < PULL_HEAD_START
+        };
+        if self.worker.jobs.values().any(is_asking) {
+            return false;
+        }
         let locks = Immutability::new(Duration::from_millis(target.settings.immutable_for_ms));
         let interval =
             locks.map_or(MAINTENANCE_INTERVAL, |l| MAINTENANCE_INTERVAL.min(l.generation / 2));
         let is_due = repository.maintenance.is_none_or(|last| {
             expiry != Expiry::Undecided
-                && (target.maintenance_requested || self.has_passed(last.at_ms, millis(interval)))
+                && (self.worker.owes(target, JobKind::Maintenance)
+                    || self.worker.presence == Presence::Unsurveyed
+                    || self.has_passed(last.at_ms, millis(interval)))
         });
         let damaged = self.worker.copies_to_rebuild(repository, cx.state);
         self.worker.rebuilt.retain(|id| repository.damaged.contains(id));
@@ -239,8 +295,11 @@ impl Planner<'_> {
         let settings = &self.target.settings;
         let is_due = settings.verify_every_ms > 0
             && self.has_passed(repository.verified_ms, settings.verify_every_ms);
-        let percent =
-            self.target.verification_requested.or(is_due.then_some(settings.verify_percent));
+        let percent = self
+            .target
+            .verification_requested
+            .filter(|_| self.worker.owes(self.target, JobKind::Verification))
+            .or(is_due.then_some(settings.verify_percent));
         if let Some(percent) = percent.filter(|_| self.may_start(JobKind::Verification)) {
             let work = Work::Verify(rpc::VerifyTargetWork { percent });
             self.start(JobKind::Verification, work).reads_everything = percent >= 100;
@@ -254,7 +313,23 @@ impl Planner<'_> {
     }
 
     fn may_start(&self, kind: JobKind) -> bool {
-        !self.worker.pauses.contains_key(&kind) && self.count(|running| running == kind) == 0
+        !self.worker.pauses.contains_key(&kind)
+            && self.count(|running| running == kind) == 0
+            && !self.is_left_to_another_disk(kind)
+    }
+
+    /// One disk brings a point back: one on which it is intact, if there is any.
+    fn is_left_to_another_disk(&self, kind: JobKind) -> bool {
+        let (JobKind::Retrieval(id) | JobKind::Repair(id)) = kind else { return false };
+        let is_intact = |disk: &TargetWorker| {
+            let mut copies = self.target.copies_of(id);
+            copies
+                .any(|(identity, it, _)| *identity == disk.repository && !it.damaged.contains(&id))
+        };
+        self.others.iter().any(|other| {
+            other.jobs.values().any(|job| job.kind == kind)
+                || is_intact(other) && !is_intact(self.worker)
+        })
     }
 
     fn count(&self, matches: impl Fn(JobKind) -> bool) -> usize {
@@ -262,13 +337,8 @@ impl Planner<'_> {
     }
 
     fn start(&mut self, kind: JobKind, work: Work) -> &mut RunningJob {
-        let (job, repository) =
-            (self.cx.ids.job(), self.worker.connected.clone().unwrap_or_default());
-        let repositories = match kind {
-            JobKind::Connect => self.target.repositories.keys().cloned().collect(),
-            _ => vec![repository.clone()],
-        };
-        let access = access(self.id, &self.target.settings, repositories, self.cx);
+        let (job, repository) = (self.cx.ids.job(), self.worker.repository.clone());
+        let access = access(self.id, &self.target.settings, vec![repository.clone()], self.cx);
         self.actions.push(start(&self.worker.session, job, access, work));
         self.worker.jobs.entry(job).or_insert(RunningJob {
             kind,
@@ -280,11 +350,16 @@ impl Planner<'_> {
             reads_everything: false,
             meets_request: match kind {
                 JobKind::Verification => self.target.verification_requested.is_some(),
-                JobKind::Maintenance => self.target.maintenance_requested,
+                JobKind::Maintenance => {
+                    self.target.maintenance_requested
+                        || self.worker.presence == Presence::Unsurveyed
+                }
                 _ => true,
             },
             done_bytes: 0,
             reported: Vec::new(),
+            recorded: 0,
+            notes: Vec::new(),
             outcome: None,
         })
     }

@@ -1,12 +1,16 @@
 //! What the leader knows of a target beside the state.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use outrider_proto::ids::{JobId, PointId, TargetId};
 use outrider_proto::rpc;
-use outrider_state::offsite::{OffsiteCopy, Target};
+use outrider_state::offsite::{CopyUpdate, OffsiteCopy, Target, TargetChange, TargetFailure};
 
-use super::{JobFailure, JobKind, OffsiteController, RunningJob, choose_node};
+use super::{
+    JobFailure, JobKind, OffsiteController, Presence, RunningJob, TargetWorker, choose_node,
+};
+use crate::action::Action;
 use crate::context::Context;
 use crate::sessions::SessionController;
 use crate::time::millis;
@@ -19,8 +23,10 @@ const MAX_TRANSIENT_FAILURE: Duration = Duration::from_secs(900);
 pub struct TargetActivity {
     /// Empty if no storage node works on it.
     pub node: String,
-    /// The identity of the repository that can be reached.
-    pub connected: Option<String>,
+    /// The identities of the repositories that can be reached.
+    pub connected: BTreeSet<String>,
+    /// Those of the disks that were searched for in vain since the operators' last request.
+    pub absent: BTreeSet<String>,
     pub is_paused: bool,
     /// Jobs may follow: a node is being assigned, a pull is due, a disk is searched for, or outcomes are
     /// being recorded.
@@ -46,9 +52,8 @@ impl OffsiteController {
         else {
             return TargetActivity::default();
         };
-        let Some(worker) =
-            self.targets.get(&id).filter(|worker| worker.is_current(target, sessions))
-        else {
+        let workers = self.workers_of(id).filter(|worker| worker.is_current(target, sessions));
+        if workers.clone().count() < target.repositories.len() {
             // Unless no node can take it, the next round gives it one.
             let failure = choose_node(id, &target.settings, sessions).err().filter(|_| is_settled);
             let (is_failing, failure) = (failure.is_some(), failure.map(|why| why.to_string()));
@@ -58,28 +63,90 @@ impl OffsiteController {
                 failure,
                 ..TargetActivity::default()
             };
+        }
+        let mut activity = TargetActivity::default();
+        for worker in workers {
+            let identity = || worker.repository.clone();
+            activity.node.clone_from(&worker.session.name);
+            activity.connected.extend((worker.is_connected() || worker.was_found).then(identity));
+            activity.absent.extend((worker.presence == Presence::Absent).then(identity));
+            activity.is_paused |= worker.rate == Some(0);
+            activity.is_starting |= worker.is_starting(target);
+            let jobs = worker.jobs.iter().filter(|(_, job)| job.kind != JobKind::Connect);
+            activity.jobs.extend(jobs.map(|(id, job)| job.view(*id, target, cx)));
+            if !activity.is_failing
+                && let Some((failure, is_serious)) = worker.worst_failure(cx)
+            {
+                activity.failure = Some(failure_text(target, &worker.repository, &failure));
+                activity.is_failing = is_serious;
+            }
+        }
+        activity.failure = activity.failure.or_else(|| recorded_failure(target));
+        activity
+    }
+
+    /// Keeps serious failures in the state, so that no restart ends their alarm.
+    pub(crate) fn record_failures(&self, cx: &Context<'_>) -> Vec<Action> {
+        let change = |((id, identity), worker): (&(TargetId, String), &TargetWorker)| {
+            let recorded = &cx.state.offsite.targets.get(id)?.repositories.get(identity)?.failure;
+            let failure = match (recorded, worker.worst_failure(cx)) {
+                (None, Some((failure, true))) => Some(failure),
+                (Some(recorded), None) if worker.has_overcome(recorded) => None,
+                _ => return None,
+            };
+            let (repository, update) = (identity.clone(), CopyUpdate::Failing(failure));
+            Some(Action::propose(TargetChange::Update { repository, update }.of(*id)))
         };
+        self.workers.iter().filter(|_| cx.state.carries_verdicts()).filter_map(change).collect()
+    }
+}
+
+/// A serious failure that no success has followed yet.
+pub(super) fn recorded_failure(target: &Target) -> Option<String> {
+    let mut repositories = target.repositories.iter();
+    repositories
+        .find_map(|(identity, it)| Some(failure_text(target, identity, it.failure.as_ref()?)))
+}
+
+fn failure_text(target: &Target, identity: &str, failure: &TargetFailure) -> String {
+    format!("a {} failed{}: {}", failure.job, on_disk(target, identity), failure.message)
+}
+
+/// Names a disk in a sentence. Empty for other repositories.
+pub(super) fn on_disk(target: &Target, identity: &str) -> String {
+    match target.disk_label(identity) {
+        "" => String::new(),
+        label => format!(" on disk {label:?}"),
+    }
+}
+
+impl TargetWorker {
+    fn is_starting(&self, target: &Target) -> bool {
+        let is_due = |kind| !self.pauses.contains_key(&kind) || self.failures.contains_key(&kind);
+        self.is_recording
+            || matches!(self.presence, Presence::Unknown | Presence::Unsurveyed)
+            || target.settings.has_disks() && !self.failures.is_empty()
+            || target.settings.pulls() && !target.policies.is_empty() && is_due(JobKind::Pull)
+    }
+
+    /// Also returns whether it needs an operator.
+    fn worst_failure(&self, cx: &Context<'_>) -> Option<(TargetFailure, bool)> {
         let is_serious = |failure: &JobFailure| {
             !failure.is_transient
                 || failure.is_stalled
                 || cx.now.since(failure.since) >= MAX_TRANSIENT_FAILURE
         };
-        let worst = worker.failures.iter().max_by_key(|(_, failure)| is_serious(failure));
-        let is_due =
-            |kind| !worker.pauses.contains_key(&kind) || worker.failures.contains_key(&kind);
-        let jobs = worker.jobs.iter().filter(|(_, job)| job.kind != JobKind::Connect);
-        TargetActivity {
-            node: worker.session.name.clone(),
-            connected: worker.connected.clone(),
-            is_paused: worker.rate == Some(0),
-            is_starting: worker.is_recording
-                || target.settings.pulls() && !target.policies.is_empty() && is_due(JobKind::Pull)
-                || target.settings.has_disks() && is_due(JobKind::Connect),
-            jobs: jobs.map(|(id, job)| job.view(*id, target, cx)).collect(),
-            failure: worst
-                .map(|(kind, failure)| format!("a {} failed: {}", kind.name(), failure.message)),
-            is_failing: worst.is_some_and(|(_, failure)| is_serious(failure)),
-        }
+        let (kind, worst) = self.failures.iter().max_by_key(|(_, failure)| is_serious(failure))?;
+        let failure = TargetFailure { job: kind.name().to_owned(), message: worst.message.clone() };
+        Some((failure, is_serious(worst)))
+    }
+
+    /// Whether that kind of job works again, or the repository answers and nothing is left to do.
+    fn has_overcome(&self, failure: &TargetFailure) -> bool {
+        let advances = |job: &RunningJob| job.kind.name() == failure.job && job.done_bytes > 0;
+        self.proven.contains(failure.job.as_str())
+            || self.jobs.values().any(advances)
+            || !self.proven.is_empty() && self.jobs.is_empty() && self.rate != Some(0)
     }
 }
 
@@ -107,20 +174,22 @@ impl JobKind {
             Self::Copy(id) | Self::Retrieval(id) | Self::Repair(id) => Some(id),
             Self::Connect
             | Self::Settings
+            | Self::Notes
             | Self::Pull
             | Self::Maintenance
             | Self::Verification => None,
         }
     }
 
-    fn name(self) -> &'static str {
+    pub(super) fn name(self) -> &'static str {
         match self {
-            Self::Connect => "search for its disks",
+            Self::Connect => "connection check",
             Self::Retrieval(_) => "retrieval",
             Self::Repair(_) => "repair",
             Self::Copy(_) => "copy",
             Self::Pull => "pull",
             Self::Settings => "settings backup",
+            Self::Notes => "verdict update",
             Self::Maintenance => "maintenance",
             Self::Verification => "verification",
         }

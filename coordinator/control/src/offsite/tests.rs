@@ -120,6 +120,7 @@ impl Scene {
         };
         let copies = points.iter().map(stored).collect();
         let report = rpc::TargetJobReport {
+            notes: Vec::new(),
             job_id: job.id.clone(),
             done_bytes: 0,
             copies,

@@ -1,6 +1,6 @@
 //! What could be recovered of each VM, and whether that meets the objectives of its group.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 
 use outrider_proto::ids::VmKey;
 use outrider_proto::rpc;
@@ -29,15 +29,21 @@ pub struct RecoveryStatus {
     /// When the newest point with an intact off-site copy was taken.
     pub copy_ms: Option<u64>,
     pub copy_target: String,
-    /// The end of that copy's lock, if it lies ahead.
+    /// The latest end among the locks of `locked`.
     pub immutable_until_ms: Option<u64>,
+    /// The newest locked copy on each target: when it was taken, and the end of its lock.
+    pub locked: Vec<(u64, u64)>,
     /// When a restore or a test restore last read all of a point.
     pub restored_ms: Option<u64>,
     pub missed: Vec<Objective>,
 }
 
-/// The newest intact copy of each VM: when it was taken, the end of its lock, and its target.
-pub(super) struct NewestCopies<'s>(HashMap<&'s VmKey, (u64, u64, &'s str)>);
+pub(super) struct NewestCopies<'s> {
+    /// The newest intact copy of each VM: when it was taken, the end of its lock, and its target.
+    newest: HashMap<&'s VmKey, (u64, u64, &'s str)>,
+    /// [`RecoveryStatus::locked`], by VM and target.
+    locked: HashMap<&'s VmKey, BTreeMap<&'s str, (u64, u64)>>,
+}
 
 impl Objective {
     pub const ALL: [Self; 4] = [Self::Point, Self::Copy, Self::Immutability, Self::Restore];
@@ -55,12 +61,12 @@ impl Objective {
 
 impl<'s> NewestCopies<'s> {
     pub(super) fn of(state: &'s State, now_ms: u64) -> Self {
-        let mut newest = HashMap::new();
+        let (mut newest, mut locked) = (HashMap::new(), HashMap::<_, BTreeMap<_, _>>::new());
         for target in state.offsite.targets.values().filter(|target| !target.settings.pulls()) {
             for repository in target.repositories.values() {
                 for (id, copy) in &repository.copies {
                     let point = state.points.get(id);
-                    let is_suspect = point.is_some_and(|point| state.incident_of(point).is_some());
+                    let is_suspect = state.verdict(id).is_suspect();
                     let is_misdated = copy.taken_ms > now_ms + MAX_CLOCK_SKEW_MS;
                     if copy.deleted || repository.damaged.contains(id) || is_suspect || is_misdated
                     {
@@ -68,25 +74,30 @@ impl<'s> NewestCopies<'s> {
                     }
                     let found =
                         (copy.taken_ms, copy.immutable_until_ms, target.settings.name.as_str());
-                    let known =
-                        newest.entry(point.map_or(&copy.vm, |point| &point.vm)).or_insert(found);
+                    let vm = point.map_or(&copy.vm, |point| &point.vm);
+                    let known = newest.entry(vm).or_insert(found);
                     *known = found.max(*known);
+                    if copy.immutable_until_ms > now_ms {
+                        let known = locked.entry(vm).or_default().entry(found.2).or_insert((0, 0));
+                        *known = (copy.taken_ms, copy.immutable_until_ms).max(*known);
+                    }
                 }
             }
         }
-        Self(newest)
+        Self { newest, locked }
     }
 
     pub(super) fn status(&self, state: &State, vm: &VmKey, now_ms: u64) -> RecoveryStatus {
-        let copy = self.0.get(vm).copied();
+        let copy = self.newest.get(vm).copied();
+        let locked: Vec<_> =
+            self.locked.get(vm).into_iter().flat_map(BTreeMap::values).copied().collect();
         let tested = state.test_restores.get(vm).and_then(|test| test.passed_ms);
         let restored = state.verifications.restores.get(vm).map(|restore| restore.at_ms);
         RecoveryStatus {
             copy_ms: copy.map(|(taken_ms, ..)| taken_ms),
             copy_target: copy.map_or("", |(.., target)| target).to_owned(),
-            immutable_until_ms: copy
-                .map(|(_, until_ms, _)| until_ms)
-                .filter(|until_ms| *until_ms > now_ms),
+            immutable_until_ms: locked.iter().map(|(_, until_ms)| *until_ms).max(),
+            locked,
             restored_ms: tested
                 .into_iter()
                 .chain(restored)
@@ -143,10 +154,17 @@ impl Protection {
                 let period = goals.min_immutability_ms;
                 let grace =
                     Some(goals.max_copy_age_ms).filter(|ms| *ms > 0).unwrap_or(FIRST_COPY_GRACE_MS);
+                // Locks are renewed, so a target that no longer gets copies must stop counting.
+                let max_age = Some(goals.max_copy_age_ms).filter(|ms| *ms > 0).unwrap_or(period);
+                let counts = |&(taken, until): &(u64, u64)| {
+                    let is_current = Some(taken) == self.recovery.copy_ms
+                        || now_ms.saturating_sub(taken) <= max_age;
+                    is_current && until >= taken.saturating_add(period)
+                };
                 let is_short = self
                     .recovery
                     .copy_ms
-                    .map_or(age > grace, |taken| time < Some(taken.saturating_add(period)));
+                    .map_or(age > grace, |_| !self.recovery.locked.iter().any(counts));
                 (period > 0 && is_short).then(|| {
                     let why =
                         format!("it has no current copy that is immutable for {}", span(period));
@@ -261,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn only_an_intact_copy_counts_and_only_with_its_own_lock() {
+    fn only_intact_copies_count_and_a_locked_one_while_it_is_current() {
         let (mut w, vm) = world();
         add_copy(&mut w, copy(&vm, 98, 200), false);
         add_copy(&mut w, copy(&vm, 99, 0), false);
@@ -269,7 +287,10 @@ mod tests {
         add_copy(&mut w, OffsiteCopy { deleted: true, ..copy(&vm, 100, 200) }, false);
         add_copy(&mut w, copy(&vm, 150, 200), false);
         let found = at_noon(&w, &vm, 100).recovery;
-        assert_eq!((found.copy_ms, found.immutable_until_ms), (Some(99 * DAY), None));
+        assert_eq!((found.copy_ms, found.immutable_until_ms), (Some(99 * DAY), Some(200 * DAY)));
         assert_eq!(found.missed, [Objective::Immutability]);
+        add_copy(&mut w, copy(&vm, 99, 200), false);
+        add_copy(&mut w, copy(&vm, 100, 0), false);
+        assert_eq!(at_noon(&w, &vm, 100).recovery.missed, []);
     }
 }

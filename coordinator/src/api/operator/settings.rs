@@ -98,10 +98,12 @@ impl Application<'_> {
             SettingsAction::Change => String::new(),
             SettingsAction::Create => url,
         };
+        // The document comes from other machines, on which the folder was mounted.
+        let allow_local = Some(settings.allow_local);
         let request = rpc::ChangeTargetRequest {
             target: name,
             url,
-            changes: Some(settings.into()),
+            changes: Some(rpc::TargetChanges { allow_local, ..settings.into() }),
             dry_run: self.dry_run,
             remove: false,
         };
@@ -109,7 +111,11 @@ impl Application<'_> {
             Err(error) if action == SettingsAction::Create => Err(Status::failed_precondition(
                 format!("add it with `{add}`, and apply the settings again: {}", error.message()),
             )),
-            result => result.map(drop),
+            result => {
+                let warnings = result?.probe.unwrap_or_default().warnings;
+                warnings.into_iter().for_each(|warning| self.warn(warning));
+                Ok(())
+            }
         }
     }
 

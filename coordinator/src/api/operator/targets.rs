@@ -13,7 +13,7 @@ use std::time::Duration;
 use outrider_proto::ids::TargetId;
 use outrider_proto::status::status;
 use outrider_proto::{error_code, rpc};
-use outrider_state::offsite::{OffsiteRefusal, Target, TargetChange, TargetSettings};
+use outrider_state::offsite::{CopyUpdate, OffsiteRefusal, Target, TargetChange, TargetSettings};
 use outrider_state::{Command, Outcome, Refusal, State};
 use tonic::Status;
 
@@ -65,13 +65,16 @@ impl OperatorService {
         &self,
         target: (TargetId, &TargetSettings),
         repositories: impl IntoIterator<Item = &String>,
+        work: rpc::ProbeWork,
     ) -> Result<(rpc::TargetProbe, String), Status> {
         let name = &target.1.name;
         let failed = |why: String| {
             status(&error_code::TARGET_FAILED, format!("target {name:?} failed its test: {why}"))
         };
-        let outcome =
-            self.leader.probe_target(target, repositories.into_iter().cloned().collect()).await;
+        let outcome = self
+            .leader
+            .probe_target(target, repositories.into_iter().cloned().collect(), work)
+            .await;
         let outcome = outcome.map_err(|error| failed(error.to_string()))?;
         match outcome.probe {
             Some(probe) => Ok((probe, outcome.repository)),
@@ -80,23 +83,31 @@ impl OperatorService {
     }
 
     /// Tests the target if the change affects how it is reached, and finds its repositories.
+    /// The test comes with the identity of its folder or disk.
     async fn test_change(
         &self,
         (id, settings): (TargetId, &mut TargetSettings),
         old: &Target,
         changes: &rpc::TargetChanges,
-    ) -> Result<(Option<rpc::TargetProbe>, BTreeSet<String>), Status> {
+        dry_run: bool,
+    ) -> Result<(Option<(rpc::TargetProbe, String)>, BTreeSet<String>), Status> {
+        let work =
+            rpc::ProbeWork { dry_run, allow_local: changes.allow_local, disks: String::new() };
         let mut repositories = settings::remaining_repositories(old, &changes.forget_disk)?;
         let tested = if settings.reader().is_some() {
             return Ok((None, [String::new()].into()));
         } else if !changes.add_disk.is_empty() {
             let folder = TargetSettings { url: changes.add_disk.clone(), ..settings.clone() };
-            let (probe, identity) = self.probe((id, &folder), []).await?;
+            let work = rpc::ProbeWork { disks: settings.url.clone(), ..work };
+            let (probe, identity) = self.probe((id, &folder), [], work).await?;
             // It has to be found again, on the same node.
-            settings.node = probe.node;
-            self.probe((id, settings), [&identity]).await?
+            settings.node.clone_from(&probe.node);
+            if !identity.is_empty() {
+                self.probe((id, settings), [&identity], rpc::ProbeWork::default()).await?;
+            }
+            (probe, identity)
         } else if !settings.has_disks() && settings::affects_access(&old.settings, settings) {
-            self.probe((id, settings), &repositories).await?
+            self.probe((id, settings), &repositories, work).await?
         } else {
             return Ok((None, repositories));
         };
@@ -105,8 +116,8 @@ impl OperatorService {
         if !identity.is_empty() || settings.pulls() {
             settings.node.clone_from(&probe.node);
         }
-        repositories.insert(identity);
-        Ok((Some(probe), repositories))
+        repositories.insert(identity.clone());
+        Ok((Some((probe, identity)), repositories))
     }
 
     async fn remove_target(
@@ -164,12 +175,28 @@ impl OperatorService {
             (TargetId::random(), Target::default(), settings::new(r.target, &r.url, &changes)?)
         };
         let mut settings = settings::changed(&self.leader, id, base, &changes)?;
-        let (probe, repositories) = self.test_change((id, &mut settings), &old, &changes).await?;
+        let (tested, repositories) =
+            self.test_change((id, &mut settings), &old, &changes, r.dry_run).await?;
+        let mut enrolment = None;
+        if let Some((probe, identity)) = &tested
+            && (probe.is_local || !changes.add_disk.is_empty())
+        {
+            let label = settings::disk_label(&old, &repositories, identity, &changes)?;
+            let update = CopyUpdate::Enrolled { label, is_local: probe.is_local };
+            enrolment = Some(TargetChange::Update { repository: identity.clone(), update }.of(id));
+        }
+        let probe = tested.map(|(probe, _)| probe);
         let what = settings::weakening(id, &old, &settings, &changes);
         let change = TargetChange::Set { settings: Box::new(settings), repositories };
-        let state = self.preview(id, &change)?;
+        let mut state = self.preview(id, &change)?;
         if !r.dry_run {
             self.change(id, change, what.as_deref().map(|what| (what, peer.name.as_str()))).await?;
+        }
+        if let Some(change) = enrolment.filter(|_| state.carries_verdicts()) {
+            let _ = state.apply(Command { at_ms: self.now(), change: change.clone() });
+            if !r.dry_run {
+                self.propose(change).await?;
+            }
         }
         Ok(rpc::ChangeTargetReply { target: self.show_target(&state, id), probe, copy_loss: None })
     }
@@ -181,7 +208,9 @@ impl OperatorService {
         let (id, target) = self.target(&request.target)?;
         settings::refuse_reader(&target.settings, "tested")?;
         self.note("test target", &target.settings.name).await?;
-        let (probe, _) = self.probe((id, &target.settings), target.repositories.keys()).await?;
+        let (probe, _) = self
+            .probe((id, &target.settings), target.repositories.keys(), rpc::ProbeWork::default())
+            .await?;
         self.leader.tell(|controllers, _| controllers.retry_target(id));
         Ok(probe)
     }

@@ -407,6 +407,7 @@ pub(crate) fn point(state: &State, point: &Point) -> rpc::Point {
         verified: super::points::verification::of_point(state, point),
         copies: super::targets::view::copies_of(state, point.id),
         missing_places: state.missing(&point.id),
+        verdict: Some(state.verdict(&point.id)).filter(|it| !it.is_empty()).map(Into::into),
         suspicion: state.suspicion(point).unwrap_or_default(),
         damage,
         remedy,

@@ -7,11 +7,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use outrider_proto::ids::{DomainId, VmKey};
+use outrider_proto::ids::{DomainId, PointId, VmKey};
 use outrider_proto::source::guest_realm;
 use serde::{Deserialize, Serialize};
 
 use super::keys::{DedupDomain, GroupKeys};
+use crate::offsite::PointVerdict;
 use crate::points::Point;
 use crate::points::verification::VerificationLevel;
 use crate::{Outcome, Refusal, State};
@@ -66,6 +67,8 @@ impl State {
             if let Some(known) = last.filter(is_over).map(|at| &mut self.incidents[at]) {
                 known.since_ms = known.since_ms.min(since_ms);
                 known.vms.extend(vms);
+                let widened = known.clone();
+                self.distrust_copies(&widened);
                 return Outcome::Done;
             }
             if self.worked_on(&host, 0).is_empty() {
@@ -73,7 +76,9 @@ impl State {
             }
         }
         let domains = self.keys.iter().flat_map(|keys| keys.domains.keys().copied()).collect();
-        self.incidents.push(SecurityIncident { host, since_ms, until_ms: now, domains, vms });
+        let incident = SecurityIncident { host, since_ms, until_ms: now, domains, vms };
+        self.incidents.push(incident.clone());
+        self.distrust_copies(&incident);
         let successor = |old: Option<DomainId>| Some(keys.get(&old?)?.0);
         self.shared_domain = successor(self.shared_domain.or(self.first_domain()));
         for group in self.groups.values_mut() {
@@ -122,18 +127,42 @@ impl State {
 
     /// Why a point may be forged or lack writes, and what to do.
     pub fn suspicion(&self, point: &Point) -> Option<String> {
-        let Some(SecurityIncident { host, vms, .. }) = self.incident_of(point) else {
-            return self.mismatch_of(point);
-        };
-        Some(match vms.contains(point.origin()) {
-            true => format!(
-                "distrusted host {host} has worked on this VM and may have forged its content; restore an older point, or inspect the restored VM"
-            ),
+        self.suspect_verdict(point).map(|verdict| verdict.suspicion)
+    }
+
+    /// Of several suspicions, one that no restore clears.
+    pub(crate) fn suspect_verdict(&self, point: &Point) -> Option<PointVerdict> {
+        let incident = self.incident_of(point).map(|it| it.verdict(point.id, point.origin()));
+        let all = [
+            incident,
+            self.mismatch_verdict(&point.id),
+            self.carried_suspicion(&point.id).cloned(),
+        ];
+        all.into_iter().flatten().min_by_key(|verdict| verdict.restore_clears)
+    }
+
+    fn distrust_copies(&mut self, incident: &SecurityIncident) {
+        self.suspect_copies(|id, copy| {
+            let is_affected = (incident.since_ms..=incident.until_ms).contains(&copy.taken_ms);
+            is_affected.then(|| incident.verdict(id, &copy.vm))
+        });
+    }
+}
+
+impl SecurityIncident {
+    fn verdict(&self, point: PointId, vm: &VmKey) -> PointVerdict {
+        let (host, restore_clears) = (&self.host, !self.vms.contains(vm));
+        let suspicion = match restore_clears {
             false => format!(
-                "it may share chunks that distrusted host {host} has stored; check it with `outrider verify restore --point {}`",
-                point.id
+                "distrusted host {host} has worked on this VM and may have forged its content; \
+                 restore an older point, or inspect the restored VM"
             ),
-        })
+            true => format!(
+                "it may share chunks that distrusted host {host} has stored; check it with \
+                 `outrider verify restore --point {point}`"
+            ),
+        };
+        PointVerdict { suspicion, restore_clears, ..PointVerdict::default() }
     }
 }
 

@@ -62,9 +62,18 @@ impl State {
     /// Whether a policy has nothing more to do about a point, or has queued it.
     pub(super) fn is_accounted_for(&self, id: TargetId, policy: &str, point: PointId) -> bool {
         let Some(target) = self.offsite.targets.get(&id) else { return true };
+        // A hold may come after the fabric that pulls has expired its copy.
+        let is_wanted_back = self.carries_verdicts()
+            && target.settings.reader().is_some()
+            && self.hold_of(&point).is_some();
         target.policies.get(policy).is_none_or(|policy| policy.queue.contains_key(&point))
             || target.copies_of(point).any(|(_, _, copy)| copy.deleted || copy.counts_for(policy))
-            || self.offsite.histories.get(&id).is_some_and(|past| past.given_up.contains(&point))
+            || !is_wanted_back
+                && self
+                    .offsite
+                    .histories
+                    .get(&id)
+                    .is_some_and(|past| past.given_up.contains(&point))
     }
 }
 

@@ -9,8 +9,8 @@ use outrider_proto::target::Usage;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    CopyExpectation, CopyPolicySettings, Maintenance, OffsiteCopy, RetrievalEnd, TargetFindings,
-    TargetSettings,
+    CopyExpectation, CopyPolicySettings, Maintenance, NotedVerdict, OffsiteCopy, RetrievalEnd,
+    TargetFailure, TargetFindings, TargetSettings,
 };
 use crate::{Change, Outcome, Refusal, State};
 
@@ -94,11 +94,17 @@ pub enum TargetChange {
         end: Option<RetrievalEnd>,
     },
     Used(Usage),
+    /// Every connected disk has these points, and has met these requests.
+    Served {
+        points: Vec<PointId>,
+        maintenance: bool,
+        verification: bool,
+    },
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum CopyUpdate {
-    /// These copies are complete. They leave the queues of their policies.
+    /// These copies are complete. They leave the queues of their policies, except on disks.
     Stored(Vec<(PointId, OffsiteCopy)>),
     /// The locks of these copies end at these times.
     Locked(Vec<(PointId, u64)>),
@@ -109,6 +115,13 @@ pub enum CopyUpdate {
     Removed(Vec<PointId>),
     /// The state has all copies of a complete listing, even if the rest of that maintenance has failed.
     Listed,
+    /// The newest notes that it has on these copies.
+    Noted(Vec<(PointId, NotedVerdict)>),
+    Enrolled {
+        label: String,
+        is_local: bool,
+    },
+    Failing(Option<TargetFailure>),
 }
 
 /// Do not reword these texts: see [`Refusal`].
@@ -180,6 +193,7 @@ impl OffsiteChange {
             | TargetChange::Maintained { .. }
             | TargetChange::Verified { .. }
             | TargetChange::Retrieved { .. }
+            | TargetChange::Served { .. }
             | TargetChange::Used(_) => ("update target", name),
         }
     }
@@ -217,8 +231,10 @@ impl State {
             self.offsite.targets.entry(id).or_default();
         }
         let reconciles = self.reconciles_copies();
+        let level = self.members.level;
         let unknown = || OffsiteRefusal::UnknownTarget(id.to_string());
         let target = self.offsite.targets.get_mut(&id).ok_or_else(unknown)?;
+        let meets_requests = !target.serves_each_disk(level);
         let listed =
             |points: Vec<PointId>| points.into_iter().filter(|p| self.points.contains_key(p));
         match change {
@@ -249,26 +265,25 @@ impl State {
             TargetChange::Request { maintenance, verify_percent } => {
                 target.maintenance_requested |= maintenance;
                 target.verification_requested = target.verification_requested.max(verify_percent);
+                for repository in target.repositories.values_mut() {
+                    repository.found_damage &= verify_percent.is_none();
+                }
+            }
+            TargetChange::Served { points, maintenance, verification } => {
+                for policy in target.policies.values_mut() {
+                    for id in &points {
+                        if policy.queue.get(id).is_some_and(Option::is_some) {
+                            policy.queue.remove(id);
+                        }
+                    }
+                }
+                target.maintenance_requested &= !maintenance;
+                target.verification_requested.take_if(|_| verification);
             }
             TargetChange::DeleteCopies { points } => target.delete_copies(&points)?,
             TargetChange::Retrieve { point } => target.retrieve(point, now)?,
-            TargetChange::Update { repository, mut update } => {
-                if let CopyUpdate::Stored(copies) = &mut update
-                    && reconciles
-                {
-                    for (id, copy) in copies {
-                        // Another instance may have taken over while the copy was made.
-                        let is_passed_on = self.workloads.lineage(&copy.vm).is_some();
-                        if let Some(point) = self.points.get(id).filter(|_| is_passed_on) {
-                            (copy.vm, copy.vm_name) = (point.vm.clone(), point.vm_name.clone());
-                        }
-                        let deleted =
-                            self.retention.deleted.get(id).map(|deleted| deleted.point.number);
-                        copy.commit_number =
-                            self.points.get(id).map(|point| point.number).or(deleted).unwrap_or(0);
-                    }
-                }
-                target.update(&repository, update, &mut self.offsite.sequence, reconciles, now);
+            TargetChange::Update { repository, update } => {
+                self.update_repository(id, &repository, update, now);
             }
             TargetChange::Maintained {
                 repository,
@@ -276,7 +291,7 @@ impl State {
                 tampered_objects,
                 immutable_until_ms,
             } => {
-                target.maintenance_requested = false;
+                target.maintenance_requested &= !meets_requests;
                 if let Some(repository) = target.repositories.get_mut(&repository) {
                     let maintenance = Maintenance { at_ms: now, stored_bytes, tampered_objects };
                     repository.maintenance = Some(maintenance);
@@ -285,7 +300,8 @@ impl State {
             }
             TargetChange::Verified { repository, damaged } => {
                 // A sample does not meet a request to read everything.
-                let is_met = |percent: &mut u32| damaged.is_some() || *percent < 100;
+                let is_met =
+                    |percent: &mut u32| meets_requests && (damaged.is_some() || *percent < 100);
                 target.verification_requested.take_if(is_met);
                 if let Some(repository) = target.repositories.get_mut(&repository) {
                     (repository.verified_ms, repository.was_verified) = (now, true);
@@ -300,6 +316,43 @@ impl State {
             TargetChange::Used(usage) => target.usage = target.usage + usage,
         }
         Ok(())
+    }
+
+    fn update_repository(
+        &mut self,
+        id: TargetId,
+        identity: &str,
+        mut update: CopyUpdate,
+        now: u64,
+    ) {
+        let own = self.offsite.targets.get(&id).filter(|target| !target.settings.pulls());
+        let (mut learned, mut removed) = (Vec::new(), Vec::new());
+        match (&mut update, own.and_then(|target| target.repositories.get(identity))) {
+            (CopyUpdate::Stored(copies), _) if self.reconciles_copies() => {
+                for (id, copy) in copies {
+                    // Another instance may have taken over while the copy was made.
+                    let is_passed_on = self.workloads.lineage(&copy.vm).is_some();
+                    if let Some(point) = self.points.get(id).filter(|_| is_passed_on) {
+                        (copy.vm, copy.vm_name) = (point.vm.clone(), point.vm_name.clone());
+                    }
+                    copy.commit_number = self.stored_point(id).map_or(0, |point| point.number);
+                }
+            }
+            (CopyUpdate::Noted(notes), Some(known)) => {
+                learned.clone_from(notes);
+                learned.retain(|(id, note)| {
+                    known.notes.get(id) != Some(note) && (known.is_outdated || !self.is_stored(id))
+                });
+            }
+            (CopyUpdate::Removed(points), _) => removed.clone_from(points),
+            _ => {}
+        }
+        if let Some(target) = self.offsite.targets.get_mut(&id) {
+            target.update(identity, update, &mut self.offsite.sequence, self.members.level, now);
+        }
+        learned.into_iter().for_each(|(id, note)| self.adopt_verdict(id, note.verdict, now));
+        removed.retain(|id| !self.is_stored(id) && !self.offsite.has_copy(*id));
+        removed.iter().for_each(|id| _ = self.offsite.suspects.remove(id));
     }
 
     /// Two targets at one address would expire each other's copies.

@@ -93,8 +93,8 @@ impl State {
         Some(history)
     }
 
-    fn is_stored(&self, point: &PointId) -> bool {
-        self.points.contains_key(point) || self.retention.deleted.contains_key(point)
+    pub(super) fn is_stored(&self, point: &PointId) -> bool {
+        self.stored_point(point).is_some()
     }
 }
 

@@ -56,6 +56,7 @@ impl OffsiteState {
     /// Of two retention policies, the longer one stays.
     fn merge(&mut self, other: Self) {
         self.sequence = self.sequence.max(other.sequence);
+        self.suspects.extend(other.suspects);
         for (id, theirs) in other.targets {
             if let Some(own) = self.targets.get_mut(&id) {
                 for (name, policy) in &mut own.policies {

@@ -68,7 +68,10 @@ impl State {
             by_date.sort_by_key(|(_, copy)| copy.taken_ms);
             let mut by_right_date = by_date.clone();
             by_right_date.retain(|(id, _)| !self.is_misdated(id));
-            for history in [history, by_date, by_right_date, by_commit] {
+            // A later suspicion keeps trusted copies as well, and expires none.
+            let mut trusted = by_date.clone();
+            trusted.retain(|(id, _)| !self.copy_verdict(target, repository, id).is_suspect());
+            for history in [history, by_date, by_right_date, by_commit, trusted] {
                 let candidate = |&(id, copy): &(PointId, &OffsiteCopy)| RetentionCandidate {
                     id,
                     taken_ms: copy.taken_ms,
@@ -85,6 +88,8 @@ impl State {
                 );
             }
         }
+        let noted = repository.notes.iter().filter(|_| target.settings.pulls());
+        kept.extend(noted.filter(|(_, note)| !note.verdict.hold.is_empty()).map(|(id, _)| *id));
         let has_expired = |id: &PointId, copy: &OffsiteCopy| {
             !copy.policies.is_empty() && !kept.contains(id) && self.hold_of(id).is_none()
         };

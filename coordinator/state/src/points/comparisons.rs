@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Point, order};
 use crate::State;
+use crate::offsite::PointVerdict;
 
 /// An agent's report, as part of a commit.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -76,6 +77,7 @@ impl State {
         let kept = kept.map(|(id, earlier)| (*id, earlier.clone()));
         let marked = affected.into_iter().map(|id| (id, finding.clone())).chain(kept).collect();
         self.comparisons.marked = marked;
+        self.mark_copies(&new.vm, &finding);
         self.comparisons.findings.insert(new.vm.clone(), finding);
     }
 
@@ -91,13 +93,33 @@ impl State {
 
     /// Why a point may lack writes, and what to do. `None` if no comparison has marked it.
     pub fn mismatch_of(&self, point: &Point) -> Option<String> {
-        let MismatchFinding { mismatch, point: correct, .. } =
-            self.comparisons.marked.get(&point.id)?;
-        Some(format!(
-            "it may lack writes to disk {} that change tracking missed, for example at offset {}; restore recovery point \
-             {correct} or a later one, or check the restored data",
-            mismatch.slot, mismatch.offset
-        ))
+        self.mismatch_verdict(&point.id).map(|verdict| verdict.suspicion)
+    }
+
+    pub(crate) fn mismatch_verdict(&self, id: &PointId) -> Option<PointVerdict> {
+        self.comparisons.marked.get(id).map(MismatchFinding::verdict)
+    }
+
+    /// Targets keep points for longer than the fabric, so a finding also concerns removed ones.
+    fn mark_copies(&mut self, vm: &VmKey, finding: &MismatchFinding) {
+        let full = self.offsite.own_copies().filter(|(_, copy)| copy.vm == *vm && copy.full);
+        let matched_ms = Some(finding.mismatch.matched_ms).filter(|ms| *ms > 0);
+        let matched_ms = matched_ms.or(full.map(|(_, copy)| copy.taken_ms).max());
+        self.suspect_copies(|_, copy| {
+            let is_affected = copy.vm == *vm && !copy.full && Some(copy.taken_ms) > matched_ms;
+            is_affected.then(|| finding.verdict())
+        });
+    }
+}
+
+impl MismatchFinding {
+    fn verdict(&self) -> PointVerdict {
+        let suspicion = format!(
+            "it may lack writes to disk {} that change tracking missed, for example at offset {}; \
+             restore recovery point {} or a later one, or check the restored data",
+            self.mismatch.slot, self.mismatch.offset, self.point
+        );
+        PointVerdict { suspicion, ..PointVerdict::default() }
     }
 }
 

@@ -58,6 +58,7 @@ impl State {
             && !self.comparisons.marked.contains_key(&point.id)
             && self.missing(&point.id) == 0
             && self.incident_of(point).is_none()
+            && self.carried_suspicion(&point.id).is_none()
     }
 
     /// VMs with damaged points, and the number of those points.

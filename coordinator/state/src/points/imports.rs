@@ -8,6 +8,7 @@ use outrider_proto::ids::{JobId, LayoutEpoch, LeaseEpoch, NodeIncarnation, Point
 use serde::{Deserialize, Serialize};
 
 use super::Point;
+use crate::offsite::PointVerdict;
 use crate::retention::Hold;
 use crate::{Outcome, State};
 
@@ -37,12 +38,19 @@ pub enum ImportChange {
         point: Box<Point>,
         layout: LayoutEpoch,
         witnesses: Vec<(String, NodeIncarnation)>,
+        /// As the folder or target has it.
+        #[serde(default, skip_serializing_if = "PointVerdict::is_empty")]
+        verdict: PointVerdict,
     },
     /// Supersedes all attempts before a sweep, and closes abandoned imports.
     Fence,
 }
 
 impl ImportChange {
+    pub(crate) fn has_verdict(&self) -> bool {
+        matches!(self, Self::Commit { verdict, .. } if !verdict.is_empty())
+    }
+
     /// Action and object for the audit log.
     pub fn describe(&self) -> (&'static str, String) {
         match self {
@@ -71,7 +79,7 @@ impl State {
                 (import.epoch, import.attempted_ms) = (import.epoch.next(), now);
                 Outcome::Leased(import.epoch)
             }
-            ImportChange::Commit { source, epoch, mut point, layout, witnesses } => {
+            ImportChange::Commit { source, epoch, mut point, layout, witnesses, verdict } => {
                 let id = point.id;
                 if let Some(outcome) = self.import_settled(source, id, epoch) {
                     return outcome;
@@ -85,6 +93,7 @@ impl State {
                 let group = self.group_for_new_point(&point.vm);
                 self.points.insert(id, Point { group, ..*point });
                 self.hold_imported(id, now);
+                self.inherit_verdict(source, id, verdict);
                 Outcome::Committed(id)
             }
             ImportChange::Fence => {
@@ -150,6 +159,7 @@ mod tests {
             point: Box::new(point.clone()),
             layout,
             witnesses: Vec::new(),
+            verdict: PointVerdict::default(),
         };
         apply(&mut w, ImportChange::Fence);
         assert!(matches!(apply(&mut w, commit(LeaseEpoch(1), current)), Outcome::Superseded(_)));

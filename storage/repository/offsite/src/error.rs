@@ -52,6 +52,18 @@ pub enum OffsiteError {
         "the TLS connection to {target} failed ({reason}); if a private CA has signed its certificate, name that in --ca-file"
     )]
     Tls { target: String, reason: String },
+    #[error(
+        "{folder} is on a file system of the storage node itself, and {finding}; mount the share \
+         or disk there, name the node that has it with --node, or accept it with --allow-local"
+    )]
+    NotMounted { folder: String, finding: &'static str },
+    #[error(
+        "{} and {} have the same identity, so one is a clone; unplug one, or delete its file \
+         `identity` and enroll it with --add-disk",
+        first.display(),
+        second.display()
+    )]
+    Cloned { first: PathBuf, second: PathBuf },
     #[error("{target} cannot be used: {problem}")]
     Settings { target: String, problem: &'static str },
     #[error(

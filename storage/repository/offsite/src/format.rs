@@ -56,11 +56,19 @@ pub(crate) enum ObjectKind {
     Probe,
     DamageMark,
     Settings,
+    Note,
 }
 
 impl ObjectKind {
-    const ALL: [Self; 6] =
-        [Self::Pack, Self::Root, Self::Lease, Self::Probe, Self::DamageMark, Self::Settings];
+    const ALL: [Self; 7] = [
+        Self::Pack,
+        Self::Root,
+        Self::Lease,
+        Self::Probe,
+        Self::DamageMark,
+        Self::Settings,
+        Self::Note,
+    ];
 
     pub(crate) fn folder(self) -> &'static str {
         match self {
@@ -70,6 +78,7 @@ impl ObjectKind {
             Self::Probe => "probes",
             Self::DamageMark => "damage",
             Self::Settings => "settings",
+            Self::Note => "notes",
         }
     }
 }
@@ -78,7 +87,7 @@ impl ObjectKind {
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct ObjectName {
     pub(crate) kind: ObjectKind,
-    /// The point of a root, the purpose of a lease, the subject of a damage mark, the revision of
+    /// The point of a root or note, the purpose of a lease, the subject of a damage mark, the revision of
     /// settings; otherwise empty.
     pub(crate) label: String,
     pub(crate) digest: Digest,

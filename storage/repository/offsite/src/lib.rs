@@ -13,7 +13,8 @@
 //! | `copy`, `leases` | copies a point, beside garbage collection |
 //! | `points`, `reader` | lists points and reads their records |
 //! | `maintenance`, `sweep`, `repack`, `repair` | lock renewal, retention, garbage collection; rebuilds points |
-//! | `probe`, `verify` | tests a target, and what it holds |
+//! | `notes` | later verdicts on points |
+//! | `mounts`, `probe`, `verify` | tests a target, and what it holds |
 //! | `stream` | the same objects as one tar stream |
 
 mod bandwidth;
@@ -28,6 +29,8 @@ mod leases;
 pub mod locations;
 mod locks;
 mod maintenance;
+mod mounts;
+mod notes;
 mod objects;
 mod packs;
 mod points;
@@ -51,6 +54,7 @@ pub use copy::{CopyProgress, CopyReport};
 pub use error::OffsiteError;
 pub use format::root::PointSource;
 pub use maintenance::MaintenanceReport;
+pub use mounts::{FolderReport, examine_folder};
 pub use points::{PointList, StoredPoint};
 pub use probe::{ProbeReport, initialize};
 pub use reader::PackReader;

@@ -105,6 +105,7 @@ impl Repository {
         if lacks_space {
             self.renew(&plan, &packs, &mut report).await?;
         }
+        self.maintain_notes(&report).await?;
 
         let complete: Vec<_> = points
             .iter()

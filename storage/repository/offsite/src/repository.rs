@@ -42,7 +42,7 @@ impl Repository {
         Self::assemble(config, store.into(), identity, meter).await
     }
 
-    /// Opens a bucket whose requests `store` answers. They are not counted.
+    /// Opens a bucket, or the first disk of `config`, whose requests `store` answers uncounted.
     ///
     /// # Errors
     /// The folder of the cache cannot be created.
@@ -50,7 +50,8 @@ impl Repository {
         config: TargetConfig,
         store: Arc<dyn ObjectStore>,
     ) -> Result<Self, OffsiteError> {
-        Self::assemble(config, store, None, Meter::default()).await
+        let identity = config.identities.first().copied();
+        Self::assemble(config, store, identity, Meter::default()).await
     }
 
     async fn assemble(

@@ -114,7 +114,12 @@ impl Repository {
     pub(crate) async fn remove_orphans(&self) -> Result<(), OffsiteError> {
         let mut kinds = vec![ObjectKind::Lease, ObjectKind::Probe];
         if !self.config.url.needs_credentials() {
-            kinds.extend([ObjectKind::Pack, ObjectKind::Root, ObjectKind::DamageMark]);
+            kinds.extend([
+                ObjectKind::Pack,
+                ObjectKind::Root,
+                ObjectKind::DamageMark,
+                ObjectKind::Note,
+            ]);
         }
         for kind in kinds {
             let (listing, now) = (self.list(kind, "").await?, self.checked_now()?);

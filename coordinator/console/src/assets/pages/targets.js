@@ -73,11 +73,12 @@ function repositories(/** @type {Api.Target} */ target) {
   const disks = target.kind === "disks";
   /** @type {Column<Api.TargetRepository>[]} */
   const columns = [
-    disks && { title: t("targets.disk"), main: true, cell: (one) => [h("code", null, one.identity.slice(0, 8)), " ", t(one.connected ? "targets.connected" : "targets.away")] },
+    disks && { title: t("targets.disk"), main: true, cell: (one) => [h("span", { class: "name" }, one.label), " ", t(one.connected ? "targets.connected" : "targets.away")] },
     { title: t("targets.copies"), number: true, cell: (one) => one.points },
     { title: t("targets.state.damaged"), number: true, cell: (one) => (one.damaged_points ? badge("bad", one.damaged_points) : 0) },
     { title: t("targets.stored"), number: true, cell: (one) => (one.maintained_unix_ms ? bytes(one.stored_bytes) : "") },
     target.immutable_for_ms > 0 && { title: t("targets.lockedUntil"), cell: (one) => until(one.immutable_until_unix_ms) },
+    target.repositories.some((one) => one.is_local) && { title: t("targets.folder"), cell: (one) => one.is_local && badge("warn", t("targets.local")) },
     { title: t("targets.verified"), cell: (one) => when(one.verified_unix_ms) },
   ];
   if (!disks) return target.repositories.map((one) => facts(columns.filter(Boolean).map(({ title, cell }) => cell(one) !== "" && [title, cell(one)])));
@@ -91,7 +92,8 @@ function activity(/** @type {Api.Target} */ { jobs, retrievals }, /** @type {Api
   const vmOf = (one) => points.find((point) => point.point_id === one.point_id)?.vm ?? one.vm_name;
   const retrieval = (one) =>
     h("li", null, one.failure ? problem({ level: "bad", what: `${one.vm_name}: ${one.failure}` }) : [badge("good", t("targets.retrieved", { name: one.vm_name })), " ", restoreLink(vmOf(one), one.retrieved_as)]);
-  const rows = [...jobs.map(job), ...retrievals.filter((one) => one.state !== "running").map(retrieval)];
+  const waiting = (one) => h("li", null, badge("warn", t("targets.waitsForDisk", { name: one.vm_name, disks: one.waits_for_disks.join(", ") })));
+  const rows = [...jobs.map(job), ...retrievals.filter((one) => one.waits_for_disks.length > 0).map(waiting), ...retrievals.filter((one) => one.state !== "running").map(retrieval)];
   return rows.length > 0 && [h("h2", null, t("targets.activity")), h("ul", { class: "rows" }, rows)];
 }
 
@@ -114,7 +116,7 @@ function copies(/** @type {Api.Target} */ target, /** @type {Api.OffsitePoint[]}
   const columns = [
     { title: t("vm"), main: true, sort: (point) => point.vm_name, cell: (point) => h("span", { class: "name" }, point.vm_name) },
     { title: t("targets.taken"), sort: (point) => point.taken_unix_ms, cell: (point) => moment(point.taken_unix_ms) },
-    { title: t("state"), cell: (point) => [state(point), !point.in_fabric && ` · ${t("targets.onlyHere")}`] },
+    { title: t("state"), cell: (point) => [state(point), point.suspicion && [" ", badge("warn", t("targets.suspect"))], point.hold && ` · ${t("targets.held")}`, point.disk_label && ` · ${point.disk_label}`, !point.in_fabric && ` · ${t("targets.onlyHere")}`] },
     target.immutable_for_ms > 0 && { title: t("targets.lockedUntil"), cell: (point) => until(point.immutable_until_unix_ms) },
     { title: t("targets.size"), number: true, sort: (point) => point.stored_bytes, cell: (point) => bytes(point.stored_bytes) },
     { title: "", cell: use },

@@ -59,6 +59,7 @@ fn a_failed_maintenance_still_reports_lost_locks_and_unreadable_objects() {
     let findings =
         rpc::TargetFindings { archived_objects: 1, unreadable_objects: 1, ..Default::default() };
     let report = rpc::TargetJobReport {
+        notes: Vec::new(),
         job_id: job.id,
         done_bytes: 0,
         copies: vec![rpc::StoredCopy { point: Some(sealed), ..Default::default() }],

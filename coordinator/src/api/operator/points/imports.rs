@@ -11,7 +11,7 @@ use outrider_proto::record::Record;
 use outrider_proto::rpc;
 use outrider_proto::source::{WAL_SUFFIX, is_guest};
 use outrider_proto::ticket::{Operations, Ticket};
-use outrider_state::offsite::OffsiteCopy;
+use outrider_state::offsite::{OffsiteCopy, PointVerdict};
 use outrider_state::points::Point;
 use outrider_state::points::imports::{IMPORT_TIMEOUT_MS, ImportChange, job_of};
 use outrider_state::workloads::Lineage;
@@ -105,8 +105,10 @@ impl OperatorService {
             Ok(witnesses) => witnesses.into_iter().collect(),
             Err(lacking) => return Ok(receipts_lacking(&lacking)),
         };
+        let verdict = self.read(State::carries_verdicts).then(|| source.verdict.clone());
+        let verdict = verdict.unwrap_or_default();
         let (source, point) = (source.id, Box::new(point));
-        let commit = ImportChange::Commit { source, epoch, point, layout, witnesses };
+        let commit = ImportChange::Commit { source, epoch, point, layout, witnesses, verdict };
         Ok(reply(self.propose(Change::Import(Box::new(commit))).await?))
     }
 
@@ -196,12 +198,20 @@ pub(in crate::api::operator) struct ImportSource {
     vm: VmKey,
     taken_ms: u64,
     kind: rpc::BackupKind,
+    /// Beyond what the state knows.
+    verdict: PointVerdict,
 }
 
 impl ImportSource {
     pub(in crate::api::operator) fn of_copy(id: PointId, copy: &OffsiteCopy) -> Self {
         let kind = if copy.full { rpc::BackupKind::Full } else { rpc::BackupKind::Incremental };
-        Self { id, vm: copy.vm.clone(), taken_ms: copy.taken_ms, kind }
+        Self {
+            id,
+            vm: copy.vm.clone(),
+            taken_ms: copy.taken_ms,
+            verdict: PointVerdict::default(),
+            kind,
+        }
     }
 
     fn parse(point: Option<&rpc::Point>) -> Result<Self, FieldError> {
@@ -211,6 +221,7 @@ impl ImportSource {
             vm: vm_key("Point", point.vm.as_ref())?,
             taken_ms: point.taken_unix_ms,
             kind: point.kind(),
+            verdict: point.into(),
         })
     }
 

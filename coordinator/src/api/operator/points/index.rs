@@ -16,7 +16,7 @@ use crate::api::operator::names::NameError;
 /// Recovery points by VM and by id.
 #[derive(Debug)]
 pub struct PointIndex {
-    /// Has nothing but the names and the order of the points.
+    /// Has nothing but the names, the order and the suspicions of the points.
     state: State,
     points: BTreeMap<PointId, rpc::Point>,
 }
@@ -47,6 +47,9 @@ impl PointIndex {
                 point.lineage = lineage.to_json();
             }
             index.state.points.insert(id, outline(id, vm, &point));
+            if !point.suspicion.is_empty() {
+                index.state.offsite.suspects.insert(id, (&point).into());
+            }
             index.points.entry(id).or_insert(point);
         }
         index

@@ -61,6 +61,12 @@ impl OperatorService {
             ("", vm) => find(&target, &latest(&target, &listed, vm)?.point_id)?,
             (text, _) => find(&target, text)?,
         };
+        if !copy.is_identified() {
+            return Err(Status::failed_precondition(
+                "the root of this point is damaged, or this fabric's keys do not open it; try \
+                 `outrider point import --from` with --kit",
+            ));
+        }
         ImportSource::of_copy(point, copy).listed(&state).map_err(|refusal| refused(&refusal))?;
         if !r.dry_run {
             self.propose(TargetChange::Retrieve { point }.of(id)).await?;
@@ -92,6 +98,7 @@ pub(super) fn list(state: &State, target: &Target, vm: &str) -> Vec<rpc::Offsite
                 (false, true) => "damaged",
                 (false, false) => "kept",
             };
+            let verdict = state.copy_verdict(target, repository, id);
             points.push(rpc::OffsitePoint {
                 point_id: id.to_string(),
                 vm: Some((&copy.vm).into()),
@@ -103,6 +110,9 @@ pub(super) fn list(state: &State, target: &Target, vm: &str) -> Vec<rpc::Offsite
                 stored_bytes: copy.stored_bytes,
                 policies: copy.policies.iter().cloned().collect(),
                 in_fabric: state.points.contains_key(id),
+                suspicion: verdict.suspicion,
+                hold: verdict.hold,
+                disk_label: target.disk_label(identity).to_owned(),
             });
         }
     }
@@ -119,7 +129,7 @@ fn find<'t>(target: &'t Target, text: &str) -> Result<(PointId, &'t OffsiteCopy)
     copy.ok_or_else(|| refusal(OffsiteRefusal::UnknownCopy(text.to_owned())))
 }
 
-/// The newest of one VM's points that is intact and was trusted, or else the newest.
+/// The newest of one VM's points that is intact and trusted; else intact; else any.
 fn latest<'p>(
     target: &Target,
     points: &'p [rpc::OffsitePoint],
@@ -136,9 +146,9 @@ fn latest<'p>(
             ids: vms.into_iter().collect(),
         }));
     }
-    let is_good =
-        |p: &&rpc::OffsitePoint| p.state != "damaged" && copy_of(p).is_some_and(|copy| copy.good);
-    let latest = points.iter().rfind(is_good).or(points.last());
+    let latest = points.iter().max_by_key(|p| {
+        (p.state != "damaged", p.suspicion.is_empty(), copy_of(p).is_some_and(|copy| copy.good))
+    });
     latest.ok_or_else(|| {
         let message = format!("the target has no recovery point of VM {vm:?}; list its points with `outrider target points`");
         status(&error_code::TARGET_REFUSED, message)

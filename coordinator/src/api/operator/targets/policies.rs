@@ -94,9 +94,9 @@ impl OperatorService {
                 "the protection groups of the target's copy policies were deleted; name others with `outrider target policy edit NAME --group GROUP`",
             ));
         }
-        let connected = self.leader.ask(|c, cx| c.target_activity(id, cx)).connected;
+        // Any disk may be connected by now. Those that have a point do not get it again.
         let only = target.repositories.keys().next().filter(|_| !target.settings.has_disks());
-        let repository = connected.or(only.cloned()).unwrap_or_default();
+        let repository = only.cloned().unwrap_or_default();
         let unqueued = state.unqueued_points();
         for (name, mut points) in state.uncopied_latest(target, &repository) {
             points.extend(unqueued_of(&unqueued, id, &name));

@@ -1,11 +1,11 @@
 //! Serves another fabric that pulls copies. This one has no access to them, so whoever takes it over
 //! cannot delete them. The reader gets sealed records and wrapped keys, and can open neither.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use outrider_control::FabricKeys;
-use outrider_control::offsite::{MAX_BATCH, updates};
+use outrider_control::offsite::{MAX_BATCH, notes, updates};
 use outrider_control::sessions::wire_layout;
 use outrider_process::runtime::tasks::TaskSpawner;
 use outrider_proto::ids::PointId;
@@ -15,7 +15,7 @@ use outrider_proto::status::status;
 use outrider_proto::{error_code, rpc};
 use outrider_raft::caller;
 use outrider_state::offsite::{
-    CopyPolicy, CopyUpdate, OffsiteCopy, Repository, Target, TargetChange,
+    CopyPolicy, CopyUpdate, NotedVerdict, OffsiteCopy, Repository, Target, TargetChange,
 };
 use outrider_state::points::order;
 use outrider_state::{State, levels};
@@ -27,6 +27,8 @@ use crate::leader::{Leader, operator_ticket};
 
 /// Number of points in one answer. The reader asks again when it has them.
 const MAX_OFFERS: usize = 64;
+/// Number of VMs that one answer names.
+const MAX_IDENTIFIED: usize = 10_000;
 
 impl OperatorService {
     pub(crate) fn pulls(leader: Arc<Leader>, tasks: TaskSpawner) -> PullsServer<Self> {
@@ -59,15 +61,34 @@ impl Pulls for OperatorService {
             .iter()
             .filter_map(|held| Some((held.point_id.parse().ok()?, held)));
         let held: BTreeMap<PointId, _> = held.collect();
-        for change in record(&state, target, &held) {
+        let request = request.get_ref();
+        let damaged: BTreeSet<PointId> = request.damaged.iter().flat_map(|id| id.parse()).collect();
+        let noted = notes::newest(&request.notes, |note| keys.open_note(note));
+        for change in record(&state, target, (&held, &damaged), noted) {
             self.propose(change.of(*id)).await?;
         }
+        let state = self.read(State::clone);
+        let target = state.offsite.targets.get(id).unwrap_or(target);
+        let known = target.repositories.get("").cloned().unwrap_or_default();
+        let vm_of = |text: &String| {
+            let id = text.parse().ok()?;
+            let vm = known.copies.get(&id).map(|copy| &copy.vm);
+            Some((text.clone(), vm.or_else(|| Some(&state.stored_point(&id)?.vm))?.into()))
+        };
+        let vms = request.unidentified.iter().filter_map(vm_of).take(MAX_IDENTIFIED).collect();
+        let notes = notes::missing(&state, (target, &known), &**keys, self.now());
+        // A reader can claim to hold any point, so only those that a policy gave it are repaired.
+        let was_offered =
+            |id: &&PointId| known.copies.get(*id).is_some_and(|it| !it.policies.is_empty());
+        let repairs = damaged.iter().filter(was_offered).filter(|id| state.missing(id) == 0);
         let due = target
             .policies
             .values()
             .flat_map(CopyPolicy::due)
             .filter(|(id, _)| !held.contains_key(id));
-        let mut points = order::sorted(due.filter_map(|(id, _)| state.points.get(&id)));
+        let mut points = order::sorted(
+            due.map(|(id, _)| id).chain(repairs.copied()).filter_map(|id| state.points.get(&id)),
+        );
         points.dedup_by_key(|point| point.id);
         let offers = points.into_iter().take(MAX_OFFERS).map(|point| rpc::PullOffer {
             point: keys.seal_point(&state, point),
@@ -81,7 +102,7 @@ impl Pulls for OperatorService {
             ),
         });
         let (offers, layout) = (offers.collect(), wire_layout(&self.leader.layout()));
-        Ok(Response::new(rpc::PullReply { offers, layout }))
+        Ok(Response::new(rpc::PullReply { offers, layout, vms, notes }))
     }
 }
 
@@ -89,7 +110,8 @@ impl Pulls for OperatorService {
 fn record(
     state: &State,
     target: &Target,
-    held: &BTreeMap<PointId, &rpc::PulledPoint>,
+    (held, damaged): (&BTreeMap<PointId, &rpc::PulledPoint>, &BTreeSet<PointId>),
+    mut noted: BTreeMap<PointId, NotedVerdict>,
 ) -> Vec<TargetChange> {
     let Some(known) = target.repositories.get("") else { return Vec::new() };
     let (mut stored, mut locks) = (Vec::new(), Vec::new());
@@ -107,9 +129,26 @@ fn record(
             locks.push((*id, immutable_until_ms));
         }
     }
-    let removed: Vec<_> =
-        known.copies.keys().copied().filter(|id| !held.contains_key(id)).collect();
-    let expired = superseded(known, held);
+    let removed: Vec<_> = known
+        .copies
+        .keys()
+        .copied()
+        .filter(|id| !held.contains_key(id) && !damaged.contains(id))
+        .collect();
+    let mut expired = superseded(known, held);
+    expired.retain(|id| !damaged.contains(id));
+    let newly_damaged =
+        damaged.difference(&known.damaged).filter(|id| known.copies.contains_key(*id));
+    let intact = known.damaged.iter().filter(|id| held.contains_key(id));
+    noted.retain(|id, _| {
+        known.copies.contains_key(id) || state.points.contains_key(id) && held.contains_key(id)
+    });
+    let listed = TargetChange::Update { repository: String::new(), update: CopyUpdate::Listed };
+    let verdicts = [
+        updates("", &Vec::from_iter(intact.copied()), CopyUpdate::Intact),
+        updates("", &notes::differences(known, noted), CopyUpdate::Noted),
+        Vec::from_iter(known.is_outdated.then_some(listed)),
+    ];
     let given_up =
         expired.chunks(MAX_BATCH).filter(|_| state.members.level >= levels::RECONCILED_COPIES);
     [
@@ -117,6 +156,8 @@ fn record(
         updates("", &locks, CopyUpdate::Locked),
         given_up.map(|points| TargetChange::GiveUp { points: points.to_vec() }).collect(),
         updates("", &removed, CopyUpdate::Removed),
+        updates("", &Vec::from_iter(newly_damaged.copied()), CopyUpdate::Damaged),
+        if state.carries_verdicts() { verdicts.concat() } else { Vec::new() },
     ]
     .concat()
 }

@@ -115,6 +115,9 @@ pub(super) fn changed(
         ..old
     };
     check_kind(&settings, changes)?;
+    if !changes.disk_label.is_empty() {
+        names::check_name("disk", &changes.disk_label).map_err(named)?;
+    }
     for text in &settings.bandwidth {
         let rule = BandwidthRule::parse(text)
             .map_err(|why| invalid(format!("{text:?} is not a bandwidth limit: {why}")))?;
@@ -199,12 +202,36 @@ pub(super) fn weakening(
     })
 }
 
-/// The repositories of a target without the disk whose identity begins with `forgotten`.
+/// The label of a disk that is enrolled: the given one, its earlier one, or the name of its folder.
+pub(super) fn disk_label(
+    target: &Target,
+    disks: &BTreeSet<String>,
+    identity: &str,
+    changes: &rpc::TargetChanges,
+) -> Result<String, Status> {
+    let is_taken =
+        |label: &str| disks.iter().any(|it| it != identity && target.disk_label(it) == label);
+    let earlier = target.repositories.get(identity).filter(|disk| !disk.label.is_empty());
+    let folder = changes.add_disk.rsplit(['/', '\\']).find(|it| !it.is_empty()).unwrap_or_default();
+    match (changes.disk_label.as_str(), earlier) {
+        ("", Some(disk)) => Ok(disk.label.clone()),
+        ("", None) if is_taken(folder) => Ok(format!("{folder}-{identity:.8}")),
+        ("", None) => Ok(folder.to_owned()),
+        (label, _) if is_taken(label) => {
+            Err(invalid(format!("another disk has the label {label:?}; choose another one")))
+        }
+        (label, _) => Ok(label.to_owned()),
+    }
+}
+
+/// The repositories of a target without the disk that has this label, or whose identity begins so.
 pub(super) fn remaining_repositories(
     target: &Target,
     forgotten: &str,
 ) -> Result<BTreeSet<String>, Status> {
-    let is_meant = |identity: &&String| !forgotten.is_empty() && identity.starts_with(forgotten);
+    let labelled = target.repositories.keys().find(|it| target.disk_label(it) == forgotten);
+    let start = labelled.map_or(forgotten, String::as_str);
+    let is_meant = |identity: &&String| !forgotten.is_empty() && identity.starts_with(start);
     if !forgotten.is_empty() && target.repositories.keys().filter(is_meant).count() != 1 {
         return Err(invalid(format!(
             "{forgotten:?} is not one disk of the target; `outrider target show` lists them"

@@ -29,14 +29,16 @@ pub(super) fn target(
         "paused"
     } else if activity.is_starting || !activity.jobs.is_empty() {
         "working"
-    } else if settings.has_disks() && activity.connected.is_none() {
+    } else if settings.has_disks() && activity.connected.is_empty() {
         "disconnected"
     } else {
         "idle"
     };
     let repositories = target.repositories.iter().map(|(identity, known)| rpc::TargetRepository {
         identity: identity.clone(),
-        connected: activity.connected.as_ref() == Some(identity),
+        connected: activity.connected.contains(identity),
+        label: target.disk_label(identity).to_owned(),
+        due_verdicts: state.missing_notes(target, known, 0).len() as u64,
         ..repository(known)
     });
     rpc::Target {
@@ -56,7 +58,11 @@ pub(super) fn target(
         repositories: repositories.collect(),
         policies: target.policies.iter().map(|(name, p)| policy(state, target, name, p)).collect(),
         copy_loss: Some(super::losses::of_target(state, id)),
-        retrievals: target.retrievals.iter().map(|(id, r)| retrieval(*id, r)).collect(),
+        retrievals: target
+            .retrievals
+            .iter()
+            .map(|(id, r)| retrieval(*id, r, target, &activity))
+            .collect(),
         usage: Some(target.usage.into()),
         maintenance_requested: target.maintenance_requested,
         verification_requested: target.verification_requested.is_some(),
@@ -68,6 +74,8 @@ pub(super) fn target(
 
 fn repository(repository: &Repository) -> rpc::TargetRepository {
     rpc::TargetRepository {
+        is_local: repository.is_local,
+        found_damage: repository.found_damage,
         points: repository.copies.len() as u64,
         damaged_points: repository.damaged.len() as u64,
         stored_bytes: stored_bytes(repository),
@@ -119,7 +127,15 @@ pub(super) fn policy(
     }
 }
 
-fn retrieval(point: PointId, retrieval: &Retrieval) -> rpc::Retrieval {
+fn retrieval(
+    point: PointId,
+    retrieval: &Retrieval,
+    target: &Target,
+    activity: &TargetActivity,
+) -> rpc::Retrieval {
+    let disks = || target.copies_of(point).map(|(identity, ..)| identity);
+    let waits = retrieval.end.is_none() && disks().all(|disk| activity.absent.contains(disk));
+    let labels = disks().filter(|_| waits).map(|disk| target.disk_label(disk).to_owned());
     let (state, retrieved_as, failure) = match &retrieval.end {
         None => ("running", String::new(), String::new()),
         Some(RetrievalEnd::Done(id)) => ("done", id.to_string(), String::new()),
@@ -130,6 +146,7 @@ fn retrieval(point: PointId, retrieval: &Retrieval) -> rpc::Retrieval {
         vm_name: retrieval.vm_name.clone(),
         state: state.to_owned(),
         retrieved_as,
+        waits_for_disks: labels.collect(),
         failure,
         usage: Some(retrieval.usage.into()),
     }

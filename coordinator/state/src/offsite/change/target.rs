@@ -2,12 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use outrider_proto::ids::PointId;
+use outrider_proto::ids::{ChunkId, PointId};
 use outrider_proto::target::Usage;
 
 use super::{CopyUpdate, OffsiteRefusal};
+use crate::levels;
 use crate::offsite::{
-    CopyPolicySettings, OffsiteCopy, Repository, Retrieval, Target, TargetSettings,
+    CopyPolicySettings, NotedVerdict, OffsiteCopy, Repository, Retrieval, Target, TargetSettings,
 };
 
 /// Number of ended retrievals that a target remembers.
@@ -104,23 +105,38 @@ impl Target {
         Ok(())
     }
 
+    /// Whether queued points and requests wait for [`super::TargetChange::Served`].
+    pub fn serves_each_disk(&self, level: u32) -> bool {
+        self.settings.has_disks() && level >= levels::COPY_VERDICTS
+    }
+
     pub(super) fn update(
         &mut self,
         identity: &str,
         update: CopyUpdate,
         sequence: &mut u64,
-        protects_found: bool,
+        level: u32,
         now: u64,
     ) {
+        let protects_found = level >= levels::RECONCILED_COPIES;
+        let stays_queued = self.serves_each_disk(level);
         let Some(repository) = self.repositories.get_mut(identity) else { return };
         match update {
             CopyUpdate::Stored(copies) => {
                 for (id, mut copy) in copies {
+                    // A listing may end after the pull that it has overlapped.
+                    if !copy.is_identified()
+                        && repository.copies.get(&id).is_some_and(OffsiteCopy::is_identified)
+                    {
+                        continue;
+                    }
                     copy.policies.retain(|name| self.policies.contains_key(name));
                     for (_, policy) in
                         self.policies.iter_mut().filter(|(name, _)| copy.policies.contains(*name))
                     {
-                        policy.queue.remove(&id);
+                        if !stays_queued {
+                            policy.queue.remove(&id);
+                        }
                         (policy.last_copy_ms, policy.missed) = (now, 0);
                     }
                     let is_found =
@@ -139,6 +155,7 @@ impl Target {
                 }
             }
             CopyUpdate::Damaged(points) => {
+                repository.found_damage |= level >= levels::COPY_VERDICTS;
                 let known = points.into_iter().filter(|id| repository.copies.contains_key(id));
                 repository.damaged.extend(known);
             }
@@ -146,10 +163,24 @@ impl Target {
                 points.iter().for_each(|id| _ = repository.damaged.remove(id));
             }
             CopyUpdate::Findings(findings) => repository.set_findings(findings),
+            CopyUpdate::Noted(notes) => {
+                for (id, note) in notes {
+                    if note == NotedVerdict::default() {
+                        repository.notes.remove(&id);
+                    } else if repository.copies.contains_key(&id) {
+                        repository.notes.insert(id, note);
+                    }
+                }
+            }
+            CopyUpdate::Enrolled { label, is_local } => {
+                (repository.label, repository.is_local) = (label, is_local);
+            }
+            CopyUpdate::Failing(failure) => repository.failure = failure,
             CopyUpdate::Listed => repository.is_outdated = false,
             CopyUpdate::Removed(points) => {
                 for id in points {
                     repository.copies.remove(&id);
+                    repository.notes.remove(&id);
                     repository.damaged.remove(&id);
                 }
             }
@@ -167,6 +198,8 @@ impl Repository {
         let locks = [self.immutable_until_ms, copy.immutable_until_ms];
         self.immutable_until_ms = locks.into_iter().filter(|ms| *ms > 0).min().unwrap_or(0);
         self.damaged.remove(&id);
+        let has_no_root = !copy.is_identified() && copy.manifest == ChunkId::HOLE;
+        self.damaged.extend(has_no_root.then_some(id));
         self.copies.insert(id, copy);
     }
 }

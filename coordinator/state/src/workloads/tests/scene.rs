@@ -227,8 +227,14 @@ impl Scene {
                     new.apply(Change::Import(ImportChange::Begin { source, point: source }.into()));
                 let Outcome::Leased(epoch) = begun else { panic!("it begins") };
                 let point = Point { job: job_of(source), number: 0, ..point }.into();
-                let commit =
-                    ImportChange::Commit { source, epoch, point, layout, witnesses: Vec::new() };
+                let commit = ImportChange::Commit {
+                    source,
+                    epoch,
+                    point,
+                    layout,
+                    witnesses: Vec::new(),
+                    verdict: Default::default(),
+                };
                 new.apply(Change::Import(commit.into()));
             }
             for point in self.w.state.points.values() {

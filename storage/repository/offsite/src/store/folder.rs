@@ -17,6 +17,7 @@ use uuid::Uuid;
 
 use super::deadline::{FileOperation, with_deadline};
 use super::{Cursor, ListPage, Lock, Meter, ObjectStore, Version, VersionKey};
+use crate::mounts::is_same_folder;
 use crate::{OffsiteError, RepositoryId, TargetConfig};
 
 /// File with the id of the repository, in the fabric's folder.
@@ -46,7 +47,7 @@ pub(crate) fn enroll(dir: &Path) -> Result<(), FsError> {
     fs::write_atomic(&path, format!("{}\n", Uuid::new_v4()).as_bytes())
 }
 
-fn identity_of(dir: &Path) -> Option<RepositoryId> {
+pub(crate) fn identity_of(dir: &Path) -> Option<RepositoryId> {
     std::fs::read_to_string(dir.join(IDENTITY_FILE)).ok()?.trim().parse().ok()
 }
 
@@ -78,11 +79,17 @@ impl FolderStore {
             config.identities.is_empty()
                 || identity.is_some_and(|id| config.identities.contains(&id))
         };
-        let (identity, dir) = dirs
+        let mut found = dirs
             .filter(|dir| dir.is_dir())
             .map(|dir| (identity_of(&dir), dir))
-            .find(|(identity, _)| is_accepted(*identity))
-            .ok_or_else(|| not_connected(config))?;
+            .filter(|(identity, _)| is_accepted(*identity));
+        let (identity, dir) = found.next().ok_or_else(|| not_connected(config))?;
+        if !config.identities.is_empty()
+            && let Some((_, second)) =
+                found.find(|it| it.0 == identity && !is_same_folder(&it.1, &dir))
+        {
+            return Err(OffsiteError::Cloned { first: dir, second });
+        }
         Ok(Self { dir, identity, config: Arc::new(config.clone()), meter })
     }
 

@@ -1,0 +1,234 @@
+//! Suspicions and holds follow a point to its copies, and back.
+//!
+//! A root is written once, and a verdict usually comes later. So a target gets a note beside the
+//! root whenever the state's verdict differs from the last note there.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use outrider_proto::ids::PointId;
+use outrider_proto::rpc;
+use serde::{Deserialize, Serialize};
+
+use super::{OffsiteCopy, OffsiteState, Repository, Target};
+use crate::points::Point;
+use crate::points::verification::VerificationLevel;
+use crate::retention::Hold;
+use crate::{State, levels};
+
+/// What was found or decided about a point after it was made.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct PointVerdict {
+    /// Why it may be forged or lack writes, and what to do. Empty: it is trusted.
+    pub suspicion: String,
+    /// Whether a test restore that passes ends the suspicion.
+    pub restore_clears: bool,
+    /// Who holds it, and why. Empty: it is not held.
+    pub hold: String,
+}
+
+/// The default stands for no note.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct NotedVerdict {
+    pub revision: u64,
+    pub verdict: PointVerdict,
+}
+
+impl State {
+    pub fn carries_verdicts(&self) -> bool {
+        self.members.level >= levels::COPY_VERDICTS
+    }
+
+    /// The verdict on a point of this fabric, also on one that only targets still have.
+    pub fn verdict(&self, id: &PointId) -> PointVerdict {
+        let suspicion = match self.stored_point(id) {
+            Some(point) => self.suspect_verdict(point),
+            None => self.offsite.suspects.get(id).cloned().or_else(|| self.mismatch_verdict(id)),
+        };
+        let hold = self.hold_of(id).map(|hold| format!("held by {}: {:.1000}", hold.by, hold.why));
+        PointVerdict { hold: hold.unwrap_or_default(), ..suspicion.unwrap_or_default() }
+    }
+
+    /// The verdict on a copy. For a point of another fabric, only its note tells.
+    pub fn copy_verdict(
+        &self,
+        target: &Target,
+        repository: &Repository,
+        id: &PointId,
+    ) -> PointVerdict {
+        let noted = || repository.notes.get(id).map(|it| it.verdict.clone()).unwrap_or_default();
+        if target.settings.pulls() {
+            return noted();
+        }
+        // The state has lost such a point, and cannot have released it.
+        let is_found = repository.copies.get(id).is_some_and(|copy| copy.policies.is_empty());
+        match self.stored_point(id) {
+            None if is_found => PointVerdict { hold: noted().hold, ..self.verdict(id) },
+            _ => self.verdict(id),
+        }
+    }
+
+    /// The notes that a repository lacks.
+    pub fn missing_notes(
+        &self,
+        target: &Target,
+        repository: &Repository,
+        now_ms: u64,
+    ) -> Vec<(PointId, NotedVerdict)> {
+        if !self.carries_verdicts() || target.settings.pulls() || repository.is_outdated {
+            return Vec::new();
+        }
+        // A fabric that pulls applies its own retention, and does not know the held points.
+        let kept = target.settings.reader().map(|_| self.copies_before_holds(repository));
+        let kept = kept.unwrap_or_default();
+        let ids: BTreeSet<_> = match self.incidents.is_empty() {
+            true => (repository.notes.keys().chain(&kept))
+                .chain(self.offsite.suspects.keys().chain(self.comparisons.marked.keys()))
+                .chain(self.retention.holds.keys().chain(self.changes.unusual.keys()))
+                .collect(),
+            false => repository.copies.keys().collect(),
+        };
+        let missing = |id: &PointId| {
+            repository.copies.get(id).filter(|it| it.is_identified() && !it.deleted)?;
+            let mut verdict = self.copy_verdict(target, repository, id);
+            if verdict.hold.is_empty() && kept.contains(id) {
+                "held because it may be the last clean copy".clone_into(&mut verdict.hold);
+            }
+            let noted = repository.notes.get(id).cloned().unwrap_or_default();
+            // The time outranks the notes that the state has missed.
+            let revision = noted.revision.saturating_add(1).max(now_ms);
+            (noted.verdict != verdict).then_some((*id, NotedVerdict { revision, verdict }))
+        };
+        ids.into_iter().filter_map(missing).collect()
+    }
+
+    /// For each point that is held or precedes a rise of changes, the last copy that is no newer.
+    fn copies_before_holds(&self, repository: &Repository) -> BTreeSet<PointId> {
+        let copies = repository.copies.iter().map(|(id, copy)| ((&copy.vm, copy.taken_ms), *id));
+        let copies: BTreeMap<_, _> = copies.collect();
+        let rises = self.changes.histories.values().filter_map(|it| Some(&it.rise.as_ref()?.after));
+        let held = self.retention.holds.keys().chain(self.changes.unusual.keys()).chain(rises);
+        held.filter_map(|id| self.points.get(id))
+            .flat_map(|point| [&point.vm, point.origin()].map(|vm| (vm, 0)..=(vm, point.taken_ms)))
+            .filter_map(|earlier| Some(*copies.range(earlier).next_back()?.1))
+            .collect()
+    }
+
+    /// The suspicion that a point has brought from a target, unless a test restore has ended it.
+    pub(crate) fn carried_suspicion(&self, id: &PointId) -> Option<&PointVerdict> {
+        let verdict = self.offsite.suspects.get(id)?;
+        let checks = self.verifications.points.get(id);
+        let restore = checks.and_then(|checks| checks.get(&VerificationLevel::Restore));
+        let is_cleared = verdict.restore_clears && restore.is_some_and(|it| it.failure.is_empty());
+        (!is_cleared).then_some(verdict)
+    }
+
+    /// Leaves the suspicion of a point with its copies, before the point is removed.
+    pub(crate) fn leave_suspicion(&mut self, id: PointId) {
+        let Some(point) = self.stored_point(&id).filter(|_| self.carries_verdicts()) else {
+            return;
+        };
+        match self.suspect_verdict(point).filter(|_| self.offsite.has_copy(id)) {
+            Some(verdict) => self.offsite.suspects.insert(id, verdict),
+            None => self.offsite.suspects.remove(&id),
+        };
+    }
+
+    /// Applies a finding to the copies of removed points, and to what was retrieved from them.
+    pub(crate) fn suspect_copies(
+        &mut self,
+        judge: impl Fn(PointId, &OffsiteCopy) -> Option<PointVerdict>,
+    ) {
+        if !self.carries_verdicts() {
+            return;
+        }
+        let mut found = Vec::new();
+        for (id, copy) in self.offsite.own_copies().filter(|(id, _)| !self.is_stored(id)) {
+            let Some(verdict) = judge(*id, copy) else { continue };
+            let retrieved = self.points.of(&copy.vm).filter(|it| it.taken_ms == copy.taken_ms);
+            found.extend(retrieved.filter_map(|it| Some((it.id, judge(it.id, copy)?))));
+            found.push((*id, verdict));
+        }
+        found.into_iter().for_each(|(id, verdict)| self.suspect(id, verdict));
+    }
+
+    /// Takes over what a target knows of a point, and the state has lost. This only adds.
+    pub(super) fn adopt_verdict(&mut self, id: PointId, verdict: PointVerdict, now: u64) {
+        if !verdict.hold.is_empty() && self.points.contains_key(&id) && self.hold_of(&id).is_none()
+        {
+            let (by, why) = ("its off-site copy".to_owned(), format!("it was {}", verdict.hold));
+            self.retention.holds.insert(id, Hold { by, why, at_ms: now });
+        }
+        self.suspect(id, verdict);
+    }
+
+    /// Gives an imported point the verdict on its source: the one that was read, and the state's.
+    pub(crate) fn inherit_verdict(&mut self, source: PointId, id: PointId, read: PointVerdict) {
+        if !self.carries_verdicts() {
+            return;
+        }
+        let mut verdicts = vec![self.verdict(&source), read];
+        for target in self.offsite.targets.values() {
+            let copies = target.copies_of(source);
+            verdicts.extend(copies.map(|(_, it, _)| self.copy_verdict(target, it, &source)));
+        }
+        let held = verdicts.iter().find(|verdict| !verdict.hold.is_empty());
+        if let Some((held, hold)) = held.zip(self.retention.holds.get_mut(&id)) {
+            hold.why = format!("it was {}; {}", held.hold, hold.why);
+        }
+        for verdict in verdicts.into_iter().take(2) {
+            let suspicion = verdict.suspicion.replace(&source.to_string(), &id.to_string());
+            self.suspect(id, PointVerdict { suspicion, ..verdict });
+        }
+    }
+
+    /// A lasting suspicion replaces one that a restore can clear, and nothing else does.
+    fn suspect(&mut self, id: PointId, verdict: PointVerdict) {
+        let weight = |it: &PointVerdict| it.is_suspect().then_some(!it.restore_clears);
+        if weight(&verdict) > weight(&self.verdict(&id)) {
+            self.offsite.suspects.insert(id, PointVerdict { hold: String::new(), ..verdict });
+        }
+    }
+
+    /// A point that is listed, or can be undeleted.
+    pub fn stored_point(&self, id: &PointId) -> Option<&Point> {
+        self.points.get(id).or_else(|| Some(&self.retention.deleted.get(id)?.point))
+    }
+}
+
+impl OffsiteState {
+    pub(super) fn has_copy(&self, point: PointId) -> bool {
+        self.targets.values().any(|target| target.copies_of(point).next().is_some())
+    }
+
+    /// The copies of this fabric's points.
+    pub(crate) fn own_copies(&self) -> impl Iterator<Item = (&PointId, &OffsiteCopy)> {
+        let own = self.targets.values().filter(|target| !target.settings.pulls());
+        own.flat_map(|target| target.repositories.values()).flat_map(|it| &it.copies)
+    }
+}
+
+impl PointVerdict {
+    pub fn is_suspect(&self) -> bool {
+        !self.suspicion.is_empty()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+}
+
+impl From<&rpc::Point> for PointVerdict {
+    fn from(point: &rpc::Point) -> Self {
+        let rpc::PointVerdict { restore_clears, hold, .. } =
+            point.verdict.clone().unwrap_or_default();
+        Self { suspicion: point.suspicion.clone(), restore_clears, hold }
+    }
+}
+
+impl From<PointVerdict> for rpc::PointVerdict {
+    fn from(PointVerdict { suspicion, restore_clears, hold }: PointVerdict) -> Self {
+        Self { suspicion, restore_clears, hold }
+    }
+}
