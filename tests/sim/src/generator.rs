@@ -10,6 +10,7 @@ mod incidents;
 mod jobs;
 mod offsite;
 pub(crate) mod sickness;
+pub(crate) mod sites;
 mod standbys;
 
 use rand::rngs::StdRng;
@@ -100,6 +101,7 @@ pub fn generate(seed: u64) -> Story {
         delete_delay_minutes: [0, HOUR, 3 * DAY][rng.random_range(..3_usize)],
         hdd: seed % 4 == 3,
         standbys: false,
+        sites: sites::has_sites(seed),
         patches: seed >= FIRST_SEED_WITH_PATCHES && seed % 8 != 5 && seed % 5 < 3,
         disk_kib: if seed % 8 == 5 { rng.random_range(64..256) } else { 0 },
     };
@@ -107,6 +109,11 @@ pub fn generate(seed: u64) -> Story {
         let shape = Shape { clustered: true, standbys: true, disk_kib: 0, ..shape };
         return Generator { rng, shape, steps: Vec::new(), off: Vec::new(), nodes, last_point: 0 }
             .standby_story();
+    }
+    if shape.sites {
+        let shape = Shape { disk_kib: 0, delete_delay_minutes: 0, ..shape };
+        return Generator { rng, shape, steps: Vec::new(), off: Vec::new(), nodes, last_point: 0 }
+            .site_story();
     }
     if sickness::has_sickness(seed) {
         return Generator { rng, shape, steps: Vec::new(), off: Vec::new(), nodes, last_point: 0 }

@@ -20,6 +20,14 @@ pub(crate) const STANDBY_STATES: &[&str] = &[
     "an update was torn",
 ];
 
+/// What only stories with rotated disks and a second fabric reach.
+pub(crate) const SITE_STATES: &[&str] = &[
+    "a pull was interrupted",
+    "a pulled copy expired",
+    "a verdict reached a copy",
+    "several disks were served",
+];
+
 /// What the coordinators, agents and operators must get into for a set of runs to prove anything.
 pub(crate) const RARE_STATES: &[&str] = &[
     "a VM inherited a history",

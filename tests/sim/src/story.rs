@@ -11,7 +11,7 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-pub use self::bucket::{BucketFault, CacheFault};
+pub use self::bucket::{BucketFault, CacheFault, DISKS, SiteEvent};
 
 /// The input of one run.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -56,6 +56,9 @@ pub struct Shape {
     /// Whether chunks are large and similar enough for patches.
     #[serde(default)]
     pub patches: bool,
+    /// Whether copies go to rotated disks and to a second fabric, instead of the bucket.
+    #[serde(default)]
+    pub sites: bool,
 }
 
 /// Number of storage nodes that an operator can add.
@@ -86,6 +89,8 @@ pub enum Step {
     Operator(Command),
     /// Something happens to the standby of the VM with this number.
     Standby(u8, StandbyEvent),
+    /// Something happens to the rotated disks, or to the fabric that pulls.
+    Site(SiteEvent),
     /// A member of an otherwise healthy fabric falls sick, and stays so until all work is done.
     Sick(String, Sickness),
 }

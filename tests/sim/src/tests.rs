@@ -3,8 +3,9 @@ use std::path::Path;
 use std::time::Duration;
 
 use crate::generator::sickness::{CASES, has_sickness};
+use crate::generator::sites::has_sites;
 use crate::generator::{FIRST_SEED_WITH_PATCHES, generate, has_standbys};
-use crate::report::{PATCH_STATE, STANDBY_STATES};
+use crate::report::{PATCH_STATE, SITE_STATES, STANDBY_STATES};
 use crate::search::{SearchLimits, StoryRun, search};
 use crate::story::{Command, Step, Story};
 
@@ -96,5 +97,18 @@ fn a_healthy_quorum_outlasts_each_sickness_of_one_member() {
     for seed in (0..).filter(|seed| has_sickness(*seed)).take(CASES.len()) {
         let run = StoryRun::of(generate(seed));
         assert!(run.report.failure.is_none(), "{run}");
+    }
+}
+
+#[test]
+fn rotated_disks_and_a_fabric_that_pulls_are_reconciled() {
+    let mut reached = BTreeSet::new();
+    for seed in (0..).filter(|seed| has_sites(*seed)).take(4) {
+        let run = StoryRun::of(generate(seed));
+        assert!(run.report.failure.is_none(), "{run}");
+        reached.extend(run.report.reached);
+    }
+    for state in SITE_STATES {
+        assert!(reached.contains(*state), "no story has reached this: {state}");
     }
 }

@@ -73,6 +73,9 @@ struct World {
 pub(crate) async fn run(story: Story) -> Report {
     let world = World::start(story.shape).await;
     let tell = async {
+        if world.shape.sites {
+            return Box::pin(world.tell_site_story(story.steps)).await;
+        }
         if world.shape.standbys {
             world.enable_standbys().await;
         }
@@ -168,6 +171,8 @@ impl World {
                 self.switch_on(&machine).await;
             }
             Step::Mount(node) => self.remount(&node, None).await,
+            // Only a story with sites has them.
+            Step::Site(_) => {}
             Step::Heal => self.heal(),
             Step::Standby(vm, event) => Box::pin(self.standby_event(vm, event)).await,
             Step::Sick(member, sickness) => Box::pin(self.outlast(member, sickness)).await,

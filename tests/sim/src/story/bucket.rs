@@ -49,3 +49,24 @@ pub enum CacheFault {
     /// They return to their last snapshot.
     SetBack,
 }
+
+/// Number of rotated disks.
+pub const DISKS: usize = 3;
+
+/// What happens to the rotated disk with a number, or to the fabric that pulls.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum SiteEvent {
+    /// A disk is plugged in, or pulled out without a command.
+    Connect(usize, bool),
+    /// A disk loses a pack or a root.
+    HarmDisk(usize, u32),
+    /// An operator waits until the connected disks may be unplugged.
+    CheckDisks,
+    /// A machine of the second fabric loses power just when a point has arrived.
+    InterruptPull(String),
+    /// The second fabric's bucket suffers a fault.
+    HarmPulled(BucketFault),
+    /// An operator of the second fabric verifies, pulls and maintains.
+    CheckPulled,
+}

@@ -6,17 +6,19 @@
 //! | `connection` | how a node's jobs reach it, the other nodes and the leader |
 //! | `contents` | what can be restored from it, without the repository's code |
 //! | `audit` | compares that with what the fabric shows |
+//! | `sites` | the same for rotated disks, and for a second fabric that pulls |
 
 mod audit;
 mod connection;
 mod contents;
 mod server;
+mod sites;
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use futures::StreamExt;
 use outrider_proto::ids::PointId;
@@ -32,18 +34,22 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
 use self::audit::AuditLedger;
+use self::connection::FabricLink;
 use self::contents::Contents;
 use self::server::Server;
 use super::World;
 use super::rpc::method;
 use crate::runtime;
 use crate::storage::Attachment;
-use crate::story::{BUCKET, BucketFault, CacheFault};
+use crate::story::{BUCKET, BucketFault, CacheFault, DISKS};
 
 #[derive(Default)]
 pub(super) struct Bucket {
     server: Arc<Mutex<Server>>,
     ledger: RefCell<AuditLedger>,
+    disks: [Arc<Mutex<Server>>; DISKS],
+    /// The fabric from which this one pulls.
+    source: Arc<OnceLock<FabricLink>>,
 }
 
 impl Bucket {
@@ -77,6 +83,7 @@ impl World {
         let up = ReceiverStream::new(up).inspect(move |message| {
             if let Some(storage_up::What::TargetJob(report)) = &message.what
                 && let Some(outcome) = &report.outcome
+                && !world.shape.sites
             {
                 world.target_job_ended(&report.job_id, outcome);
             }
@@ -97,6 +104,7 @@ impl World {
             let Some(message) = message else { return };
             if let Ok(rpc::StorageDown { what: Some(storage_down::What::Target(order)) }) = &message
                 && let Some(target_order::What::Start(job)) = &order.what
+                && !self.shape.sites
             {
                 self.target_job_began(job);
             }

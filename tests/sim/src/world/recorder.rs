@@ -6,7 +6,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 
 use super::clocks::Clocks;
-use crate::report::{Failure, PATCH_STATE, RARE_STATES, Report, STANDBY_STATES};
+use crate::report::{Failure, PATCH_STATE, RARE_STATES, Report, SITE_STATES, STANDBY_STATES};
 use crate::story::Fault;
 
 pub(super) struct Recorder {
@@ -44,7 +44,10 @@ impl Recorder {
 
     pub(super) fn reach(&self, state: &'static str) {
         assert!(
-            RARE_STATES.contains(&state) || STANDBY_STATES.contains(&state) || state == PATCH_STATE,
+            RARE_STATES.contains(&state)
+                || SITE_STATES.contains(&state)
+                || STANDBY_STATES.contains(&state)
+                || state == PATCH_STATE,
             "{state:?} is not listed as a rare state"
         );
         if self.report.lock().reached.insert(state.to_owned()) {

@@ -230,11 +230,15 @@ impl World {
             let is_there = |id: &PointId| {
                 contents.is_complete(*id) || locked_until_ms == 0 && ledger.expired.contains(id)
             };
-            if !shown
-                .copies
-                .iter()
-                .any(|(id, copy)| copy.taken_ms == status.copy_unix_ms && is_there(id))
-            {
+            // The locked copy may be older than the newest one.
+            let mut own =
+                shown.copies.iter().filter(|(_, copy)| copy.taken_ms <= status.copy_unix_ms);
+            let has_newest = shown.copies.iter().any(|(id, copy)| {
+                copy.taken_ms == status.copy_unix_ms
+                    && (Contents { locked_until_ms: 0, ..contents }.is_complete(*id)
+                        || ledger.expired.contains(id))
+            });
+            if !has_newest || !own.any(|(id, _)| is_there(id)) {
                 self.recorder.fail(STATUS, format!("{} shows {status:?}", vm.name));
             }
         }

@@ -1,19 +1,24 @@
 //! The connections of a storage node's jobs on the target, in place of HTTP, QUIC and gRPC.
 
 use std::ops::Range;
+use std::path::PathBuf;
 use std::rc::Rc;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
 use outrider_offsite::store::{Cursor, ListPage, Lock, ObjectStore, Version, VersionKey};
-use outrider_offsite::{OffsiteError, ProbeReport, Repository, TargetConfig};
+use outrider_offsite::{
+    FolderReport, OffsiteError, ProbeReport, Repository, RepositoryId, TargetConfig,
+};
+use outrider_proto::ids::FabricId;
 use outrider_proto::layout::Layout;
 use outrider_proto::role::Role;
 use outrider_proto::rpc;
+use outrider_proto::rpc::pulls_client::PullsClient;
 use outrider_proto::rpc::retrievals_client::RetrievalsClient;
-use outrider_storage::targets::TargetEnvironment;
+use outrider_storage::targets::{SourceFabric, TargetEnvironment, TargetJobError};
 use outrider_storage_client::{Limits, StoreClient, TransportError};
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -24,7 +29,7 @@ use tonic::Status;
 use super::cache_of;
 use super::server::{Access, ObjectVersion, Server};
 use crate::storage::{Delivery, Links, StorageTier};
-use crate::story::BUCKET;
+use crate::story::{BUCKET, DISKS};
 use crate::world::World;
 use crate::world::clocks::Clocks;
 use crate::world::network::Network;
@@ -32,6 +37,8 @@ use crate::world::rpc::{Method, method};
 
 /// A few records fill a pack, so that points share some packs and not others.
 const PACK_BYTES: usize = 1_500;
+/// The name under which the second fabric pulls.
+pub(super) const READER: &str = "reader";
 const MAX_ATTEMPTS: u32 = 3;
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 
@@ -40,6 +47,15 @@ type WorldTask = Box<dyn FnOnce(Rc<World>) + Send>;
 
 struct NodeEnvironment {
     bucket: Arc<BucketClient>,
+    disks: [Arc<Mutex<Server>>; DISKS],
+    own: FabricLink,
+    source: Arc<OnceLock<FabricLink>>,
+}
+
+/// The way to the leader and the storage nodes of a fabric.
+#[derive(Clone)]
+pub(super) struct FabricLink {
+    id: FabricId,
     storage: StorageTier,
     world: mpsc::UnboundedSender<WorldTask>,
 }
@@ -55,18 +71,24 @@ struct BucketClient {
 impl World {
     /// Lets the storage nodes that start from now on work on targets.
     pub(in crate::world) fn connect_bucket(self: &Rc<Self>) {
+        let (own, client) = (self.link(), self.bucket_client());
+        let (disks, source) = (self.bucket.disks.clone(), Arc::clone(&self.bucket.source));
+        self.storage.connect_targets(Box::new(move |node| {
+            let bucket = Arc::new(BucketClient { machine: node.to_owned(), ..client.clone() });
+            let (disks, own, source) = (disks.clone(), own.clone(), Arc::clone(&source));
+            Box::new(NodeEnvironment { bucket, disks, own, source })
+        }));
+    }
+
+    pub(super) fn link(self: &Rc<Self>) -> FabricLink {
         let (sender, mut tasks) = mpsc::unbounded_channel::<WorldTask>();
-        let (world, client, storage) =
-            (Rc::clone(self), self.bucket_client(), self.storage.clone());
+        let world = Rc::clone(self);
         spawn_local(async move {
             while let Some(task) = tasks.recv().await {
                 task(Rc::clone(&world));
             }
         });
-        self.storage.connect_targets(Box::new(move |node| {
-            let bucket = Arc::new(BucketClient { machine: node.to_owned(), ..client.clone() });
-            Box::new(NodeEnvironment { bucket, storage: storage.clone(), world: sender.clone() })
-        }));
+        FabricLink { id: self.coordinators.fabric(), storage: self.storage.clone(), world: sender }
     }
 
     /// Opens a copy of the bucket as an empty machine does.
@@ -96,7 +118,30 @@ impl TargetEnvironment for NodeEnvironment {
         config.cache_dir =
             config.cache_dir.and_then(|dir| Some(cache_of(machine).join(dir.file_name()?)));
         (config.tuning.clock, config.tuning.pack_bytes) = (clocks.of(machine), PACK_BYTES);
-        Repository::over(config, Arc::clone(&self.bucket) as _).await
+        let is_meant = |disk: &usize| {
+            config.identities.contains(&disk_identity(*disk))
+                || config.url.to_string() == format!("/media/{disk}")
+        };
+        let mut store = BucketClient::clone(&self.bucket);
+        if let Some(disk) = (0..DISKS).find(is_meant) {
+            (config.identities, store.server) =
+                (vec![disk_identity(disk)], self.disks[disk].clone());
+            store.check_connected()?;
+        }
+        Repository::over(config, Arc::new(store)).await
+    }
+
+    async fn examine(
+        &self,
+        _: &TargetConfig,
+        _: rpc::ProbeWork,
+        _: PathBuf,
+    ) -> Result<FolderReport, OffsiteError> {
+        Ok(FolderReport { exists: true, is_enrolled: false, is_local: false })
+    }
+
+    fn source(&self, _: &rpc::PullSource) -> Result<Box<dyn SourceFabric>, TargetJobError> {
+        Ok(Box::new(self.source.get().expect("only the second fabric pulls").clone()))
     }
 
     async fn probe(&self, config: TargetConfig) -> Result<ProbeReport, OffsiteError> {
@@ -104,7 +149,7 @@ impl TargetEnvironment for NodeEnvironment {
     }
 
     fn client(&self, layout: watch::Receiver<Layout>) -> Result<StoreClient, TransportError> {
-        let transport = self.storage.transport(&self.bucket.machine, Role::Storage);
+        let transport = self.own.storage.transport(&self.bucket.machine, Role::Storage);
         Ok(StoreClient::over(transport, layout, Limits::default()))
     }
 
@@ -112,27 +157,63 @@ impl TargetEnvironment for NodeEnvironment {
         &self,
         request: rpc::BeginRetrievalRequest,
     ) -> Result<rpc::RetrievalAccess, Status> {
-        self.call(method!(RetrievalsClient::begin_retrieval), request).await
+        self.own
+            .call(
+                (Role::Storage, &self.bucket.machine),
+                method!(RetrievalsClient::begin_retrieval),
+                request,
+            )
+            .await
     }
 
     async fn commit_retrieval(
         &self,
         request: rpc::CommitImportRequest,
     ) -> Result<rpc::CommitReply, Status> {
-        self.call(method!(RetrievalsClient::commit_retrieval), request).await
+        self.own
+            .call(
+                (Role::Storage, &self.bucket.machine),
+                method!(RetrievalsClient::commit_retrieval),
+                request,
+            )
+            .await
     }
 }
 
-impl NodeEnvironment {
+pub(super) fn disk_identity(disk: usize) -> RepositoryId {
+    format!("{disk:032}").parse().expect("a UUID")
+}
+
+#[async_trait]
+impl SourceFabric for FabricLink {
+    fn id(&self) -> FabricId {
+        self.id
+    }
+
+    async fn pull(&self, request: &rpc::PullRequest) -> Result<rpc::PullReply, Status> {
+        self.call((Role::Reader, READER), method!(PullsClient::pull), request.clone()).await
+    }
+
+    fn reader(&self, layout: watch::Receiver<Layout>) -> Result<StoreClient, TransportError> {
+        Ok(StoreClient::over(
+            self.storage.transport(READER, Role::Reader),
+            layout,
+            Limits::default(),
+        ))
+    }
+}
+
+impl FabricLink {
     async fn call<Q: Clone + Send + 'static, A: Send + 'static>(
         &self,
+        (role, name): (Role, &str),
         method: Method<Q, A>,
         request: Q,
     ) -> Result<A, Status> {
-        let (node, (answer, answered)) = (self.bucket.machine.clone(), oneshot::channel());
+        let (node, (answer, answered)) = (name.to_owned(), oneshot::channel());
         let _ = self.world.send(Box::new(move |world| {
             spawn_local(async move {
-                answer.send(world.call((Role::Storage, &node), method, request).await).is_ok()
+                answer.send(world.call((role, &node), method, request).await).is_ok()
             });
         }));
         answered.await.expect("the world outlives its nodes")
@@ -144,6 +225,7 @@ impl BucketClient {
     async fn request<T>(&self, serve: impl Fn(&mut Server) -> T) -> Result<T, OffsiteError> {
         for _ in 0..MAX_ATTEMPTS {
             if self.arrives().await {
+                self.check_connected()?;
                 let answer = serve(&mut self.server.lock());
                 if self.arrives().await {
                     return Ok(answer);
@@ -152,6 +234,14 @@ impl BucketClient {
             sleep(RETRY_DELAY).await;
         }
         Err(OffsiteError::Unavailable { target: BUCKET.into(), reason: "no answer".into() })
+    }
+
+    fn check_connected(&self) -> Result<(), OffsiteError> {
+        let (target, fabric) = ("disks:/media".to_owned(), FabricId::from_bytes([0; 16]));
+        match self.server.lock().is_unplugged {
+            true => Err(OffsiteError::NotConnected { target, fabric }),
+            false => Ok(()),
+        }
     }
 
     async fn arrives(&self) -> bool {

@@ -16,6 +16,8 @@ pub(super) struct Server {
     pub(super) has_lost_marks: bool,
     /// The keys that an intruder has tried to delete.
     pub(super) attacked: Vec<String>,
+    /// Of a rotated disk.
+    pub(super) is_unplugged: bool,
 }
 
 #[derive(Clone, Default)]
