@@ -21,8 +21,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::stream::BoxStream;
+use outrider_postgres::InvalidWalFile;
 use outrider_proto::source::check_stream_name;
-use outrider_proto::wal::InvalidWalFile;
 use serde::Deserialize;
 use tokio::sync::{Mutex, oneshot};
 

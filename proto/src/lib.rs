@@ -32,7 +32,6 @@ mod target_url;
 pub mod ticket;
 pub mod time_window;
 pub mod tree;
-pub mod wal;
 pub mod windows_names;
 pub mod wire;
 

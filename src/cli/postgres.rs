@@ -4,8 +4,8 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
+use outrider_postgres::WalFile;
 use outrider_proto::rpc::ReadAccessRequest;
-use outrider_proto::wal::WalFile;
 use outrider_terminal::{CommandResult, output};
 use serde::Serialize;
 

@@ -1,10 +1,10 @@
 //! The backup of a stream. It has no checkpoint and no base, and an interrupted attempt starts over.
 
+use outrider_postgres::WalPosition;
 use outrider_proto::ids::{DiskId, VmIncarnation};
 use outrider_proto::manifest::{Manifest, StreamManifest};
 use outrider_proto::model::A_STREAM;
 use outrider_proto::rpc::{self, Consistency};
-use outrider_proto::wal::WalPosition;
 use outrider_repository::{PointError, missing_records};
 
 use super::{BackupAttempt, ask_as_holder, capture, commit, consistency, hooks};

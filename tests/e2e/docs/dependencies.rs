@@ -23,12 +23,13 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "outrider-offsite",
         ],
     ),
-    ("outrider-state", &["outrider-settings", "outrider-proto"]),
+    ("outrider-state", &["outrider-postgres", "outrider-settings", "outrider-proto"]),
     ("outrider-control", &["outrider-proto", "outrider-process", "outrider-state"]),
     ("outrider-raft", &["outrider-proto", "outrider-process", "outrider-format", "outrider-state"]),
     (
         "outrider-coordinator",
         &[
+            "outrider-postgres",
             "outrider-api",
             "outrider-settings",
             "outrider-state",
@@ -70,6 +71,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ),
     ("outrider-disk", &[]),
     ("outrider-files", &["outrider-proto", "outrider-repository", "outrider-disk"]),
+    ("outrider-postgres", &["outrider-proto"]),
     ("outrider-wmi", &[]),
     (
         "outrider-hypervisor",
@@ -132,6 +134,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     (
         "outrider-node",
         &[
+            "outrider-postgres",
             "outrider-repository",
             "outrider-proto",
             "outrider-process",

@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
+use outrider_postgres::WalFile;
 use outrider_process::runtime::tasks::TaskSpawner;
 use outrider_proto::ids::{VmGuid, VmKey, VmRole};
 use outrider_proto::role::Role;
 use outrider_proto::rpc;
 use outrider_proto::rpc::streams_server::{Streams, StreamsServer};
 use outrider_proto::source::{WAL_SUFFIX, check_stream_name, is_guest};
-use outrider_proto::wal::WalFile;
 use outrider_raft::caller;
 use outrider_state::facts::BackupKind;
 use outrider_state::inventory::vms::VmReport;

@@ -1,7 +1,7 @@
 //! WAL archives in the catalogue, and which of their files base backups need.
 
+use outrider_postgres::{ArchivedFile, WalArchive, WalFile, WalPosition};
 use outrider_proto::ids::VmKey;
-use outrider_proto::wal::{ArchivedFile, WalArchive, WalFile, WalPosition};
 
 use crate::State;
 use crate::points::{Point, order};

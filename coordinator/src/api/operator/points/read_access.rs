@@ -1,9 +1,9 @@
 //! Gives an operator read access to a recovery point.
 
+use outrider_postgres::WalFile;
 use outrider_proto::ids::{DomainId, PointId, VmKey};
 use outrider_proto::layout::Layout;
 use outrider_proto::status::status;
-use outrider_proto::wal::WalFile;
 use outrider_proto::{error_code, rpc};
 use outrider_raft::ProposeError;
 use outrider_state::points::Point;

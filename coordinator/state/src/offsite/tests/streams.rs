@@ -1,7 +1,7 @@
 //! Retention of streams and WAL files, in the fabric and on a target.
 
+use outrider_postgres::WalPosition;
 use outrider_proto::ids::{FabricId, VmGuid};
-use outrider_proto::wal::WalPosition;
 
 use super::*;
 use crate::facts::DiskInfo;

@@ -2,9 +2,8 @@
 
 use std::str::FromStr;
 
+use outrider_proto::ids::CheckpointId;
 use uuid::Uuid;
-
-use crate::ids::CheckpointId;
 
 const TAR_BLOCK: usize = 512;
 
