@@ -5,7 +5,6 @@ use std::net::SocketAddr;
 use outrider_process::identity::IdentityError;
 use outrider_process::identity::generation::GenerationError;
 use outrider_process::net::ports::BindError;
-use outrider_wmi::WmiError;
 
 /// An error that stops the process.
 #[derive(Debug, thiserror::Error)]
@@ -44,7 +43,7 @@ pub enum NodeError {
     Bind(#[from] BindError),
     /// The hypervisor cannot be reached.
     #[error("the hypervisor of this host cannot be used: {0}")]
-    Hypervisor(#[source] WmiError),
+    Hypervisor(#[source] Box<dyn std::error::Error + Send + Sync>),
     /// This build has no transport to Hyper-V.
     #[error(
         "hypervisor = \"hyperv\" needs Windows with the Hyper-V role; on Linux use hypervisor = \"qemu\""

@@ -57,7 +57,7 @@ pub(crate) async fn connect(
                         tracing::warn!(error = %e, "waiting for the hypervisor");
                         tokio::time::sleep(backoff.next_wait()).await;
                     }
-                    Err(e) => return Err(NodeError::Hypervisor(e)),
+                    Err(e) => return Err(NodeError::Hypervisor(e.into())),
                 }
             };
             let files = Arc::new(LabFiles::new(&lab.address, config.name.clone()));
@@ -105,7 +105,7 @@ async fn connect_qemu(
 /// role that is added later needs no restart of the agent.
 #[cfg(windows)]
 fn this_host(config: &Config) -> Result<Backend, NodeError> {
-    let wmi = outrider_wmi::com::ComWmi::start().map_err(NodeError::Hypervisor)?;
+    let wmi = outrider_wmi::com::ComWmi::start().map_err(|e| NodeError::Hypervisor(e.into()))?;
     let files = Arc::new(outrider_wmi::files::WindowsFiles::new());
     Ok(hypervisor(
         HyperV::new(Arc::new(wmi), files, config.jobs.clone()).with_config(config.hyperv),

@@ -11,6 +11,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use outrider_disk::block_file::ByteSource;
 use outrider_hypervisor::{
     FailoverCluster, HostFacts, HostInventory, Hypervisor, HypervisorError, Inventory,
     InventoryEvent, VmSearchResult, VmState, VmSummary,
@@ -18,7 +19,6 @@ use outrider_hypervisor::{
 use outrider_process::net::network::Subnet;
 use outrider_proto::ids::VmGuid;
 use outrider_proto::model::Capabilities;
-use outrider_wmi::files::HostFiles;
 use tokio::sync::mpsc;
 
 use crate::HyperV;
@@ -40,8 +40,8 @@ impl HostInventory for HyperV {
         }
     }
 
-    fn files(&self) -> Arc<dyn HostFiles> {
-        self.files.clone()
+    fn open_file(&self, path: &std::path::Path) -> std::io::Result<Arc<dyn ByteSource>> {
+        crate::source_files::open(&*self.files, path)
     }
 
     async fn inventory(&self) -> Result<Inventory, HypervisorError> {

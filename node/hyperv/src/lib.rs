@@ -25,6 +25,7 @@ mod inventory;
 mod provider;
 pub mod qualify;
 mod restore;
+mod source_files;
 mod vm;
 mod wql;
 

@@ -5,10 +5,11 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use outrider_disk::DiskError;
+use outrider_disk::block_file::{BlockFile, ByteSource};
 use outrider_proto::ids::{DiskId, VmGuid};
 use outrider_proto::model::Capabilities;
 use outrider_proto::windows_names::NodeName;
-use outrider_wmi::files::{HostFiles, PlainFiles};
 use tokio::sync::mpsc;
 
 use super::facts::{DiskFileFormat, StorageVolume, VmFacts};
@@ -253,9 +254,16 @@ pub trait HostInventory: Send + Sync + 'static {
         Capabilities { lists_stopped_vms: true, ..Capabilities::default() }
     }
 
-    /// Opens source files of this host.
-    fn files(&self) -> Arc<dyn HostFiles> {
-        Arc::new(PlainFiles)
+    /// Opens a file of a VM for reading. Blocks.
+    ///
+    /// # Errors
+    /// The operating system's error.
+    fn open_file(&self, path: &std::path::Path) -> std::io::Result<Arc<dyn ByteSource>> {
+        match BlockFile::open(path) {
+            Ok(file) => Ok(Arc::new(file)),
+            Err(DiskError::Io { source, .. }) => Err(source),
+            Err(other) => Err(std::io::Error::other(other)),
+        }
     }
 
     /// When this host was started, Unix milliseconds. `None` for hypervisors whose change tracking

@@ -48,7 +48,7 @@ pub use boot::{BootCheck, BootEvidence, BootReport, BootTest, CONSOLE_LINES};
 pub use cluster::{FailoverCluster, VmSearchResult};
 pub use dirty_bitmaps::DirtyBitmaps;
 pub use error::{BackendError, HypervisorError, RetryHint};
-pub use frozen::{FrozenSource, open_chain, read_exact};
+pub use frozen::FrozenSource;
 pub use guardians::GuardianStore;
 pub use guest_files::GuestFileCopy;
 pub use instant_recovery::{ExportGuard, ExportedDisk, InstantRecovery};

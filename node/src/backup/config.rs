@@ -95,8 +95,8 @@ impl ConfigSets {
 
     /// The size of a file, if the manifest has room for its chunks.
     async fn admit(&mut self, context: &JobContext, path: &Path) -> Result<u64, JobError> {
-        let (files, file) = (context.source.files(), path.to_owned());
-        let size = context.pool.read(0, move || files.open_read(&file)?.len()).await?.0;
+        let (source, file) = (context.source.clone(), path.to_owned());
+        let size = context.pool.read(0, move || source.open_file(&file)?.size()).await?.0;
         let size = size.map_err(JobError::file("read", path))?;
         self.chunks += usize::try_from(size.div_ceil(self.chunk_size.into())).unwrap_or(usize::MAX);
         if self.chunks > MAX_CHUNKS {

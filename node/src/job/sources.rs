@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use outrider_disk::{DiskError, DiskInfo, RangeSet, ReadDisk};
-use outrider_hypervisor::{Backend, FrozenSource, read_exact};
+use outrider_hypervisor::{Backend, FrozenSource};
 use outrider_proto::journal::FileStamp;
 use parking_lot::RwLock;
 use tokio_util::task::TaskTracker;
@@ -100,8 +100,8 @@ impl SourceSet {
     }
 
     fn read_file_once(&self, path: &Path, limit: u64) -> io::Result<Vec<u8>> {
-        let file = self.source.files().open_read(path)?;
-        let length = file.len()?;
+        let file = self.source.open_file(path)?;
+        let length = file.size()?;
         if length > limit {
             return Err(io::Error::new(
                 io::ErrorKind::FileTooLarge,
@@ -109,7 +109,7 @@ impl SourceSet {
             ));
         }
         let mut bytes = vec![0; usize::try_from(length).map_err(io::Error::other)?];
-        read_exact(&*file, 0, &mut bytes)?;
+        file.read_exact_at(0, &mut bytes)?;
         Ok(bytes)
     }
 
@@ -119,7 +119,7 @@ impl SourceSet {
     /// I/O errors; [`io::ErrorKind::UnexpectedEof`] beyond its end.
     pub fn read_part(&self, path: &Path, offset: u64, buf: &mut [u8]) -> io::Result<()> {
         let _open = self.open.token();
-        read_exact(&*self.source.files().open_read(path)?, offset, buf)
+        self.source.open_file(path)?.read_exact_at(offset, buf)
     }
 
     /// Waits until all files opened here are closed. Does not close them itself: their holders have

@@ -8,8 +8,6 @@
 pub(crate) mod aligned;
 mod certificates;
 #[cfg(windows)]
-mod file_index;
-#[cfg(windows)]
 mod privilege;
 mod rights;
 #[cfg(windows)]
@@ -21,8 +19,6 @@ use std::path::Path;
 use std::sync::Arc;
 
 pub use self::certificates::CertificateAction;
-#[cfg(windows)]
-pub use self::file_index::file_index;
 #[cfg(windows)]
 pub use self::windows::WindowsFiles;
 
@@ -149,13 +145,6 @@ impl HostFile for PlainFile {
     fn len(&self) -> io::Result<u64> {
         Ok(self.0.metadata()?.len())
     }
-}
-
-/// The file's inode number. Blocks.
-#[cfg(unix)]
-#[must_use]
-pub fn file_index(path: &Path) -> Option<u64> {
-    path.metadata().ok().as_ref().map(std::os::unix::fs::MetadataExt::ino)
 }
 
 #[cfg(unix)]

@@ -75,7 +75,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("outrider-wmi", &[]),
     (
         "outrider-hypervisor",
-        &["outrider-disk", "outrider-files", "outrider-process", "outrider-proto", "outrider-wmi"],
+        &["outrider-disk", "outrider-files", "outrider-process", "outrider-proto"],
     ),
     ("outrider-export", &["outrider-disk", "outrider-files", "outrider-process", "outrider-proto"]),
     (
@@ -142,7 +142,6 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "outrider-storage-client",
             "outrider-disk",
             "outrider-files",
-            "outrider-wmi",
             "outrider-hypervisor",
         ],
     ),
@@ -158,7 +157,6 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "outrider-node",
             "outrider-hypervisor",
             "outrider-disk",
-            "outrider-wmi",
             "outrider-coordinator",
             "outrider-control",
             "outrider-raft",

@@ -6,9 +6,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use outrider_disk::{ByteRange, DiskError, DiskFormat, DiskInfo, DiskKind, RangeSet, ReadDisk};
-use outrider_hypervisor::{FrozenSource, open_chain};
+use outrider_hypervisor::FrozenSource;
 use outrider_wmi::files::{Attached, HostFiles};
 use uuid::Uuid;
+
+use crate::source_files::open_chain;
 
 /// Block size for large reads when the system reports none, in bytes.
 const BLOCK: u32 = 2 << 20;

@@ -7,7 +7,7 @@ use outrider_hypervisor::history::{DiskHistory, TrackingContinuity};
 use outrider_hypervisor::paths::is_within;
 use outrider_hypervisor::{
     BackupSource, Checkpoint, CheckpointRequest, FrozenDisk, HostInventory, HypervisorError,
-    ReferencePoint, open_chain,
+    ReferencePoint,
 };
 use outrider_proto::ids::VmGuid;
 use outrider_wmi::Object;
@@ -19,6 +19,7 @@ use crate::backup::attached::AttachedDisk;
 use crate::backup::checkpoint::{SERVICE, is_virtual_disk};
 use crate::backup::user_checkpoints::USER_CHECKPOINT;
 use crate::provider::{Call, is_same_path};
+use crate::source_files::open_chain;
 use crate::wql::{self, SETTINGS};
 
 /// Values of UserSnapshotType.

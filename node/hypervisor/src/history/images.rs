@@ -61,9 +61,13 @@ impl ImageFile {
         let metadata = path.metadata().ok().filter(std::fs::Metadata::is_file);
         let age =
             metadata.as_ref().and_then(|file| file.created().ok()?.duration_since(UNIX_EPOCH).ok());
+        #[cfg(unix)]
+        let inode = metadata.as_ref().map(std::os::unix::fs::MetadataExt::ino);
+        #[cfg(windows)]
+        let inode = metadata.and_then(|_| super::file_index::file_index(path));
         Self {
             path: path.display().to_string(),
-            inode: metadata.and_then(|_| outrider_wmi::files::file_index(path)).unwrap_or(0),
+            inode: inode.unwrap_or(0),
             created_ns: age.and_then(|age| age.as_nanos().try_into().ok()).unwrap_or(0),
             ..Self::default()
         }

@@ -26,7 +26,6 @@ use outrider_hypervisor::{
 use outrider_process::net::network::Subnet;
 use outrider_proto::ids::{JobId, PointId, VmGuid};
 use outrider_proto::model::Capabilities;
-use outrider_wmi::files::{HostFiles, PlainFiles};
 use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 use tokio::sync::mpsc;
 use tokio::time::sleep;
@@ -118,10 +117,6 @@ impl HostInventory for Host {
             features: self.features(),
             ..Capabilities::of_legacy_agent(self.name())
         }
-    }
-
-    fn files(&self) -> Arc<dyn HostFiles> {
-        Arc::new(PlainFiles)
     }
 
     async fn host_started(&self) -> Result<Option<u64>, HypervisorError> {

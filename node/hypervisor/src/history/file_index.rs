@@ -9,9 +9,8 @@ use windows::Win32::Foundation::HANDLE;
 use windows::Win32::Storage::FileSystem::{BY_HANDLE_FILE_INFORMATION, GetFileInformationByHandle};
 
 /// The file's index, if its file system has one. Blocks.
-#[must_use]
 #[expect(unsafe_code, reason = "the standard library's accessor is unstable")]
-pub fn file_index(path: &Path) -> Option<u64> {
+pub(super) fn file_index(path: &Path) -> Option<u64> {
     // A handle without access rights does not conflict with that of a running VM.
     let file = OpenOptions::new().access_mode(0).open(path).ok()?;
     let mut info = BY_HANDLE_FILE_INFORMATION::default();
