@@ -38,28 +38,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         Path::new(&std::env::var("OUT_DIR")?).join("schema.txt"),
         schema(&descriptors)?,
     )?;
-    let stored = [
-        "StandbyPolicy",
-        "StandbyOptions",
-        "StandbyResult",
-        "StandbyWork",
-        "StandbyReport",
-        "SwitchChoice",
-        "BootCheck",
-    ];
-    let with_serde = |builder: tonic_prost_build::Builder, name| {
-        builder.type_attribute(
-            format!(".outrider.v1.{name}"),
-            "#[derive(serde::Serialize, serde::Deserialize)] #[serde(default)]",
-        )
-    };
-    stored
-        .into_iter()
-        .fold(tonic_prost_build::configure(), with_serde)
-        .type_attribute(
-            ".outrider.v1.StandbyOperation",
-            "#[derive(serde::Serialize, serde::Deserialize)]",
-        )
+    tonic_prost_build::configure()
         .build_transport(true)
         .boxed(".outrider.v1.TargetOrder.what.start")
         .boxed(".outrider.v1.StorageUp.what.target_job")

@@ -8,13 +8,13 @@ use std::time::Duration;
 
 use outrider_proto::ids::VmKey;
 use outrider_proto::model::HostFeature;
-use outrider_proto::rpc::{
-    StandbyOperation as Kind, StandbyPhase, StandbyPolicy, StandbyReport, StandbyReports,
-};
+use outrider_proto::rpc::{StandbyOperation as Kind, StandbyPhase, StandbyReports};
 use outrider_state::groups::roster::MembershipIndex;
 use outrider_state::inventory::vms::Vm;
 use outrider_state::points::Point;
-use outrider_state::standby::{Operation, Standby, StandbyChange, Step};
+use outrider_state::standby::{
+    Operation, Standby, StandbyChange, StandbyPolicy, StandbyReport, Step,
+};
 use outrider_state::{Change, State};
 
 pub use self::steps::running_original;
@@ -41,7 +41,7 @@ impl StandbyController {
     pub(crate) fn reported(&mut self, host: &str, reports: StandbyReports) {
         self.reports.insert(
             host.to_owned(),
-            reports.all.into_iter().map(|it| (it.vm.clone(), it)).collect(),
+            reports.all.into_iter().map(|it| (it.vm.clone(), it.into())).collect(),
         );
         self.unread.insert(host.to_owned());
     }
@@ -263,8 +263,8 @@ mod tests {
             host: "hv2".into(),
         })));
         let mut controller = StandbyController::default();
-        let mut survey = |report, state: &State| {
-            controller.reported("hv2", StandbyReports { all: vec![report] });
+        let mut survey = |report: StandbyReport, state: &State| {
+            controller.reported("hv2", StandbyReports { all: vec![report.into()] });
             controller
                 .news(&vm, &state.standbys.vms[&vm], state)
                 .map(|it| Change::Standby(Box::new(it)))

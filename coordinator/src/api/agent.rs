@@ -392,8 +392,9 @@ impl Agent for AgentService {
                 })
                 .await;
             }
-            if let Some((vm, report)) =
-                self.read(|state| Some(state.jobs.get(job)?.vm.clone())).zip(r.standby)
+            if let Some((vm, report)) = self
+                .read(|state| Some(state.jobs.get(job)?.vm.clone()))
+                .zip(r.standby.map(Into::into))
             {
                 self.await_inventory(&vm, |state| !state.overtakes_inventory(&vm, &report)).await;
                 let change = StandbyChange::Report { vm, host: peer.name.clone(), report };

@@ -3,17 +3,19 @@
 
 mod failover;
 mod operation;
+mod stored;
 
 use std::collections::BTreeMap;
 
 use imbl::OrdMap;
 use outrider_proto::ids::{GroupId, JobId, PointId, VmKey};
-use outrider_proto::rpc::{StandbyPhase, StandbyPolicy, StandbyReport, StandbyResult, StandbyWork};
+use outrider_proto::rpc::StandbyPhase;
 use serde::{Deserialize, Serialize};
 
 pub use self::failover::Failover;
 pub(crate) use self::failover::ORIGINAL_SUFFIX;
 pub use self::operation::{Operation, Step};
+pub use self::stored::*;
 use crate::jobs::NewJob;
 use crate::points::Point;
 use crate::{Outcome, Refusal, State};

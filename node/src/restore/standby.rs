@@ -102,7 +102,9 @@ async fn carry_out(
     };
     let mut standby = OpenStandby { host, file, record, notes: Vec::new() };
     if let Some(policy) = &work.policy {
-        standby.record.switches.clone_from(&policy.switches);
+        let switches = policy.switches.iter().cloned();
+        standby.record.switches =
+            switches.map(|it| record::SwitchMapping { from: it.from, to: it.to }).collect();
     }
     let result = match work.action() {
         Update | Verify | Resync => Box::pin(standby.update(context, reader, work)).await,

@@ -126,7 +126,7 @@ pub enum Sickness {
 #[serde(rename_all = "snake_case")]
 pub enum StandbyEvent {
     /// An operator begins an operation.
-    Operate(StandbyOperation),
+    Operate(#[serde(with = "outrider_state::standby::OperationName")] StandbyOperation),
     /// An operator starts the standby on its own host.
     FailOverLocally,
     /// The side that has the VM's name is backed up.

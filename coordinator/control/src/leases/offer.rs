@@ -198,7 +198,7 @@ fn work(work: &Work, policy: &BackupPolicy, state: &State) -> WireWork {
             (RestoreKind::Vm, true) => WireWork::UndoRestore(restore(r, state)),
             (RestoreKind::Vm | RestoreKind::Instant, false) => WireWork::Restore(restore(r, state)),
         },
-        Work::Standby(job) => WireWork::Standby(job.work.clone()),
+        Work::Standby(job) => WireWork::Standby(job.work.clone().into()),
         Work::Cleanup { why } => WireWork::Cleanup(rpc::CleanupWork { why: why.clone() }),
     }
 }
@@ -224,12 +224,7 @@ fn restore(r: &Restore, state: &State) -> rpc::RestoreWork {
         with_checkpoints: r.options.with_checkpoints,
         checkpoint: r.options.checkpoint.clone(),
         keep_replaced: r.options.keep_replaced,
-        boot_check: r.options.boot_check.as_ref().map(|check| rpc::BootCheck {
-            patience_ms: check.timeout_ms,
-            text: check.text.clone(),
-            screen: check.screen,
-            port: check.port.clone(),
-        }),
+        boot_check: r.options.boot_check.clone().map(Into::into),
         instant: r.kind == RestoreKind::Instant,
         replace: r.options.replace.clone(),
         discard: matches!(r.kind, RestoreKind::Test(_)),

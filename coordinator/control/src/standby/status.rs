@@ -1,10 +1,10 @@
 //! Judges each standby, for lists, metrics and alarms alike. Pure.
 
 use outrider_proto::ids::VmKey;
-use outrider_proto::rpc::{self, StandbyOperation, StandbyPhase, StandbyResult};
+use outrider_proto::rpc::{self, StandbyOperation, StandbyPhase};
 use outrider_proto::shell::quote;
 use outrider_state::State;
-use outrider_state::standby::Standby;
+use outrider_state::standby::{Standby, StandbyResult};
 
 use super::steps::present;
 use crate::alarm::{Alarm, AlarmCode};
@@ -52,9 +52,9 @@ pub fn list(state: &State, is_attached: impl Fn(&str) -> bool, now_ms: u64) -> V
             active_vm: standby.failover.as_ref().map(|it| (&it.active).into()),
             failed_over_unix_ms: standby.failover.as_ref().map_or(0, |it| it.since_ms),
             progress,
-            last_update: standby.last_update.clone(),
-            last_test: standby.last_test.clone(),
-            last_operation: standby.last_operation.clone(),
+            last_update: standby.last_update.clone().map(Into::into),
+            last_test: standby.last_test.clone().map(Into::into),
+            last_operation: standby.last_operation.clone().map(Into::into),
             missing_disks: state
                 .standby_point(standby)
                 .map_or(0, |it| (it.missing_disks().len() + it.excluded_disks.len()) as u32),

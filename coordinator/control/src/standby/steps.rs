@@ -1,14 +1,16 @@
 //! Turns the current step of an operation into a job.
 
 use outrider_proto::ids::VmKey;
-use outrider_proto::rpc::{StandbyAction, StandbyPolicy, StandbyWork};
+use outrider_proto::rpc::StandbyAction;
 use outrider_proto::windows_names::WindowsPath;
 use outrider_state::State;
 use outrider_state::facts::BackupKind;
 use outrider_state::inventory::vms::Vm;
 use outrider_state::jobs::{Job, Restore, RestoreOptions, Work};
 use outrider_state::points::Point;
-use outrider_state::standby::{Advance, Operation, Standby, StandbyChange, StandbyJob, Step};
+use outrider_state::standby::{
+    Advance, Operation, Standby, StandbyChange, StandbyJob, StandbyPolicy, StandbyWork, Step,
+};
 
 use crate::context::Context;
 use crate::schedule::LeaderFacts;
@@ -235,7 +237,7 @@ fn folder(policy: &StandbyPolicy, folders: &[String]) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use outrider_proto::rpc::SwitchChoice;
+    use outrider_state::standby::SwitchChoice;
 
     use super::*;
 

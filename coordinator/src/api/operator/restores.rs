@@ -13,7 +13,7 @@ use outrider_proto::model::HostFeature;
 use outrider_proto::rpc;
 use outrider_proto::source::GUEST_PREFIX;
 use outrider_state::inventory::vms::Vm;
-use outrider_state::jobs::{BootCheck, NewJob, Restore, RestoreKind, RestoreOptions, Work};
+use outrider_state::jobs::{NewJob, Restore, RestoreKind, RestoreOptions, Work};
 use outrider_state::points::Point;
 use outrider_state::{State, levels};
 use tonic::Status;
@@ -107,12 +107,7 @@ pub(super) fn job(state: &State, r: rpc::RestoreRequest) -> Result<NewJob, Statu
         with_checkpoints: r.with_checkpoints,
         checkpoint: r.checkpoint,
         keep_replaced: r.keep_replaced,
-        boot_check: r.boot_check.map(|check| BootCheck {
-            timeout_ms: check.patience_ms,
-            text: check.text,
-            screen: check.screen,
-            port: check.port,
-        }),
+        boot_check: r.boot_check.map(Into::into),
         volume: String::new(),
         original_manifest: None,
     };

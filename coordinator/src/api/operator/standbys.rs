@@ -7,7 +7,7 @@ use outrider_control::standby::{running_original, status};
 use outrider_proto::ids::{JobId, PointId, VmKey};
 use outrider_proto::model::{HostFeature, parse};
 use outrider_proto::rpc::{self, StandbyOperation as Kind};
-use outrider_state::standby::{Operation, StandbyChange};
+use outrider_state::standby::{Operation, StandbyChange, StandbyPolicy};
 use outrider_state::{Change, Refusal, State};
 use tonic::Status;
 
@@ -32,7 +32,7 @@ impl OperatorService {
             let policies = state.standbys.policies.iter().filter_map(|(id, policy)| {
                 Some(rpc::GroupStandbyPolicy {
                     group: state.groups.get(id)?.name.clone(),
-                    policy: Some(policy.clone()),
+                    policy: Some(policy.clone().into()),
                 })
             });
             rpc::StandbyList { standbys, policies: policies.collect() }
@@ -77,7 +77,7 @@ impl OperatorService {
 pub(super) fn checked(
     state: &State,
     mut policy: rpc::StandbyPolicy,
-) -> Result<rpc::StandbyPolicy, Status> {
+) -> Result<StandbyPolicy, Status> {
     if policy.hosts.is_empty() || (1..MIN_TEST_INTERVAL_MS).contains(&policy.test_every_ms) {
         return Err(Status::invalid_argument(
             "a standby policy needs a host, and at least an hour between two tests",
@@ -96,7 +96,7 @@ pub(super) fn checked(
     if policy.max_lag_ms == 0 {
         policy.max_lag_ms = status::DEFAULT_MAX_LAG_MS;
     }
-    Ok(policy)
+    Ok(policy.into())
 }
 
 /// The key of a standby. Its original may be forgotten, or share its name with another VM.
@@ -165,7 +165,7 @@ fn operations(
         Ok((
             key,
             Operation {
-                options: request.options.clone().unwrap_or_default(),
+                options: request.options.clone().unwrap_or_default().into(),
                 order: wanted.order.unwrap_or(u32::MAX),
                 delay_ms: wanted.delay_ms,
                 ..new

@@ -4,7 +4,7 @@
 //! no history ever holds both branches.
 
 use outrider_proto::ids::{CleanupTaskId, PointId, VmGuid, VmKey, VmRole};
-use outrider_proto::rpc::{StandbyPhase, StandbyReport};
+use outrider_proto::rpc::StandbyPhase;
 use outrider_proto::source::derived_id;
 use serde::{Deserialize, Serialize};
 
@@ -15,6 +15,7 @@ use crate::jobs::cleanup::CleanupTask;
 use crate::parts::Handover;
 use crate::parts::rules::pass_on;
 use crate::points::Point;
+use crate::standby::StandbyReport;
 use crate::workloads::Branch;
 use crate::{Refusal, State};
 

@@ -3,10 +3,10 @@
 use std::collections::VecDeque;
 
 use outrider_proto::ids::{JobId, PointId, VmKey};
-use outrider_proto::rpc::{StandbyOperation as Kind, StandbyOptions, StandbyPhase, StandbyResult};
+use outrider_proto::rpc::{StandbyOperation as Kind, StandbyPhase};
 use serde::{Deserialize, Serialize};
 
-use super::{Advance, Standby};
+use super::{Advance, OperationName, Standby, StandbyOptions, StandbyResult};
 use crate::facts::Consistency;
 use crate::jobs::{JobEnd, JobStage};
 use crate::{Outcome, Refusal, State};
@@ -15,6 +15,7 @@ use crate::{Outcome, Refusal, State};
 pub struct Operation {
     /// Shared by those that began together.
     pub id: JobId,
+    #[serde(with = "OperationName")]
     pub kind: Kind,
     /// The leader has begun it, and not an operator.
     pub is_automatic: bool,

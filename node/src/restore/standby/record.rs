@@ -9,7 +9,7 @@ use outrider_hypervisor::lease::Lease;
 use outrider_process::io::fs::create_dir_durable;
 use outrider_proto::ids::{JobId, PointId, VmGuid};
 use outrider_proto::manifest::{DiskManifest, Machine};
-use outrider_proto::rpc::{StandbyPhase, StandbyReport, SwitchChoice};
+use outrider_proto::rpc::{StandbyPhase, StandbyReport};
 use serde::{Deserialize, Serialize};
 
 use crate::job::{JobError, record_file};
@@ -26,7 +26,7 @@ pub(super) struct Record {
     pub(super) id: JobId,
     pub(super) revision: u64,
     pub(super) folder: PathBuf,
-    pub(super) switches: Vec<SwitchChoice>,
+    pub(super) switches: Vec<SwitchMapping>,
     pub(super) phase: Phase,
     pub(super) contents: Option<Contents>,
     /// The registered VM. Without it, a crash may still have left one.
@@ -115,6 +115,13 @@ impl Record {
             guid: self.guid.map(|it| it.to_string()).unwrap_or_default(),
         }
     }
+}
+
+/// A virtual switch of the original, and the one that the standby uses instead.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct SwitchMapping {
+    pub(super) from: String,
+    pub(super) to: String,
 }
 
 /// The file of a record. While any clone exists, no other task or process works on the standby.

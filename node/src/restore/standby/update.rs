@@ -11,7 +11,7 @@ use outrider_hypervisor::{NewDisk, TrialDepth, VmDisk};
 use outrider_process::io::fs::{create_dir_durable, free_space, sync_dir};
 use outrider_proto::ids::{ChunkId, VmKey};
 use outrider_proto::manifest::{DiskManifest, Manifest};
-use outrider_proto::rpc::{RestoreWork, StandbyAction, StandbyWork};
+use outrider_proto::rpc::{RestoreWork, StandbyAction, StandbyWork, SwitchChoice};
 use outrider_proto::standby::standby_name;
 
 use super::Host;
@@ -113,7 +113,12 @@ impl OpenStandby<'_> {
             point_id: work.point_id.clone(),
             manifest_id: work.manifest_id.clone(),
             target_folder: self.record.folder.display().to_string(),
-            switches: self.record.switches.clone(),
+            switches: self
+                .record
+                .switches
+                .iter()
+                .map(|it| SwitchChoice { from: it.from.clone(), to: it.to.clone() })
+                .collect(),
             discard_saved_state: true,
             ..RestoreWork::default()
         };

@@ -1,0 +1,133 @@
+//! What the state stores of the messages about standbys. The field names are the disk format.
+
+use outrider_proto::rpc::{self, StandbyOperation, StandbyPhase};
+use serde::{Deserialize, Serialize};
+
+use crate::jobs::BootCheck;
+
+/// Declares a struct, and its conversions from and to the message of the same name. A field that
+/// only one of them has does not compile. `=> convert` is for fields that hold other messages.
+macro_rules! stored {
+    ($($name:ident { $($field:ident: $type:ty $(=> $convert:ident)?,)* })*) => {$(
+        #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+        #[serde(default)]
+        pub struct $name {
+            $(pub $field: $type,)*
+        }
+
+        impl From<rpc::$name> for $name {
+            fn from(rpc::$name { $($field),* }: rpc::$name) -> Self {
+                $($(let $field = $convert($field);)?)*
+                Self { $($field),* }
+            }
+        }
+
+        impl From<$name> for rpc::$name {
+            fn from($name { $($field),* }: $name) -> Self {
+                $($(let $field = $convert($field);)?)*
+                Self { $($field),* }
+            }
+        }
+    )*};
+}
+
+stored! {
+    SwitchChoice {
+        from: String,
+        to: String,
+    }
+    StandbyPolicy {
+        hosts: Vec<String>,
+        switches: Vec<SwitchChoice> => each,
+        volumes: Vec<SwitchChoice> => each,
+        max_lag_ms: u64,
+        test_every_ms: u64,
+    }
+    StandbyOptions {
+        boot_check: Option<BootCheck> => optional,
+        turn_off: bool,
+        force: bool,
+    }
+    StandbyResult {
+        id: String,
+        operation: i32,
+        order: u32,
+        began_unix_ms: u64,
+        ended_unix_ms: u64,
+        failure: String,
+        summary: String,
+        job_id: String,
+        warnings: Vec<String>,
+    }
+    StandbyWork {
+        action: i32,
+        name: String,
+        point_id: String,
+        manifest_id: String,
+        folder: String,
+        policy: Option<StandbyPolicy> => optional,
+        options: Option<StandbyOptions> => optional,
+        guid: String,
+        is_urgent: bool,
+    }
+    StandbyReport {
+        vm: String,
+        id: String,
+        revision: u64,
+        phase: i32,
+        detail: String,
+        point_id: String,
+        taken_unix_ms: u64,
+        guid: String,
+        name: String,
+    }
+}
+
+/// The stored names of operations.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(remote = "StandbyOperation", rename = "StandbyOperation")]
+pub enum OperationName {
+    Unspecified,
+    Update,
+    Verify,
+    Resync,
+    Test,
+    PlannedFailover,
+    UnplannedFailover,
+    Failback,
+    Undo,
+    Commit,
+    Remove,
+}
+
+impl StandbyResult {
+    pub fn operation(&self) -> StandbyOperation {
+        self.operation.try_into().unwrap_or_default()
+    }
+}
+
+impl StandbyReport {
+    pub fn phase(&self) -> StandbyPhase {
+        self.phase.try_into().unwrap_or_default()
+    }
+}
+
+impl From<rpc::BootCheck> for BootCheck {
+    fn from(rpc::BootCheck { patience_ms, text, screen, port }: rpc::BootCheck) -> Self {
+        Self { timeout_ms: patience_ms, text, screen, port }
+    }
+}
+
+impl From<BootCheck> for rpc::BootCheck {
+    fn from(BootCheck { timeout_ms, text, screen, port }: BootCheck) -> Self {
+        Self { patience_ms: timeout_ms, text, screen, port }
+    }
+}
+
+fn each<T>(values: Vec<impl Into<T>>) -> Vec<T> {
+    values.into_iter().map(Into::into).collect()
+}
+
+fn optional<T>(value: Option<impl Into<T>>) -> Option<T> {
+    value.map(Into::into)
+}
