@@ -191,7 +191,7 @@ fn made_up_point(id: PointId, vm: &VmKey, n: u32, host: &str, disks: &[DiskInfo]
         stats: RunStats { read_bytes: 1 << 30, sent_bytes: 1 << 28, ..RunStats::default() },
         reasons: vec!["the guest's writers took part".into()].into(),
         omitted: Vec::new(),
-        disks_only: String::new(),
+        content: Default::default(),
         excluded_disks: Vec::new(),
         checkpoint: VmGuid::random().to_string(),
         tracking_unproven: false,

@@ -127,7 +127,7 @@ pub(crate) async fn run(
         Instant::now().checked_add(Duration::from_millis(left))
     });
     let attempt = BackupAttempt { context, message, vm: &vm, work, stats, ends };
-    if vm.is_stream() {
+    if !vm.profile().has_disks {
         return Box::pin(stream::run(attempt)).await;
     }
     // The checkpoint is removed and the post-backup hook runs after a panic, too.

@@ -23,6 +23,7 @@
 //! | `screenshots` | keeps the screen of a test restore's VM, and gives it to the leader |
 //! | `instant_recovery` | runs the VM from its recovery point while its disks are written |
 //! | [`standby`] | keeps standby VMs, and starts them |
+//! | `read_test` | the test restore of a stream or of volumes |
 //! | `test_restore` | removes the VM of a test restore |
 //! | `undo` | ends a restore that was given up: its files go, and a VM that it was to replace is there again |
 //! | `replace` | replaces a VM so that one of the two always exists |
@@ -53,6 +54,7 @@ mod preflight;
 pub(crate) mod preview;
 mod private_folder;
 mod progress_file;
+pub(crate) mod read_test;
 mod replace;
 pub(crate) mod screenshots;
 pub(crate) mod single_disk;

@@ -80,7 +80,7 @@ fn manifest() -> Manifest {
         consistency: "APPLICATION".into(),
         reasons: vec!["first backup".into()],
         omitted: Vec::new(),
-        disks_only: String::new(),
+        content: Default::default(),
         excluded_disks: Vec::new(),
         guardian_keys: Vec::new(),
         tracking_unproven: true,
@@ -325,8 +325,11 @@ fn golden_records_with_omitted_disks_open_to_the_same_bytes_for_ever() {
     let sealer = sealer();
     let omitted =
         vec![OmittedDisk { slot: "0/1".into(), path: "q.vhdx".into(), message: "shared".into() }];
-    let manifest =
-        Manifest { omitted: omitted.clone(), disks_only: "no definition".into(), ..manifest() };
+    let manifest = Manifest {
+        omitted: omitted.clone(),
+        content: "no definition".to_owned().into(),
+        ..manifest()
+    };
     let sealed = manifest.seal(&sealer).expect("seals");
     assert_eq!(Manifest::open(&sealer, &sealed).expect("opens"), manifest);
     let mut samples = vec![("manifest".to_owned(), sealer.open(&sealed).expect("opens"))];

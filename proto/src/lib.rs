@@ -34,6 +34,7 @@ pub mod time_window;
 pub mod tree;
 pub mod windows_names;
 pub mod wire;
+pub mod workload;
 
 #[cfg(test)]
 mod golden;

@@ -28,6 +28,7 @@ use crate::record::{Kind, Record};
 use crate::rpc::DiskIdentity;
 use crate::seal::{SealError, Sealer};
 use crate::wire::{DecodeError, Put, Reader};
+use crate::workload::PointContent;
 pub use stream::{StreamManifest, StreamTreeBuilder};
 
 /// Version of the sealed body, unless the manifest needs a later one.
@@ -79,9 +80,9 @@ pub struct Manifest {
     /// reasons: see [`OmittedDisk::resolve`].
     #[serde(skip)]
     pub omitted: Vec<OmittedDisk>,
-    /// Why no VM can be created from the point; empty if one can (section 7).
+    /// What the point holds (section 7).
     #[serde(skip)]
-    pub disks_only: String,
+    pub content: PointContent,
     /// For each disk, the agent's record of its history and of the rolling comparison, as JSON
     /// (section 8). Only the next backup reads it.
     #[serde(skip)]
@@ -199,7 +200,7 @@ impl Manifest {
             machine: Machine::default(),
             tree: CheckpointTree::default(),
             omitted: Vec::new(),
-            disks_only: String::new(),
+            content: Default::default(),
             tracking: Vec::new(),
             excluded_disks: Vec::new(),
             guardian_keys: Vec::new(),

@@ -14,7 +14,7 @@ use std::str::FromStr;
 
 pub use capabilities::{Capabilities, HostFeature};
 pub use disks::{DiskLookupError, find_disk};
-pub use omitted::{A_MACHINE, A_STREAM, NOT_A_VM, OmittedDisk, disks_only};
+pub use omitted::OmittedDisk;
 
 use crate::ids::{
     ChunkId, DiskId, DomainId, KeyEpoch, LayoutEpoch, NodeIncarnation, PgId, PointId, VmKey, VmRole,

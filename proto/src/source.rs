@@ -1,20 +1,14 @@
-//! The identities of what is backed up like a VM without being one: machines and streams.
+//! The names of guests, shared disks and streams.
 //!
-//! Their kind is part of their id, and that a host is a guest is part of the name in its certificate. So
-//! coordinators with an old or empty state still know both.
+//! That a host is a guest is part of the name in its certificate, so coordinators with an old or
+//! empty state still know it.
 
 use uuid::Uuid;
-
-use crate::ids::{FabricId, VmGuid, VmKey};
 
 /// The names of guests begin with this. A guest is a host that is trusted only with its own backups.
 pub const GUEST_PREFIX: &str = "guest:";
 /// The name of a WAL archive is that of its base backups' stream, followed by this.
 pub const WAL_SUFFIX: &str = ".wal";
-
-/// The last bytes of the GUIDs of streams and of WAL archives.
-const STREAM_MARK: [u8; 7] = *b"streamS";
-const WAL_MARK: [u8; 7] = *b"streamW";
 
 /// Whether a host or a realm of this name is a guest's.
 #[must_use]
@@ -86,52 +80,6 @@ pub fn check_stream_name(name: &str) -> Result<(), InvalidStreamName> {
     if is_valid { Ok(()) } else { Err(InvalidStreamName(name.to_owned())) }
 }
 
-impl VmGuid {
-    /// The id of the volumes of a host's own machine, or of the shared disk with this name.
-    #[must_use]
-    pub fn of_machine(fabric: FabricId, host: &str) -> Self {
-        Self(derived_id(fabric.0, host.as_bytes()))
-    }
-
-    /// The id of a host's stream.
-    #[must_use]
-    pub fn of_stream(fabric: FabricId, host: &str, name: &str) -> Self {
-        Self(derived_id(Self::of_machine(fabric, host).0, name.as_bytes())).marked(STREAM_MARK)
-    }
-
-    fn marked(self, mark: [u8; 7]) -> Self {
-        let mut bytes = self.0.into_bytes();
-        bytes[9..].copy_from_slice(&mark);
-        Self(Uuid::from_bytes(bytes))
-    }
-}
-
-impl VmKey {
-    /// Whether its points hold a stream. Those of a WAL archive do.
-    #[must_use]
-    pub fn is_stream(&self) -> bool {
-        self.guid.0.as_bytes().ends_with(&STREAM_MARK) || self.is_wal_archive()
-    }
-
-    /// Whether each of its points holds one of PostgreSQL's WAL files.
-    #[must_use]
-    pub fn is_wal_archive(&self) -> bool {
-        self.guid.0.as_bytes().ends_with(&WAL_MARK)
-    }
-
-    /// The WAL archive that belongs to this stream.
-    #[must_use]
-    pub fn wal_archive(&self) -> Self {
-        Self { guid: self.guid.marked(WAL_MARK), ..self.clone() }
-    }
-
-    /// The stream of base backups, if this is a WAL archive.
-    #[must_use]
-    pub fn base_backups(&self) -> Option<Self> {
-        self.is_wal_archive().then(|| Self { guid: self.guid.marked(STREAM_MARK), ..self.clone() })
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -155,11 +103,5 @@ mod tests {
             );
         }
         assert!(!is_shared_disk(&a, &b));
-    }
-
-    #[test]
-    fn the_id_of_a_stream_never_changes() {
-        let id = VmGuid::of_stream(FabricId::from_bytes([1; 16]), "db1", "main");
-        assert_eq!(id.to_string(), "d795abbd-9f88-8ac0-b073-747265616d53");
     }
 }

@@ -213,6 +213,7 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
 async fn show_vm(name: &str, connection: &Connection, json: bool) -> CommandResult {
     let vm = show::one("vm", name, connection.open()?.vms(name).await?)?;
     let fields = HEADERS.into_iter().zip(row(&vm)).filter(|(name, _)| *name != "note").chain([
+        ("actions", vm.actions.join(", ").replace('_', " ")),
         ("cluster role", vm.cluster_group.clone()),
         ("paused by", vm.paused_by.clone()),
         ("labels", vm.notes.clone()),
@@ -221,7 +222,7 @@ async fn show_vm(name: &str, connection: &Connection, json: bool) -> CommandResu
         ("next", vm.condition_next.clone()),
     ]);
     show::print(json, ("vm", Vm::from(&vm)), fields);
-    if !json {
+    if !json && vm.workload_kind().profile().has_disks {
         println!();
         disks::show(&vm, false);
     }
@@ -280,7 +281,7 @@ async fn list(name: Option<String>, connection: &Connection, json: bool) -> Comm
         return Ok(ExitCode::SUCCESS);
     }
     let rows = vms.iter().map(row);
-    println!("{}", output::right(output::table(HEADERS, rows.collect()), &[4, 6]));
+    println!("{}", output::right(output::table(HEADERS, rows.collect()), &[5, 7]));
     Ok(ExitCode::SUCCESS)
 }
 
@@ -314,12 +315,13 @@ fn note(v: &rpc::Vm) -> String {
     }
 }
 
-const HEADERS: [&str; 14] = [
+const HEADERS: [&str; 15] = [
     "vm",
+    "kind",
     "host",
     "state",
     "protection",
-    "disks",
+    "size",
     "group",
     "points",
     "last point",
@@ -331,13 +333,14 @@ const HEADERS: [&str; 14] = [
     "id",
 ];
 
-fn row(v: &rpc::Vm) -> [String; 14] {
+fn row(v: &rpc::Vm) -> [String; 15] {
     let recovery = v.recovery.clone().unwrap_or_default();
-    let size: u64 = v.disks.iter().map(|d| d.size_bytes).sum();
+    let (profile, size) = (v.workload_kind().profile(), Vm::from(v).size_bytes);
     [
         v.name.clone(),
+        profile.noun.to_owned(),
         output::or_dash(&v.host),
-        v.state.clone(),
+        if profile.is_inventoried { v.state.clone() } else { "-".to_owned() },
         text::condition(&v.condition).to_owned(),
         output::bytes(size),
         output::or_dash(&v.group_name),

@@ -21,6 +21,7 @@ use std::collections::BTreeMap;
 pub use condition::{Condition, Severity};
 use judge::ProtectionEvaluator;
 use outrider_proto::ids::{GroupId, VmKey};
+use outrider_proto::workload::WorkloadKind;
 use outrider_state::State;
 use recovery::RecoveryStatus;
 
@@ -37,6 +38,7 @@ const MAX_GRACE_MS: u64 = 6 * 60 * 60 * 1000;
 /// The protection of one VM.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Protection {
+    pub kind: WorkloadKind,
     pub condition: Condition,
     pub group: Option<GroupId>,
     /// When the newest undamaged recovery point was taken, Unix milliseconds.

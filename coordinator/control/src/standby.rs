@@ -9,6 +9,7 @@ use std::time::Duration;
 use outrider_proto::ids::VmKey;
 use outrider_proto::model::HostFeature;
 use outrider_proto::rpc::{StandbyOperation as Kind, StandbyPhase, StandbyReports};
+use outrider_proto::workload::WorkloadAction;
 use outrider_state::groups::roster::MembershipIndex;
 use outrider_state::inventory::vms::Vm;
 use outrider_state::points::Point;
@@ -135,16 +136,11 @@ fn without_standby(state: &State) -> Vec<(&VmKey, &Vm, &StandbyPolicy)> {
         return Vec::new();
     }
     let roster = MembershipIndex::of(state);
-    let runs_vms = |vm: &Vm| {
-        vm.host
-            .as_ref()
-            .and_then(|it| state.hosts.get(it))
-            .is_some_and(|it| it.capabilities().runs_vms())
-    };
-    let vms = state
-        .vms
-        .iter()
-        .filter(|(key, vm)| !key.is_stream() && vm.gone_since_ms.is_none() && runs_vms(vm));
+    let vms = state.vms.iter().filter(|(key, vm)| {
+        let is_present = vm.gone_since_ms.is_none()
+            && vm.host.as_ref().is_some_and(|host| state.hosts.contains_key(host));
+        is_present && state.kind_of(key).supports(WorkloadAction::Standby)
+    });
     let covered = vms.filter_map(|(key, vm)| {
         Some((key, vm, state.standbys.policies.get(&roster.group_of(key, vm)?.0)?))
     });

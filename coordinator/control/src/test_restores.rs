@@ -5,9 +5,12 @@ pub mod due;
 use std::time::Duration;
 
 use outrider_proto::ids::{ChunkId, GroupId, PointId, VmKey};
+use outrider_proto::model::HostFeature;
+use outrider_proto::workload::WorkloadAction;
 use outrider_state::jobs::{BootCheck, NewJob, Restore, RestoreKind, RestoreOptions, Work};
+use outrider_state::points::Point;
 use outrider_state::points::test_restores::{TestRestore, test_vm_name};
-use outrider_state::{Change, levels};
+use outrider_state::{Change, State, levels};
 
 use self::due::DueTestRestore;
 use crate::action::Action;
@@ -50,6 +53,20 @@ pub(crate) fn start(
         Action::propose(Change::CreateJob(Box::new(request.job(vm, Some(group), cx.ids))))
     };
     due::due(cx.state, overview, live, cx.now.unix_ms).into_iter().map(start).collect()
+}
+
+/// Whether a test restore on this host only reads the point, because the host makes no VM of it.
+pub fn only_reads(state: &State, point: &Point, host: &str) -> bool {
+    let assembles =
+        state.hosts.get(host).is_some_and(|it| it.supports(HostFeature::MachineRestore));
+    let makes_vm = point.workload_kind().supports(WorkloadAction::BootTest)
+        || assembles && point.vm_obstacle().is_none();
+    !makes_vm
+}
+
+/// Whether the host's agent and all coordinators know such tests.
+pub fn can_read(state: &State, host: &str) -> bool {
+    state.members.level >= levels::READ_TESTS && state.agent_version(host) >= Some((0, 4))
 }
 
 /// The recovery point of a test restore, and the place where the VM is made.

@@ -19,6 +19,7 @@ use outrider_proto::record::{Kind, Record};
 use outrider_proto::rpc;
 use outrider_proto::seal::{DomainKeys, Key32, SealError, Sealer, is_zero};
 use outrider_proto::source::derived_id;
+use outrider_proto::workload::PointContent;
 use outrider_repository::{BackendError, ReadBackend};
 
 /// That of backups, so that they share chunks with the image.
@@ -120,7 +121,7 @@ impl ImagePoint {
         let manifest = Manifest {
             taken_unix_ms: taken.as_millis() as u64,
             disks: vec![disk],
-            disks_only: "it was imported from a disk image".to_owned(),
+            content: PointContent::Disks("it was imported from a disk image".to_owned()),
             ..Manifest::empty(PointId(guid.0), JobId::random(), vm, name.to_owned(), CHUNK_BYTES)
         };
         let record = manifest.seal(&image.sealer)?;

@@ -60,7 +60,9 @@ impl RecoveryGauges {
             for (objective, fact) in Objective::ALL.into_iter().zip(facts) {
                 let labels =
                     [("group", label_value(group)), ("objective", objective.as_str().to_owned())];
-                self.lacking.get_or_create(&labels).set((totals.vms - fact.vms).into());
+                self.lacking
+                    .get_or_create(&labels)
+                    .set((totals.vms - fact.exempt - fact.vms).into());
                 self.missed.get_or_create(&labels).set(fact.missed.into());
                 if fact.vms > 0 {
                     self.earliest

@@ -147,10 +147,9 @@ fn assess_change(
     proposal: &CommitProposal,
     files: Option<rpc::FileChanges>,
 ) -> Option<(ChangeAssessment, Option<PointId>)> {
-    let job = state
-        .jobs
-        .get(proposal.job)
-        .filter(|job| state.members.level >= levels::UNUSUAL_CHANGE && !job.vm.is_stream())?;
+    let job = state.jobs.get(proposal.job).filter(|job| {
+        state.members.level >= levels::UNUSUAL_CHANGE && job.vm.profile().has_disks
+    })?;
     let CommitProposal { stats, taken_ms, parent, .. } = *proposal;
     let backup = BackupFigures { stats, taken_ms, is_full: parent.is_none(), files };
     Some(unusual_change::assess(state, &job.vm, &backup, job.domain))
@@ -258,7 +257,7 @@ fn proposal(
         stats: wire::to_stats(r.stats),
         reasons: r.reasons.clone(),
         omitted: r.omitted.iter().map(Into::into).collect(),
-        disks_only: r.disks_only.clone(),
+        content: r.disks_only.clone().into(),
         excluded_disks: r.excluded_disks.iter().cloned().map(wire::to_disk).collect(),
         guardians: r.guardians.as_ref().map(|report| GuardianReport {
             has_tpm: report.has_tpm,

@@ -161,7 +161,7 @@ fn point(root: Root, manifest: Manifest) -> Point {
         stats: RunStats { disk_bytes, ..RunStats::default() },
         reasons: manifest.reasons.into(),
         omitted: manifest.omitted,
-        disks_only: manifest.disks_only,
+        content: manifest.content,
         excluded_disks: manifest
             .excluded_disks
             .into_iter()

@@ -5,6 +5,7 @@ use maud::{DOCTYPE, Markup, html};
 use outrider_api::access::AuditEntry;
 use outrider_api::reports::{ProtectionReport, ReportedPolicy, ReportedRestore, VmProtection};
 use outrider_api::text;
+use outrider_proto::workload::{Objective, WorkloadKind};
 use outrider_settings::value::period;
 
 pub const MEDIA_TYPE: &str = "text/html; charset=utf-8";
@@ -56,9 +57,9 @@ pub fn render(report: &ProtectionReport) -> String {
                 h2 { "Policies as of " (created) }
                 (table(["Group", "Schedule", "Retention", "Lock", "Off-site copies", "Test restores every", "Objectives"], &report.policies, policy))
                 h2 { "Protection in the period" }
-                (table(["VM", "Group", "Protected", "Gaps", "Backups", "Failed", "Off-site copies", "Failed"], &report.vms, protection))
+                (table(["Workload", "Group", "Protected", "Gaps", "Backups", "Failed", "Off-site copies", "Failed copies"], &report.vms, protection))
                 h2 { "What could be recovered as of " (created) }
-                (table(["VM", "Condition", "Newest point", "Newest off-site copy", "Immutable until", "Restore proven", "Missed objectives"], &report.vms, recovery))
+                (table(["Workload", "Condition", "Newest point", "Newest off-site copy", "Immutable until", "Restore proven", "Missed objectives"], &report.vms, recovery))
                 h2 { "Restores and test restores" }
                 (table(["Ended", "VM", "Kind", "Measured time", "Result"], &report.restores, restore))
                 @if let Some(changes) = &report.changes {
@@ -121,7 +122,7 @@ fn protection(vm: &VmProtection) -> [String; 8] {
     let [made, failed, copied, not_copied] =
         [vm.succeeded, vm.failed, vm.copies_succeeded, vm.copies_failed].map(|n| n.to_string());
     [
-        vm.name.clone(),
+        label(vm),
         vm.group.clone(),
         verdict,
         lines(&Vec::from_iter(gaps), ""),
@@ -132,15 +133,25 @@ fn protection(vm: &VmProtection) -> [String; 8] {
     ]
 }
 
-fn recovery(VmProtection { name, condition, recovery, .. }: &VmProtection) -> [String; 7] {
+/// The name, followed by the kind unless it is a VM.
+fn label(vm: &VmProtection) -> String {
+    match WorkloadKind::named(&vm.kind) {
+        None | Some(WorkloadKind::Vm) => vm.name.clone(),
+        Some(kind) => format!("{} ({})", vm.name, kind.profile().noun),
+    }
+}
+
+fn recovery(vm @ VmProtection { condition, recovery, .. }: &VmProtection) -> [String; 7] {
+    let is_tested = WorkloadKind::named(&vm.kind)
+        .is_none_or(|kind| kind.profile().objectives.contains(&Objective::Restore));
     let optional = |ms| if ms == 0 { "none".to_owned() } else { time(ms) };
     [
-        name.clone(),
+        label(vm),
         text::condition(condition).to_owned(),
         optional(recovery.point_unix_ms),
         format!("{} {}", optional(recovery.copy_unix_ms), recovery.copy_target),
         optional(recovery.immutable_until_unix_ms),
-        optional(recovery.restored_unix_ms),
+        if is_tested { optional(recovery.restored_unix_ms) } else { "not applicable".into() },
         recovery.missed.join(", "),
     ]
 }

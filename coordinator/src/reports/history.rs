@@ -11,6 +11,7 @@ use outrider_api::reports::{ProtectionGap, ReportDay, VmProtection};
 use outrider_control::protection::{Condition, Protection, ProtectionOverview, Severity, grace_ms};
 use outrider_proto::ids::{GroupId, VmKey};
 use outrider_proto::rpc;
+use outrider_proto::workload::HistoryShape;
 use outrider_state::State;
 use outrider_state::inventory::vms::Vm;
 use outrider_state::jobs::log::StorageJobKind;
@@ -75,6 +76,7 @@ impl ProtectionHistory {
         records.extend(forgotten.map(|(key, runs)| {
             VmProtection {
                 vm: key.to_string(),
+                kind: state.kind_of(key).as_str().to_owned(),
                 group: runs
                     .group
                     .and_then(|id| Some(state.groups.get(&id)?.name.clone()))
@@ -136,7 +138,8 @@ pub fn backups(
             [JobEnd::Completed, JobEnd::Failed].map(|it| u32::from(end == it));
         of_vm.totals.succeeded += succeeded;
         of_vm.totals.failed += failed;
-        day.succeeded += succeeded;
+        // The files of a log would outnumber all backups.
+        day.succeeded += succeeded * u32::from(job.vm.profile().history != HistoryShape::Log);
         day.failed += failed;
     }
     (runs, days)
@@ -204,6 +207,7 @@ fn record(
     let passed_ms = proof.and_then(|proof| proof.passed_ms).filter(|at| period.contains(at));
     VmProtection {
         vm: key.to_string(),
+        kind: state.kind_of(key).as_str().to_owned(),
         name: vm.name.clone(),
         group: group.map(|group| group.name.clone()).unwrap_or_default(),
         host: vm.host.clone().unwrap_or_default(),

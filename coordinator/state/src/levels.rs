@@ -132,6 +132,8 @@ const STREAMS: u32 = 10;
 const GUESTS: u32 = 10;
 /// Since this level, VMs can have standbys.
 pub const STANDBYS: u32 = 10;
+/// Test restores that read a point without making a VM.
+pub const READ_TESTS: u32 = 11;
 /// Coordinators read pages with patches.
 pub const PATCHES: u32 = 10;
 /// Since this level, single VMs can be paused.
@@ -173,7 +175,7 @@ pub fn level_of(change: &Change) -> u32 {
         {
             STANDBYS
         }
-        Change::VmSeen(facts) if facts.vm.is_stream() => STREAMS,
+        Change::VmSeen(facts) if !facts.vm.profile().is_inventoried => STREAMS,
         Change::Commit(proposal) if proposal.change.is_some() => UNUSUAL_CHANGE,
         Change::Commit(proposal) if !proposal.excluded_disks.is_empty() => SINGLE_DISKS,
         Change::Commit(proposal) if proposal.guardians.is_some() => GUARDIANS,

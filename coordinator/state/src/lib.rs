@@ -33,6 +33,7 @@ pub mod golden;
 pub mod groups;
 pub mod inventory;
 pub mod jobs;
+mod kinds;
 pub mod levels;
 pub mod offsite;
 mod pairs;

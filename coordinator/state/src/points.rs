@@ -17,8 +17,8 @@ use outrider_proto::ids::{
     ChunkId, DomainId, GroupId, JobId, LayoutEpoch, LeaseEpoch, NodeIncarnation, PlacementEpoch,
     PointId, VmIncarnation, VmKey,
 };
-use outrider_proto::model::{self, OmittedDisk};
-use outrider_proto::source::is_guest;
+use outrider_proto::model::OmittedDisk;
+use outrider_proto::workload::{PointContent, WorkloadKind};
 use serde::{Deserialize, Serialize};
 
 use crate::facts::{BackupKind, Consistency, DiskInfo, RunStats};
@@ -60,9 +60,8 @@ pub struct Point {
     /// Empty for points of version 0.1.0, so read it through [`Point::omitted_disks`].
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub omitted: Vec<OmittedDisk>,
-    /// Empty for points of version 0.1.0, so read it through [`Point::disks_only`].
-    #[serde(default, skip_serializing_if = "String::is_empty")]
-    pub disks_only: String,
+    #[serde(default, rename = "disks_only", skip_serializing_if = "PointContent::is_default")]
+    pub content: PointContent,
     /// The protection group whose retention policy may expire the point. `None`: no group's.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub group: Option<GroupId>,
@@ -77,14 +76,11 @@ const FIRMWARE: &str = "it is the firmware's memory and not a disk";
 impl Point {
     /// Whether it has all disks of its VM, and a VM can be created from it.
     pub fn is_complete(&self) -> bool {
-        (self.disks_only().is_none() || !self.is_of_vm()) && self.missing_disks().is_empty()
+        self.lacks_definition().is_none() && self.missing_disks().is_empty()
     }
 
-    /// False if its source has no hypervisor. What a guest says of its own point does not count.
-    pub fn is_of_vm(&self) -> bool {
-        !is_guest(&self.origin().realm)
-            && ![model::NOT_A_VM, model::A_MACHINE, model::A_STREAM]
-                .contains(&self.disks_only.as_str())
+    pub fn workload_kind(&self) -> WorkloadKind {
+        self.content.kind(self.origin())
     }
 
     /// The omitted disks that hold data of the guest.
@@ -94,9 +90,14 @@ impl Point {
         disks
     }
 
-    /// Why no VM can be created from the point, so that only its disks can be restored.
-    pub fn disks_only(&self) -> Option<&str> {
-        model::disks_only(&self.disks_only, &self.reasons)
+    /// Why no VM can be created from the point.
+    pub fn vm_obstacle(&self) -> Option<&str> {
+        self.content.vm_obstacle(&self.reasons)
+    }
+
+    /// The same, if that is a flaw for its kind.
+    pub fn lacks_definition(&self) -> Option<&str> {
+        self.vm_obstacle().filter(|_| self.workload_kind().profile().has_definition)
     }
 
     /// The disks of the VM that the point lacks.
@@ -132,8 +133,8 @@ pub struct CommitProposal {
     pub reasons: Vec<String>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub omitted: Vec<OmittedDisk>,
-    #[serde(default, skip_serializing_if = "String::is_empty")]
-    pub disks_only: String,
+    #[serde(default, rename = "disks_only", skip_serializing_if = "PointContent::is_default")]
+    pub content: PointContent,
     pub checkpoint: String,
     pub tracking_unproven: bool,
     pub disks: Vec<DiskInfo>,
@@ -219,7 +220,7 @@ impl State {
             taken_of: None,
             domain: job.domain,
             omitted: if self.stores_typed_facts() { p.omitted } else { Vec::new() },
-            disks_only: if self.stores_typed_facts() { p.disks_only } else { String::new() },
+            content: if self.stores_typed_facts() { p.content } else { PointContent::Vm },
             group: self.group_for_new_point(&job.vm),
             excluded_disks: p.excluded_disks,
         };

@@ -188,7 +188,7 @@ impl World {
             stats: RunStats::default(),
             reasons: Vec::new(),
             omitted: Vec::new(),
-            disks_only: String::new(),
+            content: Default::default(),
             excluded_disks: Vec::new(),
             guardians: None,
             change: None,

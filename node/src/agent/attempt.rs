@@ -131,6 +131,9 @@ async fn dispatch(
         (Some(Work::RestoreFiles(work)), _) => {
             restore::guest_files::run(context, message, vm.guid, work, stats).boxed().await
         }
+        (Some(Work::TestRestore(work)), _) if work.read_only => {
+            restore::read_test::run(context, work, stats).boxed().await
+        }
         // An earlier attempt may have run with another configuration, and left files.
         (Some(_), Err(no_hypervisor)) => JobOutcome::failed(no_hypervisor, message.attempt <= 1),
         (

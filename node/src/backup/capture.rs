@@ -23,9 +23,10 @@ use outrider_hypervisor::{Hypervisor, HypervisorError};
 use outrider_proto::ids::{ChunkId, PointId};
 use outrider_proto::journal::{JournalEntry, JournalStart};
 use outrider_proto::manifest::{ConfigFile, ExcludedDisk, GuardianKeys, Machine, Manifest};
-use outrider_proto::model::{A_MACHINE, Binding, NOT_A_VM, parse};
+use outrider_proto::model::{Binding, parse};
 use outrider_proto::record::Record;
 use outrider_proto::rpc;
+use outrider_proto::workload::PointContent;
 use outrider_repository::get_one;
 use read_plan::{parent_root, plan_reads, reuse};
 use tracking::{TrackingCheck, TrackingResult, mismatch_warning};
@@ -54,7 +55,7 @@ pub(super) struct CaptureResult {
     /// Notes about the user checkpoints and the VM's definition, for the point's report.
     pub(super) said: Vec<String>,
     /// Why no VM can be created from the point; empty if one can.
-    pub(super) disks_only: String,
+    pub(super) content: PointContent,
     pub(super) excluded_disks: Vec<ExcludedDisk>,
     pub(super) guardian_keys: Vec<GuardianKeys>,
 }
@@ -213,10 +214,10 @@ pub(super) async fn run(
     };
     let kept = tree(context, work, &begun, &mut sets, warnings).await?;
     sets.add_to(stats);
-    let disks_only = match hypervisor {
-        Some(_) => disks_only.unwrap_or_default(),
-        None if config.iter().any(|file| file.name == LAYOUT_FILE) => A_MACHINE.into(),
-        None => NOT_A_VM.into(),
+    let content = match hypervisor {
+        Some(_) => disks_only.map_or(PointContent::Vm, PointContent::Disks),
+        None if config.iter().any(|file| file.name == LAYOUT_FILE) => PointContent::Machine,
+        None => PointContent::Volumes,
     };
     let layers = match kept {
         Some(Ok(layers)) => {
@@ -241,7 +242,7 @@ pub(super) async fn run(
         journal,
         layers,
         said,
-        disks_only,
+        content,
         excluded_disks,
         guardian_keys,
     })

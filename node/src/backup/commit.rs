@@ -106,7 +106,7 @@ pub(super) async fn prepare(
         achieved: consistency::from_text(&manifest.consistency).into(),
         reasons: manifest.reasons.clone(),
         omitted: manifest.omitted.iter().map(Into::into).collect(),
-        disks_only: manifest.disks_only.clone(),
+        disks_only: manifest.content.clone().into(),
         excluded_disks: manifest
             .excluded_disks
             .iter()
@@ -212,7 +212,7 @@ fn manifest(
         machine: captured.machine.clone(),
         tree,
         omitted: captured.start.omitted.clone(),
-        disks_only: captured.disks_only.clone(),
+        content: captured.content.clone(),
         excluded_disks: captured.excluded_disks.clone(),
         guardian_keys: captured.guardian_keys.clone(),
         tracking: captured.checked.records.clone(),

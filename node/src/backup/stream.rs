@@ -3,8 +3,8 @@
 use outrider_postgres::WalPosition;
 use outrider_proto::ids::{DiskId, VmIncarnation};
 use outrider_proto::manifest::{Manifest, StreamManifest};
-use outrider_proto::model::A_STREAM;
 use outrider_proto::rpc::{self, Consistency};
+use outrider_proto::workload::PointContent;
 use outrider_repository::{PointError, missing_records};
 
 use super::{BackupAttempt, ask_as_holder, capture, commit, consistency, hooks};
@@ -115,7 +115,7 @@ async fn store(
         taken_unix_ms,
         consistency: consistency::text(Consistency::Application).to_owned(),
         reasons: vec!["a stream is as consistent as its program has written it".to_owned()],
-        disks_only: A_STREAM.to_owned(),
+        content: PointContent::Stream,
         stream: Some(StreamManifest { id, file_name, size, tree }),
         ..Manifest::empty(point, job, vm.clone(), message.vm_name.clone(), MAX_CHUNK_BYTES as u32)
     };

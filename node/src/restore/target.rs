@@ -345,7 +345,7 @@ pub(super) mod tests {
             consistency: "CRASH".into(),
             reasons: vec![],
             omitted: Vec::new(),
-            disks_only: String::new(),
+            content: Default::default(),
             excluded_disks: Vec::new(),
             guardian_keys: Vec::new(),
             tracking_unproven: false,

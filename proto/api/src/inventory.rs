@@ -82,11 +82,17 @@ calls! {
 }
 
 view! {
-    /// A virtual machine.
+    /// A workload: a virtual machine, a machine, a stream or a database.
     Vm from |vm: rpc::Vm| {
         /// Its id: `realm/guid`, followed by the role unless it is the primary.
         vm: String = text::vm_key(vm.key.as_ref()),
         name: String,
+        /// `vm`, `machine`, `stream`, `database` or `wal_archive`.
+        kind: &'static str = vm.workload_kind().as_str(),
+        /// What can be done with it now; `docs/concepts/workloads.md` lists the actions.
+        actions: Vec<String>,
+        /// Of its disks, its newest stream, or all files of its log.
+        size_bytes: u64 = vm.size_bytes.max(vm.disks.iter().map(|disk| disk.size_bytes).sum()),
         host: String,
         /// Grows at every migration.
         placement_epoch: u64,

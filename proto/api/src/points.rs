@@ -83,9 +83,11 @@ view! {
         /// Left out on purpose; the point is complete without them.
         excluded_disks: Vec<Disk>,
         /// What it holds: `vm`, a whole `machine`, `volumes` of one, or `stream`.
-        content: String = point.content().into(),
+        content: String = point.content().as_str().into(),
+        /// What can be done with it; `docs/concepts/workloads.md` lists the actions.
+        actions: Vec<String> = point.actions().map(|action| action.as_str().into()).collect(),
         /// Why no VM can be created from it.
-        disks_only: Option<String> = point.disks_only_reason().map(Into::into),
+        disks_only: Option<String> = point.vm_obstacle(),
         /// Present if the VM's last test restore was of this point.
         proof: Option<TestRestoreResult>,
         /// The last result at each level.

@@ -20,6 +20,9 @@ view! {
         restored_unix_ms: u64,
         /// The objectives of its group that it misses: `point`, `copy`, `immutability`, `restore`.
         missed: Vec<String>,
+        /// The objectives that apply to its kind. Empty in reports of version 0.3.
+        #[serde(default)]
+        objectives: Vec<String>,
     }
 }
 
@@ -42,5 +45,7 @@ view! {
         earliest_unix_ms: u64,
         /// VMs that miss their objective.
         missed: u32,
+        /// Workloads to whose kind the objective does not apply.
+        exempt: u32,
     }
 }

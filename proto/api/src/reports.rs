@@ -159,6 +159,9 @@ pub struct ReportDay {
 #[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
 pub struct VmProtection {
     pub vm: String,
+    /// As in `Vm`. Empty in reports of version 0.3.
+    #[serde(default)]
+    pub kind: String,
     pub name: String,
     pub group: String,
     pub host: String,

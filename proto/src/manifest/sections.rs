@@ -68,8 +68,8 @@ pub(super) fn of(manifest: &Manifest) -> Result<Vec<(u16, Vec<u8>)>, postcard::E
     if !manifest.omitted.is_empty() {
         sections.push((OMITTED_DISKS, postcard::to_stdvec(&manifest.omitted)?));
     }
-    if !manifest.disks_only.is_empty() {
-        sections.push((DISKS_ONLY, postcard::to_stdvec(&manifest.disks_only)?));
+    if !manifest.content.is_default() {
+        sections.push((DISKS_ONLY, postcard::to_stdvec(&manifest.content)?));
     }
     if !manifest.tracking.is_empty() {
         sections.push((TRACKING, postcard::to_stdvec(&manifest.tracking)?));
@@ -133,7 +133,7 @@ fn read_one(manifest: &mut Manifest, number: u16, content: &[u8]) -> Result<(), 
             }
         }
         OMITTED_DISKS => manifest.omitted = postcard::from_bytes(content).map_err(failed)?,
-        DISKS_ONLY => manifest.disks_only = postcard::from_bytes(content).map_err(failed)?,
+        DISKS_ONLY => manifest.content = postcard::from_bytes(content).map_err(failed)?,
         TRACKING => manifest.tracking = postcard::from_bytes(content).map_err(failed)?,
         HARDWARE => manifest.machine.hardware = postcard::from_bytes(content).map_err(failed)?,
         EXCLUDED_DISKS => {

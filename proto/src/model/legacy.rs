@@ -6,7 +6,7 @@
 /// End of a recovery point's reason that names an omitted disk.
 pub(super) const OMITTED_DISK_SUFFIX: &str = "it is not part of this recovery point";
 /// Start of a recovery point's reason that says why no VM can be created from it.
-pub(super) const DISKS_ONLY_PREFIX: &str =
+pub(crate) const DISKS_ONLY_PREFIX: &str =
     "only the disks of this point can be restored, no VM can be made of it";
 /// Phase of a restore whose VM runs from the recovery point.
 pub(super) const RUNS_FROM_POINT_PHASE: &str = "copying disks while the VM runs";

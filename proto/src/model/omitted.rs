@@ -1,4 +1,4 @@
-//! What a recovery point does not contain: disks of the VM, or a usable definition of it.
+//! Disks of a VM that its recovery point does not contain.
 
 use serde::{Deserialize, Serialize};
 
@@ -60,46 +60,11 @@ impl From<&rpc::OmittedDisk> for OmittedDisk {
     }
 }
 
-/// What the point of a source without a hypervisor records for [`disks_only`]. Such a point lacks nothing.
-/// The text is part of the manifest format.
-pub const NOT_A_VM: &str = "it holds the volumes of a machine";
-/// The same for volumes with the layout of their disks, from which a new VM can be assembled.
-pub const A_MACHINE: &str = "it holds a whole machine";
-/// The same for a stream.
-pub const A_STREAM: &str = "it holds a stream";
-
-/// Why no VM can be created from a point: what it records, or, for a point of version 0.1.0, what
-/// its reasons say.
-#[must_use]
-pub fn disks_only<'p>(recorded: &'p str, reasons: &'p [String]) -> Option<&'p str> {
-    if !recorded.is_empty() {
-        return Some(recorded);
-    }
-    reasons.iter().find_map(|r| r.strip_prefix(legacy::DISKS_ONLY_PREFIX)?.strip_prefix(": "))
-}
-
 fn resolve(recorded: &[rpc::OmittedDisk], reasons: &[String]) -> Vec<OmittedDisk> {
     OmittedDisk::resolve(&recorded.iter().map(Into::into).collect::<Vec<_>>(), reasons)
 }
 
 impl rpc::Point {
-    /// What it holds: `vm`, `machine`, `volumes` or `stream`.
-    #[must_use]
-    pub fn content(&self) -> &'static str {
-        match self.disks_only.as_str() {
-            NOT_A_VM => "volumes",
-            A_MACHINE => "machine",
-            A_STREAM => "stream",
-            _ => "vm",
-        }
-    }
-
-    /// Why no VM can be created from the point, whichever release sent the message.
-    #[must_use]
-    pub fn disks_only_reason(&self) -> Option<&str> {
-        disks_only(&self.disks_only, &self.reasons).filter(|why| *why != A_MACHINE)
-    }
-
     /// The disks that the point lacks, whichever release sent the message.
     #[must_use]
     pub fn omitted_disks(&self) -> Vec<OmittedDisk> {
@@ -118,15 +83,6 @@ impl rpc::Job {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_point_without_a_definition_is_known_by_its_field_or_by_the_old_sentence() {
-        let old =
-            ["only the disks of this point can be restored, no VM can be made of it: x".into()];
-        assert_eq!(disks_only("y", &[]), Some("y"));
-        assert_eq!(disks_only("", &old), Some("x"));
-        assert_eq!(disks_only("", &["first backup".into()]), None);
-    }
 
     #[test]
     fn a_recorded_disk_counts_whatever_its_message_says() {

@@ -54,17 +54,20 @@ pub(super) async fn source(args: Source, json: bool) -> Result<Vec<Finding>, Com
 /// Runs test restores.
 pub(super) async fn test(args: Test, boot: bool, json: bool) -> Result<Vec<Finding>, CommandError> {
     let (operator, which) = args.points.open().await?;
-    let (point, mut findings) = stored::newest(&operator, &which).await?;
+    let as_test = |which: &PointArgs| rpc::RestoresRequest {
+        hosts: args.to_host.clone(),
+        test: true,
+        disks_only: !boot,
+        ..which.request()
+    };
+    let (point, mut findings) = stored::newest(&operator, &which, as_test(&which)).await?;
     if point.is_empty() {
         return Ok(findings);
     }
     let target_folder = args.folder.unwrap_or_default();
     let request = rpc::RestoresRequest {
-        hosts: args.to_host,
-        test: true,
-        disks_only: !boot,
         options: Some(rpc::RestoreRequest { target_folder, ..rpc::RestoreRequest::default() }),
-        ..PointArgs { point, vm: Vec::new(), group: None }.request()
+        ..as_test(&PointArgs { point, vm: Vec::new(), group: None })
     };
     let mut jobs = Vec::new();
     for planned in operator.start_restores(request).await?.restores {
@@ -105,15 +108,15 @@ async fn results(
         let vm = outrider_proto::model::vm_key("Job", job.vm.as_ref())?;
         let mut checks =
             operator.points(&vm.to_string()).await?.into_iter().flat_map(|p| p.verified);
-        let (took_ms, failure) = match checks
-            .find(|v| v.level == level && v.by.ends_with(&job.job_id))
-        {
-            Some(check) => (check.took_ms, check.failure),
-            None if has_succeeded(&job) => {
-                (0, format!("not checked: job {} did not test this level; try again", job.job_id))
-            }
-            None => (0, CommandError::of_job(&job).sentence()),
-        };
+        let (took_ms, failure) =
+            match checks.find(|v| v.level == level && v.by.ends_with(&job.job_id)) {
+                Some(check) => (check.took_ms, check.failure),
+                None if has_succeeded(&job) => {
+                    let next = "try again if `outrider vm show` lists it among the actions";
+                    (0, format!("not checked: job {} did not test this level; {next}", job.job_id))
+                }
+                None => (0, CommandError::of_job(&job).sentence()),
+            };
         findings.push(Finding { vm_name: job.vm_name, point_id: job.point_id, took_ms, failure });
     }
     Ok(findings)

@@ -18,7 +18,7 @@ pub(super) async fn run(
     json: bool,
 ) -> Result<Vec<Finding>, CommandError> {
     let (operator, which) = points.open().await?;
-    let (ids, mut findings) = newest(&operator, &which).await?;
+    let (ids, mut findings) = newest(&operator, &which, which.request()).await?;
     for point_id in ids {
         let checked = Box::pin(check(&operator, &point_id, content, json)).await;
         // A check that could not run shows nothing about the point, and is not recorded.
@@ -35,10 +35,11 @@ pub(super) async fn run(
 pub(super) async fn newest(
     operator: &Operator,
     which: &PointArgs,
+    request: rpc::RestoresRequest,
 ) -> Result<(Vec<String>, Vec<Finding>), CommandError> {
     let (mut ids, mut without) = (which.point.clone(), Vec::new());
     if ids.is_empty() {
-        for planned in operator.plan_restores(which.request()).await?.restores {
+        for planned in operator.plan_restores(request).await?.restores {
             let newest = match vm_key("PlannedRestore", planned.vm.as_ref()) {
                 Ok(vm) => operator.points(&vm.to_string()).await?.pop(),
                 Err(_) => None,

@@ -107,7 +107,7 @@ async fn a_large_and_slow_cluster_is_rarely_asked_and_still_followed() {
     let host = world.hypervisor("alpha").await;
     let mut changes = host.watch().await.expect("it is watched");
     let (hypervisor, clock) = (host.clone(), Arc::new(SystemClock::new()));
-    let standbys = LocalStandbys { hypervisor, scratch: folder.into(), clock };
+    let standbys = LocalStandbys { hypervisor, state_dir: folder.into(), clock };
     let reports = standbys.survey().await.expect("a survey");
     let is_checked = |phase, guid: &str| phase == StandbyPhase::Empty && !guid.is_empty();
     assert_eq!(reports.iter().filter(|it| is_checked(it.phase(), &it.guid)).count(), 50);

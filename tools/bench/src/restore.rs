@@ -340,7 +340,7 @@ fn of_one(disk: DiskManifest) -> Manifest {
         consistency: "CRASH".into(),
         reasons: vec![],
         omitted: Vec::new(),
-        disks_only: String::new(),
+        content: Default::default(),
         excluded_disks: Vec::new(),
         guardian_keys: Vec::new(),
         tracking_unproven: false,

@@ -104,8 +104,9 @@ impl Reporter<'_> {
 
     fn is_own(self, vm: &VmKey) -> bool {
         let is_machine = || vm.guid == VmGuid::of_machine(self.fabric, self.host);
-        let is_own =
-            vm.realm == self.realm && !vm.is_stream() && (!is_guest(self.host) || is_machine());
+        let is_own = vm.realm == self.realm
+            && vm.profile().is_inventoried
+            && (!is_guest(self.host) || is_machine());
         if !is_own {
             tracing::warn!(host = self.host, %vm, "ignoring a VM of another realm");
         }

@@ -14,6 +14,7 @@ use crate::gc::PATCHES_VERSION;
 use crate::schedule::backup_window::BackupWindows;
 use crate::schedule::churn;
 use crate::sessions::SessionController;
+use crate::test_restores;
 use crate::wire;
 
 /// Reads of this size reach a disk's full speed.
@@ -82,7 +83,7 @@ fn all_read_patches(state: &State, sessions: &SessionController) -> bool {
         && state
             .hosts
             .keys()
-            .all(|host| agent_version(state, host) >= Some(FIRST_VERSION_WITH_PATCHES))
+            .all(|host| state.agent_version(host) >= Some(FIRST_VERSION_WITH_PATCHES))
 }
 
 /// Adds the VM's excluded disks and the state of its guardians. Work that an older agent would do
@@ -102,7 +103,8 @@ fn with_vm_settings(work: WireWork, job: &Job, state: &State) -> WireWork {
         (WireWork::Restore(mut work), Work::Restore(restore)) if work.overwrite => {
             let ids = excluded_from_replaced(&work, &job.vm, state);
             // Where ids follow from slots, an older agent deletes any image in the slot of a restored disk.
-            work.keep_replaced |= agent_version(state, &restore.host)
+            work.keep_replaced |= state
+                .agent_version(&restore.host)
                 .is_some_and(|version| version < FIRST_VERSION_WITH_PREVIEWS)
                 && state
                     .hosts
@@ -137,7 +139,7 @@ pub fn preview_request<'j>(
     let (Work::Restore(planned), state, keys) = (&job.work, cx.state, cx.keys?) else {
         return None;
     };
-    if agent_version(state, &planned.host)? < FIRST_VERSION_WITH_PREVIEWS || is_guest(&planned.host)
+    if state.agent_version(&planned.host)? < FIRST_VERSION_WITH_PREVIEWS || is_guest(&planned.host)
     {
         return None;
     }
@@ -150,12 +152,6 @@ pub fn preview_request<'j>(
         ..rpc::RestorePreviewRequest::default()
     };
     Some((&planned.host, request))
-}
-
-/// Major and minor version of a host's agent.
-fn agent_version(state: &State, host: &str) -> Option<(u32, u32)> {
-    let mut parts = state.hosts.get(host)?.version.split('.');
-    Some((parts.next()?.parse().ok()?, parts.next()?.parse().ok()?))
 }
 
 fn work(work: &Work, policy: &BackupPolicy, state: &State) -> WireWork {
@@ -204,6 +200,7 @@ fn work(work: &Work, policy: &BackupPolicy, state: &State) -> WireWork {
 }
 
 fn restore(r: &Restore, state: &State) -> rpc::RestoreWork {
+    let point = state.points.get(&r.point);
     rpc::RestoreWork {
         point_id: r.point.to_string(),
         manifest_id: r.manifest.to_string(),
@@ -235,7 +232,9 @@ fn restore(r: &Restore, state: &State) -> rpc::RestoreWork {
             .original_manifest
             .map(|id| id.to_string())
             .unwrap_or_default(),
-        from_layout: state.points.get(&r.point).is_some_and(|point| !point.is_of_vm()),
+        from_layout: point.is_some_and(|point| !point.workload_kind().profile().has_definition),
+        read_only: matches!(r.kind, RestoreKind::Test(_))
+            && point.is_some_and(|point| test_restores::only_reads(state, point, &r.host)),
         excluded_disks: Vec::new(),
     }
 }

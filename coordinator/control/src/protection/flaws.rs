@@ -4,9 +4,8 @@
 use std::collections::BTreeSet;
 
 use outrider_proto::ids::VmKey;
-use outrider_proto::model::A_MACHINE;
-
 use outrider_proto::shell::quote;
+use outrider_proto::workload::WorkloadAction;
 use outrider_state::State;
 use outrider_state::points::Point;
 use outrider_state::points::test_restores::TestRestoreResult;
@@ -62,8 +61,8 @@ pub fn warnings(state: &State, point: &Point) -> Vec<String> {
 
 /// Why a request to create a VM from the point is refused.
 pub fn disks_only_refusal(point: &Point) -> Option<String> {
-    let (why, id) = (point.disks_only().filter(|why| *why != A_MACHINE)?, point.id);
-    let remedy = match point.origin().is_stream() {
+    let (why, id) = (point.vm_obstacle()?, point.id);
+    let remedy = match !point.workload_kind().supports(WorkloadAction::RestoreDisk) {
         true => format!("`outrider restore --point {id} --to -` prints it"),
         false => format!("`outrider export --point {id} --to DIR` writes its disks"),
     };
@@ -88,7 +87,7 @@ pub(super) fn incomplete(
     missing: Option<(String, String)>,
     accept: Option<impl Fn() -> String>,
 ) -> Option<Finding> {
-    let (condition, why, mut next) = match point.disks_only().filter(|_| point.is_of_vm()) {
+    let (condition, why, mut next) = match point.lacks_definition() {
         Some(why) => {
             let also = missing.map(|(lacks, _)| format!("{lacks}, and ")).unwrap_or_default();
             let why = format!("{also}can be restored as disks only: {why}");

@@ -16,7 +16,7 @@ use outrider_state::inventory::vms::Vm;
 use outrider_state::jobs::{Job, JobEnd, JobStage, Work};
 use outrider_state::points::{Point, order};
 
-use super::recovery::{NewestCopies, Objective};
+use super::recovery::NewestCopies;
 use super::restored::RestoredVms;
 use super::{Condition, Finding, MAX_CLOCK_SKEW_MS, MAX_GRACE_MS, Protection, flaws, grace_ms};
 use crate::alarm::AlarmCode;
@@ -128,8 +128,9 @@ impl<'s> ProtectionEvaluator<'s> {
         let Finding { condition, why, next, alarm } = first;
         let (group, newest_ms) = (subject.group.map(|(id, _)| id), subject.newest_ms());
         let recovery = self.copies.status(self.state, key, self.now_ms);
+        let kind = self.state.kind_of(key);
         let mut protection =
-            Protection { condition, group, newest_ms, recovery, why, next, alarm, others };
+            Protection { kind, condition, group, newest_ms, recovery, why, next, alarm, others };
         if let Some((_, group)) =
             subject.group.filter(|_| condition.needs_backups() && condition != Condition::Gone)
         {
@@ -139,9 +140,9 @@ impl<'s> ProtectionEvaluator<'s> {
     }
 
     fn check_objectives(&self, vm: &mut Protection, group: &Group, since_ms: u64) {
-        let missed = Objective::ALL
-            .into_iter()
-            .filter_map(|fact| Some((fact, vm.shortfall(fact, group, since_ms, self.now_ms)?)));
+        let objectives = vm.kind.profile().objectives.iter();
+        let missed = objectives
+            .filter_map(|&fact| Some((fact, vm.shortfall(fact, group, since_ms, self.now_ms)?)));
         let (missed, (why, next)): (Vec<_>, (Vec<_>, Vec<_>)) = missed.unzip();
         if !missed.is_empty() {
             let why = format!(

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, HashMap};
 use outrider_proto::ids::VmKey;
 use outrider_proto::rpc;
 use outrider_proto::shell::quote;
+pub use outrider_proto::workload::Objective;
 use outrider_state::State;
 use outrider_state::groups::Group;
 
@@ -13,15 +14,6 @@ use crate::schedule::timing::span;
 
 /// Without an objective for the age of copies, a new VM has this long to get an immutable one.
 const FIRST_COPY_GRACE_MS: u64 = 24 * 3_600_000;
-
-/// One of the four facts about a VM.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Objective {
-    Point,
-    Copy,
-    Immutability,
-    Restore,
-}
 
 /// The facts about one VM beside its newest recovery point. Times are Unix milliseconds.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -43,20 +35,6 @@ pub(super) struct NewestCopies<'s> {
     newest: HashMap<&'s VmKey, (u64, u64, &'s str)>,
     /// [`RecoveryStatus::locked`], by VM and target.
     locked: HashMap<&'s VmKey, BTreeMap<&'s str, (u64, u64)>>,
-}
-
-impl Objective {
-    pub const ALL: [Self; 4] = [Self::Point, Self::Copy, Self::Immutability, Self::Restore];
-
-    /// The stable name in the API and in metrics.
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Point => "point",
-            Self::Copy => "copy",
-            Self::Immutability => "immutability",
-            Self::Restore => "restore",
-        }
-    }
 }
 
 impl<'s> NewestCopies<'s> {
@@ -190,6 +168,7 @@ impl From<&Protection> for rpc::RecoveryStatus {
             immutable_until_unix_ms,
             restored_unix_ms,
             missed: vm.recovery.missed.iter().map(|fact| fact.as_str().to_owned()).collect(),
+            objectives: vm.kind.profile().objectives.iter().map(|it| it.as_str().into()).collect(),
         }
     }
 }
@@ -201,7 +180,9 @@ pub fn summary<'p>(vms: impl IntoIterator<Item = &'p Protection>) -> rpc::Recove
         count += 1;
         for (fact, total) in Objective::ALL.into_iter().zip(&mut totals) {
             total.missed += u32::from(vm.recovery.missed.contains(&fact));
-            if let Some(time) = vm.time_of(fact) {
+            if !vm.kind.profile().objectives.contains(&fact) {
+                total.exempt += 1;
+            } else if let Some(time) = vm.time_of(fact) {
                 total.earliest_unix_ms =
                     if total.vms == 0 { time } else { time.min(total.earliest_unix_ms) };
                 total.vms += 1;

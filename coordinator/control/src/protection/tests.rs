@@ -97,7 +97,7 @@ fn a_point_that_lacks_a_disk_or_the_vm_does_not_protect_even_if_the_group_accept
     assert_eq!(flaws::obstacles(&w.state, &point, &[]), [""; 0]);
     assert_eq!(flaws::warnings(&w.state, &point).len(), 1);
 
-    let point = change_point(&mut w, &vm, |point| point.disks_only = "libvirt".into());
+    let point = change_point(&mut w, &vm, |point| point.content = "libvirt".to_owned().into());
     assert_eq!(verdict(&w, &vm), (Condition::DisksOnly, vec![AlarmCode::BackupIncomplete]));
     assert!(flaws::obstacles(&w.state, &point, &[])[0].contains("outrider export --point"));
 

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use outrider_proto::ids::{ChunkId, GroupId, PointId, VmKey};
+use outrider_proto::workload::WorkloadAction;
 use outrider_state::State;
 use outrider_state::facts::BackupKind;
 use outrider_state::groups::Group;
@@ -80,11 +81,18 @@ pub fn candidates<'s>(
         let group = found.group.filter(|_| found.condition != Condition::Copy)?;
         let rule = *rules.get(&group)?;
         found.newest_ms?;
-        if state.latest(key).is_some_and(|point| !point.is_of_vm()) {
-            return None;
-        }
         let vm = state.vms.get(key).filter(|vm| vm.is_workable() && vm.paused.is_none())?;
-        Some(TestCandidate { key, vm, group, rule, last: state.test_restores.get(key) })
+        let kind = state.latest(key)?.workload_kind();
+        let is_tested = kind.supports(WorkloadAction::BootTest)
+            || kind.supports(WorkloadAction::TestRestore)
+                && super::can_read(state, vm.host.as_ref()?);
+        is_tested.then(|| TestCandidate {
+            key,
+            vm,
+            group,
+            rule,
+            last: state.test_restores.get(key),
+        })
     })
 }
 
@@ -115,15 +123,16 @@ pub fn due(
     });
     let mut due = Vec::new();
     for TestCandidate { key, vm, group, rule, .. } in vms {
+        let latest = state.latest(key).filter(|point| state.missing(&point.id) == 0);
+        let Some(point) = latest else { continue };
+        let boots = point.workload_kind().supports(WorkloadAction::BootTest);
         let host = match rule.host.as_str() {
-            "" => vm.host.as_deref().unwrap_or_default(),
-            host => host,
+            host if boots && !host.is_empty() => host,
+            _ => vm.host.as_deref().unwrap_or_default(),
         };
         if busy.contains(host) || !is_complete(state, live, host) || is_read_in_full(state, key) {
             continue;
         }
-        let latest = state.latest(key).filter(|point| state.missing(&point.id) == 0);
-        let Some(point) = latest else { continue };
         busy.insert(host);
         due.push(DueTestRestore {
             vm: key.clone(),
@@ -132,7 +141,7 @@ pub fn due(
             manifest: point.manifest,
             host: host.to_owned(),
             folder: rule.folder.clone(),
-            boot: rule.boot,
+            boot: boots && rule.boot,
         });
         if due.len() == room {
             break;

@@ -53,8 +53,10 @@ impl AgentService {
 
 /// A host must not fill the state, nor pass its data off as that of another VM or stream.
 fn check_new(state: &State, host: &str, name: &str) -> Result<(), Status> {
-    let own =
-        state.vms.iter().filter(|(key, vm)| key.is_stream() && vm.host.as_deref() == Some(host));
+    let own = state
+        .vms
+        .iter()
+        .filter(|(key, vm)| !key.profile().is_inventoried && vm.host.as_deref() == Some(host));
     if own.count() >= MAX_STREAMS_PER_HOST {
         return Err(Status::failed_precondition(format!(
             "host {host} has {MAX_STREAMS_PER_HOST} streams: use the same name for each backup of a source, and remove others with `outrider vm forget`"

@@ -12,6 +12,7 @@ use outrider_proto::ids::{JobId, VmKey};
 use outrider_proto::model::HostFeature;
 use outrider_proto::rpc;
 use outrider_proto::source::GUEST_PREFIX;
+use outrider_proto::workload::WorkloadAction;
 use outrider_state::inventory::vms::Vm;
 use outrider_state::jobs::{NewJob, Restore, RestoreKind, RestoreOptions, Work};
 use outrider_state::points::Point;
@@ -36,7 +37,8 @@ pub(super) fn feasible_job(state: &State, r: rpc::RestoreRequest) -> Result<NewJ
 /// Refuses a host that cannot make a VM of the point, and options that do not apply to a machine.
 fn check_target(state: &State, restore: &Restore) -> Result<(), Status> {
     require_hypervisor(state, &restore.host)?;
-    if state.points.get(&restore.point).is_none_or(Point::is_of_vm) {
+    let kind = state.points.get(&restore.point).map(Point::workload_kind);
+    if kind.is_none_or(|kind| kind.supports(WorkloadAction::RestoreInPlace)) {
         return Ok(());
     }
     if restore.options.keep_guid
@@ -83,7 +85,9 @@ pub(super) fn job(state: &State, r: rpc::RestoreRequest) -> Result<NewJob, Statu
         return Err(named(NameError::UnknownHost(host)));
     }
     let name = match r.new_name.is_empty() {
-        true if point.is_of_vm() => point.vm_name.clone(),
+        true if point.workload_kind().supports(WorkloadAction::RestoreInPlace) => {
+            point.vm_name.clone()
+        }
         true => {
             format!("{}-restored", point.vm_name.trim_start_matches(GUEST_PREFIX).replace(':', "-"))
         }

@@ -100,6 +100,9 @@ pub(super) fn vms(state: &State, overview: &ProtectionOverview, keys: Vec<VmKey>
                     .map(ToString::to_string)
                     .collect(),
                 name: vm.name.clone(),
+                kind: state.kind_of(&key).as_str().to_owned(),
+                actions: state.actions_of(&key, vm).iter().map(|it| it.as_str().into()).collect(),
+                size_bytes: state.size_of(&key, vm),
                 host: vm.host.clone().unwrap_or_default(),
                 placement_epoch: vm.placement.0,
                 incarnation: vm.incarnation.0,
@@ -426,7 +429,7 @@ pub(crate) fn point(state: &State, point: &Point) -> rpc::Point {
         stats: Some(wire::stats(&point.stats)),
         reasons: point.reasons.to_vec(),
         omitted: omitted(point),
-        disks_only: point.disks_only().unwrap_or_default().to_owned(),
+        disks_only: point.content.encode(&point.reasons).to_owned(),
         incarnation: point.incarnation.0,
         checkpoint_id: point.checkpoint.clone(),
         tracking_unproven: point.tracking_unproven,

@@ -70,7 +70,7 @@ impl State {
         let mut vms: Vec<VmKey> = named.cloned().collect();
         vms.sort();
         vms.dedup();
-        vms.retain(|vm| !vm.is_stream() && self.at_work(vm).is_none());
+        vms.retain(|vm| vm.profile().is_inventoried && self.at_work(vm).is_none());
         vms
     }
 

@@ -54,7 +54,7 @@ impl State {
     pub(crate) fn stays_on_the_list(&self, key: &VmKey) -> Option<Refusal> {
         let Some(vm) = self.vms.get(key) else { return Some(Refusal::UnknownVm(key.clone())) };
         // No host reports that a stream is gone.
-        if vm.gone_since_ms.is_none() && !key.is_stream() {
+        if vm.gone_since_ms.is_none() && key.profile().is_inventoried {
             let why =
                 "a host has it; only a VM that is gone can be forgotten, or pass on its history";
             return Some(kept(key, why));

@@ -94,6 +94,12 @@ pub struct HostAttachment {
 }
 
 impl State {
+    /// Major and minor version of a host's agent.
+    pub fn agent_version(&self, host: &str) -> Option<(u32, u32)> {
+        let mut parts = self.hosts.get(host)?.version.split('.');
+        Some((parts.next()?.parse().ok()?, parts.next()?.parse().ok()?))
+    }
+
     /// Records an agent that attached. A host that was restarted may have crashed and returned
     /// before it was reported down, and no log proves otherwise. So the change tracking of its VMs
     /// is in doubt.

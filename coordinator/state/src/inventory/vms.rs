@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use outrider_proto::ids::{PlacementEpoch, VmGuid, VmIncarnation, VmKey, VmRole};
+use outrider_proto::workload::STREAM_POWER_STATE;
 use serde::{Deserialize, Serialize};
 
 use super::images::VmImages;
@@ -105,7 +106,7 @@ impl VmReport {
         Self {
             vm,
             name,
-            state: "stream".to_owned(),
+            state: STREAM_POWER_STATE.to_owned(),
             generation: 0,
             config_version: String::new(),
             disks: Vec::new(),

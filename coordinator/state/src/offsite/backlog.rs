@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use outrider_proto::ids::{PointId, TargetId, VmKey};
+use outrider_proto::workload::HistoryShape;
 use outrider_settings::target::CopySelection;
 
 use super::{CopyPolicy, OffsiteCopy, Target};
@@ -93,7 +94,7 @@ impl PolicyReview<'_> {
         let is_superseded =
             history.iter().rev().take_while(|p| Some(p.id) != latest).any(|p| !is_open(p));
         let kept = match self.policy.settings.select {
-            _ if vm.is_wal_archive() => {
+            _ if vm.profile().history == HistoryShape::Log => {
                 open.iter().filter(|it| state.is_needed_wal(it)).map(|it| it.id).collect()
             }
             CopySelection::All => self.kept(vm, &history),

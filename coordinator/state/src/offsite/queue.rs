@@ -4,6 +4,7 @@
 //! [`State::unqueued_points`] finds.
 
 use outrider_proto::ids::{GroupId, PointId, TargetId};
+use outrider_proto::workload::HistoryShape;
 use outrider_settings::target::CopySelection;
 
 use super::{CopyExpectation, CopyPolicy, Target};
@@ -31,7 +32,9 @@ impl State {
         let policy = self.offsite.targets.get_mut(&target).and_then(|t| t.policies.get_mut(name));
         let (Some(policy), Some(point)) = (policy, self.points.get(&id)) else { return };
         let is_continuous = policy.settings.schedule.is_empty();
-        if policy.settings.select == CopySelection::Latest && !point.vm.is_wal_archive() {
+        if policy.settings.select == CopySelection::Latest
+            && point.vm.profile().history != HistoryShape::Log
+        {
             let queued = self.points.of(&point.vm).filter(|p| policy.queue.contains_key(&p.id));
             // The oldest may be on its way. If each backup replaced it, a slow copy would never end.
             for earlier in order::sorted(queued).into_iter().skip(usize::from(is_continuous)) {

@@ -17,7 +17,7 @@ impl State {
     /// Compares the disks of a point that was just added with those of its neighbours in the VM's
     /// history. Only a recovery adds points before others.
     pub(crate) fn hold_missing_disks(&mut self, vm: &VmKey, id: PointId, now: u64) {
-        if self.members.level < levels::RETENTION || vm.is_stream() {
+        if self.members.level < levels::RETENTION || !vm.profile().has_disks {
             return;
         }
         let Some((before, point, after)) = self.neighbours(vm, id) else { return };
@@ -41,7 +41,7 @@ impl State {
         let point = self
             .points
             .get(&id)
-            .filter(|it| self.members.level >= levels::RETENTION && !it.vm.is_stream())?;
+            .filter(|it| self.members.level >= levels::RETENTION && it.vm.profile().has_disks)?;
         let before = self.neighbours(&point.vm, id)?.0?;
         let (what, held) = (describe_missing(self, before, point)?, before.id);
         self.retention.holds.contains_key(&held).then(|| {

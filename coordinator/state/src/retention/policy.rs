@@ -10,6 +10,7 @@ use std::fmt;
 use jiff::tz::TimeZone;
 use jiff::{Timestamp, Zoned};
 use outrider_proto::ids::{PointId, VmKey};
+use outrider_proto::workload::HistoryShape;
 use outrider_settings::retention::RetentionRule;
 
 /// Number of points of a VM that are always kept, regardless of the rule and the clock.
@@ -141,7 +142,7 @@ impl fmt::Display for KeepReason {
 /// The rule for the points of this VM. A host decides how many points its streams get, and must not displace
 /// the old ones with new ones. So a rule that counts their points also keeps as many days.
 pub fn rule_for(vm: &VmKey, rule: RetentionRule) -> RetentionRule {
-    if !vm.is_stream() || vm.is_wal_archive() {
+    if vm.profile().history != HistoryShape::HostDriven {
         return rule;
     }
     RetentionRule { daily: rule.daily.max(rule.last).max(rule.cycles), ..rule }

@@ -1,6 +1,7 @@
 //! Passes a workload from one instance to the next, and decides what proves that they are one.
 
 use outrider_proto::ids::{CleanupTaskId, JobId, VmKey};
+use outrider_proto::workload::WorkloadAction;
 
 use super::{Branch, Lineage, Workloads};
 use crate::inventory::vms::Vm;
@@ -102,10 +103,10 @@ impl State {
             Some(old) => old.gone_since_ms.is_some() && !self.is_off(old),
             None => !self.workloads.is_branch(&key),
         };
-        let is_of_vm = matches!(restore.kind, RestoreKind::Vm | RestoreKind::Instant)
-            && point.is_of_vm()
+        let may_replace = matches!(restore.kind, RestoreKind::Vm | RestoreKind::Instant)
+            && point.workload_kind().supports(WorkloadAction::RestoreInPlace)
             && key.role == new.role;
-        if !is_of_vm || !has_name || *new == key || self.failover_refusal(&key).is_some() {
+        if !may_replace || !has_name || *new == key || self.failover_refusal(&key).is_some() {
             return;
         }
         if is_replaced {

@@ -100,7 +100,7 @@ fn manifest(layer: Layer) -> Manifest {
         consistency: "CRASH".into(),
         reasons: Vec::new(),
         omitted: Vec::new(),
-        disks_only: String::new(),
+        content: Default::default(),
         excluded_disks: Vec::new(),
         guardian_keys: Vec::new(),
         tracking_unproven: false,

@@ -55,7 +55,7 @@ async fn a_machine_boots_as_a_new_vm() {
     let job = ended(fabric, &fabric.operator.backup(NAME, BackupKind::Incremental).await).await;
     assert!(job.data_safe && job.host_clean, "{job:?}");
     assert_eq!(
-        fabric.operator.points(NAME).await[0].content(),
+        fabric.operator.points(NAME).await[0].content().as_str(),
         "machine",
         "{job:?} {}",
         guest.sh("chroot /machine findmnt")

@@ -41,7 +41,7 @@ async fn list(call: Call, query: VmQuery) -> ApiResult<VmPage> {
             VmOrder::Name => (None, None),
             VmOrder::Condition => (protection.map(|found| found.condition as u64), None),
             VmOrder::Newest => (protection.and_then(|found| found.newest_ms), None),
-            VmOrder::Size => (Some(vm.disks.iter().map(|disk| disk.size_bytes).sum()), None),
+            VmOrder::Size => (Some(visible.state.size_of(key, vm)), None),
             VmOrder::Host => (None, vm.host.as_deref()),
             VmOrder::Group => (None, group().map(|group| group.name.as_str())),
         };

@@ -82,7 +82,7 @@ impl ProtectionEvaluator<'_> {
 }
 
 fn remedy(subject: &Subject<'_>, point: &Point) -> String {
-    let cure = match point.is_of_vm() {
+    let cure = match point.workload_kind().profile().has_definition {
         true => format!(
             "back them up from inside the guest: `outrider fabric token create --role guest --vm {}`",
             subject.argument()

@@ -6,6 +6,7 @@ use outrider_control::schedule::MAX_MIGRATION_GAP_MS;
 use outrider_control::schedule::timing::span;
 use outrider_proto::ids::VmKey;
 use outrider_proto::status::status;
+use outrider_proto::workload::WorkloadAction;
 use outrider_proto::{error_code, rpc};
 use outrider_state::State;
 use outrider_state::jobs::{JobEnd, JobStage};
@@ -42,7 +43,12 @@ pub(crate) fn choose(
         ("", group) if !group.is_empty() => {
             let id = names::group(state, group).map_err(named)?;
             let mut members = without_replaced(state, state.members(id));
-            members.retain(|vm| !vm.is_wal_archive());
+            // What programs send is not part of a run. It is named only if nothing else is left.
+            let is_run = |key: &VmKey| state.vms.get(key).is_none_or(|vm| !vm.traits.is_pushed);
+            if members.iter().any(is_run) {
+                members.retain(is_run);
+            }
+            members.retain(|key| state.kind_of(key).supports(WorkloadAction::BackUp));
             if members.is_empty() {
                 return Err(status(
                     &error_code::UNKNOWN_VM,

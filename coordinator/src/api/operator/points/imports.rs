@@ -11,6 +11,7 @@ use outrider_proto::record::Record;
 use outrider_proto::rpc;
 use outrider_proto::source::{WAL_SUFFIX, is_guest};
 use outrider_proto::ticket::{Operations, Ticket};
+use outrider_proto::workload::WorkloadKind;
 use outrider_state::offsite::{OffsiteCopy, PointVerdict};
 use outrider_state::points::Point;
 use outrider_state::points::imports::{IMPORT_TIMEOUT_MS, ImportChange, job_of};
@@ -254,13 +255,13 @@ fn local_instance(
     vm: &VmKey,
 ) -> Option<VmKey> {
     let name = point.vm_name.trim_end_matches(WAL_SUFFIX);
-    let guid = if vm.is_stream() {
-        let guest = Some(&vm.realm).filter(|realm| is_guest(realm));
-        VmGuid::of_stream(fabric, point.hosts.last().or(guest)?, name)
-    } else if is_guest(&vm.realm) || !point.disks_only.is_empty() && vm.realm == name {
-        VmGuid::of_machine(fabric, name)
-    } else {
-        return None;
+    let guid = match point.content().kind(vm) {
+        WorkloadKind::Vm => return None,
+        WorkloadKind::Machine => VmGuid::of_machine(fabric, name),
+        WorkloadKind::Stream | WorkloadKind::Database | WorkloadKind::WalArchive => {
+            let guest = Some(&vm.realm).filter(|realm| is_guest(realm));
+            VmGuid::of_stream(fabric, point.hosts.last().or(guest)?, name)
+        }
     };
     let local = VmKey { guid, ..vm.clone() };
     let log = local.wal_archive();

@@ -123,7 +123,7 @@ fn outline(id: PointId, vm: VmKey, point: &rpc::Point) -> Point {
         taken_of: None,
         domain: None,
         omitted: Vec::new(),
-        disks_only: String::new(),
+        content: point.content(),
         excluded_disks: Vec::new(),
         group: None,
     }

@@ -4,6 +4,7 @@ use outrider_postgres::WalFile;
 use outrider_proto::ids::{DomainId, PointId, VmKey};
 use outrider_proto::layout::Layout;
 use outrider_proto::status::status;
+use outrider_proto::workload::HistoryShape;
 use outrider_proto::{error_code, rpc};
 use outrider_raft::ProposeError;
 use outrider_state::points::Point;
@@ -32,7 +33,7 @@ impl OperatorService {
             let is_read = |state: &State, id: &PointId| {
                 state.retention.readers.get(id).is_some_and(|until| *until > self.now())
             };
-            point.vm.is_wal_archive()
+            point.vm.profile().history == HistoryShape::Log
                 && self.read(|state| {
                     state.points.of(&point.vm).any(|it| it.id != point.id && is_read(state, &it.id))
                 })

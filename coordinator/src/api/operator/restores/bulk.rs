@@ -7,7 +7,7 @@ mod plan;
 
 use std::collections::BTreeMap;
 
-use outrider_control::test_restores::TestRestoreRequest;
+use outrider_control::test_restores::{TestRestoreRequest, only_reads};
 use outrider_process::runtime::blocking;
 use outrider_proto::error_code::{NO_LEADER, NOT_LEADER};
 use outrider_proto::ids::JobId;
@@ -155,12 +155,14 @@ fn job(
     let mut job = super::job(state, planned.request.clone())?;
     let Work::Restore(restore) = &mut job.work else { return Ok(job) };
     if request.test {
+        let point = state.points.get(&restore.point);
+        let reads = point.is_some_and(|point| only_reads(state, point, &restore.host));
         let test = TestRestoreRequest {
             point: restore.point,
             manifest: restore.manifest,
             host: restore.host.clone(),
             folder: restore.folder.clone(),
-            boot: !request.disks_only,
+            boot: !request.disks_only && !reads,
         };
         return Ok(test_job(job.vm, None, test));
     }

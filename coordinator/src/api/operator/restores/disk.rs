@@ -4,6 +4,7 @@ use outrider_control::protection::flaws;
 use outrider_proto::ids::JobId;
 use outrider_proto::model::{HostFeature, find_disk};
 use outrider_proto::rpc;
+use outrider_proto::workload::WorkloadAction;
 use outrider_state::State;
 use outrider_state::jobs::{DiskRestore, NewJob, Restore, RestoreKind, Work};
 use tonic::Status;
@@ -15,7 +16,8 @@ use crate::leader::new_job;
 
 pub(crate) fn job(state: &State, r: rpc::RestoreDiskRequest) -> Result<NewJob, Status> {
     let point = names::point(state, &r.point_id, &r.vm).map_err(named)?;
-    if let Some(why) = flaws::disks_only_refusal(point).filter(|_| point.origin().is_stream()) {
+    let has_disks = point.workload_kind().supports(WorkloadAction::RestoreDisk);
+    if let Some(why) = flaws::disks_only_refusal(point).filter(|_| !has_disks) {
         return Err(Status::failed_precondition(why));
     }
     let at =

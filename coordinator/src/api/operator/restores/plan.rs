@@ -112,7 +112,7 @@ fn copy_warnings(
 /// What is lost if the host has to convert the point from another hypervisor, or why it cannot.
 fn conversion(state: &State, point: &Point, restore: &Restore) -> Result<Vec<String>, String> {
     super::check_target(state, restore).map_err(|refusal| refusal.message().to_owned())?;
-    if !point.is_of_vm() {
+    if !point.workload_kind().profile().has_definition {
         return Ok(Vec::new());
     }
     let host = &restore.host;

@@ -35,8 +35,7 @@ impl Application<'_> {
             return Ok(());
         }
         let policy = standbys::checked(&self.planned, new.into())?;
-        let change =
-            StandbyChange::SetPolicy(group_named(&self.planned, group)?, Some(policy.into()));
+        let change = StandbyChange::SetPolicy(group_named(&self.planned, group)?, Some(policy));
         self.change(Change::Standby(Box::new(change))).await
     }
 

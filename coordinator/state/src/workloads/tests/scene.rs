@@ -1,7 +1,7 @@
 //! A workload with everything that one can own, and the events that change its instance.
 
 use outrider_proto::ids::{ChunkId, FabricId, GroupId, JobId, PointId, TargetId, VmGuid, VmKey};
-use outrider_proto::rpc::{StandbyOperation, StandbyPhase, StandbyReport};
+use outrider_proto::rpc::{StandbyOperation, StandbyPhase};
 
 use crate::facts::DiskInfo;
 use crate::inventory::guests::GuestChange;
@@ -11,7 +11,7 @@ use crate::offsite::TargetSettings;
 use crate::points::Point;
 use crate::points::imports::{ImportChange, job_of};
 use crate::retention::RetentionChange;
-use crate::standby::{Advance, Operation, StandbyChange};
+use crate::standby::{Advance, Operation, StandbyChange, StandbyReport};
 use crate::testing::{self, World, key, sighting};
 use crate::workloads::Lineage;
 use crate::{Change, Outcome, levels};

@@ -95,7 +95,7 @@ fn manifest(input: &BackupInput, root: ChunkId) -> Manifest {
         machine: Default::default(),
         tree: Default::default(),
         omitted: Vec::new(),
-        disks_only: String::new(),
+        content: Default::default(),
         tracking: Vec::new(),
         excluded_disks: Vec::new(),
         guardian_keys: Vec::new(),

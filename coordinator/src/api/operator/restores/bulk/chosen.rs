@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use outrider_proto::ids::VmKey;
 use outrider_proto::rpc;
+use outrider_proto::workload::WorkloadAction;
 use outrider_state::State;
 use outrider_state::facts::BackupKind;
 use outrider_state::inventory::vms::Vm;
@@ -56,7 +57,7 @@ pub(super) fn choose<'s>(
     }
     let mut wanted = request.vms.clone();
     if !request.group.is_empty() {
-        wanted.extend(members(state, &request.group)?);
+        wanted.extend(members(state, request)?);
     }
     if wanted.is_empty() {
         return Err(Status::invalid_argument("name the VMs to restore, or a group that has some"));
@@ -91,9 +92,16 @@ pub(super) fn choose<'s>(
     Ok(chosen)
 }
 
-fn members(state: &State, group: &str) -> Result<Vec<rpc::WantedVm>, Status> {
+fn members(state: &State, request: &rpc::RestoresRequest) -> Result<Vec<rpc::WantedVm>, Status> {
+    let group = &request.group;
     let id = names::group(state, group).map_err(named)?;
     let mut members = state.members(id);
+    let test = match (request.disks_only, request.hosts.is_empty()) {
+        (true, _) => WorkloadAction::TestRestore,
+        (false, true) => WorkloadAction::BootTest,
+        (false, false) => WorkloadAction::RestoreVm,
+    };
+    members.retain(|key| !request.test || state.kind_of(key).supports(test));
     members.sort_by_key(|key| state.vms.get(key).map(|vm| &vm.name));
     let wanted = members
         .into_iter()

@@ -6,12 +6,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use outrider_control::schedule::LeaderFacts;
+use outrider_control::test_restores::{can_read, only_reads};
 use outrider_proto::ids::{JobId, VmKey};
 use outrider_proto::rpc;
+use outrider_proto::workload::WorkloadAction;
 use outrider_state::State;
 use outrider_state::inventory::hosts::Host;
 use outrider_state::inventory::vms::is_primary;
 use outrider_state::jobs::{Job, JobEnd, JobStage, Restore, Work};
+use outrider_state::points::Point;
 use tonic::Status;
 
 use super::chosen::{self, SelectedVm};
@@ -182,6 +185,17 @@ fn one(
         }
     };
     shown.point = Some(view::point(state, point));
+    let reads = request.test && hosts.iter().all(|host| only_reads(state, point, host));
+    if let Some(host) = hosts.first().filter(|_| reads) {
+        shown.obstacles.extend(read_obstacle(state, live, point, host));
+        (shown.host, shown.needed_bytes) = (host.clone(), 0);
+        let request = rpc::RestoreRequest {
+            point_id: point.id.to_string(),
+            to_host: host.clone(),
+            ..options
+        };
+        return (PlannedVm { step: Step::Restore, request, shown }, None);
+    }
     let need = SpaceNeed { hosts: &hosts, folder: &chosen.folder, bytes: chosen.bytes };
     let Some(place) = places.choose(state, &need) else {
         shown.obstacles.push(
@@ -258,6 +272,19 @@ fn one(
     shown.host = host;
     shown.volume = places.volume(&place);
     (PlannedVm { step: Step::Restore, request: single, shown }, Some(place))
+}
+
+/// Why a host cannot test a point by reading it.
+fn read_obstacle(state: &State, live: &LeaderFacts, point: &Point, host: &str) -> Option<String> {
+    let kind = point.workload_kind();
+    if !kind.supports(WorkloadAction::TestRestore) {
+        let noun = kind.profile().noun;
+        Some(format!("a {noun} has no test restore: use `outrider verify content`"))
+    } else if !answers(state, live, host) {
+        Some(format!("the agent on host {host} is unreachable: start it, or name another host"))
+    } else {
+        (!can_read(state, host)).then(|| format!("upgrade host {host} and all coordinators first"))
+    }
 }
 
 /// A warning if the VM may still run on a host that does not answer.
