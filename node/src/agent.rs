@@ -166,7 +166,7 @@ impl Agent {
 /// # Errors
 /// [`NodeError`]: only errors that waiting does not cure.
 pub async fn run(
-    config: Config,
+    mut config: Config,
     backends: &dyn Backends,
     ready: oneshot::Sender<BoundAddresses>,
     token: CancellationToken,
@@ -182,6 +182,7 @@ pub async fn run(
     }
     let fabric = fabric_of(&config)?;
     config.validate()?;
+    config.state_dir = Some(crate::state_dir::prepare(&config).map_err(NodeError::StateDir)?);
     let tasks = TaskGroup::new("node");
     let mut registry = Metrics::new("node", &config.name);
     let metrics = NodeMetrics::register(&mut registry);

@@ -32,6 +32,9 @@ pub struct Config {
     pub coordinators: Vec<String>,
     /// Folder that the agent owns, for temporary files of restores.
     pub scratch_dir: PathBuf,
+    /// Folder for what the agent must not lose. Read it through [`Config::state_dir`].
+    #[serde(default)]
+    pub state_dir: Option<PathBuf>,
     /// Which hypervisor runs here.
     #[serde(default)]
     pub hypervisor: HypervisorKind,

@@ -28,6 +28,11 @@ pub enum NodeError {
     /// The stored generation of the fabric cannot be used.
     #[error(transparent)]
     Generation(#[from] GenerationError),
+    /// The state folder cannot be created, or a record cannot be moved into it.
+    #[error(
+        "cannot prepare the state folder; set `state_dir` to a folder that the agent can write"
+    )]
+    StateDir(#[source] outrider_process::io::fs::FsError),
     /// A configuration value is unusable.
     #[error("{key} = {value:?} in the configuration is wrong: {reason}")]
     Config {

@@ -54,6 +54,8 @@ pub struct JobContext {
     pub host: String,
     /// Folder for temporary files.
     pub scratch: PathBuf,
+    /// Folder for records that outlive the agent.
+    pub state_dir: PathBuf,
     /// Where progress is reported.
     pub progress: watch::Sender<AttemptProgress>,
     /// The process's metrics.

@@ -30,6 +30,7 @@ pub mod job;
 pub mod metrics;
 pub mod pipeline;
 pub mod restore;
+pub mod state_dir;
 pub mod store;
 pub mod stream;
 

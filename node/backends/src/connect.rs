@@ -78,14 +78,16 @@ async fn connect_qemu(
         let (settings, tasks) = (config.qemu.clone(), tasks.child("libvirt"));
         return Ok(hypervisor(outrider_libvirt::Libvirt::start(
             settings,
-            &config.scratch_dir,
+            &config.state_dir(),
             fabric,
             tasks,
         )));
     }
+    let state_dir = config.state_dir();
     let started = outrider_qemu::Qemu::start(
         config.qemu.clone(),
         &config.scratch_dir,
+        &state_dir,
         fabric,
         tasks.child("qemu"),
     );

@@ -71,7 +71,7 @@ pub async fn connect_for_standbys(
         #[cfg(unix)]
         HypervisorKind::Libvirt => Some(Arc::new(outrider_libvirt::Libvirt::beside_agent(
             config.qemu.clone(),
-            &config.scratch_dir,
+            &config.standby_state_dir(),
             fabric,
             tasks.child("libvirt"),
         ))),

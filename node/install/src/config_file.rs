@@ -38,6 +38,7 @@ pub(crate) fn text(paths: &InstallPaths, host: &HostSettings<'_>) -> String {
     let _ = writeln!(out, "coordinators = [{}]", coordinators.join(", "));
     let _ = writeln!(out, "hypervisor = {}", quoted(host.hypervisor));
     let _ = writeln!(out, "identity_dir = {}", path(&paths.identity));
+    let _ = writeln!(out, "state_dir = {}", path(&paths.records));
     let _ = writeln!(out, "scratch_dir = {}", path(&paths.scratch));
     let _ = writeln!(out, "status_file = {}", path(&paths.status));
     let _ = writeln!(out, "socket = {}", path(&paths.socket));

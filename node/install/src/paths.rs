@@ -21,6 +21,8 @@ pub(crate) struct InstallPaths {
     pub(crate) state: PathBuf,
     /// Certificate and keys.
     pub(crate) identity: PathBuf,
+    /// `state_dir`. It stays with the identity.
+    pub(crate) records: PathBuf,
     /// Temporary files of restores.
     pub(crate) scratch: PathBuf,
     /// File in which the agent reports its status.
@@ -44,6 +46,7 @@ impl InstallPaths {
             config: config_dir.join("node.toml"),
             config_dir,
             identity: state.join("identity"),
+            records: state.join("state"),
             scratch: state.join("scratch"),
             status: state.join("status.json"),
             socket: root.join(DEFAULT_SOCKET.trim_start_matches('/')),
@@ -64,6 +67,7 @@ impl InstallPaths {
             config: config_dir.join("node.toml"),
             config_dir,
             identity: state.join("identity"),
+            records: state.join("state"),
             scratch: state.join("scratch"),
             status: state.join("status.json"),
             socket: DEFAULT_SOCKET.into(),

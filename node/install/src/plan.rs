@@ -67,6 +67,7 @@ pub(crate) fn folders(paths: &InstallPaths) -> Vec<InstallStep> {
         private(&paths.config_dir),
         private(&paths.state),
         private(&paths.identity),
+        private(&paths.records),
         private(&paths.scratch),
     ]
 }
@@ -130,7 +131,7 @@ mod tests {
     fn nothing_secret_is_written_before_its_folder_is_closed() {
         let paths = InstallPaths::windows(Path::new("P"), Path::new("D"));
         let folders = folders(&paths);
-        for path in [&paths.identity, &paths.state, &paths.scratch] {
+        for path in [&paths.identity, &paths.state, &paths.records, &paths.scratch] {
             let private = InstallStep::Folder { path: path.clone(), private: true };
             assert!(folders.contains(&private), "{}", path.display());
         }

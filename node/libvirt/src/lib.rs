@@ -84,13 +84,8 @@ struct Host {
 impl Libvirt {
     /// Starts to follow the domains. libvirt may start later than the agent.
     #[must_use]
-    pub fn start(
-        config: QemuConfig,
-        agent_scratch: &Path,
-        fabric: FabricId,
-        tasks: TaskGroup,
-    ) -> Self {
-        let libvirt = Self::beside_agent(config, agent_scratch, fabric, tasks);
+    pub fn start(config: QemuConfig, state_dir: &Path, fabric: FabricId, tasks: TaskGroup) -> Self {
+        let libvirt = Self::beside_agent(config, state_dir, fabric, tasks);
         let (host, tasks) = (&libvirt.host, &libvirt.host.tasks);
         tasks.spawn("events", host.clone().follow_events());
         tasks.spawn("backup jobs", host.clone().supervise_jobs());
@@ -103,7 +98,7 @@ impl Libvirt {
     #[must_use]
     pub fn beside_agent(
         config: QemuConfig,
-        agent_scratch: &Path,
+        state_dir: &Path,
         fabric: FabricId,
         tasks: TaskGroup,
     ) -> Self {
@@ -111,7 +106,7 @@ impl Libvirt {
             client: Client::default(),
             admin: tokio::sync::Mutex::default(),
             config,
-            work_dir: agent_scratch.join("libvirt"),
+            work_dir: state_dir.join("libvirt"),
             bitmaps: BitmapNames::of(fabric),
             domains: DomainTable::default(),
             checkpoints: Checkpoints::default(),

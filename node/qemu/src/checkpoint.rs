@@ -51,6 +51,7 @@ use crate::names::{self, BitmapNames, NodeRole};
 pub(crate) struct Checkpoints {
     pub(crate) bitmaps: BitmapNames,
     pub(crate) scratch: PathBuf,
+    pub(crate) state_dir: PathBuf,
     pub(crate) scratch_limit: u64,
     pub(crate) freezer: GuestFreezer,
     pub(crate) broken: BrokenCheckpoints,

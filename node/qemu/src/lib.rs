@@ -103,6 +103,7 @@ impl Qemu {
     pub async fn start(
         config: QemuConfig,
         agent_scratch: &Path,
+        state_dir: &Path,
         fabric: FabricId,
         tasks: TaskGroup,
     ) -> Result<Self, QemuError> {
@@ -115,7 +116,7 @@ impl Qemu {
             tracing::warn!(%folder, %error, "cannot create the folder for the VMs' sockets");
         }
         let held = GuestFreezer {
-            folder: agent_scratch.join("held"),
+            folder: state_dir.join("held"),
             freeze: config.freeze,
             agent_timeout: config.guest_agent,
             tasks: tasks.spawner(),
@@ -123,6 +124,7 @@ impl Qemu {
         let checkpoints = Checkpoints {
             bitmaps: BitmapNames::of(fabric),
             scratch: scratch.clone(),
+            state_dir: state_dir.to_owned(),
             scratch_limit: config.scratch_limit.0,
             freezer: held,
             broken: BrokenCheckpoints::default(),

@@ -362,6 +362,7 @@ fn context(
         clock: agent.clock.clone(),
         host: agent.config.name.clone(),
         scratch: agent.config.scratch_dir.clone(),
+        state_dir: agent.config.state_dir(),
         progress,
         metrics: agent.metrics.clone(),
         commands: agent.commands.clone(),

@@ -16,7 +16,7 @@ const REPORT_TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// Starts the hooks that an earlier process left pending. Call it before the first job starts.
 pub(super) async fn resume(agent: &Arc<Agent>, tasks: &TaskGroup) {
-    for call in pending::list(&agent.config.scratch_dir).await {
+    for call in pending::list(&agent.config.state_dir()).await {
         let (agent, stop) = (agent.clone(), tasks.token());
         tasks.spawn(&format!("post-backup hook {}", call.vm), async move {
             if let Some(late) = run(&agent, call).await {
@@ -28,13 +28,13 @@ pub(super) async fn resume(agent: &Arc<Agent>, tasks: &TaskGroup) {
 
 /// Runs the hooks of the jobs that the agent's shutdown has stopped.
 pub(super) async fn drain(agent: &Agent) {
-    let calls = pending::list(&agent.config.scratch_dir).await;
+    let calls = pending::list(&agent.config.state_dir()).await;
     futures::future::join_all(calls.into_iter().map(|call| run(agent, call))).await;
 }
 
 /// `None` if a job has run the hook meanwhile.
 async fn run(agent: &Agent, call: HookCall) -> Option<LateHook> {
-    let hooks = agent.commands.of(call.vm, &agent.config.scratch_dir, &*agent.clock).await;
+    let hooks = agent.commands.of(call.vm, &agent.config.state_dir(), &*agent.clock).await;
     let call = hooks.pending().await.filter(|pending| pending.is_of_same_attempt(&call))?;
     Some(LateHook { reports: vec![hooks.run_after(&call).await], call })
 }

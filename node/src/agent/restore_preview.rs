@@ -54,6 +54,7 @@ async fn check(
     let lease =
         Lease::granted(JobId::random(), LeaseEpoch(0), PREVIEW_TIMEOUT, false, agent.clock.clone());
     lease.renew(agent.clock.monotonic());
-    let host = (config.name.as_str(), config.scratch_dir.as_path());
+    let state_dir = config.state_dir();
+    let host = (config.name.as_str(), config.scratch_dir.as_path(), state_dir.as_path());
     preview::run(hypervisor, host, (&lease, &agent.trial_lock), &reader, request, answer).await
 }

@@ -26,7 +26,7 @@ pub(super) fn start_surveys(agent: &Arc<Agent>, tasks: &TaskGroup) {
     let surveying = async move {
         let standbys = LocalStandbys {
             hypervisor,
-            scratch: agent.config.scratch_dir.clone(),
+            state_dir: agent.config.state_dir(),
             clock: agent.clock.clone(),
         };
         loop {

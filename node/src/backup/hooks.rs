@@ -116,7 +116,7 @@ async fn catch_up<'a>(
     own: &HookCall,
     warnings: &mut Vec<String>,
 ) -> VmHooks<'a> {
-    let hooks = context.commands.of(own.vm, &context.scratch, &*context.clock).await;
+    let hooks = context.commands.of(own.vm, &context.state_dir, &*context.clock).await;
     if let Some(earlier) = hooks.pending().await.filter(|call| !call.is_of_same_attempt(own)) {
         let _uninterrupted = context.lease.begin_call();
         let failure = report(context, AFTER, hooks.run_after(&earlier).await);

@@ -16,7 +16,7 @@ use super::process_lock::ProcessLock;
 use super::{HookResult, HookTable, WATCHDOG_MARGIN};
 use crate::job::{JobError, record_file};
 
-/// Folder in `scratch_dir`.
+/// Folder in `state_dir`.
 const FOLDER: &str = "hooks";
 pub(crate) const BEFORE: &str = "before";
 pub(crate) const AFTER: &str = "after";
@@ -68,7 +68,7 @@ impl HostHooks {
     pub(crate) async fn of<'a>(
         &'a self,
         vm: VmGuid,
-        scratch: &Path,
+        state_dir: &Path,
         clock: &'a dyn Clock,
     ) -> VmHooks<'a> {
         let lock = {
@@ -78,14 +78,14 @@ impl HostHooks {
             in_use.insert(vm, Arc::downgrade(&lock));
             lock
         };
-        let record = scratch.join(FOLDER).join(format!("{vm}.json"));
+        let record = state_dir.join(FOLDER).join(format!("{vm}.json"));
         VmHooks { table: &self.table, clock, record, _exclusive: lock.lock_owned().await }
     }
 }
 
 /// The pending hooks of all VMs.
-pub(crate) async fn list(scratch: &Path) -> Vec<HookCall> {
-    let records = record_file::list(scratch.join(FOLDER)).await;
+pub(crate) async fn list(state_dir: &Path) -> Vec<HookCall> {
+    let records = record_file::list(state_dir.join(FOLDER)).await;
     let mut calls = Vec::new();
     for record in records.inspect_err(log_unreadable).unwrap_or_default() {
         calls.extend(read(record).await);

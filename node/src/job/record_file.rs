@@ -1,4 +1,4 @@
-//! Small JSON files in `scratch_dir`, in which a job leaves what the agent has to know after a crash.
+//! Small JSON files in `state_dir`, in which a job leaves what the agent has to know after a crash.
 
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};

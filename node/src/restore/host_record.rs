@@ -16,7 +16,7 @@ use super::blocking;
 use super::progress_file::{PROGRESS_FILE, ProgressFile};
 use crate::job::{JobContext, JobError, JobOutcome, record_file};
 
-/// Folder in `scratch_dir`.
+/// Folder in `state_dir`.
 const FOLDER: &str = "restores";
 
 #[derive(Serialize, Deserialize)]
@@ -156,7 +156,7 @@ async fn save(context: &JobContext, folder: &Path, stage: RestoreStage) -> bool 
 }
 
 fn path(context: &JobContext) -> PathBuf {
-    context.scratch.join(FOLDER).join(format!("{}.json", context.lease.job()))
+    context.state_dir.join(FOLDER).join(format!("{}.json", context.lease.job()))
 }
 
 impl From<&JobOutcome> for RecordedOutcome {

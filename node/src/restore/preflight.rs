@@ -27,7 +27,7 @@ const MAX_DEFINITION_BYTES: u64 = 32 << 20;
 pub(super) struct RestoreInputs<'a> {
     pub(super) hypervisor: &'a Arc<dyn Hypervisor>,
     pub(super) host: &'a str,
-    pub(super) scratch: &'a Path,
+    pub(super) state_dir: &'a Path,
     pub(super) reader: &'a RestoreReader,
     pub(super) manifest: &'a Manifest,
     pub(super) work: &'a RestoreWork,
@@ -73,8 +73,9 @@ impl<'a> RestoreInputs<'a> {
         manifest: &'a Manifest,
         work: &'a RestoreWork,
     ) -> Self {
-        let (hypervisor, host, scratch) = (&context.hypervisor, &context.host, &context.scratch);
-        Self { hypervisor, host, scratch, reader, manifest, work }
+        let (hypervisor, host, state_dir) =
+            (&context.hypervisor, &context.host, &context.state_dir);
+        Self { hypervisor, host, state_dir, reader, manifest, work }
     }
 
     /// Refuses options that this host does not support. Returns warnings.

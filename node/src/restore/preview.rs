@@ -24,7 +24,7 @@ const MAX_TRIAL_BYTES: u64 = 1 << 30;
 /// The one that the job would end with.
 pub(crate) async fn run(
     hypervisor: &Arc<dyn Hypervisor>,
-    (host, scratch): (&str, &Path),
+    (host, scratch, state_dir): (&str, &Path, &Path),
     (lease, trial_lock): (&Lease, &tokio::sync::Mutex<()>),
     reader: &RestoreReader,
     request: &RestorePreviewRequest,
@@ -33,7 +33,7 @@ pub(crate) async fn run(
     let trial_deadline = tokio::time::Instant::now() + Duration::from_millis(request.trial_ms);
     let work = required("RestorePreviewRequest", "work", request.work.as_ref())?;
     let manifest = &preflight::manifest(hypervisor, reader, work).await?;
-    let inputs = RestoreInputs { hypervisor, host, scratch, reader, manifest, work };
+    let inputs = RestoreInputs { hypervisor, host, state_dir, reader, manifest, work };
     let facts = hypervisor.host_facts().await?;
     preview.remarks = inputs.check_options(&facts)?;
     let mut inventory = hypervisor.inventory().await?;

@@ -40,7 +40,7 @@ use crate::pipeline::JobCounters;
 struct Host<'a> {
     hypervisor: &'a Arc<dyn Hypervisor>,
     lease: &'a Lease,
-    scratch: &'a Path,
+    state_dir: &'a Path,
 }
 
 fn support(hypervisor: &Arc<dyn Hypervisor>) -> Result<&dyn StandbyHost, JobError> {
@@ -75,8 +75,11 @@ async fn carry_out(
         Activate, ConfirmIdle, Deactivate, Release, Remove, Resync, ShutDown, Start, Test,
         Unspecified, Update, Verify,
     };
-    let host =
-        Host { hypervisor: &context.hypervisor, lease: &context.lease, scratch: &context.scratch };
+    let host = Host {
+        hypervisor: &context.hypervisor,
+        lease: &context.lease,
+        state_dir: &context.state_dir,
+    };
     let (options, side): (_, VmGuid) =
         (work.options.clone().unwrap_or_default(), parse("StandbyWork", "guid", &work.guid)?);
     context.lease.wait_to_mutate().await?;
@@ -87,7 +90,7 @@ async fn carry_out(
         _ => {}
     }
     let file =
-        RecordFile::lock(RecordFile::path(host.scratch, &vm.to_string()), host.lease).await?;
+        RecordFile::lock(RecordFile::path(host.state_dir, &vm.to_string()), host.lease).await?;
     let record = match (file.read().await?, work.action()) {
         (Some(record), _) => record,
         (None, Update | Resync) => update::new_record(host, vm, work).await?,
@@ -96,7 +99,7 @@ async fn carry_out(
             return Err(JobError::HostUnsuitable(format!(
                 "host {} has no record of this standby in {}: put that folder back, or run `outrider standby commit` or `remove`",
                 context.host,
-                host.scratch.display()
+                host.state_dir.display()
             )));
         }
     };

@@ -50,7 +50,7 @@ pub(crate) async fn run(args: Args, json: bool) -> CommandResult {
         .ok_or_else(|| CommandError::refused("only Hyper-V and libvirt hosts keep standbys"))?;
     let host = LocalStandbys {
         hypervisor,
-        scratch: config.scratch_dir,
+        state_dir: config.standby_state_dir(),
         clock: Arc::new(SystemClock::new()),
     };
     let mut all = host.survey().await?;

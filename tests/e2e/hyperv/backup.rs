@@ -299,6 +299,7 @@ async fn a_restore_under_another_name_defines_and_starts_a_vm_with_the_exact_dis
         clock,
         host: "beta".into(),
         scratch: world.folder.path().to_owned(),
+        state_dir: world.folder.path().to_owned(),
         progress: watch::Sender::new(AttemptProgress::default()),
         metrics: NodeMetrics::default(),
         commands: Arc::default(),

@@ -253,6 +253,7 @@ impl World {
             clock,
             host: host.into(),
             scratch: self.folder.path().to_owned(),
+            state_dir: self.folder.path().to_owned(),
             progress: progress.clone(),
             metrics: NodeMetrics::default(),
             commands: Arc::default(),

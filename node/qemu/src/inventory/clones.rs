@@ -17,12 +17,12 @@ use uuid::{Builder, Uuid};
 
 use crate::definition::{self, VmDefinition};
 
-/// File in the scratch folder with the images of the clones, by the UUID that they were started with.
+/// File in the state folder with the images of the clones, by the UUID that they were started with.
 const FILE: &str = "copies.json";
 
 /// The known clones of this host.
 pub(crate) struct CloneRegistry {
-    scratch: PathBuf,
+    state_dir: PathBuf,
     images: Mutex<BTreeMap<Uuid, Vec<PathBuf>>>,
     /// The images of originals, as the coordinators have named them.
     originals: Mutex<BTreeMap<Uuid, Vec<PathBuf>>>,
@@ -40,11 +40,11 @@ pub(crate) enum CloneSide {
 impl CloneRegistry {
     /// Loads the known clones. Without the file, clones are found again when they run beside their
     /// original.
-    pub(crate) fn open(scratch: &Path) -> Self {
-        let text = std::fs::read(scratch.join(FILE)).unwrap_or_default();
+    pub(crate) fn open(state_dir: &Path) -> Self {
+        let text = std::fs::read(state_dir.join(FILE)).unwrap_or_default();
         let images = serde_json::from_slice(&text).unwrap_or_default();
         Self {
-            scratch: scratch.to_owned(),
+            state_dir: state_dir.to_owned(),
             images: Mutex::new(images),
             originals: Mutex::default(),
         }
@@ -82,14 +82,14 @@ impl CloneRegistry {
     fn save(&self, known: &BTreeMap<Uuid, Vec<PathBuf>>) {
         // Serializing texts cannot fail.
         let text = serde_json::to_vec_pretty(known).unwrap_or_default();
-        if let Err(error) = write_atomic(&self.scratch.join(FILE), &text) {
+        if let Err(error) = write_atomic(&self.state_dir.join(FILE), &text) {
             tracing::warn!(%error, "cannot save the list of cloned VMs; it is lost when the agent stops");
         }
     }
 
     /// The images that the last backup of a VM read.
     pub(crate) fn backed_up(&self, vm: VmGuid) -> Vec<PathBuf> {
-        let file = self.scratch.join("definitions").join(vm.to_string()).join(definition::FILE);
+        let file = self.state_dir.join("definitions").join(vm.to_string()).join(definition::FILE);
         let definition = std::fs::read(file).ok().and_then(|text| VmDefinition::parse(&text).ok());
         let disks = definition.map(|definition| definition.disks).unwrap_or_default();
         disks.into_iter().map(|disk| disk.path.into()).collect()

@@ -72,7 +72,7 @@ impl Fleet {
         let inner = FleetState {
             folder,
             open: tokio::sync::Mutex::default(),
-            clones: CloneRegistry::open(&checkpoints.scratch),
+            clones: CloneRegistry::open(&checkpoints.state_dir),
             without_uuid: Mutex::default(),
             unmonitored: Mutex::default(),
             unreadable: AtomicBool::new(false),

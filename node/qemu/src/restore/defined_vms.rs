@@ -77,7 +77,7 @@ impl Qemu {
     }
 
     fn save_definition(&self, vm: VmGuid, definition: &VmDefinition) -> Result<PathBuf, QemuError> {
-        let folder = self.scratch.join("definitions").join(vm.to_string());
+        let folder = self.fleet.checkpoints().state_dir.join("definitions").join(vm.to_string());
         let path = folder.join(definition::FILE);
         std::fs::create_dir_all(&folder)
             .and_then(|()| std::fs::write(&path, as_text(definition)))

@@ -85,7 +85,8 @@ impl Host {
         };
         change(&mut config);
         let scratch = self.folder.join("scratch");
-        let started = Qemu::start(config, &scratch, self.fabric, TaskGroup::new("test")).await;
+        let started =
+            Qemu::start(config, &scratch, &scratch, self.fabric, TaskGroup::new("test")).await;
         Arc::new(started.expect("an agent"))
     }
 }

@@ -191,6 +191,7 @@ impl World {
             clock,
             host: "h".into(),
             scratch: self.folder.path().join("scratch"),
+            state_dir: self.folder.path().join("scratch"),
             progress: watch::Sender::new(AttemptProgress::default()),
             metrics: NodeMetrics::default(),
             commands: Arc::default(),

@@ -37,7 +37,7 @@ struct RestoredImage {
 }
 
 pub(super) async fn of_point(inputs: RestoreInputs<'_>, vm: VmGuid) -> Vec<DiskSource<'_>> {
-    let restored = record_file::read::<Vec<RestoredImage>>(record_path(inputs.scratch, vm)).await;
+    let restored = record_file::read::<Vec<RestoredImage>>(record_path(inputs.state_dir, vm)).await;
     let restored = restored.ok().flatten().unwrap_or_default();
     let mut sources = Vec::new();
     for disk in &inputs.manifest.disks {
@@ -70,7 +70,7 @@ impl VmRestore<'_> {
         let identify =
             |(path, source): (PathBuf, _)| RestoredImage { file: ImageFile::read(&path), source };
         let images: Vec<_> = blocking(move || pairs.into_iter().map(identify).collect()).await?;
-        record_file::write(record_path(&self.context.scratch, vm), &images).await
+        record_file::write(record_path(&self.context.state_dir, vm), &images).await
     }
 }
 
@@ -160,6 +160,6 @@ fn recorded(manifest: &Manifest, disk: DiskId) -> Vec<ImageFile> {
     records.filter_map(|record| record.history.source().cloned()).collect()
 }
 
-fn record_path(scratch: &Path, vm: VmGuid) -> PathBuf {
-    scratch.join("restored-images").join(format!("{vm}.json"))
+fn record_path(state_dir: &Path, vm: VmGuid) -> PathBuf {
+    state_dir.join("restored-images").join(format!("{vm}.json"))
 }

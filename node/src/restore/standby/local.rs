@@ -22,8 +22,8 @@ const LEASE_TIME: Duration = Duration::from_secs(24 * 3600);
 pub struct LocalStandbys {
     /// Their hypervisor.
     pub hypervisor: Arc<dyn Hypervisor>,
-    /// The agent's `scratch_dir`.
-    pub scratch: PathBuf,
+    /// The agent's `state_dir`.
+    pub state_dir: PathBuf,
     /// Measures timeouts.
     pub clock: Arc<dyn Clock>,
 }
@@ -34,7 +34,7 @@ impl LocalStandbys {
     /// # Errors
     /// The folder of the records cannot be listed.
     pub async fn survey(&self) -> Result<Vec<StandbyReport>, JobError> {
-        let mut paths = record_file::list(RecordFile::folder(&self.scratch)).await?;
+        let mut paths = record_file::list(RecordFile::folder(&self.state_dir)).await?;
         paths.sort();
         let mut reports = Vec::new();
         for path in paths {
@@ -68,7 +68,7 @@ impl LocalStandbys {
         options: StandbyOptions,
     ) -> Result<(StandbyReport, Vec<String>), JobError> {
         let lease = self.lease();
-        let file = RecordFile::lock(RecordFile::path(&self.scratch, vm), &lease).await?;
+        let file = RecordFile::lock(RecordFile::path(&self.state_dir, vm), &lease).await?;
         let mut standby = self.open(file, &lease).await?.ok_or_else(|| {
             JobError::HostUnsuitable(format!("this host has no standby of VM {vm}"))
         })?;
@@ -81,7 +81,7 @@ impl LocalStandbys {
         file: RecordFile,
         lease: &'a Lease,
     ) -> Result<Option<OpenStandby<'a>>, JobError> {
-        let host = Host { hypervisor: &self.hypervisor, lease, scratch: &self.scratch };
+        let host = Host { hypervisor: &self.hypervisor, lease, state_dir: &self.state_dir };
         Ok(file.read().await?.map(|record| OpenStandby { host, file, record, notes: Vec::new() }))
     }
 

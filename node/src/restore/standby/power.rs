@@ -99,6 +99,6 @@ impl Host<'_> {
     }
 
     fn autostart_file(self, vm: VmGuid) -> PathBuf {
-        self.scratch.join("autostart").join(format!("{vm}.json"))
+        self.state_dir.join("autostart").join(format!("{vm}.json"))
     }
 }

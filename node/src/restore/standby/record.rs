@@ -132,12 +132,13 @@ pub(super) struct RecordFile {
 }
 
 impl RecordFile {
-    pub(super) fn folder(scratch: &Path) -> PathBuf {
-        scratch.join("standbys")
+    pub(super) fn folder(state_dir: &Path) -> PathBuf {
+        state_dir.join(crate::state_dir::STANDBYS)
     }
 
-    pub(super) fn path(scratch: &Path, vm: &str) -> PathBuf {
-        Self::folder(scratch).join(format!("{:.32}.json", blake3::hash(vm.as_bytes()).to_string()))
+    pub(super) fn path(state_dir: &Path, vm: &str) -> PathBuf {
+        Self::folder(state_dir)
+            .join(format!("{:.32}.json", blake3::hash(vm.as_bytes()).to_string()))
     }
 
     pub(super) async fn try_lock(path: PathBuf) -> Result<Option<Self>, JobError> {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use outrider_proto::role::Role;
 use outrider_proto::rpc::{BackupKind, Policy};
 use outrider_tests::fabric::MIB;
 use outrider_tests::wait::DEADLINE;
@@ -135,7 +136,7 @@ async fn the_post_backup_hook_runs_when_the_agent_is_killed_at_any_step() {
     let mut vm = HookedVm::start().await;
     let agent = breakpoints::agent(vm.fabric.dir());
     vm.fabric.agent(HOST).start_as(agent);
-    let records = vm.fabric.dir().join(format!("node-{HOST}/hooks"));
+    let records = vm.fabric.identity(Role::Node, HOST).join("state/hooks");
     let mut swept = BTreeSet::new();
     loop {
         let mut breakpoints = Breakpoints::set(vm.fabric.dir());

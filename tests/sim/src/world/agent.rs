@@ -60,7 +60,7 @@ impl Clock for AgentClock {
     }
 }
 
-/// The agent's `identity_dir` and `scratch_dir`. They outlive its process.
+/// The agent's `identity_dir`, `state_dir` and `scratch_dir`. They outlive its process.
 pub(super) fn folder(host: &str) -> PathBuf {
     Path::new(runtime::FOLDER_ALIAS).join(host)
 }
@@ -145,6 +145,7 @@ impl Agent {
         let config = json!({
             "name": host, "fabric": world.coordinators.fabric(), "realm": world.vms.realm(host),
             "identity_dir": folder(host), "scratch_dir": folder(host), "coordinators": [],
+            "state_dir": folder(host),
             "limits": { "workers": 2, "read_size": "256 KiB", "in_flight": "256 KiB" },
             "jobs": { "storage_timeout": "60s", "vm_wait": "10s" },
         });

@@ -105,7 +105,7 @@ impl World {
                     .push(StandbyOperation::UnplannedFailover);
                 let host = LocalStandbys {
                     hypervisor: self.hypervisor_of(HOSTS[2]),
-                    scratch: agent::folder(HOSTS[2]),
+                    state_dir: agent::folder(HOSTS[2]),
                     clock: self.clocks.of(HOSTS[2]),
                 };
                 host.fail_over(&key, rpc::StandbyOptions::default())
