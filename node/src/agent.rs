@@ -90,7 +90,8 @@ pub struct Agent {
     pub(crate) network: Network,
     pub(crate) boot_id: u64,
     pub(crate) commands: Arc<hooks::HostHooks>,
-    pub(crate) streams: Arc<StreamSources>,
+    /// Where its jobs get their streams.
+    pub streams: Arc<StreamSources>,
     /// Dry runs of restores share one folder for their trial imports.
     pub(crate) trial_lock: tokio::sync::Mutex<()>,
     /// The last survey of this host's standbys.

@@ -22,6 +22,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::stream::BoxStream;
 use outrider_postgres::InvalidWalFile;
+use outrider_proto::rpc::OpenStreamReply;
 use outrider_proto::source::check_stream_name;
 use serde::Deserialize;
 use tokio::sync::{Mutex, oneshot};
@@ -88,7 +89,7 @@ pub enum StreamError {
 }
 
 /// The bytes of a stream. They end with an error unless the stream is complete.
-pub(crate) type StreamInput = BoxStream<'static, Result<Bytes, StreamError>>;
+pub type StreamInput = BoxStream<'static, Result<Bytes, StreamError>>;
 
 /// Where the jobs of a host get their streams.
 #[derive(Default)]
@@ -98,6 +99,30 @@ pub struct StreamSources {
     pub(crate) pushed: Mutex<HashMap<String, PushedStream>>,
 }
 
+impl StreamSources {
+    /// Keeps `input` for the job that `open` creates. Returns the job's id, and its future result.
+    ///
+    /// # Errors
+    /// That of `open`, with the unread input.
+    pub async fn push<E>(
+        &self,
+        open: impl Future<Output = Result<OpenStreamReply, E>>,
+        wal_file: &str,
+        input: StreamInput,
+    ) -> Result<(String, oneshot::Receiver<StreamAnswer>), (E, StreamInput)> {
+        let mut pushed = self.pushed.lock().await;
+        let OpenStreamReply { archived_hash, job_id } = match open.await {
+            Ok(reply) => reply,
+            Err(error) => return Err((error, input)),
+        };
+        let (answer, answered) = oneshot::channel();
+        let wal_file =
+            (!wal_file.is_empty()).then(|| WalUpload { name: wal_file.to_owned(), archived_hash });
+        pushed.insert(job_id.clone(), PushedStream { input, wal_file, answer });
+        Ok((job_id, answered))
+    }
+}
+
 /// What a local program is sending.
 pub(crate) struct PushedStream {
     pub(crate) input: StreamInput,
@@ -105,7 +130,8 @@ pub(crate) struct PushedStream {
     pub(crate) answer: oneshot::Sender<StreamAnswer>,
 }
 
-pub(crate) type StreamAnswer = Result<StoredStream, Failure>;
+/// What the sender of a stream learns.
+pub type StreamAnswer = Result<StoredStream, Failure>;
 
 pub(crate) struct WalUpload {
     pub(crate) name: String,

@@ -13,15 +13,12 @@ use outrider_proto::rpc::streams_client::StreamsClient;
 use outrider_proto::{error_code, rpc};
 use outrider_repository::{OpenPoint, read_stream};
 use tokio::io::{AsyncReadExt, ReadHalf, WriteHalf};
-use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::protocol::{MAX_FRAME_BYTES, Next, Request, read_next, write_frame, write_message};
 use super::socket::{Connection, Listener, is_trusted};
-use super::{
-    Failure, PushedStream, StoredStream, StreamError, StreamInput, StreamSources, WalUpload,
-};
+use super::{Failure, StoredStream, StreamError, StreamInput, StreamSources};
 
 const MAX_CONNECTIONS: usize = 64;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
@@ -159,24 +156,20 @@ impl StreamServer {
         &self,
         name: &str,
         wal_file: &str,
-        input: StreamInput,
+        mut input: StreamInput,
     ) -> Result<StoredStream, Failure> {
-        let ((answer, answered), until) = (oneshot::channel(), Instant::now() + BUSY_TIMEOUT);
-        let job = loop {
-            let mut pushed = self.sources.pushed.lock().await;
-            match self.open(name, wal_file, true).await {
-                Ok(rpc::OpenStreamReply { archived_hash, job_id }) => {
-                    let wal_file = (!wal_file.is_empty())
-                        .then(|| WalUpload { name: wal_file.to_owned(), archived_hash });
-                    pushed.insert(job_id.clone(), PushedStream { input, wal_file, answer });
-                    break job_id;
-                }
-                Err(busy)
+        let until = Instant::now() + BUSY_TIMEOUT;
+        let (job, answered) = loop {
+            match self.sources.push(self.open(name, wal_file, true), wal_file, input).await {
+                Ok(started) => break started,
+                Err((busy, unread))
                     if busy.code.as_deref() == Some(error_code::BUSY.code)
-                        && Instant::now() < until => {}
-                Err(failure) => return Err(failure),
+                        && Instant::now() < until =>
+                {
+                    input = unread
+                }
+                Err((failure, _)) => return Err(failure),
             }
-            drop(pushed);
             sleep(RETRY_INTERVAL).await;
         };
         let lost = format!(
