@@ -4,6 +4,7 @@
 
 mod faults;
 mod guests;
+mod kinds;
 mod postgres;
 
 use std::os::unix::fs::PermissionsExt;

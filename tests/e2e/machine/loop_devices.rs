@@ -145,6 +145,8 @@ async fn a_device_is_backed_up_only_unchanged_and_restores_that_need_a_hyperviso
     assert_fails(fabric, &job, "a program wrote to the device").await;
     fabric.operator.backed_up(NAME, BackupKind::Incremental).await;
     server.sh(&format!("cmp raw.img {:?}", export(fabric, &device)));
+    assert_eq!(done(fabric, &["vm", "show", NAME])["vm"]["kind"], "machine");
+    done(fabric, &["verify", "restore", "--group", "servers"]);
 
     fabric.vm("web", "alpha", 4 << 20).await;
     fabric.operator.backed_up("web", BackupKind::Full).await;

@@ -92,16 +92,21 @@ export function vmName(vm, name) {
   return h("a", { href: vmPage(vm), class: "name", title: name }, name);
 }
 
+/** Whether the server offers this action for a workload or a recovery point. */
+export function offers(/** @type {{ actions: string[] }} */ subject, name) {
+  return Boolean(subject?.actions.includes(name));
+}
+
+/** Marks what is not a VM. */
+export function kindTag({ kind = "" }) {
+  return kind && kind !== "vm" && [" ", h("span", { class: "tag" }, word("workload", kind))];
+}
+
 /** Chooses a recovery point: one of the newest, or the one that is chosen already. Older ones are on the page of the VM. */
 export function pointSelect(/** @type {Api.RecoveryPoint[]} */ points, chosen) {
   const text = (point) => [moment(point.taken_unix_ms), relative(point.taken_unix_ms), point.damage && t("damaged"), point.suspicion && t("suspect")].filter(Boolean).join(" · ");
   const listed = points.filter((point, n) => n < MAX_POINT_OPTIONS || point.point_id === chosen);
   return h("select", { name: "point", "aria-label": t("pointToUse") }, listed.map((point) => h("option", { value: point.point_id, selected: point.point_id === chosen }, text(point))));
-}
-
-/** The size of all disks of a VM or a recovery point. */
-export function diskBytes(/** @type {Api.RecoveryPoint | Api.Vm} */ { disks }) {
-  return disks.reduce((sum, disk) => sum + disk.size_bytes, 0);
 }
 
 const IDE_CONTROLLER = "83F8638B-8DCA-4152-9EDA-2CA8B33039B4";
@@ -194,9 +199,9 @@ export function problem({ level = null, what, next = "", actions = remedies(next
 }
 
 /** Why a VM is not protected, with the remedies and further `buttons`. Of a failed backup, the line is the cause. */
-export function vmProblem(/** @type {Api.Vm} */ { vm, condition: state, condition_why: why, condition_next: next }, buttons = null) {
+export function vmProblem(/** @type {Api.Vm} */ { vm, condition: state, condition_why: why, condition_next: next, actions: offered }, buttons = null) {
   const [, failed, cause] = why.match(/^(failed to be backed up .*?): (.*)$/s) ?? [];
-  const actions = [...remedies(next), failed && state === "failing" && backUp(vm), ...[buttons].flat()].filter(Boolean);
+  const actions = [...remedies(next), failed && state === "failing" && offered.includes("back_up") && backUp(vm), ...[buttons].flat()].filter(Boolean);
   const once = [...new Map(actions.map((button) => [button.textContent, button])).values()];
   return problem({ what: cause ?? why, next: [failed, next].filter(Boolean).join("; "), actions: once });
 }

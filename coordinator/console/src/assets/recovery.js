@@ -13,14 +13,20 @@ export const FACTS = [
   { name: "restore", key: "restored_unix_ms", objective: "max_restore_age_ms" },
 ];
 
+/** Stored reports may state no objectives. */
+function applies(/** @type {Api.RecoveryStatus} */ recovery, name) {
+  return !recovery?.objectives?.length || recovery.objectives.includes(name);
+}
+
 function value(/** @type {Api.RecoveryStatus} */ recovery, { name, key }, time = when) {
+  if (!applies(recovery, name)) return null;
   const at = recovery?.[key];
   const shown = at ? (name === "immutability" ? date(at) : time(at)) : h("span", { class: "quiet" }, word("lacks", name));
   return recovery?.missed.includes(name) ? h("span", { title: t("recovery.missed") }, badge("warn", shown)) : shown;
 }
 
-function tiles(content) {
-  return h("dl", { class: "recovery" }, FACTS.map((fact) => h("div", { class: "card", "data-fact": fact.name }, content(fact))));
+function tiles(content, facts = FACTS) {
+  return h("dl", { class: "recovery" }, facts.map((fact) => h("div", { class: "card", "data-fact": fact.name }, content(fact))));
 }
 
 /** The columns for a table of VMs. `time` shows a time of the past. */
@@ -30,16 +36,16 @@ export function recoveryColumns(time = undefined) {
 
 export function vmRecovery(/** @type {Api.Vm} */ { recovery }) {
   const note = ({ name }) => [name === "copy" && recovery?.copy_target, recovery?.missed.includes(name) && t("recovery.missed")].filter(Boolean).join(" · ");
-  return tiles((fact) => [h("dt", null, word("fact", fact.name)), h("dd", null, h("strong", null, value(recovery, fact)), h("small", { class: "quiet next" }, note(fact)))]);
+  return tiles((fact) => [h("dt", null, word("fact", fact.name)), h("dd", null, h("strong", null, value(recovery, fact)), h("small", { class: "quiet next" }, note(fact)))], FACTS.filter(({ name }) => applies(recovery, name)));
 }
 
 export function fabricRecovery(/** @type {Api.RecoverySummary} */ summary) {
   if (!summary?.vms) return null;
   return tiles(({ name }) => {
-    const { vms, earliest_unix_ms: at, missed } = summary[name];
+    const { vms, earliest_unix_ms: at, missed, exempt } = summary[name];
     const worst = name === "immutability" ? t("recovery.atLeast", { day: date(at) }) : [t("recovery.oldest"), " ", when(at)];
     const details = [vms > 0 && h("small", { class: "quiet next" }, worst), missed > 0 && h("a", { class: "next", href: "#/alarms" }, badge("warn", t("recovery.missedBy", { n: missed })))];
-    return [h("dt", null, word("coverage", name)), h("dd", null, h("strong", null, t("recovery.share", { n: vms, of: summary.vms })), details)];
+    return [h("dt", null, word("coverage", name)), h("dd", null, h("strong", null, t("recovery.share", { n: vms, of: summary.vms - exempt })), details)];
   });
 }
 

@@ -85,7 +85,7 @@ export async function includeDisk(vm, disk) {
 }
 
 /** `chosen` has a `group`, or `vms`: each with `vm`, or with `point_id` for another point than its newest. */
-export async function testRestore(chosen, { boot = true } = {}) {
+export async function testRestore(chosen, { mayBoot = true, boot = mayBoot } = {}) {
   const boots = h("input", { type: "radio", name: "check", value: "boot", checked: boot });
   const disks = h("input", { type: "radio", name: "check", value: "disks", checked: !boot });
   const submit = async () => {
@@ -95,6 +95,7 @@ export async function testRestore(chosen, { boot = true } = {}) {
     if (blocked.length > 0) return report({}, [t("action.testsStarted", { n: jobs.length }), blocked.slice(0, MAX_LISTED).map((text) => h("span", { class: "next" }, badge("bad", prose(text))))]);
     location.hash = jobs.length === 1 ? `#/jobs/${jobs[0].job_id}` : "#/jobs";
   };
+  if (!mayBoot) return dialog({ title: t("testRestore"), text: t("action.readNote"), yes: t("action.startTest"), submit });
   return dialog({ title: t("testRestore"), text: t("action.testNote"), content: [option(boots, t("action.testBoot")), option(disks, t("action.testDisks"))], yes: t("action.startTest"), submit });
 }
 

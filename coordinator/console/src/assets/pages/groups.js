@@ -6,7 +6,7 @@ import { confirm } from "../dialog.js";
 import { h } from "../dom.js";
 import { duration, zoned } from "../format.js";
 import { isOpen, jobTable, updateJob } from "../job-parts.js";
-import { action, badge, card, condition, empty, facts, may, menu, option, pageTitle, prose, restoreLink, vmName, when } from "../parts.js";
+import { action, badge, card, condition, empty, facts, kindTag, may, offers, menu, option, pageTitle, prose, restoreLink, vmName, when } from "../parts.js";
 import { describeObjectives, recoveryColumns } from "../recovery.js";
 import { describeRetention, retentionTimeline } from "../retention-picker.js";
 import { definePage, frame } from "../routes.js";
@@ -157,13 +157,13 @@ function memberTable(/** @type {Api.Vm[]} */ vms) {
   if (vms.length === 0) return h("p", null, badge("warn", t("noMembers")));
   /** @type {Column<Api.Vm>[]} */
   const columns = [
-    { title: t("vm"), main: true, sort: (vm) => vm.name, cell: (vm) => vmName(vm.vm, vm.name) },
+    { title: t("vm"), main: true, sort: (vm) => vm.name, cell: (vm) => [vmName(vm.vm, vm.name), kindTag(vm)] },
     { title: t("condition"), sort: (vm) => vm.condition, cell: condition },
     { title: t("newest"), sort: (vm) => vm.last_point_unix_ms, cell: (vm) => when(vm.last_point_unix_ms) },
     ...recoveryColumns().slice(1),
     { title: t("points"), number: true, sort: (vm) => vm.points, cell: (vm) => vm.points },
     { title: t("host"), sort: (vm) => vm.host, cell: (vm) => vm.host || t("none") },
-    { title: "", cell: (vm) => vm.points > 0 && restoreLink(vm.vm) },
+    { title: "", cell: (vm) => offers(vm, "restore_vm") && restoreLink(vm.vm) },
   ];
   return table(columns, vms, { label: t("members"), key: (vm) => vm.vm });
 }

@@ -5,7 +5,7 @@ import { capacityChart, protectionChart, rpoChart } from "../charts.js";
 import { h } from "../dom.js";
 import { bytes } from "../format.js";
 import { isOpen, jobHosts, jobPage, jobState, jobStatus, jobSubject, jobType, updateJob } from "../job-parts.js";
-import { badge, card, condition, firstSteps, may, problem, restoreLink, severity, vmName, vmPage, vmProblem, when } from "../parts.js";
+import { badge, card, condition, firstSteps, kindTag, may, offers, problem, restoreLink, severity, vmName, vmPage, vmProblem, when } from "../parts.js";
 import { definePage } from "../routes.js";
 import { fabricRecovery, recoveryColumns } from "../recovery.js";
 import { remedies } from "../remedies.js";
@@ -84,9 +84,9 @@ function answer(/** @type {Api.Overview} */ { counts, at_risk: open, severity: w
 function riskTable(/** @type {Api.Vm[]} */ vms) {
   /** @type {Column<Api.Vm>[]} */
   const columns = [
-    { title: t("vm"), main: true, cell: (vm) => vmName(vm.vm, vm.name) },
+    { title: t("vm"), main: true, cell: (vm) => [vmName(vm.vm, vm.name), kindTag(vm)] },
     { title: t("condition"), cell: condition },
-    { title: t("overview.why"), text: true, cell: (vm) => vmProblem(vm, vm.points > 0 && restoreLink(vm.vm)) },
+    { title: t("overview.why"), text: true, cell: (vm) => vmProblem(vm, offers(vm, "restore_vm") && restoreLink(vm.vm)) },
   ];
   return table(columns, vms, { label: t("worstFirst"), key: (vm) => vm.vm });
 }
@@ -119,10 +119,10 @@ function alarmCard(/** @type {Api.Overview} */ { alarms }) {
 function protectedCard(/** @type {Api.Overview} */ { protected: vms = [], counts }) {
   /** @type {Column<Api.Vm>[]} */
   const columns = [
-    { title: t("vm"), main: true, cell: (vm) => vmName(vm.vm, vm.name) },
+    { title: t("vm"), main: true, cell: (vm) => [vmName(vm.vm, vm.name), kindTag(vm)] },
     { title: t("group"), cell: (vm) => vm.group_name },
     ...recoveryColumns(),
-    { title: "", cell: (vm) => restoreLink(vm.vm) },
+    { title: "", cell: (vm) => offers(vm, "restore_vm") && restoreLink(vm.vm) },
   ];
   const more = counts.protected > vms.length && h("p", null, h("a", { href: "#/vms?condition=protected" }, t("showAll", { n: counts.protected })));
   const label = t("condition.protected");

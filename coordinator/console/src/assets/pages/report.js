@@ -5,7 +5,7 @@ import { backupChart } from "../charts.js";
 import { h } from "../dom.js";
 import { choice, filter } from "../filters.js";
 import { day, duration, moment } from "../format.js";
-import { badge, card, changedValues, condition, failure, field, pageTitle, tabs, vmName } from "../parts.js";
+import { badge, card, changedValues, condition, failure, field, kindTag, pageTitle, tabs, vmName } from "../parts.js";
 import { definePage } from "../routes.js";
 import { describeObjectives, recoveryColumns } from "../recovery.js";
 import { describeRetention } from "../retention-picker.js";
@@ -68,7 +68,7 @@ function section(label, columns, rows, options = {}) {
 }
 
 function vmSections(/** @type {Api.ProtectionReport} */ { vms, created_unix_ms: at }) {
-  const name = { title: t("vm"), main: true, sort: (vm) => vm.name, cell: (vm) => vmName(vm.vm, vm.name) };
+  const name = { title: t("vm"), main: true, sort: (vm) => vm.name, cell: (vm) => [vmName(vm.vm, vm.name), kindTag(vm)] };
   const count = (title, key) => ({ title, number: true, sort: (vm) => vm[key], cell: (vm) => vm[key] });
   const inPeriod = [
     name,

@@ -4,7 +4,7 @@ import { ask } from "../api.js";
 import { dialog } from "../dialog.js";
 import { h } from "../dom.js";
 import { addHosts } from "../join.js";
-import { action, badge, copyable, filesLink, me, pageTitle, prose, restoreLink, vmName, vmProblem, when } from "../parts.js";
+import { action, badge, copyable, filesLink, me, offers, pageTitle, prose, restoreLink, vmName, vmProblem, when } from "../parts.js";
 import { editReceiver, untested } from "../receiver-form.js";
 import { confirmKit, saveKit } from "../recovery-kit.js";
 import { PRESETS } from "../retention-picker.js";
@@ -92,7 +92,7 @@ function alerts(/** @type {SetupData} */ { receivers, overview }, main) {
 
 function restore(/** @type {SetupData} */ { restore_tested: done, overview }, main) {
   const vm = [...overview.protected, ...overview.vms].find((one) => one.points > 0);
-  const offer = vm && buttons(vmName(vm.vm, vm.name), action(t("setup.testNow"), () => testRestore({ vms: [{ vm: vm.vm }] }), { kind: main }), filesLink(vm.vm), restoreLink(vm.vm));
+  const offer = vm && buttons(vmName(vm.vm, vm.name), action(t("setup.testNow"), () => testRestore({ vms: [{ vm: vm.vm }] }, { mayBoot: offers(vm, "boot_test") }), { kind: main }), offers(vm, "restore_files") && filesLink(vm.vm), offers(vm, "restore_vm") && restoreLink(vm.vm));
   return { done, content: [!done && note(t("setup.restoreWhy")), offer] };
 }
 

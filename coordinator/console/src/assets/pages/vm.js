@@ -6,7 +6,7 @@ import { h } from "../dom.js";
 import { filter } from "../filters.js";
 import { bytes, date, day, moment, relative } from "../format.js";
 import { jobTable, updateJob } from "../job-parts.js";
-import { action, backUp, badge, card, condition, diskName, empty, facts, filesLink, id, may, menu, pageTitle, problem, restoreLink, screenshot, unusualChange, vmProblem, when } from "../parts.js";
+import { action, backUp, badge, card, condition, diskName, empty, facts, filesLink, id, kindTag, may, menu, offers, pageTitle, problem, restoreLink, screenshot, unusualChange, vmProblem, when } from "../parts.js";
 import { definePage } from "../routes.js";
 import { editVmPolicy } from "../policy-form.js";
 import { vmRecovery } from "../recovery.js";
@@ -19,10 +19,6 @@ import { addToGroup, backUpAll, clearChange, excludeDisk, forget, hold, includeD
 
 const POINT_ROWS = 15;
 const JOB_ROWS = 8;
-
-const isOfVm = (/** @type {Api.RecoveryPoint} */ point) => point?.content === "vm";
-const makesVm = (/** @type {Api.RecoveryPoint} */ point) => isOfVm(point) || point?.content === "machine";
-const hasDisks = (/** @type {Api.RecoveryPoint} */ point) => makesVm(point) || point?.content === "volumes";
 
 export const vm = definePage({
   topics: ["vms", "points", "jobs", "groups", "targets"],
@@ -41,23 +37,24 @@ export const vm = definePage({
   render(data, { vm: wanted }, query) {
     const { vm: found, points, jobs, deleted } = data;
     const name = found?.name ?? points[0]?.vm_name ?? wanted;
+    const hasDisks = found && found.disks.length + found.excluded_disks.length > 0;
     const present = found && !["gone", "off"].includes(found.condition);
     return [
-      pageTitle([name, " ", found && condition(found)], [makesVm(points[0]) && restoreLink(wanted, null, "primary"), hasDisks(points[0]) && filesLink(wanted)], present && backUp(wanted), moreMenu(data, wanted, present)),
+      pageTitle([name, found && kindTag(found), " ", found && condition(found)], [offers(points[0], "restore_vm") && restoreLink(wanted, null, "primary"), offers(points[0], "restore_files") && filesLink(wanted)], offers(found, "back_up") && backUp(wanted), moreMenu(data, wanted, present)),
       found?.unusual_change && changeNotice(found),
       found?.condition_why && h("div", { class: "notice plain" }, vmProblem(found)),
       found &&
         facts([
           [t("host"), found.host || t("none")],
-          [t("state"), word("power", found.state)],
+          hasDisks || offers(found, "compare") ? [t("state"), word("power", found.state)] : [t("size"), bytes(found.size_bytes)],
           [t("group"), found.group_id ? h("a", { href: `#/groups/${found.group_id}` }, found.group_name) : t("none")],
           found.cluster_group && [t("vm.role"), found.cluster_group],
           found.compared_unix_ms > 0 && [t("compared"), when(found.compared_unix_ms)],
           ["Id", id(found.vm)],
         ]),
-      points.length > 0 && !isOfVm(points[0]) && wayBack(points[0]),
+      points.length > 0 && wayBack(found ?? points[0], data.latest_point_id ?? points[0].point_id, name),
       found && vmRecovery(found),
-      h("div", { class: "cards" }, points.length > 0 && calendarCard(points, query), found && found.state !== "stream" && diskCard(found, data.host_features.includes("disk_exclusion")), found && isOfVm(points[0]) && testCard(found)),
+      h("div", { class: "cards" }, points.length > 0 && calendarCard(points, query), hasDisks && diskCard(found, offers(found, "exclude_disk")), offers(found, "test_restore") && testCard(found)),
       points.length > 0 ? pointCard(data, wanted, query) : empty(t("noPoints"), t("noPointsNext")),
       deleted.length > 0 && deletedCard(deleted),
       jobs.length > 0 && card(h("a", { href: `#/jobs${toQuery({ vm: wanted })}` }, t("latestJobs")), jobTable(jobs.slice(0, JOB_ROWS), { label: t("latestJobs"), named: false })),
@@ -66,10 +63,14 @@ export const vm = definePage({
   },
 });
 
-/** Volumes and streams are written by a command on the machine that needs them. */
-function wayBack(/** @type {Api.RecoveryPoint} */ { content, point_id }) {
-  const command = content === "stream" ? `outrider restore --point ${point_id} --to -` : `outrider disk write --point ${point_id} --disk 1 --to DEVICE`;
-  return h("div", { class: "notice plain" }, h("p", null, t("vm.wayBack"), " ", h("code", null, command)));
+/** Volumes, streams and logs are written by a command on the machine that needs them. */
+function wayBack(/** @type {Api.Vm | Api.RecoveryPoint} */ subject, point, name) {
+  const ways = [
+    ["write_device", t("vm.wayBack"), `outrider disk write --point ${point} --disk 1 --to DEVICE`],
+    ["read_stream", t("vm.wayBack"), `outrider restore --point ${point} --to -`],
+    ["replay_log", t("vm.replayLog"), `restore_command = 'outrider postgres fetch --name ${name.replace(/\.wal$/, "")} %f %p --agent'`],
+  ].filter(([way]) => offers(subject, way));
+  return ways.length > 0 && h("div", { class: "notice plain" }, ways.map(([, text, command]) => h("p", null, text, " ", h("code", null, command))));
 }
 
 function changeNotice(/** @type {Api.Vm} */ { vm: key, unusual_change: change }) {
@@ -80,13 +81,13 @@ function changeNotice(/** @type {Api.Vm} */ { vm: key, unusual_change: change })
 function moreMenu(/** @type {Api.VmDetails} */ { vm: found, points }, wanted, present) {
   const restores = (mode, text) => h("a", { href: `#/restore/${encodeURIComponent(wanted)}/${mode}` }, text);
   return menu(t("more"), [
-    hasDisks(points[0]) && may("restore-operator") && [isOfVm(points[0]) && restores("instant", t("instantRecovery")), restores("disk", t("restoreDisk"))],
+    offers(points[0], "restore_disk") && may("restore-operator") && [offers(points[0], "instant_recovery") && restores("instant", t("instantRecovery")), restores("disk", t("restoreDisk"))],
     points.length > 0 && may("operator") && action(t("verify"), () => verify([points[0]])),
-    present && may("operator") && [action(t("vm.fullBackup"), () => backUpAll([found], "full")), action(t("compareNow"), () => backUpAll([found], "consistency check"))],
+    offers(found, "compare") && may("operator") && [action(t("vm.fullBackup"), () => backUpAll([found], "full")), action(t("compareNow"), () => backUpAll([found], "consistency check"))],
     present && may("admin") && action(found.group_id ? t("vm.changeGroup") : t("protect"), () => addToGroup([found.vm])),
     found?.group_id && may("admin") && action(t("policy.ofVm"), () => editVmPolicy(found)),
     found?.group_id && may("operator") && action(found.paused_by ? t("resume") : t("pause"), () => pauseAll([found], !found.paused_by)),
-    found && (!present || found.state === "stream") && may("admin") && action(t("forget"), () => forget(found.vm)),
+    offers(found, "forget") && may("admin") && action(t("forget"), () => forget(found.vm)),
   ]);
 }
 
@@ -117,7 +118,7 @@ function testCard(/** @type {Api.Vm} */ found) {
   const passed = proof?.proven_unix_ms > 0 ? [badge("good", t("vm.passed")), " ", when(proof.proven_unix_ms)] : h("span", { class: "quiet" }, t("notProven"));
   return card(
     t("testRestore"),
-    h("p", { class: "spread" }, h("span", null, passed), may("restore-operator") && action(t("vm.testNow"), () => testRestore({ vms: [{ vm: found.vm }] }))),
+    h("p", { class: "spread" }, h("span", null, passed), may("restore-operator") && action(t("vm.testNow"), () => testRestore({ vms: [{ vm: found.vm }] }, { mayBoot: offers(found, "boot_test") }))),
     proof?.result === "failed" && problem({ level: "bad", what: proof.why, actions: h("a", { class: "button", href: `#/jobs/${proof.job_id}` }, t("remedy.showJob")) }),
     screenshot(found),
   );
@@ -129,7 +130,7 @@ function pointCard(/** @type {Api.VmDetails & { kept: Map<string, Api.RetainedPo
   const isHeld = (point) => Boolean(kept.get(point.point_id)?.held_by);
   const actions = (selected) => [
     action(t("verify"), () => verify(selected)),
-    selected.length === 1 && isOfVm(selected[0]) && may("restore-operator") && action(t("testRestore"), () => testRestore({ vms: [{ point_id: selected[0].point_id }] })),
+    selected.length === 1 && offers(selected[0], "test_restore") && may("restore-operator") && action(t("testRestore"), () => testRestore({ vms: [{ point_id: selected[0].point_id }] }, { mayBoot: offers(selected[0], "boot_test") })),
     may("admin") && [
       !selected.every(isHeld) && action(t("action.hold"), () => hold(selected.filter((point) => !isHeld(point)))),
       selected.some(isHeld) && action(t("remedy.release"), () => release(selected.filter(isHeld))),
@@ -145,7 +146,7 @@ function pointCard(/** @type {Api.VmDetails & { kept: Map<string, Api.RetainedPo
     { title: t("read"), number: true, minor: true, sort: (point) => point.stats?.read_bytes ?? 0, cell: (point) => bytes(point.stats?.read_bytes) },
     { title: t("host"), minor: true, cell: (point) => point.hosts.join(" → ") },
     { title: "Id", minor: true, cell: (point) => id(point.point_id) },
-    { title: "", cell: (point) => h("span", { class: "buttons" }, hasDisks(point) && filesLink(wanted, point.point_id), makesVm(point) && restoreLink(wanted, point.point_id)) },
+    { title: "", cell: (point) => h("span", { class: "buttons" }, offers(point, "restore_files") && filesLink(wanted, point.point_id), offers(point, "restore_vm") && restoreLink(wanted, point.point_id)) },
   ];
   return card(
     t("vm.points"),
@@ -159,7 +160,7 @@ function pointCard(/** @type {Api.VmDetails & { kept: Map<string, Api.RetainedPo
 function pointState(/** @type {Api.RecoveryPoint} */ point, /** @type {Api.RetainedPoint} */ kept) {
   const checks = point.verified ?? [];
   const faults = [point.damage && [point.damage, point.remedy], point.suspicion && [point.suspicion], ...checks.filter((check) => !check.ok).map((check) => [check.failure])];
-  const flaws = [...(point.missing ?? []), isOfVm(point) && point.disks_only].filter(Boolean);
+  const flaws = [...(point.missing ?? []), point.content === "vm" && point.disks_only].filter(Boolean);
   const tag = (text, title = null, level = "") => h("span", { class: `tag ${level}`, title }, text);
   const copy = (one) => {
     const locked = one.immutable_until_unix_ms > Date.now() ? t("vm.lockedUntil", { day: date(one.immutable_until_unix_ms) }) : null;

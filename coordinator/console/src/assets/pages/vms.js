@@ -4,7 +4,7 @@ import { ask, query as toQuery } from "../api.js";
 import { h } from "../dom.js";
 import { choice, filter, filterForm } from "../filters.js";
 import { bytes } from "../format.js";
-import { action, condition, diskBytes, firstSteps, may, pageTitle, restoreLink, vmName, when } from "../parts.js";
+import { action, condition, firstSteps, kindTag, may, offers, pageTitle, restoreLink, vmName, when } from "../parts.js";
 import { definePage } from "../routes.js";
 import { recoveryColumns } from "../recovery.js";
 import { table } from "../table.js";
@@ -19,15 +19,15 @@ const CONDITIONS = ["failing", "never-backed-up", "damaged", "unavailable", "tes
 let typing;
 
 function actions(/** @type {Api.Vm[]} */ selected) {
-  const restorable = selected.filter((vm) => vm.points > 0);
+  const [runnable, restorable, testable] = ["back_up", "restore_vm", "test_restore"].map((name) => selected.filter((vm) => offers(vm, name)));
+  const mayBoot = testable.some((vm) => offers(vm, "boot_test"));
   const [paused, active] = [selected.filter((vm) => vm.paused_by), selected.filter((vm) => !vm.paused_by && vm.group_id)];
   return [
-    action(t("backUp"), () => backUpAll(selected)),
-    may("restore-operator") &&
-      restorable.length > 0 && [
-        h("a", { class: "button", href: `#/restore?${new URLSearchParams(restorable.map(({ vm }) => ["vm", vm]))}` }, t("restoreMany")),
-        action(t("testRestore"), () => testRestore({ vms: restorable.map(({ vm }) => ({ vm })) })),
-      ],
+    runnable.length > 0 && action(t("backUp"), () => backUpAll(selected)),
+    may("restore-operator") && [
+      restorable.length > 0 && h("a", { class: "button", href: `#/restore?${new URLSearchParams(restorable.map(({ vm }) => ["vm", vm]))}` }, t("restoreMany")),
+      testable.length > 0 && action(t("testRestore"), () => testRestore({ vms: testable.map(({ vm }) => ({ vm })) }, { mayBoot })),
+    ],
     may("admin") && action(t("protect"), () => addToGroup(selected.map(({ vm }) => vm))),
     active.length > 0 && action(t("pause"), () => pauseAll(active, true)),
     paused.length > 0 && action(t("resume"), () => pauseAll(paused, false)),
@@ -48,15 +48,15 @@ export const vms = definePage({
     const order = { by: query.get("sort") ?? "name", descending: query.has("descending"), change: (sort, descending) => filter({ sort, descending }) };
     /** @type {Column<Api.Vm>[]} */
     const columns = [
-      { title: t("vm"), main: true, sort: "name", cell: (vm) => vmName(vm.vm, vm.name) },
+      { title: t("vm"), main: true, sort: "name", cell: (vm) => [vmName(vm.vm, vm.name), kindTag(vm)] },
       { title: t("condition"), sort: "condition", cell: condition },
       { title: t("newest"), sort: "newest", cell: (vm) => when(vm.last_point_unix_ms) },
       { ...recoveryColumns()[1], minor: true },
       { title: t("points"), number: true, minor: true, cell: (vm) => vm.points },
-      { title: t("size"), number: true, sort: "size", cell: (vm) => bytes(diskBytes(vm)) },
+      { title: t("size"), number: true, sort: "size", cell: (vm) => bytes(vm.size_bytes) },
       { title: t("host"), sort: "host", cell: (vm) => vm.host || t("none") },
       { title: t("group"), sort: "group", cell: (vm) => vm.group_name || t("none") },
-      { title: "", cell: (vm) => vm.points > 0 && restoreLink(vm.vm) },
+      { title: "", cell: (vm) => offers(vm, "restore_vm") && restoreLink(vm.vm) },
     ];
     return [
       pageTitle(t("vms")),

@@ -17,6 +17,7 @@ addTexts({
   "action.include": ["Include", "Einschließen", "包含"],
   "action.excluded": ["The disk is excluded from backups.", "Der Datenträger ist von Sicherungen ausgeschlossen.", "该磁盘已从备份中排除。"],
   "action.included": ["The next backup includes the disk.", "Die nächste Sicherung enthält den Datenträger.", "下次备份将包含该磁盘。"],
+  "action.readNote": ["All data is read and checked. Nothing is written.", "Alle Daten werden gelesen und geprüft. Nichts wird geschrieben.", "将读取并校验全部数据，不写入任何内容。"],
   "action.testNote": ["A copy is restored without a network, checked, and removed. The original is not touched.", "Eine Kopie wird ohne Netzwerk wiederhergestellt, geprüft und entfernt. Das Original bleibt unberührt.", "将恢复一个不联网的副本，检查后删除。不影响原虚拟机。"],
   "action.testBoot": ["Start it, see it boot, and take a screenshot", "Starten, den Start beobachten und ein Bildschirmfoto aufnehmen", "启动它，确认能引导并截图"],
   "action.testDisks": ["Restore it without starting it", "Wiederherstellen, ohne sie zu starten", "仅恢复，不启动"],

@@ -1,0 +1,48 @@
+//! Each kind of workload is offered what works for it, and owes only that.
+
+use outrider_proto::rpc;
+use outrider_tests::command::done;
+use outrider_tests::{Plan, eventually};
+use serde_json::json;
+
+use super::{GUEST, Site};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_group_of_mixed_kinds_runs_is_tested_and_meets_its_objective() {
+    let site = Site::start(Plan::default(), "streams.main.command = ['/bin/echo', 'base']").await;
+    let fabric = &site.fabric;
+    fabric.vm("web", "alpha", 4 << 20).await;
+    fabric.operator.placed_on("main", GUEST).await;
+    site.sh(r"echo rows | outrider backup stream --name dump
+        printf '1\t0/1000000\tpromoted\n' >00000002.history
+        outrider postgres archive --name main 00000002.history
+        outrider group create all --vm web --vm main --vm dump --max-restore-age 1d
+        outrider backup run --group all --wait");
+    for (name, kind, actions) in [
+        ("dump", "stream", "forget read_stream test_restore"),
+        ("main", "database", "back_up forget read_stream replay_log test_restore"),
+        ("main.wal", "wal_archive", "forget replay_log"),
+    ] {
+        let shown = &done(fabric, &["vm", "show", name])["vm"];
+        assert_eq!(shown["kind"], kind);
+        assert_eq!(shown["actions"], json!(Vec::from_iter(actions.split(' '))));
+        assert!(shown["size_bytes"].as_u64() > Some(0), "{shown}");
+    }
+    site.sh("outrider verify restore --group all");
+    site.fails("outrider verify restore --vm main.wal >&2", "has no test restore");
+
+    site.sh("echo more | outrider backup stream --name later
+        outrider group create tested --vm later --test-restore-every 1d");
+    eventually("all that owe a restore have proven one", async || {
+        let list = done(fabric, &["vm", "list"]);
+        let vms = list["vms"].as_array().expect("a list").iter();
+        let proven = vms.filter(|vm| vm["recovery"]["restored_unix_ms"].as_u64() > Some(0));
+        if proven.count() == 4 { Ok(()) } else { Err(list.to_string()) }
+    })
+    .await;
+    let archive = &done(fabric, &["vm", "show", "main.wal"])["vm"]["recovery"];
+    assert_eq!(archive["objectives"], json!(["point", "copy", "immutability"]));
+    let jobs = fabric.operator.jobs("later").await;
+    let has_read_all = |job: &rpc::Job| job.stats.is_some_and(|stats| stats.read_bytes == 5);
+    assert!(jobs.len() == 2 && jobs.iter().all(has_read_all), "{jobs:?}");
+}
