@@ -12,6 +12,7 @@ mod offsite;
 pub(crate) mod sickness;
 pub(crate) mod sites;
 mod standbys;
+pub(crate) mod workloads;
 
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
@@ -102,6 +103,7 @@ pub fn generate(seed: u64) -> Story {
         hdd: seed % 4 == 3,
         standbys: false,
         sites: sites::has_sites(seed),
+        workloads: false,
         patches: seed >= FIRST_SEED_WITH_PATCHES && seed % 8 != 5 && seed % 5 < 3,
         disk_kib: if seed % 8 == 5 { rng.random_range(64..256) } else { 0 },
     };
@@ -114,6 +116,12 @@ pub fn generate(seed: u64) -> Story {
         let shape = Shape { disk_kib: 0, delete_delay_minutes: 0, ..shape };
         return Generator { rng, shape, steps: Vec::new(), off: Vec::new(), nodes, last_point: 0 }
             .site_story();
+    }
+    if workloads::has_workloads(seed) {
+        let shape = Shape { clustered: true, standbys: true, workloads: true, ..shape };
+        let shape = Shape { vms: 1, hdd: false, disk_kib: 0, ..shape };
+        return Generator { rng, shape, steps: Vec::new(), off: Vec::new(), nodes, last_point: 0 }
+            .workload_story();
     }
     if sickness::has_sickness(seed) {
         return Generator { rng, shape, steps: Vec::new(), off: Vec::new(), nodes, last_point: 0 }

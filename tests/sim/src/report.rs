@@ -28,6 +28,14 @@ pub(crate) const SITE_STATES: &[&str] = &[
     "several disks were served",
 ];
 
+/// What only stories with all kinds of workloads reach.
+pub(crate) const WORKLOAD_STATES: &[&str] = &[
+    "a VM was replaced under a new id",
+    "a WAL file expired",
+    "a failed-over VM was reviewed",
+    "workloads were reviewed after a loss of the state",
+];
+
 /// What the coordinators, agents and operators must get into for a set of runs to prove anything.
 pub(crate) const RARE_STATES: &[&str] = &[
     "a VM inherited a history",

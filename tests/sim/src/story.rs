@@ -59,10 +59,17 @@ pub struct Shape {
     /// Whether copies go to rotated disks and to a second fabric, instead of the bucket.
     #[serde(default)]
     pub sites: bool,
+    /// Whether `vm0` has a guest with a database, and `h1` a stream. The group `g0` then lists all
+    /// workloads. It needs `standbys`.
+    #[serde(default)]
+    pub workloads: bool,
 }
 
 /// Number of storage nodes that an operator can add.
 pub const SPARE_NODES: u8 = 2;
+
+/// Name of the guest in `vm0`, and of its machine.
+pub const GUEST: &str = "guest:db";
 
 /// Name of the off-site target, and of its machine.
 pub const BUCKET: &str = "bucket";
@@ -93,6 +100,26 @@ pub enum Step {
     Site(SiteEvent),
     /// A member of an otherwise healthy fabric falls sick, and stays so until all work is done.
     Sick(String, Sickness),
+    /// Something happens in a story with `workloads`.
+    Workload(WorkloadEvent),
+}
+
+/// What programs and operators do to workloads of all kinds.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum WorkloadEvent {
+    /// A program on `h1` sends a stream.
+    Dump,
+    /// The guest sends a base backup.
+    BaseBackup,
+    /// The guest archives its oldest segment that was not acknowledged.
+    ArchiveWal,
+    /// The guest's volume is backed up.
+    BackUpGuest,
+    /// A restore replaces `vm0` with a VM that has another GUID.
+    Replace,
+    /// All faults end, and an operator compares each workload with what was set up for it.
+    Review,
 }
 
 /// A fault that a member survives. Those of disks and of UDP are for storage nodes.

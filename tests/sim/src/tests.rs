@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use crate::generator::sickness::{CASES, has_sickness};
 use crate::generator::sites::has_sites;
+use crate::generator::workloads::has_workloads;
 use crate::generator::{FIRST_SEED_WITH_PATCHES, generate, has_standbys};
-use crate::report::{PATCH_STATE, SITE_STATES, STANDBY_STATES};
+use crate::report::{PATCH_STATE, SITE_STATES, STANDBY_STATES, WORKLOAD_STATES};
 use crate::search::{SearchLimits, StoryRun, search};
 use crate::story::{Command, Step, Story};
 
@@ -109,6 +110,19 @@ fn rotated_disks_and_a_fabric_that_pulls_are_reconciled() {
         reached.extend(run.report.reached);
     }
     for state in SITE_STATES {
+        assert!(reached.contains(*state), "no story has reached this: {state}");
+    }
+}
+
+#[test]
+fn workloads_of_all_kinds_keep_their_protection() {
+    let mut reached = BTreeSet::new();
+    for seed in (0..).filter(|seed| has_workloads(*seed)).take(3) {
+        let run = StoryRun::of(generate(seed));
+        assert!(run.report.failure.is_none(), "{run}");
+        reached.extend(run.report.reached);
+    }
+    for state in WORKLOAD_STATES {
         assert!(reached.contains(*state), "no story has reached this: {state}");
     }
 }

@@ -17,7 +17,9 @@ mod recorder;
 mod rpc;
 mod settle;
 mod standbys;
+mod streams;
 mod vms;
+mod workloads;
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -39,11 +41,12 @@ use self::coordinators::Coordinators;
 use self::disks::DiskHistory;
 use self::network::Network;
 use self::recorder::Recorder;
+use self::streams::Database;
 use self::vms::{HOSTS, Vms};
 use crate::oracle::Oracle;
 use crate::report::Report;
 use crate::storage::{DiskFault, StorageTier};
-use crate::story::{Fault, SPARE_NODES, Shape, Step, Story};
+use crate::story::{Fault, GUEST, SPARE_NODES, Shape, Step, Story};
 
 /// Time in which a new fabric gets its keys, its layout and its first state backup.
 const STARTUP_TIME: Duration = Duration::from_secs(3);
@@ -60,6 +63,7 @@ struct World {
     coordinators: Coordinators,
     vms: Arc<Vms>,
     bucket: Bucket,
+    database: Database,
     certificates: RefCell<BTreeMap<String, Validity>>,
     /// The running agents, by host.
     agents: RefCell<BTreeMap<String, Rc<Agent>>>,
@@ -76,13 +80,19 @@ pub(crate) async fn run(story: Story) -> Report {
         if world.shape.sites {
             return Box::pin(world.tell_site_story(story.steps)).await;
         }
-        if world.shape.standbys {
+        if world.shape.workloads {
+            Box::pin(world.set_up_workloads()).await;
+        } else if world.shape.standbys {
             world.enable_standbys().await;
         }
         for step in story.steps {
             world.step(step).await;
             world.audit_copies();
             world.renew_certificates();
+        }
+        if world.shape.workloads {
+            Box::pin(world.review()).await;
+            Box::pin(world.replay_wal()).await;
         }
         if world.shape.standbys {
             world.settle_standbys().await;
@@ -110,6 +120,7 @@ impl World {
             coordinators: Coordinators::new(fabric, &shape, &network, &claims, &recorder),
             vms: Arc::new(Vms::new(&shape, &recorder)),
             bucket: Bucket::default(),
+            database: Database::default(),
             certificates: RefCell::default(),
             agents: RefCell::default(),
             nodes: RefCell::default(),
@@ -176,6 +187,7 @@ impl World {
             Step::Heal => self.heal(),
             Step::Standby(vm, event) => Box::pin(self.standby_event(vm, event)).await,
             Step::Sick(member, sickness) => Box::pin(self.outlast(member, sickness)).await,
+            Step::Workload(event) => Box::pin(self.workload_event(event)).await,
             Step::Fault(fault) => self.inject(fault).await,
             Step::Vm(vm, event) => self.vms.change(vm, event),
             Step::Operator(command) => self.operate(command).await,
@@ -193,10 +205,14 @@ impl World {
         self.clocks.set_all(0);
     }
 
+    fn hosts(&self) -> impl Iterator<Item = &'static str> {
+        HOSTS.into_iter().chain(self.shape.workloads.then_some(GUEST))
+    }
+
     async fn start_all(self: &Rc<Self>) {
         let coordinators = (1..=self.shape.coordinators).map(|number| format!("c{number}"));
         let nodes = self.nodes.borrow().clone();
-        for machine in coordinators.chain(nodes).chain(HOSTS.map(str::to_owned)) {
+        for machine in coordinators.chain(nodes).chain(self.hosts().map(str::to_owned)) {
             self.switch_on(&machine).await;
         }
     }

@@ -2,6 +2,8 @@
 //!
 //! A disk is a list of numbers, each the content of one chunk. Its tree has two levels of pages.
 
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
+
 use outrider_proto::ids::ChunkId;
 use outrider_proto::manifest::{Manifest, ManifestError};
 use outrider_proto::page::records_of;
@@ -46,8 +48,9 @@ pub async fn read_back(
     manifest: ChunkId,
 ) -> Result<Vec<u64>, ReadError> {
     let manifest = Manifest::open(sealer, &store.get(&[manifest]).await?[0])?;
-    let mut slots = vec![manifest.disks[0].layers[0].root.into()];
-    for level in [2, 1] {
+    let top = manifest.stream.as_ref().map_or_else(|| &manifest.disks[0].layers[0], |it| &it.tree);
+    let mut slots = vec![top.root.into()];
+    for level in (1..=top.root_level).rev() {
         let pages = store.get(&records_of(&slots)).await?;
         for (slot, page) in std::mem::take(&mut slots).into_iter().zip(&pages) {
             slots.extend(tree::open_page(sealer, page, slot.id, level)?);
@@ -56,10 +59,13 @@ pub async fn read_back(
     }
     store.read_ahead(&records_of(&slots)).await;
     let mut records = &store.get(&records_of(&slots)).await?[..];
-    slots
-        .into_iter()
-        .map(|chunk| Ok(content_of(&sealer.open_chunk(chunk, &mut records)?)))
-        .collect()
+    let number_of = if manifest.stream.is_some() { digest_of } else { content_of };
+    slots.into_iter().map(|chunk| Ok(number_of(&sealer.open_chunk(chunk, &mut records)?))).collect()
+}
+
+/// The number of a stream, which fits into one chunk.
+pub(crate) fn digest_of(stream: &[u8]) -> u64 {
+    BuildHasherDefault::<DefaultHasher>::new().hash_one(stream)
 }
 
 /// The bytes of a block: its number, then zeros unless it is [`PATCHABLE`].

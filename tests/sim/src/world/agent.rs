@@ -3,7 +3,7 @@
 mod link;
 mod observer;
 
-use std::cell::RefCell;
+use std::cell::{OnceCell, RefCell};
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::sync::Arc;
@@ -13,6 +13,7 @@ use outrider_hypervisor::Backend;
 use outrider_node::Config;
 use outrider_node::agent::{self, Environment};
 use outrider_node::metrics::NodeMetrics;
+use outrider_node::stream::StreamSources;
 use outrider_process::net::network::Network;
 use outrider_process::runtime::clock::Clock;
 use outrider_process::runtime::tasks::TaskGroup;
@@ -32,11 +33,14 @@ use self::observer::Observations;
 use super::World;
 use super::hypervisor::Host;
 use crate::runtime;
+use crate::story::GUEST;
 
 /// The process of an agent.
 pub(super) struct Agent {
     world: Rc<World>,
-    host: Arc<Host>,
+    pub(super) host: Arc<Host>,
+    /// Set once the process has started.
+    pub(super) streams: OnceCell<Arc<StreamSources>>,
     clock: Arc<AgentClock>,
     /// Adds messages to the stream to the leader.
     uplink: RefCell<Option<mpsc::UnboundedSender<rpc::AgentUp>>>,
@@ -77,6 +81,7 @@ impl World {
             world: Rc::clone(self),
             host: self.hypervisor_of(host),
             clock,
+            streams: OnceCell::new(),
             uplink: RefCell::default(),
             seen: Observations::default(),
             stop: CancellationToken::new(),
@@ -124,7 +129,10 @@ impl Agent {
         let transport = self.world.storage.transport(&self.host.name, Role::Node);
         let link = Arc::new(Link::start(Rc::clone(&self)));
         let environment = Environment {
-            source: Backend::Hypervisor(self.host.clone()),
+            source: match self.host.name.as_str() {
+                GUEST => Backend::Source(self.host.clone()),
+                _ => Backend::Hypervisor(self.host.clone()),
+            },
             coordinator: Arc::clone(&link) as _,
             leader: link,
             storage: StoreClient::over(transport, seen, Limits::default()),
@@ -134,6 +142,7 @@ impl Agent {
         };
         let agent = agent::Agent::assemble(self.config(), environment, NodeMetrics::default());
         let (agent, tasks) = (agent.expect("the agent starts"), TaskGroup::new(&self.host.name));
+        self.streams.get_or_init(|| Arc::clone(&agent.streams));
         let readiness = watch::Sender::new(Readiness::starting());
         self.stop.run_until_cancelled(Box::pin(agent::serve(&agent, &tasks, &readiness))).await;
         tasks.shutdown(Duration::ZERO).await;

@@ -20,6 +20,7 @@ use self::expiry::ExpiryLedger;
 use super::clocks::Clocks;
 use super::copy_policies::CopyLedger;
 use super::recorder::Recorder;
+use super::streams::Source;
 use super::vms::Checkpoint;
 use crate::oracle::Oracle;
 use crate::story::Shape;
@@ -196,6 +197,11 @@ impl Claims {
     pub(super) fn point(&self, age: u8) -> Option<PointId> {
         let committed = &self.ledger.lock().committed;
         committed.iter().rev().nth(usize::from(age) % committed.len().max(1)).copied()
+    }
+
+    /// The true identity of the workload that a point has read.
+    pub(super) fn workload_of(&self, point: PointId) -> Option<usize> {
+        self.ledger.lock().vm_of(point)
     }
 
     pub(super) fn label(&self, point: PointId) -> String {
@@ -394,6 +400,7 @@ impl Claims {
         if by == "retention" {
             self.recorder.reach("retention deleted a point");
             self.check_expiry(ledger, deleted, before);
+            self.check_wal_expiry(ledger, id, after);
             let left = after.points.of(&deleted.point.vm).count();
             if left < 3 {
                 let text = format!("{label} expired, and its VM has {left} points left");
@@ -407,6 +414,20 @@ impl Claims {
             |promise| promise.is_in_state(losses),
             &format!("{label} was deleted"),
         );
+    }
+
+    fn check_wal_expiry(&self, ledger: &Ledger, id: PointId, after: &State) {
+        let segment = |id, source: Source| {
+            let sent = ledger.points.get(&id)?.checkpoints.last()?;
+            (sent.instance == source as usize).then_some(sent.writes)
+        };
+        let Some(expired) = segment(id, Source::Wal) else { return };
+        self.recorder.reach("a WAL file expired");
+        let first = after.points.values().filter_map(|point| segment(point.id, Source::Base)).min();
+        if first.is_none_or(|first| first <= expired) {
+            let text = format!("segment {expired} expires, and recovery begins at {first:?}");
+            self.recorder.fail("a base backup keeps its WAL", text);
+        }
     }
 
     fn check_removal(&self, ledger: &mut Ledger, id: PointId) {

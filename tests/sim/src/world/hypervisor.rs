@@ -33,6 +33,7 @@ use tokio::time::sleep;
 use super::claims::Claims;
 use super::recorder::Recorder;
 use super::vms::{Instance, Vms, full_name, volume};
+use crate::story::GUEST;
 
 const SLOT: &str = "SCSI 0:0";
 const EVENT_QUEUE_CAPACITY: usize = 16;
@@ -108,10 +109,17 @@ impl Hypervisor for Host {
 #[async_trait]
 impl HostInventory for Host {
     fn name(&self) -> &'static str {
-        if self.vms.is_clustered { "hyperv" } else { "qemu" }
+        match self.name.as_str() {
+            GUEST => "none",
+            _ if self.vms.is_clustered => "hyperv",
+            _ => "qemu",
+        }
     }
 
     fn capabilities(&self) -> Capabilities {
+        if self.name == GUEST {
+            return Capabilities { lists_stopped_vms: true, ..Capabilities::default() };
+        }
         Capabilities {
             stable_disk_ids: self.vms.is_clustered,
             features: self.features(),

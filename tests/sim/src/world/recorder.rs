@@ -6,7 +6,9 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 
 use super::clocks::Clocks;
-use crate::report::{Failure, PATCH_STATE, RARE_STATES, Report, SITE_STATES, STANDBY_STATES};
+use crate::report::{
+    Failure, PATCH_STATE, RARE_STATES, Report, SITE_STATES, STANDBY_STATES, WORKLOAD_STATES,
+};
 use crate::story::Fault;
 
 pub(super) struct Recorder {
@@ -44,10 +46,9 @@ impl Recorder {
 
     pub(super) fn reach(&self, state: &'static str) {
         assert!(
-            RARE_STATES.contains(&state)
-                || SITE_STATES.contains(&state)
-                || STANDBY_STATES.contains(&state)
-                || state == PATCH_STATE,
+            [RARE_STATES, SITE_STATES, STANDBY_STATES, WORKLOAD_STATES, &[PATCH_STATE]]
+                .concat()
+                .contains(&state),
             "{state:?} is not listed as a rare state"
         );
         if self.report.lock().reached.insert(state.to_owned()) {

@@ -146,7 +146,7 @@ impl World {
     }
 
     /// Follows the recovery guide. The error says why the coordinators are not in order yet.
-    async fn repair_coordinators(self: &Rc<Self>, round: u32) -> Result<(), String> {
+    pub(super) async fn repair_coordinators(self: &Rc<Self>, round: u32) -> Result<(), String> {
         let log = &self.coordinators.log;
         let mut leaders = log.leaders();
         leaders.sort_by_key(|id| {

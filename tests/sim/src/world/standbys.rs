@@ -17,7 +17,7 @@ use super::vms::{HOSTS, Instance, Side, Vms};
 use super::{World, agent};
 use crate::story::StandbyEvent;
 
-const GROUP: &str = "standbys";
+pub(super) const GROUP: &str = "g0";
 const MAX_ROUNDS: u32 = 150;
 
 #[derive(Default)]
@@ -27,6 +27,8 @@ pub(super) struct StandbyFacts {
     /// Disks that were written to behind Outrider's back, with the number of their VM.
     pub(super) unsaved: BTreeMap<PathBuf, usize>,
     pub(super) tears: bool,
+    /// The last order was a restore in place, which gives up what the VM has written.
+    pub(super) is_replacing: bool,
 }
 
 impl StandbyFacts {
@@ -63,7 +65,7 @@ impl World {
         .await;
     }
 
-    async fn set_standby_policy(&self, policy: Option<rpc::StandbyPolicy>) {
+    pub(super) async fn set_standby_policy(&self, policy: Option<rpc::StandbyPolicy>) {
         self.ask(
             method!(StandbysClient::set_standby_policy),
             rpc::GroupStandbyPolicy { group: GROUP.into(), policy },
@@ -113,6 +115,7 @@ impl World {
                     .map_err(|error| Status::aborted(error.to_string()))?;
             }
             StandbyEvent::Operate(operation) => {
+                self.vms.facts().is_replacing = false;
                 self.vms.facts().ordered.entry(number).or_default().push(operation);
                 let vms = vec![rpc::WantedStandby { vm: key, ..Default::default() }];
                 self.ask(

@@ -15,7 +15,7 @@ use super::recorder::Recorder;
 use super::standbys::StandbyFacts;
 use crate::runtime;
 use crate::storage::backup::PATCHABLE;
-use crate::story::{Shape, VmEvent};
+use crate::story::{GUEST, Shape, VmEvent};
 
 /// VMs migrate between the first two. Clones run on the third.
 pub(super) const HOSTS: [&str; 3] = ["h1", "h2", "h3"];
@@ -202,12 +202,16 @@ impl Vms {
     }
 
     pub(super) fn realm(&self, host: &str) -> &'static str {
-        if self.is_clustered && host == HOSTS[2] { "alone" } else { "main" }
+        match host {
+            GUEST => GUEST,
+            _ if self.is_clustered && host == HOSTS[2] => "alone",
+            _ => "main",
+        }
     }
 
     /// The members of the host's failover cluster.
     pub(super) fn cluster(&self, host: &str) -> Vec<String> {
-        let is_member = self.is_clustered && host != HOSTS[2];
+        let is_member = self.is_clustered && HOSTS[..2].contains(&host);
         HOSTS[..2].iter().filter(|_| is_member).map(|host| (*host).to_owned()).collect()
     }
 
@@ -273,6 +277,12 @@ impl Vms {
         let guid = VmGuid::random();
         self.place(self.add("new".to_owned(), guid, self.get(0).disk), Some(HOSTS[0]));
         self.key_on(HOSTS[0], guid)
+    }
+
+    /// Gives the guest its volume.
+    pub(super) fn create_machine(&self, guid: VmGuid) {
+        let place = self.add(GUEST.to_owned(), guid, self.get(0).disk);
+        self.place(place, Some(GUEST));
     }
 
     /// Moves a VM, and tells the agents.

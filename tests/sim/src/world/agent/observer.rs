@@ -11,6 +11,7 @@ use outrider_proto::ids::{CheckpointId, ChunkId, PointId, WriterId};
 use outrider_proto::rpc::job_lease::Work;
 use outrider_proto::rpc::{self, CommitOutcome, agent_up};
 use outrider_proto::seal::{DomainKeys, Sealer};
+use outrider_proto::workload::PointContent;
 use tokio::time::sleep;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
@@ -88,7 +89,13 @@ impl Agent {
     pub(super) fn observe_commit(&self, request: &mut rpc::CommitRequest) {
         let (world, recorder, host) = (&self.world, &self.world.recorder, &self.host.name);
         let id: CheckpointId = request.checkpoint_id.parse().expect("a checkpoint");
-        let checkpoint = world.vms.checkpoints.lock()[&id].clone();
+        let Some(checkpoint) = world.vms.checkpoints.lock().get(&id).cloned() else {
+            // A stream is compared when it is read back.
+            return assert_eq!(
+                PointContent::from(request.disks_only.clone()),
+                PointContent::Stream
+            );
+        };
         let point: PointId = request.point_id.parse().expect("a point");
         let manifest: ChunkId = request.manifest_id.parse().expect("a manifest");
         let stored = world.oracle.chunks(point.to_bytes(), manifest.0);

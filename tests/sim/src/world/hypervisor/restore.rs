@@ -15,7 +15,7 @@ use serde::de::DeserializeOwned;
 
 use super::disk::{OpenDisk, RestoredDisk, size};
 use super::{Host, SLOT};
-use crate::world::vms::{DEFINITION_FILE, Definition, Instance, Side, write_json};
+use crate::world::vms::{DEFINITION_FILE, Definition, HOSTS, Instance, Side, write_json};
 
 fn refusal(reason: String) -> HypervisorError {
     HypervisorError::Refused {
@@ -44,9 +44,13 @@ fn load(new: &NewVm) -> Result<Instance, HypervisorError> {
 
 impl Host {
     fn define(&self, lease: &Lease, new: &NewVm) -> Result<DefinedVm, HypervisorError> {
-        let vm = load(new)?;
+        let mut vm = load(new)?;
         if !new.keep_guid {
-            return Ok(self.define_standby(vm, new.takes_over));
+            if self.name == HOSTS[2] {
+                return Ok(self.define_standby(vm, new.takes_over));
+            }
+            self.recorder.reach("a VM was replaced under a new id");
+            vm.definition.guid = VmGuid::random();
         }
         let Definition { identity, guid, .. } = vm.definition;
         if self.place_of(guid).is_ok() || self.owner(guid).is_some() {

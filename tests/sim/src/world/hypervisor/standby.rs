@@ -50,7 +50,11 @@ impl Host {
 
     pub(super) fn judge_start(&self, place: usize) {
         let vm = self.vms.get(place);
-        if self.vms.standbys.is_none() || vm.side == Side::Idle || vm.is_running {
+        if self.vms.standbys.is_none()
+            || vm.side == Side::Idle
+            || vm.is_running
+            || self.vms.facts().is_replacing
+        {
             return;
         }
         let is_other = |it: &&Instance| {
@@ -86,7 +90,7 @@ impl Host {
     }
 
     pub(super) fn judge_removal(&self, vm: &Instance) {
-        if self.vms.standbys.is_some()
+        if self.vms.standbys.as_ref().is_some_and(|facts| !facts.lock().is_replacing)
             && vm.side != Side::Idle
             && !self.is_backed_up(vm)
             && !self.vms.facts().unsaved.contains_key(&vm.image)

@@ -8,7 +8,7 @@ use outrider_state::State;
 use tokio::time::{Instant, sleep};
 use tonic::Status;
 
-use crate::world::vms::{HOSTS, Instance};
+use crate::world::vms::Instance;
 use crate::world::{World, agent};
 
 /// Time in which a healed fabric backs up a VM.
@@ -19,7 +19,7 @@ const CLEAN: &str = "nothing is left on a host";
 impl World {
     /// Follows the log of an agent that has seen a recovery of which nothing else is left.
     pub(super) fn reset_newer_generations(self: &Rc<Self>, state: &State) {
-        for host in HOSTS {
+        for host in self.hosts() {
             let file = agent::folder(host).join("generation");
             let seen =
                 std::fs::read_to_string(&file).ok().and_then(|text| text.trim().parse().ok());
