@@ -5,6 +5,7 @@
 //! | `context` | refuses a host without a hypervisor |
 //! | `export` | writes a point's disks into a folder, without a VM |
 //! | `disk` | writes a tree of chunks to a sparse disk file and checks every chunk against its id |
+//! | `zero_lost` | restores lost data as zeros, on request |
 //! | `machine` | assembles the disks of a machine from its volumes |
 //! | `old_disk` | reads what did not change from the disk that is replaced |
 //! | `disks` | writes all disks of a restore, and continues inside one after a crash |
@@ -65,6 +66,7 @@ mod target;
 mod test_restore;
 mod trial;
 mod undo;
+mod zero_lost;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -156,10 +158,17 @@ async fn restore(
     stats: &Arc<JobCounters>,
 ) -> JobOutcome {
     let mut warnings = Vec::new();
-    let reader = RestoreReader::of(context, stats);
-    let result = restore_vm(context, message, &vm, work, &reader, &mut warnings).await;
+    let (mut reader, mut work, mut lost) = (RestoreReader::of(context, stats), work.clone(), None);
+    if work.zero_lost {
+        context.phase("searching for lost data");
+        match Box::pin(zero_lost::prepare(&mut reader, &mut work)).await {
+            Ok(ranges) => lost = Some(ranges),
+            Err(error) => return JobOutcome::failed(error, message.attempt <= 1),
+        }
+    }
+    let result = restore_vm(context, message, &vm, &work, &reader, &mut warnings).await;
     let restored = |guid| Some(VmKey { realm: vm.realm.clone(), guid, role: VmRole::Primary });
-    match result {
+    let mut outcome = match result {
         Ok(RestoreResult { guid, clean, summary }) => JobOutcome {
             data_safe: true,
             host_clean: clean,
@@ -180,7 +189,11 @@ async fn restore(
             error: Some(error),
             ..JobOutcome::default()
         },
+    };
+    if let Some(lost) = lost.filter(|_| outcome.restored_vm.is_some()) {
+        zero_lost::report(&mut outcome, &lost, message.attempt > 1);
     }
+    outcome
 }
 
 /// The result of a successful restore.

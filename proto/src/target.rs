@@ -93,17 +93,19 @@ impl Usage {
     /// Estimates the copy of a point of which the target lacks `new_bytes` of sealed records.
     #[must_use]
     pub fn estimate_copy(new_bytes: u64) -> Self {
-        // Besides the packs: the lease and the root; listings of roots, leases, packs and damage.
-        let writes = new_bytes.div_ceil(PACK_BYTES) + 2;
+        // Besides the packs: the lease and the root; listings of roots, leases and damage.
+        let packs = new_bytes.div_ceil(PACK_BYTES);
+        let (writes, lists) = (packs + 2, packs + 4);
         let reads = LOCK_CHECKS_PER_COPY as u64;
-        Self { writes, reads, lists: 5, deletes: 1, sent_bytes: new_bytes, received_bytes: 0 }
+        Self { writes, reads, lists, deletes: 1, sent_bytes: new_bytes, received_bytes: 0 }
     }
 
     /// Estimates a restore of `bytes` of sealed records. A verification needs fewer requests.
     #[must_use]
     pub fn estimate_read(bytes: u64) -> Self {
         let reads = bytes.div_ceil(READ_BYTES) + bytes.div_ceil(PACK_BYTES) + 2;
-        Self { reads, lists: 3, received_bytes: bytes, ..Self::default() }
+        let lists = bytes.div_ceil(PACK_BYTES) + 2;
+        Self { reads, lists, received_bytes: bytes, ..Self::default() }
     }
 
     /// Number of all requests.

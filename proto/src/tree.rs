@@ -10,7 +10,7 @@
 //! Nothing here does I/O. The caller fetches the records, and decides what a missing or malformed
 //! page means. Only [`open_page`] needs a key, and only it authenticates the links.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 
 use crate::ids::ChunkId;
 use crate::page::{ChunkRef, FANOUT, Link, Links};
@@ -159,6 +159,35 @@ pub fn open_page(
         return Err(PageError::Unexpected { id, level });
     }
     page_slots(record, level)
+}
+
+/// Which whole chunks can take the place of a lost base or patch below some pages. A page has the id
+/// of each patched chunk, and another backup may have stored that chunk whole.
+#[derive(Debug, Default)]
+pub struct Substitutes(HashMap<ChunkId, Vec<ChunkId>>);
+
+impl Substitutes {
+    /// Ignores malformed pages.
+    pub fn below<'a>(pages: impl IntoIterator<Item = &'a Record>) -> Self {
+        let mut uses = HashMap::<_, Vec<_>>::new();
+        for links in pages.into_iter().flat_map(decode) {
+            let chunks = match links {
+                Links::Leaf(chunks) => chunks,
+                other => other.children().iter().map(|link| link.id.into()).collect(),
+            };
+            for chunk in chunks {
+                chunk.records().for_each(|id| uses.entry(id).or_default().push(chunk.id));
+            }
+        }
+        uses.retain(|id, chunks| !chunks.contains(id));
+        Self(uses)
+    }
+
+    /// The chunks that together replace a record. `None` if a page needs the record itself.
+    #[must_use]
+    pub fn of(&self, lost: &ChunkId) -> Option<&[ChunkId]> {
+        self.0.get(lost).map(Vec::as_slice)
+    }
 }
 
 /// A page on the path from the root to a chunk or to a lower page.

@@ -7,13 +7,14 @@ use std::process::ExitCode;
 
 use clap::{Args as ClapArgs, ValueEnum};
 use outrider_node::restore::ImageKind;
+use outrider_repository::LostRange;
 use outrider_terminal::{CommandResult, output};
 use serde::Serialize;
 
 use super::connect::Connection;
 use super::which::PointSelector;
 use super::without_coordinators::OfflineAccess;
-use crate::cli::export::local::{ExportScope, export_and_report_loss};
+use crate::cli::export::local::{ExportScope, export_and_report_loss, report_lost};
 
 #[derive(Debug, ClapArgs)]
 pub(super) struct Args {
@@ -34,6 +35,9 @@ pub(super) struct Args {
     /// Format of the files; without it VHD for disks that were VHDs, else VHDX. The last three are written on Linux
     #[arg(long, value_enum, value_name = "FORMAT", conflicts_with = "with_checkpoints")]
     format: Option<Format>,
+    /// Write zeros where data is lost, list those ranges, and exit with 1 if there are any. Reads the point twice
+    #[arg(long)]
+    zero_lost: bool,
     #[command(flatten)]
     offline: OfflineAccess,
     #[command(flatten)]
@@ -65,9 +69,25 @@ impl From<Format> for ImageKind {
 }
 
 #[derive(Serialize)]
-pub(super) struct ExportOutput {
-    pub(super) point_id: String,
-    pub(super) files: Vec<PathBuf>,
+pub(crate) struct ExportOutput {
+    point_id: String,
+    /// In the order of the VM's slots.
+    files: Vec<PathBuf>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    lost_ranges: Vec<LostRange>,
+}
+
+impl ExportOutput {
+    pub(super) fn print(&self, json: bool) -> ExitCode {
+        if json {
+            output::result(self.lost_ranges.is_empty(), self);
+        } else {
+            for file in &self.files {
+                println!("{}", file.display());
+            }
+        }
+        report_lost(&self.lost_ranges)
+    }
 }
 
 pub(super) async fn run(args: Args, json: bool) -> CommandResult {
@@ -81,14 +101,6 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
         },
     };
     let (point, operator) = Box::pin(args.which.open(&args.offline, &args.connection)).await?;
-    let point_id = point.id.to_string();
-    let files = Box::pin(export_and_report_loss(operator.as_ref(), point, what, &args.to)).await?;
-    if json {
-        output::result(true, &ExportOutput { point_id, files });
-    } else {
-        for file in files {
-            println!("{}", file.display());
-        }
-    }
-    Ok(ExitCode::SUCCESS)
+    let export = export_and_report_loss(operator.as_ref(), point, what, args.zero_lost, &args.to);
+    Ok(Box::pin(export).await?.print(json))
 }

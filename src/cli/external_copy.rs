@@ -10,7 +10,7 @@ use outrider_process::io::text;
 use outrider_process::secret::kit::RecoveryKit;
 use outrider_proto::ids::FabricId;
 use outrider_proto::target::{TargetUrl, Usage};
-use outrider_reader::{CopyNotice, ExternalCopy, is_target_folder};
+use outrider_reader::{CopyNotice, CopyScope, ExternalCopy, is_target_folder};
 use outrider_terminal::{CommandError, output};
 
 use crate::report::announce;
@@ -65,6 +65,7 @@ pub(super) async fn open_copy(
     from: &Path,
     access: &TargetAccess,
     kit: Option<&RecoveryKit>,
+    scope: CopyScope<'_>,
 ) -> Result<ExternalCopy, CommandError> {
     let name = from.display().to_string();
     let is_target = match name.parse()? {
@@ -76,7 +77,7 @@ pub(super) async fn open_copy(
             CommandError::usage(format!("{name} is an off-site target, which needs --kit FILE"))
         })?;
         let config = access.config(from, kit.fabric)?;
-        return Ok(Box::pin(ExternalCopy::open_target(name, config, kit, show)).await?);
+        return Ok(Box::pin(ExternalCopy::open_target(name, config, kit, scope, show)).await?);
     }
     if access.as_of.is_some() {
         return Err(CommandError::usage(format!(

@@ -16,6 +16,7 @@ use outrider_api::restores::RestorePlanAnswer;
 use outrider_client::{Follow, Operator, has_ended, has_succeeded};
 use outrider_node::restore::ImageKind;
 use outrider_proto::rpc;
+use outrider_reader::CopyScope;
 use outrider_terminal::{CommandError, CommandResult, output};
 
 use super::connect::Connection;
@@ -82,6 +83,9 @@ pub(super) struct Args {
     /// Start the VM at once: it reads from the recovery point while its disks are written
     #[arg(long, conflicts_with_all = ["with_checkpoints", "without_coordinators"])]
     instant: bool,
+    /// Write zeros where data is lost, list those ranges, and exit with 1 if there are any. Reads the point twice
+    #[arg(long, conflicts_with_all = ["instant", "test"])]
+    zero_lost: bool,
     /// Start the VM afterwards
     #[arg(long)]
     power_on: bool,
@@ -178,6 +182,7 @@ impl Args {
             switches: self.switches,
             disconnect: self.disconnect,
             discard_saved_state: self.discard_saved_state,
+            zero_lost: self.zero_lost,
             with_checkpoints: self.with_checkpoints,
             checkpoint: self.checkpoint.unwrap_or_default(),
             keep_replaced: self.keep_replaced,
@@ -226,21 +231,12 @@ async fn to_dir(args: Args, json: bool) -> CommandResult {
             kind: ImageKind::Original,
         },
     };
-    let Some(fabric) = args.offline.open().await? else {
+    let (point, vm) = args.which.first();
+    let Some(fabric) = args.offline.open_for(CopyScope::Prefix(&point)).await? else {
         return Err(CommandError::usage("--offline needs --kit FILE"));
     };
-    let (point, vm) = args.which.first();
     let reading = fabric.read(&point, &vm).await?;
-    let point = reading.id.to_string();
-    let files = Box::pin(export_from(reading, what, to)).await?;
-    if json {
-        output::result(true, &super::export::ExportOutput { point_id: point, files });
-    } else {
-        for file in files {
-            println!("{}", file.display());
-        }
-    }
-    Ok(ExitCode::SUCCESS)
+    Ok(Box::pin(export_from(reading, what, args.zero_lost, to)).await?.print(json))
 }
 
 async fn to_standard_output(args: Args, json: bool) -> CommandResult {
@@ -248,6 +244,7 @@ async fn to_standard_output(args: Args, json: bool) -> CommandResult {
     let for_hosts = !args.to_host.is_empty() || args.test.is_some() || args.instant || args.dry_run;
     if json
         || for_hosts
+        || args.zero_lost
         || args.which.is_several()
         || args.map.is_some()
         || args.through.agent.is_some() && vm.is_empty()

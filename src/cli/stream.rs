@@ -10,6 +10,7 @@ use outrider_process::io::fs::FsError;
 use outrider_process::io::partial::PartialFile;
 use outrider_process::secret::kit::RecoveryKit;
 use outrider_proto::ids::PointId;
+use outrider_reader::CopyScope;
 use outrider_terminal::output::{self, bytes};
 use outrider_terminal::{CommandError, CommandResult};
 use serde::Serialize;
@@ -69,6 +70,8 @@ pub(super) struct ReadArgs {
 struct StreamOutput {
     point_ids: Vec<PointId>,
     bytes: u64,
+    damaged_point_ids: Vec<PointId>,
+    problems: Vec<String>,
 }
 
 pub(super) async fn run(command: Command, json: bool) -> CommandResult {
@@ -76,10 +79,28 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
         Command::Write(args) => write(args, json).await?,
         Command::Read(args) => (read(args).await?, true),
     };
+    let is_complete = is_complete && report.damaged.is_empty() && report.problems.is_empty();
+    for problem in &report.problems {
+        eprintln!("warning: {problem}");
+    }
+    for id in &report.damaged {
+        eprintln!("error: recovery point {id} is damaged in the stream");
+    }
+    if !report.damaged.is_empty() {
+        eprintln!(
+            "A target that has read this stream has the rest of these points: `outrider export \
+             --from TARGET --zero-lost` writes it, and reading another stream repairs them."
+        );
+    }
     if json {
         output::result(
             is_complete,
-            &StreamOutput { point_ids: report.points, bytes: report.bytes },
+            &StreamOutput {
+                point_ids: report.points,
+                bytes: report.bytes,
+                damaged_point_ids: report.damaged,
+                problems: report.problems,
+            },
         );
     } else {
         eprintln!(
@@ -105,7 +126,8 @@ async fn write(args: WriteArgs, json: bool) -> Result<(StreamReport, bool), Comm
         .hint("Name a new file. For a device, redirect standard output."));
     }
     let kit = RecoveryKit::load(&args.kit)?;
-    let copy = open_copy(&args.from, &args.access, Some(&kit)).await?;
+    let scope = CopyScope::Prefix(args.point.as_deref().unwrap_or_default());
+    let copy = open_copy(&args.from, &args.access, Some(&kit), scope).await?;
     let repository = copy.target().ok_or_else(|| {
         CommandError::usage(format!("{} is not an off-site target", args.from.display()))
             .hint("Archive a folder of `outrider point copy` with any program.")

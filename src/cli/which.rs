@@ -5,6 +5,7 @@ use outrider_client::Operator;
 use outrider_coordinator::latest_point;
 use outrider_proto::rpc;
 use outrider_proto::shell::quote;
+use outrider_reader::CopyScope;
 use outrider_repository::OpenPoint;
 use outrider_terminal::CommandError;
 
@@ -32,7 +33,7 @@ impl PointSelector {
     ) -> Result<(OpenPoint, Option<Operator>), CommandError> {
         let point = self.point.as_deref().unwrap_or_default();
         let vm = self.vm.as_deref().unwrap_or_default();
-        if let Some(fabric) = offline.open().await? {
+        if let Some(fabric) = offline.open_for(CopyScope::Prefix(point)).await? {
             return Ok((fabric.read(point, vm).await?, None));
         }
         let operator = connection.open()?;

@@ -9,7 +9,7 @@ use outrider_process::identity::TemporaryIdentity;
 use outrider_process::secret::kit::RecoveryKit;
 use outrider_proto::role::Role;
 use outrider_proto::rpc;
-use outrider_reader::ExternalCopy;
+use outrider_reader::{CopyScope, ExternalCopy};
 use outrider_repository::OpenPoint;
 use outrider_terminal::CommandError;
 
@@ -59,10 +59,18 @@ impl OfflineAccess {
 
     /// Reads the fabric from its storage nodes, or from a copy. Returns `None` unless requested.
     pub(super) async fn open(&self) -> Result<Option<Fabric>, CommandError> {
+        self.open_for(CopyScope::Prefix("")).await
+    }
+
+    /// Like [`Self::open`], for a command that needs only some points.
+    pub(super) async fn open_for(
+        &self,
+        scope: CopyScope<'_>,
+    ) -> Result<Option<Fabric>, CommandError> {
         let Some(kit) = self.kit.as_ref().filter(|_| self.is_requested()) else { return Ok(None) };
         let kit = RecoveryKit::load(kit)?;
         if let Some(from) = &self.from {
-            let copy = Box::pin(open_copy(from, &self.target, Some(&kit))).await?;
+            let copy = Box::pin(open_copy(from, &self.target, Some(&kit), scope)).await?;
             return Ok(Some(Fabric::Copy { copy, kit }));
         }
         let reader = TemporaryIdentity::issue(&kit.ca, Role::Coordinator, NAME)?;
@@ -95,6 +103,9 @@ impl Fabric {
             Self::Nodes { found, .. } => return Ok(found.choose(request)?),
             Self::Copy { copy, .. } => copy,
         };
+        if let Some(found) = copy.looked_up() {
+            return Ok(Some(found));
+        }
         let chosen = copy.index().choose(request)?;
         if chosen.is_none() && copy.has_unreadable_points {
             let why = "the copy has points that cannot be read, and the file may be one of them";

@@ -9,6 +9,7 @@ use outrider_proto::record::Record;
 use outrider_storage_client::TransportError;
 
 use crate::peers::Peers;
+use crate::store::Store;
 
 /// The result of asking the other replicas for an id.
 #[derive(Debug)]
@@ -91,4 +92,22 @@ fn holders(layout: &Layout, pg: PgId) -> impl Iterator<Item = &StorageNode> {
         .chain(0..layout.nodes.len())
         .filter(move |place| seen.insert(*place))
         .filter_map(|place| layout.nodes.get(place))
+}
+
+/// Whether this node or another one returns each of these records now.
+pub(crate) async fn are_readable(
+    store: &Store,
+    peers: &Peers,
+    layout: &Layout,
+    name: &str,
+    ids: &[ChunkId],
+) -> bool {
+    for id in ids {
+        if !matches!(store.get(*id).await, Ok(Some(_)))
+            && !matches!(fetch(peers, layout, name, &[*id]).await[..], [ReplicaRead::Found(_)])
+        {
+            return false;
+        }
+    }
+    true
 }

@@ -96,6 +96,7 @@ codes! {
     CopyMissed = "copy-missed",
     /// A VM is no longer copied to a target, or a copy policy has lost its group.
     CopyStopped = "copy-stopped",
+    ImportNotCopied = "import-not-copied",
     /// Recovery points on a target are incomplete or missing.
     CopyDamaged = "copy-damaged",
     /// The locks on a target were not renewed.

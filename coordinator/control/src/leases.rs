@@ -17,7 +17,7 @@ use outrider_state::jobs::Job;
 use outrider_state::{Change, Outcome, State};
 
 use self::deadlines::{LeaseDeadlines, LeaseId};
-pub use self::offer::preview_request;
+pub use self::offer::{all_read_patches, preview_request};
 use crate::action::{Action, Counter, FollowUp};
 use crate::context::Context;
 use crate::ids::SessionId;

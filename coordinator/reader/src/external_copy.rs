@@ -9,13 +9,16 @@ use async_trait::async_trait;
 use outrider_coordinator::recovery::open_keys;
 use outrider_coordinator::{KeysError, PointIndex, verdicts};
 use outrider_folder::{FolderError, FolderRepository};
-use outrider_offsite::{OffsiteError, PointSource, Repository, StoredPoint, TargetConfig};
+use outrider_offsite::{
+    OffsiteError, PackReader, PointList, PointSource, Repository, StoredPoint, TargetConfig,
+};
 use outrider_process::secret::kit::RecoveryKit;
 use outrider_proto::frame::Presence;
 use outrider_proto::ids::{ChunkId, FabricId, ParseIdError, PointId, WriterId};
 use outrider_proto::record::Record;
 use outrider_proto::rpc;
 use outrider_proto::seal::{DomainKeys, Sealer};
+use outrider_proto::source::WAL_SUFFIX;
 use outrider_proto::target::{Usage, open_description};
 use outrider_repository::{AccessError, BackendError, OpenPoint, ReadBackend};
 
@@ -68,6 +71,15 @@ pub enum CopyNotice<'a> {
     Billed(Usage),
 }
 
+/// The points of a target that a command needs. Only all of them cost more in a larger target.
+#[derive(Debug, Clone, Copy)]
+pub enum CopyScope<'a> {
+    /// Those whose ids begin with this text, which may be empty.
+    Prefix(&'a str),
+    /// Those with this file of this stream's WAL archive, or all if none is found that way.
+    WalFile(&'a str, &'a str),
+}
+
 /// A copy whose points are selected as a fabric's are.
 pub struct ExternalCopy {
     /// As the operator named it.
@@ -76,13 +88,19 @@ pub struct ExternalCopy {
     backend: Arc<dyn ReadBackend>,
     index: PointIndex,
     notify: fn(CopyNotice<'_>),
+    /// Whether it has only the points of [`CopyScope::WalFile`].
+    is_looked_up: bool,
     /// Whether a point was left out because its entry is damaged.
     pub has_unreadable_points: bool,
 }
 
 enum CopyStorage {
     Folder(FolderRepository),
-    Target { repository: Repository, points: BTreeMap<PointId, StoredPoint> },
+    Target {
+        repository: Repository,
+        reader: Arc<PackReader>,
+        points: BTreeMap<PointId, StoredPoint>,
+    },
 }
 
 impl ExternalCopy {
@@ -94,6 +112,7 @@ impl ExternalCopy {
             backend: folder.backend(),
             index: PointIndex::new(folder.points()),
             has_unreadable_points: !folder.unreadable_points().is_empty(),
+            is_looked_up: false,
             storage: CopyStorage::Folder(folder),
         }
     }
@@ -103,11 +122,15 @@ impl ExternalCopy {
         name: String,
         config: TargetConfig,
         kit: &RecoveryKit,
+        scope: CopyScope<'_>,
         notify: fn(CopyNotice<'_>),
     ) -> Result<Self, ExternalCopyError> {
         let (is_billed, as_of) = (config.url.needs_credentials(), config.as_of_unix_ms);
         let repository = Repository::open(config).await?;
-        let list = repository.points().await?;
+        let (list, is_looked_up) = match look_up(&repository, kit, scope).await? {
+            Some(list) => (list, matches!(scope, CopyScope::WalFile(..))),
+            None => (repository.points().await?, false),
+        };
         if list.points.is_empty() && list.unreadable.is_empty() {
             return Err(ExternalCopyError::Empty {
                 name,
@@ -151,7 +174,8 @@ impl ExternalCopy {
                 None => notify(CopyNotice::Unauthenticated(&stored)),
             }
         }
-        let notes = repository.notes(None).await?;
+        let notes =
+            repository.notes(points.keys().next().copied().filter(|_| points.len() == 1)).await?;
         for point in verdicts::apply(&mut described, &notes, &kit.kek) {
             notify(CopyNotice::UnknownVerdict(point));
         }
@@ -159,19 +183,26 @@ impl ExternalCopy {
             name,
             notify,
             backend: match is_billed {
-                true => Arc::new(BilledReader { reader, repository: repository.clone(), notify }),
-                false => reader,
+                true => Arc::new(BilledReader {
+                    reader: reader.clone(),
+                    repository: repository.clone(),
+                    notify,
+                }),
+                false => reader.clone(),
             },
             index: PointIndex::new(described),
             has_unreadable_points: !list.unreadable.is_empty(),
-            storage: CopyStorage::Target { repository, points },
+            is_looked_up,
+            storage: CopyStorage::Target { repository, reader, points },
         })
     }
 
     /// The points of one VM or of all, with their condition on a target.
     pub async fn list(&self, vm: &str) -> Result<Vec<rpc::Point>, ExternalCopyError> {
         let mut listed = self.index.list(vm);
-        let CopyStorage::Target { repository, points } = &self.storage else { return Ok(listed) };
+        let CopyStorage::Target { repository, points, .. } = &self.storage else {
+            return Ok(listed);
+        };
         let ids = listed.iter().map(|point| point.point_id.parse());
         let ids = ids.collect::<Result<Vec<PointId>, _>>()?;
         let sources = Vec::from_iter(ids.iter().map(|id| &points[id].source));
@@ -192,6 +223,33 @@ impl ExternalCopy {
     /// Its readable points.
     pub fn index(&self) -> &PointIndex {
         &self.index
+    }
+
+    /// The first point with the WAL file that it was opened for, if a lookup has found that.
+    pub fn looked_up(&self) -> Option<String> {
+        self.is_looked_up.then(|| self.index.list(""))?.into_iter().next().map(|it| it.point_id)
+    }
+
+    /// For the points of a target, by id: until when each is locked, or 0.
+    pub fn locks(&self) -> BTreeMap<String, u64> {
+        let CopyStorage::Target { points, .. } = &self.storage else { return BTreeMap::new() };
+        let lock = |it: &StoredPoint| it.immutable_until_unix_ms.unwrap_or(0);
+        points.iter().map(|(id, point)| (id.to_string(), lock(point))).collect()
+    }
+
+    /// The most that reading all of these points takes, bytes.
+    pub async fn estimate(&self, wanted: &[rpc::Point]) -> Result<u64, ExternalCopyError> {
+        let (repository, points) = match &self.storage {
+            CopyStorage::Folder(folder) => {
+                let disks = wanted.iter().flat_map(|point| &point.disks);
+                return Ok(folder.stored_bytes().min(disks.map(|disk| disk.size_bytes).sum()));
+            }
+            CopyStorage::Target { repository, points, .. } => (repository, points),
+        };
+        let ids = wanted.iter().map(|point| point.point_id.parse());
+        let ids = ids.collect::<Result<Vec<PointId>, _>>()?;
+        let unshared = ids.iter().map(|id| points[id].stored_bytes).fold(0, u64::saturating_add);
+        Ok(repository.packed_bytes(&ids).await?.min(unshared))
     }
 
     /// The repository, if this is an off-site target.
@@ -248,13 +306,8 @@ impl ExternalCopy {
 
     /// Makes the records of a point readable through [`Self::backend`].
     pub async fn load(&self, point: &rpc::Point) -> Result<(), ExternalCopyError> {
-        if let CopyStorage::Target { repository, points } = &self.storage {
-            let id = point.point_id.parse()?;
-            if repository.identity().is_none() {
-                let estimate = Usage::estimate_read(points[&id].stored_bytes);
-                (self.notify)(CopyNotice::Estimate(id, estimate));
-            }
-            Box::pin(repository.reader(&[id])).await?;
+        if let CopyStorage::Target { reader, .. } = &self.storage {
+            Box::pin(reader.load(&[point.point_id.parse()?])).await?;
         }
         Ok(())
     }
@@ -269,6 +322,12 @@ impl ExternalCopy {
         let point = self.find(id, vm)?;
         let sealer = Sealer::new(self.keys(point, kit)?, WriterId::of(kit.fabric, READER_NAME));
         (self.notify)(CopyNotice::Selected(point));
+        if let CopyStorage::Target { repository, points, .. } = &self.storage
+            && repository.identity().is_none()
+        {
+            let id = point.point_id.parse()?;
+            (self.notify)(CopyNotice::Estimate(id, Usage::estimate_read(points[&id].stored_bytes)));
+        }
         self.load(point).await?;
         Ok(OpenPoint::new(point, self.backend(), sealer)?)
     }
@@ -280,6 +339,35 @@ pub fn is_target_folder(dir: &Path) -> bool {
         std::fs::read_dir(dir).into_iter().flatten().flatten().map(|it| it.file_name()).collect();
     let is_fabric = |name: &std::ffi::OsString| name.to_string_lossy().parse::<FabricId>().is_ok();
     names.iter().any(is_fabric) && !names.iter().any(|name| name == "points")
+}
+
+/// The points of a scope; `None` if all have to be listed.
+async fn look_up(
+    repository: &Repository,
+    kit: &RecoveryKit,
+    scope: CopyScope<'_>,
+) -> Result<Option<PointList>, OffsiteError> {
+    let (archive, file) = match scope {
+        CopyScope::WalFile(stream, file) => (format!("{stream}{WAL_SUFFIX}"), file),
+        CopyScope::Prefix("") => return Ok(None),
+        CopyScope::Prefix(id) => {
+            let list = repository.points_with_prefixes(&[id.to_ascii_lowercase()]).await?;
+            return Ok(Some(list).filter(|it| !it.points.is_empty() || !it.unreadable.is_empty()));
+        }
+    };
+    let ids = repository.look_up(&kit.kek.lookup_key(&archive, file)).await?;
+    let ids: Vec<_> = ids.iter().map(ToString::to_string).collect();
+    let list = repository.points_with_prefixes(&ids).await?;
+    // Anybody with the target's key can write a lookup, and two hosts can have streams of one name.
+    let owner = |stored: &StoredPoint| {
+        let (point, _) = describe(&stored.source, kit)?;
+        point
+            .vm
+            .filter(|_| point.vm_name == archive && point.disks.iter().any(|it| it.slot == file))
+    };
+    let mut owners: Vec<_> = list.points.iter().map(owner).collect();
+    owners.dedup();
+    Ok(matches!(owners[..], [Some(_)]).then_some(list))
 }
 
 /// The description of a point and its keys, if the kit authenticates it for this very root.

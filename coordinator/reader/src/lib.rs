@@ -4,10 +4,12 @@
 mod console;
 mod external_copy;
 mod image;
+mod import_cache;
 pub mod views;
 mod volumes;
 
 pub use console::ConsoleFiles;
-pub use external_copy::{CopyNotice, ExternalCopy, ExternalCopyError, is_target_folder};
+pub use external_copy::{CopyNotice, CopyScope, ExternalCopy, ExternalCopyError, is_target_folder};
 pub use image::{ImageError, ImagePoint};
+pub use import_cache::ImportCache;
 pub use volumes::{VolumesError, with_volumes};

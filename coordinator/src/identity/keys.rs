@@ -258,7 +258,10 @@ impl FabricKeys for KeyRing {
             rpc::Point { copies: Vec::new(), verdict: None, ..point_view(state, point) };
         let description =
             seal_description(&described, &self.description_sealer(state, point.domain)?);
+        let wal_file = point.disks.first().filter(|_| point.vm.base_backups().is_some());
+        let lookup_key = wal_file.map(|file| self.kek.lookup_key(&point.vm_name, &file.slot));
         Some(rpc::SealedPoint {
+            lookup_key: lookup_key.unwrap_or_default(),
             point_id: described.point_id,
             manifest_id: described.manifest_id,
             taken_unix_ms: point.taken_ms,

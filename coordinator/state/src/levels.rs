@@ -20,6 +20,7 @@ use crate::groups::BackupPolicy;
 use crate::groups::change::GroupChange;
 use crate::jobs::{Restore, RestoreKind, Work};
 use crate::offsite::{CopyUpdate, TargetChange};
+use crate::points::imports::ImportChange;
 use crate::retention::RetentionChange;
 
 /// The highest level that this release understands. Raise it with the first new command after a release.
@@ -156,6 +157,10 @@ pub const PROTECTION: u32 = 8;
 const SINGLE_DISKS: u32 = 9;
 /// Since this level, the state records where the keys of the guardians of virtual TPMs are.
 pub const GUARDIANS: u32 = 9;
+/// Since this level, the state knows which imported points came from off-site copies.
+pub const FORMER_COPIES: u32 = 11;
+/// Since this level, a restore can fill lost data with zeros.
+const ZERO_FILL: u32 = 11;
 /// Since this level, hosts restore single files.
 const FILES: u32 = 7;
 /// Since this level, another host continues a restore whose host is down.
@@ -281,6 +286,11 @@ pub fn level_of(change: &Change) -> u32 {
             _ => OFFSITE,
         },
         Change::Import(change) if change.has_verdict() => COPY_VERDICTS,
+        Change::Import(change)
+            if matches!(**change, ImportChange::Commit { former_copy: Some(_), .. }) =>
+        {
+            FORMER_COPIES
+        }
         Change::Import(_) => IMPORTS,
         Change::CancelWithCode { .. } => TYPED_FACTS,
         Change::Verified { .. } => VERIFIED,
@@ -319,6 +329,7 @@ fn of_restore(restore: &Restore) -> u32 {
     let waits_for_port =
         restore.options.boot_check.as_ref().is_some_and(|check| !check.port.is_empty());
     match restore.kind {
+        _ if restore.options.zero_lost => ZERO_FILL,
         RestoreKind::Files(_) => FILES,
         RestoreKind::Disk(_) => SINGLE_DISKS,
         RestoreKind::Test(_) => TEST_RESTORES,

@@ -63,6 +63,9 @@ pub struct Hold {
     pub by: String,
     pub why: String,
     pub at_ms: u64,
+    /// For an imported point: it should have such a copy again.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub former_copy: Option<crate::points::imports::FormerCopy>,
 }
 
 /// A deleted point. It is no longer in the catalogue.
@@ -395,7 +398,7 @@ impl State {
                 if let Some(refusal) = self.not_listed(&points) {
                     return refusal.into();
                 }
-                let hold = Hold { by, why, at_ms: now };
+                let hold = Hold { by, why, at_ms: now, former_copy: None };
                 for point in points {
                     self.retention.holds.insert(point, hold.clone());
                 }
@@ -591,7 +594,12 @@ impl State {
             if let Some(deleted) = self.retention.deleted.remove(id) {
                 self.points.insert(*id, deleted.point);
                 if let Some(by) = hold_by {
-                    let hold = Hold { by: by.to_owned(), why: UNDELETED.to_owned(), at_ms: now };
+                    let hold = Hold {
+                        by: by.to_owned(),
+                        why: UNDELETED.to_owned(),
+                        at_ms: now,
+                        former_copy: None,
+                    };
                     self.retention.holds.insert(*id, hold);
                 }
             }

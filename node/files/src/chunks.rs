@@ -7,7 +7,7 @@ use outrider_proto::page::{ChunkRef, records_of};
 use outrider_proto::record::Record;
 use outrider_proto::seal::Sealer;
 use outrider_proto::tree;
-use outrider_repository::ReadBackend;
+use outrider_repository::{ReadBackend, get_chunks};
 use parking_lot::Mutex;
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::task::JoinSet;
@@ -49,9 +49,14 @@ impl ChunkReader {
         self.cache.get(chunks, |missing| {
             let ids = records_of(missing);
             // Opening checks everything. Only if it fails, storage has to find an intact replica.
-            let unverified = self.runtime.block_on(self.backend.get_unverified(&ids))?;
-            open_all(&self.sealer, missing, &unverified)
-                .or_else(|_| open_all(&self.sealer, missing, &self.records(&ids)?))
+            let unverified = match self.runtime.block_on(self.backend.get_unverified(&ids)) {
+                Err(error) if error.lacks_record() => Vec::new(),
+                read => read?,
+            };
+            open_all(&self.sealer, missing, &unverified).or_else(|_| {
+                let records = self.runtime.block_on(get_chunks(&*self.backend, missing))?;
+                open_all(&self.sealer, missing, &records)
+            })
         })
     }
 

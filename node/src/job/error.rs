@@ -173,6 +173,9 @@ pub enum JobError {
     /// The restored VM exists, but no sign of a successful boot was seen.
     #[error("{0}")]
     NotBooted(String),
+    /// The restored VM exists, with zeros in the place of lost data.
+    #[error("{0}")]
+    ZeroFilled(String),
     /// Files could not be restored into a VM or onto the host.
     #[error("{0}")]
     Files(String),
@@ -284,6 +287,7 @@ impl JobError {
             Self::TargetTaken(_) => error_code::VM_EXISTS,
             Self::HostUnsuitable(_) => error_code::HOST_UNFIT,
             Self::Files(_) => error_code::FILES_NOT_RESTORED,
+            Self::ZeroFilled(_) => error_code::ZERO_FILLED,
             Self::NotBooted(_) => error_code::NOT_BOOTED,
             Self::Pipeline(_)
             | Self::Journal(_)

@@ -53,6 +53,8 @@ pub struct RestoreRequest {
     pub switches: BTreeMap<String, String>,
     pub disconnect: bool,
     pub discard_saved_state: bool,
+    /// Restore lost data as zeros. The job then lists the ranges, and has an error code.
+    pub zero_lost: bool,
     pub with_checkpoints: bool,
     /// Restore the VM as of this user checkpoint.
     pub checkpoint: String,
@@ -92,6 +94,7 @@ impl From<RestoreRequest> for rpc::RestoreRequest {
             switches: switches(request.switches),
             disconnect: request.disconnect,
             discard_saved_state: request.discard_saved_state,
+            zero_lost: request.zero_lost,
             with_checkpoints: request.with_checkpoints,
             checkpoint: request.checkpoint,
             keep_replaced: request.keep_replaced,

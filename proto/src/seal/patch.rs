@@ -61,6 +61,7 @@ impl Sealer {
     }
 
     /// Takes the [records](ChunkRef::records) of a chunk from the front of `records`, and opens them.
+    /// A patched chunk may also be there whole.
     ///
     /// # Errors
     /// As [`Sealer::open`].
@@ -84,6 +85,8 @@ impl Sealer {
         records: &mut &[Record],
         plain: &mut [u8],
     ) -> Result<(), SealError> {
+        let is_whole = records.first().is_some_and(|first| first.id() == chunk.id);
+        let chunk = if is_whole && chunk.base() != chunk.id { chunk.id.into() } else { chunk };
         let mut next = |id| {
             records
                 .split_off_first()
@@ -135,7 +138,8 @@ fn fingerprints_len(plain: &[u8]) -> Option<usize> {
     plain.len().is_multiple_of(BLOCK_LEN).then_some(plain.len() / BLOCK_LEN * FINGERPRINT_LEN)
 }
 
-fn apply(patch: &[u8], chunk: &mut [u8]) -> Option<()> {
+/// Turns the content of a base into that of the patched chunk. `None` if the patch does not fit.
+pub fn apply(patch: &[u8], chunk: &mut [u8]) -> Option<()> {
     let (bits, mut blocks) = patch.split_at_checked((chunk.len() / BLOCK_LEN).div_ceil(8))?;
     for (at, block) in chunk.chunks_exact_mut(BLOCK_LEN).enumerate() {
         if bits[at / 8] & (1 << (at % 8)) != 0 {

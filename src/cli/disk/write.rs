@@ -1,15 +1,14 @@
 //! `outrider disk write`
 
 use std::path::{Path, PathBuf};
-use std::process::ExitCode;
 
 use outrider_node::restore::TargetDevice;
-use outrider_repository::OpenPoint;
+use outrider_repository::{LostRange, OpenPoint};
 use outrider_terminal::{CommandError, CommandResult, Exit, output};
 use serde::Serialize;
 
 use crate::cli::connect::Connection;
-use crate::cli::export::local::{disk_of, reader, with_progress};
+use crate::cli::export::local::{disk_of, reader, report_lost, salvage, with_progress};
 use crate::cli::which::PointSelector;
 use crate::cli::without_coordinators::OfflineAccess;
 
@@ -29,6 +28,9 @@ pub(crate) struct Args {
     /// Show what would be done, and do nothing
     #[arg(long)]
     dry_run: bool,
+    /// Write zeros where data is lost, list those ranges, and exit with 1 if there are any. Reads the point twice
+    #[arg(long)]
+    zero_lost: bool,
     #[command(flatten)]
     offline: OfflineAccess,
     #[command(flatten)]
@@ -42,6 +44,8 @@ struct WriteOutput<'a> {
     size_bytes: u64,
     device: &'a Path,
     written: bool,
+    #[serde(skip_serializing_if = "<[_]>::is_empty")]
+    lost_ranges: &'a [LostRange],
 }
 
 pub(super) async fn run(args: Args, json: bool) -> CommandResult {
@@ -52,8 +56,12 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
 }
 
 async fn write(args: &Args, point: &OpenPoint, json: bool) -> CommandResult {
-    let manifest = point.manifest().await?;
-    let disk = disk_of(&manifest, &args.disk)?;
+    let (mut manifest, mut reader, mut lost) = (point.manifest().await?, reader(point), Vec::new());
+    (manifest.disks, manifest.config) = (vec![disk_of(&manifest, &args.disk)?], Vec::new());
+    if args.zero_lost && args.overwrite && !args.dry_run {
+        lost = salvage(&mut reader, &mut manifest, false).await?;
+    }
+    let disk = manifest.disks.remove(0);
     let device = TargetDevice::open(&args.to, &disk, outrider_backends::lock_for_writing)
         .map_err(|why| CommandError::from(why).with_exit(Exit::Refused))?;
     let plan = format!(
@@ -67,7 +75,6 @@ async fn write(args: &Args, point: &OpenPoint, json: bool) -> CommandResult {
             return Err(CommandError::refused(format!("this would overwrite {plan}"))
                 .hint("Check the device with `lsblk --fs`, then add --overwrite."));
         }
-        let reader = reader(point);
         let restored =
             with_progress(&reader.stats, device.restore(&reader, manifest.chunk_size)).await;
         restored.map_err(|error| {
@@ -76,17 +83,18 @@ async fn write(args: &Args, point: &OpenPoint, json: bool) -> CommandResult {
     }
     if json {
         output::result(
-            true,
+            lost.is_empty(),
             &WriteOutput {
                 point_id: point.id.to_string(),
                 slot: &disk.slot,
                 size_bytes: disk.size,
                 device: &args.to,
                 written: !args.dry_run,
+                lost_ranges: &lost,
             },
         );
     } else {
         println!("{} {plan}", if args.dry_run { "would overwrite" } else { "overwrote" });
     }
-    Ok(ExitCode::SUCCESS)
+    Ok(report_lost(&lost))
 }

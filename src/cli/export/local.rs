@@ -2,7 +2,8 @@
 //! the storage nodes.
 
 use std::convert::Infallible;
-use std::path::{Path, PathBuf};
+use std::path::Path;
+use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,9 +14,11 @@ use outrider_node::restore::{self, ImageKind, RestoreReader};
 use outrider_proto::manifest::{DiskManifest, Manifest};
 use outrider_proto::model::find_disk;
 use outrider_proto::{error_code, rpc};
-use outrider_repository::OpenPoint;
+use outrider_repository::{LostRange, OpenPoint, Salvage};
 use outrider_terminal::{CommandError, output};
 use uuid::Uuid;
+
+use super::ExportOutput;
 
 /// Maximum number of decrypted bytes in memory.
 const MAX_IN_FLIGHT: usize = 32 << 20;
@@ -36,12 +39,13 @@ pub(crate) async fn export_and_report_loss(
     operator: Option<&Operator>,
     point: OpenPoint,
     scope: ExportScope<'_>,
+    zero_lost: bool,
     to: &Path,
-) -> Result<Vec<PathBuf>, CommandError> {
+) -> Result<ExportOutput, CommandError> {
     let point_id = point.id.to_string();
-    let exported = export_from(point, scope, to).await;
+    let exported = export_from(point, scope, zero_lost, to).await;
     if let Some(operator) = operator
-        && exported.as_ref().is_err_and(|e| e.code() == Some(error_code::CHUNK_LOST.code))
+        && exported.as_ref().map_or_else(is_loss, |it| !it.lost_ranges.is_empty())
     {
         // The storage nodes look for all that the point lacks, so that lists and alarms show it. The
         // export has failed whether they are asked or not.
@@ -55,18 +59,20 @@ pub(crate) async fn export_and_report_loss(
     exported
 }
 
-/// Writes the disks of a recovery point into a folder, which is created if it is missing. Returns
-/// the files in the order of the VM's slots.
+/// Writes the disks of a recovery point into a folder, which is created if it is missing.
 pub(crate) async fn export_from(
     reading: OpenPoint,
     scope: ExportScope<'_>,
+    zero_lost: bool,
     to: &Path,
-) -> Result<Vec<PathBuf>, CommandError> {
+) -> Result<ExportOutput, CommandError> {
     std::fs::create_dir_all(to)
         .map_err(|e| CommandError::from(e).during(format!("cannot make {}", to.display())))?;
-    let reader = reader(&reading);
+    let (mut reader, mut lost_ranges, mut has_disks) = (reader(&reading), Vec::new(), false);
+    let stats = reader.stats.clone();
     let work = async {
-        let manifest = restore::fetch_manifest(&reader, reading.manifest_id).await?;
+        let mut manifest = restore::fetch_manifest(&reader, reading.manifest_id).await?;
+        has_disks = manifest.stream.is_none();
         Ok(match scope {
             ExportScope::Flat { checkpoint, disk, kind } => {
                 let mut manifest = match checkpoint {
@@ -79,6 +85,9 @@ pub(crate) async fn export_from(
                     manifest.disks = vec![disk_of(&manifest, wanted)?];
                 }
                 check_sectors(&manifest.disks, kind)?;
+                if zero_lost {
+                    lost_ranges = salvage(&mut reader, &mut manifest, false).await?;
+                }
                 restore::export_disks(&reader, &manifest, kind, outrider_backends::create_image, to)
                     .await?
             }
@@ -86,17 +95,63 @@ pub(crate) async fn export_from(
                 return Err(CommandError::usage("a stream has no checkpoints"));
             }
             ExportScope::Tree => {
+                if zero_lost {
+                    lost_ranges = salvage(&mut reader, &mut manifest, true).await?;
+                }
                 let files = restore::export_tree(&reader, &manifest, to).await?;
                 files.into_iter().map(|f| f.path).collect()
             }
         })
     };
-    let result: Result<_, CommandError> = Box::pin(with_progress(&reader.stats, work)).await;
+    let result: Result<_, CommandError> = Box::pin(with_progress(&stats, work)).await;
     drop(reader);
     let point = reading.id;
     reading.close().await;
-    result
-        .map_err(|f| f.during(format!("cannot export recovery point {point} to {}", to.display())))
+    let files = result.map_err(|mut error| {
+        if is_loss(&error) && has_disks && !zero_lost {
+            error = error.hint("--zero-lost writes the rest, and lists the ranges that are lost.");
+        }
+        error.during(format!("cannot export recovery point {point} to {}", to.display()))
+    })?;
+    Ok(ExportOutput { point_id: point.to_string(), files, lost_ranges })
+}
+
+fn is_loss(error: &CommandError) -> bool {
+    error.code() == Some(error_code::CHUNK_LOST.code)
+}
+
+/// Makes `reader` and `manifest` have zeros where data is lost.
+pub(crate) async fn salvage(
+    reader: &mut RestoreReader,
+    manifest: &mut Manifest,
+    with_checkpoints: bool,
+) -> Result<Vec<LostRange>, CommandError> {
+    if manifest.stream.is_some() {
+        return Err(CommandError::usage("--zero-lost is for disks, and this is a stream")
+            .hint("`outrider restore --to -` prints a stream up to its first lost byte."));
+    }
+    eprintln!("note: reading the whole recovery point first, to find what is lost");
+    let (store, sealer) = (reader.store.clone(), reader.sealer.clone());
+    let mut salvage = Box::pin(Salvage::of(store, sealer, manifest, with_checkpoints)).await?;
+    let lost = std::mem::take(&mut salvage.lost);
+    reader.store = Arc::new(salvage);
+    Ok(lost)
+}
+
+/// Lists the ranges that were written as zeros. With any, the command has not succeeded.
+pub(crate) fn report_lost(lost: &[LostRange]) -> ExitCode {
+    if lost.is_empty() {
+        return ExitCode::SUCCESS;
+    }
+    for range in lost {
+        eprintln!("lost: {range}");
+    }
+    eprintln!(
+        "error: {} of lost data were written as zeros; check the file systems and databases on \
+         these disks before you use them",
+        output::bytes(lost.iter().map(|range| range.length_bytes).sum())
+    );
+    ExitCode::FAILURE
 }
 
 pub(crate) fn reader(reading: &OpenPoint) -> RestoreReader {

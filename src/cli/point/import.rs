@@ -1,5 +1,8 @@
 //! `outrider point import`
 
+mod progress;
+
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -7,12 +10,11 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use clap::Args as ClapArgs;
 use clap::builder::NonEmptyStringValueParser;
-use indicatif::ProgressBar;
 use outrider_client::Operator;
 use outrider_process::secret::kit::RecoveryKit;
 use outrider_proto::rpc;
 use outrider_proto::seal::DomainKeys;
-use outrider_reader::{ExternalCopy, ImagePoint};
+use outrider_reader::{CopyScope, ExternalCopy, ImagePoint, ImportCache};
 use outrider_repository::import::{
     ImportCatalogue, ImportError, ImportEvent, ImportedPoint, Importer,
 };
@@ -21,6 +23,7 @@ use outrider_terminal::{CommandError, CommandResult};
 use serde::Serialize;
 use tonic::Status;
 
+use self::progress::{ImportEstimate, ImportProgress};
 use crate::cli::connect::Connection;
 use crate::cli::external_copy::{TargetAccess, open_copy};
 
@@ -44,6 +47,12 @@ pub(crate) struct Args {
     /// The recovery kit of the fabric that made the copy, for a target or if that is another fabric; it stays on this machine
     #[arg(long, value_name = "FILE")]
     kit: Option<PathBuf>,
+    /// Where an import from another fabric remembers what it has sent, about 100 bytes for each chunk; without it the user's cache folder
+    #[arg(long, value_name = "DIR")]
+    cache_dir: Option<PathBuf>,
+    /// Show how much would be read and stored, and import nothing
+    #[arg(long, conflicts_with = "image")]
+    dry_run: bool,
     #[command(flatten)]
     access: TargetAccess,
     #[command(flatten)]
@@ -54,6 +63,8 @@ pub(crate) struct Args {
 struct ImportOutput<'a> {
     dir: &'a std::path::Path,
     points: Vec<ImportResult>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    estimate: Option<ImportEstimate>,
 }
 
 #[derive(Serialize)]
@@ -77,16 +88,42 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
     }
     let from = args.from.unwrap_or_default();
     let kit = args.kit.as_deref().map(RecoveryKit::load).transpose()?;
-    let copy = open_copy(&from, &args.access, kit.as_ref()).await?;
-    let (backend, catalogue) = (copy.backend(), Coordinators(&operator));
+    let scope = CopyScope::Prefix(args.point.as_deref().unwrap_or_default());
+    let copy = open_copy(&from, &args.access, kit.as_ref(), scope).await?;
+    let selected = copy.select(args.point.as_deref(), args.vm.as_deref())?;
+    let (total, status) = (copy.estimate(&selected).await?, operator.status().await?);
+    let estimate = ImportEstimate::new(selected.len(), total, &status);
+    estimate.show();
+    if args.dry_run {
+        if json {
+            let estimate = Some(estimate);
+            output::result(true, &ImportOutput { dir: &from, points: Vec::new(), estimate });
+        }
+        return Ok(ExitCode::SUCCESS);
+    }
+    let (backend, progress) = (copy.backend(), ImportProgress::new(selected.len(), total));
+    let catalogue = Coordinators { operator: &operator, locks: copy.locks() };
     let mut importer = Importer::new(&*backend, &catalogue, operator.identity());
+    let (fabric, mut cache_dir) = (&operator.identity().peer().fabric, None);
+    if let Some(kit) = kit.as_ref().filter(|kit| kit.fabric.to_string() != *fabric) {
+        let parent = args.cache_dir.unwrap_or_else(ImportCache::default_parent);
+        let dir = parent.join(format!("outrider-import-{}-{fabric}", kit.fabric));
+        match ImportCache::open(&dir) {
+            Ok(cache) => (importer, cache_dir) = (importer.with_cache(Box::new(cache)), Some(dir)),
+            Err(error) => eprintln!(
+                "warning: {} cannot be used ({error}), so this import needs more memory, and \
+                 reads more if it is repeated; --cache-dir names another folder",
+                dir.display()
+            ),
+        }
+    }
     // A point whose entry cannot be read is missing from an import of all points.
     let is_narrowed = args.point.is_some() || args.vm.is_some();
     let (mut done, mut ok) = (Vec::new(), is_narrowed || !copy.has_unreadable_points);
     // The newest come first, because they are usually needed first.
-    for source in copy.select(args.point.as_deref(), args.vm.as_deref())?.into_iter().rev() {
+    for source in selected.into_iter().rev() {
         let before = importer.sent_bytes();
-        let result = import(&mut importer, &copy, &source, kit.as_ref()).await;
+        let result = import(&mut importer, &copy, &source, kit.as_ref(), &progress).await;
         let sent = importer.sent_bytes() - before;
         let (name, taken) = (output::plain(&source.vm_name), output::time(source.taken_unix_ms));
         let mut entry = ImportResult {
@@ -121,13 +158,18 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
         }
         done.push(entry);
     }
+    drop(importer);
+    // The other points may share chunks with these.
+    if let Some(dir) = cache_dir.filter(|_| ok && !is_narrowed) {
+        let _ = std::fs::remove_dir_all(dir);
+    }
     if let (Some(repository), Some(kit)) = (copy.target(), &kit)
         && kit.fabric.to_string() != operator.identity().peer().fabric
     {
         crate::cli::settings::offer(repository, &from, kit).await;
     }
     if json {
-        output::result(ok, &ImportOutput { dir: &from, points: done });
+        output::result(ok, &ImportOutput { dir: &from, points: done, estimate: Some(estimate) });
     }
     Ok(if ok { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
@@ -140,10 +182,11 @@ async fn import_image(
 ) -> CommandResult {
     let fabric = operator.identity().peer().fabric.parse()?;
     let image = tokio::task::block_in_place(|| ImagePoint::read(file, name, fabric))?;
-    let catalogue = Coordinators(operator);
+    let catalogue = Coordinators { operator, locks: BTreeMap::new() };
+    let progress = ImportProgress::new(1, image.point.disks.iter().map(|it| it.size_bytes).sum());
     let mut importer = Importer::new(&image, &catalogue, operator.identity());
     let ImportedPoint { point_id, new } =
-        with_progress(&mut importer, &image.point, Some(&image.keys)).await?;
+        with_progress(&mut importer, &image.point, Some(&image.keys), &progress).await?;
     let sent_bytes = importer.sent_bytes();
     if json {
         let (source_point_id, vm_name) = (image.point.point_id.clone(), name.to_owned());
@@ -156,7 +199,7 @@ async fn import_image(
             new: Some(new),
             error: None,
         };
-        output::result(true, &ImportOutput { dir: file, points: vec![point] });
+        output::result(true, &ImportOutput { dir: file, points: vec![point], estimate: None });
     } else {
         println!(
             "{} is recovery point {point_id}, {} were sent",
@@ -172,47 +215,48 @@ async fn import(
     copy: &ExternalCopy,
     point: &rpc::Point,
     kit: Option<&RecoveryKit>,
+    progress: &ImportProgress,
 ) -> Result<ImportedPoint, CommandError> {
     let keys = kit.map(|kit| copy.keys(point, kit)).transpose()?;
     copy.load(point).await?;
-    with_progress(importer, point, keys.as_ref()).await
+    with_progress(importer, point, keys.as_ref(), progress).await
 }
 
-/// Imports one point, and shows the progress on a terminal.
+/// Imports one point, and shows the progress.
 async fn with_progress(
     importer: &mut Importer<'_>,
     point: &rpc::Point,
     keys: Option<&Arc<DomainKeys>>,
+    progress: &ImportProgress,
 ) -> Result<ImportedPoint, CommandError> {
-    let spinner = ProgressBar::new_spinner();
+    let before = importer.sent_bytes();
     let show = |event: ImportEvent<'_>| match event {
-        ImportEvent::Progress { checked_records, sent_bytes } => {
-            spinner.set_message(format!(
-                "{checked_records} records checked, {} sent",
-                bytes(sent_bytes)
-            ));
-        }
-        ImportEvent::Retrying(error) => {
-            spinner.suspend(|| eprintln!("note: trying again: {error}"));
-        }
+        ImportEvent::Progress { sent_bytes } => progress.update(before + sent_bytes),
+        ImportEvent::Retrying(error) => progress.note(&format!("trying again: {error}")),
     };
     let imported = importer.import(point, keys, &show).await;
-    spinner.finish_and_clear();
+    progress.end_point();
     imported.map_err(|error| match error {
         ImportError::Coordinator(status) => status.into(),
         error => error.remedy().into_iter().fold(CommandError::from(error), CommandError::hint),
     })
 }
 
-struct Coordinators<'a>(&'a Operator);
+struct Coordinators<'a> {
+    operator: &'a Operator,
+    /// See [`ExternalCopy::locks`].
+    locks: BTreeMap<String, u64>,
+}
 
-#[async_trait]
+#[async_trait(?Send)]
 impl ImportCatalogue for Coordinators<'_> {
     async fn begin(&self, request: rpc::BeginImportRequest) -> Result<rpc::ImportAccess, Status> {
-        self.0.begin_import(request).await
+        self.operator.begin_import(request).await
     }
 
     async fn commit(&self, request: rpc::CommitImportRequest) -> Result<rpc::CommitReply, Status> {
-        self.0.commit_import(request).await
+        let lock = request.source.as_ref().and_then(|it| self.locks.get(&it.point_id)).copied();
+        let request = rpc::CommitImportRequest { source_lock_unix_ms: lock, ..request };
+        self.operator.commit_import(request).await
     }
 }

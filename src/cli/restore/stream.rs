@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use outrider_node::stream::DEFAULT_SOCKET;
 use outrider_node::stream::client::AgentStream;
 use outrider_proto::rpc::ReadAccessRequest;
+use outrider_reader::CopyScope;
 use outrider_repository::{OpenPoint, read_stream};
 use outrider_terminal::CommandError;
 use tokio::io::AsyncWrite;
@@ -50,7 +51,11 @@ async fn open(
     offline: &OfflineAccess,
     connection: &Connection,
 ) -> Result<Option<OpenPoint>, CommandError> {
-    if let Some(fabric) = offline.open().await? {
+    let scope = match request.wal_file.as_str() {
+        "" => CopyScope::Prefix(&request.point_id),
+        file => CopyScope::WalFile(&request.vm, file),
+    };
+    if let Some(fabric) = offline.open_for(scope).await? {
         let Some(id) = fabric.choose(&request)? else { return Ok(None) };
         return fabric.read(&id, "").await.map(Some);
     }

@@ -74,6 +74,8 @@ pub(super) fn target(target: &rpc::Target) -> Fields {
             ("points", format!("{points}, {damaged} damaged")),
             ("locked until", time(repository.immutable_until_unix_ms)),
             ("stored", bytes(repository.stored_bytes)),
+            // Both end with a listing of all objects.
+            ("listed in full", ago(repository.maintained_unix_ms.max(repository.verified_unix_ms))),
             ("maintained", maintained),
             ("verified", verified),
         ]);

@@ -126,6 +126,12 @@ pub enum BackendError {
 }
 
 impl BackendError {
+    /// Whether the backend answers, but did not return a record.
+    #[must_use]
+    pub fn lacks_record(&self) -> bool {
+        self.is_lost() || matches!(self, Self::Unsure { .. })
+    }
+
     /// Whether the backend certainly has no intact copy of a record.
     #[must_use]
     pub fn is_lost(&self) -> bool {

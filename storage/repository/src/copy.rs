@@ -3,9 +3,11 @@
 
 use outrider_proto::frame::Presence;
 use outrider_proto::ids::ChunkId;
-use outrider_proto::tree::{PageError, TreeWalk};
+use outrider_proto::record::Record;
+use outrider_proto::tree::{PageError, Substitutes, TreeWalk};
 
 use crate::backend::{BackendError, BarrierError, WriteBackend, get_one};
+use crate::lost::get_below;
 use crate::point::OpenPoint;
 
 /// Number of records that are fetched at once.
@@ -55,11 +57,11 @@ pub async fn copy_point(
     let mut copier = Copier { point, target, check, stats: CopyStats::default() };
     let mut walk = TreeWalk::new([point.manifest_id]);
     while let Some(pages) = walk.next_pages(PAGE_BATCH) {
-        copier.copy(&pages).await?;
+        copier.copy(&pages, None).await?;
         // Pages are read from the target, so that unchanged ones cost the source nothing.
         target.barrier().await?;
         for page in target.get(&pages).await? {
-            copier.copy(&walk.visit(&page)?).await?;
+            copier.copy(&walk.visit(&page)?, Some(&page)).await?;
         }
     }
     target.barrier().await?;
@@ -74,8 +76,8 @@ struct Copier<'a> {
 }
 
 impl Copier<'_> {
-    /// Copies those of the records that the target lacks.
-    async fn copy(&mut self, ids: &[ChunkId]) -> Result<(), CopyError> {
+    /// Copies those of the records that the target lacks. Data records come with their page.
+    async fn copy(&mut self, ids: &[ChunkId], page: Option<&Record>) -> Result<(), CopyError> {
         let mut missing = Vec::new();
         for (id, presence) in ids.iter().zip(self.target.have(ids).await?) {
             if presence != Presence::Yes || self.check && self.is_corrupt_in_target(*id).await? {
@@ -84,10 +86,21 @@ impl Copier<'_> {
         }
         self.stats.known_records += (ids.len() - missing.len()) as u64;
         for batch in missing.chunks(FETCH_BATCH) {
-            for (id, record) in batch.iter().zip(self.point.backend().get(batch).await?) {
+            let source = self.point.backend();
+            let records = match page {
+                Some(page) => get_below(&*source, page, batch).await?,
+                None => source.get(batch).await?,
+            };
+            let has = |id: &ChunkId| records.iter().any(|record| record.id() == *id);
+            let is_replaced =
+                |id| Substitutes::below(page).of(id).is_some_and(|it| it.iter().all(has));
+            if let Some(&id) = batch.iter().find(|id| !has(id) && !is_replaced(*id)) {
+                return Err(CopyError::Corrupt { id });
+            }
+            for record in records {
                 // Only what decrypts is of use on the day when there is nothing else.
-                if record.id() != *id || self.point.sealer.open(&record).is_err() {
-                    return Err(CopyError::Corrupt { id: *id });
+                if self.point.sealer.open(&record).is_err() {
+                    return Err(CopyError::Corrupt { id: record.id() });
                 }
                 self.stats.copied_bytes += record.bytes().len() as u64;
                 self.target.put(record).await?;

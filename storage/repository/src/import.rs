@@ -5,9 +5,11 @@
 //! again.
 
 mod error;
+mod ids;
 mod sealed;
 mod sender;
 
+use std::collections::HashMap;
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,21 +18,23 @@ use async_trait::async_trait;
 use outrider_process::identity::Identity;
 use outrider_process::runtime::backoff::Backoff;
 use outrider_proto::frame::Space;
-use outrider_proto::ids::{JobId, LeaseEpoch, PointId};
+use outrider_proto::ids::{ChunkId, JobId, LeaseEpoch, PointId};
 use outrider_proto::manifest::Manifest;
 use outrider_proto::model::parse;
 use outrider_proto::record::Record;
 use outrider_proto::root::Root;
 use outrider_proto::rpc::{self, CommitOutcome};
-use outrider_proto::seal::DomainKeys;
-use outrider_storage_client::{JobAccess, JobStore, Limits};
+use outrider_proto::seal::{DomainKeys, Sealer};
+use outrider_storage_client::{JobAccess, JobStore, Limits, StoreClient};
 use tonic::Status;
 
 pub use self::error::ImportError;
+pub use self::ids::IdCache;
+use self::ids::IdMap;
 pub use self::sealed::import_sealed;
 use self::sender::{SentPages, TreeSender, offer};
 use crate::backend::{ReadBackend, get_one};
-use crate::cluster::{self, CLOSE_TIMEOUT};
+use crate::cluster::{self, AccessError, CLOSE_TIMEOUT};
 use crate::point::missing_records;
 
 const MAX_ATTEMPTS: u32 = 8;
@@ -40,8 +44,8 @@ const MAX_PAUSE: Duration = Duration::from_secs(30);
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The calls of an import to the coordinators.
-#[async_trait]
-pub trait ImportCatalogue: Sync {
+#[async_trait(?Send)]
+pub trait ImportCatalogue {
     /// Begins an attempt, and supersedes earlier ones.
     async fn begin(&self, request: rpc::BeginImportRequest) -> Result<rpc::ImportAccess, Status>;
 
@@ -49,13 +53,36 @@ pub trait ImportCatalogue: Sync {
     async fn commit(&self, request: rpc::CommitImportRequest) -> Result<rpc::CommitReply, Status>;
 }
 
+/// The machine on which an import runs.
+pub trait ImportHost: Sync {
+    /// Connects to the storage nodes.
+    ///
+    /// # Errors
+    /// [`AccessError`].
+    fn client(&self, layout: Option<&rpc::Layout>) -> Result<StoreClient, AccessError>;
+
+    /// A sealer that names this machine as the writer.
+    ///
+    /// # Errors
+    /// [`AccessError`].
+    fn sealer(&self, keys: Arc<DomainKeys>) -> Result<Sealer, AccessError>;
+}
+
+impl ImportHost for Arc<Identity> {
+    fn client(&self, layout: Option<&rpc::Layout>) -> Result<StoreClient, AccessError> {
+        cluster::client(self, layout, Limits::default())
+    }
+
+    fn sealer(&self, keys: Arc<DomainKeys>) -> Result<Sealer, AccessError> {
+        cluster::sealer(self, keys)
+    }
+}
+
 /// What happens during an import.
 #[derive(Debug)]
 pub enum ImportEvent<'a> {
     /// The totals of the current attempt.
     Progress {
-        /// Number of records that the storage nodes were asked for.
-        checked_records: u64,
         /// Size of the sealed records that were sent.
         sent_bytes: u64,
     },
@@ -76,20 +103,28 @@ pub struct ImportedPoint {
 pub struct Importer<'a> {
     source: &'a dyn ReadBackend,
     catalogue: &'a dyn ImportCatalogue,
-    identity: &'a Identity,
+    host: &'a dyn ImportHost,
     pages: SentPages,
+    ids: Box<dyn IdCache>,
     sent_bytes: u64,
 }
 
 impl<'a> Importer<'a> {
-    /// `identity` is an operator's of the fabric that receives the points.
+    /// `host` is an operator's identity in the fabric that receives the points.
     #[must_use]
     pub fn new(
         source: &'a dyn ReadBackend,
         catalogue: &'a dyn ImportCatalogue,
-        identity: &'a Identity,
+        host: &'a dyn ImportHost,
     ) -> Self {
-        Self { source, catalogue, identity, pages: SentPages::new(), sent_bytes: 0 }
+        let ids = Box::new(HashMap::new());
+        Self { source, catalogue, host, pages: SentPages::new(), ids, sent_bytes: 0 }
+    }
+
+    /// Keeps the new ids of chunks there instead of in memory.
+    #[must_use]
+    pub fn with_cache(self, ids: Box<dyn IdCache>) -> Self {
+        Self { ids, ..self }
     }
 
     /// Size of the sealed records that were sent for all points so far.
@@ -135,20 +170,29 @@ impl<'a> Importer<'a> {
         };
         let access = self.catalogue.begin(request).await?;
         let keys = keys.cloned().map_or_else(|| cluster::keys(access.source_keys.as_ref()), Ok)?;
-        let from = cluster::sealer(self.identity, keys)?;
-        let to = cluster::sealer(self.identity, cluster::keys(access.keys.as_ref())?)?;
+        let from = self.host.sealer(keys)?;
+        let to = self.host.sealer(cluster::keys(access.keys.as_ref())?)?;
         let manifest = Manifest::open(&from, &record)?;
         if manifest.point.to_string() != point.point_id {
             return Err(ImportError::OtherPoint { found: manifest.point });
         }
-        let client = cluster::client(self.identity, access.layout.as_ref(), Limits::default())?;
+        let client = self.host.client(access.layout.as_ref())?;
         let store = client.open_job(JobAccess {
             job: parse("ImportAccess", "job_id", &access.job_id)?,
             ticket: access.ticket.clone().into(),
             lease_epoch: LeaseEpoch(access.lease_epoch),
         });
         let (source, pages) = (self.source, &mut self.pages);
-        let sender = TreeSender { source, store: &store, from: &from, to: &to, pages, unsynced: 0 };
+        let sender = TreeSender {
+            source,
+            store: &store,
+            from: &from,
+            to: &to,
+            pages,
+            ids: IdMap { cache: &mut *self.ids, to: &to },
+            keeps_patches: access.patches,
+            unsynced: 0,
+        };
         let stored = tokio::select! {
             stored = Box::pin(store_point(sender, &access, manifest)) => stored,
             never = report_progress(&store, report) => match never {},
@@ -175,18 +219,11 @@ async fn store_point(
     access: &rpc::ImportAccess,
     mut manifest: Manifest,
 ) -> Result<Option<rpc::CommitImportRequest>, ImportError> {
-    let sent = sender.trees(&mut manifest).await;
-    // Also after a failure, so that the next import finds what this one has sent.
-    sent.and(sender.sync().await)?;
     if let Some(listed) = &access.listed {
         let id = parse("Point", "manifest_id", &listed.manifest_id)?;
-        if let Ok(record) = get_one(sender.source, id).await {
-            sender.to.open(&record)?;
-            offer(sender.store, vec![record]).await?;
-            sender.sync().await?;
-        }
-        return Ok(None);
+        return repair(sender, access, &manifest, id).await.map(|()| None);
     }
+    send_trees(&mut sender, &mut manifest).await?;
     manifest.point = parse("ImportAccess", "point_id", &access.point_id)?;
     // Each attempt has its own manifest. A GC run walks a manifest once, and may have walked that of
     // an earlier attempt while its tree was incomplete.
@@ -197,6 +234,43 @@ async fn store_point(
     let JobAccess { job, lease_epoch, .. } = *sender.store.access();
     let root = Root::of_import(&manifest, record.id(), job, lease_epoch).seal(sender.to)?;
     confirm(sender.store, manifest.point, &record, root).await.map(Some)
+}
+
+async fn send_trees(
+    sender: &mut TreeSender<'_>,
+    manifest: &mut Manifest,
+) -> Result<(), ImportError> {
+    let sent = sender.trees(manifest).await;
+    // Also after a failure, so that the next import finds what this one has sent.
+    sent.and(sender.sync().await)
+}
+
+/// Sends what the storage nodes have lost below the manifest `listed`.
+async fn repair(
+    mut sender: TreeSender<'_>,
+    access: &rpc::ImportAccess,
+    source: &Manifest,
+    listed: ChunkId,
+) -> Result<(), ImportError> {
+    if access.may_read && matches!(missing_records(sender.store, listed).await, Ok(0)) {
+        return Ok(());
+    }
+    let mut sent = source.clone();
+    send_trees(&mut sender, &mut sent).await?;
+    if sender.from.domain() == sender.to.domain() {
+        if let Ok(record) = get_one(sender.source, listed).await {
+            sender.to.open(&record)?;
+            offer(sender.store, vec![record]).await?;
+        }
+    } else if access.may_read
+        && let Ok(record) = get_one(sender.store, listed).await
+        && Manifest::open(sender.to, &record)?.links_mut().ne(sent.links_mut())
+    {
+        // The first import has stored the patched chunks in the other way.
+        sender.keeps_patches = !sender.keeps_patches;
+        send_trees(&mut sender, &mut source.clone()).await?;
+    }
+    sender.sync().await
 }
 
 /// Gets receipts for all records of the point, then writes its root record.
@@ -215,6 +289,7 @@ async fn confirm(
     let receipts = store.put_named(Space::Root, key, lease_epoch.0, root.clone()).await?;
     Ok(rpc::CommitImportRequest {
         source: None,
+        source_lock_unix_ms: None,
         point_id: point.to_string(),
         lease_epoch: lease_epoch.0,
         root: root.bytes().to_vec(),
@@ -230,7 +305,7 @@ async fn report_progress(
 ) -> Infallible {
     loop {
         let stats = store.stats();
-        report(ImportEvent::Progress { checked_records: stats.asked, sent_bytes: stats.put_bytes });
+        report(ImportEvent::Progress { sent_bytes: stats.put_bytes });
         tokio::time::sleep(PROGRESS_INTERVAL).await;
     }
 }

@@ -6,6 +6,7 @@
 //! | `cluster` | the storage nodes of a fabric as a backend |
 //! | `point` | [`OpenPoint`]: one recovery point with its keys |
 //! | `stream` | [`read_stream`]: the bytes of a point that holds a stream |
+//! | `lost`, `salvage` | [`get_chunks`] finds a patched chunk whole; [`Salvage`] reads lost data as zeros |
 //! | `copy` | [`copy_point`]: copies a point's records, unchanged, from one backend to another |
 //! | [`import`] | takes a point from any backend into a fabric, under other keys if necessary |
 //!
@@ -15,11 +16,15 @@ mod backend;
 mod cluster;
 mod copy;
 pub mod import;
+mod lost;
 mod point;
+mod salvage;
 mod stream;
 
 pub use backend::{BackendError, BarrierError, ReadBackend, WriteBackend, get_one};
 pub use cluster::AccessError;
 pub use copy::{CopyError, CopyStats, copy_point};
+pub use lost::{FallbackBackend, get_chunks};
 pub use point::{OpenPoint, PointError, missing_records};
+pub use salvage::{LostRange, Salvage};
 pub use stream::{StreamReadError, read_stream};

@@ -1,5 +1,6 @@
 //! Read access to one recovery point.
 
+use std::collections::HashSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -11,7 +12,7 @@ use outrider_proto::manifest::{Manifest, ManifestError};
 use outrider_proto::model::{parse, required};
 use outrider_proto::record::Record;
 use outrider_proto::seal::Sealer;
-use outrider_proto::tree::{PageError, TreeWalk};
+use outrider_proto::tree::{PageError, Substitutes, TreeWalk};
 use outrider_proto::{rpc, ticket};
 use outrider_storage_client::{JobAccess, Limits, StoreClient};
 
@@ -136,11 +137,20 @@ pub async fn missing_records(
     while let Some(pages) = walk.next_pages(PAGE_BATCH) {
         let readable = present(backend, &pages).await?;
         let mut chunks = Vec::new();
-        for record in backend.get(&readable).await? {
-            chunks.extend(walk.visit(&record)?);
+        let records = backend.get(&readable).await?;
+        for record in &records {
+            chunks.extend(walk.visit(record)?);
         }
         missing += pages.len() - readable.len();
-        missing += chunks.len() - present(backend, &chunks).await?.len();
+        let found: HashSet<_> = present(backend, &chunks).await?.into_iter().collect();
+        chunks.retain(|id| !found.contains(id));
+        let substitutes = Substitutes::below(records.iter().filter(|_| !chunks.is_empty()));
+        for id in &chunks {
+            missing += match substitutes.of(id) {
+                Some(whole) => usize::from(present(backend, whole).await?.len() < whole.len()),
+                None => 1,
+            };
+        }
     }
     Ok(missing)
 }

@@ -214,6 +214,14 @@ impl Marker<'_> {
         entries.iter().for_each(|entry| self.mark_id(&entry.id, entry.owner));
         let mut links = Vec::with_capacity(ids.len());
         for (entry, record) in entries.iter().zip(self.fetch(&ids).await?) {
+            if let Some(leaf) = record.as_ref().filter(|_| level == Some(1)) {
+                // A patched chunk that is also stored whole may have outlived its base.
+                for chunk in tree::page_slots(leaf, 1).unwrap_or_default() {
+                    if chunk.patch.is_some() && self.store.is_indexed(&chunk.id)? {
+                        self.mark_id(&chunk.id, entry.owner);
+                    }
+                }
+            }
             let children = record.map(|record| match level {
                 Some(level) => tree::children_of_page(&record, level),
                 None => tree::children(&record),

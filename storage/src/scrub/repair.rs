@@ -33,6 +33,8 @@ const REPLICA_TIMEOUT: Duration = Duration::from_secs(60);
 /// Recovery points are added and removed, so the search for points that need lost records is
 /// repeated at this interval.
 const SEARCH_INTERVAL: Duration = Duration::from_secs(60);
+/// The same while points are damaged: a backup may store a chunk whole whose base is lost.
+const DAMAGE_INTERVAL: Duration = Duration::from_secs(15);
 /// Searches take at most this part of the time, as a divisor.
 const SEARCH_TIME_DIVISOR: u32 = 10;
 
@@ -201,11 +203,13 @@ impl Repairer {
         };
         let is_complete = trace.complete && knows_all_points && lost_roots == losses.lost_roots();
         if is_complete && !*self.incomplete.borrow() {
+            let lost = &lost - &trace.replaced;
             // These records belonged only to points that have been removed.
             losses
                 .forget(lost.difference(&trace.met).filter(|id| forgettable.contains(id)).copied());
         }
         let doubted = trace.above.iter().chain(&trace.met).copied().collect();
+        let interval = if trace.met.is_empty() { SEARCH_INTERVAL } else { DAMAGE_INTERVAL };
         let damage = DamageReport {
             known: true,
             catalogued,
@@ -223,7 +227,7 @@ impl Repairer {
             *known = damage;
             changed
         });
-        Ok(SEARCH_INTERVAL.max(began.elapsed() * SEARCH_TIME_DIVISOR))
+        Ok(interval.max(began.elapsed() * SEARCH_TIME_DIVISOR))
     }
 
     fn provenance(&self, layout: &Layout, pg: PgId) -> Provenance {

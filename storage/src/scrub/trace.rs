@@ -42,6 +42,8 @@ pub(crate) struct TraceResult {
     pub(crate) above: HashSet<ChunkId>,
     /// Lost records that are still referred to.
     pub(crate) met: BTreeSet<ChunkId>,
+    /// Lost bases and patches whose chunks are also stored whole.
+    pub(crate) replaced: BTreeSet<ChunkId>,
     /// Whether the root records of all points could be read.
     pub(crate) complete: bool,
 }
@@ -70,6 +72,7 @@ pub(crate) struct LossTrace<'a> {
     intact: HashSet<[u8; 16]>,
     broken: HashMap<ChunkId, u64>,
     met: BTreeSet<ChunkId>,
+    replaced: BTreeSet<ChunkId>,
     read: (u64, u64),
 }
 
@@ -93,6 +96,7 @@ impl<'a> LossTrace<'a> {
             intact: HashSet::new(),
             broken: HashMap::new(),
             met: BTreeSet::new(),
+            replaced: BTreeSet::new(),
             read: (0, 0),
         }
     }
@@ -146,6 +150,7 @@ impl<'a> LossTrace<'a> {
             points,
             above: self.broken.into_keys().collect(),
             met: self.met,
+            replaced: self.replaced,
             complete,
         })
     }
@@ -198,7 +203,10 @@ impl<'a> LossTrace<'a> {
                     part.iter().filter(unknown).map(|link| link.id).collect();
                 let pages: Vec<ChunkId> = pages.into_iter().collect();
                 for (id, record) in pages.iter().zip(self.pages(&pages).await?) {
-                    let links = record.and_then(|record| tree::children(&record).ok());
+                    let links = match record {
+                        Some(page) => self.needed_links(&page).await,
+                        None => None,
+                    };
                     let count = match links {
                         Some(links) => self.below(links).await?,
                         None => {
@@ -220,6 +228,25 @@ impl<'a> LossTrace<'a> {
             Ok(missing)
         }
         .boxed()
+    }
+
+    /// The links of a page, with whole chunks in the place of the lost records that they replace.
+    async fn needed_links(&mut self, page: &Record) -> Option<Vec<Link>> {
+        let (mut needed, mut substitutes) = (Vec::new(), None);
+        for link in tree::children(page).ok()? {
+            if self.lost.contains(&link.id)
+                && let Some(whole) =
+                    substitutes.get_or_insert_with(|| tree::Substitutes::below([page])).of(&link.id)
+                && replicas::are_readable(self.store, self.peers, self.layout, self.name, whole)
+                    .await
+            {
+                self.replaced.insert(link.id);
+                needed.extend(whole.iter().map(|&id| Link { level: 0, id }));
+            } else {
+                needed.push(link);
+            }
+        }
+        Some(needed)
     }
 
     /// Counts how many of these data records are lost.

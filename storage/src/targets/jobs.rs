@@ -158,7 +158,7 @@ impl TargetWorker {
 }
 
 /// Storage nodes read from each other by their certificates alone.
-fn without_ticket() -> JobAccess {
+pub(super) fn without_ticket() -> JobAccess {
     JobAccess { job: JobId::random(), ticket: JobTicket::default(), lease_epoch: LeaseEpoch(0) }
 }
 
@@ -168,6 +168,7 @@ pub(super) async fn copy(
     source: &dyn ReadBackend,
     reporter: &JobReporter,
 ) -> Result<rpc::StoredCopy, TargetJobError> {
+    let lookup_key = point.lookup_key;
     let point = PointSource {
         id: parse("SealedPoint", "point_id", &point.point_id)?,
         manifest: parse("SealedPoint", "manifest_id", &point.manifest_id)?,
@@ -177,6 +178,7 @@ pub(super) async fn copy(
     };
     let progress = |progress: CopyProgress| reporter.progress(progress.sent_bytes);
     let report = repository.copy_point(&point, source, &progress).await?;
+    repository.add_lookup(&lookup_key, point.id).await;
     tracing::info!(point_id = %point.id, sent_bytes = report.progress.sent_bytes, "recovery point copied to a target");
     Ok(stored_copy(report.point))
 }
@@ -220,6 +222,7 @@ pub(super) fn stored_copy(stored: StoredPoint) -> rpc::StoredCopy {
         taken_unix_ms: stored.source.taken_unix_ms,
         description: stored.source.description,
         wrapped_keys: Vec::new(),
+        lookup_key: String::new(),
     };
     rpc::StoredCopy {
         point: Some(point),

@@ -1,9 +1,10 @@
 //! Opens the repositories of targets, and counts their requests.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use outrider_offsite::{Bandwidth, Credentials, Repository, TargetConfig};
+use outrider_offsite::{Bandwidth, Credentials, Repository, RepositoryId, TargetConfig};
 use outrider_proto::ids::TargetId;
 use outrider_proto::model::parse;
 use outrider_proto::rpc;
@@ -19,6 +20,8 @@ pub(super) struct OpenTarget {
     pub(super) bandwidth: Bandwidth,
     /// A bucket stays open, so that its index is built once.
     bucket: Mutex<Option<(rpc::TargetAccess, Arc<Repository>)>>,
+    /// Each folder or disk as it was opened last, for its index.
+    folders: Mutex<BTreeMap<RepositoryId, Repository>>,
     /// The repositories that jobs use, with the usage that was reported of each.
     counted: Mutex<Vec<(Arc<Repository>, Usage)>>,
 }
@@ -69,6 +72,11 @@ impl TargetWorker {
         let target = self.target(&access.target_id);
         let mut counted = target.counted.lock();
         counted.iter().for_each(|(other, _)| repository.share_cache(other));
+        if let Some(identity) = repository.identity() {
+            let mut folders = target.folders.lock();
+            folders.get(&identity).into_iter().for_each(|last| repository.share_index(last));
+            folders.insert(identity, repository.clone());
+        }
         repository.suspect(&access.suspect_objects);
         let repository = Arc::new(repository);
         counted.push((Arc::clone(&repository), Usage::default()));

@@ -1,5 +1,7 @@
 //! Small changes are stored as patches, and everything that handles a point takes their bases along.
 
+use std::path::PathBuf;
+
 use outrider_lab::GuestWrite;
 use outrider_proto::rpc::{self, BackupKind};
 use outrider_tests::command::{cli, done, text};
@@ -7,6 +9,7 @@ use outrider_tests::corruption::{corrupt_data, corrupt_disk_chunks};
 use outrider_tests::fabric::MIB;
 use outrider_tests::restores::{copy_to, restored};
 use outrider_tests::{Fabric, Plan, eventually};
+use serde_json::Value;
 
 use crate::offsite::targets::{assert_comes_back, backed_up, target};
 use crate::retention::lifecycle::{collected, quick};
@@ -57,19 +60,84 @@ async fn a_locked_point_keeps_its_bases_and_the_scrub_repairs_them() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_lost_base_shows_as_damage_and_the_next_backup_does_without_it() {
-    let fabric = Fabric::start(quick("1s")).await;
+async fn a_lost_base_is_replaced_by_the_whole_chunk_of_the_next_backup() {
+    let mut fabric = Fabric::start(quick("1s")).await;
     let point = only_patched_point(&fabric).await;
     assert!(corrupt_disk_chunks(&fabric.storage_dir(0)) > 0);
     assert_eq!(cli(&fabric, &["storage", "verify"]).code, Some(1));
     let next = fabric.operator.backed_up(VM, BackupKind::Incremental).await;
     fabric.assert_exports_exactly(&next).await;
     assert_eq!(fabric.on_disk(&point).missing as u64, CHUNKS, "the disk no longer has the bases");
-    eventually("the point is shown as damaged", async || {
+    until_intact(&fabric, &point).await;
+    done(&fabric, &["point", "delete", "--last", &next.point_id]);
+    collected(&fabric).await;
+    fabric.assert_exports_exactly(&point).await;
+    done(&fabric, &["storage", "verify"]);
+    done(&fabric, &["verify", "content", "--vm", VM]);
+
+    let (kit, nas, disk) =
+        (fabric.recovery_kit().await, copied(&fabric), fabric.dir().join("disk"));
+    done(&fabric, &["point", "copy", "--vm", VM, "--to", text(&disk)]);
+    for copy in [nas, disk] {
+        let (from, to) = (text(&copy), copy.with_extension("out"));
+        done(
+            &fabric,
+            &["export", "--vm", VM, "--from", from, "--kit", text(&kit), "--to", text(&to)],
+        );
+    }
+}
+
+async fn until_intact(fabric: &Fabric, point: &rpc::Point) {
+    eventually("the point is intact again", async || {
         let now = fabric.operator.point(VM, &point.point_id).await;
-        if now.damage.is_empty() { Err(format!("{now:?}")) } else { Ok(()) }
+        if now.damage.is_empty() { Ok(()) } else { Err(now.damage) }
     })
     .await;
+}
+
+/// Copies all points to a new folder target.
+fn copied(fabric: &Fabric) -> PathBuf {
+    let nas = fabric.dir().join("nas");
+    target(fabric, "add nas", &[text(&nas)]);
+    target(fabric, "policy add p --group nightly --to nas", &[]);
+    target(fabric, "copy nas --wait --timeout 2m", &[]);
+    nas
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_older_copy_repairs_what_it_has_and_the_rest_is_restored_as_zeros() {
+    let fabric = Fabric::start(quick("1s")).await;
+    backed_up(&fabric, 4 * MIB).await;
+    copied(&fabric);
+    target(&fabric, "policy edit p --schedule", &["monthly on last sun at 06:00"]);
+    let patched = changed(&fabric, 1).await;
+    fabric.lab.guest_write(GuestWrite::at(VM, 0, MIB, MIB / 2, 78)).await.unwrap();
+    let id = fabric.operator.backed_up(VM, BackupKind::Incremental).await.point_id;
+    let export = |name: &str, more: &[&str]| {
+        let to = fabric.dir().join(name);
+        let words = ["export", "--json", "--point", &id, "--format", "raw", "--to", text(&to)];
+        cli(&fabric, &[&words, more].concat())
+    };
+    let content = |answer: Value| std::fs::read(answer["files"][0].as_str().unwrap()).unwrap();
+    let intact = export("intact", &["--zero-lost"]);
+    assert_eq!(intact.code, Some(0));
+
+    assert!(corrupt_disk_chunks(&fabric.storage_dir(0)) > 0);
+    assert_eq!(cli(&fabric, &["storage", "verify"]).code, Some(1));
+    until_intact(&fabric, &patched).await;
+    fabric.assert_exports_exactly(&patched).await;
+    assert!(format!("{:?}", export("refused", &[])).contains("--zero-lost"));
+    let (rest, mut expected) = (export("rest", &["--zero-lost"]), content(intact.json()));
+    let range = &rest.json()["lost_ranges"][0];
+    assert!(range["offset_bytes"] == MIB && range["length_bytes"] == MIB / 2, "{rest:?}");
+    expected[MIB as usize..][..MIB as usize / 2].fill(0);
+    assert!(rest.code == Some(1) && content(rest.json()) == expected);
+
+    let restore =
+        cli(&fabric, &["restore", "--point", &id, "--name", "rest", "--zero-lost", "--wait"]);
+    let is_listed = format!("{restore:?}").contains("524288 bytes at offset 1048576");
+    assert!(restore.code == Some(1) && is_listed, "{restore:?}");
+    fabric.seen("rest").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -94,7 +162,16 @@ async fn an_offsite_copy_is_read_offline_imported_under_other_keys_and_retrieved
         fabric.lab.compare_disk(file.as_ref(), checkpoint, 0).await.unwrap(),
         outrider_lab::Comparison::Identical
     );
-    done(&other, &[&["point", "import"][..], &from].concat());
+    let import = [&["point", "import", "--cache-dir", text(&out)][..], &from].concat();
+    let imported = done(&other, &import);
+    let [sent, estimate] = ["/points/0/sent_bytes", "/estimate/read_bytes"]
+        .map(|key| imported.pointer(key).unwrap().as_u64().unwrap());
+    assert!(sent.abs_diff(estimate) < estimate / 10, "{imported}");
+    eventually("the lack of an off-site copy is reported", async || {
+        let status = cli(&other, &["status", "--json"]).stdout;
+        if status.contains("import-not-copied") { Ok(()) } else { Err(status) }
+    })
+    .await;
     restored(&other, copy_to(&other.operator.points(VM).await[0], "beta", "moved")).await;
     fabric.assert_disks_are(&other.seen("moved").await, &point).await;
     assert_comes_back(&fabric, "nas", &point).await;

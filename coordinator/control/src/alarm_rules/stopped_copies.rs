@@ -1,6 +1,6 @@
 //! Alarms about VMs that are no longer copied off-site, and about copy policies without a group.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use outrider_proto::shell::quote;
 use outrider_state::State;
@@ -24,7 +24,29 @@ pub fn alarms(state: &State) -> Vec<Alarm> {
         let orphaned = state.orphaned_policies(target).into_iter();
         alarms.extend(orphaned.map(|policy| of_policy(&target.settings.name, policy)));
     }
+    alarms.extend(of_imports(state));
     alarms
+}
+
+fn of_imports(state: &State) -> Option<Alarm> {
+    let points = state.uncopied_imports();
+    let example = points.first()?.id;
+    let vms: BTreeSet<_> = points.iter().map(|point| point.vm_name.as_str()).collect();
+    Some(Alarm::new(
+        AlarmCode::ImportNotCopied,
+        "imports".to_owned(),
+        format!(
+            "{} imported recovery points of {} have no off-site copy in this fabric, or no \
+             immutable one as they had; nothing renews the locks of their old copies",
+            points.len(),
+            some_names(&Vec::from_iter(vms))
+        ),
+        format!(
+            "restore their VMs into a group, and copy all its points to such a target with \
+             `outrider target policy add`; or hand each over to retention, as with `outrider \
+             point release {example}`"
+        ),
+    ))
 }
 
 /// Names all targets that one VM has lost, and explains the first.

@@ -74,7 +74,7 @@ pub(super) fn describe(
 }
 
 /// Any host may have to restore a point. The release of a storage node is known only while it is attached.
-fn all_read_patches(state: &State, sessions: &SessionController) -> bool {
+pub fn all_read_patches(state: &State, sessions: &SessionController) -> bool {
     let is_current = |name: &String| {
         sessions.storage_node(name).is_some_and(|node| node.gc_version >= PATCHES_VERSION)
     };
@@ -218,6 +218,7 @@ fn restore(r: &Restore, state: &State) -> rpc::RestoreWork {
             .collect(),
         disconnect: r.options.disconnect,
         discard_saved_state: r.options.discard_saved_state,
+        zero_lost: r.options.zero_lost,
         with_checkpoints: r.options.with_checkpoints,
         checkpoint: r.options.checkpoint.clone(),
         keep_replaced: r.options.keep_replaced,

@@ -101,6 +101,9 @@ impl RunningJob {
             JobKind::Retrieval(_) => {
                 Ok(format!("listed as recovery point {}", outcome.retrieved_as))
             }
+            JobKind::Repair(_) if outcome.retrieved_as.is_empty() => {
+                Ok("searched for a damaged recovery point; some of its data is not here".to_owned())
+            }
             JobKind::Repair(_) => {
                 Ok("fetched for a recovery point that was damaged in the fabric".to_owned())
             }

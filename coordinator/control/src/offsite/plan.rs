@@ -197,10 +197,17 @@ impl Planner<'_> {
         wanted.extend(repairable.map(|id| (id, JobKind::Repair(id))));
         for (id, kind) in wanted {
             let running = self.count(|k| matches!(k, JobKind::Retrieval(_) | JobKind::Repair(_)));
-            let copy = repository.copies.get(&id).filter(|_| running < MAX_RETRIEVALS);
-            if let Some(copy) = copy.filter(|_| self.may_start(kind)) {
-                let (point_id, manifest_id) = (id.to_string(), copy.manifest.to_string());
-                self.start(kind, Work::Retrieve(rpc::RetrieveWork { point_id, manifest_id }));
+            // Any copy, also of another VM, may have a lost record.
+            let repair = kind == JobKind::Repair(id) && !repository.copies.is_empty();
+            let listed = state.points.get(&id).filter(|_| repair).map(|point| point.manifest);
+            let manifest = listed.or(repository.copies.get(&id).map(|copy| copy.manifest));
+            if let Some(manifest) = manifest
+                && running < MAX_RETRIEVALS
+                && self.may_start(kind)
+            {
+                let (point_id, manifest_id) = (id.to_string(), manifest.to_string());
+                let work = rpc::RetrieveWork { point_id, manifest_id, repair };
+                self.start(kind, Work::Retrieve(work));
             }
         }
     }

@@ -125,6 +125,12 @@ const OF_PROTECTION: &[(&str, AlarmCode, Harm)] = &[
 const OF_THE_FABRIC: &[(&str, AlarmCode, Harm)] = &[
     ("an older point is damaged", PointDamaged, |s| { s.back_up(); s.damage(&[s.point]); }),
     ("test restores do not run", ProofLate, |s| { s.w.now += 61 * DAY; s.back_up(); }),
+    ("imported history is not copied off-site", ImportNotCopied, |s| {
+        let former_copy = Some(outrider_state::points::imports::FormerCopy::Mutable);
+        let (by, why) = Default::default();
+        let hold = outrider_state::retention::Hold { by, why, at_ms: 0, former_copy };
+        s.w.state.retention.holds.insert(s.point, hold);
+    }),
     ("a VM is no longer copied off-site", CopyStopped, |s| {
         let target = add_target(&mut s.w, Default::default());
         store_copy(&mut s.w, target, s.point);

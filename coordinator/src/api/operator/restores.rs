@@ -98,6 +98,10 @@ pub(super) fn job(state: &State, r: rpc::RestoreRequest) -> Result<NewJob, Statu
     if r.overwrite && replace.is_empty() && point.taken_of.is_some() && state.tracks_workloads() {
         replace = replaced(state, &point.vm.to_string(), &name, &host).unwrap_or_default();
     }
+    if r.zero_lost && r.instant {
+        let why = "an instant recovery cannot fill lost data with zeros; restore the VM instead";
+        return Err(Status::invalid_argument(why));
+    }
     let options = RestoreOptions {
         keep_guid: r.keep_guid,
         overwrite: r.overwrite || !replace.is_empty(),
@@ -108,9 +112,11 @@ pub(super) fn job(state: &State, r: rpc::RestoreRequest) -> Result<NewJob, Statu
         switches: r.switches.into_iter().map(|s| (s.from, s.to)).collect(),
         disconnect: r.disconnect,
         discard_saved_state: r.discard_saved_state,
+        zero_lost: r.zero_lost,
         with_checkpoints: r.with_checkpoints,
         checkpoint: r.checkpoint,
-        keep_replaced: r.keep_replaced,
+        // The old disks may have what the point has lost.
+        keep_replaced: r.keep_replaced || r.zero_lost,
         boot_check: r.boot_check.map(Into::into),
         volume: String::new(),
         original_manifest: None,

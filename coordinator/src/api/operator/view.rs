@@ -384,6 +384,9 @@ fn ended_word(job: &Job, end: JobEnd) -> &'static str {
         JobEnd::Completed if job.error_code == error_code::NOT_BOOTED.code => {
             "completed, not booted"
         }
+        JobEnd::Completed if job.error_code == error_code::ZERO_FILLED.code => {
+            "completed, data lost"
+        }
         JobEnd::Completed if job.host_clean && job.warnings.is_empty() => "completed",
         JobEnd::Completed => "completed with warnings",
         JobEnd::Failed => "failed",

@@ -149,7 +149,7 @@ impl State {
         let group = self.group_for_new_point(&vm);
         self.points.insert(id, Point { group, ..point });
         if imported {
-            self.hold_imported(id, at_ms);
+            self.hold_imported(id, at_ms, None);
         } else if self.members.level >= levels::RETENTION {
             // The lock of its group may not have reached a storage node before the state was lost.
             if !self.retention.locks.contains_key(&id) {

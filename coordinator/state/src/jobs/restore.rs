@@ -56,6 +56,8 @@ pub struct RestoreOptions {
     pub switches: Vec<(String, String)>,
     pub disconnect: bool,
     pub discard_saved_state: bool,
+    /// Lost data is restored as zeros.
+    pub zero_lost: bool,
     pub with_checkpoints: bool,
     /// The checkpoint of the point to restore. Empty: the point itself.
     pub checkpoint: String,

@@ -158,7 +158,7 @@ impl State {
         if !verdict.hold.is_empty() && self.points.contains_key(&id) && self.hold_of(&id).is_none()
         {
             let (by, why) = ("its off-site copy".to_owned(), format!("it was {}", verdict.hold));
-            self.retention.holds.insert(id, Hold { by, why, at_ms: now });
+            self.retention.holds.insert(id, Hold { by, why, at_ms: now, former_copy: None });
         }
         self.suspect(id, verdict);
     }

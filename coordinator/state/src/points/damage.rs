@@ -94,15 +94,15 @@ impl State {
         let whole = self.latest(vm).filter(|point| self.missing(&point.id) == 0);
         let newest_is_whole = history.last().is_some_and(|newest| self.missing(&newest.id) == 0);
         let here = self.vms.get(vm).filter(|vm| vm.gone_since_ms.is_none());
-        match (here, whole) {
-            (Some(_), Some(whole)) if newest_is_whole => {
-                let which = point.map_or_else(|| "ID".to_owned(), |point| point.id.to_string());
-                format!(
-                    "later backups are intact, and what is lost is not on the VM's disks any more: restore recovery point {}, and delete \
-                     the damaged one with `outrider point delete {which}`",
-                    whole.id
-                )
-            }
+        let which = point.map_or_else(|| "ID".to_owned(), |point| point.id.to_string());
+        let salvage = format!("`outrider export --point {which} --zero-lost --to DIR`");
+        let remedy = match (here, whole) {
+            (Some(_), Some(whole)) if newest_is_whole => format!(
+                "later backups are intact, and what is lost is not on the VM's disks any more: \
+                 restore recovery point {}, or save the rest of the damaged one with {salvage} \
+                 before `outrider point delete {which}`",
+                whole.id
+            ),
             (Some(vm), _) => format!(
                 "back the VM up: `outrider backup run --vm {}` reads what is lost from its disks and stores it again",
                 quote(&vm.name)
@@ -110,10 +110,19 @@ impl State {
             (None, Some(whole)) => {
                 format!("the VM is gone: restore recovery point {}, which is intact", whole.id)
             }
-            (None, None) => "the VM is gone: bring back a storage node that had the data, or take what is intact out of the point \
-                             with `outrider export` and `outrider files`"
-                .to_owned(),
+            (None, None) => format!(
+                "the VM is gone: bring back a storage node that had the data, or save the rest \
+                 with {salvage}"
+            ),
+        };
+        if self.offsite.targets.is_empty() {
+            return remedy;
         }
+        format!(
+            "connected targets are searched for the lost data, as `outrider job list` shows; \
+             connect each rotated disk, and import from other copies with `outrider point \
+             import`. If none has it: {remedy}"
+        )
     }
 }
 

@@ -4,6 +4,8 @@
 //! wait for it as it does for a backup. It supersedes the attempt instead: the next attempt asks the
 //! storage nodes again for everything that it relies on. What an open import has sent is kept.
 
+use std::collections::BTreeSet;
+
 use outrider_proto::ids::{JobId, LayoutEpoch, LeaseEpoch, NodeIncarnation, PointId};
 use serde::{Deserialize, Serialize};
 
@@ -14,6 +16,13 @@ use crate::{Outcome, State};
 
 /// How long an import stays open after its last attempt began, milliseconds.
 pub const IMPORT_TIMEOUT_MS: u64 = 14 * 24 * 3_600_000;
+
+/// The off-site copy from which a point was imported.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum FormerCopy {
+    Mutable,
+    Immutable,
+}
 
 /// An import that is not committed yet.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -34,6 +43,8 @@ pub enum ImportChange {
     /// Adds a point whose receipts were verified against this layout and these nodes.
     Commit {
         source: PointId,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        former_copy: Option<FormerCopy>,
         epoch: LeaseEpoch,
         point: Box<Point>,
         layout: LayoutEpoch,
@@ -79,7 +90,15 @@ impl State {
                 (import.epoch, import.attempted_ms) = (import.epoch.next(), now);
                 Outcome::Leased(import.epoch)
             }
-            ImportChange::Commit { source, epoch, mut point, layout, witnesses, verdict } => {
+            ImportChange::Commit {
+                source,
+                former_copy,
+                epoch,
+                mut point,
+                layout,
+                witnesses,
+                verdict,
+            } => {
                 let id = point.id;
                 if let Some(outcome) = self.import_settled(source, id, epoch) {
                     return outcome;
@@ -92,7 +111,7 @@ impl State {
                 self.workloads.place_point(&mut point);
                 let group = self.group_for_new_point(&point.vm);
                 self.points.insert(id, Point { group, ..*point });
-                self.hold_imported(id, now);
+                self.hold_imported(id, now, former_copy);
                 self.inherit_verdict(source, id, verdict);
                 Outcome::Committed(id)
             }
@@ -123,10 +142,45 @@ impl State {
         (open != Some((point, epoch))).then(|| Outcome::Superseded(why.to_owned()))
     }
 
+    /// The held points that came from an off-site target, and for which this fabric neither has
+    /// nor has queued a copy that is as safe. Nothing renews the locks of another fabric.
+    pub fn uncopied_imports(&self) -> Vec<&Point> {
+        let holds = &self.retention.holds;
+        let held = holds.iter().filter(|(_, hold)| hold.former_copy.is_some());
+        let mut open: Vec<_> = held.filter_map(|(id, _)| self.points.get(id)).collect();
+        for target in self.offsite.targets.values() {
+            // A fabric that pulls is out of this one's reach.
+            let locks = target.settings.immutable_for_ms > 0 || target.settings.reader().is_some();
+            let suits =
+                |point: &Point| locks || holds[&point.id].former_copy == Some(FormerCopy::Mutable);
+            let has = |id| target.is_queued(&id) || target.copies_of(id).any(|it| !it.2.deleted);
+            open.retain(|point| !(suits(point) && has(point.id)));
+            if open.is_empty() {
+                break;
+            }
+            // This fabric's own copy has the former id.
+            let copies = target.repositories.values().flat_map(|it| it.copies.values());
+            let kept: BTreeSet<_> =
+                copies.filter(|it| !it.deleted).map(|it| (it.taken_ms, &it.vm)).collect();
+            open.retain(|point| {
+                let vms = [&point.vm, point.origin()];
+                !(suits(point) && vms.iter().any(|vm| kept.contains(&(point.taken_ms, *vm))))
+            });
+        }
+        open
+    }
+
     /// An imported point is usually old, so retention would delete it within minutes.
-    pub(crate) fn hold_imported(&mut self, point: PointId, at_ms: u64) {
+    pub(crate) fn hold_imported(
+        &mut self,
+        point: PointId,
+        at_ms: u64,
+        former_copy: Option<FormerCopy>,
+    ) {
         let why = "`outrider point release` hands it over to retention".to_owned();
-        self.retention.holds.insert(point, Hold { by: "its import".to_owned(), why, at_ms });
+        self.retention
+            .holds
+            .insert(point, Hold { by: "its import".to_owned(), why, at_ms, former_copy });
     }
 }
 
@@ -134,7 +188,7 @@ impl State {
 mod tests {
     use super::*;
     use crate::Change;
-    use crate::testing::{World, backed_up};
+    use crate::testing::{World, add_target, backed_up, store_copy};
 
     fn apply(w: &mut World, change: ImportChange) -> Outcome {
         w.apply(Change::Import(Box::new(change)))
@@ -155,6 +209,7 @@ mod tests {
         let current = w.state.storage.layout.epoch;
         let commit = |epoch, layout| ImportChange::Commit {
             source,
+            former_copy: Some(FormerCopy::Immutable),
             epoch,
             point: Box::new(point.clone()),
             layout,
@@ -171,6 +226,13 @@ mod tests {
         }
         assert!(w.state.imports.is_empty() && w.state.retention.holds.contains_key(&point.id));
         assert_eq!(w.state.latest(&point.vm).map(|latest| latest.id), Some(source));
+
+        assert_eq!(w.state.uncopied_imports().len(), 1);
+        let target = add_target(&mut w, Default::default());
+        store_copy(&mut w, target, point.id);
+        assert_eq!(w.state.uncopied_imports().len(), 1, "the new copy has no lock");
+        w.state.offsite.targets.get_mut(&target).expect("added").settings.immutable_for_ms = 1000;
+        assert!(w.state.uncopied_imports().is_empty());
     }
 
     #[test]

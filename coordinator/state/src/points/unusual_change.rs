@@ -123,7 +123,7 @@ impl State {
     pub(crate) fn hold_for_unusual_change(&self, id: &PointId) -> Option<Hold> {
         let at_ms = self.changes.unusual.get(id)?.noticed_ms;
         let why = "its VM changed unusually afterwards; `outrider vm clear-change` ends the hold";
-        Some(Hold { by: HOLDER.to_owned(), why: why.to_owned(), at_ms })
+        Some(Hold { by: HOLDER.to_owned(), why: why.to_owned(), at_ms, former_copy: None })
     }
 
     /// Whether a rise that may still become unusual has begun after the point.

@@ -108,7 +108,7 @@ impl State {
             }
             RestoreKind::Instant | RestoreKind::Files(_) | RestoreKind::Disk(_) => true,
         };
-        if partial || restore.only_discards() || !report.data_safe {
+        if partial || restore.options.zero_lost || restore.only_discards() || !report.data_safe {
             return;
         }
         let good = report.error_code.is_empty();

@@ -54,7 +54,12 @@ impl State {
 
     fn hold_for_disks(&mut self, id: PointId, what: &str, at_ms: u64) {
         let why = format!("{what} afterwards; `outrider point release` ends the hold");
-        self.retention.holds.entry(id).or_insert(Hold { by: HOLDER.to_owned(), why, at_ms });
+        self.retention.holds.entry(id).or_insert(Hold {
+            by: HOLDER.to_owned(),
+            why,
+            at_ms,
+            former_copy: None,
+        });
     }
 
     fn is_held_for_disks(&self, id: PointId) -> bool {

@@ -9,7 +9,7 @@ use outrider_proto::ids::ChunkId;
 use outrider_proto::page::ChunkRef;
 use outrider_proto::record::Record;
 use outrider_proto::seal::Sealer;
-use outrider_repository::BackendError;
+use outrider_repository::{BackendError, get_chunks};
 use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
 use uuid::Uuid;
@@ -151,10 +151,17 @@ impl<'a> PartFetcher<'a> {
             self.reader.pool.run(move || open_all(&sealer, &buffers, &wanted, &records))
         };
         // Opening checks everything. Only if it fails, storage has to find an intact replica.
-        match open(self.reader.store.get_unverified(&ids).await?).await? {
-            Ok(chunks) => Ok(chunks),
-            Err(_) => open(self.reader.store.get(&ids).await?).await?,
+        match self.reader.store.get_unverified(&ids).await {
+            Ok(records) => {
+                if let Ok(chunks) = open(records).await? {
+                    return Ok(chunks);
+                }
+            }
+            Err(error) if error.lacks_record() => {}
+            Err(error) => return Err(error.into()),
         }
+        let chunks: Vec<_> = wanted.iter().map(|(chunk, _)| *chunk).collect();
+        open(get_chunks(&*self.reader.store, &chunks).await?).await?
     }
 }
 

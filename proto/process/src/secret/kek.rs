@@ -225,6 +225,12 @@ impl KeyEncryptionKey {
         SecretBytes::new(zeroize::Zeroizing::new(lines).join("\n").into_bytes())
     }
 
+    /// Stands for a file of an archive on off-site targets, which must not learn names.
+    pub fn lookup_key(&self, archive: &str, file: &str) -> String {
+        let derived = self.derive_from_first(&format!("lookup of {file} in {archive}"));
+        hex::encode(&derived.expose()[..16])
+    }
+
     /// Derives a separate key for one purpose from the fabric's first key. No rotation changes it,
     /// so every recovery kit of the fabric can derive it.
     pub fn derive_from_first(&self, purpose: &str) -> Secret<32> {

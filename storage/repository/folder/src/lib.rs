@@ -49,6 +49,13 @@ pub struct FolderRepository {
 }
 
 impl FolderRepository {
+    /// The size of all its records.
+    #[must_use]
+    pub fn stored_bytes(&self) -> u64 {
+        let files = std::fs::read_dir(self.dir.join(DATA_DIR).join("segments"));
+        files.into_iter().flatten().filter_map(|file| Some(file.ok()?.metadata().ok()?.len())).sum()
+    }
+
     /// Opens a folder. `skipped` receives each file in `points` that is not used. Blocks.
     ///
     /// # Errors

@@ -7,7 +7,7 @@ use futures::StreamExt;
 use outrider_proto::ids::ChunkId;
 use outrider_proto::record::{HEADER_LEN, MAX_PAYLOAD, Record};
 use outrider_proto::target::LOCK_CHECKS_PER_COPY;
-use outrider_proto::tree::TreeWalk;
+use outrider_proto::tree::{Substitutes, TreeWalk};
 use outrider_repository::{BackendError, ReadBackend};
 use tokio::task::JoinSet;
 
@@ -145,6 +145,9 @@ impl Repository {
         if outcome.as_ref().err().is_none_or(OffsiteError::is_full) {
             self.release(lease).await;
         }
+        if let Ok(Publication::Done(object, _)) = &outcome {
+            self.note_named(&object.name, &root.packs).await?;
+        }
         outcome
     }
 
@@ -157,7 +160,7 @@ impl Repository {
         // In this order: garbage collection releases its lease after its last deletion.
         let condemned = self.leased_packs(LeaseKind::Delete).await?;
         self.load_marks().await?;
-        let listed = self.load_packs(None).await?;
+        let listed = Box::pin(self.confirm_packs(root)).await?;
         let mut lost = root.packs.clone();
         lost.retain(|pack| condemned.contains(pack) || !self.has_sound(&listed, pack));
         if !lost.is_empty() {
@@ -250,12 +253,26 @@ impl<'a> CopyPass<'a> {
             }
             let missing = self.missing(chunks, avoided).await?;
             let batches: Vec<_> = missing.chunks(FETCH_BATCH).map(<[_]>::to_vec).collect();
-            let fetches = futures::stream::iter(batches).map(|batch| source.fetch(batch));
-            let mut fetches = fetches.buffered(PARALLEL_FETCHES).boxed();
-            while let Some(records) = fetches.next().await {
-                for record in records? {
-                    self.add(&record).await?;
+            let fetches = futures::stream::iter(batches.clone()).map(|batch| source.fetch(batch));
+            let (mut fetches, mut failed) =
+                (fetches.buffered(PARALLEL_FETCHES).boxed(), Vec::new());
+            for batch in batches {
+                match fetches.next().await.transpose() {
+                    Err(OffsiteError::Source(error)) if error.is_lost() => failed.extend(batch),
+                    records => self.add_all(records?.unwrap_or_default()).await?,
                 }
+            }
+            let substitutes = Substitutes::below(pages.values().filter(|_| !failed.is_empty()));
+            for id in failed {
+                let records = match (source.fetch(vec![id]).await, substitutes.of(&id)) {
+                    (Err(OffsiteError::Source(error)), Some(whole)) if error.is_lost() => {
+                        // Other pages may need other substitutes.
+                        self.pending.remove(&id);
+                        source.fetch(self.missing(whole.to_vec(), avoided).await?).await?
+                    }
+                    (records, _) => records?,
+                };
+                self.add_all(records).await?;
             }
             (self.progress)(self.totals);
         }
@@ -285,6 +302,13 @@ impl<'a> CopyPass<'a> {
         }
         self.pending.extend(&missing);
         Ok(missing)
+    }
+
+    async fn add_all(&mut self, records: Vec<Record>) -> Result<(), OffsiteError> {
+        for record in &records {
+            self.add(record).await?;
+        }
+        Ok(())
     }
 
     async fn add(&mut self, record: &Record) -> Result<(), OffsiteError> {

@@ -57,10 +57,11 @@ pub(crate) enum ObjectKind {
     DamageMark,
     Settings,
     Note,
+    Lookup,
 }
 
 impl ObjectKind {
-    const ALL: [Self; 7] = [
+    const ALL: [Self; 8] = [
         Self::Pack,
         Self::Root,
         Self::Lease,
@@ -68,6 +69,7 @@ impl ObjectKind {
         Self::DamageMark,
         Self::Settings,
         Self::Note,
+        Self::Lookup,
     ];
 
     pub(crate) fn folder(self) -> &'static str {
@@ -79,6 +81,7 @@ impl ObjectKind {
             Self::DamageMark => "damage",
             Self::Settings => "settings",
             Self::Note => "notes",
+            Self::Lookup => "lookup",
         }
     }
 }

@@ -11,7 +11,7 @@
 //! | `survey`, `conditions` | the condition of each point, derived from that of its objects; for a reader |
 //! | `packs`, [`locations`], `cache` | which pack has a record; what this machine remembers |
 //! | `copy`, `leases` | copies a point, beside garbage collection |
-//! | `points`, `reader` | lists points and reads their records |
+//! | `points`, `lookup`, `reader` | lists and finds points, and reads their records |
 //! | `maintenance`, `sweep`, `repack`, `repair` | lock renewal, retention, garbage collection; rebuilds points |
 //! | `notes` | later verdicts on points |
 //! | `mounts`, `probe`, `verify` | tests a target, and what it holds |
@@ -28,6 +28,7 @@ mod format;
 mod leases;
 pub mod locations;
 mod locks;
+mod lookup;
 mod maintenance;
 mod mounts;
 mod notes;

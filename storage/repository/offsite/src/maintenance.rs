@@ -100,6 +100,7 @@ impl Repository {
             expired.into_iter().filter(|id| !report.still_locked.contains(id)).collect();
         self.sweep(&plan.live_packs, &packs, &mut report).await?;
         self.remove_orphans().await?;
+        self.prune_lookups(&report).await?;
         self.prune_marks(&marks, |it| !present.contains(it) && !plan.live_packs.contains(it))
             .await?;
         if lacks_space {

@@ -1,5 +1,7 @@
 //! The packs that this process knows, and the records in them.
 
+mod confirm;
+
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::io;
 use std::path::PathBuf;
@@ -19,6 +21,8 @@ use crate::{OffsiteError, Repository, blocking};
 
 /// The end of a pack that is read first. It holds the index of 450 records.
 pub(crate) const TAIL_BYTES: u64 = 16 << 10;
+/// The same for a small pack, which would otherwise be read twice.
+const MIN_TAIL_BYTES: u64 = 512;
 
 /// A record in a pack that the target had at the last listing.
 #[derive(Debug, Clone)]
@@ -38,12 +42,14 @@ pub(crate) struct PackCatalogue {
     packs: Vec<Option<Arc<StoredObject>>>,
     numbers: HashMap<Digest, u32>,
     locations: LocationTable,
+    /// The last root that this process has written with each pack.
+    named_by: HashMap<Digest, Arc<ObjectName>>,
 }
 
 impl PackCatalogue {
     pub(crate) fn new(scratch_dir: PathBuf) -> Self {
         let locations = LocationTable::new(scratch_dir);
-        Self { packs: Vec::new(), numbers: HashMap::new(), locations }
+        Self { packs: Vec::new(), numbers: HashMap::new(), locations, named_by: HashMap::new() }
     }
 
     fn add(&mut self, pack: Arc<StoredObject>, entries: &[IndexEntry]) -> io::Result<()> {
@@ -88,11 +94,17 @@ impl PackCatalogue {
     }
 }
 
-/// All packs of the target, in the order of their digests.
+/// Packs of the target, in the order of their digests.
 #[derive(Clone)]
 pub(crate) struct PackListing(pub(crate) Vec<Arc<StoredObject>>);
 
 impl PackListing {
+    fn of(packs: impl Iterator<Item = Arc<StoredObject>>) -> Self {
+        let mut packs = Vec::from_iter(packs);
+        packs.sort_by_key(|pack| pack.name.digest);
+        Self(packs)
+    }
+
     pub(crate) fn get(&self, digest: &Digest) -> Option<&Arc<StoredObject>> {
         let at = self.0.binary_search_by_key(digest, |pack| pack.name.digest).ok()?;
         Some(&self.0[at])
@@ -100,10 +112,6 @@ impl PackListing {
 
     pub(crate) fn objects(&self) -> Vec<&StoredObject> {
         self.0.iter().map(AsRef::as_ref).collect()
-    }
-
-    pub(crate) fn has_all<'a>(&self, digests: impl IntoIterator<Item = &'a Digest>) -> bool {
-        digests.into_iter().all(|digest| self.get(digest).is_some())
     }
 }
 
@@ -133,6 +141,23 @@ impl Repository {
         let mut objects = self.list(ObjectKind::Pack, "").await?.objects;
         objects.retain(|pack| pack.candidates().next().is_some());
         Ok(PackListing(objects.into_iter().map(Arc::new).collect()))
+    }
+
+    /// Asks for each of these packs by its name, and returns those that exist.
+    pub(crate) async fn find_packs(
+        &self,
+        digests: Vec<Digest>,
+    ) -> Result<PackListing, OffsiteError> {
+        let find = |it: Digest| async move { self.list(ObjectKind::Pack, &it.to_string()).await };
+        let found = in_parallel(PARALLEL_REQUESTS, digests, find).await?;
+        let found = found.into_iter().flat_map(|listing| listing.objects);
+        Ok(PackListing::of(found.filter(|it| it.candidates().next().is_some()).map(Arc::new)))
+    }
+
+    /// Adds the indexes of these packs to the catalogue.
+    pub(crate) async fn load_indexes(&self, packs: PackListing) -> Result<(), OffsiteError> {
+        let new = self.with_catalogue(move |it| Ok(it.update(&packs, 0))).await?;
+        in_parallel(PARALLEL_REQUESTS, new, |pack| self.load_pack(pack, false)).await.map(drop)
     }
 
     /// Reads the index of each pack again that is no longer the version whose index was cached.
@@ -217,6 +242,9 @@ impl Repository {
     /// Keeps copies from counting on packs that were deleted.
     pub(crate) async fn forget_packs(&self, gone: BTreeSet<Digest>) -> Result<(), OffsiteError> {
         self.with_catalogue(move |catalogue| {
+            for digest in &gone {
+                catalogue.named_by.remove(digest);
+            }
             for number in gone.iter().filter_map(|digest| catalogue.numbers.get(digest)) {
                 catalogue.packs[*number as usize] = None;
             }
@@ -283,7 +311,10 @@ impl Repository {
         for version in pack.candidates() {
             let size = version.size;
             let read_tail = |len| self.read_part(pack, version, size.saturating_sub(len)..size);
-            let Some(mut tail) = read_tail(TAIL_BYTES).await? else { continue };
+            let Some(mut tail) = read_tail((size / 32).clamp(MIN_TAIL_BYTES, TAIL_BYTES)).await?
+            else {
+                continue;
+            };
             if let Some(len) = PackIndex::len_from_tail(&tail).filter(|len| *len > tail.len()) {
                 let Some(longer) = read_tail(len as u64).await? else { continue };
                 tail = longer;

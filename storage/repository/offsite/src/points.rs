@@ -1,5 +1,7 @@
 //! The recovery points of a target, and their roots.
 
+use std::collections::HashMap;
+
 use outrider_proto::ids::PointId;
 
 use crate::damage::Defect;
@@ -74,7 +76,21 @@ impl Repository {
     /// # Errors
     /// [`OffsiteError`], if the target does not answer.
     pub async fn points(&self) -> Result<PointList, OffsiteError> {
-        let (listed, mut list) = (self.list_roots().await?, PointList::default());
+        self.points_with_prefixes(&[String::new()]).await
+    }
+
+    /// Like [`Self::points`], for those whose ids begin with one of these texts.
+    ///
+    /// # Errors
+    /// [`OffsiteError`], if the target does not answer.
+    pub async fn points_with_prefixes(
+        &self,
+        prefixes: &[String],
+    ) -> Result<PointList, OffsiteError> {
+        let (mut listed, mut list) = (Vec::new(), PointList::default());
+        for prefix in prefixes {
+            listed.extend(self.roots_with_prefix(prefix).await?);
+        }
         let described =
             in_parallel(PARALLEL_REQUESTS, &listed, |point| self.describe(point)).await?;
         for (point, (description, alternatives)) in listed.iter().zip(described) {
@@ -91,7 +107,24 @@ impl Repository {
     }
 
     pub(crate) async fn list_roots(&self) -> Result<Vec<PointRoots>, OffsiteError> {
-        let mut objects = self.list(ObjectKind::Root, "").await?.objects;
+        self.roots_with_prefix("").await
+    }
+
+    /// The roots of these points, and perhaps of others.
+    pub(crate) async fn roots_of(
+        &self,
+        points: &[PointId],
+    ) -> Result<HashMap<PointId, Vec<StoredObject>>, OffsiteError> {
+        let listed = match points {
+            [] => Vec::new(),
+            [only] => self.roots_with_prefix(&only.to_string()).await?,
+            _ => self.list_roots().await?,
+        };
+        Ok(listed.into_iter().map(|point| (point.id, point.roots)).collect())
+    }
+
+    async fn roots_with_prefix(&self, prefix: &str) -> Result<Vec<PointRoots>, OffsiteError> {
+        let mut objects = self.list(ObjectKind::Root, prefix).await?.objects;
         objects
             .sort_by_cached_key(|root| (root.name.label.clone(), root.original().written_unix_ms));
         let point = |roots: &[StoredObject]| {

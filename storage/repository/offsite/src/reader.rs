@@ -1,6 +1,6 @@
 //! Reads records from packs, with one ranged request for each run of neighbours.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
 use async_trait::async_trait;
@@ -12,6 +12,7 @@ use outrider_repository::{BackendError, ReadBackend};
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::OnceCell;
 
+use crate::damage::Defect;
 use crate::format::{Digest, pack};
 use crate::objects::StoredObject;
 use crate::packs::PackedRecord;
@@ -28,6 +29,8 @@ const MAX_RANGE_BYTES: u32 = 4 << 20;
 pub struct PackReader {
     repository: Repository,
     keys: RwLock<HashMap<DomainId, Sealer>>,
+    /// The packs of the points that it was asked to load.
+    loaded: Mutex<BTreeSet<Digest>>,
     /// Packs that the target has failed to read. They are tried last.
     failing: Mutex<HashSet<Digest>>,
     /// Set once all packs were searched for a record: those whose indexes cannot be read.
@@ -44,27 +47,27 @@ impl Repository {
     /// [`OffsiteError::NoSuchPoint`], or the target does not answer.
     pub async fn reader(&self, points: &[PointId]) -> Result<Arc<PackReader>, OffsiteError> {
         let reader = Arc::new(PackReader::new(self.clone()));
-        if points.is_empty() {
-            return Ok(reader);
-        }
-        let (listed, mut packs) = (self.list_roots().await?, HashSet::new());
-        for &id in points {
-            let (mut is_readable, mut refusal) = (false, None);
-            for object in listed.iter().filter(|point| point.id == id).flat_map(|it| &it.roots) {
-                let Some(root) = self.read_root(object).await? else {
-                    refusal = refusal.or(self.refusal(object));
-                    continue;
-                };
-                is_readable = true;
-                packs.extend(root.packs);
-            }
-            if !is_readable {
-                let absent = OffsiteError::NoSuchPoint { target: self.target(), point: id };
-                return Err(refusal.unwrap_or(absent));
-            }
-        }
-        self.load_packs(Some(&packs)).await?;
+        reader.load(points).await?;
         Ok(reader)
+    }
+
+    /// The size of the packs of these points, which is the most that reading them all takes.
+    ///
+    /// # Errors
+    /// [`OffsiteError`], if the target does not answer.
+    pub async fn packed_bytes(&self, points: &[PointId]) -> Result<u64, OffsiteError> {
+        let (roots, mut packs) = (self.roots_of(points).await?, BTreeSet::new());
+        let roots: Vec<_> = points.iter().filter_map(|id| roots.get(id)?.last()).collect();
+        for part in roots.chunks(PARALLEL_REQUESTS) {
+            let read =
+                in_parallel(PARALLEL_REQUESTS, part.to_vec(), |it| self.read_root(it)).await?;
+            packs.extend(read.into_iter().flatten().flat_map(|root| root.packs));
+        }
+        let listed = match points {
+            [_] => self.find_packs(packs.iter().copied().collect()).await?,
+            _ => self.list_packs().await?,
+        };
+        Ok(packs.iter().filter_map(|it| Some(listed.get(it)?.original().size)).sum())
     }
 }
 
@@ -97,13 +100,43 @@ impl ReadBackend for PackReader {
 
 impl PackReader {
     fn new(repository: Repository) -> Self {
-        let (keys, failing, unindexed) = Default::default();
-        Self { repository, keys, failing, unindexed, is_for_rewrite: false }
+        let (keys, loaded, failing, unindexed) = Default::default();
+        Self { repository, keys, loaded, failing, unindexed, is_for_rewrite: false }
     }
 
     /// A reader for repairs and repacking, which have loaded all packs.
     pub(crate) fn for_rewrite(repository: Repository) -> Self {
         Self { is_for_rewrite: true, unindexed: Vec::new().into(), ..Self::new(repository) }
+    }
+
+    /// Loads the indexes of the packs of further points.
+    ///
+    /// # Errors
+    /// As [`Repository::reader`].
+    pub async fn load(&self, points: &[PointId]) -> Result<(), OffsiteError> {
+        let repository = &self.repository;
+        let (mut listed, mut packs) = (repository.roots_of(points).await?, BTreeSet::new());
+        for &point in points {
+            let (mut is_readable, mut refusal) = (false, None);
+            for object in &*listed.entry(point).or_default() {
+                if let Some(root) = repository.read_root(object).await? {
+                    is_readable = true;
+                    packs.extend(root.packs);
+                } else {
+                    // Without its list, all packs are searched.
+                    is_readable |= repository.read_header(object).await?.is_some();
+                    refusal = refusal.or(repository.refusal(object));
+                }
+            }
+            if !is_readable {
+                let absent = OffsiteError::NoSuchPoint { target: repository.target(), point };
+                return Err(refusal.unwrap_or(absent));
+            }
+        }
+        let new: Vec<_> = packs.difference(&self.loaded.lock()).copied().collect();
+        repository.load_indexes(repository.find_packs(new.clone()).await?).await?;
+        self.loaded.lock().extend(new);
+        Ok(())
     }
 
     /// From now on, returns only records that given keys authenticate. So a forged pack cannot hide
@@ -145,8 +178,16 @@ impl PackReader {
 
     /// Returns the packs whose indexes cannot be read.
     async fn load_all_packs(&self) -> Result<&[Arc<StoredObject>], OffsiteError> {
-        let load =
-            || async { self.repository.unindexed(&self.repository.load_packs(None).await?).await };
+        let repository = &self.repository;
+        let load = || async {
+            let unindexed = repository.unindexed(&repository.load_packs(None).await?).await?;
+            for pack in &unindexed {
+                if repository.defect(pack) == Some(Defect::Corrupt) {
+                    repository.scan_pack(pack.clone()).await?;
+                }
+            }
+            Ok::<_, OffsiteError>(unindexed)
+        };
         Ok(self.unindexed.get_or_try_init(load).await?)
     }
 

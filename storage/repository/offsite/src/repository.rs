@@ -83,6 +83,16 @@ impl Repository {
         }
     }
 
+    /// Goes on with the index of an earlier opening of the same folder, so that a copy need not list
+    /// all packs. It still confirms those that it names.
+    pub fn share_index(&mut self, earlier: &Self) {
+        if self.cache.has_folder_of(&earlier.cache) {
+            self.cache = earlier.cache.clone();
+            self.catalogue = earlier.catalogue.clone();
+            self.catalogue_loaded = earlier.catalogue_loaded.clone();
+        }
+    }
+
     /// Which folder or disk this is; `None` for a bucket.
     #[must_use]
     pub fn identity(&self) -> Option<RepositoryId> {

@@ -82,6 +82,12 @@ pub enum ImportError {
 }
 
 impl ImportError {
+    /// Whether the source certainly lacks a record.
+    #[must_use]
+    pub fn is_lost(&self) -> bool {
+        matches!(self, Self::Source(error) if error.is_lost())
+    }
+
     /// Whether another attempt may succeed.
     #[must_use]
     pub fn is_transient(&self) -> bool {

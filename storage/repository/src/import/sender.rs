@@ -2,31 +2,38 @@
 //! checked against its id before it is sent.
 //!
 //! Ids are keyed hashes. Under other keys every chunk gets another id, so the pages are built anew from
-//! the leaves up.
+//! the leaves up. Patches stay patches, and no record is read twice from the source.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 
 use futures::future::try_join_all;
+use outrider_process::runtime::blocking;
 use outrider_proto::frame::Presence;
 use outrider_proto::ids::{ChunkId, DomainId, PgId};
 use outrider_proto::manifest::Manifest;
-use outrider_proto::page::{ChunkRef, FANOUT, Links, records_of};
+use outrider_proto::page::{ChunkRef, FANOUT, Links, Patch, records_of};
 use outrider_proto::record::{Kind, Record};
-use outrider_proto::seal::{SealError, Sealer};
+use outrider_proto::seal::{SealError, Sealer, patch};
 use outrider_proto::tree;
 use outrider_storage_client::JobStore;
 
 use super::ImportError;
+use super::ids::IdMap;
 use crate::backend::{ReadBackend, get_one};
+use crate::lost::get_chunks;
 
 /// Number of chunks between two barriers.
 pub(super) const CHUNKS_PER_BARRIER: usize = 1024;
 /// Size of the chunks that are in memory together, bytes.
 const BATCH_BYTES: usize = 32 << 20;
+/// A record that grows beyond this was compressed with more effort, and is so again.
+const MAX_GROWTH_PERCENT: usize = 103;
 
-/// For pages of the source whose trees were sent into a domain, their ids there. Points of a VM share
+type BySourceId<T> = HashMap<ChunkId, T>;
+
+/// For pages of the source whose trees were sent into a domain, with patches or without, their ids there. Points of a VM share
 /// most of them. This only saves work: a commit asks for every record again.
-pub(super) type SentPages = HashMap<(DomainId, ChunkId), ChunkId>;
+pub(super) type SentPages = HashMap<(DomainId, bool, ChunkId), ChunkId>;
 
 pub(super) struct TreeSender<'a> {
     pub(super) source: &'a dyn ReadBackend,
@@ -36,6 +43,9 @@ pub(super) struct TreeSender<'a> {
     /// The keys in the fabric.
     pub(super) to: &'a Sealer,
     pub(super) pages: &'a mut SentPages,
+    pub(super) ids: IdMap<'a>,
+    /// Otherwise each chunk that gets other keys is stored whole.
+    pub(super) keeps_patches: bool,
     /// Chunks since the last barrier.
     pub(super) unsynced: usize,
 }
@@ -61,7 +71,7 @@ impl TreeSender<'_> {
         if id.is_hole() {
             return Ok(id);
         }
-        if let Some(sent) = self.pages.get(&(self.to.domain(), id)) {
+        if let Some(sent) = self.pages.get(&(self.to.domain(), self.keeps_patches, id)) {
             return Ok(*sent);
         }
         let record = get_one(self.source, id).await.map_err(ImportError::Source)?;
@@ -80,29 +90,26 @@ impl TreeSender<'_> {
         };
         let new = self.to.id_of(Kind::Page, &clear, &plain);
         offer(self.store, vec![self.to.seal(Kind::Page, new, &clear, &plain)?]).await?;
-        self.pages.insert((self.to.domain(), id), new);
+        self.pages.insert((self.to.domain(), self.keeps_patches, id), new);
         Ok(new)
     }
 
-    /// Sends chunks, and replaces them with what they are in the fabric. Under other keys they are whole.
+    /// Sends chunks, and replaces them with what they are in the fabric.
     async fn chunks(&mut self, chunks: &mut [ChunkRef], batch: usize) -> Result<(), ImportError> {
-        let mut chunks: Vec<_> = chunks.iter_mut().filter(|chunk| !chunk.id.is_hole()).collect();
         for part in chunks.chunks_mut(batch) {
-            if self.from.domain() == self.to.domain() {
-                // The ids stay, so what storage has is not even read.
-                let ids: Vec<ChunkId> = part.iter().flat_map(|chunk| chunk.records()).collect();
-                let answers = self.store.have(&ids).await?;
-                let lacking =
-                    ids.iter().zip(answers).filter(|(_, answer)| *answer != Presence::Yes);
-                for record in try_join_all(lacking.map(|(id, _)| self.chunk((*id).into()))).await? {
-                    self.store.put(record).await?;
+            match self.send(part, self.keeps_patches || self.keeps_ids()).await {
+                // The source or the fabric may have a patched chunk whole.
+                Err(error) if error.is_lost() && self.keeps_patches => {
+                    for one in part.chunks_mut(1) {
+                        match self.send(one, true).await {
+                            Err(error) if error.is_lost() => self.send(one, false).await?,
+                            sent => sent?,
+                        }
+                    }
                 }
-            } else {
-                let records = try_join_all(part.iter().map(|chunk| self.chunk(**chunk))).await?;
-                part.iter_mut().zip(&records).for_each(|(old, new)| **old = new.id().into());
-                offer(self.store, records).await?;
+                sent => sent?,
             }
-            self.unsynced += part.len();
+            self.unsynced += part.iter().filter(|chunk| !chunk.id.is_hole()).count();
             if self.unsynced >= CHUNKS_PER_BARRIER {
                 self.sync().await?;
             }
@@ -110,18 +117,113 @@ impl TreeSender<'_> {
         Ok(())
     }
 
+    async fn send(&mut self, chunks: &mut [ChunkRef], as_stored: bool) -> Result<(), ImportError> {
+        let wanted = match as_stored {
+            true => records_of(chunks).into_iter().map(ChunkRef::from).collect(),
+            false => chunks.to_vec(),
+        };
+        let (mut new, sent) = self.send_whole(wanted).await?;
+        if self.keeps_ids() {
+            return Ok(());
+        }
+        let patched = chunks.iter().filter(|_| as_stored);
+        let patched = patched.filter_map(|it| Some(self.patched_id(it.id, it.patch?, &new, &sent)));
+        let patched: Vec<_> = patched.collect();
+        for (old, id) in try_join_all(patched).await? {
+            self.ids.insert(old, id);
+            new.insert(old, id);
+        }
+        for chunk in chunks.iter_mut().filter(|chunk| !chunk.id.is_hole()) {
+            let patch = chunk.patch.filter(|_| as_stored);
+            let patch = patch.map(|it| Patch { base: new[&it.base], blocks: new[&it.blocks] });
+            *chunk = ChunkRef { id: new[&chunk.id], patch };
+        }
+        Ok(())
+    }
+
+    /// Stores each chunk as one record. Returns all new ids, and the records of those chunks that
+    /// had to be read; both by their ids in the source.
+    async fn send_whole(
+        &mut self,
+        mut chunks: Vec<ChunkRef>,
+    ) -> Result<(BySourceId<ChunkId>, BySourceId<Record>), ImportError> {
+        let mut seen = HashSet::from([ChunkId::HOLE]);
+        chunks.retain(|chunk| seen.insert(chunk.id));
+        let known = |id| Some((id, if self.keeps_ids() { id } else { self.ids.get(id)? }));
+        let known: Vec<_> = chunks.iter().filter_map(|chunk| known(chunk.id)).collect();
+        let asked: Vec<_> = known.iter().map(|(_, id)| *id).collect();
+        // What the cache knows was verified when it was sent.
+        let absent = lacking(self.store, &asked, self.keeps_ids()).await?;
+        let mut new: BySourceId<_> =
+            known.into_iter().filter(|it| !absent.contains(&it.1)).collect();
+        chunks.retain(|chunk| !new.contains_key(&chunk.id));
+        let reads: Vec<_> = chunks.iter().map(|chunk| self.chunk(*chunk)).collect();
+        let records = try_join_all(reads).await?;
+        for (chunk, record) in chunks.iter().zip(&records) {
+            new.insert(chunk.id, record.id());
+            if !self.keeps_ids() {
+                self.ids.insert(chunk.id, record.id());
+            }
+        }
+        offer(self.store, records.clone()).await?;
+        Ok((new, chunks.iter().map(|chunk| chunk.id).zip(records).collect()))
+    }
+
+    /// The old and the new id of a patched chunk. Its base usually comes from the fabric.
+    async fn patched_id(
+        &self,
+        id: ChunkId,
+        patch: Patch,
+        new: &BySourceId<ChunkId>,
+        sent: &BySourceId<Record>,
+    ) -> Result<(ChunkId, ChunkId), ImportError> {
+        if let Some(known) = self.ids.get(id) {
+            return Ok((id, known));
+        }
+        let mut records = Vec::new();
+        for old in [patch.base, patch.blocks] {
+            if let Some(record) = sent.get(&old) {
+                records.push(record.clone());
+            } else if let Ok(record) = get_one(self.store, new[&old]).await {
+                records.push(record);
+            } else {
+                let record = self.chunk(old.into()).await?;
+                self.store.put(record.clone()).await?;
+                records.push(record);
+            }
+        }
+        let (from, to) = (self.from.clone(), self.to.clone());
+        let hashed = blocking::spawn(move || -> Result<_, SealError> {
+            let mut plain = to.open(&records[0])?;
+            patch::apply(&to.open(&records[1])?, &mut plain)
+                .filter(|()| from.chunk_id(&plain) == id)
+                .ok_or(SealError::WrongContent { id })?;
+            Ok((id, to.chunk_id(&plain)))
+        });
+        hashed.await?.map_err(|source| ImportError::Corrupt { id, source })
+    }
+
     /// Reads and checks a chunk, and returns it as one record under the keys of the fabric.
     async fn chunk(&self, chunk: ChunkRef) -> Result<Record, ImportError> {
-        let records = self.source.get(&records_of(&[chunk])).await.map_err(ImportError::Source)?;
+        let records = get_chunks(self.source, &[chunk]).await.map_err(ImportError::Source)?;
         let (from, to) = (self.from.clone(), self.to.clone());
-        let sealed = tokio::task::spawn_blocking(move || -> Result<Record, SealError> {
+        let sealed = blocking::spawn(move || -> Result<Record, SealError> {
             let plain = from.open_chunk(chunk, &mut &records[..])?;
-            match &records[..] {
-                [whole] if from.domain() == to.domain() => Ok(whole.clone()),
-                _ => to.seal_base(to.chunk_id(&plain), &plain),
+            if records.len() == 1 && from.domain() == to.domain() {
+                return Ok(records[0].clone());
+            }
+            let fast = to.seal_base(to.chunk_id(&plain), &plain)?;
+            let before: usize = records.iter().map(|record| record.bytes().len()).sum();
+            match fast.bytes().len() * 100 > before * MAX_GROWTH_PERCENT {
+                true => to.thorough().seal_base(fast.id(), &plain),
+                false => Ok(fast),
             }
         });
         sealed.await?.map_err(|source| ImportError::Corrupt { id: chunk.id, source })
+    }
+
+    fn keeps_ids(&self) -> bool {
+        self.from.domain() == self.to.domain()
     }
 
     pub(super) async fn sync(&mut self) -> Result<(), ImportError> {
@@ -133,13 +235,30 @@ impl TreeSender<'_> {
 /// Sends those of the records that storage lacks.
 pub(super) async fn offer(store: &JobStore, records: Vec<Record>) -> Result<(), ImportError> {
     let ids: Vec<ChunkId> = records.iter().map(Record::id).collect();
-    let answers = store.have(&ids).await?;
-    for (record, answer) in records.into_iter().zip(answers) {
-        if answer != Presence::Yes {
+    let lacking = lacking(store, &ids, true).await?;
+    for record in records {
+        if lacking.contains(&record.id()) {
             store.put(record).await?;
         }
     }
     Ok(())
+}
+
+/// Those of the records that have to be sent. With `verify`, the storage nodes read
+/// the ones that they have.
+pub(super) async fn lacking(
+    store: &JobStore,
+    ids: &[ChunkId],
+    verify: bool,
+) -> Result<Vec<ChunkId>, ImportError> {
+    let mut answers = store.have(ids).await?.into_iter();
+    let (stored, mut lacking): (Vec<ChunkId>, _) =
+        ids.iter().partition(|_| answers.next() == Some(Presence::Yes));
+    if verify {
+        let corrupt = store.unreadable(&stored).await;
+        lacking.extend(stored.iter().filter(|id| corrupt.contains(*id)));
+    }
+    Ok(lacking)
 }
 
 /// Makes durable what was sent. The receipts are dropped, because the commit gets its own.

@@ -11,7 +11,7 @@ use outrider_proto::layout::Layout;
 use outrider_proto::record::Record;
 use outrider_proto::removal::REMOVAL_FENCE;
 use outrider_proto::root::Root;
-use outrider_proto::tree::TreeWalk;
+use outrider_proto::tree::{Substitutes, TreeWalk};
 
 use crate::error::StoreError;
 use crate::replicas::{self, ReplicaRead};
@@ -63,19 +63,21 @@ impl AuditWalk<'_> {
         let mut walk = TreeWalk::compact(self.manifests().await?);
         while let Some(ids) = walk.next_pages(RECORD_BATCH) {
             let mut absent = BTreeSet::new();
-            for record in self.pages(&ids).await? {
-                let Ok(chunks) = walk.visit(&record) else { continue };
+            let pages = self.pages(&ids).await?;
+            for record in &pages {
+                let Ok(chunks) = walk.visit(record) else { continue };
                 for id in chunks {
                     if self.pg_here(&id).is_some() && !store.is_indexed(&id)? {
                         absent.insert(id);
                     }
                 }
             }
+            let substitutes = Substitutes::below(pages.iter().filter(|_| !absent.is_empty()));
             for part in Vec::from_iter(absent).chunks(RECORD_BATCH) {
                 let goes_on =
                     |id: &ChunkId| self.pg_here(id).is_some_and(|pg| !self.stalled.contains(&pg));
                 let wanted: Vec<ChunkId> = part.iter().copied().filter(goes_on).collect();
-                self.fetch(&wanted).await;
+                self.fetch(&wanted, &substitutes).await;
             }
         }
         Ok(())
@@ -122,7 +124,7 @@ impl AuditWalk<'_> {
         let absent = ids.iter().zip(&own).filter(|(_, record)| record.is_none());
         let absent: Vec<ChunkId> = absent.map(|(id, _)| *id).collect();
         let mut pages: Vec<Record> = own.into_iter().flatten().collect();
-        for copy in self.fetch(&absent).await {
+        for copy in self.fetch(&absent, &Substitutes::default()).await {
             match copy {
                 ReplicaRead::Found(record) => pages.push(record),
                 ReplicaRead::Unknown { .. } => self.findings.partial = true,
@@ -135,7 +137,7 @@ impl AuditWalk<'_> {
 
     /// Asks the other nodes for records. Stores those that belong on this node, or records that they
     /// are missing.
-    async fn fetch(&mut self, ids: &[ChunkId]) -> Vec<ReplicaRead> {
+    async fn fetch(&mut self, ids: &[ChunkId], substitutes: &Substitutes) -> Vec<ReplicaRead> {
         let Auditor { name, store, peers, rate, .. } = self.auditor;
         let copies = replicas::fetch(peers, self.layout, name, ids).await;
         let mut appends = Vec::new();
@@ -155,6 +157,11 @@ impl AuditWalk<'_> {
                 ReplicaRead::Nowhere => {
                     // The repairer reports the recovery points that need it.
                     store.losses().note(*id);
+                    if let Some(whole) = substitutes.of(id)
+                        && replicas::are_readable(store, peers, self.layout, name, whole).await
+                    {
+                        continue;
+                    }
                     self.findings.lacking.insert(pg);
                     self.findings.lost.insert(pg);
                 }

@@ -1,6 +1,7 @@
 //! Lets an operator's machine import recovery points: hands out keys and a ticket, and commits on
 //! receipts.
 
+use outrider_control::leases::all_read_patches;
 use outrider_control::receipts::{CommitEvidence, MissingReceipts, verify};
 use outrider_control::sessions::wire_layout;
 use outrider_control::wire;
@@ -14,9 +15,9 @@ use outrider_proto::ticket::{Operations, Ticket};
 use outrider_proto::workload::WorkloadKind;
 use outrider_state::offsite::{OffsiteCopy, PointVerdict};
 use outrider_state::points::Point;
-use outrider_state::points::imports::{IMPORT_TIMEOUT_MS, ImportChange, job_of};
+use outrider_state::points::imports::{FormerCopy, IMPORT_TIMEOUT_MS, ImportChange, job_of};
 use outrider_state::workloads::Lineage;
-use outrider_state::{Change, Outcome, Refusal, State};
+use outrider_state::{Change, Outcome, Refusal, State, levels};
 use tonic::Status;
 
 use crate::api::operator::{OperatorService, no_keys, view};
@@ -109,7 +110,13 @@ impl OperatorService {
         let verdict = self.read(State::carries_verdicts).then(|| source.verdict.clone());
         let verdict = verdict.unwrap_or_default();
         let (source, point) = (source.id, Box::new(point));
-        let commit = ImportChange::Commit { source, epoch, point, layout, witnesses, verdict };
+        let is_recorded = self.read(|state| state.members.level >= levels::FORMER_COPIES);
+        let former_copy = r.source_lock_unix_ms.filter(|_| is_recorded).map(|until| match until {
+            0 => FormerCopy::Mutable,
+            _ => FormerCopy::Immutable,
+        });
+        let commit =
+            ImportChange::Commit { source, former_copy, epoch, point, layout, witnesses, verdict };
         Ok(reply(self.propose(Change::Import(Box::new(commit))).await?))
     }
 
@@ -170,8 +177,10 @@ impl OperatorService {
         };
         let keys = ring.domain(state.keys.as_ref(), domain);
         let keys = keys.map_err(|error| Status::data_loss(error.to_string()))?.keys;
-        let ticket =
-            ring.sign(&self.import_ticket(&source, (point, epoch), keys.domain, peer.name));
+        let mut ticket = self.import_ticket(&source, (point, epoch), keys.domain, peer.name);
+        // Under other keys, the id of a patched chunk follows from a base that was sent before.
+        ticket.operations = ticket.operations.and(Operations::RESTORE);
+        let ticket = ring.sign(&ticket);
         Ok(rpc::ImportAccess {
             point_id: point.to_string(),
             job_id: job_of(point).to_string(),
@@ -180,6 +189,8 @@ impl OperatorService {
             keys: Some(keys.as_ref().into()),
             source_keys: source_keys.map(|open| open.keys.as_ref().into()),
             layout: wire_layout(&self.leader.layout()),
+            may_read: true,
+            patches: self.leader.ask(|c, cx| all_read_patches(cx.state, &c.sessions)),
             listed: listed.map(|point| view::point(&state, point)),
         })
     }
@@ -189,7 +200,11 @@ impl OperatorService {
         r: rpc::CommitImportRequest,
     ) -> Result<rpc::CommitReply, Status> {
         let source = ImportSource::parse(r.source.as_ref()).map_err(invalid)?;
-        self.commit_imported(r, &source, "imported from a folder").await
+        let origin = match r.source_lock_unix_ms {
+            None => "imported from a folder",
+            Some(_) => "imported from an off-site target",
+        };
+        self.commit_imported(r, &source, origin).await
     }
 }
 
@@ -213,6 +228,10 @@ impl ImportSource {
             verdict: PointVerdict::default(),
             kind,
         }
+    }
+
+    pub(super) fn of_point(point: &Point) -> Self {
+        Self::of_copy(point.id, &OffsiteCopy::new(point.vm.clone(), point.manifest, point.taken_ms))
     }
 
     fn parse(point: Option<&rpc::Point>) -> Result<Self, FieldError> {

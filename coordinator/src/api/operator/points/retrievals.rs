@@ -40,7 +40,12 @@ impl Retrievals for OperatorService {
         leading(&self.leader).await?;
         let (r, state) = (request.into_inner(), self.read(State::clone));
         let id = parse("BeginRetrievalRequest", "point_id", &r.point_id)?;
-        let (_, copy) = wanted(&state, id)?;
+        let (source, expected) = match state.points.get(&id).filter(|_| state.missing(&id) > 0) {
+            Some(damaged) => (ImportSource::of_point(damaged), damaged.manifest),
+            None => {
+                wanted(&state, id).map(|(_, it)| (ImportSource::of_copy(id, it), it.manifest))?
+            }
+        };
         let record = Record::decode(r.manifest.into()).map_err(invalid)?;
         let ring = self.leader.keys().ok_or_else(no_keys)?;
         let domain =
@@ -48,12 +53,11 @@ impl Retrievals for OperatorService {
         let sealer =
             Sealer::new(domain.keys, WriterId::of(self.leader.settings().fabric, &node.name));
         let mut manifest = Manifest::open(&sealer, &record).map_err(invalid)?;
-        if record.id() != copy.manifest || manifest.point != id {
+        if record.id() != expected || manifest.point != id {
             return Err(Status::data_loss(
                 "the target has returned the manifest of another recovery point",
             ));
         }
-        let source = ImportSource::of_copy(id, copy);
         let listed = source.listed(&state).map_err(|refusal| refused(&refusal))?;
         let (point, epoch) = match listed {
             Some(point) => (point.id, LeaseEpoch(0)),
@@ -97,11 +101,10 @@ impl Retrievals for OperatorService {
     }
 }
 
-/// The copy of a point that an operator has asked for, or that is damaged in the fabric.
+/// The copy of a point that an operator has asked for.
 fn wanted(state: &State, id: PointId) -> Result<(&Target, &OffsiteCopy), Status> {
     let is_wanted = |target: &&Target| {
         target.retrievals.get(&id).is_some_and(|retrieval| retrieval.end.is_none())
-            || state.points.contains_key(&id) && state.missing(&id) > 0
     };
     let mut targets = state.offsite.targets.values().filter(is_wanted);
     targets.find_map(|target| Some((target, target.copies_of(id).next()?.2))).ok_or_else(|| {

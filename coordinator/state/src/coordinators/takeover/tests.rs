@@ -19,7 +19,11 @@ fn backed_up(world: &mut World, vm: u8) -> PointId {
 }
 
 fn hold(world: &mut World, point: PointId, at_ms: u64) {
-    world.state.retention.holds.insert(point, Hold { by: "ann".into(), why: String::new(), at_ms });
+    world
+        .state
+        .retention
+        .holds
+        .insert(point, Hold { by: "ann".into(), why: String::new(), at_ms, former_copy: None });
 }
 
 fn run(world: &mut World, steps: impl IntoIterator<Item = TakeoverStep>) -> Outcome {

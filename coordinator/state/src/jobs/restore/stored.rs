@@ -29,6 +29,8 @@ pub(super) struct StoredRestore {
     disconnect: bool,
     #[serde(default)]
     discard_saved_state: bool,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    zero_lost: bool,
     #[serde(default)]
     with_checkpoints: bool,
     #[serde(default)]
@@ -76,6 +78,7 @@ impl From<StoredRestore> for Restore {
             switches: stored.switches,
             disconnect: stored.disconnect,
             discard_saved_state: stored.discard_saved_state,
+            zero_lost: stored.zero_lost,
             with_checkpoints: stored.with_checkpoints,
             checkpoint: stored.checkpoint,
             keep_replaced: stored.keep_replaced,
@@ -130,6 +133,7 @@ impl From<Restore> for StoredRestore {
             switches: options.switches,
             disconnect: options.disconnect,
             discard_saved_state: options.discard_saved_state,
+            zero_lost: options.zero_lost,
             with_checkpoints: options.with_checkpoints,
             checkpoint: options.checkpoint,
             keep_replaced: options.keep_replaced,

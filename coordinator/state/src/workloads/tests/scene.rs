@@ -228,6 +228,7 @@ impl Scene {
                 let Outcome::Leased(epoch) = begun else { panic!("it begins") };
                 let point = Point { job: job_of(source), number: 0, ..point }.into();
                 let commit = ImportChange::Commit {
+                    former_copy: None,
                     source,
                     epoch,
                     point,

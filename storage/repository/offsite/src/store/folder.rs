@@ -17,6 +17,7 @@ use uuid::Uuid;
 
 use super::deadline::{FileOperation, with_deadline};
 use super::{Cursor, ListPage, Lock, Meter, ObjectStore, Version, VersionKey};
+use crate::format::{ObjectKind, ObjectName};
 use crate::mounts::is_same_folder;
 use crate::{OffsiteError, RepositoryId, TargetConfig};
 
@@ -187,6 +188,14 @@ impl ObjectStore for FolderStore {
     }
 
     async fn list(&self, prefix: &str, _: Cursor) -> Result<ListPage, OffsiteError> {
+        // The whole name of a pack needs no listing.
+        if ObjectName::parse(prefix).is_some_and(|name| name.kind == ObjectKind::Pack) {
+            let look = |path: &Path, _: &FileOperation| {
+                version(path.symlink_metadata()).map_err(FsError::io("look for", path))
+            };
+            let found = self.on_disk(prefix, look).await?.map(|it| (prefix.to_owned(), it));
+            return Ok(ListPage { versions: Vec::from_iter(found), next: Cursor::new() });
+        }
         let (folder, start) = prefix.split_once('/').unwrap_or((prefix, ""));
         let start = start.to_owned();
         let list = move |dir: &Path, operation: &FileOperation| {
@@ -269,15 +278,18 @@ fn files(dir: &Path, start: &str, operation: &FileOperation) -> io::Result<Vec<(
         else {
             continue;
         };
-        let metadata = match entry.metadata() {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
-            metadata => metadata?,
-        };
-        if metadata.is_file() {
-            let written = metadata.modified()?.duration_since(UNIX_EPOCH).unwrap_or_default();
-            let (size, written_unix_ms) = (metadata.len(), written.as_millis() as u64);
-            files.push((name, Version { size, written_unix_ms, ..Version::default() }));
-        }
+        files.extend(version(entry.metadata())?.map(|it| (name, it)));
     }
     Ok(files)
+}
+
+/// `None` unless it is a file.
+fn version(metadata: io::Result<std::fs::Metadata>) -> io::Result<Option<Version>> {
+    let metadata = match metadata {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        metadata => metadata?,
+    };
+    let written = metadata.modified()?.duration_since(UNIX_EPOCH).unwrap_or_default();
+    let (size, written_unix_ms) = (metadata.len(), written.as_millis() as u64);
+    Ok(metadata.is_file().then(|| Version { size, written_unix_ms, ..Version::default() }))
 }

@@ -3,7 +3,6 @@
 use std::path::Path;
 
 use outrider_offsite::{OffsiteError, Repository, TargetConfig, initialize};
-use outrider_proto::ids::PointId;
 use outrider_proto::record::{Header, Record};
 use outrider_proto::target::{TargetUrl, Usage};
 use tempfile::TempDir;
@@ -254,35 +253,4 @@ async fn rotated_disks_are_known_by_identity_wherever_they_are_mounted() {
     let folder = TargetConfig { url: TargetUrl::Folder(path("new").display().to_string()), ..set };
     assert!(matches!(initialize(&folder).await, Err(OffsiteError::NotConnected { .. })));
     assert!(matches!(initialize(&locked(folder, DAY)).await, Err(OffsiteError::Settings { .. })));
-}
-
-#[tokio::test]
-async fn a_stream_carries_points_and_a_damaged_one_adds_only_complete_ones() {
-    let (_dir, from) = folder().await;
-    let (repository, points) =
-        (open(&from).await, [TestPoint::range(0..40), TestPoint::range(20..60)]);
-    for point in &points {
-        point.copy(&repository).await;
-    }
-    let (ids, mut stream) = (points.each_ref().map(TestPoint::id), Vec::new());
-    let written = repository.write_stream(&ids, &mut stream).await.unwrap();
-    repository.write_stream(&[PointId::random()], &mut Vec::new()).await.unwrap_err();
-
-    let (dir, to) = folder().await;
-    let (copy, mut flipped) = (open(&to).await, stream.clone());
-    flipped[stream.len() * 3 / 4] ^= 1;
-    for mut bad in [&b"junk"[..], &[b'x'; 1024], &stream[..stream.len() * 3 / 4], &flipped] {
-        let error = copy.read_stream(&mut bad).await.unwrap_err();
-        assert!(matches!(error, OffsiteError::InvalidStream { .. }), "{error}");
-    }
-    assert_eq!(point_ids(&to).await, ids[..1]);
-    assert_eq!(copy.read_stream(&mut &stream[..]).await.unwrap(), written);
-    assert_eq!(files(dir.path(), "points").len(), 2);
-
-    let unpacked = tempfile::tempdir().unwrap();
-    tar::Archive::new(&stream[..]).unpack(&unpacked).unwrap();
-    for point in &points {
-        point.assert_restores(&to).await;
-        point.assert_restores(&config(unpacked.path().to_str().unwrap())).await;
-    }
 }

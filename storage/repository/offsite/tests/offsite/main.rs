@@ -2,6 +2,7 @@
 
 mod azure_mock;
 mod buckets;
+mod cost;
 mod damage;
 mod faults;
 mod fixture;
@@ -10,3 +11,4 @@ mod golden;
 mod locks;
 mod proxy;
 mod repairs;
+mod streams;

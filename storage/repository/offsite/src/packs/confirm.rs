@@ -1,0 +1,99 @@
+//! Confirms the packs of a new root at a cost that does not grow with the target.
+//!
+//! Garbage collection deletes no pack of a root that exists. So an earlier root vouches for the packs
+//! that it shares with the new one, and only a sample of these is asked for. Whatever differs from
+//! the catalogue leads to a complete listing.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use super::PackListing;
+use crate::format::root::Root;
+use crate::format::{Digest, ObjectKind, ObjectName};
+use crate::objects::StoredObject;
+use crate::{OffsiteError, Repository};
+
+/// Number of the packs of an earlier root that are asked for.
+const SAMPLE_LEN: usize = 16;
+/// With more packs to ask for, a complete listing is made if that takes fewer requests.
+const MAX_LOOKUPS: usize = 1024;
+
+/// Packs as the catalogue has them, by the root that has named them last.
+type KnownPacks = BTreeMap<Option<Arc<ObjectName>>, Vec<Arc<StoredObject>>>;
+
+impl Repository {
+    /// A listing with those packs of a root that the target has.
+    pub(crate) async fn confirm_packs(&self, root: &Root) -> Result<PackListing, OffsiteError> {
+        let (known, total) = self.known_packs(root.packs.clone()).await?;
+        let (mut asked, mut vouched) = (BTreeSet::from_iter(root.packs.clone()), Vec::new());
+        // In a folder, asking costs next to nothing.
+        let is_billed = self.config.url.needs_credentials();
+        for (earlier, mut packs) in known.clone() {
+            if let Some(earlier) = earlier.filter(|_| is_billed && packs.len() > SAMPLE_LEN)
+                && self.has_root(&earlier).await?
+            {
+                // Digests are random, so each root takes another sample.
+                let start = packs.partition_point(|pack| pack.name.digest < root.name.digest);
+                packs.rotate_left(start);
+                vouched.extend(packs.split_off(SAMPLE_LEN));
+            }
+        }
+        for pack in &vouched {
+            asked.remove(&pack.name.digest);
+        }
+        let (count, pages) =
+            (asked.len(), total / self.config.tuning.list_page_len.max(1) as usize);
+        if is_billed && count > MAX_LOOKUPS.max(pages) {
+            return self.load_packs(None).await;
+        }
+        let found = self.find_packs(asked.into_iter().collect()).await?;
+        let known = PackListing::of(known.into_values().flatten());
+        if found.0.len() < count || !found.0.iter().all(|pack| self.is_unchanged(pack, &known)) {
+            return self.load_packs(None).await;
+        }
+        self.check_replaced(&found, &[]).await?;
+        self.load_indexes(found.clone()).await?;
+        Ok(PackListing::of(found.0.into_iter().chain(vouched)))
+    }
+
+    /// Lets a root in the target vouch for these packs.
+    pub(crate) async fn note_named(
+        &self,
+        root: &ObjectName,
+        packs: &[Digest],
+    ) -> Result<(), OffsiteError> {
+        let (root, packs) = (Arc::new(root.clone()), packs.to_vec());
+        self.with_catalogue(move |catalogue| {
+            catalogue.named_by.extend(packs.into_iter().map(|pack| (pack, root.clone())));
+            Ok(())
+        })
+        .await
+    }
+
+    /// Also returns the number of all packs.
+    async fn known_packs(&self, digests: Vec<Digest>) -> Result<(KnownPacks, usize), OffsiteError> {
+        self.with_catalogue(move |catalogue| {
+            let mut known = KnownPacks::new();
+            for digest in &digests {
+                let number = catalogue.numbers.get(digest);
+                let pack = number.and_then(|number| catalogue.packs[*number as usize].clone());
+                known.entry(catalogue.named_by.get(digest).cloned()).or_default().extend(pack);
+            }
+            Ok((known, catalogue.packs.len()))
+        })
+        .await
+    }
+
+    async fn has_root(&self, name: &ObjectName) -> Result<bool, OffsiteError> {
+        let listed = self.list(ObjectKind::Root, &name.label).await?.objects;
+        Ok(listed.iter().any(|root| root.name == *name && root.candidates().next().is_some()))
+    }
+
+    /// A pack that was just uploaded has no stamp yet.
+    fn is_unchanged(&self, pack: &StoredObject, known: &PackListing) -> bool {
+        let digest = &pack.name.digest;
+        !pack.original().is_archived
+            && known.get(digest).is_some_and(|it| it.original().size == pack.original().size)
+            && self.cache.facts().stamps.get(digest).is_none_or(|stamp| *stamp == pack.stamp())
+    }
+}

@@ -1,0 +1,146 @@
+//! Requests and listed bytes follow the point, not the size of the target.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use outrider_offsite::store::{Cursor, ListPage, Lock, ObjectStore, Version, VersionKey};
+use outrider_offsite::{OffsiteError, Repository};
+use outrider_process::runtime::clock::{Clock, SystemClock};
+use outrider_proto::ids::PointId;
+use outrider_repository::ReadBackend;
+use parking_lot::Mutex;
+
+use crate::fixture::{TestPoint, config};
+
+#[derive(Debug, Default, PartialEq)]
+struct Cost {
+    requests: usize,
+    listed_bytes: usize,
+}
+
+/// A bucket without versions that counts what it is asked.
+#[derive(Default)]
+struct CountingBucket {
+    objects: Mutex<BTreeMap<String, Bytes>>,
+    cost: Mutex<Cost>,
+}
+
+impl CountingBucket {
+    async fn open(self: &Arc<Self>) -> Repository {
+        Repository::over(config("s3://127.0.0.1/bucket"), self.clone()).await.unwrap()
+    }
+
+    /// Each point has a pack of its own, a lookup, and a root that is never to be read.
+    fn with_points(count: u128) -> Arc<Self> {
+        let mut objects = BTreeMap::new();
+        for number in 0..count {
+            let pack = Bytes::from([&number.to_le_bytes()[..], &[0; 4], b"ORK1"].concat());
+            let digest = hex::encode(&blake3::hash(&pack).as_bytes()[..16]);
+            let point = PointId::from_bytes(number.to_le_bytes());
+            objects.insert(format!("points/{point}.{digest}"), pack.clone());
+            objects.insert(format!("lookup/{digest}-{point}.{digest}"), pack.clone());
+            objects.insert(format!("packs/{digest}"), pack);
+        }
+        Arc::new(Self { objects: objects.into(), ..Self::default() })
+    }
+
+    fn take_cost(&self) -> Cost {
+        std::mem::take(&mut self.cost.lock())
+    }
+
+    fn answer<T>(&self, answer: T) -> Result<T, OffsiteError> {
+        self.cost.lock().requests += 1;
+        Ok(answer)
+    }
+}
+
+#[async_trait]
+impl ObjectStore for CountingBucket {
+    async fn put(
+        &self,
+        key: &str,
+        content: Bytes,
+        _: Option<u64>,
+    ) -> Result<Option<String>, OffsiteError> {
+        self.objects.lock().insert(key.to_owned(), content);
+        self.answer(None)
+    }
+
+    async fn get(&self, at: &VersionKey, range: Range<u64>) -> Result<Option<Bytes>, OffsiteError> {
+        let range = range.start as usize..range.end as usize;
+        self.answer(self.objects.lock().get(&at.key).map(|content| content.slice(range)))
+    }
+
+    async fn list(&self, prefix: &str, _: Cursor) -> Result<ListPage, OffsiteError> {
+        let (objects, mut page) = (self.objects.lock(), ListPage::default());
+        for (key, content) in objects.range(prefix.to_owned()..format!("{prefix}~")) {
+            self.cost.lock().listed_bytes += key.len();
+            let version = Version { size: content.len() as u64, ..Version::default() };
+            page.versions.push((key.clone(), version));
+        }
+        self.answer(page)
+    }
+
+    async fn delete(&self, versions: &[VersionKey]) -> Result<Vec<VersionKey>, OffsiteError> {
+        versions.iter().for_each(|at| _ = self.objects.lock().remove(&at.key));
+        self.answer(Vec::new())
+    }
+
+    async fn lock_of(&self, _: &VersionKey) -> Result<Option<Lock>, OffsiteError> {
+        self.answer(None)
+    }
+
+    async fn set_lock(&self, _: &VersionKey, _: u64) -> Result<(), OffsiteError> {
+        self.answer(())
+    }
+
+    fn now_unix_ms(&self) -> u64 {
+        SystemClock::default().unix_millis()
+    }
+}
+
+/// The cost of an incremental copy, and of finding and reading it on an empty machine.
+async fn costs(points: u128, chunks: u32) -> [Cost; 2] {
+    let (bucket, key) = (CountingBucket::with_points(points), "ab".repeat(16));
+    let (node, point) = (bucket.open().await, TestPoint::range(0..chunks + 2));
+    // The first job of a process builds its index.
+    TestPoint::range(0..chunks).copy(&node).await;
+    bucket.take_cost();
+    point.copy(&node).await;
+    node.add_lookup(&key, point.id()).await;
+    let copy = bucket.take_cost();
+
+    let machine = bucket.open().await;
+    let found = machine.look_up(&key).await.unwrap();
+    let listed = machine.points_with_prefixes(&[found[0].to_string()]).await.unwrap();
+    assert_eq!(listed.points[0].source, point.source);
+    let ids = Vec::from_iter(point.records.keys().copied());
+    assert_eq!(machine.reader(&found).await.unwrap().get(&ids).await.unwrap().len(), ids.len());
+    [copy, bucket.take_cost()]
+}
+
+#[tokio::test]
+async fn one_point_costs_the_same_among_a_hundred_and_a_hundred_thousand() {
+    let small = costs(100, 20).await;
+    assert!(small.iter().all(|it| it.requests < 20 && it.listed_bytes < 1000), "{small:?}");
+    assert_eq!(costs(100_000, 20).await, small);
+}
+
+#[tokio::test]
+async fn a_small_change_costs_the_same_in_a_large_point() {
+    assert_eq!(costs(0, 256).await[0], costs(0, 1280).await[0]);
+}
+
+#[tokio::test]
+async fn a_root_that_is_gone_vouches_for_no_pack() {
+    let bucket = CountingBucket::with_points(0);
+    let node = bucket.open().await;
+    TestPoint::range(0..1280).copy(&node).await;
+    // As garbage collection on another machine begins.
+    bucket.objects.lock().retain(|key, _| key.starts_with("packs/"));
+    bucket.objects.lock().pop_first();
+    assert!(TestPoint::range(0..1280).copy(&node).await.progress.sent_records > 0);
+}
