@@ -151,7 +151,15 @@ pub fn generate(seed: u64) -> Story {
             generator.steps.push(Step::Wait(pause));
         }
     }
+    if has_imports(seed) {
+        generator.add_imports();
+    }
     Story { shape: generator.shape, steps: generator.steps }
+}
+
+/// Whether the story of a seed imports the history of another fabric.
+pub(crate) fn has_imports(seed: u64) -> bool {
+    seed >= 4000 && seed % 10 == 6
 }
 
 /// Whether the story of a seed is about standbys. The first seeds stay those that find the mutants.
@@ -160,6 +168,19 @@ pub(crate) fn has_standbys(seed: u64) -> bool {
 }
 
 impl Generator {
+    /// Each import ends the one before, and continues it.
+    fn add_imports(&mut self) {
+        for _ in 0..3 {
+            let (at, pause) =
+                (self.rng.random_range(..=self.steps.len()), self.rng.random_range(0..600));
+            let import = Step::Operator(Command::Import { measure: false });
+            self.steps.splice(at..at, [import, Step::Wait(pause)]);
+        }
+        if self.shape.seed % 40 == 6 {
+            self.steps.insert(0, Step::Operator(Command::Import { measure: true }));
+        }
+    }
+
     fn backup(&mut self) {
         let vm = self.any_vm();
         self.command(Command::Backup { vm });

@@ -47,6 +47,8 @@ pub struct Oracle {
 struct Facts {
     /// The children of each page and manifest.
     links: BTreeMap<[u8; 32], Vec<trees::Link>>,
+    /// The ids of the patched chunks of each leaf. The product keeps such a chunk if it has it whole.
+    patched: BTreeMap<[u8; 32], Vec<[u8; 32]>>,
     /// By point and manifest, because each attempt of a job may store another disk.
     uploads: BTreeMap<([u8; 16], [u8; 32]), Arc<PointContent>>,
     points: BTreeMap<[u8; 16], CompletePoint>,
@@ -312,6 +314,8 @@ impl Facts {
                     return None;
                 }
                 referenced.extend(content.pages.iter().chain(&content.chunks));
+                referenced
+                    .extend(content.pages.iter().filter_map(|it| self.patched.get(it)).flatten());
             }
         }
         self.points.iter().filter(|(id, _)| is_deleted(id)).find_map(|(id, point)| {

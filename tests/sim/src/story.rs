@@ -360,6 +360,11 @@ pub enum Command {
     },
     /// Installs a new key-encryption key on all coordinators, and activates it.
     RotateKey,
+    /// Imports the history of another fabric while the story goes on. With `measure`, which is for
+    /// a healthy fabric, it waits for the import and checks its cost.
+    Import {
+        measure: bool,
+    },
     CollectGarbage,
     VerifyStorage,
     /// 0 leaves a number to the product.

@@ -5,7 +5,7 @@ use std::time::Duration;
 use crate::generator::sickness::{CASES, has_sickness};
 use crate::generator::sites::has_sites;
 use crate::generator::workloads::has_workloads;
-use crate::generator::{FIRST_SEED_WITH_PATCHES, generate, has_standbys};
+use crate::generator::{FIRST_SEED_WITH_PATCHES, generate, has_imports, has_standbys};
 use crate::report::{PATCH_STATE, SITE_STATES, STANDBY_STATES, WORKLOAD_STATES};
 use crate::search::{SearchLimits, StoryRun, search};
 use crate::story::{Command, Step, Story};
@@ -91,6 +91,17 @@ fn stories_with_patches_keep_all_invariants() {
         patched += usize::from(run.report.reached.contains(PATCH_STATE));
     }
     assert!(patched >= 3, "only {patched} stories stored a patch");
+}
+
+#[test]
+fn imports_keep_all_invariants_when_they_are_interrupted() {
+    let mut imported = 0;
+    for seed in (0..).filter(|seed| has_imports(*seed)).take(6) {
+        let run = StoryRun::of(generate(seed));
+        assert!(run.report.failure.is_none(), "{run}");
+        imported += run.report.events.iter().filter(|event| event.contains("is imported")).count();
+    }
+    assert!(imported >= 12, "only {imported} points were imported");
 }
 
 #[test]

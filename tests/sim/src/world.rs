@@ -9,6 +9,7 @@ mod coordinators;
 mod copy_policies;
 mod disks;
 mod hypervisor;
+mod imports;
 mod liveness;
 mod log;
 mod network;
@@ -64,6 +65,7 @@ struct World {
     vms: Arc<Vms>,
     bucket: Bucket,
     database: Database,
+    imports: imports::Imports,
     certificates: RefCell<BTreeMap<String, Validity>>,
     /// The running agents, by host.
     agents: RefCell<BTreeMap<String, Rc<Agent>>>,
@@ -121,6 +123,7 @@ impl World {
             vms: Arc::new(Vms::new(&shape, &recorder)),
             bucket: Bucket::default(),
             database: Database::default(),
+            imports: Default::default(),
             certificates: RefCell::default(),
             agents: RefCell::default(),
             nodes: RefCell::default(),

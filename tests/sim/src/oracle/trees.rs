@@ -17,7 +17,11 @@ impl Oracle {
     pub(crate) fn record_sent(&self, record: &[u8]) {
         let (facts, clear) = (&mut *self.facts.lock(), &record[HEADER_LEN..]);
         match record[5] {
-            PAGE => _ = facts.links.entry(field(record, 24)).or_insert_with(|| links(clear)),
+            PAGE => {
+                let (links, patched) = links(clear);
+                facts.links.insert(field(record, 24), links);
+                facts.patched.insert(field(record, 24), patched);
+            }
             ROOT => {
                 let (point, manifest) = (field(clear, 8), field(clear, 96));
                 let mut content =
@@ -48,21 +52,23 @@ impl Facts {
 }
 
 /// A manifest has level 0, and a level in front of each id. In version 2, a list of patches follows:
-/// each replaces a child with two records.
-fn links(clear: &[u8]) -> Vec<Link> {
+/// each replaces a child with two records. Also returns the replaced ids.
+fn links(clear: &[u8]) -> (Vec<Link>, Vec<[u8; 32]>) {
     let count = u32::from_le_bytes(field(clear, 4)) as usize;
     let link = |index: usize| match clear[2] {
         0 => (clear[8 + index * 33], field(clear, 9 + index * 33)),
         level => (level - 1, field(clear, 8 + index * 32)),
     };
     let mut slots: Vec<Vec<Link>> = (0..count).map(|index| vec![link(index)]).collect();
+    let mut patched = Vec::new();
     if clear[0] == 2 {
         let list = &clear[8 + count * 32..];
         for patch in list[4..].chunks(65).take(u32::from_le_bytes(field(list, 0)) as usize) {
+            patched.push(link(patch[0].into()).1);
             slots[usize::from(patch[0])] = vec![(0, field(patch, 1)), (0, field(patch, 33))];
         }
     }
-    slots.into_iter().flatten().filter(|(_, id)| *id != HOLE).collect()
+    (slots.into_iter().flatten().filter(|(_, id)| *id != HOLE).collect(), patched)
 }
 
 fn field<const LEN: usize>(bytes: &[u8], offset: usize) -> [u8; LEN] {

@@ -4,11 +4,12 @@
 
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 
-use outrider_proto::ids::ChunkId;
-use outrider_proto::manifest::{Manifest, ManifestError};
-use outrider_proto::page::records_of;
+use outrider_proto::ids::{CheckpointId, ChunkId, DiskId, JobId, PointId, VmIncarnation, VmKey};
+use outrider_proto::manifest::{DiskManifest, Layer, Manifest, ManifestError};
+use outrider_proto::page::{FANOUT, records_of};
 use outrider_proto::seal::{SealError, Sealer};
 use outrider_proto::tree::{self, PageError};
+use outrider_repository::{BackendError, get_chunks};
 use outrider_storage_client::{ClientError, JobStore};
 use rand::rngs::StdRng;
 use rand::{RngCore, SeedableRng};
@@ -27,6 +28,9 @@ pub enum ReadError {
     /// A record is missing, or no node answers.
     #[error(transparent)]
     Storage(#[from] ClientError),
+    /// A chunk is missing in all its forms.
+    #[error(transparent)]
+    Backend(#[from] BackendError),
     /// The manifest does not open.
     #[error(transparent)]
     Manifest(#[from] ManifestError),
@@ -58,7 +62,7 @@ pub async fn read_back(
         slots.retain(|slot| !slot.id.is_hole());
     }
     store.read_ahead(&records_of(&slots)).await;
-    let mut records = &store.get(&records_of(&slots)).await?[..];
+    let mut records = &get_chunks(store, &slots).await?[..];
     let number_of = if manifest.stream.is_some() { digest_of } else { content_of };
     slots.into_iter().map(|chunk| Ok(number_of(&sealer.open_chunk(chunk, &mut records)?))).collect()
 }
@@ -85,4 +89,44 @@ pub(crate) fn chunk_of(content: u64) -> Vec<u8> {
 pub(crate) fn content_of(chunk: &[u8]) -> u64 {
     let content = chunk.first_chunk().copied().map(u64::from_le_bytes);
     content.filter(|content| chunk == chunk_of(*content)).unwrap_or(0)
+}
+
+/// The manifest of a point with one disk below a page of level 2.
+pub(crate) fn manifest(point: PointId, vm: &VmKey, taken_unix_ms: u64, root: ChunkId) -> Manifest {
+    let disk = DiskManifest {
+        disk_id: DiskId::from_bytes([1; 16]),
+        slot: "SCSI 0:0".to_owned(),
+        file_name: "disk.vhdx".to_owned(),
+        size: (FANOUT * FANOUT) as u64 * u64::from(CHUNK_SIZE),
+        logical_sector: 512,
+        physical_sector: 4096,
+        block_size: 32 << 20,
+        fixed: false,
+        layers: vec![Layer { root_level: 2, root }],
+        excluded: Vec::new(),
+        format: Default::default(),
+    };
+    Manifest {
+        point,
+        job: JobId::from_bytes(point.to_bytes()),
+        vm: vm.clone(),
+        vm_name: vm.guid.to_string(),
+        incarnation: VmIncarnation(0),
+        checkpoint: CheckpointId::from_bytes(point.to_bytes()),
+        taken_unix_ms,
+        chunk_size: CHUNK_SIZE,
+        consistency: "CRASH".to_owned(),
+        reasons: Vec::new(),
+        tracking_unproven: false,
+        config: Vec::new(),
+        disks: vec![disk],
+        machine: Default::default(),
+        tree: Default::default(),
+        omitted: Vec::new(),
+        content: Default::default(),
+        tracking: Vec::new(),
+        excluded_disks: Vec::new(),
+        guardian_keys: Vec::new(),
+        stream: None,
+    }
 }

@@ -227,6 +227,10 @@ impl World {
                 self.recorder.reach("a key was rotated");
                 Ok(())
             }
+            Command::Import { measure } => {
+                self.start_import(measure).await;
+                Ok(())
+            }
             Command::CollectGarbage => self.gc_status(true).await.map(drop),
             Command::VerifyStorage => self.verify_storage(rand::random()).await.map(drop),
             Command::ApplyLayout { replicas, min_durable } => {

@@ -41,6 +41,7 @@ const MAX_DEADLOCK_TIME: Duration = Duration::from_secs(14);
 
 impl World {
     pub(super) async fn settle(self: &Rc<Self>) {
+        self.imports.interrupt();
         self.heal();
         self.bucket.add_space();
         self.recorder.tell("all faults end, and all machines are switched on".to_owned());

@@ -3,17 +3,15 @@
 use std::collections::BTreeMap;
 
 use outrider_proto::frame::Space;
-use outrider_proto::ids::{
-    CheckpointId, ChunkId, DiskId, JobId, LeaseEpoch, PointId, VmIncarnation, VmKey,
-};
-use outrider_proto::manifest::{DiskManifest, Layer, Manifest};
-use outrider_proto::page::{FANOUT, Links};
+use outrider_proto::ids::{ChunkId, JobId, LeaseEpoch, PointId, VmIncarnation, VmKey};
+use outrider_proto::manifest::Manifest;
+use outrider_proto::page::Links;
 use outrider_proto::record::{Kind, Record};
 use outrider_proto::root::Root;
 use outrider_proto::seal::Sealer;
 use outrider_storage_client::JobStore;
 
-use crate::storage::backup::{CHUNK_SIZE, CHUNKS_PER_LEAF, chunk_of};
+use crate::storage::backup::{CHUNKS_PER_LEAF, chunk_of, manifest};
 
 /// What a backup stores.
 pub(super) struct BackupInput {
@@ -57,48 +55,13 @@ fn seal_tree(input: &BackupInput) -> (Manifest, ChunkId, BTreeMap<ChunkId, Recor
         seal(Kind::Page, sealer.id_of(Kind::Page, &clear, &[]), &clear, &[])
     };
     let leaves: Vec<_> = chunks.chunks(CHUNKS_PER_LEAF).map(|leaf| page(1, leaf)).collect();
-    let manifest = manifest(input, page(2, &leaves));
+    let manifest = Manifest {
+        job: input.job,
+        incarnation: input.incarnation,
+        ..manifest(input.point, &input.vm, input.taken_unix_ms, page(2, &leaves))
+    };
     let record = manifest.seal(sealer).expect("sealed");
     let id = record.id();
     records.insert(id, record);
     (manifest, id, records)
-}
-
-fn manifest(input: &BackupInput, root: ChunkId) -> Manifest {
-    let disk = DiskManifest {
-        disk_id: DiskId::from_bytes([1; 16]),
-        slot: "SCSI 0:0".to_owned(),
-        file_name: "disk.vhdx".to_owned(),
-        size: (FANOUT * FANOUT) as u64 * u64::from(CHUNK_SIZE),
-        logical_sector: 512,
-        physical_sector: 4096,
-        block_size: 32 << 20,
-        fixed: false,
-        layers: vec![Layer { root_level: 2, root }],
-        excluded: Vec::new(),
-        format: Default::default(),
-    };
-    Manifest {
-        point: input.point,
-        job: input.job,
-        vm: input.vm.clone(),
-        vm_name: input.vm.guid.to_string(),
-        incarnation: input.incarnation,
-        checkpoint: CheckpointId::from_bytes(input.point.to_bytes()),
-        taken_unix_ms: input.taken_unix_ms,
-        chunk_size: CHUNK_SIZE,
-        consistency: "CRASH".to_owned(),
-        reasons: Vec::new(),
-        tracking_unproven: false,
-        config: Vec::new(),
-        disks: vec![disk],
-        machine: Default::default(),
-        tree: Default::default(),
-        omitted: Vec::new(),
-        content: Default::default(),
-        tracking: Vec::new(),
-        excluded_disks: Vec::new(),
-        guardian_keys: Vec::new(),
-        stream: None,
-    }
 }

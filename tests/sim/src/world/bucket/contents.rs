@@ -85,6 +85,15 @@ impl<'a> Contents<'a> {
         let mut needed = pages.clone();
         while let Some(id) = pages.pop() {
             let page = Record::decode(records.get(&id)?.clone()).ok()?;
+            if let Ok(chunks) = tree::page_slots(&page, 1) {
+                for chunk in chunks {
+                    match chunk.records().all(|id| records.contains_key(&id)) {
+                        true => needed.extend(chunk.records()),
+                        false => needed.push(chunk.id),
+                    }
+                }
+                continue;
+            }
             for link in tree::children(&page).ok()? {
                 needed.push(link.id);
                 pages.extend((link.level > 0).then_some(link.id));
