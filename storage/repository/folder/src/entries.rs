@@ -27,11 +27,16 @@ pub(super) struct PointEntry {
     pub(super) point: PointId,
     pub(super) vm: VmKey,
     pub(super) vm_name: String,
-    /// These two are as in [`rpc::Point`].
+    /// These three are as in [`rpc::Point`].
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub(super) taken_of: String,
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub(super) lineage: String,
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub(super) suspicion: String,
+    /// As in [`rpc::PointVerdict`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) restore_clears: bool,
     pub(super) manifest: String,
     pub(super) taken_unix_ms: u64,
     pub(super) committed_unix_ms: u64,
@@ -171,6 +176,8 @@ impl PointEntry {
             vm_name: point.vm_name.clone(),
             taken_of: point.taken_of.clone(),
             lineage: point.lineage.clone(),
+            suspicion: point.suspicion.clone(),
+            restore_clears: point.verdict.as_ref().is_some_and(|it| it.restore_clears),
             manifest: point.manifest_id.clone(),
             taken_unix_ms: point.taken_unix_ms,
             committed_unix_ms: point.committed_unix_ms,
@@ -213,6 +220,10 @@ impl From<&PointEntry> for rpc::Point {
             vm_name: entry.vm_name.clone(),
             taken_of: entry.taken_of.clone(),
             lineage: entry.lineage.clone(),
+            suspicion: entry.suspicion.clone(),
+            verdict: entry
+                .restore_clears
+                .then(|| rpc::PointVerdict { restore_clears: true, ..Default::default() }),
             manifest_id: entry.manifest.clone(),
             taken_unix_ms: entry.taken_unix_ms,
             committed_unix_ms: entry.committed_unix_ms,

@@ -148,7 +148,7 @@ impl FolderRepository {
 
     /// Brings the entries of earlier copies up to date with the fabric's list of a VM's points. Their
     /// commit numbers are missing if an older release wrote them, and change when coordinators are
-    /// recovered; their VM changes when another one inherits its history.
+    /// recovered; their VM changes when another one inherits its history; they may turn suspect.
     ///
     /// # Errors
     /// [`FolderError`].
@@ -157,10 +157,21 @@ impl FolderRepository {
             let id: PointId = model::parse("Point", "point_id", &point.point_id)?;
             let Some(entry) = self.entries.points.get(&id) else { continue };
             let vm = model::vm_key("Point", point.vm.as_ref())?;
-            let rpc::Point { commit_number, taken_of, lineage, .. } = point.clone();
-            if (entry.commit_number, &entry.vm, &entry.lineage) != (commit_number, &vm, &lineage) {
-                PointEntry { commit_number, vm, taken_of, lineage, ..entry.clone() }
-                    .write(&self.dir)?;
+            let rpc::Point { commit_number, taken_of, lineage, suspicion, .. } = point.clone();
+            let restore_clears = point.verdict.as_ref().is_some_and(|it| it.restore_clears);
+            if (entry.commit_number, &entry.vm, &entry.lineage) != (commit_number, &vm, &lineage)
+                || entry.suspicion != suspicion
+            {
+                PointEntry {
+                    commit_number,
+                    vm,
+                    taken_of,
+                    lineage,
+                    suspicion,
+                    restore_clears,
+                    ..entry.clone()
+                }
+                .write(&self.dir)?;
             }
         }
         Ok(())
