@@ -14,7 +14,7 @@ view! {
         /// When the newest point with an intact off-site copy was taken.
         copy_unix_ms: u64,
         copy_target: String,
-        /// Of that copy.
+        /// Of its newest locked copy.
         immutable_until_unix_ms: u64,
         /// Its last restore or test restore that read all of a point.
         restored_unix_ms: u64,

@@ -54,7 +54,7 @@ objectives! {
     max_point_age_ms, "max-point-age";
     /// Objective: the newest point with an off-site copy is at most this old; 0 for none
     max_copy_age_ms, "max-copy-age";
-    /// Objective: that copy is immutable until this long after its point was taken; 0 for none
+    /// Objective: a current copy is immutable until this long after its backup; 0 for none
     min_immutability_ms, "min-immutability";
     /// Objective: each VM has passed a restore or a test restore within this time; 0 for none
     max_restore_age_ms, "max-restore-age";

@@ -37,7 +37,7 @@ async fn the_status_follows_copies_and_restores_and_a_missed_objective_is_an_ala
     assert_eq!(status["recovery"]["vms"], 1, "the restored copy needs no backup yet: {status}");
     assert_eq!(
         status["recovery"]["immutability"],
-        json!({"vms": 0, "earliest_unix_ms": 0, "missed": 1})
+        json!({"vms": 0, "earliest_unix_ms": 0, "missed": 1, "exempt": 0})
     );
 
     target(&fabric, "remove nas", &[]);

@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use outrider_harness::object_store::{self, ObjectServer, ServerKind};
+use outrider_lab::{Fault, FaultKind};
 use outrider_proto::role::Role;
 use outrider_proto::rpc::{self, BackupKind};
 use outrider_tests::command::{cli, done, refused, text};
@@ -252,7 +253,49 @@ async fn rotated_disks_are_known_by_identity_and_each_gets_the_latest_point() {
     done(&fabric, &["point", "delete", &first.point_id]);
     collected(&fabric).await;
     refused(&fabric, &["restore", "--point", &first.point_id], "outrider target retrieve usb");
+    swap(&other_slot, &safe);
+    swap(&fabric.dir().join("other safe"), &slot);
+    let retrieve = words("retrieve usb --wait --timeout 2m --point", &[&first.point_id]);
+    refused(&fabric, &retrieve, "waiting for disk");
+    let shown = target(&fabric, "show usb", &[]);
+    assert_eq!(shown["target"]["retrievals"][0]["waits_for_disks"][0], "usb0");
+    swap(&safe, &other_slot);
     assert_comes_back(&fabric, "usb", &first).await;
+
+    let third = next_point(&fabric, 3).await;
+    done(&fabric, &copy);
+    assert_eq!(listed(&fabric, "usb").iter().filter(|id| **id == third.point_id).count(), 2);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_later_suspicion_reaches_the_copy_and_comes_back_with_it() {
+    let mut fabric = Fabric::start(quick("1s")).await;
+    let sound = backed_up(&fabric, 4 * MIB).await;
+    let (nas, kit) = (fabric.dir().join("nas"), fabric.recovery_kit().await);
+    target(&fabric, "add nas --dry-run", &[text(&nas)]);
+    assert!(!nas.exists());
+    target(&fabric, "add nas", &[text(&nas)]);
+    target(&fabric, "policy add p --group nightly --to nas --schedule", &["every 300d"]);
+    let suspect = next_point(&fabric, 2).await;
+    target(&fabric, "copy nas --wait --timeout 2m", &[]);
+    fabric.lab.set_fault(Fault::new(FaultKind::HideChanges)).await.expect("in force");
+    fabric.write(VM, 4 * MIB, 3).await;
+    fabric.operator.backed_up(VM, BackupKind::Full).await;
+    done(&fabric, &["point", "delete", &suspect.point_id]);
+    collected(&fabric).await;
+
+    let from = ["--from", text(&nas), "--kit", text(&kit)];
+    eventually("the target has the mark", async || {
+        let points = done(&fabric, &[&["point", "list"][..], &from].concat())["points"].take();
+        let marks = [0, 1].map(|place| points[place]["suspicion"] != "");
+        (marks == [false, true]).then_some(()).ok_or(points.to_string())
+    })
+    .await;
+    let latest = target(&fabric, "retrieve nas --dry-run --vm", &[VM]);
+    assert_eq!(latest["point"]["point_id"], sound.point_id);
+    let back = target(&fabric, "retrieve nas --wait --timeout 2m --point", &[&suspect.point_id]);
+    let id = back["retrieval"]["retrieved_as"].as_str().expect("an id");
+    assert!(fabric.operator.point(VM, id).await.suspicion.contains("may lack writes"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -426,3 +426,35 @@ fn a_schedule_that_a_wrong_clock_has_planned_runs_now() {
     s.back_up();
     let [] = s.round();
 }
+
+#[test]
+fn no_restart_ends_the_alarm_about_a_hung_folder() {
+    let mut s = Scene::new();
+    let point = s.back_up();
+    let [copy] = s.round();
+    s.end(&copy, &[], rpc::TargetJobOutcome { is_stalled: true, ..failure(true) });
+    let [] = s.round();
+    s.leader.detach_storage(&copy.node);
+    let [_] = s.round();
+    assert!(s.has_alarm(AlarmCode::TargetFailing));
+    s.leader.controllers = Controllers::new(1, &s.leader.settings, s.leader.now());
+    s.leader.attach_storage("s1");
+    let [copy] = s.round();
+    assert!(s.has_alarm(AlarmCode::TargetFailing));
+    s.end(&copy, &[point], Default::default());
+    let [] = s.round();
+    assert!(!s.has_alarm(AlarmCode::TargetFailing));
+}
+
+#[test]
+fn an_unknown_point_without_a_readable_root_is_listed_as_damaged() {
+    let (mut s, unknown) = (Scene::new(), PointId::random());
+    let (job, _) = s.maintain();
+    s.end(
+        &job,
+        &[],
+        rpc::TargetJobOutcome { damaged: vec![unknown.to_string()], ..Default::default() },
+    );
+    let [_rebuild] = s.round();
+    assert!(s.repository().found_damage && s.has_alarm(AlarmCode::CopyDamaged));
+}

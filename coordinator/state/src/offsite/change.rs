@@ -187,6 +187,12 @@ impl OffsiteChange {
                     format!("{} to {name}", Vec::from_iter(vms).join(", ")),
                 )
             }
+            TargetChange::Update { repository, update: CopyUpdate::Enrolled { label, .. } } => {
+                match label.as_str() {
+                    "" => ("accept local folder", name),
+                    label => ("enroll disk", format!("{label} ({repository}) for {name}")),
+                }
+            }
             TargetChange::Queue { .. }
             | TargetChange::GiveUp { .. }
             | TargetChange::Update { .. }

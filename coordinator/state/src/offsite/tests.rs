@@ -1,6 +1,7 @@
 mod backlog;
 mod coverage;
 mod streams;
+mod verdicts;
 
 use outrider_proto::ids::CleanupTaskId;
 
@@ -47,6 +48,10 @@ impl Scene {
 
     fn change(&mut self, change: TargetChange) {
         assert_eq!(self.w.apply(change.of(self.target)), Outcome::Done);
+    }
+
+    fn update(&mut self, update: CopyUpdate) {
+        self.change(TargetChange::Update { repository: String::new(), update });
     }
 
     fn add_target_again(&mut self) {

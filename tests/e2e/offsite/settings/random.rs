@@ -18,7 +18,7 @@ const COMMANDS: &[&str] = &[
      |--skip-page-files|--lock-for ?d|--own-keys",
     "group edit g# --only-for vm# --no-quiesce|--accept-incomplete",
     "standby enable g# --to-host beta|--switch a?=b?|--volume *=/v?|--max-lag ?h|--test-every ?d",
-    "target add t# FOLDER/#|--verify-every ?d",
+    "target add --allow-local t# FOLDER/#|--verify-every ?d",
     "target policy add p# --group g# --to t# --keep-weekly ?|--keep-daily ?",
     "host limit alpha --jobs ?|--backups ?GiB|--restores ?GiB",
     "|vm exclude-disk vm# 2",

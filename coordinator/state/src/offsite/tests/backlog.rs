@@ -22,10 +22,6 @@ impl Scene {
         all
     }
 
-    fn update(&mut self, update: CopyUpdate) {
-        self.change(TargetChange::Update { repository: String::new(), update });
-    }
-
     /// Points whose commits no policy has seen.
     fn unseen(&mut self, count: usize) -> Vec<PointId> {
         let offsite = std::mem::take(&mut self.w.state.offsite);

@@ -4,6 +4,7 @@ use std::path::Path;
 
 use outrider_offsite::{OffsiteError, Repository, TargetConfig, initialize};
 use outrider_proto::record::{Header, Record};
+use outrider_proto::rpc::CopyNote;
 use outrider_proto::target::{TargetUrl, Usage};
 use tempfile::TempDir;
 
@@ -253,4 +254,17 @@ async fn rotated_disks_are_known_by_identity_wherever_they_are_mounted() {
     let folder = TargetConfig { url: TargetUrl::Folder(path("new").display().to_string()), ..set };
     assert!(matches!(initialize(&folder).await, Err(OffsiteError::NotConnected { .. })));
     assert!(matches!(initialize(&locked(folder, DAY)).await, Err(OffsiteError::Settings { .. })));
+}
+
+#[tokio::test]
+async fn notes_stay_for_as_long_as_their_point() {
+    let (_dir, config) = folder().await;
+    let (repository, point) = (open(&config).await, TestPoint::range(0..10));
+    point.copy(&repository).await;
+    let notes = [CopyNote { point_id: point.id().to_string(), revision: 7, ..Default::default() }];
+    repository.save_notes(&notes).await.unwrap();
+    repository.maintain(&[], None).await.unwrap();
+    assert_eq!(repository.notes(Some(point.id())).await.unwrap(), notes);
+    repository.maintain(&[point.id()], None).await.unwrap();
+    assert_eq!(repository.notes(None).await.unwrap(), []);
 }
