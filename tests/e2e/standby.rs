@@ -229,6 +229,11 @@ async fn a_host_fails_over_alone_and_both_branches_are_kept_apart() {
     let mut sites = Sites::with_standby("").await;
     let first = sites.fabric.operator.points("web").await.remove(0);
     sites.second.agent.kill();
+    let config = std::fs::read_to_string(sites.fabric.dir().join("node-dr1.toml")).expect("read");
+    let config: outrider_node::Config = toml::from_str(&config).expect("a configuration");
+    // The agent may not have needed that folder yet.
+    std::fs::create_dir_all(&config.scratch_dir).expect("created");
+    std::fs::remove_dir_all(&config.scratch_dir).expect("cleared");
     let missed = sites.back_up(2).await;
     reaches(&sites.fabric, "unreachable").await;
     assert_eq!(sites.on_its_host("--failover web")["standbys"][0]["state"], "failed-over");

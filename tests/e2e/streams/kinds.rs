@@ -1,14 +1,17 @@
 //! Each kind of workload is offered what works for it, and owes only that.
 
 use outrider_proto::rpc;
+use outrider_tests::browser::{self, Browser};
 use outrider_tests::command::done;
 use outrider_tests::{Plan, eventually};
 use serde_json::json;
 
 use super::{GUEST, Site};
+use crate::console::browser::{log_in, picture};
+use crate::console::http::{console, user};
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_group_of_mixed_kinds_runs_is_tested_and_meets_its_objective() {
+/// The group `all` has backed up a VM, a database, and a stream that a program sends.
+async fn mixed_site() -> Site {
     let site = Site::start(Plan::default(), "streams.main.command = ['/bin/echo', 'base']").await;
     let fabric = &site.fabric;
     fabric.vm("web", "alpha", 4 << 20).await;
@@ -18,6 +21,13 @@ async fn a_group_of_mixed_kinds_runs_is_tested_and_meets_its_objective() {
         outrider postgres archive --name main 00000002.history
         outrider group create all --vm web --vm main --vm dump --max-restore-age 1d
         outrider backup run --group all --wait");
+    site
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_group_of_mixed_kinds_runs_is_tested_and_meets_its_objective() {
+    let site = mixed_site().await;
+    let fabric = &site.fabric;
     for (name, kind, actions) in [
         ("dump", "stream", "forget read_stream test_restore"),
         ("main", "database", "back_up forget read_stream replay_log test_restore"),
@@ -45,4 +55,32 @@ async fn a_group_of_mixed_kinds_runs_is_tested_and_meets_its_objective() {
     let jobs = fabric.operator.jobs("later").await;
     let has_read_all = |job: &rpc::Job| job.stats.is_some_and(|stats| stats.read_bytes == 5);
     assert!(jobs.len() == 2 && jobs.iter().all(has_read_all), "{jobs:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_console_offers_each_kind_only_its_own_actions() {
+    if !browser::is_there() {
+        return;
+    }
+    let mut site = mixed_site().await;
+    let password = user(&site.fabric, "Ann", "admin").await;
+    let browser = Browser::open(1366, 900, false);
+    log_in(&browser, console(&mut site.fabric, 0).await, "Ann", &password).await;
+    browser.visit("vms");
+    browser.shows("5 B").await;
+    let restores = "return document.querySelectorAll('td a[href^=\"#/restore\"]').length";
+    assert_eq!(browser.script(restores), Ok(json!(1)));
+    picture(&browser, "kinds");
+
+    browser.press("main.wal").await;
+    let page = browser.shows("postgres fetch --name main %f").await;
+    assert!(!page.contains("Back up now") && !page.contains("--to -"), "{page}");
+    picture(&browser, "wal-archive");
+
+    browser.visit("vms/dump");
+    browser.shows("--to -").await;
+    picture(&browser, "stream");
+    browser.press("Test now").await;
+    browser.click("//dialog//button[@type='submit']").await;
+    browser.shows("data was read and checked").await;
 }
