@@ -108,7 +108,8 @@ impl OperatorService {
         self.leader.member().replica().read(look)
     }
 
-    async fn propose(&self, change: Change) -> Result<Outcome, Status> {
+    /// Makes a change together with its audit entry.
+    pub async fn propose(&self, change: Change) -> Result<Outcome, Status> {
         match self.leader.propose(change).await {
             Ok(Outcome::Refused(refusal)) => Err(super::refused(&refusal)),
             Ok(outcome) => Ok(outcome),
