@@ -77,17 +77,6 @@ impl Settings {
             all.add(&object, "groups", group_names(state, &token.groups));
             all.add(&object, "expires", moment(token.expires_ms));
         }
-        for (name, host) in &state.hosts {
-            let object = format!("hosts/{name}");
-            all.add(&object, "backup_limit", host.backup_limit);
-            all.add(&object, "restore_limit", host.restore_limit);
-            all.add(&object, "job_limit", host.job_limit);
-        }
-        for (name, guest) in &state.guests {
-            let object = format!("guests/{name}");
-            all.add(&object, "quota", guest.quota);
-            all.add(&object, "vm", guest.vm.as_ref().map(ToString::to_string));
-        }
         let storage = &state.storage;
         let current = (storage.layout.replicas, storage.layout.min_durable);
         let (copies, min_durable) = storage.desired.replicas.unwrap_or(current);
@@ -113,14 +102,10 @@ impl Settings {
 
     fn add_exported(&mut self, state: &State, other: &State) {
         let mut document = crate::settings::export(state);
-        // These are added with their groups and hosts.
-        (document.standby_policies, document.hosts) = Default::default();
         let exported = std::mem::take(&mut document.groups);
         for (id, group) in &state.groups {
-            let standby = state.standbys.policies.get(id);
             if other.groups.get(id) == Some(group)
                 && other.retention.rules.get(id) == state.retention.rules.get(id)
-                && other.standbys.policies.get(id) == standby
             {
                 continue;
             }
@@ -129,16 +114,16 @@ impl Settings {
             let object = format!("groups/{name}");
             self.add(&object, "", exported.iter().find(|it| it.name == group.name));
             self.add(&object, "paused", group.paused.is_some());
-            self.add(&object, "standby", standby);
         }
         let Value::Object(sections) = json(document) else { return };
         for (section, content) in sections {
-            let Value::Array(objects) = content else {
-                self.flatten(&section, "", content);
-                continue;
+            let name_of = |object: &Value| object["name"].as_str().unwrap_or_default().to_owned();
+            let objects = match content {
+                Value::Array(list) => list.into_iter().map(|one| (name_of(&one), one)).collect(),
+                Value::Object(by_name) => Vec::from_iter(by_name),
+                single => vec![(String::new(), single)],
             };
-            for object in objects {
-                let name = object["name"].as_str().unwrap_or_default();
+            for (name, object) in objects {
                 self.flatten(&format!("{section}/{name}"), "", object);
             }
         }
