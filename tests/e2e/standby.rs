@@ -12,6 +12,7 @@ use outrider_tests::{Fabric, Plan, eventually};
 use serde_json::Value;
 
 use crate::docs::reader::Reader;
+use crate::monitoring::notifications::{http, message, server};
 
 const RUNNING: u16 = 2;
 
@@ -271,6 +272,8 @@ async fn a_group_fails_over_to_earlier_points_in_the_order_of_its_map() {
     holds(&sites.fabric, "web", &sites.back_up(3).await).await;
     sites.fabric.agent("alpha").kill();
     let (fabric, map) = (&sites.fabric, sites.fabric.dir().join("map.csv"));
+    let (webhook, calls) = server(http);
+    run(fabric, &format!("notification add-webhook chat --url http://{webhook}/ --restores"));
     host_is_lost(fabric, "alpha").await;
     std::fs::write(&map, "vm,order,delay\ndb,2,1s\nweb,1,\n").expect("written");
     let ended = run(
@@ -285,6 +288,7 @@ async fn a_group_fails_over_to_earlier_points_in_the_order_of_its_map() {
     assert!(db >= web + 1000, "{ended}");
     fabric.assert_disks_are(&sites.second.lab.vm("web").await.expect("a VM"), &earlier).await;
     reaches(fabric, "failed-over").await;
+    message(&calls, "The failover of").await;
     refuses(fabric, "standby failback --group gold", "alpha is not connected");
 }
 

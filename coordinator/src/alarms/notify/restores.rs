@@ -1,10 +1,11 @@
-//! Reports restores and test restores that have ended, so that operators need not watch a long one.
+//! Reports restores, failovers and their tests that have ended, so that nobody has to watch them.
 
 use outrider_api::jobs::Job;
 use outrider_proto::ids::JobId;
 use outrider_proto::rpc;
 use outrider_state::State;
-use outrider_state::jobs::{JobKind, JobStage};
+use outrider_state::jobs::{JobKind, JobStage, Work};
+use outrider_state::standby::Step;
 
 use super::news::{Attachment, MAX_NAMED, Message};
 use super::payload::Notification;
@@ -32,14 +33,16 @@ impl Notifier {
             (self.leader.outlook(), self.leader.member().replica().read(State::clone));
         let mut jobs = state.jobs.ended_since(&line.jobs);
         jobs.retain(|job| {
-            let kind = job.work.kind();
-            (restores && kind.is_recovery() || tests && kind == JobKind::TestRestore)
+            reported_as(&job.work)
+                .is_some_and(|(_, is_test)| if is_test { tests } else { restores })
                 && matches!(job.stage, JobStage::Ended { at_ms, .. } if at_ms > since)
         });
         let ended: Vec<_> =
             jobs.iter().map(|job| (self.describe_job)(&state, &outlook, job)).collect();
         if let Some(last) = ended.iter().map(|job| job.ended_unix_ms).max() {
-            let mut message = message(&ended, &self.leader.settings().fabric.to_string());
+            let kinds = jobs.iter().filter_map(|job| Some(reported_as(&job.work)?.0));
+            let mut message =
+                message(&ended, &Vec::from_iter(kinds), &self.leader.settings().fabric.to_string());
             let tests = jobs.iter().filter(|job| job.test_restore().is_some());
             let tests = tests.map(|job| (job.vm_name.clone(), job.id)).collect();
             self.attach_screenshots(line, &mut message, tests).await;
@@ -73,18 +76,30 @@ impl Notifier {
     }
 }
 
-fn message(jobs: &[rpc::Job], fabric: &str) -> Message {
-    let is_test = |job: &rpc::Job| job.job_type() == rpc::JobType::TestRestore;
-    let kind = if jobs.iter().all(is_test) { "test restore" } else { "restore" };
+/// What a message calls this work, and whether it is a test. `None` if it is not reported.
+fn reported_as(work: &Work) -> Option<(&'static str, bool)> {
+    match work {
+        Work::Standby(job) if job.step == Step::Activate => Some(("failover", false)),
+        Work::Standby(job) if job.step == Step::StartOriginal => Some(("switchback", false)),
+        Work::Standby(job) if job.step == Step::Test => Some(("test failover", true)),
+        _ if work.kind() == JobKind::TestRestore => Some(("test restore", true)),
+        _ => work.kind().is_recovery().then_some(("restore", false)),
+    }
+}
+
+fn message(jobs: &[rpc::Job], kinds: &[&str], fabric: &str) -> Message {
+    let common = kinds.first().filter(|first| kinds.iter().all(|kind| kind == *first));
+    let kind = common.unwrap_or(&"restore");
     let subject = match jobs {
         [job] => format!("Outrider: {kind} of {:?}: {}", job.vm_name, job.state),
         _ => format!("Outrider: {} {kind}s have ended", jobs.len()),
     };
-    let lines = jobs.iter().take(MAX_NAMED).map(|job| {
+    let lines = jobs.iter().zip(kinds).take(MAX_NAMED).map(|(job, kind)| {
         let rpc::Job { vm_name, target_name, state, reason, job_id, .. } = job;
-        let what = match is_test(job) {
-            true => format!("Test restore of {vm_name:?}"),
-            false => format!("{vm_name:?} as {target_name:?}"),
+        let what = match *kind {
+            "restore" => format!("{vm_name:?} as {target_name:?}"),
+            "test restore" => format!("Test restore of {vm_name:?}"),
+            _ => format!("The {kind} of {vm_name:?}"),
         };
         format!("{what}: {state}. {reason}\n  Details: `outrider job show {job_id}`\n")
     });
