@@ -38,6 +38,8 @@ async fn a_group_of_mixed_kinds_runs_is_tested_and_meets_its_objective() {
         assert_eq!(shown["actions"], json!(Vec::from_iter(actions.split(' '))));
         assert!(shown["size_bytes"].as_u64() > Some(0), "{shown}");
     }
+    assert!(!site.sh("outrider job list").contains("main.wal"));
+    assert_eq!(fabric.operator.jobs("main.wal").await.len(), 1);
     site.sh("outrider verify restore --group all");
     site.fails("outrider verify restore --vm main.wal >&2", "has no test restore");
 

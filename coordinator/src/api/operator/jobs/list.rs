@@ -5,6 +5,7 @@ use std::collections::{BTreeSet, BinaryHeap};
 use outrider_api::text;
 use outrider_proto::ids::{JobId, VmKey};
 use outrider_proto::rpc;
+use outrider_proto::workload::HistoryShape;
 use outrider_state::State;
 use outrider_state::jobs::log::{StorageJob, StorageJobKind};
 use outrider_state::jobs::{Job, JobEnd, JobStage};
@@ -71,7 +72,7 @@ impl JobFilter {
         let may_be_in_state = match job.stage {
             JobStage::Pending { .. } => ["", "pending"].contains(&self.state.as_str()),
             JobStage::Leased(_) => true,
-            JobStage::Ended { end, .. } => self.takes_end(end),
+            JobStage::Ended { end, .. } => self.takes_end(end, Some(&job.vm)),
         };
         may_be_in_state
             && job.created_ms >= self.since_ms
@@ -83,7 +84,7 @@ impl JobFilter {
 
     fn takes_storage_job(&self, job: &StorageJob) -> bool {
         !self.hosts_only
-            && job.end.is_none_or(|(end, _)| self.takes_end(end))
+            && job.end.is_none_or(|(end, _)| self.takes_end(end, job.vm.as_ref()))
             && job.started_ms >= self.since_ms
             && ["", text::job_type(job_type(job.kind))].contains(&self.kind.as_str())
             && self
@@ -93,8 +94,13 @@ impl JobFilter {
             && ["", &job.node].contains(&self.host.as_str())
     }
 
-    fn takes_end(&self, end: JobEnd) -> bool {
-        self.state.is_empty() || self.state.starts_with(end_name(end))
+    /// The files of a log would displace all other jobs, so their successes have to be asked for.
+    fn takes_end(&self, end: JobEnd, vm: Option<&VmKey>) -> bool {
+        let is_log = |vm: &VmKey| vm.profile().history == HistoryShape::Log;
+        let is_routine = end == JobEnd::Completed
+            && vm.is_some_and(is_log)
+            && self.vms.as_ref().is_none_or(|vms| vms.iter().any(|vm| !is_log(vm)));
+        self.state.is_empty() && !is_routine || self.state.starts_with(end_name(end))
     }
 }
 
