@@ -85,4 +85,19 @@ async fn the_console_offers_each_kind_only_its_own_actions() {
     browser.press("Test now").await;
     browser.click("//dialog//button[@type='submit']").await;
     browser.shows("data was read and checked").await;
+
+    browser.visit(&format!("hosts/{GUEST}"));
+    browser.press("Set VM and quota").await;
+    browser.fill("vm", "web").await;
+    browser.fill("quota", "200").await;
+    browser.click("//dialog//button[@type='submit']").await;
+    let web = site.fabric.seen("web").await.id.to_string();
+    assert!(browser.shows("200.0 GiB").await.contains(&web.to_lowercase()));
+    picture(&browser, "guest");
+    browser.visit("hosts");
+    browser.press("Add a guest").await;
+    browser.fill("name", "db2").await;
+    browser.click("//dialog//button[@type='submit']").await;
+    browser.shows("node install --join").await;
+    assert!(site.sh("outrider fabric token list").contains("guest:db2"));
 }

@@ -40,6 +40,17 @@ async function add(role, title, introduction) {
   if (created) await watch(title, created, realm.read());
 }
 
+/** The name in its certificate makes a host a guest. */
+export const GUEST_PREFIX = "guest:";
+
+export async function addGuest() {
+  const [title, name] = [t("join.addGuest"), text("name", t("name"), "", { pattern: REALM, required: true })];
+  const vm = text("vm", t("join.guestVm"));
+  const submit = () => ask("POST", "/join-tokens", { role: "node", name: GUEST_PREFIX + name.read(), vm: vm.read() });
+  const created = await dialog({ title, text: t("join.guestText"), content: [name.element, vm.element], yes: t("join.createLine"), submit });
+  if (created) await watch(title, created);
+}
+
 /** Lets another machine take the name of this host. */
 export async function replaceHost(/** @type {Api.Host} */ { name, realm, hypervisor }) {
   const title = t("join.replace", { name });

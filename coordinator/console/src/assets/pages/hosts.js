@@ -3,10 +3,10 @@
 import { Failure, ask } from "../api.js";
 import { confirm, dialog } from "../dialog.js";
 import { h } from "../dom.js";
-import { number, part, request } from "../form.js";
+import { number, part, request, text } from "../form.js";
 import { bytes } from "../format.js";
-import { addHosts, openTokens, replaceHost, tokenList } from "../join.js";
-import { action, badge, card, empty, facts, field, may, option, pageTitle, problem, when } from "../parts.js";
+import { GUEST_PREFIX, addGuest, addHosts, openTokens, replaceHost, tokenList } from "../join.js";
+import { action, badge, card, empty, facts, field, may, option, pageTitle, problem, vmName, when } from "../parts.js";
 import { definePage, frame } from "../routes.js";
 import { table } from "../table.js";
 /** @import { Column } from "../table.js" */
@@ -14,6 +14,7 @@ import { t, word } from "../texts.js";
 import "../texts/hosts.js";
 
 const MIB = 2 ** 20;
+const GIB = 2 ** 30;
 const MAX_WAITS = 10;
 
 const path = (host) => /** @type {const} */ (`/hosts/${encodeURIComponent(host.name)}`);
@@ -55,7 +56,7 @@ export const hosts = definePage({
     return { ...list, tokens };
   },
   render({ hosts: all, tokens }) {
-    const add = may("admin") && action(t("join.addHost"), addHosts, { kind: "primary" });
+    const add = may("admin") && [action(t("join.addHost"), addHosts, { kind: "primary" }), action(t("join.addGuest"), addGuest)];
     /** @type {Column<Api.Host>[]} */
     const columns = [
       { title: t("host"), main: true, sort: (host) => host.name, cell: (host) => h("a", { class: "name", href: `#${path(host)}` }, host.name) },
@@ -106,6 +107,19 @@ async function remove(/** @type {Api.Host} */ host) {
   if (removed) location.hash = "#/hosts";
 }
 
+function guestCard(/** @type {Api.Host} */ host) {
+  const edit = async () => {
+    const fields = [text("vm", t("join.guestVm"), host.vm), number("quota", t("hosts.quota"), host.quota, { unit: GIB, max: 1e6, placeholder: t("hosts.unlimited") })];
+    const submit = () => ask("POST", `${path(host)}/limit`, request(fields, false));
+    if (await dialog({ title: t("hosts.editGuest"), content: fields.map((one) => one.element), yes: t("save"), submit })) frame.reload();
+  };
+  const shown = [
+    [t("vm"), host.vm ? vmName(host.vm, host.vm) : t("none")],
+    [t("hosts.quota"), host.quota ? bytes(host.quota) : t("hosts.unlimited")],
+  ];
+  return card(t("hosts.guest"), facts(shown), h("p", { class: "buttons" }, action(t("hosts.editGuest"), edit)));
+}
+
 function maintenance(/** @type {Api.Host} */ host) {
   const begin = async () => (await dialog({ title: t("hosts.drainTitle", { name: host.name }), text: t("hosts.drainText"), yes: t("hosts.drain") })) && drain(host);
   const keep = () => ask("POST", `${path(host)}/retire`, { cancel: true }).then(() => frame.reload());
@@ -114,6 +128,7 @@ function maintenance(/** @type {Api.Host} */ host) {
   return h(
     "div",
     { class: "cards" },
+    host.name.startsWith(GUEST_PREFIX) && guestCard(host),
     card(t("hosts.limits"), h("p", null, limits(host)), buttons(action(t("hosts.setLimits"), () => editLimits([host])))),
     card(t("hosts.takeOut"), h("p", null, t("hosts.takeOutText")), buttons(draining, action(t("hosts.remove"), () => remove(host)))),
     card(t("hosts.replace"), h("p", null, t("hosts.replaceText")), buttons(action(t("hosts.replace"), () => replaceHost(host)))),

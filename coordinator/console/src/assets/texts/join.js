@@ -4,6 +4,9 @@ import { addTexts } from "../texts.js";
 
 addTexts({
   "join.addHost": ["Add a host", "Host hinzufügen", "添加主机"],
+  "join.addGuest": ["Add a guest", "Gast hinzufügen", "添加来宾"],
+  "join.guestText": ["A guest is an agent in a VM or on a physical server. It is trusted only with its own backups.", "Ein Gast ist ein Agent in einer VM oder auf einem physischen Server. Er hat nur Zugriff auf seine eigenen Sicherungen.", "来宾是虚拟机或物理服务器中的代理，只能访问自己的备份。"],
+  "join.guestVm": ["VM that it runs in, if any", "VM, in der er läuft, falls vorhanden", "所在的虚拟机（如有）"],
   "join.addNode": ["Add a storage node", "Speicherknoten hinzufügen", "添加存储节点"],
   "join.hostText": ["Copy the program outrider to the host. You get one line to paste there, which installs the agent as a service. In a cluster, every host needs it.", "Kopieren Sie das Programm outrider auf den Host. Sie erhalten eine Zeile zum Einfügen, die den Agenten als Dienst installiert. In einem Cluster braucht ihn jeder Host.", "将 outrider 程序复制到主机。您将得到一行命令，粘贴后即可把代理安装为服务。集群中的每台主机都需要安装。"],
   "join.nodeText": ["Install Outrider's package on the machine. You get one line to paste there. The new node keeps no data until you rebalance.", "Installieren Sie das Outrider-Paket auf dem Rechner. Sie erhalten eine Zeile zum Einfügen. Der neue Knoten erhält erst Daten, wenn Sie neu verteilen.", "在机器上安装 Outrider 软件包。您将得到一行可粘贴的命令。重新均衡之前，新节点不保存数据。"],
