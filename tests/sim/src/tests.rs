@@ -137,3 +137,11 @@ fn workloads_of_all_kinds_keep_their_protection() {
         assert!(reached.contains(*state), "no story has reached this: {state}");
     }
 }
+
+#[test]
+fn the_review_notices_a_workload_that_has_left_its_group() {
+    let shape = generate((0..).find(|seed| has_workloads(*seed)).unwrap()).shape;
+    let steps = vec![Step::Operator(Command::LeaveGroup { group: 0, vm: 0 })];
+    let run = StoryRun::of(Story { shape, steps }).to_string();
+    assert!(run.contains("vm0 has lost its group"), "{run}");
+}

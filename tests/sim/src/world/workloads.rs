@@ -25,6 +25,12 @@ use crate::story::{Command, GUEST, WorkloadEvent};
 const INVARIANT: &str = "no event lessens a workload's protection unannounced";
 const ROUND_TIME: Duration = Duration::from_secs(2);
 const MAX_ROUNDS: u32 = 60;
+/// Each loss with the alarm that announces it. No alarm excuses another loss.
+const ANNOUNCEMENTS: [(&str, &str); 3] = [
+    ("group", "backup-missing"),
+    ("retention policy", "backup-missing"),
+    ("standby", "standby-not-ready"),
+];
 const VM: &str = "vm0";
 
 /// A workload as it really is.
@@ -145,21 +151,19 @@ impl World {
                 ("standby", name != VM || standby.is_some_and(|it| !it.point_id.is_empty())),
                 ("guest", name != VM || link == Some(&key)),
             ];
-            // A failed backup says nothing about a lost setting.
-            let is_announced = alarms
-                .iter()
-                .any(|it| it.object == format!("vm/{key}") && it.code != "backup-failing");
-            match demands.into_iter().find(|(_, holds)| !holds) {
-                Some((what, _)) if is_announced => {
-                    self.recorder.tell(format!("{name} lacks its {what}: {alarms:?}"))
-                }
-                Some((what, _)) => {
-                    return Err(Status::aborted(format!("{name} has lost its {what}: {alarms:?}")));
-                }
-                None if standby.is_some_and(|it| it.active_vm == id) => {
-                    self.recorder.reach("a failed-over VM was reviewed")
-                }
-                None => {}
+            let is_announced = |what: &str| {
+                let mut own = alarms.iter().filter(|alarm| alarm.object == format!("vm/{key}"));
+                own.any(|alarm| {
+                    ANNOUNCEMENTS.iter().any(|(loss, code)| *loss == what && alarm.code == *code)
+                })
+            };
+            if let Some((what, _)) =
+                demands.into_iter().find(|&(what, holds)| !holds && !is_announced(what))
+            {
+                return Err(Status::aborted(format!("{name} has lost its {what}: {alarms:?}")));
+            }
+            if standby.is_some_and(|it| it.active_vm == id) {
+                self.recorder.reach("a failed-over VM was reviewed");
             }
         }
         Ok(())
