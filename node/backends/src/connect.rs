@@ -62,7 +62,9 @@ pub(crate) async fn connect(
             };
             let files = Arc::new(LabFiles::new(&lab.address, config.name.clone()));
             Ok(hypervisor(
-                HyperV::new(Arc::new(wmi), files, config.jobs.clone()).with_config(config.hyperv),
+                HyperV::new(Arc::new(wmi), files, config.jobs.clone())
+                    .with_config(config.hyperv)
+                    .in_realm(&config.realm),
             ))
         }
     }
@@ -110,7 +112,9 @@ fn this_host(config: &Config) -> Result<Backend, NodeError> {
     let wmi = outrider_wmi::com::ComWmi::start().map_err(|e| NodeError::Hypervisor(e.into()))?;
     let files = Arc::new(outrider_wmi::files::WindowsFiles::new());
     Ok(hypervisor(
-        HyperV::new(Arc::new(wmi), files, config.jobs.clone()).with_config(config.hyperv),
+        HyperV::new(Arc::new(wmi), files, config.jobs.clone())
+            .with_config(config.hyperv)
+            .in_realm(&config.realm),
     ))
 }
 

@@ -37,6 +37,7 @@ use outrider_hypervisor::{
     BootTest, CheckpointTrees, DiskAttachment, FailoverCluster, GuardianStore, GuestFileCopy,
     Hypervisor, InstantRecovery, PlannedVms, SavedState, StandbyHost,
 };
+use outrider_proto::windows_names::ClusterName;
 use outrider_wmi::Wmi;
 use outrider_wmi::files::HostFiles;
 
@@ -47,6 +48,7 @@ pub struct HyperV {
     cluster: cluster::Cluster,
     files: Arc<dyn HostFiles>,
     config: HyperVConfig,
+    realm: Option<ClusterName>,
     disk_cache: Arc<inventory::disks::DiskCache>,
     exports: Arc<instant_recovery::Exports>,
 }
@@ -61,6 +63,7 @@ impl HyperV {
             provider,
             files,
             config: HyperVConfig::default(),
+            realm: None,
             disk_cache: Arc::default(),
             exports: Arc::default(),
         }
@@ -68,6 +71,12 @@ impl HyperV {
 
     fn with_cached_cluster(&self) -> Self {
         Self { cluster: self.cluster.cached(), ..self.clone() }
+    }
+
+    /// Lets it recognize the recovery points of its own cluster.
+    #[must_use]
+    pub fn in_realm(self, realm: &str) -> Self {
+        Self { realm: Some(realm.into()), ..self }
     }
 
     /// Replaces the default settings.

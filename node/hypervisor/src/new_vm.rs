@@ -29,6 +29,8 @@ pub struct NewVm {
     pub takes_over: bool,
     /// The VM that was backed up; `None` if the VM is defined from its own files.
     pub original: Option<OriginalVm>,
+    /// The realm in which that VM ran.
+    pub original_realm: String,
     /// The VM of this host that it replaces.
     pub replaces: Option<VmGuid>,
     /// Disk files by slot.

@@ -46,6 +46,7 @@ impl RestoreInputs<'_> {
                 guid: manifest.vm.guid,
                 ran_here: machine.host.is_empty() || machine.host == self.host,
             }),
+            original_realm: manifest.vm.realm.clone(),
             replaces: target.replaces,
             disks: disks_of(None),
             from_own_files: false,

@@ -144,7 +144,8 @@ impl<'a> RestoreInputs<'a> {
         match cluster.owner_of(guid).await? {
             Some(owner) if !here && NodeName::from(owner.as_str()) != this => {
                 Err(JobError::TargetTaken(format!(
-                    "VM {:?} ({guid}) runs on host {owner}: restore it there, or with a new GUID here",
+                    "VM {:?} ({guid}) runs on the cluster node {owner}: restore it there, or \
+                     with a new GUID here",
                     self.manifest.vm_name
                 )))
             }

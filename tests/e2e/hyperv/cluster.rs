@@ -3,13 +3,14 @@
 use std::sync::Arc;
 
 use outrider_hypervisor::{HostInventory, InventoryEvent};
-use outrider_lab::{CreateVm, Fault, FaultKind, HostSetup, MigrationKind};
+use outrider_lab::{CreateVm, Fault, FaultKind, HostSetup, MigrationKind, NicSetup, VmSetup};
 use outrider_node::restore::standby::LocalStandbys;
 use outrider_process::doctor::Verdict;
 use outrider_process::runtime::clock::SystemClock;
 use outrider_proto::ids::{JobId, VmGuid};
 use outrider_proto::rpc::{BackupKind, StandbyPhase};
 use outrider_proto::standby::standby_name;
+use outrider_tests::restores::{copy_to, restored};
 use outrider_tests::{Fabric, Plan};
 
 use super::fixture::{DEADLINE, Job, MIB, World, times, work};
@@ -24,6 +25,18 @@ async fn vms_are_followed_between_nodes_with_other_names_than_their_hosts() {
         fabric.agent(host).restart();
     }
     fabric.vm("web", "alpha", 4 * MIB).await;
+    let nic = NicSetup { static_mac: Some("00155D0A0B0C".into()), ..NicSetup::on("External") };
+    fabric.vm("db", "alpha", 4 * MIB).await;
+    fabric
+        .lab
+        .set_up_vm("db", VmSetup { nics: vec![nic], ..VmSetup::default() })
+        .await
+        .expect("set up");
+    let point = fabric.operator.backed_up("db", BackupKind::Full).await;
+    fabric.lab.delete_vm("db").await.expect("deleted");
+    let job = restored(&fabric, copy_to(&point, "beta", "db2")).await;
+    assert!(fabric.seen("db2").await.nics[0].1.is_some(), "its original is gone: {job:?}");
+
     fabric.lab.migrate("web", "beta", MigrationKind::Live).await.expect("it moves");
     fabric.operator.placed_on("web", "beta").await;
     fabric.operator.backed_up("web", BackupKind::Full).await;

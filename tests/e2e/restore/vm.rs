@@ -417,7 +417,7 @@ async fn a_guid_is_not_kept_while_its_vm_runs_on_another_host() {
     };
     let job = restored(&fabric, request).await;
     assert_eq!(job.error_code, "OUT-N-0005", "{job:?}");
-    assert!(job.reason.contains("alpha"), "it says where: {job:?}");
+    assert!(job.reason.contains("node Alpha"), "it says where: {job:?}");
     assert_eq!(files_of_restores(&fabric), before, "nothing was written");
 }
 

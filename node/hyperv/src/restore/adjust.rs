@@ -52,7 +52,8 @@ impl HyperV {
         }
         let cluster = self.cluster.view().await?;
         let ran_in_cluster = new.machine.group.is_some()
-            && cluster.members.contains(&new.machine.host.as_str().into());
+            && cluster.members.contains(&cluster.this)
+            && self.realm.as_ref().is_some_and(|it| it.is(&new.original_realm));
         Ok(!(original.ran_here || ran_in_cluster)
             || cluster.owners.contains_key(&original.guid)
             || self.system(original.guid).await?.is_some())
