@@ -161,10 +161,16 @@ async fn a_standby_keeps_its_point_if_the_next_is_refused_and_is_broken_without_
 async fn a_failback_carries_the_tpm_state_with_its_key_protector() {
     let sites = Sites::start().await;
     let fabric = &sites.fabric;
-    fabric.lab.set_up_vm("web", VmSetup { tpm: true, ..VmSetup::default() }).await.expect("set up");
+    fabric
+        .lab
+        .set_up_vm("web", VmSetup { tpm: true, gpu: true, ..VmSetup::default() })
+        .await
+        .expect("set up");
     run(fabric, "group edit gold --keep-guardians");
     run(fabric, "standby enable gold --to-host dr1");
     sites.assert_follows(1).await;
+    let updated = run(fabric, "standby update --vm web").to_string();
+    assert!(updated.contains("GPU partition is removed"), "{updated}");
     run(fabric, "standby failover --vm web --planned");
     assert_eq!(sites.standby().await.tpm_starts, 1);
     run(fabric, "standby failback --vm web");

@@ -16,6 +16,8 @@ mod reported;
 use std::time::Instant;
 
 use outrider_hypervisor::{HypervisorError, InventoryEvent};
+use outrider_proto::ids::VmGuid;
+use outrider_proto::standby::is_standby_name;
 use outrider_wmi::{EventStream, NS_CLUSTER, NS_VIRTUALIZATION, Object, WmiError};
 use tokio::sync::mpsc;
 
@@ -166,6 +168,17 @@ fn only_clock_differs(before: &Object, now: &Object) -> bool {
     before != now && without_clock(before) == without_clock(now)
 }
 
+/// False for standbys, which every update registers and removes.
+async fn may_have_owner(
+    hyperv: &HyperV,
+    vm: VmGuid,
+    reported: &ReportedState,
+) -> Result<bool, HypervisorError> {
+    let is_ordinary = |system: Object| !system.str("ElementName").is_some_and(is_standby_name);
+    Ok(reported.view().owners.contains_key(&vm)
+        || hyperv.system(vm).await?.is_some_and(is_ordinary))
+}
+
 /// Does the reads that are due; returns the changes that were not reported yet.
 async fn read_due(
     hyperv: &HyperV,
@@ -188,10 +201,13 @@ async fn read_due(
     let mut changes = Vec::new();
     // When a VM appears or disappears, read its owner, too: the cluster's own event may be late or
     // lost.
-    let moves = |(vm, deleted): &(_, bool)| {
-        *deleted || !reported.has(*vm) || reported.is_owned_elsewhere(*vm)
-    };
-    if round.cluster || round.vms.iter().any(moves) {
+    let mut reads_cluster = round.cluster;
+    for &(vm, deleted) in &round.vms {
+        reads_cluster = reads_cluster
+            || reported.is_owned_elsewhere(vm)
+            || (deleted || !reported.has(vm)) && may_have_owner(hyperv, vm, reported).await?;
+    }
+    if reads_cluster {
         changes = reported.cluster(hyperv.cluster.view().await?);
         for vm in reported.expected() {
             recheck.expect(vm, Instant::now());

@@ -66,6 +66,9 @@ pub(super) struct Contents {
     pub(super) subfolder: PathBuf,
     pub(super) config: Vec<String>,
     pub(super) disks: Vec<StandbyDisk>,
+    /// How its hardware is adapted to this host.
+    #[serde(default)]
+    pub(super) adjustments: Vec<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]

@@ -146,6 +146,7 @@ impl OpenStandby<'_> {
                 "was written to during its update: `outrider standby show` tells what to do",
             ));
         }
+        let adjustments = contents.adjustments.clone();
         context.lease.may_mutate()?;
         self.save(|record| {
             let dropped = record
@@ -162,7 +163,8 @@ impl OpenStandby<'_> {
         })
         .await?;
         let verb = if action == StandbyAction::Update { "holds" } else { "was read, and equals" };
-        Ok(format!("the standby {verb} recovery point {}", manifest.point))
+        let held = format!("the standby {verb} recovery point {}", manifest.point);
+        Ok([vec![held], adjustments].concat().join("; "))
     }
 
     /// Writes the configuration, new disks, and redo logs for the others.
@@ -214,15 +216,15 @@ impl OpenStandby<'_> {
             config: manifest.config.iter().map(|it| it.name.clone()).collect(),
             subfolder,
             disks: planned,
+            adjustments: Vec::new(),
         };
-        let changes = self.check_host(inputs, &contents).await?;
+        contents.adjustments = self.check_host(inputs, &contents).await?;
         let mut earlier = self.record.disks().to_vec();
         for disk in &mut contents.disks {
             let old = take_same(&mut earlier, &disk.manifest, |it| &it.manifest);
             *disk = self.stage_disk(update, disk.clone(), old).await?;
         }
         for_folders("sync", sync_dir).await?;
-        self.notes.extend(changes);
         Ok(contents)
     }
 
@@ -374,8 +376,8 @@ impl OpenStandby<'_> {
                 return Err(self.refusal(&lack));
             }
         }
-        if self.record.contents.as_ref().is_some_and(|held| held.point == contents.point) {
-            return Ok(Vec::new());
+        if let Some(held) = self.record.contents.as_ref().filter(|it| it.point == contents.point) {
+            return Ok(held.adjustments.clone());
         }
         let parent = self.record.folder.join(&contents.subfolder);
         // The old point is gone by the time that the new one is registered.
