@@ -234,6 +234,16 @@ impl OffsiteState {
         self.targets.iter().find(|(id, target)| fits(id, target)).map(|(id, target)| (*id, target))
     }
 
+    /// The quoted labels of the rotated disks that have any of these points.
+    pub(crate) fn disks_with(&self, points: &[PointId]) -> Vec<String> {
+        let mut labels = BTreeSet::new();
+        for target in self.targets.values().filter(|target| target.settings.has_disks()) {
+            let copies = points.iter().flat_map(|id| target.copies_of(*id));
+            labels.extend(copies.map(|(disk, ..)| target.disk_label(disk)));
+        }
+        labels.into_iter().map(|label| format!("{label:?}")).collect()
+    }
+
     /// The policy of this name, with its target.
     pub fn find_policy(&self, name: &str) -> Option<(TargetId, &Target, &CopyPolicy)> {
         self.targets.iter().find_map(|(id, target)| Some((*id, target, target.policies.get(name)?)))

@@ -123,9 +123,10 @@ pub(super) fn on_disk(target: &Target, identity: &str) -> String {
 impl TargetWorker {
     fn is_starting(&self, target: &Target) -> bool {
         let is_due = |kind| !self.pauses.contains_key(&kind) || self.failures.contains_key(&kind);
+        let writes = |kind: &JobKind| !matches!(kind, JobKind::Repair(_) | JobKind::Retrieval(_));
         self.is_recording
             || matches!(self.presence, Presence::Unknown | Presence::Unsurveyed)
-            || target.settings.has_disks() && !self.failures.is_empty()
+            || target.settings.has_disks() && self.failures.keys().any(writes)
             || target.settings.pulls() && !target.policies.is_empty() && is_due(JobKind::Pull)
     }
 

@@ -118,10 +118,14 @@ impl State {
         if self.offsite.targets.is_empty() {
             return remedy;
         }
+        let damaged =
+            history.iter().filter(|it| point.map_or(self.missing(&it.id) > 0, |p| p.id == it.id));
+        let disks = self.offsite.disks_with(&Vec::from_iter(damaged.map(|it| it.id))).join(", ");
+        let first = if disks.is_empty() { disks } else { format!(" (first {disks})") };
         format!(
             "connected targets are searched for the lost data, as `outrider job list` shows; \
-             connect each rotated disk, and import from other copies with `outrider point \
-             import`. If none has it: {remedy}"
+             connect each rotated disk{first}, and import from other copies with `outrider \
+             point import`. If none has it: {remedy}"
         )
     }
 }
