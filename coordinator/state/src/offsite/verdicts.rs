@@ -46,7 +46,10 @@ impl State {
             Some(point) => self.suspect_verdict(point),
             None => self.offsite.suspects.get(id).cloned().or_else(|| self.mismatch_verdict(id)),
         };
-        let hold = self.hold_of(id).map(|hold| format!("held by {}: {:.1000}", hold.by, hold.why));
+        let hold = self.hold_of(id).map(|hold| match hold.why.as_str() {
+            "" => format!("held by {}", hold.by),
+            why => format!("held by {}: {why:.1000}", hold.by),
+        });
         PointVerdict { hold: hold.unwrap_or_default(), ..suspicion.unwrap_or_default() }
     }
 

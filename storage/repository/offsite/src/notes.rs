@@ -63,10 +63,17 @@ impl Repository {
         let notes = self.list(ObjectKind::Note, "").await?.objects;
         let kept: BTreeSet<_> = report.kept.iter().map(ToString::to_string).collect();
         let (mut needed, mut unused) = (Vec::new(), Vec::new());
+        let removed: BTreeSet<_> = report.removed.iter().map(ToString::to_string).collect();
+        let (now, grace) = (self.checked_now()?, self.config.tuning.orphan_grace);
         for note in &notes {
+            // A root that is lost may be about to be repaired.
+            let is_due = removed.contains(&note.name.label)
+                || u128::from(note.age_ms(now)) >= grace.as_millis();
             if kept.contains(&note.name.label) {
                 needed.push(note);
-            } else if self.list(ObjectKind::Root, &note.name.label).await?.objects.is_empty() {
+            } else if is_due
+                && self.list(ObjectKind::Root, &note.name.label).await?.objects.is_empty()
+            {
                 unused.push(note);
             }
         }

@@ -258,11 +258,13 @@ async fn rotated_disks_are_known_by_identity_wherever_they_are_mounted() {
 
 #[tokio::test]
 async fn notes_stay_for_as_long_as_their_point() {
-    let (_dir, config) = folder().await;
+    let (dir, config) = folder().await;
     let (repository, point) = (open(&config).await, TestPoint::range(0..10));
     point.copy(&repository).await;
     let notes = [CopyNote { point_id: point.id().to_string(), revision: 7, ..Default::default() }];
     repository.save_notes(&notes).await.unwrap();
+    repository.maintain(&[], None).await.unwrap();
+    std::fs::remove_file(&files(dir.path(), "points")[0]).unwrap();
     repository.maintain(&[], None).await.unwrap();
     assert_eq!(repository.notes(Some(point.id())).await.unwrap(), notes);
     repository.maintain(&[point.id()], None).await.unwrap();
