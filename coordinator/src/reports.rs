@@ -89,6 +89,7 @@ fn policy(state: &State, id: GroupId, group: &Group) -> ReportedPolicy {
         keep: state.retention.rules.get(&id).copied().unwrap_or_default(),
         lock_for_ms: group.lock_for_ms,
         test_restore_every_ms: group.policy.test_restore.as_ref().map_or(0, |tests| tests.every_ms),
+        standby_hosts: state.standbys.policies.get(&id).map_or(Vec::new(), |it| it.hosts.clone()),
         objectives: group.objectives,
         copies: copies.collect(),
     }

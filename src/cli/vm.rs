@@ -215,6 +215,9 @@ async fn show_vm(name: &str, connection: &Connection, json: bool) -> CommandResu
     let fields = HEADERS.into_iter().zip(row(&vm)).filter(|(name, _)| *name != "note").chain([
         ("actions", vm.actions.join(", ").replace('_', " ")),
         ("cluster role", vm.cluster_group.clone()),
+        ("instances", if vm.instances.len() > 1 { vm.instances.join(", ") } else { String::new() }),
+        ("standby on", vm.standby_host.clone()),
+        ("guests", vm.guests.join(", ")),
         ("paused by", vm.paused_by.clone()),
         ("labels", vm.notes.clone()),
         ("guardian keys", vm.guardian_keys.clone()),

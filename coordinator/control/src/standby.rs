@@ -208,9 +208,8 @@ fn routine(
     }
     // The next instance had a standby of its own before it took the workload over.
     let heir = Some(state.workload_of(vm)).filter(|heir| *heir != vm);
-    let is_ready = |standby: &Standby| standby.report.phase() == StandbyPhase::Ready;
-    if heir.and_then(|heir| state.standbys.vms.get(heir)).is_some_and(is_ready)
-        && is_ready(standby)
+    if heir.and_then(|heir| state.standbys.vms.get(heir)).is_some_and(Standby::is_ready)
+        && standby.is_ready()
         && standby.last_operation.as_ref().is_none_or(|last| last.failure.is_empty())
     {
         return begin(Kind::Remove);

@@ -98,6 +98,8 @@ fn policy(policy: &ReportedPolicy) -> [String; 7] {
             (lines(&copy.schedule, "after each backup"), optional(copy.immutable_for_ms));
         format!("{}: {when}; keeps {}; lock: {lock}", copy.target, copy.keep)
     });
+    let copies =
+        copies.chain(policy.standby_hosts.iter().map(|host| format!("standbys on {host}")));
     let paused = if policy.paused { " (paused)" } else { "" };
     [
         policy.group.clone(),

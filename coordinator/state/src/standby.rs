@@ -105,6 +105,10 @@ impl Standby {
         self.failover.as_ref().filter(|it| !it.is_permanent).map(|it| &it.active)
     }
 
+    pub fn is_ready(&self) -> bool {
+        self.report.phase() == StandbyPhase::Ready
+    }
+
     pub fn results(&self) -> impl Iterator<Item = &StandbyResult> {
         [&self.last_update, &self.last_test, &self.last_operation].into_iter().flatten()
     }

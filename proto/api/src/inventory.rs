@@ -131,6 +131,10 @@ view! {
         guardian_keys: String,
         /// The ids that the workload has had, in order. Each of them still names it.
         instances: Vec<String>,
+        /// Empty without a standby.
+        standby_host: String,
+        /// The guests that are linked to it.
+        guests: Vec<String>,
         /// Who paused the VM itself; empty otherwise, also in a paused group.
         paused_by: String,
         paused_unix_ms: u64,

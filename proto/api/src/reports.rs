@@ -111,6 +111,9 @@ pub struct ReportedPolicy {
     pub keep: RetentionRule,
     pub lock_for_ms: u64,
     pub test_restore_every_ms: u64,
+    /// The hosts of its standbys.
+    #[serde(default)]
+    pub standby_hosts: Vec<String>,
     pub objectives: RecoveryObjectives,
     pub copies: Vec<ReportedCopyPolicy>,
 }

@@ -1,7 +1,7 @@
 //! A workload outlives its instances.
 
 use outrider_proto::rpc::BackupKind;
-use outrider_tests::command::{cli, text};
+use outrider_tests::command::text;
 use outrider_tests::{Fabric, Plan, eventually};
 use serde_json::Value;
 
@@ -31,8 +31,7 @@ async fn assert_one_web(fabric: &Fabric, first_id: &str, points: usize) -> Value
     let report = run(fabric, "report").to_string();
     assert_eq!(report.matches("longest_gap_ms").count(), 1, "{report}");
     assert_eq!(rows("standby list", "standbys").len(), 1);
-    let settings = cli(fabric, &["settings", "export"]).json();
-    assert_eq!(settings["hosts"]["guest:inside"]["vm"], "web");
+    assert!(web["standby_host"] == "dr1" && web["guests"][0] == "guest:inside", "{web}");
     let oldest = fabric.operator.points("web").await.remove(0).point_id;
     assert!(run(fabric, &format!("point why {oldest}")).to_string().contains("held by"));
     web["vm"].clone()
@@ -90,7 +89,11 @@ async fn a_failed_over_vm_goes_back_to_an_earlier_point_and_can_still_fail_back(
     run(fabric, "standby failover --vm web --planned");
     run(fabric, &format!("standby failover --vm web --unplanned --point {}", good.point_id));
     reaches(fabric, "failed-over").await;
-    assert_eq!(fabric.operator.points("web (standby)").await.len(), 1, "what it had written");
+    let discarded = fabric.operator.points("web (standby)").await.remove(0).point_id;
     run(fabric, "standby failback --vm web");
     fabric.assert_disks_are(&fabric.seen("web").await, &good).await;
+
+    run(fabric, &format!("restore --point {discarded} --name web --overwrite --wait"));
+    let vms = run(fabric, "vm list")["vms"].take();
+    assert!(vms[0]["points"] == 2 && vms[1].is_null(), "{vms}");
 }

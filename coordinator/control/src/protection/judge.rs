@@ -15,6 +15,7 @@ use outrider_state::inventory::guests::Guest;
 use outrider_state::inventory::vms::Vm;
 use outrider_state::jobs::{Job, JobEnd, JobStage, Work};
 use outrider_state::points::{Point, order};
+use outrider_state::standby::Standby;
 
 use super::recovery::NewestCopies;
 use super::restored::RestoredVms;
@@ -322,6 +323,10 @@ impl<'s> ProtectionEvaluator<'s> {
         let forget = format!("run `outrider vm forget {id}` to take it off the list");
         let next = match (moved, subject.newest) {
             (Some(moved), _) => moved,
+            _ if self.state.standbys.vms.get(key).is_some_and(Standby::is_ready) => format!(
+                "start its standby with `outrider standby failover --unplanned --vm {id}`, \
+                 restore it with `outrider restore --vm {id}`, or {forget}"
+            ),
             (None, Some(_)) => format!("restore it with `outrider restore --vm {id}`, or {forget}"),
             (None, None) => forget,
         };

@@ -152,7 +152,9 @@ impl OperatorService {
         after.apply(Command { at_ms, change: change.clone() });
         let retention = effects::of_vms(&after, std::slice::from_ref(heir), at_ms);
         let copy_loss = self.copy_loss(change.clone()).ok();
-        if self.read(|state| names::successor(state, &r.from) != Some(&vm)) {
+        if self.read(|state| names::successor(state, &r.from) == Some(&vm)) {
+            self.note("confirm continued history", &r.vm).await?;
+        } else {
             self.propose(change).await?;
         }
         let retention = Some(self.made_durable(retention).await);

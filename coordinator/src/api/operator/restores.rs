@@ -76,7 +76,15 @@ pub(super) fn job(state: &State, r: rpc::RestoreRequest) -> Result<NewJob, Statu
         check.port.parse::<outrider_proto::model::GuestPort>().map_err(Status::invalid_argument)?;
     }
     let point = names::point(state, &r.point_id, &r.vm).map_err(named)?;
-    let host = match (&r.to_host, state.vms.get(&point.vm)) {
+    // Under the workload's name, a point of a branch can take the place of the current instance.
+    let current = Some(state.workloads.current(point.origin())).filter(|current| {
+        (r.overwrite || !r.replace.is_empty())
+            && !state.vms.contains_key(&point.vm)
+            && state.workloads.lineage(current).is_some()
+            && state.vms.get(*current).is_some_and(|vm| vm.name == r.new_name)
+    });
+    let vm = current.unwrap_or(&point.vm);
+    let host = match (&r.to_host, state.vms.get(vm)) {
         (host, _) if !host.is_empty() => host.clone(),
         (_, Some(vm)) => vm.host.clone().ok_or_else(|| no_host(point))?,
         (_, None) => return Err(no_host(point)),
@@ -95,12 +103,8 @@ pub(super) fn job(state: &State, r: rpc::RestoreRequest) -> Result<NewJob, Statu
     };
     let mut replace = replaced(state, &r.replace, &name, &host)?;
     // By itself, a host replaces only the instance that was backed up.
-    if r.overwrite && replace.is_empty() && point.taken_of.is_some() && state.tracks_workloads() {
-        replace = replaced(state, &point.vm.to_string(), &name, &host).unwrap_or_default();
-    }
-    if r.zero_lost && r.instant {
-        let why = "an instant recovery cannot fill lost data with zeros; restore the VM instead";
-        return Err(Status::invalid_argument(why));
+    if r.overwrite && replace.is_empty() && vm != point.origin() && state.tracks_workloads() {
+        replace = replaced(state, &vm.to_string(), &name, &host).unwrap_or_default();
     }
     let options = RestoreOptions {
         keep_guid: r.keep_guid,
@@ -127,7 +131,7 @@ pub(super) fn job(state: &State, r: rpc::RestoreRequest) -> Result<NewJob, Statu
         options,
         ..Restore::copy(point.id, point.manifest, host, name)
     };
-    Ok(new_job(point.vm.clone(), None, |_| Work::Restore(Box::new(restore))))
+    Ok(new_job(vm.clone(), None, |_| Work::Restore(Box::new(restore))))
 }
 
 fn require_hypervisor(state: &State, name: &str) -> Result<(), Status> {

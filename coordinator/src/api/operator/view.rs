@@ -81,6 +81,13 @@ pub fn host_features(host: &Host) -> Vec<String> {
 /// `overview` may be older than the state. VMs that are missing from it are shown without a
 /// condition.
 pub(super) fn vms(state: &State, overview: &ProtectionOverview, keys: Vec<VmKey>) -> Vec<rpc::Vm> {
+    let standbys =
+        state.standbys.vms.iter().map(|(key, it)| (it.active().unwrap_or(key), &it.host));
+    let mut standbys = BTreeMap::from_iter(standbys);
+    let mut guests = BTreeMap::<_, Vec<_>>::new();
+    for (name, guest) in &state.guests {
+        guest.vm.iter().for_each(|vm| guests.entry(vm).or_default().push(name.clone()));
+    }
     keys.into_iter()
         .filter_map(|key| {
             let vm = state.vms.get(&key)?;
@@ -93,6 +100,8 @@ pub(super) fn vms(state: &State, overview: &ProtectionOverview, keys: Vec<VmKey>
             });
             Some(rpc::Vm {
                 key: Some((&key).into()),
+                standby_host: standbys.remove(&key).cloned().unwrap_or_default(),
+                guests: guests.remove(&key).unwrap_or_default(),
                 instances: state
                     .workloads
                     .instances(&key)

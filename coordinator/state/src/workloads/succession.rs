@@ -9,6 +9,7 @@ use crate::jobs::cleanup::CleanupTask;
 use crate::jobs::{RestoreKind, Work};
 use crate::parts::{Handover, StatePart};
 use crate::points::imports::job_of;
+use crate::standby::Standby;
 use crate::{Outcome, State};
 
 impl State {
@@ -20,8 +21,10 @@ impl State {
         }
         self.edit_points(from, |point| point.pass_to(to));
         self.hand_over(Handover { from, to, overwrites: false }, u64::MAX, now);
+        // A group's patterns may have given the new instance a standby that no host has made yet.
+        let is_unused = |own: &Standby| own.report.id.is_empty() && own.operation.is_none();
         if !self.is_failed_over(from)
-            && !self.standbys.vms.contains_key(to)
+            && self.standbys.vms.get(to).is_none_or(is_unused)
             && let Some(standby) = self.standbys.vms.remove(from)
         {
             self.standbys.vms.insert(to.clone(), standby);
@@ -91,7 +94,9 @@ impl State {
         let Some(job) = self.jobs.get(id).filter(|_| self.tracks_workloads()) else { return };
         let Work::Restore(restore) = &job.work else { return };
         let (key, options) = (job.vm.clone(), &restore.options);
-        let Some(point) = self.points.get(&restore.point).filter(|point| point.vm == key) else {
+        let Some(point) =
+            self.points.get(&restore.point).filter(|_| self.workload_of(&key) == &key)
+        else {
             return;
         };
         let old = self.vms.get(&key);

@@ -3,8 +3,9 @@
 mod scene;
 
 use outrider_proto::rpc::StandbyOperation;
+use outrider_proto::workload::WorkloadKind as Kind;
 
-use self::scene::{Kind, Scene};
+use self::scene::Scene;
 use super::Workloads;
 use crate::jobs::RestoreOptions;
 use crate::testing::{key, sighting};
@@ -12,6 +13,7 @@ use crate::{Change, levels};
 
 type Event = (&'static str, &'static [Kind], fn(&mut Scene));
 
+/// A WAL archive meets each event with its database.
 const ALL: &[Kind] = &[Kind::Vm, Kind::Machine, Kind::Stream, Kind::Database];
 /// Only a hypervisor replaces, moves or fails over an instance.
 const VMS: &[Kind] = &[Kind::Vm];
@@ -19,6 +21,7 @@ const VMS: &[Kind] = &[Kind::Vm];
 const EVENTS: &[Event] = &[
     ("restore in place", VMS, Scene::replace),
     ("restore after a loss", VMS, Scene::restore_lost),
+    ("restore after the loss of its host", VMS, Scene::restore_without_host),
     ("move to another cluster", VMS, Scene::relocate),
     ("failover and failback", VMS, |scene| scene.fail_over_and(StandbyOperation::Failback)),
     ("failover and undo", VMS, |scene| scene.fail_over_and(StandbyOperation::Undo)),

@@ -74,6 +74,7 @@ async fn random_settings_survive_export_and_apply() {
             let disks = [(); 2].map(|()| DiskSource::Empty { size: 4 * MIB, block_size: 1 << 20 });
             fabric.vm_with(&format!("vm{round}"), "alpha", disks.into()).await;
         }
+        std::fs::create_dir_all(folder.join(round.to_string())).expect("created");
         for command in COMMANDS {
             let parts = command.split('|').enumerate().filter(|(at, _)| *at == 0 || rng.random());
             let line = Vec::from_iter(parts.map(|(_, part)| part)).join(" ");

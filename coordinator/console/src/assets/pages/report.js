@@ -93,6 +93,7 @@ function policySection(/** @type {Api.ProtectionReport} */ { policies, created_u
     { title: t("report.schedule"), text: true, cell: (one) => [one.schedule.join("; ") || t("notScheduled"), one.paused && [" ", badge("warn", t("condition.paused"))]] },
     { title: t("keepsTitle"), text: true, cell: (one) => keeps(one.keep, one.lock_for_ms) },
     { title: t("report.copies"), text: true, cell: (one) => (one.copies.length > 0 ? one.copies.map((copy) => h("div", null, `${copy.target}: `, keeps(copy.keep, copy.immutable_for_ms))) : t("none")) },
+    { title: t("standbys"), text: true, cell: (one) => one.standby_hosts?.join(", ") || t("none") },
     { title: t("testRestore"), cell: (one) => (one.test_restore_every_ms ? t("everyTime", { time: duration(one.test_restore_every_ms) }) : t("never")) },
     { title: t("recovery.objectives"), text: true, cell: (one) => describeObjectives(one.objectives) },
   ];

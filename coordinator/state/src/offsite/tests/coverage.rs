@@ -44,8 +44,9 @@ fn each_way_to_lose_copies_is_known_before_and_after() {
             s.group = s.w.group_with("other", &other);
             s.set_policy("p", keeping(0));
         }),
-        ("an heir does not match", |s| {
+        ("an heir is in another group", |s| {
             let heir = s.w.vm(2, "hv2");
+            s.w.group_with("other", &heir);
             s.inherit(&heir, &s.vm.clone());
             s.vm = heir;
         }),

@@ -3,6 +3,7 @@
 use outrider_proto::ids::{ChunkId, FabricId, GroupId, JobId, PointId, TargetId, VmGuid, VmKey};
 use outrider_proto::rpc::{StandbyOperation, StandbyPhase};
 
+use super::Kind;
 use crate::facts::DiskInfo;
 use crate::inventory::guests::GuestChange;
 use crate::inventory::vms::VmReport;
@@ -17,14 +18,6 @@ use crate::workloads::Lineage;
 use crate::{Change, Outcome, levels};
 
 const GUEST: &str = "guest:inside";
-
-#[derive(Debug, Clone, Copy, PartialEq)]
-pub(super) enum Kind {
-    Vm,
-    Machine,
-    Stream,
-    Database,
-}
 
 pub(super) struct Scene {
     pub(super) w: World,
@@ -48,15 +41,15 @@ fn succeeded(restored_vm: Option<VmKey>) -> AttemptReport {
     AttemptReport { data_safe: true, host_clean: true, restored_vm, ..AttemptReport::default() }
 }
 
-impl Kind {
-    fn new_instance(self, realm: &str) -> VmKey {
-        let guid = match self {
-            Self::Vm => VmGuid::random(),
-            Self::Machine => VmGuid::of_machine(FabricId::random(), "web"),
-            Self::Stream | Self::Database => VmGuid::of_stream(FabricId::random(), "hv1", "web"),
-        };
-        VmKey { guid, realm: realm.to_owned(), ..key(0) }
-    }
+fn new_instance(kind: Kind, realm: &str) -> VmKey {
+    let guid = match kind {
+        Kind::Vm => VmGuid::random(),
+        Kind::Machine => VmGuid::of_machine(FabricId::random(), "web"),
+        Kind::Stream | Kind::Database | Kind::WalArchive => {
+            VmGuid::of_stream(FabricId::random(), "hv1", "web")
+        }
+    };
+    VmKey { guid, realm: realm.to_owned(), ..key(0) }
 }
 
 impl Scene {
@@ -64,7 +57,7 @@ impl Scene {
         let mut w = World::new();
         w.apply(Change::RaiseLevel { level });
         w.attach("dr1", "dr");
-        let vm = kind.new_instance(if kind == Kind::Machine { "guest:web" } else { "cluster" });
+        let vm = new_instance(kind, if kind == Kind::Machine { "guest:web" } else { "cluster" });
         w.apply(Change::VmSeen(sighting(&vm, "web").into()));
         let group = w.group_with("gold", &vm);
         let target = testing::add_target(&mut w, TargetSettings::default());
@@ -152,7 +145,7 @@ impl Scene {
 
     /// Restores the oldest point under the workload's name.
     pub(super) fn restore(&mut self, options: RestoreOptions) -> VmKey {
-        let (host, new) = (self.host(&self.vm), self.kind.new_instance(&self.vm.realm));
+        let (host, new) = (self.host(&self.vm), new_instance(self.kind, &self.vm.realm));
         let copy = Restore::copy(self.points[0], ChunkId([3; 32]), host.clone(), "web".into());
         let job = self.w.create(&self.vm, Work::Restore(Restore { options, ..copy }.into()));
         let job = job.expect("created");
@@ -173,6 +166,14 @@ impl Scene {
         self.vm = self.restore(RestoreOptions::default());
     }
 
+    pub(super) fn restore_without_host(&mut self) {
+        let (new, host) = (self.restore(RestoreOptions::default()), format!("lost{}", self.w.now));
+        self.w.attach(&host, &self.vm.realm);
+        self.w.place(&self.vm, &host);
+        self.w.apply(Change::ForgetHost { host, by: "ann".into(), force: true });
+        self.vm = new;
+    }
+
     pub(super) fn relocate(&mut self) {
         let (from, realm) = (self.vm.clone(), format!("far{}", self.w.now));
         self.w.attach(&realm, &realm);
@@ -185,7 +186,7 @@ impl Scene {
     pub(super) fn inherit(&mut self) {
         let from = self.vm.clone();
         self.w.apply(Change::VmGone { vm: from.clone() });
-        self.vm = self.kind.new_instance(&from.realm);
+        self.vm = new_instance(self.kind, &from.realm);
         self.appear(&self.vm.clone(), &self.host(&from));
         assert_eq!(self.w.apply(Change::InheritVm { vm: self.vm.clone(), from }), Outcome::Done);
     }
@@ -257,7 +258,7 @@ impl Scene {
 
     /// Returns the original.
     pub(super) fn fail_over(&mut self) -> VmKey {
-        let original = std::mem::replace(&mut self.vm, self.kind.new_instance("dr"));
+        let original = std::mem::replace(&mut self.vm, new_instance(self.kind, "dr"));
         let held = self.w.state.latest(&original).expect("backed up");
         let report = StandbyReport {
             revision: self.w.now,
