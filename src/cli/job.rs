@@ -78,7 +78,7 @@ struct JobListOutput {
 }
 
 fn is_state(text: &str) -> bool {
-    STATES.contains(&text) || text == "completed, not booted"
+    STATES.contains(&text) || matches!(text, "completed, not booted" | "completed, data lost")
 }
 
 pub(super) async fn run(command: Command, json: bool) -> CommandResult {

@@ -6,8 +6,9 @@ use std::time::Duration;
 
 use outrider_process::causes::with_causes;
 use outrider_proto::ids::{ChunkId, JobId, LeaseEpoch};
+use outrider_proto::record::Record;
 use outrider_proto::status::status;
-use outrider_proto::tree::{PageError, TreeWalk};
+use outrider_proto::tree::{PageError, Substitutes, TreeWalk};
 use outrider_proto::{error_code, rpc};
 use outrider_storage_client::{ClientError, JobAccess, JobStore, JobTicket, Limits, StoreClient};
 use tokio::sync::watch;
@@ -99,7 +100,7 @@ pub(crate) async fn count(
             count.sampled = true;
             break;
         }
-        count.add(store, &ids, timeout).await?;
+        count.add(store, &ids, &[], timeout).await?;
         if count.missing.is_some() {
             break;
         }
@@ -113,11 +114,11 @@ pub(crate) async fn count(
             read => read?,
         };
         let mut chunks = Vec::new();
-        for record in records {
-            chunks.extend(walk.visit(&record)?);
+        for record in &records {
+            chunks.extend(walk.visit(record)?);
         }
         for part in chunks.chunks(MAX_IDS) {
-            count.add(store, part, timeout).await?;
+            count.add(store, part, &records, timeout).await?;
         }
     }
     Ok(count)
@@ -128,9 +129,20 @@ impl ReplicaCount {
         &mut self,
         store: &JobStore,
         ids: &[ChunkId],
+        pages: &[Record],
         timeout: Duration,
     ) -> Result<(), ClientError> {
-        let copies = store.count_copies(ids, &mut self.unreachable, timeout).await?;
+        let mut copies = store.count_copies(ids, &mut self.unreachable, timeout).await?;
+        let substitutes = Substitutes::below(if copies.contains(&0) { pages } else { &[] });
+        for (id, count) in ids.iter().zip(&mut copies) {
+            if let (0, Some(whole)) = (*count, substitutes.of(id)) {
+                let found = store.count_copies(whole, &mut self.unreachable, timeout).await?;
+                *count = found.into_iter().min().unwrap_or(0);
+            }
+            if *count == 0 {
+                break;
+            }
+        }
         self.records += ids.len() as u64;
         self.fewest = self.fewest.into_iter().chain(copies.iter().copied()).min();
         self.missing = self.missing.or(copies.iter().position(|n| *n == 0).map(|at| ids[at]));

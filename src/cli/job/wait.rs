@@ -64,6 +64,9 @@ fn print_results(watched: Watched, skipped: &[rpc::SkippedVm], json: bool) -> Ex
             println!("{line}");
         }
         for job in &failed {
+            for warning in &job.warnings {
+                eprintln!("warning: {}", output::plain(warning));
+            }
             eprintln!("{}", CommandError::of_job(job));
         }
         for job in seen.iter().filter(|job| !has_ended(job)) {

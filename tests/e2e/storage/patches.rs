@@ -73,6 +73,10 @@ async fn a_lost_base_is_replaced_by_the_whole_chunk_of_the_next_backup() {
     collected(&fabric).await;
     fabric.assert_exports_exactly(&point).await;
     done(&fabric, &["storage", "verify"]);
+    assert_eq!(
+        done(&fabric, &["point", "show", &point.point_id])["point"]["copies"]["reachable"],
+        1
+    );
     done(&fabric, &["verify", "content", "--vm", VM]);
 
     let (kit, nas, disk) =

@@ -101,6 +101,7 @@ addTexts({
   "state.preparing": ["preparing", "wird vorbereitet", "准备中"],
   "state.completed": ["completed", "abgeschlossen", "已完成"],
   "state.completed with warnings": ["completed with warnings", "mit Hinweisen abgeschlossen", "已完成，有注意事项"],
+  "state.completed, data lost": ["restored, data lost", "wiederhergestellt, Daten verloren", "已恢复，数据丢失"],
   "state.completed, not booted": ["restored, not seen to boot", "wiederhergestellt, Start nicht gesehen", "已恢复，未见启动"],
   "state.failed": ["failed", "fehlgeschlagen", "失败"],
   "state.cancelled": ["cancelled", "abgebrochen", "已取消"],
