@@ -49,7 +49,7 @@ export const vm = definePage({
           hasDisks || offers(found, "compare") ? [t("state"), word("power", found.state)] : [t("size"), bytes(found.size_bytes)],
           [t("group"), found.group_id ? h("a", { href: `#/groups/${found.group_id}` }, found.group_name) : t("none")],
           found.cluster_group && [t("vm.role"), found.cluster_group],
-          found.compared_unix_ms > 0 && [t("compared"), when(found.compared_unix_ms)],
+          hasDisks && found.compared_unix_ms > 0 && [t("compared"), when(found.compared_unix_ms)],
           ["Id", id(found.vm)],
         ]),
       points.length > 0 && wayBack(found ?? points[0], data.latest_point_id ?? points[0].point_id, name),

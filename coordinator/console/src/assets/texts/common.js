@@ -44,7 +44,7 @@ addTexts({
   "condition.unavailable": ["Storage offline", "Speicher offline", "存储离线"],
   "condition.test-failed": ["Test failed", "Test fehlgeschlagen", "测试失败"],
   "condition.disks-only": ["Disks only", "Nur Datenträger", "仅磁盘"],
-  "condition.incomplete": ["Disk missing", "Datenträger fehlt", "缺少磁盘"],
+  "condition.incomplete": ["Incomplete", "Unvollständig", "不完整"],
   "condition.gone": ["Gone", "Verschwunden", "已消失"],
   "condition.off": ["Off", "Aus", "已关机"],
   "condition.paused": ["Paused", "Pausiert", "已暂停"],
