@@ -1,18 +1,13 @@
-//! The one binary of Outrider: the command line, its output, and the wiring of a fabric's processes.
+//! The one binary of Outrider: it joins the commands of the crates `manage`, `data` and `members`.
 //! The features `demo`, `bench` and `lab` add the commands of these folders of `tools`.
 //!
 //! | module | idea |
 //! | --- | --- |
 //! | [`cli`] | the command line, noun then verb |
-//! | [`roles`] | starts a process from a configuration file |
 //! | [`report`] | codes and remedies for the errors of libraries |
-
-#[macro_use]
-extern crate outrider_terminal;
 
 mod cli;
 mod report;
-mod roles;
 
 use std::process::ExitCode;
 
@@ -22,7 +17,7 @@ fn main() -> ExitCode {
     #[cfg(all(target_os = "linux", target_env = "gnu"))]
     keep_freed_memory();
     outrider_terminal::set_classifier(report::classify);
-    let line = cli::connect::shared_last(std::env::args_os());
+    let line = outrider_cli_manage::connect::shared_last(std::env::args_os());
     let cli = match cli::hyphens::parse(&line) {
         Ok(cli) => cli,
         // A mistake in a `restore_command` must not look like the end of the log.
@@ -31,7 +26,7 @@ fn main() -> ExitCode {
                 && line.get(1..3).is_some_and(|words| words == ["postgres", "fetch"]) =>
         {
             let _ = error.print();
-            return cli::postgres::STOP_RECOVERY.into();
+            return outrider_cli_data::postgres::STOP_RECOVERY.into();
         }
         Err(error) => error.exit(),
     };

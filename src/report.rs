@@ -1,4 +1,4 @@
-//! What the command line adds to errors of libraries, and its warnings about recovery points.
+//! What the command line adds to errors of libraries.
 
 use std::error::Error;
 
@@ -12,7 +12,6 @@ use outrider_node::stream::Failure;
 use outrider_node::stream::client::AgentError;
 use outrider_process::identity::join::JoinError;
 use outrider_proto::error_code::{self, ErrorCode};
-use outrider_proto::rpc;
 use outrider_proto::shell::quote;
 use outrider_reader::ExternalCopyError;
 use outrider_setup::SetupError;
@@ -176,40 +175,4 @@ fn code_of_disk(error: &DiskError) -> Option<ErrorCode> {
         | DiskError::Stopped { .. }
         | DiskError::Io { .. } => None,
     }
-}
-
-/// Warns before an operator relies on a recovery point that is damaged or lacks disks. Reads of a
-/// damaged point fail only where they reach the lost data.
-pub(crate) fn warn_of(point: Option<&rpc::Point>) {
-    for missing in point.into_iter().flat_map(outrider_api::text::missing_disks) {
-        eprintln!("warning: {missing}");
-    }
-    if let Some(point) = point.filter(|point| !point.damage.is_empty()) {
-        let rpc::Point { point_id, damage, remedy, .. } = point;
-        eprintln!("warning: recovery point {point_id} is damaged: {damage}; {remedy}");
-    }
-    if let Some(point) = point.filter(|point| !point.suspicion.is_empty()) {
-        eprintln!("warning: recovery point {} is suspect: {}", point.point_id, point.suspicion);
-    }
-}
-
-/// Says which recovery point a restore takes, and what is wrong with it.
-pub(crate) fn announce(point: Option<&rpc::Point>) {
-    if let Some(point) = point {
-        eprintln!("{}", using(point));
-    }
-    warn_of(point);
-}
-
-/// The line that names a recovery point, its VM and its time.
-pub(crate) fn using(point: &rpc::Point) -> String {
-    let vm = outrider_proto::model::vm_key("Point", point.vm.as_ref());
-    format!(
-        "using recovery point {} of VM {:?} ({}), taken {}",
-        point.point_id,
-        point.vm_name,
-        vm.map(|vm| outrider_terminal::output::plain(&vm.to_string()).into_owned())
-            .unwrap_or_default(),
-        outrider_terminal::output::time(point.taken_unix_ms)
-    )
 }

@@ -2,13 +2,12 @@
 //! commands, run `OUTRIDER_DOCS=write cargo test -p outrider`.
 
 use clap::{Args, CommandFactory};
+use outrider_cli_manage::connect::Connection;
 use outrider_terminal::Exit;
-
-use super::connect::Connection;
 
 fn page() -> String {
     let mut page = String::from(
-        "# Command line\n\nGenerated from `src/cli`; a test fails when it is out of date.\n\nStandard output is data, \
+        "# Command line\n\nGenerated from `src`; a test fails when it is out of date.\n\nStandard output is data, \
          standard error is talk. Names are any Unicode.\n\n## Exit codes\n\n| code | meaning |\n| --- | --- |\n",
     );
     for (code, meaning) in Exit::MEANINGS {

@@ -1,0 +1,100 @@
+//! `outrider disk write`
+
+use std::path::{Path, PathBuf};
+
+use outrider_node::restore::TargetDevice;
+use outrider_repository::{LostRange, OpenPoint};
+use outrider_terminal::{CommandError, CommandResult, Exit, output};
+use serde::Serialize;
+
+use crate::connect::Connection;
+use crate::export::local::{disk_of, reader, report_lost, salvage, with_progress};
+use crate::which::PointSelector;
+use crate::without_coordinators::OfflineAccess;
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    #[command(flatten)]
+    which: PointSelector,
+    /// The disk: its id, its slot, or its number in the point, from 1
+    #[arg(long)]
+    disk: String,
+    /// A block device of this machine that is not in use
+    #[arg(long, value_name = "DEVICE")]
+    to: PathBuf,
+    /// Confirm that what the device holds is lost
+    #[arg(long)]
+    overwrite: bool,
+    /// Show what would be done, and do nothing
+    #[arg(long)]
+    dry_run: bool,
+    /// Write zeros where data is lost, list those ranges, and exit with 1 if there are any. Reads the point twice
+    #[arg(long)]
+    zero_lost: bool,
+    #[command(flatten)]
+    offline: OfflineAccess,
+    #[command(flatten)]
+    connection: Connection,
+}
+
+#[derive(Serialize)]
+struct WriteOutput<'a> {
+    point_id: String,
+    slot: &'a str,
+    size_bytes: u64,
+    device: &'a Path,
+    written: bool,
+    #[serde(skip_serializing_if = "<[_]>::is_empty")]
+    lost_ranges: &'a [LostRange],
+}
+
+pub(super) async fn run(args: Args, json: bool) -> CommandResult {
+    let (point, _) = Box::pin(args.which.open(&args.offline, &args.connection)).await?;
+    let written = Box::pin(write(&args, &point, json)).await;
+    point.close().await;
+    written.map_err(|error| error.during(format!("cannot restore to {}", args.to.display())))
+}
+
+async fn write(args: &Args, point: &OpenPoint, json: bool) -> CommandResult {
+    let (mut manifest, mut reader, mut lost) = (point.manifest().await?, reader(point), Vec::new());
+    (manifest.disks, manifest.config) = (vec![disk_of(&manifest, &args.disk)?], Vec::new());
+    if args.zero_lost && args.overwrite && !args.dry_run {
+        lost = salvage(&mut reader, &mut manifest, false).await?;
+    }
+    let disk = manifest.disks.remove(0);
+    let device = TargetDevice::open(&args.to, &disk, outrider_backends::lock_for_writing)
+        .map_err(|why| CommandError::from(why).with_exit(Exit::Refused))?;
+    let plan = format!(
+        "the first {} of {} with disk {}",
+        output::bytes(disk.size),
+        args.to.display(),
+        output::plain(&disk.slot)
+    );
+    if !args.dry_run {
+        if !args.overwrite {
+            return Err(CommandError::refused(format!("this would overwrite {plan}"))
+                .hint("Check the device with `lsblk --fs`, then add --overwrite."));
+        }
+        let restored =
+            with_progress(&reader.stats, device.restore(&reader, manifest.chunk_size)).await;
+        restored.map_err(|error| {
+            CommandError::from(error).hint("The device is of no use until a restore completes.")
+        })?;
+    }
+    if json {
+        output::result(
+            lost.is_empty(),
+            &WriteOutput {
+                point_id: point.id.to_string(),
+                slot: &disk.slot,
+                size_bytes: disk.size,
+                device: &args.to,
+                written: !args.dry_run,
+                lost_ranges: &lost,
+            },
+        );
+    } else {
+        println!("{} {plan}", if args.dry_run { "would overwrite" } else { "overwrote" });
+    }
+    Ok(report_lost(&lost))
+}

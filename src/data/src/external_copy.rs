@@ -1,0 +1,132 @@
+//! Options and warnings of commands that read a copy outside the fabric.
+
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+use outrider_folder::{FolderRepository, OpenMode};
+use outrider_offsite::{Credentials, TargetConfig};
+use outrider_process::io::fs::FsError;
+use outrider_process::io::text;
+use outrider_process::secret::kit::RecoveryKit;
+use outrider_proto::ids::FabricId;
+use outrider_proto::target::{TargetUrl, Usage};
+use outrider_reader::{CopyNotice, CopyScope, ExternalCopy, is_target_folder};
+use outrider_terminal::{CommandError, output};
+
+use crate::warnings::announce;
+
+/// How to reach a bucket without a fabric.
+#[derive(Debug, Args)]
+pub(super) struct BucketAccess {
+    /// The key of the bucket: a TOML file with key_id and secret, or with identity
+    #[arg(long, value_name = "FILE", requires = "kit")]
+    credentials: Option<PathBuf>,
+    /// The CA that has signed the certificate of the bucket's server (PEM); without it those of the system
+    #[arg(long, value_name = "FILE", requires = "credentials")]
+    ca_file: Option<PathBuf>,
+}
+
+/// How to read a target without a fabric.
+#[derive(Debug, Args)]
+pub(super) struct TargetAccess {
+    #[command(flatten)]
+    bucket: BucketAccess,
+    /// Ignore all that was written to the target after this time: 2026-12-24T18:00, 2026-12-24, or 6h for six hours ago
+    #[arg(long, value_name = "TIME", value_parser = super::restore::past, requires = "from")]
+    as_of: Option<u64>,
+}
+
+impl TargetAccess {
+    pub(super) fn config(
+        &self,
+        target: &Path,
+        fabric: FabricId,
+    ) -> Result<TargetConfig, CommandError> {
+        Ok(TargetConfig { as_of_unix_ms: self.as_of, ..self.bucket.config(target, fabric)? })
+    }
+}
+
+impl BucketAccess {
+    pub(super) fn config(
+        &self,
+        target: &Path,
+        fabric: FabricId,
+    ) -> Result<TargetConfig, CommandError> {
+        let read = |path| text::read(path).map_err(FsError::io("read", path));
+        let mut config = TargetConfig::new(target.to_string_lossy().parse()?, fabric);
+        config.credentials = self.credentials.as_deref().map(Credentials::from_file).transpose()?;
+        config.ca_pem = self.ca_file.as_deref().map(read).transpose()?;
+        Ok(config)
+    }
+}
+
+/// Only a folder of `outrider point copy` can be opened without a kit.
+pub(super) async fn open_copy(
+    from: &Path,
+    access: &TargetAccess,
+    kit: Option<&RecoveryKit>,
+    scope: CopyScope<'_>,
+) -> Result<ExternalCopy, CommandError> {
+    let name = from.display().to_string();
+    let is_target = match name.parse()? {
+        TargetUrl::Folder(_) => is_target_folder(from),
+        _ => true,
+    };
+    if is_target {
+        let kit = kit.ok_or_else(|| {
+            CommandError::usage(format!("{name} is an off-site target, which needs --kit FILE"))
+        })?;
+        let config = access.config(from, kit.fabric)?;
+        return Ok(Box::pin(ExternalCopy::open_target(name, config, kit, scope, show)).await?);
+    }
+    if access.as_of.is_some() {
+        return Err(CommandError::usage(format!(
+            "{name} is not an off-site target, so --as-of does not apply"
+        ))
+        .hint("Choose an earlier recovery point with --point."));
+    }
+    let folder = open_folder(from, OpenMode::Read(kit.map(|kit| kit.fabric)))?;
+    Ok(ExternalCopy::of_folder(name, folder, show))
+}
+
+/// Opens a folder of `outrider point copy`, and warns of each file in it that is not used.
+pub(super) fn open_folder(dir: &Path, mode: OpenMode) -> Result<FolderRepository, CommandError> {
+    Ok(FolderRepository::open(dir, mode, &mut |skipped| {
+        eprintln!("warning: {}", output::plain(&skipped.to_string()));
+    })?)
+}
+
+fn show(notice: CopyNotice<'_>) {
+    match notice {
+        CopyNotice::Tampered(name) => eprintln!(
+            "warning: someone has hidden or overwritten objects in {name}; their locked versions are read. --as-of TIME also ignores recovery points that were added after the intrusion"
+        ),
+        CopyNotice::Archived(name, count) => eprintln!(
+            "warning: {count} recovery points in {name} are in an archive tier; restore its objects to an online tier at the provider"
+        ),
+        CopyNotice::Unreadable(point) => eprintln!(
+            "warning: recovery point {point} is left out, and may be the latest of its VM: its root is damaged or cannot be read"
+        ),
+        CopyNotice::UnknownVerdict(point) => eprintln!(
+            "warning: recovery point {point} may be suspect: a note on it needs a newer kit, or \
+             is damaged or forged"
+        ),
+        CopyNotice::Unauthenticated(stored) => eprintln!(
+            "warning: recovery point {}, copied {}, is left out: it needs a newer kit, or is forged",
+            stored.source.id,
+            output::time(stored.copied_unix_ms)
+        ),
+        CopyNotice::Unchecked(error) => eprintln!(
+            "warning: the packs and locks of these points were not checked: {error}. A restore checks all that it reads"
+        ),
+        CopyNotice::Selected(point) => announce(Some(point)),
+        CopyNotice::Estimate(id, usage) => {
+            eprintln!("note: reading all of recovery point {id} takes about {}", usage_text(usage));
+        }
+        CopyNotice::Billed(usage) => eprintln!("note: this took {}", usage_text(usage)),
+    }
+}
+
+fn usage_text(usage: Usage) -> String {
+    format!("{} requests and {} of egress", usage.requests(), output::bytes(usage.received_bytes))
+}

@@ -1,0 +1,137 @@
+//! `outrider files ls`
+
+use std::ffi::{OsStr, OsString};
+use std::process::ExitCode;
+
+use outrider_api::files::{FileEntry, GuestVolumes};
+use outrider_disk::guest::FileKind;
+use outrider_reader::views::{entries_json, stat_json, volume_json};
+use outrider_terminal::output::{self, bytes};
+use outrider_terminal::{CommandError, CommandResult};
+use serde::Serialize;
+
+use super::source::{OpenVolumes, Source, warn};
+use crate::disk::guest::shown::row;
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    /// A directory or file; without it the volumes, or the root where there is only one
+    path: Option<OsString>,
+    #[command(flatten)]
+    source: Source,
+}
+
+#[derive(Serialize)]
+struct AtPath<T> {
+    disk: usize,
+    volume: String,
+    path: String,
+    #[serde(flatten)]
+    found: T,
+}
+
+impl<T> AtPath<T> {
+    fn new(place: &outrider_files::GuestFile<'_>, found: T) -> Self {
+        Self {
+            disk: place.volume.disk,
+            volume: place.volume.name.clone(),
+            path: place.path(),
+            found,
+        }
+    }
+}
+
+#[derive(Serialize)]
+struct Directory {
+    entries: Vec<FileEntry>,
+    trouble: Option<String>,
+}
+
+pub(super) async fn run(args: Args, json: bool) -> CommandResult {
+    let path = args.path;
+    let list = move |opened: &OpenVolumes| {
+        let chosen = opened.choice.disk.is_some() || opened.choice.volume.is_some();
+        match path {
+            None if !chosen && opened.volumes.volumes.len() != 1 => volumes(opened, json),
+            path => directory(opened, &path.unwrap_or_else(|| "/".into()), json),
+        }
+    };
+    Box::pin(args.source.with(list)).await
+}
+
+fn volumes(opened: &OpenVolumes, json: bool) -> CommandResult {
+    for doubt in &opened.volumes.doubts {
+        eprintln!("note: {doubt}");
+    }
+    let volumes = &opened.volumes.volumes;
+    if json {
+        let volumes = GuestVolumes {
+            volumes: volumes.iter().map(volume_json).collect(),
+            doubts: opened.volumes.doubts.clone(),
+        };
+        opened.print_json(true, &volumes);
+        return Ok(ExitCode::SUCCESS);
+    }
+    if volumes.is_empty() {
+        return Err(CommandError::new("no disk of this recovery point has a volume that is known")
+            .hint("`outrider restore` brings the whole VM back, `outrider export` its disks."));
+    }
+    let rows = volumes.iter().map(|volume| {
+        let content = volume.content();
+        let label = volume.file_system().map(|fs| fs.facts().label.to_string());
+        [
+            volume.disk.to_string(),
+            volume.name.clone(),
+            bytes(volume.size),
+            output::or_dash(volume.partition.as_deref().unwrap_or_default()),
+            content,
+            output::or_dash(&label.unwrap_or_default()),
+            output::or_dash(&volume.label),
+        ]
+    });
+    let headers = ["disk", "volume", "size", "type", "content", "label", "name"];
+    println!("{}", output::right(output::table(headers, rows.collect()), &[0, 2]));
+    Ok(ExitCode::SUCCESS)
+}
+
+fn directory(opened: &OpenVolumes, path: &OsStr, json: bool) -> CommandResult {
+    let place = opened.locate(path.as_encoded_bytes(), true)?;
+    warn(&place);
+
+    if place.found.kind != FileKind::Directory {
+        let stat = place.stat().map_err(super::source::failure)?;
+        if json {
+            opened.print_json(true, &AtPath::new(&place, stat_json(&stat)));
+        } else {
+            show(vec![row(&place.path(), &stat)]);
+        }
+        return Ok(ExitCode::SUCCESS);
+    }
+    let listing = outrider_files::list(&place);
+    let whole = listing.trouble.is_none();
+    if json {
+        let entries = entries_json(&listing);
+        let trouble = listing.trouble.as_ref().map(ToString::to_string);
+        opened.print_json(whole, &AtPath::new(&place, Directory { entries, trouble }));
+    } else {
+        show(
+            listing
+                .items
+                .iter()
+                .map(|(entry, stat)| match stat {
+                    Ok(stat) => row(&entry.name.to_string(), stat),
+                    Err(e) => ["?".into(), "?".into(), "?".into(), format!("{} ({e})", entry.name)],
+                })
+                .collect(),
+        );
+    }
+    if let Some(trouble) = &listing.trouble {
+        eprintln!("error: entries may be missing: {trouble}");
+    }
+    Ok(if whole { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+fn show(rows: Vec<[String; 4]>) {
+    let headers = ["kind", "size", "modified", "name"];
+    println!("{}", output::right(output::table(headers, rows), &[1]));
+}

@@ -1,0 +1,66 @@
+//! `outrider files restore --into-vm | --to-host`: a host restores the files, as a job.
+
+use std::ffi::{OsStr, OsString};
+use std::path::Path;
+
+use outrider_proto::{model, rpc};
+use outrider_terminal::{CommandError, CommandResult, output};
+
+use super::source::Source;
+use crate::job;
+use crate::warnings::announce;
+
+#[derive(Debug, clap::Args)]
+#[group(multiple = false, conflicts_with_all = ["zip", "tar", "overwrite", "owners", "offline"])]
+pub(super) struct Remote {
+    /// DIR is in the running VM (Hyper-V); the files go into a new folder below it
+    #[arg(long)]
+    into_vm: bool,
+    /// DIR is on this host, or a share that it reaches; the files go into a new folder below it
+    #[arg(long, alias = "on-host", value_name = "HOST", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    to_host: Option<String>,
+}
+
+impl Remote {
+    pub(super) fn is_wanted(&self) -> bool {
+        self.into_vm || self.to_host.is_some()
+    }
+
+    pub(super) async fn restore(
+        self,
+        source: Source,
+        paths: &[OsString],
+        dir: &Path,
+        json: bool,
+    ) -> CommandResult {
+        let files = rpc::WantedFiles {
+            paths: paths.iter().map(|path| text(path)).collect::<Result<_, _>>()?,
+            disk: source.disk.unwrap_or(0).try_into()?,
+            volume: source.volume.unwrap_or_default(),
+        };
+        let request = rpc::RestoreFilesRequest {
+            point_id: source.which.point.unwrap_or_default(),
+            vm: source.which.vm.unwrap_or_default(),
+            files: Some(files),
+            host: self.to_host.unwrap_or_default(),
+            folder: text(dir.as_os_str())?,
+        };
+        let operator = source.connection.open()?;
+        let job = operator.restore_files(request).await?;
+        let vm = model::vm_key("Job", job.vm.as_ref())?;
+        let points = operator.points(&vm.to_string()).await.unwrap_or_default();
+        announce(points.iter().find(|point| point.point_id == job.point_id));
+        if !json {
+            println!("job {} restores {}", job.job_id, output::plain(&job.why));
+        }
+        job::wait(&operator, job::StartedJobs { jobs: vec![job], skipped: Vec::new() }, None, json)
+            .await
+    }
+}
+
+fn text(path: &OsStr) -> Result<String, CommandError> {
+    path.to_str().map(str::to_owned).ok_or_else(|| {
+        CommandError::usage(format!("{} is not valid Unicode", path.display()))
+            .hint("Name the folder above it.")
+    })
+}

@@ -1,0 +1,108 @@
+//! `outrider files find`
+
+use std::convert::Infallible;
+use std::ffi::{OsStr, OsString};
+use std::process::ExitCode;
+
+use outrider_api::files::SearchMatch;
+use outrider_disk::guest::Name;
+use outrider_files::names::Pattern;
+use outrider_files::volumes::path_of;
+use outrider_files::walk::{WalkStep, walk};
+use outrider_files::{GuestFile, Volume};
+use outrider_reader::views::found_json;
+use outrider_terminal::CommandResult;
+use serde::Serialize;
+
+use super::source::{OpenVolumes, Source, failure, warn};
+use crate::disk::guest::shown::row;
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    /// Part of the name, or the whole name with * and ?; upper and lower case are the same
+    #[arg(value_name = "NAME")]
+    pattern: String,
+    /// Only below this directory
+    #[arg(long, value_name = "PATH")]
+    under: Option<OsString>,
+    #[command(flatten)]
+    source: Source,
+}
+
+#[derive(Serialize)]
+struct SearchOutput {
+    found: Vec<SearchMatch>,
+    troubles: u64,
+}
+
+pub(super) async fn run(args: Args, json: bool) -> CommandResult {
+    let (pattern, under) = (Pattern::new(&args.pattern), args.under);
+    let search = move |opened: &OpenVolumes| search(opened, &pattern, under.as_deref(), json);
+    Box::pin(args.source.with(search)).await
+}
+
+fn search(
+    opened: &OpenVolumes,
+    pattern: &Pattern,
+    under: Option<&OsStr>,
+    json: bool,
+) -> CommandResult {
+    let (mut found, mut troubles) = (Vec::new(), 0_u64);
+    let places = match under {
+        Some(path) => vec![opened.locate(path.as_encoded_bytes(), true)?],
+        None => {
+            let volumes = opened.volumes.choose(&opened.choice).map_err(failure)?;
+            let places: Vec<_> = volumes.iter().copied().filter_map(root).collect();
+            troubles += (volumes.len() - places.len()) as u64;
+            places
+        }
+    };
+    for place in &places {
+        warn(place);
+        let mut each = |path: &[Name], step: WalkStep<'_>| {
+            match step {
+                WalkStep::Entry { volume, fs, on_volume, entry } if pattern.fits(&entry.name) => {
+                    let stat = fs.stat(entry.id);
+                    if json {
+                        let one = found_json(volume, on_volume, entry, &stat);
+                        found.push(SearchMatch { full_path: Some(path_of(path)), ..one });
+                    } else {
+                        let [kind, size, time, name] = match &stat {
+                            Ok(stat) => row(&path_of(path), stat),
+                            Err(_) => ["?".into(), "?".into(), "?".into(), path_of(path)],
+                        };
+                        println!(
+                            "{:<4} {:<6} {kind:<9} {size:>14} {time:<20} {name}",
+                            volume.disk, volume.name
+                        );
+                    }
+                }
+                WalkStep::Entry { .. } => {}
+                WalkStep::Note(note) => eprintln!("note: {note}"),
+                WalkStep::Trouble(why) => {
+                    troubles += 1;
+                    eprintln!(
+                        "error: {}: {} was not searched completely: {why}",
+                        place.volume,
+                        path_of(path)
+                    );
+                }
+            }
+            Ok::<(), Infallible>(())
+        };
+        let Ok(()) = walk(place, &mut each);
+    }
+    if json {
+        opened.print_json(troubles == 0, &SearchOutput { found, troubles });
+    }
+    Ok(if troubles == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+/// The root of a volume. If it cannot be read, the error is reported.
+fn root(volume: &Volume) -> Option<GuestFile<'_>> {
+    let place = volume.root();
+    if let Err(error) = &place {
+        eprintln!("error: {error}");
+    }
+    place.ok()
+}

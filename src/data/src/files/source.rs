@@ -1,0 +1,113 @@
+//! Finds and opens the recovery point, disk and volume that a command works on.
+
+use clap::Args;
+use outrider_files::{FilesError, GuestFile, VolumeSelector, Volumes};
+use outrider_reader::with_volumes;
+use outrider_repository::OpenPoint;
+use outrider_terminal::CommandError;
+
+use crate::connect::Connection;
+use crate::which::PointSelector;
+use crate::without_coordinators::OfflineAccess;
+
+/// Cache size for disk content, in bytes.
+pub(super) const MEMORY: usize = 128 << 20;
+
+#[derive(Debug, Args)]
+pub(super) struct Source {
+    #[command(flatten)]
+    pub(super) which: PointSelector,
+    /// Only this disk of the VM: its number from 1
+    #[arg(long, value_name = "N")]
+    pub(super) disk: Option<usize>,
+    /// Only this volume, as `files ls` names it
+    #[arg(long, value_name = "NAME")]
+    pub(super) volume: Option<String>,
+    #[command(flatten)]
+    offline: OfflineAccess,
+    #[command(flatten)]
+    pub(super) connection: Connection,
+}
+
+/// An open recovery point.
+pub(super) struct OpenVolumes {
+    pub(super) volumes: Volumes,
+    pub(super) choice: VolumeSelector,
+    reading: OpenPoint,
+}
+
+impl Source {
+    /// Runs `work` on the open recovery point, in a thread that may block on storage.
+    pub(super) async fn with<T: Send + 'static>(
+        self,
+        work: impl FnOnce(&OpenVolumes) -> Result<T, CommandError> + Send + 'static,
+    ) -> Result<T, CommandError> {
+        let reading = Box::pin(self.which.open(&self.offline, &self.connection)).await?.0;
+        let choice = VolumeSelector { disk: self.disk, volume: self.volume };
+        let worked = with_volumes(reading, MEMORY, move |volumes, reading| {
+            let opened = OpenVolumes { volumes, choice, reading };
+            let result = work(&opened);
+            (result, opened.reading)
+        });
+        Box::pin(worked).await?
+    }
+}
+
+impl OpenVolumes {
+    /// Prints the result of a command, with the recovery point and the bytes that were fetched for it.
+    pub(super) fn print_json(&self, ok: bool, result: &impl serde::Serialize) {
+        #[derive(serde::Serialize)]
+        struct FilesOutput<'a, T> {
+            point_id: String,
+            #[serde(flatten)]
+            result: &'a T,
+            fetched_bytes: u64,
+        }
+        outrider_terminal::output::result(
+            ok,
+            &FilesOutput { point_id: self.point(), result, fetched_bytes: self.fetched() },
+        );
+    }
+
+    pub(super) fn point(&self) -> String {
+        self.reading.id.to_string()
+    }
+
+    /// Bytes received from storage so far.
+    pub(super) fn fetched(&self) -> u64 {
+        self.reading.fetched_bytes()
+    }
+
+    /// The file at a path. With `follow`, a link at the end of the path is resolved.
+    pub(super) fn locate(&self, path: &[u8], follow: bool) -> Result<GuestFile<'_>, CommandError> {
+        self.volumes.locate(&self.choice, path, follow).map_err(failure)
+    }
+}
+
+/// Warns where the guest's own driver might show something different.
+pub(super) fn warn(place: &GuestFile<'_>) {
+    for doubt in place.doubts() {
+        eprintln!("note: {}: {doubt}", place.volume);
+    }
+}
+
+/// A failure that lists the volumes in question, with advice.
+pub(super) fn failure(error: FilesError) -> CommandError {
+    let text = error.to_string();
+    let with = |failure: CommandError, causes: Vec<String>| {
+        causes.into_iter().fold(failure, CommandError::because)
+    };
+    match error {
+        FilesError::NothingReadable { volumes } => with(CommandError::new(text), volumes)
+            .hint("`outrider restore` brings the whole VM back, `outrider export` its disks."),
+        FilesError::Nowhere { volumes, .. } => with(CommandError::new(text), volumes)
+            .hint("Paths begin at the root of their volume; `outrider files find NAME` looks on all volumes."),
+        FilesError::Ambiguous { volumes, .. } => with(CommandError::usage(text), volumes)
+            .hint("Choose one with --volume, and with --disk if disks have volumes of one name."),
+        FilesError::Mount { .. } => CommandError::new(text).hint(
+            "`outrider files ls` lists the volumes. With --disk and --volume, a path begins at the root of that volume and ignores mounts.",
+        ),
+        FilesError::NoVolume { .. } => CommandError::usage(text),
+        error => error.into(),
+    }
+}

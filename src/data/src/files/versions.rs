@@ -1,0 +1,144 @@
+//! `outrider files versions`
+
+use std::ffi::OsString;
+use std::process::ExitCode;
+
+use outrider_api::files::{FileHistory, FileInPoint, FileVersion};
+use outrider_client::Operator;
+use outrider_files::VolumeSelector;
+use outrider_files::versions::{self, VersionError};
+use outrider_proto::shell::quote;
+use outrider_reader::views::version_json;
+use outrider_reader::with_volumes;
+use outrider_repository::OpenPoint;
+use outrider_terminal::{CommandError, CommandResult, output};
+
+use super::source::{MEMORY, failure};
+use crate::connect::Connection;
+use crate::without_coordinators::{Fabric, OfflineAccess};
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    /// The file, as for `files get`
+    path: OsString,
+    /// The VM, by name or id
+    #[arg(long)]
+    vm: String,
+    /// Only this disk of the VM: its number from 1
+    #[arg(long, value_name = "N")]
+    disk: Option<usize>,
+    /// Only this volume, as `files ls` names it
+    #[arg(long, value_name = "NAME")]
+    volume: Option<String>,
+    /// Number of the newest recovery points to read
+    #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..))]
+    limit: u32,
+    /// Compare files up to this size by their content, and larger ones by size and time
+    #[arg(long, default_value = "64MiB", value_parser = outrider_settings::value::bytes, value_name = "SIZE")]
+    max_size: u64,
+    #[command(flatten)]
+    offline: OfflineAccess,
+    #[command(flatten)]
+    connection: Connection,
+}
+
+enum PointSource {
+    Coordinators(Box<Operator>),
+    Offline(Box<Fabric>),
+}
+
+pub(super) async fn run(args: Args, json: bool) -> CommandResult {
+    let (mut left, source) = match args.offline.open().await? {
+        Some(fabric) => (fabric.points(&args.vm).await?, PointSource::Offline(Box::new(fabric))),
+        None => {
+            let operator = args.connection.open()?;
+            (operator.points(&args.vm).await?, PointSource::Coordinators(Box::new(operator)))
+        }
+    };
+    let mut points = Vec::new();
+    while let Some(point) = left.pop_if(|_| points.len() < args.limit as usize) {
+        let found = Box::pin(read(&source, &point.point_id, &args)).await;
+        let error = found.as_ref().err().map(CommandError::sentence);
+        points.push(FileInPoint {
+            point_id: point.point_id,
+            taken_unix_ms: point.taken_unix_ms,
+            file: found.unwrap_or_default(),
+            error,
+        });
+    }
+    let path = args.path.to_string_lossy();
+    let is_complete = points.iter().all(|point| point.error.is_none());
+    if is_complete && points.iter().all(|point| point.file.is_none()) {
+        let error = CommandError::new(format!(
+            "{path} is in none of the newest {} recovery points of VM {:?}",
+            points.len(),
+            args.vm
+        ));
+        return Err(error.hint(
+            "`outrider files find NAME --vm VM` searches all volumes; --limit reads older points.",
+        ));
+    }
+    if json {
+        output::result(
+            is_complete,
+            &FileHistory { points, next_point_id: left.pop().map(|point| point.point_id) },
+        );
+    } else {
+        show(&points);
+        eprintln!("restore a version with `outrider files get --point POINT {}`", quote(&path));
+        if !left.is_empty() {
+            eprintln!("{} older recovery points were not read; raise --limit", left.len());
+        }
+    }
+    Ok(if is_complete { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+async fn read(
+    source: &PointSource,
+    point: &str,
+    args: &Args,
+) -> Result<Option<FileVersion>, CommandError> {
+    let point = match source {
+        PointSource::Coordinators(operator) => {
+            OpenPoint::in_cluster(&operator.read_access(point).await?, operator.identity())?
+        }
+        PointSource::Offline(fabric) => fabric.read(point, "").await?,
+    };
+    let (path, max_size) = (args.path.clone(), args.max_size);
+    let choice = VolumeSelector { disk: args.disk, volume: args.volume.clone() };
+    let found = with_volumes(point, MEMORY, move |volumes, point| {
+        (versions::identify(&volumes, &choice, path.as_encoded_bytes(), max_size), point)
+    });
+    match found.await? {
+        Ok(found) => Ok(found.map(version_json)),
+        Err(VersionError::Open(error)) => Err(failure(error)),
+        Err(VersionError::Read(error)) => Err(error.into()),
+    }
+}
+
+/// One row for each run of points with the same version.
+fn show(points: &[FileInPoint]) {
+    let key = |point: &FileInPoint| {
+        (point.file.as_ref().map(|file| file.fingerprint.clone()), point.error.clone())
+    };
+    let rows = points.chunk_by(|a, b| key(a) == key(b)).map(|run| {
+        let (newest, file) = (&run[0], run[0].file.as_ref());
+        let content = match (file, &newest.error) {
+            (_, Some(error)) => format!("unknown: {error}"),
+            (None, _) => "no such file".to_owned(),
+            (Some(file), _) if file.is_hashed => format!("{:.12}", file.fingerprint),
+            (Some(_), _) => "not compared".to_owned(),
+        };
+        [
+            newest.point_id.clone(),
+            output::time(run[run.len() - 1].taken_unix_ms),
+            output::time(newest.taken_unix_ms),
+            run.len().to_string(),
+            file.map(|file| output::bytes(file.size_bytes)).unwrap_or_default(),
+            file.and_then(|file| file.modified.clone()).unwrap_or_default(),
+            content,
+        ]
+    });
+    let headers = ["point", "first seen", "last seen", "points", "size", "modified", "content"];
+    println!("{}", output::right(output::table(headers, rows.collect()), &[3, 4]));
+}

@@ -1,0 +1,89 @@
+//! The commands that read or write the data of recovery points.
+
+#![allow(missing_docs, reason = "clap would print the comments of arguments as help")]
+
+#[macro_use]
+extern crate outrider_terminal;
+
+mod backup;
+mod disk;
+mod export;
+mod external_copy;
+mod files;
+mod instant;
+mod point;
+pub mod postgres;
+pub mod recover;
+pub mod restore;
+mod settings;
+mod stream;
+mod verify;
+pub mod verify_storage;
+mod warnings;
+mod which;
+mod without_coordinators;
+
+use clap::Subcommand;
+use futures::future::LocalBoxFuture;
+use outrider_cli_manage::{connect, group, job, targets, wait};
+use outrider_terminal::CommandResult;
+
+#[derive(Debug, Subcommand)]
+#[allow(private_interfaces, clippy::large_enum_variant, reason = "it is only parsed and run, once")]
+pub enum Command {
+    /// Export and apply groups, policies and alert settings
+    #[command(subcommand)]
+    Settings(settings::Command),
+    /// Back up now
+    #[command(subcommand)]
+    Backup(backup::Command),
+    /// Archive and fetch the write-ahead log of PostgreSQL
+    #[command(subcommand)]
+    Postgres(postgres::Command),
+    /// Recovery points
+    #[command(subcommand)]
+    Point(point::Command),
+    /// Restore a VM on a host, or a stream
+    Restore(restore::Args),
+    /// Instant recovery: run VMs from their recovery points
+    #[command(subcommand)]
+    Instant(instant::Command),
+    /// Write the disks of a point as VHDX, VHD, raw, qcow2 or VMDK
+    Export(export::Args),
+    /// Write and read off-site copies as a stream, for tape
+    #[command(subcommand)]
+    Stream(stream::Command),
+    /// Verify that recovery points can be restored
+    #[command(subcommand)]
+    Verify(verify::Command),
+    /// Find and restore single files of a recovery point
+    #[command(subcommand)]
+    Files(files::Command),
+    /// Restore one disk; inspect and create virtual disk files
+    #[command(subcommand)]
+    Disk(disk::Command),
+}
+
+impl Command {
+    /// The future is boxed, so that it is compiled in this crate and not in the binary.
+    #[inline(never)]
+    pub fn run(self, json: bool) -> LocalBoxFuture<'static, CommandResult> {
+        Box::pin(run(self, json))
+    }
+}
+
+async fn run(command: Command, json: bool) -> CommandResult {
+    match command {
+        Command::Settings(command) => Box::pin(settings::run(command, json)).await,
+        Command::Backup(command) => backup::run(command, json).await,
+        Command::Postgres(command) => Box::pin(postgres::run(command, json)).await,
+        Command::Point(command) => point::run(command, json).await,
+        Command::Restore(args) => restore::run(args, json).await,
+        Command::Instant(command) => instant::run(command, json).await,
+        Command::Export(args) => export::run(args, json).await,
+        Command::Stream(command) => Box::pin(stream::run(command, json)).await,
+        Command::Verify(command) => Box::pin(verify::run(command, json)).await,
+        Command::Files(command) => files::run(command, json).await,
+        Command::Disk(command) => disk::run(command, json).await,
+    }
+}

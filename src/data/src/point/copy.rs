@@ -1,0 +1,131 @@
+//! `outrider point copy`
+
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+use clap::Args as ClapArgs;
+use outrider_client::Operator;
+use outrider_folder::{FolderRepository, OpenMode};
+use outrider_proto::{model, rpc};
+use outrider_repository::{CopyStats, OpenPoint};
+use outrider_terminal::output::{self, bytes};
+use outrider_terminal::{CommandError, CommandResult};
+use serde::Serialize;
+
+use crate::connect::Connection;
+use crate::external_copy::open_folder;
+use crate::warnings::warn_of;
+use crate::which::PointArgs;
+
+#[derive(Debug, ClapArgs)]
+pub(crate) struct Args {
+    #[command(flatten)]
+    which: PointArgs,
+    /// The folder; what it has already is not copied again
+    #[arg(long, value_name = "DIR")]
+    to: PathBuf,
+    /// Also read what the folder has already, and copy again what is damaged
+    #[arg(long)]
+    check: bool,
+    /// Refuse to begin a new folder, as would happen in the empty mount point of a disk that is not mounted
+    #[arg(long)]
+    existing: bool,
+    #[command(flatten)]
+    connection: Connection,
+}
+
+#[derive(Serialize)]
+#[serde(untagged)]
+enum CopyResult {
+    Copied { point_id: String, vm_name: String, ok: bool, copied_bytes: u64, known_records: u64 },
+    Failed { point_id: String, ok: bool, error: String },
+}
+
+#[derive(Serialize)]
+struct CopyOutput<'a> {
+    dir: &'a std::path::Path,
+    new_folder: bool,
+    points: Vec<CopyResult>,
+}
+
+pub(super) async fn run(args: Args, json: bool) -> CommandResult {
+    let operator = args.connection.open()?;
+    let (mut wanted, missing) = args.which.resolve(&operator).await?;
+    for vm in &missing {
+        eprintln!("{} has no recovery point to copy", output::plain(vm));
+    }
+    let fabric = operator.identity().peer().fabric.parse()?;
+    let mode = if args.existing { OpenMode::Extend(fabric) } else { OpenMode::Create(fabric) };
+    let folder = open_folder(&args.to, mode)?;
+    if folder.is_new() {
+        eprintln!(
+            "warning: {} held no recovery points, so this copy begins a new folder. If you expected earlier copies there, check that the disk is mounted; --existing refuses a new folder",
+            args.to.display()
+        );
+    }
+    if args.check && !folder.unreadable_points().is_empty() {
+        let listed = operator.points("").await?.into_iter().map(|point| point.point_id);
+        let damaged: Vec<String> =
+            folder.unreadable_points().iter().map(ToString::to_string).collect();
+        let again: Vec<String> =
+            listed.filter(|id| damaged.contains(id) && !wanted.contains(id)).collect();
+        wanted.extend(again);
+    }
+    let (mut done, mut failed) = (Vec::new(), missing.len());
+    for id in wanted {
+        let (point, CopyStats { copied_bytes: new, known_records: known }) =
+            match copy(&operator, &folder, &id, args.check).await {
+                Ok(copied) => copied,
+                // The other VMs are copied all the same.
+                Err(failure) => {
+                    failed += 1;
+                    let failure = failure.during(format!("recovery point {id} was not copied"));
+                    eprintln!("{}", failure.sentence());
+                    done.push(CopyResult::Failed {
+                        point_id: id.to_string(),
+                        ok: false,
+                        error: failure.sentence(),
+                    });
+                    continue;
+                }
+            };
+        if !json {
+            println!(
+                "{}: the recovery point of {} is complete, {} were copied",
+                output::plain(&point.vm_name),
+                output::time(point.taken_unix_ms),
+                bytes(new)
+            );
+        }
+        done.push(CopyResult::Copied {
+            point_id: point.point_id.clone(),
+            vm_name: point.vm_name.clone(),
+            ok: true,
+            copied_bytes: new,
+            known_records: known,
+        });
+    }
+    if json {
+        output::result(
+            failed == 0,
+            &CopyOutput { dir: &args.to, new_folder: folder.is_new(), points: done },
+        );
+    }
+    Ok(if failed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+async fn copy(
+    operator: &Operator,
+    folder: &FolderRepository,
+    id: &str,
+    check: bool,
+) -> Result<(rpc::Point, CopyStats), CommandError> {
+    let access = operator.read_access(id).await?;
+    warn_of(access.point.as_ref());
+    let vm = model::vm_key("Point", access.point.as_ref().and_then(|point| point.vm.as_ref()))?;
+    folder.refresh(&operator.points(&vm.to_string()).await?)?;
+    let reading = OpenPoint::in_cluster(&access, operator.identity())?;
+    let result = folder.add(&access, &reading, check).await;
+    reading.close().await;
+    Ok((access.point.unwrap_or_default(), result?))
+}

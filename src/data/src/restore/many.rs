@@ -1,0 +1,295 @@
+//! `outrider restore` of many VMs, and test restores.
+
+use std::collections::BTreeMap;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use outrider_api::restores::{BulkRestorePlanAnswer, StartedRestores};
+use outrider_client::{Operator, has_succeeded};
+use outrider_proto::rpc;
+use outrider_terminal::{CommandError, CommandResult, Exit, output};
+
+use super::{Args, map};
+use crate::job;
+use crate::wait::WaitArgs;
+use crate::warnings::using;
+
+/// Number of VMs that are named in a remark about several.
+const NAMED: usize = 3;
+
+/// Restores or tests the VMs, or shows the plan.
+pub(super) async fn run(args: Args, json: bool) -> CommandResult {
+    let rpc::RestoresRequest { group, mut vms, .. } = args.which.request();
+    if let Some(path) = &args.map {
+        let map = map::read(path)?;
+        if !map.unused.is_empty() {
+            eprintln!("warning: these columns of the map are not used: {}", map.unused.join(", "));
+        }
+        vms = map.vms;
+    }
+    let (dry_run, WaitArgs { wait, timeout }) = (args.dry_run, args.wait);
+    let operator = args.connection.open()?;
+    let request = rpc::RestoresRequest {
+        group,
+        vms,
+        hosts: args.to_host.clone(),
+        before_unix_ms: args.before.unwrap_or_default(),
+        test: args.test.is_some(),
+        disks_only: args.test == Some(super::Check::Disks),
+        options: Some(args.options()),
+    };
+    if dry_run {
+        let plan = operator.plan_restores(request).await?;
+        show(&plan, json);
+        return Ok(ExitCode::SUCCESS);
+    }
+    let started = operator.start_restores(request).await?;
+    let taken = started.restores.iter().filter(|restore| restore.state == "started");
+    for point in taken.filter_map(|restore| restore.point.as_ref()) {
+        eprintln!("{}", using(point));
+    }
+    if wait { follow(&operator, started, timeout, json).await } else { Ok(begun(&started, json)) }
+}
+
+fn is_blocked(restore: &rpc::PlannedRestore) -> bool {
+    restore.state == "blocked"
+}
+
+fn show(plan: &rpc::RestoresPlan, json: bool) {
+    if json {
+        let ok = !plan.restores.iter().any(is_blocked);
+        output::result(ok, &BulkRestorePlanAnswer::from(plan));
+        return;
+    }
+    let rows = plan.restores.iter().map(|restore| {
+        let place = match (restore.folder.as_str(), restore.volume.as_str()) {
+            ("", volume) => output::or_dash(volume),
+            (folder, _) => folder.to_owned(),
+        };
+        let taken = restore.point.as_ref().map_or(0, |point| point.taken_unix_ms);
+        [
+            restore.order.map_or_else(|| "-".to_owned(), |order| order.to_string()),
+            restore.vm_name.clone(),
+            output::time(taken),
+            output::or_dash(&restore.host),
+            place,
+            restore.name.clone(),
+            output::bytes(restore.needed_bytes),
+            restore.state.clone(),
+        ]
+    });
+    let headers = ["order", "vm", "point", "host", "place", "name", "up to", "what"];
+    println!("{}", output::right(output::table(headers, rows.collect()), &[0, 6]));
+    if !plan.volumes.is_empty() {
+        let rows = plan.volumes.iter().map(|volume| {
+            [
+                volume.host.clone(),
+                volume.path.clone(),
+                volume.vms.to_string(),
+                output::bytes(volume.needed_bytes),
+                output::bytes(volume.free_bytes),
+            ]
+        });
+        let headers = ["host", "volume", "vms", "need up to", "free"];
+        println!("\n{}", output::right(output::table(headers, rows.collect()), &[2, 3, 4]));
+    }
+    for restore in &plan.restores {
+        if let Some(effects) = &restore.effects {
+            super::show_effects(effects, &format!("{}: ", restore.vm_name));
+        }
+    }
+    remarks(plan);
+}
+
+/// Prints remarks and obstacles, each once for all VMs that have it.
+fn remarks(plan: &rpc::RestoresPlan) {
+    type Texts = fn(&rpc::PlannedRestore) -> &[String];
+    let kinds: [(&str, Texts); 2] =
+        [("note", |restore| &restore.remarks), ("obstacle", |restore| &restore.obstacles)];
+    for (kind, texts) in kinds {
+        let mut vms: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+        for restore in &plan.restores {
+            for text in texts(restore) {
+                vms.entry(text).or_default().push(&restore.vm_name);
+            }
+        }
+        for (text, vms) in vms {
+            println!("{kind:<9} {}: {text}", listed(&vms));
+        }
+    }
+    let blocked = plan.restores.iter().filter(|restore| is_blocked(restore)).count();
+    if blocked > 0 {
+        println!("{blocked} of {} VMs need a decision and are not restored", plan.restores.len());
+    }
+}
+
+fn listed(vms: &[&str]) -> String {
+    match vms.get(..NAMED) {
+        Some(first) if vms.len() > NAMED + 1 => {
+            format!("{} and {} more", first.join(", "), vms.len() - NAMED)
+        }
+        _ => vms.join(", "),
+    }
+}
+
+/// Shows the jobs that were started. Fails if a VM needs a decision.
+fn begun(plan: &rpc::RestoresPlan, json: bool) -> ExitCode {
+    let ok = !plan.restores.iter().any(is_blocked);
+    if json {
+        output::result(ok, &StartedRestores::from(plan));
+    } else {
+        let rows = plan.restores.iter().map(|restore| {
+            let job = restore.job.as_ref().map(|job| job.job_id.clone());
+            [
+                restore.vm_name.clone(),
+                restore.name.clone(),
+                output::or_dash(&restore.host),
+                restore.state.clone(),
+                output::or_dash(&job.unwrap_or_default()),
+            ]
+        });
+        println!("{}", output::table(["vm", "name", "host", "what", "job"], rows.collect()));
+        remarks(plan);
+        eprintln!(
+            "follow with `outrider job watch`, or repeat this command with --wait: it restores nothing twice"
+        );
+    }
+    if ok { ExitCode::SUCCESS } else { ExitCode::from(Exit::Failed as u8) }
+}
+
+/// Waits for all jobs, and prints how each VM ended.
+async fn follow(
+    operator: &Operator,
+    mut plan: rpc::RestoresPlan,
+    timeout: Option<Duration>,
+    json: bool,
+) -> CommandResult {
+    if !json {
+        remarks(&plan);
+    }
+    let jobs = plan.restores.iter().filter_map(|restore| restore.job.as_ref());
+    let ids: Vec<String> = jobs.map(|job| job.job_id.clone()).collect();
+    // Without ids, all jobs of the fabric would be followed.
+    let watched = match ids.is_empty() {
+        true => job::Watched::default(),
+        false => job::watch_started(operator, &ids, timeout, json).await?,
+    };
+    for restore in &mut plan.restores {
+        let Some(job) = &mut restore.job else { continue };
+        if let Some(last) = watched.seen.iter().find(|seen| seen.job_id == job.job_id) {
+            job.clone_from(last);
+        }
+    }
+    let good = |restore: &rpc::PlannedRestore| match &restore.job {
+        Some(job) => has_succeeded(job),
+        None => !is_blocked(restore),
+    };
+    let ok = watched.stopped.is_none() && plan.restores.iter().all(good);
+    if json {
+        output::result(
+            ok,
+            &StartedRestores { jobs: outrider_api::list(&watched.seen), plan: (&plan).into() },
+        );
+    } else {
+        println!(
+            "{}",
+            output::table(["vm", "name", "host", "result", "took", "why"], results(&plan))
+        );
+    }
+    Ok(match watched.stopped {
+        Some(code) => ExitCode::from(code),
+        None if ok => ExitCode::SUCCESS,
+        None => ExitCode::from(Exit::Failed as u8),
+    })
+}
+
+fn results(plan: &rpc::RestoresPlan) -> Vec<[String; 6]> {
+    let row = |restore: &rpc::PlannedRestore| {
+        let job = restore.job.as_ref();
+        let (result, took, why) = match job {
+            Some(job) => {
+                let began = job.attempts.first().map_or(job.ended_unix_ms, |a| a.started_unix_ms);
+                let took = output::millis(job.ended_unix_ms.saturating_sub(began));
+                let why = match (job.reason.as_str(), job.warnings.len()) {
+                    (reason, warnings)
+                        if warnings > 0 && (reason.is_empty() || has_succeeded(job)) =>
+                    {
+                        format!("{warnings} warnings: `outrider job show {}`", job.job_id)
+                    }
+                    (reason, _) => reason.to_owned(),
+                };
+                (job.state.clone(), took, why)
+            }
+            None => (restore.state.clone(), "-".to_owned(), restore.obstacles.join("; ")),
+        };
+        [
+            restore.vm_name.clone(),
+            restore.name.clone(),
+            output::or_dash(&restore.host),
+            result,
+            took,
+            output::or_dash(&why),
+        ]
+    };
+    plan.restores.iter().map(row).collect()
+}
+
+/// Refuses options that mean one VM, or nothing for a test.
+pub(super) fn check(args: &Args) -> Result<(), CommandError> {
+    if args.offline.is_requested() {
+        return Err(CommandError::usage("without coordinators, one VM is restored at a time")
+            .hint("Use --point or one --vm with --offline."));
+    }
+    if args.replace.is_some() {
+        return Err(CommandError::usage(
+            "--replace names one VM, so only one can be restored with it",
+        ));
+    }
+    let makes_no_sense = args.name.is_some()
+        || args.overwrite
+        || args.keep_guid
+        || args.power_on
+        || args.highly_available
+        || args.instant
+        || args.boot_check.is_some();
+    if args.test.is_some() && makes_no_sense {
+        return Err(CommandError::usage("a test restore makes a VM of its own and removes it").hint(
+            "Leave out all but --point, --vm, --group or --map, --before, --to-host, --to, --dry-run and --wait.",
+        ));
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_remark_about_many_vms_names_a_few() {
+        assert_eq!(listed(&["a", "b", "c", "d"]), "a, b, c, d");
+        assert_eq!(listed(&["a", "b", "c", "d", "e"]), "a, b, c and 2 more");
+    }
+
+    #[test]
+    fn each_vm_has_a_line_with_its_result() {
+        let restore = |name: &str, state: &str, job| rpc::PlannedRestore {
+            vm_name: name.into(),
+            name: name.into(),
+            state: state.into(),
+            obstacles: vec!["no recovery point".into()],
+            job,
+            ..rpc::PlannedRestore::default()
+        };
+        let job = rpc::Job {
+            state: "failed".into(),
+            reason: "the volume is full".into(),
+            attempts: vec![rpc::Attempt { started_unix_ms: 1_000, ..rpc::Attempt::default() }],
+            ended_unix_ms: 3_500,
+            ..rpc::Job::default()
+        };
+        let restores = vec![restore("web", "started", Some(job)), restore("db", "blocked", None)];
+        let rows = results(&rpc::RestoresPlan { restores, volumes: Vec::new() });
+        assert_eq!(rows[0], ["web", "web", "-", "failed", "2.5 s", "the volume is full"]);
+        assert_eq!(rows[1], ["db", "db", "-", "blocked", "-", "no recovery point"]);
+    }
+}

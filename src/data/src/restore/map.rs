@@ -1,0 +1,331 @@
+//! The file of `outrider restore --map`: one VM a row, as CSV or as TOML.
+//!
+//! Users write it with spreadsheets, so any of their separators, encodings and line ends will do, and
+//! rows above the header and columns of their own are ignored.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use outrider_coordinator::MAX_RESTORES;
+use outrider_process::io::text;
+use outrider_proto::rpc;
+use outrider_terminal::CommandError;
+
+/// Separators that spreadsheets write, by the language of the system.
+const SEPARATORS: [char; 3] = [',', ';', '\t'];
+/// In a cell with several switches, between them.
+const NEXT_SWITCH: char = '|';
+/// Instead of a switch: the adapters stay unconnected.
+const NO_SWITCH: &str = "-";
+/// Name of the tables in a TOML file.
+const TABLES: &str = "restore";
+const ENCODING: &str = "it is neither UTF-8 nor UTF-16: save it as \"CSV UTF-8\"";
+const NO_HEADER: &str = "no row names the columns: `vm`, and what is wanted of `host`, `folder`, `name`, `switch`, `order` and `delay`";
+
+/// What a file says.
+#[derive(Debug, PartialEq)]
+pub struct Map {
+    pub vms: Vec<rpc::WantedVm>,
+    /// Columns that mean nothing to a restore.
+    pub unused: Vec<String>,
+}
+
+/// Why a file cannot be used, as a clause.
+type Reason = String;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Column {
+    Vm,
+    Host,
+    Folder,
+    Name,
+    Switch,
+    Order,
+    Delay,
+}
+
+impl Column {
+    fn of(title: &str) -> Option<Self> {
+        Some(match title.trim().to_lowercase().as_str() {
+            "vm" | "vm name" => Self::Vm,
+            "host" => Self::Host,
+            "folder" => Self::Folder,
+            "name" | "new name" => Self::Name,
+            "switch" | "network" => Self::Switch,
+            "order" => Self::Order,
+            "delay" => Self::Delay,
+            _ => return None,
+        })
+    }
+}
+
+/// Reads a file.
+pub fn read(path: &Path) -> Result<Map, CommandError> {
+    let failed = || format!("the map {} cannot be used", path.display());
+    let bytes =
+        text::read_bytes(path).map_err(|e| CommandError::new(failed()).because(e.to_string()))?;
+    let is_toml = path.extension().is_some_and(|e| e.eq_ignore_ascii_case("toml"));
+    parse(&bytes, is_toml).map_err(|why| CommandError::usage(failed()).because(why))
+}
+
+fn parse(bytes: &[u8], is_toml: bool) -> Result<Map, Reason> {
+    let text = text::decode(bytes.to_vec()).map_err(|_| ENCODING)?;
+    let map = if is_toml { from_toml(&text)? } else { from_csv(&text)? };
+    match map.vms.len() {
+        0 => Err("it names no VM".to_owned()),
+        1..=MAX_RESTORES => Ok(map),
+        rows => Err(format!("it names {rows} VMs, and the limit is {MAX_RESTORES}: split it")),
+    }
+}
+
+/// A record with the number of its first line.
+type Record = (usize, Vec<String>);
+
+fn from_csv(text: &str) -> Result<Map, Reason> {
+    let mut best: Option<(usize, Vec<Record>, usize)> = None;
+    let mut broken = None;
+    for separator in SEPARATORS {
+        let records = match records(text, separator) {
+            Ok(records) => records,
+            Err(error) => {
+                broken = broken.or(Some(error));
+                continue;
+            }
+        };
+        let known = |(_, cells): &Record| {
+            let columns: Vec<Column> = cells.iter().filter_map(|cell| Column::of(cell)).collect();
+            if columns.contains(&Column::Vm) { columns.len() } else { 0 }
+        };
+        let Some(header) = records.iter().position(|record| known(record) > 0) else { continue };
+        let columns = known(&records[header]);
+        if best.as_ref().is_none_or(|(most, ..)| columns > *most) {
+            best = Some((columns, records, header));
+        }
+    }
+    let (_, records, header) =
+        best.ok_or_else(|| broken.unwrap_or_else(|| NO_HEADER.to_owned()))?;
+    let titles = &records[header].1;
+    let unused = titles.iter().map(|title| title.trim());
+    let unused = unused.filter(|title| !title.is_empty() && Column::of(title).is_none());
+    let columns: Vec<Option<Column>> = titles.iter().map(|title| Column::of(title)).collect();
+    let mut vms = Vec::new();
+    for (line, cells) in &records[header + 1..] {
+        let cells = columns.iter().zip(cells).filter_map(|(column, cell)| {
+            Some(((*column)?, cell.trim())).filter(|(_, cell)| !cell.is_empty())
+        });
+        let cells: Vec<(Column, &str)> = cells.collect();
+        if !cells.is_empty() {
+            vms.push(wanted(*line, &cells)?);
+        }
+    }
+    Ok(Map { vms, unused: unused.map(str::to_owned).collect() })
+}
+
+/// The records of a file with this separator. Cells in quotes may hold separators, line ends and
+/// doubled quotes.
+fn records(text: &str, separator: char) -> Result<Vec<Record>, Reason> {
+    let (mut records, mut cells, mut cell) = (Vec::new(), Vec::new(), String::new());
+    let (mut line, mut begun, mut quoted) = (1, 1, None);
+    let mut letters = text.chars().peekable();
+    while let Some(letter) = letters.next() {
+        let ends_line = letter == '\n' || letter == '\r' && letters.peek() != Some(&'\n');
+        line += usize::from(ends_line);
+        match (letter, quoted) {
+            ('"', Some(_)) if letters.peek() == Some(&'"') => {
+                letters.next();
+                cell.push('"');
+            }
+            ('"', Some(_)) => quoted = None,
+            (_, Some(_)) => cell.push(letter),
+            // From the end, so that a cell with many quotes is not scanned again for each.
+            ('"', None) if cell.trim_end().is_empty() => {
+                cell.clear();
+                quoted = Some(line);
+            }
+            _ if ends_line => {
+                cells.push(std::mem::take(&mut cell));
+                records.push((begun, std::mem::take(&mut cells)));
+                begun = line;
+            }
+            ('\r', None) => {}
+            _ if letter == separator => cells.push(std::mem::take(&mut cell)),
+            _ => cell.push(letter),
+        }
+    }
+    if let Some(line) = quoted {
+        return Err(format!("line {line}: a quote is not closed"));
+    }
+    cells.push(cell);
+    records.push((begun, cells));
+    Ok(records)
+}
+
+fn from_toml(text: &str) -> Result<Map, Reason> {
+    let file = text.parse::<toml::Table>().map_err(|e| format!("it is not valid TOML: {e}"))?;
+    let tables = file.get(TABLES).and_then(toml::Value::as_array);
+    let tables = tables.ok_or_else(|| format!("it has no tables [[{TABLES}]]"))?;
+    // TOML values have no lines: the tables are counted instead.
+    let (mut vms, mut unused) = (Vec::new(), BTreeSet::new());
+    for (place, table) in (1..).zip(tables.iter().filter_map(toml::Value::as_table)) {
+        let mut cells = Vec::new();
+        for (key, value) in table {
+            let text =
+                value.as_str().map_or_else(|| value.to_string(), |text| text.trim().to_owned());
+            match Column::of(key) {
+                Some(column) => cells.push((column, text)),
+                None => {
+                    unused.insert(key.clone());
+                }
+            }
+        }
+        let cells: Vec<(Column, &str)> =
+            cells.iter().map(|(column, text)| (*column, text.as_str())).collect();
+        vms.push(wanted(place, &cells)?);
+    }
+    Ok(Map { vms, unused: unused.into_iter().collect() })
+}
+
+fn wanted(line: usize, cells: &[(Column, &str)]) -> Result<rpc::WantedVm, Reason> {
+    let cell =
+        |wanted: Column| cells.iter().find(|(column, _)| *column == wanted).map(|(_, text)| *text);
+    let text = |column| cell(column).unwrap_or_default().to_owned();
+    let order = cell(Column::Order).map(|text| {
+        // Some spreadsheets write 1 as 1.0.
+        let whole = text.strip_suffix(".0").unwrap_or(text);
+        whole
+            .parse::<u32>()
+            .map_err(|_| format!("line {line}: order {text:?} is not a whole number"))
+    });
+    let delay = cell(Column::Delay).map(|text| {
+        let error = |_| format!("line {line}: delay {text:?} is not a time such as 30s or 5m");
+        humantime::parse_duration(text).map_err(error)
+    });
+    let switch = cell(Column::Switch);
+    let switches = switch.filter(|switch| *switch != NO_SWITCH).unwrap_or_default();
+    Ok(rpc::WantedVm {
+        vm: cell(Column::Vm).ok_or_else(|| format!("line {line}: no VM is named"))?.to_owned(),
+        host: text(Column::Host),
+        folder: text(Column::Folder),
+        name: text(Column::Name),
+        switches: switches.split(NEXT_SWITCH).filter_map(choice).collect(),
+        disconnect: switch == Some(NO_SWITCH),
+        order: order.transpose()?,
+        delay_ms: delay
+            .transpose()?
+            .map_or(0, |delay| u64::try_from(delay.as_millis()).unwrap_or(u64::MAX)),
+        ..rpc::WantedVm::default()
+    })
+}
+
+/// `OLD=NEW`, or `NEW` for all adapters.
+fn choice(text: &str) -> Option<rpc::SwitchChoice> {
+    let (from, to) = text.split_once('=').unwrap_or(("*", text));
+    let (from, to) = (from.trim().to_owned(), to.trim().to_owned());
+    (!to.is_empty()).then_some(rpc::SwitchChoice { from, to })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn vm(name: &str) -> rpc::WantedVm {
+        rpc::WantedVm { vm: name.into(), ..rpc::WantedVm::default() }
+    }
+
+    fn expected() -> Vec<rpc::WantedVm> {
+        let switch = |from: &str, to: &str| rpc::SwitchChoice { from: from.into(), to: to.into() };
+        vec![
+            rpc::WantedVm {
+                host: "hv2".into(),
+                folder: r"D:\vms\dc, new".into(),
+                switches: vec![switch("Büro", "LAN"), switch("*", "Rest")],
+                order: Some(1),
+                ..vm("dc \"1\"")
+            },
+            rpc::WantedVm {
+                name: "웹-copy".into(),
+                disconnect: true,
+                delay_ms: 90_000,
+                ..vm("웹")
+            },
+        ]
+    }
+
+    const CSV: &str = "vm,host,folder,name,network,order,delay\n\
+        \"dc \"\"1\"\"\",hv2,\"D:\\vms\\dc, new\",,Büro=LAN | Rest,1,\n\
+        웹,,,웹-copy,-,,1m 30s\n";
+
+    fn parsed(text: &str) -> Result<Vec<rpc::WantedVm>, Reason> {
+        parse(text.as_bytes(), false).map(|map| map.vms)
+    }
+
+    #[test]
+    fn a_map_is_read_however_a_spreadsheet_saved_it() {
+        assert_eq!(parsed(CSV), Ok(expected()));
+        let semicolons = CSV.replace(',', ";").replace("dc; new", "dc, new");
+        let ways = [
+            semicolons.clone(),
+            format!("sep=;\n{semicolons}"),
+            CSV.replace(',', "\t").replace("dc\t new", "dc, new"),
+            CSV.replace('\n', "\r\n"),
+            CSV.replace('\n', "\r"),
+            CSV.trim_end().to_owned(),
+            CSV.replace("vm,host", " VM , Host"),
+            format!("The worst day,,,,,,\n\n{}", CSV.replace("웹,", "\n,,,,,,\n웹,")),
+            format!("\u{feff}{CSV}"),
+        ];
+        for text in ways {
+            assert_eq!(parsed(&text), Ok(expected()), "{text}");
+            let units: Vec<u16> = text.encode_utf16().collect();
+            let little: Vec<u8> = units.iter().flat_map(|unit| unit.to_le_bytes()).collect();
+            let big: Vec<u8> = units.iter().flat_map(|unit| unit.to_be_bytes()).collect();
+            for wide in [little, big] {
+                assert_eq!(parse(&wide, false).map(|map| map.vms), Ok(expected()), "{text}");
+            }
+        }
+        assert_eq!(parsed("vm\nweb\ndb"), Ok(vec![vm("web"), vm("db")]));
+    }
+
+    #[test]
+    fn toml_says_the_same() {
+        let text = r#"
+            [[restore]]
+            vm = 'dc "1"'
+            host = "hv2"
+            folder = 'D:\vms\dc, new'
+            network = "Büro=LAN|Rest"
+            order = 1
+            [[restore]]
+            vm = "웹"
+            name = "웹-copy"
+            switch = "-"
+            delay = "90s"
+            owner = "ann"
+        "#;
+        let map = parse(text.as_bytes(), true).expect("readable");
+        assert_eq!((map.vms, map.unused), (expected(), vec!["owner".to_owned()]));
+        assert!(parse(b"vm = 1", true).expect_err("no table").contains("[[restore]]"));
+    }
+
+    #[test]
+    fn what_cannot_be_understood_is_named_with_its_line() {
+        let wrong = |text: &str| parsed(text).expect_err("refused");
+        assert!(wrong("web,hv1\n").contains("`vm`"));
+        assert!(wrong("vm,order\n\nweb,first\n").contains("line 3: order \"first\""));
+        assert!(wrong("vm,delay\nweb,soon").contains("line 2: delay \"soon\""));
+        assert!(wrong("vm,host\n,hv1").contains("line 2: no VM"));
+        assert!(wrong("vm,host\n\"web,hv1\n").contains("line 2: a quote"));
+        assert!(wrong("vm,host\n").contains("no VM"));
+        let latin = parse(b"vm\nB\xfcro\n", false).expect_err("not UTF-8");
+        assert!(latin.contains("CSV UTF-8"), "{latin}");
+        let map = parse(b"Owner;vm;Host\nann;web;hv1", false).expect("readable");
+        assert_eq!((map.unused, map.vms[0].host.as_str()), (vec!["Owner".to_owned()], "hv1"));
+    }
+
+    #[test]
+    fn a_map_has_a_limit() {
+        let rows = |count: usize| parsed(&format!("vm\n{}", "web\n".repeat(count)));
+        assert_eq!(rows(MAX_RESTORES).map(|vms| vms.len()), Ok(MAX_RESTORES));
+        assert!(rows(MAX_RESTORES + 1).expect_err("too many").contains("the limit is 5000"));
+    }
+}

@@ -1,0 +1,127 @@
+//! `outrider storage verify`
+
+use std::io::IsTerminal;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use clap::Args;
+use outrider_api::storage::StorageVerification;
+use outrider_client::Operator;
+use outrider_proto::rpc;
+use outrider_terminal::output::{self, bytes};
+use outrider_terminal::{CommandError, CommandResult};
+use uuid::Uuid;
+
+use crate::connect::Connection;
+use crate::which::newest_point;
+
+/// Polling interval while the verification runs.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+#[derive(Debug, Args)]
+pub struct Verify {
+    /// Read only what this recovery point needs
+    #[arg(long, value_name = "ID")]
+    point: Option<String>,
+    /// Read only what the newest recovery point of this VM needs (name or id)
+    #[arg(long, conflicts_with = "point")]
+    vm: Option<String>,
+    /// Only what this storage node keeps
+    #[arg(long, value_name = "NAME")]
+    node: Option<String>,
+    #[command(flatten)]
+    connection: Connection,
+}
+
+pub async fn run(args: Verify, json: bool) -> CommandResult {
+    let operator = args.connection.open()?;
+    let point = match &args.vm {
+        Some(vm) => newest_point(&operator, vm).await?,
+        None => args.point.unwrap_or_default(),
+    };
+    let node = args.node.unwrap_or_default();
+    let reply = read_all(&operator, point, node, json).await?;
+    let all_read = !reply.nodes.is_empty() && reply.nodes.iter().all(|node| node.state == "done");
+    let whole = all_read && reply.damaged.is_empty();
+    if json {
+        output::result(whole, &StorageVerification::from(&reply));
+    } else {
+        show(&reply, all_read);
+    }
+    Ok(if whole { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+/// Lets storage nodes read a point, and waits for them. Empty texts stand for all points and nodes.
+pub(crate) async fn read_all(
+    operator: &Operator,
+    point_id: String,
+    node: String,
+    json: bool,
+) -> Result<rpc::VerifyStorageReply, CommandError> {
+    let request = rpc::VerifyStorageRequest { id: Uuid::new_v4().to_string(), point_id, node };
+    let shows = !json && std::io::stderr().is_terminal();
+    let mut reported = String::new();
+    let reply = loop {
+        let reply = operator.verify_storage(request.clone()).await?;
+        if reply.nodes.iter().all(is_over) {
+            break reply;
+        }
+        let now = reply.nodes.iter().map(progress).collect::<Vec<_>>().join("  ");
+        if shows && now != reported {
+            eprint!("\r\x1b[K{now}");
+            reported = now;
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    };
+    if shows && !reported.is_empty() {
+        eprintln!();
+    }
+    Ok(reply)
+}
+
+fn is_over(node: &rpc::NodeVerify) -> bool {
+    matches!(node.state.as_str(), "done" | "offline" | "too old")
+}
+
+fn progress(node: &rpc::NodeVerify) -> String {
+    let read = node.progress.clone().unwrap_or_default();
+    let share = match read.total_bytes {
+        0 => bytes(read.bytes),
+        total => format!("{}%", read.bytes.min(total) * 100 / total),
+    };
+    format!("{}: {} {share}", node.node, node.state)
+}
+
+fn show(reply: &rpc::VerifyStorageReply, all_read: bool) {
+    let rows = reply.nodes.iter().map(|node| {
+        let read = node.progress.clone().unwrap_or_default();
+        [
+            node.node.clone(),
+            node.state.clone(),
+            read.records.to_string(),
+            bytes(read.bytes),
+            read.damaged.to_string(),
+            node.lost.to_string(),
+        ]
+    });
+    let headers = ["storage", "state", "records", "read", "damaged", "lost"];
+    println!("{}", output::right(output::table(headers, rows.collect()), &[2, 3, 4, 5]));
+    for point in &reply.damaged {
+        println!(
+            "\nrecovery point {} of VM {:?} is damaged: {}",
+            point.point_id, point.vm_name, point.damage
+        );
+        println!("    {}", point.remedy);
+    }
+    let healed: u64 =
+        reply.nodes.iter().filter_map(|n| n.progress.as_ref()).map(|p| p.damaged).sum();
+    let end = match (all_read, reply.damaged.is_empty()) {
+        (false, _) => "not all storage nodes took part: start them, and verify again",
+        (true, true) if healed > 0 => {
+            "all data is intact again: damaged replicas were repaired from good ones"
+        }
+        (true, true) => "all data is intact",
+        (true, false) => return,
+    };
+    println!("\n{end}");
+}

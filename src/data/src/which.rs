@@ -1,0 +1,119 @@
+//! The options that choose recovery points: by id, by VM, or by protection group.
+
+use clap::Args;
+use outrider_client::Operator;
+use outrider_coordinator::latest_point;
+use outrider_proto::rpc;
+use outrider_proto::shell::quote;
+use outrider_reader::CopyScope;
+use outrider_repository::OpenPoint;
+use outrider_terminal::CommandError;
+
+use super::connect::Connection;
+use super::without_coordinators::OfflineAccess;
+use crate::warnings::announce;
+
+#[derive(Debug, Args)]
+#[group(required = true, multiple = false)]
+pub(super) struct PointSelector {
+    /// A recovery point
+    #[arg(long)]
+    pub(super) point: Option<String>,
+    /// The newest recovery point of a VM (name or id)
+    #[arg(long)]
+    pub(super) vm: Option<String>,
+}
+
+impl PointSelector {
+    /// Opens the point for reading on this machine. Also returns the coordinators, if they were asked.
+    pub(super) async fn open(
+        &self,
+        offline: &OfflineAccess,
+        connection: &Connection,
+    ) -> Result<(OpenPoint, Option<Operator>), CommandError> {
+        let point = self.point.as_deref().unwrap_or_default();
+        let vm = self.vm.as_deref().unwrap_or_default();
+        if let Some(fabric) = offline.open_for(CopyScope::Prefix(point)).await? {
+            return Ok((fabric.read(point, vm).await?, None));
+        }
+        let operator = connection.open()?;
+        let point = match &self.vm {
+            Some(vm) => newest_point(&operator, vm).await?,
+            None => point.to_owned(),
+        };
+        let access = operator.read_access(&point).await?;
+        announce(access.point.as_ref());
+        Ok((OpenPoint::in_cluster(&access, operator.identity())?, Some(operator)))
+    }
+}
+
+/// The id of a VM's newest recovery point that is neither damaged nor suspect.
+pub(super) async fn newest_point(operator: &Operator, vm: &str) -> Result<String, CommandError> {
+    let history = operator.points(vm).await?;
+    let Some(newest) = latest_point(&history) else {
+        return Err(CommandError::new(format!("VM {vm:?} has no recovery point yet"))
+            .hint(format!("Make one with `outrider backup run --vm {}`.", quote(vm))));
+    };
+    if let Some(last) = history.last().filter(|last| last.point_id != newest.point_id) {
+        eprintln!(
+            "note: the later recovery point {} is damaged or suspect; --point reads it all the same",
+            last.point_id
+        );
+    }
+    Ok(newest.point_id.clone())
+}
+
+// A command adds further ways to choose with `group = "which"`.
+#[derive(Debug, Args)]
+#[group(id = "which", required = true, multiple = false)]
+pub(super) struct PointArgs {
+    /// A recovery point; may be given several times
+    #[arg(long)]
+    pub(super) point: Vec<String>,
+    /// The latest point of a VM (name or id); may be given several times
+    #[arg(long)]
+    pub(super) vm: Vec<String>,
+    /// The latest points of all VMs of a protection group
+    #[arg(long)]
+    pub(super) group: Option<String>,
+}
+
+impl PointArgs {
+    pub(super) fn is_several(&self) -> bool {
+        self.point.len() + self.vm.len() > 1 || self.group.is_some()
+    }
+
+    /// The first point and the first VM. What was not given is empty.
+    pub(super) fn first(&self) -> (String, String) {
+        let first = |texts: &[String]| texts.first().cloned().unwrap_or_default();
+        (first(&self.point), first(&self.vm))
+    }
+
+    /// A request to restore the points, without options.
+    pub(super) fn request(&self) -> rpc::RestoresRequest {
+        let vm = |vm: &String| rpc::WantedVm { vm: vm.clone(), ..Default::default() };
+        let point = |id: &String| rpc::WantedVm { point_id: id.clone(), ..Default::default() };
+        rpc::RestoresRequest {
+            group: self.group.clone().unwrap_or_default(),
+            vms: self.vm.iter().map(vm).chain(self.point.iter().map(point)).collect(),
+            ..rpc::RestoresRequest::default()
+        }
+    }
+
+    /// The ids of the points that a restore would use, and the names of the VMs that have none.
+    pub(super) async fn resolve(
+        &self,
+        operator: &Operator,
+    ) -> Result<(Vec<String>, Vec<String>), CommandError> {
+        let (mut ids, mut without) = (self.point.clone(), Vec::new());
+        if ids.is_empty() {
+            for restore in operator.plan_restores(self.request()).await?.restores {
+                match restore.point {
+                    Some(point) => ids.push(point.point_id),
+                    None => without.push(restore.vm_name),
+                }
+            }
+        }
+        Ok((ids, without))
+    }
+}

@@ -1,0 +1,129 @@
+//! Support for commands that work without coordinators, using the recovery kit and the storage
+//! nodes or a copy outside the fabric.
+
+use std::path::PathBuf;
+
+use clap::{ArgGroup, Args};
+use outrider_coordinator::recovery::DiscoveredFabric;
+use outrider_process::identity::TemporaryIdentity;
+use outrider_process::secret::kit::RecoveryKit;
+use outrider_proto::role::Role;
+use outrider_proto::rpc;
+use outrider_reader::{CopyScope, ExternalCopy};
+use outrider_repository::OpenPoint;
+use outrider_terminal::CommandError;
+
+use super::recover::{address, search};
+use crate::external_copy::{TargetAccess, open_copy};
+use crate::warnings::announce;
+
+/// Name in the certificate that such a command presents to storage nodes.
+const NAME: &str = "offline";
+
+/// Options of a command that can do without coordinators.
+#[derive(Debug, Args)]
+#[command(next_help_heading = "Without coordinators")]
+#[command(group = ArgGroup::new("without_coordinators").args(["offline", "from"]).multiple(true))]
+pub(super) struct OfflineAccess {
+    /// Work without coordinators: read the storage nodes with the recovery kit
+    #[arg(long, requires = "kit")]
+    offline: bool,
+    /// The recovery kit
+    #[arg(long, value_name = "FILE", requires = "without_coordinators")]
+    kit: Option<PathBuf>,
+    /// Address of a storage node, host:port; may be given several times. Without it those of the kit
+    #[arg(long = "storage", value_name = "ADDR", value_parser = address, requires = "offline")]
+    storage: Vec<String>,
+    /// Read an off-site target at this address, or a folder that `outrider point copy` made, and no storage nodes
+    #[arg(long, value_name = "TARGET", requires = "kit", conflicts_with = "storage")]
+    from: Option<PathBuf>,
+    #[command(flatten)]
+    target: TargetAccess,
+}
+
+/// Recovery points that can be read without coordinators.
+#[expect(clippy::large_enum_variant, reason = "a command has one")]
+pub(super) enum Fabric {
+    /// On the storage nodes, which also hold a copy of the fabric's state.
+    Nodes { found: Box<DiscoveredFabric>, identity: TemporaryIdentity },
+    /// In a target or a folder.
+    Copy { copy: ExternalCopy, kit: RecoveryKit },
+}
+
+impl OfflineAccess {
+    /// Whether `--offline` or `--from` was given.
+    pub(super) fn is_requested(&self) -> bool {
+        self.offline || self.from.is_some()
+    }
+
+    /// Reads the fabric from its storage nodes, or from a copy. Returns `None` unless requested.
+    pub(super) async fn open(&self) -> Result<Option<Fabric>, CommandError> {
+        self.open_for(CopyScope::Prefix("")).await
+    }
+
+    /// Like [`Self::open`], for a command that needs only some points.
+    pub(super) async fn open_for(
+        &self,
+        scope: CopyScope<'_>,
+    ) -> Result<Option<Fabric>, CommandError> {
+        let Some(kit) = self.kit.as_ref().filter(|_| self.is_requested()) else { return Ok(None) };
+        let kit = RecoveryKit::load(kit)?;
+        if let Some(from) = &self.from {
+            let copy = Box::pin(open_copy(from, &self.target, Some(&kit), scope)).await?;
+            return Ok(Some(Fabric::Copy { copy, kit }));
+        }
+        let reader = TemporaryIdentity::issue(&kit.ca, Role::Coordinator, NAME)?;
+        let found = Box::new(Box::pin(search(&kit, &self.storage, &reader)).await?);
+        for remark in &found.remarks {
+            eprintln!("note: {remark}");
+        }
+        Ok(Some(Fabric::Nodes {
+            found,
+            identity: TemporaryIdentity::issue(&kit.ca, Role::Operator, NAME)?,
+        }))
+    }
+}
+
+impl Fabric {
+    /// Recovery points of one VM, or of all if `vm` is empty.
+    pub(super) async fn points(&self, vm: &str) -> Result<Vec<rpc::Point>, CommandError> {
+        match self {
+            Self::Nodes { found, .. } => Ok(found.list_points(vm)?),
+            Self::Copy { copy, .. } => Ok(copy.list(vm).await?),
+        }
+    }
+
+    /// The id of the point that a request means; `None` for a WAL file outside the archived log.
+    pub(super) fn choose(
+        &self,
+        request: &rpc::ReadAccessRequest,
+    ) -> Result<Option<String>, CommandError> {
+        let copy = match self {
+            Self::Nodes { found, .. } => return Ok(found.choose(request)?),
+            Self::Copy { copy, .. } => copy,
+        };
+        if let Some(found) = copy.looked_up() {
+            return Ok(Some(found));
+        }
+        let chosen = copy.index().choose(request)?;
+        if chosen.is_none() && copy.has_unreadable_points {
+            let why = "the copy has points that cannot be read, and the file may be one of them";
+            return Err(CommandError::new(why).hint(
+                "Use another copy, or take the readable points in with `outrider point import`.",
+            ));
+        }
+        Ok(chosen)
+    }
+
+    /// Opens a point for reading. The point is given by its id, or is the latest one of a VM.
+    pub(super) async fn read(&self, point: &str, vm: &str) -> Result<OpenPoint, CommandError> {
+        match self {
+            Self::Nodes { found, identity } => {
+                let access = found.read_access(point, vm, NAME)?;
+                announce(access.point.as_ref());
+                Ok(OpenPoint::in_cluster(&access, identity)?)
+            }
+            Self::Copy { copy, kit } => Ok(copy.read(point, vm, kit).await?),
+        }
+    }
+}

@@ -1,0 +1,67 @@
+//! `outrider audit`
+
+use std::io::Write;
+use std::process::ExitCode;
+
+use clap::Args;
+use outrider_api::access::{AuditEntry, AuditQuery, audit_calls};
+use outrider_api::call::Endpoint;
+use outrider_api::general::ListFormat;
+
+use outrider_terminal::{CommandResult, output};
+use serde::Serialize;
+
+use super::connect::Connection;
+
+#[derive(Debug, Args)]
+pub(super) struct AuditArgs {
+    /// Number of entries, newest first
+    #[arg(long, default_value_t = 50, value_parser = clap::value_parser!(u64).range(1..=1000))]
+    limit: u64,
+    /// Show entries before this number
+    #[arg(long, value_name = "NUMBER")]
+    before: Option<u64>,
+    /// Print all entries as CSV, oldest first, each with the hash that chains it to the one before
+    #[arg(long, conflicts_with_all = ["limit", "before"])]
+    csv: bool,
+    #[command(flatten)]
+    connection: Connection,
+}
+
+pub async fn print_file<Query: Serialize, Answer>(
+    connection: &Connection,
+    endpoint: Endpoint<Query, Answer>,
+    query: &Query,
+) -> CommandResult {
+    let sheet = connection.open()?.call_raw(endpoint, query).await?;
+    std::io::stdout().lock().write_all(&sheet)?;
+    Ok(ExitCode::SUCCESS)
+}
+
+pub(super) async fn audit(args: AuditArgs, json: bool) -> CommandResult {
+    let query =
+        AuditQuery { before: args.before, limit: args.limit as usize, format: ListFormat::Json };
+    if args.csv {
+        return print_file(
+            &args.connection,
+            audit_calls::list(),
+            &AuditQuery { format: ListFormat::Csv, ..query },
+        )
+        .await;
+    }
+    let log = args.connection.open()?.call(audit_calls::list(), &query).await?;
+    if json {
+        output::result(true, &log);
+        return Ok(ExitCode::SUCCESS);
+    }
+    let mut rows = Vec::new();
+    for entry in log.entries {
+        let AuditEntry { number, unix_ms, by, from, action, object, values, refused, .. } = entry;
+        let result = if refused.is_empty() { refused } else { format!("refused: {refused}") };
+        rows.push([number.to_string(), output::time(unix_ms), by, action, object, from, result]);
+        rows.extend(values.lines().map(|line| ["", "", "", "", line, "", ""].map(str::to_owned)));
+    }
+    let headers = ["number", "time", "who", "did", "what", "from", "result"];
+    println!("{}", output::right(output::table(headers, rows), &[0]));
+    Ok(ExitCode::SUCCESS)
+}

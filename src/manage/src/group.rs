@@ -1,0 +1,382 @@
+//! `outrider group`
+
+pub mod effect;
+mod options;
+pub mod retention;
+mod shown;
+
+use std::process::ExitCode;
+
+use clap::Subcommand;
+use outrider_api::groups::Group;
+use outrider_client::Operator;
+use outrider_proto::rpc;
+use outrider_proto::shell::quote;
+use outrider_settings::group::policy_of_member;
+use outrider_terminal::{CommandError, CommandResult, output};
+use serde::Serialize;
+
+use super::connect::Connection;
+use super::targets::losses;
+use options::GroupOptions;
+use shown::changed;
+
+const PREVIEW_DAYS: u32 = 30;
+
+#[derive(Debug, Subcommand)]
+pub(super) enum Command {
+    /// Create a protection group
+    Create {
+        /// Its name
+        name: String,
+        #[command(flatten)]
+        options: Box<GroupOptions>,
+        #[command(flatten)]
+        keep: retention::KeepArgs,
+        /// Show the members and runs that this would give, and change nothing
+        #[arg(long)]
+        dry_run: bool,
+        #[command(flatten)]
+        connection: Connection,
+    },
+    /// Change a protection group; omitted options keep their values
+    Edit {
+        /// Its name or id
+        group: String,
+        /// New name of the group
+        #[arg(long, value_name = "NAME")]
+        name: Option<String>,
+
+        /// Remove a VM that was added by name, or confirm that a VM has left the group
+        #[arg(long = "remove-vm", value_name = "VM")]
+        removed: Vec<String>,
+
+        /// Apply the options of the policy (--consistency to --checkpoints) to this VM alone, by name or id
+        #[arg(long, value_name = "VM")]
+        only_for: Option<String>,
+        /// Give this VM the policy of the group again
+        #[arg(long, value_name = "VM", conflicts_with = "only_for")]
+        like_group: Option<String>,
+        #[command(flatten)]
+        options: Box<GroupOptions>,
+        /// Show the members and runs that this would give, and change nothing
+        #[arg(long)]
+        dry_run: bool,
+        #[command(flatten)]
+        connection: Connection,
+    },
+    /// Show the members, retention policy and next runs of a group
+    Show {
+        /// Its name or id
+        group: String,
+        /// How many days of runs to list
+        #[arg(long, default_value_t = PREVIEW_DAYS)]
+        days: u32,
+        #[command(flatten)]
+        connection: Connection,
+    },
+    /// An older name of `show`, and of `create` and `edit` with --dry-run
+    #[command(hide = true)]
+    Preview {
+        /// Its name or id; none: a new group with these options
+        group: Option<String>,
+        /// How many days of runs to list
+        #[arg(long, default_value_t = PREVIEW_DAYS)]
+        days: u32,
+
+        /// Remove a VM that was added by name
+        #[arg(long = "remove-vm", value_name = "VM")]
+        removed: Vec<String>,
+        #[command(flatten)]
+        options: Box<GroupOptions>,
+
+        #[command(flatten)]
+        connection: Connection,
+    },
+    /// Retention policies: how many recovery points groups keep
+    #[command(subcommand)]
+    Retention(retention::Command),
+    /// Stop the runs of a group until it is resumed; jobs that have been created continue
+    Pause {
+        /// Its name or id
+        group: String,
+        #[command(flatten)]
+        connection: Connection,
+    },
+    /// Resume the schedule of a paused group
+    Resume {
+        /// Its name or id
+        group: String,
+        #[command(flatten)]
+        connection: Connection,
+    },
+    /// Delete a protection group
+    Delete {
+        /// Its name or id
+        group: String,
+        /// Keep the recovery points of its VMs
+        #[arg(long)]
+        keep_points: bool,
+        /// Delete the recovery points of its VMs, too, even the last ones. They can be undeleted like other deleted points
+        #[arg(long, conflicts_with = "keep_points")]
+        delete_points: bool,
+        /// Show what becomes of its VMs and their off-site copies, and change nothing
+        #[arg(long)]
+        dry_run: bool,
+        #[command(flatten)]
+        connection: Connection,
+    },
+    /// List protection groups
+    List(Connection),
+}
+
+#[derive(Serialize)]
+struct GroupListOutput {
+    groups: Vec<Group>,
+}
+
+pub(super) async fn run(command: Command, json: bool) -> CommandResult {
+    match command {
+        Command::Create { name, mut options, keep, dry_run, connection } => {
+            if !options.settings.selects_vms() {
+                return Err(CommandError::usage(format!(
+                    "the group {name:?} would protect nothing"
+                ))
+                .hint("Name its VMs with --vm, or a pattern with --match '*'."));
+            }
+            options.settings.name = Some(name);
+            let changes = options.into_changes(None, None)?;
+            let rule = keep.rule(None)?;
+            let request = rpc::ChangeGroupRequest { changes: Some(changes), ..Default::default() };
+            let operator = connection.open()?;
+            if dry_run {
+                return preview(&operator, request, PREVIEW_DAYS, rule, json).await;
+            }
+            let reply = apply(&operator, request, json).await?;
+            let group = reply.group.clone().unwrap_or_default();
+            let name = &group.name;
+            if rule.is_some() {
+                let request = rpc::SetRetentionRequest { group: group.group_id.clone(), rule };
+                operator.set_retention(request).await.map_err(|error| {
+                    CommandError::from(error)
+                        .during(format!(
+                            "the group {name:?} is created, but keeps all its recovery points"
+                        ))
+                        .hint(format!(
+                            "Set its retention policy with `outrider group retention set {}`.",
+                            quote(name)
+                        ))
+                })?;
+            }
+            changed(&reply, json);
+            if !json {
+                eprintln!("it keeps {}", retention::describe(rule));
+                if rule.is_none() {
+                    eprintln!(
+                        "warning: without a retention policy, its recovery points will fill the storage. Set one with `outrider group retention set {} --keep-daily 14`",
+                        quote(&group.name)
+                    );
+                }
+            }
+            if !json && group.vms.is_empty() {
+                eprintln!(
+                    "created, but no VM matches now: VMs that match later are backed up. See `outrider vm list`"
+                );
+            } else if !json {
+                eprintln!("created; run it now with `outrider backup run --group {}`", quote(name));
+            }
+        }
+        Command::Edit {
+            group,
+            name,
+            removed,
+            only_for,
+            like_group,
+            mut options,
+            dry_run,
+            connection,
+        } => {
+            let operator = connection.open()?;
+            let known = known(&operator, &group).await?;
+            let mut policy = known.policy.clone();
+            if let Some(vm) = &only_for {
+                options.check_for_one_vm()?;
+                let vms = operator.vms(vm).await?;
+                policy = policy_of_member(known.clone(), |key| {
+                    vms.iter().any(|vm| vm.key.as_ref() == Some(key))
+                });
+            }
+            if like_group.is_some() && !options.settings.policy.is_empty() {
+                return Err(CommandError::usage("--like-group takes no options of the policy")
+                    .hint("Change the policy of the group in a command of its own."));
+            }
+            let chunk_size = options.settings.policy.chunk_size;
+            if !json && chunk_size.is_some_and(|new| policy.iter().any(|old| old.chunk_size != new))
+            {
+                eprintln!(
+                    "note: a VM whose chunk size changes is read and stored in full by its next backup, and shares no data with recovery points of another size"
+                );
+            }
+            (options.settings.name, options.settings.remove_vms) = (name, removed);
+            options.settings.only_for = only_for.or(like_group).unwrap_or_default();
+            let changes = options.into_changes(Some(&known), policy)?;
+            let request =
+                rpc::ChangeGroupRequest { group, changes: Some(changes), ..Default::default() };
+            if dry_run {
+                return preview(&operator, request, PREVIEW_DAYS, None, json).await;
+            }
+            let reply = apply(&operator, request, json).await?;
+            changed(&reply, json);
+            if !json && reply.unchanged {
+                eprintln!("unchanged; the group has these settings already");
+            } else if !json {
+                eprintln!("changed; this applies to runs that begin from now on");
+            }
+        }
+        Command::Preview { group, days, removed, mut options, connection } => {
+            let operator = connection.open()?;
+            let known = match &group {
+                Some(group) => Some(known(&operator, group).await?),
+                None => None,
+            };
+            options.settings.remove_vms = removed;
+            options.settings.name = group.is_none().then(|| "preview".to_owned());
+            let policy = known.as_ref().and_then(|known| known.policy.clone());
+            let changes = options.into_changes(known.as_ref(), policy)?;
+            let group = group.unwrap_or_default();
+            let request =
+                rpc::ChangeGroupRequest { group, changes: Some(changes), ..Default::default() };
+            return preview(&operator, request, days, None, json).await;
+        }
+        Command::Show { group, days, connection } => {
+            let changes = Some(rpc::GroupChanges::default());
+            let request = rpc::ChangeGroupRequest { group, changes, ..Default::default() };
+            return preview(&connection.open()?, request, days, None, json).await;
+        }
+        Command::Retention(command) => return retention::run(command, json).await,
+        Command::Pause { group, connection } => pause(&connection, group, true, json).await?,
+        Command::Resume { group, connection } => pause(&connection, group, false, json).await?,
+        Command::Delete { group, keep_points, delete_points, dry_run, connection } => {
+            let operator = connection.open()?;
+            let request = |preview| rpc::ChangeGroupRequest {
+                group: group.clone(),
+                delete: true,
+                preview,
+                ..Default::default()
+            };
+            let plan = operator.change_group(request(true)).await?;
+            losses::warn(plan.copy_loss.as_ref().filter(|_| !json));
+            if dry_run {
+                shown::planned_deletion(&plan, json);
+                return Ok(ExitCode::SUCCESS);
+            }
+            let points = plan.points;
+            if points > 0 && !keep_points && !delete_points {
+                return Err(CommandError::refused(format!(
+                    "there are recovery points ({points}) of the VMs of protection group {group:?}"
+                ))
+                .hint("Use --keep-points to delete the group and keep them, or --delete-points to delete them, too."));
+            }
+            if delete_points {
+                delete_points_of(&operator, known(&operator, &group).await?).await?;
+            }
+            let reply = operator.change_group(request(false)).await?;
+            changed(&reply, json);
+            if !json && delete_points {
+                eprintln!(
+                    "deleted with {points} recovery points of its VMs; bring them back with `outrider point undelete`"
+                );
+            } else if !json {
+                eprintln!("deleted; {points} recovery points of its VMs are kept");
+            }
+        }
+        Command::List(connection) => {
+            let groups = connection.open()?.groups().await?;
+            if json {
+                output::result(true, &GroupListOutput { groups: outrider_api::list(&groups) });
+            } else {
+                shown::list(&groups);
+            }
+        }
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Creates or changes a group, after a warning about the off-site copies that this stops.
+async fn apply(
+    operator: &Operator,
+    request: rpc::ChangeGroupRequest,
+    json: bool,
+) -> Result<rpc::ChangeGroupReply, CommandError> {
+    if !json {
+        let preview = rpc::ChangeGroupRequest { preview: true, ..request.clone() };
+        losses::warn(operator.change_group(preview).await?.copy_loss.as_ref());
+    }
+    Ok(operator.change_group(request).await?)
+}
+
+/// Shows a group as it would be after `request`. `rule`: its retention policy, if that is to change.
+async fn preview(
+    operator: &Operator,
+    request: rpc::ChangeGroupRequest,
+    days: u32,
+    rule: Option<rpc::RetentionRule>,
+    json: bool,
+) -> CommandResult {
+    let reply =
+        operator.change_group(rpc::ChangeGroupRequest { preview: true, days, ..request }).await?;
+    shown::preview(&reply, &operator.vms("").await?, json);
+    if !json {
+        losses::warn(reply.copy_loss.as_ref());
+        let id = reply.group.unwrap_or_default().group_id;
+        let stored =
+            operator.retention_rules().await?.into_iter().find(|group| group.group_id == id);
+        println!("\nkeeps {}", retention::describe(rule.or_else(|| stored?.rule)));
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+async fn pause(
+    connection: &Connection,
+    group: String,
+    paused: bool,
+    json: bool,
+) -> Result<(), CommandError> {
+    let changes = rpc::GroupChanges { paused: Some(paused), ..Default::default() };
+    let request = rpc::ChangeGroupRequest { group, changes: Some(changes), ..Default::default() };
+    let reply = connection.open()?.change_group(request).await?;
+    changed(&reply, json);
+    if !json {
+        let next = reply.group.map_or(0, |group| group.next_run_unix_ms);
+        match (paused, next) {
+            (true, _) => eprintln!("paused; it runs only when asked until `outrider group resume`"),
+            (false, 0) => eprintln!("resumed; it has no schedule and runs when asked"),
+            (false, next) => eprintln!("resumed; its next run is at {}", output::time(next)),
+        }
+    }
+    Ok(())
+}
+
+/// Deletes all recovery points of a group's VMs, or none if one of them has to stay.
+async fn delete_points_of(operator: &Operator, group: rpc::Group) -> Result<(), CommandError> {
+    let points = operator.points("").await?.into_iter();
+    let own = points.filter(|point| point.vm.as_ref().is_some_and(|vm| group.vms.contains(vm)));
+    let request = rpc::PointsRequest {
+        point_ids: own.map(|point| point.point_id).collect(),
+        why: format!("deleted with protection group {:?}", group.name),
+        last: true,
+        ..rpc::PointsRequest::default()
+    };
+    if !request.point_ids.is_empty() {
+        operator.delete_points(request).await?;
+    }
+    Ok(())
+}
+
+async fn known(operator: &Operator, group: &str) -> Result<rpc::Group, CommandError> {
+    let found = operator.groups().await?;
+    found.into_iter().find(|g| g.name == group || g.group_id == group).ok_or_else(|| {
+        CommandError::refused(format!("no protection group {group:?} is known"))
+            .with_code(outrider_proto::error_code::UNKNOWN_GROUP.code)
+    })
+}

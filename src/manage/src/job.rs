@@ -1,0 +1,254 @@
+//! `outrider job`.
+
+mod details;
+mod progress;
+mod restored_vms;
+mod wait;
+
+use std::process::ExitCode;
+use std::time::Duration;
+
+use clap::Subcommand;
+use outrider_api::jobs::{Job, JobAnswer, JobList, PrunedJobs};
+use outrider_api::text;
+use outrider_client::has_ended;
+use outrider_proto::rpc;
+use outrider_terminal::output::{self, bytes};
+use outrider_terminal::{CommandError, CommandResult};
+use serde::Serialize;
+pub use wait::{Watched, follow, report, wait, watch, watch_started};
+
+use super::connect::Connection;
+
+#[derive(Debug, Subcommand)]
+pub(super) enum Command {
+    /// List jobs, newest first
+    List {
+        /// Only jobs of this VM
+        #[arg(long)]
+        vm: Option<String>,
+        /// Only jobs in this state, such as running or failed
+        #[arg(long)]
+        state: Option<String>,
+        /// Only jobs of this kind; restore stands for all kinds of restore
+        #[arg(long, value_parser = text::JOB_TYPES)]
+        kind: Option<String>,
+        /// Maximum number of jobs to list
+        #[arg(long, default_value_t = 50)]
+        limit: u32,
+        #[command(flatten)]
+        connection: Connection,
+    },
+    /// Print jobs as CSV, newest first
+    Export(super::history::JobsArgs),
+    /// Follow jobs until they end; without ids all jobs, until Ctrl-C
+    Watch {
+        /// Job ids
+        jobs: Vec<String>,
+        /// Follow them no longer than this: they continue, and the exit code is 4
+        #[arg(long, value_parser = outrider_terminal::duration, value_name = "TIME")]
+        timeout: Option<Duration>,
+        #[command(flatten)]
+        connection: Connection,
+    },
+    /// Show a job: what it waits for, its attempts, its log, and what its recovery point lacks
+    Show {
+        /// Job id
+        job: String,
+        #[command(flatten)]
+        connection: Connection,
+    },
+    /// Stop a job; its host is left clean
+    Cancel {
+        /// Job id
+        job: String,
+        #[command(flatten)]
+        connection: Connection,
+    },
+}
+
+/// States of jobs that a list can be limited to. Running jobs also have the names of their phases.
+const STATES: [&str; 6] =
+    ["pending", "running", "completed", "completed with warnings", "failed", "cancelled"];
+
+#[derive(Serialize)]
+struct JobListOutput {
+    jobs: Vec<Job>,
+    removed: PrunedJobs,
+}
+
+fn is_state(text: &str) -> bool {
+    STATES.contains(&text) || matches!(text, "completed, not booted" | "completed, data lost")
+}
+
+pub(super) async fn run(command: Command, json: bool) -> CommandResult {
+    match command {
+        Command::List { vm, state, kind, limit, connection } => {
+            let request = rpc::ListJobsRequest {
+                vm: vm.unwrap_or_default(),
+                state: state.clone().unwrap_or_default(),
+                limit,
+                job_id: String::new(),
+                with_storage_jobs: true,
+                job_type: kind.unwrap_or_default(),
+            };
+            let reply = connection.open()?.list_jobs(request).await?;
+            if let Some(state) = state.filter(|state| reply.jobs.is_empty() && !is_state(state)) {
+                return Err(CommandError::usage(format!("no job is in the state {state:?}")).hint(
+                    format!(
+                        "States are {}, and what `outrider job list` shows of running jobs.",
+                        STATES.join(", ")
+                    ),
+                ));
+            }
+            if json {
+                let removed = PrunedJobs {
+                    jobs: reply.removed,
+                    ended_until_unix_ms: reply.removed_until_unix_ms,
+                };
+                output::result(
+                    true,
+                    &JobListOutput { jobs: outrider_api::list(&reply.jobs), removed },
+                );
+                return Ok(ExitCode::SUCCESS);
+            }
+            show(&reply.jobs);
+            if reply.removed > 0 {
+                eprintln!(
+                    "{} older jobs are no longer listed; the last of them ended {} (`keep_jobs_days` of the coordinators)",
+                    reply.removed,
+                    output::time(reply.removed_until_unix_ms)
+                );
+            }
+            Ok(ExitCode::SUCCESS)
+        }
+        Command::Export(args) => super::history::export_jobs(args, json).await,
+        Command::Watch { jobs, timeout, connection } => {
+            follow(&connection.open()?, &jobs, timeout, json).await
+        }
+        Command::Show { job, connection } => show_one(&connection.open()?, job, json).await,
+        Command::Cancel { job, connection } => {
+            let request = rpc::CancelJobRequest { job_id: job, discard: false };
+            let job = connection.open()?.cancel_job(request).await?;
+            if json {
+                output::result(true, &JobList::new([&job]));
+            } else {
+                show(&[job]);
+            }
+            Ok(ExitCode::SUCCESS)
+        }
+    }
+}
+
+pub async fn show_one(
+    operator: &outrider_client::Operator,
+    job_id: String,
+    json: bool,
+) -> CommandResult {
+    let jobs = operator.jobs(rpc::ListJobsRequest { job_id, ..Default::default() }).await?;
+    if json {
+        output::result(true, &JobAnswer { job: jobs.first().map(Into::into) });
+        return Ok(ExitCode::SUCCESS);
+    }
+    for line in jobs.iter().flat_map(details::all) {
+        println!("{line}");
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// The jobs that a request for a backup or restore has created.
+#[derive(Debug, Default)]
+pub struct StartedJobs {
+    pub jobs: Vec<rpc::Job>,
+    /// VMs that were skipped.
+    pub skipped: Vec<rpc::SkippedVm>,
+}
+
+/// Prints the created jobs.
+pub(super) fn started(began: &StartedJobs, json: bool) -> CommandResult {
+    if json {
+        output::result(true, &JobList::with_skipped(&began.jobs, &began.skipped));
+        return Ok(ExitCode::SUCCESS);
+    }
+    show(&began.jobs);
+    if let Some(job) = began.jobs.first() {
+        eprintln!("started; follow with `outrider job watch {}`", job.job_id);
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+fn show(jobs: &[rpc::Job]) {
+    let rows = jobs.iter().map(|j| {
+        let stats = j.stats.unwrap_or_default();
+        // An incremental backup may have had to read everything.
+        let done = Some(text::backup_kind(j.point_kind())).filter(|kind| !kind.is_empty());
+        let kind = match done.unwrap_or(text::backup_kind(j.backup_kind())) {
+            "" if j.job_type() == rpc::JobType::Unspecified => j.kind.clone(),
+            "" => text::job_type(j.job_type()).replace('_', " "),
+            kind => format!("{} ({kind})", j.kind),
+        };
+        [
+            j.job_id.clone(),
+            kind,
+            subject(j),
+            j.state.clone(),
+            output::or_dash(&j.host),
+            j.attempts.len().to_string(),
+            bytes(stats.read_bytes),
+            bytes(stats.sent_bytes),
+            results(j),
+            output::time(j.created_unix_ms),
+            output::or_dash(&output::summary(&reason(j))),
+        ]
+    });
+    let headers = [
+        "job", "kind", "vm", "state", "host", "tries", "read", "sent", "results", "created",
+        "reason",
+    ];
+    println!("{}", output::right(output::table(headers, rows.collect()), &[5, 6, 7]));
+}
+
+/// The VM, and the name or the target that it goes to or comes from.
+fn subject(job: &rpc::Job) -> String {
+    let (vm, other) = (&job.vm_name, &job.target_name);
+    match job.job_type() {
+        _ if vm.is_empty() => output::or_dash(other),
+        rpc::JobType::Copy => format!("{vm} to {other}"),
+        rpc::JobType::Retrieval => format!("{vm} from {other}"),
+        rpc::JobType::Restore | rpc::JobType::InstantRecovery if vm != other => {
+            format!("{vm} as {other}")
+        }
+        _ => vm.clone(),
+    }
+}
+
+fn runs_on_host(job: &rpc::Job) -> bool {
+    ["backup", "restore", "cleanup"].contains(&job.kind.as_str())
+}
+
+/// Why a job waits or failed, or the first warning of a job that completed.
+fn reason(job: &rpc::Job) -> String {
+    match job.warnings.as_slice() {
+        _ if !job.point_damage.is_empty() => job.point_damage.clone(),
+        [first, more @ ..] if job.reason.is_empty() => {
+            let more =
+                if more.is_empty() { String::new() } else { format!(" (and {} more)", more.len()) };
+            format!("{first}{more}")
+        }
+        _ => job.reason.clone(),
+    }
+}
+
+/// Whether the data is safe and the host is clean: the two results of promise 5.
+fn results(job: &rpc::Job) -> String {
+    if !has_ended(job) || !runs_on_host(job) {
+        return "-".to_owned();
+    }
+    let safe = match (job.data_safe, job.point_damage.is_empty()) {
+        (_, false) => "data DAMAGED",
+        (true, _) => "data safe",
+        (false, _) => "no data",
+    };
+    let clean = if job.host_clean { "host clean" } else { "host not clean" };
+    format!("{safe}, {clean}")
+}

@@ -1,0 +1,35 @@
+//! What the `show` commands share: finding one object, and printing its fields.
+
+use std::collections::BTreeMap;
+
+use outrider_terminal::{CommandError, output};
+use serde::Serialize;
+
+/// The only one of `found`. `noun` is the command that lists all of its kind.
+pub fn one<T>(
+    noun: &str,
+    wanted: &str,
+    found: impl IntoIterator<Item = T>,
+) -> Result<T, CommandError> {
+    let list = format!("outrider {noun} list");
+    let mut found = found.into_iter();
+    match (found.next(), found.count()) {
+        (Some(one), 0) => Ok(one),
+        (None, _) => Err(CommandError::refused(format!("no {noun} {wanted:?} is known"))
+            .hint(format!("`{list}` shows all."))),
+        (_, more) => Err(CommandError::usage(format!("{wanted:?} has {} matches", more + 1))
+            .hint(format!("Give the id of one, as `{list}` shows it."))),
+    }
+}
+
+/// Prints `object` as JSON under `key`, or else its fields for people.
+pub fn print<'a>(
+    json: bool,
+    (key, object): (&str, impl Serialize),
+    fields: impl IntoIterator<Item = (&'a str, String)>,
+) {
+    match json {
+        true => output::result(true, &BTreeMap::from([(key, object)])),
+        false => println!("{}", output::fields(fields)),
+    }
+}

@@ -1,0 +1,226 @@
+//! `outrider target`
+
+mod copies;
+pub(super) mod losses;
+mod policy;
+mod run;
+mod text;
+
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+use clap::{Args, Subcommand};
+use jiff::tz::TimeZone;
+use outrider_api::targets::{Target, TargetChange, TargetList, TargetProbe};
+use outrider_client::Operator;
+use outrider_offsite::Credentials;
+use outrider_process::io::fs::FsError;
+use outrider_proto::rpc;
+use outrider_proto::shell::quote;
+use outrider_settings::target::{TargetChanges, TargetCredentials};
+use outrider_terminal::{CommandError, CommandResult, output};
+
+use self::losses::PlannedChange;
+pub use self::text::point_copies;
+use super::connect::Connection;
+use super::show;
+
+#[derive(Debug, Subcommand)]
+pub(super) enum Command {
+    /// Add a bucket, a folder, a set of removable disks, or a fabric that pulls. A storage node tests it first
+    Add {
+        /// Its name
+        name: String,
+        /// s3://HOST/BUCKET[/PREFIX][?region=REGION], azure://ACCOUNT.blob.core.windows.net/CONTAINER, a folder of the storage
+        /// node, disks:FOLDER for removable disks that are mounted below it, or reader:NAME for a fabric that pulls
+        #[allow(rustdoc::broken_intra_doc_links, reason = "the brackets mark optional parts")]
+        url: String,
+        #[command(flatten)]
+        options: Box<TargetOptions>,
+    },
+    /// Change a target
+    Edit {
+        /// Its name
+        name: String,
+        #[command(flatten)]
+        options: Box<TargetOptions>,
+    },
+    /// List the targets
+    List(Connection),
+    /// Show a target with its policies, jobs and usage
+    Show(TargetName),
+    /// Have a storage node write, read and delete an object, and check that locks are enforced
+    Test(TargetName),
+    /// Remove a target and its policies. Its copies stay where they are, and their locks are no longer renewed
+    Remove {
+        #[command(flatten)]
+        target: TargetName,
+        /// Only show what it holds
+        #[arg(long)]
+        dry_run: bool,
+    },
+    /// Copy policies: which recovery points are copied to a target, when, and for how long
+    #[command(subcommand)]
+    Policy(policy::Command),
+    /// Confirm that VMs are no longer copied to a target, also to a removed one. This ends their alarm
+    ConfirmStop(losses::ConfirmArgs),
+    /// Copy now: all queued recovery points, and the latest one of each VM
+    Copy(run::RunArgs),
+    /// Renew locks, apply retention and collect garbage now
+    Maintain(run::RunArgs),
+    /// Read the data on a target back, and check it
+    Verify(run::VerifyArgs),
+    /// List the recovery points on a target
+    Points(copies::ListArgs),
+    /// Bring a recovery point back into the fabric, from where it is restored like any other
+    Retrieve(copies::RetrieveArgs),
+    /// Delete recovery points on a target, once their locks have ended
+    Delete(copies::DeleteArgs),
+}
+
+#[derive(Debug, Args)]
+pub(super) struct TargetName {
+    /// The target
+    #[arg(value_name = "TARGET")]
+    name: String,
+    #[command(flatten)]
+    connection: Connection,
+}
+
+#[derive(Debug, Args)]
+pub(super) struct TargetOptions {
+    /// A TOML file with `key_id` and `secret`, or with `identity`. The coordinators store them encrypted, and never show them
+    #[arg(long = "credentials", value_name = "FILE")]
+    credentials_file: Option<PathBuf>,
+    /// Certificates (PEM) of a private CA that has signed the server's
+    #[arg(long, value_name = "FILE")]
+    ca_file: Option<PathBuf>,
+    #[command(flatten)]
+    settings: TargetChanges,
+    /// Only test the target
+    #[arg(long)]
+    dry_run: bool,
+    #[command(flatten)]
+    connection: Connection,
+}
+
+pub(super) async fn run(command: Command, json: bool) -> CommandResult {
+    match command {
+        Command::Add { url, .. } if url.is_empty() => {
+            Err(CommandError::usage("the address is empty"))
+        }
+        Command::Add { name, url, options } => change(name, url, *options, json).await,
+        Command::Edit { name, options } => change(name, String::new(), *options, json).await,
+        Command::List(connection) => list(&connection, json).await,
+        Command::Show(TargetName { name, connection }) => {
+            print(&find(&connection.open()?, &name).await?, json);
+            Ok(ExitCode::SUCCESS)
+        }
+        Command::Test(TargetName { name, connection }) => {
+            let request = rpc::TestTargetRequest { target: name.clone() };
+            let probe = connection.open()?.test_target(request).await?;
+            show::print(json, ("probe", TargetProbe::from(&probe)), text::probe(&probe));
+            Ok(ExitCode::SUCCESS)
+        }
+        Command::Remove { target, dry_run } => remove(target, dry_run, json).await,
+        Command::Policy(command) => policy::run(command, json).await,
+        Command::ConfirmStop(args) => losses::confirm(args, json).await,
+        Command::Copy(args) => run::copy(args, json).await,
+        Command::Maintain(args) => run::maintain(args, json).await,
+        Command::Verify(args) => run::verify(args, json).await,
+        Command::Points(args) => copies::list(args, json).await,
+        Command::Retrieve(args) => copies::retrieve(args, json).await,
+        Command::Delete(args) => copies::delete(args, json).await,
+    }
+}
+
+async fn find(operator: &Operator, name: &str) -> Result<rpc::Target, CommandError> {
+    show::one("target", name, operator.targets(name).await?.targets)
+}
+
+fn print(target: &rpc::Target, json: bool) {
+    show::print(json, ("target", Target::from(target)), text::target(target));
+}
+
+/// An empty `url` changes a target that exists.
+async fn change(target: String, url: String, options: TargetOptions, json: bool) -> CommandResult {
+    let TargetOptions { credentials_file, ca_file, mut settings, dry_run, connection } = options;
+    let credentials = credentials_file.as_deref().map(Credentials::from_file).transpose()?;
+    settings.credentials =
+        credentials.map(|Credentials { key_id, secret, session_token, identity }| {
+            TargetCredentials { key_id, secret, session_token, identity }
+        });
+    let read =
+        |path: PathBuf| outrider_process::io::text::read(&path).map_err(FsError::io("read", &path));
+    settings.ca_pem = ca_file.map(read).transpose()?;
+    let is_new = !url.is_empty();
+    if is_new && settings.zone.is_none() {
+        settings.zone = TimeZone::system().iana_name().map(str::to_owned);
+    }
+    let request = rpc::ChangeTargetRequest {
+        target,
+        url,
+        changes: Some(settings.into()),
+        dry_run,
+        remove: false,
+    };
+    let reply = connection.open()?.change_target(request).await?;
+    for warning in reply.probe.iter().flat_map(|probe| &probe.warnings).filter(|_| !json) {
+        eprintln!("warning: {}", output::plain(warning));
+    }
+    if json {
+        output::result(true, &TargetChange::from(&reply));
+        return Ok(ExitCode::SUCCESS);
+    }
+    let target = reply.target.unwrap_or_default();
+    let disks = (target.kind == "disks").then(|| ("disks", text::disks(&target, |_| true)));
+    let probe = reply.probe.iter().flat_map(text::probe);
+    println!("{}", output::fields(text::settings(&target).into_iter().chain(disks).chain(probe)));
+    if dry_run {
+        eprintln!("nothing was changed");
+    } else if is_new {
+        let group = if target.pull.is_some() { "" } else { " --group GROUP" };
+        let name = quote(&target.name);
+        eprintln!(
+            "the target is added; `outrider target policy add NAME{group} --to {name}` copies to it"
+        );
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+async fn list(connection: &Connection, json: bool) -> CommandResult {
+    let reply = connection.open()?.targets("").await?;
+    if json {
+        output::result(true, &TargetList::from(&reply));
+    } else if reply.targets.is_empty() {
+        eprintln!("there is no off-site target; add one with `outrider target add`");
+    } else {
+        let table = output::table(text::HEADERS, reply.targets.iter().map(text::row).collect());
+        println!("{}", output::right(table, &[3, 4, 5]));
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+async fn remove(
+    TargetName { name, connection }: TargetName,
+    dry_run: bool,
+    json: bool,
+) -> CommandResult {
+    let operator = connection.open()?;
+    losses::warn_before(&operator, PlannedChange::RemoveTarget(name.clone()), json).await?;
+    let request =
+        rpc::ChangeTargetRequest { target: name, remove: true, dry_run, ..Default::default() };
+    let reply = operator.change_target(request).await?;
+    if json {
+        output::result(true, &TargetChange::from(&reply));
+        return Ok(ExitCode::SUCCESS);
+    }
+    let target = reply.target.unwrap_or_default();
+    let points: u64 = target.repositories.iter().map(|repository| repository.points).sum();
+    let done = if dry_run { "would be removed" } else { "is removed" };
+    eprintln!(
+        "target {:?} {done}; its {points} recovery points stay at {}",
+        target.name, target.url
+    );
+    Ok(ExitCode::SUCCESS)
+}

@@ -1,0 +1,175 @@
+//! `outrider target points`, `retrieve` and `delete`
+
+use std::process::ExitCode;
+
+use clap::Args;
+use outrider_api::targets::{OffsitePointList, Retrieval, RetrievalPlan};
+use outrider_proto::rpc;
+use outrider_proto::shell::quote;
+use outrider_terminal::output::{self, bytes, or_dash, time};
+use outrider_terminal::{CommandError, CommandResult};
+use serde::Serialize;
+
+use super::run::follow;
+use super::{TargetName, text};
+use crate::wait::WaitArgs;
+
+#[derive(Debug, Args)]
+pub(crate) struct ListArgs {
+    #[command(flatten)]
+    target: TargetName,
+    /// Only the points of this VM (name or id)
+    #[arg(long)]
+    vm: Option<String>,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct RetrieveArgs {
+    #[command(flatten)]
+    target: TargetName,
+    #[command(flatten)]
+    which: PointSelector,
+    /// Only estimate the requests and the egress
+    #[arg(long, conflicts_with = "wait")]
+    dry_run: bool,
+    #[command(flatten)]
+    wait: WaitArgs,
+}
+
+#[derive(Debug, Args)]
+#[group(required = true, multiple = false)]
+struct PointSelector {
+    /// A recovery point
+    #[arg(long)]
+    point: Option<String>,
+    /// The newest recovery point of a VM (name or id)
+    #[arg(long)]
+    vm: Option<String>,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct DeleteArgs {
+    #[command(flatten)]
+    target: TargetName,
+    /// The recovery points
+    #[arg(required = true, value_name = "POINT")]
+    points: Vec<String>,
+}
+
+#[derive(Serialize)]
+struct RetrieveOutput {
+    #[serde(flatten)]
+    plan: RetrievalPlan,
+    /// Present after `--wait`.
+    retrieval: Option<Retrieval>,
+}
+
+pub(super) async fn list(ListArgs { target, vm }: ListArgs, json: bool) -> CommandResult {
+    let request = rpc::ListCopiesRequest { target: target.name, vm: vm.unwrap_or_default() };
+    print(&target.connection.open()?.list_copies(request).await?, json);
+    Ok(ExitCode::SUCCESS)
+}
+
+pub(super) async fn delete(DeleteArgs { target, points }: DeleteArgs, json: bool) -> CommandResult {
+    let request = rpc::DeleteCopiesRequest { target: target.name, point_ids: points };
+    print(&target.connection.open()?.delete_copies(request).await?, json);
+    Ok(ExitCode::SUCCESS)
+}
+
+fn print(reply: &rpc::ListCopiesReply, json: bool) {
+    if json {
+        return output::result(true, &OffsitePointList::from(reply));
+    }
+    let rows = reply.points.iter().map(|p| {
+        let suspect = if p.suspicion.is_empty() { "" } else { "SUSPECT, " };
+        let held = if p.hold.is_empty() { "" } else { ", held" };
+        let label = Some(p.disk_label.as_str()).filter(|label| !label.is_empty());
+        [
+            p.point_id.clone(),
+            or_dash(&p.vm_name),
+            time(p.taken_unix_ms),
+            format!("{suspect}{}{held}", p.state),
+            time(p.immutable_until_unix_ms),
+            bytes(p.stored_bytes),
+            or_dash(&p.policies.join(", ")),
+            if p.in_fabric { "yes" } else { "no" }.to_owned(),
+            or_dash(label.or(p.repository.get(..8)).unwrap_or_default()),
+        ]
+    });
+    let headers = [
+        "point",
+        "vm",
+        "taken",
+        "state",
+        "immutable until",
+        "size",
+        "policies",
+        "in fabric",
+        "disk",
+    ];
+    println!("{}", output::right(output::table(headers, rows.collect()), &[5]));
+}
+
+pub(super) async fn retrieve(args: RetrieveArgs, json: bool) -> CommandResult {
+    let RetrieveArgs { target: TargetName { name, connection }, which, dry_run, wait } = args;
+    let (operator, point_id, vm) =
+        (connection.open()?, which.point.unwrap_or_default(), which.vm.unwrap_or_default());
+    let reply = operator
+        .retrieve_point(rpc::RetrievePointRequest { target: name.clone(), point_id, vm, dry_run })
+        .await?;
+    let point = reply.point.clone().unwrap_or_default();
+    if !json {
+        let (vm, taken) = (output::plain(&point.vm_name), time(point.taken_unix_ms));
+        eprintln!(
+            "the recovery point of {vm} from {taken} takes at most about {}",
+            text::usage(reply.estimate)
+        );
+    }
+    if !point.suspicion.is_empty() {
+        eprintln!("warning: recovery point {} is suspect: {}", point.point_id, point.suspicion);
+    }
+    let mut retrieval = None;
+    if wait.wait {
+        let ended = |target: &rpc::Target| {
+            target
+                .retrievals
+                .iter()
+                .find(|r| {
+                    r.point_id == point.point_id
+                        && (r.state != "running" || !r.waits_for_disks.is_empty())
+                })
+                .cloned()
+        };
+        retrieval = ended(
+            &follow(&operator, &name, (wait, "the retrieval"), |t| ended(t).is_some()).await?,
+        );
+    }
+    if let Some(disk) = retrieval.as_ref().and_then(text::awaited_disk) {
+        let hint = "It then goes on by itself; repeat this command to wait for it.";
+        return Err(CommandError::new("the retrieval cannot go on").because(disk).hint(hint));
+    }
+    match &retrieval {
+        Some(failed) if failed.state == "failed" => {
+            let what = format!("recovery point {} was not retrieved", point.point_id);
+            return Err(CommandError::new(what).because(&failed.failure));
+        }
+        _ if json => {
+            let retrieval = retrieval.as_ref().map(Into::into);
+            output::result(true, &RetrieveOutput { plan: (&reply).into(), retrieval });
+        }
+        Some(done) => {
+            println!("{}", done.retrieved_as);
+            eprintln!(
+                "it took {}; restore it with `outrider restore --point {}`",
+                text::usage(done.usage),
+                done.retrieved_as
+            );
+        }
+        None if dry_run => {}
+        None => eprintln!(
+            "it is being retrieved; `outrider target show {}` shows the progress",
+            quote(&name)
+        ),
+    }
+    Ok(ExitCode::SUCCESS)
+}

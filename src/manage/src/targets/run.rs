@@ -1,0 +1,181 @@
+//! `outrider target copy`, `maintain` and `verify`, and waiting for the jobs of a target.
+
+use std::process::ExitCode;
+use std::time::Duration;
+
+use clap::Args;
+use indicatif::ProgressBar;
+use outrider_api::targets::Target;
+use outrider_client::Operator;
+use outrider_proto::rpc;
+use outrider_proto::shell::quote;
+use outrider_proto::target::Usage;
+use outrider_terminal::{CommandError, CommandResult, output};
+
+use super::{TargetName, find, print, text};
+use crate::show;
+use crate::wait::WaitArgs;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+#[derive(Debug, Args)]
+pub(crate) struct RunArgs {
+    #[command(flatten)]
+    target: TargetName,
+    #[command(flatten)]
+    wait: WaitArgs,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct VerifyArgs {
+    #[command(flatten)]
+    run: RunArgs,
+    /// Share of the data to read; 100 reads everything. The target's usual share unless given
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1..=100))]
+    percent: Option<u32>,
+    /// Only estimate the requests and the egress
+    #[arg(long, conflicts_with = "wait")]
+    dry_run: bool,
+}
+
+pub(super) async fn copy(args: RunArgs, json: bool) -> CommandResult {
+    let request = rpc::RunTargetRequest { copy: true, ..Default::default() };
+    let is_done = |target: &rpc::Target| {
+        let is_busy = target.state != "idle" && (target.pull.is_some() || target.kind == "disks");
+        !is_busy
+            && has_verdicts(target)
+            && target.policies.iter().all(|policy| policy.due_points == 0)
+    };
+    let waits = args.wait.wait;
+    let target = start(args, "the copy", request, is_done).await?;
+    let checks_disks = waits && target.kind == "disks";
+    let damaged = text::disks(&target, |disk| disk.connected && disk.damaged_points > 0);
+    if checks_disks && !damaged.is_empty() {
+        let hint = format!(
+            "`outrider target points {}` lists them, and `outrider target delete` gives them up.",
+            quote(&target.name)
+        );
+        let what = format!("disk {damaged} has damaged recovery points that were not repaired");
+        return Err(CommandError::new(what).hint(hint));
+    }
+    print(&target, json);
+    if checks_disks && !json {
+        eprintln!(
+            "up to date, and ready to be unmounted: {}",
+            text::disks(&target, |disk| disk.connected)
+        );
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Whether all that can be reached has the current suspicions and holds.
+fn has_verdicts(target: &rpc::Target) -> bool {
+    target.repositories.iter().all(|it| !it.connected || it.due_verdicts == 0)
+}
+
+pub(super) async fn maintain(args: RunArgs, json: bool) -> CommandResult {
+    let request = rpc::RunTargetRequest { maintain: true, ..Default::default() };
+    print(
+        &start(args, "the maintenance", request, |target| !target.maintenance_requested).await?,
+        json,
+    );
+    Ok(ExitCode::SUCCESS)
+}
+
+pub(super) async fn verify(
+    VerifyArgs { run, percent, dry_run }: VerifyArgs,
+    json: bool,
+) -> CommandResult {
+    if dry_run {
+        let target = find(&run.target.connection.open()?, &run.target.name).await?;
+        let stored = target.repositories.iter().map(|r| r.stored_bytes).max().unwrap_or(0);
+        let read = stored / 100 * u64::from(percent.unwrap_or(target.verify_percent));
+        let estimate = rpc::TargetUsage::from(Usage::estimate_read(read));
+        let view = outrider_api::targets::TargetUsage::from(&estimate);
+        show::print(json, ("estimate", view), [("about", text::usage(Some(estimate)))]);
+        return Ok(ExitCode::SUCCESS);
+    }
+    let waits = run.wait.wait;
+    let request =
+        rpc::RunTargetRequest { verify_percent: percent.or(Some(0)), ..Default::default() };
+    let target =
+        start(run, "the verification", request, |target| !target.verification_requested).await?;
+    let is_intact =
+        !waits || target.repositories.iter().all(|r| r.damaged_points == 0 && !r.found_damage);
+    if json {
+        output::result(
+            is_intact,
+            &std::collections::BTreeMap::from([("target", Target::from(&target))]),
+        );
+    } else {
+        print(&target, false);
+    }
+    if is_intact {
+        return Ok(ExitCode::SUCCESS);
+    }
+    let name = quote(&target.name);
+    eprintln!(
+        "recovery points are damaged: those whose data the fabric or the target still has are repaired; `outrider target points {name}` lists them"
+    );
+    Ok(ExitCode::FAILURE)
+}
+
+async fn start(
+    RunArgs { target: TargetName { name, connection }, wait }: RunArgs,
+    work: &str,
+    request: rpc::RunTargetRequest,
+    is_done: fn(&rpc::Target) -> bool,
+) -> Result<rpc::Target, CommandError> {
+    let operator = connection.open()?;
+    let target =
+        operator.run_target(rpc::RunTargetRequest { target: name.clone(), ..request }).await?;
+    if wait.wait { follow(&operator, &name, (wait, work), is_done).await } else { Ok(target) }
+}
+
+/// Shows the jobs of a target until a condition holds, or until they cannot go on without an operator.
+pub(super) async fn follow(
+    operator: &Operator,
+    name: &str,
+    (wait, work): (WaitArgs, &str),
+    is_done: impl Fn(&rpc::Target) -> bool,
+) -> Result<rpc::Target, CommandError> {
+    let (spinner, status) =
+        (ProgressBar::new_spinner(), format!("outrider target show {}", quote(name)));
+    let polled = async {
+        let mut shown_failure = String::new();
+        loop {
+            let target = find(operator, name).await?;
+            // Copies fail on a full target while a maintenance makes room.
+            let is_running =
+                target.jobs.iter().any(|job| job.kind != "copy" && work.ends_with(&job.kind));
+            let obstacle = match target.state.as_str() {
+                _ if is_done(&target) => return Ok(target),
+                "failing" if !is_running => target.failure,
+                "disconnected" => {
+                    let disks = text::disks(&target, |_| true);
+                    format!("none of its disks is connected; connect and mount one of {disks}")
+                }
+                _ => {
+                    if !target.failure.is_empty() && target.failure != shown_failure {
+                        spinner.suspend(|| {
+                            eprintln!("note: trying again: {}", output::plain(&target.failure));
+                        });
+                    }
+                    spinner.set_message(
+                        target.jobs.iter().map(text::job).collect::<Vec<_>>().join("; "),
+                    );
+                    shown_failure = target.failure;
+                    tokio::time::sleep(POLL_INTERVAL).await;
+                    continue;
+                }
+            };
+            let hint = format!("It is tried again by itself; `{status}` shows its progress.");
+            return Err(CommandError::new(format!("{work} cannot go on"))
+                .because(obstacle)
+                .hint(hint));
+        }
+    };
+    let result = wait.until(work, &status, polled).await;
+    spinner.finish_and_clear();
+    result
+}

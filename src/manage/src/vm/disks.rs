@@ -1,0 +1,61 @@
+//! `outrider vm disks`, `exclude-disk` and `include-disk`
+
+use std::process::ExitCode;
+
+use outrider_api::inventory::VmAnswer;
+use outrider_proto::rpc;
+use outrider_terminal::{CommandResult, output};
+
+use crate::connect::Connection;
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    /// Name or id
+    vm: String,
+    /// Its id, slot or number, as `outrider vm disks` shows them
+    disk: String,
+    #[command(flatten)]
+    connection: Connection,
+}
+
+pub(super) async fn list(name: &str, connection: &Connection, json: bool) -> CommandResult {
+    show(&crate::show::one("vm", name, connection.open()?.vms(name).await?)?, json);
+    Ok(ExitCode::SUCCESS)
+}
+
+pub(super) async fn set(
+    Args { vm, disk, connection }: Args,
+    include: bool,
+    json: bool,
+) -> CommandResult {
+    let vm = connection.open()?.exclude_disk(rpc::ExcludeDiskRequest { vm, disk, include }).await?;
+    show(&vm, json);
+    if !json && !include {
+        eprintln!("older recovery points still hold the disk, until they expire");
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+pub(super) fn show(vm: &rpc::Vm, json: bool) {
+    if json {
+        return output::result(true, &VmAnswer { vm: vm.into() });
+    }
+    let has = |disks: &[rpc::DiskIdentity], id: &str| disks.iter().any(|disk| disk.disk_id == id);
+    let attached = vm.disks.iter().map(|disk| {
+        (disk, if has(&vm.excluded_disks, &disk.disk_id) { "excluded" } else { "included" })
+    });
+    let detached = vm.excluded_disks.iter().filter(|disk| !has(&vm.disks, &disk.disk_id));
+    let disks = attached.chain(detached.map(|disk| (disk, "excluded, detached")));
+    let rows = (1_u32..).zip(disks).map(|(number, (disk, backup))| {
+        let backup = if disk.disk_id.is_empty() { "-" } else { backup };
+        [
+            number.to_string(),
+            output::or_dash(&disk.disk_id),
+            output::bytes(disk.size_bytes),
+            backup.to_owned(),
+            disk.slot.clone(),
+        ]
+    });
+    let table = output::table(["disk", "id", "size", "backup", "slot"], rows.collect());
+    println!("{}", output::right(table, &[2]));
+}

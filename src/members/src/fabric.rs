@@ -1,0 +1,261 @@
+//! `outrider fabric`: a fabric's keys and the identities of its members.
+
+mod join;
+mod kit;
+mod kubernetes;
+mod renew;
+mod revoke;
+mod token;
+
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::time::Duration;
+
+use clap::{Args, Subcommand, ValueEnum};
+use outrider_api::coordinators::ClockConfirmation;
+use outrider_proto::role::Role;
+use outrider_proto::rpc;
+use outrider_setup::fabric::{FabricDir, FabricSpec, IssuedIdentity, NewFabric};
+use outrider_setup::member::{MemberSpec, member};
+use serde::Serialize;
+
+use super::connect::Connection;
+use outrider_terminal::CommandResult;
+use outrider_terminal::duration;
+use outrider_terminal::output;
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum Command {
+    /// Create a fabric: keys, identities, and a ready configuration file for each member
+    Init(InitArgs),
+    /// Issue one more identity, with its configuration file
+    Issue(IssueArgs),
+    /// Write the recovery kit: it rebuilds the fabric when all coordinators are lost
+    Kit(Box<kit::Kit>),
+    /// Renew the certificates of all identities, with the same names and keys, even if they have expired
+    Renew(renew::Renew),
+    /// Revoke an operator's certificates
+    Revoke(revoke::Revoke),
+    /// List revoked certificates
+    Revoked(Connection),
+    /// Allow deletions again, after you have checked a recovered fabric
+    ConfirmRecovery(Connection),
+    /// Resume retention after a clock that was ahead has dated recovery points in the future
+    ConfirmClock(Connection),
+    /// Join tokens for hosts and storage nodes
+    #[command(subcommand)]
+    Token(token::Command),
+    /// Join this machine to a fabric: creates its keys, and has the coordinators sign them
+    Join(join::Join),
+    /// Create a fabric whose keys are Kubernetes Secrets; the Helm chart runs this
+    Kubernetes(Box<outrider_kubernetes::FabricSecrets>),
+    /// Keep a fabric in step with its StatefulSets, until stopped; the Helm chart runs this
+    KubernetesReconcile(Box<outrider_kubernetes::ReconcileArgs>),
+    /// Ask the reconciler for fewer pods, and wait until they have left the fabric; the Helm chart runs this
+    KubernetesScaleIn(outrider_kubernetes::ScaleInArgs),
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct InitArgs {
+    /// A folder that does not exist yet, or is empty
+    #[arg(long)]
+    dir: PathBuf,
+    /// A coordinator, with the address that other machines reach it under; without one it is for this machine only. May be
+    /// given several times
+    #[arg(long = "coordinator", value_name = "NAME[=ADDRESS]", value_parser = member)]
+    coordinators: Vec<MemberSpec>,
+    /// A storage node, in the same way
+    #[arg(long = "storage", value_name = "NAME[=ADDRESS]", value_parser = member)]
+    storage: Vec<MemberSpec>,
+    /// Address of a storage node, host:port, for the recovery kit; those of --storage by default
+    #[arg(long = "storage-address", value_name = "ADDR", value_parser = crate::recover::address)]
+    storage_addresses: Vec<String>,
+    /// A node agent, named as its host
+    #[arg(long = "node", value_name = "NAME")]
+    nodes: Vec<String>,
+    /// The failover cluster of these hosts, or one name for all QEMU hosts between which VMs move; each host's own name by
+    /// default
+    #[arg(long, value_name = "NAME")]
+    realm: Option<String>,
+    /// An operator
+    #[arg(long = "operator", value_name = "NAME")]
+    operators: Vec<String>,
+    /// How long the identities are valid
+    #[arg(long, default_value = "365d", value_parser = duration, value_name = "TIME")]
+    valid: Duration,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct IssueArgs {
+    /// The fabric's folder
+    #[arg(long)]
+    dir: PathBuf,
+    /// Its role
+    #[arg(value_enum)]
+    role: RoleArg,
+    /// Its name; for coordinators and storage nodes with their address, as in c4=10.0.0.14
+    #[arg(value_name = "NAME[=ADDRESS]", value_parser = member)]
+    name: MemberSpec,
+    /// How long it is valid
+    #[arg(long, default_value = "365d", value_parser = duration, value_name = "TIME")]
+    valid: Duration,
+}
+
+/// Roles as they are typed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub(crate) enum RoleArg {
+    Coordinator,
+    Storage,
+    Node,
+    Operator,
+    /// Another fabric that pulls off-site copies
+    Reader,
+}
+
+impl From<RoleArg> for Role {
+    fn from(kind: RoleArg) -> Self {
+        match kind {
+            RoleArg::Coordinator => Self::Coordinator,
+            RoleArg::Storage => Self::Storage,
+            RoleArg::Node => Self::Node,
+            RoleArg::Operator => Self::Operator,
+            RoleArg::Reader => Self::Reader,
+        }
+    }
+}
+
+#[derive(Serialize)]
+struct IssueOutput<'a> {
+    fabric: &'a str,
+    issued: Vec<IdentityOutput<'a>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    recovery_kit: Option<&'a Path>,
+}
+
+#[derive(Serialize)]
+struct IdentityOutput<'a> {
+    role: &'static str,
+    name: &'a str,
+    identity_dir: &'a Path,
+    config: Option<&'a Path>,
+    command: Option<String>,
+}
+
+pub(crate) async fn run(command: Command, json: bool) -> CommandResult {
+    match command {
+        Command::Init(options) => init(options, json),
+        Command::Issue(options) => {
+            let fabric = FabricDir::open(&options.dir)?;
+            let issued = fabric.add_member(options.role.into(), &options.name, options.valid)?;
+            print_issued(&fabric, &[issued], None, json);
+            Ok(ExitCode::SUCCESS)
+        }
+        Command::Kit(options) => kit::run(*options, json).await,
+        Command::Renew(options) => renew::run(&options, json),
+        Command::Revoke(options) => revoke::revoke(options, json).await,
+        Command::Revoked(connection) => revoke::revoked(connection, json).await,
+        Command::ConfirmRecovery(connection) => confirm_recovery(&connection, json).await,
+        Command::ConfirmClock(connection) => confirm_clock(&connection, json).await,
+        Command::Token(command) => token::run(command, json).await,
+        Command::Join(options) => join::run(options, json).await,
+        Command::Kubernetes(options) => Box::pin(kubernetes::run(*options, json)).await,
+        Command::KubernetesReconcile(args) => Box::pin(kubernetes::reconcile(*args)).await,
+        Command::KubernetesScaleIn(args) => Box::pin(kubernetes::scale_in(args, json)).await,
+    }
+}
+
+fn init(options: InitArgs, json: bool) -> CommandResult {
+    let InitArgs { dir, coordinators, storage, storage_addresses, nodes, realm, operators, valid } =
+        options;
+    let spec = FabricSpec {
+        dir,
+        coordinators,
+        storage,
+        storage_addresses,
+        nodes,
+        realm,
+        operators,
+        valid,
+    };
+    let NewFabric { fabric, issued, kit, storage } = outrider_setup::fabric::init(spec)?;
+    print_issued(&fabric, &issued, Some((&kit, &storage)), json);
+    Ok(ExitCode::SUCCESS)
+}
+
+/// `kit` is a new recovery kit with its addresses of storage nodes.
+fn print_issued(
+    fabric: &FabricDir,
+    issued: &[IssuedIdentity],
+    kit: Option<(&Path, &[String])>,
+    json: bool,
+) {
+    if json {
+        let issued = issued.iter().map(|issued| IdentityOutput {
+            role: issued.role.as_str(),
+            name: &issued.name,
+            identity_dir: &issued.identity,
+            config: issued.config.as_deref(),
+            command: issued.command(),
+        });
+        let recovery_kit = kit.map(|(path, _)| path);
+        return output::result(
+            true,
+            &IssueOutput { fabric: fabric.id(), issued: issued.collect(), recovery_kit },
+        );
+    }
+    println!("fabric  {}", fabric.id());
+    let rows = issued
+        .iter()
+        .map(|i| [i.role.as_str().to_owned(), i.name.clone(), i.identity.display().to_string()]);
+    println!("{}", output::table(["role", "name", "identity"], rows.collect()));
+    eprintln!(
+        "keep {} and {} where only you can read them; without the key-encryption key no backup can be read",
+        fabric.ca_key_file().display(),
+        fabric.kek_file().display()
+    );
+    if let Some((path, storage)) = kit {
+        kit::advise(path, storage);
+    }
+    let commands: Vec<_> = issued.iter().filter_map(IssuedIdentity::command).collect();
+    if !commands.is_empty() {
+        eprintln!(
+            "\nNext. To run a member on another machine, copy its identity folder there first: it holds all that the member needs.\n"
+        );
+        for command in commands {
+            eprintln!("  {command}");
+        }
+    }
+}
+
+#[derive(Serialize)]
+struct ConfirmOutput {
+    confirmed: bool,
+}
+
+async fn confirm_clock(connection: &Connection, json: bool) -> CommandResult {
+    let confirmation = ClockConfirmation::from(
+        connection.open()?.confirm_clock(rpc::ConfirmClockRequest {}).await?,
+    );
+    let now = output::time(confirmation.now_unix_ms);
+    match confirmation.misdated_points {
+        _ if json => output::result(true, &confirmation),
+        0 => println!("nothing to confirm: no recovery point contradicts the clock ({now})"),
+        points => println!(
+            "confirmed that it is {now}; retention resumes. Recovery points marked as misdated: {points}"
+        ),
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+async fn confirm_recovery(connection: &Connection, json: bool) -> CommandResult {
+    let confirmed =
+        connection.open()?.confirm_recovery(rpc::ConfirmRecoveryRequest {}).await?.confirmed;
+    if json {
+        output::result(true, &ConfirmOutput { confirmed });
+    } else if confirmed {
+        println!("confirmed: recovery points may be deleted again");
+    } else {
+        println!("there was no recovery to confirm");
+    }
+    Ok(ExitCode::SUCCESS)
+}

@@ -1,0 +1,111 @@
+//! `outrider node standby`: the standbys of this host, without coordinators.
+
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::sync::Arc;
+
+use outrider_api::standbys::LocalStandby;
+use outrider_node::Config;
+use outrider_node::restore::standby::LocalStandbys;
+use outrider_process::runtime::clock::SystemClock;
+use outrider_process::runtime::tasks::TaskGroup;
+use outrider_proto::rpc::{StandbyOptions, StandbyReport};
+use outrider_setup::config::{ProcessRole, load_as_service};
+use outrider_terminal::{CommandError, CommandResult, output};
+use serde::Serialize;
+
+use super::operation::BootArgs;
+use crate::doctor;
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    /// Start the standbys of these VMs, in this order. Make sure first that the originals are off, and stay off
+    #[arg(long, value_name = "VM", num_args = 1..)]
+    failover: Vec<String>,
+    /// Likewise for all standbys of this host, after those named
+    #[arg(long)]
+    failover_all: bool,
+    /// Also start standbys that were changed outside Outrider, with these changes
+    #[arg(long)]
+    force: bool,
+    #[command(flatten)]
+    boot: BootArgs,
+    /// The configuration (TOML); that of the installed service by default
+    #[arg(long, value_name = "FILE")]
+    config: Option<PathBuf>,
+}
+
+#[derive(Serialize)]
+struct LocalOutput {
+    standbys: Vec<LocalStandby>,
+    failures: Vec<String>,
+}
+
+pub(crate) async fn run(args: Args, json: bool) -> CommandResult {
+    let file = args.config.map_or_else(|| doctor::installed(ProcessRole::Node), Ok)?;
+    let (config, tasks): (Config, _) =
+        (load_as_service(ProcessRole::Node, &file)?, TaskGroup::new("standbys"));
+    let hypervisor = outrider_backends::connect_for_standbys(&config, &tasks).await?;
+    let hypervisor = hypervisor
+        .ok_or_else(|| CommandError::refused("only Hyper-V and libvirt hosts keep standbys"))?;
+    let host = LocalStandbys {
+        hypervisor,
+        state_dir: config.standby_state_dir(),
+        clock: Arc::new(SystemClock::new()),
+    };
+    let mut all = host.survey().await?;
+    let mut chosen =
+        args.failover.iter().map(|vm| position(&all, vm)).collect::<Result<Vec<_>, _>>()?;
+    chosen.extend(Vec::from_iter(
+        (0..all.len()).filter(|at| args.failover_all && !chosen.contains(at)),
+    ));
+    let (options, mut failures) = (
+        StandbyOptions { boot_check: args.boot.check(), force: args.force, turn_off: false },
+        Vec::new(),
+    );
+    for at in &chosen {
+        let StandbyReport { vm, name, .. } = &all[*at];
+        let said = match host.fail_over(vm, options.clone()).await {
+            Ok((started, notes)) => format!(
+                "{name}: {}; it lacks what the original wrote after {}",
+                notes.join("; "),
+                output::time(started.taken_unix_ms)
+            ),
+            Err(error) => {
+                failures.push(format!("{name}: {error}"));
+                format!("{name}: the failover failed: {error}")
+            }
+        };
+        eprintln!("{}", output::plain(&said));
+    }
+    if !chosen.is_empty() {
+        all = host.survey().await?;
+    }
+    let (standbys, ok): (Vec<LocalStandby>, _) = (outrider_api::list(&all), failures.is_empty());
+    if json {
+        output::result(ok, &LocalOutput { standbys, failures });
+    } else {
+        let row = |it: LocalStandby| {
+            [it.name, it.state, output::time(it.taken_unix_ms), it.vm, output::or_dash(&it.problem)]
+        };
+        println!(
+            "{}",
+            output::table(
+                ["VM", "state", "data from", "id", "problem"],
+                standbys.into_iter().map(row).collect()
+            )
+        );
+    }
+    Ok(if ok { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+fn position(all: &[StandbyReport], vm: &str) -> Result<usize, CommandError> {
+    match Vec::from_iter((0..all.len()).filter(|at| all[*at].name == vm || all[*at].vm == vm))[..] {
+        [at] => Ok(at),
+        ref found => Err(CommandError::refused(format!(
+            "this host has {} standbys of a VM called {vm:?}",
+            found.len()
+        ))
+        .hint("`outrider node standby` lists their names and ids.")),
+    }
+}

@@ -1,0 +1,221 @@
+//! The commands of `outrider standby` that begin an operation and wait for it.
+
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use clap::{ArgGroup, Args};
+use outrider_api::standbys::StandbyList;
+use outrider_client::standbys::{result_of, step_of};
+use outrider_proto::ids::JobId;
+use outrider_proto::rpc::{self, StandbyOperation};
+use outrider_terminal::{CommandResult, Exit, duration, output};
+
+use crate::connect::Connection;
+use crate::restore::{map, past};
+
+#[derive(Debug, Args)]
+#[command(group(ArgGroup::new("which").required(true).multiple(true)))]
+pub(crate) struct Selection {
+    /// The standby of this VM; may be given several times
+    #[arg(long, group = "which")]
+    vm: Vec<String>,
+    /// The standbys of this protection group
+    #[arg(long, group = "which")]
+    group: Option<String>,
+    /// Those that a file of `outrider restore --map` names; they start in its order, with its delays
+    #[arg(long, value_name = "FILE", group = "which")]
+    map: Option<PathBuf>,
+    /// Wait no longer than this: the operation continues, and the exit code is 4
+    #[arg(long, value_parser = duration, value_name = "TIME")]
+    timeout: Option<Duration>,
+    #[command(flatten)]
+    connection: Connection,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct BootArgs {
+    /// Wait so long for each VM to boot; a test always does, by default for 5 minutes
+    #[arg(long, value_parser = duration, value_name = "TIME")]
+    boot_check: Option<Duration>,
+    /// Only this text on the serial console counts as a boot (libvirt)
+    #[arg(long, value_name = "TEXT")]
+    boot_text: Option<String>,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct StartArgs {
+    #[command(flatten)]
+    boot: BootArgs,
+    #[command(flatten)]
+    selection: Selection,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct SwitchArgs {
+    /// Turn VMs off instead of asking their guests to shut down
+    #[arg(long)]
+    turn_off: bool,
+    #[command(flatten)]
+    start: StartArgs,
+}
+
+#[derive(Debug, Args)]
+#[command(group(ArgGroup::new("how").required(true)))]
+pub(crate) struct FailoverArgs {
+    /// Shut the originals down and back them up first, so that nothing is lost
+    #[arg(long, group = "how")]
+    planned: bool,
+    /// The originals are lost or off: start the standbys as they are
+    #[arg(long, group = "how")]
+    unplanned: bool,
+    /// First bring the standby to this recovery point, or to the `latest`
+    #[arg(long, conflicts_with_all = ["planned", "group", "map", "before"])]
+    point: Option<String>,
+    /// First bring the standbys to the newest recovery points before this time: 2026-12-24T18:00, or 6h for six hours ago
+    #[arg(long, value_name = "TIME", value_parser = past, conflicts_with = "planned")]
+    before: Option<u64>,
+    /// Also start standbys that were changed outside Outrider, with these changes
+    #[arg(long, conflicts_with_all = ["planned", "point", "before"])]
+    force: bool,
+    #[command(flatten)]
+    switch: SwitchArgs,
+}
+
+pub(super) struct PendingOperation {
+    selection: Selection,
+    request: rpc::OperateStandbysRequest,
+}
+
+impl BootArgs {
+    pub(super) fn check(self) -> Option<rpc::BootCheck> {
+        let Self { boot_check, boot_text } = self;
+        (boot_check.is_some() || boot_text.is_some()).then(|| rpc::BootCheck {
+            patience_ms: boot_check.map_or(0, super::millis),
+            text: boot_text.unwrap_or_default(),
+            ..rpc::BootCheck::default()
+        })
+    }
+}
+
+impl Selection {
+    pub(super) fn prepare(self, operation: StandbyOperation) -> PendingOperation {
+        let request = rpc::OperateStandbysRequest {
+            id: JobId::random().to_string(),
+            operation: operation.into(),
+            group: self.group.clone().unwrap_or_default(),
+            vms: self
+                .vm
+                .iter()
+                .map(|vm| rpc::WantedStandby { vm: vm.clone(), ..rpc::WantedStandby::default() })
+                .collect(),
+            ..rpc::OperateStandbysRequest::default()
+        };
+        PendingOperation { selection: self, request }
+    }
+}
+
+impl StartArgs {
+    pub(super) fn prepare(self, operation: StandbyOperation) -> PendingOperation {
+        self.selection.prepare(operation).with(|it| it.boot_check = self.boot.check())
+    }
+}
+
+impl SwitchArgs {
+    pub(super) fn prepare(self, operation: StandbyOperation) -> PendingOperation {
+        self.start.prepare(operation).with(|it| it.turn_off = self.turn_off)
+    }
+}
+
+impl FailoverArgs {
+    pub(super) fn prepare(self) -> PendingOperation {
+        let operation = if self.planned {
+            StandbyOperation::PlannedFailover
+        } else {
+            StandbyOperation::UnplannedFailover
+        };
+        let mut pending = self.switch.prepare(operation).with(|it| it.force = self.force);
+        pending.request.before_unix_ms = self.before.unwrap_or(0);
+        pending
+            .request
+            .vms
+            .iter_mut()
+            .for_each(|it| it.point_id = self.point.clone().unwrap_or_default());
+        pending
+    }
+}
+
+impl PendingOperation {
+    pub(super) fn with(mut self, edit: impl FnOnce(&mut rpc::StandbyOptions)) -> Self {
+        edit(self.request.options.get_or_insert_default());
+        self
+    }
+
+    pub(super) async fn run(self, json: bool) -> CommandResult {
+        let Self { selection, mut request } = self;
+        if let Some(path) = &selection.map {
+            let wanted = |rpc::WantedVm { vm, point_id, order, delay_ms, .. }| rpc::WantedStandby {
+                vm,
+                point_id,
+                order,
+                delay_ms,
+            };
+            request.vms.extend(map::read(path)?.vms.into_iter().map(wanted));
+        }
+        let (operator, id) = (selection.connection.open()?, request.id.clone());
+        let mut list = operator.operate_standbys(request).await?;
+        let count = list.standbys.len();
+        let following = operator.follow_standbys(&id, &mut list.standbys, |standby, step| {
+            if !json {
+                eprintln!("{}: {step}", output::plain(&standby.name));
+            }
+        });
+        let has_ended = tokio::time::timeout(selection.timeout.unwrap_or(Duration::MAX), following)
+            .await
+            .ok()
+            .transpose()?
+            .is_some();
+        let ok = list
+            .standbys
+            .iter()
+            .all(|it| result_of(it, &id).is_some_and(|result| result.failure.is_empty()));
+        if json {
+            output::result(ok, &StandbyList::from(&list));
+        } else {
+            list.standbys.iter().for_each(|it| println!("{}", output::plain(&outcome(it, &id))));
+            if count > list.standbys.len() {
+                println!("standbys removed: {}", count - list.standbys.len());
+            }
+        }
+        Ok(match (has_ended, ok) {
+            (false, _) => ExitCode::from(Exit::Unfinished as u8),
+            (true, false) => ExitCode::FAILURE,
+            (true, true) => ExitCode::SUCCESS,
+        })
+    }
+}
+
+fn outcome(standby: &rpc::Standby, id: &str) -> String {
+    let text = match (result_of(standby, id), step_of(standby, id)) {
+        (Some(result), _) if !result.failure.is_empty() && !standby.remedy.is_empty() => {
+            format!("{}; {}", super::sentence(result), standby.remedy)
+        }
+        (Some(result), _)
+            if result.failure.is_empty()
+                && result.operation() == StandbyOperation::UnplannedFailover =>
+        {
+            format!(
+                "{}; it lacks what the original wrote after {}",
+                super::sentence(result),
+                output::time(standby.taken_unix_ms)
+            )
+        }
+        (Some(result), _) => super::sentence(result),
+        (None, Some(step)) => format!("still {step}"),
+        (None, None) => {
+            "another operation has taken the place of this one; see `outrider standby show`"
+                .to_owned()
+        }
+    };
+    format!("{}: {text}", standby.name)
+}

@@ -1,0 +1,78 @@
+//! `outrider storage distrust`
+
+use std::process::ExitCode;
+
+use jiff::Timestamp;
+use jiff::tz::TimeZone;
+use outrider_api::inventory::DistrustResult;
+use outrider_proto::rpc;
+use outrider_terminal::output::{self, bytes};
+use outrider_terminal::{CommandResult, duration};
+
+use crate::connect::Connection;
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    /// The host that was stolen or broken into
+    #[arg(long, value_name = "NAME")]
+    host: String,
+    /// When it was last surely safe: how long ago (3days), a date (2027-01-31), or a time (2027-01-31T18:00:00Z)
+    #[arg(long, value_name = "TIME", value_parser = past)]
+    since: u64,
+    /// Show the consequences; changes nothing
+    #[arg(long = "dry-run", alias = "plan")]
+    plan: bool,
+    #[command(flatten)]
+    connection: Connection,
+}
+
+pub(super) async fn run(args: Args, json: bool) -> CommandResult {
+    let Args { host, since, plan, connection } = args;
+    let request =
+        rpc::DistrustHostRequest { host: host.clone(), since_unix_ms: since, dry_run: plan };
+    let reply = connection.open()?.distrust_host(request).await?;
+    if json {
+        output::result(
+            true,
+            &DistrustResult { plan, host, since_unix_ms: since, consequences: (&reply).into() },
+        );
+        return Ok(ExitCode::SUCCESS);
+    }
+    println!("host            {host}, since {}", output::time(since));
+    println!("worked on       {}", output::or_dash(&reply.vms.join(", ")));
+    println!("suspect points  {}", reply.suspect_points);
+    println!("full backups    {}, of {} of disks", reply.full_backups, bytes(reply.disk_bytes));
+    if plan {
+        println!(
+            "\nNothing was changed. `outrider storage stats` shows whether there is free space for the full backups."
+        );
+    } else {
+        println!("\nThe host is removed, and new backups use new keys. Next:");
+        println!(
+            "  outrider verify restore --all        clears the newest points of the other VMs"
+        );
+        println!(
+            "  outrider backup run --group GROUP    makes points that the host could not touch"
+        );
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Reads a moment in the past as Unix milliseconds. A date stands for the start of that day.
+fn past(text: &str) -> Result<u64, &'static str> {
+    let local = || {
+        Some(
+            text.parse::<jiff::civil::DateTime>()
+                .ok()?
+                .to_zoned(TimeZone::system())
+                .ok()?
+                .timestamp(),
+        )
+    };
+    let ago = || Timestamp::now().checked_sub(duration(text).ok()?).ok();
+    let time = text.parse::<Timestamp>().ok().or_else(local).or_else(ago);
+    let time = time.ok_or(
+        "write how long ago (3days), a date (2027-01-31), or a time (2027-01-31T18:00:00Z)",
+    )?;
+    Ok(u64::try_from(time.as_millisecond()).unwrap_or(0))
+}
