@@ -25,6 +25,11 @@ pub fn active(leader: &Leader) -> Vec<Alarm> {
     alarms
 }
 
+/// Replaces the alarms of a task outside this crate.
+pub fn post(leader: &Leader, source: &'static str, alarms: Vec<Alarm>) {
+    leader.board.set(source, alarms);
+}
+
 /// The alarms of this member itself, whether it leads or not.
 pub(crate) fn own(leader: &Leader) -> Vec<Alarm> {
     let member = leader.member();

@@ -152,6 +152,8 @@ codes! {
     CheckpointOld = "checkpoint-old",
     /// Notifications about alarms are not delivered.
     AlertsFailing = "alerts-failing",
+    /// Active Directory cannot be read, or its configuration names what does not exist.
+    DirectoryFailing = "directory-failing",
     /// A merge does not finish.
     MergeStuck = "merge-stuck",
     /// The VM has child disk files that no checkpoint explains.

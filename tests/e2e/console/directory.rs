@@ -53,6 +53,8 @@ scopes."Domain Users" = ["later"]
 
     names_and_groups(&fabric, &stranger);
     approvals(&stranger, &logged_in(&stranger, "ann", &local_password), &point.point_id);
+    assert!(fabric.alarm("directory-failing").await.what.contains("No such group"));
+    renamed_group(&domain, &stranger).await;
     changed_accounts(&domain, &stranger).await;
 
     let open = logged_in(&stranger, r"CORP\service", PASSWORD);
@@ -60,6 +62,11 @@ scopes."Domain Users" = ["later"]
     let down = log_in(&stranger, r"CORP\service", PASSWORD);
     assert!(down.text.contains("log in as a local user"), "{down:?}");
     logged_in(&stranger, "ann", &local_password);
+    eventually("the outage is an alarm", async || {
+        let what = fabric.alarm("directory-failing").await.what;
+        if what.contains("cannot be used") { Ok(()) } else { Err(what) }
+    })
+    .await;
     assert_eq!(session(&open)["role"], "operator");
 }
 
@@ -127,10 +134,23 @@ fn approvals(stranger: &Client, local: &Client, point: &str) {
     assert_eq!(deleted["points"][0]["state"], "deleted");
 }
 
+async fn renamed_group(domain: &DomainController, stranger: &Client) {
+    let token = token_of(stranger, &logged_in(stranger, "ann@corp.test", PASSWORD), "monitor");
+    let group = "Backup Admins (EU)";
+    for (old, new, role) in [(group, "Other", Value::Null), ("Other", group, json!("admin"))] {
+        domain.tool(&format!("group|rename|{old}|--samaccountname={new}"));
+        eventually("the token is suspended, and works again", async || {
+            let found = session(&token);
+            if found["role"] == role { Ok(()) } else { Err(found.to_string()) }
+        })
+        .await;
+    }
+}
+
 async fn changed_accounts(domain: &DomainController, stranger: &Client) {
     let login = |name| logged_in(stranger, &format!("{name}@corp.test"), PASSWORD);
     let [ann, bob, cat, dan] = ["ann", "bob", "cat", "dan"].map(login);
-    let token = token_of(stranger, &bob, "left behind");
+    let token = token_of(stranger, &token_of(stranger, &bob, "parent"), "child");
     domain.tool("user|rename|ann|--samaccountname=anna");
     domain.tool("group|removemembers|IT|anna");
     domain.tool("user|disable|bob");

@@ -40,6 +40,10 @@ impl Caller {
             let token = state
                 .access
                 .token(&digest(secret.strip_prefix(TOKEN_PREFIX).map(|_| secret)?), now_ms)?;
+            let owner = super::directory::owner_of(state, &token.name);
+            if owner.is_some_and(|(_, user)| user.role != UserRole::Admin) {
+                return None;
+            }
             return Some(Self::new(
                 format!("token/{}", token.name),
                 token.role,

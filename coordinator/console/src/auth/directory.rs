@@ -8,13 +8,16 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use outrider_control::alarm::{Alarm, AlarmCode};
 use outrider_coordinator::access::actor::{Actor, acting};
+use outrider_coordinator::alarms;
 use outrider_coordinator::api::operator::access::users;
 use outrider_coordinator::config::DirectoryConfig;
 use outrider_proto::error_code::{BUSY, PROVIDER_FAILED, ROLE_TOO_LOW};
 use outrider_proto::ids::GroupId;
 use outrider_settings::role::UserRole;
-use outrider_state::access::users::{ExternalSubject, UserChange};
+use outrider_state::State;
+use outrider_state::access::users::{ExternalSubject, User, UserChange};
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
@@ -110,8 +113,9 @@ impl Directory {
         ))
     }
 
-    /// Reads the accounts of all users with a session or an API token.
-    async fn check_all(&self, console: &Console) -> ApiResult<()> {
+    /// Reads the accounts of all users with a session or an API token. Returns what the
+    /// configuration names although it does not exist.
+    async fn check_all(&self, console: &Console) -> ApiResult<Vec<String>> {
         let now_ms = console.now_ms();
         let subjects: Vec<ExternalSubject> = console.read(|state| {
             let access = &state.access;
@@ -122,16 +126,26 @@ impl Directory {
             let subjects = names.into_iter().filter_map(|it| access.users.get(it)?.subject.clone());
             subjects.filter(ExternalSubject::is_of_directory).collect()
         });
-        if subjects.is_empty() {
-            return Ok(());
-        }
         let (mut connection, mut outcome) = (self.connect().await?, Ok(()));
         for subject in &subjects {
             let check = Box::pin(self.check(console, &mut connection, subject));
             // One unreadable account must not keep the others from being checked.
             outcome = outcome.and(self.in_time(async { Ok(check.await) }).await?);
         }
-        outcome
+        outcome?;
+        let mut unknown = Vec::new();
+        for group in BTreeSet::from_iter(self.config.roles.values().flatten()) {
+            if self.in_time(async { Ok(connection.group_sid(group).await?) }).await?.is_none() {
+                unknown.push(format!("domain group {group:?}"));
+            }
+        }
+        for name in BTreeSet::from_iter(self.config.scopes.values().flatten()) {
+            let names = std::slice::from_ref(name);
+            if users::scope_of(&console.leader, names, UserRole::Viewer).is_err() {
+                unknown.push(format!("protection group {name:?}"));
+            }
+        }
+        Ok(unknown)
     }
 
     async fn check(
@@ -145,10 +159,12 @@ impl Directory {
             return revoke(console, subject, None).await;
         };
         let groups = connection.groups_of(&account).await?;
-        let Ok(grant) = self.grant(console, &account, &groups) else {
-            return revoke(console, subject, None).await;
+        // Without a role all sessions end. The user stays, for the sake of its suspended API tokens.
+        let (grant, valid_from_ms) = match self.grant(console, &account, &groups) {
+            Ok(grant) => (grant, account.password_ms),
+            Err(_) => ((UserRole::Viewer, BTreeSet::new()), u64::MAX),
         };
-        revoke(console, subject, Some((grant.0, account.password_ms))).await?;
+        revoke(console, subject, Some(valid_from_ms)).await?;
         update_user(console, &account, grant).await
     }
 }
@@ -160,12 +176,35 @@ pub(crate) async fn check_accounts(console: Arc<Console>) {
     loop {
         tokio::time::sleep(directory.config.check_every).await;
         let actor = Actor { name: CHECK_ACTOR.to_owned(), ..Actor::default() };
-        if console.leader.member().leads().is_some()
-            && let Err(error) = acting(actor, directory.check_all(&console)).await
-        {
-            tracing::warn!(%error, "cannot check the accounts of directory users; will retry");
+        let mut active = Vec::new();
+        if console.leader.member().leads().is_some() {
+            active.extend(alarm(acting(actor, directory.check_all(&console)).await));
         }
+        alarms::post(&console.leader, "directory", active);
     }
+}
+
+fn alarm(checked: ApiResult<Vec<String>>) -> Option<Alarm> {
+    let (what, next) = match checked {
+        Ok(unknown) if unknown.is_empty() => return None,
+        Ok(unknown) => (
+            format!("these do not exist, and grant no access: {}", unknown.join(", ")),
+            "correct `roles` and `scopes` in [console.directory]; name a domain group by its \
+             pre-Windows 2000 name or its SID",
+        ),
+        Err(error) => (
+            format!("disabled domain accounts may keep their access: {error}"),
+            "check the domain controllers, and the service account in [console.directory]",
+        ),
+    };
+    Some(Alarm::new(AlarmCode::DirectoryFailing, "fabric", what, next))
+}
+
+/// The directory user for whom an API token acts, if there is one.
+pub(crate) fn owner_of<'s>(state: &'s State, token: &str) -> Option<(&'s String, &'s User)> {
+    let token = state.access.tokens.values().find(|it| it.name == token)?;
+    let owner = state.access.users.get_key_value(&token.created_by);
+    owner.filter(|(_, user)| user.subject.as_ref().is_some_and(ExternalSubject::is_of_directory))
 }
 
 /// Creates the user of an account, or updates its name, role and scope.
@@ -186,28 +225,23 @@ pub(crate) async fn update_user(
     Ok(())
 }
 
-/// `remaining` is the account's role, and when its password was set. Removes API tokens above that
-/// role and sessions before that time; without it, the user with all of both.
+/// Ends the sessions from before a time. Without one, removes the user with its API tokens.
 async fn revoke(
     console: &Console,
     subject: &ExternalSubject,
-    remaining: Option<(UserRole, u64)>,
+    valid_from_ms: Option<u64>,
 ) -> ApiResult<()> {
-    let changes = console.read(|state| {
+    let changes: Option<Vec<UserChange>> = console.read(|state| {
         let name = state.access.arrived(subject)?;
-        let tokens = state.access.tokens.values().filter(|token| {
-            token.created_by == name && remaining.is_none_or(|(role, _)| role < token.role)
-        });
-        let mut changes: Vec<_> =
-            tokens.map(|token| UserChange::RemoveToken { name: token.name.clone() }).collect();
-        if let Some((_, password_ms)) = remaining {
+        Some(if let Some(from_ms) = valid_from_ms {
             let sessions = state.access.sessions.iter();
-            let old = sessions.filter(|(_, it)| it.user == name && it.created_ms < password_ms);
-            changes.extend(old.map(|(it, _)| UserChange::EndSession { digest: it.clone() }));
+            let old = sessions.filter(|(_, it)| it.user == name && it.created_ms < from_ms);
+            old.map(|(digest, _)| UserChange::EndSession { digest: digest.clone() }).collect()
         } else {
-            changes.push(UserChange::RemoveUser { name: name.to_owned() });
-        }
-        Some(changes)
+            let tokens = state.access.tokens.values().filter(|it| it.created_by == name);
+            let tokens = tokens.map(|it| UserChange::RemoveToken { name: it.name.clone() });
+            tokens.chain([UserChange::RemoveUser { name: name.to_owned() }]).collect()
+        })
     });
     for change in changes.unwrap_or_default() {
         users::propose(&console.leader, change).await?;

@@ -247,8 +247,8 @@ async fn check_in_directory(
     typed: &str,
     password: &str,
 ) -> ApiResult<String> {
-    const REFUSED: &str =
-        "the name or the password is wrong, or the account is disabled, locked or expired";
+    const REFUSED: &str = "the name or the password is wrong, the password has to be changed, or \
+        the account is disabled, locked, expired or restricted (Protected Users, \"Log On To\")";
     check_rate_limit(call, typed)?;
     let login = async {
         let mut connection = directory.connect().await?;

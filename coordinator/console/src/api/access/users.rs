@@ -11,6 +11,7 @@ use outrider_proto::rpc;
 use outrider_state::access::users::UserChange;
 
 use crate::auth::caller::{TOKEN_PREFIX, digest, new_secret};
+use crate::auth::directory;
 use crate::error::{ApiError, ApiResult};
 use crate::http::call::Call;
 use crate::http::route::Route;
@@ -79,13 +80,18 @@ async fn create_token(call: Call, new: NewApiToken) -> ApiResult<CreatedApiToken
         )));
     }
     let token = format!("{TOKEN_PREFIX}{}", new_secret());
+    // A token that a directory user's token creates must end with that account, too.
+    let caller = call.caller_name();
+    let owner = call.console.read(|state| {
+        directory::owner_of(state, caller.strip_prefix("token/")?).map(|(name, _)| name.clone())
+    });
     let add = UserChange::AddToken {
         digest: digest(&token),
         name: users::valid_name(&name)?,
         role,
         groups: users::scope_of(&call.console.leader, &groups, role)?,
         valid_ms: valid_days * DAY_MS,
-        by: call.caller_name(),
+        by: owner.unwrap_or(caller),
     };
     users::propose(&call.console.leader, add).await?;
     Ok(CreatedApiToken { name, role, token })

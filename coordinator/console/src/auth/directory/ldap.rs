@@ -151,7 +151,8 @@ impl<'c> Connection<'c> {
         bind(&mut self.ldap, &account.distinguished_name, password).await
     }
 
-    async fn group_sid(&mut self, group: &'c str) -> DirectoryResult<Option<Vec<u8>>> {
+    /// A common name is not accepted: whoever manages any OU could give it to a group there.
+    pub(super) async fn group_sid(&mut self, group: &'c str) -> DirectoryResult<Option<Vec<u8>>> {
         if let Some(known) = self.group_sids.get(group) {
             return Ok(known.clone());
         }
@@ -163,9 +164,6 @@ impl<'c> Connection<'c> {
         let filter = format!("(&(objectClass=group)({attribute}={}))", ldap_escape(value));
         let entry = search(&mut self.ldap, &self.base, Scope::Subtree, &filter, &["objectSid"]);
         let sid = values(entry.await?.as_ref(), "objectSid").pop();
-        if sid.is_none() {
-            tracing::warn!(group, "no such group; correct `roles` in [console.directory]");
-        }
         self.group_sids.insert(group, sid.clone());
         Ok(sid)
     }
@@ -212,6 +210,13 @@ async fn bind(ldap: &mut Ldap, name: &str, password: &str) -> DirectoryResult<bo
         return Ok(false);
     }
     let result = ldap.simple_bind(name, password).await?;
+    if result.rc == INVALID_CREDENTIALS {
+        tracing::warn!(
+            account = name,
+            reason = result.text.as_str(),
+            "the directory refused a login"
+        );
+    }
     Ok(result.rc != INVALID_CREDENTIALS && result.success().map(|_| true)?)
 }
 
