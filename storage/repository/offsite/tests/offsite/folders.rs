@@ -148,7 +148,8 @@ async fn verification_finds_damage_and_another_copy_repairs_it() {
         assert_eq!(repository.verify(20, 1).await.unwrap().packs_read, packs.div_ceil(5));
         assert_eq!(repository.verify(100, 1).await.unwrap().survey.damaged_points, []);
         damage(dir.path());
-        point.restore(&config).await.expect_err("damaged");
+        // A reader does without the index of a pack, and without the list of a root.
+        assert_eq!(point.restore(&config).await.is_ok(), matches!(case, 1 | 4), "{case}");
         assert_eq!(
             repository.verify(100, 1).await.unwrap().survey.damaged_points,
             [point.id()],
