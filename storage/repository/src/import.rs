@@ -9,7 +9,7 @@ mod ids;
 mod sealed;
 mod sender;
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
@@ -192,6 +192,7 @@ impl<'a> Importer<'a> {
             ids: IdMap { cache: &mut *self.ids, to: &to },
             keeps_patches: access.patches,
             unsynced: 0,
+            pending: HashSet::new(),
         };
         let stored = tokio::select! {
             stored = Box::pin(store_point(sender, &access, manifest)) => stored,

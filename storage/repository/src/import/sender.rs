@@ -48,6 +48,8 @@ pub(super) struct TreeSender<'a> {
     pub(super) keeps_patches: bool,
     /// Chunks since the last barrier.
     pub(super) unsynced: usize,
+    /// The records among them that were read from the source.
+    pub(super) pending: HashSet<ChunkId>,
 }
 
 impl TreeSender<'_> {
@@ -152,6 +154,10 @@ impl TreeSender<'_> {
         let known = |id| Some((id, if self.keeps_ids() { id } else { self.ids.get(id)? }));
         let known: Vec<_> = chunks.iter().filter_map(|chunk| known(chunk.id)).collect();
         let asked: Vec<_> = known.iter().map(|(_, id)| *id).collect();
+        // Storage admits to a record only when it is durable.
+        if asked.iter().any(|id| self.pending.contains(id)) {
+            self.sync().await?;
+        }
         // What the cache knows was verified when it was sent.
         let absent = lacking(self.store, &asked, self.keeps_ids()).await?;
         let mut new: BySourceId<_> =
@@ -161,6 +167,7 @@ impl TreeSender<'_> {
         let records = try_join_all(reads).await?;
         for (chunk, record) in chunks.iter().zip(&records) {
             new.insert(chunk.id, record.id());
+            self.pending.insert(record.id());
             if !self.keeps_ids() {
                 self.ids.insert(chunk.id, record.id());
             }
@@ -228,6 +235,7 @@ impl TreeSender<'_> {
 
     pub(super) async fn sync(&mut self) -> Result<(), ImportError> {
         self.unsynced = 0;
+        self.pending.clear();
         sync(self.store).await
     }
 }
