@@ -44,10 +44,13 @@ impl Application<'_> {
         let GroupDefinition { name, settings, paused, vm_policies } = new;
         let changes = GroupSettings { name: Some(name.clone()), ..settings }
             .into_changes(existing.map(|(_, it)| policy_view(&it.policy)));
-        let changes = rpc::GroupChanges { paused, ..changes };
         self.change_group(existing.map(|(id, _)| id.to_string()).unwrap_or_default(), changes)
             .await?;
         let group = group_named(&self.planned, &name)?;
+        if paused.is_some_and(|paused| paused != self.planned.groups[&group].paused.is_some()) {
+            let changes = rpc::GroupChanges { paused, ..rpc::GroupChanges::default() };
+            self.change_group(group.to_string(), changes).await?;
+        }
         if let Some(rule) = keep.filter(|keep| *keep != rule) {
             self.plan(Change::Retention(Box::new(RetentionChange::SetRule { group, rule })))?;
             if !self.dry_run {
