@@ -249,7 +249,8 @@ async fn restore_vm(
     if replaces {
         inputs.check_startable(&context.hypervisor.restore_effects(&new).await?.missing, true)?;
     }
-    warnings.extend(guardians::provide(inputs, Some(&context.lease), &facts, replaces).await?);
+    warnings
+        .extend(guardians::provide(inputs, Some(&context.lease), &facts, replaces).await?.note());
     if work.keep_guid || target.replaces == Some(manifest.vm.guid) {
         // Existing change tracking of these disks does not record what is written now.
         context

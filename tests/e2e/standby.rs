@@ -24,15 +24,14 @@ struct Sites {
 
 impl Sites {
     async fn start() -> Self {
+        Self::with_hosts(vec!["alpha".into()]).await
+    }
+
+    async fn with_hosts(hosts: Vec<String>) -> Self {
         let coordinator_settings =
             "[retention]\ndelete_delay = '0s'\nread_time = '1s'\nconfirm_percent = 100\n[state_backups]\nevery = '3s'\n"
                 .to_owned();
-        let fabric = Fabric::start(Plan {
-            hosts: vec!["alpha".into()],
-            coordinator_settings,
-            ..Plan::default()
-        })
-        .await;
+        let fabric = Fabric::start(Plan { hosts, coordinator_settings, ..Plan::default() }).await;
         let second = fabric.second_cluster("dr", "dr1").await;
         fabric.vm("web", "alpha", 16 * MIB).await;
         run(&fabric, "group create gold --every 0s --match *");

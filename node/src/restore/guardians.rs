@@ -7,6 +7,36 @@ use outrider_proto::manifest::Guardian;
 use super::preflight::RestoreInputs;
 use crate::job::JobError;
 
+/// The guardian that Hyper-V creates for a local key protector.
+const LOCAL_GUARDIAN: &str = "UntrustedGuardian";
+
+pub(super) enum TpmAccess {
+    Open,
+    /// It may start, and the operator has to know this.
+    Noted(String),
+    /// Why it cannot start.
+    Locked(String),
+}
+
+impl TpmAccess {
+    pub(super) fn note(self) -> Option<String> {
+        match self {
+            Self::Open => None,
+            Self::Noted(note) | Self::Locked(note) => Some(note),
+        }
+    }
+
+    /// For a VM that has to take over from another.
+    pub(super) fn require(self) -> Result<Option<String>, JobError> {
+        match self {
+            Self::Locked(why) => Err(JobError::HostUnsuitable(format!(
+                "{why}; or back it up with --keep-guardians set for its group"
+            ))),
+            open => Ok(open.note()),
+        }
+    }
+}
+
 /// Imports the guardian certificates from the recovery point if this host lacks them. Returns what
 /// the operator has to know. A plan has no lease, and imports nothing.
 ///
@@ -17,13 +47,13 @@ pub(super) async fn provide(
     lease: Option<&Lease>,
     facts: &HostFacts,
     replaces: bool,
-) -> Result<Option<String>, JobError> {
+) -> Result<TpmAccess, JobError> {
     let RestoreInputs { hypervisor, host, manifest, work, .. } = inputs;
     let Some(security) = manifest.machine.security.as_ref().filter(|s| s.tpm) else {
-        return Ok(None);
+        return Ok(TpmAccess::Open);
     };
     if security.guardians.is_empty() {
-        return Ok(Some(format!(
+        return Ok(TpmAccess::Noted(format!(
             "the VM has a virtual TPM whose guardians the backup could not read: it starts on {host} only if that host has the \
              guardian certificates of host {:?}",
             manifest.machine.host
@@ -33,7 +63,7 @@ pub(super) async fn provide(
         facts.guardians.iter().flatten().any(|h| h.private_keys && h.signing == g.signing)
     };
     if security.guardians.iter().any(is_listed) {
-        return Ok(None);
+        return Ok(TpmAccess::Open);
     }
     let mut remark = String::new();
     let mut is_certain = facts.guardians.is_some();
@@ -41,7 +71,7 @@ pub(super) async fn provide(
         // No source says whether Windows lists imported certificates as a guardian.
         for guardian in &security.guardians {
             match store.has_guardian(guardian).await {
-                Ok(true) => return Ok(None),
+                Ok(true) => return Ok(TpmAccess::Open),
                 Ok(false) => is_certain = true,
                 Err(error) => {
                     tracing::warn!(%error, "cannot read this host's guardian certificates");
@@ -57,7 +87,7 @@ pub(super) async fn provide(
                 continue;
             }
             let Some(lease) = lease else {
-                return Ok(Some(format!(
+                return Ok(TpmAccess::Noted(format!(
                     "the certificates of {} are imported from the recovery point",
                     named(guardian)
                 )));
@@ -65,7 +95,7 @@ pub(super) async fn provide(
             lease.wait_to_mutate().await?;
             match store.import_guardian(lease, guardian, &keys.pfx).await {
                 Ok(()) => {
-                    return Ok(Some(format!(
+                    return Ok(TpmAccess::Noted(format!(
                         "the certificates of {} were imported from the recovery point into host {host}; other hosts need them, too, \
                          before the VM can move there",
                         named(guardian)
@@ -86,13 +116,19 @@ pub(super) async fn provide(
     );
     // The hosts of a guarded fabric have no private keys, and start the VM nevertheless.
     let needs_local_keys =
-        security.guardians.iter().any(|g| g.private_keys) || !manifest.guardian_keys.is_empty();
-    if replaces && needs_local_keys && !work.keep_replaced {
+        security.guardians.iter().any(|g| g.private_keys || g.name == LOCAL_GUARDIAN)
+            || !manifest.guardian_keys.is_empty();
+    if replaces && needs_local_keys && (!work.keep_replaced || is_certain && inputs.starts_vm()) {
         return Err(JobError::HostUnsuitable(format!(
-            "{problem}. Nothing was changed; to replace the existing VM without them, add --keep-replaced"
+            "{problem}. Nothing was changed; to replace the existing VM without them, add \
+             --keep-replaced and no option that starts the VM"
         )));
     }
-    Ok(Some(problem))
+    Ok(if is_certain && needs_local_keys {
+        TpmAccess::Locked(problem)
+    } else {
+        TpmAccess::Noted(problem)
+    })
 }
 
 fn named(g: &Guardian) -> String {

@@ -9,7 +9,7 @@ use outrider_proto::ids::{ChunkId, JobId};
 use outrider_proto::manifest::{DiskManifest, Manifest};
 use outrider_proto::model::parse;
 use outrider_proto::rpc::{MissingResource, RestoreWork};
-use outrider_proto::windows_names::NodeName;
+use outrider_proto::windows_names::{NodeName, ResourceName};
 
 use super::disk_files::{self, DiskFile};
 use super::machine::MachinePoint;
@@ -121,9 +121,18 @@ impl<'a> RestoreInputs<'a> {
         if self.work.keep_guid {
             self.check_guid_is_free(&inventory).await?;
         }
+        let twin = self.twin(&inventory).await?;
         let (manifest, work, roots) = (self.manifest.clone(), self.work.clone(), roots.to_vec());
         let target =
             blocking(move || target::choose(&manifest, &work, &inventory, &roots, job)).await??;
+        if let Some(node) = twin.filter(|_| target.replaces.is_none() && target.progress.is_none())
+        {
+            return Err(JobError::TargetTaken(format!(
+                "VM {:?} exists on the cluster node {node}: restore under another name, or there \
+                 with --overwrite",
+                self.manifest.vm_name
+            )));
+        }
         let mut files = disk_files::paths(&self.disk_files(), &target.folder);
         // Hyper-V names the definition by a GUID.
         let definition = format!("{}.vmcx", self.manifest.vm.guid);
@@ -132,6 +141,23 @@ impl<'a> RestoreInputs<'a> {
             Some(why) => Err(JobError::HostUnsuitable(why)),
             None => Ok(target),
         }
+    }
+
+    /// The working node that has the original, if the restored VM would get its name.
+    async fn twin(self, inventory: &Inventory) -> Result<Option<NodeName>, JobError> {
+        let name = self.work.target_name.as_str();
+        let is_namesake = name.is_empty() || ResourceName::from(name).is(&self.manifest.vm_name);
+        let Some(cluster) =
+            self.hypervisor.cluster().filter(|_| is_namesake && !self.work.keep_guid)
+        else {
+            return Ok(None);
+        };
+        let guid = self.manifest.vm.guid;
+        if inventory.vms.iter().any(|vm| vm.guid == guid && vm.name != self.manifest.vm_name) {
+            return Ok(None);
+        }
+        let owner = cluster.owner_of(guid).await?.as_deref().map(NodeName::from);
+        Ok(owner.filter(|owner| inventory.nodes_up.iter().any(|node| owner.is(node))))
     }
 
     /// Refuses a GUID that a VM on another host has: the cluster and all tools would take the two for

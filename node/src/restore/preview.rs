@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use outrider_hypervisor::lease::Lease;
-use outrider_hypervisor::{Hypervisor, TrialDepth};
+use outrider_hypervisor::{Hypervisor, TrialDepth, requirements};
 use outrider_proto::ids::JobId;
 use outrider_proto::model::required;
 use outrider_proto::rpc::{RestorePreview, RestorePreviewRequest};
@@ -52,7 +52,13 @@ pub(crate) async fn run(
     let replaces = target.replaces.is_some();
     let startable = inputs.check_startable(&effects.missing, replaces);
     preview.effects = Some(effects);
-    preview.remarks.extend(guardians::provide(inputs, None, &facts, replaces).await?);
+    match guardians::provide(inputs, None, &facts, replaces).await? {
+        guardians::TpmAccess::Locked(why) => {
+            let lack = requirements::required("certificates", "of its guardian", &why);
+            preview.effects.get_or_insert_default().missing.push(lack);
+        }
+        access => preview.remarks.extend(access.note()),
+    }
     startable?;
     if request.trial_ms == 0
         || !hypervisor.planned_vms().is_some_and(|it| it.validates_hardware(&new))

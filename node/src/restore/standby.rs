@@ -25,13 +25,14 @@ use outrider_hypervisor::lease::Lease;
 use outrider_hypervisor::{Hypervisor, StandbyHost};
 use outrider_proto::ids::{VmGuid, VmKey};
 use outrider_proto::model::parse;
-use outrider_proto::rpc::{StandbyAction, StandbyWork};
+use outrider_proto::rpc::{RestoreWork, StandbyAction, StandbyWork};
 
 pub(super) use self::failover::failback_manifest;
 pub use self::local::LocalStandbys;
 use self::open::OpenStandby;
 use self::record::{Phase, RecordFile};
-use super::{RestoreContext, RestoreReader};
+use super::preflight::RestoreInputs;
+use super::{RestoreContext, RestoreReader, guardians};
 use crate::job::{JobError, JobOutcome};
 use crate::pipeline::JobCounters;
 
@@ -64,6 +65,20 @@ pub(crate) async fn run(
     }
 }
 
+/// The first step of a failback names a point, to check its TPM while the standby still runs.
+async fn check_failback(
+    context: &RestoreContext,
+    reader: &RestoreReader,
+    work: &StandbyWork,
+) -> Result<(), JobError> {
+    let Ok(id) = work.manifest_id.parse() else { return Ok(()) };
+    // The failback itself does not need this point.
+    let Ok(manifest) = super::fetch_manifest(reader, id).await else { return Ok(()) };
+    let (restore, facts) = (RestoreWork::default(), context.hypervisor.host_facts().await?);
+    let inputs = RestoreInputs::of(context, reader, &manifest, &restore);
+    guardians::provide(inputs, Some(&context.lease), &facts, false).await?.require().map(drop)
+}
+
 async fn carry_out(
     context: &RestoreContext,
     vm: &VmKey,
@@ -85,7 +100,10 @@ async fn carry_out(
     context.lease.wait_to_mutate().await?;
     context.phase("running");
     match work.action() {
-        ShutDown => return host.shut_down(side, options.turn_off).await.map(|()| String::new()),
+        ShutDown => {
+            Box::pin(check_failback(context, reader, work)).await?;
+            return host.shut_down(side, options.turn_off).await.map(|()| String::new());
+        }
         Start => return host.start(side, &work.name, options.boot_check).await,
         _ => {}
     }

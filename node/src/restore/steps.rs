@@ -7,7 +7,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use outrider_hypervisor::requirements::SECRET_PREFIX;
+use outrider_hypervisor::requirements::{SECRET_PREFIX, required};
 use outrider_hypervisor::{DefinedVm, ExportGuard, HypervisorError, NewVm, PlannedVms, TrialDepth};
 use outrider_proto::ids::VmGuid;
 use outrider_proto::manifest::{ConfigFile, Manifest};
@@ -244,6 +244,7 @@ impl<'a> VmRestore<'a> {
                 context.hypervisor.name()
             )));
         }
+        self.check_access().await?;
         // Check now: writing the disks may take hours before the VM is defined.
         context.hypervisor.precheck_vm(&new).await?;
         if let Some(planned_vms) = context.hypervisor.planned_vms() {
@@ -260,6 +261,24 @@ impl<'a> VmRestore<'a> {
             return self.export().await;
         }
         self.write_disks_on_offer().await
+    }
+
+    /// Before a VM is replaced, tries with its account whether the folder's ACL can be changed.
+    async fn check_access(&self) -> Result<(), JobError> {
+        let old = self.target.replaces.filter(|_| self.progress.stopped.is_none());
+        let Some((old, host)) = old.zip(self.context.hypervisor.standby_host()) else {
+            return Ok(());
+        };
+        let folder = self.target.folder.join(DEFINITION_FOLDER);
+        let Err(error) = host.grant_access(old, &folder).await else {
+            return host
+                .revoke_access(&folder)
+                .await
+                .map_err(JobError::file("reset the ACL of", &folder));
+        };
+        let remedy = format!("give the host full control there, or use another --to ({error})");
+        let lack = required("right to open", self.target.folder.display(), &remedy);
+        self.inputs().check_startable(&[lack], true).map(drop)
     }
 
     /// The files that [`Self::write`] writes, relative to the VM's folder.

@@ -346,6 +346,12 @@ async fn a_vm_that_does_not_fit_is_adapted_or_refused_early_or_keeps_its_disks()
     assert!(job.reason.contains("use another host") && job.host_clean, "{job:?}");
     fabric.lab.clear_fault(fault).await.expect("cleared");
 
+    let job = restored(&fabric, copy_to(&point, "beta", &VM.to_uppercase())).await;
+    assert!(job.reason.contains("exists on the cluster node"), "{job:?}");
+    fabric.lab.set_fault(Fault::new(FaultKind::GrantsFail)).await.expect("in force");
+    let job = restored(&fabric, in_place(&point)).await;
+    assert!(job.reason.contains("The existing VM stays") && job.host_clean, "{job:?}");
+
     out_of_order(&fabric, "RealizePlannedSystem").await;
     let job = restored(&fabric, copy_to(&point, "beta", "late")).await;
     assert!(job.state == "failed" && job.warnings.join("").contains("New-VM"), "{job:?}");

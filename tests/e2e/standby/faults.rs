@@ -1,8 +1,9 @@
 //! Whatever happens to a standby or its VM, it stays usable or raises an alarm.
 
-use outrider_lab::{DiskSource, Fault, FaultKind};
+use outrider_lab::{DiskSource, Fault, FaultKind, MigrationKind};
 use outrider_proto::rpc::BackupKind;
 use outrider_tests::command::text;
+use outrider_tests::eventually;
 use outrider_tests::fabric::MIB;
 use outrider_tests::small_disk::SmallDisk;
 
@@ -159,20 +160,40 @@ async fn a_standby_keeps_its_point_if_the_next_is_refused_and_is_broken_without_
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_failback_carries_the_tpm_state_with_its_key_protector() {
-    let sites = Sites::start().await;
+    let sites = Sites::with_hosts(vec!["alpha".into(), "beta".into()]).await;
     let fabric = &sites.fabric;
     fabric
         .lab
-        .set_up_vm("web", VmSetup { tpm: true, gpu: true, ..VmSetup::default() })
+        .set_up_vm(
+            "web",
+            VmSetup {
+                tpm: true,
+                gpu: true,
+                nics: vec![NicSetup::on("External")],
+                ..VmSetup::default()
+            },
+        )
         .await
         .expect("set up");
-    run(fabric, "group edit gold --keep-guardians");
     run(fabric, "standby enable gold --to-host dr1");
-    sites.assert_follows(1).await;
+    sites.back_up(1).await;
+    reaches(fabric, "lagging").await;
+    refuses(fabric, "standby failover --vm web --planned", "dr1 cannot open");
+    assert_eq!(sites.running().await, [true, false]);
+    run(fabric, "group edit gold --keep-guardians");
+    sites.back_up(2).await;
     let updated = run(fabric, "standby update --vm web").to_string();
     assert!(updated.contains("GPU partition is removed"), "{updated}");
     run(fabric, "standby failover --vm web --planned");
     assert_eq!(sites.standby().await.tpm_starts, 1);
-    run(fabric, "standby failback --vm web");
+    // This node has neither the keys nor the GPU.
+    fabric.lab.migrate("web", "beta", MigrationKind::Quick).await.expect("it moves");
+    eventually("the original is placed", async || {
+        let vms = run(fabric, "vm list").to_string();
+        if vms.contains("\"beta\"") { Ok(()) } else { Err(vms) }
+    })
+    .await;
+    let back = run(fabric, "standby failback --vm web").to_string();
+    assert!(back.contains("GPU partition is removed") && back.contains("EXTERNAL"), "{back}");
     assert_eq!((sites.running().await, fabric.seen("web").await.tpm_starts), ([true, false], 2));
 }

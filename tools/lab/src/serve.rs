@@ -363,7 +363,13 @@ impl Session {
                 let folder = real_folder(folder).await?;
                 self.cluster.change(|s| {
                     for (id, _) in s.acls.remove(&folder).unwrap_or_default() {
-                        s.vms.entry(id).and_modify(|vm| vm.rights = false);
+                        s.vms.entry(id).and_modify(|vm| {
+                            vm.rights &= !vm
+                                .disks
+                                .iter()
+                                .flat_map(|it| &it.chain)
+                                .any(|it| it.starts_with(&folder));
+                        });
                     }
                 });
                 Ok(Answer::Done)

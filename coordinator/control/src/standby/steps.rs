@@ -147,6 +147,16 @@ impl CurrentStep<'_> {
             Step::ConfirmIdle => at_standby(StandbyAction::ConfirmIdle, None),
             Step::Release => at_standby(StandbyAction::Release, None),
             Step::Remove => at_standby(StandbyAction::Remove, None),
+            // Its host may not be the one that it last ran on, and checks the keys of its TPM.
+            Step::StopOriginal if operation.steps.contains(&Step::RestoreOriginal) => {
+                let newest = standby.active().and_then(|it| state.latest(it));
+                let point = newest.or(state.standby_point(standby)).or(state.latest(original));
+                let has_tpm = [original]
+                    .into_iter()
+                    .chain(standby.active())
+                    .any(|it| state.guardians.custody(it).is_some());
+                self.work(host_of_side?, StandbyAction::ShutDown, point.filter(|_| has_tpm))
+            }
             Step::StopOriginal | Step::StopStandby => {
                 self.work(host_of_side?, StandbyAction::ShutDown, None)
             }

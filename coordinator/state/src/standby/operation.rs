@@ -8,8 +8,8 @@ use serde::{Deserialize, Serialize};
 
 use super::{Advance, OperationName, Standby, StandbyOptions, StandbyResult};
 use crate::facts::Consistency;
-use crate::jobs::{JobEnd, JobStage};
-use crate::{Outcome, Refusal, State};
+use crate::jobs::{JobEnd, JobStage, Work};
+use crate::{Outcome, Refusal, State, levels};
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Operation {
@@ -312,6 +312,19 @@ impl State {
         let Some(operation) = standby.operation.take() else { return };
         let job = operation.job.and_then(|id| self.jobs.get(id));
         let step = operation.steps.front().filter(|_| !failure.is_empty());
+        // The restore of a failback says how it has adapted the original.
+        let is_failback =
+            operation.kind == Kind::Failback && self.members.level >= levels::FAILBACK_WARNINGS;
+        let restore = self.jobs.iter().take_while(|_| is_failback).filter(|it| {
+            matches!(&it.work, Work::Restore(restore) if Some(restore.point) == operation.point)
+                && it.vm == *vm
+                && Some(it.id) != operation.job
+        });
+        let warnings = restore
+            .flat_map(|it| &it.warnings)
+            .chain(job.iter().flat_map(|it| &it.warnings))
+            .cloned()
+            .collect();
         let result = Some(StandbyResult {
             id: operation.id.to_string(),
             operation: operation.kind.into(),
@@ -326,7 +339,7 @@ impl State {
                 .map(|it| it.message.clone())
                 .unwrap_or_default(),
             job_id: job.map(|it| it.id.to_string()).unwrap_or_default(),
-            warnings: job.map(|it| it.warnings.clone()).unwrap_or_default(),
+            warnings,
         });
         match operation.kind {
             Kind::Test => standby.last_test = result,

@@ -141,7 +141,16 @@ impl Cluster {
             self.add(lease, vm).await?;
         }
         let mut notes = Vec::new();
-        if let Some(settings) = settings
+        let mut settings = settings.cloned();
+        if let Some(group) = settings.as_mut().filter(|it| !it.preferred_owners.is_empty()) {
+            let members = self.cached().view().await?.members;
+            let foreign =
+                group.preferred_owners.extract_if(.., |it| !members.contains(&it.as_str().into()));
+            notes.extend(
+                foreign.map(|it| format!("its preferred owner {it} is not in this cluster")),
+            );
+        }
+        if let Some(settings) = &settings
             && let Err(e) = unless_lease_lost(self.set_group(lease, vm, settings).await)?
         {
             notes.push(format!(

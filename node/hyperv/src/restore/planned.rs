@@ -143,19 +143,14 @@ impl<'a> PlannedVm<'a> {
     pub(super) async fn validate(&self) -> Result<(), HypervisorError> {
         let call = Call::management("validate the planned VM", "ValidatePlannedSystem")
             .reference("PlannedSystem", &self.path);
-        let mut result = self.provider.change(self.lease, call).await.map(drop);
-        if let Err(HypervisorError::Refused { remedy, retry: RetryHint::Never, .. }) = &mut result {
-            *remedy = "give this host what the VM needs, use another host, or attach the disks \
-                       from `outrider export` to a new VM";
-        }
-        result
+        self.provider.change(self.lease, call).await.map(drop).map_err(with_import_remedy)
     }
 
     /// The VM keeps its GUID. The caller reads it back.
     pub(super) async fn realize(&self) -> Result<Unconfirmed, HypervisorError> {
         let call = Call::management("realize the planned VM", "RealizePlannedSystem")
             .reference("PlannedSystem", &self.path);
-        self.provider.change(self.lease, call).await
+        self.provider.change(self.lease, call).await.map_err(with_import_remedy)
     }
 
     pub(super) async fn remove(&self) -> Result<(), HypervisorError> {
@@ -166,4 +161,12 @@ impl<'a> PlannedVm<'a> {
             .confirm_removed(&self.provider.change(self.lease, call).await?, &self.path)
             .await
     }
+}
+
+fn with_import_remedy(mut error: HypervisorError) -> HypervisorError {
+    if let HypervisorError::Refused { remedy, retry: RetryHint::Never, .. } = &mut error {
+        *remedy = "give this host what the VM needs (see its Hyper-V-VMMS event log), use \
+                   another host, or attach the restored or exported disks to a new VM";
+    }
+    error
 }

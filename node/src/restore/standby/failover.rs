@@ -161,6 +161,8 @@ pub(in crate::restore) fn failback_manifest(
             *file = ConfigFile { name: file.name.clone(), ..newer.clone() };
         }
     }
+    // The original may have been backed up on a node that lacks them.
+    original.guardian_keys.extend(standby.guardian_keys);
     // The key of the TPM state changes when a VM starts.
     if let Some(security) =
         original.machine.security.as_mut().filter(|it| !it.key_protector.is_empty())

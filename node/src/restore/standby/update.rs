@@ -129,7 +129,8 @@ impl OpenStandby<'_> {
         );
         // Its warnings are about mappings, which a policy has for all VMs of a group.
         inputs.check_options(&facts)?;
-        let guardians = guardians::provide(inputs, Some(&context.lease), &facts, false).await?;
+        let guardians =
+            guardians::provide(inputs, Some(&context.lease), &facts, false).await?.require()?;
         self.notes.extend(
             guardians.into_iter().chain(manifest.omitted.iter().map(|it| it.message.clone())),
         );

@@ -324,7 +324,7 @@ pub(crate) fn grant(cluster: &Cluster, vm: &str, folder: &Path) -> Result<(), Re
         }
         acl.push((id, created));
         let vm = s.vm_mut(id).map_err(|e| invalid("grant", &e.to_string()))?;
-        vm.rights = vm.disks.iter().flat_map(|d| &d.chain).all(|file| file.starts_with(folder));
+        vm.rights |= vm.disks.iter().flat_map(|d| &d.chain).all(|file| file.starts_with(folder));
         Ok(())
     })
 }
