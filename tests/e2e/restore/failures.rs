@@ -375,7 +375,7 @@ async fn pools_and_gpus_are_adapted_and_bulk_plans_and_saved_vms_are_tried() {
         let sporadic = FaultKind::MethodReturns { method: method.into(), code: 32768 };
         fabric.lab.set_fault(Fault::new(sporadic).times(2)).await.expect("in force");
     }
-    for (host, is_adapted) in [("alpha", false), ("beta", true)] {
+    for (host, is_adapted) in [("alpha", false), ("BETA", true)] {
         let line = format!("restore --group shop --name *-x --to-host {host} --dry-run");
         let plan = cli(&fabric, &Vec::from_iter(line.split(' ')));
         let job = restored(&fabric, copy_to(&point, host, host)).await;

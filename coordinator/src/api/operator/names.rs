@@ -44,6 +44,16 @@ pub(crate) enum NameError {
     Bad { what: &'static str, name: String },
 }
 
+/// The host of this name, or else the only one that differs in case.
+pub(super) fn host(state: &State, name: &str) -> Result<String, NameError> {
+    let mut alike = state.hosts.keys().filter(|it| it.eq_ignore_ascii_case(name));
+    match (alike.next(), alike.next()) {
+        (Some(only), None) => Ok(only.clone()),
+        _ if state.hosts.contains_key(name) => Ok(name.to_owned()),
+        _ => Err(NameError::UnknownHost(name.to_owned())),
+    }
+}
+
 /// Checks that a name has 1 to 100 characters and no control characters.
 pub(super) fn check_name(what: &'static str, name: &str) -> Result<(), NameError> {
     let fits = !name.trim().is_empty()

@@ -89,9 +89,7 @@ pub(super) fn job(state: &State, r: rpc::RestoreRequest) -> Result<NewJob, Statu
         (_, Some(vm)) => vm.host.clone().ok_or_else(|| no_host(point))?,
         (_, None) => return Err(no_host(point)),
     };
-    if !state.hosts.contains_key(&host) {
-        return Err(named(NameError::UnknownHost(host)));
-    }
+    let host = names::host(state, &host).map_err(named)?;
     let name = match r.new_name.is_empty() {
         true if point.workload_kind().supports(WorkloadAction::RestoreInPlace) => {
             point.vm_name.clone()

@@ -12,7 +12,7 @@ use outrider_state::{Change, Refusal, State};
 use tonic::Status;
 
 use super::OperatorService;
-use super::names::{self, NameError};
+use super::names;
 use super::refusals::named;
 use crate::api::refused;
 
@@ -83,10 +83,9 @@ pub(super) fn checked(
             "a standby policy needs a host, and at least an hour between two tests",
         ));
     }
-    for name in &policy.hosts {
-        let host =
-            state.hosts.get(name).ok_or_else(|| named(NameError::UnknownHost(name.clone())))?;
-        if !host.supports(HostFeature::Standbys) {
+    for name in &mut policy.hosts {
+        *name = names::host(state, name).map_err(named)?;
+        if !state.hosts.get(name.as_str()).is_some_and(|it| it.supports(HostFeature::Standbys)) {
             return Err(Status::failed_precondition(format!(
                 "host {name} cannot keep standbys: choose a Hyper-V or libvirt host with an agent of this release"
             )));

@@ -24,6 +24,12 @@ use crate::leader::test_job;
 impl OperatorService {
     /// Asks the hosts for their free space, and plans.
     async fn plan_many(&self, request: &rpc::RestoresRequest) -> Result<Plan, Status> {
+        let mut request = request.clone();
+        for host in &mut request.hosts {
+            if let Ok(known) = self.read(|state| super::names::host(state, host)) {
+                *host = known;
+            }
+        }
         // A large plan takes seconds, in which it must hold neither the state nor a worker thread.
         let input = || (self.read(State::clone), self.leader.live(), request.clone());
         let failed = |error| Status::internal(format!("planning the restores failed: {error}"));

@@ -10,7 +10,7 @@ use outrider_state::jobs::{DiskRestore, NewJob, Restore, RestoreKind, Work};
 use tonic::Status;
 
 use super::files::own_folder;
-use crate::api::operator::names::{self, NameError};
+use crate::api::operator::names;
 use crate::api::operator::refusals::{named, no_host};
 use crate::leader::new_job;
 
@@ -48,9 +48,7 @@ pub(crate) fn job(state: &State, r: rpc::RestoreDiskRequest) -> Result<NewJob, S
         }
         None => r.host,
     };
-    if !state.hosts.contains_key(&host) {
-        return Err(named(NameError::UnknownHost(host)));
-    }
+    let host = names::host(state, &host).map_err(named)?;
     super::require_hypervisor(state, &host)?;
     if attach_to.is_some() {
         let lack = "attach a disk to a VM; restore it into a folder, and attach it yourself";

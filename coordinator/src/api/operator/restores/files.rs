@@ -9,7 +9,6 @@ use outrider_state::points::Point;
 use tonic::Status;
 
 use crate::api::operator::names;
-use crate::api::operator::names::NameError;
 use crate::api::operator::refusals::named;
 use crate::leader::new_job;
 
@@ -27,9 +26,7 @@ pub(crate) fn job(state: &State, r: rpc::RestoreFilesRequest) -> Result<NewJob, 
     let point = names::point(state, &r.point_id, &r.vm).map_err(named)?;
     let into_vm = r.host.is_empty();
     let host = if into_vm { host_of(state, point)? } else { r.host };
-    if !state.hosts.contains_key(&host) {
-        return Err(named(NameError::UnknownHost(host)));
-    }
+    let host = names::host(state, &host).map_err(named)?;
     if into_vm {
         let lack = "copy files into a VM; restore them onto a host, or to your own machine";
         super::require(state, &host, HostFeature::GuestFileCopy, lack)?;
