@@ -50,7 +50,8 @@ fn listed(fabric: &Fabric) -> Vec<String> {
                 [] => !key.ends_with("_id") && !key.ends_with("_unix_ms"),
                 keys => keys.contains(&key.as_str()),
             });
-            all.push(Value::from(row).to_string());
+            // The HTTP API names who has paused a group with the role.
+            all.push(Value::from(row).to_string().replace("operator/", ""));
         }
     }
     all.sort();
