@@ -34,6 +34,8 @@ use crate::settings::JobLimits;
 pub struct LeaderFacts {
     /// Attached agents with the id of their process start.
     pub attached: BTreeMap<String, u64>,
+    /// Hosts that cannot list their VMs, so that what the state has of them may be stale.
+    pub failing_inventories: BTreeSet<String>,
     /// VMs on hosts that are being drained with Outrider orphans that no recorded cleanup task
     /// explains, and when they were seen.
     pub orphans: BTreeMap<VmKey, u64>,

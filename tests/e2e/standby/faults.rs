@@ -2,7 +2,7 @@
 
 use outrider_lab::{DiskSource, Fault, FaultKind, MigrationKind};
 use outrider_proto::rpc::BackupKind;
-use outrider_tests::command::text;
+use outrider_tests::command::{cli, text};
 use outrider_tests::eventually;
 use outrider_tests::fabric::MIB;
 use outrider_tests::small_disk::SmallDisk;
@@ -120,7 +120,7 @@ async fn coordinators_that_are_recovered_from_before_a_failover_learn_of_it() {
     let fabric = &sites.fabric;
     fabric.settled().await;
     fabric.alarm("split-brain").await;
-    outrider_tests::eventually("the standby has its history", async || {
+    eventually("the standby has its history", async || {
         let listed = run(fabric, "point list --vm web").to_string();
         if [&shared, &later].iter().all(|it| listed.contains(&it.point_id)) {
             Ok(())
@@ -189,11 +189,33 @@ async fn a_failback_carries_the_tpm_state_with_its_key_protector() {
     // This node has neither the keys nor the GPU.
     fabric.lab.migrate("web", "beta", MigrationKind::Quick).await.expect("it moves");
     eventually("the original is placed", async || {
-        let vms = run(fabric, "vm list").to_string();
-        if vms.contains("\"beta\"") { Ok(()) } else { Err(vms) }
+        let hosts = fabric.operator.hosts().await.map_err(|e| e.to_string())?;
+        let is_there = hosts.iter().any(|it| it.name == "beta" && it.vms == 1);
+        if is_there { Ok(()) } else { Err(format!("{hosts:?}")) }
     })
     .await;
     let back = run(fabric, "standby failback --vm web").to_string();
     assert!(back.contains("GPU partition is removed") && back.contains("EXTERNAL"), "{back}");
     assert_eq!((sites.running().await, fabric.seen("web").await.tpm_starts), ([true, false], 2));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_standby_starts_while_both_clusters_fail() {
+    let sites = Sites::with_standby("").await;
+    let fabric = &sites.fabric;
+    for lab in [&fabric.lab, &sites.second.lab] {
+        let stopped = Fault::new(FaultKind::ClusterServiceStopped { disabled: false });
+        lab.set_fault(stopped).await.expect("in force");
+    }
+    fabric.lab.restart_wmi("alpha").await.expect("restarted");
+    eventually("the refusal names the way out", async || {
+        let said =
+            format!("{:?}", cli(fabric, &["standby", "failover", "--vm=web", "--unplanned"]));
+        if said.contains("add --force") { Ok(()) } else { Err(said) }
+    })
+    .await;
+    fabric.lab.stop_vm("web").await.expect("stopped");
+    let started = run(fabric, "standby failover --vm web --unplanned --force").to_string();
+    assert!(started.contains("not highly available"), "{started}");
+    assert_eq!(sites.running().await, [false, true]);
 }

@@ -53,6 +53,7 @@ impl Controllers {
                 .agents()
                 .map(|a| (a.id.name.clone(), a.hello.boot_id))
                 .collect(),
+            failing_inventories: self.follow.hosts.failing().cloned().collect(),
             orphans: self.orphans.surveys.own_orphans(cx.state),
             storage_nodes: nodes.filter(|node| self.sessions.is_online(node)).count(),
             storage_outage: self.storage_outage(cx),

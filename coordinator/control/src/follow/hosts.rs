@@ -91,6 +91,10 @@ impl HostReports {
         self.failures.remove(host);
     }
 
+    pub(crate) fn failing(&self) -> impl Iterator<Item = &String> {
+        self.failures.keys()
+    }
+
     pub(crate) fn forget(&mut self, host: &str) {
         self.nodes.remove(host);
         self.peers.remove(host);

@@ -4,7 +4,7 @@ use outrider_proto::ids::VmKey;
 use outrider_proto::rpc::{self, StandbyOperation, StandbyPhase};
 use outrider_proto::shell::quote;
 use outrider_state::State;
-use outrider_state::standby::{Standby, StandbyResult};
+use outrider_state::standby::{Standby, StandbyResult, Step};
 
 use super::steps::present;
 use crate::alarm::{Alarm, AlarmCode};
@@ -144,7 +144,13 @@ fn problem(
         ));
     }
     let is_switch = standby.last_operation.as_ref().is_some_and(|it| {
+        // The second update of a planned failover follows a backup of the stopped original.
+        let during = it.began_unix_ms..=it.ended_unix_ms;
+        let stopped_nothing = it.operation() == StandbyOperation::PlannedFailover
+            && it.failure.starts_with(&format!("while {}", Step::Update.describe()))
+            && !state.points.of(vm).any(|point| during.contains(&point.committed_ms));
         it.operation() != StandbyOperation::Remove
+            && !stopped_nothing
             && now_ms.abs_diff(it.ended_unix_ms) < INTERRUPTION_MS
     });
     let is_idle = standby.operation.as_ref().is_none_or(|it| it.kind.is_routine());

@@ -40,9 +40,23 @@ pub(super) fn advance(
 }
 
 /// Why the standby must not start: a host that answers runs the original.
-pub fn running_original(state: &State, live: &LeaderFacts, original: &VmKey) -> Option<String> {
+pub fn running_original(
+    state: &State,
+    live: &LeaderFacts,
+    original: &VmKey,
+    force: bool,
+) -> Option<String> {
     let vm = present(state, original).filter(|it| it.state != "off")?;
     let host = vm.host.as_ref().filter(|it| live.attached.contains_key(*it))?;
+    if live.failing_inventories.contains(host) {
+        return (!force).then(|| {
+            format!(
+                "VM {:?} was last {} on host {host}, which cannot list its VMs now: make sure \
+                 that it is off, and add --force or stop that agent",
+                vm.name, vm.state
+            )
+        });
+    }
     Some(format!(
         "VM {:?} is {} on host {host}, whose agent is connected: turn it off, or make a planned failover",
         vm.name, vm.state
@@ -136,10 +150,12 @@ impl CurrentStep<'_> {
                 )
             }
             Step::Test => at_standby(StandbyAction::Test, None),
-            Step::Activate => match running_original(state, live, original) {
-                Some(why) => return Err(why),
-                None => at_standby(StandbyAction::Activate, None),
-            },
+            Step::Activate => {
+                match running_original(state, live, original, operation.options.force) {
+                    Some(why) => return Err(why),
+                    None => at_standby(StandbyAction::Activate, None),
+                }
+            }
             Step::Deactivate if host_of_side.as_ref().is_ok_and(|it| **it != standby.host) => {
                 return Err(format!("it has moved: move it back to host {}", standby.host));
             }

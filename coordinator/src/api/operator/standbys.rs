@@ -154,7 +154,8 @@ fn operations(
         )));
     }
     let operation = |(key, wanted): (VmKey, rpc::WantedStandby)| {
-        if let Some(why) = obstacle(state, live, &key, kind) {
+        let force = request.options.as_ref().is_some_and(|it| it.force);
+        if let Some(why) = obstacle(state, live, &key, kind, force) {
             return Err(refused(&Refusal::Standby {
                 name: state.standbys.vms[&key].name.clone(),
                 why: format!("is not ready for its {kind}: {why}"),
@@ -175,7 +176,13 @@ fn operations(
 }
 
 /// Finds what would stop an operation after it has turned a side off.
-fn obstacle(state: &State, live: &LeaderFacts, key: &VmKey, kind: Kind) -> Option<String> {
+fn obstacle(
+    state: &State,
+    live: &LeaderFacts,
+    key: &VmKey,
+    kind: Kind,
+    force: bool,
+) -> Option<String> {
     let standby = &state.standbys.vms[key];
     let unusable = |name: &String| {
         match state.hosts.get(name)?.supports(HostFeature::Standbys) {
@@ -185,7 +192,7 @@ fn obstacle(state: &State, live: &LeaderFacts, key: &VmKey, kind: Kind) -> Optio
     };
     let host_of = |vm| state.vms.get(vm).filter(|it| it.gone_since_ms.is_none())?.host.as_ref();
     unusable(&standby.host).or_else(|| match kind {
-        Kind::UnplannedFailover => running_original(state, live, key),
+        Kind::UnplannedFailover => running_original(state, live, key, force),
         Kind::PlannedFailover | Kind::Failback | Kind::Undo => match (host_of(key), standby.active().and_then(host_of)) {
             (None, _) => Some("no host has the original; use `outrider standby failover --unplanned`, and then `commit`".into()),
             (_, Some(host)) if *host != standby.host => Some(format!("it has moved; move it back to host {}", standby.host)),

@@ -32,7 +32,7 @@ impl Cluster {
     }
 
     /// For reads that the caller can do without, or repeats itself.
-    pub(super) fn without_retries(&self) -> Self {
+    pub(crate) fn without_retries(&self) -> Self {
         Self { retries: false, ..self.clone() }
     }
 

@@ -254,6 +254,9 @@ impl HyperV {
         lease: &Lease,
         vm: VmGuid,
     ) -> Result<(), HypervisorError> {
+        if self.is_unclustered_standby(vm).await? {
+            return self.destroy_definition(lease, vm).await;
+        }
         let group = self.cluster.group_of(vm).await?.map(|(_, group)| group);
         if group.is_some() {
             self.cluster.remove(lease, vm).await?;

@@ -7,11 +7,21 @@ use outrider_disk::{DiskError, DiskWriter};
 use outrider_hypervisor::lease::Lease;
 use outrider_hypervisor::{HypervisorError, NewDisk, PowerState, StandbyHost, new_child};
 use outrider_proto::ids::VmGuid;
+use outrider_proto::standby::is_standby_name;
 
 use crate::HyperV;
 
 /// A value of AutomaticStartupAction.
 const NO_START: u16 = 2;
+
+impl HyperV {
+    /// The agent gives an idle standby no cluster role, so a failing cluster must not hold it up.
+    pub(super) async fn is_unclustered_standby(&self, vm: VmGuid) -> Result<bool, HypervisorError> {
+        let system = self.system(vm).await?;
+        Ok(system.is_some_and(|it| it.str("ElementName").is_some_and(is_standby_name))
+            && !matches!(self.cluster.without_retries().vm_resource(vm).await, Ok(Some(_))))
+    }
+}
 
 #[async_trait]
 impl StandbyHost for HyperV {
@@ -53,7 +63,10 @@ impl StandbyHost for HyperV {
         vm: VmGuid,
         action: Option<u16>,
     ) -> Result<(), HypervisorError> {
-        if action.is_none() && self.power(vm).await? == PowerState::Off {
+        if action.is_none()
+            && self.power(vm).await? == PowerState::Off
+            && !self.is_unclustered_standby(vm).await?
+        {
             self.take_offline(lease, vm).await?;
             // The cluster may have started it again, and then saves it.
             self.turn_off(lease, vm).await?;

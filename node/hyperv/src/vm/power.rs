@@ -25,7 +25,17 @@ impl HyperV {
             return Ok(());
         }
         let doing = format!("start VM {vm}");
-        let change = match self.cluster.vm_resource(vm).await? {
+        // A failing cluster is waited for only if the VM is known to have a role.
+        let once = self.cluster.without_retries();
+        let mut resource = once.vm_resource(vm).await;
+        if resource.is_err() && matches!(once.cached().vm_resource(vm).await, Ok(Some(_))) {
+            resource = self.cluster.vm_resource(vm).await;
+        }
+        let resource = resource.unwrap_or_else(|error| {
+            tracing::warn!(%vm, %error, "cannot read the cluster; asking Hyper-V to start the VM");
+            None
+        });
+        let change = match resource {
             Some(resource) => {
                 self.cluster
                     .set_online(lease, &format!("{doing} in its cluster"), &resource, true)

@@ -75,7 +75,8 @@ pub(crate) struct FailoverArgs {
     /// First bring the standbys to the newest recovery points before this time: 2026-12-24T18:00, or 6h for six hours ago
     #[arg(long, value_name = "TIME", value_parser = past, conflicts_with = "planned")]
     before: Option<u64>,
-    /// Also start standbys that were changed outside Outrider, with these changes
+    /// Also start standbys that were changed outside Outrider, with these changes, and those whose
+    /// original is on a host that cannot list its VMs
     #[arg(long, conflicts_with_all = ["planned", "point", "before"])]
     force: bool,
     #[command(flatten)]

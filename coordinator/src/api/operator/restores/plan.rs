@@ -194,6 +194,9 @@ fn obstacles(
         _ if !live.attached.contains_key(host) => obstacles.push(format!(
             "the agent on host {host} is unreachable: start it, or choose another host"
         )),
+        _ if live.failing_inventories.contains(host) => obstacles.push(format!(
+            "host {host} cannot list its VMs: run `outrider node doctor` there, or choose another"
+        )),
         _ => {}
     }
     obstacles
