@@ -102,7 +102,11 @@ impl Console {
     /// The caller, if the session or token is known and has not expired.
     pub(crate) fn authenticate(&self, headers: &HeaderMap) -> Option<Caller> {
         let now_ms = self.now_ms();
-        self.read(|state| Caller::authenticate(state, headers, now_ms))
+        self.read(|state| {
+            // Without a directory, nothing would notice that an account was disabled.
+            let caller = Caller::authenticate(state, headers, now_ms);
+            caller.filter(|it| self.directory.is_some() || !it.is_of_directory(state))
+        })
     }
 
     /// Records the time if a leader is known.

@@ -68,6 +68,18 @@ scopes."Domain Users" = ["later"]
     })
     .await;
     assert_eq!(session(&open)["role"], "operator");
+
+    let local = logged_in(&stranger, "ann", &local_password);
+    let file = format!("coordinator-{}.toml", fabric.coordinators[0].name());
+    let text = std::fs::read_to_string(fabric.dir().join(file)).expect("a file");
+    let mut config: toml::Table = text.parse().expect("TOML");
+    config["console"].as_table_mut().expect("a table").remove("directory");
+    config["console"]["listen"] = address.to_string().into();
+    fabric.coordinators[0].kill();
+    fabric.coordinators[0].restart_with(&config.to_string());
+    fabric.settled().await;
+    console(&mut fabric, 0).await;
+    assert_eq!([&local, &open].map(|it| session(it)["role"].take()), [json!("admin"), Value::Null]);
 }
 
 fn populated_domain() -> DomainController {

@@ -8,6 +8,7 @@ use outrider_process::secret::Secret;
 use outrider_proto::ids::GroupId;
 use outrider_settings::role::UserRole;
 use outrider_state::State;
+use outrider_state::access::users::ExternalSubject;
 
 /// Name of the session cookie. The prefix binds it to this host, to HTTPS and to all paths.
 pub(crate) const SESSION_COOKIE: &str = "__Host-outrider";
@@ -54,6 +55,15 @@ impl Caller {
         let session = OpenSession::new(cookie_value(headers, SESSION_COOKIE)?);
         let (name, user) = state.access.session(&session.digest, now_ms)?;
         Some(Self::new(name.to_owned(), user.role, &user.groups, Some(session)))
+    }
+
+    /// Whether it is a domain user, or an API token of one.
+    pub(crate) fn is_of_directory(&self, state: &State) -> bool {
+        if let Some(token) = self.name.strip_prefix("token/") {
+            return super::directory::owner_of(state, token).is_some();
+        }
+        let subject = state.access.users.get(&self.name).and_then(|user| user.subject.as_ref());
+        subject.is_some_and(ExternalSubject::is_of_directory)
     }
 
     /// An operator who calls through gRPC with a certificate.
