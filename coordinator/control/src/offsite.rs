@@ -84,7 +84,7 @@ struct TargetWorker {
     is_recording: bool,
 }
 
-/// What is known of a removable disk. Other repositories are always `Ready`.
+/// What is known of a disk. A folder is `Unknown` or `Ready`, and a bucket always `Ready`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Presence {
     /// It was not searched for since the operators' last request.
@@ -234,7 +234,7 @@ impl OffsiteController {
     /// Lets all jobs of a target run without a pause, because an operator has asked for one.
     pub(crate) fn retry(&mut self, id: TargetId) {
         for (_, worker) in self.workers.iter_mut().filter(|((target, _), _)| *target == id) {
-            if worker.settings.has_disks() {
+            if !worker.repository.is_empty() {
                 worker.presence = Presence::Unknown;
             }
             worker.met_requests.clear();

@@ -7,7 +7,7 @@ use outrider_proto::error_code::{self, ErrorClass};
 use outrider_proto::ids::ParseIdError;
 use outrider_proto::model::FieldError;
 use outrider_proto::rpc::TargetJobOutcome;
-use outrider_proto::target::TargetError;
+use outrider_proto::target::{TargetError, TargetUrl};
 use outrider_repository::BackendError;
 use outrider_repository::import::ImportError;
 use outrider_storage_client::TransportError;
@@ -60,7 +60,14 @@ impl From<TargetJobError> for TargetJobOutcome {
         Self {
             failure: with_causes(&error),
             is_transient: error.is_transient(),
-            is_stalled: matches!(error, TargetJobError::Target(OffsiteError::Stalled { .. })),
+            is_stalled: match &error {
+                TargetJobError::Target(OffsiteError::Stalled { .. }) => true,
+                // Unlike a disk, a share is expected to be mounted.
+                TargetJobError::Target(OffsiteError::NotConnected { target, .. }) => {
+                    matches!(target.parse(), Ok(TargetUrl::Folder(_)))
+                }
+                _ => false,
+            },
             ..Self::default()
         }
     }

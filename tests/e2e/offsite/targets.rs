@@ -382,3 +382,19 @@ async fn weakening_or_removing_needs_a_second_operator() {
     }
     assert_eq!(target(&fabric, "list", &[])["targets"], Value::Array(Vec::new()));
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_share_that_is_not_mounted_is_neither_up_to_date_nor_added_again() {
+    let fabric = Fabric::start(Plan::default()).await;
+    backed_up(&fabric, 4 * MIB).await;
+    let (nas, copy) = (fabric.dir().join("nas"), words("copy nas --wait --timeout 2m", &[]));
+    target(&fabric, "add nas", &[text(&nas)]);
+    target(&fabric, "policy add p --group nightly --to nas", &[]);
+    done(&fabric, &copy);
+    std::fs::rename(&nas, fabric.dir().join("away")).expect("moved");
+    std::fs::create_dir_all(&nas).expect("an empty mount point");
+    refused(&fabric, &copy, "connect and mount it");
+    fabric.alarm("target-failing").await;
+    target(&fabric, "remove nas", &[]);
+    refused(&fabric, &words("add nas", &[text(&nas)]), "is empty");
+}

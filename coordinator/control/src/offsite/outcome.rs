@@ -76,6 +76,10 @@ impl TargetWorker {
             (JobKind::Connect, _) if target.settings.has_disks() && job.meets_request => {
                 return self.disk_searched(target, outcome, cx);
             }
+            (JobKind::Connect, _) if job.meets_request && !failed => {
+                self.presence = Presence::Ready;
+                Vec::new()
+            }
             (JobKind::Retrieval(point), _) => {
                 let end = match outcome.retrieved_as.parse() {
                     Ok(id) => Some(RetrievalEnd::Done(id)),

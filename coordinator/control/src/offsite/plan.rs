@@ -107,8 +107,9 @@ impl Planner<'_> {
         let needs_proof = repository.failure.is_some()
             && self.worker.proven.is_empty()
             && self.worker.failures.is_empty();
-        let has_failed = self.worker.failures.contains_key(&JobKind::Connect);
-        if (target.settings.has_disks() || has_failed) && self.may_start(JobKind::Connect) {
+        let is_in_doubt = self.worker.presence == Presence::Unknown
+            || self.worker.failures.contains_key(&JobKind::Connect);
+        if (target.settings.has_disks() || is_in_doubt) && self.may_start(JobKind::Connect) {
             self.start(JobKind::Connect, Work::Connect(rpc::ConnectWork::default()));
         }
         if self.worker.is_connected() {

@@ -91,8 +91,11 @@ impl OperatorService {
         changes: &rpc::TargetChanges,
         dry_run: bool,
     ) -> Result<(Option<(rpc::TargetProbe, String)>, BTreeSet<String>), Status> {
-        let work =
-            rpc::ProbeWork { dry_run, allow_local: changes.allow_local, disks: String::new() };
+        // A folder that was a target before is empty only while it is not mounted.
+        let was_target =
+            self.read(|state| state.offsite.histories.values().any(|it| it.url == settings.url));
+        let allow_local = changes.allow_local.or(was_target.then_some(false));
+        let work = rpc::ProbeWork { dry_run, allow_local, disks: String::new() };
         let mut repositories = settings::remaining_repositories(old, &changes.forget_disk)?;
         let tested = if settings.reader().is_some() {
             return Ok((None, [String::new()].into()));

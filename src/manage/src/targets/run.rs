@@ -42,7 +42,13 @@ pub(super) async fn copy(args: RunArgs, json: bool) -> CommandResult {
     let request = rpc::RunTargetRequest { copy: true, ..Default::default() };
     let is_done = |target: &rpc::Target| {
         let is_busy = target.state != "idle" && (target.pull.is_some() || target.kind == "disks");
+        let is_unchecked =
+            target.kind == "folder" && target.repositories.iter().any(|it| !it.connected);
+        let is_repairing =
+            has_damage(target) && (target.state == "working" || !target.failure.is_empty());
         !is_busy
+            && !is_unchecked
+            && !is_repairing
             && has_verdicts(target)
             && target.policies.iter().all(|policy| policy.due_points == 0)
     };
@@ -59,6 +65,10 @@ pub(super) async fn copy(args: RunArgs, json: bool) -> CommandResult {
         return Err(CommandError::new(what).hint(hint));
     }
     print(&target, json);
+    if waits && has_damage(&target) {
+        let name = quote(&target.name);
+        eprintln!("warning: copies are damaged; `outrider target points {name}` lists them");
+    }
     if checks_disks && !json {
         eprintln!(
             "up to date, and ready to be unmounted: {}",
@@ -66,6 +76,10 @@ pub(super) async fn copy(args: RunArgs, json: bool) -> CommandResult {
         );
     }
     Ok(ExitCode::SUCCESS)
+}
+
+fn has_damage(target: &rpc::Target) -> bool {
+    target.repositories.iter().any(|it| it.damaged_points > 0)
 }
 
 /// Whether all that can be reached has the current suspicions and holds.
