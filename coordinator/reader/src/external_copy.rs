@@ -63,6 +63,8 @@ pub enum CopyNotice<'a> {
     UnknownVerdict(PointId),
     /// The packs and locks of the listed points could not be checked.
     Unchecked(&'a OffsiteError),
+    /// This point is the latest of its VM, but suspect.
+    Skipped(&'a rpc::Point),
     /// This point is about to be read.
     Selected(&'a rpc::Point),
     /// What reading all of a point will cost.
@@ -321,6 +323,13 @@ impl ExternalCopy {
     ) -> Result<OpenPoint, ExternalCopyError> {
         let point = self.find(id, vm)?;
         let sealer = Sealer::new(self.keys(point, kit)?, WriterId::of(kit.fabric, READER_NAME));
+        if id.is_empty()
+            && let Some(last) = self.index.list(vm).iter().rfind(|it| it.vm == point.vm)
+            && last.point_id != point.point_id
+            && !last.suspicion.is_empty()
+        {
+            (self.notify)(CopyNotice::Skipped(last));
+        }
         (self.notify)(CopyNotice::Selected(point));
         if let CopyStorage::Target { repository, points, .. } = &self.storage
             && repository.identity().is_none()

@@ -119,6 +119,10 @@ fn show(notice: CopyNotice<'_>) {
         CopyNotice::Unchecked(error) => eprintln!(
             "warning: the packs and locks of these points were not checked: {error}. A restore checks all that it reads"
         ),
+        CopyNotice::Skipped(point) => eprintln!(
+            "note: the later recovery point {} is suspect; --point reads it all the same",
+            point.point_id
+        ),
         CopyNotice::Selected(point) => announce(Some(point)),
         CopyNotice::Estimate(id, usage) => {
             eprintln!("note: reading all of recovery point {id} takes about {}", usage_text(usage));

@@ -278,6 +278,11 @@ async fn a_later_suspicion_reaches_the_copy_and_comes_back_with_it() {
     target(&fabric, "policy add p --group nightly --to nas --schedule", &["every 300d"]);
     let suspect = next_point(&fabric, 2).await;
     target(&fabric, "copy nas --wait --timeout 2m", &[]);
+    let other = Fabric::start(Plan::default()).await;
+    let import = ["point", "import", "--from", text(&nas), "--kit", text(&kit)];
+    done(&other, &import);
+    done(&fabric, &["point", "hold", &sound.point_id]);
+    refused(&fabric, &words("delete nas", &[&sound.point_id]), "is held by");
     fabric.lab.set_fault(Fault::new(FaultKind::HideChanges)).await.expect("in force");
     fabric.write(VM, 4 * MIB, 3).await;
     fabric.operator.backed_up(VM, BackupKind::Full).await;
@@ -291,6 +296,12 @@ async fn a_later_suspicion_reaches_the_copy_and_comes_back_with_it() {
         (marks == [false, true]).then_some(()).ok_or(points.to_string())
     })
     .await;
+    assert!(cli(&other, &import).stderr.contains("is suspect"));
+    assert!(other.operator.points(VM).await[1].suspicion.contains("may lack writes"));
+    let export = fabric.dir().join("export");
+    let exported =
+        cli(&fabric, &[&["export", "--vm", VM, "--to", text(&export)][..], &from].concat());
+    assert!(exported.stderr.contains(&format!("{} is suspect", suspect.point_id)), "{exported:?}");
     let latest = target(&fabric, "retrieve nas --dry-run --vm", &[VM]);
     assert_eq!(latest["point"]["point_id"], sound.point_id);
     let back = target(&fabric, "retrieve nas --wait --timeout 2m --point", &[&suspect.point_id]);

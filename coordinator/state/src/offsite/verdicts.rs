@@ -180,10 +180,12 @@ impl State {
         if let Some((held, hold)) = held.zip(self.retention.holds.get_mut(&id)) {
             hold.why = format!("it was {}; {}", held.hold, hold.why);
         }
-        for verdict in verdicts.into_iter().take(2) {
-            let suspicion = verdict.suspicion.replace(&source.to_string(), &id.to_string());
-            self.suspect(id, PointVerdict { suspicion, ..verdict });
-        }
+        verdicts.into_iter().take(2).for_each(|it| self.inherit_suspicion(source, id, it));
+    }
+
+    pub(crate) fn inherit_suspicion(&mut self, source: PointId, id: PointId, of: PointVerdict) {
+        let suspicion = of.suspicion.replace(&source.to_string(), &id.to_string());
+        self.suspect(id, PointVerdict { suspicion, ..of });
     }
 
     /// A lasting suspicion replaces one that a restore can clear, and nothing else does.

@@ -53,6 +53,8 @@ pub enum ImportChange {
         #[serde(default, skip_serializing_if = "PointVerdict::is_empty")]
         verdict: PointVerdict,
     },
+    /// A point that is listed already is suspect at its source.
+    Suspect { source: PointId, point: PointId, verdict: PointVerdict },
     /// Supersedes all attempts before a sweep, and closes abandoned imports.
     Fence,
 }
@@ -60,6 +62,7 @@ pub enum ImportChange {
 impl ImportChange {
     pub(crate) fn has_verdict(&self) -> bool {
         matches!(self, Self::Commit { verdict, .. } if !verdict.is_empty())
+            || matches!(self, Self::Suspect { .. })
     }
 
     /// Action and object for the audit log.
@@ -69,6 +72,7 @@ impl ImportChange {
             Self::Commit { point, .. } => {
                 ("import recovery point", format!("{} of {}", point.id, point.vm_name))
             }
+            Self::Suspect { point, .. } => ("import suspect mark", point.to_string()),
             Self::Fence => ("supersede imports", String::new()),
         }
     }
@@ -114,6 +118,10 @@ impl State {
                 self.hold_imported(id, now, former_copy);
                 self.inherit_verdict(source, id, verdict);
                 Outcome::Committed(id)
+            }
+            ImportChange::Suspect { source, point, verdict } => {
+                self.inherit_suspicion(source, point, verdict);
+                Outcome::Done
             }
             ImportChange::Fence => {
                 self.imports.retain(|_, import| {

@@ -145,6 +145,11 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
                         "{name}: the recovery point of {taken} {what} as {id}, {sent} were sent"
                     );
                 }
+                if !source.suspicion.is_empty() {
+                    let why = source.suspicion.replace(&source.point_id, &imported.point_id);
+                    let (id, why) = (&imported.point_id, output::plain(&why));
+                    eprintln!("warning: recovery point {id} is suspect: {why}");
+                }
                 (entry.point_id, entry.new) = (Some(imported.point_id), Some(imported.new));
             }
             // The other points are imported all the same.

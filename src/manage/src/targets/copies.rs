@@ -72,7 +72,11 @@ pub(super) async fn list(ListArgs { target, vm }: ListArgs, json: bool) -> Comma
 
 pub(super) async fn delete(DeleteArgs { target, points }: DeleteArgs, json: bool) -> CommandResult {
     let request = rpc::DeleteCopiesRequest { target: target.name, point_ids: points };
-    print(&target.connection.open()?.delete_copies(request).await?, json);
+    let reply = target.connection.open()?.delete_copies(request).await?;
+    for point in reply.points.iter().filter(|point| !point.hold.is_empty()) {
+        eprintln!("warning: {} was {}", point.point_id, output::plain(&point.hold));
+    }
+    print(&reply, json);
     Ok(ExitCode::SUCCESS)
 }
 

@@ -166,6 +166,12 @@ impl OperatorService {
         let (domain, (point, epoch)) = match listed {
             Some(point) => {
                 self.note("repair recovery point from a folder", &point.vm_name).await?;
+                if source.verdict.is_suspect() && state.carries_verdicts() {
+                    let verdict = source.verdict.clone();
+                    let mark =
+                        ImportChange::Suspect { source: source.id, point: point.id, verdict };
+                    self.propose(Change::Import(Box::new(mark))).await?;
+                }
                 (point.domain, (point.id, LeaseEpoch(0)))
             }
             None if source_keys.is_some() => (Some(from), self.attempt_import(source.id).await?),

@@ -33,6 +33,17 @@ impl OperatorService {
                 "name at least one recovery point; `outrider target points` shows them",
             ));
         }
+        for id in &points {
+            let is_intact = target.copies_of(*id).any(|(_, it, _)| !it.damaged.contains(id));
+            if let Some(hold) = self.read(|state| state.hold_of(id)).filter(|_| is_intact) {
+                let message = format!(
+                    "recovery point {id} is held by {}, and so are its copies; `outrider point \
+                     why {id}` shows the hold, which has to end first",
+                    hold.by
+                );
+                return Err(status(&error_code::TARGET_REFUSED, message));
+            }
+        }
         let what = format!("delete {points:?} on target {id}");
         let change = TargetChange::DeleteCopies { points: points.iter().copied().collect() };
         let state = self.preview(id, &change)?;
