@@ -28,10 +28,10 @@ const PURPOSE: &str = "the settings of the fabric";
 pub(crate) fn export(state: &State) -> FabricSettings {
     let state = &state.exported();
     let mut namesakes = HashMap::<&str, usize>::new();
-    state.vms.values().for_each(|vm| *namesakes.entry(&vm.name).or_default() += 1);
+    state.listed().for_each(|(_, vm)| *namesakes.entry(&vm.name).or_default() += 1);
     // A restored VM has another id in a new fabric, but the same name.
     let vm_name = |key: &VmKey| {
-        let unique = state.vms.get(key).filter(|vm| namesakes[vm.name.as_str()] == 1);
+        let unique = state.vms.get(key).filter(|vm| namesakes.get(vm.name.as_str()) == Some(&1));
         unique.map_or_else(|| key.to_string(), |vm| vm.name.clone())
     };
     let mut groups: Vec<_> = state.groups.iter().collect();

@@ -81,6 +81,9 @@ codes! {
     PROVIDER_FAILED = "OUT-C-0067", Retry, "A login by the identity provider did not work.", "Try again. If it persists, an administrator compares [console.openid] in coordinator.toml with the provider's settings; users with a password log in as before.";
     VM_UNAVAILABLE = "OUT-C-0071", Refused, "The VM is off or gone: no host shows it now.", "Start it or restore it; `outrider vm list` shows its last host.";
     VM_NOT_GONE = "OUT-C-0072", Refused, "The VM cannot be forgotten yet.", "Check its state with `outrider vm list`: a VM can be forgotten once it is gone from its hosts and has no running job.";
+    NOT_HEIR = "OUT-C-0073", Refused, "The VM cannot continue that history.",
+        "Compare both with `outrider vm list`: the old one must be gone, and share its name or \
+         GUID with the new one.";
     NOT_REVOKED = "OUT-C-0091", Refused, "The certificate cannot be revoked, or was not.", "Compare the role, name and key with the list that `outrider fabric revoked` prints; use another identity to revoke your own.";
     STORAGE_FULL = "OUT-S-0001", Refused, "A storage node has no space left.", "Add storage, or let retention remove points.";
     LAYOUT_REFUSED = "OUT-S-0081", Refused, "The storage nodes cannot be used in this way.", "Check the storage nodes with `outrider storage list`, start those that are down, and add nodes or zones if there are too few for the replicas.";

@@ -109,7 +109,10 @@ impl StandbyController {
                     host,
                 ))
             });
-            if let Some((.., host)) = ranks.min().flatten() {
+            // An original that was failed over gets only the standby that has taken its place.
+            if let Some((is_new, _, host)) = ranks.min().flatten()
+                && (!is_new || state.workload_of(key) == key)
+            {
                 *load.entry(host).or_default() += 1;
                 changes.push(StandbyChange::Add { vm: key.clone(), host: host.clone() });
             }
@@ -142,7 +145,8 @@ fn without_standby(state: &State) -> Vec<(&VmKey, &Vm, &StandbyPolicy)> {
         is_present && state.kind_of(key).supports(WorkloadAction::Standby)
     });
     let covered = vms.filter_map(|(key, vm)| {
-        Some((key, vm, state.standbys.policies.get(&roster.group_of(key, vm)?.0)?))
+        let (current, listed) = state.vms.get_key_value(state.workload_of(key))?;
+        Some((key, vm, state.standbys.policies.get(&roster.group_of(current, listed)?.0)?))
     });
     covered.filter(|(key, ..)| state.standbys.of(key).is_none()).collect()
 }

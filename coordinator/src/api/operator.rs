@@ -78,6 +78,8 @@ impl OperatorService {
     /// Makes a change, and shows the VM as it is then.
     async fn change_vm(&self, vm: VmKey, change: Change) -> Result<rpc::Vm, Status> {
         self.propose(change).await?;
+        // These decide what is backed up. A state backup that fails has an alarm of its own.
+        self.made_durable(rpc::RetentionEffect::default()).await;
         let overview = self.leader.protection();
         let shown = self.read(|state| view::vms(state, &overview, vec![vm.clone()])).pop();
         shown.ok_or_else(|| named(NameError::UnknownVm(vm.to_string())))
@@ -199,7 +201,10 @@ impl OperatorService {
                     state.listed().map(|(key, _)| key.clone()).collect(),
                 ));
             }
-            let found = names::vms(state, &wanted);
+            let mut found = names::vms(state, &wanted);
+            if found.iter().any(|key| state.workload_of(key) == key) {
+                found.retain(|key| state.workload_of(key) == key);
+            }
             if found.is_empty() {
                 return Err(named(NameError::UnknownVm(wanted)));
             }
@@ -223,10 +228,7 @@ impl OperatorService {
         let peer = self.caller.clone();
         let rpc::PauseVmRequest { vm: wanted, paused } = request;
         let vm = self.read(|state| names::vm(state, &wanted)).map_err(named)?;
-        self.propose(Change::PauseVm { vm: vm.clone(), by: paused.then_some(peer.name) }).await?;
-        let overview = self.leader.protection();
-        let shown = self.read(|state| view::vms(state, &overview, vec![vm])).pop();
-        shown.ok_or_else(|| named(NameError::UnknownVm(wanted)))
+        self.change_vm(vm.clone(), Change::PauseVm { vm, by: paused.then_some(peer.name) }).await
     }
 
     pub async fn release_vm(&self, request: rpc::ReleaseVmRequest) -> Result<rpc::Vm, Status> {

@@ -561,6 +561,7 @@ impl Refusal {
             Self::NameTaken(_) => &error_code::AMBIGUOUS_NAME,
             Self::VmTaken { .. } => &error_code::VM_TAKEN,
             Self::Busy { .. } => &error_code::BUSY,
+            Self::NotHeir { .. } => &error_code::NOT_HEIR,
             Self::VmNotGone { .. } => &error_code::VM_NOT_GONE,
             Self::UnknownToken(_)
             | Self::TokenExpired { .. }
@@ -587,7 +588,6 @@ impl Refusal {
             Self::UnknownCleanupTask(_)
             | Self::StorageRemoved(_)
             | Self::ForeignToGuest(_)
-            | Self::NotHeir { .. }
             | Self::WrongKind { .. }
             | Self::WrongPoint { .. }
             | Self::NotBindable(_)

@@ -40,7 +40,10 @@ impl State {
         ];
         let own = own.into_iter().filter(|(action, allowed)| *allowed && kind.supports(*action));
         let of_point = self.latest(key).map(|it| kind.point_actions(it.vm_obstacle().is_none()));
-        own.map(|(action, _)| action).chain(of_point.into_iter().flatten()).collect()
+        let is_switched =
+            self.workloads.lineage(key).is_some() && self.failover_refusal(key).is_some();
+        let all = own.map(|(action, _)| action).chain(of_point.into_iter().flatten());
+        all.filter(|action| !is_switched || *action != WorkloadAction::RestoreInPlace).collect()
     }
 
     /// Bytes of its disks, of its latest stream, or of all files of its log.

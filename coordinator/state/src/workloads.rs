@@ -55,6 +55,9 @@ pub struct Branch {
     pub from_ms: u64,
     /// `None` while `vm` exists and may be backed up.
     pub until_ms: Option<u64>,
+    /// Whether `vm` is an original whose standby has taken over.
+    #[serde(default)]
+    pub is_failed_over: bool,
 }
 
 impl Branch {
@@ -66,6 +69,7 @@ impl Branch {
             origins: points.iter().map(|point| point.origin()).chain([vm]).cloned().collect(),
             from_ms: points.iter().map(|point| point.taken_ms).fold(from_ms, u64::min),
             until_ms: None,
+            is_failed_over: false,
         }
     }
 }
@@ -169,7 +173,7 @@ impl Workloads {
         }
     }
 
-    fn is_branch(&self, vm: &VmKey) -> bool {
+    pub fn is_branch(&self, vm: &VmKey) -> bool {
         self.lineages.values().flat_map(|lineage| &lineage.branches).any(|branch| branch.vm == *vm)
     }
 }
@@ -207,8 +211,17 @@ impl State {
     /// that has returned beside the current one is listed itself.
     pub fn workload_of<'a>(&'a self, instance: &'a VmKey) -> &'a VmKey {
         let current = self.workloads.current(instance);
-        let has_returned = || self.vms.contains_key(instance) && !self.is_failed_over(instance);
-        if current == instance || has_returned() { instance } else { current }
+        if current == instance || self.has_returned(instance) { instance } else { current }
+    }
+
+    /// A new fabric knows of a failover only from the lineage, which may be outdated. There an
+    /// original counts while it runs, so that it cannot go unprotected unnoticed.
+    fn has_returned(&self, former: &VmKey) -> bool {
+        let mut branches = self.workloads.lineage(former).into_iter().flat_map(|it| &it.branches);
+        let was_failed_over = branches.any(|branch| branch.vm == *former && branch.is_failed_over)
+            && self.vms.contains_key(self.workloads.current(former));
+        let counts = |vm: &Vm| !was_failed_over || vm.state == "running";
+        self.vms.get(former).is_some_and(counts) && !self.is_failed_over(former)
     }
 
     /// One entry for each workload: without the originals whose standbys have taken over.

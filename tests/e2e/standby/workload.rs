@@ -1,5 +1,6 @@
 //! A workload outlives its instances.
 
+use outrider_lab::DiskSource;
 use outrider_proto::rpc::BackupKind;
 use outrider_tests::command::text;
 use outrider_tests::{Fabric, Plan, eventually};
@@ -96,4 +97,18 @@ async fn a_failed_over_vm_goes_back_to_an_earlier_point_and_can_still_fail_back(
     run(fabric, &format!("restore --point {discarded} --name web --overwrite --wait"));
     let vms = run(fabric, "vm list")["vms"].take();
     assert!(vms[0]["points"] == 2 && vms[1].is_null(), "{vms}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_new_ids_of_restored_disks_end_no_exclusion_and_hold_no_point() {
+    let fabric = Fabric::start(Plan { hosts: vec!["alpha".into()], ..Plan::default() }).await;
+    let disks = [(); 2].map(|()| DiskSource::Empty { size: 4 << 20, block_size: 1 << 20 });
+    fabric.vm_with("web", "alpha", disks.into()).await;
+    let first = fabric.operator.backed_up("web", BackupKind::Full).await;
+    run(&fabric, "vm exclude-disk web 2");
+    run(&fabric, "restore --vm web --overwrite --wait");
+    let next = fabric.operator.backed_up("web", BackupKind::Incremental).await;
+    assert_eq!((next.disks.len(), &next.excluded_disks[0].slot), (1, &first.disks[1].slot));
+    let why = run(&fabric, &format!("point why {}", first.point_id)).to_string();
+    assert!(!why.contains("held by"), "{why}");
 }

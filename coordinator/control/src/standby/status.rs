@@ -4,6 +4,7 @@ use outrider_proto::ids::VmKey;
 use outrider_proto::rpc::{self, StandbyOperation, StandbyPhase};
 use outrider_proto::shell::quote;
 use outrider_state::State;
+use outrider_state::points::Point;
 use outrider_state::standby::{Standby, StandbyResult, Step};
 
 use super::steps::present;
@@ -32,15 +33,30 @@ pub fn list(state: &State, is_attached: impl Fn(&str) -> bool, now_ms: u64) -> V
                 };
                 (shown, String::new(), String::new())
             });
+        // The points of a standby that has run do not list the disks that it never had.
+        let excluded = |point: &Point| {
+            let lacking = state
+                .excluded_disks(key)
+                .iter()
+                .filter(|it| point.disks.iter().all(|disk| disk.id != it.id));
+            point.excluded_disks.len().max(if point.taken_of.is_some() {
+                lacking.count()
+            } else {
+                0
+            })
+        };
         let progress = standby.operation.as_ref().map(|it| rpc::StandbyProgress {
             id: it.id.to_string(),
             operation: it.kind.into(),
             step: it.steps.front().map(|step| step.describe().to_owned()).unwrap_or_default(),
             job_id: it.job.map(|id| id.to_string()).unwrap_or_default(),
         });
+        // After a commit, the workload's name is that of its next standby.
+        let is_permanent = standby.failover.as_ref().is_some_and(|it| it.is_permanent);
+        let replaced = state.vms.get(key).filter(|_| is_permanent);
         all.push(rpc::Standby {
             vm: Some(key.into()),
-            name: standby.name.clone(),
+            name: replaced.map_or(&standby.name, |vm| &vm.name).clone(),
             group: group(key),
             host: standby.host.clone(),
             state: shown.to_owned(),
@@ -57,10 +73,13 @@ pub fn list(state: &State, is_attached: impl Fn(&str) -> bool, now_ms: u64) -> V
             last_operation: standby.last_operation.clone().map(Into::into),
             missing_disks: state
                 .standby_point(standby)
-                .map_or(0, |it| (it.missing_disks().len() + it.excluded_disks.len()) as u32),
+                .map_or(0, |it| (it.missing_disks().len() + excluded(it)) as u32),
         });
     }
     for (key, vm, policy) in super::without_standby(state) {
+        if state.workload_of(key) != key {
+            continue;
+        }
         let mut shown = rpc::Standby {
             vm: Some(key.into()),
             name: vm.name.clone(),

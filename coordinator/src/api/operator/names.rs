@@ -130,7 +130,13 @@ pub(super) fn vms(state: &State, text: &str) -> Vec<VmKey> {
 /// original VM, so they match only if there is no other VM. The same holds for VMs that are gone,
 /// for example after a restore under a new id.
 pub(super) fn vm(state: &State, text: &str) -> Result<VmKey, NameError> {
-    let all = vms(state, text);
+    let mut all = vms(state, text);
+    // Among the instances of one workload, its name means the current one.
+    let named = all.clone();
+    all.retain(|key| {
+        let current = state.workloads.current(key);
+        current == key || !named.contains(current) || !is_there(state, current)
+    });
     let those = |wanted: fn(&VmKey, &Vm) -> bool| -> Vec<VmKey> {
         let fits = |key: &&VmKey| state.vms.get(*key).is_some_and(|vm| wanted(key, vm));
         all.iter().filter(fits).cloned().collect()

@@ -24,4 +24,17 @@ impl State {
         }
         Outcome::Done
     }
+
+    /// A disk that was restored from a point older than its exclusion has a new id.
+    pub(crate) fn follow_restored_disks(&mut self, key: &VmKey, restored: &[DiskInfo]) {
+        let Some((vm, excluded)) = self.vms.get(key).zip(self.exclusions.get_mut(key)) else {
+            return;
+        };
+        for disk in excluded {
+            let Some(old) = restored.iter().find(|old| old.id == disk.id) else { continue };
+            let is_same =
+                |new: &&DiskInfo| (&new.slot, new.size_bytes) == (&old.slot, old.size_bytes);
+            vm.disks.iter().find(is_same).into_iter().for_each(|new| disk.clone_from(new));
+        }
+    }
 }

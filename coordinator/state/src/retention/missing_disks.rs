@@ -87,13 +87,21 @@ fn describe_missing(state: &State, earlier: &Point, later: &Point) -> Option<Str
     };
     let is_backed_up =
         |disk: &&DiskInfo| later.excluded_disks.iter().all(|other| other.id != disk.id);
-    // On libvirt the ids of disks follow from that of their VM, which each new instance changes.
-    let host = later.hosts.last().and_then(|host| state.hosts.get(host));
-    let has_new_ids =
-        state.tracks_workloads() && host.is_some_and(|host| !host.capabilities().stable_disk_ids);
+    // A restore under a new GUID gives the disks new ids, and may rename their slots.
+    let is_restored = state.tracks_workloads()
+        && earlier.origin() != later.origin()
+        && state.jobs.iter().any(|job| job.restored_vm.as_ref() == Some(later.origin()));
+    let anonymous = |disk: &DiskInfo| DiskInfo { id: String::new(), ..disk.clone() };
+    if is_restored {
+        let before = Vec::from_iter(earlier.disks.iter().map(anonymous));
+        let after = Vec::from_iter(later.disks.iter().chain(&later.excluded_disks).map(anonymous));
+        if missing(&before, &after).is_empty() {
+            return None;
+        }
+    }
+    // On libvirt the ids of disks follow from that of their VM, which a failover changes.
     let has_switched = earlier.origin() != later.origin()
-        && (has_new_ids
-            || [earlier, later].iter().any(|it| state.standbys.vms.contains_key(it.origin())));
+        && [earlier, later].iter().any(|it| state.standbys.vms.contains_key(it.origin()));
     let is_same = |old: &DiskInfo| {
         has_switched
             && later

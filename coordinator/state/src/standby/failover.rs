@@ -114,7 +114,10 @@ impl State {
         }
         let branch =
             Branch::new(original, &name, &self.history(original), held_ms.saturating_add(1));
+        let branch = Branch { is_failed_over: true, ..branch };
         self.workloads.edit_branches(original, |branches| branches.push(branch));
+        // A new fabric learns of the failover after the group has taken the standby.
+        self.keep_in_group(original, self.group_of(active).map(|(id, _)| id));
     }
 
     /// Closes the branch of an original that continues with the data of `active`, under a key of

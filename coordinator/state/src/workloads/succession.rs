@@ -114,12 +114,14 @@ impl State {
         if !may_replace || !has_name || *new == key || self.failover_refusal(&key).is_some() {
             return;
         }
+        let disks = point.disks.clone();
         if is_replaced {
             self.bases.remove(&key);
             self.replaced(&key, None);
         }
         if is_replaced || is_lost {
             self.succeed(&key, new, now);
+            self.follow_restored_disks(new, &disks);
         }
     }
 

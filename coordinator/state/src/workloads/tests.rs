@@ -89,6 +89,17 @@ fn what_an_operator_changes_during_a_failover_returns_with_the_failback() {
 }
 
 #[test]
+fn a_fabric_that_has_only_the_lineage_lists_a_failed_over_original_only_while_it_runs() {
+    let mut scene = Scene::new(Kind::Vm, levels::LEVEL);
+    let original = scene.fail_over();
+    scene.w.state.standbys.vms.clear();
+    for (power, rows) in [("off", 1), ("running", 2)] {
+        scene.w.state.vms[&original].state = power.into();
+        assert_eq!(scene.w.state.members(scene.group).len(), rows);
+    }
+}
+
+#[test]
 fn an_upgrade_in_a_failover_joins_the_instances_that_the_earlier_release_knew() {
     let mut scene = Scene::new(Kind::Vm, levels::WORKLOADS - 1);
     scene.inherit();

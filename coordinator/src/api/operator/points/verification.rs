@@ -94,7 +94,9 @@ fn report(
     made_unix_ms: u64,
 ) -> VerificationReport {
     let with_points = state.points.values().map(|point| &point.vm);
-    let keys: BTreeSet<&VmKey> = state.vms.keys().chain(with_points).collect();
+    let mut keys: BTreeSet<&VmKey> = with_points.collect();
+    keys.retain(|key| !state.vms.contains_key(*key) && !state.workloads.is_branch(key));
+    keys.extend(state.listed().map(|(key, _)| key));
     let (mut vms, mut total) = (Vec::new(), RestoreTimes::default());
     let mut groups: BTreeMap<String, RestoreTimes> = BTreeMap::new();
     for key in keys {

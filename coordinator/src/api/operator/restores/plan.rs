@@ -61,8 +61,12 @@ pub(crate) fn plan(
         Vec::new()
     });
     let replaced = in_the_way.filter(|_| restore.options.overwrite);
-    let copy_warnings =
-        replaced.map(|old| copy_warnings(state, point, &restore, old)).unwrap_or_default();
+    let continues =
+        |old: &VmKey| *old == job.vm && !restore.options.keep_guid && state.tracks_workloads();
+    let copy_warnings = replaced
+        .filter(|(old, _)| !continues(old))
+        .map(|old| copy_warnings(state, point, &restore, old))
+        .unwrap_or_default();
     Ok(rpc::RestorePlan {
         point: Some(view::point(state, point)),
         remarks: [flaws::warnings(state, point), copy_warnings.clone(), remarks(point), converted]
@@ -88,9 +92,6 @@ fn copy_warnings(
     restore: &Restore,
     (old_key, old): (&VmKey, &Vm),
 ) -> Vec<String> {
-    if *old_key == point.vm && !restore.options.keep_guid && state.tracks_workloads() {
-        return Vec::new();
-    }
     let guid =
         if restore.options.keep_guid { point.origin().guid } else { VmGuid::from_bytes([0; 16]) };
     let key = VmKey { guid, ..old_key.clone() };
