@@ -44,6 +44,7 @@ pub fn apply(
         }
         if let Some(NotedVerdict { verdict, .. }) = noted {
             point.suspicion.clone_from(&verdict.suspicion);
+            verdict.lineage.iter().for_each(|lineage| point.lineage = lineage.to_json());
             point.verdict = Some(verdict.into());
         }
     }

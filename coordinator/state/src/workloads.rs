@@ -33,7 +33,7 @@ pub struct Workloads {
 }
 
 /// The identity of a workload. Copies of its recovery points carry it out of the fabric.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Lineage {
     /// In the order in which they took over; a failback repeats one. Entries are never removed, so
@@ -44,7 +44,7 @@ pub struct Lineage {
 
 /// Recovery points whose data the current instance does not continue, such as those of the side
 /// that lost a failover. They never count as the workload's latest, nor for its retention.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Branch {
     /// The key and the name under which they are listed.
     pub vm: VmKey,
@@ -81,6 +81,10 @@ impl Workloads {
 
     pub fn lineage(&self, instance: &VmKey) -> Option<&Lineage> {
         self.lineages.get(self.current.get(instance)?)
+    }
+
+    pub(crate) fn lineages(&self) -> impl Iterator<Item = (&VmKey, &Lineage)> {
+        self.lineages.iter()
     }
 
     /// All instances of the same workload. The first one is the workload's lasting id.
@@ -125,14 +129,12 @@ impl Workloads {
         let known = other.instances.iter().filter_map(|instance| self.current.get(instance));
         for current in known.cloned().collect::<BTreeSet<_>>() {
             let Some(own) = self.lineages.get(&current) else { continue };
-            let is_as_long = own.instances.len() == other.instances.len();
-            if own.precedes(&other) && (!is_as_long || own.branches.len() < other.branches.len()) {
-                continue;
-            }
-            if other.precedes(own) {
+            if own.includes(&other) {
                 return;
             }
-            other.append(own.clone());
+            if !other.includes(own) {
+                other.append(own.clone());
+            }
         }
         self.insert(other);
     }
@@ -188,10 +190,12 @@ impl Lineage {
         serde_json::from_str(text).ok()
     }
 
-    /// Whether `later` has all instances of this one, in the same order.
-    fn precedes(&self, later: &Self) -> bool {
-        let mut rest = later.instances.iter();
-        self.instances.iter().all(|instance| rest.any(|other| other == instance))
+    /// Whether this is the same version of the lineage as `earlier`, or a later one.
+    pub(crate) fn includes(&self, earlier: &Self) -> bool {
+        let size = |lineage: &Self| (lineage.instances.len(), lineage.branches.len());
+        let mut rest = self.instances.iter();
+        size(self) >= size(earlier)
+            && earlier.instances.iter().all(|key| rest.any(|own| own == key))
     }
 
     fn append(&mut self, later: Self) {

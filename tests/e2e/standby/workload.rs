@@ -83,13 +83,22 @@ async fn a_vm_is_one_row_when_it_is_replaced_failed_over_failed_back_and_importe
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_failed_over_vm_goes_back_to_an_earlier_point_and_can_still_fail_back() {
-    let sites = Sites::with_standby("").await;
+    let mut sites = Sites::with_standby("").await;
+    let (kit, nas) = (sites.fabric.recovery_kit().await, sites.fabric.dir().join("nas"));
     let fabric = &sites.fabric;
+    run(fabric, &format!("target add nas {}", text(&nas)));
+    run(fabric, "target policy add all --group gold --to nas --keep-last 20");
     let good = fabric.operator.points("web").await.remove(0);
     sites.assert_follows(2).await;
     run(fabric, "standby failover --vm web --planned");
+    run(fabric, "target copy nas --wait");
     run(fabric, &format!("standby failover --vm web --unplanned --point {}", good.point_id));
     reaches(fabric, "failed-over").await;
+    // The bad points were copied as the latest ones, and no backup has followed.
+    run(fabric, "target copy nas --wait");
+    let list = format!("point list --vm web --from {} --kit {}", text(&nas), text(&kit));
+    let copied = run(fabric, &list)["points"].take();
+    assert!(copied[0]["point_id"] == good.point_id && copied[1].is_null(), "{copied}");
     let discarded = fabric.operator.points("web (standby)").await.remove(0).point_id;
     run(fabric, "standby failback --vm web");
     fabric.assert_disks_are(&fabric.seen("web").await, &good).await;

@@ -56,7 +56,7 @@ pub(super) fn of_other_fabric(
         Some(PointVerdict {
             suspicion: text(note.is_suspect, "its fabric suspects it; its recovery kit shows why"),
             hold: text(note.is_held, "held by its fabric"),
-            restore_clears: false,
+            ..PointVerdict::default()
         })
     });
     newest.retain(|id, note| known.notes.get(id).is_none_or(|it| it.revision < note.revision));

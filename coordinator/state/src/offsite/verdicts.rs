@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use outrider_proto::ids::PointId;
+use outrider_proto::ids::{PointId, VmKey};
 use outrider_proto::rpc;
 use serde::{Deserialize, Serialize};
 
@@ -13,6 +13,7 @@ use super::{OffsiteCopy, OffsiteState, Repository, Target};
 use crate::points::Point;
 use crate::points::verification::VerificationLevel;
 use crate::retention::Hold;
+use crate::workloads::Lineage;
 use crate::{State, levels};
 
 /// What was found or decided about a point after it was made.
@@ -25,6 +26,9 @@ pub struct PointVerdict {
     pub restore_clears: bool,
     /// Who holds it, and why. Empty: it is not held.
     pub hold: String,
+    /// Of its workload. It corrects the descriptions of all points of that workload.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub lineage: Option<Box<Lineage>>,
 }
 
 /// The default stands for no note.
@@ -85,8 +89,9 @@ impl State {
         // A fabric that pulls applies its own retention, and does not know the held points.
         let kept = target.settings.reader().map(|_| self.copies_before_holds(repository));
         let kept = kept.unwrap_or_default();
+        let lineages = self.missing_lineages(repository);
         let ids: BTreeSet<_> = match self.incidents.is_empty() {
-            true => (repository.notes.keys().chain(&kept))
+            true => (repository.notes.keys().chain(&kept).chain(lineages.keys()))
                 .chain(self.offsite.suspects.keys().chain(self.comparisons.marked.keys()))
                 .chain(self.retention.holds.keys().chain(self.changes.unusual.keys()))
                 .collect(),
@@ -99,11 +104,33 @@ impl State {
                 "held because it may be the last clean copy".clone_into(&mut verdict.hold);
             }
             let noted = repository.notes.get(id).cloned().unwrap_or_default();
+            verdict.lineage = lineages.get(id).cloned().or_else(|| noted.verdict.lineage.clone());
             // The time outranks the notes that the state has missed.
             let revision = noted.revision.saturating_add(1).max(now_ms);
             (noted.verdict != verdict).then_some((*id, NotedVerdict { revision, verdict }))
         };
         ids.into_iter().filter_map(missing).collect()
+    }
+
+    /// The lineages that no note has, each with the newest copy of its workload.
+    fn missing_lineages(&self, repository: &Repository) -> BTreeMap<PointId, Box<Lineage>> {
+        let is_kept = |id: &PointId| repository.copies.get(id).is_some_and(|copy| !copy.deleted);
+        let notes = repository.notes.iter().filter(|(id, _)| is_kept(id));
+        let noted: BTreeSet<&VmKey> = notes
+            .filter_map(|(_, note)| {
+                let noted = note.verdict.lineage.as_deref()?;
+                let own = self.workloads.lineage(noted.instances.first()?)?;
+                own.instances.last().filter(|_| noted.includes(own))
+            })
+            .collect();
+        let missing = self.workloads.lineages().filter(|(current, _)| !noted.contains(current));
+        let with_copy = missing.filter_map(|(current, lineage)| {
+            let keys = lineage.branches.iter().map(|branch| &branch.vm).chain([current]);
+            let copied = keys.flat_map(|key| self.points.of(key)).filter(|it| is_kept(&it.id));
+            let newest = copied.max_by_key(|point| (point.number, point.taken_ms))?;
+            Some((newest.id, Box::new(lineage.clone())))
+        });
+        with_copy.collect()
     }
 
     /// For each point that is held or precedes a rise of changes, the last copy that is no newer.
@@ -228,12 +255,12 @@ impl From<&rpc::Point> for PointVerdict {
     fn from(point: &rpc::Point) -> Self {
         let rpc::PointVerdict { restore_clears, hold, .. } =
             point.verdict.clone().unwrap_or_default();
-        Self { suspicion: point.suspicion.clone(), restore_clears, hold }
+        Self { suspicion: point.suspicion.clone(), restore_clears, hold, lineage: None }
     }
 }
 
 impl From<PointVerdict> for rpc::PointVerdict {
-    fn from(PointVerdict { suspicion, restore_clears, hold }: PointVerdict) -> Self {
+    fn from(PointVerdict { suspicion, restore_clears, hold, .. }: PointVerdict) -> Self {
         Self { suspicion, restore_clears, hold }
     }
 }

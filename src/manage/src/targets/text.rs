@@ -65,7 +65,10 @@ pub(super) fn target(target: &rpc::Target) -> Fields {
             fields.push(("warning", "on the storage node's own file system".to_owned()));
         }
         if repository.due_verdicts > 0 {
-            fields.push(("lacks", format!("{} suspect marks or holds", repository.due_verdicts)));
+            fields.push((
+                "lacks",
+                format!("{} suspect marks, holds or failovers", repository.due_verdicts),
+            ));
         }
         let (points, damaged) = (repository.points, repository.damaged_points);
         let (maintained, verified) =

@@ -66,7 +66,7 @@ fn the_notes_of_another_fabric_keep_copies_and_expire_none() {
         let (suspicion, hold) = (suspicion.into(), hold.into());
         NotedVerdict {
             revision: 1,
-            verdict: PointVerdict { suspicion, hold, restore_clears: false },
+            verdict: PointVerdict { suspicion, hold, ..Default::default() },
         }
     };
     s.update(CopyUpdate::Noted(vec![
