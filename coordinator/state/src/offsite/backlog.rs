@@ -66,7 +66,7 @@ impl State {
         // A hold may come after the fabric that pulls has expired its copy.
         let is_wanted_back = self.carries_verdicts()
             && target.settings.reader().is_some()
-            && self.hold_of(&point).is_some();
+            && self.copy_hold(&point).is_some();
         target.policies.get(policy).is_none_or(|policy| policy.queue.contains_key(&point))
             || target.copies_of(point).any(|(_, _, copy)| copy.deleted || copy.counts_for(policy))
             || !is_wanted_back
@@ -126,7 +126,7 @@ impl PolicyReview<'_> {
             misdated: state.is_copy_misdated(&point.id, point.taken_ms),
             good: state.is_good(point),
             full: point.kind == BackupKind::Full,
-            protected: state.hold_of(&point.id).map(|hold| hold.why),
+            protected: state.copy_hold(&point.id),
         });
         let mut all: Vec<_> = unlisted.chain(listed).collect();
         all.sort_by_key(|candidate| candidate.taken_ms);

@@ -51,7 +51,7 @@ impl State {
                 );
             }
             // A held point may be the last clean one, and may have no copy itself.
-            let is_held = |p: &&Point| self.hold_of(&p.id).is_some() || self.precedes_rise(p);
+            let is_held = |p: &&Point| self.copy_hold(&p.id).is_some() || self.precedes_rise(p);
             let passed_on = inherited.iter().copied().filter(|point| point.origin() == vm);
             for held in self.points.of(vm).filter(is_held).chain(passed_on) {
                 let earlier = history.iter().filter(|(_, copy)| copy.taken_ms <= held.taken_ms);
@@ -91,7 +91,7 @@ impl State {
         let noted = repository.notes.iter().filter(|_| target.settings.pulls());
         kept.extend(noted.filter(|(_, note)| !note.verdict.hold.is_empty()).map(|(id, _)| *id));
         let has_expired = |id: &PointId, copy: &OffsiteCopy| {
-            !copy.policies.is_empty() && !kept.contains(id) && self.hold_of(id).is_none()
+            !copy.policies.is_empty() && !kept.contains(id) && self.copy_hold(id).is_none()
         };
         let is_in_use = |id: &PointId| {
             target.is_queued(id) || target.retrievals.get(id).is_some_and(|r| r.end.is_none())

@@ -9,10 +9,10 @@ use outrider_proto::ids::{PointId, VmKey};
 use outrider_proto::rpc;
 use serde::{Deserialize, Serialize};
 
-use super::{OffsiteCopy, OffsiteState, Repository, Target};
+use super::{OffsiteCopy, OffsiteState, Repository, RetrievalEnd, Target};
 use crate::points::Point;
 use crate::points::verification::VerificationLevel;
-use crate::retention::Hold;
+use crate::retention::{Hold, moment};
 use crate::workloads::Lineage;
 use crate::{State, levels};
 
@@ -50,11 +50,28 @@ impl State {
             Some(point) => self.suspect_verdict(point),
             None => self.offsite.suspects.get(id).cloned().or_else(|| self.mismatch_verdict(id)),
         };
+        let hold = self.copy_hold(id);
+        PointVerdict { hold: hold.unwrap_or_default(), ..suspicion.unwrap_or_default() }
+    }
+
+    /// Why retention keeps the copies of a point: a hold, or a lock that singles it out. The lock
+    /// that a group gives each new point does not override its copy policies.
+    pub(super) fn copy_hold(&self, id: &PointId) -> Option<String> {
         let hold = self.hold_of(id).map(|hold| match hold.why.as_str() {
             "" => format!("held by {}", hold.by),
             why => format!("held by {}: {why:.1000}", hold.by),
         });
-        PointVerdict { hold: hold.unwrap_or_default(), ..suspicion.unwrap_or_default() }
+        hold.or_else(|| {
+            let lock = self.retention.locks.get(id)?;
+            let is_later = lock.at_ms != self.points.get(id)?.committed_ms;
+            is_later.then(|| format!("locked by {} until {}", lock.by, moment(lock.until_ms)))
+        })
+    }
+
+    /// The points that have a [`Self::copy_hold`].
+    fn held_points(&self) -> impl Iterator<Item = &PointId> {
+        let locked = self.retention.locks.keys().filter(|id| self.copy_hold(id).is_some());
+        locked.chain(self.retention.holds.keys()).chain(self.changes.unusual.keys())
     }
 
     /// The verdict on a copy. For a point of another fabric, only its note tells.
@@ -70,6 +87,13 @@ impl State {
         }
         // The state has lost such a point, and cannot have released it.
         let is_found = repository.copies.get(id).is_some_and(|copy| copy.policies.is_empty());
+        if let Some(RetrievalEnd::Done(retrieved)) =
+            target.retrievals.get(id).and_then(|it| it.end.as_ref())
+            && let Some(hold) = self.copy_hold(retrieved)
+            && !is_found
+        {
+            return PointVerdict { hold, ..self.verdict(id) };
+        }
         match self.stored_point(id) {
             None if is_found => PointVerdict { hold: noted().hold, ..self.verdict(id) },
             _ => self.verdict(id),
@@ -91,10 +115,15 @@ impl State {
         let kept = kept.unwrap_or_default();
         let lineages = self.missing_lineages(repository);
         let ids: BTreeSet<_> = match self.incidents.is_empty() {
-            true => (repository.notes.keys().chain(&kept).chain(lineages.keys()))
-                .chain(self.offsite.suspects.keys().chain(self.comparisons.marked.keys()))
-                .chain(self.retention.holds.keys().chain(self.changes.unusual.keys()))
-                .collect(),
+            true => (repository
+                .notes
+                .keys()
+                .chain(&kept)
+                .chain(target.retrievals.keys())
+                .chain(lineages.keys()))
+            .chain(self.offsite.suspects.keys().chain(self.comparisons.marked.keys()))
+            .chain(self.held_points())
+            .collect(),
             false => repository.copies.keys().collect(),
         };
         let missing = |id: &PointId| {
@@ -138,7 +167,7 @@ impl State {
         let copies = repository.copies.iter().map(|(id, copy)| ((&copy.vm, copy.taken_ms), *id));
         let copies: BTreeMap<_, _> = copies.collect();
         let rises = self.changes.histories.values().filter_map(|it| Some(&it.rise.as_ref()?.after));
-        let held = self.retention.holds.keys().chain(self.changes.unusual.keys()).chain(rises);
+        let held = self.held_points().chain(rises);
         held.filter_map(|id| self.points.get(id))
             .flat_map(|point| [&point.vm, point.origin()].map(|vm| (vm, 0)..=(vm, point.taken_ms)))
             .filter_map(|earlier| Some(*copies.range(earlier).next_back()?.1))
@@ -185,7 +214,9 @@ impl State {
 
     /// Takes over what a target knows of a point, and the state has lost. This only adds.
     pub(super) fn adopt_verdict(&mut self, id: PointId, verdict: PointVerdict, now: u64) {
-        if !verdict.hold.is_empty() && self.points.contains_key(&id) && self.hold_of(&id).is_none()
+        if !verdict.hold.is_empty()
+            && self.points.contains_key(&id)
+            && self.copy_hold(&id).is_none()
         {
             let (by, why) = ("its off-site copy".to_owned(), format!("it was {}", verdict.hold));
             self.retention.holds.insert(id, Hold { by, why, at_ms: now, former_copy: None });

@@ -150,6 +150,10 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
                     let (id, why) = (&imported.point_id, output::plain(&why));
                     eprintln!("warning: recovery point {id} is suspect: {why}");
                 }
+                if let Some(verdict) = source.verdict.as_ref().filter(|it| !it.hold.is_empty()) {
+                    let (id, hold) = (&imported.point_id, output::plain(&verdict.hold));
+                    eprintln!("note: {id} was {hold}; an import sets a hold, but no lock");
+                }
                 (entry.point_id, entry.new) = (Some(imported.point_id), Some(imported.new));
             }
             // The other points are imported all the same.

@@ -75,3 +75,15 @@ fn the_notes_of_another_fabric_keep_copies_and_expire_none() {
     ]));
     assert_eq!(s.expired(), [points[1]].into());
 }
+
+#[test]
+fn an_operators_lock_keeps_a_copy_and_that_of_a_group_does_not() {
+    let mut s = Scene::new(keeping(3));
+    s.update(CopyUpdate::Listed);
+    s.w.state.groups.get_mut(&s.group).unwrap().lock_for_ms = HOUR_MS;
+    let points = s.copied(5);
+    assert_eq!((s.w.state.retention.locks.len(), s.missing_notes()), (5, vec![]));
+    s.w.state.lock_points(&points[..1], "ann", s.w.now + 9 * HOUR_MS, s.w.now + 1);
+    assert_eq!(s.expired(), [points[1]].into());
+    assert!(s.missing_notes()[0].1.verdict.hold.starts_with("locked by ann until"));
+}
