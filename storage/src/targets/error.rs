@@ -35,6 +35,8 @@ pub enum TargetJobError {
         "{0} is not a reader; the other fabric makes such an identity with `outrider fabric issue reader NAME`"
     )]
     NotAReader(String),
+    #[error("recovery point {0} cannot be pulled from the other fabric")]
+    Pull(String, #[source] Box<Self>),
     #[error("the coordinators answered: {}", .0.message())]
     Coordinators(Box<Status>),
     #[error("the storage node does not know this kind of job; upgrade it")]

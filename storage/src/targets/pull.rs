@@ -86,6 +86,7 @@ pub(super) async fn pull(
                 point.description.clone_from(&source.description);
                 point.wrapped_keys.clone_from(&source.wrapped_keys);
             }
+            let point_id = point.point_id.clone();
             match copy(repository, point, &store, reporter).await {
                 Ok(stored) => {
                     damaged.retain(|text| text.parse() != id);
@@ -93,7 +94,7 @@ pub(super) async fn pull(
                 }
                 Err(error) if error.is_transient() => return Err(error),
                 // One damaged point does not stop the others.
-                Err(error) => failure = Some(error),
+                Err(error) => failure = Some(TargetJobError::Pull(point_id, Box::new(error))),
             }
         }
     }

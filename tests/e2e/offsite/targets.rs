@@ -307,6 +307,11 @@ async fn a_later_suspicion_reaches_the_copy_and_comes_back_with_it() {
     let back = target(&fabric, "retrieve nas --wait --timeout 2m --point", &[&suspect.point_id]);
     let id = back["retrieval"]["retrieved_as"].as_str().expect("an id");
     assert!(fabric.operator.point(VM, id).await.suspicion.contains("may lack writes"));
+    assert_ne!(
+        target(&fabric, "points nas", &[])["points"][1]["hold"],
+        "",
+        "as what was retrieved"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -337,6 +342,17 @@ async fn a_second_fabric_pulls_with_an_identity_that_can_do_nothing_else() {
     target(&home, "policy add p --group nightly --to vault", &[]);
     done(&vault, &pull);
     assert_eq!(home.operator.point(VM, &point.point_id).await.copies[0].state, "copied");
+    // An empty target gets everything with its first pull.
+    target(&vault, "remove home", &[]);
+    let folder = vault.dir().join("replacement");
+    target(
+        &vault,
+        "add home --pull-from",
+        &[&home.addresses[0], "--pull-identity", text(&reader), text(&folder)],
+    );
+    target(&vault, "policy add keep --to home --keep-daily 30", &[]);
+    done(&vault, &pull);
+    assert_eq!(listed(&vault, "home"), [point.point_id.as_str()]);
     // The second fabric may drop an older point, but gets the newest one again.
     let newer = next_point(&home, 2).await;
     let newest = next_point(&home, 3).await;

@@ -87,10 +87,13 @@ fn print(reply: &rpc::ListCopiesReply, json: bool) {
     let rows = reply.points.iter().map(|p| {
         let suspect = if p.suspicion.is_empty() { "" } else { "SUSPECT, " };
         let held = if p.hold.is_empty() { "" } else { ", held" };
+        // A fabric that pulls learns no names.
+        let key = p.vm.as_ref().filter(|_| p.vm_name.is_empty());
+        let key = key.map(|vm| format!("{}/{}", vm.realm, vm.guid));
         let label = Some(p.disk_label.as_str()).filter(|label| !label.is_empty());
         [
             p.point_id.clone(),
-            or_dash(&p.vm_name),
+            or_dash(key.as_ref().unwrap_or(&p.vm_name)),
             time(p.taken_unix_ms),
             format!("{suspect}{}{held}", p.state),
             time(p.immutable_until_unix_ms),

@@ -75,7 +75,9 @@ pub(super) async fn revoke(options: Revoke, json: bool) -> CommandResult {
             "certificates of {who} with this key are not accepted any more; a new identity may have the same name"
         ),
     }
-    if !accept && last == 0 {
+    if !accept && who.starts_with("reader/") {
+        eprintln!("its pulls now fail; `outrider target show` has the name of a target's reader");
+    } else if !accept && last == 0 {
         eprintln!(
             "the audit log has no entry of {who}: check the name. `outrider fabric revoke --undo` takes this back"
         );

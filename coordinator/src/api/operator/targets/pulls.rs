@@ -67,6 +67,19 @@ impl Pulls for OperatorService {
         for change in record(&state, target, (&held, &damaged), noted) {
             self.propose(change.of(*id)).await?;
         }
+        // What the reader has lost is offered again in this answer.
+        let mut copies = target.repositories.values().flat_map(|it| it.copies.keys());
+        if state.carries_verdicts()
+            && copies.any(|id| !held.contains_key(id) && !damaged.contains(id))
+        {
+            let unqueued = self.read(State::clone).unqueued_points();
+            for lacking in unqueued.iter().filter(|it| it.target == *id) {
+                for batch in lacking.points.chunks(MAX_BATCH) {
+                    let (name, points) = (lacking.policy.clone(), batch.to_vec());
+                    self.propose(TargetChange::Queue { name, points }.of(*id)).await?;
+                }
+            }
+        }
         let state = self.read(State::clone);
         let target = state.offsite.targets.get(id).unwrap_or(target);
         let known = target.repositories.get("").cloned().unwrap_or_default();
@@ -80,7 +93,7 @@ impl Pulls for OperatorService {
         // A reader can claim to hold any point, so only those that a policy gave it are repaired.
         let was_offered =
             |id: &&PointId| known.copies.get(*id).is_some_and(|it| !it.policies.is_empty());
-        let repairs = damaged.iter().filter(was_offered).filter(|id| state.missing(id) == 0);
+        let repairs = damaged.iter().filter(was_offered);
         let due = target
             .policies
             .values()
@@ -89,6 +102,8 @@ impl Pulls for OperatorService {
         let mut points = order::sorted(
             due.map(|(id, _)| id).chain(repairs.copied()).filter_map(|id| state.points.get(&id)),
         );
+        // Their pull would fail. They stay due until they are repaired.
+        points.retain(|point| state.missing(&point.id) == 0);
         points.dedup_by_key(|point| point.id);
         let offers = points.into_iter().take(MAX_OFFERS).map(|point| rpc::PullOffer {
             point: keys.seal_point(&state, point),
