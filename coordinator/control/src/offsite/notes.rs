@@ -46,6 +46,15 @@ pub fn differences(
     all.into_iter().filter(|(id, note)| known.notes.get(id) != Some(note)).collect()
 }
 
+/// Whether the newest note on some copy is there, but can no longer be read.
+pub(super) fn has_damage(known: &Repository, notes: &[rpc::CopyNote]) -> bool {
+    notes.iter().filter(|note| note.revision == 0).any(|damaged| {
+        let expected = damaged.point_id.parse::<PointId>().ok().and_then(|id| known.notes.get(&id));
+        let mut own = notes.iter().filter(|note| note.point_id == damaged.point_id);
+        expected.is_some_and(|expected| own.all(|note| note.revision < expected.revision))
+    })
+}
+
 /// What is new in the notes of another fabric. A note that is lost releases no hold.
 pub(super) fn of_other_fabric(
     known: &Repository,

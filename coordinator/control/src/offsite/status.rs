@@ -7,6 +7,7 @@ use outrider_proto::ids::{JobId, PointId, TargetId};
 use outrider_proto::rpc;
 use outrider_state::offsite::{CopyUpdate, OffsiteCopy, Target, TargetChange, TargetFailure};
 
+use super::disks::is_requested;
 use super::{
     JobFailure, JobKind, OffsiteController, Presence, RunningJob, TargetWorker, choose_node,
 };
@@ -65,7 +66,7 @@ impl OffsiteController {
             };
         }
         let mut activity = TargetActivity::default();
-        for worker in workers {
+        for worker in workers.clone() {
             let identity = || worker.repository.clone();
             activity.node.clone_from(&worker.session.name);
             activity.connected.extend((worker.is_connected() || worker.was_found).then(identity));
@@ -81,6 +82,14 @@ impl OffsiteController {
                 activity.is_failing = is_serious;
             }
         }
+        // Whoever waits for a maintenance or a verification is not stopped by failing copies, as on
+        // a full target. Their alarm follows from the recorded failure.
+        let is_hindered = |kind| workers.clone().any(|it| it.failures.contains_key(&kind));
+        let is_under_way = |kind| is_requested(target, kind) && !is_hindered(kind);
+        activity.is_failing &= !cx.state.carries_verdicts()
+            || is_hindered(JobKind::Connect)
+            || is_hindered(JobKind::Maintenance)
+            || !(is_under_way(JobKind::Maintenance) || is_under_way(JobKind::Verification));
         activity.failure = activity.failure.or_else(|| recorded_failure(target));
         activity
     }

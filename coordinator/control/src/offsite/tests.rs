@@ -458,3 +458,28 @@ fn an_unknown_point_without_a_readable_root_is_listed_as_damaged() {
     let [_rebuild] = s.round();
     assert!(s.repository().found_damage && s.has_alarm(AlarmCode::CopyDamaged));
 }
+
+#[test]
+fn a_failing_copy_keeps_its_alarm_but_does_not_end_the_wait_for_a_maintenance() {
+    let mut s = Scene::new();
+    let id = s.target;
+    let is_failing = |s: &mut Scene| s.leader.decide(|c, cx| c.target_activity(id, cx)).is_failing;
+    s.back_up();
+    let [copy] = s.round();
+    s.end(&copy, &[], failure(false));
+    let (job, _) = s.maintain();
+    assert!(!is_failing(&mut s) && s.has_alarm(AlarmCode::TargetFailing));
+    s.end(&job, &[], Default::default());
+    let [] = s.round();
+    assert!(is_failing(&mut s));
+}
+
+#[test]
+fn a_note_that_cannot_be_read_is_damage_until_it_is_replaced() {
+    let (id, mut known) = (PointId::random(), Repository::default());
+    known.notes.entry(id).or_default().revision = 5;
+    let note =
+        |revision| rpc::CopyNote { point_id: id.to_string(), revision, ..Default::default() };
+    assert!(notes::has_damage(&known, &[note(4), note(0)]));
+    assert!(!notes::has_damage(&known, &[note(5), note(0)]));
+}
