@@ -84,11 +84,11 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
         eprintln!("warning: {problem}");
     }
     for id in &report.damaged {
-        eprintln!("error: recovery point {id} is damaged in the stream");
+        eprintln!("error: recovery point {id} is damaged or missing in the stream");
     }
     if !report.damaged.is_empty() {
         eprintln!(
-            "A target that has read this stream has the rest of these points: `outrider export \
+            "A target that has read this stream has what is left of them: `outrider export \
              --from TARGET --zero-lost` writes it, and reading another stream repairs them."
         );
     }

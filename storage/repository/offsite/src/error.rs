@@ -96,6 +96,8 @@ pub enum OffsiteError {
     Contended { target: String, point: PointId },
     #[error("the stream {problem}; read it again from its start, or use another copy")]
     InvalidStream { problem: String },
+    #[error("the stream is of fabric {found:?}, not of {fabric}; use the kit of that fabric")]
+    ForeignStream { found: String, fabric: FabricId },
     #[error("the stream cannot be transferred")]
     Stream(#[source] io::Error),
     #[error("the index of packs cannot be kept in {}; free some space there", dir.display())]

@@ -21,6 +21,10 @@ use crate::{OffsiteError, Repository};
 /// Number of packs that are read ahead, so that a tape keeps moving.
 const READ_AHEAD: usize = 2;
 
+/// The label of a stream's first object, which lists its points: a stream that breaks off may be
+/// padded with zeros, which look like its end. It is named as a probe, because all releases skip those.
+const CONTENTS: &str = "contents";
+
 /// What a stream held.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct StreamReport {
@@ -49,6 +53,9 @@ impl Repository {
         let (objects, listed) = (self.roots_of(points).await?, &self.list_packs().await?);
         let (mut written, mut broken) = (HashSet::new(), HashSet::new());
         let (mut report, mut repeated) = (StreamReport::default(), Vec::new());
+        let contents: Vec<u8> = points.iter().flat_map(|point| point.to_bytes()).collect();
+        let name = ObjectName::of(ObjectKind::Probe, CONTENTS, &contents);
+        report.bytes += self.write_object(out, &name, &contents).await?;
         let mut notes = self.list(ObjectKind::Note, "").await?.objects;
         notes.retain(|note| note.name.label.parse().is_ok_and(|id| points.contains(&id)));
         // First, so that no point is read without its verdict.

@@ -6,8 +6,8 @@ use bytes::Bytes;
 use outrider_proto::ids::PointId;
 use tokio::io::AsyncRead;
 
-use super::StreamReport;
 use super::tar::{END_MARKER, EntryScanner, Piece};
+use super::{CONTENTS, StreamReport};
 use crate::copy::{Publication, RecordSource, Replacement};
 use crate::damage::DamageMarks;
 use crate::format::pack::{self, PackBuilder};
@@ -52,9 +52,15 @@ impl Repository {
                 if end.is_some() {
                     break;
                 }
-                let (path, fabric) = (format!("{folder}/{name}"), self.config.fabric);
-                let problem = format!("holds {path:?}, which is not an object of fabric {fabric}");
-                return Err(OffsiteError::InvalidStream { problem });
+                return Err(OffsiteError::ForeignStream {
+                    found: folder,
+                    fabric: self.config.fabric,
+                });
+            }
+            if name.label == CONTENTS {
+                named.extend(content.as_chunks().0.iter().copied().map(PointId::from_bytes));
+                // One stream may follow another.
+                end = None;
             }
             report.problems.extend(end.take().map(bad_spot));
             report.bytes += content.len() as u64;

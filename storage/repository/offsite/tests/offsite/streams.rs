@@ -46,6 +46,9 @@ async fn a_stream_carries_points_and_is_a_tar_archive() {
     }
     let short = read(&stream[..stream.len() * 3 / 4], &to).await;
     assert!(short.points == [points[0].id()] && !short.problems.is_empty(), "{short:?}");
+    let padded = [&stream[..position(&stream, b"ORP1") + 512], &[0; 4096]].concat();
+    assert_eq!(read(&padded, &to).await.damaged, [points[1].id()]);
+    assert!(read(&stream.repeat(2), &to).await.problems.is_empty());
     assert_eq!(read(&[&stream[..], &[0; 9000], b"rest"].concat(), &to).await, report);
     assert_eq!(files(dir.path(), "points").len(), 2);
 
@@ -68,6 +71,7 @@ async fn a_bad_spot_costs_only_its_own_records_and_a_sound_stream_repairs_it() {
         (data..data + 333, &[], 1),
         (data..data, &[7; 77], 1),
         (0..512, &[0; 512], 0),
+        (1024..1536, &[0; 512], 0),
         (root - 512..root + 512, &[0; 1024], 0),
     ] {
         let bad = [&stream[..spot.start], replacement, &stream[spot.end..]].concat();
