@@ -41,6 +41,8 @@ const MAX_ATTEMPTS: u32 = 8;
 /// Pauses between attempts. Together they outlast the restart of a storage node.
 const FIRST_PAUSE: Duration = Duration::from_millis(500);
 const MAX_PAUSE: Duration = Duration::from_secs(30);
+/// The epoch of an import rises with each attempt and each garbage collection.
+const MAX_SEARCHED_EPOCH: u64 = 1000;
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The calls of an import to the coordinators.
@@ -228,7 +230,7 @@ async fn store_point(
     manifest.point = parse("ImportAccess", "point_id", &access.point_id)?;
     // Each attempt has its own manifest. A GC run walks a manifest once, and may have walked that of
     // an earlier attempt while its tree was incomplete.
-    manifest.job = JobId::random();
+    manifest.job = job_of_attempt(manifest.point, access.lease_epoch);
     let record = manifest.seal(sender.to)?;
     offer(sender.store, vec![record.clone()]).await?;
     sender.sync().await?;
@@ -256,22 +258,57 @@ async fn repair(
     if access.may_read && matches!(missing_records(sender.store, listed).await, Ok(0)) {
         return Ok(());
     }
-    let mut sent = source.clone();
-    send_trees(&mut sender, &mut sent).await?;
-    if sender.from.domain() == sender.to.domain() {
-        if let Ok(record) = get_one(sender.source, listed).await {
-            sender.to.open(&record)?;
+    let point = parse("ImportAccess", "point_id", &access.point_id)?;
+    // The first import may have stored the patched chunks in the other way.
+    for keeps_patches in [access.patches, !access.patches] {
+        let mut sent = Manifest { point, ..source.clone() };
+        sender.keeps_patches = keeps_patches;
+        send_trees(&mut sender, &mut sent).await?;
+        if let Some(record) = find_manifest(&sender, access, sent, listed).await? {
             offer(sender.store, vec![record]).await?;
+            return sender.sync().await;
         }
-    } else if access.may_read
-        && let Ok(record) = get_one(sender.store, listed).await
-        && Manifest::open(sender.to, &record)?.links_mut().ne(sent.links_mut())
-    {
-        // The first import has stored the patched chunks in the other way.
-        sender.keeps_patches = !sender.keeps_patches;
-        send_trees(&mut sender, &mut source.clone()).await?;
+        if !access.may_read {
+            return Ok(());
+        }
     }
-    sender.sync().await
+    Err(ImportError::ManifestLost { point })
+}
+
+/// The manifest `listed`, if it has the trees of `sent`: from the source, the fabric, or sealed anew.
+async fn find_manifest(
+    sender: &TreeSender<'_>,
+    access: &rpc::ImportAccess,
+    mut sent: Manifest,
+    listed: ChunkId,
+) -> Result<Option<Record>, ImportError> {
+    let mut found = None;
+    if access.may_read {
+        found = match get_one(sender.store, listed).await {
+            Err(error) if error.is_lost() => None,
+            read => Some(read.map_err(|error| ImportError::Unconfirmed(error.into()))?),
+        };
+    }
+    if found.is_none() && sender.from.domain() == sender.to.domain() {
+        found = get_one(sender.source, listed).await.ok();
+    }
+    if let Some(record) = found {
+        let has_trees = Manifest::open(sender.to, &record)?.links_mut().eq(sent.links_mut());
+        return Ok(has_trees.then_some(record));
+    }
+    for epoch in 1..=MAX_SEARCHED_EPOCH {
+        sent.job = job_of_attempt(sent.point, epoch);
+        let record = sent.seal(sender.to)?;
+        if record.id() == listed {
+            return Ok(Some(record));
+        }
+    }
+    Ok(None)
+}
+
+/// The job in the manifest of an attempt. It is derived, so that a lost manifest can be made again.
+fn job_of_attempt(point: PointId, epoch: u64) -> JobId {
+    JobId::from_bytes((u128::from_be_bytes(point.to_bytes()) ^ u128::from(epoch)).to_be_bytes())
 }
 
 /// Gets receipts for all records of the point, then writes its root record.

@@ -2,11 +2,12 @@
 
 use std::path::Path;
 
+use outrider_format::segment::SegmentKind;
 use outrider_lab::{DiskSource, GuestWrite};
 use outrider_proto::rpc::imports_client::ImportsClient;
 use outrider_proto::rpc::{self, BackupKind, CommitOutcome};
 use outrider_tests::command::{cli, done, refused, text};
-use outrider_tests::corruption::corrupt_disk_chunks;
+use outrider_tests::corruption::{corrupt, corrupt_disk_chunks};
 use outrider_tests::fabric::MIB;
 use outrider_tests::restores::{copy_to, restored};
 use outrider_tests::{Fabric, Plan, eventually};
@@ -94,6 +95,10 @@ async fn another_fabric_imports_points_with_the_kit_and_continues_after_garbage_
     assert!(first > size / 8 && first + rest < size + size / 16, "{first} + {rest} of {size}");
     let again = done(&other, &import);
     assert!(sent(&again) == 0 && again["points"][0]["new"] == false, "{again}");
+
+    assert!(corrupt(&other.storage_dir(0), SegmentKind::Pages, 0) > 0);
+    assert!(sent(&done(&other, &import)) > 0, "the pages and the manifest are made again");
+    done(&other, &["storage", "verify"]);
 
     // The point needs nothing of its first fabric, and survives the loss of the coordinators.
     other.lose_coordinator(0);

@@ -73,6 +73,15 @@ pub enum ImportError {
         /// Their number.
         missing: usize,
     },
+    /// A listed point stays unreadable, because the source cannot replace its manifest.
+    #[error(
+        "it is listed as {point}, whose manifest this copy cannot replace: release and delete \
+         that point, and import it again after its removal"
+    )]
+    ManifestLost {
+        /// Its id in the fabric.
+        point: PointId,
+    },
     /// The coordinators did not accept the commit.
     #[error("{reason}")]
     NotCommitted {
