@@ -42,7 +42,8 @@ fn of_imports(state: &State) -> Option<Alarm> {
             some_names(&Vec::from_iter(vms))
         ),
         format!(
-            "restore their VMs into a group, and copy all its points to such a target with \
+            "have a group match the names of their VMs (`outrider group create NAME --match \
+             PATTERN`), restored or not, and copy all its points to such a target with \
              `outrider target policy add`; or hand each over to retention, as with `outrider \
              point release {example}`"
         ),

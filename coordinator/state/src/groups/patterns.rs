@@ -97,12 +97,15 @@ impl LazyText<'_> {
 
 impl<'v> VmProperties<'v> {
     pub(super) fn of(key: &'v VmKey, vm: &'v Vm) -> Self {
-        let host = vm.host.as_deref().unwrap_or_default();
+        Self::new(key, &vm.name, vm.host.as_deref().unwrap_or_default(), &vm.traits)
+    }
+
+    pub(super) fn new(key: &'v VmKey, name: &str, host: &'v str, traits: &'v VmTraits) -> Self {
         Self {
-            name: letters(&vm.name),
+            name: letters(name),
             host: LazyText(host, OnceCell::new()),
             realm: LazyText(&key.realm, OnceCell::new()),
-            traits: &vm.traits,
+            traits,
             labels: OnceCell::new(),
             folders: OnceCell::new(),
         }

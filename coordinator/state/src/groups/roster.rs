@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, HashMap};
 
 use outrider_proto::ids::{GroupId, VmKey};
+use outrider_proto::source::WAL_SUFFIX;
 
 use super::patterns::{MemberMatcher, VmProperties};
 use super::{Group, State};
@@ -69,10 +70,21 @@ impl<'s> MembershipIndex<'s> {
         if !is_primary(key) {
             return None;
         }
-        let looks = VmProperties::of(key, vm);
+        self.first_match(&VmProperties::of(key, vm))
+    }
+
+    /// The group whose patterns match a workload of which only recovery points are known.
+    pub(crate) fn group_by_name(&self, key: &VmKey, name: &str) -> Option<GroupId> {
+        let stream = key.base_backups().and(name.strip_suffix(WAL_SUFFIX));
+        let traits = Default::default();
+        let looks = VmProperties::new(key, stream.unwrap_or(name), "", &traits);
+        self.first_match(&looks).map(|(id, _)| id)
+    }
+
+    fn first_match(&self, looks: &VmProperties<'_>) -> Option<(GroupId, &'s Group)> {
         let first = self.starts.iter().filter_map(|(length, starts)| {
             let candidates = starts.get(looks.name.get(..*length)?)?;
-            candidates.iter().find(|position| self.rules[**position].2.takes(&looks))
+            candidates.iter().find(|position| self.rules[**position].2.takes(looks))
         });
         let (id, group, _) = self.rules[*first.min()?];
         Some((id, group))

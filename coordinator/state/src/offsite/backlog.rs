@@ -12,6 +12,7 @@ use outrider_settings::target::CopySelection;
 use super::{CopyPolicy, OffsiteCopy, Target};
 use crate::State;
 use crate::facts::BackupKind;
+use crate::groups::roster::MembershipIndex;
 use crate::points::Point;
 use crate::points::imports::job_of;
 use crate::retention::policy::{RetentionCandidate, RetentionVerdict, judge, rule_for};
@@ -43,7 +44,12 @@ impl State {
         if self.offsite.targets.is_empty() {
             return unqueued;
         }
-        let members = self.members_by_group();
+        let (mut members, roster) = (self.members_by_group(), MembershipIndex::of(self));
+        for (vm, name) in self.imported_without_instance() {
+            if let Some(group) = roster.group_by_name(vm, name) {
+                members.entry(group).or_default().push(vm.clone());
+            }
+        }
         for (&id, target) in &self.offsite.targets {
             for (name, policy) in &target.policies {
                 let Some(vms) = policy.settings.group.and_then(|id| members.get(&id)) else {
@@ -58,6 +64,14 @@ impl State {
             }
         }
         unqueued
+    }
+
+    /// The names of the workloads that came from an off-site target, and were never restored.
+    fn imported_without_instance(&self) -> BTreeMap<&VmKey, &str> {
+        let held = self.retention.holds.iter().filter(|(_, hold)| hold.former_copy.is_some());
+        let vms: BTreeSet<_> = held.filter_map(|(id, _)| Some(&self.points.get(id)?.vm)).collect();
+        let unknown = vms.into_iter().filter(|vm| !self.vms.contains_key(*vm));
+        unknown.filter_map(|vm| Some((vm, self.latest(vm)?.vm_name.as_str()))).collect()
     }
 
     /// Whether a policy has nothing more to do about a point, or has queued it.

@@ -1,7 +1,7 @@
 //! What policies ask for, and which copies they may take for their own.
 
 use super::*;
-use crate::points::imports::job_of;
+use crate::points::imports::{FormerCopy, job_of};
 
 impl Scene {
     fn unqueued(&self) -> Vec<PointId> {
@@ -190,4 +190,17 @@ fn a_hold_keeps_the_copy_before_its_point_after_an_heir_has_got_that() {
     let heir = s.w.vm(2, "hv1");
     s.inherit(&heir, &s.vm.clone());
     assert_eq!(s.expired(), [].into());
+}
+
+#[test]
+fn the_imported_history_of_a_retired_vm_is_copied_with_the_group_that_matches_its_name() {
+    let mut s = Scene::new(CopyPolicySettings::default());
+    let own = s.back_up();
+    let like = s.w.state.points.get(&own).expect("listed").clone();
+    let id = s.import(Point { vm: crate::testing::key(9), vm_name: "retired".into(), ..like });
+    s.w.state.hold_imported(id, 0, Some(FormerCopy::Mutable));
+    assert_eq!((s.unqueued().len(), s.w.state.uncopied_imports().len()), (0, 1));
+    s.edit_group(GroupEdit { patterns: Some(vec!["ret*".into()]), ..GroupEdit::default() });
+    assert_eq!(s.catch_up(), [id]);
+    assert!(s.w.state.uncopied_imports().is_empty());
 }
