@@ -131,7 +131,14 @@ impl TargetWorker {
         let home = client.open_job(without_ticket());
         let home = access.pull.is_none().then_some(&home as &dyn ReadBackend);
         // First, because an expired point may hold the last intact copy of a record.
-        let repaired = match Box::pin(repository.repair(&damaged, &expired, home)).await {
+        let mut repaired = repository.repair(&damaged, &expired, home).await;
+        if repaired.as_ref().is_ok_and(|count| *count < damaged.len() as u64)
+            && let Some(others) = self.other_copies(access).await
+        {
+            repaired =
+                Box::pin(repository.repair_from(&damaged, &expired, home, Some(others))).await;
+        }
+        let repaired = match repaired {
             Err(error) if error.is_full() => Ok(0),
             repaired => repaired,
         };

@@ -5,14 +5,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use outrider_offsite::{Bandwidth, Credentials, Repository, RepositoryId, TargetConfig};
-use outrider_proto::ids::TargetId;
+use outrider_proto::ids::{ChunkId, TargetId};
 use outrider_proto::model::parse;
 use outrider_proto::rpc;
 use outrider_proto::target::{Immutability, TargetUrl, Usage};
+use outrider_repository::{FallbackBackend, ReadBackend};
 use parking_lot::Mutex;
+use tokio::time::Instant;
 
 use super::TargetWorker;
 use super::error::TargetJobError;
+
+/// A target has a job every day. One that has had none for longer may have been removed.
+const MAX_IDLE_TIME: Duration = Duration::from_secs(25 * 3600);
 
 /// What a node remembers of a target between jobs.
 #[derive(Default)]
@@ -22,6 +27,8 @@ pub(super) struct OpenTarget {
     bucket: Mutex<Option<(rpc::TargetAccess, Arc<Repository>)>>,
     /// Each folder or disk as it was opened last, for its index.
     folders: Mutex<BTreeMap<RepositoryId, Repository>>,
+    /// How and when each of its repositories was last opened for a job.
+    opened: Mutex<BTreeMap<Vec<String>, (rpc::TargetAccess, Instant)>>,
     /// The repositories that jobs use, with the usage that was reported of each.
     counted: Mutex<Vec<(Arc<Repository>, Usage)>>,
 }
@@ -49,6 +56,10 @@ impl TargetWorker {
     ) -> Result<Arc<Repository>, TargetJobError> {
         let target = self.target(&access.target_id);
         let settings = rpc::TargetAccess { suspect_objects: Vec::new(), ..access.clone() };
+        target
+            .opened
+            .lock()
+            .insert(access.repositories.clone(), (settings.clone(), Instant::now()));
         if let Some((_, open)) =
             target.bucket.lock().as_ref().filter(|(known, _)| *known == settings)
         {
@@ -81,6 +92,40 @@ impl TargetWorker {
         let repository = Arc::new(repository);
         counted.push((Arc::clone(&repository), Usage::default()));
         Ok(repository)
+    }
+
+    /// The records of the other targets and disks that this node serves and reaches now.
+    pub(super) async fn other_copies(
+        &self,
+        own: &rpc::TargetAccess,
+    ) -> Option<Arc<dyn ReadBackend>> {
+        let mut others = BTreeMap::new();
+        for (id, target) in self.targets.lock().iter() {
+            for (repositories, (access, at)) in target.opened.lock().iter() {
+                if at.elapsed() < MAX_IDLE_TIME && access.pull == own.pull {
+                    others.insert((id.clone(), repositories.clone()), access.clone());
+                }
+            }
+        }
+        others.remove(&(own.target_id.clone(), own.repositories.clone()));
+        let mut all: Option<Arc<dyn ReadBackend>> = None;
+        for access in others.into_values() {
+            let Some(fallback) = Box::pin(self.all_records(&access)).await else { continue };
+            all = match all {
+                Some(preferred) => Some(Arc::new(FallbackBackend { preferred, fallback })),
+                None => Some(fallback),
+            };
+        }
+        all
+    }
+
+    async fn all_records(&self, access: &rpc::TargetAccess) -> Option<Arc<dyn ReadBackend>> {
+        let config = self.config(access).ok()?;
+        let repository = self.open_with(access, config).await.ok()?;
+        let reader = repository.reader(&[]).await.ok()?;
+        // This lists its packs, so that a target that is down delays a repair only once.
+        reader.have(&[ChunkId::HOLE]).await.ok()?;
+        Some(reader)
     }
 
     /// The configuration of a target, without a bandwidth limit.

@@ -425,3 +425,26 @@ async fn a_share_that_is_not_mounted_is_neither_up_to_date_nor_added_again() {
     target(&fabric, "remove nas", &[]);
     refused(&fabric, &words("add nas", &[text(&nas)]), "is empty");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_second_target_repairs_the_copy_of_a_removed_point() {
+    let fabric = Fabric::start(quick("1s")).await;
+    let point = backed_up(&fabric, 4 * MIB).await;
+    for name in ["one", "two"] {
+        target(&fabric, "add", &[name, text(&fabric.dir().join(name))]);
+        target(&fabric, "policy add --group nightly --to", &[name, name]);
+        target(&fabric, "copy --wait --timeout 2m", &[name]);
+    }
+    done(&fabric, &["point", "delete", "--last", &point.point_id]);
+    collected(&fabric).await;
+    let folder = std::fs::read_dir(fabric.dir().join("one")).unwrap().next().unwrap().unwrap();
+    let packs = folder.path().join("packs");
+    std::fs::remove_dir_all(&packs).unwrap();
+    target(&fabric, "maintain one", &[]);
+    eventually("the copy is repaired", async || {
+        let shown = cli(&fabric, &["target", "show", "one"]).stdout;
+        if packs.exists() && shown.contains("1, 0 damaged") { Ok(()) } else { Err(shown) }
+    })
+    .await;
+    assert_comes_back(&fabric, "one", &point).await;
+}

@@ -91,9 +91,10 @@ fn integrity(
             AlarmCode::CopyDamaged,
             format!("{damaged} recovery points on target {name:?} are incomplete or missing{disk}"),
             format!(
-                "those whose data the fabric or the target still has are repaired; `outrider \
-                 target points {quoted}` lists the others, and `outrider target delete`{place} \
-                 gives them up"
+                "those whose data the fabric or a target of the same storage node still has are \
+                 repaired; `outrider target points {quoted}` lists the others: bring each back \
+                 from another target with `outrider target retrieve` and run `outrider target \
+                 maintain {quoted}`, or give it up with `outrider target delete`{place}"
             ),
         ));
     }

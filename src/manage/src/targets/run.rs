@@ -58,7 +58,7 @@ pub(super) async fn copy(args: RunArgs, json: bool) -> CommandResult {
     let damaged = text::disks(&target, |disk| disk.connected && disk.damaged_points > 0);
     if checks_disks && !damaged.is_empty() {
         let hint = format!(
-            "`outrider target points {}` lists them, and `outrider target delete` gives them up.",
+            "`outrider target points {}` lists them, and `outrider status` says what to do.",
             quote(&target.name)
         );
         let what = format!("disk {damaged} has damaged recovery points that were not repaired");

@@ -1,9 +1,11 @@
 //! Rebuilds damaged points from every intact copy of their records: in the fabric, in other packs and
 //! versions, and in the damaged packs themselves. The fabric need not list the point any more.
 
+use std::sync::Arc;
+
 use outrider_process::causes::with_causes;
 use outrider_proto::ids::PointId;
-use outrider_repository::ReadBackend;
+use outrider_repository::{FallbackBackend, ReadBackend};
 
 use crate::copy::{RecordSource, Replacement};
 use crate::damage::Defect;
@@ -24,6 +26,20 @@ impl Repository {
         damaged: &[PointId],
         expired: &[PointId],
         home: Option<&dyn ReadBackend>,
+    ) -> Result<u64, OffsiteError> {
+        Box::pin(self.repair_from(damaged, expired, home, None)).await
+    }
+
+    /// Like [`Self::repair`], and takes from `elsewhere` what neither `home` nor the target has.
+    ///
+    /// # Errors
+    /// As [`Self::repair`].
+    pub async fn repair_from(
+        &self,
+        damaged: &[PointId],
+        expired: &[PointId],
+        home: Option<&dyn ReadBackend>,
+        elsewhere: Option<Arc<dyn ReadBackend>>,
     ) -> Result<u64, OffsiteError> {
         let mut points = self.list_roots().await?;
         points.retain(|it| {
@@ -47,8 +63,12 @@ impl Repository {
                 self.scan_pack(pack).await?;
             }
         }
-        let (target, mut repaired) = (PackReader::for_rewrite(self.clone()), 0);
-        let records = RecordSource { preferred: home, fallback: &target };
+        let mut target: Arc<dyn ReadBackend> = Arc::new(PackReader::for_rewrite(self.clone()));
+        if let Some(fallback) = elsewhere {
+            target = Arc::new(FallbackBackend { preferred: target, fallback });
+        }
+        let mut repaired = 0;
+        let records = RecordSource { preferred: home, fallback: &*target };
         for point in &sources {
             match Box::pin(self.copy_from(point, records, Replacement::SameSource, &|_| ())).await {
                 Ok(_) => repaired += 1,
