@@ -180,5 +180,7 @@ async fn a_guest_of_a_new_fabric_reads_and_continues_its_imported_stream() {
     new.sh(&format!("cd {:?}; outrider point import {from}", old.home.path()));
     assert_eq!(new.sh("outrider restore --vm dump --to - --agent socket"), "old");
     new.sh("outrider backup stream --name dump -- echo new");
+    new.fails("outrider verify source --vm dump", "no disks to compare");
+    new.fails(&format!("outrider host link {GUEST} --vm dump"), "no guest can run in");
     assert_eq!(new.fabric.operator.points("dump").await.len(), 2);
 }

@@ -11,6 +11,7 @@ use std::time::Instant;
 use clap::{Args, Subcommand};
 use outrider_client::Operator;
 use outrider_proto::model::vm_key;
+use outrider_proto::workload::WorkloadAction;
 use outrider_terminal::{CommandError, CommandResult, output};
 use serde::Serialize;
 
@@ -47,12 +48,19 @@ pub(super) struct Points {
 }
 
 impl Points {
-    async fn open(mut self) -> Result<(Operator, PointArgs), CommandError> {
+    /// `--all` takes the workloads whose kind has the action, if the check needs one.
+    async fn open(
+        mut self,
+        action: Option<WorkloadAction>,
+    ) -> Result<(Operator, PointArgs), CommandError> {
         let operator = self.connection.open()?;
         if self.all {
             let mut vms = BTreeSet::new();
             for point in operator.points("").await? {
-                vms.insert(vm_key("Point", point.vm.as_ref())?.to_string());
+                let vm = vm_key("Point", point.vm.as_ref())?;
+                if action.is_none_or(|action| point.content().kind(&vm).supports(action)) {
+                    vms.insert(vm.to_string());
+                }
             }
             if vms.is_empty() {
                 return Err(CommandError::new("the fabric has no recovery points to verify")

@@ -4,6 +4,7 @@
 use clap::{ArgGroup, Args};
 use outrider_client::{Operator, has_succeeded};
 use outrider_proto::rpc;
+use outrider_proto::workload::WorkloadAction;
 use outrider_terminal::CommandError;
 
 use super::{Finding, Points, stored};
@@ -53,7 +54,8 @@ pub(super) async fn source(args: Source, json: bool) -> Result<Vec<Finding>, Com
 
 /// Runs test restores.
 pub(super) async fn test(args: Test, boot: bool, json: bool) -> Result<Vec<Finding>, CommandError> {
-    let (operator, which) = args.points.open().await?;
+    let action = if boot { WorkloadAction::RestoreVm } else { WorkloadAction::TestRestore };
+    let (operator, which) = args.points.open(Some(action)).await?;
     let as_test = |which: &PointArgs| rpc::RestoresRequest {
         hosts: args.to_host.clone(),
         test: true,

@@ -17,7 +17,7 @@ pub(super) async fn run(
     content: bool,
     json: bool,
 ) -> Result<Vec<Finding>, CommandError> {
-    let (operator, which) = points.open().await?;
+    let (operator, which) = points.open(None).await?;
     let (ids, mut findings) = newest(&operator, &which, which.request()).await?;
     for point_id in ids {
         let checked = Box::pin(check(&operator, &point_id, content, json)).await;

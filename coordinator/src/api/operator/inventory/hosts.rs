@@ -14,7 +14,12 @@ impl OperatorService {
     /// Links a guest to the VM of this name or id, or to none if it is empty.
     pub(in crate::api::operator) fn link_to(&self, vm: &str) -> Result<GuestChange, Status> {
         let key = (!vm.is_empty()).then(|| self.read(|state| names::vm(state, vm)));
-        Ok(GuestChange::Link(key.transpose().map_err(named)?))
+        match key.transpose().map_err(named)? {
+            Some(key) if !key.profile().has_disks => Err(Status::invalid_argument(format!(
+                "no guest can run in {vm:?}: name a VM of `outrider vm list`"
+            ))),
+            key => Ok(GuestChange::Link(key)),
+        }
     }
 
     /// Has the VM's host start it.

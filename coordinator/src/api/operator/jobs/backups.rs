@@ -32,9 +32,16 @@ pub(crate) fn choose(
     request: &rpc::RunBackupRequest,
     now_ms: u64,
 ) -> Result<BackupSelection, Status> {
+    let compares = request.kind() == rpc::BackupKind::ConsistencyCheck;
+    let action = if compares { WorkloadAction::Compare } else { WorkloadAction::BackUp };
     match (request.vm.as_str(), request.group.as_str()) {
         (vm, "") if !vm.is_empty() => {
             let key = names::vm_at_work(state, vm).map_err(named)?;
+            if compares && !state.kind_of(&key).supports(action) {
+                return Err(Status::failed_precondition(format!(
+                    "{vm:?} has no disks to compare: use `outrider verify restore`"
+                )));
+            }
             match refuse_replica(state, &key, vm).or_else(|| hindrance(state, &key, now_ms)) {
                 Some(error) => Err(error),
                 None => Ok(BackupSelection { vms: vec![key], skipped: Vec::new() }),
@@ -48,7 +55,7 @@ pub(crate) fn choose(
             if members.iter().any(is_run) {
                 members.retain(is_run);
             }
-            members.retain(|key| state.kind_of(key).supports(WorkloadAction::BackUp));
+            members.retain(|key| state.kind_of(key).supports(action));
             if members.is_empty() {
                 return Err(status(
                     &error_code::UNKNOWN_VM,
