@@ -6,7 +6,7 @@ use outrider_tests::command::text;
 use outrider_tests::{Fabric, Plan, eventually};
 use serde_json::Value;
 
-use super::{Sites, content, holds, reaches, run};
+use super::{Sites, content, holds, reaches, refuses, run};
 
 /// Returns the id of the one VM, which has its policy and so many points, here and on the target.
 async fn assert_one_web(fabric: &Fabric, first_id: &str, points: usize) -> Value {
@@ -53,9 +53,9 @@ async fn a_vm_is_one_row_when_it_is_replaced_failed_over_failed_back_and_importe
     assert_one_web(fabric, &id, 1).await;
 
     // The second time, the point is of an earlier instance.
-    for _ in 0..2 {
-        run(fabric, "restore --vm web --overwrite --power-on --wait");
-    }
+    run(fabric, "restore --vm web --overwrite --power-on --wait");
+    refuses(fabric, "restore --vm web --overwrite --keep-guid --name twin", "exists on host alpha");
+    run(fabric, "restore --vm web --overwrite --keep-guid --power-on --wait");
     sites.assert_follows(2).await;
     let replaced = assert_one_web(fabric, &id, 2).await;
     assert_ne!(replaced, id);
@@ -66,6 +66,8 @@ async fn a_vm_is_one_row_when_it_is_replaced_failed_over_failed_back_and_importe
     let written = sites.standby_writes(3).await;
     run(fabric, "standby failback --vm web");
     assert_eq!(assert_one_web(fabric, &id, 4).await, replaced);
+    let plan = run(fabric, "restore --group gold --overwrite --dry-run").to_string();
+    assert!(!plan.contains("restored already"), "{plan}");
     sites.fabric.coordinators[0].kill();
     sites.fabric.storage[0].kill();
 

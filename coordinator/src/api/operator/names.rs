@@ -30,7 +30,10 @@ pub(crate) enum NameError {
         quote(.target)
     )]
     OffsitePoint { point: PointId, target: String },
-    #[error("VM {0:?} has no recovery point yet; make one with `outrider backup run --vm`")]
+    #[error(
+        "VM {0:?} has no recovery point yet; make one with `outrider backup run --vm`, or give it \
+         imported ones with `outrider vm inherit`"
+    )]
     NoPoints(String),
     #[error(
         "VM {name:?} has no recovery point yet; {former}, which had this name before, has: use that id instead of the name, or let the VM continue that history with `outrider vm inherit`"

@@ -104,8 +104,25 @@ pub(super) fn job(state: &State, r: rpc::RestoreRequest) -> Result<NewJob, Statu
     if r.overwrite && replace.is_empty() && vm != point.origin() && state.tracks_workloads() {
         replace = replaced(state, &vm.to_string(), &name, &host).unwrap_or_default();
     }
+    // A host can only keep the GUID in the point. It does not see that a VM with another one is the
+    // same workload, and would start a second one beside it.
+    let successor = state.vms.get(vm).filter(|current| {
+        r.keep_guid
+            && vm.guid != point.origin().guid
+            && current.gone_since_ms.is_none()
+            && state.hosts.get(&host).is_some_and(|host| host.realm == vm.realm)
+            && state.tracks_workloads()
+    });
+    if let Some(current) = successor.filter(|_| replace != vm.guid.to_string()) {
+        return Err(Status::failed_precondition(format!(
+            "VM {:?} exists on host {}: replace it there under that name with --overwrite, or \
+             restore a copy without --keep-guid",
+            current.name,
+            current.host.as_deref().unwrap_or("-")
+        )));
+    }
     let options = RestoreOptions {
-        keep_guid: r.keep_guid,
+        keep_guid: r.keep_guid && successor.is_none(),
         overwrite: r.overwrite || !replace.is_empty(),
         replace,
         // An agent that cannot run it from the point starts it at the end.

@@ -45,6 +45,7 @@ pub(crate) fn plan(
     live: &LeaderFacts,
     r: rpc::RestoreRequest,
 ) -> Result<rpc::RestorePlan, Status> {
+    let wants_guid = r.keep_guid;
     let job = super::job(state, r)?;
     let Work::Restore(restore) = job.work else {
         return Err(Status::internal("a restore is planned as another kind of job"));
@@ -63,10 +64,18 @@ pub(crate) fn plan(
     let replaced = in_the_way.filter(|_| restore.options.overwrite);
     let continues =
         |old: &VmKey| *old == job.vm && !restore.options.keep_guid && state.tracks_workloads();
-    let copy_warnings = replaced
+    let mut copy_warnings = replaced
         .filter(|(old, _)| !continues(old))
         .map(|old| copy_warnings(state, point, &restore, old))
         .unwrap_or_default();
+    // Clients show these warnings before they start a restore.
+    if wants_guid && !restore.options.keep_guid {
+        copy_warnings.push(
+            "The VM had another GUID when this point was taken, so it is replaced under a new one. \
+             It keeps its history and its policy."
+                .to_owned(),
+        );
+    }
     Ok(rpc::RestorePlan {
         point: Some(view::point(state, point)),
         remarks: [flaws::warnings(state, point), copy_warnings.clone(), remarks(point), converted]

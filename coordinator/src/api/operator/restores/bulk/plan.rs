@@ -378,7 +378,12 @@ fn done(
 /// The parameters of a job that restores a VM for good.
 fn restore_of(job: &Job) -> Option<&Restore> {
     match &job.work {
-        Work::Restore(restore) if restore.leaves_vm() => Some(restore),
+        // A failback is not a restore that an operator could be repeating.
+        Work::Restore(restore)
+            if restore.leaves_vm() && restore.options.original_manifest.is_none() =>
+        {
+            Some(restore)
+        }
         _ => None,
     }
 }
