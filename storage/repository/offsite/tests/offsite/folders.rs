@@ -271,3 +271,18 @@ async fn notes_stay_for_as_long_as_their_point() {
     repository.maintain(&[point.id()], None).await.unwrap();
     assert_eq!(repository.notes(None).await.unwrap(), []);
 }
+
+#[tokio::test]
+async fn a_lookup_goes_a_day_after_it_was_written_if_its_point_is_gone() {
+    let (_dir, mut config) = folder().await;
+    let clock = SkewedClock::install(&mut config);
+    let (repository, kept) = (open(&config).await, TestPoint::range(0..1));
+    kept.copy(&repository).await;
+    repository.add_lookup("ab", kept.id()).await;
+    repository.add_lookup("ab", TestPoint::range(1..2).id()).await;
+    repository.maintain(&[], None).await.unwrap();
+    assert_eq!(repository.look_up("ab").await.unwrap().len(), 2);
+    clock.set_ahead(25);
+    repository.maintain(&[], None).await.unwrap();
+    assert_eq!(repository.look_up("ab").await.unwrap(), [kept.id()]);
+}
