@@ -112,8 +112,10 @@ impl Bench<'_> {
         let (copied, full) = copy(&repository, &first, &records).await?;
         let (_, change) = copy(&repository, &second, &records).await?;
         let (restored, read) = self.restore(near, &first).await?;
-        // The estimate leaves out the request that confirms the lock.
-        let estimate = Usage::estimate_copy(full.sent_bytes / 100).requests() + 1;
+        // The estimate leaves out the requests that confirm the lock, and up to 16 earlier packs
+        // with their root.
+        let confirmations = 1 + full.writes.min(17);
+        let estimate = Usage::estimate_copy(full.sent_bytes / 100).requests() + confirmations;
         let mut all = vec![
             Measurement::time("plain parallel upload", plain, None),
             Measurement::time("copy", copied, None),
