@@ -281,6 +281,8 @@ async fn a_later_suspicion_reaches_the_copy_and_comes_back_with_it() {
     let other = Fabric::start(Plan::default()).await;
     let import = ["point", "import", "--from", text(&nas), "--kit", text(&kit)];
     done(&other, &import);
+    done(&fabric, &["point", "lock", &sound.point_id, "--until", "1h"]);
+    refused(&fabric, &words("delete nas", &[&sound.point_id]), "is locked by");
     done(&fabric, &["point", "hold", &sound.point_id]);
     refused(&fabric, &words("delete nas", &[&sound.point_id]), "is held by");
     fabric.lab.set_fault(Fault::new(FaultKind::HideChanges)).await.expect("in force");

@@ -35,11 +35,11 @@ impl OperatorService {
         }
         for id in &points {
             let is_intact = target.copies_of(*id).any(|(_, it, _)| !it.damaged.contains(id));
-            if let Some(hold) = self.read(|state| state.hold_of(id)).filter(|_| is_intact) {
+            let hold = self.read(|state| state.verdict(id).hold);
+            if is_intact && !hold.is_empty() {
                 let message = format!(
-                    "recovery point {id} is held by {}, and so are its copies; `outrider point \
-                     why {id}` shows the hold, which has to end first",
-                    hold.by
+                    "recovery point {id} is {hold}; its copies stay until that ends, see \
+                     `outrider point why {id}`"
                 );
                 return Err(status(&error_code::TARGET_REFUSED, message));
             }
