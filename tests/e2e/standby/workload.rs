@@ -123,3 +123,19 @@ async fn the_new_ids_of_restored_disks_end_no_exclusion_and_hold_no_point() {
     let why = run(&fabric, &format!("point why {}", first.point_id)).to_string();
     assert!(!why.contains("held by"), "{why}");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_plan_knows_what_the_current_instance_holds_and_where_it_is() {
+    let fabric = Fabric::start(Plan::default()).await;
+    fabric.vm("web", "alpha", 4 << 20).await;
+    run(&fabric, "group create gold --vm web");
+    let first = fabric.operator.backed_up("web", BackupKind::Full).await;
+    let latest = fabric.operator.backed_up("web", BackupKind::Incremental).await;
+    for (point, is_done) in [(latest, true), (first, false)] {
+        run(&fabric, &format!("restore --point {} --overwrite --wait", point.point_id));
+        let plan = run(&fabric, "restore --group gold --overwrite --dry-run").to_string();
+        assert_eq!(plan.contains("restored already"), is_done, "{plan}");
+    }
+    let plan = run(&fabric, "restore --vm web --overwrite --to-host beta --dry-run").to_string();
+    assert!(plan.contains("replaces nothing"), "{plan}");
+}

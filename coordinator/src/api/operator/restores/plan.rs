@@ -57,6 +57,9 @@ pub(crate) fn plan(
     let disk_bytes = size(point);
     let mut all = flaws::obstacles(state, point, &live.storage_outage);
     all.extend(obstacles(state, live, point, &restore, in_the_way));
+    let takes_its_place = restore.options.overwrite || restore.options.keep_guid;
+    let refusal = state.failover_refusal(&job.vm).filter(|_| takes_its_place);
+    all.extend(refusal.map(|refusal| refusal.to_string()));
     let converted = conversion(state, point, &restore).unwrap_or_else(|obstacle| {
         all.push(obstacle);
         Vec::new()
@@ -69,6 +72,17 @@ pub(crate) fn plan(
         .map(|old| copy_warnings(state, point, &restore, old))
         .unwrap_or_default();
     // Clients show these warnings before they start a restore.
+    let present = state.vms.get(&job.vm).filter(|vm| vm.gone_since_ms.is_none());
+    if let Some(host) = present.and_then(|vm| vm.host.as_ref())
+        && restore.options.overwrite
+        && replaced.is_none()
+        && *host != restore.host
+    {
+        copy_warnings.push(format!(
+            "This replaces nothing: the VM stays on host {host}, and a second one is created. Make \
+             sure that only one of them runs."
+        ));
+    }
     if wants_guid && !restore.options.keep_guid {
         copy_warnings.push(
             "The VM had another GUID when this point was taken, so it is replaced under a new one. \

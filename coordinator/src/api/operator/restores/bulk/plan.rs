@@ -353,7 +353,9 @@ fn done(
     let on_hosts = |host: &str| only.is_none_or(|only| only.iter().any(|name| name == host));
     let made = state.jobs.iter().filter(of_vm).filter(restores).filter(counts).filter(still_there);
     let made = made.filter(|job| restore_of(job).is_some_and(|r| on_hosts(&r.host)));
-    let made = made.filter(|job| !overwrite || same_point(job)).max_by_key(|job| job.created_ms);
+    let made = made
+        .max_by_key(|job| (job.number, job.created_ms))
+        .filter(|job| !overwrite || same_point(job));
     if let Some(job) = made {
         let host = restore_of(job).map(|restore| restore.host.clone()).unwrap_or_default();
         let why = "it was restored already; to do it again, restore it alone with --point";
