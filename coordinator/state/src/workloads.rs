@@ -175,6 +175,11 @@ impl Workloads {
         }
     }
 
+    /// The branches under the key of an instance, the latest first.
+    pub fn branches_of<'a>(&'a self, vm: &'a VmKey) -> impl Iterator<Item = &'a Branch> {
+        self.lineage(vm).into_iter().flat_map(|it| &it.branches).filter(move |it| it.vm == *vm)
+    }
+
     pub fn is_branch(&self, vm: &VmKey) -> bool {
         self.lineages.values().flat_map(|lineage| &lineage.branches).any(|branch| branch.vm == *vm)
     }
@@ -219,11 +224,12 @@ impl State {
     }
 
     /// A new fabric knows of a failover only from the lineage, which may be outdated. There an
-    /// original counts while it runs, so that it cannot go unprotected unnoticed.
+    /// original counts once it runs or is backed up, so that it cannot go unprotected unnoticed.
     fn has_returned(&self, former: &VmKey) -> bool {
-        let mut branches = self.workloads.lineage(former).into_iter().flat_map(|it| &it.branches);
-        let was_failed_over = branches.any(|branch| branch.vm == *former && branch.is_failed_over)
-            && self.vms.contains_key(self.workloads.current(former));
+        let current = self.vms.get(self.workloads.current(former));
+        let was_failed_over =
+            self.workloads.branches_of(former).next().is_some_and(|it| it.is_failed_over)
+                && current.is_some_and(|vm| vm.gone_since_ms.is_none());
         let counts = |vm: &Vm| !was_failed_over || vm.state == "running";
         self.vms.get(former).is_some_and(counts) && !self.is_failed_over(former)
     }

@@ -115,10 +115,26 @@ pub(crate) fn alarms(state: &State, now_ms: u64) -> Vec<Alarm> {
             it.remedy,
         ))
     };
+    // A new fabric knows a failover only from the lineage.
+    let running = |key| present(state, key).filter(|vm| vm.state == "running");
+    let imported = state.workloads.former().filter_map(|(key, current)| {
+        let is_known = state.standbys.vms.get(key).is_some_and(|it| it.failover.is_some());
+        state.workloads.branches_of(key).find(|branch| branch.is_failed_over && !is_known)?;
+        let name = &running(key).and(running(current))?.name;
+        let what = format!("VM {name:?} was failed over to {current}, but its original runs, too");
+        let next = format!(
+            "turn one of them off; to keep the original, delete the other one and run \
+             `outrider vm inherit {} --from {}`",
+            quote(key),
+            quote(current)
+        );
+        Some(Alarm::new(AlarmCode::SplitBrain, format!("vm/{key}"), what, next))
+    });
     list(state, |_| true, now_ms)
         .into_iter()
         .filter(|it| !it.problem.is_empty())
         .filter_map(alarm)
+        .chain(imported)
         .collect()
 }
 

@@ -163,9 +163,10 @@ impl State {
 
     /// The first backup of a former instance that has returned begins a branch.
     pub(crate) fn note_backup_of(&mut self, key: &VmKey, name: &str, taken_ms: u64) {
-        if self.workloads.current(key) != key && !self.workloads.is_branch(key) {
+        let is_first = self.workloads.branches_of(key).all(|branch| branch.is_failed_over);
+        if self.workloads.current(key) != key && is_first && !self.is_failed_over(key) {
             let branch = Branch::new(key, name, &[], taken_ms);
-            self.workloads.edit_branches(key, |branches| branches.push(branch));
+            self.workloads.edit_branches(key, |branches| branches.insert(0, branch));
         }
     }
 

@@ -89,7 +89,7 @@ fn what_an_operator_changes_during_a_failover_returns_with_the_failback() {
 }
 
 #[test]
-fn a_fabric_that_has_only_the_lineage_lists_a_failed_over_original_only_while_it_runs() {
+fn a_fabric_that_has_only_the_lineage_lists_a_failed_over_original_only_if_it_is_used() {
     let mut scene = Scene::new(Kind::Vm, levels::LEVEL);
     let original = scene.fail_over();
     scene.w.state.standbys.vms.clear();
@@ -97,6 +97,15 @@ fn a_fabric_that_has_only_the_lineage_lists_a_failed_over_original_only_while_it
         scene.w.state.vms[&original].state = power.into();
         assert_eq!(scene.w.state.members(scene.group).len(), rows);
     }
+
+    // Once it is in use again, it stays listed, and copies show its points under its own name.
+    scene.appear(&original, "hv1");
+    let id = scene.commit(&original);
+    let state = &mut scene.w.state;
+    state.vms[&original].state = "off".into();
+    let mut point = state.points.get(&id).expect("listed").clone();
+    state.workloads.place_point(&mut point);
+    assert_eq!((state.listed().count(), point.vm_name.as_str()), (2, "web"));
 }
 
 #[test]
