@@ -78,7 +78,8 @@ impl State {
         let had_its_name = old.is_some_and(|old| old.name == new.name)
             || last.is_some_and(|last| last.vm_name == new.name);
         let replaced_it = || self.successor(from).is_some_and(|successor| successor == *heir);
-        if heir.guid != from.guid && !had_its_name && !replaced_it() {
+        let was_it = self.workloads.current(heir) == from;
+        if heir.guid != from.guid && !was_it && !had_its_name && !replaced_it() {
             return refused(
                 "the two VMs have neither their id nor their name in common, so their recovery points are kept apart",
             );

@@ -120,6 +120,18 @@ impl State {
         self.keep_in_group(original, self.group_of(active).map(|(id, _)| id));
     }
 
+    /// An operator uses the original of a committed failover again, so it is an ordinary VM.
+    pub(crate) fn reinstate(&mut self, original: &VmKey) {
+        let failover = self.standbys.vms.get(original).and_then(|it| it.failover.as_ref());
+        if failover.is_some_and(|failover| failover.is_permanent)
+            && let Some(standby) = self.standbys.vms.remove(original)
+            && let Some(vm) = self.vms.get_mut(original)
+        {
+            vm.name = standby.name;
+            vm.paused.take_if(|pause| pause.by == PAUSED_BY);
+        }
+    }
+
     /// Closes the branch of an original that continues with the data of `active`, under a key of
     /// its own.
     pub(crate) fn set_aside(

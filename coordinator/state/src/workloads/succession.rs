@@ -15,6 +15,7 @@ use crate::{Outcome, State};
 impl State {
     /// `to` continues the workload with its whole history, and `from` leaves the list.
     pub(crate) fn succeed(&mut self, from: &VmKey, to: &VmKey, now: u64) {
+        self.reinstate(to);
         let log = from.wal_archive();
         if log != *from && (self.vms.contains_key(&log) || self.points.of(&log).next().is_some()) {
             self.succeed(&log, &to.wal_archive(), now);
@@ -91,7 +92,11 @@ impl State {
     /// A restored VM continues the workload if it has replaced the current instance, or has the
     /// name of one that no host has. Anything else is a clone.
     pub(crate) fn note_restored_vm(&mut self, id: JobId, new: &VmKey, now: u64) {
-        let Some(job) = self.jobs.get(id).filter(|_| self.tracks_workloads()) else { return };
+        if !self.tracks_workloads() {
+            return;
+        }
+        self.reinstate(new);
+        let Some(job) = self.jobs.get(id) else { return };
         let Work::Restore(restore) = &job.work else { return };
         let (key, options) = (job.vm.clone(), &restore.options);
         let Some(point) =

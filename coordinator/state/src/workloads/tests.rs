@@ -109,6 +109,19 @@ fn a_fabric_that_has_only_the_lineage_lists_a_failed_over_original_only_if_it_is
 }
 
 #[test]
+fn the_original_of_a_committed_failover_can_continue_the_workload() {
+    let mut scene = Scene::new(Kind::Vm, levels::LEVEL);
+    let original = scene.fail_over();
+    scene.w.state.standbys.vms[&original].failover.as_mut().expect("begun").is_permanent = true;
+    let from = std::mem::replace(&mut scene.vm, original.clone());
+    scene.w.apply(Change::VmGone { vm: from.clone() });
+    scene.w.apply(Change::InheritVm { vm: original.clone(), from });
+    assert_eq!(scene.w.state.failover_refusal(&original), None);
+    scene.add_standby();
+    scene.assert_whole();
+}
+
+#[test]
 fn an_upgrade_in_a_failover_joins_the_instances_that_the_earlier_release_knew() {
     let mut scene = Scene::new(Kind::Vm, levels::WORKLOADS - 1);
     scene.inherit();
