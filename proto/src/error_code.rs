@@ -90,7 +90,10 @@ codes! {
     STORAGE_EMPTY = "OUT-S-0082", Refused, "A storage node that held data has found its data folder empty.", "Mount its disk. If the disk was replaced or is lost, run `outrider storage accept-empty NODE`.";
     STORAGE_UNREACHABLE = "OUT-S-0002", Retry, "Too few storage nodes can be reached.", "Start the storage nodes named; check that UDP to their port is not blocked.";
     CHUNK_LOST = "OUT-S-0003", Broken, "No replica has a readable copy of a chunk.", "Start the storage nodes that are down; if none has it, back the VM up again and restore another point.";
-    ZERO_FILLED = "OUT-S-0720", Refused, "The VM was restored, with zeros in the place of lost data.", "`outrider job show JOB` lists the ranges. Check the file systems and databases of the guest before you use it.";
+    ZERO_FILLED = "OUT-S-0720", Refused,
+        "The VM was restored, with zeros in the place of lost data.",
+        "`outrider job show JOB` lists the ranges. Check the file systems and databases of the \
+         guest before you use it.";
     DENIED = "OUT-S-0004", Refused, "Certificate or ticket does not allow this.", "Check that the certificate was issued by this fabric for this role and host.";
     CHECKPOINT_FAILED = "OUT-N-0001", Retry, "The hypervisor could not create the checkpoint.", "Look at the reason given; check the guest's integration services and the free space of the volume.";
     CHECKPOINT_GONE = "OUT-N-0002", Retry, "The checkpoint that the job read from is gone.", "Nothing: the job starts over; what was stored is not sent again.";

@@ -7,7 +7,8 @@ use outrider_terminal::Exit;
 
 fn page() -> String {
     let mut page = String::from(
-        "# Command line\n\nGenerated from `src`; a test fails when it is out of date.\n\nStandard output is data, \
+        "# Command line\n\nGenerated from `src`; a test fails when it is out of date.\n\n\
+         Standard output is data, \
          standard error is talk. Names are any Unicode.\n\n## Exit codes\n\n| code | meaning |\n| --- | --- |\n",
     );
     for (code, meaning) in Exit::MEANINGS {

@@ -57,9 +57,12 @@ pub fn render(report: &ProtectionReport) -> String {
                 h2 { "Policies as of " (created) }
                 (table(["Group", "Schedule", "Retention", "Lock", "Off-site copies", "Test restores every", "Objectives"], &report.policies, policy))
                 h2 { "Protection in the period" }
-                (table(["Workload", "Group", "Protected", "Gaps", "Backups", "Failed", "Off-site copies", "Failed copies"], &report.vms, protection))
+                (table(["Workload", "Group", "Protected", "Gaps", "Backups", "Failed",
+                    "Off-site copies", "Failed copies"], &report.vms, protection))
                 h2 { "What could be recovered as of " (created) }
-                (table(["Workload", "Condition", "Newest point", "Newest off-site copy", "Immutable until", "Restore proven", "Missed objectives"], &report.vms, recovery))
+                (table(["Workload", "Condition", "Newest point", "Newest off-site copy",
+                    "Immutable until", "Restore proven", "Missed objectives"],
+                    &report.vms, recovery))
                 h2 { "Restores and test restores" }
                 (table(["Ended", "VM", "Kind", "Measured time", "Result"], &report.restores, restore))
                 @if let Some(changes) = &report.changes {

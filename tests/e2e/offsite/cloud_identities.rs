@@ -99,7 +99,8 @@ fn instance_key(minio: &ObjectServer, role: &str, token: &str) -> String {
     let mut curl = Command::new("curl");
     curl.args(["--disable", "--noproxy", "*", &format!("http://{}/", minio.address()), "--data"]);
     curl.arg(format!(
-        "Action=AssumeRoleWithWebIdentity&Version=2011-06-15&RoleArn={role}&WebIdentityToken={token}"
+        "Action=AssumeRoleWithWebIdentity&Version=2011-06-15&RoleArn={role}\
+         &WebIdentityToken={token}"
     ));
     let xml = String::from_utf8(curl.output().expect("curl runs").stdout).expect("text");
     let field = |name| xml.split(['<', '>']).skip_while(|it| *it != name).nth(1).expect(&xml);

@@ -14,7 +14,8 @@ pub(super) const FIRST_HEADING: &str = "## Statuses\n";
 
 pub(super) fn reference(groups: &[RouteGroup]) -> String {
     let mut page = format!(
-        "{FIRST_HEADING}\nThe rest of this page is generated from the declarations in `proto/api/src`.\n\n\
+        "{FIRST_HEADING}\nThe rest of this page is generated from the declarations in \
+         `proto/api/src`.\n\n\
          | status | meaning |\n| --- | --- |\n| 200 | Done. |\n"
     );
     for (status, _, meaning) in ERRORS {
