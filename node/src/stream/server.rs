@@ -166,7 +166,7 @@ impl StreamServer {
                     if busy.code.as_deref() == Some(error_code::BUSY.code)
                         && Instant::now() < until =>
                 {
-                    input = unread
+                    input = unread;
                 }
                 Err((failure, _)) => return Err(failure),
             }

@@ -358,7 +358,7 @@ async fn a_vm_that_is_made_is_seen_with_its_cluster_owner() {
                     seen = vm.realized && vm.disks.len() == 1;
                 }
                 InventoryEvent::OwnerChanged(vm, host) if vm == guid => {
-                    owner = host.starts_with("beta.")
+                    owner = host.starts_with("beta.");
                 }
                 _ => {}
             }

@@ -102,12 +102,12 @@ async fn dispatch(
     let actor = Actor { name, from, scope: scope.clone() };
     let needs_current_state =
         route.role.is_some() && !route.is_for_any_member && (!stale || route.needs_leader);
-    let answer = async {
+    let answer = Box::pin(async {
         if needs_current_state {
             console.operator.confirm_leadership().await?;
         }
         acting(actor, run_audited(route, call)).await
-    };
+    });
     if is_cached {
         console.cache.get_or_compute(scope, parts.uri.to_string(), answer).await
     } else {

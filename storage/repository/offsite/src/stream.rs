@@ -62,7 +62,7 @@ impl Repository {
         for note in &notes {
             match self.read_intact(note, note.original()).await? {
                 Some(content) => {
-                    report.bytes += self.write_object(out, &note.name, &content).await?
+                    report.bytes += self.write_object(out, &note.name, &content).await?;
                 }
                 None => report.problems.push(self.damaged(&note.name).to_string()),
             }

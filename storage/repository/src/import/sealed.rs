@@ -144,7 +144,7 @@ impl SealedSender<'_> {
             }
             // A refusal tells the operator more than a loss.
             Err(error) => {
-                self.failure = self.failure.take().filter(|it| !it.is_lost()).or(Some(error))
+                self.failure = self.failure.take().filter(|it| !it.is_lost()).or(Some(error));
             }
         }
         Ok(None)

@@ -164,7 +164,7 @@ impl Sites {
         match event {
             SiteEvent::Connect(disk, is_in) => disks[disk].lock().is_unplugged = !is_in,
             SiteEvent::HarmDisk(disk, object) => {
-                disks[disk].lock().suffer(BucketFault::Delete(object), now_ms)
+                disks[disk].lock().suffer(BucketFault::Delete(object), now_ms);
             }
             SiteEvent::CheckDisks => self.check_disks().await?,
             SiteEvent::InterruptPull(machine) => self.interrupt_pull(machine).await,
