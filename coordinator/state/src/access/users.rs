@@ -343,7 +343,6 @@ impl UserDirectory {
             None => {}
             Some(Some(holder)) if *holder == subject => {}
             Some(Some(holder)) if holder.is_of_directory() => {
-                self.tokens.retain(|_, token| token.created_by != name);
                 self.change(UserChange::RemoveUser { name: name.to_owned() }, now)?;
             }
             Some(_) => return Err(UserRefusal::NameHeld(name.to_owned())),
@@ -440,8 +439,12 @@ impl UserDirectory {
                 }
             }
             UserChange::RemoveUser { name } => {
-                if self.users.remove(&name).is_none() {
+                let Some(user) = self.users.remove(&name) else {
                     return Err(UserRefusal::UnknownUser(name));
+                };
+                // Without their user, nothing would end them with the account.
+                if user.subject.as_ref().is_some_and(ExternalSubject::is_of_directory) {
+                    self.tokens.retain(|_, token| token.created_by != name);
                 }
                 self.end_sessions(&name, None);
             }
@@ -595,6 +598,14 @@ mod tests {
         people.change(add("y"), HOUR).expect("the old one has ended");
         people.change(UserChange::RemoveToken { name: "grafana".into() }, HOUR).expect("there");
         assert!(people.tokens.is_empty());
+
+        let issuer = ExternalSubject::DIRECTORY_PREFIX.to_owned();
+        let subject = ExternalSubject { issuer, id: "1".into() };
+        let mut people = UserDirectory::default();
+        people.set_directory_user("ann", subject, UserRole::Admin, 0).expect("new");
+        people.change(add("z"), 0).expect("new");
+        people.change(UserChange::RemoveUser { name: "ann".into() }, 1).expect("known");
+        assert!(people.tokens.is_empty(), "those of a domain account end with its user");
     }
 
     #[test]
