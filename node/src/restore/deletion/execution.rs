@@ -37,7 +37,7 @@ impl VmRestore<'_> {
             if self.inputs().starts_vm() {
                 "was started"
             } else {
-                "is off: start it when it is needed"
+                "was not started by the restore"
             }
         ));
         if let Err(error) = self.record_successors(made).await {

@@ -9,7 +9,7 @@ use outrider_proto::shell::quote;
 use outrider_state::State;
 use outrider_state::facts::Consistency;
 use outrider_state::inventory::vms::Vm;
-use outrider_state::jobs::{Job, JobEnd, JobStage, Restore, Work};
+use outrider_state::jobs::{Job, JobEnd, JobStage, Restore, RestoreKind, Work};
 use outrider_state::points::Point;
 use tonic::Status;
 
@@ -72,9 +72,12 @@ pub(crate) fn plan(
         .map(|old| copy_warnings(state, point, &restore, old))
         .unwrap_or_default();
     // Clients show these warnings before they start a restore.
+    let starts_namesake = matches!(restore.kind, RestoreKind::Vm)
+        && restore.options.power_on
+        && restore.name == point.vm_name;
     let present = state.vms.get(&job.vm).filter(|vm| vm.gone_since_ms.is_none());
     if let Some(host) = present.and_then(|vm| vm.host.as_ref())
-        && restore.options.overwrite
+        && (restore.options.overwrite || starts_namesake)
         && replaced.is_none()
         && *host != restore.host
     {
