@@ -201,7 +201,7 @@ async fn listing_a_terabyte_moves_kilobytes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cached_chunk_does_not_hide_a_lost_patch_with_the_same_content() {
+async fn a_whole_chunk_stands_in_for_a_lost_patch_with_the_same_content() {
     let open_job = storage();
     let (store, content) = (open_job(), noise(1, CHUNK as usize));
     let id = put(&store, Kind::Data, &[], &content).await;
@@ -217,6 +217,7 @@ async fn a_cached_chunk_does_not_hide_a_lost_patch_with_the_same_content() {
         let mut sector = [0; 512];
         disk.read_at(512, &mut sector).expect("the whole chunk");
         assert_eq!(sector, content[512..1024]);
-        disk.read_at(CHUNK.into(), &mut sector).expect_err("its records are lost");
+        disk.read_at(CHUNK.into(), &mut sector).expect("it is stored whole, too");
+        assert_eq!(sector, content[..512]);
     });
 }
