@@ -230,6 +230,7 @@ int fdatasync(int fd) {
     char link[64], path[4096] = {0};
     snprintf(link, sizeof link, "/proc/self/fd/%d", fd);
     if (readlink(link, path, sizeof path - 1) > 0 && strstr(path, "/segments/")
+        && !strstr(path, "(deleted)") /* the file of the health probe */
         && unlink(getenv("NO_SPACE")) == 0) {
         errno = ENOSPC;
         return -1;
