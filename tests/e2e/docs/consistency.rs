@@ -85,20 +85,18 @@ fn links_between_documents_lead_somewhere() {
     }
 }
 
-/// The README's table links to every page.
 #[test]
-fn the_readme_lists_every_page() {
-    let readme = std::fs::read_to_string(root().join("README.md")).expect("README.md is readable");
+fn the_index_lists_every_page() {
+    let docs = root().join("docs");
+    let index = std::fs::read_to_string(docs.join("README.md")).expect("the index is readable");
     let mut pages = Vec::new();
-    collect(&root().join("docs"), &mut pages);
+    collect(&docs, &mut pages);
     let missing: Vec<String> = pages
         .iter()
-        .map(|page| {
-            page.strip_prefix(root()).expect("below the root").to_string_lossy().replace('\\', "/")
-        })
-        .filter(|page| !readme.contains(&format!("]({page}")))
+        .map(|page| page.strip_prefix(&docs).expect("a page").to_string_lossy().replace('\\', "/"))
+        .filter(|page| page != "README.md" && !index.contains(&format!("]({page}")))
         .collect();
-    assert!(missing.is_empty(), "the README's table of pages lacks {missing:?}");
+    assert!(missing.is_empty(), "docs/README.md lacks {missing:?}");
 }
 
 /// The README and all pages of the manual.
