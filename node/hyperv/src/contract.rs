@@ -228,47 +228,12 @@ mod tests {
         out.extend(ASSUMPTIONS.iter().map(row));
         out += "\n### Open questions that need a guest system\n\n| name | assumption | by hand |\n| --- | --- | --- |\n";
         out.extend(MANUAL_ASSUMPTIONS.iter().map(row));
-        for (namespace, title) in
-            [(NS_VIRTUALIZATION, "Hyper-V"), (NS_CLUSTER, "failover cluster"), (NS_CIM, "Windows")]
-        {
-            out += &format!(
-                "\n### Classes of `{namespace}` ({title})\n\n| class | needed | properties | remarks | compared with |\n| --- | --- | --- | --- | --- |\n"
-            );
-            for c in CLASSES.iter().filter(|c| c.namespace == namespace) {
-                let need = match c.need {
-                    Always => "always",
-                    Clustered => "in a cluster",
-                    Optional => "no",
-                };
-                let kind = |k: ValueKind| match k {
-                    Text => "text",
-                    Number => "number",
-                    Boolean => "boolean",
-                    List => "array",
-                    Embedded => "object",
-                };
-                let properties: Vec<String> =
-                    c.properties.iter().map(|(n, k)| format!("{n} ({})", kind(*k))).collect();
-                out += &format!(
-                    "| `{}` | {need} | {} | {} | {} |\n",
-                    c.name,
-                    properties.join(", "),
-                    c.remark,
-                    c.source
-                );
-            }
+        out += "\n### Unconfirmed details of methods\n\n";
+        for method in METHODS.iter().filter(|method| !method.unsure.is_empty()) {
+            out += &format!("- `{}`: {}\n", method.name, method.unsure);
         }
-        out += "\n### Methods\n\n| method | arguments | answer | never seen | compared with |\n| --- | --- | --- | --- | --- |\n";
-        for m in METHODS {
-            out += &format!(
-                "| `{}.{}` | {} | {} | {} | {} |\n",
-                m.class, m.name, m.arguments, m.answer, m.unsure, m.source
-            );
-        }
-        out += "\n### Sources\n\n| letter | source |\n| --- | --- |\n";
-        for (letter, source) in SOURCES {
-            out += &format!("| {letter} | {source} |\n");
-        }
+        out += "\n### Sources\n\n";
+        out.extend(SOURCES.iter().map(|(_, source)| format!("- {source}\n")));
         out
     }
 
@@ -299,12 +264,17 @@ mod tests {
     /// `docs/reference/hyperv-errors.md`, in the same way.
     #[test]
     fn the_document_of_codes_is_up_to_date() {
-        use crate::codes::{ALL, CodeOrigin};
+        use crate::codes::{ALL, CodeOrigin, KnownCode, Reaction};
         let mut page = String::from(
             "# Codes of Hyper-V, guests, cluster and WMI\n\nGenerated from `node/hyperv/src/codes.rs`; a test fails \
              when it is out of date. Outrider's own codes are in [errors](errors.md). A job that failed says 32768 and names \
              the cause in its text only: a code that stands there is looked up here, too.\n",
         );
+        page += "\nThe last column says what Outrider does:\n\n";
+        let mut reactions: Vec<Reaction> = ALL.iter().map(|known| known.next).collect();
+        reactions.sort_by_key(|reaction| *reaction as u8);
+        reactions.dedup();
+        page.extend(reactions.iter().map(|next| format!("- {next:?}: {}\n", next.as_str())));
         let parts = [
             (CodeOrigin::Method, "Return values of methods, error codes of jobs"),
             (CodeOrigin::Windows, "Windows"),
@@ -315,18 +285,20 @@ mod tests {
         ];
         for (origin, title) in parts {
             page += &format!(
-                "\n## {title}\n\n| code | meaning | usual cause | what to do | what Outrider does |\n| --- | --- | --- | --- | --- |\n"
+                "\n## {title}\n\n| code and meaning | usual cause | what to do | reaction |\n\
+                 | --- | --- | --- | --- |\n"
             );
-            for k in ALL.iter().filter(|k| k.origin == origin) {
-                let code =
-                    if k.code > 0xFFFF { format!("0x{:08X}", k.code) } else { k.code.to_string() };
-                page += &format!(
-                    "| `{code}` | {} | {} | {} | {} |\n",
-                    k.meaning,
-                    k.cause,
-                    k.remedy,
-                    k.next.as_str()
-                );
+            let advice = |known: &KnownCode| (known.cause, known.remedy, known.next);
+            let name = |known: &KnownCode| match known.code {
+                0..=0xFFFF => format!("`{}` {}", known.code, known.meaning),
+                _ => format!("`0x{:08X}` {}", known.code, known.meaning),
+            };
+            // Codes with the same advice share a row.
+            let mut rest: Vec<_> = ALL.iter().filter(|known| known.origin == origin).collect();
+            while let Some(row @ (cause, remedy, next)) = rest.first().copied().map(advice) {
+                let same = rest.extract_if(.., |known| advice(known) == row);
+                let names = same.map(name).collect::<Vec<_>>().join("; ");
+                page += &format!("| {names} | {cause} | {remedy} | {next:?} |\n");
             }
         }
         let path = std::path::Path::new(env!("CARGO_MANIFEST_DIR"))
