@@ -316,6 +316,14 @@ impl ChunkSession for MemorySession {
             .collect())
     }
 
+    async fn verify_local(
+        &self,
+        _layout_epoch: LayoutEpoch,
+        ids: Vec<ChunkId>,
+    ) -> Result<Vec<Presence>, TransportError> {
+        self.have_local(ids).await
+    }
+
     async fn get(&self, ids: Vec<ChunkId>) -> Result<Vec<Option<Record>>, TransportError> {
         let nodes = self.nodes()?;
         Ok(ids.iter().map(|id| nodes[self.index].durable.get(id).cloned()).collect())

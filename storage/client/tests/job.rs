@@ -296,3 +296,20 @@ async fn a_listing_needs_no_more_nodes_than_a_write_and_says_if_it_may_lack_reco
     let listed = store.list_named(Space::Journal, &[7; 16]).await.expect("listed");
     assert_eq!((listed.records.len(), listed.is_complete), (1, false));
 }
+
+#[tokio::test]
+async fn a_node_that_fails_does_not_vouch_for_its_records() {
+    let (fixture, store) = fixture(3, 3, 2);
+    let ids = put_all(&store, 0..100).await;
+    store.barrier().await.expect("durable");
+    let nodes = fixture.tier.layout().nodes;
+    for node in &nodes {
+        for id in &ids[..50] {
+            fixture.tier.lose(&node.name, *id);
+        }
+    }
+    for node in &nodes[..2] {
+        fixture.tier.stop(&node.name);
+        assert_eq!(store.unreadable(&ids).await, ids[..50].iter().copied().collect());
+    }
+}

@@ -16,6 +16,7 @@ use outrider_proto::layout::Layout;
 use outrider_proto::record::Record;
 use outrider_proto::seal::Sealer;
 
+use crate::TransportError;
 use crate::error::ClientError;
 
 use super::JobStore;
@@ -57,7 +58,7 @@ impl JobStore {
     /// prepared. Failures are left to the requests that follow.
     pub async fn read_ahead(&self, ids: &[ChunkId]) {
         let announced =
-            self.by_first_node(ids).await.into_iter().map(|(session, ids)| async move {
+            self.by_first_node(ids, &[]).await.into_iter().map(|(session, ids)| async move {
                 let request = session.link().read_ahead(ids);
                 if let Err(error) = self.inner.health.measure(session.node(), 1, request).await {
                     tracing::debug!(%error, node = session.node(), "records were not read ahead");
@@ -66,40 +67,65 @@ impl JobStore {
         join_all(announced).await;
     }
 
-    /// The fingerprints of up to one leaf page of chunks. It lacks those of a node that fails.
+    /// The fingerprints of up to one leaf page of chunks. It lacks those whose nodes all fail.
     pub async fn fingerprints(&self, ids: &[ChunkId]) -> HashMap<ChunkId, Bytes> {
-        let asked = self.by_first_node(ids).await.into_iter().map(|(session, ids)| async move {
-            let request = session.link().fingerprints(ids.clone());
-            let answer = self.inner.health.measure(session.node(), ids.len(), request).await;
-            let answer = answer.inspect_err(
-                |error| tracing::debug!(%error, node = session.node(), "no fingerprints"),
-            );
-            ids.into_iter().zip(answer.unwrap_or_default())
-        });
-        join_all(asked).await.into_iter().flatten().collect()
+        self.ask_one_replica(ids, |node, ids| async move { node.link().fingerprints(ids).await })
+            .await
     }
 
-    /// The records that the first of their replicas cannot read from its disk. It lacks those of a
-    /// node that fails, or that runs release 0.3.
+    /// The records that the first of their replicas to answer cannot read from its disk. It lacks
+    /// those of a node that runs release 0.3.
     pub async fn unreadable(&self, ids: &[ChunkId]) -> HashSet<ChunkId> {
         let Ok(epoch) = self.inner.layout().map(|it| it.epoch) else { return HashSet::new() };
-        let asked = self.by_first_node(ids).await.into_iter().map(|(session, ids)| async move {
-            let request = session.link().verify_local(epoch, ids.clone());
-            let answer = self.inner.health.measure(session.node(), ids.len(), request).await;
-            let answer = answer
-                .inspect_err(|error| tracing::debug!(%error, node = session.node(), "unverified"));
-            ids.into_iter().zip(answer.unwrap_or_default())
+        let answers = self.ask_one_replica(ids, |node, ids| async move {
+            node.link().verify_local(epoch, ids).await
         });
-        let answers = join_all(asked).await.into_iter().flatten();
-        answers.filter_map(|(id, answer)| (answer == Presence::No).then_some(id)).collect()
+        answers.await.into_iter().filter(|(_, it)| *it == Presence::No).map(|(id, _)| id).collect()
+    }
+
+    /// Asks about each record where a read would go, and the next replica if that node fails.
+    async fn ask_one_replica<T, F>(
+        &self,
+        ids: &[ChunkId],
+        ask: impl Fn(Arc<NodeSession>, Vec<ChunkId>) -> F,
+    ) -> HashMap<ChunkId, T>
+    where
+        F: Future<Output = Result<Vec<T>, TransportError>>,
+    {
+        let (mut answers, mut failed, mut open) = (HashMap::new(), Vec::new(), ids.to_vec());
+        while !open.is_empty() {
+            let batch = Vec::from_iter(open.drain(..open.len().min(MAX_IDS)));
+            let mut requests = Vec::new();
+            for (session, ids) in self.by_first_node(&batch, &failed).await {
+                let (node, request) = (session.node().to_owned(), ask(session, ids.clone()));
+                requests.push(async move {
+                    (self.inner.health.measure(&node, ids.len(), request).await, node, ids)
+                });
+            }
+            for (answer, node, ids) in join_all(requests).await {
+                match answer {
+                    Ok(answer) => answers.extend(ids.into_iter().zip(answer)),
+                    Err(error) => {
+                        tracing::debug!(%error, node, "another replica is asked");
+                        failed.push(node);
+                        open.extend(ids);
+                    }
+                }
+            }
+        }
+        answers
     }
 
     /// Groups ids by the node that a read asks first, without those whose nodes are all down.
-    async fn by_first_node(&self, ids: &[ChunkId]) -> Vec<(Arc<NodeSession>, Vec<ChunkId>)> {
+    async fn by_first_node(
+        &self,
+        ids: &[ChunkId],
+        failed: &[String],
+    ) -> Vec<(Arc<NodeSession>, Vec<ChunkId>)> {
         let Ok(layout) = self.inner.layout() else { return Vec::new() };
         let mut by_pg: BTreeMap<PgId, Option<Arc<NodeSession>>> = BTreeMap::new();
         let mut by_node: BTreeMap<String, (Arc<NodeSession>, Vec<ChunkId>)> = BTreeMap::new();
-        let mut tried = Vec::new();
+        let mut tried = failed.to_vec();
         for id in ids.iter().take(MAX_IDS) {
             let Some(pg) = layout.pg_of(id) else { break };
             let session = match by_pg.entry(pg) {
