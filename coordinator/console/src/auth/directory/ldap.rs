@@ -186,8 +186,8 @@ impl<'c> Connection<'c> {
             text(Some(entry), name)?.parse::<u64>().map_err(|_| DirectoryError::Unreadable(name))
         };
         let unix_ms = |name| {
-            let ticks = number(name).ok().filter(|ticks| *ticks != 0)?;
-            Some((ticks / 10_000).saturating_sub(EPOCH_OFFSET_MS))
+            let millis = |ticks: u64| (ticks / 10_000).saturating_sub(EPOCH_OFFSET_MS);
+            number(name).map(|ticks| (ticks != 0).then(|| millis(ticks)))
         };
         let sid = values(Some(entry), "objectSid").pop();
         Ok(Some(Account {
@@ -196,10 +196,10 @@ impl<'c> Connection<'c> {
                 issuer: format!("{}{}", ExternalSubject::DIRECTORY_PREFIX, self.base),
                 id: hex::encode(sid.ok_or(DirectoryError::Unreadable("objectSid"))?),
             },
-            password_ms: unix_ms("pwdLastSet").unwrap_or(0),
+            password_ms: unix_ms("pwdLastSet")?.unwrap_or(0),
             distinguished_name: entry.dn.clone(),
             is_disabled: number("userAccountControl")? & ACCOUNT_DISABLED != 0,
-            expires_ms: unix_ms("accountExpires"),
+            expires_ms: unix_ms("accountExpires")?,
         }))
     }
 }
