@@ -187,6 +187,14 @@ mod tests {
     }
 
     #[test]
+    fn a_cached_chunk_does_not_hide_a_lost_patch_with_the_same_content() {
+        let cache = ChunkCache::new(100);
+        cache.get(&[id(1)], |missing| Ok::<_, ()>(content(missing))).expect("there");
+        let patch = Some(outrider_proto::page::Patch { base: id(2).id, blocks: id(3).id });
+        cache.get(&[ChunkRef { patch, ..id(1) }], |_| Err(())).expect_err("it is fetched");
+    }
+
+    #[test]
     fn many_threads_fetch_a_piece_once_and_a_failure_leaves_nothing_behind() {
         let cache = ChunkCache::new(1 << 20);
         cache.get(&[id(1)], |_| Err::<Vec<SharedBytes>, _>(())).expect_err("it failed");

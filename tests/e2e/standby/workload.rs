@@ -136,6 +136,8 @@ async fn a_plan_knows_what_the_current_instance_holds_and_where_it_is() {
         let plan = run(&fabric, "restore --group gold --overwrite --dry-run").to_string();
         assert_eq!(plan.contains("restored already"), is_done, "{plan}");
     }
-    let plan = run(&fabric, "restore --vm web --overwrite --to-host beta --dry-run").to_string();
-    assert!(plan.contains("replaces nothing"), "{plan}");
+    for option in ["--overwrite", "--power-on"] {
+        let plan = run(&fabric, &format!("restore --vm web {option} --to-host beta --dry-run"));
+        assert!(plan.to_string().contains("replaces nothing"), "{plan}");
+    }
 }
