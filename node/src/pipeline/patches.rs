@@ -14,6 +14,9 @@ use tokio::sync::Mutex;
 use super::leaf::{ReadChunk, id_of};
 use super::{LeafKey, Pipeline, PipelineError, TreeReader, TreeRoot};
 
+/// Up to this part of its chunk, as a divisor, a patch never leads to a new base.
+const SMALL_PATCH_DIVISOR: usize = 8;
+
 pub(super) struct PatchedTree {
     reader: Mutex<TreeReader>,
     is_parent: bool,
@@ -90,8 +93,23 @@ impl Pipeline {
             patches.collect::<Vec<_>>()
         };
         for (at, patch, blocks) in self.pool.run_in_background(compare).await? {
+            let id = chunks[at].id;
+            let replaces_patch = earlier[at].patch.is_some() && earlier[at].id != id;
+            if replaces_patch && is_due_for_new_base(id, blocks.len(), self.chunk_size as usize) {
+                continue;
+            }
             (chunks[at].patch, read[at]) = (Some(patch), Some((patch.blocks, blocks.into())));
         }
         Ok(chunks)
     }
+}
+
+/// Each patch repeats the changes of those before it, so a new base pays once they have cost about a
+/// chunk together. A chance in proportion to each patch's cost gives that on average. It needs no
+/// stored sum, and spreads the new bases over many backups. The id is the random number, so every
+/// attempt decides alike.
+fn is_due_for_new_base(id: ChunkId, patch_len: usize, chunk_len: usize) -> bool {
+    let count = chunk_len / BLOCK_LEN;
+    let random = usize::from(u16::from_le_bytes([id.0[30], id.0[31]])) % count;
+    count / SMALL_PATCH_DIVISOR + random < patch_len / BLOCK_LEN
 }

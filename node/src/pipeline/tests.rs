@@ -102,7 +102,7 @@ fn bounded(
         lease(),
         Arc::new(JobCounters::default()),
         bounds,
-        CHUNK,
+        plan.chunk_size(),
         vec![DiskJob { source, plan }],
     )
 }

@@ -1,4 +1,5 @@
-use outrider_proto::page::ChunkRef;
+use outrider_proto::page::{ChunkRef, records_of};
+use outrider_repository::ReadBackend;
 
 use super::*;
 
@@ -35,10 +36,13 @@ async fn patches_refer_to_one_base_until_half_of_it_has_changed_whatever_trackin
     let (store, mut bytes) = (MemoryStore::new(), noise(1, SIZE));
     let mut root = full(&store, &bytes).await;
     let base = first_chunk(&store, root).await.id;
+    let first = root;
     for day in 1..=9 {
+        // A larger patch that follows another one may become a new base.
+        let earlier = if day <= 2 { root } else { first };
         bytes[day * 4096] ^= 1;
         let stats;
-        (root, stats) = patched(&store, &bytes, root, Some(RangeSet::single(0, 1))).await;
+        (root, stats) = patched(&store, &bytes, earlier, Some(RangeSet::single(0, 1))).await;
         let patch = first_chunk(&store, root).await.patch;
         assert_eq!(patch.map(|it| it.base), (day <= 8).then_some(base));
         let saved = if day <= 8 { CHUNK as usize - day * 4096 - 2 } else { 0 };
@@ -83,4 +87,30 @@ async fn an_earlier_tree_of_another_size_or_without_its_pages_is_harmless() {
     assert!(patched(&store, &bytes, first, None).await.1.patch_saved_bytes > 0);
     store.forget(|it| it.id() == first.id);
     assert_eq!(patched(&store, &bytes, first, None).await.1.patch_saved_bytes, 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn sixty_backups_with_scattered_change_stay_cheap_to_store_and_to_read() {
+    const DEFAULT_CHUNK: u32 = 256 << 10;
+    const DISK: u64 = 16 << 20;
+    let (store, mut bytes) = (MemoryStore::new(), noise(1, DISK as usize));
+    let (mut root, mut sent) = (None, Vec::new());
+    for day in 0..=60 {
+        // One block in a hundred.
+        for random in noise(day + 2, 2 * 41).as_chunks().0 {
+            bytes[usize::from(u16::from_le_bytes(*random)) % 4096 * 4096 + day as usize] ^= 1;
+        }
+        let plan = DiskPlan::full(DISK, DEFAULT_CHUNK, &RangeSet::single(0, DISK));
+        let pipeline = pipeline(&store, &MemoryDisk::new(bytes.clone()), plan)
+            .with_patches(root.map(|root| (0, root)));
+        root = Some(pipeline.capture().await.unwrap()[0]);
+        sent.push(pipeline.stats().snapshot().sent_bytes);
+    }
+    let TreeRoot { id, level } = root.unwrap();
+    let chunks = TreeReader::new(Arc::new(store.clone()), sealer(), id, level).chunks(0, 64).await;
+    let records = store.get(&records_of(&chunks.unwrap())).await.unwrap();
+    let read: u64 = records.iter().map(|it| it.bytes().len() as u64).sum();
+    let [stored, read] = [sent.iter().sum(), read].map(|bytes| bytes * 100 / sent[0]);
+    println!("of the first backup: {stored}% stored, {read}% read by a restore");
+    assert!(stored <= 700 && read <= 120);
 }
