@@ -84,8 +84,9 @@ impl TargetWorker {
 
     async fn run(self: Arc<Self>, job: rpc::TargetJob, reporter: JobReporter) {
         let access = job.target.unwrap_or_default();
-        let work =
-            AssertUnwindSafe(Box::pin(self.work(&access, job.work, &reporter))).catch_unwind();
+        let newest = job.newest_point.parse().ok();
+        let work = AssertUnwindSafe(Box::pin(self.work(&access, job.work, newest, &reporter)))
+            .catch_unwind();
         let progress = async {
             loop {
                 tokio::time::sleep(PROGRESS_INTERVAL).await;

@@ -62,6 +62,8 @@ struct TargetWorker {
     presence: Presence,
     /// The result of the last search for a disk.
     was_found: bool,
+    /// An operator waits for a [`JobKind::Check`].
+    is_check_due: bool,
     /// The operators' open requests that a disk has met.
     met_requests: BTreeSet<JobKind>,
     /// The kinds of jobs that have succeeded since the last failure.
@@ -84,13 +86,13 @@ struct TargetWorker {
     is_recording: bool,
 }
 
-/// What is known of a disk. A folder is `Unknown` or `Ready`, and a bucket always `Ready`.
+/// What is known of a repository. Only a disk can be `Absent`, and a bucket is never `Unknown`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Presence {
     /// It was not searched for since the operators' last request.
     Unknown,
     Absent,
-    /// It may have changed while it was away.
+    /// It was away, or a job has found it changed.
     Unsurveyed,
     Ready,
 }
@@ -98,6 +100,8 @@ enum Presence {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum JobKind {
     Connect,
+    /// Asks for the newest root and note, and for the packs that copies have only sampled.
+    Check,
     /// Stores the fabric's settings, and renews their lock.
     Settings,
     /// Stores the verdicts that have changed since their points were copied.
@@ -224,7 +228,7 @@ impl OffsiteController {
         let (session, job) = (choose_node(id, settings, sessions)?, cx.ids.job());
         self.probes.insert(job, (cx.now.monotonic, None));
         let work = target_job::Work::Probe(work);
-        Ok((job, start(session, job, access(id, settings, repositories, cx), work)))
+        Ok((job, start(session, job, access(id, settings, repositories, cx), work, None)))
     }
 
     pub(crate) fn probe_outcome(&self, job: JobId) -> Option<rpc::TargetJobOutcome> {
@@ -242,6 +246,13 @@ impl OffsiteController {
             worker.failures.clear();
             worker.jobs.values_mut().for_each(|job| job.meets_request = false);
             worker.copies_resume = Duration::ZERO;
+        }
+    }
+
+    /// Has a target checked once nothing is due. A disk is surveyed instead.
+    pub(crate) fn check(&mut self, id: TargetId) {
+        for (_, worker) in self.workers.iter_mut().filter(|((target, _), _)| *target == id) {
+            worker.is_check_due = !worker.settings.has_disks();
         }
     }
 
@@ -270,6 +281,7 @@ impl TargetWorker {
             rate: None,
             repository,
             was_found: false,
+            is_check_due: false,
             met_requests: BTreeSet::new(),
             proven: BTreeSet::new(),
             jobs: BTreeMap::new(),
@@ -359,8 +371,14 @@ fn start(
     job: JobId,
     target: rpc::TargetAccess,
     work: target_job::Work,
+    newest_point: Option<&PointId>,
 ) -> Action {
-    let job = rpc::TargetJob { job_id: job.to_string(), target: Some(target), work: Some(work) };
+    let job = rpc::TargetJob {
+        job_id: job.to_string(),
+        target: Some(target),
+        work: Some(work),
+        newest_point: newest_point.map(ToString::to_string).unwrap_or_default(),
+    };
     order(node, target_order::What::Start(Box::new(job)))
 }
 

@@ -28,6 +28,7 @@ impl TargetWorker {
         &self,
         access: &rpc::TargetAccess,
         work: Option<Work>,
+        newest: Option<PointId>,
         reporter: &JobReporter,
     ) -> Result<TargetJobOutcome, TargetJobError> {
         let done = TargetJobOutcome::default();
@@ -40,14 +41,20 @@ impl TargetWorker {
                 }
                 repository.save_notes(&work.notes).await?;
                 reporter.notes(&work.notes).await;
+                if work.confirms {
+                    repository.check_newest(newest, work.newest_note).await?;
+                    Box::pin(repository.confirm_sampled()).await?;
+                }
                 let identity = repository.identity();
                 Ok(TargetJobOutcome {
+                    needs_maintenance: work.confirms && repository.needs_survey(),
                     repository: identity.map(|id| id.to_string()).unwrap_or_default(),
                     ..done
                 })
             }
             Work::Copy(point) => {
                 let (repository, client) = (self.open(access).await?, self.client()?);
+                repository.check_newest(newest, None).await?;
                 let home = client.open_job(without_ticket());
                 let copied = copy(&repository, point, &home, reporter).await;
                 if let Ok(stored) = &copied {
@@ -69,6 +76,7 @@ impl TargetWorker {
                 let source = access.pull.as_ref().ok_or(TargetJobError::UnknownWork)?;
                 let repository = self.open(access).await?;
                 let source = self.environment.source(source)?;
+                repository.check_newest(newest, None).await?;
                 let pulled = pull::pull(&*source, &work, &repository, reporter).await;
                 Ok(outcome_of_copies(&repository, pulled))
             }

@@ -227,6 +227,11 @@ impl Controllers {
         self.offsite.retry(target);
     }
 
+    /// Has a target confirm its latest copies.
+    pub fn check_target(&mut self, target: TargetId) {
+        self.offsite.check(target);
+    }
+
     /// Records that an operator wants a garbage collection now, or confirms a large one.
     pub fn request_gc(&mut self, run: bool, confirm: bool) {
         self.gc.request(run, confirm);

@@ -49,7 +49,11 @@ impl RunningJob {
             JobKind::Retrieval(_) | JobKind::Repair(_) => StorageJobKind::Retrieval,
             JobKind::Maintenance => StorageJobKind::Maintenance,
             JobKind::Verification => StorageJobKind::Verification,
-            JobKind::Connect | JobKind::Pull | JobKind::Settings | JobKind::Notes => return None,
+            JobKind::Connect
+            | JobKind::Check
+            | JobKind::Pull
+            | JobKind::Settings
+            | JobKind::Notes => return None,
         };
         let (copy, now_ms) = (self.subject(target), cx.now.unix_ms);
         let job = cx.state.job_log.running().get(&id).cloned().unwrap_or_else(|| StorageJob {
@@ -110,9 +114,11 @@ impl RunningJob {
             JobKind::Copy(_) if target.settings.has_disks() => {
                 Ok(format!("on disk {:?}", target.disk_label(&self.repository)))
             }
-            JobKind::Copy(_) | JobKind::Connect | JobKind::Settings | JobKind::Notes => {
-                Ok(String::new())
-            }
+            JobKind::Copy(_)
+            | JobKind::Connect
+            | JobKind::Check
+            | JobKind::Settings
+            | JobKind::Notes => Ok(String::new()),
         }
     }
 }

@@ -77,7 +77,13 @@ impl TargetWorker {
                 return self.disk_searched(target, outcome, cx);
             }
             (JobKind::Connect, _) if job.meets_request && !failed => {
-                self.presence = Presence::Ready;
+                if !self.is_connected() {
+                    self.presence = Presence::Ready;
+                }
+                Vec::new()
+            }
+            (JobKind::Check, _) => {
+                self.is_check_due &= failed || !job.meets_request;
                 Vec::new()
             }
             (JobKind::Retrieval(point), _) => {
@@ -133,6 +139,9 @@ impl TargetWorker {
             let running = self.jobs.values_mut().filter(|job| job.kind == JobKind::Maintenance);
             running.for_each(|job| job.meets_request = false);
             self.met_requests.remove(&JobKind::Maintenance);
+            if outcome.needs_maintenance && self.is_connected() {
+                self.presence = Presence::Unsurveyed;
+            }
             changes.push(TargetChange::Request { maintenance: true, verify_percent: None });
         }
         // First, so that whoever waits for the job's end sees its cost.
@@ -229,6 +238,7 @@ fn is_wanted(kind: JobKind, target: &Target, cx: &Context<'_>) -> bool {
         JobKind::Retrieval(id) => target.retrievals.get(&id).is_some_and(|r| r.end.is_none()),
         JobKind::Repair(id) => cx.state.missing(&id) > 0,
         JobKind::Connect
+        | JobKind::Check
         | JobKind::Settings
         | JobKind::Notes
         | JobKind::Pull

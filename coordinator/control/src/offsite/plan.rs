@@ -136,12 +136,31 @@ impl Planner<'_> {
         {
             self.pull(repository);
         }
+        self.check(repository);
         // A verification would take the packs that a maintenance removes for lost.
         if self.count(|kind| matches!(kind, JobKind::Maintenance | JobKind::Verification)) == 0
             && !self.maintain(repository, expiry)
         {
             self.verify(repository);
         }
+    }
+
+    fn check(&mut self, repository: &Repository) {
+        if !self.worker.is_check_due
+            || !self.may_start(JobKind::Check)
+            || self.target.policies.values().any(|policy| policy.due().next().is_some())
+            || self.count(|kind| matches!(kind, JobKind::Copy(_) | JobKind::Pull)) > 0
+        {
+            return;
+        }
+        let newest = repository.notes.iter().max_by_key(|(_, note)| note.revision);
+        let newest_note = newest.map(|(id, note)| rpc::CopyNote {
+            point_id: id.to_string(),
+            revision: note.revision,
+            ..rpc::CopyNote::default()
+        });
+        let work = rpc::ConnectWork { confirms: true, newest_note, ..Default::default() };
+        self.start(JobKind::Check, Work::Connect(work));
     }
 
     fn pull(&mut self, repository: &Repository) {
@@ -165,7 +184,10 @@ impl Planner<'_> {
             self.worker.failures.remove(&JobKind::Notes);
             self.worker.pauses.insert(JobKind::Notes, cx.now.monotonic + NOTES_INTERVAL);
         } else {
-            self.start(JobKind::Notes, Work::Connect(rpc::ConnectWork { settings: None, notes }));
+            self.start(
+                JobKind::Notes,
+                Work::Connect(rpc::ConnectWork { notes, ..Default::default() }),
+            );
         }
     }
 
@@ -180,7 +202,7 @@ impl Planner<'_> {
                 JobKind::Settings,
                 Work::Connect(rpc::ConnectWork {
                     settings: Some(sealed.clone()),
-                    notes: Vec::new(),
+                    ..Default::default()
                 }),
             );
         }
@@ -347,7 +369,13 @@ impl Planner<'_> {
     fn start(&mut self, kind: JobKind, work: Work) -> &mut RunningJob {
         let (job, repository) = (self.cx.ids.job(), self.worker.repository.clone());
         let access = access(self.id, &self.target.settings, vec![repository.clone()], self.cx);
-        self.actions.push(start(&self.worker.session, job, access, work));
+        // Each copy asks for the one before, so that it cannot cover up a rollback.
+        let asks = matches!(kind, JobKind::Check | JobKind::Copy(_) | JobKind::Pull);
+        let newest = self.target.repositories.get(&repository).filter(|_| asks).and_then(|known| {
+            let intact = known.copies.iter().filter(|(id, _)| !known.damaged.contains(id));
+            Some(intact.filter(|(_, copy)| !copy.deleted).max_by_key(|(_, copy)| copy.sequence)?.0)
+        });
+        self.actions.push(start(&self.worker.session, job, access, work, newest));
         self.worker.jobs.entry(job).or_insert(RunningJob {
             kind,
             repository,

@@ -29,8 +29,8 @@ pub struct TargetActivity {
     /// Those of the disks that were searched for in vain since the operators' last request.
     pub absent: BTreeSet<String>,
     pub is_paused: bool,
-    /// Jobs may follow: a node is being assigned, a pull is due, a disk is searched for, or outcomes are
-    /// being recorded.
+    /// Jobs may follow: a node is being assigned, a pull or a check is due, a disk is searched for,
+    /// or outcomes are being recorded.
     pub is_starting: bool,
     pub jobs: Vec<rpc::RunningTargetJob>,
     /// Why a job has failed that will be tried again.
@@ -73,7 +73,10 @@ impl OffsiteController {
             activity.absent.extend((worker.presence == Presence::Absent).then(identity));
             activity.is_paused |= worker.rate == Some(0);
             activity.is_starting |= worker.is_starting(target);
-            let jobs = worker.jobs.iter().filter(|(_, job)| job.kind != JobKind::Connect);
+            let jobs = worker
+                .jobs
+                .iter()
+                .filter(|(_, job)| !matches!(job.kind, JobKind::Connect | JobKind::Check));
             activity.jobs.extend(jobs.map(|(id, job)| job.view(*id, target, cx)));
             if !activity.is_failing
                 && let Some((failure, is_serious)) = worker.worst_failure(cx)
@@ -134,6 +137,7 @@ impl TargetWorker {
         let is_due = |kind| !self.pauses.contains_key(&kind) || self.failures.contains_key(&kind);
         let writes = |kind: &JobKind| !matches!(kind, JobKind::Repair(_) | JobKind::Retrieval(_));
         self.is_recording
+            || self.is_check_due
             || matches!(self.presence, Presence::Unknown | Presence::Unsurveyed)
             || target.settings.has_disks() && self.failures.keys().any(writes)
             || target.settings.pulls() && !target.policies.is_empty() && is_due(JobKind::Pull)
@@ -183,6 +187,7 @@ impl JobKind {
         match self {
             Self::Copy(id) | Self::Retrieval(id) | Self::Repair(id) => Some(id),
             Self::Connect
+            | Self::Check
             | Self::Settings
             | Self::Notes
             | Self::Pull
@@ -193,7 +198,7 @@ impl JobKind {
 
     pub(super) fn name(self) -> &'static str {
         match self {
-            Self::Connect => "connection check",
+            Self::Connect | Self::Check => "connection check",
             Self::Retrieval(_) => "retrieval",
             Self::Repair(_) => "repair",
             Self::Copy(_) => "copy",

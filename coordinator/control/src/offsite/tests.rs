@@ -29,6 +29,7 @@ struct StartedJob {
     id: String,
     work: Work,
     suspects: Vec<String>,
+    newest_point: String,
 }
 
 impl Scene {
@@ -90,6 +91,7 @@ impl Scene {
                 node,
                 id: job.job_id,
                 work: job.work?,
+                newest_point: job.newest_point,
                 suspects: job.target?.suspect_objects,
             })
         });
@@ -319,6 +321,23 @@ fn a_copy_that_vanished_is_made_again_and_a_younger_one_is_not_missed() {
     s.end(&again, &[lost], Default::default());
     let [] = s.round();
     assert!(!s.has_alarm(AlarmCode::CopyDamaged));
+}
+
+#[test]
+fn a_check_follows_the_due_copies_and_what_it_misses_is_surveyed_and_copied_again() {
+    let mut s = Scene::new();
+    let point = s.back_up();
+    s.leader.controllers.check_target(s.target);
+    let [copy] = s.round();
+    s.end(&copy, &[point], Default::default());
+    let [check] = s.round();
+    assert!(matches!(&check.work, Work::Connect(work) if work.confirms));
+    assert_eq!(check.newest_point, point.to_string());
+    s.end(&check, &[], rpc::TargetJobOutcome { needs_maintenance: true, ..Default::default() });
+    let [survey] = s.round();
+    s.end(&survey, &[], Default::default());
+    let [again] = s.round();
+    assert!(again.copies(point) && again.newest_point.is_empty());
 }
 
 #[test]

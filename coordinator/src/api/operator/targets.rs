@@ -26,9 +26,11 @@ impl OperatorService {
         found.ok_or_else(|| refusal(OffsiteRefusal::UnknownTarget(name.to_owned())))
     }
 
-    fn show_target(&self, state: &State, id: TargetId) -> Option<rpc::Target> {
+    /// The state is read last, so that it has the findings of all jobs that are shown as ended.
+    fn show_target(&self, planned: Option<State>, id: TargetId) -> Option<rpc::Target> {
         let activity = self.leader.ask(|controllers, cx| controllers.target_activity(id, cx));
-        Some(view::target(state, id, state.offsite.targets.get(&id)?, activity))
+        let state = planned.unwrap_or_else(|| self.read(State::clone));
+        Some(view::target(&state, id, state.offsite.targets.get(&id)?, activity))
     }
 
     /// The state as it would be after a change.
@@ -129,7 +131,7 @@ impl OperatorService {
         by: &str,
     ) -> Result<rpc::ChangeTargetReply, Status> {
         let (id, _) = self.target(&r.target)?;
-        let target = self.show_target(&self.read(State::clone), id);
+        let target = self.show_target(None, id);
         let copy_loss = Some(self.copy_loss(TargetChange::Remove.of(id))?);
         if !r.dry_run {
             self.change(id, TargetChange::Remove, Some((&format!("remove target {id}"), by)))
@@ -154,7 +156,7 @@ impl OperatorService {
         };
         let state = self.read(State::clone);
         let ids = state.offsite.targets.keys().filter(|id| only.is_none_or(|only| only == **id));
-        let mut targets: Vec<_> = ids.filter_map(|id| self.show_target(&state, *id)).collect();
+        let mut targets: Vec<_> = ids.filter_map(|id| self.show_target(None, *id)).collect();
         targets.sort_by(|a, b| a.name.cmp(&b.name));
         Ok(rpc::ListTargetsReply { targets })
     }
@@ -201,7 +203,11 @@ impl OperatorService {
                 self.propose(change).await?;
             }
         }
-        Ok(rpc::ChangeTargetReply { target: self.show_target(&state, id), probe, copy_loss: None })
+        Ok(rpc::ChangeTargetReply {
+            target: self.show_target(Some(state), id),
+            probe,
+            copy_loss: None,
+        })
     }
 
     pub async fn test_target(
@@ -256,9 +262,13 @@ impl OperatorService {
         if r.copy {
             self.run_policies(id, &target).await?;
         }
-        self.leader.tell(|controllers, _| controllers.retry_target(id));
-        let shown = self.show_target(&self.read(State::clone), id);
-        shown.ok_or_else(|| refusal(OffsiteRefusal::UnknownTarget(r.target)))
+        self.leader.tell(|controllers, _| {
+            controllers.retry_target(id);
+            if r.copy {
+                controllers.check_target(id);
+            }
+        });
+        self.show_target(None, id).ok_or_else(|| refusal(OffsiteRefusal::UnknownTarget(r.target)))
     }
 
     pub async fn list_copies(

@@ -42,8 +42,9 @@ pub(super) async fn copy(args: RunArgs, json: bool) -> CommandResult {
     let request = rpc::RunTargetRequest { copy: true, ..Default::default() };
     let is_done = |target: &rpc::Target| {
         let is_busy = target.state != "idle" && (target.pull.is_some() || target.kind == "disks");
-        let is_unchecked =
-            target.kind == "folder" && target.repositories.iter().any(|it| !it.connected);
+        let is_unchecked = target.is_starting && target.state != "paused"
+            || target.state == "failing" && target.node.is_empty()
+            || target.kind == "folder" && target.repositories.iter().any(|it| !it.connected);
         let is_repairing =
             has_damage(target) && (target.state == "working" || !target.failure.is_empty());
         !is_busy

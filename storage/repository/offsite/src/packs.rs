@@ -44,12 +44,15 @@ pub(crate) struct PackCatalogue {
     locations: LocationTable,
     /// The last root that this process has written with each pack.
     named_by: HashMap<Digest, Arc<ObjectName>>,
+    /// Named by a new root without being asked for, and not listed since.
+    unconfirmed: BTreeSet<Digest>,
 }
 
 impl PackCatalogue {
     pub(crate) fn new(scratch_dir: PathBuf) -> Self {
         let locations = LocationTable::new(scratch_dir);
-        Self { packs: Vec::new(), numbers: HashMap::new(), locations, named_by: HashMap::new() }
+        let (packs, numbers, named_by, unconfirmed) = Default::default();
+        Self { packs, numbers, locations, named_by, unconfirmed }
     }
 
     fn add(&mut self, pack: Arc<StoredObject>, entries: &[IndexEntry]) -> io::Result<()> {
@@ -75,6 +78,7 @@ impl PackCatalogue {
         self.packs[..known_before].fill(None);
         let mut new = Vec::new();
         for pack in &listed.0 {
+            self.unconfirmed.remove(&pack.name.digest);
             match self.numbers.get(&pack.name.digest) {
                 Some(number) => self.packs[*number as usize] = Some(pack.clone()),
                 None => new.push(pack.clone()),

@@ -3,6 +3,7 @@
 use std::collections::{HashMap, HashSet};
 
 use outrider_proto::ids::PointId;
+use outrider_proto::rpc::CopyNote;
 
 use crate::damage::Defect;
 use crate::format::Digest;
@@ -58,6 +59,24 @@ impl Repository {
     #[must_use]
     pub fn needs_survey(&self) -> bool {
         self.cache.facts().needs_survey
+    }
+
+    /// Asks for what was written last. A target that was rolled back lacks it, and needs a survey.
+    ///
+    /// # Errors
+    /// [`OffsiteError`], if the target does not answer.
+    pub async fn check_newest(
+        &self,
+        point: Option<PointId>,
+        note: Option<CopyNote>,
+    ) -> Result<(), OffsiteError> {
+        let mut is_lost = point.is_some() && self.roots_of(point.as_slice()).await?.is_empty();
+        if let Some(note) = note.filter(|note| note.revision > 0) {
+            let found = self.notes(note.point_id.parse().ok()).await?;
+            is_lost |= found.iter().all(|found| found.revision < note.revision);
+        }
+        self.cache.facts().needs_survey |= is_lost;
+        Ok(())
     }
 
     /// Whether nothing is known against a root and its packs.

@@ -67,6 +67,7 @@ pub(super) fn target(
         maintenance_requested: target.maintenance_requested,
         verification_requested: target.verification_requested.is_some(),
         failure: activity.failure.unwrap_or_default(),
+        is_starting: activity.is_starting,
         node: activity.node,
         jobs: activity.jobs,
     }

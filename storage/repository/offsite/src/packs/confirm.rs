@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::PackListing;
+use super::{PackCatalogue, PackListing};
 use crate::format::root::Root;
 use crate::format::{Digest, ObjectKind, ObjectName};
 use crate::objects::StoredObject;
@@ -24,29 +24,62 @@ type KnownPacks = BTreeMap<Option<Arc<ObjectName>>, Vec<Arc<StoredObject>>>;
 impl Repository {
     /// A listing with those packs of a root that the target has.
     pub(crate) async fn confirm_packs(&self, root: &Root) -> Result<PackListing, OffsiteError> {
-        let (known, total) = self.known_packs(root.packs.clone()).await?;
-        let (mut asked, mut vouched) = (BTreeSet::from_iter(root.packs.clone()), Vec::new());
+        let (known, _) = self.known_packs(root.packs.clone()).await?;
+        let mut vouched = Vec::new();
         // In a folder, asking costs next to nothing.
         let is_billed = self.config.url.needs_credentials();
-        for (earlier, mut packs) in known.clone() {
+        for (earlier, mut packs) in known {
             if let Some(earlier) = earlier.filter(|_| is_billed && packs.len() > SAMPLE_LEN)
                 && self.has_root(&earlier).await?
             {
                 // Digests are random, so each root takes another sample.
                 let start = packs.partition_point(|pack| pack.name.digest < root.name.digest);
                 packs.rotate_left(start);
+                // A lifecycle rule takes the oldest first.
+                let oldest =
+                    (0..packs.len()).min_by_key(|at| packs[*at].original().written_unix_ms);
+                packs.swap(0, oldest.unwrap_or(0));
                 vouched.extend(packs.split_off(SAMPLE_LEN));
             }
         }
-        for pack in &vouched {
-            asked.remove(&pack.name.digest);
-        }
+        let skipped: BTreeSet<_> = vouched.iter().map(|pack| pack.name.digest).collect();
+        let asked = root.packs.iter().copied().filter(|pack| !skipped.contains(pack)).collect();
+        self.with_catalogue(move |catalogue| {
+            catalogue.unconfirmed.extend(skipped);
+            Ok(())
+        })
+        .await?;
+        self.ask_for(asked, vouched).await
+    }
+
+    /// Asks for the packs that copies have left out of their samples. See [`Self::needs_survey`].
+    ///
+    /// # Errors
+    /// [`OffsiteError`], if the target does not answer.
+    pub async fn confirm_sampled(&self) -> Result<(), OffsiteError> {
+        // An earlier process may have made those copies.
+        self.load_packs_once().await?;
+        let open = self.with_catalogue(|PackCatalogue { unconfirmed, numbers, packs, .. }| {
+            unconfirmed
+                .retain(|it| numbers.get(it).is_some_and(|at| packs[*at as usize].is_some()));
+            Ok(unconfirmed.iter().copied().collect())
+        });
+        self.ask_for(open.await?, Vec::new()).await.map(drop)
+    }
+
+    /// A listing of both sets, or of the whole target if one of `asked` has changed.
+    async fn ask_for(
+        &self,
+        asked: Vec<Digest>,
+        vouched: Vec<Arc<StoredObject>>,
+    ) -> Result<PackListing, OffsiteError> {
+        let (known, total) = self.known_packs(asked.clone()).await?;
         let (count, pages) =
             (asked.len(), total / self.config.tuning.list_page_len.max(1) as usize);
-        if is_billed && count > MAX_LOOKUPS.max(pages) {
+        if self.config.url.needs_credentials() && count > MAX_LOOKUPS.max(pages) {
             return self.load_packs(None).await;
         }
-        let found = self.find_packs(asked.into_iter().collect()).await?;
+        let found = self.find_packs(asked).await?;
         let known = PackListing::of(known.into_values().flatten());
         if found.0.len() < count || !found.0.iter().all(|pack| self.is_unchanged(pack, &known)) {
             return self.load_packs(None).await;

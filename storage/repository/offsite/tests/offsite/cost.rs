@@ -144,3 +144,23 @@ async fn a_root_that_is_gone_vouches_for_no_pack() {
     bucket.objects.lock().pop_first();
     assert!(TestPoint::range(0..1280).copy(&node).await.progress.sent_records > 0);
 }
+
+#[tokio::test]
+async fn a_lost_pack_that_the_sample_of_a_copy_misses_is_found_on_request() {
+    let bucket = CountingBucket::with_points(0);
+    let node = bucket.open().await;
+    TestPoint::range(0..1280).copy(&node).await;
+    TestPoint::range(0..1280).copy(&node).await;
+    node.confirm_sampled().await.unwrap();
+    bucket.take_cost();
+    node.confirm_sampled().await.unwrap();
+    assert!(bucket.take_cost() == Cost::default() && !node.needs_survey());
+
+    let size = |(key, content): (&String, &Bytes)| (content.len(), key.clone());
+    let mut objects = Vec::from_iter(bucket.objects.lock().iter().map(size));
+    objects.sort();
+    bucket.objects.lock().remove(&objects[objects.len() / 2].1);
+    TestPoint::range(0..1280).copy(&node).await;
+    node.confirm_sampled().await.unwrap();
+    assert!(node.needs_survey());
+}

@@ -286,3 +286,19 @@ async fn a_lookup_goes_a_day_after_it_was_written_if_its_point_is_gone() {
     repository.maintain(&[], None).await.unwrap();
     assert_eq!(repository.look_up("ab").await.unwrap(), [kept.id()]);
 }
+
+#[tokio::test]
+async fn a_folder_that_lacks_its_newest_root_or_note_needs_a_survey() {
+    for lost in ["points", "notes"] {
+        let (dir, config) = folder().await;
+        let (repository, point) = (open(&config).await, TestPoint::range(0..10));
+        point.copy(&repository).await;
+        let note = CopyNote { point_id: point.id().to_string(), revision: 7, ..Default::default() };
+        repository.save_notes(std::slice::from_ref(&note)).await.unwrap();
+        repository.check_newest(Some(point.id()), Some(note.clone())).await.unwrap();
+        assert!(!repository.needs_survey());
+        std::fs::remove_file(&files(dir.path(), lost)[0]).unwrap();
+        repository.check_newest(Some(point.id()), Some(note)).await.unwrap();
+        assert!(repository.needs_survey(), "{lost}");
+    }
+}
