@@ -113,19 +113,24 @@ fn shares_device(a: &Path, b: &Path) -> bool {
     file_id(a).zip(file_id(b)).is_some_and(|(a, b)| a.0 == b.0)
 }
 
-pub(crate) fn is_same_folder(a: &Path, b: &Path) -> bool {
+fn is_same_folder(a: &Path, b: &Path) -> bool {
     file_id(a).is_some_and(|a| Some(a) == file_id(b))
 }
 
 /// The file system, and the file in it.
 #[cfg(unix)]
-fn file_id(path: &Path) -> Option<(u64, u64)> {
+pub(crate) type FileId = (u64, u64);
+#[cfg(not(unix))]
+pub(crate) type FileId = (PathBuf, PathBuf);
+
+#[cfg(unix)]
+pub(crate) fn file_id(path: &Path) -> Option<FileId> {
     use std::os::unix::fs::MetadataExt;
     path.metadata().ok().map(|it| (it.dev(), it.ino()))
 }
 
 #[cfg(not(unix))]
-fn file_id(path: &Path) -> Option<(PathBuf, PathBuf)> {
+pub(crate) fn file_id(path: &Path) -> Option<FileId> {
     let path = path.canonicalize().ok()?;
     Some((path.ancestors().last()?.to_owned(), path))
 }

@@ -127,17 +127,17 @@ pub(crate) async fn open(
     meter: &Meter,
 ) -> Result<(Box<dyn ObjectStore>, Option<RepositoryId>), OffsiteError> {
     let (own, meter) = (config.clone(), meter.clone());
-    let open = move || match &own.url {
-        TargetUrl::S3(url) => Ok((Box::new(S3Store::new(&own, url, meter)?) as _, None)),
-        TargetUrl::Azure(url) => Ok((Box::new(AzureStore::new(&own, url, meter)?) as _, None)),
-        TargetUrl::Folder(_) | TargetUrl::Disks(_) => {
-            let store = FolderStore::find(&own, meter)?;
-            let identity = store.identity();
-            Ok((Box::new(store) as _, identity))
+    Ok(match config.url.clone() {
+        TargetUrl::S3(url) => {
+            (Box::new(blocking(move || S3Store::new(&own, &url, meter)).await?), None)
         }
-    };
-    match config.url.needs_credentials() {
-        true => blocking(open).await,
-        false => deadline::with_deadline(config, |_| open()).await,
-    }
+        TargetUrl::Azure(url) => {
+            (Box::new(blocking(move || AzureStore::new(&own, &url, meter)).await?), None)
+        }
+        TargetUrl::Folder(_) | TargetUrl::Disks(_) => {
+            let store = FolderStore::find(config, meter).await?;
+            let identity = store.identity();
+            (Box::new(store), identity)
+        }
+    })
 }

@@ -1,7 +1,7 @@
 //! Deadlines for the file operations of folders and disks.
 //!
 //! A system call on a hung mount cannot be cancelled. Its caller abandons the operation, which then
-//! stops at its next step. Until it has, no other operation starts on that target. So retries add
+//! stops at its next step. Until it has, no other operation starts in that folder. So retries add
 //! no threads, and nothing is decided from a listing that a late rename or removal would falsify.
 
 use std::io;
@@ -24,7 +24,16 @@ pub(crate) async fn with_deadline<T: Send + 'static>(
     config: &TargetConfig,
     work: impl FnOnce(&FileOperation) -> Result<T, OffsiteError> + Send + 'static,
 ) -> Result<T, OffsiteError> {
-    let (target, timeout) = (config.url.to_string(), config.tuning.stall_timeout);
+    with_deadline_in(config.url.to_string(), config, work).await
+}
+
+/// Like [`with_deadline`], for one folder of a target. Its other disks are not held back.
+pub(super) async fn with_deadline_in<T: Send + 'static>(
+    target: String,
+    config: &TargetConfig,
+    work: impl FnOnce(&FileOperation) -> Result<T, OffsiteError> + Send + 'static,
+) -> Result<T, OffsiteError> {
+    let timeout = config.tuning.stall_timeout;
     let stalled = || OffsiteError::Stalled { target: target.clone() };
     let mut abandoned = ABANDONED.subscribe();
     loop {

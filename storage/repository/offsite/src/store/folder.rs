@@ -9,16 +9,18 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
 use outrider_format::ReadAt;
 use outrider_process::causes::with_causes;
 use outrider_process::io::fs::{self, FsError};
 use outrider_proto::target::TargetUrl;
 use uuid::Uuid;
 
-use super::deadline::{FileOperation, with_deadline};
+use super::deadline::{FileOperation, with_deadline_in};
 use super::{Cursor, ListPage, Lock, Meter, ObjectStore, Version, VersionKey};
 use crate::format::{ObjectKind, ObjectName};
-use crate::mounts::is_same_folder;
+use crate::mounts::{FileId, file_id};
 use crate::{OffsiteError, RepositoryId, TargetConfig};
 
 /// File with the id of the repository, in the fabric's folder.
@@ -27,9 +29,13 @@ const IDENTITY_FILE: &str = "identity";
 pub(crate) const TEMPORARY_SUFFIX: &str = ".tmp";
 /// Bytes that one step reads, and that the first step of a write syncs.
 const STEP_BYTES: usize = 1 << 20;
+/// How long a disk that was found waits for the other mount points.
+const CLONE_SEARCH_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Clone)]
 pub(super) struct FolderStore {
+    /// Where the share or disk is mounted.
+    place: String,
     /// The fabric's folder.
     dir: PathBuf,
     /// `None` in an unpacked stream.
@@ -61,37 +67,74 @@ fn not_connected(config: &TargetConfig) -> OffsiteError {
     OffsiteError::NotConnected { target: config.url.to_string(), fabric: config.fabric }
 }
 
+/// A folder at which a share or a disk may be mounted.
+struct Place {
+    path: PathBuf,
+    /// The fabric's folder in it, which the other fields describe.
+    dir: PathBuf,
+    exists: bool,
+    id: Option<FileId>,
+    identity: Option<RepositoryId>,
+}
+
+impl Place {
+    /// Each has a deadline of its own, so that a hung disk hides no other. Also returns the paths
+    /// in a parent.
+    async fn examine(
+        path: PathBuf,
+        is_parent: bool,
+        config: &TargetConfig,
+    ) -> Result<(Self, Vec<PathBuf>), OffsiteError> {
+        let dir = path.join(config.fabric.to_string());
+        with_deadline_in(path.display().to_string(), config, move |_| {
+            let entries = is_parent.then(|| std::fs::read_dir(&path).ok()).flatten();
+            let below = entries.into_iter().flatten().flatten().map(|it| it.path()).collect();
+            let (exists, id, identity) = (dir.is_dir(), file_id(&dir), identity_of(&dir));
+            Ok((Self { path, dir, exists, id, identity }, below))
+        })
+        .await
+    }
+}
+
 impl FolderStore {
-    /// Finds the folder, or the first connected disk of the set. Blocks.
-    pub(super) fn find(config: &TargetConfig, meter: Meter) -> Result<Self, OffsiteError> {
-        let mut places = Vec::new();
-        match &config.url {
+    /// Finds the folder, or the first connected disk of the set.
+    pub(super) async fn find(config: &TargetConfig, meter: Meter) -> Result<Self, OffsiteError> {
+        let mut searches: FuturesUnordered<_> = match &config.url {
             TargetUrl::Disks(parents) => {
-                for parent in parents {
-                    let below = std::fs::read_dir(parent).into_iter().flatten().flatten();
-                    places.extend(below.map(|entry| entry.path()).chain([parent.into()]));
-                }
-                places.sort();
+                parents.iter().map(|parent| Place::examine(parent.into(), true, config)).collect()
             }
-            folder => places.push(PathBuf::from(folder.to_string())),
-        }
-        let dirs = places.into_iter().map(|place| place.join(config.fabric.to_string()));
-        let is_accepted = |identity: Option<RepositoryId>| {
-            config.identities.is_empty()
-                || identity.is_some_and(|id| config.identities.contains(&id))
+            folder => {
+                [Place::examine(folder.to_string().into(), false, config)].into_iter().collect()
+            }
         };
-        let mut found = dirs
-            .filter(|dir| dir.is_dir())
-            .map(|dir| (identity_of(&dir), dir))
-            .filter(|(identity, _)| is_accepted(*identity));
-        let (identity, dir) = found.next().ok_or_else(|| not_connected(config))?;
-        if !config.identities.is_empty()
-            && let Some((_, second)) =
-                found.find(|it| it.0 == identity && !is_same_folder(&it.1, &dir))
-        {
-            return Err(OffsiteError::Cloned { first: dir, second });
+        let (mut found, mut failure, mut patience) = (Vec::new(), None, Duration::MAX);
+        while let Ok(Some(examined)) = tokio::time::timeout(patience, searches.next()).await {
+            let Ok((place, below)) = examined.map_err(|error| failure = Some(error)) else {
+                continue;
+            };
+            searches.extend(below.into_iter().map(|path| Place::examine(path, false, config)));
+            let is_accepted = config.identities.is_empty()
+                || place.identity.is_some_and(|id| config.identities.contains(&id));
+            if is_accepted && place.exists {
+                found.push(place);
+                // A reader takes the first disk, however slowly that spins up.
+                if !config.identities.is_empty() {
+                    patience = CLONE_SEARCH_TIMEOUT;
+                }
+            }
         }
-        Ok(Self { dir, identity, config: Arc::new(config.clone()), meter })
+        found.sort_by(|a, b| a.path.cmp(&b.path));
+        let first =
+            found.first().ok_or_else(|| failure.unwrap_or_else(|| not_connected(config)))?;
+        let (dir, identity) = (first.dir.clone(), first.identity);
+        if !config.identities.is_empty()
+            && let Some(second) =
+                found.iter().find(|it| it.identity == identity && it.id != first.id)
+        {
+            return Err(OffsiteError::Cloned { first: dir, second: second.dir.clone() });
+        }
+        let place = first.path.display().to_string();
+        Ok(Self { place, dir, identity, config: Arc::new(config.clone()), meter })
     }
 
     pub(super) fn identity(&self) -> Option<RepositoryId> {
@@ -107,7 +150,7 @@ impl FolderStore {
     ) -> Result<T, OffsiteError> {
         self.config.bandwidth.unpaused().await;
         let (store, path) = (self.clone(), self.dir.join(key));
-        with_deadline(&self.config, move |operation| {
+        with_deadline_in(self.place.clone(), &self.config, move |operation| {
             let check = || match store.dir.is_dir() && identity_of(&store.dir) == store.identity {
                 true => Ok(()),
                 false => Err(not_connected(&store.config)),

@@ -302,3 +302,21 @@ async fn a_folder_that_lacks_its_newest_root_or_note_needs_a_survey() {
         assert!(repository.needs_survey(), "{lost}");
     }
 }
+
+#[cfg(unix)]
+#[tokio::test]
+async fn a_hung_disk_does_not_stop_the_others() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut set = config(&format!("disks:{}", dir.path().display()));
+    let sound = config(dir.path().join("b").to_str().unwrap());
+    set.identities.extend(initialize(&sound).await.unwrap().identity);
+    // Opening a pipe blocks until it has a writer.
+    let hung = dir.path().join(format!("a/{}/identity", set.fabric));
+    std::fs::create_dir_all(hung.parent().unwrap()).unwrap();
+    assert!(std::process::Command::new("mkfifo").arg(&hung).status().unwrap().success());
+
+    let point = TestPoint::range(0..30);
+    point.copy(&open(&set).await).await;
+    point.assert_restores(&sound).await;
+    std::fs::write(hung, "").unwrap();
+}
