@@ -15,6 +15,9 @@ use super::error::TargetJobError;
 use super::jobs::{copy, stored_copy};
 use super::{JobReporter, SourceFabric};
 
+/// Number of sealed descriptions in one request.
+const MAX_DESCRIPTIONS: usize = 64;
+
 /// Copies what the other fabric offers, with its verdicts. The last request only tells it what has
 /// arrived. It offers damaged points again if it still has them.
 pub(super) async fn pull(
@@ -34,8 +37,17 @@ pub(super) async fn pull(
         held.retain(|held| !damaged.contains(&held.point_id));
         let intact: BTreeSet<_> = held.iter().map(|held| held.point_id.clone()).collect();
         let unidentified = intact.difference(&identified).cloned().collect();
-        let request =
-            rpc::PullRequest { held, damaged: damaged.clone(), unidentified, notes: notes.clone() };
+        let newest =
+            points.iter().rev().map(|it| (it.source.id.to_string(), &it.source.description));
+        let asked = newest.filter(|(id, _)| !identified.contains(id)).take(MAX_DESCRIPTIONS);
+        let descriptions = asked.map(|(id, sealed)| (id, sealed.clone())).collect();
+        let request = rpc::PullRequest {
+            held,
+            damaged: damaged.clone(),
+            unidentified,
+            descriptions,
+            notes: notes.clone(),
+        };
         let mut reply = source.pull(&request).await?;
         // The report of an interrupted pull may be lost.
         for point in &points {

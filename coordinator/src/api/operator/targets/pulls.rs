@@ -86,7 +86,13 @@ impl Pulls for OperatorService {
         let vm_of = |text: &String| {
             let id = text.parse().ok()?;
             let vm = known.copies.get(&id).map(|copy| &copy.vm);
-            Some((text.clone(), vm.or_else(|| Some(&state.stored_point(&id)?.vm))?.into()))
+            let vm = vm.or_else(|| Some(&state.stored_point(&id)?.vm)).map(Into::into);
+            // The point may have been removed before the reader could report it.
+            let described = || {
+                let point = keys.open_description(&state, request.descriptions.get(text)?)?;
+                point.vm.filter(|_| point.point_id == *text)
+            };
+            Some((text.clone(), vm.or_else(described)?))
         };
         let vms = request.unidentified.iter().filter_map(vm_of).take(MAX_IDENTIFIED).collect();
         let notes = notes::missing(&state, (target, &known), &**keys, self.now());
