@@ -45,6 +45,10 @@ pub fn apply(
         if let Some(NotedVerdict { verdict, .. }) = noted {
             point.suspicion.clone_from(&verdict.suspicion);
             verdict.lineage.iter().for_each(|lineage| point.lineage = lineage.to_json());
+            for (level, test) in &verdict.tests {
+                point.verified.retain(|earlier| earlier.level != level.name());
+                point.verified.push(test.to_wire(*level));
+            }
             point.verdict = Some(verdict.into());
         }
     }

@@ -126,7 +126,10 @@ pub(super) fn failed_test(
     })?;
     let test = if level >= VerificationLevel::Restore { "test restore" } else { "verification" };
     let why = format!("failed its {test} {} ago: {failure}", span(now_ms.saturating_sub(at_ms)));
-    let job = state.test_restores.get(key).filter(|proof| proof.ended_ms == at_ms);
+    let job = state
+        .test_restores
+        .get(key)
+        .filter(|proof| proof.ended_ms == at_ms && state.jobs.get(proof.job).is_some());
     let details = job.map(|proof| format!("`outrider job show {}` has the details; ", proof.job));
     let vm = quote(key);
     let repeat = match level {

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use outrider_proto::ids::{PointId, TargetId, VmKey};
+use outrider_proto::ids::{GroupId, PointId, TargetId, VmKey};
 use outrider_proto::workload::HistoryShape;
 use outrider_settings::target::CopySelection;
 
@@ -45,10 +45,8 @@ impl State {
             return unqueued;
         }
         let (mut members, roster) = (self.members_by_group(), MembershipIndex::of(self));
-        for (vm, name) in self.imported_without_instance() {
-            if let Some(group) = roster.group_by_name(vm, name) {
-                members.entry(group).or_default().push(vm.clone());
-            }
+        for (vm, group) in self.imported_without_instance(&roster) {
+            members.entry(group).or_default().push(vm.clone());
         }
         for (&id, target) in &self.offsite.targets {
             for (name, policy) in &target.policies {
@@ -66,12 +64,26 @@ impl State {
         unqueued
     }
 
-    /// The names of the workloads that came from an off-site target, and were never restored.
-    fn imported_without_instance(&self) -> BTreeMap<&VmKey, &str> {
+    /// The branches and the workloads that came from an off-site target and are not listed, each
+    /// with the group of its workload.
+    fn imported_without_instance(&self, roster: &MembershipIndex<'_>) -> Vec<(&VmKey, GroupId)> {
         let held = self.retention.holds.iter().filter(|(_, hold)| hold.former_copy.is_some());
-        let vms: BTreeSet<_> = held.filter_map(|(id, _)| Some(&self.points.get(id)?.vm)).collect();
-        let unknown = vms.into_iter().filter(|vm| !self.vms.contains_key(*vm));
-        unknown.filter_map(|vm| Some((vm, self.latest(vm)?.vm_name.as_str()))).collect()
+        let mut vms: BTreeSet<_> =
+            held.filter_map(|(id, _)| Some(&self.points.get(id)?.vm)).collect();
+        vms.retain(|vm| !self.vms.contains_key(*vm) || self.workload_of(vm) != *vm);
+        let group_of = |vm: &VmKey| {
+            let latest = self.latest(vm)?;
+            let current =
+                self.workloads.lineage(latest.origin()).and_then(|it| it.instances.last());
+            let current = current.unwrap_or(vm);
+            match self.vms.get(current) {
+                Some(listed) => Some(roster.group_of(current, listed)?.0),
+                None => {
+                    roster.group_by_name(current, &self.latest(current).unwrap_or(latest).vm_name)
+                }
+            }
+        };
+        vms.into_iter().filter_map(|vm| Some((vm, group_of(vm)?))).collect()
     }
 
     /// Whether a policy has nothing more to do about a point, or has queued it.

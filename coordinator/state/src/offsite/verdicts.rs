@@ -11,7 +11,8 @@ use serde::{Deserialize, Serialize};
 
 use super::{OffsiteCopy, OffsiteState, Repository, RetrievalEnd, Target};
 use crate::points::Point;
-use crate::points::verification::VerificationLevel;
+use crate::points::imports::{IMPORT_HOLDER, job_of};
+use crate::points::verification::{VerificationLevel, VerificationResult};
 use crate::retention::{Hold, moment};
 use crate::workloads::Lineage;
 use crate::{State, levels};
@@ -29,6 +30,9 @@ pub struct PointVerdict {
     /// Of its workload. It corrects the descriptions of all points of that workload.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub lineage: Option<Box<Lineage>>,
+    /// The results of its restores and boot tests. Only notes and imports have them.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub tests: BTreeMap<VerificationLevel, VerificationResult>,
 }
 
 /// The default stands for no note.
@@ -123,6 +127,7 @@ impl State {
                 .chain(lineages.keys()))
             .chain(self.offsite.suspects.keys().chain(self.comparisons.marked.keys()))
             .chain(self.held_points())
+            .chain(self.test_restores.values().map(|test| &test.point))
             .collect(),
             false => repository.copies.keys().collect(),
         };
@@ -134,6 +139,12 @@ impl State {
             }
             let noted = repository.notes.get(id).cloned().unwrap_or_default();
             verdict.lineage = lineages.get(id).cloned().or_else(|| noted.verdict.lineage.clone());
+            verdict.tests.clone_from(&noted.verdict.tests);
+            let checks = self.verifications.points.get(id).into_iter();
+            for (level, test) in checks.flat_map(|all| all.range(VerificationLevel::Restore..)) {
+                let failure = format!("{:.1000}", test.failure);
+                verdict.tests.insert(*level, VerificationResult { failure, ..test.clone() });
+            }
             // The time outranks the notes that the state has missed.
             let revision = noted.revision.saturating_add(1).max(now_ms);
             (noted.verdict != verdict).then_some((*id, NotedVerdict { revision, verdict }))
@@ -225,23 +236,53 @@ impl State {
     }
 
     /// Gives an imported point the verdict on its source: the one that was read, and the state's.
-    pub(crate) fn inherit_verdict(&mut self, source: PointId, id: PointId, read: PointVerdict) {
+    pub(crate) fn inherit_verdict(
+        &mut self,
+        source: PointId,
+        id: PointId,
+        read: PointVerdict,
+        now: u64,
+    ) {
         if !self.carries_verdicts() {
             return;
         }
+        let tests = read.tests.clone();
         let mut verdicts = vec![self.verdict(&source), read];
         for target in self.offsite.targets.values() {
             let copies = target.copies_of(source);
             verdicts.extend(copies.map(|(_, it, _)| self.copy_verdict(target, it, &source)));
         }
-        let held = verdicts.iter().find(|verdict| !verdict.hold.is_empty());
-        if let Some((held, hold)) = held.zip(self.retention.holds.get_mut(&id)) {
-            hold.why = format!("it was {}; {}", held.hold, hold.why);
+        // Of a point that never left this fabric, a copy knows no later hold or test.
+        let is_import = source != id && self.points.get(&id).is_some_and(|it| it.job == job_of(id));
+        for held in verdicts.iter().filter(|verdict| is_import && !verdict.hold.is_empty()) {
+            if !self.retention.holds.contains_key(&id) {
+                self.hold_imported(id, now, None);
+            }
+            let (hold, earlier) =
+                (self.retention.holds.get_mut(&id), format!("it was {}; ", held.hold));
+            if let Some(hold) =
+                hold.filter(|it| it.by == IMPORT_HOLDER && !it.why.contains(&earlier))
+            {
+                hold.why.insert_str(0, &earlier);
+            }
         }
+        let was_marked = self.offsite.suspects.contains_key(&id);
         verdicts.into_iter().take(2).for_each(|it| self.inherit_suspicion(source, id, it));
+        if !is_import {
+            return;
+        }
+        // A test from before a suspicion must not clear it.
+        let is_marked = self.offsite.suspects.contains_key(&id);
+        let counts = |test: &VerificationResult| !is_marked || !test.failure.is_empty();
+        if let Some(checks) = self.verifications.points.get_mut(&id).filter(|_| !was_marked) {
+            checks.retain(|level, test| *level < VerificationLevel::Restore || counts(test));
+        }
+        for (level, test) in tests.into_iter().filter(|(_, it)| counts(it) && it.at_ms <= now) {
+            self.import_test(id, level, test);
+        }
     }
 
-    pub(crate) fn inherit_suspicion(&mut self, source: PointId, id: PointId, of: PointVerdict) {
+    fn inherit_suspicion(&mut self, source: PointId, id: PointId, of: PointVerdict) {
         let suspicion = of.suspicion.replace(&source.to_string(), &id.to_string());
         self.suspect(id, PointVerdict { suspicion, ..of });
     }
@@ -250,7 +291,9 @@ impl State {
     fn suspect(&mut self, id: PointId, verdict: PointVerdict) {
         let weight = |it: &PointVerdict| it.is_suspect().then_some(!it.restore_clears);
         if weight(&verdict) > weight(&self.verdict(&id)) {
-            self.offsite.suspects.insert(id, PointVerdict { hold: String::new(), ..verdict });
+            let PointVerdict { suspicion, restore_clears, .. } = verdict;
+            let verdict = PointVerdict { suspicion, restore_clears, ..PointVerdict::default() };
+            self.offsite.suspects.insert(id, verdict);
         }
     }
 
@@ -286,7 +329,16 @@ impl From<&rpc::Point> for PointVerdict {
     fn from(point: &rpc::Point) -> Self {
         let rpc::PointVerdict { restore_clears, hold, .. } =
             point.verdict.clone().unwrap_or_default();
-        Self { suspicion: point.suspicion.clone(), restore_clears, hold, lineage: None }
+        let test = |level: VerificationLevel| {
+            let rpc::Verification { unix_ms: at_ms, took_ms, by, failure, .. } =
+                point.verified.iter().find(|check| check.level == level.name())?.clone();
+            Some((level, VerificationResult { at_ms, took_ms, by, failure }))
+        };
+        let tests = [VerificationLevel::Restore, VerificationLevel::Boot]
+            .into_iter()
+            .filter_map(test)
+            .collect();
+        Self { suspicion: point.suspicion.clone(), restore_clears, hold, lineage: None, tests }
     }
 }
 

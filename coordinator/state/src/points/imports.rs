@@ -10,12 +10,15 @@ use outrider_proto::ids::{JobId, LayoutEpoch, LeaseEpoch, NodeIncarnation, Point
 use serde::{Deserialize, Serialize};
 
 use super::Point;
+use super::test_restores::{TestRestoreRecord, TestRestoreResult};
+use super::verification::{VerificationLevel, VerificationResult};
 use crate::offsite::PointVerdict;
 use crate::retention::Hold;
 use crate::{Outcome, State};
 
 /// How long an import stays open after its last attempt began, milliseconds.
 pub const IMPORT_TIMEOUT_MS: u64 = 14 * 24 * 3_600_000;
+pub(crate) const IMPORT_HOLDER: &str = "its import";
 
 /// The off-site copy from which a point was imported.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -53,7 +56,7 @@ pub enum ImportChange {
         #[serde(default, skip_serializing_if = "PointVerdict::is_empty")]
         verdict: PointVerdict,
     },
-    /// A point that is listed already is suspect at its source.
+    /// A point that is listed already is suspect, held or tested at its source.
     Suspect { source: PointId, point: PointId, verdict: PointVerdict },
     /// Supersedes all attempts before a sweep, and closes abandoned imports.
     Fence,
@@ -72,7 +75,7 @@ impl ImportChange {
             Self::Commit { point, .. } => {
                 ("import recovery point", format!("{} of {}", point.id, point.vm_name))
             }
-            Self::Suspect { point, .. } => ("import suspect mark", point.to_string()),
+            Self::Suspect { point, .. } => ("import marks and holds", point.to_string()),
             Self::Fence => ("supersede imports", String::new()),
         }
     }
@@ -116,11 +119,11 @@ impl State {
                 let group = self.group_for_new_point(&point.vm);
                 self.points.insert(id, Point { group, ..*point });
                 self.hold_imported(id, now, former_copy);
-                self.inherit_verdict(source, id, verdict);
+                self.inherit_verdict(source, id, verdict, now);
                 Outcome::Committed(id)
             }
             ImportChange::Suspect { source, point, verdict } => {
-                self.inherit_suspicion(source, point, verdict);
+                self.inherit_verdict(source, point, verdict, now);
                 Outcome::Done
             }
             ImportChange::Fence => {
@@ -178,6 +181,39 @@ impl State {
         open
     }
 
+    /// Takes over the result of a test for a point and its workload, unless they have a later one.
+    pub(crate) fn import_test(
+        &mut self,
+        id: PointId,
+        level: VerificationLevel,
+        test: VerificationResult,
+    ) {
+        let Some(vm) = self.points.get(&id).map(|point| point.vm.clone()) else { return };
+        let checks = self.verifications.points.entry(id).or_default();
+        if checks.get(&level).is_some_and(|known| known.at_ms >= test.at_ms) {
+            return;
+        }
+        checks.insert(level, test.clone());
+        let (last, has_passed) = (self.test_restores.remove(&vm), test.failure.is_empty());
+        let passed_ms =
+            last.as_ref().and_then(|it| it.passed_ms).max(has_passed.then_some(test.at_ms));
+        let record =
+            last.filter(|last| last.ended_ms > test.at_ms).unwrap_or_else(|| TestRestoreRecord {
+                job: job_of(id),
+                point: id,
+                began_ms: test.at_ms.saturating_sub(test.took_ms),
+                ended_ms: test.at_ms,
+                boot: level == VerificationLevel::Boot,
+                result: if has_passed {
+                    TestRestoreResult::Passed
+                } else {
+                    TestRestoreResult::Failed(test.failure)
+                },
+                passed_ms,
+            });
+        self.test_restores.insert(vm, TestRestoreRecord { passed_ms, ..record });
+    }
+
     /// An imported point is usually old, so retention would delete it within minutes.
     pub(crate) fn hold_imported(
         &mut self,
@@ -188,7 +224,7 @@ impl State {
         let why = "`outrider point release` hands it over to retention".to_owned();
         self.retention
             .holds
-            .insert(point, Hold { by: "its import".to_owned(), why, at_ms, former_copy });
+            .insert(point, Hold { by: IMPORT_HOLDER.to_owned(), why, at_ms, former_copy });
     }
 }
 
@@ -241,6 +277,27 @@ mod tests {
         assert_eq!(w.state.uncopied_imports().len(), 1, "the new copy has no lock");
         w.state.offsite.targets.get_mut(&target).expect("added").settings.immutable_for_ms = 1000;
         assert!(w.state.uncopied_imports().is_empty());
+    }
+
+    #[test]
+    fn further_imports_add_holds_and_tests_and_no_imported_test_clears_a_suspicion() {
+        let mut w = World::new();
+        w.apply(Change::RaiseLevel { level: crate::levels::LEVEL });
+        let (source, point) = begun(&mut w);
+        let (id, vm) = (point.id, point.vm.clone());
+        w.state.points.insert(id, point);
+        let test =
+            VerificationResult { at_ms: 5, took_ms: 1, by: "job".into(), failure: String::new() };
+        let tests = [(VerificationLevel::Restore, test)].into();
+        let held = PointVerdict { hold: "held by ann".into(), tests, ..Default::default() };
+        let forged =
+            PointVerdict { suspicion: "forged".into(), restore_clears: true, ..held.clone() };
+        for (verdict, is_suspect) in [(held.clone(), false), (forged, true), (held, true)] {
+            apply(&mut w, ImportChange::Suspect { source, point: id, verdict });
+            assert_eq!(w.state.verdict(&id).is_suspect(), is_suspect);
+            assert_eq!(w.state.retention.holds[&id].why.matches("held by ann").count(), 1);
+            assert_eq!(w.state.test_restores[&vm].passed_ms, Some(5));
+        }
     }
 
     #[test]

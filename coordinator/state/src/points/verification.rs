@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use imbl::OrdMap;
 use outrider_proto::ids::{JobId, PointId, VmKey};
+use outrider_proto::rpc;
 use serde::{Deserialize, Serialize};
 
 use crate::jobs::{AttemptReport, RestoreKind, Work};
@@ -46,6 +47,13 @@ pub struct VerificationResult {
     pub by: String,
     /// Empty if the check passed.
     pub failure: String,
+}
+
+impl VerificationResult {
+    pub fn to_wire(&self, level: VerificationLevel) -> rpc::Verification {
+        let Self { at_ms: unix_ms, took_ms, by, failure } = self.clone();
+        rpc::Verification { level: level.name().to_owned(), unix_ms, took_ms, by, failure }
+    }
 }
 
 /// Results of verifications.

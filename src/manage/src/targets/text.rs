@@ -67,7 +67,7 @@ pub(super) fn target(target: &rpc::Target) -> Fields {
         if repository.due_verdicts > 0 {
             fields.push((
                 "lacks",
-                format!("{} suspect marks, holds or failovers", repository.due_verdicts),
+                format!("{} marks, holds, tests or failovers", repository.due_verdicts),
             ));
         }
         let (points, damaged) = (repository.points, repository.damaged_points);

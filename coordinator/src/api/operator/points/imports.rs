@@ -166,7 +166,7 @@ impl OperatorService {
         let (domain, (point, epoch)) = match listed {
             Some(point) => {
                 self.note("repair recovery point from a folder", &point.vm_name).await?;
-                if source.verdict.is_suspect() && state.carries_verdicts() {
+                if !source.verdict.is_empty() && state.carries_verdicts() {
                     let verdict = source.verdict.clone();
                     let mark =
                         ImportChange::Suspect { source: source.id, point: point.id, verdict };

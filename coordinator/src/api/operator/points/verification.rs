@@ -64,17 +64,7 @@ impl OperatorService {
 /// The last result of a point at each level.
 pub(crate) fn of_point(state: &State, point: &Point) -> Vec<rpc::Verification> {
     let checks = state.verifications.points.get(&point.id).into_iter().flatten();
-    checks.map(|(level, check)| wire(*level, check)).collect()
-}
-
-fn wire(level: VerificationLevel, check: &VerificationResult) -> rpc::Verification {
-    rpc::Verification {
-        level: level.name().to_owned(),
-        unix_ms: check.at_ms,
-        took_ms: check.took_ms,
-        by: check.by.clone(),
-        failure: check.failure.clone(),
-    }
+    checks.map(|(level, check)| check.to_wire(*level)).collect()
 }
 
 fn add_restore(times: &mut RestoreTimes, restore: Option<&VerificationResult>) {
@@ -139,7 +129,7 @@ fn last_checks(state: &State, points: &[&Point]) -> BTreeMap<String, PointVerifi
     all.sort_by_key(|(_, check, _)| check.at_ms);
     let mut last = BTreeMap::new();
     for (level, check, point) in all {
-        let (point_id, result) = (point.id.to_string(), (&wire(level, check)).into());
+        let (point_id, result) = (point.id.to_string(), (&check.to_wire(level)).into());
         last.insert(
             level.name().to_owned(),
             PointVerification { point_id, taken_unix_ms: point.taken_ms, result },
