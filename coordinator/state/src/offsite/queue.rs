@@ -7,8 +7,9 @@ use outrider_proto::ids::{GroupId, PointId, TargetId};
 use outrider_proto::workload::HistoryShape;
 use outrider_settings::target::CopySelection;
 
-use super::{CopyExpectation, CopyPolicy, Target};
+use super::{CopyExpectation, CopyPolicy, OffsiteCopy, Repository, Target};
 use crate::State;
+use crate::points::imports::job_of;
 use crate::points::{Point, order};
 use crate::retention::PointProtection;
 
@@ -77,15 +78,21 @@ impl State {
         target: &Target,
         repository: &str,
     ) -> Vec<(String, Vec<PointId>)> {
-        let copies = target.repositories.get(repository).map(|repository| &repository.copies);
+        let known = target.repositories.get(repository);
         let of_policy = |(name, policy): (&String, &CopyPolicy)| {
-            let has = |id: &PointId| {
-                copies
-                    .and_then(|copies| copies.get(id))
-                    .is_some_and(|c| c.deleted || c.counts_for(name))
+            let has = |known: &Repository, point: &Point| {
+                // A point that was retrieved is there under its former id.
+                let is_original = |(id, copy): (&PointId, &OffsiteCopy)| {
+                    (copy.taken_ms, &copy.vm) == (point.taken_ms, &point.vm)
+                        && copy.counts_for(name)
+                        && !known.damaged.contains(id)
+                };
+                known.copies.get(&point.id).is_some_and(|c| c.deleted || c.counts_for(name))
+                    || point.job == job_of(point.id) && known.copies.iter().any(is_original)
             };
-            let latest = self.latest_points(policy.settings.group?).into_iter().map(|p| p.id);
-            Some((name.clone(), latest.filter(|id| !has(id)).collect()))
+            let mut latest = self.latest_points(policy.settings.group?);
+            latest.retain(|point| !known.is_some_and(|known| has(known, point)));
+            Some((name.clone(), latest.iter().map(|point| point.id).collect()))
         };
         target.policies.iter().filter_map(of_policy).collect()
     }

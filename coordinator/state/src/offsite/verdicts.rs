@@ -60,7 +60,7 @@ impl State {
 
     /// Why retention keeps the copies of a point: a hold, or a lock that singles it out. The lock
     /// that a group gives each new point does not override its copy policies.
-    pub(super) fn copy_hold(&self, id: &PointId) -> Option<String> {
+    pub fn copy_hold(&self, id: &PointId) -> Option<String> {
         let hold = self.hold_of(id).map(|hold| match hold.why.as_str() {
             "" => format!("held by {}", hold.by),
             why => format!("held by {}: {why:.1000}", hold.by),

@@ -61,8 +61,16 @@ impl RetentionContext {
         let hold = hold.as_ref();
         let until_ms = state.lock_of(&point.id, self.now).map_or(0, |lock| lock.until_ms);
         let overdue = self.overdue_locks.get(&point.id).map(|left| self.now.saturating_add(*left));
+        let mut reasons = Vec::from_iter(state.copy_hold(&point.id));
+        for target in state.offsite.targets.values() {
+            if !reasons.is_empty() && target.copies_of(point.id).any(|(.., copy)| copy.deleted) {
+                let name = &target.settings.name;
+                reasons.push(format!("its copy on {name:?} was deleted before, and is not kept"));
+            }
+        }
         rpc::KeptPoint {
             point: Some(view::point(state, point)),
+            reasons,
             state: "kept".to_owned(),
             held_by: hold.map(|hold| hold.by.clone()).unwrap_or_default(),
             held_why: hold.map(|hold| hold.why.clone()).unwrap_or_default(),
