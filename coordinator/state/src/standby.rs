@@ -13,7 +13,7 @@ use outrider_proto::rpc::StandbyPhase;
 use serde::{Deserialize, Serialize};
 
 pub use self::failover::Failover;
-pub(crate) use self::failover::ORIGINAL_SUFFIX;
+pub(crate) use self::failover::{ORIGINAL_SUFFIX, STANDBY_SUFFIX};
 pub use self::operation::{Operation, Step};
 pub use self::stored::*;
 use crate::jobs::NewJob;

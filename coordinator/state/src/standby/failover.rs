@@ -20,7 +20,7 @@ use crate::workloads::Branch;
 use crate::{Refusal, State};
 
 pub(crate) const ORIGINAL_SUFFIX: &str = " (original)";
-const STANDBY_SUFFIX: &str = " (standby)";
+pub(crate) const STANDBY_SUFFIX: &str = " (standby)";
 const PAUSED_BY: &str = "its failover";
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]

@@ -1,5 +1,7 @@
 //! Passes a workload from one instance to the next, and decides what proves that they are one.
 
+use std::collections::BTreeMap;
+
 use outrider_proto::ids::{CleanupTaskId, JobId, VmKey};
 use outrider_proto::workload::WorkloadAction;
 
@@ -9,7 +11,7 @@ use crate::jobs::cleanup::CleanupTask;
 use crate::jobs::{RestoreKind, Work};
 use crate::parts::{Handover, StatePart};
 use crate::points::imports::job_of;
-use crate::standby::Standby;
+use crate::standby::{ORIGINAL_SUFFIX, STANDBY_SUFFIX, Standby};
 use crate::{Outcome, State};
 
 impl State {
@@ -212,7 +214,11 @@ impl State {
     /// Derives the lineages of a state of an earlier release, from its inherited points and its
     /// failovers. No point changes its history.
     pub(crate) fn derive_lineages(&mut self) {
-        let is_over = |key| !self.vms.contains_key(key) && self.points.of(key).next().is_none();
+        let branches = self.discarded_branches();
+        let is_over = |key| {
+            !self.vms.contains_key(key) && self.points.of(key).next().is_none()
+                || branches.iter().any(|branch| branch.vm == *key)
+        };
         let mut lineages = Vec::new();
         for key in self.vms.keys() {
             let origins = self.history(key).into_iter().filter_map(|point| point.taken_of.as_ref());
@@ -230,10 +236,39 @@ impl State {
             self.pass_on(Handover { from, to, overwrites: false });
             self.move_copies(from, to, 0);
         }
+        for branch in branches {
+            let Some(origin) = branch.origins.first().cloned() else { continue };
+            // No point tells any longer which instance was the other side.
+            if self.workloads.lineage(&origin).is_none() {
+                let instances = vec![origin.clone(); 2];
+                self.workloads.adopt(Lineage { instances, branches: Vec::new() });
+            }
+            self.move_copies(&origin, &branch.vm, 0);
+            self.workloads.edit_branches(&origin, |branches| branches.push(branch));
+        }
         for (original, standby) in self.standbys.vms.clone() {
             if let Some(failover) = &standby.failover {
                 self.hand_to_standby(&original, &failover.active, failover.since_ms);
             }
         }
+    }
+
+    /// What the ended failovers of an earlier release have set aside. Only the names tell.
+    fn discarded_branches(&self) -> Vec<Branch> {
+        let mut histories = BTreeMap::<_, Vec<_>>::new();
+        for point in self.stored_points() {
+            if [ORIGINAL_SUFFIX, STANDBY_SUFFIX].iter().any(|it| point.vm_name.ends_with(it))
+                && !self.vms.contains_key(&point.vm)
+                && !self.is_failed_over(&point.vm)
+            {
+                histories.entry(&point.vm).or_default().push(point);
+            }
+        }
+        let branches = histories.into_iter().map(|(vm, points)| Branch {
+            origins: points.iter().map(|point| point.origin().clone()).collect(),
+            until_ms: points.iter().map(|point| point.taken_ms).max(),
+            ..Branch::new(vm, &points[0].vm_name, &points, u64::MAX)
+        });
+        branches.collect()
     }
 }

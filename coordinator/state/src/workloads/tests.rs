@@ -146,3 +146,18 @@ fn below_its_level_a_restore_in_place_leaves_the_history_with_the_old_instance()
     assert_eq!(scene.w.state.history(&old).len(), scene.points.len());
     assert!(scene.w.state.workloads.is_empty());
 }
+
+#[test]
+fn what_a_failback_of_the_earlier_release_has_discarded_is_imported_as_a_branch() {
+    let mut scene = Scene::new(Kind::Vm, levels::WORKLOADS - 1);
+    for _ in 0..2 {
+        let original = scene.fail_over();
+        scene.end_failover(original, StandbyOperation::Failback);
+        scene.back_up();
+    }
+    scene.w.apply(Change::RaiseLevel { level: levels::WORKLOADS });
+    scene.back_up();
+    scene.import_elsewhere();
+    scene.recover();
+    assert_eq!(scene.w.state.history(&scene.vm).len(), scene.points.len());
+}
