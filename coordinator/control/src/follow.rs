@@ -152,12 +152,29 @@ impl PlacementTracker {
         changes
     }
 
-    /// VMs of a realm that no host reports, although a cleanup task or a job still refers to them.
+    /// VMs of a realm that no host reports, although a cleanup task or a job still refers to them,
+    /// or they are listed as present: a leader may have missed their deletion.
     pub fn sought(&self, realm: &str, state: &State) -> Vec<VmKey> {
         let shown = |vm: &VmKey| {
             roles(vm).any(|role| self.vms.get(&role).is_some_and(|reports| !reports.by.is_empty()))
         };
-        state.vms_to_locate().into_iter().filter(|vm| vm.realm == realm && !shown(vm)).collect()
+        let lists_all = |host: &String| {
+            self.inventoried.contains(host)
+                && state.hosts.get(host).is_some_and(|host| host.capabilities().lists_stopped_vms)
+        };
+        let mut sought = state.vms_to_locate();
+        sought.retain(|vm| vm.realm == realm && !shown(vm));
+        let missed = state.vms.iter().filter(|(key, vm)| {
+            key.realm == realm
+                && key.profile().is_inventoried
+                && vm.gone_since_ms.is_none()
+                && !shown(key)
+                && vm.host.as_ref().is_some_and(lists_all)
+                && state.at_work(key).is_none()
+                && !sought.contains(key)
+        });
+        let missed = Vec::from_iter(missed.map(|(key, _)| key.clone()));
+        [sought, missed].concat()
     }
 
     /// Rule F15: a VM is absent only if all hosts and the cluster database report so twice.

@@ -234,6 +234,11 @@ impl OperatorService {
     pub async fn release_vm(&self, request: rpc::ReleaseVmRequest) -> Result<rpc::Vm, Status> {
         let wanted = request.vm;
         let vm = self.read(|state| names::vm(state, &wanted)).map_err(named)?;
+        if !vm.profile().has_disks {
+            let noun = vm.profile().noun;
+            let why = format!("{wanted:?} is a {noun}, and has no change tracking to release");
+            return Err(Status::failed_precondition(why));
+        }
         let duty = CleanupTaskId::random();
         self.change_vm(vm.clone(), Change::ReleaseTracking { vm, duty }).await
     }

@@ -12,10 +12,12 @@ use outrider_proto::ids::{JobId, VmKey};
 use outrider_proto::model::HostFeature;
 use outrider_proto::rpc;
 use outrider_proto::source::GUEST_PREFIX;
+use outrider_proto::standby::is_standby_name;
 use outrider_proto::workload::WorkloadAction;
 use outrider_state::inventory::vms::Vm;
 use outrider_state::jobs::{NewJob, Restore, RestoreKind, RestoreOptions, Work};
 use outrider_state::points::Point;
+use outrider_state::points::test_restores::is_test_vm;
 use outrider_state::{State, levels};
 use tonic::Status;
 
@@ -61,6 +63,13 @@ fn check_target(state: &State, restore: &Restore) -> Result<(), Status> {
 pub(super) fn job(state: &State, r: rpc::RestoreRequest) -> Result<NewJob, Status> {
     if !r.new_name.is_empty() {
         names::check_name("VM", &r.new_name).map_err(named)?;
+    }
+    if is_standby_name(&r.new_name) || is_test_vm(&r.new_name) {
+        return Err(Status::invalid_argument(format!(
+            "a VM named {:?} would pass for a standby or a test VM, and never be backed up: \
+             choose another name",
+            r.new_name
+        )));
     }
     if r.with_checkpoints && !r.checkpoint.is_empty() {
         return Err(Status::invalid_argument(

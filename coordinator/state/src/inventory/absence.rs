@@ -75,7 +75,7 @@ impl State {
     }
 
     /// A job whose holder may still change the VM.
-    fn at_work(&self, key: &VmKey) -> Option<JobId> {
+    pub fn at_work(&self, key: &VmKey) -> Option<JobId> {
         let leased = self.jobs.active(key).filter(|job| job.lease().is_some());
         let open = || {
             let mut open = self.jobs.open().map(|(job, _)| job);

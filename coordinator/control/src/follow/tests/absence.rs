@@ -138,3 +138,15 @@ fn f15_a_vm_in_another_role_or_with_nothing_owed_is_not_looked_for() {
     l.gone("hv1", &idle);
     assert_eq!(l.follow.sought("cluster", &l.w.state), vec![], "nothing refers to it");
 }
+
+#[test]
+fn f15_a_vm_that_was_deleted_between_two_leaders_is_found_absent() {
+    let (mut l, vm) = (Lead::new(), key(1));
+    l.inventory("hv1", vec![clustered(&vm, "hv1")]);
+    l.follow = PlacementTracker::new(GRACE);
+    assert_eq!(l.follow.sought("cluster", &l.w.state), vec![], "its host has not reported");
+    l.inventory("hv1", vec![]);
+    l.searched(10, &ALL, &vm, false);
+    l.searched(70, &ALL, &vm, false);
+    assert!(l.w.state.vms[&vm].gone_since_ms.is_some());
+}

@@ -96,12 +96,15 @@ fn members(state: &State, request: &rpc::RestoresRequest) -> Result<Vec<rpc::Wan
     let group = &request.group;
     let id = names::group(state, group).map_err(named)?;
     let mut members = state.members(id);
-    let test = match (request.disks_only, request.hosts.is_empty()) {
+    let action = match (request.disks_only, request.hosts.is_empty()) {
+        _ if !request.test => WorkloadAction::RestoreVm,
         (true, _) => WorkloadAction::TestRestore,
         (false, true) => WorkloadAction::BootTest,
         (false, false) => WorkloadAction::RestoreVm,
     };
-    members.retain(|key| !request.test || state.kind_of(key).supports(test));
+    // Without options, the caller only looks for the recovery points.
+    let takes_all = !request.test && request.options.is_none();
+    members.retain(|key| takes_all || state.kind_of(key).supports(action));
     members.sort_by_key(|key| state.vms.get(key).map(|vm| &vm.name));
     let wanted = members
         .into_iter()
