@@ -14,7 +14,7 @@ use outrider_offsite::{
 };
 use outrider_process::secret::kit::RecoveryKit;
 use outrider_proto::frame::Presence;
-use outrider_proto::ids::{ChunkId, FabricId, ParseIdError, PointId, WriterId};
+use outrider_proto::ids::{ChunkId, FabricId, ParseIdError, PointId, VmGuid, VmKey, WriterId};
 use outrider_proto::record::Record;
 use outrider_proto::rpc;
 use outrider_proto::seal::{DomainKeys, Sealer};
@@ -73,13 +73,26 @@ pub enum CopyNotice<'a> {
     Billed(Usage),
 }
 
-/// The points of a target that a command needs. Only all of them cost more in a larger target.
+/// The points of a target that a command needs.
 #[derive(Debug, Clone, Copy)]
 pub enum CopyScope<'a> {
     /// Those whose ids begin with this text, which may be empty.
     Prefix(&'a str),
     /// Those with this file of this stream's WAL archive, or all if none is found that way.
     WalFile(&'a str, &'a str),
+    /// All but the WAL files. Any other point may be a namesake's, or change a lineage.
+    Backups,
+}
+
+impl<'a> CopyScope<'a> {
+    /// What it takes to find a point by its id, or else by its workload.
+    pub fn of(point: &'a str, vm: &str) -> Self {
+        let is_id = vm.parse::<VmKey>().is_ok() || vm.parse::<VmGuid>().is_ok();
+        match point {
+            "" if !is_id && !vm.ends_with(WAL_SUFFIX) => Self::Backups,
+            point => Self::Prefix(point),
+        }
+    }
 }
 
 /// A copy whose points are selected as a fabric's are.
@@ -358,6 +371,12 @@ async fn look_up(
 ) -> Result<Option<PointList>, OffsiteError> {
     let (archive, file) = match scope {
         CopyScope::WalFile(stream, file) => (format!("{stream}{WAL_SUFFIX}"), file),
+        CopyScope::Backups => {
+            let is_wal =
+                |key: &str, id: PointId| key.ends_with(&kit.kek.archive_tag(&id.to_string()));
+            let list = repository.points_except(is_wal).await?;
+            return Ok(Some(list).filter(|it| !it.points.is_empty()));
+        }
         CopyScope::Prefix("") => return Ok(None),
         CopyScope::Prefix(id) => {
             let list = repository.points_with_prefixes(&[id.to_ascii_lowercase()]).await?;

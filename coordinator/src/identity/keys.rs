@@ -259,7 +259,10 @@ impl FabricKeys for KeyRing {
         let description =
             seal_description(&described, &self.description_sealer(state, point.domain)?);
         let wal_file = point.disks.first().filter(|_| point.vm.base_backups().is_some());
-        let lookup_key = wal_file.map(|file| self.kek.lookup_key(&point.vm_name, &file.slot));
+        let lookup_key = wal_file.map(|file| {
+            self.kek.lookup_key(&point.vm_name, &file.slot)
+                + &self.kek.archive_tag(&described.point_id)
+        });
         Some(rpc::SealedPoint {
             lookup_key: lookup_key.unwrap_or_default(),
             point_id: described.point_id,

@@ -232,7 +232,7 @@ async fn to_dir(args: Args, json: bool) -> CommandResult {
         },
     };
     let (point, vm) = args.which.first();
-    let Some(fabric) = args.offline.open_for(CopyScope::Prefix(&point)).await? else {
+    let Some(fabric) = args.offline.open_for(CopyScope::of(&point, &vm)).await? else {
         return Err(CommandError::usage("--offline needs --kit FILE"));
     };
     let reading = fabric.read(&point, &vm).await?;

@@ -33,7 +33,7 @@ impl PointSelector {
     ) -> Result<(OpenPoint, Option<Operator>), CommandError> {
         let point = self.point.as_deref().unwrap_or_default();
         let vm = self.vm.as_deref().unwrap_or_default();
-        if let Some(fabric) = offline.open_for(CopyScope::Prefix(point)).await? {
+        if let Some(fabric) = offline.open_for(CopyScope::of(point, vm)).await? {
             return Ok((fabric.read(point, vm).await?, None));
         }
         let operator = connection.open()?;

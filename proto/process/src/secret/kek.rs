@@ -231,6 +231,11 @@ impl KeyEncryptionKey {
         hex::encode(&derived.expose()[..16])
     }
 
+    /// Proves that a point is a file of some archive. It follows the [`Self::lookup_key`].
+    pub fn archive_tag(&self, point: &str) -> String {
+        hex::encode(&self.derive_from_first(&format!("point {point} is archived")).expose()[..16])
+    }
+
     /// Derives a separate key for one purpose from the fabric's first key. No rotation changes it,
     /// so every recovery kit of the fabric can derive it.
     pub fn derive_from_first(&self, purpose: &str) -> Secret<32> {

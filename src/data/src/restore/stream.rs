@@ -52,7 +52,7 @@ async fn open(
     connection: &Connection,
 ) -> Result<Option<OpenPoint>, CommandError> {
     let scope = match request.wal_file.as_str() {
-        "" => CopyScope::Prefix(&request.point_id),
+        "" => CopyScope::of(&request.point_id, &request.vm),
         file => CopyScope::WalFile(&request.vm, file),
     };
     if let Some(fabric) = offline.open_for(scope).await? {

@@ -13,7 +13,7 @@ use outrider_proto::ids::PointId;
 use crate::format::{ObjectKind, ObjectName};
 use crate::leases::LEASE_LIFETIME_MS;
 use crate::objects::StoredObject;
-use crate::{MaintenanceReport, OffsiteError, Repository};
+use crate::{MaintenanceReport, OffsiteError, PointList, Repository};
 
 impl Repository {
     /// Lets [`Self::look_up`] find a point that was copied. Ignores a key that is not hexadecimal.
@@ -34,6 +34,24 @@ impl Repository {
     /// [`OffsiteError`], if the target does not answer.
     pub async fn look_up(&self, key: &str) -> Result<Vec<PointId>, OffsiteError> {
         Ok(self.list(ObjectKind::Lookup, key).await?.objects.iter().filter_map(point_of).collect())
+    }
+
+    /// Like [`Self::points`], but reads no root of a point that `is_skipped` by its lookup key.
+    ///
+    /// # Errors
+    /// [`OffsiteError`], if the target does not answer.
+    pub async fn points_except(
+        &self,
+        is_skipped: impl Fn(&str, PointId) -> bool,
+    ) -> Result<PointList, OffsiteError> {
+        let mut skipped = HashSet::new();
+        for hint in self.list(ObjectKind::Lookup, "").await?.objects {
+            let key = hint.name.label.split('-').next().unwrap_or_default();
+            skipped.extend(point_of(&hint).filter(|point| is_skipped(key, *point)));
+        }
+        let mut listed = self.list_roots().await?;
+        listed.retain(|point| !skipped.contains(&point.id));
+        self.describe_all(listed).await
     }
 
     /// Deletes the hints to points that are gone. A young one may be of a copy beside this run.

@@ -87,10 +87,18 @@ impl Repository {
         &self,
         prefixes: &[String],
     ) -> Result<PointList, OffsiteError> {
-        let (mut listed, mut list) = (Vec::new(), PointList::default());
+        let mut listed = Vec::new();
         for prefix in prefixes {
             listed.extend(self.roots_with_prefix(prefix).await?);
         }
+        self.describe_all(listed).await
+    }
+
+    pub(crate) async fn describe_all(
+        &self,
+        listed: Vec<PointRoots>,
+    ) -> Result<PointList, OffsiteError> {
+        let mut list = PointList::default();
         let described =
             in_parallel(PARALLEL_REQUESTS, &listed, |point| self.describe(point)).await?;
         for (point, (description, alternatives)) in listed.iter().zip(described) {

@@ -164,3 +164,13 @@ async fn a_lost_pack_that_the_sample_of_a_copy_misses_is_found_on_request() {
     node.confirm_sampled().await.unwrap();
     assert!(node.needs_survey());
 }
+
+#[tokio::test]
+async fn no_root_is_read_of_a_point_that_is_skipped_by_its_lookup() {
+    let (bucket, point) = (CountingBucket::with_points(100), TestPoint::range(0..2));
+    point.copy(&bucket.open().await).await;
+    bucket.take_cost();
+    let list = bucket.open().await.points_except(|key, _| key.len() == 32).await.unwrap();
+    assert_eq!((&list.points[0].source, list.unreadable.len()), (&point.source, 0));
+    assert!(bucket.take_cost().requests < 6);
+}
