@@ -325,12 +325,11 @@ impl OperatorService {
     }
 
     pub async fn cancel_job(&self, request: rpc::CancelJobRequest) -> Result<rpc::Job, Status> {
-        let peer = self.caller.clone();
         let rpc::CancelJobRequest { job_id, discard } = request;
         let job = self.job_id(&job_id)?;
         self.read(|state| restores::may_cancel(state, job, discard))?;
         if !(discard && self.read(|state| restores::is_undone(state, job))) {
-            self.propose(Change::Cancel { job, by: peer.name }).await?;
+            self.propose(Change::Cancel { job, by: self.caller.name.clone() }).await?;
         }
         self.job(job)
     }
@@ -356,7 +355,8 @@ impl OperatorService {
         let vm = request.vm.clone();
         let new = join_tokens::parse(request, peer.name.clone())?;
         if !vm.is_empty() {
-            let (name, change) = (new.name.clone().unwrap_or_default(), self.link_to(&vm)?);
+            let name = new.name.clone().unwrap_or_default();
+            let change = self.read(|state| inventory::hosts::link_to(state, &vm))?;
             super::guests::record(&self.leader, &name).await?;
             self.propose(Change::Guest { name, change }).await?;
         }
@@ -392,9 +392,8 @@ impl OperatorService {
         &self,
         r: rpc::AddCoordinatorRequest,
     ) -> Result<rpc::AddCoordinatorReply, Status> {
-        let peer = self.caller.clone();
         let address = r.address.clone();
-        let reply = members::add(&self.leader, &peer, r).await?;
+        let reply = members::add(&self.leader, &self.caller, r).await?;
         // The client repeats the request until the new member votes.
         if reply.waits.is_empty() {
             self.note("add coordinator", &address).await?;
@@ -406,10 +405,9 @@ impl OperatorService {
         &self,
         request: rpc::RemoveCoordinatorRequest,
     ) -> Result<rpc::RemoveCoordinatorReply, Status> {
-        let peer = self.caller.clone();
         let id = request.id;
         self.note("remove coordinator", &id.to_string()).await?;
-        members::remove(&self.leader, &peer, id).await?;
+        members::remove(&self.leader, &self.caller, id).await?;
         Ok(rpc::RemoveCoordinatorReply {})
     }
 
@@ -417,10 +415,9 @@ impl OperatorService {
         &self,
         request: rpc::TransferLeaderRequest,
     ) -> Result<rpc::TransferLeaderReply, Status> {
-        let peer = self.caller.clone();
         let id = request.id;
         self.note("transfer leader", &id.to_string()).await?;
-        let leader = members::transfer(&self.leader, &peer, id).await?;
+        let leader = members::transfer(&self.leader, &self.caller, id).await?;
         Ok(rpc::TransferLeaderReply { leader })
     }
 
@@ -443,9 +440,8 @@ impl OperatorService {
         &self,
         r: rpc::ForgetHostRequest,
     ) -> Result<rpc::ForgetHostReply, Status> {
-        let peer = self.caller.clone();
         let left = self.read(|state| state.drain_status(&r.host).waits());
-        departures::forget(&self.leader, &r.host, peer.name, r.force).await?;
+        departures::forget(&self.leader, &r.host, self.caller.name.clone(), r.force).await?;
         Ok(rpc::ForgetHostReply { left })
     }
 
@@ -453,12 +449,11 @@ impl OperatorService {
         &self,
         _: rpc::ConfirmRecoveryRequest,
     ) -> Result<rpc::ConfirmRecoveryReply, Status> {
-        let peer = self.caller.clone();
         let pending = self.read(State::is_unconfirmed);
         if pending {
-            let change = RecoveryChange::Confirm { by: peer.name.clone() };
+            let change = RecoveryChange::Confirm { by: self.caller.name.clone() };
             self.propose(Change::Recovery(Box::new(change))).await?;
-            tracing::info!(operator = peer.name, "the recovery was confirmed");
+            tracing::info!(operator = self.caller.name, "the recovery was confirmed");
         }
         Ok(rpc::ConfirmRecoveryReply { confirmed: pending })
     }

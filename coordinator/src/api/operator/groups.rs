@@ -108,7 +108,6 @@ impl OperatorService {
         &self,
         request: rpc::ForgetVmRequest,
     ) -> Result<rpc::ForgetVmReply, Status> {
-        let peer = self.caller.clone();
         let wanted = request.vm;
         // A former instance has left the list by itself, and its id must not forget the workload.
         let passed_on = self.read(|state| {
@@ -132,7 +131,7 @@ impl OperatorService {
         let change = Change::ForgetVm { vm: vm.clone() };
         let copy_loss = self.copy_loss(change.clone()).ok();
         self.propose(change).await?;
-        tracing::info!(operator = peer.name, %vm, name, "a VM that is gone was forgotten");
+        tracing::info!(operator = self.caller.name, %vm, name, "a VM that is gone was forgotten");
         let successor = successor.as_ref().map(Into::into);
         Ok(rpc::ForgetVmReply { name, points, successor, copy_loss })
     }

@@ -36,12 +36,11 @@ const MAX_JOBS_PER_COMMAND: usize = 64;
 impl OperatorService {
     /// Creates a backup job for a VM, or one for each member of a group.
     pub async fn back_up(&self, r: rpc::RunBackupRequest) -> Result<rpc::RunBackupReply, Status> {
-        let peer = self.caller.clone();
         let kind = wire::to_backup_kind(r.kind());
         let now = self.leader.member().clock().unix_millis();
         let BackupSelection { vms, mut skipped } =
             self.read_copy(|state| backups::choose(state, &r, now))?;
-        let why = format!("asked for by {}", peer.name);
+        let why = format!("asked for by {}", self.caller.name);
         let create = vms.into_iter().map(async |vm| {
             let (group, due, reading) = self.read(|state| {
                 let group = state.group_of(&vm).map(|(id, _)| id);
@@ -53,7 +52,7 @@ impl OperatorService {
                 }
                 kind => (kind, why.clone()),
             };
-            let by = format!("{}, who runs the backup now", peer.name);
+            let by = format!("{}, who runs the backup now", self.caller.name);
             if let Err(error) = self.make_way(&vm, by).await {
                 return (vm, Err(error));
             }

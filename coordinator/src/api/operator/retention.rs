@@ -71,16 +71,16 @@ impl OperatorService {
     }
 
     /// Carries out a change of a group's retention, and reports what it does to the points of `vms`.
-    /// If `approval` is set, a second operator may have to ask for the same `what`.
+    /// If it `weakens`, a second operator may have to ask for the same `what`.
     async fn change_retention(
         &self,
         (group, vms): (GroupId, &[VmKey]),
         change: RetentionChange,
-        (what, approval): (&str, Option<&str>),
+        (what, weakens): (&str, bool),
     ) -> Result<rpc::GroupRetention, Status> {
         let effect = effects::of_vms(&self.check(&change)?, vms, self.now());
-        if let Some(by) = approval {
-            self.approved(what, by).await?;
+        if weakens {
+            self.approved(what).await?;
         }
         self.keep(change).await?;
         self.settled(what).await?;
@@ -127,7 +127,7 @@ impl OperatorService {
         let peer = self.caller.clone();
         self.leader.wait_for_locks().await;
         if let Some(root) = self.lost_point(&r.point_ids) {
-            self.remove_lost_point(&root, &peer.name).await?;
+            self.remove_lost_point(&root).await?;
             return Ok(self.shown(&[root.point]));
         }
         let points = self.read(|state| ids(state, &r))?;
@@ -142,7 +142,7 @@ impl OperatorService {
         let what = format!("delete {}{}", names.join(" "), if r.last { " --last" } else { "" });
         self.check(&change)?;
         self.check_clock().await?;
-        self.approved(&what, &peer.name).await?;
+        self.approved(&what).await?;
         self.keep(change).await?;
         self.settled(&what).await?;
         tracing::info!(operator = peer.name, points = points.len(), "recovery points were deleted");
@@ -179,13 +179,12 @@ impl OperatorService {
     }
 
     pub async fn release_points(&self, r: rpc::PointsRequest) -> Result<rpc::KeptPoints, Status> {
-        let peer = self.caller.clone();
         let points = self.read(|state| ids(state, &r))?;
         let change = RetentionChange::Release { points: points.clone() };
         let effect = effects::of_points(&self.check(&change)?, &points, self.now());
         self.keep(change).await?;
         tracing::info!(
-            operator = peer.name,
+            operator = self.caller.name,
             points = points.len(),
             "recovery points were released"
         );
@@ -193,7 +192,6 @@ impl OperatorService {
     }
 
     pub async fn lock_points(&self, r: rpc::PointsRequest) -> Result<rpc::KeptPoints, Status> {
-        let peer = self.caller.clone();
         let points = self.read(|state| ids(state, &r))?;
         let (now, until_ms) = (self.now(), r.until_unix_ms);
         if until_ms <= now {
@@ -219,12 +217,12 @@ impl OperatorService {
         self.can_lock()?;
         self.keep(RetentionChange::Lock {
             points: points.clone(),
-            by: peer.name.clone(),
+            by: self.caller.name.clone(),
             until_ms,
         })
         .await?;
         tracing::info!(
-            operator = peer.name,
+            operator = self.caller.name,
             points = points.len(),
             until_ms,
             "recovery points are locked"
@@ -240,13 +238,6 @@ impl OperatorService {
             tokio::time::sleep(POLL_INTERVAL).await;
         };
         Ok(rpc::KeptPoints { storage_nodes, lacking_nodes, ..shown })
-    }
-
-    pub async fn confirm_clock(
-        &self,
-        _: rpc::ConfirmClockRequest,
-    ) -> Result<rpc::ConfirmClockReply, Status> {
-        self.mark_future_points().await
     }
 
     pub async fn list_deleted_points(
@@ -327,10 +318,10 @@ impl OperatorService {
         let rule = RetentionRule::from(r.rule.unwrap_or_default());
         let old = self.read(|state| state.retention.rules.get(&group).copied().unwrap_or_default());
         let what = format!("keep rule of group {group}: {rule:?}");
-        let approval = rule.keeps_less_than(old).then_some(peer.name.as_str());
+        let weakens = rule.keeps_less_than(old);
         let vms = self.read_copy(|state| state.members(group));
         let change = RetentionChange::SetRule { group, rule };
-        let reply = self.change_retention((group, &vms), change, (&what, approval)).await?;
+        let reply = self.change_retention((group, &vms), change, (&what, weakens)).await?;
         tracing::info!(operator = peer.name, group_id = %group, ?rule, "the retention of a group changed");
         Ok(reply)
     }
@@ -358,19 +349,11 @@ impl OperatorService {
         })?;
         let keys: Vec<String> = vms.iter().map(ToString::to_string).collect();
         let what = format!("accept the retention policy of group {group} for {}", keys.join(" "));
-        let approval = (!vms.is_empty()).then_some(peer.name.as_str());
+        let weakens = !vms.is_empty();
         let change = RetentionChange::AcceptPolicy { group, vms: vms.clone() };
-        let reply = self.change_retention((group, &vms), change, (&what, approval)).await?;
+        let reply = self.change_retention((group, &vms), change, (&what, weakens)).await?;
         tracing::info!(operator = peer.name, group_id = %group, vms = vms.len(), "a retention policy was accepted");
         Ok(reply)
-    }
-
-    pub async fn clear_unusual_change(
-        &self,
-        request: rpc::ClearUnusualChangeRequest,
-    ) -> Result<rpc::KeptPoints, Status> {
-        let peer = self.caller.clone();
-        self.clear_change(request, &peer.name).await
     }
 
     pub async fn list_retention(
@@ -421,13 +404,12 @@ impl OperatorService {
         &self,
         r: rpc::CollectionRequest,
     ) -> Result<rpc::CollectionReply, Status> {
-        let peer = self.caller.clone();
         if r.run || r.confirm {
             let action =
                 if r.confirm { "confirm garbage collection" } else { "start garbage collection" };
             self.note(action, "").await?;
             tracing::info!(
-                operator = peer.name,
+                operator = self.caller.name,
                 run = r.run,
                 confirm = r.confirm,
                 "garbage collection requested"

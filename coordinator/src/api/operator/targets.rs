@@ -42,18 +42,18 @@ impl OperatorService {
         }
     }
 
-    /// Makes a change. `approval` names a step that weakens protection, and who asks for it.
+    /// Makes a change. `approval` names a step that weakens protection.
     async fn change(
         &self,
         id: TargetId,
         change: TargetChange,
-        approval: Option<(&str, &str)>,
+        approval: Option<&str>,
     ) -> Result<(), Status> {
-        if let Some((what, by)) = approval {
-            self.approved(what, by).await?;
+        if let Some(what) = approval {
+            self.approved(what).await?;
         }
         self.propose(change.of(id)).await?;
-        if let Some((what, _)) = approval {
+        if let Some(what) = approval {
             self.settled(what).await?;
         }
         self.leader.tell(|controllers, _| controllers.retry_target(id));
@@ -128,14 +128,12 @@ impl OperatorService {
     async fn remove_target(
         &self,
         r: &rpc::ChangeTargetRequest,
-        by: &str,
     ) -> Result<rpc::ChangeTargetReply, Status> {
         let (id, _) = self.target(&r.target)?;
         let target = self.show_target(None, id);
         let copy_loss = Some(self.copy_loss(TargetChange::Remove.of(id))?);
         if !r.dry_run {
-            self.change(id, TargetChange::Remove, Some((&format!("remove target {id}"), by)))
-                .await?;
+            self.change(id, TargetChange::Remove, Some(&format!("remove target {id}"))).await?;
         }
         Ok(rpc::ChangeTargetReply { target, probe: None, copy_loss })
     }
@@ -165,9 +163,8 @@ impl OperatorService {
         &self,
         r: rpc::ChangeTargetRequest,
     ) -> Result<rpc::ChangeTargetReply, Status> {
-        let peer = self.caller.clone();
         if r.remove {
-            return self.remove_target(&r, &peer.name).await;
+            return self.remove_target(&r).await;
         }
         let changes = r.changes.unwrap_or_default();
         let (id, old, base) = if r.url.is_empty() {
@@ -195,7 +192,7 @@ impl OperatorService {
         let change = TargetChange::Set { settings: Box::new(settings), repositories };
         let mut state = self.preview(id, &change)?;
         if !r.dry_run {
-            self.change(id, change, what.as_deref().map(|what| (what, peer.name.as_str()))).await?;
+            self.change(id, change, what.as_deref()).await?;
         }
         if let Some(change) = enrolment.filter(|_| state.carries_verdicts()) {
             let _ = state.apply(Command { at_ms: self.now(), change: change.clone() });
@@ -224,14 +221,6 @@ impl OperatorService {
         Ok(probe)
     }
 
-    pub async fn change_copy_policy(
-        &self,
-        request: rpc::ChangeCopyPolicyRequest,
-    ) -> Result<rpc::ChangeCopyPolicyReply, Status> {
-        let peer = self.caller.clone();
-        self.change_policy(request, &peer.name).await
-    }
-
     pub async fn preview_copy_loss(
         &self,
         request: rpc::PreviewCopyLossRequest,
@@ -239,14 +228,6 @@ impl OperatorService {
         let planned = request.change;
         let planned = planned.ok_or_else(|| settings::invalid("name exactly one change"))?;
         self.copy_loss(self.read(|state| losses::command(state, planned))?)
-    }
-
-    pub async fn confirm_copy_stop(
-        &self,
-        request: rpc::ConfirmCopyStopRequest,
-    ) -> Result<rpc::CopyLoss, Status> {
-        let peer = self.caller.clone();
-        self.confirm_stop(request, &peer.name).await
     }
 
     pub async fn run_target(&self, r: rpc::RunTargetRequest) -> Result<rpc::Target, Status> {
@@ -278,20 +259,5 @@ impl OperatorService {
         let (_, target) = self.target(&request.target)?;
         let points = self.read_copy(|state| copies::list(state, &target, &request.vm));
         Ok(rpc::ListCopiesReply { points })
-    }
-
-    pub async fn delete_copies(
-        &self,
-        request: rpc::DeleteCopiesRequest,
-    ) -> Result<rpc::ListCopiesReply, Status> {
-        let peer = self.caller.clone();
-        self.give_up_copies(request, &peer.name).await
-    }
-
-    pub async fn retrieve_point(
-        &self,
-        request: rpc::RetrievePointRequest,
-    ) -> Result<rpc::RetrievePointReply, Status> {
-        self.retrieve(request).await
     }
 }

@@ -14,17 +14,17 @@ use crate::api::operator::OperatorService;
 use crate::api::refused;
 
 impl OperatorService {
-    /// Allows `by` to do `what`, if another operator has asked for the same.
+    /// Allows the caller to do `what`, if another operator has asked for the same.
     ///
     /// # Errors
     /// A second operator has to ask for it. The request is recorded.
-    pub(crate) async fn approved(&self, what: &str, by: &str) -> Result<(), Status> {
+    pub(crate) async fn approved(&self, what: &str) -> Result<(), Status> {
         let settings = &self.leader.settings().retention;
         if !settings.needs_approval() {
             return Ok(());
         }
         let may_approve = !settings.local_approver || self.read(actor::is_local);
-        let by = &self.read(|state| accountable(state, by))?;
+        let by = &self.read(|state| accountable(state, &self.caller.name))?;
         let now = self.now();
         let asked = self.read(|state| state.retention.approvals.waiting(what, now).cloned());
         let first = match asked {

@@ -1,8 +1,8 @@
 //! Requests that involve the agent on a host.
 
 use outrider_proto::rpc;
-use outrider_state::Change;
 use outrider_state::inventory::guests::GuestChange;
+use outrider_state::{Change, State};
 use tonic::Status;
 
 use crate::api::operator::names::NameError;
@@ -11,17 +11,6 @@ use crate::api::operator::{OperatorService, names, view};
 use crate::api::{departures, guests};
 
 impl OperatorService {
-    /// Links a guest to the VM of this name or id, or to none if it is empty.
-    pub(in crate::api::operator) fn link_to(&self, vm: &str) -> Result<GuestChange, Status> {
-        let key = (!vm.is_empty()).then(|| self.read(|state| names::vm(state, vm)));
-        match key.transpose().map_err(named)? {
-            Some(key) if !key.profile().has_disks => Err(Status::invalid_argument(format!(
-                "no guest can run in {vm:?}: name a VM of `outrider vm list`"
-            ))),
-            key => Ok(GuestChange::Link(key)),
-        }
-    }
-
     /// Has the VM's host start it.
     pub async fn start_vm(
         &self,
@@ -50,30 +39,13 @@ impl OperatorService {
 
     /// Sets a host's limits. Its agent gets those of bandwidth with the leader's next announcements.
     pub async fn limit_host(&self, request: rpc::LimitHostRequest) -> Result<rpc::Host, Status> {
-        let rpc::LimitHostRequest {
-            host,
-            backup_limit: backups,
-            restore_limit: restores,
-            job_limit: jobs,
-            quota,
-            vm,
-        } = request;
-        for limit in [backups, restores].into_iter().flatten() {
-            self.read(|state| check_bandwidth_limit(state, limit))?;
+        let host = request.host.clone();
+        let changes = self.read(|state| limit_changes(state, request))?;
+        if !self.read(|state| state.hosts.contains_key(&host)) {
+            return Err(named(NameError::UnknownHost(host)));
         }
-        let link = vm.map(|vm| self.link_to(&vm)).transpose()?;
-        let of_guest: Vec<_> = quota.map(GuestChange::SetQuota).into_iter().chain(link).collect();
-        if !of_guest.is_empty() {
-            guests::require_guest(&host)?;
-            if !self.read(|state| state.hosts.contains_key(&host)) {
-                return Err(named(NameError::UnknownHost(host)));
-            }
-        }
-        if of_guest.is_empty() || (backups, restores, jobs) != (None, None, None) {
-            self.propose(Change::LimitHost { host: host.clone(), backups, restores, jobs }).await?;
-        }
-        for change in of_guest {
-            self.propose(Change::Guest { name: host.clone(), change }).await?;
+        for change in changes {
+            self.propose(change).await?;
         }
         let (live, heard) = (self.leader.live(), self.leader.ask(|c, _| c.sessions.last_seen_ms()));
         let hosts = self.read(|state| view::hosts(state, &live, &heard));
@@ -104,5 +76,37 @@ impl OperatorService {
             waits = departures::describe_orphans(&self.leader, &host).await;
         }
         Ok(rpc::RetireHostReply { host: shown, waits })
+    }
+}
+
+/// The changes that set a host's limits, and a guest's quota and link.
+pub(in crate::api::operator) fn limit_changes(
+    state: &State,
+    r: rpc::LimitHostRequest,
+) -> Result<Vec<Change>, Status> {
+    let (backups, restores, jobs) = (r.backup_limit, r.restore_limit, r.job_limit);
+    for limit in [backups, restores].into_iter().flatten() {
+        check_bandwidth_limit(state, limit)?;
+    }
+    let link = r.vm.map(|vm| link_to(state, &vm)).transpose()?;
+    let of_guest = Vec::from_iter(r.quota.map(GuestChange::SetQuota).into_iter().chain(link));
+    let mut changes = Vec::new();
+    if of_guest.is_empty() || (backups, restores, jobs) != (None, None, None) {
+        changes.push(Change::LimitHost { host: r.host.clone(), backups, restores, jobs });
+    }
+    for change in of_guest {
+        guests::require_guest(&r.host)?;
+        changes.push(Change::Guest { name: r.host.clone(), change });
+    }
+    Ok(changes)
+}
+
+/// Links a guest to the VM of this name or id, or to none if it is empty.
+pub(in crate::api::operator) fn link_to(state: &State, vm: &str) -> Result<GuestChange, Status> {
+    match (!vm.is_empty()).then(|| names::vm(state, vm)).transpose().map_err(named)? {
+        Some(key) if !key.profile().has_disks => Err(Status::invalid_argument(format!(
+            "no guest can run in {vm:?}: name a VM of `outrider vm list`"
+        ))),
+        key => Ok(GuestChange::Link(key)),
     }
 }

@@ -22,7 +22,6 @@ impl OperatorService {
         &self,
         r: rpc::RecordVerificationRequest,
     ) -> Result<rpc::RecordVerificationReply, Status> {
-        let peer = self.caller.clone();
         let level = [VerificationLevel::Presence, VerificationLevel::Content]
             .into_iter()
             .find(|l| l.name() == r.level);
@@ -33,7 +32,7 @@ impl OperatorService {
         let check = VerificationResult {
             at_ms: self.leader.member().clock().unix_millis(),
             took_ms: r.took_ms,
-            by: format!("operator/{}", peer.name),
+            by: format!("operator/{}", self.caller.name),
             failure: r.failure.chars().take(MAX_FAILURE_CHARS).collect(),
         };
         self.propose(Change::Verified { point: point.map_err(named)?, level, check }).await?;

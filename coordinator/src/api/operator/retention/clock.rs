@@ -29,7 +29,10 @@ impl OperatorService {
     }
 
     /// Marks the points that are dated in the future as misdated.
-    pub(super) async fn mark_future_points(&self) -> Result<rpc::ConfirmClockReply, Status> {
+    pub async fn confirm_clock(
+        &self,
+        _: rpc::ConfirmClockRequest,
+    ) -> Result<rpc::ConfirmClockReply, Status> {
         self.check_clock().await?;
         let now_unix_ms = self.now();
         let future = self.read_copy(|state| state.date_conflicts(now_unix_ms).future);

@@ -22,7 +22,7 @@ impl OperatorService {
         self.leader.ask(|controllers, _| controllers.unlisted_root(&id))
     }
 
-    pub(super) async fn remove_lost_point(&self, root: &Root, by: &str) -> Result<(), Status> {
+    pub(super) async fn remove_lost_point(&self, root: &Root) -> Result<(), Status> {
         let point = root.point;
         let change = self.read(|state| RetentionChange::remove_lost(root, state));
         self.check(&change)?;
@@ -32,10 +32,10 @@ impl OperatorService {
             return Err(status(&BUSY, format!("the {kind} {point} stays: {why}")));
         }
         let what = format!("delete {point}");
-        self.approved(&what, by).await?;
+        self.approved(&what).await?;
         self.keep(change).await?;
         self.settled(&what).await?;
-        tracing::warn!(operator = by, point_id = %point, "the {kind} was given up");
+        tracing::warn!(operator = self.caller.name, point_id = %point, "the {kind} was given up");
         Ok(())
     }
 

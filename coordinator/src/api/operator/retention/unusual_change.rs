@@ -10,10 +10,9 @@ use crate::api::operator::{OperatorService, names};
 
 impl OperatorService {
     /// Returns the point that was held; none if the VM has no unusual change.
-    pub(super) async fn clear_change(
+    pub async fn clear_unusual_change(
         &self,
         request: rpc::ClearUnusualChangeRequest,
-        by: &str,
     ) -> Result<rpc::KeptPoints, Status> {
         let rpc::ClearUnusualChangeRequest { vm, expected, dry_run } = request;
         let mut state = self.read(State::clone);
@@ -30,9 +29,10 @@ impl OperatorService {
         }
         // The point may expire at once, so this counts as a deletion.
         let what = format!("clear the unusual change after {held}");
-        self.approved(&what, by).await?;
+        self.approved(&what).await?;
         self.propose(change).await?;
         self.settled(&what).await?;
+        let by = &self.caller.name;
         tracing::info!(operator = by, point_id = %held, expected, "an unusual change was cleared");
         Ok(self.shown_durably(&[held], effect).await)
     }

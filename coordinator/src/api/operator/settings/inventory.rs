@@ -6,15 +6,14 @@ use outrider_api::standbys::StandbyPolicy;
 use outrider_proto::ids::VmKey;
 use outrider_proto::rpc;
 use outrider_state::facts::DiskInfo;
-use outrider_state::inventory::guests::GuestChange;
 use outrider_state::standby::StandbyChange;
 use outrider_state::{Change, Command};
 use tonic::Status;
 
 use super::Application;
 use crate::api::guests;
-use crate::api::operator::inventory::vm_settings;
-use crate::api::operator::refusals::{check_bandwidth_limit, named};
+use crate::api::operator::inventory::{hosts, vm_settings};
+use crate::api::operator::refusals::named;
 use crate::api::operator::{group_named, names, standbys};
 use crate::settings;
 
@@ -59,26 +58,18 @@ impl Application<'_> {
         if action == SettingsAction::Keep && new.quota.is_none_or(|_| old.quota.is_some()) {
             return Ok(());
         }
-        let HostDefinition {
-            backup_limit: backups,
-            restore_limit: restores,
-            job_limit: jobs,
-            quota,
-            vm,
-        } = new;
-        for limit in [backups, restores].into_iter().flatten() {
-            check_bandwidth_limit(&self.planned, limit)?;
-        }
-        let link = vm.map(|vm| self.service.link_to(&vm)).transpose()?;
-        for change in quota.map(GuestChange::SetQuota).into_iter().chain(link) {
-            guests::require_guest(&name)?;
-            if !self.dry_run {
-                guests::record(&self.service.leader, &name).await?;
+        let (HostDefinition { backup_limit, restore_limit, job_limit, quota, vm }, host) =
+            (new, name);
+        let r = rpc::LimitHostRequest { host, backup_limit, restore_limit, job_limit, quota, vm };
+        for change in hosts::limit_changes(&self.planned, r)? {
+            match &change {
+                Change::Guest { name, .. } if !self.dry_run => {
+                    guests::record(&self.service.leader, name).await?;
+                }
+                Change::LimitHost { .. } if !is_known => continue,
+                _ => {}
             }
-            self.change(Change::Guest { name: name.clone(), change }).await?;
-        }
-        if is_known {
-            self.change(Change::LimitHost { host: name, backups, restores, jobs }).await?;
+            self.change(change).await?;
         }
         Ok(())
     }

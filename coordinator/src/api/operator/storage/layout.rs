@@ -46,7 +46,6 @@ impl OperatorService {
         &self,
         r: rpc::ChangeLayoutRequest,
     ) -> Result<rpc::LayoutReply, Status> {
-        let peer = self.caller.clone();
         let dry_run = r.dry_run;
         let change = self.read(|state| read(r, &state.storage))?;
         self.check_layout_change(&change).await?;
@@ -58,10 +57,10 @@ impl OperatorService {
             let shown = LayoutView { storage: &storage, statuses: &statuses, begun: false };
             return Ok(shown.all());
         }
-        tracing::info!(operator = peer.name, ?change, "the layout is to change");
+        tracing::info!(operator = self.caller.name, ?change, "the layout is to change");
         let approval = self.read(|state| approval(&state.storage, &change));
         if let Some(what) = &approval {
-            self.approved(what, &peer.name).await?;
+            self.approved(what).await?;
         }
         self.propose(Change::Layout(Box::new(change))).await?;
         if let Some(what) = &approval {

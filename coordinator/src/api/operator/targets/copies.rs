@@ -19,10 +19,9 @@ use crate::api::operator::{OperatorService, names};
 use crate::api::refused;
 
 impl OperatorService {
-    pub(super) async fn give_up_copies(
+    pub async fn delete_copies(
         &self,
         r: rpc::DeleteCopiesRequest,
-        by: &str,
     ) -> Result<rpc::ListCopiesReply, Status> {
         let (id, target) = self.target(&r.target)?;
         refuse_reader(&target.settings, "deleted")?;
@@ -47,14 +46,14 @@ impl OperatorService {
         let what = format!("delete {points:?} on target {id}");
         let change = TargetChange::DeleteCopies { points: points.iter().copied().collect() };
         let state = self.preview(id, &change)?;
-        self.change(id, change, Some((&what, by))).await?;
+        self.change(id, change, Some(&what)).await?;
         let mut shown =
             state.offsite.targets.get(&id).map(|t| list(&state, t, "")).unwrap_or_default();
         shown.retain(|point| point.point_id.parse().is_ok_and(|id| points.contains(&id)));
         Ok(rpc::ListCopiesReply { points: shown })
     }
 
-    pub(super) async fn retrieve(
+    pub async fn retrieve_point(
         &self,
         r: rpc::RetrievePointRequest,
     ) -> Result<rpc::RetrievePointReply, Status> {

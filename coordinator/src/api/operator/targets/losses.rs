@@ -29,10 +29,9 @@ impl OperatorService {
         }
     }
 
-    pub(super) async fn confirm_stop(
+    pub async fn confirm_copy_stop(
         &self,
         r: rpc::ConfirmCopyStopRequest,
-        by: &str,
     ) -> Result<rpc::CopyLoss, Status> {
         let state = self.read(State::clone);
         if state.offsite.histories.values().all(|history| history.name != r.target) {
@@ -54,7 +53,7 @@ impl OperatorService {
         let which = if which.is_empty() { "all VMs".to_owned() } else { which.join(", ") };
         for (id, vms) in by_target {
             let what = format!("confirm the stopped copies of {which} on target {id}");
-            self.change(id, TargetChange::ConfirmStop { vms }, Some((&what, by))).await?;
+            self.change(id, TargetChange::ConfirmStop { vms }, Some(&what)).await?;
         }
         Ok(message(stopped, []))
     }

@@ -24,10 +24,9 @@ const DEFAULT_HOLD_MS: u64 = 14 * DAY_MS;
 const ESTIMATE_DAYS: u64 = 7;
 
 impl OperatorService {
-    pub(super) async fn change_policy(
+    pub async fn change_copy_policy(
         &self,
         r: rpc::ChangeCopyPolicyRequest,
-        by: &str,
     ) -> Result<rpc::ChangeCopyPolicyReply, Status> {
         let (before, now, name) = (self.read(State::clone), self.now(), r.policy);
         let (id, target, old) = match (before.offsite.find_policy(&name), r.target.is_empty()) {
@@ -63,7 +62,7 @@ impl OperatorService {
         };
         let after = self.preview(id, &change)?;
         if !r.dry_run {
-            self.change(id, change, what.as_deref().map(|what| (what, by))).await?;
+            self.change(id, change, what.as_deref()).await?;
         }
         let state = if r.remove { &before } else { &after };
         let (_, target, policy) = state
