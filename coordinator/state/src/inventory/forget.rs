@@ -116,8 +116,13 @@ impl State {
     pub(crate) fn succeeded(&self) -> impl Iterator<Item = &VmKey> {
         let gone = self.vms.iter().filter(|(_, vm)| vm.gone_since_ms.is_some() && !self.is_off(vm));
         gone.map(|(key, _)| key).filter(move |key| {
+            // An earlier instance that is restored may have its place in the group already.
+            let has_taken_over =
+                self.workloads.instances(key).len() > 1 && self.workloads.current(key) == *key;
             (self.is_listed(key) || self.bases.contains_key(*key))
                 && self.successor(key).is_some_and(|successor| !self.is_listed(&successor))
+                || has_taken_over
+                    && self.successor(key).is_some_and(|new| self.may_yield(key, &new))
         })
     }
 

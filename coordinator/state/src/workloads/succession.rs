@@ -121,7 +121,13 @@ impl State {
         if !may_replace || !has_name || *new == key || self.failover_refusal(&key).is_some() {
             return;
         }
-        let disks = point.disks.clone();
+        let (disks, name) = (point.disks.clone(), restore.name.clone());
+        // An earlier instance has got the data of the current one, as in a failback.
+        if *self.workloads.current(new) == key && self.workloads.is_branch(new) {
+            let last_ms = self.points.of(new).map(|point| point.taken_ms).max();
+            let branch = self.set_aside(new, &key, &name, last_ms.unwrap_or(0), |_| true);
+            self.move_copies(new, &branch, u64::MAX);
+        }
         if is_replaced {
             self.bases.remove(&key);
             self.replaced(&key, None);
@@ -136,15 +142,19 @@ impl State {
     /// up after that restore, they are two workloads, and only the policy is passed on.
     pub(crate) fn yield_to_restored(&mut self, key: &VmKey, now: u64) {
         let Some(new) = self.successor(key) else { return };
-        let made = self.jobs.iter().filter(|job| job.restored_vm.as_ref() == Some(&new));
-        let restore = made.map(|job| job.number).min();
-        let backups = self.jobs.iter().filter(|job| job.vm == *key && job.committed.is_some());
-        let is_last = backups.map(|job| job.number).max() < restore;
-        if self.tracks_workloads() && is_last && self.failover_refusal(key).is_none() {
+        if self.may_yield(key, &new) {
             self.succeed(key, &new, now);
         } else {
             self.stand_in(key, &new);
         }
+    }
+
+    pub(crate) fn may_yield(&self, key: &VmKey, new: &VmKey) -> bool {
+        let made = self.jobs.iter().filter(|job| job.restored_vm.as_ref() == Some(new));
+        let restore = made.map(|job| job.number).min();
+        let backups = self.jobs.iter().filter(|job| job.vm == *key && job.committed.is_some());
+        let is_last = backups.map(|job| job.number).max() < restore;
+        self.tracks_workloads() && is_last && self.failover_refusal(key).is_none()
     }
 
     /// Brings a former instance in line with its lineage, when it appears or disappears.

@@ -25,6 +25,7 @@ const EVENTS: &[Event] = &[
     ("move to another cluster", VMS, Scene::relocate),
     ("failover and failback", VMS, |scene| scene.fail_over_and(StandbyOperation::Failback)),
     ("failover and undo", VMS, |scene| scene.fail_over_and(StandbyOperation::Undo)),
+    ("commit and restore at home", VMS, Scene::restore_home),
     ("vm inherit", ALL, Scene::inherit),
     ("recovery from an old state", ALL, Scene::recover),
     ("merge into an old state", ALL, Scene::merge),

@@ -145,7 +145,24 @@ impl Scene {
 
     /// Restores the oldest point under the workload's name.
     pub(super) fn restore(&mut self, options: RestoreOptions) -> VmKey {
-        let (host, new) = (self.host(&self.vm), new_instance(self.kind, &self.vm.realm));
+        self.restore_as(new_instance(self.kind, &self.vm.realm), self.host(&self.vm), options)
+    }
+
+    /// Commits a failover, restores over the original, and deletes the former standby.
+    pub(super) fn restore_home(&mut self) {
+        let original = self.fail_over();
+        self.commit(&original);
+        self.w.state.standbys.vms[&original].failover.as_mut().expect("begun").is_permanent = true;
+        let options = RestoreOptions { overwrite: true, keep_guid: true, ..Default::default() };
+        self.restore_as(original.clone(), self.host(&original), options);
+        let vm = std::mem::replace(&mut self.vm, original);
+        self.w.apply(Change::VmGone { vm: vm.clone() });
+        assert!(self.w.state.vms_to_locate().contains(&vm));
+        self.w.apply(Change::VmAbsent { vm });
+        self.add_standby();
+    }
+
+    fn restore_as(&mut self, new: VmKey, host: String, options: RestoreOptions) -> VmKey {
         let copy = Restore::copy(self.points[0], ChunkId([3; 32]), host.clone(), "web".into());
         let job = self.w.create(&self.vm, Work::Restore(Restore { options, ..copy }.into()));
         let job = job.expect("created");
