@@ -50,6 +50,7 @@ mod exclude;
 mod handover;
 mod hooks;
 mod layers;
+mod pre_copy;
 pub mod precheck;
 mod reuse_after_loss;
 mod space_budget;
@@ -248,7 +249,7 @@ async fn steps(
                 }
                 let late = known.duties.iter().any(|d| d.state() == DutyState::Recorded);
                 hooks::before(context, message, vm, work, warnings).await?;
-                let made = checkpoint::make(context, message, vm, work, late).await?;
+                let made = checkpoint::make(attempt, late).await?;
                 warnings.extend(made.warnings.iter().cloned());
                 OpenCheckpoint {
                     checkpoint: made.checkpoint,

@@ -95,7 +95,7 @@ codes! {
         "`outrider job show JOB` lists the ranges. Check the file systems and databases of the \
          guest before you use it.";
     DENIED = "OUT-S-0004", Refused, "Certificate or ticket does not allow this.", "Check that the certificate was issued by this fabric for this role and host.";
-    CHECKPOINT_FAILED = "OUT-N-0001", Retry, "The hypervisor could not create the checkpoint.", "Look at the reason given; check the guest's integration services and the free space of the volume.";
+    CHECKPOINT_FAILED = "OUT-N-0001", Retry, "The hypervisor could not create the checkpoint.", "Look at the reason given; `outrider node doctor` checks the host.";
     CHECKPOINT_GONE = "OUT-N-0002", Retry, "The checkpoint that the job read from is gone.", "Nothing: the job starts over; what was stored is not sent again.";
     LOW_SPACE = "OUT-N-0003", Refused, "Too little free space for a checkpoint or a restore.", "Free the space named on the volume, or move the VM's disks.";
     HOST_UNCLEAN = "OUT-N-0004", Retry, "A checkpoint or reference point of Outrider could not be removed yet.", "Outrider keeps trying; look for a stuck merge on the host named.";

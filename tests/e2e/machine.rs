@@ -58,7 +58,7 @@ fn config_of(
     )
 }
 
-/// Starts a backup that has frozen the volumes, and is too slow to end before [`release`].
+/// Starts a backup that has begun to read, and is too slow to end before [`release`].
 async fn held_backup(fabric: &Fabric) -> Job {
     held_backup_of(fabric, NAME, NAME).await
 }

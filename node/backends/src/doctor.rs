@@ -1,4 +1,5 @@
-//! `outrider node doctor`: the checks of the hypervisor. Read-only.
+//! `outrider node doctor`: the checks of the hypervisor. Read-only, except that the volumes of a
+//! machine get a trial snapshot.
 
 #[cfg(unix)]
 use std::path::Path;

@@ -13,6 +13,7 @@ use super::HypervisorError;
 use super::frozen::FrozenSource;
 use super::history::{DiskHistory, ImageFile};
 use crate::lease::Lease;
+use crate::pre_copy::PreCopy;
 use crate::requirements::StartRequirements;
 use crate::{HostInventory, VmSummary};
 
@@ -96,6 +97,17 @@ pub trait BackupSource: HostInventory {
         name: &str,
         request: CheckpointRequest,
     ) -> Result<Checkpoint, HypervisorError>;
+
+    /// Takes the place of [`Self::create_checkpoint`] if a disk has no snapshots.
+    async fn begin_pre_copy(
+        &self,
+        _lease: &Lease,
+        _vm: VmGuid,
+        _name: &str,
+        _chunk_size: u32,
+    ) -> Result<Option<Box<dyn PreCopy>>, HypervisorError> {
+        Ok(None)
+    }
 
     /// The VM's recovery checkpoints, of all products.
     ///

@@ -25,6 +25,8 @@ pub struct HyperVConfig {
 pub struct MachineConfig {
     /// Mount points and block devices. `None`: all that are mounted.
     pub volumes: Option<Vec<PathBuf>>,
+    /// Mount points, devices and volume groups whose data needs no backup.
+    pub exclude: Vec<PathBuf>,
     /// The mount points of each shared disk of a guest cluster, by its name.
     pub shared: BTreeMap<String, Vec<PathBuf>>,
     /// Size of an LVM snapshot, in percent of its volume.
@@ -48,6 +50,7 @@ impl Default for MachineConfig {
     fn default() -> Self {
         Self {
             volumes: None,
+            exclude: Vec::new(),
             shared: BTreeMap::new(),
             snapshot_percent: 10,
             vss_writers: true,

@@ -11,6 +11,12 @@ pub trait FrozenSource: ReadDisk {
     /// The files that make up the disk, leaf first. The last one names the disk.
     fn files(&self) -> Vec<PathBuf>;
 
+    /// Whether only its allocated ranges can be read. The others are not zeros, but what its
+    /// [pre-copy](crate::pre_copy) has stored.
+    fn is_partial(&self) -> bool {
+        false
+    }
+
     /// For each of [`FrozenSource::files`], in their order, a stamp that changes when the file is
     /// written to.
     fn stamps(&self) -> Vec<FileStamp> {

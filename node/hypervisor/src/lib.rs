@@ -31,6 +31,7 @@ mod new_vm;
 pub mod orphans;
 pub mod paths;
 mod planned_vms;
+pub mod pre_copy;
 pub mod requirements;
 mod restore;
 mod saved_state;

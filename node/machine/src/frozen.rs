@@ -5,8 +5,10 @@ use std::path::{Path, PathBuf, is_separator};
 use std::sync::Arc;
 
 use outrider_disk::{DiskError, DiskInfo, DiskKind, MaskedDisk, RangeSet, ReadDisk};
-use outrider_hypervisor::FrozenSource;
 use outrider_hypervisor::config::MachineConfig;
+use outrider_hypervisor::facts::DiskFileFormat;
+use outrider_hypervisor::{FrozenSource, VmDisk};
+use outrider_process::doctor::{Finding, Verdict};
 use outrider_proto::rpc::BlockDevice;
 use outrider_proto::source::derived_id;
 use uuid::Uuid;
@@ -31,7 +33,8 @@ pub(crate) struct Settings {
 pub(crate) struct FrozenVolume {
     pub(crate) name: PathBuf,
     pub(crate) info: DiskInfo,
-    pub(crate) content: Arc<MaskedDisk>,
+    pub(crate) content: Arc<dyn ReadDisk>,
+    pub(crate) is_partial: bool,
 }
 
 /// All volumes of a checkpoint.
@@ -45,26 +48,65 @@ pub(crate) struct FrozenMachine {
     pub(crate) shadow_copies: crate::windows::ShadowCopySet,
 }
 
+/// A volume with data that is neither backed up nor excluded. It makes the machine incomplete.
+#[derive(Debug)]
+pub(crate) struct OmittedVolume {
+    pub(crate) name: String,
+    /// With the remedy.
+    pub(crate) why: &'static str,
+}
+
+pub(crate) const NOT_LISTED: &str =
+    "it is not in `[machine] volumes`; add it there, or to `[machine] exclude`";
+pub(crate) const NOT_MOUNTED: &str =
+    "it holds data and is not mounted; mount it, or add it to `[machine] exclude`";
+
+impl OmittedVolume {
+    pub(crate) fn into_disk(self) -> VmDisk {
+        VmDisk {
+            disk_id: None,
+            size: 0,
+            slot: self.name.clone(),
+            path: self.name,
+            format: DiskFileFormat::Device,
+            uncapturable: Some(self.why),
+        }
+    }
+
+    pub(crate) fn into_finding(self) -> Finding {
+        let detail = format!("is in no backup, so the machine is incomplete: {}", self.why);
+        Finding::new("volumes", self.name, Verdict::Differs, detail)
+    }
+}
+
 impl Settings {
-    pub(crate) fn disk_id(&self, volume: &Path) -> Uuid {
-        derived_id(self.machine, volume.as_os_str().as_encoded_bytes())
+    /// For snapshots that belong to no backup.
+    pub(crate) fn for_trial(config: MachineConfig, scratch: &Path) -> Self {
+        Self { config, scratch: scratch.to_owned(), machine: Uuid::nil(), is_shared: false }
+    }
+
+    /// `identity` is that of the file system, so another one at its mount point is another disk.
+    pub(crate) fn disk_id(&self, identity: &str) -> Uuid {
+        derived_id(self.machine, identity.as_bytes())
     }
 
     /// `free` is not read, and comes back as zeros.
     pub(crate) fn frozen_volume(
         &self,
         name: PathBuf,
+        identity: &str,
         disk: Arc<dyn ReadDisk>,
         logical_sector: u32,
         free: RangeSet,
     ) -> FrozenVolume {
         let info = DiskInfo {
-            disk_id: self.disk_id(&name),
+            disk_id: self.disk_id(identity),
             kind: DiskKind::Dynamic,
             logical_sector,
             ..disk.info().clone()
         };
-        FrozenVolume { name, info, content: Arc::new(MaskedDisk::new(disk, free)) }
+        let content = Arc::new(MaskedDisk::new(disk, free));
+        FrozenVolume { name, info, content, is_partial: false }
     }
 }
 
@@ -83,6 +125,10 @@ impl ReadDisk for FrozenVolume {
 }
 
 impl FrozenSource for FrozenVolume {
+    fn is_partial(&self) -> bool {
+        self.is_partial
+    }
+
     /// Such as `srv-data.raw` for `/srv/data`.
     fn files(&self) -> Vec<PathBuf> {
         let stem = self

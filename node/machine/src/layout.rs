@@ -93,6 +93,8 @@ impl SavedLayout {
             disk.layout.extents.sort_by_key(|it| it.disk_offset);
             saved.layout.disks.push(disk.layout);
         }
+        // Written back later, it would fill the snapshot of its volume.
+        file.sync_all()?;
         fs::write(scratch.join(LAYOUT_FILE), serde_json::to_vec(&saved.layout)?)?;
         Ok(saved)
     }

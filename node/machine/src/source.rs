@@ -12,6 +12,8 @@ use outrider_hypervisor::config::{JobTimes, MachineConfig};
 use outrider_hypervisor::facts::VmFacts;
 use outrider_hypervisor::lease::Lease;
 use outrider_hypervisor::orphans::{CheckpointArtifact, CheckpointKind, VmArtifacts};
+#[cfg(target_os = "linux")]
+use outrider_hypervisor::pre_copy::{PreCopy, PreCopyRound};
 use outrider_hypervisor::requirements::StartRequirements;
 use outrider_hypervisor::{
     BackupSource, CHECKPOINT_PREFIX, Checkpoint, CheckpointRequest, FrozenDisk, FrozenSource,
@@ -69,6 +71,32 @@ impl VolumeSet {
 struct OpenCheckpoint {
     checkpoint: Checkpoint,
     frozen: FrozenMachine,
+    /// Of the attempt that has the rest of its partial volumes. No other can use the checkpoint.
+    lease: Option<Lease>,
+}
+
+#[cfg(target_os = "linux")]
+struct PendingCheckpoint {
+    set: Arc<VolumeSet>,
+    checkpoint: Checkpoint,
+    lease: Lease,
+    capture: platform::LiveCapture,
+}
+
+#[cfg(target_os = "linux")]
+impl PreCopy for PendingCheckpoint {
+    fn next_round(&mut self) -> Result<PreCopyRound<Checkpoint>, HypervisorError> {
+        let mut open = self.set.open.lock();
+        self.lease.may_mutate()?;
+        Ok(match self.capture.next_round(&self.set.settings)? {
+            PreCopyRound::Store(ranges) => PreCopyRound::Store(ranges),
+            PreCopyRound::Done(frozen) => {
+                let (checkpoint, lease) = (self.checkpoint.clone(), Some(self.lease.clone()));
+                *open = Some(OpenCheckpoint { checkpoint, frozen, lease });
+                PreCopyRound::Done(self.checkpoint.clone())
+            }
+        })
+    }
 }
 
 impl Machine {
@@ -241,16 +269,37 @@ impl BackupSource for Machine {
             *open = Some(OpenCheckpoint {
                 checkpoint: checkpoint.clone(),
                 frozen: platform::freeze(settings, &lease, request.quiesce)?,
+                lease: None,
             });
             Ok(checkpoint)
         })
         .await
     }
 
+    #[cfg(target_os = "linux")]
+    async fn begin_pre_copy(
+        &self,
+        lease: &Lease,
+        vm: VmGuid,
+        name: &str,
+        chunk_size: u32,
+    ) -> Result<Option<Box<dyn PreCopy>>, HypervisorError> {
+        let checkpoint =
+            Checkpoint { id: CheckpointId::random(), name: name.to_owned(), path: vm.to_string() };
+        let (set, lease) = (self.set(vm)?.clone(), lease.clone());
+        let begun = self.run(vm, "trace the writes to the volumes", move |settings, open| {
+            *open = None;
+            Ok(platform::LiveCapture::begin(settings, chunk_size)?)
+        });
+        let pending = |capture| PendingCheckpoint { set, checkpoint, lease, capture };
+        Ok(begun.await?.map(|capture| Box::new(pending(capture)) as _))
+    }
+
     /// Snapshots of an earlier process or a failed attempt get an id that no job has, so they are removed
     /// and never read.
     async fn checkpoints(&self, vm: VmGuid) -> Result<Vec<Checkpoint>, HypervisorError> {
         self.run(vm, "list the snapshots", |settings, open| {
+            open.take_if(|it| it.lease.as_ref().is_some_and(|lease| lease.check().is_err()));
             if let Some(open) = open {
                 return Ok(vec![open.checkpoint.clone()]);
             }

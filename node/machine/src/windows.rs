@@ -17,7 +17,7 @@ mod qualification;
 mod volume;
 mod vss;
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 
 use outrider_disk::{RangeSet, RawDisk};
@@ -36,7 +36,7 @@ pub use self::qualification::qualify;
 use self::volume::Volume;
 pub(crate) use self::volume::is_mounted;
 pub(crate) use self::vss::ShadowCopySet;
-use crate::frozen::{FrozenMachine, FrozenVolume, Settings};
+use crate::frozen::{FrozenMachine, FrozenVolume, OmittedVolume, Settings};
 
 pub(crate) fn freeze(
     settings: &Settings,
@@ -57,10 +57,11 @@ fn freeze_volumes(
     volumes: &[Volume],
     quiesce: bool,
 ) -> Result<FrozenMachine, MachineError> {
-    let devices = volume::block_devices(volumes).unwrap_or_else(|error| {
-        tracing::warn!(%error, "cannot list the machine's disks");
-        Vec::new()
-    });
+    let devices =
+        volume::block_devices(volumes, &settings.config.exclude).unwrap_or_else(|error| {
+            tracing::warn!(%error, "cannot list the machine's disks");
+            Vec::new()
+        });
     let with_writers = quiesce && settings.config.vss_writers;
     let shadow_copies = ShadowCopySet::create(volumes.to_vec(), with_writers)?;
     let opened = volumes
@@ -90,7 +91,7 @@ fn open(settings: &Settings, volume: &Volume, device: &Path) -> Result<FrozenVol
         tracing::warn!(volume = %name.display(), %error, "cannot determine the free space; reading the whole volume");
         RangeSet::new()
     });
-    Ok(settings.frozen_volume(name, disk, volume.sector_bytes, free))
+    Ok(settings.frozen_volume(name, &volume.identity(), disk, volume.sector_bytes, free))
 }
 
 /// VSS deletes the shadow copies of a process that has released them, or has died.
@@ -105,10 +106,10 @@ pub(crate) fn remove_snapshots(_settings: &Settings) -> Result<(), MachineError>
 pub(crate) fn describe(settings: &Settings) -> Result<(Vec<VmDisk>, VmFacts), MachineError> {
     let config = &settings.config;
     let disk = |volume: Volume| VmDisk {
-        disk_id: Some(DiskId(settings.disk_id(&volume.name))),
+        disk_id: Some(DiskId(settings.disk_id(&volume.identity()))),
         size: volume.size_bytes,
         slot: volume.name.display().to_string(),
-        uncapturable: volume.obstacle().filter(|_| config.volumes.is_none()),
+        uncapturable: None,
         path: volume.guid_path,
         format: DiskFileFormat::Device,
     };
@@ -116,29 +117,36 @@ pub(crate) fn describe(settings: &Settings) -> Result<(Vec<VmDisk>, VmFacts), Ma
         true => (Consistency::FileSystem, "shadow copies without VSS writers"),
         false => (Consistency::FileSystem, "`[machine] vss_writers` is off"),
     });
+    let chosen = volume::chosen(config)?;
+    let omitted = match settings.is_shared {
+        true => Vec::new(),
+        false => volume::omitted(config, &chosen).map_err(MachineError::List)?,
+    };
+    let usable = chosen.into_iter().filter(|it| it.obstacle().is_none());
     Ok((
-        volume::chosen(config)?.into_iter().map(disk).collect(),
+        usable.map(disk).chain(omitted.into_iter().map(OmittedVolume::into_disk)).collect(),
         VmFacts { consistency, has_vss_writers: config.vss_writers, ..VmFacts::default() },
     ))
 }
 
-/// For `outrider node doctor`: how each volume would be backed up.
+/// Makes shadow copies without writers, and names the volumes that are in no backup.
 #[must_use]
-pub fn examine(config: &MachineConfig, _scratch: &Path) -> Vec<Finding> {
-    let finding = |name: PathBuf, verdict, detail: &str| {
-        Finding::new("volumes", name.display().to_string(), verdict, detail)
-    };
-    let describe = |volume: Volume| match volume.obstacle() {
-        None => finding(
-            volume.name,
-            Verdict::Good,
-            "is read from a shadow copy, which `outrider node qualify` tests",
-        ),
-        Some(why) if config.volumes.is_none() => finding(volume.name, Verdict::Differs, why),
-        Some(why) => finding(volume.name, Verdict::Stops, why),
-    };
-    match volume::chosen(config) {
-        Ok(volumes) => volumes.into_iter().map(describe).collect(),
-        Err(error) => vec![finding("all".into(), Verdict::Stops, &error.to_string())],
+pub fn examine(config: &MachineConfig, scratch: &Path) -> Vec<Finding> {
+    if config.volumes.as_ref().is_some_and(Vec::is_empty) {
+        return Vec::new();
     }
+    let good = |volume: &Volume| {
+        let detail = "is read from a shadow copy; a trial has worked";
+        Finding::new("volumes", volume.name.display().to_string(), Verdict::Good, detail)
+    };
+    let trial = || -> Result<Vec<Finding>, MachineError> {
+        let volumes = volume::to_back_up(config)?;
+        freeze_volumes(&Settings::for_trial(config.clone(), scratch), &volumes, false)?;
+        let omitted =
+            volume::omitted(config, &volume::chosen(config)?).map_err(MachineError::List)?;
+        let omitted = omitted.into_iter().map(OmittedVolume::into_finding);
+        Ok(volumes.iter().map(good).chain(omitted).collect())
+    };
+    trial()
+        .unwrap_or_else(|it| vec![Finding::new("volumes", "all", Verdict::Stops, it.to_string())])
 }

@@ -33,7 +33,7 @@ use tracking::{TrackingCheck, TrackingResult, mismatch_warning};
 
 use super::config::ConfigSets;
 use super::layers::{self, StoredLayers};
-use super::{BackupAttempt, CheckpointOrigin, OpenCheckpoint, exclude};
+use super::{BackupAttempt, CheckpointOrigin, DiskFacts, OpenCheckpoint, exclude};
 use crate::job::{JobContext, JobError};
 use crate::pipeline::journal::{Journal, JournalWriter};
 use crate::pipeline::{DiskJob, DiskPlan, JobCounters, Pipeline, SharedJournal, TreeRoot};
@@ -134,7 +134,7 @@ pub(super) async fn run(
         &stats.excluded_bytes,
         start.excluded.iter().flatten().map(|(_, len)| len).sum(),
     );
-    let jobs = disk_jobs(&start, &disks, parent.as_ref())?;
+    let jobs = disk_jobs(&start, &disks, parent.as_ref(), open)?;
     let pipeline = Pipeline::new(
         context.store.clone(),
         context.sealer.clone(),
@@ -181,7 +181,8 @@ pub(super) async fn run(
     let journal = Arc::new(tokio::sync::Mutex::new(appender));
     let resumed =
         matches!(open.origin, CheckpointOrigin::Adopted(_) | CheckpointOrigin::Made(_, Some(_)));
-    let earlier = earlier_trees(attempt, &start, parent.as_ref(), &disks).await;
+    let facts = Vec::from_iter(disks.iter().map(|disk| disk.facts.clone()));
+    let earlier = earlier_trees(attempt, start.chunk_size, parent.as_ref(), &facts).await;
     let pipeline =
         pipeline.with_patches(earlier).with_journal(journal.clone(), journalled).resumed(resumed);
     // The commit calls this again. It then has nothing to do unless storage lost something.
@@ -275,11 +276,11 @@ async fn tree(
 }
 
 /// For each disk, a tree whose chunks it may patch.
-async fn earlier_trees(
+pub(super) async fn earlier_trees(
     attempt: BackupAttempt<'_>,
-    start: &JournalStart,
+    chunk_size: u32,
     parent: Option<&Manifest>,
-    disks: &[SourceFacts],
+    disks: &[DiskFacts],
 ) -> Vec<(usize, TreeRoot)> {
     let earlier = match (attempt.work.patch_manifest_id.parse(), parent) {
         (Err(_), _) => None,
@@ -287,15 +288,13 @@ async fn earlier_trees(
         // It may have been deleted since.
         (Ok(id), None) => fetch_manifest(attempt.context, id).await.ok(),
     };
-    let Some(earlier) = earlier.filter(|it| it.chunk_size == start.chunk_size) else {
+    let Some(earlier) = earlier.filter(|it| it.chunk_size == chunk_size) else {
         return Vec::new();
     };
-    let tree = |(number, disk): (usize, &SourceFacts)| {
-        let same = earlier.disks.iter().find(|it| it.disk_id == disk.facts.disk);
-        let layer = same
-            .or_else(|| earlier.disks.iter().find(|it| it.slot == disk.facts.slot))?
-            .layers
-            .last()?;
+    let tree = |(number, disk): (usize, &DiskFacts)| {
+        let same = earlier.disks.iter().find(|it| it.disk_id == disk.disk);
+        let layer =
+            same.or_else(|| earlier.disks.iter().find(|it| it.slot == disk.slot))?.layers.last()?;
         Some((number, TreeRoot { level: layer.root_level, id: layer.root }))
     };
     disks.iter().enumerate().filter_map(tree).collect()
@@ -305,11 +304,20 @@ fn disk_jobs(
     start: &JournalStart,
     disks: &[SourceFacts],
     parent: Option<&Manifest>,
+    open: &OpenCheckpoint,
 ) -> Result<Vec<DiskJob>, JobError> {
     let mut jobs = Vec::with_capacity(disks.len());
     for (i, (list, disk)) in start.disks.iter().zip(disks).enumerate() {
         let to_read = ranges(&list.to_read);
-        let plan = if list.incremental {
+        let plan = if disk.disk.is_partial() {
+            let tree = match &open.origin {
+                CheckpointOrigin::Made(how, _) => how.pre_copied.get(&disk.facts.slot),
+                CheckpointOrigin::Adopted(_) => None,
+            };
+            let gone = || JobError::CheckpointGone { name: open.checkpoint.name.clone() };
+            let &(root, bytes) = tree.ok_or_else(gone)?;
+            DiskPlan::incremental(list.size, start.chunk_size, &to_read, root).after_pre_copy(bytes)
+        } else if list.incremental {
             let root = parent.and_then(|p| parent_root(p, list.disk_id)).ok_or_else(|| {
                 JobError::Unrestorable(format!(
                     "the parent point does not hold disk {} that the journal relies on",

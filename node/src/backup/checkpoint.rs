@@ -13,8 +13,9 @@ use tokio::time::Instant;
 use crate::backup::consistency::{
     CheckpointStrategy, ConsistencyPlan, ConsistencyPolicy, PreparationMethod,
 };
+use crate::backup::pre_copy::{self, PreCopiedTrees};
 use crate::backup::precheck::{PrecheckContext, SpaceRequirement};
-use crate::backup::{consistency, precheck};
+use crate::backup::{BackupAttempt, consistency, precheck};
 use crate::job::{JobContext, JobError};
 
 /// How often a checkpoint of another product may come first before the attempt fails.
@@ -35,6 +36,7 @@ pub(super) struct CheckpointDetails {
     /// Why change tracking cannot be used, now and for the next run.
     pub(super) untracked: Option<String>,
     pub(super) omitted: Vec<OmittedDisk>,
+    pub(super) pre_copied: PreCopiedTrees,
 }
 
 /// Whether a checkpoint has one of Outrider's names.
@@ -71,13 +73,9 @@ pub(super) fn untracked(state: &VmState, work: &rpc::BackupWork) -> Option<Strin
 /// `late`: an earlier attempt recorded its cleanup task and died, and the hypervisor may execute
 /// its call only now. A nameless recovery checkpoint that appears meanwhile comes from that call
 /// and is removed.
-pub(super) async fn make(
-    context: &JobContext,
-    message: &rpc::JobLease,
-    vm: &VmKey,
-    work: &rpc::BackupWork,
-    late: bool,
-) -> Result<NewCheckpoint, JobError> {
+pub(super) async fn make(backup: BackupAttempt<'_>, late: bool) -> Result<NewCheckpoint, JobError> {
+    let BackupAttempt { context, message, vm, work, .. } = backup;
+    let mut pre_copied = PreCopiedTrees::new();
     context.phase("preparing");
     context.lease.wait_to_mutate().await?;
     let wanted = ConsistencyPolicy {
@@ -90,7 +88,7 @@ pub(super) async fn make(
     let started = Instant::now();
     let mut backoff =
         Backoff::new(context.times.busy_first, context.times.busy_ceiling, Backoff::any_seed());
-    let (state, mut warnings, plan, duty, (checkpoint, way)) = loop {
+    let (mut state, mut warnings, plan, duty, (checkpoint, way)) = loop {
         // Checked again in each round: the VM may have been started, stopped or changed during the
         // wait.
         let space = SpaceRequirement::of(work.checkpoint_space, message.expected_change);
@@ -112,7 +110,16 @@ pub(super) async fn make(
             .await?;
         context.phase("creating the checkpoint");
         let attempt = CheckpointAttempt { context, vm: vm.guid, name: &checkpoint_name, work };
-        let error = match attempt.try_methods(&plan.ways).await {
+        let copied = Box::pin(pre_copy::run(backup, &checkpoint_name)).await;
+        let made = match copied.map(|copied| copied.zip(plan.ways.last())) {
+            Ok(Some(((checkpoint, trees), way))) => {
+                pre_copied = trees;
+                Ok((checkpoint, way.clone()))
+            }
+            Ok(None) => attempt.try_methods(&plan.ways).await,
+            Err(error) => Err(error),
+        };
+        let error = match made {
             Ok(made) => break (state, warnings, plan, duty, made),
             Err(error) => error,
         };
@@ -146,11 +153,20 @@ pub(super) async fn make(
     let untracked = untracked(&state, work);
     let duty =
         update_duty(context, &duty, rpc::DutyState::Created, Some(&checkpoint), None).await?;
+    if context.source.hypervisor().is_none() {
+        let frozen = context.source.checkpoint_disks(&checkpoint).await?;
+        for disk in &mut state.vm.disks {
+            if frozen.iter().all(|it| it.slot != disk.slot) {
+                disk.path.clone_from(&disk.slot);
+                disk.uncapturable.get_or_insert("it went away as the backup began; back up again");
+            }
+        }
+    }
     let omitted = precheck::omitted_disks(&state);
     Ok(NewCheckpoint {
         checkpoint,
         duty,
-        how: CheckpointDetails { way, taken_unix_ms, untracked, omitted },
+        how: CheckpointDetails { way, taken_unix_ms, untracked, omitted, pre_copied },
         warnings,
     })
 }

@@ -361,7 +361,7 @@ pub(crate) fn omitted_disks(state: &VmState) -> Vec<OmittedDisk> {
 fn uncapturable(vm: &str, disk: &VmDisk) -> Option<String> {
     let why = disk.uncapturable?;
     // The slots of a machine are its mount points.
-    if disk.slot.starts_with('/') && disk.slot == disk.path {
+    if disk.format == DiskFileFormat::Device && disk.slot == disk.path {
         return Some(format!("volume {} of {vm:?} cannot be captured: {why}", disk.slot));
     }
     Some(format!(

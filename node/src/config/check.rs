@@ -51,6 +51,10 @@ impl Config {
         }
         let (volumes, percent) =
             (self.machine.volumes.as_deref().unwrap_or_default(), self.machine.snapshot_percent);
+        if let Some(path) = self.machine.exclude.iter().find(|it| volumes.contains(it)) {
+            let why = "it is also in `[machine] volumes`; remove it from one of them";
+            return wrong("[machine] exclude", &path.to_string_lossy(), why);
+        }
         match self.hypervisor {
             HypervisorKind::Hyperv if cfg!(not(windows)) => Err(NodeError::NoHyperV),
             HypervisorKind::Qemu | HypervisorKind::Libvirt if cfg!(not(unix)) => {

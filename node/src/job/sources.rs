@@ -157,6 +157,11 @@ impl ReadDisk for SourceDisk {
 }
 
 impl SourceDisk {
+    /// See [`FrozenSource::is_partial`].
+    pub(crate) fn is_partial(&self) -> bool {
+        self.disk.read().is_partial()
+    }
+
     /// The files of the chain, leaf first.
     #[must_use]
     pub fn files(&self) -> Vec<PathBuf> {

@@ -12,6 +12,7 @@ pub struct DiskPlan {
     /// Aligned to whole chunks.
     to_read: RangeSet,
     parent: Option<ChunkId>,
+    pre_copied_bytes: Option<u64>,
 }
 
 impl DiskPlan {
@@ -19,7 +20,7 @@ impl DiskPlan {
     #[must_use]
     pub fn full(size: u64, chunk_size: u32, to_read: &RangeSet) -> Self {
         let to_read = to_read.align_out(chunk_size.into(), size);
-        Self { size, chunk_size, to_read, parent: None }
+        Self { size, chunk_size, to_read, parent: None, pre_copied_bytes: None }
     }
 
     /// A plan in which everything outside `to_read` equals the tree `parent`, which has the same
@@ -27,6 +28,13 @@ impl DiskPlan {
     #[must_use]
     pub fn incremental(size: u64, chunk_size: u32, to_read: &RangeSet, parent: ChunkId) -> Self {
         Self { parent: Some(parent), ..Self::full(size, chunk_size, to_read) }
+    }
+
+    /// The parent is a tree for which this job has read `bytes`. No recovery point keeps its
+    /// chunks, so every leaf is visited, to get receipts for them.
+    #[must_use]
+    pub fn after_pre_copy(self, bytes: u64) -> Self {
+        Self { pre_copied_bytes: Some(bytes), ..self }
     }
 
     /// Size of the disk in bytes.
@@ -44,7 +52,7 @@ impl DiskPlan {
     /// Bytes that will be read.
     #[must_use]
     pub fn bytes_to_read(&self) -> u64 {
-        self.to_read.total_len()
+        self.to_read.total_len().max(self.pre_copied_bytes.unwrap_or(0))
     }
 
     /// Root of the tree that provides unchanged regions; a hole for a full.
@@ -68,6 +76,9 @@ impl DiskPlan {
     /// The first leaf at or after `from` with ranges to read.
     #[must_use]
     pub fn next_leaf(&self, from: u64) -> Option<u64> {
+        if self.pre_copied_bytes.is_some() {
+            return (from < self.leaf_count()).then_some(from);
+        }
         let per_leaf = self.leaf_bytes();
         let start = from.checked_mul(per_leaf)?;
         let range = self.to_read.first_ending_after(start)?;

@@ -1,10 +1,12 @@
 //! `outrider coordinator doctor`, `storage doctor` and `node doctor`: find what would keep a
 //! process of this machine from working.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::Args;
+use outrider_node::backend::Backends;
+use outrider_node::config::HypervisorKind;
 use outrider_process::doctor::{Finding, Verdict};
 use outrider_setup::config::{ProcessRole, load_as_service};
 use outrider_terminal::{CommandError, CommandResult, output};
@@ -52,6 +54,22 @@ pub(super) async fn run(role: ProcessRole, options: Doctor, json: bool) -> Comma
         }
     };
     Ok(print_findings(role, &findings, json))
+}
+
+/// Tries the volumes of a machine whose agent was just installed, and warns of each obstacle.
+pub(super) async fn try_volumes(file: &Path, progress: impl Fn(&str)) -> Result<(), CommandError> {
+    let config: outrider_node::Config = load_as_service(ProcessRole::Node, file)?;
+    if config.hypervisor != HypervisorKind::None {
+        return Ok(());
+    }
+    for Finding { what, verdict, detail, .. } in outrider_backends::BuiltIn.examine(&config).await {
+        match verdict {
+            Verdict::Good => progress(&format!("{what} {detail}")),
+            Verdict::Differs => eprintln!("warning: {what} {detail}"),
+            Verdict::Stops => eprintln!("warning: backups of this machine will fail: {detail}"),
+        }
+    }
+    Ok(())
 }
 
 /// The configuration file of the service that is installed on this machine.

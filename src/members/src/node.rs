@@ -161,6 +161,9 @@ async fn install(args: InstallArgs, json: bool) -> CommandResult {
     }
     let progress = progress(quiet);
     let report = Box::pin(outrider_install::install(&options, progress)).await?;
+    if report.connected {
+        doctor::try_volumes(&report.config, progress).await?;
+    }
     if json {
         output::result(true, &report);
         return Ok(ExitCode::SUCCESS);

@@ -89,6 +89,7 @@ async fn lvm_volumes_give_an_exact_point_or_a_clear_failure_and_keep_no_snapshot
     println!("the snapshot overflows");
     guest.sh("dd if=/dev/urandom of=/first/large bs=1M count=20");
     let job = held_backup(&fabric).await;
+    guest.sh("until [ -e /dev/data/outrider-*-2 ]; do sleep 1; done");
     guest.sh("dd if=/dev/zero of=/first/large bs=1M count=20 conv=notrunc,fsync; rm /first/large");
     release(&fabric);
     assert_fails(&fabric, &job, "overflowed").await;

@@ -4,6 +4,7 @@
 //! retention would soon expire every point that contains the disk.
 
 use outrider_proto::ids::{PointId, VmKey};
+use outrider_proto::source::derived_id;
 
 use super::Hold;
 use crate::facts::DiskInfo;
@@ -102,8 +103,14 @@ fn describe_missing(state: &State, earlier: &Point, later: &Point) -> Option<Str
     // On libvirt the ids of disks follow from that of their VM, which a failover changes.
     let has_switched = earlier.origin() != later.origin()
         && [earlier, later].iter().any(|it| state.standbys.vms.contains_key(it.origin()));
+    // Agents up to 0.3.0 derive the id of a volume from its mount point, not from its file system.
+    let has_id_of_slot = |old: &DiskInfo| {
+        state.tracks_workloads()
+            && !earlier.workload_kind().profile().has_definition
+            && old.id == derived_id(earlier.origin().guid.0, old.slot.as_bytes()).to_string()
+    };
     let is_same = |old: &DiskInfo| {
-        has_switched
+        (has_switched || has_id_of_slot(old))
             && later
                 .disks
                 .iter()

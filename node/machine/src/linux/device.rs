@@ -6,9 +6,10 @@ use std::os::unix::fs::{FileExt, FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 use outrider_disk::block_file::ByteSource;
-use rustix::fs::{Mode, OFlags, major, minor};
+use rustix::fs::{Dev, Mode, OFlags};
 
-use super::volume::is_mounted;
+use super::disks::sysfs;
+use super::inventory::is_mounted;
 use crate::frozen::read_aligned;
 
 pub(crate) struct Device {
@@ -27,7 +28,7 @@ enum Guard {
     /// All reads of an overflowed snapshot fail, but one that is under way may return newer data.
     Snapshot,
     /// The lock does not stop a program that ignores it.
-    Unwritten { statistics: PathBuf, before: String },
+    Unwritten { number: Dev, before: [u64; 2] },
 }
 
 impl Device {
@@ -44,12 +45,7 @@ impl Device {
         let device = Self::open_with(path, OFlags::EXCL)?;
         device.file.sync_all()?;
         let number = device.file.metadata()?.rdev();
-        let statistics =
-            PathBuf::from(format!("/sys/dev/block/{}:{}/stat", major(number), minor(number)));
-        Ok(Self {
-            guard: Guard::Unwritten { before: changed_sectors(&statistics)?, statistics },
-            ..device
-        })
+        Ok(Self { guard: Guard::Unwritten { before: changed_sectors(number)?, number }, ..device })
     }
 
     fn open_with(path: &Path, flags: OFlags) -> io::Result<Self> {
@@ -81,7 +77,7 @@ impl ByteSource for Device {
             Guard::Snapshot if self.read(0, &mut [0]).is_err() => Err(io::Error::other(
                 "its LVM snapshot has overflowed, or its disk has failed; raise `[machine] snapshot_percent`, and check the kernel's log",
             )),
-            Guard::Unwritten { statistics, before } if changed_sectors(statistics)? != *before => {
+            Guard::Unwritten { number, before } if changed_sectors(*number)? != *before => {
                 Err(io::Error::other(
                     "a program wrote to the device during the backup; stop it with a pre-backup hook, or move its data to LVM",
                 ))
@@ -91,15 +87,17 @@ impl ByteSource for Device {
     }
 }
 
-/// The snapshot of a shared volume. It is open only during a read, because an open one keeps the cluster
-/// from deactivating its volume group.
-pub(crate) struct SharedSnapshot {
+/// A mounted volume or its snapshot. It is open only during a read, because an open one keeps a
+/// cluster from deactivating its volume group.
+pub(crate) struct ReopenedDevice {
     pub(crate) path: PathBuf,
+    pub(crate) open: fn(&Path) -> io::Result<Device>,
+    /// The mount point.
     pub(crate) origin: PathBuf,
     pub(crate) size: u64,
 }
 
-impl ByteSource for SharedSnapshot {
+impl ByteSource for ReopenedDevice {
     fn size(&self) -> io::Result<u64> {
         Ok(self.size)
     }
@@ -108,10 +106,10 @@ impl ByteSource for SharedSnapshot {
         if !is_mounted(&self.origin) {
             return Err(io::Error::new(
                 io::ErrorKind::ResourceBusy,
-                "this node has given up the shared disk",
+                "it is no longer mounted on this machine",
             ));
         }
-        Device::snapshot(&self.path)?.read_exact_at(offset, buf)
+        (self.open)(&self.path)?.read_exact_at(offset, buf)
     }
 }
 
@@ -133,7 +131,8 @@ pub fn lock_for_writing(path: &Path) -> io::Result<(File, u64, u32)> {
 }
 
 /// The kernel's counts of written and of discarded sectors.
-fn changed_sectors(statistics: &Path) -> io::Result<String> {
-    let text = std::fs::read_to_string(statistics)?;
-    Ok([6, 13].map(|field| text.split_whitespace().nth(field).unwrap_or_default()).join(" "))
+pub(super) fn changed_sectors(device: Dev) -> io::Result<[u64; 2]> {
+    let text = std::fs::read_to_string(sysfs(device).join("stat"))?;
+    let count = |field| text.split_whitespace().nth(field)?.parse().ok();
+    Ok([6, 13].map(|field| count(field).unwrap_or(0)))
 }

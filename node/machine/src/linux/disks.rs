@@ -1,16 +1,27 @@
-//! Which whole disks of the machine its backed-up volumes cover. Blocks.
+//! The tree of block devices. Blocks.
+
+use std::path::{Path, PathBuf};
 
 use outrider_disk::block_file::ByteSource;
-use outrider_proto::rpc::BlockDevice;
-use rustix::fs::{Dev, makedev};
+use outrider_proto::seal::is_zero;
+use rustix::fs::{Dev, major, makedev, minor};
 use serde::Deserialize;
 
 use super::command::report;
+use super::content::{HEAD_BYTES, identify};
 use super::device::Device;
 use super::error::MachineError;
 
+/// The kernel counts in these units, whatever the sectors of a disk are.
+pub(super) const SECTOR_BYTES: u64 = 512;
+/// A partition up to this size without a file system may hold a boot loader.
+const MAX_LOADER_BYTES: u64 = 16 << 20;
+/// The partition types for data of Linux, in an MBR and in a GPT.
+const DATA_PARTITIONS: [&str; 2] = ["0x83", "0fc63daf-8483-4772-8e79-3d69d8477de4"];
+
 /// A node of the tree that `lsblk` prints.
-#[derive(Deserialize)]
+#[derive(Default, Deserialize)]
+#[serde(default)]
 pub(crate) struct Node {
     pub(crate) name: String,
     #[serde(rename = "maj:min")]
@@ -19,21 +30,32 @@ pub(crate) struct Node {
     pub(crate) kind: String,
     pub(crate) size: u64,
     pub(crate) fstype: Option<String>,
+    pub(crate) uuid: Option<String>,
     ptuuid: Option<String>,
-    uuid: Option<String>,
-    #[serde(default)]
+    partuuid: Option<String>,
+    parttype: Option<String>,
+    wwn: Option<String>,
     pub(crate) children: Vec<Node>,
+    /// It begins with zeros.
+    pub(crate) is_blank: bool,
+    /// Of a whole disk: the same on all machines that share it.
+    pub(crate) shared_id: Option<String>,
+    /// Of a loop device.
+    pub(crate) backing_file: Option<PathBuf>,
 }
 
-#[derive(Deserialize)]
-struct Tree {
-    blockdevices: Vec<Node>,
-}
-
-/// The whole disks, with what is built on them.
+/// The whole disks and loop devices, with what is built on them.
 pub(crate) fn tree() -> Result<Vec<Node>, MachineError> {
-    let columns = "--output=NAME,MAJ:MIN,TYPE,SIZE,FSTYPE,PTUUID,UUID";
-    Ok(report::<Tree>("lsblk", &["--json", "--bytes", "--paths", columns])?.blockdevices)
+    #[derive(Deserialize)]
+    struct Tree {
+        blockdevices: Vec<Node>,
+    }
+    let columns = "--output=NAME,MAJ:MIN,TYPE,SIZE,FSTYPE,PTUUID,UUID,PARTUUID,PARTTYPE,WWN";
+    let mut tree =
+        report::<Tree>("lsblk", &["--json", "--bytes", "--paths", columns])?.blockdevices;
+    tree.retain(|it| it.size > 0 && it.kind != "rom" && !it.name.starts_with("/dev/fd"));
+    tree.iter_mut().for_each(Node::probe);
+    Ok(tree)
 }
 
 /// Parses `MAJOR:MINOR`.
@@ -42,24 +64,18 @@ pub(crate) fn parse_number(text: &str) -> Option<Dev> {
     Some(makedev(major.trim().parse().ok()?, minor.trim().parse().ok()?))
 }
 
-type DeviceTest<'a> = &'a dyn Fn(Dev) -> bool;
+pub(super) fn sysfs(device: Dev) -> PathBuf {
+    format!("/sys/dev/block/{}:{}", major(device), minor(device)).into()
+}
 
-/// A thin pool holds no data besides that of its volumes.
-pub(crate) fn list(
-    is_backed_up: DeviceTest<'_>,
-    is_pool: DeviceTest<'_>,
-) -> Result<Vec<BlockDevice>, MachineError> {
-    let is_virtual =
-        |name: &str| ["/dev/zram", "/dev/fd"].iter().any(|prefix| name.starts_with(prefix));
-    let disks =
-        tree()?.into_iter().filter(|it| it.kind == "disk" && it.size > 0 && !is_virtual(&it.name));
-    let device = |disk: Node| BlockDevice {
-        is_backed_up: disk.is_covered(is_backed_up, is_pool),
-        size_bytes: disk.size,
-        id: disk.id().unwrap_or_default(),
-        name: disk.name,
-    };
-    Ok(disks.map(device).collect())
+pub(super) fn attribute(device: Dev, name: &str) -> Option<String> {
+    Some(std::fs::read_to_string(sysfs(device).join(name)).ok()?.trim_end().to_owned())
+}
+
+/// The device that holds a partition, and the partition's offset in bytes.
+pub(super) fn partition_of(device: Dev) -> Option<(Dev, u64)> {
+    let start: u64 = attribute(device, "start")?.parse().ok()?;
+    Some((parse_number(&attribute(device, "../dev")?)?, start * SECTOR_BYTES))
 }
 
 impl Node {
@@ -67,27 +83,48 @@ impl Node {
         parse_number(&self.number)
     }
 
-    /// Without udev, `lsblk` knows nothing of what a device holds.
-    fn head(&self) -> Option<[u8; 4096]> {
-        let mut bytes = [0; 4096];
+    fn probe(&mut self) {
+        let attribute = |name| attribute(parse_number(&self.number)?, name);
+        self.backing_file = attribute("loop/backing_file").map(PathBuf::from);
+        self.shared_id = self.ptuuid.clone().or_else(|| self.uuid.clone());
+        // A read would wait until it is resumed.
+        if attribute("dm/suspended").is_some_and(|it| it == "1") {
+            return;
+        }
+        self.children.iter_mut().for_each(Self::probe);
+        let Some(head) = self.fstype.is_none().then(|| self.head()).flatten() else { return };
+        self.is_blank = is_zero(&head);
+        if let Some((kind, uuid)) = identify(&head) {
+            (self.fstype, self.uuid) = (Some(kind.to_owned()), uuid);
+        }
+        // The first two sectors hold the ids of partition tables and of LVM.
+        if let Some(first) = head.get(..1024).filter(|it| !is_zero(it)) {
+            self.shared_id.get_or_insert_with(|| blake3::hash(first).to_string());
+        }
+    }
+
+    fn head(&self) -> Option<Vec<u8>> {
+        let mut bytes = vec![0; self.size.min(HEAD_BYTES) as usize];
         Device::open(self.name.as_ref()).ok()?.read_exact_at(0, &mut bytes).ok().map(|()| bytes)
     }
 
-    pub(crate) fn is_swap(&self) -> bool {
-        self.fstype.as_ref().map_or_else(
-            || self.head().is_some_and(|it| it.ends_with(b"SWAPSPACE2")),
-            |it| it == "swap",
-        )
+    /// Tells it from another device under the same `name`, as far as anything does.
+    pub(super) fn identity(&self, name: &Path) -> String {
+        let ids = [&self.uuid, &self.partuuid, &self.wwn];
+        ids.into_iter().find_map(Clone::clone).unwrap_or_else(|| name.display().to_string())
     }
 
-    /// The first two sectors hold the ids of partition tables and of LVM.
-    fn id(&self) -> Option<String> {
-        let of_head = || {
-            self.head()
-                .filter(|it| it[..1024] != [0; 1024])
-                .map(|it| blake3::hash(&it[..1024]).to_string())
-        };
-        self.ptuuid.clone().or_else(|| self.uuid.clone()).or_else(of_head)
+    pub(super) fn holds(&self, fstype: &str) -> bool {
+        self.fstype.as_deref() == Some(fstype)
+    }
+
+    /// Such a partition is saved with the layout.
+    pub(super) fn may_hold_loader(&self) -> bool {
+        self.kind == "part"
+            && self.size <= MAX_LOADER_BYTES
+            && self.fstype.is_none()
+            && self.children.is_empty()
+            && self.parttype.as_deref().is_none_or(|it| !DATA_PARTITIONS.contains(&it))
     }
 
     /// It, and all that is built on it.
@@ -95,12 +132,8 @@ impl Node {
         std::iter::once(self).chain(self.children.iter().flat_map(Self::descendants)).collect()
     }
 
-    fn is_covered(&self, is_backed_up: DeviceTest<'_>, is_pool: DeviceTest<'_>) -> bool {
-        let number = self.number();
-        number.is_some_and(is_backed_up)
-            || match &self.children[..] {
-                [] => number.is_some_and(is_pool) || self.is_swap(),
-                children => children.iter().all(|child| child.is_covered(is_backed_up, is_pool)),
-            }
+    /// Whether a device is this one, or is built on it.
+    pub(super) fn carries(&self, device: Dev) -> bool {
+        self.number() == Some(device) || self.children.iter().any(|it| it.carries(device))
     }
 }

@@ -13,22 +13,28 @@ pub(crate) enum MachineError {
     Open { volume: PathBuf, source: io::Error },
     /// `why` ends with the remedy.
     #[error("cannot back up volume {}: {why}", volume.display())]
-    Unsuitable { volume: PathBuf, why: String },
-    /// Like [`Self::Unsuitable`], but no lasting property of the volume.
-    #[error("cannot back up volume {} now: {why}", volume.display())]
-    Unready { volume: PathBuf, why: String },
+    Unsuitable { volume: PathBuf, why: &'static str },
+    #[error("another program has suspended volume {}; back up when it is resumed", volume.display())]
+    Suspended { volume: PathBuf },
     #[error("`{command}` failed: {output}; `outrider node doctor` checks the machine")]
     Command { command: String, output: String },
     #[error(
-        "volume {} was thawed before its snapshot was complete; raise `[machine] freeze_timeout`, which is {timeout:?}, or move it to LVM",
+        "volume {} was thawed before its snapshot was complete; check why its disk or LVM took longer than `[machine] freeze_timeout`, which is {timeout:?}",
         volume.display()
     )]
     Thawed { volume: PathBuf, timeout: Duration },
-    #[error("volume {} cannot be frozen, and changed while it was copied; back up when nothing writes to it", volume.display())]
+    #[error("volume {} was mounted anew or resized during the backup; back up again", volume.display())]
     Changed { volume: PathBuf },
-    #[error("cannot copy volume {} to {}: {source}; free space there, or change `scratch_dir`", volume.display(), folder.display())]
-    Copy { volume: PathBuf, folder: PathBuf, source: io::Error },
-    #[error("no block device is mounted; list the devices in `[machine] volumes`")]
+    #[error("the kernel's block trace may have missed a write: {0}; back up again")]
+    Trace(io::Error),
+    #[error(
+        "volume {} has no snapshots, and {why}: the {mib} MiB that are left do not fit into a \
+         short freeze; back up at a quieter time, put it on LVM with free extents, or back up its \
+         files as a stream",
+        volume.display()
+    )]
+    TooMuchLeft { volume: PathBuf, why: String, mib: u64 },
+    #[error("no volume that can be backed up is mounted; list the devices in `[machine] volumes`")]
     NoVolumes,
     #[error(transparent)]
     Read(#[from] DiskError),
@@ -37,7 +43,7 @@ pub(crate) enum MachineError {
 impl BackendError for MachineError {
     fn retry(&self) -> RetryHint {
         match self {
-            Self::Command { .. } | Self::Changed { .. } => RetryHint::Later,
+            Self::Command { .. } | Self::Changed { .. } | Self::Trace(_) => RetryHint::Later,
             _ => RetryHint::Never,
         }
     }

@@ -1,6 +1,7 @@
 //! Blocks the writes to a volume. A process of its own freezes and thaws it, so that it is thawed when
 //! the agent dies or hangs.
 
+use std::cmp::Reverse;
 use std::io::Read;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
@@ -9,6 +10,7 @@ use std::time::Duration;
 
 use super::command::failed;
 use super::error::MachineError;
+use super::volume::Volume;
 
 /// Arguments: the tool, its two verbs, the volume, seconds. Exits with 0 only if the volume stayed
 /// frozen until standard input was closed.
@@ -29,7 +31,7 @@ pub(crate) struct Freeze {
 }
 
 impl Freeze {
-    pub(crate) fn file_system(mount: &Path, timeout: Duration) -> Result<Self, MachineError> {
+    fn file_system(mount: &Path, timeout: Duration) -> Result<Self, MachineError> {
         Self::start(["fsfreeze", "--freeze", "--unfreeze"], mount, timeout)
     }
 
@@ -52,11 +54,6 @@ impl Freeze {
         Err(failed(String::from_utf8_lossy(&output.stderr).into_owned()))
     }
 
-    /// Fails once the time is up.
-    pub(crate) fn check(&mut self) -> Result<(), MachineError> {
-        if matches!(self.process.try_wait(), Ok(None)) { Ok(()) } else { Err(self.thawed_early()) }
-    }
-
     /// Fails unless the volume was frozen until now.
     pub(crate) fn thaw(mut self) -> Result<(), MachineError> {
         if self.process.wait().is_ok_and(|status| status.success()) {
@@ -75,6 +72,39 @@ impl Drop for Freeze {
     fn drop(&mut self) {
         // This closes its standard input first.
         let _ = self.process.wait();
+    }
+}
+
+/// Frozen file systems. Freezing and thawing an image writes to the volume with its file, so it is
+/// frozen before that volume and thawed after it, also on drop.
+#[derive(Default)]
+pub(crate) struct FreezeStack(Vec<Freeze>);
+
+impl FreezeStack {
+    pub(crate) fn of<'v>(
+        volumes: impl IntoIterator<Item = &'v Volume>,
+        timeout: Duration,
+    ) -> Result<Self, MachineError> {
+        let (mut volumes, mut stack) = (Vec::from_iter(volumes), Self::default());
+        volumes.sort_by_key(|it| (Reverse(it.loop_depth), it.blocks_lvm()));
+        for mount in volumes.into_iter().filter_map(Volume::freezable) {
+            stack.0.push(Freeze::file_system(mount, timeout)?);
+        }
+        Ok(stack)
+    }
+
+    /// Fails unless all were frozen until now.
+    pub(crate) fn thaw(&mut self) -> Result<(), MachineError> {
+        while let Some(freeze) = self.0.pop() {
+            freeze.thaw()?;
+        }
+        Ok(())
+    }
+}
+
+impl Drop for FreezeStack {
+    fn drop(&mut self) {
+        self.0.reverse();
     }
 }
 

@@ -9,17 +9,14 @@ use rustix::fs::{Dev, major, minor};
 
 use super::command::run;
 use super::device::Device;
-use super::disks::{self, Node, parse_number};
-use super::lvm::{self, PhysicalVolume};
-use super::volume::{Volume, device_number, is_mounted};
+use super::disks::{Node, SECTOR_BYTES, parse_number, partition_of, sysfs};
+use super::inventory::{DeviceInventory, memory_bytes};
+use super::lvm::PhysicalVolume;
+use super::volume::Volume;
 use crate::layout::LiveDisk;
 
-/// The kernel counts in these units, whatever the sectors of a disk are.
-const SECTOR_BYTES: u64 = 512;
 /// The first of these that is mounted lies on the boot disk.
 const BOOT_MOUNTS: [&str; 5] = ["/boot/efi", "/efi", "/boot", "/", "/usr"];
-/// A partition up to this size without a file system may hold a boot loader.
-const MAX_LOADER_BYTES: u64 = 16 << 20;
 const SWAP_HEADER_BYTES: u64 = 4096;
 const MAX_LVM_TAIL_BYTES: u64 = 64 << 20;
 
@@ -43,16 +40,10 @@ impl Span {
     /// Its places on whole disks, in order. `None` if it is encrypted, thin, striped or mirrored.
     fn resolve(self) -> Option<Vec<Self>> {
         let (major, minor) = (major(self.device).to_string(), minor(self.device).to_string());
-        let folder = Path::new("/sys/dev/block").join(format!("{major}:{minor}"));
-        let read = |name| fs::read_to_string(folder.join(name)).ok();
+        let folder = sysfs(self.device);
         let bytes = |sectors: &str| Some(sectors.trim().parse::<u64>().ok()? * SECTOR_BYTES);
-        if let Some(start) = read("start") {
-            return Self {
-                device: parse_number(&read("../dev")?)?,
-                offset: self.offset + bytes(&start)?,
-                ..self
-            }
-            .resolve();
+        if let Some((device, start)) = partition_of(self.device) {
+            return Self { device, offset: self.offset + start, ..self }.resolve();
         }
         if !folder.join("dm").exists() {
             return fs::read_dir(folder.join("slaves")).ok()?.next().is_none().then(|| vec![self]);
@@ -88,20 +79,22 @@ impl Span {
 struct Placement<'v>(Vec<(&'v Volume, Vec<Span>)>);
 
 impl<'v> Placement<'v> {
-    fn of(volumes: &'v [Volume], nodes: &[&Node]) -> Self {
-        let place = |volume: &'v Volume| {
-            let node = nodes.iter().find(|node| is_at(node, &volume.device))?;
-            Some((volume, Span::of(node, 0, node.size)?.resolve()?))
+    /// An image comes back as a file of another volume, and not as a disk.
+    fn of(volumes: &'v [Volume]) -> Self {
+        let place = |it: &'v Volume| {
+            Some((it, Span { device: it.number, offset: 0, len: it.size }.resolve()?))
         };
-        Self(volumes.iter().filter_map(place).collect())
+        Self(volumes.iter().filter(|it| it.loop_depth == 0).filter_map(place).collect())
     }
 
     /// `None` if a volume that the machine boots from has no place.
-    fn boot_disk(&self, is_uefi: bool) -> Option<Dev> {
-        let disk_of = |path: &&str| {
-            Some(self.0.iter().find(|(volume, _)| volume.is_mounted_at(path))?.1.first()?.device)
+    fn boot_disk(&self, inventory: &DeviceInventory, is_uefi: bool) -> Option<Dev> {
+        let disk_of = |device: Dev| {
+            Some(self.0.iter().find(|(volume, _)| volume.number == device)?.1.first()?.device)
         };
-        let mounted = BOOT_MOUNTS.iter().filter(|path| is_mounted(path.as_ref()));
+        let mounted = BOOT_MOUNTS.iter().filter_map(|path| {
+            inventory.mounts.iter().rfind(|it| it.target == Path::new(path))?.device
+        });
         let disks: Vec<Dev> = mounted.map(disk_of).collect::<Option<_>>()?;
         let has_fat = self
             .0
@@ -111,9 +104,7 @@ impl<'v> Placement<'v> {
     }
 
     fn uses(&self, node: &Node) -> bool {
-        node.descendants()
-            .iter()
-            .any(|it| self.0.iter().any(|(volume, _)| is_at(it, &volume.device)))
+        self.0.iter().any(|(volume, _)| node.carries(volume.number))
     }
 
     fn extents_on(&self, disk: &Node) -> Vec<Extent> {
@@ -137,17 +128,17 @@ impl<'v> Placement<'v> {
 }
 
 /// The machine and its disks, if it can boot from these volumes.
-pub(crate) fn survey(volumes: &[Volume]) -> io::Result<Option<(MachineLayout, Vec<LiveDisk>)>> {
-    if !volumes.iter().any(|it| it.is_mounted_at("/")) {
+pub(crate) fn survey(
+    inventory: &DeviceInventory,
+    volumes: &[Volume],
+) -> io::Result<Option<(MachineLayout, Vec<LiveDisk>)>> {
+    if !has_root(inventory, volumes) {
         return Ok(None);
     }
-    let tree = disks::tree().map_err(io::Error::other)?;
-    let nodes: Vec<&Node> = tree.iter().flat_map(Node::descendants).collect();
-    let (placement, is_uefi) =
-        (Placement::of(volumes, &nodes), Path::new("/sys/firmware/efi").exists());
-    let Some(boot_disk) = placement.boot_disk(is_uefi) else { return Ok(None) };
-    let physical = lvm::physical_volumes().map_err(io::Error::other)?;
-    let physical_at = |node: &Node| physical.iter().find(|it| is_at(node, &it.pv_name));
+    let (tree, nodes) = (&inventory.tree, Vec::from_iter(inventory.nodes()));
+    let (placement, is_uefi) = (Placement::of(volumes), Path::new("/sys/firmware/efi").exists());
+    let Some(boot_disk) = placement.boot_disk(inventory, is_uefi) else { return Ok(None) };
+    let physical_at = |node: &Node| inventory.physical.iter().find(|it| it.device == node.number());
     // LVM activates a group only with all its disks.
     let groups: Vec<_> = nodes
         .iter()
@@ -161,8 +152,8 @@ pub(crate) fn survey(volumes: &[Volume]) -> io::Result<Option<(MachineLayout, Ve
         .collect();
     needed.sort_by_key(|disk| disk.number() != Some(boot_disk));
 
-    let mut machine =
-        MachineLayout { is_uefi, memory_bytes: memory_bytes()?, ..MachineLayout::default() };
+    let memory_bytes = memory_bytes("MemTotal").ok_or(io::ErrorKind::NotFound)?;
+    let mut machine = MachineLayout { is_uefi, memory_bytes, ..MachineLayout::default() };
     let mut live = Vec::new();
     for disk in needed {
         let mut metadata = RangeSet::new();
@@ -196,12 +187,10 @@ pub(crate) fn survey(volumes: &[Volume]) -> io::Result<Option<(MachineLayout, Ve
 }
 
 fn metadata_of(node: &Node, physical: Option<&PhysicalVolume>) -> Vec<Span> {
-    let ranges = match (physical.and_then(PhysicalVolume::data_area), node.fstype.as_deref()) {
-        (Some((start, end)), _) => vec![(0, start), (end, end + MAX_LVM_TAIL_BYTES)],
-        (None, _) if node.children.is_empty() && node.is_swap() => vec![(0, SWAP_HEADER_BYTES)],
-        (None, None) if node.kind == "part" && node.size <= MAX_LOADER_BYTES => {
-            vec![(0, node.size)]
-        }
+    let ranges = match physical.and_then(PhysicalVolume::data_area) {
+        Some((start, end)) => vec![(0, start), (end, end + MAX_LVM_TAIL_BYTES)],
+        None if node.children.is_empty() && node.holds("swap") => vec![(0, SWAP_HEADER_BYTES)],
+        None if node.may_hold_loader() => vec![(0, node.size)],
         _ => Vec::new(),
     };
     ranges.into_iter().filter_map(|(start, end)| Span::of(node, start, end)).collect()
@@ -216,15 +205,6 @@ fn ranges_on(disk: &Node, spans: impl IntoIterator<Item = Span>) -> RangeSet {
     ranges
 }
 
-fn is_at(node: &Node, device: &Path) -> bool {
-    device_number(device).is_some_and(|number| node.number() == Some(number))
-}
-
-fn memory_bytes() -> io::Result<u64> {
-    let kib = fs::read_to_string("/proc/meminfo")?
-        .split_whitespace()
-        .nth(1)
-        .unwrap_or_default()
-        .parse::<u64>();
-    Ok(kib.map_err(io::Error::other)? << 10)
+pub(super) fn has_root(inventory: &DeviceInventory, volumes: &[Volume]) -> bool {
+    volumes.iter().any(|it| inventory.device_with("/".as_ref()) == Some(it.number))
 }

@@ -1,21 +1,25 @@
 //! LVM's snapshots, through its command line. All of it blocks.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use rustix::fs::{Dev, major, minor};
 use serde::Deserialize;
 
 use super::command::{report, run};
 use super::error::MachineError;
+use super::inventory::device_number;
 
-const COLUMNS: &str = "vg_name,lv_name,lv_dm_path,lv_kernel_major,lv_kernel_minor,segtype,pool_lv,data_percent,metadata_percent,lv_tags,lv_suspended";
+/// Begins the names and tags of the agent's snapshots.
+pub(super) const TAG_PREFIX: &str = "outrider-";
+const COLUMNS: &str = "vg_name,lv_name,lv_dm_path,lv_kernel_major,lv_kernel_minor,segtype,pool_lv,data_percent,metadata_percent,lv_tags,lv_suspended,lv_size,vg_free,vg_extent_size";
 /// A snapshot keeps blocks that the pool would free, and a full pool stops all its volumes.
 const MAX_POOL_PERCENT: f64 = 90.0;
 
 /// A row of `lvs`: one segment of a logical volume.
-#[derive(Debug, Clone, Deserialize)]
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(default)]
 pub(crate) struct LogicalVolume {
-    vg_name: String,
+    pub(crate) vg_name: String,
     lv_name: String,
     pub(crate) lv_dm_path: PathBuf,
     lv_kernel_major: String,
@@ -26,6 +30,9 @@ pub(crate) struct LogicalVolume {
     metadata_percent: String,
     lv_tags: String,
     lv_suspended: String,
+    lv_size: String,
+    vg_free: String,
+    vg_extent_size: String,
 }
 
 #[derive(Deserialize)]
@@ -33,27 +40,32 @@ struct Output<R> {
     report: [R; 1],
 }
 
-/// All logical volumes. A machine without an active one need not have LVM installed.
+/// A machine without an active logical volume need not have LVM installed.
+pub(crate) fn is_in_use() -> bool {
+    let devices = std::fs::read_dir("/sys/block").into_iter().flatten().flatten();
+    let mut ids = devices.filter_map(|device| std::fs::read(device.path().join("dm/uuid")).ok());
+    ids.any(|id| id.starts_with(b"LVM-"))
+}
+
 pub(crate) fn list() -> Result<Vec<LogicalVolume>, MachineError> {
     #[derive(Deserialize)]
     struct Report {
         #[serde(alias = "seg")]
         lv: Vec<LogicalVolume>,
     }
-    let devices = std::fs::read_dir("/sys/block").into_iter().flatten().flatten();
-    let mut ids = devices.filter_map(|device| std::fs::read(device.path().join("dm/uuid")).ok());
-    if !ids.any(|id| id.starts_with(b"LVM-")) {
-        return Ok(Vec::new());
-    }
-    let Output { report: [Report { lv }] } =
-        report("lvm", &["lvs", "--reportformat=json", "--binary", "--options", COLUMNS])?;
+    let Output { report: [Report { lv }] } = report(
+        "lvm",
+        &["lvs", "--reportformat=json", "--binary", "--units=b", "--nosuffix", "-o", COLUMNS],
+    )?;
     Ok(lv)
 }
 
 /// A row of `pvs`. Its numbers are bytes.
-#[derive(Deserialize)]
+#[derive(Default, Deserialize)]
+#[serde(default)]
 pub(crate) struct PhysicalVolume {
-    pub(crate) pv_name: PathBuf,
+    pv_name: PathBuf,
+    pub(crate) device: Option<Dev>,
     pub(crate) vg_name: String,
     pe_start: String,
     pv_size: String,
@@ -73,17 +85,18 @@ pub(crate) fn physical_volumes() -> Result<Vec<PhysicalVolume>, MachineError> {
         pv: Vec<PhysicalVolume>,
     }
     let options = "--options=pv_name,vg_name,pe_start,pv_size";
-    let Output { report: [Report { pv }] } =
+    let Output { report: [Report { mut pv }] } =
         report("lvm", &["pvs", "--reportformat=json", "--units=b", "--nosuffix", options])?;
+    pv.iter_mut().for_each(|it| it.device = device_number(&it.pv_name));
     Ok(pv)
 }
 
 /// The snapshots with this tag, as `GROUP/NAME`.
 pub(crate) fn snapshots(tag: &str) -> Result<Vec<String>, MachineError> {
-    // An administrator who renames one means to keep it.
-    let is_own = |lv: &LogicalVolume| {
-        lv.lv_name.starts_with(tag) && lv.lv_tags.split(',').any(|it| it == tag)
-    };
+    if !is_in_use() {
+        return Ok(Vec::new());
+    }
+    let is_own = |lv: &LogicalVolume| lv.is_snapshot_with(tag);
     let mut names: Vec<String> =
         list()?.into_iter().filter(is_own).map(|lv| lv.full_name()).collect();
     names.dedup();
@@ -109,20 +122,27 @@ impl LogicalVolume {
         matches!(self.segtype.as_str(), "linear" | "striped")
     }
 
-    /// Why a snapshot would endanger it, with the remedy.
-    pub(crate) fn obstacle(&self, all: &[Self]) -> Option<String> {
-        if self.lv_suspended == "1" {
-            return Some("another program has suspended it; back up when it is resumed".into());
+    /// Whether the kernel can take its snapshot, and there is space beside those of `others`.
+    pub(crate) fn can_snapshot<'a>(
+        &'a self,
+        all: &[Self],
+        others: impl Iterator<Item = &'a Self>,
+        percent: u8,
+    ) -> bool {
+        if self.is_thin() {
+            let is_full = |used: &str| used.parse().is_ok_and(|used: f64| used > MAX_POOL_PERCENT);
+            let mut pool =
+                all.iter().filter(|lv| lv.vg_name == self.vg_name && lv.lv_name == self.pool_lv);
+            return !pool.any(|it| is_full(&it.data_percent) || is_full(&it.metadata_percent));
         }
-        let pool = all.iter().find(|lv| {
-            lv.vg_name == self.vg_name && lv.lv_name == self.pool_lv && self.is_thin()
-        })?;
-        let is_full = |used: &&String| used.parse().is_ok_and(|used: f64| used > MAX_POOL_PERCENT);
-        let used = [&pool.data_percent, &pool.metadata_percent].into_iter().find(is_full)?;
-        Some(format!(
-            "its thin pool {} is {used}% full; extend it with `lvextend`",
-            pool.full_name()
-        ))
+        let bytes = |text: &str| text.parse::<u64>().unwrap_or(0);
+        let extent = bytes(&self.vg_extent_size).max(1);
+        // LVM adds less than a percent for the snapshot's own tables, and rounds up twice.
+        let needs = |lv: &Self| bytes(&lv.lv_size) / 99 * u64::from(percent) + 2 * extent;
+        let thick = others.chain([self]).filter(|lv| lv.vg_name == self.vg_name && !lv.is_thin());
+        // The service may not load modules.
+        thick.map(needs).sum::<u64>() <= bytes(&self.vg_free)
+            && Path::new("/sys/module/dm_snapshot").exists()
     }
 
     /// Takes a read-only snapshot, and returns its device. LVM freezes a mounted file system for it, and
@@ -156,8 +176,31 @@ impl LogicalVolume {
         Ok(["/dev", &self.vg_name, &name].iter().collect())
     }
 
-    pub(crate) fn is_pool(&self) -> bool {
-        self.segtype == "thin-pool"
+    pub(crate) fn is_active(&self) -> bool {
+        self.lv_kernel_major != "-1"
+    }
+
+    pub(crate) fn is_suspended(&self) -> bool {
+        self.lv_suspended == "1"
+    }
+
+    /// A pool holds only the data of its volumes, and a snapshot of the agent that of its origin.
+    pub(crate) fn has_data(&self) -> bool {
+        !self.segtype.ends_with("-pool") && !self.is_snapshot_with(TAG_PREFIX)
+    }
+
+    /// An administrator who renames one means to keep it.
+    fn is_snapshot_with(&self, tag: &str) -> bool {
+        self.lv_name.starts_with(tag) && self.lv_tags.split(',').any(|it| it.starts_with(tag))
+    }
+
+    pub(crate) fn path(&self) -> String {
+        format!("/dev/{}", self.full_name())
+    }
+
+    /// Whether this is one of its paths, or that of its group.
+    pub(crate) fn is_named(&self, path: &Path) -> bool {
+        path == self.lv_dm_path || Path::new(&self.path()).ancestors().take(2).any(|it| it == path)
     }
 
     fn is_thin(&self) -> bool {

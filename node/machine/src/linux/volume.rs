@@ -1,63 +1,56 @@
 //! Finds each configured volume, and chooses how it is frozen. Blocks, and changes nothing.
 
-use std::collections::HashSet;
-use std::os::unix::fs::{FileTypeExt, MetadataExt};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use outrider_hypervisor::config::MachineConfig;
-use outrider_process::doctor::{Finding, Verdict};
-use outrider_proto::rpc::BlockDevice;
 use rustix::fs::Dev;
-use serde::Deserialize;
 
-use super::command::report;
+use super::coverage::BackupScope;
+use super::disks::Node;
 use super::error::MachineError;
-use super::lvm::{self, LogicalVolume};
-use super::{disks, layout};
+use super::inventory::{DeviceInventory, Mount, WITHOUT_DATA, device_number};
+use super::lvm::LogicalVolume;
+use super::trace;
+use crate::frozen::{OmittedVolume, Settings};
 
-/// File systems that are on one device, and complete on it while they are frozen.
-const FREEZABLE: [&str; 4] = ["ext2", "ext3", "ext4", "xfs"];
-/// File systems of installation media and packages.
-const READ_ONLY: [&str; 4] = ["squashfs", "iso9660", "udf", "erofs"];
-/// What the tools that take snapshots and thaw volumes read and write.
+/// What LVM reads and writes.
 const SYSTEM_FOLDERS: [&str; 4] = ["/", "/usr", "/etc", "/run"];
 
+macro_rules! no_method {
+    ($why:literal) => {
+        concat!(
+            $why,
+            "; back up its files as a stream (a table `[streams.NAME]` that runs tar), and add it \
+             to `[machine] exclude`"
+        )
+    };
+}
+
 /// A volume that can be backed up.
+#[derive(Clone)]
 pub(crate) struct Volume {
     /// As configured: a mount point or a device.
     pub(crate) name: PathBuf,
     pub(crate) device: PathBuf,
+    pub(crate) number: Dev,
+    pub(crate) size: u64,
+    /// The UUID of its file system, or else an id of its device.
+    pub(crate) identity: String,
     pub(crate) mount: Option<Mount>,
     pub(crate) method: Method,
+    pub(crate) loop_depth: usize,
+    is_system: bool,
 }
 
 /// How a volume is kept from changing while it is read.
+#[derive(Clone)]
 pub(crate) enum Method {
     /// An LVM snapshot. `may_wait`: the volume can be suspended while others get theirs.
     Snapshot { origin: Box<LogicalVolume>, may_wait: bool },
-    /// A copy in the scratch folder.
-    Copy,
+    /// It is read in use, and frozen only for what was written meanwhile.
+    Live,
     /// The device is opened exclusively.
     Lock,
-}
-
-/// A row of `findmnt`.
-#[derive(Clone, Deserialize)]
-pub(crate) struct Mount {
-    pub(crate) target: PathBuf,
-    source: Option<PathBuf>,
-    fstype: String,
-    options: String,
-}
-
-impl Mount {
-    pub(crate) fn is_freezable(&self) -> bool {
-        FREEZABLE.contains(&self.fstype.as_str())
-    }
-
-    fn device(&self) -> Option<Dev> {
-        device_number(self.source.as_ref()?)
-    }
 }
 
 impl Volume {
@@ -66,8 +59,13 @@ impl Volume {
         self.mount.as_ref().filter(|mount| mount.is_freezable()).map(|mount| &*mount.target)
     }
 
-    pub(crate) fn is_mounted_at(&self, path: &str) -> bool {
-        self.mount.as_ref().is_some_and(|it| it.target == Path::new(path))
+    pub(crate) fn is_live(&self) -> bool {
+        matches!(self.method, Method::Live)
+    }
+
+    /// Whether it has to be thawed before LVM runs.
+    pub(crate) fn blocks_lvm(&self) -> bool {
+        self.is_live() && self.is_system
     }
 
     /// Whether it is written to until its own snapshot. Two such volumes have no common instant.
@@ -76,210 +74,185 @@ impl Volume {
     }
 }
 
-/// The mounts and logical volumes of this machine.
-pub(crate) struct Storage {
-    mounts: Vec<Mount>,
-    logical: Vec<LogicalVolume>,
+/// What a backup would do with each volume.
+#[derive(Default)]
+pub(super) struct VolumeSelection {
+    pub(super) volumes: Vec<Volume>,
+    pub(super) omitted: Vec<OmittedVolume>,
+    /// These fail the backup. A volume that the configuration lists is never omitted.
+    pub(super) failures: Vec<(PathBuf, MachineError)>,
 }
 
-impl Storage {
-    pub(crate) fn scan() -> Result<Self, MachineError> {
-        #[derive(Deserialize)]
-        struct Output {
-            filesystems: Vec<Mount>,
+impl VolumeSelection {
+    pub(super) fn into_volumes(self) -> Result<Vec<Volume>, MachineError> {
+        match (self.failures.into_iter().next(), self.omitted.into_iter().next()) {
+            (Some((_, error)), _) => Err(error),
+            _ if !self.volumes.is_empty() => Ok(self.volumes),
+            (_, Some(it)) => Err(MachineError::Unsuitable { volume: it.name.into(), why: it.why }),
+            _ => Err(MachineError::NoVolumes),
         }
-        let output: Output = report(
-            "findmnt",
-            &["--json", "--list", "--nofsroot", "--output=TARGET,SOURCE,FSTYPE,OPTIONS"],
-        )?;
-        Ok(Self { mounts: output.filesystems, logical: lvm::list()? })
     }
+}
 
-    /// The names of the volumes to back up, and one result for each.
-    pub(crate) fn volumes(
-        &self,
-        config: &MachineConfig,
-        scratch: &Path,
-    ) -> (Vec<PathBuf>, Vec<Result<Volume, MachineError>>) {
-        let names = config
-            .volumes
-            .clone()
-            .unwrap_or_else(|| self.local_mounts(config).map(|it| it.target.clone()).collect());
-        let mut seen = Vec::new();
-        let volumes = names.iter().map(|name| self.volume(name, scratch, &mut seen)).collect();
-        (names, volumes)
-    }
-
-    /// The first mount of each file system that holds data of this machine.
-    fn local_mounts(&self, config: &MachineConfig) -> impl Iterator<Item = &Mount> {
-        let shared = config.shared.values().flatten().filter(|path| is_mounted(path));
-        let mut seen: HashSet<Dev> =
-            shared.filter_map(|path| Some(path.metadata().ok()?.dev())).collect();
-        let writable = self.mounts.iter().filter(|it| !READ_ONLY.contains(&it.fstype.as_str()));
-        writable.filter(move |it| match it.device() {
-            Some(number) => seen.insert(number),
-            None => {
-                it.fstype == "zfs"
-                    || it.source.as_ref().is_some_and(|source| source.starts_with("/dev"))
+impl DeviceInventory {
+    pub(super) fn select(&self, settings: &Settings) -> VolumeSelection {
+        let (listed, mut found) = (&settings.config.volumes, VolumeSelection::default());
+        for name in listed.clone().unwrap_or_else(|| self.local_mounts(settings)) {
+            match self.volume(&name, settings, &found.volumes) {
+                Ok(volume) => found.volumes.push(volume),
+                Err(MachineError::Unsuitable { why, .. }) if listed.is_none() => {
+                    found.omitted.push(OmittedVolume { name: name.display().to_string(), why });
+                }
+                Err(error) => found.failures.push((name, error)),
             }
-        })
+        }
+        if !settings.is_shared {
+            let mut others = self.coverage(&self.scope(settings, &found.volumes)).omitted;
+            others.retain(|other| {
+                found.omitted.iter().all(|it| it.name != other.name)
+                    && found.failures.iter().all(|(name, _)| name != Path::new(&other.name))
+            });
+            found.omitted.extend(others);
+        }
+        found
     }
 
-    /// The machine's disks, and which of them these volumes cover. Without the list, no VM counts as complete.
-    pub(crate) fn block_devices(&self, volumes: &[Volume]) -> Vec<BlockDevice> {
-        let covered: Vec<Dev> = volumes.iter().filter_map(|it| device_number(&it.device)).collect();
-        // For a pool, `lvs` gives the number of an inner layer.
-        let is_pool = |number| {
-            self.logical
-                .iter()
-                .any(|lv| lv.is_pool() && device_number(&lv.lv_dm_path) == Some(number))
+    pub(super) fn scope(&self, settings: &Settings, volumes: &[Volume]) -> BackupScope {
+        let excluded = settings.config.exclude.clone();
+        let is_excluded = |device: &Dev| {
+            let expected = || self.expected.iter().find(|it| it.device == Some(*device));
+            let mount = self.first_mount(*device).or_else(expected);
+            excluded.iter().any(|name| {
+                mount.is_some_and(|it| it.target == *name)
+                    || self.device_at(name) == Some(*device)
+                    || self.logical.iter().any(|lv| lv.is_device(*device) && lv.is_named(name))
+            })
         };
-        disks::list(&|number| covered.contains(&number), &is_pool).unwrap_or_else(|error| {
-            tracing::warn!(%error, "cannot list the machine's disks");
-            Vec::new()
-        })
+        let devices = self.nodes().filter_map(Node::number).filter(is_excluded);
+        BackupScope {
+            devices: devices.chain(volumes.iter().map(|it| it.number)).collect(),
+            shared: settings.config.shared.values().flatten().cloned().collect(),
+            excluded,
+        }
+    }
+
+    /// The name of each mounted file system that is neither excluded nor on a shared disk.
+    fn local_mounts(&self, settings: &Settings) -> Vec<PathBuf> {
+        fn reaches(node: &Node, device: Dev, barred: &[Dev]) -> bool {
+            node.number().filter(|it| !barred.contains(it)).is_some_and(|own| {
+                own == device || node.children.iter().any(|it| reaches(it, device, barred))
+            })
+        }
+        let BackupScope { devices, excluded, shared } = self.scope(settings, &[]);
+        let shared = self.mounts.iter().filter(|it| shared.contains(&it.target));
+        let barred = Vec::from_iter(shared.filter_map(|it| it.device).chain(devices));
+        let is_local = |mount: &&Mount| match mount.device {
+            _ if WITHOUT_DATA.contains(&mount.fstype.as_str()) => false,
+            Some(device) if self.tree.iter().any(|it| it.carries(device)) => {
+                self.first_mount(device).is_some_and(|first| std::ptr::eq(first, *mount))
+                    && self.tree.iter().any(|it| reaches(it, device, &barred))
+            }
+            _ => {
+                mount.source.as_ref().is_some_and(|it| it.starts_with("/dev"))
+                    && !excluded.contains(&mount.target)
+            }
+        };
+        let mut names = Vec::new();
+        for mount in self.mounts.iter().filter(is_local) {
+            // One that another mount hides has only its device for a name.
+            let is_hidden = self.device_with(&mount.target) != mount.device;
+            names.push(mount.source.clone().filter(|_| is_hidden).unwrap_or(mount.target.clone()));
+        }
+        names
     }
 
     fn volume(
         &self,
         name: &Path,
-        scratch: &Path,
-        seen: &mut Vec<Dev>,
+        settings: &Settings,
+        earlier: &[Volume],
     ) -> Result<Volume, MachineError> {
-        let refuse =
-            |why: &str| MachineError::Unsuitable { volume: name.to_owned(), why: why.to_owned() };
+        let refuse = |why| MachineError::Unsuitable { volume: name.to_owned(), why };
         let path = name
             .canonicalize()
             .map_err(|source| MachineError::Open { volume: name.to_owned(), source })?;
         let mount = match device_number(&path) {
-            Some(number) => self.mounts.iter().find(|mount| mount.device() == Some(number)),
-            None => Some(self.mounts.iter().rfind(|mount| mount.target == path).ok_or_else(|| {
-                refuse("it is neither a mount point nor a block device; mount it, or correct `[machine] volumes`")
-            })?),
+            Some(number) => self.first_mount(number),
+            None => Some(self.mounts.iter().rfind(|it| it.target == path).ok_or(refuse(
+                "it is neither a mount point nor a block device; mount it, or correct \
+                 `[machine] volumes`",
+            ))?),
         };
-        if let Some(Mount { fstype, .. }) =
-            mount.filter(|it| !it.is_freezable() && it.fstype != "vfat")
-        {
-            return Err(refuse(&format!(
-                "it is mounted as {fstype}, and only ext, XFS and FAT are backed up in use; unmount it and name its device, or list only the others in `[machine] volumes`"
-            )));
-        }
-        if mount.is_some_and(|it| it.options.contains("logdev=") || it.options.contains("rtdev=")) {
-            return Err(refuse(
-                "its file system spans several devices; unmount it, and name all of them",
-            ));
+        if mount.is_some_and(|it| !it.is_freezable() && it.fstype != "vfat") {
+            return Err(refuse(no_method!("only ext, XFS, Btrfs and FAT are backed up in use")));
         }
         let device = mount.and_then(|mount| mount.source.clone()).unwrap_or(path);
-        let number = device_number(&device)
-            .ok_or_else(|| refuse("its device is not in /dev; attach it again"))?;
-        let holds = |path: &Path| {
-            path.ancestors().find_map(|it| it.metadata().ok()).is_some_and(|it| it.dev() == number)
-        };
-        if mount.is_some_and(|mount| !holds(&mount.target)) {
-            return Err(refuse("another mount hides it; unmount that one"));
+        let (number, node) = device_number(&device)
+            .and_then(|number| Some((number, self.nodes().find(|it| it.number() == Some(number))?)))
+            .ok_or(refuse("its device is not in /dev; attach it again"))?;
+        let identity = node.identity(name);
+        if let Some(mount) = mount {
+            // Each subvolume of Btrfs has a device number of its own.
+            let is_visible = match mount.fstype.as_str() {
+                "btrfs" => self.device_with(&mount.target) == Some(number),
+                _ => mount.target.metadata().is_ok_and(|it| it.dev() == number),
+            };
+            if !is_visible {
+                return Err(refuse("another mount hides it; unmount that one"));
+            }
+            if spans_devices(mount, &identity) {
+                return Err(refuse(no_method!("its file system spans several devices")));
+            }
         }
-        if seen.contains(&number) {
+        if earlier.iter().any(|it| it.number == number) {
             return Err(refuse(
                 "`[machine] volumes` names its device twice; remove one of the entries",
             ));
         }
-        seen.push(number);
-        let is_system = SYSTEM_FOLDERS.iter().any(|folder| holds(folder.as_ref()));
-        let method = match self.logical.iter().find(|lv| lv.is_device(number)) {
-            Some(origin) => match origin.obstacle(&self.logical) {
-                Some(why) => return Err(MachineError::Unready { volume: name.to_owned(), why }),
-                None => Method::Snapshot {
-                    may_wait: origin.may_be_suspended() && !is_system,
-                    origin: Box::new(origin.clone()),
-                },
-            },
-            None if mount.is_none() => Method::Lock,
-            None if is_system => {
-                return Err(refuse(
-                    "it holds the operating system and is not on LVM, so a backup would stop the machine; list only the others in `[machine] volumes`",
-                ));
-            }
-            None if holds(scratch) => {
-                return Err(refuse(
-                    "it is not on LVM, and holds the folder for its own copy; set `scratch_dir` to another volume",
-                ));
-            }
-            None => Method::Copy,
+        let holds = |folder: &&str| self.device_with(folder.as_ref()) == Some(number);
+        let mut volume = Volume {
+            name: name.to_owned(),
+            device,
+            number,
+            size: node.size,
+            identity,
+            mount: mount.cloned(),
+            method: if mount.is_some() { Method::Live } else { Method::Lock },
+            loop_depth: self.loop_depth(number),
+            is_system: SYSTEM_FOLDERS.iter().any(holds),
         };
-        Ok(Volume { name: name.to_owned(), device, mount: mount.cloned(), method })
+        if let Some(origin) = self.logical.iter().find(|lv| lv.is_device(number)) {
+            if origin.is_suspended() {
+                return Err(MachineError::Suspended { volume: volume.name });
+            }
+            let may_wait = origin.may_be_suspended() && !volume.is_system;
+            // LVM would wait for a blocked volume below a loop device, and Btrfs would take a
+            // snapshot for its own device.
+            let is_unsafe =
+                volume.loop_depth > 0 || may_wait && self.backs_loop(number) || node.holds("btrfs");
+            let others = earlier.iter().filter_map(|it| match &it.method {
+                Method::Snapshot { origin, .. } => Some(&**origin),
+                _ => None,
+            });
+            let percent = settings.config.snapshot_percent;
+            if !is_unsafe && origin.can_snapshot(&self.logical, others, percent) {
+                volume.method = Method::Snapshot { origin: Box::new(origin.clone()), may_wait };
+            }
+        }
+        // Other volumes may be small enough to do without a trace.
+        if volume.is_live() && trace::misses_writes_to(number)
+            || volume.blocks_lvm() && !trace::is_in_kernel()
+        {
+            return Err(refuse(no_method!("it has no snapshots, and its writes cannot be traced")));
+        }
+        Ok(volume)
     }
 }
 
-/// Whether backups go on without a volume, and report that. One that the configuration names fails them.
-pub(crate) fn is_omitted(config: &MachineConfig, volume: &Result<Volume, MachineError>) -> bool {
-    config.volumes.is_none() && matches!(volume, Err(MachineError::Unsuitable { .. }))
-}
-
-/// Whether a file system is mounted at this path.
-pub(crate) fn is_mounted(path: &Path) -> bool {
-    let Ok((own, parent)) = path.metadata().and_then(|own| Ok((own, path.join("..").metadata()?)))
-    else {
-        return false;
-    };
-    own.dev() != parent.dev() || own.ino() == parent.ino()
-}
-
-pub(crate) fn device_number(path: &Path) -> Option<Dev> {
-    let found = path.is_absolute().then(|| path.metadata())?.ok()?;
-    found.file_type().is_block_device().then(|| found.rdev())
-}
-
-/// For `outrider node doctor`: how each volume is frozen, and which mounted ones are in no backup. Blocks.
-#[must_use]
-pub fn examine(config: &MachineConfig, scratch: &Path) -> Vec<Finding> {
-    let finding = |name: &Path, verdict, detail: &str| {
-        Finding::new("volumes", name.display().to_string(), verdict, detail)
-    };
-    let storage = match Storage::scan() {
-        Ok(storage) => storage,
-        Err(error) => {
-            return vec![Finding::new("volumes", "tools", Verdict::Stops, error.to_string())];
-        }
-    };
-    let (names, volumes) = storage.volumes(config, scratch);
-    let describe = |(name, volume): (&PathBuf, &Result<Volume, MachineError>)| match volume
-        .as_ref()
-        .map(|it| &it.method)
-    {
-        Ok(Method::Snapshot { .. }) => finding(name, Verdict::Good, "is read from an LVM snapshot"),
-        Ok(Method::Copy) => finding(
-            name,
-            Verdict::Good,
-            "is copied to the scratch folder while nothing writes to it",
-        ),
-        Ok(Method::Lock) => {
-            finding(name, Verdict::Good, "is not mounted, and is locked while it is read")
-        }
-        Err(error) if is_omitted(config, volume) => {
-            finding(name, Verdict::Differs, &error.to_string())
-        }
-        Err(error) => finding(name, Verdict::Stops, &error.to_string()),
-    };
-    let mut findings: Vec<Finding> = names.iter().zip(&volumes).map(describe).collect();
-    let seen: Vec<Dev> =
-        volumes.iter().flatten().filter_map(|it| device_number(&it.device)).collect();
-    let is_listed = |mount: &Mount| {
-        names.contains(&mount.target) || mount.device().is_some_and(|it| seen.contains(&it))
-    };
-    for mount in storage.local_mounts(config).filter(|mount| !is_listed(mount)) {
-        findings.push(finding(
-            &mount.target,
-            Verdict::Differs,
-            "is in no backup of this agent; add it to `[machine] volumes` if it needs one",
-        ));
+pub(super) fn spans_devices(mount: &Mount, uuid: &str) -> bool {
+    let members = || std::fs::read_dir(format!("/sys/fs/btrfs/{uuid}/devices"));
+    match mount.fstype.as_str() {
+        "btrfs" => !members().is_ok_and(|all| all.count() == 1),
+        _ => mount.options.contains("logdev=") || mount.options.contains("rtdev="),
     }
-    if volumes.iter().flatten().any(|it| it.is_mounted_at("/")) {
-        let (verdict, detail) = match layout::survey(&Vec::from_iter(volumes.into_iter().flatten())) {
-        Ok(Some(_)) => (Verdict::Good, "can be restored as a VM".to_owned()),
-        Ok(None) => (Verdict::Differs, "cannot be restored as a VM: a volume that it boots from is not backed up, or is encrypted, thin, striped or on RAID".to_owned()),
-        Err(error) => (Verdict::Differs, format!("cannot be restored as a VM: {error}")),
-    };
-        findings.push(Finding::new("volumes", "the machine", verdict, detail));
-    }
-    findings
 }

@@ -10,12 +10,9 @@ use windows::Win32::System::SystemInformation::{
 };
 
 use super::device::{Device, disk_geometry, disk_name, extents_of};
-use super::volume::{Volume, fixed_volumes, mount_points};
+use super::volume::{MAX_HIDDEN_BYTES, Volume, fixed_volumes, mount_points};
 use crate::frozen::FrozenVolume;
 use crate::layout::{LiveDisk, SavedLayout};
-
-/// A larger volume without a mount point is no boot or recovery partition.
-const MAX_HIDDEN_BYTES: u64 = 2 << 30;
 
 /// `None` unless the system drive is among the volumes, and in one piece.
 pub(super) fn save(

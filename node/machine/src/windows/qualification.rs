@@ -34,11 +34,7 @@ pub fn qualify(config: MachineConfig) -> Result<String, HypervisorError> {
         it.is_ntfs().then(|| write(it, &content).map_err(|why| failed(it, &why))).transpose()
     };
     let files = volumes.iter().map(create).collect::<Result<Vec<_>, _>>()?;
-    let frozen = freeze_volumes(
-        &Settings { config, scratch: "".into(), machine: uuid::Uuid::nil(), is_shared: false },
-        &volumes,
-        true,
-    )?;
+    let frozen = freeze_volumes(&Settings::for_trial(config, "".as_ref()), &volumes, true)?;
     let mut seen = Vec::new();
     for ((volume, copy), file) in volumes.iter().zip(&frozen.volumes).zip(files) {
         seen.push(compare(copy, file, &content).map_err(|why| failed(volume, &*why))?);

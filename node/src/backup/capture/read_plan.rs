@@ -206,6 +206,10 @@ async fn exclusion(
     if !work.skip_page_files {
         return Ok(Exclusion::nothing(disks.len()));
     }
+    if !how.pre_copied.is_empty() {
+        let reason = "swap files are kept: volumes were read while they were in use".to_owned();
+        return Ok(Exclusion { reasons: vec![reason], ..Exclusion::nothing(disks.len()) });
+    }
     context.phase("looking for page files");
     let carries_memory = match context.source.machine(&open.checkpoint).await {
         Ok(machine) => machine.saved_state,

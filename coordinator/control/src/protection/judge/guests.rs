@@ -3,7 +3,7 @@
 use outrider_proto::ids::PointId;
 use outrider_proto::shell::quote;
 use outrider_proto::source::{guest_realm, is_guest};
-use outrider_state::inventory::guests::uncovered_disks;
+use outrider_state::inventory::guests::{BlockDevice, uncovered_disks};
 use outrider_state::points::Point;
 
 use super::{ProtectionEvaluator, Subject};
@@ -23,7 +23,8 @@ impl ProtectionEvaluator<'_> {
         let Some((name, guest)) =
             self.guests.get(subject.key).filter(|_| !is_guest(&subject.key.realm))
         else {
-            return (omitted > 0).then(|| remedy(subject, point)).and_then(lacks);
+            let is_incomplete = omitted > 0 && !self.omits_only_shared(subject, point);
+            return is_incomplete.then(|| remedy(subject, point)).and_then(lacks);
         };
         let argument = quote(name);
         let inside = guest
@@ -37,6 +38,25 @@ impl ProtectionEvaluator<'_> {
         };
         let mut devices = devices.clone();
         devices.iter_mut().for_each(|device| device.is_backed_up &= lag.is_ok());
+        self.add_shared(subject, name, &mut devices);
+        let uncovered = uncovered_disks(&devices, point).join(", ");
+        (!uncovered.is_empty()).then(|| match lag {
+            Ok(()) => (
+                format!("may have disks that neither its host nor {name} backs up: {uncovered}"),
+                format!(
+                    "`outrider node doctor` there names their volumes; back them up or exclude \
+                     them, and run `outrider backup run --vm {argument}`"
+                ),
+            ),
+            Err(why) => (
+                format!("relies for {uncovered} on {name}, which {why}"),
+                format!("see `outrider vm show {argument}`"),
+            ),
+        })
+    }
+
+    /// Marks the disks of a guest that its cluster backs up as shared disks.
+    fn add_shared(&self, subject: &Subject<'_>, name: &str, devices: &mut [BlockDevice]) {
         let shared =
             self.state.guests.get(&guest_realm(name)).into_iter().flat_map(|it| it.shared.values());
         let current = shared.filter(|(id, _)| self.guest_lag(subject, *id) == Some(Ok(())));
@@ -48,14 +68,15 @@ impl ProtectionEvaluator<'_> {
                 .find(|it| (&it.id, it.size_bytes) == (&held.id, held.size_bytes));
             same.into_iter().for_each(|device| device.is_backed_up = true);
         }
-        let uncovered = uncovered_disks(&devices, point).join(", ");
-        (!uncovered.is_empty()).then(|| match lag {
-            Ok(()) => (
-                format!("may have disks that neither its host nor {name} backs up: {uncovered}"),
-                format!("add all their volumes to `[machine] volumes` there, and run `outrider backup run --vm {argument}`"),
-            ),
-            Err(why) => (format!("relies for {uncovered} on {name}, which {why}"), format!("see `outrider vm show {argument}`")),
-        })
+    }
+
+    /// A node of a guest cluster cannot tell that the volumes which it omits are another node's now.
+    fn omits_only_shared(&self, subject: &Subject<'_>, point: &Point) -> bool {
+        let seen = self.state.guests.get(&point.vm_name).and_then(|it| it.devices.as_ref());
+        let Some((_, seen)) = seen.filter(|(id, _)| *id == point.id) else { return false };
+        let mut devices = seen.clone();
+        self.add_shared(subject, &point.vm_name, &mut devices);
+        devices != *seen && devices.iter().all(|it| it.is_backed_up)
     }
 
     /// Whether the source of a guest's point is as well protected as the VM asks for, or why not. `None` if
@@ -87,7 +108,7 @@ fn remedy(subject: &Subject<'_>, point: &Point) -> String {
             "back them up from inside the guest: `outrider fabric token create --role guest --vm {}`",
             subject.argument()
         ),
-        false => "move them to LVM or NTFS, or list the others in `[machine] volumes`".to_owned(),
+        false => "name those that need no backup in `[machine] exclude`".to_owned(),
     };
     format!("`outrider point show {}` shows which and why; {cure}", point.id)
 }

@@ -1,0 +1,174 @@
+//! Reads a mounted volume. Blocks.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use outrider_disk::{DiskError, DiskInfo, MaskedDisk, RangeSet, RawDisk, ReadDisk};
+
+use crate::frozen::{FrozenVolume, Settings};
+use crate::linux::device::{Device, ReopenedDevice};
+use crate::linux::disks::{attribute, sysfs};
+use crate::linux::error::MachineError;
+use crate::linux::free_space;
+use crate::linux::freeze::FreezeStack;
+use crate::linux::inventory::Mount;
+use crate::linux::snapshot::cannot_open;
+use crate::linux::volume::{Volume, spans_devices};
+
+/// How many chunks are read for an estimate.
+const SAMPLE_CHUNKS: u64 = 16;
+
+pub(super) struct LiveVolume {
+    pub(super) volume: Volume,
+    pub(super) disk: Arc<dyn ReadDisk>,
+    mount: Mount,
+    stamp: [Option<u64>; 3],
+    chunk: u64,
+}
+
+impl LiveVolume {
+    pub(super) fn open(
+        settings: &Settings,
+        volume: &Volume,
+        chunk: u64,
+    ) -> Result<Self, MachineError> {
+        let (name, mount) = (volume.name.clone(), volume.mount.clone().unwrap_or_default());
+        let stamp = mount_stamp(volume, &mount);
+        let Device { path, size, sector, .. } =
+            Device::open(&volume.device).map_err(cannot_open(volume))?;
+        if size != volume.size {
+            return Err(MachineError::Changed { volume: name });
+        }
+        let origin = mount.target.clone();
+        let device = ReopenedDevice { path, open: Device::open, origin, size };
+        let disk = Arc::new(RawDisk::from_source(name.clone(), Arc::new(device))?);
+        let disk = settings.frozen_volume(name, &volume.identity, disk, sector, RangeSet::new());
+        Ok(Self { volume: volume.clone(), disk: Arc::new(disk), mount, stamp, chunk })
+    }
+
+    /// While it was not mounted here, another machine may have written to it.
+    pub(super) fn check_mount(&self) -> Result<(), MachineError> {
+        let Self { volume, mount, .. } = self;
+        match mount_stamp(volume, mount) == self.stamp && !spans_devices(mount, &volume.identity) {
+            true => Ok(()),
+            false => Err(MachineError::Changed { volume: volume.name.clone() }),
+        }
+    }
+
+    /// Writes back what a freeze would otherwise have to wait for.
+    pub(super) fn flush(&self) -> Result<(), MachineError> {
+        self.check_mount()?;
+        File::open(&self.mount.target)
+            .and_then(|folder| Ok(rustix::fs::syncfs(folder)?))
+            .map_err(cannot_open(&self.volume))
+    }
+
+    /// Returns when all writes that have begun are complete. Only a freeze waits for direct I/O.
+    pub(super) fn await_writes(&self, timeout: Duration) -> Result<(), MachineError> {
+        self.flush()?;
+        FreezeStack::of([&self.volume], timeout)?.thaw()
+    }
+
+    /// The chunks with data. Any other has to be written before it has some.
+    pub(super) fn used(&self) -> RangeSet {
+        let free = free_space::of_mounted(&self.mount.target, self.chunk).unwrap_or_default();
+        let size = self.volume.size;
+        RangeSet::single(0, size).subtract(&free).align_out(self.chunk, size)
+    }
+
+    pub(super) fn time_to_read(&self, ranges: &RangeSet) -> Result<Duration, MachineError> {
+        let step = ranges.total_len().div_ceil(self.chunk * SAMPLE_CHUNKS).max(1);
+        let began = Instant::now();
+        for offset in self.chunks(ranges).step_by(step as usize) {
+            self.read_chunk(offset)?;
+        }
+        Ok(began.elapsed().saturating_mul(step.try_into().unwrap_or(u32::MAX)))
+    }
+
+    /// Reads these chunks into memory, unless time runs out.
+    pub(super) fn read(
+        &self,
+        ranges: RangeSet,
+        deadline: Instant,
+        is_partial: bool,
+    ) -> Result<Option<FrozenVolume>, MachineError> {
+        let mut chunks = BTreeMap::new();
+        for offset in self.chunks(&ranges) {
+            if Instant::now() > deadline {
+                return Ok(None);
+            }
+            chunks.insert(offset, self.read_chunk(offset)?);
+        }
+        let (name, info) = (self.volume.name.clone(), self.disk.info().clone());
+        let zeros = RangeSet::single(0, if is_partial { 0 } else { info.size }).subtract(&ranges);
+        let read = ChunksInMemory { name: name.clone(), info: info.clone(), ranges, chunks };
+        let content = Arc::new(MaskedDisk::new(Arc::new(read), zeros));
+        Ok(Some(FrozenVolume { name, info, content, is_partial }))
+    }
+
+    fn chunks(&self, ranges: &RangeSet) -> impl Iterator<Item = u64> {
+        ranges.iter().flat_map(|it| (it.start..it.end()).step_by(self.chunk as usize))
+    }
+
+    fn read_chunk(&self, offset: u64) -> Result<Vec<u8>, DiskError> {
+        let mut bytes = vec![0; self.chunk.min(self.volume.size - offset) as usize];
+        self.disk.read_at(offset, &mut bytes).map(|()| bytes)
+    }
+}
+
+/// Changes when the volume is resized or mounted anew: each mount gets a new folder in `/sys/fs`.
+fn mount_stamp(volume: &Volume, mount: &Mount) -> [Option<u64>; 3] {
+    let device = sysfs(volume.number).canonicalize().unwrap_or_default();
+    let device = device.file_name().unwrap_or_default();
+    let folder = match mount.fstype.as_str() {
+        "btrfs" => Path::new("/sys/fs/btrfs").join(&volume.identity),
+        "xfs" => Path::new("/sys/fs/xfs").join(device),
+        _ => Path::new("/sys/fs/ext4").join(device),
+    };
+    [
+        folder.metadata().ok().map(|it| it.ino()),
+        mount.target.metadata().ok().map(|it| it.dev()),
+        attribute(volume.number, "size").and_then(|it| it.parse().ok()),
+    ]
+}
+
+/// What was read during the freeze, by offset.
+struct ChunksInMemory {
+    name: PathBuf,
+    info: DiskInfo,
+    ranges: RangeSet,
+    chunks: BTreeMap<u64, Vec<u8>>,
+}
+
+impl ReadDisk for ChunksInMemory {
+    fn info(&self) -> &DiskInfo {
+        &self.info
+    }
+
+    fn read_at(&self, mut offset: u64, mut buf: &mut [u8]) -> Result<(), DiskError> {
+        while !buf.is_empty() {
+            let chunk = self.chunks.range(..=offset).next_back();
+            let rest = chunk.and_then(|(start, bytes)| bytes.get((offset - start) as usize..));
+            let rest = rest.filter(|it| !it.is_empty()).ok_or_else(|| DiskError::Io {
+                path: self.name.clone(),
+                op: "read",
+                source: io::Error::other(
+                    "storage has lost a chunk that was sent before the freeze; back up again",
+                ),
+            })?;
+            let len = rest.len().min(buf.len());
+            buf[..len].copy_from_slice(&rest[..len]);
+            (offset, buf) = (offset + len as u64, &mut buf[len..]);
+        }
+        Ok(())
+    }
+
+    fn allocated(&self) -> Result<RangeSet, DiskError> {
+        Ok(self.ranges.clone())
+    }
+}
