@@ -1,7 +1,7 @@
 //! Writes one disk or volume of a recovery point over a block device of this machine.
 
 use std::fs::File;
-use std::io::{self, Seek, Write};
+use std::io::{self, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
 
 use outrider_disk::DiskError;
@@ -10,7 +10,7 @@ use outrider_proto::manifest::DiskManifest;
 use tokio::sync::oneshot;
 
 use super::disk::{self, WriteOptions};
-use super::{RestoreError, RestoreReader};
+use super::{MachinePoint, RestoreError, RestoreReader};
 use crate::pipeline::PoolError;
 
 /// This much of the beginning is zeroed first and written last. It holds superblocks and partition tables,
@@ -85,12 +85,14 @@ impl TargetDevice {
     }
 
     /// Writes the disk, with zeros for its holes. What lies behind it on the device stays.
+    /// `machine` assembles a disk without layers.
     ///
     /// # Errors
     /// [`RestoreError`].
     pub async fn restore(
         mut self,
         reader: &RestoreReader,
+        machine: Option<&MachinePoint>,
         chunk_size: u32,
     ) -> Result<(), RestoreError> {
         let (disk, path) = (self.disk.clone(), self.path.clone());
@@ -98,8 +100,19 @@ impl TargetDevice {
         self.written = Some(written);
         let begin = move || self.write_head().map(|()| (Box::new(self) as Box<dyn NewDisk>, 0));
         let options = WriteOptions { is_borrowed: true, ..WriteOptions::default() };
-        let writing = disk::write_rest(reader, &disk, None, chunk_size, &path, begin, options);
-        disk::counted(reader, vec![(disk.clone(), None)], chunk_size, writing).await?;
+        let writing = async {
+            match machine.filter(|_| disk.layers.is_empty()) {
+                Some(machine) => {
+                    let (device, _) = reader.pool.run(begin).await??;
+                    machine.fill(reader, &disk.slot, &path, device).await
+                }
+                None => {
+                    disk::write_rest(reader, &disk, None, chunk_size, &path, begin, options).await
+                }
+            }
+        };
+        let sources = MachinePoint::sources(machine, std::slice::from_ref(&disk));
+        disk::counted(reader, sources, chunk_size, Box::pin(writing)).await?;
         let mut device = device.await.map_err(|_| PoolError)?;
         Ok(reader
             .pool
@@ -121,14 +134,13 @@ impl TargetDevice {
 
 impl NewDisk for TargetDevice {
     fn write_at(&mut self, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {
-        let gap =
-            offset.checked_sub(self.position).expect("a restore writes at increasing offsets");
-        self.write_zeroes(self.position, gap)?;
+        self.write_zeroes(self.position, offset.saturating_sub(self.position))?;
         let in_head = self.head.get_mut(offset as usize..).unwrap_or_default();
         let (first, rest) = bytes.split_at(in_head.len().min(bytes.len()));
         in_head[..first.len()].copy_from_slice(first);
-        self.position = offset + bytes.len() as u64;
-        self.file.write_all(rest).map_err(|source| self.failed(source))
+        self.position = self.position.max(offset + bytes.len() as u64);
+        let sought = self.file.seek(SeekFrom::Start(offset + first.len() as u64));
+        sought.and_then(|_| self.file.write_all(rest)).map_err(|source| self.failed(source))
     }
 
     fn finish(mut self: Box<Self>) -> Result<(), DiskError> {

@@ -48,6 +48,9 @@ pub enum RestoreError {
         /// Controller and position at which the disk is attached.
         slot: String,
     },
+    /// The layout of a machine does not fit its volumes.
+    #[error("{0}; `outrider export --disk` writes single volumes")]
+    Layout(outrider_hypervisor::layout::LayoutError),
     /// A configuration file is incomplete.
     #[error("the configuration file {name:?} of the recovery point is incomplete")]
     Configuration {

@@ -10,17 +10,20 @@ use outrider_proto::manifest::{ConfigFile, DiskManifest, Manifest, StreamManifes
 use outrider_repository::read_stream;
 
 use super::{
-    DISKS_FOLDER, RestoreError, RestoreReader, blocking, disk, disk_files, remove_file, safe_name,
+    DISKS_FOLDER, MachinePoint, RestoreError, RestoreReader, blocking, disk, disk_files,
+    remove_file, safe_name,
 };
 
 /// Writes the disks of a recovery point into a folder, in manifest order, and then the files that define
 /// a libvirt domain. Fails if a file exists. Removes what it has written when it fails.
+/// `machine` assembles the disks without layers.
 ///
 /// # Errors
 /// [`RestoreError`].
 pub async fn export_disks(
     reader: &RestoreReader,
     manifest: &Manifest,
+    machine: Option<&MachinePoint>,
     kind: ImageKind,
     foreign: CreateImage,
     dir: &Path,
@@ -28,8 +31,8 @@ pub async fn export_disks(
     if let Some(stream) = &manifest.stream {
         return Ok(vec![write_stream(reader, stream, dir).await?]);
     }
-    let disks = manifest.disks.iter().map(|disk| (disk.clone(), None)).collect();
-    let work = write_disks(reader, manifest, kind, foreign, dir);
+    let disks = MachinePoint::sources(machine, &manifest.disks);
+    let work = write_disks(reader, manifest, machine, kind, foreign, dir);
     disk::counted(reader, disks, manifest.chunk_size, work).await
 }
 
@@ -58,6 +61,7 @@ fn create_private(path: &Path) -> std::io::Result<std::fs::File> {
 async fn write_disks(
     reader: &RestoreReader,
     manifest: &Manifest,
+    machine: Option<&MachinePoint>,
     kind: ImageKind,
     foreign: CreateImage,
     dir: &Path,
@@ -68,7 +72,15 @@ async fn write_disks(
         let name = disk_files::unlike(&names, named_as(&name, kind.extension(disk)));
         let path = dir.join(&name);
         let create = move |path: &Path, disk: &DiskManifest| kind.create(path, disk, foreign);
-        if let Err(e) = write(reader, disk, manifest.chunk_size, create, &path).await {
+        let written = match machine.filter(|_| disk.layers.is_empty()) {
+            Some(machine) => {
+                let (file, like) = (path.clone(), disk.clone());
+                let create = move || Ok((create(&file, &like)?, 0));
+                Box::pin(machine.assemble(reader, &disk.slot, &path, create)).await
+            }
+            None => write(reader, disk, manifest.chunk_size, create, &path).await,
+        };
+        if let Err(e) = written {
             remove_files(names.iter().map(|name| dir.join(name)).collect()).await;
             return Err(e);
         }

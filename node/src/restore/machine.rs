@@ -1,6 +1,8 @@
-//! Makes a VM of the recovery point of a machine, by writing each volume back to its place on a whole disk.
+//! Makes whole disks or a VM of the point of a machine, by writing each volume back to its place.
 //!
 //! A guest wrote the point, so nothing in it may name a file, a device or a network of this host.
+
+mod fallback_loader;
 
 use std::path::Path;
 use std::sync::Arc;
@@ -8,7 +10,7 @@ use std::sync::Arc;
 use outrider_disk::DiskError;
 use outrider_hypervisor::NewDisk;
 use outrider_hypervisor::layout::{DiskLayout, Extent, LAYOUT_FILE, METADATA_FILE, MachineLayout};
-use outrider_proto::ids::DiskId;
+use outrider_proto::ids::{ChunkId, DiskId};
 use outrider_proto::manifest::{
     CheckpointTree, ConfigFile, DiskManifest, Hardware, ImageFormat, Machine, Manifest, Nic, Switch,
 };
@@ -16,6 +18,7 @@ use outrider_proto::model::parse;
 use outrider_proto::rpc::RestoreWork;
 use parking_lot::Mutex;
 
+use self::fallback_loader::SystemPartition;
 use super::disk::{self, PartialFileGuard, WriteOptions};
 use super::{RestoreError, RestoreReader, export, fetch_manifest};
 use crate::job::JobError;
@@ -28,7 +31,8 @@ const MAX_MEMORY_BYTES: u64 = 1 << 40;
 const MAX_PROCESSORS: u32 = 64;
 const BLOCK_BYTES: u32 = 32 << 20;
 
-pub(super) struct MachinePoint {
+/// The recovery point of a machine, with the layout of its disks.
+pub struct MachinePoint {
     manifest: Manifest,
     layout: MachineLayout,
 }
@@ -37,26 +41,88 @@ impl MachinePoint {
     pub(super) async fn open(reader: &RestoreReader, work: &RestoreWork) -> Result<Self, JobError> {
         let manifest =
             fetch_manifest(reader, parse("RestoreWork", "manifest_id", &work.manifest_id)?).await?;
-        let refuse = |why: String| {
-            JobError::HostUnsuitable(format!(
-                "no VM can be created from recovery point {}: {why}; `outrider export` writes its volumes",
-                work.point_id
-            ))
+        let why = match Self::of(reader, &manifest).await {
+            Ok(Some(machine)) => return Ok(machine),
+            Ok(None) => {
+                "it has no layout of its disks; `outrider export` writes its volumes".into()
+            }
+            Err(error @ RestoreError::Layout(_)) => error.to_string(),
+            Err(error) => return Err(error.into()),
         };
-        let file = config_file(&manifest, LAYOUT_FILE).filter(|it| {
+        let point = &work.point_id;
+        let message = format!("no VM can be created from recovery point {point}: {why}");
+        Err(JobError::HostUnsuitable(message))
+    }
+
+    /// `None` if the point has no layout.
+    ///
+    /// # Errors
+    /// [`RestoreError`].
+    pub async fn of(
+        reader: &RestoreReader,
+        manifest: &Manifest,
+    ) -> Result<Option<Self>, RestoreError> {
+        let file = config_file(manifest, LAYOUT_FILE).filter(|it| {
             it.size <= MAX_LAYOUT_BYTES
                 && it.chunks.len() as u64 == it.size.div_ceil(manifest.chunk_size.into())
         });
-        let file = file.ok_or_else(|| refuse("it has no layout of its disks".into()))?;
+        let Some(file) = file else { return Ok(None) };
         let size_of = |source: Option<&str>| match source {
             Some(slot) => Some(manifest.disks.iter().find(|it| it.slot == slot)?.size),
-            None => Some(config_file(&manifest, METADATA_FILE)?.size),
+            None => Some(config_file(manifest, METADATA_FILE)?.size),
         };
         let layout =
             MachineLayout::parse(&export::read_config(reader, file, manifest.chunk_size).await?)
                 .and_then(|layout| layout.check(size_of).map(|()| layout))
-                .map_err(|error| refuse(error.to_string()))?;
-        Ok(Self { manifest, layout })
+                .map_err(RestoreError::Layout)?;
+        Ok(Some(Self { manifest: manifest.clone(), layout }))
+    }
+
+    /// The whole disks, which have no layers, and then the volumes that have no place on them.
+    #[must_use]
+    pub fn disks(&self) -> Vec<DiskManifest> {
+        let named = |disk: &DiskLayout| DiskManifest {
+            file_name: disk.name.rsplit(['/', '\\']).next().unwrap_or_default().to_owned(),
+            ..whole_disk(disk)
+        };
+        let separate = self.manifest.disks.iter().filter(|it| !self.is_placed(it));
+        self.layout.disks.iter().map(named).chain(separate.cloned()).collect()
+    }
+
+    /// How these disks differ from those that the machine had.
+    #[must_use]
+    pub fn differences(&self) -> Vec<String> {
+        let separate = self.manifest.disks.iter().filter(|it| !self.is_placed(it));
+        let mut all: Vec<String> = separate
+            .map(|it| format!("volume {:?} is a disk of its own: mount it by its UUID", it.slot))
+            .collect();
+        if !self.layout.empty.is_empty() {
+            all.push(format!(
+                "these come back empty, and the system may wait for them at boot: {:?}",
+                self.layout.empty
+            ));
+        }
+        if self.layout.is_uefi {
+            let lost = "UEFI boot entries are lost: the firmware starts EFI/BOOT/BOOTX64.EFI";
+            all.push(format!("{lost}; if that is missing, the installed loader is copied there"));
+        }
+        all
+    }
+
+    /// What is fetched for these disks of a point, as [`disk::counted`] takes it.
+    pub(super) fn sources(
+        machine: Option<&Self>,
+        disks: &[DiskManifest],
+    ) -> Vec<(DiskManifest, Option<ChunkId>)> {
+        let mut all = disks.to_vec();
+        if let Some(Self { manifest, layout }) = machine {
+            for disk in layout.disks.iter().filter(|own| disks.iter().any(|it| it.slot == own.name))
+            {
+                let has = |slot| disk.extents.iter().any(|it| it.volume.as_ref() == Some(slot));
+                all.extend(manifest.disks.iter().filter(|it| has(&it.slot)).cloned());
+            }
+        }
+        all.into_iter().map(|disk| (disk, None)).collect()
     }
 
     fn is_placed(&self, volume: &DiskManifest) -> bool {
@@ -77,24 +143,8 @@ impl MachinePoint {
         }
         let Self { manifest, layout } = self;
         let separate = manifest.disks.iter().filter(|it| !self.is_placed(it));
-        let mut reasons: Vec<String> = separate
-            .clone()
-            .map(|it| {
-                format!(
-                    "volume {:?} is a disk of its own in the new VM: mount it by its UUID",
-                    it.slot
-                )
-            })
-            .collect();
-        if !layout.empty.is_empty() {
-            reasons.push(format!(
-                "these come back empty, and the VM may wait for them at boot: {:?}",
-                layout.empty
-            ));
-        }
-        if layout.is_uefi {
-            reasons.push("UEFI boot entries are lost, and Secure Boot is off: the VM starts EFI/BOOT/BOOTX64.EFI".into());
-        }
+        let mut reasons = self.differences();
+        reasons.extend(layout.is_uefi.then(|| "Secure Boot is off".to_owned()));
         let adapter = |name: String| Nic {
             switch: Some(Switch { id: String::new(), name: name.clone() }),
             name,
@@ -140,11 +190,25 @@ impl MachinePoint {
         path: &Path,
         create: impl FnOnce() -> Result<(Box<dyn NewDisk>, u64), DiskError> + Send + 'static,
     ) -> Result<u64, RestoreError> {
+        let (disk, _) = reader.pool.run(create).await??;
+        let guard = PartialFileGuard::new(path);
+        let fetched = self.fill(reader, slot, path, disk).await?;
+        guard.keep();
+        Ok(fetched)
+    }
+
+    /// Like [`Self::assemble`], for a file or device that stays after a failure.
+    pub(super) async fn fill(
+        &self,
+        reader: &RestoreReader,
+        slot: &str,
+        path: &Path,
+        disk: Box<dyn NewDisk>,
+    ) -> Result<u64, RestoreError> {
         let layout = self.layout.disks.iter().find(|disk| disk.name == slot);
         let layout = layout.ok_or_else(|| RestoreError::NoLayers { slot: slot.to_owned() })?;
-        let disk = Arc::new(Mutex::new(reader.pool.run(create).await??.0));
-        let (guard, chunk_size, mut fetched) =
-            (PartialFileGuard::new(path), self.manifest.chunk_size, 0);
+        let disk = Arc::new(Mutex::new(disk));
+        let (chunk_size, mut fetched) = (self.manifest.chunk_size, 0);
         let writer_of = |source: Option<&str>| ExtentWriter {
             disk: disk.clone(),
             extents: layout
@@ -167,7 +231,11 @@ impl MachinePoint {
         for volume in &self.manifest.disks {
             let writer = writer_of(Some(&volume.slot));
             if !writer.extents.is_empty() {
-                let begin = || Ok((Box::new(writer) as Box<dyn NewDisk>, 0));
+                let mut writer: Box<dyn NewDisk> = Box::new(writer);
+                if self.layout.is_uefi {
+                    writer = SystemPartition::around(volume, writer);
+                }
+                let begin = || Ok((writer, 0));
                 let options = WriteOptions { is_borrowed: true, ..WriteOptions::default() };
                 fetched += disk::write_rest(reader, volume, None, chunk_size, path, begin, options)
                     .await?;
@@ -175,7 +243,6 @@ impl MachinePoint {
         }
         let disk = Arc::into_inner(disk).ok_or(PoolError)?.into_inner();
         reader.pool.run(|| disk.finish()).await??;
-        guard.keep();
         Ok(fetched)
     }
 }

@@ -107,6 +107,7 @@ async fn judge(world: &World, job: Job, names: &[(&str, Option<&str>)], current:
         let files = restore::export_disks(
             &reader(world),
             &then,
+            None,
             ImageKind::Original,
             outrider_backends::create_image,
             &dir,

@@ -327,6 +327,7 @@ impl World {
         let files: Vec<PathBuf> = restore::export_disks(
             &reader,
             &manifest,
+            None,
             ImageKind::Original,
             outrider_backends::create_image,
             &dir,

@@ -8,7 +8,7 @@ use outrider_terminal::{CommandError, CommandResult, Exit, output};
 use serde::Serialize;
 
 use crate::connect::Connection;
-use crate::export::local::{disk_of, reader, report_lost, salvage, with_progress};
+use crate::export::local::{keep_disk, reader, report_lost, salvage, whole_disks, with_progress};
 use crate::which::PointSelector;
 use crate::without_coordinators::OfflineAccess;
 
@@ -16,7 +16,8 @@ use crate::without_coordinators::OfflineAccess;
 pub(crate) struct Args {
     #[command(flatten)]
     which: PointSelector,
-    /// The disk: its id, its slot, or its number in the point, from 1
+    /// The disk: its id, its slot, or its number in the point, from 1. A whole disk of a
+    /// machine: the name that it had there, such as /dev/sda
     #[arg(long)]
     disk: String,
     /// A block device of this machine that is not in use
@@ -57,26 +58,31 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
 
 async fn write(args: &Args, point: &OpenPoint, json: bool) -> CommandResult {
     let (mut manifest, mut reader, mut lost) = (point.manifest().await?, reader(point), Vec::new());
-    (manifest.disks, manifest.config) = (vec![disk_of(&manifest, &args.disk)?], Vec::new());
+    let whole = keep_disk(&mut manifest, Some(&args.disk))?;
+    if whole.is_none() {
+        manifest.config.clear();
+    }
     if args.zero_lost && args.overwrite && !args.dry_run {
         lost = salvage(&mut reader, &mut manifest, false).await?;
     }
+    let machine = whole_disks(&reader, &mut manifest, whole).await?;
     let disk = manifest.disks.remove(0);
     let device = TargetDevice::open(&args.to, &disk, outrider_backends::lock_for_writing)
         .map_err(|why| CommandError::from(why).with_exit(Exit::Refused))?;
     let plan = format!(
-        "the first {} of {} with disk {}",
+        "the first {} of {} with disk {} as of {}",
         output::bytes(disk.size),
         args.to.display(),
-        output::plain(&disk.slot)
+        output::plain(&disk.slot),
+        output::time(manifest.taken_unix_ms)
     );
     if !args.dry_run {
         if !args.overwrite {
             return Err(CommandError::refused(format!("this would overwrite {plan}"))
                 .hint("Check the device with `lsblk --fs`, then add --overwrite."));
         }
-        let restored =
-            with_progress(&reader.stats, device.restore(&reader, manifest.chunk_size)).await;
+        let restoring = device.restore(&reader, machine.as_ref(), manifest.chunk_size);
+        let restored = with_progress(&reader.stats, restoring).await;
         restored.map_err(|error| {
             CommandError::from(error).hint("The device is of no use until a restore completes.")
         })?;

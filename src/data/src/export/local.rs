@@ -10,7 +10,7 @@ use std::time::Duration;
 use indicatif::ProgressBar;
 use outrider_client::Operator;
 use outrider_node::pipeline::{JobCounters, WorkerPool};
-use outrider_node::restore::{self, ImageKind, RestoreReader};
+use outrider_node::restore::{self, ImageKind, LAYOUT_FILE, MachinePoint, RestoreReader};
 use outrider_proto::manifest::{DiskManifest, Manifest};
 use outrider_proto::model::find_disk;
 use outrider_proto::{error_code, rpc};
@@ -81,14 +81,14 @@ pub(crate) async fn export_from(
                     }
                     None => manifest,
                 };
-                if let Some(wanted) = disk {
-                    manifest.disks = vec![disk_of(&manifest, wanted)?];
-                }
+                let whole = keep_disk(&mut manifest, disk)?;
                 check_sectors(&manifest.disks, kind)?;
                 if zero_lost {
                     lost_ranges = salvage(&mut reader, &mut manifest, false).await?;
                 }
-                restore::export_disks(&reader, &manifest, kind, outrider_backends::create_image, to)
+                let machine = whole_disks(&reader, &mut manifest, whole).await?;
+                let create = outrider_backends::create_image;
+                restore::export_disks(&reader, &manifest, machine.as_ref(), kind, create, to)
                     .await?
             }
             ExportScope::Tree if manifest.stream.is_some() => {
@@ -164,8 +164,45 @@ pub(crate) fn reader(reading: &OpenPoint) -> RestoreReader {
     }
 }
 
+/// Narrows `manifest` to the wanted disk. Returns a name that only a whole disk of a machine can have.
+pub(crate) fn keep_disk<'a>(
+    manifest: &mut Manifest,
+    wanted: Option<&'a str>,
+) -> Result<Option<&'a str>, CommandError> {
+    match wanted.map(|wanted| disk_of(manifest, wanted)) {
+        Some(Ok(disk)) => {
+            manifest.disks = vec![disk];
+            manifest.config.retain(|it| it.name != LAYOUT_FILE);
+            Ok(None)
+        }
+        Some(Err(error)) if manifest.config.iter().all(|it| it.name != LAYOUT_FILE) => Err(error),
+        _ => Ok(wanted),
+    }
+}
+
+/// Replaces the volumes of a machine that has a layout with its whole disks, or the wanted one.
+pub(crate) async fn whole_disks(
+    reader: &RestoreReader,
+    manifest: &mut Manifest,
+    wanted: Option<&str>,
+) -> Result<Option<MachinePoint>, CommandError> {
+    let machine = MachinePoint::of(reader, manifest).await?;
+    let mut disks = machine.as_ref().map_or_else(|| manifest.disks.clone(), MachinePoint::disks);
+    if let Some(wanted) = wanted {
+        let whole = disks.iter().filter(|it| it.layers.is_empty());
+        let names = Vec::from_iter(whole.map(|it| output::plain(&it.slot))).join(", ");
+        let hint = format!("The machine's whole disks, the boot disk first: {names}.");
+        let found = disks.into_iter().find(|it| it.slot == wanted);
+        let found = found.map_or_else(|| disk_of(manifest, wanted), Ok);
+        disks = vec![found.map_err(|error| error.hint(hint))?];
+    }
+    manifest.disks = disks;
+    machine.iter().flat_map(MachinePoint::differences).for_each(|it| eprintln!("note: {it}"));
+    Ok(machine)
+}
+
 /// The disk with this id, slot or number.
-pub(crate) fn disk_of(manifest: &Manifest, wanted: &str) -> Result<DiskManifest, CommandError> {
+fn disk_of(manifest: &Manifest, wanted: &str) -> Result<DiskManifest, CommandError> {
     let disks = manifest.disks.iter().map(|d| (d.disk_id.to_string(), d.slot.as_str()));
     Ok(manifest.disks[find_disk(disks, wanted).map_err(|e| CommandError::usage(e.to_string()))?]
         .clone())
