@@ -62,7 +62,19 @@ impl Folder {
     /// Errors from the operating system.
     pub fn open(path: &Path, options: Options) -> io::Result<Self> {
         std::fs::create_dir_all(path)?;
-        let dir = Dir::open_ambient_dir(path, ambient_authority())?;
+        Ok(Self::of(Dir::open_ambient_dir(path, ambient_authority())?, options))
+    }
+
+    /// Opens an existing folder by its path within `root`.
+    ///
+    /// # Errors
+    /// Also if `..` or a link leads out of `root`.
+    pub fn open_below(root: &Path, below: &Path, options: Options) -> io::Result<Self> {
+        let root = Dir::open_ambient_dir(root, ambient_authority())?;
+        Ok(Self::of(root.open_dir(Path::new(".").join(below))?, options))
+    }
+
+    fn of(dir: Dir, options: Options) -> Self {
         let run = RandomState::new().build_hasher().finish();
         let unfinished = format!("{TEMPORARY_PREFIX}{run:016x}-");
         let keeps_acls = !options.no_acls && system::holds_acls(&dir);
@@ -76,7 +88,7 @@ impl Folder {
             directories: Vec::new(),
         };
         folder.clean(Path::new("."));
-        Ok(folder)
+        folder
     }
 
     /// Removes the temporary files that an interrupted restore left in a directory.
@@ -261,7 +273,7 @@ impl Target for Folder {
     fn symbolic_link(
         &mut self,
         path: &[u8],
-        _stat: &Stat,
+        stat: &Stat,
         to: &Name,
         directory: bool,
     ) -> Result<FileOutcome, TargetError> {
@@ -278,6 +290,9 @@ impl Target for Folder {
         }
         system::symbolic_link(&self.dir, to.as_bytes(), &path, directory)
             .map_err(refused("create the link"))?;
+        if let Some(owner) = self.owner(stat) {
+            system::set_link_owner(&self.dir, &path, owner).map_err(refused("set its owner"))?;
+        }
         Ok(FileOutcome::New)
     }
 

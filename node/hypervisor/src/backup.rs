@@ -206,6 +206,11 @@ pub trait BackupSource: HostInventory {
         Ok(Vec::new())
     }
 
+    /// For a machine: the folders in which a restore may replace files.
+    fn in_place_folders(&self) -> &[PathBuf] {
+        &[]
+    }
+
     // What a VM has besides its disks.
 
     /// A disk of another VM whose parent a checkpoint of this VM would write to.

@@ -27,6 +27,8 @@ pub struct MachineConfig {
     pub volumes: Option<Vec<PathBuf>>,
     /// Mount points, devices and volume groups whose data needs no backup.
     pub exclude: Vec<PathBuf>,
+    /// Folders in which a restore may replace files.
+    pub restore_in_place: Vec<PathBuf>,
     /// The mount points of each shared disk of a guest cluster, by its name.
     pub shared: BTreeMap<String, Vec<PathBuf>>,
     /// Size of an LVM snapshot, in percent of its volume.
@@ -51,6 +53,7 @@ impl Default for MachineConfig {
         Self {
             volumes: None,
             exclude: Vec::new(),
+            restore_in_place: Vec::new(),
             shared: BTreeMap::new(),
             snapshot_percent: 10,
             vss_writers: true,

@@ -333,6 +333,10 @@ impl BackupSource for Machine {
         self.read(checkpoint, |open| open.frozen.devices.clone()).await
     }
 
+    fn in_place_folders(&self) -> &[PathBuf] {
+        self.sets.first().map_or(&[], |set| &set.settings.config.restore_in_place)
+    }
+
     async fn start_requirements(
         &self,
         checkpoint: &Checkpoint,

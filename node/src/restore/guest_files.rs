@@ -1,4 +1,5 @@
-//! Restores files of a guest into a new folder, on this host or in the running VM.
+//! Restores files of a guest into a new folder, on this host or in the running VM. A machine also
+//! restores its own files in place.
 
 mod into_vm;
 
@@ -99,7 +100,7 @@ impl FileRestore {
     async fn restore(self: Arc<Self>, warnings: &mut Vec<String>) -> Result<(), JobError> {
         let context = &self.context;
         context.phase("restoring files");
-        if self.work.into_vm
+        if self.is_through_hypervisor()
             && let Some(why) = into_vm::copier(context)?.guest_copy_obstacle(self.vm).await?
         {
             return Err(JobError::Files(format!("no file can be copied into the VM: {why}")));
@@ -160,13 +161,40 @@ impl FileRestore {
         Ok((report, doubts))
     }
 
+    fn is_through_hypervisor(&self) -> bool {
+        self.work.into_vm && self.context.source.hypervisor().is_some()
+    }
+
+    fn in_place(&self, folder: &Path, options: Options) -> Result<Folder, JobError> {
+        let mut allowed = self.context.source.in_place_folders().iter();
+        let (host, name) = (&self.context.host, folder.display());
+        let found = allowed.find_map(|root| Some((root, folder.strip_prefix(root).ok()?)));
+        let (root, below) = found.ok_or_else(|| {
+            JobError::Files(format!(
+                "{host} does not allow files in {name} to be replaced; add that folder to \
+                 `[machine] restore_in_place` there, or leave out --in-place"
+            ))
+        })?;
+        Folder::open_below(root, below, options).map_err(|error| {
+            JobError::Files(format!(
+                "cannot open {name} on {host}: {error}; name a folder that exists within {}",
+                root.display()
+            ))
+        })
+    }
+
     fn target(&self) -> Result<Box<dyn Target + '_>, JobError> {
-        if self.work.into_vm {
+        if self.is_through_hypervisor() {
             return Ok(Box::new(GuestTarget::new(self)?));
         }
         let folder = Path::new(&self.work.folder);
-        let opened = make_private(folder, self.resumes)
-            .and_then(|()| Folder::open(folder, Options::default()));
+        // User ids have a meaning only on the machine that the files are from.
+        let options = Options { owners: self.work.into_vm, ..Options::default() };
+        if self.work.in_place {
+            return Ok(Box::new(self.in_place(folder, Options { overwrite: true, ..options })?));
+        }
+        let opened =
+            make_private(folder, self.resumes).and_then(|()| Folder::open(folder, options));
         Ok(Box::new(opened.map_err(|error| {
             JobError::Files(format!(
                 "cannot create {} on host {}: {error}; name a folder that exists there",

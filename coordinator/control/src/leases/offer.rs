@@ -175,6 +175,7 @@ fn work(work: &Work, policy: &BackupPolicy, state: &State) -> WireWork {
                 }),
                 folder: r.folder.clone(),
                 into_vm: files.into_vm,
+                in_place: files.in_place,
                 undo,
             }),
             (RestoreKind::Disk(disk), undo) => WireWork::RestoreDisk(rpc::DiskWork {

@@ -101,6 +101,9 @@ pub struct FileSelection {
     pub volume: String,
     /// Whether the folder is in the running VM, and not on the host.
     pub into_vm: bool,
+    /// Whether the folder exists, and files in it are replaced.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub in_place: bool,
 }
 
 /// One disk of a recovery point.
@@ -166,6 +169,7 @@ impl Restore {
     /// Which files go where.
     pub fn describe_files(&self, files: &FileSelection) -> String {
         let place = match files.into_vm {
+            true if files.in_place => format!("on {:?}, replacing what is there", self.name),
             true => format!("in VM {:?}", self.name),
             false => format!("on host {}", self.host),
         };

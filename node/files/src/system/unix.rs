@@ -10,6 +10,7 @@ use std::time::SystemTime;
 
 use cap_std::fs::Dir;
 use outrider_disk::guest::SecurityDescriptor;
+use rustix::fs::{AtFlags, Gid, Uid, chownat};
 
 /// The extended attribute in which ntfs-3g shows and takes a security descriptor.
 const NTFS_ACL: &str = "system.ntfs_acl";
@@ -22,6 +23,13 @@ pub(crate) fn path(bytes: &[u8]) -> PathBuf {
 /// Creates a symbolic link with exactly this text as its target.
 pub(crate) fn symbolic_link(dir: &Dir, to: &[u8], at: &Path, _directory: bool) -> io::Result<()> {
     dir.symlink_contents(OsStr::from_bytes(to), at)
+}
+
+/// Sets the user and group of a symbolic link itself.
+pub(crate) fn set_link_owner(dir: &Dir, at: &Path, (user, group): (u32, u32)) -> io::Result<()> {
+    let parent = dir.open_dir(Path::new(".").join(at.parent().unwrap_or(at)))?;
+    let (user, group) = (Some(Uid::from_raw_unchecked(user)), Some(Gid::from_raw_unchecked(group)));
+    Ok(chownat(parent, at.file_name().unwrap_or_default(), user, group, AtFlags::SYMLINK_NOFOLLOW)?)
 }
 
 /// Sets the guest's permission bits on a file or directory. With `owner`, also sets the user and

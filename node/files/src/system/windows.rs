@@ -28,6 +28,11 @@ pub(crate) fn symbolic_link(dir: &Dir, to: &[u8], at: &Path, directory: bool) ->
     if directory { dir.symlink_dir(to, at) } else { dir.symlink_file(to, at) }
 }
 
+/// Does nothing: Windows has no user ids.
+pub(crate) fn set_link_owner(_dir: &Dir, _at: &Path, _owner: (u32, u32)) -> io::Result<()> {
+    Ok(())
+}
+
 /// Does nothing: Windows has no permission bits.
 pub(crate) fn set_rights(
     _file: &File,

@@ -13,7 +13,7 @@ use crate::warnings::announce;
 #[derive(Debug, clap::Args)]
 #[group(multiple = false, conflicts_with_all = ["zip", "tar", "overwrite", "owners", "offline"])]
 pub(super) struct Remote {
-    /// DIR is in the running VM (Hyper-V); the files go into a new folder below it
+    /// DIR is in the running VM (Hyper-V) or machine. The files go into a new folder below it
     #[arg(long)]
     into_vm: bool,
     /// DIR is on this host, or a share that it reaches; the files go into a new folder below it
@@ -31,6 +31,7 @@ impl Remote {
         source: Source,
         paths: &[OsString],
         dir: &Path,
+        in_place: bool,
         json: bool,
     ) -> CommandResult {
         let files = rpc::WantedFiles {
@@ -44,6 +45,7 @@ impl Remote {
             files: Some(files),
             host: self.to_host.unwrap_or_default(),
             folder: text(dir.as_os_str())?,
+            in_place,
         };
         let operator = source.connection.open()?;
         let job = operator.restore_files(request).await?;

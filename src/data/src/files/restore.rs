@@ -39,6 +39,9 @@ pub(crate) struct Args {
     no_acls: bool,
     #[command(flatten)]
     remote: Remote,
+    /// Replace the files in DIR itself. Only on a machine whose `restore_in_place` allows it
+    #[arg(long, requires = "into_vm", conflicts_with_all = ["to_host", "zip", "tar"])]
+    in_place: bool,
     #[command(flatten)]
     source: Source,
 }
@@ -87,9 +90,9 @@ struct FileProblem<'a> {
 }
 
 pub(super) async fn run(args: Args, json: bool) -> CommandResult {
-    let Args { paths, to, overwrite, owners, no_acls, remote, source } = args;
+    let Args { paths, to, overwrite, owners, no_acls, remote, in_place, source } = args;
     if let Some(dir) = to.dir.as_deref().filter(|_| remote.is_wanted()) {
-        return Box::pin(remote.restore(source, &paths, dir, json)).await;
+        return Box::pin(remote.restore(source, &paths, dir, in_place, json)).await;
     }
     let stdout = [&to.zip, &to.tar].into_iter().flatten().any(|file| is_stdout(file));
     if json && stdout {

@@ -27,14 +27,21 @@ pub(crate) fn job(state: &State, r: rpc::RestoreFilesRequest) -> Result<NewJob, 
     let into_vm = r.host.is_empty();
     let host = if into_vm { host_of(state, point)? } else { r.host };
     let host = names::host(state, &host).map_err(named)?;
-    if into_vm {
+    let by_own_agent = into_vm && !point.workload_kind().profile().has_definition;
+    if r.in_place && !by_own_agent {
+        return Err(Status::failed_precondition(
+            "only a machine with its own agent replaces its files; leave out --in-place",
+        ));
+    }
+    if into_vm && !by_own_agent {
         let lack = "copy files into a VM; restore them onto a host, or to your own machine";
         super::require(state, &host, HostFeature::GuestFileCopy, lack)?;
     }
     let id = JobId::random();
+    let (own, in_place) = (own_folder(&r.folder, id)?, r.in_place);
     let restore = Restore {
-        folder: own_folder(&r.folder, id)?,
-        kind: RestoreKind::Files(FileSelection { paths, disk, volume, into_vm }),
+        folder: if in_place { r.folder } else { own },
+        kind: RestoreKind::Files(FileSelection { paths, disk, volume, into_vm, in_place }),
         ..Restore::copy(point.id, point.manifest, host, point.vm_name.clone())
     };
     Ok(NewJob { id, ..new_job(point.vm.clone(), None, |_| Work::Restore(Box::new(restore))) })

@@ -155,8 +155,13 @@ mod tests {
     #[test]
     fn each_kind_keeps_its_stored_form() {
         let plain = Restore::copy(PointId::random(), ChunkId([3; 32]), "hv1".into(), "vm".into());
-        let files =
-            FileSelection { paths: vec!["/a".into()], disk: 1, volume: "C".into(), into_vm: true };
+        let files = FileSelection {
+            paths: vec!["/a".into()],
+            disk: 1,
+            volume: "C".into(),
+            into_vm: true,
+            in_place: false,
+        };
         let test = TestRestore { ends: Some(JobEnd::Failed) };
         for (kind, field, value) in [
             (RestoreKind::Vm, "instant", json!(false)),
