@@ -1,6 +1,7 @@
 //! The agent in an emulated guest with real LVM.
 
 mod guest;
+mod installer_layouts;
 mod shared_disks;
 mod whole_machine;
 

@@ -14,16 +14,23 @@ pub(crate) enum MachineError {
     /// `why` ends with the remedy.
     #[error("cannot back up volume {}: {why}", volume.display())]
     Unsuitable { volume: PathBuf, why: &'static str },
-    #[error("another program has suspended volume {}; back up when it is resumed", volume.display())]
+    #[error(
+        "another program has suspended volume {}; back up when it is resumed",
+        volume.display()
+    )]
     Suspended { volume: PathBuf },
     #[error("`{command}` failed: {output}; `outrider node doctor` checks the machine")]
     Command { command: String, output: String },
     #[error(
-        "volume {} was thawed before its snapshot was complete; check why its disk or LVM took longer than `[machine] freeze_timeout`, which is {timeout:?}",
+        "volume {} was thawed before its snapshot was complete; check why its disk or LVM took \
+         longer than `[machine] freeze_timeout`, which is {timeout:?}",
         volume.display()
     )]
     Thawed { volume: PathBuf, timeout: Duration },
-    #[error("volume {} was mounted anew or resized during the backup; back up again", volume.display())]
+    #[error(
+        "volume {} was mounted anew or resized during the backup; back up again",
+        volume.display()
+    )]
     Changed { volume: PathBuf },
     #[error("the kernel's block trace may have missed a write: {0}; back up again")]
     Trace(io::Error),

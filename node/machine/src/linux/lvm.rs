@@ -11,7 +11,8 @@ use super::inventory::device_number;
 
 /// Begins the names and tags of the agent's snapshots.
 pub(super) const TAG_PREFIX: &str = "outrider-";
-const COLUMNS: &str = "vg_name,lv_name,lv_dm_path,lv_kernel_major,lv_kernel_minor,segtype,pool_lv,data_percent,metadata_percent,lv_tags,lv_suspended,lv_size,vg_free,vg_extent_size";
+const COLUMNS: &str = "vg_name,lv_name,lv_dm_path,lv_kernel_major,lv_kernel_minor,segtype,\
+    pool_lv,data_percent,metadata_percent,lv_tags,lv_suspended,lv_size,vg_free,vg_extent_size";
 /// A snapshot keeps blocks that the pool would free, and a full pool stops all its volumes.
 const MAX_POOL_PERCENT: f64 = 90.0;
 

@@ -51,6 +51,16 @@ pub(super) struct Guest {
 
 impl Guest {
     pub(super) async fn boot(tools: &Tools, fabric: &Fabric, plan: GuestPlan<'_>) -> Self {
+        Self::boot_with(tools, fabric, plan, &[]).await
+    }
+
+    /// With further kernel modules.
+    pub(super) async fn boot_with(
+        tools: &Tools,
+        fabric: &Fabric,
+        plan: GuestPlan<'_>,
+        modules: &[&str],
+    ) -> Self {
         let GuestPlan { name, images, setup, settings } = plan;
         let (dir, shell) = (fabric.dir(), free_address());
         let identity = dir.join(name);
@@ -66,16 +76,19 @@ impl Guest {
         );
         let job = format!("{LVM_SETUP}{NETWORK}{setup}\n{AGENT}\nnc -ll -p {} -e sh", shell.port());
         let initramfs = tools.initramfs_with(
-            &["dm_snapshot", "dm_thin_pool", "vfat", "nls_cp437"],
+            &[&["dm_snapshot", "dm_thin_pool", "vfat", "nls_cp437"], modules].concat(),
             &job,
             |archive| {
-                for file in std::fs::read_dir(identity).expect("a folder").flatten() {
-                    let content = std::fs::read(file.path()).expect("a file");
-                    archive.file(
-                        &format!("etc/identity/{}", file.file_name().display()),
-                        0o600,
-                        &content,
-                    );
+                let operator = fabric.identity(Role::Operator, "op");
+                for (name, folder) in [("identity", identity), ("operator", operator)] {
+                    for file in std::fs::read_dir(folder).expect("a folder").flatten() {
+                        let content = std::fs::read(file.path()).expect("a file");
+                        archive.file(
+                            &format!("etc/{name}/{}", file.file_name().display()),
+                            0o600,
+                            &content,
+                        );
+                    }
                 }
                 archive.file("etc/node.toml", 0o600, config.as_bytes());
                 for name in PROGRAMS {

@@ -79,6 +79,10 @@ async fn a_backup_follows_a_shared_disk_when_its_owner_dies_or_gives_it_up() {
     fabric.operator.backed_up("erp", BackupKind::Full).await;
     done(&fabric, &["host", "link", NODES[1], "--vm", "erp"]);
     vm_shows(&fabric, "\"on-demand\"").await;
+    // Its own point is from when it had given the disk up.
+    let node = || done(&fabric, &["vm", "show", NODES[1]]).to_string();
+    assert!(!node().contains("\"incomplete\""), "{}", node());
     done(&fabric, &["vm", "pause", DISK]);
     vm_shows(&fabric, "backs up: /dev/vda").await;
+    assert!(node().contains("\"incomplete\""), "{}", node());
 }
