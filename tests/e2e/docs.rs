@@ -4,6 +4,7 @@ pub(crate) mod cited_tests;
 pub(crate) mod commands;
 pub(crate) mod consistency;
 pub(crate) mod dependencies;
+pub(crate) mod guides;
 pub(crate) mod metrics;
 pub(crate) mod ransomware_page;
 pub(crate) mod reader;

@@ -1,33 +1,48 @@
 //! Runs the commands of a page as its reader would.
 
 use std::path::Path;
+use std::process::{Command, Stdio};
 
+use outrider_proto::role::Role;
 use outrider_tests::Fabric;
-use outrider_tests::command::cli;
+use outrider_tests::binary::outrider;
 
 /// The words that a reader replaces in the commands, each with its replacement.
 pub(crate) struct Reader(pub(crate) Vec<(&'static str, String)>);
 
 impl Reader {
     /// The latest replacement counts.
-    pub(crate) fn replace<'a>(&'a self, word: &'a str) -> &'a str {
-        self.0.iter().rfind(|(of, _)| *of == word).map_or(word, |(_, own)| own)
+    fn replace(&self, word: &str) -> String {
+        let own = self.0.iter().rfind(|(of, _)| *of == word);
+        own.map_or_else(|| word.to_owned(), |(_, own)| format!("'{own}'"))
     }
 
-    /// Runs the commands of a section, up to its first subsection.
+    /// Runs the `sh` blocks between a heading and the next one, in the fabric's folder. Every
+    /// command must succeed.
     pub(crate) fn follow(&self, fabric: &Fabric, page: &str, heading: &str) {
-        let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs").join(page);
-        let page = std::fs::read_to_string(page).expect("the page");
-        let (_, rest) = page.split_once(&format!("\n## {heading}\n")).expect(heading);
+        let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs").join(page);
+        let text = std::fs::read_to_string(path).expect(page);
+        let (_, rest) = text.split_once(&format!("# {heading}\n")).expect(heading);
         let section = rest.split("\n##").next().unwrap_or_default();
-        let blocks = section.split("```").skip(1).step_by(2);
-        let lines: Vec<&str> = blocks.flat_map(|block| block.trim().lines().skip(1)).collect();
+        let blocks = section.split("```").filter_map(|block| block.strip_prefix("sh\n"));
+        let lines: Vec<String> = blocks
+            .flat_map(str::lines)
+            .map(|line| line.split(' ').map(|word| self.replace(word)).collect::<Vec<_>>())
+            .map(|words| words.join(" "))
+            .collect();
         assert!(!lines.is_empty(), "{heading} has no commands");
-        for line in lines {
-            let command = line.trim().strip_prefix("outrider ").expect(line);
-            let outcome =
-                cli(fabric, &command.split(' ').map(|word| self.replace(word)).collect::<Vec<_>>());
-            assert_eq!(outcome.code, Some(0), "{line}: {outcome:?}");
-        }
+        let script = format!("outrider() {{ \"$PROGRAM\" \"$@\"; }}\n{}", lines.join("\n"));
+        let mut shell = Command::new("bash");
+        shell
+            .args(["-eux", "-o", "pipefail", "-c", &script])
+            .current_dir(fabric.dir())
+            .env("PROGRAM", std::path::absolute(outrider()).expect("a path"))
+            .env("OUTRIDER_COORDINATORS", fabric.addresses.join(","))
+            .env("OUTRIDER_IDENTITY", fabric.identity(Role::Operator, "op"))
+            .stdin(Stdio::null());
+        let output = tokio::task::block_in_place(|| shell.output()).expect("bash runs");
+        let printed = [output.stdout, output.stderr].concat();
+        let printed = String::from_utf8_lossy(&printed);
+        assert!(output.status.success(), "{page}, {heading}:\n{printed}");
     }
 }
