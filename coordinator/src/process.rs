@@ -203,8 +203,8 @@ async fn run_once(
         group.spawn_critical("alerts", alerts.run(group.token()));
         let reports = group
             .token()
-            .run_until_cancelled_owned(crate::reports::monthly::run(Arc::clone(&leader)));
-        group.spawn_critical("monthly reports", async { _ = reports.await });
+            .run_until_cancelled_owned(Box::pin(crate::reports::run(Arc::clone(&leader))));
+        group.spawn_critical("reports", async { _ = reports.await });
     }
     let (key_missing, mut key_file_failed) = oneshot::channel();
     {

@@ -3,8 +3,11 @@
 pub mod document;
 pub mod history;
 pub mod monthly;
+pub mod recorder;
 
 use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
 
 use outrider_api::access::AuditEntry;
 use outrider_api::reports::{
@@ -20,6 +23,18 @@ use outrider_state::standby::Step;
 
 use self::history::ProtectionHistory;
 use crate::leader::Leader;
+
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Records conditions, and keeps the report on each month. Runs until it is dropped.
+pub(crate) async fn run(leader: Arc<Leader>) {
+    let mut recorder = recorder::ConditionRecorder::default();
+    loop {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        recorder.observe(&leader).await;
+        monthly::save_due(&leader).await;
+    }
+}
 
 /// The report on `state`, which is the leader's or a part of it. It takes long in a large fabric.
 pub fn build(leader: &Leader, state: &State, asked: Range<u64>, now_ms: u64) -> ProtectionReport {
@@ -54,6 +69,9 @@ pub fn build(leader: &Leader, state: &State, asked: Range<u64>, now_ms: u64) -> 
         throughout: count(|vm| vm.throughout == Some(true)),
         since_first_backup: count(|vm| vm.protected_since_unix_ms.is_some()),
         proven: count(|vm| vm.throughout.is_some() && vm.proven_unix_ms.is_some()),
+        missed_objectives: count(|vm| !vm.missed_objectives.is_empty()),
+        outages: history.outages,
+        recorded_from_unix_ms: history.recorded_from_ms,
         days: history.days,
         vms: history.records,
         policies,
@@ -89,6 +107,7 @@ fn policy(state: &State, id: GroupId, group: &Group) -> ReportedPolicy {
         keep: state.retention.rules.get(&id).copied().unwrap_or_default(),
         lock_for_ms: group.lock_for_ms,
         test_restore_every_ms: group.policy.test_restore.as_ref().map_or(0, |tests| tests.every_ms),
+        test_restore_after_backup: group.policy.test_restore.iter().any(|it| it.after_backup),
         standby_hosts: state.standbys.policies.get(&id).map_or(Vec::new(), |it| it.hosts.clone()),
         objectives: group.objectives,
         copies: copies.collect(),

@@ -1,14 +1,21 @@
 //! The protection report as an HTML document that needs no other file.
 
+use std::collections::BTreeSet;
+
 use jiff::Timestamp;
 use maud::{DOCTYPE, Markup, html};
 use outrider_api::access::AuditEntry;
-use outrider_api::reports::{ProtectionReport, ReportedPolicy, ReportedRestore, VmProtection};
+use outrider_api::reports::{
+    NO_COORDINATOR, NOT_RECORDED, ProtectionGap, ProtectionReport, ReportedPolicy, ReportedRestore,
+    VmProtection,
+};
 use outrider_api::text;
+use outrider_control::schedule::timing::span;
 use outrider_proto::workload::{Objective, WorkloadKind};
 use outrider_settings::value::period;
 
 pub const MEDIA_TYPE: &str = "text/html; charset=utf-8";
+const MAX_SUMMARY_EXCEPTIONS: usize = 10;
 const STYLE: &str = "body{font:14px/1.4 system-ui,sans-serif;margin:2em}table{border-collapse:collapse;width:100%}\
 th,td{border-bottom:1px solid #ccc;padding:.3em .6em;text-align:left;vertical-align:top;white-space:pre-line}\
 tr{break-inside:avoid}@page{size:landscape}";
@@ -21,19 +28,88 @@ pub fn file_name(report: &ProtectionReport) -> String {
     )
 }
 
-/// The result in a few sentences.
-pub fn summary(report: &ProtectionReport) -> String {
-    let ProtectionReport { total, scheduled, throughout, since_first_backup, proven, .. } = report;
-    let count = |fits: fn(&VmProtection) -> bool| report.vms.iter().filter(|vm| fits(vm)).count();
-    format!(
-        "VMs: {total}; on a schedule: {scheduled}. Of these, protected throughout: {throughout}; since their first backup: \
-         {since_first_backup}; with a gap or not protected: {}; passed a test restore: {proven}. With an off-site copy: {}; \
-         immutable: {}. Missing an objective: {}.",
-        scheduled.saturating_sub(throughout + since_first_backup),
-        count(|vm| vm.recovery.copy_unix_ms > 0),
-        count(|vm| vm.recovery.immutable_until_unix_ms > 0),
-        count(|vm| !vm.recovery.missed.is_empty()),
-    )
+/// The result in one sentence.
+fn verdict(report: &ProtectionReport) -> String {
+    let ProtectionReport { scheduled, throughout, since_first_backup: newer, .. } = *report;
+    let share = |count| format!("{count} of {scheduled} scheduled workloads");
+    match (scheduled.saturating_sub(throughout + newer), report.missed_objectives) {
+        _ if scheduled == 0 => "Not protected: no workload was on a schedule.".to_owned(),
+        (gaps @ 1.., _) => format!("Not fully protected: {} had gaps.", share(gaps)),
+        (_, missed @ 1..) => format!("No gaps, but {missed} missed a recovery objective."),
+        _ if newer > 0 => {
+            format!("No gaps, but {} had protection for only a part of the period.", share(newer))
+        }
+        _ => format!("Protected throughout: {}.", share(throughout)),
+    }
+}
+
+/// All that an auditor has to look at, one line each.
+fn exceptions(report: &ProtectionReport) -> Vec<String> {
+    let during = |gap: &ProtectionGap| {
+        let length = span(gap.to_unix_ms.saturating_sub(gap.from_unix_ms).max(1_000));
+        format!("from {} to {} UTC ({length})", time(gap.from_unix_ms), time(gap.to_unix_ms))
+    };
+    let mut all = Vec::new();
+    if report.from_unix_ms > report.asked_from_unix_ms {
+        all.push(format!(
+            "The history before {} UTC was no longer kept",
+            time(report.from_unix_ms)
+        ));
+    }
+    let unknown = |ms| format!("Conditions were not recorded before {} UTC", time(ms));
+    all.extend(report.recorded_from_unix_ms.map(unknown));
+    all.extend(report.outages.iter().map(|gap| format!("No coordinator ran {}", during(gap))));
+    for vm in &report.vms {
+        let mut add = |what: String| all.push(format!("{}: {what}", label(vm)));
+        for gap in vm.gaps.iter().filter(|it| ![NO_COORDINATOR, NOT_RECORDED].contains(&&*it.cause))
+        {
+            add(format!("{} {}", cause(gap), during(gap)));
+        }
+        for gap in &vm.missed_objectives {
+            add(format!("missed its {} objective {}", gap.cause, during(gap)));
+        }
+        if vm.throughout.is_none() {
+            add("not on a schedule".to_owned());
+        }
+    }
+    for failed in report.restores.iter().filter(|restore| restore.failure.is_some()) {
+        let [ended, name, kind, ..] = restore(failed);
+        all.push(format!("{name}: a {kind} failed at {ended} UTC"));
+    }
+    all
+}
+
+fn cause(gap: &ProtectionGap) -> &str {
+    text::condition(if gap.cause.is_empty() { "late" } else { &gap.cause })
+}
+
+fn totals(report: &ProtectionReport) -> String {
+    let ProtectionReport { total, scheduled, proven, .. } = report;
+    format!("Workloads: {total}; on a schedule: {scheduled}; passed a test restore: {proven}.")
+}
+
+/// The verdict and the first exceptions, for a mail or a terminal.
+pub fn summary(report: &ProtectionReport) -> Vec<String> {
+    let all = exceptions(report);
+    let mut lines = vec![verdict(report)];
+    lines.extend(all.iter().take(MAX_SUMMARY_EXCEPTIONS).map(|line| format!("- {line}")));
+    if all.len() > MAX_SUMMARY_EXCEPTIONS {
+        lines.push("- and more: the HTML report has all".to_owned());
+    }
+    lines.push(totals(report));
+    lines
+}
+
+/// Whether a workload was protected, in a few words.
+pub fn outcome(vm: &VmProtection) -> String {
+    let causes = Vec::from_iter(BTreeSet::from_iter(vm.gaps.iter().map(cause)));
+    match (vm.throughout, vm.protected_since_unix_ms) {
+        (_, Some(since)) => format!("only since {} UTC", time(since)),
+        (Some(true), _) => "throughout".to_owned(),
+        (Some(false), _) if causes.is_empty() => "NO".to_owned(),
+        (Some(false), _) => format!("NO: {}", causes.join(", ")),
+        (None, _) => "not scheduled".to_owned(),
+    }
 }
 
 pub fn render(report: &ProtectionReport) -> String {
@@ -46,25 +122,24 @@ pub fn render(report: &ProtectionReport) -> String {
             head { meta charset="utf-8"; title { (title) } style { (STYLE) } }
             body {
                 h1 { (title) }
+                h2 { (verdict(report)) }
+                ul { @for line in exceptions(report) { li { (line) } "\n" } }
+                p { (totals(report)) }
                 p {
                     "Outrider " (site.version) ", fabric " (site.fabric) " at " (site.address) ". Hosts: " (site.hosts)
                     "; storage nodes: " (site.storage_nodes) "; replicas: " (site.replicas) ". Created " (created) ". All times are UTC."
                 }
-                @if report.from_unix_ms > report.asked_from_unix_ms {
-                    p { strong { "The time from " (time(report.asked_from_unix_ms)) " is not covered: its jobs were no longer kept." } }
-                }
-                p { (summary(report)) }
                 h2 { "Policies as of " (created) }
                 (table(["Group", "Schedule", "Retention", "Lock", "Off-site copies", "Test restores every", "Objectives"], &report.policies, policy))
                 h2 { "Protection in the period" }
-                (table(["Workload", "Group", "Protected", "Gaps", "Backups", "Failed",
+                (table(["Workload", "Group", "Protected", "Backups", "Failed backups",
                     "Off-site copies", "Failed copies"], &report.vms, protection))
                 h2 { "What could be recovered as of " (created) }
                 (table(["Workload", "Condition", "Newest point", "Newest off-site copy",
                     "Immutable until", "Restore proven", "Missed objectives"],
                     &report.vms, recovery))
                 h2 { "Restores and test restores" }
-                (table(["Ended", "VM", "Kind", "Measured time", "Result"], &report.restores, restore))
+                (table(["Ended", "Workload", "Kind", "Measured time", "Result"], &report.restores, restore))
                 @if let Some(changes) = &report.changes {
                     h2 { "Who changed what" }
                     @if let Some(from_ms) = report.changes_from_unix_ms {
@@ -110,32 +185,18 @@ fn policy(policy: &ReportedPolicy) -> [String; 7] {
         policy.keep.to_string(),
         optional(policy.lock_for_ms),
         lines(&Vec::from_iter(copies), "none"),
-        optional(policy.test_restore_every_ms),
+        match policy.test_restore_after_backup {
+            true => "backup".to_owned(),
+            false => optional(policy.test_restore_every_ms),
+        },
         lines(&policy.objectives.describe(), "none"),
     ]
 }
 
-fn protection(vm: &VmProtection) -> [String; 8] {
-    let verdict = match (vm.throughout, vm.protected_since_unix_ms) {
-        (_, Some(since)) => format!("since its first backup, {}", time(since)),
-        (Some(true), _) => "throughout".to_owned(),
-        (Some(false), _) => "NO".to_owned(),
-        (None, _) => "not scheduled".to_owned(),
-    };
-    let gaps =
-        vm.gaps.iter().map(|gap| format!("{} to {}", time(gap.from_unix_ms), time(gap.to_unix_ms)));
+fn protection(vm: &VmProtection) -> [String; 7] {
     let [made, failed, copied, not_copied] =
         [vm.succeeded, vm.failed, vm.copies_succeeded, vm.copies_failed].map(|n| n.to_string());
-    [
-        label(vm),
-        vm.group.clone(),
-        verdict,
-        lines(&Vec::from_iter(gaps), ""),
-        made,
-        failed,
-        copied,
-        not_copied,
-    ]
+    [label(vm), vm.group.clone(), outcome(vm), made, failed, copied, not_copied]
 }
 
 /// The name, followed by the kind unless it is a VM.

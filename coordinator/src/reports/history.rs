@@ -1,23 +1,25 @@
 //! What happened to each VM in a period. A pure function of the state.
 //!
-//! Retention removes recovery points, so points alone do not show whether a VM was protected some
-//! weeks ago. Ended jobs do: they are kept for `limits.keep_jobs_days`. The period is shortened to
-//! the time that the remaining jobs cover.
+//! Verdicts come from the history of conditions, and counts from ended jobs. Both are kept for
+//! `limits.keep_jobs_days`, and the period is shortened to the time that they cover.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use outrider_api::reports::{ProtectionGap, ReportDay, VmProtection};
-use outrider_control::protection::{Condition, Protection, ProtectionOverview, Severity, grace_ms};
+use outrider_api::reports::{NO_COORDINATOR, NOT_RECORDED, ProtectionGap, ReportDay, VmProtection};
+use outrider_control::protection::{Condition, Protection, ProtectionOverview, Severity};
 use outrider_proto::ids::{GroupId, VmKey};
 use outrider_proto::rpc;
 use outrider_proto::workload::HistoryShape;
 use outrider_state::State;
+use outrider_state::conditions::{ConditionHistory, ProtectionClass};
 use outrider_state::inventory::vms::Vm;
 use outrider_state::jobs::log::StorageJobKind;
 use outrider_state::jobs::{JobEnd, JobStage, Work};
 use outrider_state::points::Point;
 use outrider_state::points::test_restores::{TestRestoreResult, is_test_vm};
+
+use super::recorder::{MAX_SILENCE_MS, until_now};
 
 const DAY_MS: u64 = 24 * 3_600_000;
 const MAX_GAPS: usize = 20;
@@ -28,23 +30,25 @@ pub(super) struct ProtectionHistory {
     pub(super) from_ms: u64,
     pub(super) records: Vec<VmProtection>,
     pub(super) days: Vec<ReportDay>,
+    pub(super) outages: Vec<ProtectionGap>,
+    pub(super) recorded_from_ms: Option<u64>,
 }
 
 /// The jobs of one VM.
 #[derive(Debug, Default)]
-pub struct BackupRuns {
+struct BackupRuns {
     /// Its name and what is counted.
     totals: VmProtection,
     group: Option<GroupId>,
     /// When complete recovery points were made. Not sorted.
     made: Vec<u64>,
     /// When the last one before the period was made, if its job is still known.
-    pub before: Option<u64>,
+    before: Option<u64>,
 }
 
 impl BackupRuns {
     /// When complete recovery points were made: in the period, and those that still exist. Not sorted.
-    pub fn complete_points(&self, state: &State, vm: &VmKey) -> Vec<u64> {
+    fn complete_points(&self, state: &State, vm: &VmKey) -> Vec<u64> {
         let existing = state.points.of(vm).filter(|point| point.is_complete());
         self.made.iter().copied().chain(existing.map(|point| point.committed_ms)).collect()
     }
@@ -60,21 +64,22 @@ impl ProtectionHistory {
         let period = asked.start.max(state.jobs.pruned().ended_until_ms).min(asked.end)..asked.end;
         let (mut runs, days) = backups(state, period.start, period.end);
         count_copies_and_tests(state, &period, &mut runs);
-        let mut records = Vec::new();
+        let (history, mut records) = (until_now(state, overview, now_ms), Vec::new());
         for (key, vm) in &state.vms {
             let runs = runs.remove(key).unwrap_or_default();
             let protection = overview
                 .vms
                 .get(key)
                 .filter(|found| is_reported(vm, found) && vm.first_seen_ms <= period.end);
-            records.extend(
-                protection.map(|found| record(state, (key, vm, found), runs, &period, now_ms)),
-            );
+            records.extend(protection.map(|found| {
+                let record = record(state, (key, vm, found), runs, &period);
+                with_verdict(record, &history, key, &period)
+            }));
         }
         let forgotten =
             runs.into_iter().filter(|(_, runs)| runs.totals.succeeded + runs.totals.failed > 0);
         records.extend(forgotten.map(|(key, runs)| {
-            VmProtection {
+            let record = VmProtection {
                 vm: key.to_string(),
                 kind: state.kind_of(key).as_str().to_owned(),
                 group: runs
@@ -85,10 +90,15 @@ impl ProtectionHistory {
                 condition_severity: Severity::Info.as_str().to_owned(),
                 points: state.points.of(key).count(),
                 ..runs.totals
-            }
+            };
+            with_verdict(record, &history, key, &period)
         }));
         records.sort_by_cached_key(|r| (urgency(r), r.name.to_lowercase(), r.vm.clone()));
-        Self { from_ms: period.start, records, days }
+        let is_older = |vm: &Vm| vm.first_seen_ms + MAX_SILENCE_MS < history.first_ms;
+        let began_late = history.first_ms > period.start && state.vms.values().any(is_older);
+        let recorded_from_ms = began_late.then_some(history.first_ms);
+        let outages = outages(&history, &period);
+        Self { from_ms: period.start, records, days, outages, recorded_from_ms }
     }
 }
 
@@ -101,6 +111,7 @@ pub fn is_reported(vm: &Vm, protection: &Protection) -> bool {
 fn urgency(record: &VmProtection) -> u8 {
     match (record.throughout, record.proven_unix_ms) {
         (Some(false), _) if record.protected_since_unix_ms.is_none() => 0,
+        _ if !record.missed_objectives.is_empty() => 0,
         (None, _) => 1,
         (Some(_), None) => 2,
         (Some(_), Some(_)) => 3,
@@ -108,7 +119,7 @@ fn urgency(record: &VmProtection) -> u8 {
 }
 
 /// The backups that ended in the period, by VM and by day.
-pub fn backups(
+fn backups(
     state: &State,
     from_ms: u64,
     to_ms: u64,
@@ -172,32 +183,12 @@ fn record(
     (key, vm, protection): (&VmKey, &Vm, &Protection),
     runs: BackupRuns,
     period: &Range<u64>,
-    now_ms: u64,
 ) -> VmProtection {
     let group = protection.group.and_then(|id| state.groups.get(&id));
-    let mut made = runs.complete_points(state, key);
-    made.retain(|at| *at <= period.end);
-    // The sums represent backups whose jobs were removed, which all lie before the period.
-    let is_older = runs.before.is_some()
-        || state.workloads.instances(key).iter().any(|key| state.statistics.contains_key(key));
-    let first_ms = made.iter().min().copied().filter(|first| !is_older && *first > period.start);
-    // Today's condition says nothing about a period that is over.
-    let ends_protected = match period.end < now_ms {
-        true => {
-            (is_older || !made.is_empty()) && vm.gone_since_ms.is_none_or(|gone| gone >= period.end)
-        }
-        false => protection.condition == Condition::Protected,
-    };
-    // Only the time counts in which there was the VM. A gap may have begun before the period.
+    // Only the time counts in which there was the VM. It may have begun before the period.
     let from = runs.before.unwrap_or_else(|| period.start.max(vm.first_seen_ms));
-    let mut gaps =
-        intervals(from, vm.gone_since_ms.map_or(period.end, |gone| gone.min(period.end)), made);
-    let longest_gap_ms = gaps.first().map_or(0, length);
-    let every = group.map_or(0, |group| group.policy.every_ms);
-    gaps.retain(|gap| every > 0 && length(gap) > every.saturating_add(grace_ms(every)));
-    gaps.truncate(MAX_GAPS);
-    gaps.sort_by_key(|gap| gap.from_unix_ms);
-    let is_unbroken = ends_protected && gaps.is_empty() && every > 0;
+    let to = vm.gone_since_ms.map_or(period.end, |gone| gone.min(period.end));
+    let longest_gap_ms = longest_interval(from, to, runs.complete_points(state, key));
     let proof = state.test_restores.get(key);
     let proof_failed =
         match proof.filter(|proof| proof.ended_ms <= period.end).map(|proof| &proof.result) {
@@ -216,10 +207,6 @@ fn record(
         points: state.points.of(key).count(),
         newest_unix_ms: protection.newest_ms,
         longest_gap_ms,
-        had_gap: Some(!gaps.is_empty()),
-        gaps,
-        throughout: (every > 0).then_some(is_unbroken && first_ms.is_none()),
-        protected_since_unix_ms: first_ms.filter(|_| is_unbroken),
         proven_unix_ms: passed_ms.or(runs.totals.proven_unix_ms),
         proof_failed,
         recovery: (&rpc::RecoveryStatus::from(protection)).into(),
@@ -227,161 +214,214 @@ fn record(
     }
 }
 
-/// The times within `from..to` in which no recovery point was made, the longest first.
-fn intervals(from: u64, to: u64, mut made: Vec<u64>) -> Vec<ProtectionGap> {
+/// Adds what was recorded of the workload. It owes protection from the moment in the period at
+/// which it first was protected or at risk, for as long as it is listed.
+fn with_verdict(
+    mut record: VmProtection,
+    history: &ConditionHistory,
+    key: &VmKey,
+    period: &Range<u64>,
+) -> VmProtection {
+    use ProtectionClass::{AtRisk, Pending, Protected, Unlisted};
+    let mut spans = history.spans(key);
+    spans.retain(|(time, verdict)| {
+        time.start <= period.end && time.end > period.start && verdict.class != Unlisted
+    });
+    let (mut gaps, mut owed) = (Vec::new(), None::<Range<u64>>);
+    for (time, verdict) in &spans {
+        let time = time.start.max(period.start)..time.end.min(period.end);
+        for objective in &verdict.missed {
+            add_gap(&mut record.missed_objectives, &time, objective);
+        }
+        let is_still_pending = verdict.class == Pending && time.end == period.end;
+        if owed.is_some() || matches!(verdict.class, Protected | AtRisk) || is_still_pending {
+            owed.get_or_insert(time.clone()).end = time.end;
+            if verdict.class != Protected {
+                add_gap(&mut gaps, &time, &verdict.condition);
+            }
+        }
+    }
+    if history.first_ms > period.end {
+        add_gap(&mut gaps, owed.insert(period.clone()), NOT_RECORDED);
+    }
+    if let Some(owed) = owed {
+        gaps.extend(outages(history, &owed));
+        let is_whole = owed.start == period.start;
+        record.throughout = Some(gaps.is_empty() && is_whole);
+        record.protected_since_unix_ms = (gaps.is_empty() && !is_whole).then_some(owed.start);
+    }
+    (record.had_gap, record.gaps) = (Some(!gaps.is_empty()), gaps);
+    for gaps in [&mut record.gaps, &mut record.missed_objectives] {
+        gaps.sort_by_key(|gap| std::cmp::Reverse(gap.to_unix_ms - gap.from_unix_ms));
+        gaps.truncate(MAX_GAPS);
+        gaps.sort_by_key(|gap| gap.from_unix_ms);
+    }
+    record
+}
+
+/// Extends a gap of the same cause that ends where this one begins.
+fn add_gap(gaps: &mut Vec<ProtectionGap>, time: &Range<u64>, cause: &str) {
+    let (from_unix_ms, to_unix_ms) = (time.start, time.end);
+    match gaps.iter_mut().find(|gap| gap.to_unix_ms == from_unix_ms && gap.cause == cause) {
+        Some(gap) => gap.to_unix_ms = to_unix_ms,
+        None => gaps.push(ProtectionGap { from_unix_ms, to_unix_ms, cause: cause.to_owned() }),
+    }
+}
+
+fn outages(history: &ConditionHistory, period: &Range<u64>) -> Vec<ProtectionGap> {
+    let mut gaps = Vec::new();
+    let all = history.outages.iter().map(|&(from, to)| from.max(period.start)..to.min(period.end));
+    all.filter(|time| !time.is_empty()).for_each(|time| add_gap(&mut gaps, &time, NO_COORDINATOR));
+    gaps
+}
+
+/// The longest time within `from..to` in which no recovery point was made.
+fn longest_interval(from: u64, to: u64, mut made: Vec<u64>) -> u64 {
     made.retain(|at| (from..to).contains(at));
     made.extend([from, to.max(from)]);
     made.sort_unstable();
-    let mut all: Vec<_> = made
-        .windows(2)
-        .map(|at| ProtectionGap { from_unix_ms: at[0], to_unix_ms: at[1] })
-        .collect();
-    all.sort_by_key(|gap| std::cmp::Reverse(length(gap)));
-    all
-}
-
-fn length(gap: &ProtectionGap) -> u64 {
-    gap.to_unix_ms - gap.from_unix_ms
+    made.windows(2).map(|at| at[1] - at[0]).max().unwrap_or(0)
 }
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
-
     use outrider_state::Change;
-    use outrider_state::groups::{BackupPolicy, NewGroup};
+    use outrider_state::conditions::ConditionUpdate;
+    use outrider_state::groups::{BackupPolicy, Group};
     use outrider_state::testing::World;
 
     use super::*;
+    use crate::reports::recorder::replay;
 
-    fn back_up(world: &mut World, vm: &VmKey, succeeds: bool) {
-        let (job, epoch) = world.leased(vm, "hv1");
-        if succeeds {
-            world.commit(job, epoch);
+    /// A VM in a daily group, with its first backup on day 100.
+    struct Site(World, VmKey);
+
+    impl Site {
+        fn new() -> Self {
+            let mut world = World::new();
+            world.apply(Change::RaiseLevel { level: outrider_state::levels::LEVEL });
+            world.now = 100 * DAY_MS;
+            let vm = world.vm(1, "hv1");
+            let group = world.group_with("daily", &vm);
+            let policy = BackupPolicy { every_ms: DAY_MS, ..BackupPolicy::default() };
+            world.apply(Change::EditGroup { group, policy: Box::new(policy) });
+            let mut site = Self(world, vm);
+            site.observe();
+            site.back_up([100], true);
+            site
         }
-        world.finish(job, epoch, true, None);
+
+        fn observe(&mut self) {
+            let World { state, now, .. } = &mut self.0;
+            state.conditions = until_now(state, &ProtectionOverview::of(state, *now), *now);
+        }
+
+        fn back_up(&mut self, days: impl IntoIterator<Item = u64>, succeeds: bool) {
+            for day in days {
+                let (world, at_ms) = (&mut self.0, day * DAY_MS + 1_000);
+                for update in replay(world.state.clone(), at_ms) {
+                    world.apply(Change::RecordConditions(update));
+                }
+                world.now = at_ms;
+                let (job, epoch) = world.leased(&self.1, "hv1");
+                if succeeds {
+                    world.commit(job, epoch);
+                }
+                world.finish(job, epoch, true, None);
+                self.observe();
+            }
+        }
+
+        fn group(&mut self) -> &mut Group {
+            self.0.state.groups.values_mut().next().expect("created")
+        }
+
+        fn report(&self, days: Range<u64>) -> VmProtection {
+            let World { state, now, .. } = &self.0;
+            let period = days.start * DAY_MS..(days.end * DAY_MS).min(*now);
+            let overview = ProtectionOverview::of(state, *now);
+            ProtectionHistory::of(state, &overview, period, *now).records.remove(0)
+        }
     }
 
-    fn history(world: &World, from_ms: u64) -> ProtectionHistory {
-        let (state, overview) = (&world.state, ProtectionOverview::of(&world.state, world.now));
-        ProtectionHistory::of(state, &overview, from_ms..world.now, world.now)
+    fn days(gaps: &[ProtectionGap]) -> Vec<(&str, Range<u64>)> {
+        let days = |gap: &ProtectionGap| gap.from_unix_ms / DAY_MS..gap.to_unix_ms / DAY_MS;
+        gaps.iter().map(|gap| (gap.cause.as_str(), days(gap))).collect()
     }
 
     #[test]
     fn a_vm_is_protected_throughout_only_from_the_start_of_the_period_until_now() {
-        let mut world = World::new();
-        world.now = 100 * DAY_MS + 1_000;
-        let vm = world.vm(1, "hv1");
-        let id = world.group_with("daily", &vm);
-        let policy = BackupPolicy { every_ms: DAY_MS, ..BackupPolicy::default() };
-        world.apply(Change::EditGroup { group: id, policy: Box::new(policy) });
-        back_up(&mut world, &vm, true);
-        world.now += 60_000;
-        let month = history(&world, world.now - 30 * DAY_MS);
-        let record = &month.records[0];
-        assert_eq!((record.throughout, record.had_gap), (Some(false), Some(false)));
-        assert!(
-            record.protected_since_unix_ms.is_some_and(|since| since > 100 * DAY_MS),
-            "{record:?}"
-        );
-        let today = ReportDay { unix_ms: 100 * DAY_MS, succeeded: 1, failed: 0 };
-        assert_eq!(month.days.last(), Some(&today));
-        assert_eq!(history(&world, world.now - 1_000).records[0].throughout, Some(true));
-        world.apply(Change::VmGone { vm });
-        let record = history(&world, world.now - 1_000).records.remove(0);
-        assert_eq!((record.throughout, record.protected_since_unix_ms), (Some(false), None));
-    }
-
-    #[test]
-    fn a_gap_in_the_period_is_found_and_comes_first() {
-        let mut world = World::new();
-        world.now = 100 * DAY_MS;
-        let (good, gap, never) = (world.vm(1, "hv1"), world.vm(2, "hv1"), world.vm(3, "hv1"));
-        let group = NewGroup {
-            id: GroupId::random(),
-            name: "daily".into(),
-            vms: BTreeSet::from([good.clone(), gap.clone(), never.clone()]),
-            patterns: Vec::new(),
-            policy: BackupPolicy { every_ms: DAY_MS, ..BackupPolicy::default() },
-            created_ms: world.now,
-        };
-        world.apply(Change::CreateGroup(Box::new(group)));
-        let from = world.now;
-        for day in 0..6 {
-            back_up(&mut world, &good, true);
-            back_up(&mut world, &gap, !(2..5).contains(&day));
-            world.now += DAY_MS;
-        }
-        let later = history(&world, from + 4 * DAY_MS);
-        let history = history(&world, from + 1_000);
-        let of =
-            |vm: &VmKey| history.records.iter().find(|r| r.vm == vm.to_string()).expect("listed");
-        assert_eq!(of(&good).throughout, Some(true));
-        assert_eq!((of(&gap).throughout, of(&gap).failed), (Some(false), 3));
-        assert!(of(&gap).longest_gap_ms > 3 * DAY_MS, "{:?}", of(&gap));
-        assert_eq!(of(&never).throughout, Some(false), "without a point nothing is protected");
-        assert_eq!(
-            history.records.last().map(|r| &r.vm),
-            Some(&good.to_string()),
-            "gaps come first"
-        );
-        let failed: Vec<u32> = history.days.iter().map(|day| day.failed).collect();
-        assert_eq!(failed.iter().sum::<u32>(), 3, "{failed:?}");
-
-        let of =
-            |vm: &VmKey| later.records.iter().find(|r| r.vm == vm.to_string()).expect("listed");
-        assert_eq!(of(&gap).throughout, Some(false), "the gap had begun before the period");
-        assert_eq!(of(&good).throughout, Some(true));
-    }
-
-    #[test]
-    fn the_time_before_the_first_and_after_the_last_point_counts() {
-        let longest_gap = |from, to, made| length(&intervals(from, to, made)[0]);
-        assert_eq!(longest_gap(10, 100, vec![]), 90);
-        assert_eq!(longest_gap(10, 100, vec![95, 5, 40]), 55);
-        assert_eq!(longest_gap(10, 100, vec![20, 200]), 80, "a point of the future is none yet");
-        assert_eq!(longest_gap(100, 100, vec![100]), 0);
+        let mut site = Site::new();
+        site.back_up(101..104, true);
+        let month = site.report(80..999);
+        assert_eq!((month.throughout, month.had_gap), (Some(false), Some(false)));
+        assert_eq!(month.protected_since_unix_ms.map(|ms| ms / DAY_MS), Some(100));
+        assert_eq!(site.report(101..999).throughout, Some(true));
+        site.0.apply(Change::VmGone { vm: site.1.clone() });
+        let gone = site.report(101..999);
+        assert_eq!((gone.throughout, gone.protected_since_unix_ms), (Some(false), None));
     }
 
     #[test]
     fn a_past_period_reads_the_same_after_its_points_have_expired() {
-        let mut world = World::new();
-        world.apply(Change::RaiseLevel { level: outrider_state::levels::LEVEL });
-        world.now = 100 * DAY_MS;
-        let vm = world.vm(1, "hv1");
-        let (group, policy) = (
-            world.group_with("daily", &vm),
-            BackupPolicy { every_ms: DAY_MS, ..BackupPolicy::default() },
+        let mut site = Site::new();
+        site.back_up([101, 102, 105], true);
+        site.back_up([106], false);
+        site.back_up([107, 108], true);
+        site.group().policy.every_ms = 30 * DAY_MS;
+        site.0.state.points = Default::default();
+        assert_eq!(site.report(101..103).throughout, Some(true));
+        let week = site.report(101..108);
+        assert_eq!(days(&week.gaps), [("late", 103..105), ("failing", 106..107)]);
+        assert_eq!((week.throughout, week.succeeded, week.failed), (Some(false), 4, 1));
+        assert_eq!(days(&site.report(104..106).gaps), [("late", 104..105)]);
+    }
+
+    #[test]
+    fn time_without_a_coordinator_is_a_gap_unless_the_clock_was_ahead() {
+        let mut site = Site::new();
+        site.back_up([101], true);
+        let at_ms = site.0.now;
+        site.0.now += 3_600_000;
+        site.observe();
+        let found = site.report(101..999);
+        assert_eq!((found.throughout, &*found.condition), (Some(false), "protected"));
+        assert_eq!(days(&found.gaps), [(NO_COORDINATOR, 101..101)]);
+        site.0.now = at_ms;
+        site.0.apply(Change::RecordConditions(ConditionUpdate { at_ms, ..Default::default() }));
+        assert_eq!(site.report(101..999).throughout, Some(true));
+    }
+
+    #[test]
+    fn a_removed_schedule_is_a_gap_and_a_removed_objective_stays_missed() {
+        let mut site = Site::new();
+        site.group().objectives.max_copy_age_ms = DAY_MS + DAY_MS / 2;
+        site.back_up(101..104, true);
+        site.group().objectives.max_copy_age_ms = 0;
+        site.group().policy.every_ms = 0;
+        site.back_up([105], true);
+        let found = site.report(101..999);
+        assert_eq!(days(&found.gaps), [("on-demand", 103..105)]);
+        assert_eq!(days(&found.missed_objectives), [("copy", 101..103)]);
+    }
+
+    #[test]
+    fn a_full_history_gives_up_good_time_and_no_gap() {
+        let mut site = Site::new();
+        (101..400).for_each(|day| site.back_up([day], day % 2 == 0));
+        assert!(site.0.state.conditions.spans(&site.1).len() < 299);
+        assert_eq!(days(&site.report(101..102).gaps), [("failing", 101..102)]);
+    }
+
+    #[test]
+    fn the_time_before_the_first_and_after_the_last_point_counts() {
+        assert_eq!(longest_interval(10, 100, vec![]), 90);
+        assert_eq!(longest_interval(10, 100, vec![95, 5, 40]), 55);
+        assert_eq!(
+            longest_interval(10, 100, vec![20, 200]),
+            80,
+            "a point of the future is none yet"
         );
-        world.apply(Change::EditGroup { group, policy: Box::new(policy) });
-        for day in 0..8 {
-            let (job, epoch) = world.leased(&vm, "hv1");
-            let mut proposal = world.proposal(job, epoch);
-            proposal.omitted.extend(
-                (day == 5).then(|| {
-                    outrider_proto::model::OmittedDisk::new("0/1", "q.vhdx", "it is shared")
-                }),
-            );
-            world.apply(Change::Commit(Box::new(proposal)));
-            world.finish(job, epoch, true, None);
-            world.now += DAY_MS;
-        }
-        let verdict = |state: &State, last_day: u64| {
-            let (period, now) = (101 * DAY_MS..last_day * DAY_MS, 200 * DAY_MS);
-            let vm = ProtectionHistory::of(state, &ProtectionOverview::of(state, now), period, now)
-                .records
-                .remove(0);
-            (
-                vm.throughout,
-                Vec::from_iter(
-                    vm.gaps.iter().map(|gap| gap.from_unix_ms / DAY_MS..gap.to_unix_ms / DAY_MS),
-                ),
-            )
-        };
-        let expired = State { points: Default::default(), ..world.state.clone() };
-        for state in [&world.state, &expired] {
-            assert_eq!(verdict(state, 104), (Some(true), Vec::new()));
-            assert_eq!(verdict(state, 108), (Some(false), Vec::from_iter(Some(104..106))));
-        }
+        assert_eq!(longest_interval(100, 100, vec![100]), 0);
     }
 }

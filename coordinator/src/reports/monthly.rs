@@ -1,7 +1,6 @@
 //! Keeps the report on each month of UTC in the state, as soon as the month has ended.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
@@ -16,26 +15,25 @@ use outrider_state::{Change, State, levels};
 
 use crate::leader::Leader;
 
-const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// After a downtime, so many months are reported. A clock that is years ahead displaces no more.
 const MAX_MONTHS_BEHIND: u32 = 3;
 
-/// Runs until it is dropped.
-pub(crate) async fn run(leader: Arc<Leader>) {
-    loop {
-        tokio::time::sleep(POLL_INTERVAL).await;
-        let (state, now_ms) = (leader.member().replica().read(State::clone), leader.now().unix_ms);
-        let Some(month) = due(&state, now_ms) else { continue };
-        if !leader.ask(Controllers::is_settled) || !leader.ask(Controllers::has_reliable_date) {
-            continue;
-        }
-        let own = Arc::clone(&leader);
-        let build =
-            move || pack(&super::build(&own, &state, start_ms(month)..start_ms(month + 1), now_ms));
-        let Ok(report) = blocking::spawn(build).await else { continue };
-        if let Err(error) = leader.propose(Change::SaveReport { month, report }).await {
-            tracing::warn!(%error, month = name(month), "the report was not saved; will retry");
-        }
+pub(super) async fn save_due(leader: &Arc<Leader>) {
+    let (state, now_ms) = (leader.member().replica().read(State::clone), leader.now().unix_ms);
+    let Some(month) = due(&state, now_ms) else { return };
+    let period = start_ms(month)..start_ms(month + 1);
+    // The report needs the conditions up to the end of its month.
+    if state.conditions.last_ms < period.end
+        || !leader.ask(Controllers::is_settled)
+        || !leader.ask(Controllers::has_reliable_date)
+    {
+        return;
+    }
+    let own = Arc::clone(leader);
+    let build = move || pack(&super::build(&own, &state, period, now_ms));
+    let Ok(report) = blocking::spawn(build).await else { return };
+    if let Err(error) = leader.propose(Change::SaveReport { month, report }).await {
+        tracing::warn!(%error, month = name(month), "the report was not saved; will retry");
     }
 }
 

@@ -313,6 +313,8 @@ pub enum Change {
     Prune(Box<PruneBatch>),
     /// Adds to the job log.
     LogJobs(Box<JobLogUpdate>),
+    /// Adds to the history of conditions.
+    RecordConditions(crate::conditions::ConditionUpdate),
     /// Keeps the report on a month.
     SaveReport {
         month: u32,

@@ -125,6 +125,10 @@ pub const DATES: u32 = 10;
 pub const JOB_LOG: u32 = 10;
 /// Since this level, the report on each month is kept.
 pub const REPORTS: u32 = 10;
+/// Since this level, the state has the history of conditions.
+pub const CONDITIONS: u32 = 11;
+/// Since this level, a test restore can follow each backup.
+const TESTS_AFTER_BACKUPS: u32 = 11;
 /// Since this level, groups have recovery objectives.
 const OBJECTIVES: u32 = 10;
 /// Since this level, the state records which ways to restore a host offers.
@@ -257,6 +261,7 @@ pub fn level_of(change: &Change) -> u32 {
         }
         Change::Group(change) => of_group_change(change).max(GROUPS),
         Change::LogJobs(_) => JOB_LOG,
+        Change::RecordConditions(_) => CONDITIONS,
         Change::SaveReport { .. } => REPORTS,
         Change::ForgetVm { .. } => FORGETTING,
         Change::Retention(change) => match &**change {
@@ -358,7 +363,9 @@ fn of_group_change(change: &GroupChange) -> u32 {
 
 /// The level of a command that sets this policy.
 fn of_policy(policy: &BackupPolicy) -> u32 {
-    if policy.options.skip_secrets {
+    if policy.test_restore.as_ref().is_some_and(|tests| tests.after_backup) {
+        TESTS_AFTER_BACKUPS
+    } else if policy.options.skip_secrets {
         SECRETS
     } else if policy.bandwidth_limit > 0 {
         BANDWIDTH

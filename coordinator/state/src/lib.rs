@@ -26,6 +26,7 @@
 
 pub mod access;
 pub mod change;
+pub mod conditions;
 pub mod coordinators;
 pub mod facts;
 #[cfg(any(test, feature = "testing"))]
@@ -150,6 +151,8 @@ pub struct State {
     /// By [`jobs::statistics::month_of`].
     #[serde(skip_serializing_if = "OrdMap::is_empty")]
     pub reports: OrdMap<u32, MonthlyReport>,
+    #[serde(skip_serializing_if = "conditions::ConditionHistory::is_empty")]
+    pub conditions: conditions::ConditionHistory,
     /// Sums of the backups whose jobs were removed.
     #[serde(with = "crate::pairs", skip_serializing_if = "OrdMap::is_empty")]
     #[serde(rename = "tallies")]
@@ -329,6 +332,10 @@ impl State {
             Change::SetLayout(layout) => self.set_layout(*layout),
             Change::Layout(change) => self.change_layout(*change),
             Change::LogJobs(update) => self.job_log.update(*update),
+            Change::RecordConditions(update) => {
+                self.conditions.record(update, self.jobs.pruned().ended_until_ms);
+                Outcome::Done
+            }
             Change::SaveReport { month, report } => self.save_report(month, report),
             Change::Prune(prune) => self.prune(*prune),
             Change::Recovery(change) => self.change_recovery(*change),

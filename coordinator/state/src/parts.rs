@@ -10,6 +10,7 @@ use std::collections::BTreeSet;
 use outrider_proto::ids::{GroupId, VmKey};
 
 use crate::State;
+use crate::conditions::ConditionHistory;
 use crate::groups::roster::MembershipIndex;
 use crate::inventory::guardians::Guardians;
 use crate::offsite::OffsiteState;
@@ -93,6 +94,7 @@ parts! {
         jobs:                  anew      kept      own       jobs      no;
         job_log:               anew      kept      own       job_log   no;
         reports:               same      kept      added     none      no;
+        conditions:            nested    nested    nested    nested    nested;
         statistics:            anew      kept      own       by_vm     no;
         cleanup_tasks:         anew      kept      own       tasks     no;
         failed_cleanups:       anew      removed   own       none      no;
@@ -117,6 +119,12 @@ parts! {
         acknowledged:          same      kept      own       none      no;
         kit_confirmation:      same      kept      own       none      no;
         audit:                 same      kept      own       none      no;
+    }
+    ConditionHistory {
+        first_ms:              same      kept      own       all       no;
+        last_ms:               same      kept      own       all       no;
+        outages:               same      kept      own       all       no;
+        vms:                   moved     kept      own       by_vm     no;
     }
     Guardians {
         vms:                   copied    removed   own       by_vm     no;

@@ -72,6 +72,14 @@ pub struct ProtectionReport {
     #[serde(default)]
     pub since_first_backup: usize,
     pub proven: usize,
+    /// How many missed a recovery objective at some time.
+    #[serde(default)]
+    pub missed_objectives: usize,
+    /// When no coordinator led.
+    #[serde(default)]
+    pub outages: Vec<ProtectionGap>,
+    /// Set if the time before this is not judged, because an earlier version ran then.
+    pub recorded_from_unix_ms: Option<u64>,
     pub days: Vec<ReportDay>,
     /// The first 1000, those that need attention first. CSV has all.
     pub vms: Vec<VmProtection>,
@@ -111,6 +119,8 @@ pub struct ReportedPolicy {
     pub keep: RetentionRule,
     pub lock_for_ms: u64,
     pub test_restore_every_ms: u64,
+    #[serde(default)]
+    pub test_restore_after_backup: bool,
     /// The hosts of its standbys.
     #[serde(default)]
     pub standby_hosts: Vec<String>,
@@ -144,9 +154,16 @@ pub struct ReportedRestore {
     pub failure: Option<String>,
 }
 
-/// A time without a new, complete recovery point that is longer than the schedule allows.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+/// The causes of a gap that are not conditions.
+pub const NO_COORDINATOR: &str = "no-coordinator";
+pub const NOT_RECORDED: &str = "not-recorded";
+
+/// A time in which a workload was not protected, or missed an objective.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ProtectionGap {
+    /// A condition, an objective, `no-coordinator` or `not-recorded`. Empty before version 0.4.
+    #[serde(default)]
+    pub cause: String,
     pub from_unix_ms: u64,
     pub to_unix_ms: u64,
 }
@@ -177,11 +194,11 @@ pub struct VmProtection {
     pub failed: u32,
     /// Longest time without a new, complete recovery point.
     pub longest_gap_ms: u64,
-    /// Whether that is longer than the schedule allows.
+    /// Whether it has `gaps`.
     pub had_gap: Option<bool>,
     /// Null without a schedule.
     pub throughout: Option<bool>,
-    /// Its first backup, if that lies in the period and it has been protected ever since.
+    /// When its protection began, if that lies in the period and it has had no gap.
     pub protected_since_unix_ms: Option<u64>,
     /// Its last successful test restore in the period.
     pub proven_unix_ms: Option<u64>,
@@ -190,6 +207,8 @@ pub struct VmProtection {
     /// The 20 longest, in their order.
     #[serde(default)]
     pub gaps: Vec<ProtectionGap>,
+    #[serde(default)]
+    pub missed_objectives: Vec<ProtectionGap>,
     /// Off-site copies that were made in the period, and attempts that failed.
     #[serde(default)]
     pub copies_succeeded: u32,
@@ -247,12 +266,12 @@ pub struct ProtectionTrends {
     pub without_point: usize,
 }
 
-/// Numbers of VMs at one time. The past is judged by today's schedules.
+/// Numbers of VMs at one time.
 #[derive(Debug, Clone, Default, Serialize, ToSchema)]
 pub struct ProtectionSample {
     pub unix_ms: u64,
     pub protected: usize,
-    /// On a schedule, but without a complete and recent enough recovery point.
+    /// On a schedule, but not protected at some time since the sample before.
     pub at_risk: usize,
     pub unscheduled: usize,
 }

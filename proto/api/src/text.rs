@@ -82,6 +82,8 @@ pub fn condition(condition: &str) -> &str {
         "test-failed" => "test failed",
         "disks-only" => "disks only",
         "restored-copy" => "restored copy",
+        crate::reports::NO_COORDINATOR => "no coordinator ran",
+        crate::reports::NOT_RECORDED => "not recorded",
         "" => "unknown",
         condition => condition,
     }

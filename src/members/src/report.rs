@@ -6,6 +6,7 @@ use clap::Args;
 use outrider_api::reports::{
     ProtectionReport, ReportFormat, ReportQuery, VmProtection, report_calls,
 };
+use outrider_coordinator::reports::document;
 use outrider_terminal::{CommandResult, output};
 use serde::Serialize;
 
@@ -64,8 +65,12 @@ pub(super) async fn run(args: ReportArgs, json: bool) -> CommandResult {
         output::result(true, &ReportOutput { report });
         return Ok(ExitCode::SUCCESS);
     }
+    for line in document::summary(&report) {
+        println!("{}", output::plain(&line));
+    }
+    println!();
     let headers = [
-        "vm",
+        "workload",
         "protected",
         "test restore passed",
         "completed",
@@ -78,29 +83,14 @@ pub(super) async fn run(args: ReportArgs, json: bool) -> CommandResult {
         "{}",
         output::right(output::table(headers, report.vms.into_iter().map(row).collect()), &[3, 4])
     );
-    println!(
-        "{} of {} VMs on a schedule were protected throughout; {} passed a test restore",
-        report.throughout, report.scheduled, report.proven
-    );
     let (from, to) = (output::time(report.from_unix_ms), output::time(report.to_unix_ms));
-    let shortened = if report.from_unix_ms > report.asked_from_unix_ms {
-        " (older jobs are not kept)"
-    } else {
-        ""
-    };
-    eprintln!("from {from}{shortened} to {to}; --html prints the whole report");
+    eprintln!("from {from} to {to}; --html prints the whole report");
     Ok(ExitCode::SUCCESS)
 }
 
 fn row(vm: VmProtection) -> [String; 8] {
-    let throughout = match (vm.throughout, vm.protected_since_unix_ms) {
-        (Some(true), _) => "throughout".to_owned(),
-        (Some(false), Some(since)) => format!("only since {}", output::time(since)),
-        (Some(false), None) if vm.had_gap == Some(false) => format!("not now: {}", vm.condition),
-        (Some(false), None) => format!("gap of {}", output::millis(vm.longest_gap_ms)),
-        (None, _) => "not scheduled".to_owned(),
-    };
-    let proven = vm.proven_unix_ms.map(output::time).unwrap_or_default();
+    let throughout = document::outcome(&vm);
+    let proven = output::time(vm.proven_unix_ms.unwrap_or(0));
     let [copy, lock] =
         [vm.recovery.copy_unix_ms, vm.recovery.immutable_until_unix_ms].map(output::time);
     [

@@ -31,7 +31,7 @@ impl Notifier {
             let report = monthly::unpack(&packed)?;
             let text = format!(
                 "{}\nThe whole report: `outrider report --month {month} --html`\n",
-                document::summary(&report)
+                document::summary(&report).join("\n")
             );
             let file = Attachment {
                 name: document::file_name(&report),

@@ -61,6 +61,13 @@ pub(crate) mod pass_on {
         }
     }
 
+    pub(crate) fn moved<V>(map: &mut impl Map<VmKey, V>, handover: Handover<'_>) {
+        if let Some(value) = map.value(handover.from) {
+            map.set(handover.from, None);
+            map.set(handover.to, Some(value));
+        }
+    }
+
     pub(crate) fn places(groups: &mut BTreeMap<GroupId, Group>, handover: Handover<'_>) {
         let Handover { from, to, overwrites } = handover;
         let stays = !overwrites && groups.values().any(|group| group.vms.contains(to));

@@ -1,10 +1,12 @@
 //! How many VMs were protected over time, and how old their newest recovery points are.
 
 use outrider_api::reports::{PointAgeClass, ProtectionSample, ProtectionTrends};
-use outrider_control::protection::{Condition, Protection, grace_ms};
-use outrider_coordinator::reports::history::{self, is_reported};
+use outrider_control::protection::Protection;
+use outrider_coordinator::reports::history::is_reported;
+use outrider_coordinator::reports::recorder;
 use outrider_proto::ids::VmKey;
-use outrider_state::State;
+use outrider_state::conditions::ConditionHistory;
+use outrider_state::conditions::ProtectionClass::{AtRisk, Protected, Unlisted, Unscheduled};
 use outrider_state::inventory::vms::Vm;
 
 use super::{DAY_MS, HOUR_MS};
@@ -22,52 +24,41 @@ pub(super) async fn show(call: Call) -> ApiResult<ProtectionTrends> {
     let (visible, now_ms) = (call.visible(), call.console.now_ms());
     let vms = visible.vms().filter_map(|(key, vm, found)| Some((key, vm, found?)));
     let vms: Vec<_> = vms.filter(|(_, vm, found)| is_reported(vm, found)).collect();
+    let history = recorder::until_now(&visible.state, &call.console.leader.protection(), now_ms);
     Ok(ProtectionTrends {
-        protection: samples(&visible.state, &vms, now_ms),
+        protection: samples(&history, visible.state.jobs.pruned().ended_until_ms, now_ms),
         point_ages: point_ages(&vms, now_ms),
         without_point: vms.iter().filter(|(_, _, found)| found.newest_ms.is_none()).count(),
     })
 }
 
-/// The past is judged by today's schedules; the last sample is the verdict of today.
-fn samples(state: &State, vms: &[JudgedVm<'_>], now_ms: u64) -> Vec<ProtectionSample> {
-    let Some(first_seen_ms) = vms.iter().map(|(_, vm, _)| vm.first_seen_ms).min() else {
-        return Vec::new();
-    };
-    let known_from_ms = first_seen_ms.max(state.jobs.pruned().ended_until_ms);
-    let from_ms = known_from_ms.clamp(now_ms.saturating_sub(MAX_PERIOD_MS), now_ms);
+/// Each sample has the worst verdict since the one before, so that no gap falls between two. The
+/// last one has the verdicts of this moment.
+fn samples(history: &ConditionHistory, horizon_ms: u64, now_ms: u64) -> Vec<ProtectionSample> {
+    let from_ms =
+        history.first_ms.max(horizon_ms).clamp(now_ms.saturating_sub(MAX_PERIOD_MS), now_ms);
     let time = |n| from_ms + (now_ms - from_ms) * n / INTERVALS;
-    let sample = |n| ProtectionSample { unix_ms: time(n), ..ProtectionSample::default() };
-    let mut samples: Vec<_> = (0..=INTERVALS).map(sample).collect();
-    let (mut runs, _) = history::backups(state, from_ms, now_ms);
-    for &(key, vm, protection) in vms {
-        let group = protection.group.and_then(|id| state.groups.get(&id));
-        let schedule = group.filter(|group| group.policy.every_ms > 0);
-        let runs = runs.remove(key).unwrap_or_default();
-        let mut made = runs.complete_points(state, key);
-        made.extend(runs.before);
-        made.sort_unstable();
-        for sample in &mut samples {
-            let at_ms = sample.unix_ms;
-            let is_now = at_ms == now_ms;
-            let is_gone = vm.gone_since_ms.is_some_and(|gone_ms| gone_ms <= at_ms);
-            if !is_now && at_ms < vm.first_seen_ms {
-                continue;
+    let vms: Vec<_> = history.vms.keys().map(|vm| history.spans(vm)).collect();
+    let sample = |n: u64| {
+        let mut sample = ProtectionSample { unix_ms: time(n), ..ProtectionSample::default() };
+        let (start, end) = match n {
+            INTERVALS => (history.last_ms, history.last_ms),
+            _ => (time(n.saturating_sub(1)), time(n)),
+        };
+        let is_outage = history.outages.iter().any(|&(from, to)| from < end && to > start);
+        for spans in &vms {
+            let within = spans.iter().filter(|(time, _)| time.start <= end && time.end > start);
+            let classes = within.map(|(_, verdict)| verdict.class);
+            match classes.reduce(|worst, next| if worst == AtRisk { worst } else { next }) {
+                None | Some(Unlisted) => {}
+                Some(Unscheduled) => sample.unscheduled += 1,
+                Some(Protected) if !is_outage => sample.protected += 1,
+                Some(_) => sample.at_risk += 1,
             }
-            let Some(group) = schedule.filter(|group| is_now || group.created_ms <= at_ms) else {
-                sample.unscheduled += 1;
-                continue;
-            };
-            let max_age_ms = group.policy.every_ms.saturating_add(grace_ms(group.policy.every_ms));
-            let newest_ms = made[..made.partition_point(|made_ms| *made_ms <= at_ms)].last();
-            let is_protected = match is_now {
-                true => protection.condition == Condition::Protected,
-                false => !is_gone && newest_ms.is_some_and(|made_ms| at_ms - made_ms <= max_age_ms),
-            };
-            *if is_protected { &mut sample.protected } else { &mut sample.at_risk } += 1;
         }
-    }
-    samples
+        sample
+    };
+    (0..=INTERVALS).filter(|_| !vms.is_empty()).map(sample).collect()
 }
 
 fn point_ages(vms: &[JudgedVm<'_>], now_ms: u64) -> Vec<PointAgeClass> {
@@ -90,12 +81,27 @@ fn point_ages(vms: &[JudgedVm<'_>], now_ms: u64) -> Vec<PointAgeClass> {
 #[cfg(test)]
 mod tests {
     use outrider_control::protection::ProtectionOverview;
+    use outrider_state::conditions::ProtectionVerdict;
     use outrider_state::testing::World;
 
     use super::*;
 
     #[test]
-    fn a_vm_is_at_risk_from_a_missed_backup_until_the_next_one() {
+    fn a_gap_or_an_outage_between_two_samples_is_shown() {
+        let changes = [(0, Protected), (101, AtRisk), (102, Protected)];
+        let changes =
+            changes.map(|(at, class)| (at, ProtectionVerdict { class, ..Default::default() }));
+        let mut history =
+            ConditionHistory { last_ms: 600, outages: vec![(301, 302)], ..Default::default() };
+        history.vms.insert(World::new().vm(1, "hv1"), changes.into());
+        for sample in samples(&history, 0, 600) {
+            let at_risk = usize::from([110, 310].contains(&sample.unix_ms));
+            assert_eq!((sample.protected, sample.at_risk), (1 - at_risk, at_risk), "{sample:?}");
+        }
+    }
+
+    #[test]
+    fn a_vm_is_in_the_age_class_of_its_newest_point() {
         let mut world = World::new();
         world.now = 100 * DAY_MS;
         let vm = world.vm(1, "hv1");
@@ -112,13 +118,6 @@ mod tests {
         let (state, overview) = (&world.state, ProtectionOverview::of(&world.state, world.now));
         let vms: Vec<_> = state.vms.iter().map(|(key, vm)| (key, vm, &overview.vms[key])).collect();
 
-        let gap = 103 * DAY_MS + grace_ms(DAY_MS) + 1..107 * DAY_MS;
-        // The first sample is of before the first backup.
-        for sample in samples(state, &vms, world.now).into_iter().skip(1) {
-            let at_risk = usize::from(gap.contains(&sample.unix_ms));
-            let counts = (sample.protected, sample.at_risk, sample.unscheduled);
-            assert_eq!(counts, (1 - at_risk, at_risk, 1), "{sample:?}");
-        }
         let ages = point_ages(&vms, world.now);
         let filled = ages.iter().filter(|class| class.protected + class.at_risk > 0);
         assert_eq!(filled.map(|class| class.below_ms).collect::<Vec<_>>(), [Some(12 * HOUR_MS)]);
