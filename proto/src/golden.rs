@@ -115,6 +115,7 @@ fn manifest_with_sections() -> Manifest {
     let checkpoint = CheckpointId::from_bytes([9; 16]);
     manifest.machine = Machine {
         hardware: Hardware::default(),
+        guest_os: None,
         host: "hv1".into(),
         version: "10.0".into(),
         generation: 2,

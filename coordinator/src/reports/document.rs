@@ -139,7 +139,8 @@ pub fn render(report: &ProtectionReport) -> String {
                     "Immutable until", "Restore proven", "Missed objectives"],
                     &report.vms, recovery))
                 h2 { "Restores and test restores" }
-                (table(["Ended", "Workload", "Kind", "Measured time", "Result"], &report.restores, restore))
+                (table(["Ended", "Workload", "Kind", "Measured time", "Result"],
+                    &report.restores, restore))
                 @if let Some(changes) = &report.changes {
                     h2 { "Who changed what" }
                     @if let Some(from_ms) = report.changes_from_unix_ms {

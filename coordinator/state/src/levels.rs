@@ -350,12 +350,14 @@ fn of_restore(restore: &Restore) -> u32 {
 
 fn of_group_change(change: &GroupChange) -> u32 {
     match change {
-        GroupChange::Create { group, .. } if !group.objectives.is_empty() => OBJECTIVES,
-        GroupChange::Edit { edit, .. } if edit.objectives.is_some() => OBJECTIVES,
+        GroupChange::Create { group, .. } if !group.objectives.is_empty() => {
+            of_policy(&group.policy).max(OBJECTIVES)
+        }
         GroupChange::Create { group, .. } => of_policy(&group.policy),
         GroupChange::Edit { edit, .. } => {
             let own = edit.own_policy.iter().flat_map(|(_, policy)| policy);
-            edit.policy.iter().chain(own).map(of_policy).max().unwrap_or(0)
+            let least = if edit.objectives.is_some() { OBJECTIVES } else { 0 };
+            edit.policy.iter().chain(own).map(of_policy).fold(least, u32::max)
         }
         GroupChange::Delete { .. } => 0,
     }

@@ -2,6 +2,7 @@
 //! written. Pure.
 
 use outrider_hypervisor::HostFacts;
+use outrider_hypervisor::facts::GuestKind;
 use outrider_proto::manifest::{Machine, Manifest, Switch};
 use outrider_proto::rpc::RestoreWork;
 
@@ -19,6 +20,7 @@ pub(super) fn check(
     saved_state(manifest, work, host)?;
     let mut warnings = switches(machine, work, facts, host)?;
     warnings.extend(shielded(machine, host));
+    warnings.extend(outdated_guest(machine, facts, host));
     if work.with_checkpoints && manifest.tree.checkpoints.is_empty() {
         warnings
             .push("the recovery point holds no checkpoints: the VM is restored without any".into());
@@ -121,6 +123,23 @@ fn switches(
     Ok(warnings)
 }
 
+/// Hyper-V 2016 to 2025 support Windows Server from 2008 SP2 and 2008 R2 SP1, and clients from
+/// Windows 7 SP1 and 8.1. Other hypervisors have no configuration versions.
+fn outdated_guest(machine: &Machine, facts: &HostFacts, host: &str) -> Option<String> {
+    let (name, version) = machine.guest_os.as_ref().filter(|_| !facts.versions.is_empty())?;
+    let build: u32 = version.split('.').nth(2)?.parse().ok()?;
+    let is_outdated = match name.contains("Server") {
+        true => matches!(build, ..6002 | 7600),
+        false => matches!(build, ..7601 | 9200),
+    };
+    (is_outdated && GuestKind::of(name) == GuestKind::Windows).then(|| {
+        format!(
+            "the guest runs {name:?} (build {build}), which is older than Hyper-V on host {host} \
+             supports: check that it boots and has a network, or restore its files instead"
+        )
+    })
+}
+
 fn shielded(machine: &Machine, host: &str) -> Option<String> {
     machine.security.as_ref().filter(|security| security.shielded).map(|_| {
         format!(
@@ -153,6 +172,23 @@ mod tests {
         facts: &HostFacts,
     ) -> Result<String, String> {
         check(manifest, work, facts, "beta").map(|w| w.join("; ")).map_err(|e| e.to_string())
+    }
+
+    #[test]
+    fn only_a_windows_that_is_too_old_for_hyper_v_gives_a_warning() {
+        for (name, version, warns) in [
+            ("Microsoft Windows Server 2003", "5.2.3790", true),
+            ("Windows Server (R) 2008 Standard", "6.0.6002", false),
+            ("Windows Vista (TM) Business", "6.0.6002", true),
+            ("Windows Server 2008 R2 Standard", "6.1.7600", true),
+            ("Windows 7 Professional", "6.1.7601", false),
+            ("Ubuntu", "5.4.0", false),
+        ] {
+            let guest_os = Some((name.into(), version.into()));
+            let machine = Machine { guest_os, ..Machine::default() };
+            assert_eq!(outdated_guest(&machine, &host(), "beta").is_some(), warns, "{name}");
+            assert_eq!(outdated_guest(&machine, &HostFacts::default(), "kvm"), None);
+        }
     }
 
     #[test]

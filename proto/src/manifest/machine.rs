@@ -26,6 +26,9 @@ pub struct Machine {
     /// Memory, processors and firmware (section 9).
     #[serde(skip)]
     pub hardware: Hardware,
+    /// Name and version of the operating system, if the guest reported them (section 14).
+    #[serde(skip)]
+    pub guest_os: Option<(String, String)>,
 }
 
 /// What another hypervisor needs to define the VM. The default means unknown.

@@ -21,6 +21,7 @@ const HARDWARE: u16 = 9;
 const EXCLUDED_DISKS: u16 = 10;
 const GUARDIAN_KEYS: u16 = 11;
 const STREAM: u16 = 12;
+const GUEST_OS: u16 = 14;
 
 /// Why the sections of a manifest cannot be read.
 #[derive(Debug, thiserror::Error)]
@@ -86,6 +87,9 @@ pub(super) fn of(manifest: &Manifest) -> Result<Vec<(u16, Vec<u8>)>, postcard::E
     if let Some(stream) = &manifest.stream {
         sections.push((STREAM, postcard::to_stdvec(stream)?));
     }
+    if let Some(os) = &manifest.machine.guest_os {
+        sections.push((GUEST_OS, postcard::to_stdvec(os)?));
+    }
     Ok(sections)
 }
 
@@ -141,6 +145,9 @@ fn read_one(manifest: &mut Manifest, number: u16, content: &[u8]) -> Result<(), 
         }
         GUARDIAN_KEYS => manifest.guardian_keys = postcard::from_bytes(content).map_err(failed)?,
         STREAM => manifest.stream = Some(postcard::from_bytes(content).map_err(failed)?),
+        GUEST_OS => {
+            manifest.machine.guest_os = Some(postcard::from_bytes(content).map_err(failed)?);
+        }
         // Written by a later release and not needed by this one.
         _ => {}
     }

@@ -66,6 +66,8 @@ const SETTINGS: &[Setting] = &[
     (&["--bandwidth-limit", "1 MiB"], r#"{"policy": {"bandwidth_limit": 1048576}}"#, &["policy.bandwidth_limit"]),
     (&["--checkpoints", "flat"], r#"{"policy": {"checkpoints": "flat"}}"#, &["policy.checkpoints"]),
     (&["--test-restore-every", "1h"], r#"{"policy": {"prove": {"every_ms": 3600000}}}"#, &["policy.prove"]),
+    (&["--test-restore-after-backup"], r#"{"policy": {"prove": {"after_backup": true}}}"#,
+        &["policy.prove.after_backup"]),
     (&["--test-restore-host", "beta"], r#"{"policy": {"prove": {"host": "beta"}}}"#, &["policy.prove.host"]),
     (&["--test-restore-folder", "/tests"], r#"{"policy": {"prove": {"folder": "/tests"}}}"#, &["policy.prove.folder"]),
     (&["--test-restore-check", "disks"], r#"{"policy": {"prove": {"how": "disks"}}}"#, &["policy.prove.how"]),

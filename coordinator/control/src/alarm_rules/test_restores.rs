@@ -74,6 +74,7 @@ mod tests {
         let (vm, point) = backed_up(&mut w, 1, "hv1");
         let proof = TestRestorePolicy {
             every_ms: HOUR,
+            after_backup: false,
             host: String::new(),
             folder: String::new(),
             boot: true,

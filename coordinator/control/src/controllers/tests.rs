@@ -58,8 +58,14 @@ fn a_group_with_test_restores_gets_one_for_a_vm_with_a_recovery_point() {
     backed_up(&mut leader.w, 1, "hv1");
     assert!(!leader.dispatch().contains(&Action::JudgeProtection));
     let (host, folder, since_ms) = Default::default();
-    let proof =
-        Some(TestRestorePolicy { every_ms: millis(HOUR), host, folder, boot: true, since_ms });
+    let proof = Some(TestRestorePolicy {
+        every_ms: millis(HOUR),
+        after_backup: false,
+        host,
+        folder,
+        boot: true,
+        since_ms,
+    });
     group(&mut leader, BackupPolicy { test_restore: proof, ..BackupPolicy::default() });
     leader.pass(2 * SECOND);
     leader.dispatch();

@@ -9,6 +9,7 @@ use outrider_state::facts::BackupKind;
 use outrider_state::groups::Group;
 use outrider_state::inventory::vms::Vm;
 use outrider_state::jobs::{Job, Work};
+use outrider_state::points::Point;
 use outrider_state::points::test_restores::{
     TestRestorePolicy, TestRestoreRecord, TestRestoreResult,
 };
@@ -52,8 +53,12 @@ impl TestCandidate<'_> {
         proven.unwrap_or_else(|| self.rule.since_ms.max(self.vm.first_seen_ms))
     }
 
-    fn is_due(&self, now_ms: u64) -> bool {
+    fn is_due(&self, state: &State, now_ms: u64) -> bool {
         let Some(last) = self.last else { return true };
+        let is_new = |point: &Point| point.id != last.point;
+        if self.rule.after_backup && state.latest(self.key).is_some_and(is_new) {
+            return true;
+        }
         let pause = match last.result {
             TestRestoreResult::Passed => self.rule.every_ms,
             TestRestoreResult::Failed(_) | TestRestoreResult::Cancelled(_) => {
@@ -114,7 +119,7 @@ pub fn due(
         return Vec::new();
     }
     let mut vms: Vec<TestCandidate<'_>> = candidates(state, overview)
-        .filter(|wanted| wanted.is_due(now_ms))
+        .filter(|wanted| wanted.is_due(state, now_ms))
         .filter(|wanted| running.iter().all(|job| job.vm != *wanted.key))
         .collect();
     vms.sort_by_key(|wanted| {
@@ -197,6 +202,7 @@ mod tests {
         let host = host.to_owned();
         TestRestorePolicy {
             every_ms: 30 * DAY,
+            after_backup: false,
             host,
             folder: String::new(),
             boot: true,
@@ -267,6 +273,21 @@ mod tests {
         let stuck = AttemptReport { data_safe: true, ..AttemptReport::default() };
         attempt(&mut w, job, stuck, None);
         assert_eq!(starts(&w, &all, 40 * DAY), [at(3, "hv3")]);
+    }
+
+    #[test]
+    fn each_new_point_is_tested_once_if_the_group_asks_for_that() {
+        for after_backup in [false, true] {
+            let (mut w, all) = (World::new(), live(&["hv1", "hv2", "hv3"]));
+            let vm = backed_up(&mut w, 1, "hv1");
+            group(&mut w, TestRestorePolicy { after_backup, ..rule("") });
+            tested(&mut w, &vm, DAY, "");
+            assert_eq!(starts(&w, &all, 2 * DAY), []);
+            let (job, epoch) = w.leased(&vm.0, "hv1");
+            w.commit(job, epoch);
+            w.finish(job, epoch, true, None);
+            assert_eq!(starts(&w, &all, 2 * DAY).len(), usize::from(after_backup));
+        }
     }
 
     #[test]

@@ -254,6 +254,7 @@ pub(crate) fn policy(policy: &BackupPolicy) -> rpc::Policy {
             host: rule.host.clone(),
             folder: rule.folder.clone(),
             disks_only: !rule.boot,
+            after_backup: Some(rule.after_backup),
         }),
         ..(&policy.options).into()
     }

@@ -25,6 +25,9 @@ const MAX_DOUBLINGS: u32 = 6;
 pub struct TestRestorePolicy {
     /// Longest time between two test restores of a VM, milliseconds.
     pub every_ms: u64,
+    /// Whether a new recovery point is tested at once.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub after_backup: bool,
     /// Host that the VMs are restored on. Empty: the host that each VM runs on.
     pub host: String,
     /// Folder on that host. Empty: the host chooses a volume.

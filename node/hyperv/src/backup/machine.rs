@@ -50,6 +50,10 @@ impl HyperV {
                 None => None,
             },
             hardware: hardware(&settings, &parts),
+            guest_os: match vm {
+                Some(vm) => self.guest_os(vm).await,
+                None => None,
+            },
         })
     }
 

@@ -119,6 +119,15 @@ impl HyperV {
         Ok(VmState { vm: seen, busy, operation, facts, volumes })
     }
 
+    /// Name and version. They only serve a warning, so a failure must not fail a backup.
+    pub(crate) async fn guest_os(&self, vm: VmGuid) -> Option<(String, String)> {
+        let (doing, guid) = ("read a guest's operating system", literal(&wql::guid(vm.0)));
+        let wql = format!("SELECT * FROM Msvm_KvpExchangeComponent WHERE SystemName={guid}");
+        let found = self.provider.query_optional(NS_VIRTUALIZATION, doing, &wql).await.ok()?;
+        let value = |name: &str| found.iter().flat_map(exchanged).find(|(key, _)| key == name);
+        Some((value("OSName")?.1, value("OSVersion")?.1))
+    }
+
     async fn guest(&self, vm: VmGuid, settings: &Object) -> Result<GuestFacts, HypervisorError> {
         let doing = "look at a VM's integration services";
         let guid = literal(&wql::guid(vm.0));

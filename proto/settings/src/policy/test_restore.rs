@@ -8,11 +8,16 @@ use utoipa::ToSchema;
 use super::choices::TestRestoreMode;
 use crate::value::{millis, set};
 
+/// Between the tests of a group that asks only for those after backups.
+const DEFAULT_INTERVAL_MS: u64 = 30 * 24 * 3_600_000;
+
 /// How often and where the VMs are restored as a test.
 #[derive(Debug, Clone, Serialize, ToSchema)]
 pub struct TestRestorePolicy {
     /// Longest time between two test restores of a VM.
     pub every_ms: u64,
+    /// Whether each new recovery point is tested, too.
+    pub after_backup: bool,
     /// Empty: the host that each VM runs on.
     pub host: String,
     /// Empty: the host chooses the volume.
@@ -23,8 +28,14 @@ pub struct TestRestorePolicy {
 
 impl From<&rpc::ProofRule> for TestRestorePolicy {
     fn from(rule: &rpc::ProofRule) -> Self {
-        let rpc::ProofRule { every_ms, host, folder, disks_only } = rule.clone();
-        Self { every_ms, host, folder, how: TestRestoreMode::from_disks_only(disks_only) }
+        let rpc::ProofRule { every_ms, host, folder, disks_only, .. } = rule.clone();
+        Self {
+            every_ms,
+            after_backup: rule.after_backup(),
+            host,
+            folder,
+            how: TestRestoreMode::from_disks_only(disks_only),
+        }
     }
 }
 
@@ -36,6 +47,11 @@ pub struct TestRestoreChanges {
     /// the check
     #[arg(long = "test-restore-every", alias = "prove-every", value_parser = millis, value_name = "TIME")]
     pub every_ms: Option<u64>,
+    /// Run a test restore after each backup. Without an interval, this also sets one of 30 days
+    #[arg(long = "test-restore-after-backup", value_name = "BOOL")]
+    #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub after_backup: Option<bool>,
     /// Host for the test restores; '' for the one that each VM runs on
     #[arg(long = "test-restore-host", alias = "prove-on", value_name = "HOST")]
     pub host: Option<String>,
@@ -48,8 +64,16 @@ pub struct TestRestoreChanges {
 }
 
 impl From<TestRestorePolicy> for TestRestoreChanges {
-    fn from(TestRestorePolicy { every_ms, host, folder, how }: TestRestorePolicy) -> Self {
-        Self { every_ms: Some(every_ms), host: Some(host), folder: Some(folder), how: Some(how) }
+    fn from(
+        TestRestorePolicy { every_ms, after_backup, host, folder, how }: TestRestorePolicy,
+    ) -> Self {
+        Self {
+            every_ms: Some(every_ms),
+            after_backup: Some(after_backup),
+            host: Some(host),
+            folder: Some(folder),
+            how: Some(how),
+        }
     }
 }
 
@@ -66,6 +90,10 @@ impl TestRestoreChanges {
         }
         let mut rule = rule.unwrap_or_default();
         set(&mut rule.every_ms, self.every_ms);
+        set(&mut rule.after_backup, self.after_backup.map(Some));
+        if self.after_backup == Some(true) && rule.every_ms == 0 {
+            rule.every_ms = DEFAULT_INTERVAL_MS;
+        }
         set(&mut rule.host, self.host);
         set(&mut rule.folder, self.folder);
         set(&mut rule.disks_only, self.how.map(|how| how == TestRestoreMode::Disks));

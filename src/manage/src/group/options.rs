@@ -57,7 +57,7 @@ impl GroupOptions {
         let has_details =
             changes.host.is_some() || changes.folder.is_some() || changes.how.is_some();
         let every_ms = changes.every_ms.or_else(|| Some(policy?.proof.as_ref()?.every_ms));
-        if has_details && every_ms.unwrap_or(0) == 0 {
+        if has_details && changes.after_backup != Some(true) && every_ms.unwrap_or(0) == 0 {
             return Err(CommandError::usage("the group makes no test restores").hint(
                 "Set how often with --test-restore-every, for example --test-restore-every 30d.",
             ));

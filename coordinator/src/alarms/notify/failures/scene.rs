@@ -50,8 +50,14 @@ impl Scene {
         w.now = 100 * DAY;
         w.apply(Change::RaiseLevel { level: LEVEL });
         let (host, folder) = Default::default();
-        let proof =
-            TestRestorePolicy { every_ms: 30 * DAY, host, folder, boot: true, since_ms: w.now };
+        let proof = TestRestorePolicy {
+            every_ms: 30 * DAY,
+            after_backup: false,
+            host,
+            folder,
+            boot: true,
+            since_ms: w.now,
+        };
         w.apply(Change::CreateGroup(Box::new(NewGroup {
             id: GroupId::random(),
             name: "daily".into(),

@@ -279,7 +279,8 @@ fn test_restore_rule(
     now: Option<&TestRestorePolicy>,
     now_ms: u64,
 ) -> Result<Option<TestRestorePolicy>, Status> {
-    let Some(rpc::ProofRule { every_ms, host, folder, disks_only }) = requested else {
+    let Some(rpc::ProofRule { every_ms, host, folder, disks_only, after_backup }) = requested
+    else {
         return Ok(now.cloned());
     };
     if every_ms == 0 {
@@ -292,7 +293,15 @@ fn test_restore_rule(
     }
     let folder = names::host_folder(folder)?;
     let since_ms = now.map_or(now_ms, |rule| rule.since_ms);
-    Ok(Some(TestRestorePolicy { every_ms, host, folder, boot: !disks_only, since_ms }))
+    let after_backup = after_backup.unwrap_or(now.is_some_and(|rule| rule.after_backup));
+    Ok(Some(TestRestorePolicy {
+        every_ms,
+        after_backup,
+        host,
+        folder,
+        boot: !disks_only,
+        since_ms,
+    }))
 }
 
 /// The requested policy, with defaults for omitted fields. `rule`: how the group's VMs are verified
