@@ -7,19 +7,18 @@ mod advice;
 mod conventions;
 #[cfg(test)]
 mod docs;
+mod examples;
 mod help;
-pub(crate) mod hyphens;
 mod shell;
+pub(crate) mod spellings;
 
 use clap::{Parser, Subcommand};
 
-use self::help::GroupedHelp;
 use outrider_terminal::CommandResult;
 
-/// Protects virtual machines of Hyper-V failover clusters and follows them wherever they move.
+/// Backs up and restores VMs of Hyper-V and libvirt, machines and databases.
 #[derive(Debug, Parser)]
 #[command(name = "outrider", version = env!("OUTRIDER_VERSION"), propagate_version = true, arg_required_else_help = true)]
-#[command(after_help = crate::report::help(), commands_by_task())]
 pub(crate) struct Cli {
     #[command(subcommand)]
     command: Command,

@@ -18,7 +18,7 @@ fn main() -> ExitCode {
     keep_freed_memory();
     outrider_terminal::set_classifier(report::classify);
     let line = outrider_cli_manage::connect::shared_last(std::env::args_os());
-    let cli = match cli::hyphens::parse(&line) {
+    let cli = match cli::spellings::parse(&line) {
         Ok(cli) => cli,
         // A mistake in a `restore_command` must not look like the end of the log.
         Err(error)

@@ -275,7 +275,7 @@ async fn steps(
                 let committed = commit::run(attempt, &open, captured).await?;
                 // No file of the checkpoint may be open when it is converted.
                 context.sources.close().await;
-                context.phase("handing over the base");
+                context.phase("saving the reference point");
                 let handed = handover::after_commit(
                     context,
                     vm,

@@ -113,7 +113,7 @@ codes! {
     NOT_BOOTED = "OUT-N-0025", Refused, "The VM was restored and started, and was not seen to boot in time.", "Check the console output and the screen that the job reports; the restored VM exists and is left as it is.";
     FILES_NOT_RESTORED = "OUT-N-0026", Refused, "Files could not be restored into a VM or onto a host.", "`outrider job show JOB` has the reasons. Correct them and restore those files again, or restore them to your own machine.";
     FILE_FAILED = "OUT-N-0027", Refused, "The host could not read or write a file of the job.", "Check that the folder named is reachable, has free space, and may be written by the agent's account. On a file server, that is the host's computer account.";
-    HOOK_FAILED = "OUT-N-0032", Retry, "The group's pre-backup hook failed.", "Look at the hook's output in the job (`outrider job show JOB`); repair it on the host, or let backups continue without it (`--before-must-succeed=false`).";
+    HOOK_FAILED = "OUT-N-0032", Retry, "The group's pre-backup hook failed.", "Look at the hook's output in the job (`outrider job show JOB`); repair it on the host, or let backups continue without it (`--pre-hook-must-succeed=false`).";
     STREAM_FAILED = "OUT-N-0033", Refused, "A stream was not stored: its command failed, or its data was incomplete or invalid.", "Correct what the error names, and back the stream up again.";
     WAL_GAP = "OUT-C-0163", Broken, "A file is missing in the middle of a WAL archive.", "Recover to a time before that file or from a later base backup, or read the archive from an off-site copy.";
     SECOND_OPERATOR = "OUT-C-0121", Refused, "A second operator has to agree to this deletion.", "Ask another operator to run the same command under their own name within seven days.";

@@ -1,22 +1,30 @@
 //! `docs/reference/cli.md`, generated from the definition of the command line. After a change to the
 //! commands, run `OUTRIDER_DOCS=write cargo test -p outrider`.
 
+use std::collections::BTreeMap;
+
 use clap::{Args, CommandFactory};
 use outrider_cli_manage::connect::Connection;
 use outrider_terminal::Exit;
 
 fn page() -> String {
     let mut page = String::from(
-        "# Command line\n\nGenerated from `src`; a test fails when it is out of date.\n\n\
-         Standard output is data, \
-         standard error is talk. Names are any Unicode.\n\n## Exit codes\n\n| code | meaning |\n| --- | --- |\n",
+        "# Command line\n\nGenerated from `src`. Results go to standard output, and messages to \
+         standard error.\n\n\
+         - `-h` shows examples and the common options, and `--help` all options.\n\
+         - `create` and `add` are synonyms. `remove` takes something out of the configuration, and \
+         `delete` deletes recovery points.\n\
+         - An argument can also be given as an option: `vm show --vm web`. Where a command needs a \
+         VM and has no other argument, `--vm` can be left out: `restore web`.\n\
+         - `--vm` names any workload: a VM, machine, stream or database.\n\n\
+         ## Exit codes\n\n| code | meaning |\n| --- | --- |\n",
     );
     for (code, meaning) in Exit::MEANINGS {
         page.push_str(&format!("| {code} | {meaning} |\n"));
     }
     page.push_str(
-        "\n## Shared options\n\nEvery command has `--help`, and `--json`, which prints one JSON object instead of tables. Commands \
-         that ask the fabric also have these:\n\n```text\n",
+        "\n## Shared options\n\nEvery command has `--help`, `--version`, and `--json`, which \
+         prints one JSON object. Commands that ask the fabric also have these:\n\n```text\n",
     );
     let shared = Connection::augment_args(clap::Command::new("outrider")).disable_help_flag(true);
     let shared = shared.help_template("{options}").term_width(100).render_help().to_string();
@@ -27,30 +35,46 @@ fn page() -> String {
     );
     let mut root = super::Cli::command().term_width(100);
     root.build();
-    describe(&root, &mut page);
+    describe(&root, &mut BTreeMap::new(), &mut page);
     page
 }
 
 fn trimmed(help: &str) -> String {
-    let lines: Vec<_> = help.lines().map(str::trim_end).collect();
+    let lines: Vec<_> = help.lines().map(str::trim_end).filter(|it| !it.is_empty()).collect();
     lines.join("\n").trim_end().to_owned()
 }
 
-fn describe(command: &clap::Command, page: &mut String) {
-    let name = command.get_bin_name().unwrap_or("outrider").to_owned();
-    if name.ends_with(" help") {
-        return;
-    }
-    let is_root = name == "outrider";
-    let shown = command.clone().disable_help_subcommand(true).mut_args(|arg| {
+/// `described`: for each option with its text, the command whose section has it.
+fn describe(command: &clap::Command, described: &mut BTreeMap<String, String>, page: &mut String) {
+    let name = command.get_bin_name().unwrap_or("outrider");
+    let path = name.trim_start_matches("outrider ");
+    let mut repeated = BTreeMap::<String, Vec<String>>::new();
+    let shown = command.clone().mut_args(|arg| {
         // Global options are those of `Connection`, and `--json`.
-        let shared = arg.is_global_set() || matches!(arg.get_id().as_str(), "help" | "version");
-        if shared && !is_root { arg.hide(true) } else { arg }
+        let is_shared = arg.is_global_set() || matches!(arg.get_id().as_str(), "help" | "version");
+        if is_shared || arg.is_hide_set() {
+            return arg.hide(true);
+        }
+        let key = format!("{arg} {:?} {:?}", arg.get_help(), arg.get_default_values());
+        // The options of benchmarks are only named.
+        let source = if path.starts_with("bench ") { "--help" } else { path };
+        let first = described.entry(key).or_insert_with(|| source.to_owned());
+        let is_repeated = first != path;
+        if let Some(long) = arg.get_long().filter(|_| is_repeated) {
+            repeated.entry(first.clone()).or_default().push(format!("`--{long}`"));
+        }
+        arg.hide_short_help(is_repeated)
     });
-    let help = trimmed(&shown.clone().render_help().to_string());
+    let help = shown.help_template("{about}\n{usage}\n{positionals}\n{options}").render_help();
+    let help = trimmed(&help.to_string()).replace(" [OPTIONS]", "");
+    let help = help.replace(&format!("\n{name}\n"), "\n");
+    let help = help.trim_end_matches(&format!("\n{name}"));
     page.push_str(&format!("\n## {name}\n\n```text\n{help}\n```\n"));
-    for sub in command.get_subcommands() {
-        describe(sub, page);
+    for (first, options) in repeated {
+        page.push_str(&format!("\nSee `{first}`: {}.\n", options.join(", ")));
+    }
+    for sub in command.get_subcommands().filter(|it| !it.is_hide_set() && it.get_name() != "help") {
+        describe(sub, described, page);
     }
 }
 

@@ -36,7 +36,7 @@ pub(super) fn completions(options: &Completions) -> CommandResult {
 
 /// Writes the man pages.
 pub(super) fn manual(options: &Manual) -> CommandResult {
-    let write = |dir: &Path| clap_mangen::generate_to(Cli::command(), dir);
+    let write = |dir: &Path| clap_mangen::generate_to(super::help::command(), dir);
     write(&options.dir).map_err(|error| {
         CommandError::from(error).during(format!("cannot write to {}", options.dir.display()))
     })?;

@@ -171,7 +171,7 @@ impl InstallError {
                 "Resolve what is listed, or give more time with --timeout. --force removes the agent and leaves the rest behind."
             }
             Self::NotForgotten(_) => {
-                "Run the same command again, or `outrider host forget` as an operator."
+                "Run the same command again, or `outrider host remove` as an operator."
             }
             Self::TaskRefused(_) => "Use an elevated prompt, or add --own-account.",
             Self::NoTaskReport => "Run it again with --own-account.",

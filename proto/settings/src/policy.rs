@@ -107,7 +107,9 @@ macro_rules! backup_options {
             )*
             $($(#[doc = $doc])* #[arg $flag] pub $value: Option<$type>,)*
             /// Fail the backup if the pre-backup hook fails (default: warn)
-            #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOL")]
+            #[arg(long = "pre-hook-must-succeed", alias = "before-must-succeed")]
+            #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+            #[arg(value_name = "BOOL")]
             pub before_must_succeed: Option<bool>,
             /// Raise no alarm for VMs whose recovery points lack a disk or restore as disks only; they still do not count as protected
             #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOL")]
@@ -241,10 +243,10 @@ backup_options! {
         #[arg(long, value_parser = bytes, value_name = "SIZE")]
         checkpoint_space: u64,
         /// Pre-backup hook: the name of a command that the host's own configuration defines under `commands`; '' for none
-        #[arg(long = "before", value_name = "NAME")]
+        #[arg(long = "pre-hook", alias = "before", value_name = "NAME")]
         before_command: String,
         /// Post-backup hook, run on the host whether the backup succeeded or not; '' for none
-        #[arg(long = "after", value_name = "NAME")]
+        #[arg(long = "post-hook", alias = "after", value_name = "NAME")]
         after_command: String,
     }
 }

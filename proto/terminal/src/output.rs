@@ -151,9 +151,19 @@ pub fn ago(unix_ms: u64) -> String {
     }
 }
 
-/// Formats a duration, such as "1.2 s".
+/// Formats a duration, such as "1.2 s" or "3 h 20 min".
 pub fn millis(ms: u64) -> String {
-    if ms < 1000 { format!("{ms} ms") } else { format!("{:.1} s", ms as f64 / 1000.0) }
+    let two = |n: u64, base: u64, large: &str, small: &str| match n % base {
+        0 => format!("{} {large}", n / base),
+        rest => format!("{} {large} {rest} {small}", n / base),
+    };
+    match ms / 1000 {
+        0 => format!("{ms} ms"),
+        1..120 => format!("{:.1} s", ms as f64 / 1000.0),
+        seconds @ 120..3600 => two(seconds, 60, "min", "s"),
+        seconds @ 3600..86_400 => two(seconds / 60, 60, "h", "min"),
+        seconds => two(seconds / 3600, 24, "d", "h"),
+    }
 }
 
 /// The text, or `-` if it is empty.
@@ -186,6 +196,12 @@ mod tests {
         assert_eq!(bytes(3 << 40), "3.0 TiB");
         assert_eq!(ratio(10, 4), "2.5 : 1");
         assert_eq!(ratio(10, 0), "-");
+    }
+
+    #[test]
+    fn a_duration_has_at_most_two_units() {
+        let shown = [999, 1_200, 125_000, 7_200_000, 2_145_602_500].map(millis);
+        assert_eq!(shown, ["999 ms", "1.2 s", "2 min 5 s", "2 h", "24 d 20 h"]);
     }
 
     #[test]

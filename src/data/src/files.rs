@@ -15,7 +15,8 @@ use outrider_terminal::CommandResult;
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
     /// List the volumes of a VM, or a directory on one of them
-    Ls(list::Args),
+    #[command(alias = "ls")]
+    List(list::Args),
     /// Find files and directories by name on all volumes
     Find(search::Args),
     /// Show in which recovery points of a VM a file differs
@@ -28,7 +29,7 @@ pub(crate) enum Command {
 
 pub(super) async fn run(command: Command, json: bool) -> CommandResult {
     match command {
-        Command::Ls(args) => Box::pin(list::run(args, json)).await,
+        Command::List(args) => Box::pin(list::run(args, json)).await,
         Command::Find(args) => Box::pin(search::run(args, json)).await,
         Command::Versions(args) => Box::pin(versions::run(args, json)).await,
         Command::Get(args) => Box::pin(get::run(args, json)).await,

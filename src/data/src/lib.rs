@@ -16,7 +16,7 @@ pub mod postgres;
 pub mod recover;
 pub mod restore;
 mod settings;
-mod stream;
+mod tape;
 mod verify;
 pub mod verify_storage;
 mod warnings;
@@ -50,9 +50,9 @@ pub enum Command {
     Instant(instant::Command),
     /// Write the disks of a point as VHDX, VHD, raw, qcow2 or VMDK
     Export(export::Args),
-    /// Write and read off-site copies as a stream, for tape
-    #[command(subcommand)]
-    Stream(stream::Command),
+    /// Write and read off-site copies as one archive, for tape
+    #[command(subcommand, alias = "stream")]
+    Tape(tape::Command),
     /// Verify that recovery points can be restored
     #[command(subcommand)]
     Verify(verify::Command),
@@ -81,7 +81,7 @@ async fn run(command: Command, json: bool) -> CommandResult {
         Command::Restore(args) => restore::run(args, json).await,
         Command::Instant(command) => instant::run(command, json).await,
         Command::Export(args) => export::run(args, json).await,
-        Command::Stream(command) => Box::pin(stream::run(command, json)).await,
+        Command::Tape(command) => Box::pin(tape::run(command, json)).await,
         Command::Verify(command) => Box::pin(verify::run(command, json)).await,
         Command::Files(command) => files::run(command, json).await,
         Command::Disk(command) => disk::run(command, json).await,

@@ -19,7 +19,7 @@ pub(super) struct AuditArgs {
     #[arg(long, default_value_t = 50, value_parser = clap::value_parser!(u64).range(1..=1000))]
     limit: u64,
     /// Show entries before this number
-    #[arg(long, value_name = "NUMBER")]
+    #[arg(long = "before-entry", alias = "before", value_name = "NUMBER")]
     before: Option<u64>,
     /// Print all entries as CSV, oldest first, each with the hash that chains it to the one before
     #[arg(long, conflicts_with_all = ["limit", "before"])]

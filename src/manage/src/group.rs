@@ -59,6 +59,8 @@ pub(super) enum Command {
         like_group: Option<String>,
         #[command(flatten)]
         options: Box<GroupOptions>,
+        #[command(flatten)]
+        keep: retention::KeepArgs,
         /// Show the members and runs that this would give, and change nothing
         #[arg(long)]
         dry_run: bool,
@@ -110,8 +112,9 @@ pub(super) enum Command {
         #[command(flatten)]
         connection: Connection,
     },
-    /// Delete a protection group
-    Delete {
+    /// Remove a protection group
+    #[command(alias = "delete")]
+    Remove {
         /// Its name or id
         group: String,
         /// Keep the recovery points of its VMs
@@ -193,11 +196,17 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
             only_for,
             like_group,
             mut options,
+            keep,
             dry_run,
             connection,
         } => {
             let operator = connection.open()?;
             let known = known(&operator, &group).await?;
+            if keep.is_given() && (only_for.is_some() || like_group.is_some()) {
+                return Err(CommandError::usage("retention is set for the whole group")
+                    .hint("Change it in a command of its own, or give the VM its own group."));
+            }
+            let rule = keep.change_of(&operator, &known.group_id).await?;
             let mut policy = known.policy.clone();
             if let Some(vm) = &only_for {
                 options.check_for_one_vm()?;
@@ -223,10 +232,24 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
             let request =
                 rpc::ChangeGroupRequest { group, changes: Some(changes), ..Default::default() };
             if dry_run {
-                return preview(&operator, request, PREVIEW_DAYS, None, json).await;
+                let code = preview(&operator, request, PREVIEW_DAYS, rule, json).await?;
+                if rule.is_some() && !json {
+                    retention::count_expiring(&operator, known.group_id, rule).await?;
+                }
+                return Ok(code);
             }
-            let reply = apply(&operator, request, json).await?;
+            let mut reply = apply(&operator, request, json).await?;
+            if rule.is_some() {
+                let request = rpc::SetRetentionRequest { group: known.group_id, rule };
+                let set = operator.set_retention(request).await.map_err(|error| {
+                    CommandError::from(error).during("all but the retention policy is changed")
+                })?;
+                (reply.unchanged, reply.retention) = (false, set.effect);
+            }
             changed(&reply, json);
+            if rule.is_some() && !json {
+                eprintln!("it keeps {}", retention::describe(rule));
+            }
             if !json && reply.unchanged {
                 eprintln!("unchanged; the group has these settings already");
             } else if !json {
@@ -256,7 +279,7 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
         Command::Retention(command) => return retention::run(command, json).await,
         Command::Pause { group, connection } => pause(&connection, group, true, json).await?,
         Command::Resume { group, connection } => pause(&connection, group, false, json).await?,
-        Command::Delete { group, keep_points, delete_points, dry_run, connection } => {
+        Command::Remove { group, keep_points, delete_points, dry_run, connection } => {
             let operator = connection.open()?;
             let request = |preview| rpc::ChangeGroupRequest {
                 group: group.clone(),

@@ -1,5 +1,7 @@
 //! `outrider host`
 
+mod distrust;
+
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -22,7 +24,13 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Debug, Subcommand)]
 pub(super) enum Command {
     /// List hosts with an agent
-    List(Connection),
+    List {
+        /// Only guests: the agents in VMs and on servers
+        #[arg(long)]
+        guests: bool,
+        #[command(flatten)]
+        connection: Connection,
+    },
     /// Show a host and its VMs
     Show {
         /// Its name
@@ -36,7 +44,7 @@ pub(super) enum Command {
     /// Limit a host's concurrent jobs, and its bandwidth to the storage nodes. A bandwidth limit also applies to running jobs;
     /// a lower one in the host's node.toml still holds
     Limit(Limit),
-    /// Say which VM a guest runs in, so that the backups of both are judged together
+    /// Link a guest to the VM that it runs in, so that the backups of both are judged together
     Link {
         /// The guest
         host: String,
@@ -49,7 +57,11 @@ pub(super) enum Command {
     /// Drain a host: schedule no new jobs and remove Outrider's checkpoints
     Retire(Retire),
     /// Remove a host that has left: frees its name, revokes its certificate
-    Forget(Forget),
+    #[command(alias = "forget")]
+    Remove(Forget),
+    /// Remove a compromised host, and replace the encryption keys. Marks the recovery points that
+    /// it could have forged
+    Distrust(distrust::Args),
 }
 
 #[derive(Debug, Args)]
@@ -113,18 +125,20 @@ struct HostOutput {
 
 pub(super) async fn run(command: Command, json: bool) -> CommandResult {
     match command {
-        Command::List(connection) => list(&connection, json).await,
+        Command::List { guests, connection } => list(guests, &connection, json).await,
         Command::Show { host, connection } => show_host(&host, &connection, json).await,
         Command::Orphans(args) => orphans(args, json).await,
         Command::Limit(args) => limit(args, json).await,
         Command::Link { host, vm, connection } => link(host, vm, &connection, json).await,
         Command::Retire(args) => retire(args, json).await,
-        Command::Forget(args) => forget(args, json).await,
+        Command::Distrust(args) => distrust::run(args, json).await,
+        Command::Remove(args) => forget(args, json).await,
     }
 }
 
-async fn list(connection: &Connection, json: bool) -> CommandResult {
-    let hosts = connection.open()?.hosts().await?;
+async fn list(only_guests: bool, connection: &Connection, json: bool) -> CommandResult {
+    let mut hosts = connection.open()?.hosts().await?;
+    hosts.retain(|host| !only_guests || outrider_proto::source::is_guest(&host.name));
     if json {
         output::result(true, &HostList { hosts: outrider_api::list(&hosts) });
         return Ok(ExitCode::SUCCESS);

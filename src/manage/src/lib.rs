@@ -32,10 +32,10 @@ pub enum Command {
     /// Active alarms: list, show and acknowledge them
     #[command(subcommand)]
     Alarm(alarm::Command),
-    /// Hypervisor hosts
+    /// Hosts with an agent: hypervisors, servers and guests
     #[command(subcommand)]
     Host(host::Command),
-    /// Virtual machines
+    /// Workloads: VMs, machines, streams and databases
     #[command(subcommand)]
     Vm(vm::Command),
     /// Protection groups: which VMs, when, and how long to keep

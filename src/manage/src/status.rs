@@ -109,7 +109,9 @@ fn show(s: &rpc::StatusReply, alarms: &[rpc::Alarm]) {
     };
     println!("fabric      {}", s.fabric);
     println!(
-        "hosts       {} up, {} down\nvms         {} seen, {}\njobs        {} running{}\npoints      {}{}\nduties      {} open",
+        "hosts       {} up, {} down\n\
+         vms         {} seen, {}\njobs        {} running{}\n\
+         points      {}{}\ncleanups    {} open",
         s.hosts_up,
         s.hosts_down,
         s.vms,
@@ -123,7 +125,11 @@ fn show(s: &rpc::StatusReply, alarms: &[rpc::Alarm]) {
     s.recovery.iter().filter(|totals| totals.vms > 0).for_each(recovery);
     s.zones.iter().filter(|_| s.zones.len() > 1).for_each(zone_loss);
     if let Some(copy) = &s.state_copy {
-        println!("state copy  {}, on {} storage nodes", output::time(copy.unix_ms), copy.nodes);
+        println!(
+            "state       backed up {}, on {} storage nodes",
+            output::time(copy.unix_ms),
+            copy.nodes
+        );
     }
     if let Some(l) = s.layout.as_ref().filter(|l| l.epoch > 0) {
         println!(
@@ -199,7 +205,7 @@ fn recovery(totals: &rpc::RecoverySummary) {
         ("restored", totals.restore, oldest),
     ] {
         let fact = fact.unwrap_or_default();
-        let mut parts = vec![format!("{} of {} VMs", fact.vms, totals.vms)];
+        let mut parts = vec![format!("{} of {} workloads", fact.vms, totals.vms)];
         parts.extend((fact.vms > 0).then(|| worst(fact.earliest_unix_ms)));
         parts.extend((fact.missed > 0).then(|| format!("objective missed by {}", fact.missed)));
         println!("{label:<12}{}", parts.join(", "));

@@ -11,6 +11,7 @@ use outrider_api::inventory::{ForgottenVm, InheritedHistory, StartedVm, Vm, VmAn
 use outrider_api::text;
 use outrider_proto::rpc;
 use outrider_proto::shell::quote;
+use outrider_proto::workload::WorkloadKind;
 use outrider_terminal::{CommandError, CommandResult, output};
 use serde::Serialize;
 
@@ -24,11 +25,14 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Command {
-    /// List virtual machines
+    /// List VMs, machines, streams and databases
     List {
         /// Only VMs of this name
         #[arg(long)]
         name: Option<String>,
+        /// Only workloads of this kind
+        #[arg(long, value_parser = WorkloadKind::ALL.map(WorkloadKind::as_str))]
+        kind: Option<String>,
         #[command(flatten)]
         connection: Connection,
     },
@@ -131,7 +135,7 @@ struct VmListOutput {
 
 pub(super) async fn run(command: Command, json: bool) -> CommandResult {
     match command {
-        Command::List { name, connection } => list(name, &connection, json).await,
+        Command::List { name, kind, connection } => list(name, kind, &connection, json).await,
         Command::Show { vm, connection } => show_vm(&vm, &connection, json).await,
         Command::Disks { vm, connection } => disks::list(&vm, &connection, json).await,
         Command::ExcludeDisk(args) => disks::set(args, false, json).await,
@@ -212,18 +216,24 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
 
 async fn show_vm(name: &str, connection: &Connection, json: bool) -> CommandResult {
     let vm = show::one("vm", name, connection.open()?.vms(name).await?)?;
-    let fields = HEADERS.into_iter().zip(row(&vm)).filter(|(name, _)| *name != "note").chain([
-        ("actions", vm.actions.join(", ").replace('_', " ")),
-        ("cluster role", vm.cluster_group.clone()),
-        ("instances", if vm.instances.len() > 1 { vm.instances.join(", ") } else { String::new() }),
-        ("standby on", vm.standby_host.clone()),
-        ("guests", vm.guests.join(", ")),
-        ("paused by", vm.paused_by.clone()),
-        ("labels", vm.notes.clone()),
-        ("guardian keys", vm.guardian_keys.clone()),
-        ("note", note(&vm)),
-        ("next", vm.condition_next.clone()),
-    ]);
+    let fields =
+        HEADERS.into_iter().zip(row(&vm, output::time)).filter(|(name, _)| *name != "note").chain(
+            [
+                ("actions", vm.actions.join(", ").replace('_', " ")),
+                ("cluster role", vm.cluster_group.clone()),
+                (
+                    "instances",
+                    if vm.instances.len() > 1 { vm.instances.join(", ") } else { String::new() },
+                ),
+                ("standby on", vm.standby_host.clone()),
+                ("guests", vm.guests.join(", ")),
+                ("paused by", vm.paused_by.clone()),
+                ("labels", vm.notes.clone()),
+                ("guardian keys", vm.guardian_keys.clone()),
+                ("note", note(&vm)),
+                ("next", vm.condition_next.clone()),
+            ],
+        );
     show::print(json, ("vm", Vm::from(&vm)), fields);
     if !json && vm.workload_kind().profile().has_disks {
         println!();
@@ -277,25 +287,33 @@ async fn release(name: &str, connection: &Connection, json: bool) -> CommandResu
     Ok(ExitCode::SUCCESS)
 }
 
-async fn list(name: Option<String>, connection: &Connection, json: bool) -> CommandResult {
-    let vms = connection.open()?.vms(&name.unwrap_or_default()).await?;
+async fn list(
+    name: Option<String>,
+    kind: Option<String>,
+    connection: &Connection,
+    json: bool,
+) -> CommandResult {
+    let mut vms = connection.open()?.vms(&name.unwrap_or_default()).await?;
+    vms.retain(|vm| kind.as_ref().is_none_or(|kind| kind == vm.workload_kind().as_str()));
     if json {
         output::result(true, &VmListOutput { vms: outrider_api::list(&vms) });
         return Ok(ExitCode::SUCCESS);
     }
-    let rows = vms.iter().map(row);
+    let rows = vms.iter().map(|vm| row(vm, age));
     println!("{}", output::right(output::table(HEADERS, rows.collect()), &[5, 7]));
     Ok(ExitCode::SUCCESS)
 }
 
-/// How long ago the VM passed a test restore, or that the last one failed.
+/// How long ago a restore or a test restore passed, or that the last test failed.
 fn proof(v: &rpc::Vm) -> String {
     match &v.proof {
         Some(proof) if proof.result == "failed" => {
             format!("FAILED {}", output::ago(proof.ended_unix_ms))
         }
-        Some(proof) if proof.proven_unix_ms > 0 => output::ago(proof.proven_unix_ms),
-        _ => "-".to_owned(),
+        proof => {
+            let restored = v.recovery.as_ref().map(|it| it.restored_unix_ms);
+            age(restored.max(proof.as_ref().map(|it| it.proven_unix_ms)).unwrap_or(0))
+        }
     }
 }
 
@@ -336,7 +354,11 @@ const HEADERS: [&str; 15] = [
     "id",
 ];
 
-fn row(v: &rpc::Vm) -> [String; 15] {
+fn age(unix_ms: u64) -> String {
+    if unix_ms == 0 { "-".to_owned() } else { output::ago(unix_ms) }
+}
+
+fn row(v: &rpc::Vm, past: fn(u64) -> String) -> [String; 15] {
     let recovery = v.recovery.clone().unwrap_or_default();
     let (profile, size) = (v.workload_kind().profile(), Vm::from(v).size_bytes);
     [
@@ -348,11 +370,11 @@ fn row(v: &rpc::Vm) -> [String; 15] {
         output::bytes(size),
         output::or_dash(&v.group_name),
         v.points.to_string(),
-        output::time(v.last_point_unix_ms),
-        output::time(recovery.copy_unix_ms),
+        past(v.last_point_unix_ms),
+        past(recovery.copy_unix_ms),
         output::time(recovery.immutable_until_unix_ms),
         proof(v),
-        if v.compared_unix_ms == 0 { "-".to_owned() } else { output::ago(v.compared_unix_ms) },
+        age(v.compared_unix_ms),
         output::summary(&note(v)),
         text::vm_key(v.key.as_ref()),
     ]

@@ -1,6 +1,5 @@
 //! `outrider storage`: storage nodes and their data.
 
-mod distrust;
 mod fsck;
 mod gc;
 mod inspect;
@@ -44,8 +43,8 @@ pub(crate) enum StorageCommand {
     Remove(layout::Remove),
     /// Replace a storage node, running or not, with a new one
     Replace(layout::Replace),
-    /// Let a storage node continue with an empty data folder, because its disk was replaced or is lost. If the disk is
-    /// only not mounted, mount it instead
+    /// Let a storage node continue with an empty data folder, after its disk was lost.
+    /// If the disk is only not mounted, mount it instead
     AcceptEmpty {
         /// The storage node
         node: String,
@@ -54,25 +53,24 @@ pub(crate) enum StorageCommand {
     },
     /// Set a storage node's capacity, overriding its configuration
     SetCapacity(layout::SetCapacity),
-    /// Set a storage node's zone (failure domain), overriding its configuration; replicas go to different zones where possible
+    /// Set a storage node's zone (failure domain), overriding its configuration. Replicas
+    /// go to different zones where possible
     SetZone(layout::SetZone),
     /// Fit the layout to a numbered set of storage nodes; the Helm chart runs this
     #[command(subcommand)]
     Scale(scale::Scale),
-    /// Remove a compromised host, replace the encryption keys, and mark the recovery points that it could have forged
-    Distrust(distrust::Args),
     /// Garbage collection: reclaim the space of removed recovery points
     #[command(subcommand)]
     Gc(gc::Gc),
     /// Scrub all data now, or that of one recovery point, and repair damaged replicas. Exits with 1 when something is
     /// lost, or not all storage nodes took part
     Verify(verify::Verify),
-    /// Where the space goes, by protection group; when storage will be full, and what new VMs will need
+    /// Show the space of each group, when storage will be full, and what new VMs need
     Stats(stats::Args),
     /// Check the files of a stopped storage node, without a fabric. Exits with 1 when records are damaged
     Fsck(fsck::Fsck),
-    /// Whether this machine reaches the storage nodes over UDP, how fast, and how large packets may be. Exits with 1 when one
-    /// cannot be reached
+    /// Measure this machine's UDP path to the storage nodes: speed and packet size.
+    /// Exits with 1 when one cannot be reached
     Probe(Connection),
     /// Diagnose problems of this machine's storage node; changes nothing. Exits with 1 if one would stop it
     Doctor(Doctor),
@@ -95,7 +93,6 @@ pub(super) async fn run(command: StorageCommand, json: bool) -> CommandResult {
         StorageCommand::SetCapacity(args) => layout::set_capacity(args, json).await,
         StorageCommand::SetZone(args) => layout::set_zone(args, json).await,
         StorageCommand::Scale(command) => scale::run(command, json).await,
-        StorageCommand::Distrust(args) => distrust::run(args, json).await,
         StorageCommand::Gc(command) => gc::run(command, json).await,
         StorageCommand::Verify(args) => verify::run(args, json).await,
         StorageCommand::Stats(args) => stats::run(&args, json).await,

@@ -247,7 +247,7 @@ async fn a_host_that_is_removed_clean_leaves_nothing_and_its_name_is_free() {
     assert_eq!(json["clean"], false, "{json}");
     let left = json["left"].to_string();
     assert!(
-        left.contains("1 reference point(s) of VM") && left.contains("host forget gamma"),
+        left.contains("1 reference point(s) of VM") && left.contains("host remove gamma"),
         "{left}"
     );
     assert_eq!(files(&root), Vec::<PathBuf>::new());

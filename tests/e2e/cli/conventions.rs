@@ -26,7 +26,12 @@ async fn dry_runs_change_nothing_and_a_vm_stands_for_its_newest_point() {
     assert!(retention.to_string().contains(r#""last":7"#), "{retention}");
     assert!(ok("group edit gold --every 4h --dry-run").contains("every 4h"));
     ok("group retention set gold --keep-last 1 --dry-run");
+    ok("group edit gold --keep-last 1 --dry-run");
+    assert_eq!(run("group edit gold --every 4h --keep-last 0").code, Some(2));
     assert_eq!((ok("group show gold"), policy()), (group, retention));
+    assert_eq!(run("group edit gold --keep-daily 3 --json").json()["changed"], true);
+    let edited = policy().to_string();
+    assert!(edited.contains(r#""last":7"#) && edited.contains(r#""daily":3"#), "{edited}");
 
     let to = fabric.dir().join("exported").display().to_string();
     assert!(run(&format!("export --vm web --to {to}")).stderr.contains("no recovery point yet"));

@@ -86,7 +86,7 @@ fn a_chain_of_either_format_is_made_mapped_and_exported() {
         assert_eq!(compare::first_difference(&chain, &raw).expect("read"), None);
 
         let (code, said) = refused(dir.path(), &["export", &child, "out.raw"]);
-        assert!(code == 3 && said.contains("--force"), "{code}: {said}");
+        assert!(code == 3 && said.contains("--overwrite"), "{code}: {said}");
         json(dir.path(), &["export", &base, "out.raw", "--force"]);
         let (code, said) = refused(dir.path(), &["export", &child, &base, "--force"]);
         assert!(code == 3 && said.contains("a file of the disk itself"), "{code}: {said}");

@@ -90,7 +90,7 @@ pub fn alarms(
                 format!("host/{name}"),
                 format!("host {name} is down"),
                 format!(
-                    "start it; if it is gone for good, run `outrider host forget {} --force`",
+                    "start it; if it is gone for good, run `outrider host remove {} --force`",
                     quote(name)
                 ),
             ));

@@ -94,7 +94,7 @@ fn integrity(
                 "those whose data the fabric or a target of the same storage node still has are \
                  repaired; `outrider target points {quoted}` lists the others: bring each back \
                  from another target with `outrider target retrieve` and run `outrider target \
-                 maintain {quoted}`, or give it up with `outrider target delete`{place}"
+                 maintain {quoted}`, or give it up with `outrider target delete-points`{place}"
             ),
         ));
     }

@@ -186,7 +186,7 @@ fn obstacle(
     let standby = &state.standbys.vms[key];
     let unusable = |name: &String| {
         match state.hosts.get(name)?.supports(HostFeature::Standbys) {
-        true => (!live.attached.contains_key(name)).then(|| format!("the agent on host {name} is not connected; start it, or run `outrider host forget` if the host is lost")),
+        true => (!live.attached.contains_key(name)).then(|| format!("the agent on host {name} is not connected; start it, or run `outrider host remove` if the host is lost")),
         false => Some(format!("the agent on host {name} is too old; upgrade it")),
     }
     };

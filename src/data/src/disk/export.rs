@@ -22,7 +22,7 @@ pub(crate) struct Args {
     #[arg(value_name = "OUT.raw")]
     out: PathBuf,
     /// Replace the file if it exists
-    #[arg(long)]
+    #[arg(long = "overwrite", alias = "force")]
     force: bool,
 }
 
@@ -96,7 +96,7 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Refuses a target that exists. Even with `--force` it refuses a folder, and a file that belongs
+/// Refuses a target that exists. It always refuses a folder, and a file that belongs
 /// to the disk itself.
 fn check_target(
     opened: &DiskFile,
@@ -131,7 +131,7 @@ fn check_target(
     }
     if !force {
         return Err(CommandError::refused(format!("{} exists", out.display()))
-            .hint("Name another file, or add --force to replace it."));
+            .hint("Name another file, or add --overwrite to replace it."));
     }
     Ok(())
 }

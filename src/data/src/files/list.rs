@@ -1,4 +1,4 @@
-//! `outrider files ls`
+//! `outrider files list`
 
 use std::ffi::{OsStr, OsString};
 use std::process::ExitCode;

@@ -20,7 +20,7 @@ pub(super) struct Source {
     /// Only this disk of the VM: its number from 1
     #[arg(long, value_name = "N")]
     pub(super) disk: Option<usize>,
-    /// Only this volume, as `files ls` names it
+    /// Only this volume, as `files list` names it
     #[arg(long, value_name = "NAME")]
     pub(super) volume: Option<String>,
     #[command(flatten)]
@@ -105,7 +105,7 @@ pub(super) fn failure(error: FilesError) -> CommandError {
         FilesError::Ambiguous { volumes, .. } => with(CommandError::usage(text), volumes)
             .hint("Choose one with --volume, and with --disk if disks have volumes of one name."),
         FilesError::Mount { .. } => CommandError::new(text).hint(
-            "`outrider files ls` lists the volumes. With --disk and --volume, a path begins at the root of that volume and ignores mounts.",
+            "`outrider files list` lists the volumes. With --disk and --volume, a path begins at the root of that volume and ignores mounts.",
         ),
         FilesError::NoVolume { .. } => CommandError::usage(text),
         error => error.into(),

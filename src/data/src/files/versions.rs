@@ -27,7 +27,7 @@ pub(crate) struct Args {
     /// Only this disk of the VM: its number from 1
     #[arg(long, value_name = "N")]
     disk: Option<usize>,
-    /// Only this volume, as `files ls` names it
+    /// Only this volume, as `files list` names it
     #[arg(long, value_name = "NAME")]
     volume: Option<String>,
     /// Number of the newest recovery points to read

@@ -70,8 +70,19 @@ pub(crate) struct KeepArgs {
 }
 
 impl KeepArgs {
-    fn is_given(&self) -> bool {
+    pub(super) fn is_given(&self) -> bool {
         self.keep_all || !self.changes.is_empty()
+    }
+
+    /// The new rule of a group, if the options change it.
+    pub(super) async fn change_of(
+        &self,
+        operator: &Operator,
+        group_id: &str,
+    ) -> Result<Option<rpc::RetentionRule>, CommandError> {
+        let mut rules = operator.retention_rules().await?.into_iter();
+        let now = rules.find(|group| group.group_id == group_id).and_then(|group| group.rule);
+        Ok(self.rule(now)?.filter(|rule| *rule != now.unwrap_or_default()))
     }
 
     /// Applies the options to the rule `now`. `None` if no option was given.
@@ -174,6 +185,18 @@ async fn preview(
         judged.extend(own.map(|kept| (id(&kept), kept)));
     }
     Ok(points.iter().filter_map(|kept| judged.remove(&id(kept))).collect())
+}
+
+pub(super) async fn count_expiring(
+    operator: &Operator,
+    group: String,
+    rule: Option<rpc::RetentionRule>,
+) -> Result<(), CommandError> {
+    let request = rpc::ExplainRetentionRequest { group, rule, ..Default::default() };
+    let points = operator.explain_retention(request).await?.points;
+    let gone = points.iter().filter(|point| point.state == "expires").count();
+    eprintln!("{gone} of {} recovery points would expire", points.len());
+    Ok(())
 }
 
 /// Shows a group's rule, and what its change does to the recovery points.

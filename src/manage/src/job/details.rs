@@ -137,6 +137,7 @@ fn point(job: &rpc::Job) -> String {
     let id = &job.point_id;
     match (text::backup_kind(job.point_kind()), consistency_name(job.consistency())) {
         ("", _) | (_, "") => id.clone(),
+        (kind, "off") => format!("{id} ({kind}, powered off)"),
         (kind, consistency) => format!("{id} ({kind}, {consistency} consistency)"),
     }
 }

@@ -22,7 +22,7 @@ const PHASES: [&str; 5] = [
     "querying changes",
     "running",
     "committing",
-    "handing over the base",
+    "saving the reference point",
 ];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -35,7 +35,7 @@ addTexts({
   "state.planning": ["planning", "plant", "正在规划"],
   "state.reading the manifest": ["reading the manifest", "liest das Manifest", "正在读取清单"],
   "state.comparing unchanged data": ["comparing unchanged data", "vergleicht unveränderte Daten", "正在比较未变更的数据"],
-  "state.handing over the base": ["handing over the base", "übergibt die Basis", "正在移交基准"],
+  "state.saving the reference point": ["saving the reference point", "speichert den Referenzpunkt", "正在保存参考点"],
   "state.waiting for the VM": ["waiting for the VM", "wartet auf die VM", "正在等待虚拟机"],
   "state.waiting for space": ["waiting for space", "wartet auf Speicherplatz", "正在等待空间"],
   "state.restoring files": ["restoring files", "stellt Dateien wieder her", "正在恢复文件"],

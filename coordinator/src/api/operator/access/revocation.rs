@@ -102,7 +102,7 @@ fn parse(r: &rpc::RevokeRequest) -> Result<CertificateSelector, Status> {
         Ok(Role::Node) => {
             return Err(status(
                 &NOT_REVOKED,
-                "a host's certificate is revoked when the host leaves the fabric: `outrider host retire`, then `outrider host forget`",
+                "a host's certificate is revoked when the host leaves the fabric: `outrider host retire`, then `outrider host remove`",
             ));
         }
         Ok(Role::Storage) => {

@@ -1,4 +1,4 @@
-//! `outrider stream`
+//! `outrider tape`
 
 use std::io::IsTerminal;
 use std::path::PathBuf;

@@ -1,4 +1,4 @@
-//! `outrider storage distrust`
+//! `outrider host distrust`
 
 use std::process::ExitCode;
 
@@ -14,7 +14,6 @@ use crate::connect::Connection;
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     /// The host that was stolen or broken into
-    #[arg(long, value_name = "NAME")]
     host: String,
     /// When it was last surely safe: how long ago (3days), a date (2027-01-31), or a time (2027-01-31T18:00:00Z)
     #[arg(long, value_name = "TIME", value_parser = past)]

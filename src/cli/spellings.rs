@@ -1,37 +1,60 @@
-//! Lets the names of VMs and groups begin with a hyphen, so that hints such as `--vm -x` work.
+//! Accepts the other ways to write a command, so that no command has to declare them: an object as
+//! an argument or as an option, synonyms, and names that begin with a hyphen, as in `--vm -x`.
 //!
 //! Clap's `allow_hyphen_values` would also take `--vm --wait` for a name. Here a word is a name only
 //! if it is not an option of the command, and only where it has to match something that exists.
 
 use std::ffi::OsString;
 
-use clap::{Arg, Command, CommandFactory, Parser};
+use clap::{Arg, Command, CommandFactory, FromArgMatches, Parser};
 
 use super::Cli;
 
 /// Long names of options, and ids of positional arguments, that refer to a VM or group.
 const NAMING: [&str; 6] = ["vm", "group", "from", "only-for", "like-group", "remove-vm"];
 
+/// The first words of commands that have moved, or that stand for a filter.
+const SHORTCUTS: [([&str; 2], &[&str]); 5] = [
+    (["storage", "distrust"], &["host", "distrust"]),
+    (["stream", "list"], &["vm", "list", "--kind=stream"]),
+    (["machine", "list"], &["vm", "list", "--kind=machine"]),
+    (["database", "list"], &["vm", "list", "--kind=database"]),
+    (["guest", "list"], &["host", "list", "--guests"]),
+];
+const SYNONYMS: [[&str; 2]; 2] = [["add", "create"], ["list", "ls"]];
+
 /// Parses a command line. One that is valid as written keeps its meaning.
 pub(crate) fn parse(line: &[OsString]) -> Result<Cli, clap::Error> {
+    // Only the second attempt pays for the help and the definition of every command.
     Cli::try_parse_from(line).or_else(|error| {
-        let may_be_name = |word: &str| is_hyphenated(word) && word != "--help";
-        // The second attempt builds the definition of every command.
-        match line.iter().any(|word| may_be_name(&word.to_string_lossy())) {
-            true => Cli::try_parse_from(explicit(line)),
-            false => Err(error),
-        }
+        // Clap reads a name such as `-host` as `-h`.
+        let wants_help = !error.use_stderr() && line.iter().any(|it| it == "-h" || it == "--help");
+        let line = if wants_help { line.to_vec() } else { explicit(&expanded(line)) };
+        Cli::from_arg_matches(&super::help::command().try_get_matches_from(line)?)
     })
 }
 
-/// Writes `--vm -x` as `--vm=-x`, and moves positional arguments behind `--` if one is such a name.
+fn expanded(line: &[OsString]) -> Vec<OsString> {
+    let mut words = line.iter().enumerate().skip(1).filter(|(_, word)| *word != "--json");
+    let mut line = line.to_vec();
+    if let (Some((first, noun)), Some((second, verb))) = (words.next(), words.next())
+        && let Some((_, new)) = SHORTCUTS.iter().find(|([a, b], _)| noun == a && verb == b)
+    {
+        line.splice(second..=second, new.iter().map(OsString::from));
+        line.remove(first);
+    }
+    line
+}
+
+/// Writes a line as its command declares it. `--vm -x` becomes `--vm=-x`, and positional arguments
+/// move behind `--` if one is such a name.
 fn explicit(line: &[OsString]) -> Vec<OsString> {
     let mut root = Cli::command();
     root.build();
     let mut command = &root;
     let mut words = line.iter().cloned().peekable();
     let mut out: Vec<OsString> = words.next().into_iter().collect();
-    let mut positional = Vec::new();
+    let (mut positional, mut named) = (Vec::new(), Vec::new());
     while let Some(mut word) = words.next().filter(|word| word != "--") {
         let text = word.to_string_lossy().into_owned();
         if let Some(arg) = option(command, &text) {
@@ -49,9 +72,18 @@ fn explicit(line: &[OsString]) -> Vec<OsString> {
                 word.push(value);
             }
             out.push(word);
-        } else if let Some(inner) = command.find_subcommand(&text) {
+        } else if let Some(inner) = subcommand(command, &text) {
             command = inner;
-            out.push(word);
+            out.push(inner.get_name().into());
+        } else if let Some(place) = argument_named(command, &text) {
+            let value = text.split_once('=').map(|(_, value)| value.into());
+            match value.or_else(|| words.next_if(|next| !is_hyphenated(&next.to_string_lossy()))) {
+                Some(value) => named.push((place, value)),
+                None => out.push(word),
+            }
+        } else if !is_hyphenated(&text) && is_about_a_vm(command) && !has_vm(line) && !has_vm(&out)
+        {
+            out.extend(["--vm".into(), word]);
         } else {
             let arg = command.get_positionals().nth(positional.len());
             let is_naming = arg.is_some_and(|arg| NAMING.contains(&arg.get_id().as_str()));
@@ -63,12 +95,45 @@ fn explicit(line: &[OsString]) -> Vec<OsString> {
             }
         }
     }
+    named.sort_by_key(|(place, _)| *place);
+    for (place, value) in named {
+        positional.insert(place.min(positional.len()), value);
+    }
+    let has_literals = words.peek().is_some();
     positional.extend(words);
-    if positional.iter().any(|word| is_hyphenated(&word.to_string_lossy())) {
+    if has_literals || positional.iter().any(|word| is_hyphenated(&word.to_string_lossy())) {
         out.push("--".into());
     }
     out.extend(positional);
     out
+}
+
+fn subcommand<'c>(command: &'c Command, word: &str) -> Option<&'c Command> {
+    let synonyms = SYNONYMS.into_iter().filter(|pair| pair.contains(&word)).flatten();
+    let mut known = synonyms.filter_map(|name| command.find_subcommand(name));
+    command.find_subcommand(word).or_else(|| known.next())
+}
+
+/// The place of the positional argument that a word such as `--vm` names.
+fn argument_named(command: &Command, word: &str) -> Option<usize> {
+    let name = word.strip_prefix("--")?.split('=').next()?;
+    let noun = command.get_bin_name().and_then(|path| path.rsplit(' ').nth(1));
+    command.get_positionals().position(|arg| {
+        let id = arg.get_id().as_str();
+        id == name || id.strip_suffix('s') == Some(name) || id == "name" && noun == Some(name)
+    })
+}
+
+fn has_vm(line: &[OsString]) -> bool {
+    line.iter().any(|word| word.to_string_lossy().split('=').next() == Some("--vm"))
+}
+
+/// Whether a bare word can only mean `--vm`.
+fn is_about_a_vm(command: &Command) -> bool {
+    let Some(vm) = option(command, "--vm") else { return false };
+    let mut required = command.get_groups().filter(|group| group.is_required_set());
+    let is_subject = required.any(|group| group.get_args().any(|id| id == vm.get_id()));
+    command.get_positionals().next().is_none() && (is_subject || command.get_name() == "list")
 }
 
 fn is_hyphenated(word: &str) -> bool {
@@ -162,12 +227,37 @@ mod tests {
     }
 
     #[test]
+    fn other_spellings_of_commands_mean_the_same() {
+        for (shown, other) in [
+            ("standby test --vm web", "standby test web"),
+            ("restore --vm web --name new", "restore web --name new"),
+            ("standby show web", "standby show --vm web"),
+            ("vm exclude-disk web 2", "vm exclude-disk --disk 2 --vm=web"),
+            ("target edit nas --bandwidth-limit 0", "target edit --target nas --bandwidth 0"),
+            ("group create g --pre-hook a --post-hook b", "group add g --before a --after b"),
+            ("group remove g", "group delete g"),
+            ("host remove h", "host forget h"),
+            ("target delete-points nas p", "target delete nas p"),
+            ("tape read --kit k --to t", "stream read --kit k --to t"),
+            ("vm list --kind stream --json", "--json stream list"),
+            ("host distrust h --since 2026-12-24", "storage distrust --since 2026-12-24 --host h"),
+        ] {
+            assert_eq!(parsed(other), Ok(parsed(shown).expect(shown)), "{other}");
+        }
+    }
+
+    #[test]
     fn options_and_mistakes_are_not_taken_for_names() {
         for line in [
             "backup run --vm --json",
             "restore --vm -x --name -y",
             "restore --vm -x --wat",
             "group create -x",
+            "restore web --group gold",
+            "restore web other",
+            "restore --overwrite no --vm web",
+            "fabric token create --role guest web",
+            "point delete --vm web",
             "group resume --wat",
             "disk export a.vhdx -f",
         ] {
