@@ -30,8 +30,8 @@ pub trait GuestFiles: Send + Sync + 'static {
     /// What has become of the first point's files in the second; `None` if they cannot be compared.
     fn compare(&self, points: [PointAccess; 2]) -> BoxFuture<'static, Option<rpc::FileChanges>>;
 
-    /// Writes a file, or a folder as a zip archive. If this fails after [`Download::begin`], what
-    /// was written is incomplete.
+    /// Writes a file, a folder as a zip archive, or without a path a stream. If this fails after
+    /// [`Download::begin`], what was written is incomplete.
     fn send(
         &self,
         access: PointAccess,

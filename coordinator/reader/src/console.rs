@@ -18,7 +18,8 @@ use outrider_files::versions::{self, VersionError};
 use outrider_files::walk::{WalkStep, walk};
 use outrider_files::{FilesError, VolumeSelector, Volumes, changes, transfer};
 use outrider_proto::rpc::FileChanges;
-use outrider_repository::OpenPoint;
+use outrider_repository::{OpenPoint, read_stream};
+use tokio::io::AsyncReadExt;
 
 use crate::views::{entries_json, found_json, version_json, volume_json};
 use crate::with_volumes;
@@ -86,8 +87,39 @@ impl GuestFiles for ConsoleFiles {
         place: GuestPlace,
         out: Box<dyn Download>,
     ) -> BoxFuture<'static, Result<(), GuestFilesError>> {
-        Box::pin(read(access, move |volumes| send(volumes, place, out)))
+        if place.path.is_some() {
+            return Box::pin(read(access, move |volumes| send(volumes, place, out)));
+        }
+        Box::pin(async move {
+            let point = OpenPoint::in_cluster(&access.reply, &access.identity).map_err(failure)?;
+            let sent = send_stream(&point, out).await;
+            point.close().await;
+            sent
+        })
     }
+}
+
+async fn send_stream(point: &OpenPoint, mut out: Box<dyn Download>) -> Result<(), GuestFilesError> {
+    let stream = point.manifest().await.map_err(failure)?.stream;
+    let stream = stream.ok_or_else(|| GuestFilesError("this point holds no stream".into()))?;
+    let (mut sender, mut receiver) = tokio::io::duplex(BUFFER);
+    let mut head = Some((stream.file_name.clone(), stream.size));
+    let runtime = tokio::runtime::Handle::current();
+    let writing = tokio::task::spawn_blocking(move || {
+        let mut part = vec![0; BUFFER];
+        while let length @ 1.. = runtime.block_on(receiver.read(&mut part))? {
+            // Until then, a stream that cannot be read is refused with its reason.
+            if let Some((name, size)) = head.take() {
+                out.begin(&name, Some(size))?;
+            }
+            out.write_all(&part[..length])?;
+        }
+        out.flush()
+    });
+    let read = read_stream(&*point.backend(), &point.sealer, &stream, &mut sender).await;
+    drop(sender);
+    writing.await.map_err(failure)?.map_err(failure)?;
+    read.map_err(failure)
 }
 
 async fn compare(before: &OpenPoint, after: &OpenPoint) -> Option<FileChanges> {

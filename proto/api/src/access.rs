@@ -66,6 +66,8 @@ calls! {
 pub struct Session {
     pub name: String,
     pub role: UserRole,
+    /// Whether the caller sees only some groups.
+    pub scoped: bool,
     /// The CSRF token, which changes send in the header `x-outrider-proof`. Null for an API token.
     pub proof: Option<String>,
     pub fabric: String,

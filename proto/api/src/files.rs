@@ -18,7 +18,7 @@ calls! {
     /// the file at `path` in the recovery points of a VM, some at a time
     versions: GET "/files/versions" (FileVersionQuery) -> FileHistory, RestoreOperator,
         example("vm=web&path=/etc/hosts");
-    /// the file at `path`, or the folder as a zip archive
+    /// the file at `path`, or the folder as a zip archive; without `path`, a stream
     download: GET "/files/download" (FileQuery) -> NotJson, RestoreOperator;
     /// restore files into a new folder in their running VM
     restore_into_vm: POST "/files/restore" (FileRestoreRequest) -> JobAnswer, RestoreOperator,

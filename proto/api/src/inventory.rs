@@ -175,6 +175,8 @@ view! {
 pub struct VmQuery {
     /// A part of the name; case is ignored.
     pub search: String,
+    /// As in `Vm`.
+    pub kind: String,
     pub condition: String,
     /// Name or id.
     pub group: String,

@@ -117,7 +117,7 @@ async fn a_vm_is_backed_up_and_restored_in_three_clicks_from_the_first_screen() 
     .await;
 
     // The page updates without a reload.
-    browser.shows("The virtual machine can be restored").await;
+    browser.shows("The workload can be restored").await;
     picture(&browser, "overview");
     browser.press("Restore").await;
     browser.shows("restored on alpha").await;
@@ -134,9 +134,9 @@ async fn a_vm_is_backed_up_and_restored_in_three_clicks_from_the_first_screen() 
     assert!(message(&calls, "Outrider: restore of").await.contains(&point.point_id));
 
     // The search keeps the focus while its results change.
-    browser.press("Virtual machines").await;
+    browser.press("Workloads").await;
     browser.fill("search", "no such name").await;
-    browser.shows("No virtual machine matches").await;
+    browser.shows("Nothing matches").await;
     assert_eq!(browser.script("return document.activeElement.name").expect("a field"), "search");
 
     browser.press("Notifications").await;
@@ -304,7 +304,7 @@ async fn a_group_is_made_in_the_browser_and_reported_and_deleted_with_a_question
     browser.press("nightly").await;
     browser.press("More").await;
     browser.press("Delete").await;
-    browser.shows("1 recovery point of its virtual machines").await;
+    browser.shows("1 recovery point of its workloads").await;
     browser.click("//input[@value='delete']").await;
     browser.fill("confirm", "nightly").await;
     browser.press("Delete the group").await;

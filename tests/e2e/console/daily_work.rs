@@ -142,7 +142,7 @@ async fn a_lost_vm_comes_back_as_it_was_and_others_as_copies_disks_and_instantly
     fabric.assert_disks_are(&back, &point).await;
     assert_eq!(await_condition(&fabric, "erp", "protected").await.group_name, "servers");
 
-    browser.press("Virtual machines").await;
+    browser.press("Workloads").await;
     browser.click("//input[@aria-label='Select all']").await;
     browser.click("//*[@class='selection']/a").await;
     browser.choose("As new VMs").await;
@@ -311,7 +311,7 @@ async fn a_problem_is_one_line_and_its_remedy_a_button() {
     browser.shows("no data kept").await;
 
     // The coordinator sorts the list.
-    browser.press("Virtual machines").await;
+    browser.press("Workloads").await;
     browser.press("Size").await;
     browser.click("//th[@aria-sort='ascending']/button[.='Size']").await;
     browser

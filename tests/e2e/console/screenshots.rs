@@ -49,7 +49,7 @@ async fn the_pages_of_the_manual_fit_their_window() {
     }
     follow_a_migration(&fabric, &browser).await;
     browser.visit("");
-    capture(&browser, "overview", "All 11 virtual machines can be restored").await;
+    capture(&browser, "overview", "All 11 workloads can be restored").await;
     protect_a_point(&fabric, &browser).await;
 
     deny_checkpoints(&fabric, "erp").await;

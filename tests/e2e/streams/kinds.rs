@@ -80,8 +80,10 @@ async fn the_console_offers_each_kind_only_its_own_actions() {
     picture(&browser, "wal-archive");
 
     browser.visit("vms/dump");
-    browser.shows("--to -").await;
+    assert!(browser.shows("dump stream").await.contains("--to -"));
     picture(&browser, "stream");
+    let download = "return fetch(document.querySelector('a[download]').href).then(r => r.text())";
+    assert_eq!(browser.script(download), Ok(json!("rows\n")));
     browser.press("Test now").await;
     browser.click("//dialog//button[@type='submit']").await;
     browser.shows("data was read and checked").await;
@@ -92,7 +94,9 @@ async fn the_console_offers_each_kind_only_its_own_actions() {
     browser.fill("quota", "200").await;
     browser.click("//dialog//button[@type='submit']").await;
     let web = site.fabric.seen("web").await.id.to_string();
-    assert!(browser.shows("200.0 GiB").await.contains(&web.to_lowercase()));
+    browser.shows("200.0 GiB").await;
+    let linked = format!("return document.querySelector('dd a[href$=\"{web}\" i]').textContent");
+    assert_eq!(browser.script(&linked), Ok(json!("web")));
     picture(&browser, "guest");
     browser.visit("hosts");
     browser.press("Add a guest").await;

@@ -116,17 +116,23 @@ export function jobButton(/** @type {Api.Job} */ job) {
   return job.kind === "backup" && may("operator") ? action(t("tryAgain"), () => ask("POST", "/backups", { vm: job.vm }), { done: t("backUpStarted") }) : null;
 }
 
+/** The column is too narrow for one line to say anything. */
+function twoLines(/** @type {Api.Job} */ job) {
+  const status = jobStatus(job);
+  return status && h("div", { class: "two-lines" }, status);
+}
+
 /** `named`: with the name of each job's VM. The other options are those of `table`. */
 export function jobTable(/** @type {Api.Job[]} */ jobs, { named = true, ...options }) {
-  const type = (job) => [jobType(job), job.point_kind && `, ${word("backup", job.point_kind)}`];
+  const type = (job) => [jobType(job), job.point_kind && job.point_kind !== "incremental" && `, ${word("backup", job.point_kind)}`];
   /** @type {Column<Api.Job>[]} */
   const columns = [
-    named && { title: t("vm"), main: true, sort: (job) => job.vm_name, cell: (job) => h("a", { href: jobPage(job), class: "name", title: jobSubject(job) }, jobSubject(job)) },
-    { title: t("job"), main: !named, sort: jobType, cell: (job) => (named ? type(job) : h("a", { href: jobPage(job) }, type(job))) },
-    { title: t("state"), sort: (job) => job.state, cell: jobState },
-    { title: t("details"), text: true, cell: jobStatus },
+    named && { title: t("workload"), main: true, sort: (job) => job.vm_name, cell: (job) => h("a", { href: jobPage(job), class: "name", title: jobSubject(job) }, jobSubject(job)) },
+    { title: t("job"), main: !named, sort: jobType, cell: (job) => (named ? type(job) : h("a", { href: jobPage(job), class: "whole" }, type(job))) },
+    { title: t("state"), text: true, sort: (job) => job.state, cell: jobState },
+    { title: t("details"), text: true, cell: twoLines },
     { title: t("host"), minor: true, sort: (job) => job.host, cell: (job) => jobHosts(job).join(" → ") },
-    { title: t("sent"), minor: true, number: true, sort: (job) => job.stats?.sent_bytes ?? 0, cell: (job) => (sendsData(job) ? bytes(job.stats?.sent_bytes) : null) },
+    !named && { title: t("sent"), minor: true, number: true, sort: (job) => job.stats?.sent_bytes ?? 0, cell: (job) => (sendsData(job) ? bytes(job.stats?.sent_bytes) : null) },
     { title: t("started"), sort: (job) => job.created_unix_ms, cell: (job) => when(job.created_unix_ms) },
     { title: t("took"), minor: true, number: true, sort: jobDuration, cell: (job) => duration(jobDuration(job)) },
     { title: "", cell: jobButton },

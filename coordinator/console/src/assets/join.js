@@ -4,7 +4,7 @@ import { ask } from "./api.js";
 import { confirm, dialog } from "./dialog.js";
 import { fill, h } from "./dom.js";
 import { number, text } from "./form.js";
-import { action, badge, copyable, may, when } from "./parts.js";
+import { action, badge, copyable, may, offers, when } from "./parts.js";
 import { frame } from "./routes.js";
 import { table } from "./table.js";
 /** @import { Column } from "./table.js" */
@@ -43,9 +43,18 @@ async function add(role, title, introduction) {
 /** The name in its certificate makes a host a guest. */
 export const GUEST_PREFIX = "guest:";
 
-export async function addGuest() {
-  const [title, name] = [t("join.addGuest"), text("name", t("name"), "", { pattern: REALM, required: true })];
-  const vm = text("vm", t("join.guestVm"));
+/** The VM that a guest runs in, with the known names to pick from. */
+export async function guestVmField(value) {
+  const { vms } = await ask("GET", "/vms?limit=1000");
+  const vm = text("vm", t("join.guestVm"), value);
+  vm.input.setAttribute("list", "guest-vms");
+  vm.element.append(h("datalist", { id: "guest-vms" }, vms.filter((one) => offers(one, "standby")).map((one) => h("option", { value: one.name }))));
+  return vm;
+}
+
+export async function addGuest(inVm = "") {
+  const [title, name] = [t("join.addGuest"), text("name", t("name"), inVm, { pattern: REALM, required: true })];
+  const vm = await guestVmField(inVm);
   const submit = () => ask("POST", "/join-tokens", { role: "node", name: GUEST_PREFIX + name.read(), vm: vm.read() });
   const created = await dialog({ title, text: t("join.guestText"), content: [name.element, vm.element], yes: t("join.createLine"), submit });
   if (created) await watch(title, created);

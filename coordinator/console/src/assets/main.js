@@ -23,7 +23,7 @@ let redrawing = 0;
 let provider = null;
 
 function navigation() {
-  const listed = ROUTES.filter(({ section, role = "viewer" }) => section !== undefined && may(role));
+  const listed = ROUTES.filter(({ section, role = "viewer", unscoped }) => section !== undefined && may(role) && !(unscoped && me.scoped));
   const link = ({ path, title }) => h("a", { href: `#/${path}`, "data-path": path, onclick: () => openMenu(false) }, t(title), h("span", { class: "count", "data-count": path }));
   const section = (name) => [name && h("span", { class: "section" }, t(`section.${name}`)), listed.filter((route) => route.section === name).map(link)];
   return h("nav", { "aria-label": "Outrider" }, [...new Set(listed.map((route) => route.section))].map(section));
@@ -189,7 +189,7 @@ async function begin(session, error) {
     app.querySelector("input")?.focus();
     return;
   }
-  Object.assign(me, { name: session.name, role: session.role });
+  Object.assign(me, { name: session.name, role: session.role, scoped: session.scoped });
   showFrame();
   stopEvents = follow({
     changed,

@@ -17,7 +17,7 @@ const missingScreenshots = new Set();
 export const LADDER = ["viewer", "auditor", "operator", "restore-operator", "admin"];
 
 /** Who is logged in. */
-export const me = { name: "", role: "viewer" };
+export const me = { name: "", role: "viewer", scoped: false };
 
 /** Whether the role of the current user includes this one. */
 export function may(role) {
@@ -29,7 +29,7 @@ const SEVERITY = { ok: "good", info: "plain", warning: "warn", critical: "bad" }
 const SIGNS = { bad: "✕", warn: "!", good: "✓", busy: "↻", plain: "·" };
 
 /** The colour of a virtual machine, or of all. The coordinator decides; one of an older release does not say. */
-export function severity({ condition = undefined, condition_severity: level }) {
+export function severity({ condition = undefined, condition_severity: level = undefined }) {
   return SEVERITY[level] ?? (condition === "protected" ? "good" : "warn");
 }
 
@@ -60,7 +60,7 @@ export function badge(level, text) {
   return h("span", { class: `badge ${level}` }, h("span", { class: "sign", "aria-hidden": "true" }, SIGNS[level]), text);
 }
 
-export function condition(/** @type {Api.Vm} */ vm) {
+export function condition(/** @type {{ condition: string, condition_severity?: string, unusual_change?: unknown }} */ vm) {
   return [badge(severity(vm), word("condition", vm.condition)), vm.unusual_change && [" ", badge("bad", t("condition.unusual-change"))]];
 }
 
@@ -132,16 +132,31 @@ export function screenshot(/** @type {Api.Vm} */ { vm, proof }) {
 
 const pointQuery = (point) => (point ? `?point=${encodeURIComponent(point)}` : "");
 
-/** The kinds of restore of one VM. */
-export function restoreTabs(vm, open, point) {
+/** The kinds of restore that any of a workload's points offers. */
+export function restoreTabs(vm, open, point, /** @type {Api.RecoveryPoint[]} */ points) {
   const tab = (mode, text) => [text, `#/${mode === "files" ? `files/${encodeURIComponent(vm)}` : `restore/${encodeURIComponent(vm)}/${mode}`}${pointQuery(point)}`, mode === open];
-  return tabs([tab("", t("wholeVm")), tab("instant", t("instantRecovery")), tab("disk", t("restoreDisk")), tab("files", t("files"))]);
+  const all = { restore_vm: tab("", t("wholeVm")), instant_recovery: tab("instant", t("instantRecovery")), restore_disk: tab("disk", t("restoreDisk")), restore_files: tab("files", t("files")) };
+  return tabs(Object.keys(all).filter((name) => points.some((one) => offers(one, name))).map((name) => all[name]));
 }
 
 /** Beside each VM that has something to restore. */
 export function restoreLink(vm, point, kind = "") {
   if (!may("restore-operator")) return null;
   return h("a", { class: `button ${kind}`, href: `#/restore/${encodeURIComponent(vm)}${pointQuery(point)}` }, t("restore"));
+}
+
+/** The bytes of a stream: those of a point, or the newest. */
+export function streamLink(vm, point, kind = "") {
+  if (!may("restore-operator")) return null;
+  return h("a", { class: `button ${kind}`, href: `/api/v1/files/download${pointQuery(point) || `?vm=${encodeURIComponent(vm)}`}`, download: "" }, t("download"));
+}
+
+/** In a list: the first way back that a workload offers. A database has its own on its page. */
+export function recoverLink(/** @type {Api.Vm} */ vm) {
+  if (offers(vm, "restore_vm")) return restoreLink(vm.vm);
+  if (offers(vm, "restore_files")) return filesLink(vm.vm);
+  if (offers(vm, "replay_log")) return may("restore-operator") && h("a", { class: "button", href: vmPage(vm.vm) }, t("restore"));
+  return offers(vm, "read_stream") && streamLink(vm.vm);
 }
 
 /** Beside each recovery point: the files in it. */

@@ -36,7 +36,7 @@ export function recoveryColumns(time = undefined) {
 
 export function vmRecovery(/** @type {Api.Vm} */ { recovery }) {
   const note = ({ name }) => [name === "copy" && recovery?.copy_target, recovery?.missed.includes(name) && t("recovery.missed")].filter(Boolean).join(" · ");
-  return tiles((fact) => [h("dt", null, word("fact", fact.name)), h("dd", null, h("strong", null, value(recovery, fact)), h("small", { class: "quiet next" }, note(fact)))], FACTS.filter(({ name }) => applies(recovery, name)));
+  return tiles((fact) => [h("dt", null, word("fact", fact.name)), h("dd", null, h("strong", null, value(recovery, fact)), h("small", { class: "quiet next" }, note(fact)))], FACTS.filter(({ name, key }) => applies(recovery, name) && (name !== "immutability" || recovery?.[key] || recovery?.missed.includes(name))));
 }
 
 export function fabricRecovery(/** @type {Api.RecoverySummary} */ summary) {
@@ -46,7 +46,7 @@ export function fabricRecovery(/** @type {Api.RecoverySummary} */ summary) {
     const worst = name === "immutability" ? t("recovery.atLeast", { day: date(at) }) : [t("recovery.oldest"), " ", when(at)];
     const details = [vms > 0 && h("small", { class: "quiet next" }, worst), missed > 0 && h("a", { class: "next", href: "#/alarms" }, badge("warn", t("recovery.missedBy", { n: missed })))];
     return [h("dt", null, word("coverage", name)), h("dd", null, h("strong", null, t("recovery.share", { n: vms, of: summary.vms - exempt })), details)];
-  });
+  }, FACTS.filter(({ name }) => name !== "immutability" || summary[name].vms + summary[name].missed > 0));
 }
 
 export function describeObjectives(/** @type {Api.RecoveryObjectives} */ objectives) {

@@ -2,7 +2,8 @@
 //
 // A page has `load(parameters, query)`, which gives its data, and `render(data, parameters, query)`, which gives its elements.
 // It is loaded again when one of its `topics` changes. `job(data, job)` takes in the news of a job, and says whether it matters.
-// With `section` it is in the navigation, for users with at least the `role`. With `anonymous` it is shown without a login.
+// With `section` it is in the navigation, for users with at least the `role`; with `unscoped`, not for those who are scoped to groups.
+// With `anonymous` it is shown without a login.
 
 export const ROUTES = [
   { path: "", title: "overview", from: "overview", page: "overview", section: "" },
@@ -17,7 +18,7 @@ export const ROUTES = [
   { path: "jobs", title: "jobs", from: "jobs", page: "jobs", section: "protection" },
   { path: "jobs/:job", title: "jobs", from: "job", page: "job" },
   { path: "restore", title: "restoreMany", from: "restore-many", page: "restoreMany", section: "protection", role: "restore-operator" },
-  { path: "standbys", title: "standbys", from: "standbys", page: "standbys", section: "protection" },
+  { path: "standbys", title: "standbys", from: "standbys", page: "standbys", section: "protection", unscoped: true },
   { path: "restore/:vm", title: "restore", from: "restore", page: "restore" },
   { path: "restore/:vm/:mode", title: "restore", from: "restore", page: "restore" },
   { path: "files/:vm", title: "files", from: "files", page: "files" },
@@ -27,7 +28,7 @@ export const ROUTES = [
   { path: "hosts/:host", title: "hosts", from: "hosts", page: "host" },
   { path: "storage", title: "storage", from: "storage", page: "storage", section: "infrastructure" },
   { path: "storage/:node", title: "storage", from: "storage-node", page: "storageNode" },
-  { path: "targets", title: "targets", from: "targets", page: "targets", section: "infrastructure" },
+  { path: "targets", title: "targets", from: "targets", page: "targets", section: "infrastructure", unscoped: true },
   { path: "targets/:target", title: "targets", from: "targets", page: "target" },
 
   // Monitoring
@@ -37,7 +38,7 @@ export const ROUTES = [
 
   // Access
   { path: "people", title: "people", from: "people", page: "people", section: "access", role: "admin" },
-  { path: "audit", title: "audit", from: "people", page: "audit", section: "access", role: "auditor" },
+  { path: "audit", title: "audit", from: "people", page: "audit", section: "access", role: "auditor", unscoped: true },
   { path: "settings", title: "settings", from: "settings", page: "settings", section: "access", role: "admin" },
   { path: "setup", title: "setup", from: "setup", page: "setup", section: "access", role: "admin" },
   { path: "setup/:link", title: "setup", from: "first-user", page: "firstUser", anonymous: true },

@@ -183,7 +183,12 @@ pub(crate) async fn begin_session(call: &Call, name: String) -> ApiResult<WithCo
 }
 
 fn describe(call: &Call, caller: Caller) -> Session {
+    // At a login, the caller has no scope yet.
+    let has_groups = call.console.read(|state| {
+        state.access.users.get(&caller.name).is_some_and(|user| !user.groups.is_empty())
+    });
     Session {
+        scoped: caller.scope.is_confined() || caller.session.is_some() && has_groups,
         name: caller.name,
         role: caller.role,
         proof: caller.session.map(|session| session.csrf_token),

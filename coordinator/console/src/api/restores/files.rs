@@ -8,6 +8,7 @@ use outrider_api::files::{FileHistory, FileInPoint, FileQuery, FileVersionQuery,
 use outrider_api::jobs::JobAnswer;
 use outrider_api::restores::FileRestoreRequest;
 use outrider_proto::rpc;
+use outrider_proto::workload::WorkloadAction;
 use tokio::sync::oneshot;
 
 use crate::error::{ApiError, ApiResult};
@@ -84,7 +85,14 @@ async fn versions(
 }
 
 async fn download(call: Call, query: FileQuery) -> ApiResult<FileDownload> {
-    let Some(path) = &query.path else {
+    let is_stream = query.path.is_none()
+        && !(query.point.is_empty() && query.vm.is_empty())
+        && call
+            .visible()
+            .point(&query.point, &query.vm)?
+            .workload_kind()
+            .supports(WorkloadAction::ReadStream);
+    let Some(path) = query.path.as_deref().or(is_stream.then_some("the stream")) else {
         return Err(ApiError::bad_request("name the file or folder: `path`"));
     };
     let files = &call.console.files;

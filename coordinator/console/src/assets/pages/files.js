@@ -147,7 +147,7 @@ export const files = definePage({
     ].filter(Boolean);
     return [
       pageTitle(t("filesOf", { vm: name }), path && !wanted && download({ point, disk, volume, path })),
-      restoreTabs(vm, "files", point),
+      restoreTabs(vm, "files", point, points),
       h(
         "div",
         { class: "filters" },

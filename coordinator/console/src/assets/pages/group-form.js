@@ -181,7 +181,7 @@ function copyChoice(/** @type {Api.Target[]} */ targets = []) {
 function optionStep(/** @type {GroupFormData} */ { group, hosts }, copies) {
   const policy = group.policy ?? /** @type {Api.BackupPolicy} */ ({});
   const [minimum, ...others] = policyFields(policy);
-  const common = [number("policy.prove.every_ms", t("field.prove"), policy.prove?.every_ms, { unit: DAY, hint: t("hint.prove") }), minimum, text("remarks", t("remarks"), group.remarks, { maxlength: 1000 })];
+  const common = [number("policy.prove.every_ms", t("field.prove"), policy.prove?.every_ms, { unit: DAY, hint: t("hint.prove") }), check("policy.prove.after_backup", t("field.proveAfter"), policy.prove?.after_backup), minimum, text("remarks", t("remarks"), group.remarks, { maxlength: 1000 })];
   const objectives = FACTS.map(({ name, objective }) => {
     const inHours = ["point", "copy"].includes(name);
     return number(`objectives.${objective}`, `${word("objective", name)} (${inHours ? t("form.hours") : t("form.days")})`, group.objectives?.[objective], { unit: inHours ? HOUR : DAY });

@@ -135,7 +135,7 @@ export const group = definePage({
         [t("minimum"), word("level", policy?.minimum ?? "")],
         shown.lock_for_ms > 0 && [t("lockedFor"), duration(shown.lock_for_ms)],
         shown.own_policies?.length > 0 && [t("ownPolicies"), shown.own_policies.map((own) => members.find((vm) => vm.vm === own.vm)?.name ?? own.vm).join(", ")],
-        [t("testRestore"), policy?.prove ? t("everyTime", { time: duration(policy.prove.every_ms) }) : t("never")],
+        [t("testRestore"), policy?.prove?.after_backup ? t("afterEachBackup") : policy?.prove ? t("everyTime", { time: duration(policy.prove.every_ms) }) : t("never")],
         [t("recovery.objectives"), describeObjectives(shown.objectives)],
         shown.skipped_runs > 0 && [t("skipped"), shown.skipped_runs],
       ]),
@@ -157,7 +157,7 @@ function memberTable(/** @type {Api.Vm[]} */ vms) {
   if (vms.length === 0) return h("p", null, badge("warn", t("noMembers")));
   /** @type {Column<Api.Vm>[]} */
   const columns = [
-    { title: t("vm"), main: true, sort: (vm) => vm.name, cell: (vm) => [vmName(vm.vm, vm.name), kindTag(vm)] },
+    { title: t("workload"), main: true, sort: (vm) => vm.name, cell: (vm) => [vmName(vm.vm, vm.name), kindTag(vm)] },
     { title: t("condition"), sort: (vm) => vm.condition, cell: condition },
     { title: t("newest"), sort: (vm) => vm.last_point_unix_ms, cell: (vm) => when(vm.last_point_unix_ms) },
     ...recoveryColumns().slice(1),

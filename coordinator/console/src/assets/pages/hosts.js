@@ -3,9 +3,9 @@
 import { Failure, ask } from "../api.js";
 import { confirm, dialog } from "../dialog.js";
 import { h } from "../dom.js";
-import { number, part, request, text } from "../form.js";
+import { number, part, request } from "../form.js";
 import { bytes } from "../format.js";
-import { GUEST_PREFIX, addGuest, addHosts, openTokens, replaceHost, tokenList } from "../join.js";
+import { GUEST_PREFIX, addGuest, addHosts, guestVmField, openTokens, replaceHost, tokenList } from "../join.js";
 import { action, badge, card, empty, facts, field, may, option, pageTitle, problem, vmName, when } from "../parts.js";
 import { definePage, frame } from "../routes.js";
 import { table } from "../table.js";
@@ -107,20 +107,20 @@ async function remove(/** @type {Api.Host} */ host) {
   if (removed) location.hash = "#/hosts";
 }
 
-function guestCard(/** @type {Api.Host} */ host) {
+function guestCard(/** @type {Api.Host} */ host, linked) {
   const edit = async () => {
-    const fields = [text("vm", t("join.guestVm"), host.vm), number("quota", t("hosts.quota"), host.quota, { unit: GIB, max: 1e6, placeholder: t("hosts.unlimited") })];
+    const fields = [await guestVmField(linked), number("quota", t("hosts.quota"), host.quota, { unit: GIB, max: 1e6, placeholder: t("hosts.unlimited") })];
     const submit = () => ask("POST", `${path(host)}/limit`, request(fields, false));
     if (await dialog({ title: t("hosts.editGuest"), content: fields.map((one) => one.element), yes: t("save"), submit })) frame.reload();
   };
   const shown = [
-    [t("vm"), host.vm ? vmName(host.vm, host.vm) : t("none")],
+    [t("vm"), host.vm ? vmName(host.vm, linked) : t("none")],
     [t("hosts.quota"), host.quota ? bytes(host.quota) : t("hosts.unlimited")],
   ];
   return card(t("hosts.guest"), facts(shown), h("p", { class: "buttons" }, action(t("hosts.editGuest"), edit)));
 }
 
-function maintenance(/** @type {Api.Host} */ host) {
+function maintenance(/** @type {Api.Host} */ host, linked) {
   const begin = async () => (await dialog({ title: t("hosts.drainTitle", { name: host.name }), text: t("hosts.drainText"), yes: t("hosts.drain") })) && drain(host);
   const keep = () => ask("POST", `${path(host)}/retire`, { cancel: true }).then(() => frame.reload());
   const draining = isDraining(host) ? [action(t("hosts.check"), () => drain(host)), action(t("hosts.keep"), keep)] : action(t("hosts.drain"), begin);
@@ -128,7 +128,7 @@ function maintenance(/** @type {Api.Host} */ host) {
   return h(
     "div",
     { class: "cards" },
-    host.name.startsWith(GUEST_PREFIX) && guestCard(host),
+    host.name.startsWith(GUEST_PREFIX) && guestCard(host, linked),
     card(t("hosts.limits"), h("p", null, limits(host)), buttons(action(t("hosts.setLimits"), () => editLimits([host])))),
     card(t("hosts.takeOut"), h("p", null, t("hosts.takeOutText")), buttons(draining, action(t("hosts.remove"), () => remove(host)))),
     card(t("hosts.replace"), h("p", null, t("hosts.replaceText")), buttons(action(t("hosts.replace"), () => replaceHost(host)))),
@@ -141,9 +141,10 @@ export const host = definePage({
     const [{ hosts: all }, { alarms }] = await Promise.all([ask("GET", "/hosts"), ask("GET", "/alarms")]);
     const found = all.find((one) => one.name === name);
     if (!found) throw new Failure(404, { message: t("hosts.unknown", { name }) });
-    return { host: found, alarms: alarms.filter((alarm) => alarm.object === `host/${name}`) };
+    const details = found.vm ? await ask("GET", `/vms/${encodeURIComponent(found.vm)}`).catch(() => null) : null;
+    return { host: found, linked: details?.vm?.name ?? found.vm, alarms: alarms.filter((alarm) => alarm.object === `host/${name}`) };
   },
-  render: ({ host: shown, alarms }) => [
+  render: ({ host: shown, linked, alarms }) => [
     pageTitle(shown.name),
     alarms.map(({ what, next }) => problem({ level: "bad", what, next })),
     facts([
@@ -156,7 +157,7 @@ export const host = definePage({
       [t("hosts.lastHeard"), heard(shown)],
       !may("admin") && [t("hosts.limits"), limits(shown)],
     ]),
-    may("admin") && maintenance(shown),
+    may("admin") && maintenance(shown, linked),
     drainStatus(shown),
   ],
 });

@@ -5,7 +5,7 @@ import { capacityChart, protectionChart, rpoChart } from "../charts.js";
 import { h } from "../dom.js";
 import { bytes } from "../format.js";
 import { isOpen, jobHosts, jobPage, jobState, jobStatus, jobSubject, jobType, updateJob } from "../job-parts.js";
-import { badge, card, condition, firstSteps, kindTag, may, offers, problem, restoreLink, severity, vmName, vmPage, vmProblem, when } from "../parts.js";
+import { badge, card, condition, firstSteps, kindTag, may, problem, recoverLink, severity, vmName, vmPage, vmProblem, when } from "../parts.js";
 import { definePage } from "../routes.js";
 import { fabricRecovery, recoveryColumns } from "../recovery.js";
 import { remedies } from "../remedies.js";
@@ -60,7 +60,7 @@ export const overview = definePage({
         data.trends?.protection.length > 0 && [card(h("a", { href: "#/report" }, t("overview.protection")), protectionChart(data.trends.protection)), card(h("a", { href: "#/vms?sort=newest" }, t("overview.rpo")), rpoChart(data.trends))],
         room,
       ),
-      h("div", { class: "cards" }, runningCard(data), !isAlarming && alarmCard(data), card(h("a", { href: "#/map" }, t("moves")), data.moves?.length > 0 ? moveList(data.moves) : h("p", { class: "quiet" }, t("none")))),
+      h("div", { class: "cards" }, runningCard(data), !isAlarming && alarmCard(data), data.moves?.length > 0 && card(h("a", { href: "#/map" }, t("moves")), moveList(data.moves))),
       protectedCard(data),
     ];
   },
@@ -84,9 +84,9 @@ function answer(/** @type {Api.Overview} */ { counts, at_risk: open, severity: w
 function riskTable(/** @type {Api.Vm[]} */ vms) {
   /** @type {Column<Api.Vm>[]} */
   const columns = [
-    { title: t("vm"), main: true, cell: (vm) => [vmName(vm.vm, vm.name), kindTag(vm)] },
+    { title: t("workload"), main: true, cell: (vm) => [vmName(vm.vm, vm.name), kindTag(vm)] },
     { title: t("condition"), cell: condition },
-    { title: t("overview.why"), text: true, cell: (vm) => vmProblem(vm, offers(vm, "restore_vm") && restoreLink(vm.vm)) },
+    { title: t("overview.why"), text: true, cell: (vm) => vmProblem(vm, recoverLink(vm)) },
   ];
   return table(columns, vms, { label: t("worstFirst"), key: (vm) => vm.vm });
 }
@@ -95,7 +95,7 @@ function runningCard(/** @type {Api.Overview} */ { jobs, jobs_running: total }) 
   const running = jobs.filter(isOpen).slice(0, MAX_CARD_ROWS);
   const row = (job) => h("li", { "data-key": job.job_id }, h("div", { class: "spread" }, h("a", { href: jobPage(job), class: "name" }, jobSubject(job)), h("span", { class: "quiet" }, `${jobType(job)} · ${jobHosts(job).join(" → ")}`)), jobStatus(job) ?? jobState(job));
   const more = total > MAX_CARD_ROWS && h("p", null, h("a", { href: "#/jobs?state=running" }, t("showAll", { n: total })));
-  return card(h("a", { href: "#/jobs" }, t("running")), running.length > 0 ? h("ul", { class: "rows" }, running.map(row)) : h("p", { class: "quiet" }, t("nothingRuns")), more);
+  return running.length > 0 && card(h("a", { href: "#/jobs" }, t("running")), h("ul", { class: "rows" }, running.map(row)), more);
 }
 
 /** VMs that are not backed up have a list of their own. */
@@ -111,18 +111,17 @@ function alarmCard(/** @type {Api.Overview} */ { alarms }) {
   const others = alarms.filter((alarm) => !isAboutBackups(alarm));
   const row = (alarm) => h("li", { "data-key": `${alarm.code} ${alarm.object}` }, problem({ level: alarm.acknowledged ? "plain" : "bad", what: alarm.what, next: alarm.next, actions: [objectLink(alarm), remedies(alarm.next)] }));
   const more = others.length > MAX_CARD_ROWS && h("p", null, h("a", { href: "#/alarms" }, t("showAll", { n: alarms.length })));
-  const none = h("p", { class: "quiet" }, alarms.length > 0 ? t("noOtherAlarms") : t("noAlarms"));
-  return card(h("a", { href: "#/alarms" }, t("alarms")), others.length > 0 ? h("ul", { class: "rows" }, others.slice(0, MAX_CARD_ROWS).map(row)) : none, more);
+  return others.length > 0 && card(h("a", { href: "#/alarms" }, t("alarms")), h("ul", { class: "rows" }, others.slice(0, MAX_CARD_ROWS).map(row)), more);
 }
 
 /** Protected virtual machines, each with the reason for calling it so. */
 function protectedCard(/** @type {Api.Overview} */ { protected: vms = [], counts }) {
   /** @type {Column<Api.Vm>[]} */
   const columns = [
-    { title: t("vm"), main: true, cell: (vm) => [vmName(vm.vm, vm.name), kindTag(vm)] },
+    { title: t("workload"), main: true, cell: (vm) => [vmName(vm.vm, vm.name), kindTag(vm)] },
     { title: t("group"), cell: (vm) => vm.group_name },
     ...recoveryColumns(),
-    { title: "", cell: (vm) => offers(vm, "restore_vm") && restoreLink(vm.vm) },
+    { title: "", cell: (vm) => recoverLink(vm) },
   ];
   const more = counts.protected > vms.length && h("p", null, h("a", { href: "#/vms?condition=protected" }, t("showAll", { n: counts.protected })));
   const label = t("condition.protected");

@@ -11,7 +11,7 @@ import { describeObjectives, recoveryColumns } from "../recovery.js";
 import { describeRetention } from "../retention-picker.js";
 import { table } from "../table.js";
 /** @import { Column } from "../table.js" */
-import { t } from "../texts.js";
+import { t, word } from "../texts.js";
 import "../texts/people.js";
 import "../texts/report.js";
 
@@ -19,11 +19,12 @@ const PERIODS = [7, 30, 90];
 /** Of each list in an answer. */
 const MAX_ROWS = 1000;
 
-function verdict(/** @type {Api.ProtectionReport} */ { scheduled, throughout, since_first_backup: newer = 0, total }) {
+function verdict(/** @type {Api.ProtectionReport} */ { scheduled, throughout, since_first_backup: newer = 0, missed_objectives: missed, total }) {
   if (total === 0) return ["plain", t("noVms")];
   if (scheduled === 0) return ["warn", t("noneScheduled")];
   const bad = scheduled - throughout - newer;
   if (bad > 0) return ["bad", t("someGaps", { bad, n: scheduled })];
+  if (missed > 0) return ["warn", t("report.missed", { n: missed })];
   if (newer > 0) return ["plain", t("someNewer", { newer, n: scheduled })];
   return [scheduled === total ? "good" : "plain", t("allThroughout", { n: scheduled })];
 }
@@ -37,8 +38,37 @@ function kept(/** @type {Api.VmProtection} */ vm) {
   if (vm.throughout === null) return badge("plain", t("notScheduled"));
   if (vm.throughout) return badge("good", t("throughout"));
   if (vm.protected_since_unix_ms) return badge("plain", t("protectedSince", { time: moment(vm.protected_since_unix_ms) }));
-  const gaps = vm.gaps.map((gap) => h("small", { class: "quiet next" }, t("period", { from: moment(gap.from_unix_ms), to: moment(gap.to_unix_ms) })));
-  return [badge("bad", vm.had_gap ? t("gapOf", { time: duration(vm.longest_gap_ms) }) : t("notProtectedNow")), gaps];
+  return badge("bad", t("report.gaps"));
+}
+
+/** What concerns the whole fabric comes first, and only once. */
+function exceptionSection(/** @type {Api.ProtectionReport} */ { vms, outages = [], restores, from_unix_ms, to_unix_ms, recorded_from_unix_ms: recorded }) {
+  const row = (who, level, what, gap) => ({ who, what: badge(level, what), from: gap.from_unix_ms, to: gap.to_unix_ms });
+  const ofVm = (/** @type {Api.VmProtection} */ vm) => {
+    const who = () => [vmName(vm.vm, vm.name), kindTag(vm)];
+    return [
+      ...vm.gaps.filter((gap) => !["no-coordinator", "not-recorded"].includes(gap.cause)).map((gap) => row(who(), "bad", word("condition", gap.cause || "late"), gap)),
+      ...(vm.missed_objectives ?? []).map((gap) => row(who(), "warn", `${word("coverage", gap.cause)}: ${t("recovery.missed")}`, gap)),
+      vm.throughout === null && row(who(), "warn", t("notScheduled"), {}),
+    ];
+  };
+  const rows = [
+    recorded && row(t("anyState"), "warn", t("report.unrecorded"), { from_unix_ms, to_unix_ms: Math.min(recorded, to_unix_ms) }),
+    ...outages.map((gap) => row(t("anyState"), "bad", t("report.outage"), gap)),
+    ...vms.flatMap(ofVm),
+    ...restores.filter((one) => one.failure !== null).map((one) => row(one.vm_name, "bad", `${restoreKind(one)}: ${t("state.failed")}`, { from_unix_ms: one.ended_unix_ms - one.took_ms, to_unix_ms: one.ended_unix_ms })),
+  ].filter(Boolean);
+  const columns = [
+    { title: t("workload"), main: true, cell: (one) => one.who },
+    { title: t("condition"), text: true, cell: (one) => one.what },
+    { title: t("timeSpan"), cell: (one) => one.from && t("period", { from: moment(one.from), to: moment(one.to) }) },
+    { title: t("report.length"), number: true, cell: (one) => one.from && duration(one.to - one.from) },
+  ];
+  return section(t("report.exceptions"), columns, rows.slice(0, MAX_ROWS));
+}
+
+function restoreKind(/** @type {Api.ReportedRestore} */ one) {
+  return (one.is_standby ? [t("report.failover"), t("report.testFailover")] : [t("restore"), t("testRestore")])[Number(one.is_test)];
 }
 
 function proven(/** @type {Api.VmProtection} */ vm) {
@@ -64,11 +94,11 @@ function periodForm(query, months = []) {
 
 /** @type {<Row>(label: string, columns: Column<NoInfer<Row>>[], rows: Row[], options?: object) => unknown} */
 function section(label, columns, rows, options = {}) {
-  return card(label, rows.length > 0 ? table(columns, rows, { label, ...options }) : h("p", { class: "quiet" }, t("report.nothing")));
+  return rows.length > 0 && card(label, table(columns, rows, { label, ...options }));
 }
 
 function vmSections(/** @type {Api.ProtectionReport} */ { vms, created_unix_ms: at }) {
-  const name = { title: t("vm"), main: true, sort: (vm) => vm.name, cell: (vm) => [vmName(vm.vm, vm.name), kindTag(vm)] };
+  const name = { title: t("workload"), main: true, sort: (vm) => vm.name, cell: (vm) => [vmName(vm.vm, vm.name), kindTag(vm)] };
   const count = (title, key) => ({ title, number: true, sort: (vm) => vm[key], cell: (vm) => vm[key] });
   const inPeriod = [
     name,
@@ -81,7 +111,7 @@ function vmSections(/** @type {Api.ProtectionReport} */ { vms, created_unix_ms: 
   ];
   return [
     section(t("report.protection"), inPeriod, vms, { key: (vm) => vm.vm, search: (vm) => `${vm.name} ${vm.group}` }),
-    section(t("report.recovery", { day: day(at) }), [name, { title: t("condition"), cell: condition }, count(t("points"), "points"), ...recoveryColumns(moment)], vms, { key: (vm) => vm.vm }),
+    section(t("report.recovery", { day: day(at) }), [name, { title: t("condition"), cell: condition }, count(t("points"), "points"), ...recoveryColumns(moment).map((column) => ({ ...column, text: true }))], vms, { key: (vm) => vm.vm }),
   ];
 }
 
@@ -94,7 +124,7 @@ function policySection(/** @type {Api.ProtectionReport} */ { policies, created_u
     { title: t("keepsTitle"), text: true, cell: (one) => keeps(one.keep, one.lock_for_ms) },
     { title: t("report.copies"), text: true, cell: (one) => (one.copies.length > 0 ? one.copies.map((copy) => h("div", null, `${copy.target}: `, keeps(copy.keep, copy.immutable_for_ms))) : t("none")) },
     { title: t("standbys"), text: true, cell: (one) => one.standby_hosts?.join(", ") || t("none") },
-    { title: t("testRestore"), cell: (one) => (one.test_restore_every_ms ? t("everyTime", { time: duration(one.test_restore_every_ms) }) : t("never")) },
+    { title: t("testRestore"), cell: (one) => (one.test_restore_after_backup ? t("afterEachBackup") : one.test_restore_every_ms ? t("everyTime", { time: duration(one.test_restore_every_ms) }) : t("never")) },
     { title: t("recovery.objectives"), text: true, cell: (one) => describeObjectives(one.objectives) },
   ];
   return section(t("report.policies", { day: day(at) }), columns, policies);
@@ -103,9 +133,9 @@ function policySection(/** @type {Api.ProtectionReport} */ { policies, created_u
 function restoreSection(/** @type {Api.ProtectionReport} */ { restores }) {
   /** @type {Column<Api.ReportedRestore>[]} */
   const columns = [
-    { title: t("vm"), main: true, cell: (one) => h("span", { class: "name" }, one.vm_name) },
+    { title: t("workload"), main: true, cell: (one) => h("span", { class: "name" }, one.vm_name) },
     { title: t("when"), cell: (one) => moment(one.ended_unix_ms) },
-    { title: t("kind"), cell: (one) => (one.is_standby ? [t("report.failover"), t("report.testFailover")] : [t("restore"), t("testRestore")])[Number(one.is_test)] },
+    { title: t("kind"), cell: restoreKind },
     { title: t("took"), number: true, cell: (one) => duration(one.took_ms) },
     { title: t("state"), text: true, cell: (one) => (one.failure === null ? badge("good", one.boot_check ? t("report.booted") : t("report.restored")) : badge("bad", one.failure)) },
   ];
@@ -137,6 +167,7 @@ export const report = definePage({
       h("p", { class: "quiet" }, t("period", { from: moment(data.from_unix_ms), to: moment(data.to_unix_ms) }), short && ` ${t("shortPeriod")}`, h("span", { class: "next" }, t("report.installation", data.installation))),
       h("div", { class: "answer" }, h("h2", null, badge(level, sentence)), data.scheduled > 0 && h("p", null, t("provenOf", { n: data.proven, of: data.scheduled }))),
       isCut && h("p", null, badge("warn", t("report.cut", { n: MAX_ROWS }))),
+      exceptionSection(data),
       data.total > 0 && [chart(data.days), vmSections(data)],
       policySection(data),
       restoreSection(data),

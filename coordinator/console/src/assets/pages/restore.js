@@ -26,11 +26,13 @@ export const restore = definePage({
     const title = pageTitle(t("restoreTitle", { vm: name }));
     if (!may("restore-operator")) return [title, h("p", null, t("notAllowed"))];
     if (data.points.length === 0) return [title, h("p", null, t("noPoints"))];
+    // The hints about a lost stream lead here, too.
+    if (!data.points[0].actions.includes("restore_disk")) location.replace(`#/vms/${encodeURIComponent(wanted)}`);
     const change = data.vm?.unusual_change;
     const point = pointSelect(data.points, query.get("point") ?? change?.held_point_id ?? data.latest_point_id);
     const subject = { ...data, name, point, lost: !data.vm || data.vm.condition === "gone" };
-    const kinds = h("div", null, restoreTabs(wanted, mode, query.get("point")));
-    point.addEventListener("input", () => fill(kinds, restoreTabs(wanted, mode, point.value)));
+    const kinds = h("div", null, restoreTabs(wanted, mode, query.get("point"), data.points));
+    point.addEventListener("input", () => fill(kinds, restoreTabs(wanted, mode, point.value, data.points)));
     return [title, kinds, change && unusualChange(change), mode === "disk" ? diskForm(subject) : vmForm(subject, mode === "instant")];
   },
 });

@@ -6,7 +6,7 @@ import { h } from "../dom.js";
 import { filter } from "../filters.js";
 import { bytes, date, day, moment, relative } from "../format.js";
 import { jobTable, updateJob } from "../job-parts.js";
-import { action, backUp, badge, card, condition, diskName, empty, facts, filesLink, id, kindTag, may, menu, offers, pageTitle, problem, restoreLink, screenshot, unusualChange, vmProblem, when } from "../parts.js";
+import { action, backUp, badge, card, condition, diskName, empty, facts, filesLink, id, kindTag, may, menu, offers, pageTitle, problem, restoreLink, screenshot, streamLink, unusualChange, vmProblem, when } from "../parts.js";
 import { definePage } from "../routes.js";
 import { editVmPolicy } from "../policy-form.js";
 import { vmRecovery } from "../recovery.js";
@@ -38,9 +38,10 @@ export const vm = definePage({
     const { vm: found, points, jobs, deleted } = data;
     const name = found?.name ?? points[0]?.vm_name ?? wanted;
     const hasDisks = found && found.disks.length + found.excluded_disks.length > 0;
+    const onlyDisk = found?.disks.length === 1 && found.excluded_disks.length === 0 && found.disks[0];
     const present = found && !["gone", "off"].includes(found.condition);
     return [
-      pageTitle([name, found && kindTag(found), " ", found && condition(found)], [offers(points[0], "restore_vm") && restoreLink(wanted, null, "primary"), offers(points[0], "restore_files") && filesLink(wanted)], offers(found, "back_up") && backUp(wanted), moreMenu(data, wanted, present)),
+      pageTitle([name, found && kindTag(found), " ", found && condition(found)], [offers(points[0], "restore_vm") && restoreLink(wanted, null, "primary"), offers(points[0], "restore_files") && filesLink(wanted), offers(points[0], "read_stream") && streamLink(wanted, data.latest_point_id, "primary")], offers(found, "back_up") && backUp(wanted), testButton(found), moreMenu(data, wanted, present)),
       found?.unusual_change && changeNotice(found),
       found?.condition_why && h("div", { class: "notice plain" }, vmProblem(found)),
       found &&
@@ -48,13 +49,15 @@ export const vm = definePage({
           [t("host"), found.host || t("none")],
           hasDisks || offers(found, "compare") ? [t("state"), word("power", found.state)] : [t("size"), bytes(found.size_bytes)],
           [t("group"), found.group_id ? h("a", { href: `#/groups/${found.group_id}` }, found.group_name) : t("none")],
+          found.guests?.length > 0 && [t("vm.guests"), found.guests.map((guest) => h("a", { class: "next", href: `#/hosts/${encodeURIComponent(guest)}` }, guest))],
+          onlyDisk && [t("disks"), diskName(onlyDisk, 0)],
           found.cluster_group && [t("vm.role"), found.cluster_group],
           hasDisks && found.compared_unix_ms > 0 && [t("compared"), when(found.compared_unix_ms)],
           ["Id", id(found.vm)],
         ]),
       points.length > 0 && wayBack(found ?? points[0], data.latest_point_id ?? points[0].point_id, name),
       found && vmRecovery(found),
-      h("div", { class: "cards" }, points.length > 0 && calendarCard(points, query), hasDisks && diskCard(found, offers(found, "exclude_disk")), offers(found, "test_restore") && testCard(found)),
+      h("div", { class: "cards" }, points.length > 0 && calendarCard(points, query), hasDisks && !onlyDisk && diskCard(found, offers(found, "exclude_disk")), found?.proof && (found.proof.result === "failed" || screenshot(found)) && testCard(found)),
       points.length > 0 ? pointCard(data, wanted, query) : empty(t("noPoints"), t("noPointsNext")),
       deleted.length > 0 && deletedCard(deleted),
       jobs.length > 0 && card(h("a", { href: `#/jobs${toQuery({ vm: wanted })}` }, t("latestJobs")), jobTable(jobs.slice(0, JOB_ROWS), { label: t("latestJobs"), named: false })),
@@ -87,6 +90,7 @@ function moreMenu(/** @type {Api.VmDetails} */ { vm: found, points }, wanted, pr
     present && may("admin") && action(found.group_id ? t("vm.changeGroup") : t("protect"), () => addToGroup([found.vm])),
     found?.group_id && may("admin") && action(t("policy.ofVm"), () => editVmPolicy(found)),
     found?.group_id && may("operator") && action(found.paused_by ? t("resume") : t("pause"), () => pauseAll([found], !found.paused_by)),
+    offers(found, "standby") && may("admin") && action(t("vm.addGuest"), async () => (await import("../join.js")).addGuest(found.name)),
     offers(found, "forget") && may("admin") && action(t("forget"), () => forget(found.vm)),
   ]);
 }
@@ -112,13 +116,17 @@ function diskCard(/** @type {Api.Vm} */ found, mayExclude) {
   return card(t("disks"), disks.length > 0 ? h("ul", { class: "rows" }, disks.map(row)) : h("p", { class: "quiet" }, t("none")));
 }
 
+function testButton(/** @type {Api.Vm} */ found) {
+  return offers(found, "test_restore") && may("restore-operator") && action(t("vm.testNow"), () => testRestore({ vms: [{ vm: found.vm }] }, { mayBoot: offers(found, "boot_test") }));
+}
+
 /** When the VM last passed a test restore, what its screen showed, and why the last one failed. */
 function testCard(/** @type {Api.Vm} */ found) {
   const { proof } = found;
   const passed = proof?.proven_unix_ms > 0 ? [badge("good", t("vm.passed")), " ", when(proof.proven_unix_ms)] : h("span", { class: "quiet" }, t("notProven"));
   return card(
     t("testRestore"),
-    h("p", { class: "spread" }, h("span", null, passed), may("restore-operator") && action(t("vm.testNow"), () => testRestore({ vms: [{ vm: found.vm }] }, { mayBoot: offers(found, "boot_test") }))),
+    h("p", null, passed),
     proof?.result === "failed" && problem({ level: "bad", what: proof.why, actions: h("a", { class: "button", href: `#/jobs/${proof.job_id}` }, t("remedy.showJob")) }),
     screenshot(found),
   );
@@ -141,12 +149,12 @@ function pointCard(/** @type {Api.VmDetails & { kept: Map<string, Api.RetainedPo
   /** @type {Column<Api.RecoveryPoint>[]} */
   const columns = [
     { title: t("taken"), main: true, sort: (point) => point.taken_unix_ms, cell: (point) => h("span", { class: "whole", title: relative(point.taken_unix_ms) }, moment(point.taken_unix_ms)) },
-    { title: t("kind"), sort: (point) => point.kind, cell: (point) => `${word("backup", point.kind)}, ${word("level", point.consistency)}` },
+    offers(points[0], "restore_disk") && { title: t("kind"), sort: (point) => point.kind, cell: (point) => `${word("backup", point.kind)}, ${word("level", point.consistency)}` },
     { title: t("state"), text: true, cell: (point) => pointState(point, kept.get(point.point_id)) },
     { title: t("read"), number: true, minor: true, sort: (point) => point.stats?.read_bytes ?? 0, cell: (point) => bytes(point.stats?.read_bytes) },
     { title: t("host"), minor: true, cell: (point) => point.hosts.join(" → ") },
     { title: "Id", minor: true, cell: (point) => id(point.point_id) },
-    { title: "", cell: (point) => h("span", { class: "buttons" }, offers(point, "restore_files") && filesLink(wanted, point.point_id), offers(point, "restore_vm") && restoreLink(wanted, point.point_id)) },
+    { title: "", cell: (point) => h("span", { class: "buttons" }, offers(point, "restore_files") && filesLink(wanted, point.point_id), offers(point, "restore_vm") && restoreLink(wanted, point.point_id), offers(point, "read_stream") && streamLink(wanted, point.point_id)) },
   ];
   return card(
     t("vm.points"),

@@ -1,10 +1,10 @@
-// All virtual machines.
+// All workloads.
 
 import { ask, query as toQuery } from "../api.js";
 import { h } from "../dom.js";
 import { choice, filter, filterForm } from "../filters.js";
 import { bytes } from "../format.js";
-import { action, condition, firstSteps, kindTag, may, offers, pageTitle, restoreLink, vmName, when } from "../parts.js";
+import { action, condition, firstSteps, kindTag, may, offers, pageTitle, recoverLink, vmName, when } from "../parts.js";
 import { definePage } from "../routes.js";
 import { recoveryColumns } from "../recovery.js";
 import { table } from "../table.js";
@@ -23,7 +23,7 @@ function actions(/** @type {Api.Vm[]} */ selected) {
   const mayBoot = testable.some((vm) => offers(vm, "boot_test"));
   const [paused, active] = [selected.filter((vm) => vm.paused_by), selected.filter((vm) => !vm.paused_by && vm.group_id)];
   return [
-    runnable.length > 0 && action(t("backUp"), () => backUpAll(selected)),
+    runnable.length > 0 && action(t("backUp"), () => backUpAll(runnable)),
     may("restore-operator") && [
       restorable.length > 0 && h("a", { class: "button", href: `#/restore?${new URLSearchParams(restorable.map(({ vm }) => ["vm", vm]))}` }, t("restoreMany")),
       testable.length > 0 && action(t("testRestore"), () => testRestore({ vms: testable.map(({ vm }) => ({ vm })) }, { mayBoot })),
@@ -48,7 +48,7 @@ export const vms = definePage({
     const order = { by: query.get("sort") ?? "name", descending: query.has("descending"), change: (sort, descending) => filter({ sort, descending }) };
     /** @type {Column<Api.Vm>[]} */
     const columns = [
-      { title: t("vm"), main: true, sort: "name", cell: (vm) => [vmName(vm.vm, vm.name), kindTag(vm)] },
+      { title: t("workload"), main: true, sort: "name", cell: (vm) => [vmName(vm.vm, vm.name), kindTag(vm)] },
       { title: t("condition"), sort: "condition", cell: condition },
       { title: t("newest"), sort: "newest", cell: (vm) => when(vm.last_point_unix_ms) },
       { ...recoveryColumns()[1], minor: true },
@@ -56,7 +56,7 @@ export const vms = definePage({
       { title: t("size"), number: true, sort: "size", cell: (vm) => bytes(vm.size_bytes) },
       { title: t("host"), sort: "host", cell: (vm) => vm.host || t("none") },
       { title: t("group"), sort: "group", cell: (vm) => vm.group_name || t("none") },
-      { title: "", cell: (vm) => offers(vm, "restore_vm") && restoreLink(vm.vm) },
+      { title: "", cell: (vm) => recoverLink(vm) },
     ];
     return [
       pageTitle(t("vms")),
@@ -64,6 +64,7 @@ export const vms = definePage({
         query,
         filters,
         h("input", { type: "search", name: "search", placeholder: t("search"), "aria-label": t("search"), value: query.get("search") ?? "", oninput: search }),
+        choice(query, "kind", t("anyKind"), ["vm", "machine", "stream", "database"], { text: (name) => word("workload", name) }),
         choice(query, "condition", t("anyCondition"), CONDITIONS, { text: (name) => word("condition", name) }),
       ),
       rows.length > 0 ? table(columns, rows, { label: t("vms"), key: (vm) => vm.vm, name: (vm) => vm.name, order, actions: may("operator") && actions }) : query.size > 0 ? h("p", null, t("noMatch")) : firstSteps(),

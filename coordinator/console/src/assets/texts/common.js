@@ -3,8 +3,12 @@
 import { addTexts } from "../texts.js";
 
 addTexts({
+  afterEachBackup: ["after each backup", "nach jeder Sicherung", "每次备份后"],
+  anyKind: ["Any kind", "Jede Art", "所有类型"],
+  "workload.vm": ["virtual machine", "virtuelle Maschine", "虚拟机"],
+  workload: ["Workload", "Workload", "工作负载"],
   overview: ["Overview", "Übersicht", "概览"],
-  vms: ["Virtual machines", "Virtuelle Maschinen", "虚拟机"],
+  vms: ["Workloads", "Workloads", "工作负载"],
   jobs: ["Jobs", "Aufträge", "任务"],
   groups: ["Groups", "Gruppen", "保护组"],
   storage: ["Storage", "Speicher", "存储"],
@@ -72,7 +76,7 @@ addTexts({
   restore: ["Restore", "Wiederherstellen", "恢复"],
   backUp: ["Back up now", "Jetzt sichern", "立即备份"],
   backUpStarted: ["The backup has started.", "Die Sicherung hat begonnen.", "备份已开始。"],
-  noMatch: ["No virtual machine matches. Change the search or the filters.", "Keine virtuelle Maschine passt. Ändern Sie die Suche oder die Filter.", "没有匹配的虚拟机。请修改搜索或筛选条件。"],
+  noMatch: ["Nothing matches. Change the search or the filters.", "Nichts passt. Ändern Sie die Suche oder die Filter.", "没有匹配项。请修改搜索或筛选条件。"],
   rows: ["{from} to {to} of {n}", "{from} bis {to} von {n}", "第 {from} 至 {to} 项，共 {n} 项"],
   previous: ["Previous", "Zurück", "上一页"],
   next: ["Next", "Weiter", "下一页"],
@@ -140,7 +144,7 @@ addTexts({
   download: ["Download", "Herunterladen", "下载"],
   report: ["Report", "Bericht", "报告"],
   print: ["Print", "Drucken", "打印"],
-  noneScheduled: ["No virtual machine is backed up on a schedule", "Keine virtuelle Maschine wird nach Zeitplan gesichert", "没有按计划备份的虚拟机"],
+  noneScheduled: ["Nothing is backed up on a schedule", "Nichts wird nach Zeitplan gesichert", "没有按计划备份的工作负载"],
   completed: ["Completed", "Abgeschlossen", "完成"],
   newFailures: ["Failed since you last looked", "Fehlgeschlagen, seit Sie zuletzt nachgesehen haben", "自您上次查看以来失败"],
   moves: ["Recent migrations", "Letzte Migrationen", "最近的迁移"],

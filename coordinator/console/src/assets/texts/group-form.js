@@ -3,6 +3,7 @@
 import { addTexts } from "../texts.js";
 
 addTexts({
+  "field.proveAfter": ["Test restore after each backup", "Testwiederherstellung nach jeder Sicherung", "每次备份后测试恢复"],
   "form.copyTo": ["Off-site copies", "Externe Kopien", "异地副本"],
   "form.noCopies": ["No copies", "Keine Kopien", "不复制"],
   "form.copyHint": ["Copies each backup to this target, with the group's retention. The target's page changes that.", "Kopiert jede Sicherung auf dieses Ziel, mit der Aufbewahrung der Gruppe. Das lässt sich auf der Seite des Ziels ändern.", "将每次备份复制到此目标，并沿用该组的保留策略。可在目标页面中更改。"],
@@ -51,7 +52,7 @@ addTexts({
   "schedule.noDay": ["Tick at least one day.", "Mindestens einen Tag ankreuzen.", "请至少勾选一天。"],
   "schedule.opens": ["From", "Von", "从"],
   "schedule.closes": ["To", "Bis", "到"],
-  "form.chooseSome": ["Choose the virtual machines to protect.", "Die zu schützenden virtuellen Maschinen auswählen.", "请选择要保护的虚拟机。"],
+  "form.chooseSome": ["Choose the workloads to protect.", "Die zu schützenden Workloads auswählen.", "请选择要保护的工作负载。"],
   changeGroup: ["Change {name}", "{name} ändern", "修改 {name}"],
   outcome: ["What this leads to", "Was das bewirkt", "结果预览"],
   options: ["Options", "Optionen", "选项"],

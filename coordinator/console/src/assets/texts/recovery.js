@@ -21,7 +21,7 @@ addTexts({
   "recovery.objectives": ["Recovery objectives", "Wiederherstellungsziele", "恢复目标"],
   "recovery.missed": ["misses its objective", "verfehlt das Ziel", "未达到目标"],
   "recovery.missedBy": ["{n} {n|misses|miss} the objective", "{n} {n|verfehlt|verfehlen} das Ziel", "{n} 台未达到目标"],
-  "recovery.share": ["{n} of {of} {of|VM|VMs}", "{n} von {of} {of|VM|VMs}", "{of} 台中的 {n} 台"],
+  "recovery.share": ["{n} of {of}", "{n} von {of}", "{n} / {of}"],
   "recovery.oldest": ["Oldest:", "Am ältesten:", "最早："],
   "recovery.atLeast": ["At least until {day}", "Mindestens bis {day}", "至少到 {day}"],
 });

@@ -3,6 +3,8 @@
 import { addTexts } from "../texts.js";
 
 addTexts({
+  "vm.addGuest": ["Add an agent in the guest", "Agent im Gast hinzufügen", "在来宾中添加代理"],
+  "vm.guests": ["Agent in the guest", "Agent im Gast", "来宾中的代理"],
   "vm.role": ["Cluster role", "Clusterrolle", "群集角色"],
   "vm.fullBackup": ["Full backup", "Vollsicherung", "完整备份"],
   "vm.changeGroup": ["Move to another group", "In eine andere Gruppe verschieben", "移到其他组"],

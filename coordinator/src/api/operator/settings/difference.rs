@@ -23,10 +23,12 @@ fn compare(path: &str, old: &Value, new: &Value, replaces: bool) -> Vec<String> 
         return vec![format!("{path}: replaced")];
     }
     let Some(keys) = new.as_object() else {
+        let (name, [from, to]) =
+            (path.trim_end_matches("_ms"), [old, new].map(|it| readable(path, it)));
         return vec![if old.is_null() {
-            format!("{path}: {new}")
+            format!("{name}: {to}")
         } else {
-            format!("{path}: {old} -> {new}")
+            format!("{name}: {from} -> {to}")
         }];
     };
     let dropped =
@@ -35,6 +37,14 @@ fn compare(path: &str, old: &Value, new: &Value, replaces: bool) -> Vec<String> 
         compare(format!("{path}.{key}").trim_start_matches('.'), &old[key], &new[key], replaces)
     };
     keys.keys().chain(dropped).flat_map(below).collect()
+}
+
+/// Milliseconds become a duration such as `30d`.
+fn readable(path: &str, value: &Value) -> String {
+    match value.as_u64() {
+        Some(ms @ 1..) if path.ends_with("_ms") => outrider_settings::value::period(ms),
+        _ => value.to_string(),
+    }
 }
 
 pub(crate) fn is_blank(value: &Value) -> bool {
