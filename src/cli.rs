@@ -25,6 +25,10 @@ pub(crate) struct Cli {
     /// Print JSON instead of tables
     #[arg(long, global = true)]
     json: bool,
+    /// Set by `demo --live` for its processes
+    #[cfg(feature = "demo")]
+    #[arg(long, hide = true)]
+    demo_clock: Option<std::path::PathBuf>,
 }
 
 #[derive(Debug, Subcommand)]
@@ -60,6 +64,10 @@ impl Cli {
 
     pub(crate) async fn run(self) -> CommandResult {
         let json = self.json;
+        #[cfg(feature = "demo")]
+        if let Some(file) = self.demo_clock {
+            outrider_process::runtime::clock::LAG_FILE.get_or_init(|| file);
+        }
         match self.command {
             Command::Manage(command) => command.run(json).await,
             Command::Data(command) => command.run(json).await,

@@ -112,13 +112,14 @@ async fn the_live_demo_migrates_vms_beside_its_console_until_it_is_stopped() {
     let (folder, output) =
         (tempfile::tempdir().expect("a folder"), tempfile::NamedTempFile::new().expect("a file"));
     let mut demo = tokio::process::Command::new(outrider_tests::binary::outrider());
-    demo.args(["demo", "--live", "--vms", "4", "--dir"]).arg(folder.path());
+    demo.args(["demo", "--live", "--vms", "4", "--days", "1", "--dir"]).arg(folder.path());
     let mut demo = demo
         .stdout(output.reopen().expect("a file"))
         .kill_on_drop(true)
         .spawn()
         .expect("it starts");
     for part in [
+        "the backups of",
         "log in as demo with the password",
         "files-01 migrated from hv-1 to hv-2; its backup: completed",
     ] {

@@ -23,10 +23,14 @@ pub(super) const KEPT_CHECKPOINTS: u8 = 2;
 pub(super) fn write(
     dir: &Path,
     seed: u64,
+    compares_restores: bool,
     mut hypervisors: BTreeMap<&str, Table>,
 ) -> Result<FabricFiles, CommandError> {
-    let truth =
-        table([("dir", text(dir.join("truth").display())), ("keep", KEPT_CHECKPOINTS.into())]);
+    let truth = table([
+        ("dir", text(dir.join("truth").display())),
+        ("keep", KEPT_CHECKPOINTS.into()),
+        ("disabled", (!compares_restores).into()),
+    ]);
     let plan = FabricPlan {
         has_spare: false,
         realm: REALM,

@@ -1,5 +1,6 @@
 //! The environment of the steps: the running fabric, the lab, and the operations that steps use.
 
+use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -97,6 +98,27 @@ impl LabDemo {
     /// A timeout that grows with the number of bytes to move.
     pub(super) fn timeout_for(&self, bytes: u64) -> Duration {
         WAIT_TIMEOUT + Duration::from_secs(bytes / MIN_THROUGHPUT)
+    }
+
+    /// Runs this program as an operator does, and returns its output.
+    pub(super) async fn command(
+        &self,
+        arguments: &[&OsStr],
+        timeout: Duration,
+    ) -> Result<Vec<u8>, CommandError> {
+        let line = format!("outrider {}", arguments.join(OsStr::new(" ")).display());
+        let mut command = Command::new(std::env::current_exe()?);
+        command.args(arguments).env("OUTRIDER_COORDINATORS", self.configs.coordinators.join(","));
+        command.env("OUTRIDER_IDENTITY", &self.configs.operator).env_remove("OUTRIDER_CONFIG");
+        let output = tokio::time::timeout(timeout, command.kill_on_drop(true).output()).await;
+        let output = output.map_err(|_| {
+            CommandError::new(format!("`{line}` took longer than {} s", timeout.as_secs()))
+        })??;
+        if output.status.success() {
+            return Ok(output.stdout);
+        }
+        let error = CommandError::new(format!("`{line}` failed"));
+        Err(String::from_utf8_lossy(&output.stderr).lines().fold(error, CommandError::because))
     }
 
     /// Requests a backup of a VM, or of the group.
@@ -203,23 +225,9 @@ impl LabDemo {
         to: &Path,
     ) -> Result<Vec<PathBuf>, CommandError> {
         let timeout = self.timeout_for(self.vms[vm].size());
-        // As an operator does it.
-        let mut command = Command::new(std::env::current_exe()?);
-        command.args(["export", "--json", "--point", point_id, "--to"]).arg(to);
-        command.args(["--coordinators", &self.configs.coordinators.join(",")]);
-        command.arg("--identity").arg(&self.configs.operator).env_remove("OUTRIDER_CONFIG");
-        let output = tokio::time::timeout(timeout, command.kill_on_drop(true).output()).await;
-        let output = output.map_err(|_| {
-            CommandError::new(format!("the export took longer than {} s", timeout.as_secs()))
-        })??;
-        if !output.status.success() {
-            let error =
-                CommandError::new(format!("the export of recovery point {point_id} failed"));
-            return Err(String::from_utf8_lossy(&output.stderr)
-                .lines()
-                .fold(error, CommandError::because));
-        }
-        let ExportOutput { files } = serde_json::from_slice(&output.stdout)?;
+        let arguments = ["export", "--json", "--point", point_id, "--to"].map(OsStr::new);
+        let output = self.command(&[&arguments[..], &[to.as_os_str()]].concat(), timeout).await?;
+        let ExportOutput { files } = serde_json::from_slice(&output)?;
         let wanted = self.vms[vm].disks.len();
         if files.len() != wanted {
             return Err(CommandError::new(format!(

@@ -75,6 +75,10 @@ pub struct Options {
     /// With --live: number of VMs
     #[arg(long, default_value_t = 18, requires = "live", value_name = "N", value_parser = clap::value_parser!(u8).range(3..))]
     vms: u8,
+    /// With --live: days of history to play first
+    #[arg(long, default_value_t = 7, requires = "live", value_name = "N")]
+    #[arg(value_parser = clap::value_parser!(u8).range(..=30))]
+    days: u8,
     /// Seed for what the guests write and for the ids of VMs
     #[arg(long, default_value_t = 1, value_name = "N")]
     seed: u64,
@@ -316,7 +320,7 @@ async fn run_steps(
         if let Some(to) = &restore_to {
             steps::check_target(to, plans.iter().flat_map(setup::VmPlan::disk_names))?;
         }
-        let demo = setup::start_fabric(dir, options.seed, progress, plans, processes).await?;
+        let demo = setup::start_fabric(dir, options, progress, plans, processes).await?;
         let demo = slot.insert(demo);
         let status = setup::settle(
             &demo.configs,

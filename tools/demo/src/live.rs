@@ -1,6 +1,8 @@
 //! `outrider demo --live`: a small cluster to look at in the console. One VM after the other writes,
 //! is backed up, and migrates in the middle of its backup.
 
+mod history;
+
 use std::convert::Infallible;
 use std::path::Path;
 use std::sync::Arc;
@@ -30,12 +32,6 @@ const FILE_VMS: [VmRecipe; 3] = [
 /// The further VMs are named after these in turn, and have one disk of this size.
 const SERVICES: [&str; 6] = ["web", "sql", "app", "mail", "build", "test"];
 const DISK_BYTES: u64 = 64 * MIB;
-/// Name, patterns of the members' names, and schedule.
-const GROUPS: [(&str, &[&str], &str); 3] = [
-    ("databases", &["sql-*", "mail-*"], "every 1h"),
-    ("services", &["web-*", "app-*", "files-*"], "every 4h"),
-    ("development", &["build-*", "test-*"], "daily at 22:00"),
-];
 /// With these, a backup lasts long enough to be watched. Bytes, and bytes a second.
 const WRITTEN_BYTES: u64 = 6 * MIB;
 const HOST_BANDWIDTH: u64 = 256 << 10;
@@ -53,11 +49,11 @@ pub(super) async fn run(
     processes: &Arc<Processes>,
 ) -> Result<Infallible, CommandError> {
     let plans = setup::own_plan(dir, &FILE_VMS, progress).await?;
-    let demo = setup::start_fabric(dir, options.seed, progress, plans, processes).await?;
+    let history = history::History::begin(options.days, processes)?;
+    let demo = setup::start_fabric(dir, options, progress, plans, processes).await?;
     let names = create_vms(&demo, usize::from(options.vms) - FILE_VMS.len()).await?;
     demo.configs.discovered(&demo.operator, options.vms.into()).await?;
-    progress.step(&format!("The first backup of {} VMs", options.vms));
-    protect(&demo, &names).await?;
+    history.play(&demo, &names).await?;
     for host in HOSTS.map(str::to_owned) {
         let limit = rpc::LimitHostRequest {
             host,
@@ -71,7 +67,8 @@ pub(super) async fn run(
     progress.line("Ctrl-C stops the demo, and removes everything.\n");
     let mut round = 0_u64;
     loop {
-        for name in &names {
+        // Those with standbys stay where they are, so that a failover can be tried.
+        for name in names.iter().filter(|it| !it.starts_with("sql") && !it.starts_with("mail")) {
             round += 1;
             let seed = options.seed.wrapping_add(round % MAX_DISTINCT_WRITES);
             // The user may have paused, drained or replaced anything meanwhile.
@@ -102,28 +99,6 @@ async fn create_vms(demo: &LabDemo, count: usize) -> Result<Vec<String>, Command
         names.push(name);
     }
     Ok(names)
-}
-
-async fn protect(demo: &LabDemo, names: &[String]) -> Result<(), CommandError> {
-    let texts =
-        |all: &[&str]| Some(rpc::Texts { texts: all.iter().map(ToString::to_string).collect() });
-    for (name, patterns, rule) in GROUPS {
-        let changes = Some(rpc::GroupChanges {
-            name: Some(name.to_owned()),
-            name_patterns: texts(patterns),
-            rules: texts(&[rule]),
-            ..Default::default()
-        });
-        demo.operator
-            .change_group(rpc::ChangeGroupRequest { changes, ..Default::default() })
-            .await?;
-    }
-    let mut jobs = Vec::new();
-    for name in names {
-        jobs.extend(start_backup(demo, name).await?);
-    }
-    demo.operator.watch(&jobs, |_| Follow::On).await?;
-    Ok(())
 }
 
 async fn back_up_and_migrate(demo: &LabDemo, name: &str, seed: u64) -> Result<(), CommandError> {

@@ -45,6 +45,7 @@ pub(super) struct ProcessStatus {
 #[derive(Debug)]
 pub(super) struct Processes {
     logs: PathBuf,
+    clock: PathBuf,
     attachment: Attachment,
     running: ProcessTable,
     fatal: watch::Receiver<Option<String>>,
@@ -61,6 +62,7 @@ impl Processes {
         let supervisor = tokio::spawn(supervise(Arc::clone(&running), progress, sender));
         Ok(Self {
             logs,
+            clock: dir.join("clock"),
             attachment,
             running,
             fatal,
@@ -79,11 +81,22 @@ impl Processes {
         }
     }
 
+    /// Sets the clocks of all processes behind the real one. The first call precedes their start.
+    pub(super) fn set_lag(&self, lag_ms: u64) -> std::io::Result<()> {
+        let new = self.clock.with_extension("new");
+        std::fs::write(&new, lag_ms.to_string())?;
+        std::fs::rename(new, &self.clock)
+    }
+
     /// Starts processes in parallel and returns when all serve requests.
     pub(super) async fn start(&self, members: &[MemberProcess]) -> Result<(), CommandError> {
         let mut running = self.running.lock().await;
         for member in members {
-            running.insert(member.name.clone(), member.start(&self.logs, self.attachment)?);
+            let mut spec = member.spec(&self.logs, self.attachment)?;
+            if self.clock.exists() {
+                spec.arguments.splice(..0, ["--demo-clock".into(), self.clock.clone().into()]);
+            }
+            running.insert(member.name.clone(), Process::start(spec)?);
         }
         for process in running.values_mut() {
             process.wait_ready(START_TIMEOUT).await?;

@@ -179,12 +179,13 @@ fn given_plan(
 /// VMs.
 pub(super) async fn start_fabric(
     dir: &Path,
-    seed: u64,
+    options: &crate::Options,
     progress: Progress,
     plans: Vec<VmPlan>,
     processes: &Arc<Processes>,
 ) -> Result<LabDemo, CommandError> {
-    let configs = configs::write(dir, seed, BTreeMap::new())?;
+    let seed = options.seed;
+    let configs = configs::write(dir, seed, !options.live, BTreeMap::new())?;
     processes.start(std::slice::from_ref(&configs.lab)).await?;
     let lab = Lab(LabControl::connect(configs.lab_address).await?);
     let mut vms = Vec::new();

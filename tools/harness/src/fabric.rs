@@ -193,13 +193,18 @@ impl FabricFiles {
 impl MemberProcess {
     /// Starts the process with its log in the folder `logs`, and does not wait for it.
     pub fn start(&self, logs: &Path, attachment: Attachment) -> Result<Process, CommandError> {
-        Ok(Process::start(ProcessSpec {
+        Ok(Process::start(self.spec(logs, attachment)?)?)
+    }
+
+    /// How [`Self::start`] starts it.
+    pub fn spec(&self, logs: &Path, attachment: Attachment) -> std::io::Result<ProcessSpec> {
+        Ok(ProcessSpec {
             name: self.name.clone(),
             program: vec![std::env::current_exe()?],
             arguments: ProcessSpec::member_arguments(self.role, &self.config),
             log: logs.join(format!("{}.log", self.name)),
             attachment,
-        })?)
+        })
     }
 }
 

@@ -4,9 +4,15 @@
 //! continues while the machine sleeps, so that a lease that expired during sleep does not seem
 //! valid afterwards. Wall time is only for display and for records.
 
+use std::path::PathBuf;
+use std::sync::OnceLock;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use parking_lot::Mutex;
+
+/// For the demo, which plays past days: a file with the milliseconds by which the wall time of
+/// every [`SystemClock`] is behind. No clock can be set ahead in this way.
+pub static LAG_FILE: OnceLock<PathBuf> = OnceLock::new();
 
 /// A source of time.
 pub trait Clock: Send + Sync + 'static {
@@ -43,7 +49,8 @@ impl Clock for SystemClock {
 
     fn unix_millis(&self) -> u64 {
         let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
+        let lag = LAG_FILE.get().and_then(|file| std::fs::read_to_string(file).ok()?.parse().ok());
+        u64::try_from(since.as_millis()).unwrap_or(u64::MAX).saturating_sub(lag.unwrap_or(0))
     }
 }
 
@@ -58,7 +65,7 @@ fn awake_or_asleep() -> Duration {
 /// continues during sleep.
 #[cfg(not(target_os = "linux"))]
 fn awake_or_asleep() -> Duration {
-    static FIRST: std::sync::OnceLock<std::time::Instant> = std::sync::OnceLock::new();
+    static FIRST: OnceLock<std::time::Instant> = OnceLock::new();
     FIRST.get_or_init(std::time::Instant::now).elapsed()
 }
 

@@ -1,0 +1,107 @@
+//! The past days of the live demo. Its clocks start behind and jump from night to night, so all
+//! recovery points, copies and reports are real.
+
+use std::ffi::OsStr;
+
+use outrider_client::has_ended;
+use outrider_harness::fabric::{WAIT_TIMEOUT, wait_until};
+use outrider_proto::rpc;
+use outrider_terminal::{CommandError, output};
+
+use super::write;
+use crate::fabric::LabDemo;
+use crate::processes::Processes;
+
+const HOUR_MS: u64 = 3_600_000;
+const DAY_MS: u64 = 24 * HOUR_MS;
+/// Of UTC.
+const BACKUP_HOUR: u64 = 22;
+const NIGHTLY_BYTES: u64 = 128 << 10;
+const GROUPS: [(&str, &str); 3] = [
+    ("databases", "--match sql-* --match mail-* --match erp* --keep-daily 30"),
+    ("services", "--match web-* --match app-* --match files-* --keep-daily 14"),
+    ("development", "--match build-* --match test-* --keep-daily 7"),
+];
+/// It is paused for one night, so that the report has an exception.
+const PAUSED_VM: &str = "web-01";
+
+/// The times of the nightly runs, oldest first.
+pub(super) struct History(Vec<u64>);
+
+impl History {
+    /// Sets the clock to the evening before the first night.
+    pub(super) fn begin(days: u8, processes: &Processes) -> Result<Self, CommandError> {
+        // The last night is an hour ago at least, so that playing it never overtakes the present.
+        let day = (output::now() - (BACKUP_HOUR + 1) * HOUR_MS) / DAY_MS;
+        let night = |ago: u8| (day - u64::from(ago)) * DAY_MS + BACKUP_HOUR * HOUR_MS;
+        if days > 0 {
+            processes.set_lag(output::now() - night(days) - HOUR_MS)?;
+        }
+        Ok(Self((0..days).rev().map(night).collect()))
+    }
+
+    pub(super) async fn play(self, demo: &LabDemo, vms: &[String]) -> Result<(), CommandError> {
+        demo.progress.step(&format!("The first backup of {} VMs", vms.len()));
+        let (nas, rule) = (demo.dir.join("nas"), format!("daily at {BACKUP_HOUR}:00"));
+        std::fs::create_dir_all(&nas)?;
+        run(demo, "target add nas --node s1 --allow-local", &[nas.as_ref()]).await?;
+        for (name, options) in GROUPS {
+            let create = format!("group create {name} {options} --zone UTC --schedule");
+            run(demo, &create, &[rule.as_ref()]).await?;
+            let copy = format!("target policy add {name} --group {name} --to nas --keep-daily 30");
+            run(demo, &copy, &[]).await?;
+        }
+        for vm in vms {
+            super::start_backup(demo, vm).await?;
+        }
+        finish_night(demo, 1).await?;
+        for (number, &night_ms) in self.0.iter().enumerate() {
+            demo.progress.note(format!("the backups of {}", output::time(night_ms)));
+            for (seed, vm) in (night_ms..).zip(vms) {
+                write(demo, vm, NIGHTLY_BYTES, seed).await?;
+            }
+            let is_paused = number + 3 == self.0.len();
+            if is_paused {
+                run(demo, &format!("vm pause {PAUSED_VM}"), &[]).await?;
+            }
+            demo.processes.set_lag(output::now().saturating_sub(night_ms))?;
+            finish_night(demo, night_ms).await?;
+            if is_paused {
+                run(demo, &format!("vm resume {PAUSED_VM}"), &[]).await?;
+            }
+        }
+        demo.processes.set_lag(0)?;
+        run(demo, "standby enable databases --to-host hv-3 --to-host hv-2", &[]).await?;
+        run(demo, "group edit databases --test-restore-after-backup", &[]).await?;
+        run(demo, "group edit services --test-restore-every 7d", &[]).await
+    }
+}
+
+/// Sends a stream, and waits for the backups since this time and for their copies.
+async fn finish_night(demo: &LabDemo, since_ms: u64) -> Result<(), CommandError> {
+    if cfg!(unix) {
+        let socket = demo.dir.join("hv-1.sock");
+        let rest = [socket.as_ref(), "--".as_ref(), "seq".as_ref(), "100000".as_ref()];
+        run(demo, "backup stream --name erp-dump --agent", &rest).await?;
+    }
+    wait_until("the backups of a night have ended", 10 * WAIT_TIMEOUT, async || {
+        let vms = demo.operator.vms("").await?;
+        let due = vms.iter().find(|vm| vm.paused_by.is_empty() && vm.last_point_unix_ms < since_ms);
+        let request = rpc::ListJobsRequest { limit: 20, ..Default::default() };
+        let jobs = demo.operator.jobs(request).await?;
+        let busy =
+            jobs.iter().find(|job| job.kind == "backup" && !has_ended(job)).map(|job| &job.vm_name);
+        tokio::time::sleep(std::time::Duration::from_millis(250)).await;
+        Ok(due
+            .map(|vm| &vm.name)
+            .or(busy)
+            .map_or(Ok(()), |name| Err(format!("{name} is not done"))))
+    })
+    .await?;
+    run(demo, "target copy nas --wait", &[]).await
+}
+
+async fn run(demo: &LabDemo, words: &str, rest: &[&OsStr]) -> Result<(), CommandError> {
+    let arguments = Vec::from_iter(words.split(' ').map(OsStr::new).chain(rest.iter().copied()));
+    demo.command(&arguments, 10 * WAIT_TIMEOUT).await.map(drop)
+}
