@@ -59,6 +59,9 @@ async fn a_month_is_reported_by_mail_and_its_report_stays_as_it_was() {
     let report = kept();
     let ledger = report["vms"].as_array().expect("a list").iter().find(|vm| vm["name"] == "ledger");
     assert_eq!(ledger.expect("reported")["recovery"]["point_unix_ms"], point.taken_unix_ms);
+    assert_eq!(report["outages"][0]["to_unix_ms"], report["to_unix_ms"], "{report}");
+    let text = cli(&fabric, &["report", "--month", &month]).stdout;
+    assert!(text.starts_with("Not ") && text.contains("- No coordinator ran from"), "{text}");
 
     done(&fabric, &["point", "delete", &point.point_id, "--last"]);
     assert_eq!(kept()["vms"], report["vms"]);

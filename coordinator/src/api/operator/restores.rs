@@ -217,7 +217,8 @@ pub(super) fn is_undone(state: &State, job: JobId) -> bool {
 pub(super) fn may_cancel(state: &State, job: JobId, discard: bool) -> Result<(), Status> {
     if state.job_log.storage_job(job).is_some() {
         return Err(Status::failed_precondition(format!(
-            "job {job} belongs to the storage nodes, which repeat their work until it is done; `outrider target edit NAME --bandwidth-limit 0` pauses a target"
+            "job {job} belongs to the storage nodes, which repeat their work until it is done; \
+             `outrider target edit NAME --bandwidth-limit 0` pauses a target"
         )));
     }
     let Some(job) = state.jobs.get(job) else { return Ok(()) };

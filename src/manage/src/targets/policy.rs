@@ -126,7 +126,8 @@ async fn change(
     } else if remove {
         let done = if dry_run { "would be removed" } else { "is removed" };
         eprintln!(
-            "copy policy {name:?} {done}; its copies stay until `outrider target delete-points` names them"
+            "copy policy {name:?} {done}; its copies stay until `outrider target delete-points` \
+             names them"
         );
     } else {
         let estimates = [

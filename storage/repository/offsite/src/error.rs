@@ -27,7 +27,8 @@ pub enum OffsiteError {
     )]
     Denied { target: String, reason: String },
     #[error(
-        "{target} is full ({reason}); add space, raise its quota, or remove copies with `outrider target delete-points`"
+        "{target} is full ({reason}); add space, raise its quota, or remove copies with `outrider \
+         target delete-points`"
     )]
     Full { target: String, reason: String },
     #[error(

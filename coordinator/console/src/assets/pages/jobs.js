@@ -35,7 +35,7 @@ export const jobs = definePage({
     const wanted = Object.fromEntries(query);
     const tab = ([state, text]) => [text, `#/jobs${toQuery({ ...wanted, state })}`, state === (wanted.state ?? "")];
     const vm = h("input", { type: "search", name: "vm", placeholder: t("job.vmFilter"), "aria-label": t("job.vmFilter"), value: wanted.vm ?? "", onchange: (event) => filter({ vm: event.target.value.trim() }) });
-    const kind = choice(query, "kind", t("job.anyKind"), KINDS, { text: (one) => word("type", one) });
+    const kind = choice(query, "kind", t("anyKind"), KINDS, { text: (one) => word("type", one) });
     return [
       pageTitle(t("jobs"), h("a", { class: "button", href: `/api/v1/jobs${toQuery({ ...wanted, format: "csv" })}`, download: "" }, "CSV")),
       tabs([["", t("anyState")], ["running", t("runningOnly")], ["failed", t("failedOnly")], ["completed", t("completed")], ["completed with warnings", t("job.withWarnings")], ["cancelled", t("job.cancelled")]].map(tab)),

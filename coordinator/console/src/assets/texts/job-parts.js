@@ -52,7 +52,6 @@ addTexts({
   "type.garbage_collection": ["Garbage collection", "Speicherbereinigung", "垃圾回收"],
   "state.comparing files": ["comparing files", "vergleicht Dateien", "正在比较文件"],
   "job.waitsForOperator": ["the VM runs; the job waits", "die VM läuft; der Auftrag wartet", "虚拟机运行中，任务等待中"],
-  "job.anyKind": ["Any kind", "Jede Art", "所有类型"],
   "job.vmFilter": ["Name of a VM", "Name einer VM", "虚拟机名称"],
   "job.withWarnings": ["With warnings", "Mit Warnungen", "有警告"],
   "job.cancelled": ["Cancelled", "Abgebrochen", "已取消"],

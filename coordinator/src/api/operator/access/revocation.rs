@@ -102,7 +102,8 @@ fn parse(r: &rpc::RevokeRequest) -> Result<CertificateSelector, Status> {
         Ok(Role::Node) => {
             return Err(status(
                 &NOT_REVOKED,
-                "a host's certificate is revoked when the host leaves the fabric: `outrider host retire`, then `outrider host remove`",
+                "a host's certificate is revoked when the host leaves the fabric: `outrider host \
+                 retire`, then `outrider host remove`",
             ));
         }
         Ok(Role::Storage) => {
