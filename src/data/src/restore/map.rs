@@ -102,6 +102,18 @@ fn from_csv(text: &str) -> Result<Map, Reason> {
             best = Some((columns, records, header));
         }
     }
+    // A single column can only name the VMs. PowerShell calls it `Name`.
+    if best.is_none() && broken.is_none() && !text.contains(SEPARATORS) {
+        let mut names = records(text, ',')?;
+        let title = names
+            .iter()
+            .position(|(_, cells)| cells.iter().any(|cell| Column::of(cell) == Some(Column::Name)));
+        let above = title
+            .filter(|at| *at == 0 || *at == 1 && text.starts_with("#TYPE"))
+            .map_or(0, |at| at + 1);
+        names.splice(..above, [(0, vec!["vm".to_owned()])]);
+        best = Some((1, names, 0));
+    }
     let (_, records, header) =
         best.ok_or_else(|| broken.unwrap_or_else(|| NO_HEADER.to_owned()))?;
     let titles = &records[header].1;
@@ -283,7 +295,9 @@ mod tests {
                 assert_eq!(parse(&wide, false).map(|map| map.vms), Ok(expected()), "{text}");
             }
         }
-        assert_eq!(parsed("vm\nweb\ndb"), Ok(vec![vm("web"), vm("db")]));
+        for title in ["vm\n", "", "Name\n", "#TYPE VirtualMachine\n\"Name\"\n"] {
+            assert_eq!(parsed(&format!("{title}web\ndb")), Ok(vec![vm("web"), vm("db")]));
+        }
     }
 
     #[test]
