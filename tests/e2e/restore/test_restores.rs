@@ -3,7 +3,7 @@
 
 use std::path::PathBuf;
 
-use outrider_lab::{Fault, FaultKind, HoldSpec, WaitFor, When};
+use outrider_lab::{Fault, FaultKind, HoldSpec, VmShape, WaitFor, When};
 use outrider_proto::rpc::{self, BackupKind};
 use outrider_tests::fabric::MIB;
 use outrider_tests::restores::{files_of_restores, planned};
@@ -70,7 +70,8 @@ async fn a_group_test_restores_its_vms_and_a_test_vm_is_never_taken_for_one_of_t
     let rule = &created.json()["group"]["policy"]["prove"];
     assert_eq!(
         rule,
-        &json!({ "every_ms": 2_592_000_000_u64, "host": "", "folder": "", "how": "boot" })
+        &json!({ "every_ms": 2_592_000_000_u64, "host": "", "folder": "", "how": "boot",
+            "after_backup": false })
     );
     fabric.lab.wait(WaitFor::MethodHeld { hold }, DEADLINE).await.expect("it is to be removed");
     let vms = fabric.lab.state().await.expect("the lab").vms;
@@ -199,4 +200,23 @@ async fn nothing_stays_when_the_agent_dies_the_job_is_cancelled_or_the_removal_f
     let job = fabric.operator.ended(&proof.job_id).await;
     assert!(job.host_clean && job.attempts.len() == 2, "{job:?}");
     assert_nothing_stays(&fabric, &before, "after a removal that failed").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_test_follows_each_backup_and_warns_of_an_outdated_guest() {
+    let fabric = Fabric::start(Plan::default()).await;
+    fabric.vm(VM, "alpha", 4 * MIB).await;
+    let guest_os = Some(("Microsoft Windows Server 2003".into(), "5.2.3790".into()));
+    fabric.lab.shape_vm(VM, VmShape { guest_os, ..VmShape::default() }).await.expect("shaped");
+    let create = ["group", "create", "nightly", "--vm", VM, "--test-restore-after-backup"];
+    outrider_tests::command::done(&fabric, &create);
+    let mut last = String::new();
+    for kind in [BackupKind::Full, BackupKind::Incremental] {
+        let point = fabric.operator.backed_up(VM, kind).await;
+        let proof = proof_after(&fabric, &last).await;
+        assert_eq!((&*proof.result, &proof.point_id), ("proven", &point.point_id));
+        let job = fabric.operator.ended(&proof.job_id).await;
+        assert!(job.warnings.concat().contains("older than Hyper-V on host alpha"), "{job:?}");
+        last = proof.job_id;
+    }
 }

@@ -56,7 +56,9 @@ impl TestCandidate<'_> {
     fn is_due(&self, state: &State, now_ms: u64) -> bool {
         let Some(last) = self.last else { return true };
         let is_new = |point: &Point| point.id != last.point;
-        if self.rule.after_backup && state.latest(self.key).is_some_and(is_new) {
+        // A failover makes backups, and should not share its hosts with their tests.
+        let is_busy = || state.standbys.of(self.key).is_some_and(|(_, it)| it.operation.is_some());
+        if self.rule.after_backup && state.latest(self.key).is_some_and(is_new) && !is_busy() {
             return true;
         }
         let pause = match last.result {
