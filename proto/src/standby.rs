@@ -1,7 +1,7 @@
 //! The names of standby VMs and of their operations.
 
 use crate::ids::JobId;
-use crate::rpc::{StandbyOperation, StandbyPhase};
+use crate::rpc::{MissingResource, PlanItem, StandbyOperation, StandbyPhase};
 
 const INFIX: &str = "-outrider-standby-";
 const ID_DIGITS: usize = 8;
@@ -38,7 +38,7 @@ impl StandbyOperation {
     /// Whether it only looks after a standby, and gives way to all other operations.
     #[must_use]
     pub fn is_routine(self) -> bool {
-        matches!(self, Self::Update | Self::Verify | Self::Resync | Self::Test)
+        matches!(self, Self::Update | Self::Verify | Self::Resync | Self::Test | Self::Fencing)
     }
 }
 
@@ -49,6 +49,28 @@ impl std::fmt::Display for StandbyOperation {
             Self::Remove => f.write_str("removal"),
             _ => f.write_str(&self.name().replace('_', " ")),
         }
+    }
+}
+
+impl PlanItem {
+    /// The kind of what keeps an operation from succeeding.
+    pub const OBSTACLE: &str = "obstacle";
+    /// The kind of what the operator has to know, also without a dry run.
+    pub const WARNING: &str = "warning";
+
+    /// A line of this kind.
+    #[must_use]
+    pub fn new(kind: &str, text: impl Into<String>) -> Self {
+        Self { kind: kind.to_owned(), text: text.into() }
+    }
+
+    /// What a host lacks for a VM.
+    #[must_use]
+    pub fn lack(missing: &MissingResource, needs_network: bool) -> Self {
+        let MissingResource { kind, name, remedy, prevents_start } = missing;
+        let is_fatal = *prevents_start || needs_network && kind == "network";
+        let text = format!("its host lacks the {kind} {name}: {remedy}");
+        Self::new(if is_fatal { Self::OBSTACLE } else { Self::WARNING }, text)
     }
 }
 

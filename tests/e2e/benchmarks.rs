@@ -163,4 +163,5 @@ async fn an_interrupted_benchmark_leaves_no_process_and_no_file() {
 fn a_standby_is_updated_and_started() {
     let (code, answer) = bench(&["standby", "--data", "4MiB"]);
     assert!(code == Some(0) && answer["failover_seconds"].as_f64() > Some(0.0), "{answer}");
+    assert_eq!(answer["downtime_bytes"], 1 << 20, "only what changed last");
 }

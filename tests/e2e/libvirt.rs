@@ -11,4 +11,5 @@ mod kills;
 mod migration;
 mod restore;
 mod standby;
+mod switches;
 mod tracked_vm;

@@ -1,6 +1,7 @@
 //! Standby VMs between two simulated Hyper-V clusters. Disks are compared with the clusters' own copies.
 
 mod faults;
+mod switches;
 mod workload;
 
 use outrider_lab::{GuestWrite, HostSetup, NicSetup, VmSetup, VmState};
@@ -192,29 +193,21 @@ async fn the_commands_of_the_guide_move_a_vm_to_another_cluster_and_back_without
         "has taken the original's place",
     );
     run(fabric, "backup run --vm web --wait");
-    assert_eq!(fabric.operator.points("web").await.len(), 4);
+    assert_eq!(fabric.operator.points("web").await.len(), 5);
 
     let written = sites.standby_writes(4).await;
     follow("Fail back");
     let back = fabric.seen("web").await;
     assert!(content(&back) == written);
-    let restore = fabric
-        .operator
-        .jobs("")
-        .await
-        .into_iter()
-        .find(|job| job.kind == "restore")
-        .expect("a restore");
-    assert!(
-        restore.stats.is_some_and(|it| it.known_bytes > MIB),
-        "it has fetched everything: {restore:?}"
-    );
+    let jobs = fabric.operator.jobs("").await.into_iter().filter(|job| job.kind == "standby");
+    let sent: u64 = jobs.filter_map(|job| job.stats).map(|it| it.changed_bytes).sum();
+    assert!((MIB..15 * MIB).contains(&sent), "only what differs is written, not {sent} bytes");
     assert_eq!(
         (sites.running().await, back.id, &back.nics, back.start_action),
         ([true, false], before.id, &before.nics, before.start_action)
     );
     sites.assert_follows(5).await;
-    assert_eq!(fabric.operator.points("web").await.len(), 6);
+    assert_eq!(fabric.operator.points("web").await.len(), 8);
 
     follow("Undo or commit");
     reaches(fabric, "permanent").await;
@@ -228,6 +221,11 @@ async fn the_commands_of_the_guide_move_a_vm_to_another_cluster_and_back_without
 async fn a_host_fails_over_alone_and_both_branches_are_kept_apart() {
     let mut sites = Sites::with_standby("").await;
     let first = sites.fabric.operator.points("web").await.remove(0);
+    let (webhook, calls) = server(http);
+    run(
+        &sites.fabric,
+        &format!("notification add-webhook chat --url http://{webhook}/ --restores"),
+    );
     sites.second.agent.kill();
     let config = std::fs::read_to_string(sites.fabric.dir().join("node-dr1.toml")).expect("read");
     let config: outrider_node::Config = toml::from_str(&config).expect("a configuration");
@@ -236,12 +234,17 @@ async fn a_host_fails_over_alone_and_both_branches_are_kept_apart() {
     std::fs::remove_dir_all(&config.scratch_dir).expect("cleared");
     let missed = sites.back_up(2).await;
     reaches(&sites.fabric, "unreachable").await;
-    assert_eq!(sites.on_its_host("--failover web")["standbys"][0]["state"], "failed-over");
+    let config = sites.fabric.dir().join("node-dr1.toml");
+    let alone = format!("node standby --config {} --failover web", text(&config));
+    refuses(&sites.fabric, &alone, "is running on host alpha");
+    assert_eq!(sites.on_its_host("--failover web --force")["standbys"][0]["state"], "failed-over");
     let written = sites.standby_writes(3).await;
     sites.second.agent.restart();
 
     let fabric = &sites.fabric;
     fabric.alarm("split-brain").await;
+    message(&calls, "started on host dr1 itself").await;
+    assert!(run(fabric, "audit").to_string().contains("as reported by its host"));
     let ids = async |vm| {
         Vec::from_iter(fabric.operator.points(vm).await.into_iter().map(|it| it.point_id))
     };

@@ -33,7 +33,15 @@ impl Operator {
                 let Some(progress) = known.progress.clone().filter(|it| it.id == id) else {
                     return true;
                 };
-                let Some(now) = all.iter().find(|it| it.vm == known.vm) else { return false };
+                // A rebuilt original may have another key.
+                let rebuilt = all.iter().filter(|it| {
+                    it.name == known.name
+                        && (step_of(it, id).is_some() || result_of(it, id).is_some())
+                });
+                let Some(now) = all.iter().filter(|it| it.vm == known.vm).chain(rebuilt).next()
+                else {
+                    return false;
+                };
                 known.clone_from(now);
                 step_of(now, id)
                     .filter(|step| *step != progress.step)

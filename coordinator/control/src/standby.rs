@@ -1,12 +1,13 @@
 //! Gives the VMs of a standby policy their standbys, keeps these current, and drives their operations.
 
+pub mod plan;
 pub mod status;
 mod steps;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use outrider_proto::ids::VmKey;
+use outrider_proto::ids::{GroupId, VmKey};
 use outrider_proto::model::HostFeature;
 use outrider_proto::rpc::{StandbyOperation as Kind, StandbyPhase, StandbyReports};
 use outrider_proto::workload::WorkloadAction;
@@ -18,7 +19,6 @@ use outrider_state::standby::{
 };
 use outrider_state::{Change, State};
 
-pub use self::steps::running_original;
 use crate::action::Action;
 use crate::context::Context;
 use crate::schedule::LeaderFacts;
@@ -57,6 +57,7 @@ impl StandbyController {
             self.last_review = Some(cx.now.monotonic);
             changes.extend(self.additions(live, cx.state));
             changes.extend(standbys.iter().filter_map(|(vm, it)| routine(vm, it, live, cx)));
+            changes.extend(due_tests(live, cx));
         }
         let proposals =
             changes.into_iter().map(|change| Action::propose(Change::Standby(Box::new(change))));
@@ -134,7 +135,7 @@ fn report_of<'r>(
 }
 
 /// The VMs for which a policy asks for a standby that they do not have.
-fn without_standby(state: &State) -> Vec<(&VmKey, &Vm, &StandbyPolicy)> {
+pub fn without_standby(state: &State) -> Vec<(&VmKey, &Vm, &StandbyPolicy)> {
     if state.standbys.policies.is_empty() {
         return Vec::new();
     }
@@ -170,12 +171,18 @@ fn suitable_hosts<'s>(
     })
 }
 
-/// The point that an update writes. A standby never goes back by itself: it may be the last copy of a
-/// point that was damaged or deleted.
+/// The point that an update writes. A standby goes back only from an unusual change: it may be the
+/// last copy of a point that was damaged or deleted.
 fn wanted_point<'s>(state: &'s State, vm: &VmKey, standby: &Standby) -> Option<&'s Point> {
     let held = state.standby_point(standby);
     let is_undone = held.is_some_and(|it| it.vm != *vm);
-    let latest = state.latest(vm).filter(|it| state.suspicion(it).is_none());
+    let is_sound = |it: &&Point| state.suspicion(it).is_none();
+    // A slow rise is noticed some points after it began.
+    if let Some((clean, _)) = state.unusual_change_of(vm) {
+        let is_last_copy = held.is_none() && !state.is_ahead_of_standby(clean, standby);
+        return Some(clean).filter(|it| !is_last_copy && is_sound(it)).or(held);
+    }
+    let latest = state.latest(vm).filter(is_sound);
     latest
         .filter(|it| is_undone || state.is_ahead_of_standby(it, standby))
         .or(held.filter(|_| !is_undone))
@@ -195,10 +202,7 @@ fn routine(
     if is_over && standby.operation.is_none() {
         return Some(StandbyChange::Forget(vm.clone()));
     }
-    if standby.operation.is_some()
-        || standby.failover.is_some()
-        || !live.attached.contains_key(&standby.host)
-    {
+    if standby.operation.is_some() {
         return None;
     }
     let begin = |kind| {
@@ -207,6 +211,20 @@ fn routine(
             Operation { is_automatic: true, ..Operation::new(cx.ids.job(), kind, None) },
         )]))
     };
+    if let Some(failover) = &standby.failover {
+        let host = match failover.is_unannounced {
+            true => &standby.host,
+            false => steps::present(state, vm).filter(|_| !failover.is_fenced)?.host.as_ref()?,
+        };
+        let has_failed = standby.last_update.as_ref().is_some_and(|it| {
+            it.operation() == Kind::Fencing && now_ms.abs_diff(it.ended_unix_ms) < RETRY_MS
+        });
+        let is_possible = live.attached.contains_key(host) && state.plans_switches(vm, standby);
+        return (is_possible && !has_failed).then(|| begin(Kind::Fencing))?;
+    }
+    if !live.attached.contains_key(&standby.host) {
+        return None;
+    }
     if standby.to_verify.is_some() {
         return begin(Kind::Verify);
     }
@@ -218,24 +236,56 @@ fn routine(
     {
         return begin(Kind::Remove);
     }
-    let policy = state.standby_policy(vm).filter(|_| phase != StandbyPhase::Changed)?;
+    state.standby_policy(vm).filter(|_| phase != StandbyPhase::Changed)?;
     let is_due = |point: &Point| match &standby.last_update {
         None => true,
-        Some(last) if last.failure.is_empty() => point.id.to_string() != standby.report.point_id,
+        Some(last) if last.failure.is_empty() => {
+            point.id.to_string() != standby.report.point_id
+                || state.plans_switches(vm, standby)
+                    && state.jobs.active(vm).is_none()
+                    && plan::is_dormant(state, live, vm, standby) != standby.report.is_dormant
+        }
         Some(last) => {
             now_ms.abs_diff(last.ended_unix_ms) >= RETRY_MS
                 || (last.ended_unix_ms..now_ms).contains(&point.committed_ms)
         }
     };
-    if wanted_point(state, vm, standby).is_some_and(is_due) {
-        return begin(Kind::Update);
+    wanted_point(state, vm, standby).is_some_and(is_due).then(|| begin(Kind::Update))?
+}
+
+/// When the test of a standby is due, all idle ones of its group are tested with it.
+fn due_tests(live: &LeaderFacts, cx: &Context<'_>) -> Vec<StandbyChange> {
+    let (state, mut groups) = (cx.state, BTreeMap::<_, Vec<_>>::new());
+    for (vm, standby) in &state.standbys.vms {
+        if let Some((group, _)) =
+            state.group_of(vm).filter(|_| live.attached.contains_key(&standby.host))
+        {
+            groups.entry(group).or_default().push((vm, standby));
+        }
     }
-    let is_tested = standby
-        .last_test
-        .as_ref()
-        .is_some_and(|it| now_ms.abs_diff(it.ended_unix_ms) < policy.test_every_ms);
-    (policy.test_every_ms > 0 && !is_tested && phase == StandbyPhase::Ready)
-        .then(|| begin(Kind::Test))?
+    let test = |(group, mut members): (GroupId, Vec<(&VmKey, &Standby)>)| {
+        let policy = state.standbys.policies.get(&group).filter(|it| it.test_every_ms > 0)?;
+        let is_awaited = |it: &Standby| {
+            let is_new = it.report.phase() == StandbyPhase::Empty;
+            it.operation.as_ref().is_some_and(|running| is_new || running.kind == Kind::Test)
+        };
+        if members.iter().any(|(_, it)| is_awaited(it)) {
+            return None;
+        }
+        members.retain(|(vm, it)| {
+            it.is_ready() && it.operation.is_none() && routine(vm, it, live, cx).is_none()
+        });
+        let age =
+            |it: &Standby| Some(cx.now.unix_ms.abs_diff(it.last_test.as_ref()?.ended_unix_ms));
+        members.iter().find(|(_, it)| age(it).is_none_or(|age| age >= policy.test_every_ms))?;
+        let new =
+            Operation { is_automatic: true, ..Operation::new(cx.ids.job(), Kind::Test, None) };
+        let each = members.into_iter().map(|(vm, _)| {
+            (vm.clone(), Operation { order: plan::start_order(state, vm), ..new.clone() })
+        });
+        Some(StandbyChange::Begin(each.collect()))
+    };
+    groups.into_iter().filter_map(test).collect()
 }
 
 #[cfg(test)]

@@ -1,14 +1,55 @@
-//! Asks a host what a restore would do there.
+//! Asks a host what a restore, or an operation on a standby, would do there.
+
+use std::time::Duration;
 
 use outrider_control::leases::preview_request;
-use outrider_proto::rpc::{self, agent_down};
+use outrider_control::standby::plan;
+use outrider_proto::ids::VmKey;
+use outrider_proto::rpc::{self, PlanItem, agent_down};
 use outrider_state::jobs::NewJob;
+use outrider_state::standby::Operation;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::Leader;
 
+/// A host that has just been cut off still counts as attached.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
+
 impl Leader {
+    /// The plan of an operation on the standby of `vm`, with what the hosts of both sides find.
+    pub(crate) async fn plan_switch(
+        &self,
+        vm: &VmKey,
+        operation: &Operation,
+        deadline: Instant,
+    ) -> Vec<PlanItem> {
+        let (live, obstacle) = (self.live(), |text| PlanItem::new(PlanItem::OBSTACLE, text));
+        let outline = self.with_term(|_, cx| plan::outline(vm, operation, &live, cx));
+        let Some((mut items, jobs)) = outline.flatten() else {
+            return vec![obstacle("its state has just changed: try again".to_owned())];
+        };
+        for job in jobs {
+            let Some(preview) = self.preview_restore(&job, false, deadline, false).await else {
+                items.push(obstacle("a host has not answered in time: try again".to_owned()));
+                continue;
+            };
+            let missing = preview.effects.unwrap_or_default().missing;
+            items.extend(missing.iter().map(|it| PlanItem::lack(it, false)).chain(preview.items));
+            items.extend(preview.remarks.iter().map(|it| PlanItem::new(PlanItem::WARNING, it)));
+            items.extend(preview.obstacles.into_iter().map(obstacle));
+        }
+        items
+    }
+
+    /// Why `host` should not start its standby of `vm`: the original's host says that it runs.
+    pub(crate) async fn probe_original(&self, vm: &VmKey, host: &str) -> Option<String> {
+        let live = self.live();
+        let job = self.with_term(|_, cx| plan::probe(vm, host, &live, cx))??;
+        let preview = self.preview_restore(&job, false, Instant::now() + PROBE_TIMEOUT, false);
+        Some(preview.await?.items.pop()?.text)
+    }
+
     /// `None` if the host's agent is too old for that, or has not answered by the deadline.
     pub(crate) async fn preview_restore(
         &self,

@@ -89,8 +89,8 @@ pub const WORKLOADS: u32 = 11;
 pub const CLONES: u32 = 7;
 /// Since this level, hosts record their cluster nodes, and a cluster has one realm in any spelling.
 pub const CLUSTER_NODES: u32 = 11;
-/// Since this level, the result of a failback has the warnings of its restore.
-pub const FAILBACK_WARNINGS: u32 = 11;
+/// Since this level, a switch of sides is checked first, and a failback writes in place.
+pub const SWITCH_PLANS: u32 = 11;
 /// Since this level, a clone cannot take the place of a VM while its backup has a checkpoint.
 pub const CLONE_CHECKPOINTS: u32 = 10;
 /// Since this level, the state records comparisons of recovery points with their source disks.
@@ -182,6 +182,7 @@ pub fn level_of(change: &Change) -> u32 {
     match change {
         Change::Many(all) => all.iter().map(level_of).max().unwrap_or(0),
         Change::Guest { .. } => GUESTS,
+        Change::Standby(change) if change.needs_plans() => SWITCH_PLANS,
         Change::Standby(_) => STANDBYS,
         Change::RunGroup { jobs, .. }
             if jobs.iter().any(|job| matches!(job.work, Work::Standby(_))) =>

@@ -236,6 +236,7 @@ impl State {
         }
         self.note_backup_of(&point.vm, &point.vm_name, point.taken_ms);
         self.note_devices(&point, p.devices);
+        self.workloads.pin(&point);
         let is_incomplete = !point.is_complete() && self.members.level >= levels::REPORTS;
         let vm = point.vm.clone();
         self.points.insert(point.id, point);

@@ -3,22 +3,26 @@
 
 mod failover;
 mod operation;
+mod steps;
 mod stored;
 
 use std::collections::BTreeMap;
 
 use imbl::OrdMap;
 use outrider_proto::ids::{GroupId, JobId, PointId, VmKey};
-use outrider_proto::rpc::StandbyPhase;
+use outrider_proto::rpc::{StandbyOperation, StandbyPhase};
 use serde::{Deserialize, Serialize};
 
 pub use self::failover::Failover;
 pub(crate) use self::failover::{ORIGINAL_SUFFIX, STANDBY_SUFFIX};
-pub use self::operation::{Operation, Step};
+pub use self::operation::{Operation, OperationLog};
+pub use self::steps::Step;
 pub use self::stored::*;
 use crate::jobs::NewJob;
 use crate::points::Point;
-use crate::{Outcome, Refusal, State};
+use crate::{Outcome, Refusal, State, levels};
+
+const FIRST_VERSION_WITH_PLANS: (u32, u32) = (0, 4);
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Standbys {
@@ -36,7 +40,11 @@ pub struct Standby {
     pub host: String,
     pub created_ms: u64,
     pub report: StandbyReport,
+    /// The commit number of the reported point, which may leave the catalogue. 0: unknown.
+    pub point_number: u64,
     pub failover: Option<Failover>,
+    /// Once a failback writes to the original's disks: the point with what they held before.
+    pub overwritten: Option<PointId>,
     /// After a failover has ended: the last backup of the standby. It is overwritten only if it equals that.
     pub to_verify: Option<PointId>,
     pub operation: Option<Operation>,
@@ -86,6 +94,20 @@ pub enum Advance {
     Fail(String),
 }
 
+impl StandbyChange {
+    pub(crate) fn needs_plans(&self) -> bool {
+        match self {
+            Self::SetPolicy(_, Some(it)) => {
+                !it.start_order.is_empty() || !it.test_network.is_empty()
+            }
+            Self::Begin(all) => all.iter().any(|(_, it)| {
+                it.kind == StandbyOperation::Fencing || !it.options.to_host.is_empty()
+            }),
+            _ => false,
+        }
+    }
+}
+
 impl Standbys {
     pub fn is_empty(&self) -> bool {
         self.policies.is_empty() && self.vms.is_empty()
@@ -125,6 +147,21 @@ impl StandbyJob {
 }
 
 impl State {
+    pub(crate) fn has_switch_plans(&self) -> bool {
+        self.members.level >= levels::SWITCH_PLANS
+    }
+
+    /// Whether the coordinators and the hosts of both sides know all steps.
+    pub fn plans_switches(&self, original: &VmKey, standby: &Standby) -> bool {
+        let hosts = self.vms.get(original).and_then(|vm| vm.host.as_ref()).into_iter();
+        self.has_switch_plans() && hosts.chain([&standby.host]).all(|it| self.knows_plans(it))
+    }
+
+    /// False if the agent of this host is too old for checks, and for failbacks in place.
+    pub fn knows_plans(&self, host: &str) -> bool {
+        self.agent_version(host).is_none_or(|it| it >= FIRST_VERSION_WITH_PLANS)
+    }
+
     pub fn standby_policy(&self, vm: &VmKey) -> Option<&StandbyPolicy> {
         self.standbys.policies.get(&self.group_of(vm)?.0)
     }
@@ -142,8 +179,8 @@ impl State {
 
     /// Whether a point of the original is later than what its standby holds.
     pub fn is_ahead_of_standby(&self, point: &Point, standby: &Standby) -> bool {
-        match self.standby_point(standby) {
-            Some(held) if held.number > 0 && point.number > 0 => point.number > held.number,
+        match self.standby_point(standby).map_or(standby.point_number, |held| held.number) {
+            held if held > 0 && point.number > 0 => point.number > held,
             _ => point.taken_ms > standby.report.taken_unix_ms,
         }
     }
@@ -192,6 +229,8 @@ impl State {
     }
 
     fn standby_reported(&mut self, vm: &VmKey, host: &str, report: StandbyReport, now: u64) {
+        let point = report.point_id.parse().ok().and_then(|id| self.points.get(&id));
+        let number = point.filter(|_| self.has_switch_plans()).map(|it| it.number);
         let Some(standby) =
             self.standbys.vms.get_mut(vm).filter(|it| it.host == host && it.is_news(&report))
         else {
@@ -199,6 +238,8 @@ impl State {
         };
         let guid = report.guid.parse().ok().filter(|_| report.phase() == StandbyPhase::FailedOver);
         let known = standby.active().map(|it| it.guid);
+        let is_same = report.point_id == standby.report.point_id;
+        standby.point_number = number.unwrap_or(if is_same { standby.point_number } else { 0 });
         standby.report = report;
         if known != guid {
             self.end_failover(vm, now);

@@ -58,6 +58,11 @@ pub struct Branch {
     /// Whether `vm` is an original whose standby has taken over.
     #[serde(default)]
     pub is_failed_over: bool,
+    /// The dates of points that a wrong clock has put outside that period, or inside it.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub with_ms: BTreeSet<u64>,
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub without_ms: BTreeSet<u64>,
 }
 
 impl Branch {
@@ -70,7 +75,16 @@ impl Branch {
             from_ms: points.iter().map(|point| point.taken_ms).fold(from_ms, u64::min),
             until_ms: None,
             is_failed_over: false,
+            with_ms: BTreeSet::new(),
+            without_ms: BTreeSet::new(),
         }
+    }
+
+    fn has(&self, origin: &VmKey, taken_ms: u64) -> bool {
+        let is_within = (self.from_ms..=self.until_ms.unwrap_or(u64::MAX)).contains(&taken_ms);
+        self.origins.contains(origin)
+            && (self.with_ms.contains(&taken_ms)
+                || is_within && !self.without_ms.contains(&taken_ms))
     }
 }
 
@@ -104,10 +118,7 @@ impl Workloads {
     /// Corrects the key and the name of a point that was described earlier or elsewhere.
     pub fn place(&self, origin: &VmKey, taken_ms: u64, vm: &mut VmKey, name: &mut String) {
         let Some(lineage) = self.lineage(origin).or_else(|| self.lineage(vm)) else { return };
-        let branch = lineage.branches.iter().find(|branch| {
-            branch.origins.contains(origin)
-                && (branch.from_ms..=branch.until_ms.unwrap_or(u64::MAX)).contains(&taken_ms)
-        });
+        let branch = lineage.branches.iter().find(|branch| branch.has(origin, taken_ms));
         match branch {
             Some(branch) => (*vm, *name) = (branch.vm.clone(), branch.name.clone()),
             None => {
@@ -115,6 +126,25 @@ impl Workloads {
                 // An undo has ended the branch in which it was described.
                 name.truncate(name.trim_end_matches(ORIGINAL_SUFFIX).len());
             }
+        }
+    }
+
+    /// Sees that [`Self::place`] puts a point where it is now, whatever its host's clock has said.
+    pub(crate) fn pin(&mut self, point: &Point) {
+        let (origin, taken_ms) = (point.origin(), point.taken_ms);
+        let lineage = self.current.get(origin).and_then(|it| self.lineages.get_mut(it));
+        let Some(Lineage { branches, instances, .. }) = lineage else { return };
+        let own = branches.iter().position(|it| it.vm == point.vm);
+        if own.is_none() && instances.last() != Some(&point.vm) {
+            return;
+        }
+        for branch in branches.iter_mut().take(own.map_or(usize::MAX, |it| it + 1)) {
+            let is_new = match (branch.vm == point.vm, branch.has(origin, taken_ms)) {
+                (true, false) => branch.with_ms.insert(taken_ms),
+                (false, true) => branch.without_ms.insert(taken_ms),
+                _ => false,
+            };
+            self.revision += u64::from(is_new);
         }
     }
 
@@ -197,7 +227,10 @@ impl Lineage {
 
     /// Whether this is the same version of the lineage as `earlier`, or a later one.
     pub(crate) fn includes(&self, earlier: &Self) -> bool {
-        let size = |lineage: &Self| (lineage.instances.len(), lineage.branches.len());
+        let size = |Self { instances, branches, .. }: &Self| {
+            let pinned = branches.iter().map(|it| it.with_ms.len() + it.without_ms.len());
+            (instances.len(), branches.len(), pinned.sum::<usize>())
+        };
         let mut rest = self.instances.iter();
         size(self) >= size(earlier)
             && earlier.instances.iter().all(|key| rest.any(|own| own == key))

@@ -66,7 +66,7 @@ pub use new_vm::{
 pub use planned_vms::{PlannedVms, TrialDepth};
 pub use restore::RestoreTarget;
 pub use saved_state::SavedState;
-pub use standby::StandbyHost;
+pub use standby::{DiskAccess, DiskAtRest, StandbyHost, StartPlan};
 pub use user_checkpoints::{CheckpointTrees, UserCheckpoint, UserCheckpoints};
 pub use vm_files::{DiskFiles, StateKind, VmFiles, files_among};
 

@@ -47,6 +47,8 @@ pub struct NewVm {
     pub group: Option<ClusterGroup>,
     /// How its network adapters are connected.
     pub networks: NetworkMapping,
+    /// The isolated network that all its adapters get instead. They keep their addresses.
+    pub test_network: Option<String>,
     /// The key protector that opens its TPM state, if that is newer than its definition.
     pub key_protector: Option<Vec<u8>>,
     /// Whether to discard a saved state.

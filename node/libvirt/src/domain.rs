@@ -6,6 +6,7 @@ use outrider_proto::ids::VmGuid;
 use roxmltree::{Document, Node};
 
 use crate::STATE_DIR;
+use crate::definition::requirements::{SecretId, secret_id};
 use crate::error::LibvirtError;
 use crate::xml::{child, child_attribute, child_text, children};
 
@@ -67,6 +68,8 @@ pub(crate) struct Image {
     pub(crate) index: Option<u32>,
     /// Whether its path and format suffice to read it: no network, secret or offset is involved.
     pub(crate) is_plain: bool,
+    /// The secret of a LUKS image that needs nothing else.
+    pub(crate) secret: Option<SecretId>,
 }
 
 impl Domain {
@@ -172,13 +175,14 @@ impl Image {
         let volume = get("pool").zip(get("volume")).map(|(p, v)| (p.to_owned(), v.to_owned()));
         let local = get("file").or(get("dev"));
         let remote = get("protocol").map(|p| format!("{p}:{}", get("name").unwrap_or_default()));
-        let is_special = |n: Node<'_, '_>| {
-            ["encryption", "slices", "dataStore"].into_iter().any(|name| child(n, name).is_some())
-        };
+        let part = |name| child(source, name).or(child(node, name));
+        let is_local =
+            (local.is_some() || volume.is_some()) && part("slices").or(part("dataStore")).is_none();
+        let luks =
+            part("encryption").filter(|it| is_local && it.attribute("format") == Some("luks"));
         Self {
-            is_plain: (local.is_some() || volume.is_some())
-                && !is_special(source)
-                && !is_special(node),
+            is_plain: is_local && part("encryption").is_none(),
+            secret: luks.and_then(|it| secret_id(child(it, "secret")?)),
             path: local.map(str::to_owned).or(remote).unwrap_or_default(),
             volume,
             format,

@@ -6,6 +6,7 @@ mod files;
 mod instant_recovery;
 mod interrupted;
 mod standby;
+mod test_network;
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;

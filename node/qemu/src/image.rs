@@ -4,5 +4,6 @@ pub mod hydration;
 pub mod nbd_disk;
 pub mod overlay;
 pub mod reader;
+pub mod source;
 pub mod stream;
 pub mod writer;

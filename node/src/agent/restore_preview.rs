@@ -1,4 +1,4 @@
-//! Answers the leader's question what a restore would do on this host.
+//! Answers the leader's question what a restore or a failover would do on this host.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use outrider_storage_client::JobAccess;
 
 use super::Agent;
 use crate::job::JobError;
-use crate::restore::{RestoreReader, hypervisor_of, preview};
+use crate::restore::{RestoreReader, hypervisor_of, preview, standby};
 
 /// The leader has stopped waiting by then.
 const PREVIEW_TIMEOUT: Duration = Duration::from_secs(30);
@@ -38,9 +38,30 @@ async fn check(
     answer: &mut RestorePreview,
 ) -> Result<(), JobError> {
     let config = &agent.config;
+    let source = agent.source.cached();
+    let hypervisor = hypervisor_of(&source, &config.name)?;
+    let lease =
+        Lease::granted(JobId::random(), LeaseEpoch(0), PREVIEW_TIMEOUT, false, agent.clock.clone());
+    lease.renew(agent.clock.monotonic());
+    let state_dir = config.state_dir();
+    if let Some(work) = &request.standby {
+        let reader = request.keys.as_ref().map(|_| reader(agent, request)).transpose()?;
+        let host = (config.name.as_str(), state_dir.as_path(), &lease);
+        match standby::preview(hypervisor, host, &request.standby_vm, reader.as_ref(), work).await {
+            Ok(items) => answer.items = items,
+            Err(error) => answer.obstacles.push(error.to_string()),
+        }
+        return Ok(());
+    }
+    let reader = reader(agent, request)?;
+    let host = (config.name.as_str(), config.scratch_dir.as_path(), state_dir.as_path());
+    preview::run(hypervisor, host, (&lease, &agent.trial_lock), &reader, request, answer).await
+}
+
+fn reader(agent: &Agent, request: &RestorePreviewRequest) -> Result<RestoreReader, JobError> {
     let keys =
         DomainKeys::try_from(required("RestorePreviewRequest", "keys", request.keys.as_ref())?)?;
-    let sealer = Sealer::new(Arc::new(keys), WriterId::of(agent.fabric, &config.name));
+    let sealer = Sealer::new(Arc::new(keys), WriterId::of(agent.fabric, &agent.config.name));
     let access = JobAccess {
         // Storage nodes refuse a ticket that names no job.
         job: ticket::job_of(&request.ticket).unwrap_or_else(JobId::random),
@@ -48,13 +69,5 @@ async fn check(
         lease_epoch: LeaseEpoch(0),
     };
     let store = Arc::new(agent.storage.open_job(access).with_keys(sealer.clone()));
-    let reader = RestoreReader { store, sealer, pool: agent.pool.clone(), stats: Arc::default() };
-    let source = agent.source.cached();
-    let hypervisor = hypervisor_of(&source, &config.name)?;
-    let lease =
-        Lease::granted(JobId::random(), LeaseEpoch(0), PREVIEW_TIMEOUT, false, agent.clock.clone());
-    lease.renew(agent.clock.monotonic());
-    let state_dir = config.state_dir();
-    let host = (config.name.as_str(), config.scratch_dir.as_path(), state_dir.as_path());
-    preview::run(hypervisor, host, (&lease, &agent.trial_lock), &reader, request, answer).await
+    Ok(RestoreReader { store, sealer, pool: agent.pool.clone(), stats: Arc::default() })
 }

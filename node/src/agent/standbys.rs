@@ -15,6 +15,8 @@ use crate::restore::standby::LocalStandbys;
 const MIN_SURVEY_INTERVAL: Duration = Duration::from_secs(2);
 /// Each standby costs a few calls to the hypervisor.
 const INTERVAL_PER_STANDBY: Duration = Duration::from_millis(500);
+/// A plan costs several times as many.
+const SURVEYS_PER_PLAN: u32 = 5;
 
 pub(super) fn start_surveys(agent: &Arc<Agent>, tasks: &TaskGroup) {
     let Some(hypervisor) =
@@ -29,8 +31,8 @@ pub(super) fn start_surveys(agent: &Arc<Agent>, tasks: &TaskGroup) {
             state_dir: agent.config.state_dir(),
             clock: agent.clock.clone(),
         };
-        loop {
-            match standbys.survey().await {
+        for number in (0..SURVEYS_PER_PLAN).cycle() {
+            match standbys.survey_with(number == 0).await {
                 Ok(all) => drop(agent.standbys.send_replace(StandbyReports { all })),
                 Err(error) => tracing::warn!(%error, "cannot list the standby VMs; will retry"),
             }

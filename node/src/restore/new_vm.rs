@@ -42,6 +42,7 @@ impl RestoreInputs<'_> {
             name: target.name.clone(),
             keep_guid: work.keep_guid,
             takes_over: false,
+            test_network: None,
             original: Some(OriginalVm {
                 guid: manifest.vm.guid,
                 ran_here: machine.host.is_empty() || machine.host == self.host,

@@ -7,12 +7,16 @@
 //! | `update` | brings it to another recovery point |
 //! | `redo` | the log that makes an update atomic |
 //! | `failover` | tests and starts it, and ends a failover |
+//! | `failback` | writes its data into the original's disks |
+//! | `plan` | the checks before a switch of sides |
 //! | `power` | shuts a side down, and keeps it off |
 //! | `local` | what works without coordinators |
 
+mod failback;
 mod failover;
 mod local;
 mod open;
+mod plan;
 mod power;
 mod record;
 mod redo;
@@ -28,8 +32,9 @@ use outrider_proto::model::parse;
 use outrider_proto::rpc::{RestoreWork, StandbyAction, StandbyWork};
 
 pub(super) use self::failover::failback_manifest;
-pub use self::local::LocalStandbys;
+pub use self::local::{LocalStandbys, running_original};
 use self::open::OpenStandby;
+pub(crate) use self::plan::preview;
 use self::record::{Phase, RecordFile};
 use super::preflight::RestoreInputs;
 use super::{RestoreContext, RestoreReader, guardians};
@@ -65,7 +70,7 @@ pub(crate) async fn run(
     }
 }
 
-/// The first step of a failback names a point, to check its TPM while the standby still runs.
+/// A failback by replacement names a point, to check its TPM while the standby still runs.
 async fn check_failback(
     context: &RestoreContext,
     reader: &RestoreReader,
@@ -87,8 +92,9 @@ async fn carry_out(
     outcome: &mut JobOutcome,
 ) -> Result<String, JobError> {
     use StandbyAction::{
-        Activate, ConfirmIdle, Deactivate, Release, Remove, Resync, ShutDown, Start, Test,
-        Unspecified, Update, Verify,
+        Activate, Announce, CheckReturn, CheckShutdown, CheckStandby, ConfirmIdle, ConfirmOff,
+        Deactivate, Fence, Release, Remove, Resync, ShutDown, Start, Test, Unspecified, Update,
+        Verify, WriteAhead, WriteBack,
     };
     let host = Host {
         hypervisor: &context.hypervisor,
@@ -102,7 +108,21 @@ async fn carry_out(
     match work.action() {
         ShutDown => {
             Box::pin(check_failback(context, reader, work)).await?;
-            return host.shut_down(side, options.turn_off).await.map(|()| String::new());
+            return host
+                .shut_down(side, options.turn_off, work.keeps_autostart)
+                .await
+                .map(|()| String::new());
+        }
+        Fence => return host.fence(side).await.map(|()| String::new()),
+        Announce => return Ok(format!("it was started on host {} itself", context.host)),
+        CheckStandby | CheckShutdown | CheckReturn | ConfirmOff => {
+            let items =
+                Box::pin(host.plan(&context.host, &vm.to_string(), Some(reader), work)).await?;
+            outcome.warnings = plan::enforce(items)?;
+            return Ok(String::new());
+        }
+        WriteAhead | WriteBack => {
+            return Box::pin(host.write_back(&context.host, reader, work, outcome)).await;
         }
         Start => return host.start(side, &work.name, options.boot_check).await,
         _ => {}
@@ -126,23 +146,25 @@ async fn carry_out(
         let switches = policy.switches.iter().cloned();
         standby.record.switches =
             switches.map(|it| record::SwitchMapping { from: it.from, to: it.to }).collect();
+        standby.record.order = policy.start_order.iter().position(|it| *it == work.name);
     }
     let result = match work.action() {
         Update | Verify | Resync => Box::pin(standby.update(context, reader, work)).await,
-        Test => Box::pin(standby.test(options.boot_check)).await,
+        Test => Box::pin(standby.test(work)).await,
         Activate => Box::pin(standby.activate(options)).await,
         Deactivate => standby.deactivate().await.map(|()| String::new()),
         ConfirmIdle => standby.confirm_idle().await.map(|()| String::new()),
         Release => return standby.release().await.map(|()| String::new()),
         Remove => return Box::pin(standby.remove(options.force)).await.map(|()| String::new()),
-        ShutDown | Start | Unspecified => Err(JobError::HostUnsuitable(
+        ShutDown | Start | Unspecified | Announce | CheckReturn | CheckShutdown | CheckStandby
+        | ConfirmOff | Fence | WriteAhead | WriteBack => Err(JobError::HostUnsuitable(
             "this agent is older than the coordinators: upgrade it".into(),
         )),
     };
     // Only what is on disk counts.
     let Some(record) = standby.file.read().await? else { return result };
     standby.record = record;
-    let repaired = standby.repair().await;
+    let repaired = standby.repair(true).await;
     outcome.standby = standby.file.read().await?.map(|it| it.report());
     outcome.warnings = standby.notes;
     outcome.restored_vm = standby

@@ -19,6 +19,9 @@ calls! {
     operate: POST "/standbys/operations" (StandbyRequest) -> StandbyList, RestoreOperator, unscoped,
         grpc(&["Standbys.OperateStandbys"]),
         example(r#"{"operation": "test", "group": "nightly"}"#);
+    /// what an operation would do; changes nothing
+    plan: POST "/standbys/plan" (StandbyRequest) -> StandbyPlans, RestoreOperator, unscoped,
+        unaudited, example(r#"{"operation": "planned_failover", "group": "nightly"}"#);
     /// set the standby policy of a group
     enable: POST "/groups/{group}/standby" (StandbyPolicy) -> StandbyList, Admin,
         grpc(&["Standbys.SetStandbyPolicy"]),
@@ -32,6 +35,48 @@ view! {
     StandbyList from |list: rpc::StandbyList| {
         standbys: Vec<Standby>,
         policies: Vec<GroupStandbyPolicy>,
+        /// The VMs that a partial operation has left out.
+        skipped: Vec<SkippedStandby>,
+    }
+}
+
+view! {
+    SkippedStandby from |skipped: rpc::SkippedStandby| {
+        name: String,
+        reason: String,
+    }
+}
+
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub struct StandbyPlans {
+    /// In the order in which the VMs start.
+    pub plans: Vec<StandbyPlan>,
+}
+
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub struct StandbyPlan {
+    pub name: String,
+    /// Whether no item is an obstacle.
+    pub is_possible: bool,
+    pub items: Vec<StandbyPlanItem>,
+}
+
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub struct StandbyPlanItem {
+    /// `host`, `point`, `data`, `steps`, `disk`, `network`, `replace`, `keep`, `warning` or
+    /// `obstacle`.
+    pub kind: String,
+    pub text: String,
+}
+
+impl StandbyPlan {
+    #[must_use]
+    pub fn new(name: String, mut items: Vec<rpc::PlanItem>) -> Self {
+        let last = [rpc::PlanItem::WARNING, rpc::PlanItem::OBSTACLE];
+        items.sort_by_key(|it| last.iter().position(|kind| *kind == it.kind));
+        let is_possible = items.iter().all(|it| it.kind != rpc::PlanItem::OBSTACLE);
+        let items = items.into_iter().map(|it| StandbyPlanItem { kind: it.kind, text: it.text });
+        Self { name, is_possible, items: items.collect() }
     }
 }
 
@@ -43,7 +88,8 @@ view! {
         group: String,
         host: String,
         /// `empty`, `ready`, `verifying`, `unreachable`, `failed-over` or `permanent`; with a problem also `lagging`,
-        /// `changed`, `broken`, `detached`, `test-failed`, `interrupted` or `split-brain`.
+        /// `held`, `same-host`, `changed`, `broken`,
+        /// `detached`, `test-failed`, `interrupted` or `split-brain`.
         state: String,
         problem: String,
         remedy: String,
@@ -80,6 +126,10 @@ view! {
         operation: String = result.operation().name(),
         began_unix_ms: u64,
         ended_unix_ms: u64,
+        /// When the shutdown of the running side began; 0: there was none.
+        stopped_unix_ms: u64,
+        /// When a side had started; 0: none has.
+        started_unix_ms: u64,
         /// Empty after a success.
         failure: String,
         summary: String,
@@ -95,6 +145,8 @@ view! {
         name: String,
         state: String = report.phase().name().into(),
         problem: String = report.detail.clone(),
+        /// Its original is gone or was off, so it starts only when it is named.
+        is_dormant: bool,
         point_id: String,
         taken_unix_ms: u64,
     }
@@ -120,27 +172,50 @@ pub struct StandbyPolicy {
     pub max_lag_ms: u64,
     /// 0: never.
     pub test_every_ms: u64,
+    /// Names of the VMs that start first, one after the other.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub start_order: Vec<String>,
+    /// An isolated network for tests. Without it, libvirt hosts make one.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub test_network: String,
 }
 
 impl From<rpc::StandbyPolicy> for StandbyPolicy {
     fn from(policy: rpc::StandbyPolicy) -> Self {
-        let rpc::StandbyPolicy { hosts, switches, volumes, max_lag_ms, test_every_ms } = policy;
+        let rpc::StandbyPolicy {
+            hosts,
+            switches,
+            volumes,
+            max_lag_ms,
+            test_every_ms,
+            start_order,
+            test_network,
+        } = policy;
         let [switches, volumes] =
             [switches, volumes].map(|pairs| pairs.into_iter().map(|it| (it.from, it.to)).collect());
-        Self { hosts, switches, volumes, max_lag_ms, test_every_ms }
+        Self { hosts, switches, volumes, max_lag_ms, test_every_ms, start_order, test_network }
     }
 }
 
 impl From<StandbyPolicy> for rpc::StandbyPolicy {
     fn from(policy: StandbyPolicy) -> Self {
-        let StandbyPolicy { hosts, switches: networks, volumes, max_lag_ms, test_every_ms } =
-            policy;
+        let StandbyPolicy {
+            hosts,
+            switches: networks,
+            volumes,
+            max_lag_ms,
+            test_every_ms,
+            start_order,
+            test_network,
+        } = policy;
         Self {
             hosts,
             switches: switches(networks),
             volumes: switches(volumes),
             max_lag_ms,
             test_every_ms,
+            start_order,
+            test_network,
         }
     }
 }
@@ -163,6 +238,12 @@ pub struct StandbyRequest {
     pub turn_off: bool,
     /// Start or remove a standby although it was changed outside Outrider.
     pub force: bool,
+    /// Skip the standbys that are not ready, instead of refusing the operation for all.
+    pub partial: bool,
+    /// A failback rebuilds the lost originals on this host.
+    pub to_host: String,
+    /// Switches of the lost originals, or `*`, and those that they get there.
+    pub switches: BTreeMap<String, String>,
 }
 
 #[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
@@ -188,6 +269,9 @@ impl From<StandbyRequest> for rpc::OperateStandbysRequest {
             boot_check_ms,
             turn_off,
             force,
+            partial,
+            to_host,
+            switches: networks,
         } = request;
         let wanted = |WantedStandby { vm, point_id, order, delay_ms }| rpc::WantedStandby {
             vm,
@@ -200,7 +284,14 @@ impl From<StandbyRequest> for rpc::OperateStandbysRequest {
         Self {
             operation: rpc::StandbyOperation::named(&operation).unwrap_or_default().into(),
             vms: vms.into_iter().map(wanted).collect(),
-            options: Some(rpc::StandbyOptions { boot_check, turn_off, force }),
+            options: Some(rpc::StandbyOptions {
+                boot_check,
+                turn_off,
+                force,
+                to_host,
+                switches: switches(networks),
+            }),
+            partial,
             id,
             group,
             before_unix_ms,

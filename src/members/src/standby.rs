@@ -11,7 +11,7 @@ use outrider_api::standbys::{Standby, StandbyList};
 use outrider_proto::rpc::{self, StandbyOperation};
 use outrider_terminal::{CommandResult, duration, output};
 
-use self::operation::{FailoverArgs, Selection, StartArgs, SwitchArgs};
+use self::operation::{FailbackArgs, FailoverArgs, Selection, StartArgs, SwitchArgs};
 use super::connect::Connection;
 use super::restore::switch;
 use super::show;
@@ -39,6 +39,12 @@ pub(super) enum Command {
         /// Test each standby at this interval
         #[arg(long, value_parser = duration, value_name = "TIME")]
         test_every: Option<Duration>,
+        /// Start these VMs first, one after the other
+        #[arg(long, value_delimiter = ',', value_name = "VM,VM")]
+        start_order: Vec<String>,
+        /// An isolated switch for tests. Without it, libvirt hosts make a network for each test
+        #[arg(long, value_name = "SWITCH")]
+        test_network: Option<String>,
         #[command(flatten)]
         connection: Connection,
     },
@@ -58,16 +64,22 @@ pub(super) enum Command {
         #[command(flatten)]
         connection: Connection,
     },
-    /// Boot standbys without a network, and discard what they write
+    /// Boot standbys together in isolation, and discard what they write
     Test(StartArgs),
     /// Run standbys in the place of their originals
     Failover(FailoverArgs),
     /// Go back to the originals, with all that the standbys have written
-    Failback(SwitchArgs),
+    Failback(FailbackArgs),
     /// Go back to the originals as they are; what the standbys have written is kept only as recovery points
     Undo(SwitchArgs),
     /// Make a failover permanent
-    Commit(Selection),
+    Commit {
+        #[command(flatten)]
+        selection: Selection,
+        /// Show the plan, and change nothing
+        #[arg(long)]
+        dry_run: bool,
+    },
     /// Bring standbys to the newest recovery point now
     Update(Selection),
     /// Read standbys, and compare them with their recovery points
@@ -93,6 +105,8 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
             volumes,
             max_lag,
             test_every,
+            start_order,
+            test_network,
             connection,
         } => {
             let policy = rpc::StandbyPolicy {
@@ -101,6 +115,8 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
                 volumes,
                 max_lag_ms: millis(max_lag),
                 test_every_ms: test_every.map_or(0, millis),
+                start_order,
+                test_network: test_network.unwrap_or_default(),
             };
             return Ok(list(
                 &connection
@@ -134,9 +150,11 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
         }
         Command::Test(args) => args.prepare(StandbyOperation::Test),
         Command::Failover(args) => args.prepare(),
-        Command::Failback(args) => args.prepare(StandbyOperation::Failback),
+        Command::Failback(args) => args.prepare(),
         Command::Undo(args) => args.prepare(StandbyOperation::Undo),
-        Command::Commit(selection) => selection.prepare(StandbyOperation::Commit),
+        Command::Commit { selection, dry_run } => {
+            selection.prepare(StandbyOperation::Commit).dry(dry_run)
+        }
         Command::Update(selection) => selection.prepare(StandbyOperation::Update),
         Command::Verify(selection) => selection.prepare(StandbyOperation::Verify),
         Command::Resync(selection) => selection.prepare(StandbyOperation::Resync),
@@ -234,7 +252,17 @@ fn sentence(result: &rpc::StandbyResult) -> String {
         "" => format!("the {} took {}", result.operation(), took(result)),
         failure => format!("the {} failed {failure}", result.operation()),
     };
-    let parts =
-        [&outcome, &result.summary].into_iter().chain(&result.warnings).filter(|it| !it.is_empty());
+    let since = |from: u64| output::millis(result.started_unix_ms.saturating_sub(from));
+    let measured = match (result.operation(), result.stopped_unix_ms, result.started_unix_ms) {
+        (StandbyOperation::Test, _, 1..) => {
+            format!("time to start: {}", since(result.began_unix_ms))
+        }
+        (_, stopped @ 1.., 1..) => format!("downtime: {}", since(stopped)),
+        _ => String::new(),
+    };
+    let parts = [&outcome, &measured, &result.summary]
+        .into_iter()
+        .chain(&result.warnings)
+        .filter(|it| !it.is_empty());
     Vec::from_iter(parts.map(String::as_str)).join("; ")
 }

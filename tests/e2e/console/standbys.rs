@@ -38,6 +38,8 @@ async fn a_vm_gets_a_standby_and_fails_over_by_clicking() {
     browser.choose("Planned failover").await;
     picture(&browser, "standby-actions");
     browser.press("Continue").await;
+    browser.shows("nothing is lost").await;
+    is_open_to_all(&browser, "the plan of a failover");
     browser.fill("confirm", VM).await;
     browser.click("//dialog//button[@type='submit']").await;
     assert!(browser.shows("Has taken over").await.contains(VM));

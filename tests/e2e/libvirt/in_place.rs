@@ -10,15 +10,15 @@ use serde_json::Value;
 use super::daemon::IMAGES;
 use super::fixture::LibvirtFabric;
 
-const SECRET: &str = "6f0a7c52-91be-4d1c-8a55-0c2f4e7d9b31";
+pub(super) const SECRET: &str = "6f0a7c52-91be-4d1c-8a55-0c2f4e7d9b31";
 
 /// Runs a script in the host's image folder. `image NAME BYTE` makes a disk.
-fn shell(fabric: &LibvirtFabric, script: &str) -> String {
+pub(super) fn shell(fabric: &LibvirtFabric, script: &str) -> String {
     let image = r#"image() { qemu-img create -q -f qcow2 $1.qcow2 4M; qemu-io -c "write -q -P $2 0 1M" $1.qcow2; }"#;
     fabric.hosts[0].run(&["sh", "-ec", &format!("cd {IMAGES}; {image}; {script}")])
 }
 
-fn define(fabric: &LibvirtFabric, name: &str, images: &[&str], os: &str, devices: &str) {
+pub(super) fn define(fabric: &LibvirtFabric, name: &str, images: &[&str], os: &str, devices: &str) {
     let disks = images.iter().zip('a'..).map(|(image, letter)| {
         format!("<disk type='file'><driver type='qcow2'/><source file='{IMAGES}/{image}.qcow2'/><target dev='vd{letter}'/></disk>")
     });

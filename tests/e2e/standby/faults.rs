@@ -108,7 +108,7 @@ async fn coordinators_that_are_recovered_from_before_a_failover_learn_of_it() {
     sites.fabric.settled().await;
 
     let shared = sites.assert_follows(2).await;
-    sites.on_its_host("--failover web");
+    sites.on_its_host("--failover web --force");
     reaches(&sites.fabric, "split-brain").await;
     sites.fabric.operator.placed_on("web", "dr1").await;
     let later = sites.fabric.operator.backed_up("web", BackupKind::Incremental).await;
@@ -186,7 +186,7 @@ async fn a_failback_carries_the_tpm_state_with_its_key_protector() {
     assert!(updated.contains("GPU partition is removed"), "{updated}");
     run(fabric, "standby failover --vm web --planned");
     assert_eq!(sites.standby().await.tpm_starts, 1);
-    // This node has neither the keys nor the GPU.
+    // This node lacks the keys.
     fabric.lab.migrate("web", "beta", MigrationKind::Quick).await.expect("it moves");
     eventually("the original is placed", async || {
         let hosts = fabric.operator.hosts().await.map_err(|e| e.to_string())?;
@@ -195,7 +195,7 @@ async fn a_failback_carries_the_tpm_state_with_its_key_protector() {
     })
     .await;
     let back = run(fabric, "standby failback --vm web").to_string();
-    assert!(back.contains("GPU partition is removed") && back.contains("EXTERNAL"), "{back}");
+    assert!(back.contains("imported from the recovery point into host beta"), "{back}");
     assert_eq!((sites.running().await, fabric.seen("web").await.tpm_starts), ([true, false], 2));
 }
 

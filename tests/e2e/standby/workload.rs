@@ -61,11 +61,11 @@ async fn a_vm_is_one_row_when_it_is_replaced_failed_over_failed_back_and_importe
     assert_ne!(replaced, id);
 
     run(fabric, "standby failover --vm web --planned");
-    assert_ne!(assert_one_web(fabric, &id, 3).await, replaced);
+    assert_ne!(assert_one_web(fabric, &id, 4).await, replaced);
 
     let written = sites.standby_writes(3).await;
     run(fabric, "standby failback --vm web");
-    assert_eq!(assert_one_web(fabric, &id, 4).await, replaced);
+    assert_eq!(assert_one_web(fabric, &id, 6).await, replaced);
     let plan = run(fabric, "restore --group gold --overwrite --dry-run").to_string();
     assert!(!plan.contains("restored already"), "{plan}");
     sites.fabric.coordinators[0].kill();
@@ -80,7 +80,7 @@ async fn a_vm_is_one_row_when_it_is_replaced_failed_over_failed_back_and_importe
     run(&new, &add_target);
     run(&new, &format!("settings apply {from}"));
     holds(&new, "web", &new.operator.backed_up("web", BackupKind::Incremental).await).await;
-    assert_one_web(&new, &id, 5).await;
+    assert_one_web(&new, &id, 7).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -107,7 +107,7 @@ async fn a_failed_over_vm_goes_back_to_an_earlier_point_and_can_still_fail_back(
 
     run(fabric, &format!("restore --point {discarded} --name web --overwrite --wait"));
     let vms = run(fabric, "vm list")["vms"].take();
-    assert!(vms[0]["points"] == 2 && vms[1].is_null(), "{vms}");
+    assert!(vms[0]["points"] == 3 && vms[1].is_null(), "{vms}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,4 +1,5 @@
-//! `outrider bench standby`: an update beside a restore, and a failover. The hypervisor is simulated.
+//! `outrider bench standby`: an update beside a restore, a failover and a failback, on the
+//! simulated hypervisor.
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -7,7 +8,7 @@ use std::time::Duration;
 use outrider_client::standbys::result_of;
 use outrider_disk::{DiskFormat, DiskKind, DiskWriter, NewDisk};
 use outrider_harness::fabric::wait_until;
-use outrider_lab::GuestWrite;
+use outrider_lab::{GuestWrite, HoldSpec, WaitFor, When};
 use outrider_process::config::ByteSize;
 use outrider_proto::ids::JobId;
 use outrider_proto::rpc::{self, StandbyOperation};
@@ -39,6 +40,10 @@ struct Report {
     restore_seconds: f64,
     update_seconds: f64,
     failover_seconds: f64,
+    failback_seconds: f64,
+    /// While both sides were off.
+    downtime_seconds: f64,
+    downtime_bytes: u64,
 }
 
 pub(super) async fn run(args: Args, json: bool) -> CommandResult {
@@ -88,8 +93,18 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
             .flat_map(|disk| &disk.chain)
             .try_for_each(|file| files::compare(&disks[0], file))?;
     }
+    let (failback_seconds, downtime_seconds, downtime_bytes) =
+        fail_back(&fabric, &disks[0], data_mib).await?;
     if json {
-        output::result(true, &Report { restore_seconds, update_seconds, failover_seconds });
+        let report = Report {
+            restore_seconds,
+            update_seconds,
+            failover_seconds,
+            failback_seconds,
+            downtime_seconds,
+            downtime_bytes,
+        };
+        output::result(true, &report);
     } else {
         println!("restore of {}: {restore_seconds:.2} s", bytes(data_mib * MIB));
         println!(
@@ -97,8 +112,50 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
             100.0 * update_seconds / restore_seconds
         );
         println!("failover of {}: {failover_seconds:.2} s", bytes(size));
+        println!(
+            "failback: {failback_seconds:.2} s; both sides were off for {downtime_seconds:.2} s, \
+             in which {:.1}% of the data was written",
+            100.0 * downtime_bytes as f64 / (data_mib * MIB) as f64
+        );
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// The worst case: the guest changes 1% only after the writing ahead, as it shuts down. Returns the
+/// seconds in all, and the seconds and the bytes written while both sides were off.
+async fn fail_back(
+    fabric: &BenchFabric,
+    original: &Path,
+    data_mib: u64,
+) -> Result<(f64, f64, u64), CommandError> {
+    let lab = &fabric.lab;
+    let standby = lab.state().await?.vms.into_iter().find(|vm| vm.host == "host-2");
+    let standby = standby.ok_or_else(|| CommandError::new("the standby is gone"))?;
+    let hold = lab
+        .hold(HoldSpec {
+            method: "InitiateShutdown".into(),
+            vm: None,
+            host: None,
+            when: When::Before,
+        })
+        .await?;
+    let writes = async {
+        lab.wait(WaitFor::MethodHeld { hold }, TIMEOUT).await?;
+        for mib in (0..data_mib).step_by(100) {
+            lab.guest_write(GuestWrite::at(&standby.id.to_string(), 0, mib * MIB, MIB, !mib))
+                .await?;
+        }
+        Ok(lab.release(hold).await?)
+    };
+    let (seconds, ()) = tokio::try_join!(operate(fabric, StandbyOperation::Failback), writes)?;
+    files::compare(original, &standby.disks[0].chain[0])?;
+    let all = fabric.operator.standbys("").await?.standbys;
+    let result = all.into_iter().find_map(|it| it.last_operation).unwrap_or_default();
+    let downtime = result.stopped_unix_ms..result.started_unix_ms;
+    let jobs = fabric.operator.jobs(rpc::ListJobsRequest::default()).await?.into_iter();
+    let during = jobs.filter(|it| it.kind == "standby" && downtime.contains(&it.created_unix_ms));
+    let written = during.filter_map(|it| it.stats).map(|it| it.changed_bytes).sum();
+    Ok((seconds, downtime.end.saturating_sub(downtime.start) as f64 / 1000.0, written))
 }
 
 /// Writes a disk that begins with random data, which follows from its path.

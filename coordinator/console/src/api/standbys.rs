@@ -1,6 +1,6 @@
 //! Standby VMs and their policies.
 
-use outrider_api::standbys::{StandbyList, StandbyPolicy, StandbyRequest};
+use outrider_api::standbys::{StandbyList, StandbyPlans, StandbyPolicy, StandbyRequest};
 use outrider_proto::rpc;
 
 use crate::error::ApiResult;
@@ -17,6 +17,10 @@ async fn list(call: Call) -> ApiResult<StandbyList> {
 
 async fn operate(call: Call, request: StandbyRequest) -> ApiResult<StandbyList> {
     Ok((&call.operator().operate_standbys(request.into()).await?).into())
+}
+
+async fn plan(call: Call, request: StandbyRequest) -> ApiResult<StandbyPlans> {
+    Ok(call.operator().plan_standbys(request.into()).await?)
 }
 
 async fn enable(call: Call, policy: StandbyPolicy) -> ApiResult<StandbyList> {

@@ -136,6 +136,19 @@ pub fn preview_request<'j>(
     job: &'j NewJob,
     cx: &Context<'_>,
 ) -> Option<(&'j str, rpc::RestorePreviewRequest)> {
+    if let Work::Standby(check) = &job.work {
+        let (state, keys) = (cx.state, cx.keys?);
+        let mut request = rpc::RestorePreviewRequest {
+            standby: Some(check.work.clone().into()),
+            standby_vm: state.standby_of_job(&job.vm)?.1.report.vm.clone(),
+            ..rpc::RestorePreviewRequest::default()
+        };
+        if let Some(point) = check.point().and_then(|id| state.points.get(&id)) {
+            request.ticket = super::tickets::for_preview(keys, job.id, point, &check.host, cx);
+            request.keys = Some(keys.job_keys(state, point.domain)?.0);
+        }
+        return state.knows_plans(&check.host).then_some((&check.host, request));
+    }
     let (Work::Restore(planned), state, keys) = (&job.work, cx.state, cx.keys?) else {
         return None;
     };

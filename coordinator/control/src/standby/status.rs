@@ -184,7 +184,16 @@ fn problem(
         let stopped_nothing = it.operation() == StandbyOperation::PlannedFailover
             && it.failure.starts_with(&format!("while {}", Step::Update.describe()))
             && !state.points.of(vm).any(|point| during.contains(&point.committed_ms));
+        let before = [Step::CheckOriginal, Step::CheckStandby, Step::BackUpAhead, Step::Update];
+        let was_refused = it.operation() == StandbyOperation::PlannedFailover
+            && it.stopped_unix_ms == 0
+            && state.plans_switches(vm, standby)
+            && before
+                .iter()
+                .any(|step| it.failure.starts_with(&format!("while {}", step.describe())));
         it.operation() != StandbyOperation::Remove
+            && it.started_unix_ms == 0
+            && !was_refused
             && !stopped_nothing
             && now_ms.abs_diff(it.ended_unix_ms) < INTERRUPTION_MS
     });
@@ -196,6 +205,11 @@ fn problem(
             "remove the cause and repeat it; `outrider standby undo --vm {name}` starts the original, and `outrider standby failover --unplanned --vm {name}` the standby"
         );
         return Some(("interrupted", format!("neither side runs: {what}"), next));
+    }
+    if is_idle && standby.overwritten.is_some() && standby.active().is_some() {
+        let what = "a failback has partly written the original, which must stay off".to_owned();
+        let next = format!("repeat `outrider standby failback --vm {name}`, or `undo` or `commit`");
+        return Some(("failed-over", what, next));
     }
     if standby.failover.is_some() || standby.to_verify.is_some() {
         return None;
@@ -223,6 +237,24 @@ fn problem(
                 "run `outrider standby remove --vm {name}`, or `outrider standby enable` for its group"
             ),
         )),
+        _ if super::plan::host_of(state, vm) == Some(&standby.host) => Some((
+            "same-host",
+            format!("the original is on host {}, too", standby.host),
+            format!("move it away, or run `outrider standby remove --vm {name}` for another host"),
+        )),
+        _ if state
+            .unusual_change_of(vm)
+            .is_some_and(|(it, _)| it.id.to_string() == standby.report.point_id) =>
+        {
+            Some((
+                "held",
+                "it stays at the last point before an unusual change, and can start from that"
+                    .into(),
+                format!(
+                    "once the VM's newest point is sound, run `outrider vm clear-change {name}`"
+                ),
+            ))
+        }
         _ => {
             let is_late = policy.is_some_and(|it| lag_ms > it.max_lag_ms);
             let late = failed(&standby.last_update).or_else(|| {

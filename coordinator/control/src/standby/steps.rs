@@ -1,7 +1,7 @@
 //! Turns the current step of an operation into a job.
 
 use outrider_proto::ids::VmKey;
-use outrider_proto::rpc::StandbyAction;
+use outrider_proto::rpc::{StandbyAction, StandbyOperation as Kind};
 use outrider_proto::windows_names::WindowsPath;
 use outrider_state::State;
 use outrider_state::facts::BackupKind;
@@ -15,6 +15,9 @@ use outrider_state::standby::{
 use crate::context::Context;
 use crate::schedule::LeaderFacts;
 
+/// While both sides are off, a step waits no longer for a host that is not connected.
+const LOST_HOST_MS: u64 = 120_000;
+
 pub(super) fn advance(
     vm: &VmKey,
     standby: &Standby,
@@ -23,13 +26,16 @@ pub(super) fn advance(
 ) -> Option<StandbyChange> {
     let operation = standby.operation.as_ref()?;
     let current =
-        CurrentStep { original: vm, standby, operation, step: *operation.steps.front()?, cx };
+        CurrentStep { original: vm, standby, operation, step: *operation.steps.front()?, live, cx };
     let by = match operation.job {
-        Some(job) => {
-            cx.state.jobs.get(job).is_none_or(Job::has_ended).then_some(Advance::EndStep)?
-        }
+        Some(job) => match cx.state.jobs.get(job).filter(|it| !it.has_ended()) {
+            Some(job) => {
+                Advance::Fail(format!("host {} is not connected", current.lost_host(job)?))
+            }
+            None => Advance::EndStep,
+        },
         None if current.waits() => return None,
-        None => current.begin(live).unwrap_or_else(Advance::Fail),
+        None => current.begin().unwrap_or_else(Advance::Fail),
     };
     Some(StandbyChange::Advance {
         vm: vm.clone(),
@@ -40,7 +46,7 @@ pub(super) fn advance(
 }
 
 /// Why the standby must not start: a host that answers runs the original.
-pub fn running_original(
+pub(super) fn running_original(
     state: &State,
     live: &LeaderFacts,
     original: &VmKey,
@@ -58,7 +64,8 @@ pub fn running_original(
         });
     }
     Some(format!(
-        "VM {:?} is {} on host {host}, whose agent is connected: turn it off, or make a planned failover",
+        "VM {:?} is {} on host {host}, whose agent is connected: turn it off, or make a \
+         planned failover; if it is off already, --force asks its hypervisor",
         vm.name, vm.state
     ))
 }
@@ -67,21 +74,41 @@ pub(super) fn present<'s>(state: &'s State, vm: &VmKey) -> Option<&'s Vm> {
     state.vms.get(vm).filter(|it| it.gone_since_ms.is_none() && it.host.is_some())
 }
 
-struct CurrentStep<'a> {
-    original: &'a VmKey,
-    standby: &'a Standby,
-    operation: &'a Operation,
-    step: Step,
-    cx: &'a Context<'a>,
+pub(super) struct CurrentStep<'a> {
+    pub(super) original: &'a VmKey,
+    pub(super) standby: &'a Standby,
+    pub(super) operation: &'a Operation,
+    pub(super) step: Step,
+    pub(super) live: &'a LeaderFacts,
+    pub(super) cx: &'a Context<'a>,
 }
 
 impl CurrentStep<'_> {
     /// The side that the step works on.
     fn side(&self) -> &VmKey {
         match (self.step, self.standby.active()) {
-            (Step::StopStandby | Step::BackUpStandby | Step::Deactivate, Some(active)) => active,
+            (
+                Step::BackUpAhead | Step::StopStandby | Step::BackUpStandby | Step::Deactivate,
+                Some(active),
+            ) => active,
             _ => self.original,
         }
+    }
+
+    fn lost_host<'j>(&self, job: &'j Job) -> Option<&'j str> {
+        let (Work::Standby(work), log) = (&job.work, &self.operation.log) else { return None };
+        let is_lost = job.lease().is_none()
+            && !self.live.attached.contains_key(&work.host)
+            && self.cx.now.unix_ms.abs_diff(job.created_ms) > LOST_HOST_MS;
+        // A side that may have started rules the other one out.
+        let starts = matches!(self.step, Step::Activate | Step::StartOriginal);
+        (is_lost && !starts && log.stopped_ms > 0 && log.failure.is_none()).then_some(&work.host)
+    }
+
+    /// Those that have begun together with this one, and are still running.
+    fn peers(&self) -> impl Iterator<Item = &Operation> {
+        let all = self.cx.state.standbys.vms.values().filter_map(|it| it.operation.as_ref());
+        all.filter(|it| it.id == self.operation.id)
     }
 
     fn waits(&self) -> bool {
@@ -91,17 +118,26 @@ impl CurrentStep<'_> {
             .jobs
             .open()
             .any(|(job, _)| job.vm == *self.original && matches!(job.work, Work::Standby(_)));
+        // No VM of a group goes down while another one is still being prepared.
+        let prepares = |it: &Operation| it.steps.iter().skip(1).any(|step| *step == it.shutdown());
         is_open
+            || self.step == self.operation.shutdown() && self.peers().any(prepares)
             || match self.step {
                 Step::StopOriginal
                 | Step::StopStandby
                 | Step::Deactivate
                 | Step::BackUpOriginal
                 | Step::BackUpStandby
+                | Step::BackUpAhead
+                | Step::Rebuild
+                | Step::WriteAhead
+                | Step::WriteBack
+                | Step::Revert
                 | Step::RestoreOriginal => {
                     state.jobs.active(self.side()).is_some_and(|job| job.lease().is_some())
                 }
                 Step::Activate | Step::StartOriginal | Step::Test => self.waits_for_turn(),
+                Step::EndTest => self.peers().any(|it| it.steps.contains(&Step::Test)),
                 _ => false,
             }
     }
@@ -109,36 +145,49 @@ impl CurrentStep<'_> {
     fn waits_for_turn(&self) -> bool {
         let (Operation { id, order, delay_ms, .. }, now_ms) = (self.operation, self.cx.now.unix_ms);
         let text = id.to_string();
-        self.cx.state.standbys.vms.values().any(|other| {
-            other.operation.as_ref().is_some_and(|it| it.id == *id && it.order < *order)
-                || other.results().any(|it| {
+        let is_starting = |it: &Operation| {
+            it.log.started_ms == 0 || now_ms.abs_diff(it.log.started_ms) < *delay_ms
+        };
+        self.peers().any(|it| it.order < *order && is_starting(it))
+            || self.cx.state.standbys.vms.values().any(|other| {
+                other.results().any(|it| {
                     it.id == text
                         && it.order < *order
                         && now_ms.abs_diff(it.ended_unix_ms) < *delay_ms
                 })
-        })
+            })
     }
 
-    fn begin(&self, live: &LeaderFacts) -> Result<Advance, String> {
-        let Self { original, standby, operation, step, cx } = *self;
+    pub(super) fn begin(&self) -> Result<Advance, String> {
+        let Self { original, standby, operation, step, live, cx } = *self;
         let (state, side) = (cx.state, self.side());
         let host_of_side = present(state, side).and_then(|vm| vm.host.as_ref());
         let is_lost = !state.hosts.contains_key(&standby.host);
-        let is_deleted =
-            host_of_side.is_none() && !operation.steps.contains(&Step::RestoreOriginal);
+        let is_deleted = host_of_side.is_none() && operation.kind != Kind::Failback;
         let host_of_side = host_of_side.ok_or_else(|| format!("no host has VM {side}"));
         let at_standby = |action, point| self.work(&standby.host, action, point);
+        let is_forced = operation.kind == Kind::UnplannedFailover && operation.options.force;
         let work = match step {
             Step::StopStandby | Step::BackUpStandby if is_deleted => return Ok(Advance::EndStep),
             Step::Deactivate | Step::ConfirmIdle | Step::Release if is_lost => {
                 return Ok(Advance::EndStep);
+            }
+            Step::Update
+                if operation.kind == Kind::PlannedFailover
+                    && state.unusual_change_of(original).is_some() =>
+            {
+                return Err(super::plan::HELD.into());
             }
             Step::Update => at_standby(
                 StandbyAction::Update,
                 Some(self.point(super::wanted_point(state, original, standby))?),
             ),
             Step::Resync => {
-                at_standby(StandbyAction::Resync, Some(self.point(state.latest(original))?))
+                let clean = state.unusual_change_of(original).map(|(point, _)| point);
+                at_standby(
+                    StandbyAction::Resync,
+                    Some(self.point(clean.or(state.latest(original)))?),
+                )
             }
             Step::Verify => {
                 let held = standby
@@ -150,8 +199,34 @@ impl CurrentStep<'_> {
                 )
             }
             Step::Test => at_standby(StandbyAction::Test, None),
+            Step::CheckStandby => at_standby(StandbyAction::CheckStandby, None),
+            Step::Announce => at_standby(StandbyAction::Announce, None),
+            Step::CheckOriginal if operation.kind == Kind::PlannedFailover => {
+                self.work(host_of_side?, StandbyAction::CheckShutdown, None)
+            }
+            Step::CheckOriginal => {
+                self.work(host_of_side?, StandbyAction::CheckReturn, self.returned_point()?)
+            }
+            Step::WriteAhead => {
+                self.work(host_of_side?, StandbyAction::WriteAhead, self.returned_point()?)
+            }
+            Step::Revert => {
+                self.work(host_of_side?, StandbyAction::WriteBack, self.returned_point()?)
+            }
+            Step::WriteBack => {
+                self.work(host_of_side?, StandbyAction::WriteBack, Some(self.point(None)?))
+            }
+            Step::Rebuild => self.rebuild()?,
+            Step::Fence => self.work(host_of_side?, StandbyAction::Fence, None),
+            Step::ConfirmOff
+                if is_forced && running_original(state, live, original, true).is_none() =>
+            {
+                return Ok(Advance::EndStep);
+            }
+            Step::ConfirmOff => self.work(host_of_side?, StandbyAction::ConfirmOff, None),
             Step::Activate => {
-                match running_original(state, live, original, operation.options.force) {
+                let is_confirmed = is_forced && state.plans_switches(original, standby);
+                match running_original(state, live, original, is_forced).filter(|_| !is_confirmed) {
                     Some(why) => return Err(why),
                     None => at_standby(StandbyAction::Activate, None),
                 }
@@ -160,7 +235,7 @@ impl CurrentStep<'_> {
                 return Err(format!("it has moved: move it back to host {}", standby.host));
             }
             Step::Deactivate => at_standby(StandbyAction::Deactivate, None),
-            Step::ConfirmIdle => at_standby(StandbyAction::ConfirmIdle, None),
+            Step::ConfirmIdle | Step::EndTest => at_standby(StandbyAction::ConfirmIdle, None),
             Step::Release => at_standby(StandbyAction::Release, None),
             Step::Remove => at_standby(StandbyAction::Remove, None),
             // Its host may not be the one that it last ran on, and checks the keys of its TPM.
@@ -180,14 +255,17 @@ impl CurrentStep<'_> {
                 return Err("its host has started the standby meanwhile".into());
             }
             Step::StartOriginal => self.work(host_of_side?, StandbyAction::Start, None),
-            Step::BackUpOriginal | Step::BackUpStandby => Work::Backup {
+            Step::BackUpAhead if host_of_side.is_err() => {
+                return Err(format!("no host has VM {side}"));
+            }
+            Step::BackUpAhead | Step::BackUpOriginal | Step::BackUpStandby => Work::Backup {
                 kind: BackupKind::Incremental,
                 why: format!("for its {}", operation.kind),
                 point: cx.ids.point(),
             },
             Step::RestoreOriginal => self.failback(host_of_side?)?,
         };
-        let vm = if step == Step::BackUpStandby { side } else { original };
+        let vm = if matches!(work, Work::Backup { .. }) { side } else { original };
         Ok(Advance::StartJob(Box::new(cx.ids.new_job(
             vm.clone(),
             state.group_of(vm).map(|(id, _)| id),
@@ -202,6 +280,43 @@ impl CurrentStep<'_> {
         })
     }
 
+    /// What is written to the original while the standby still runs.
+    fn returned_point(&self) -> Result<Option<&Point>, String> {
+        let (state, standby) = (self.cx.state, self.standby);
+        let point = match (self.operation.kind, standby.overwritten) {
+            (Kind::Failback, _) => {
+                let newest = standby.active().and_then(|it| state.latest(it));
+                newest.ok_or("the standby has no recovery point: back it up")?
+            }
+            (_, Some(id)) => state.points.get(&id).ok_or(
+                "a failback has written to the original, whose own last point was deleted: \
+                 undelete that, or fail back",
+            )?,
+            (_, None) => return Ok(None),
+        };
+        Ok(Some(point))
+    }
+
+    /// Restores the original as it last was. Without such a point, it is a copy of the standby.
+    fn rebuild(&self) -> Result<Work, String> {
+        let (state, wanted) = (self.cx.state, &self.operation.options);
+        let shared = self.standby.active().map(|it| state.history(it)).unwrap_or_default();
+        let own = shared.iter().rfind(|it| it.origin() == self.original).copied();
+        let point = own.or(state.latest(self.original)).or(shared.last().copied());
+        let point = point.ok_or("it has no recovery point: back it up")?;
+        let options = RestoreOptions {
+            keep_guid: Some(point.origin()) != self.standby.active(),
+            discard_saved_state: true,
+            switches: wanted.switches.iter().map(|it| (it.from.clone(), it.to.clone())).collect(),
+            original_manifest: Some(point.manifest),
+            ..RestoreOptions::default()
+        };
+        let (host, name) = (wanted.to_host.clone(), self.standby.name.clone());
+        let copy = Restore::copy(point.id, point.manifest, host, name);
+        Ok(Work::Restore(Box::new(Restore { options, ..copy })))
+    }
+
+    /// For hosts whose agents cannot write in place.
     fn failback(&self, host: &str) -> Result<Work, String> {
         let point = self.point(None)?;
         let replaced = self
@@ -224,10 +339,21 @@ impl CurrentStep<'_> {
         })))
     }
 
-    fn work(&self, host: &str, action: StandbyAction, point: Option<&Point>) -> Work {
+    pub(super) fn work(&self, host: &str, action: StandbyAction, point: Option<&Point>) -> Work {
         let (policy, vm) =
             (self.cx.state.standby_policy(self.original), self.cx.state.vms.get(self.original));
+        let Self { original, standby, operation, step, live, cx } = *self;
+        let is_current = cx.state.plans_switches(original, standby);
+        let excluded = cx.state.excluded_disks(standby.active().unwrap_or(original)).iter();
+        let excluded = excluded.chain(cx.state.excluded_disks(original)).filter(|_| is_current);
+        let group_test = operation.steps.contains(&Step::EndTest).then(|| operation.id.to_string());
         let work = StandbyWork {
+            keeps_autostart: is_current && step == operation.shutdown(),
+            is_dormant: is_current
+                && operation.kind.is_routine()
+                && super::plan::is_dormant(cx.state, live, original, standby),
+            excluded_disks: excluded.map(|it| it.id.clone()).collect(),
+            group_test: group_test.unwrap_or_default(),
             action: action.into(),
             name: self.standby.name.clone(),
             point_id: point.map(|it| it.id.to_string()).unwrap_or_default(),

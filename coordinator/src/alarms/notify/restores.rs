@@ -79,7 +79,10 @@ impl Notifier {
 /// What a message calls this work, and whether it is a test. `None` if it is not reported.
 fn reported_as(work: &Work) -> Option<(&'static str, bool)> {
     match work {
-        Work::Standby(job) if job.step == Step::Activate => Some(("failover", false)),
+        Work::Standby(job) if matches!(job.step, Step::Activate | Step::Announce) => {
+            Some(("failover", false))
+        }
+        Work::Standby(job) if job.step == Step::Release => Some(("commit", false)),
         Work::Standby(job) if job.step == Step::StartOriginal => Some(("switchback", false)),
         Work::Standby(job) if job.step == Step::Test => Some(("test failover", true)),
         _ if work.kind() == JobKind::TestRestore => Some(("test restore", true)),

@@ -2,11 +2,13 @@
 
 use std::time::Duration;
 
+use futures::StreamExt;
+use outrider_api::standbys::{StandbyPlan, StandbyPlans};
 use outrider_control::schedule::LeaderFacts;
-use outrider_control::standby::{running_original, status};
+use outrider_control::standby::{plan, status, without_standby};
 use outrider_proto::ids::{JobId, PointId, VmKey};
 use outrider_proto::model::{HostFeature, parse};
-use outrider_proto::rpc::{self, StandbyOperation as Kind};
+use outrider_proto::rpc::{self, PlanItem, StandbyOperation as Kind};
 use outrider_state::standby::{Operation, StandbyChange, StandbyPolicy};
 use outrider_state::{Change, Refusal, State};
 use tonic::Status;
@@ -18,6 +20,11 @@ use crate::api::refused;
 
 const MIN_TEST_INTERVAL_MS: u64 = 3_600_000;
 const PLACEMENT_TIMEOUT: Duration = Duration::from_secs(4);
+const PLAN_TIMEOUT: Duration = Duration::from_secs(10);
+const PLANS_AT_ONCE: usize = 4;
+
+/// The operations that a request begins, and the names of the other VMs with their refusals.
+type Selection = (Vec<(VmKey, Operation)>, Vec<(String, Status)>);
 
 type Answer = Result<rpc::StandbyList, Status>;
 
@@ -35,7 +42,7 @@ impl OperatorService {
                     policy: Some(policy.clone().into()),
                 })
             });
-            rpc::StandbyList { standbys, policies: policies.collect() }
+            rpc::StandbyList { standbys, policies: policies.collect(), skipped: Vec::new() }
         })
     }
 
@@ -67,10 +74,40 @@ impl OperatorService {
 
     pub async fn operate_standbys(&self, request: rpc::OperateStandbysRequest) -> Answer {
         let live = self.leader.live();
-        let operations = self.read(|state| operations(state, &live, &request))?;
+        let (operations, mut refusals) = self.read(|state| operations(state, &live, &request))?;
+        if !request.partial && !refusals.is_empty() || operations.is_empty() && refusals.len() == 1
+        {
+            return Err(refusals.remove(0).1);
+        }
+        if operations.is_empty() {
+            let reasons = Vec::from_iter(refusals.iter().map(|(_, it)| it.message()));
+            return Err(Status::failed_precondition(reasons.join("; ")));
+        }
         let keys: Vec<VmKey> = operations.iter().map(|(vm, _)| vm.clone()).collect();
         self.propose(Change::Standby(Box::new(StandbyChange::Begin(operations)))).await?;
-        Ok(self.standby_list(&keys))
+        let skipped = refusals
+            .into_iter()
+            .map(|(name, it)| rpc::SkippedStandby { name, reason: it.message().to_owned() });
+        Ok(rpc::StandbyList { skipped: skipped.collect(), ..self.standby_list(&keys) })
+    }
+
+    pub async fn plan_standbys(
+        &self,
+        request: rpc::OperateStandbysRequest,
+    ) -> Result<StandbyPlans, Status> {
+        let (live, deadline) = (self.leader.live(), tokio::time::Instant::now() + PLAN_TIMEOUT);
+        let (mut operations, refusals) = self.read(|state| operations(state, &live, &request))?;
+        operations.sort_by_key(|(_, it)| it.order);
+        let plans = futures::stream::iter(operations).map(|(vm, operation)| async move {
+            let name = self.read(|state| Some(state.standbys.vms.get(&vm)?.name.clone()));
+            let items = self.leader.plan_switch(&vm, &operation, deadline).await;
+            StandbyPlan::new(name.unwrap_or_default(), items)
+        });
+        let mut plans: Vec<_> = plans.buffered(PLANS_AT_ONCE).collect().await;
+        plans.extend(refusals.into_iter().map(|(name, it)| {
+            StandbyPlan::new(name, vec![PlanItem::new(PlanItem::OBSTACLE, it.message())])
+        }));
+        Ok(StandbyPlans { plans })
     }
 }
 
@@ -92,6 +129,9 @@ pub(super) fn checked(
         }
     }
     policy.volumes.iter().try_for_each(|it| names::host_folder(it.to.clone()).map(drop))?;
+    if policy.switches.iter().any(|it| it.to.eq_ignore_ascii_case(&policy.test_network)) {
+        return Err(Status::invalid_argument("the test network must not be one of a failover"));
+    }
     if policy.max_lag_ms == 0 {
         policy.max_lag_ms = status::DEFAULT_MAX_LAG_MS;
     }
@@ -119,87 +159,125 @@ fn operations(
     state: &State,
     live: &LeaderFacts,
     request: &rpc::OperateStandbysRequest,
-) -> Result<Vec<(VmKey, Operation)>, Status> {
+) -> Result<Selection, Status> {
     let id = if request.id.is_empty() {
         JobId::random()
     } else {
         parse("OperateStandbysRequest", "id", &request.id)?
     };
-    let kind = request.operation();
-    let mut wanted = request
-        .vms
-        .iter()
-        .map(|it| Ok((original(state, &it.vm)?, it.clone())))
-        .collect::<Result<Vec<_>, Status>>()?;
+    let (kind, mut options) = (request.operation(), request.options.clone().unwrap_or_default());
+    match (options.to_host.as_str(), kind) {
+        ("", _) => {}
+        (host, Kind::Failback) => options.to_host = names::host(state, host).map_err(named)?,
+        _ => return Err(Status::invalid_argument("only a failback takes a host")),
+    }
+    let (mut wanted, mut refusals) = (Vec::new(), Vec::new());
+    for one in &request.vms {
+        match original(state, &one.vm) {
+            Ok(key) => wanted.push((key, one.clone())),
+            Err(refusal) => refusals.push((one.vm.clone(), refusal)),
+        }
+    }
     if !request.group.is_empty() {
-        let group = names::group(state, &request.group).map_err(named)?;
-        // After a partial failure, the same command goes on with the rest.
-        let wants_active = matches!(kind, Kind::Failback | Kind::Commit);
-        for (key, standby) in &state.standbys.vms {
-            let is_member =
-                state.group_of(standby.active().unwrap_or(key)).is_some_and(|(it, _)| it == group);
-            let applies = if standby.active().is_some() {
-                wants_active || kind == Kind::Undo
-            } else {
-                !wants_active && standby.failover.is_none()
-            };
-            if is_member && applies && wanted.iter().all(|(named, _)| named != key) {
-                wanted.push((key.clone(), rpc::WantedStandby::default()));
+        for (key, name, why) in members(state, live, request)? {
+            match why {
+                _ if wanted.iter().any(|(named, _)| *named == key) => {}
+                None => wanted.push((key, rpc::WantedStandby::default())),
+                Some(why) if request.partial => {
+                    refusals
+                        .push((name.clone(), refused(&Refusal::Standby { name, why: why.into() })));
+                }
+                Some(_) => {}
             }
         }
     }
-    if wanted.is_empty() {
+    if wanted.is_empty() && refusals.is_empty() {
         return Err(Status::failed_precondition(format!(
             "the {kind} applies to no standby: `outrider standby list` shows them"
         )));
     }
-    let operation = |(key, wanted): (VmKey, rpc::WantedStandby)| {
-        let force = request.options.as_ref().is_some_and(|it| it.force);
-        if let Some(why) = obstacle(state, live, &key, kind, force) {
-            return Err(refused(&Refusal::Standby {
-                name: state.standbys.vms[&key].name.clone(),
-                why: format!("is not ready for its {kind}: {why}"),
-            }));
+    let has_order = wanted.iter().any(|(_, it)| it.order.is_some());
+    let mut operations = Vec::new();
+    for (key, wanted) in wanted {
+        let order = if has_order { u32::MAX } else { plan::start_order(state, &key) };
+        let new = |point| Operation {
+            options: options.clone().into(),
+            order: wanted.order.unwrap_or(order),
+            delay_ms: wanted.delay_ms,
+            ..Operation::new(id, kind, point)
+        };
+        let point = chosen_point(state, &key, &wanted.point_id, request);
+        match point.and_then(|point| admitted(state, live, &key, new(point))) {
+            Ok(operation) => operations.push((key, operation)),
+            Err(refusal) => refusals.push((state.standbys.vms[&key].name.clone(), refusal)),
         }
-        let new = Operation::new(id, kind, chosen_point(state, &key, &wanted.point_id, request)?);
-        Ok((
-            key,
-            Operation {
-                options: request.options.clone().unwrap_or_default().into(),
-                order: wanted.order.unwrap_or(u32::MAX),
-                delay_ms: wanted.delay_ms,
-                ..new
-            },
-        ))
-    };
-    wanted.into_iter().map(operation).collect()
+    }
+    Ok((operations, refusals))
 }
 
-/// Finds what would stop an operation after it has turned a side off.
-fn obstacle(
+/// A VM of a group with its name, and why it is left out.
+type Member = (VmKey, String, Option<&'static str>);
+
+/// The VMs of a group that an operation concerns. After a partial failure, these are the rest.
+fn members(
+    state: &State,
+    live: &LeaderFacts,
+    request: &rpc::OperateStandbysRequest,
+) -> Result<Vec<Member>, Status> {
+    let (group, kind) = (names::group(state, &request.group).map_err(named)?, request.operation());
+    let is_member = |vm: &VmKey| state.group_of(vm).is_some_and(|(it, _)| it == group);
+    let is_failover = matches!(kind, Kind::PlannedFailover | Kind::UnplannedFailover);
+    let mut members = Vec::new();
+    for (key, standby) in &state.standbys.vms {
+        let has_failed = standby.last_operation.as_ref().is_some_and(|it| !it.failure.is_empty());
+        let is_off = |vm| state.vms.get(vm).is_some_and(|it| it.state == "off");
+        let applies = match (kind, standby.active()) {
+            (Kind::Failback | Kind::Commit, active) => active.is_some(),
+            (Kind::Undo, active) => active.is_some() || has_failed,
+            (Kind::UnplannedFailover, Some(active)) => has_failed && is_off(active),
+            _ => standby.failover.is_none(),
+        };
+        if applies && is_member(standby.active().unwrap_or(key)) {
+            let is_dormant = plan::is_dormant(state, live, key, standby)
+                || kind == Kind::PlannedFailover && is_off(key) && !has_failed;
+            let why = (is_failover && is_dormant && standby.failover.is_none())
+                .then_some("starts only when it is named, because its original is gone or was off");
+            members.push((key.clone(), standby.name.clone(), why));
+        }
+    }
+    for (key, vm, _) in without_standby(state) {
+        if (is_failover || kind == Kind::Test) && is_member(key) && state.workload_of(key) == key {
+            members.push((key.clone(), vm.name.clone(), Some("does not exist yet")));
+        }
+    }
+    Ok(members)
+}
+
+fn admitted(
     state: &State,
     live: &LeaderFacts,
     key: &VmKey,
-    kind: Kind,
-    force: bool,
-) -> Option<String> {
-    let standby = &state.standbys.vms[key];
-    let unusable = |name: &String| {
-        match state.hosts.get(name)?.supports(HostFeature::Standbys) {
-        true => (!live.attached.contains_key(name)).then(|| format!("the agent on host {name} is not connected; start it, or run `outrider host remove` if the host is lost")),
-        false => Some(format!("the agent on host {name} is too old; upgrade it")),
+    mut operation: Operation,
+) -> Result<Operation, Status> {
+    let (standby, id) = (&state.standbys.vms[key], operation.id);
+    let is_repeated = standby.operation.iter().any(|it| it.id == id)
+        || standby.results().any(|it| it.id == id.to_string());
+    if is_repeated {
+        return Ok(operation);
     }
-    };
-    let host_of = |vm| state.vms.get(vm).filter(|it| it.gone_since_ms.is_none())?.host.as_ref();
-    unusable(&standby.host).or_else(|| match kind {
-        Kind::UnplannedFailover => running_original(state, live, key, force),
-        Kind::PlannedFailover | Kind::Failback | Kind::Undo => match (host_of(key), standby.active().and_then(host_of)) {
-            (None, _) => Some("no host has the original; use `outrider standby failover --unplanned`, and then `commit`".into()),
-            (_, Some(host)) if *host != standby.host => Some(format!("it has moved; move it back to host {}", standby.host)),
-            (Some(host), _) => unusable(host),
-        },
-        _ => None,
-    })
+    // An earlier attempt may have rebuilt it.
+    if plan::host_of(state, key) == Some(&operation.options.to_host) {
+        operation.options.to_host.clear();
+    }
+    operation.plan(key, state).map_err(|it| refused(&it))?;
+    if let Some(why) = plan::obstacle(state, live, key, &operation) {
+        let why = format!("is not ready for its {}: {why}", operation.kind);
+        return Err(refused(&Refusal::Standby { name: standby.name.clone(), why }));
+    }
+    if state.plans_switches(key, standby) {
+        operation.log.warnings = plan::warnings(state, key, &operation);
+    }
+    Ok(operation)
 }
 
 fn chosen_point(

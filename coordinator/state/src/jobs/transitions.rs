@@ -39,6 +39,9 @@ impl State {
                 return Refusal::UnknownHost(restore.host.clone()).into();
             }
         }
+        if let (Work::Backup { .. }, Some(refusal)) = (&new.work, self.torn_refusal(&new.vm)) {
+            return refusal.into();
+        }
         if new.work.occupies_vm()
             && let Some(other) = self.jobs.active(&new.vm)
         {

@@ -4,11 +4,12 @@
 //! no history ever holds both branches.
 
 use outrider_proto::ids::{CleanupTaskId, PointId, VmGuid, VmKey, VmRole};
-use outrider_proto::rpc::StandbyPhase;
+use outrider_proto::rpc::{StandbyOperation, StandbyPhase};
 use outrider_proto::source::derived_id;
 use serde::{Deserialize, Serialize};
 
 use super::{Standby, Step};
+use crate::access::audit::AuditEntry;
 use crate::groups::change::PauseRecord;
 use crate::inventory::vms::VmReport;
 use crate::jobs::cleanup::CleanupTask;
@@ -36,6 +37,12 @@ pub struct Failover {
     /// Whether a failback has written that to the original.
     pub is_restored: bool,
     pub is_permanent: bool,
+    /// Whether the original's autostart is off.
+    #[serde(default)]
+    pub is_fenced: bool,
+    /// The host has failed over alone, and no job has told reports and notifications of it yet.
+    #[serde(default)]
+    pub is_unannounced: bool,
 }
 
 impl State {
@@ -44,6 +51,35 @@ impl State {
         let (_, standby) = self.standbys.of(vm)?;
         let is_switching = standby.operation.as_ref().is_some_and(|it| !it.kind.is_routine());
         (standby.failover.is_some() || is_switching).then(|| standby.refusal("has taken the original's place, or is about to: restore a copy under another name, or end the failover with `outrider standby failback`, `undo` or `commit`"))
+    }
+
+    /// Why an original must not be backed up: its disks hold parts of two points.
+    pub(crate) fn torn_refusal(&self, vm: &VmKey) -> Option<Refusal> {
+        let standby = self.standbys.vms.get(vm).filter(|it| it.overwritten.is_some())?;
+        Some(standby.refusal(
+            "was partly written to the original: run `outrider standby failback` or `undo`",
+        ))
+    }
+
+    /// Records a switch of sides that no operator has requested from the coordinators.
+    pub(super) fn audit_switch(&mut self, by: String, object: String, at_ms: u64) {
+        let (action, [from, values, refused, chain]) =
+            ("operate standby".into(), Default::default());
+        self.audit
+            .add(AuditEntry { at_ms, by, from, action, object, values, refused, chain }, true);
+    }
+
+    /// A rebuilt VM takes the place of the lost original, whose later points stay a branch.
+    pub(super) fn replace_original(&mut self, lost: &VmKey, rebuilt: &VmKey, now: u64) {
+        self.end_operation(rebuilt, "its VM is the original of a failover", now);
+        let Some(standby) = self.standbys.vms.remove(lost) else { return };
+        if let Some(vm) = self.vms.get_mut(rebuilt) {
+            vm.name = format!("{}{ORIGINAL_SUFFIX}", standby.name);
+            vm.paused.get_or_insert(PauseRecord { by: PAUSED_BY.to_owned(), since_ms: now });
+        }
+        self.standbys.vms.insert(rebuilt.clone(), standby);
+        self.stand_in(lost, rebuilt);
+        self.retire(lost, now);
     }
 
     /// Whether a report ends a failover before the host has reported that its VM is gone. An earlier event about
@@ -66,6 +102,16 @@ impl State {
             .collect();
         let (name, was_listed) =
             (format!("{}{ORIGINAL_SUFFIX}", standby.name), self.is_listed(original));
+        let ordered = standby.operation.as_ref().filter(|it| it.steps.contains(&Step::Activate));
+        let is_fenced = self.has_switch_plans()
+            && ordered.is_some_and(|it| {
+                it.kind == StandbyOperation::PlannedFailover && it.steps.len() == 1
+            });
+        let is_unannounced = self.has_switch_plans() && ordered.is_none();
+        if is_unannounced {
+            let object = format!("failover of {}, as reported by its host", standby.name);
+            self.audit_switch(format!("node/{}", standby.host), object, now);
+        }
         // Neither side need match the group's patterns any longer.
         if let Some(group) =
             self.group_of(original).map(|(id, _)| id).and_then(|id| self.groups.get_mut(&id))
@@ -100,6 +146,8 @@ impl State {
             last_point: None,
             is_restored: false,
             is_permanent: false,
+            is_fenced,
+            is_unannounced,
         });
     }
 
@@ -116,6 +164,7 @@ impl State {
             Branch::new(original, &name, &self.history(original), held_ms.saturating_add(1));
         let branch = Branch { is_failed_over: true, ..branch };
         self.workloads.edit_branches(original, |branches| branches.push(branch));
+        self.points.of(active).for_each(|point| self.workloads.pin(point));
         // A new fabric learns of the failover after the group has taken the standby.
         self.keep_in_group(original, self.group_of(active).map(|(id, _)| id));
     }
@@ -180,6 +229,10 @@ impl State {
             return;
         };
         standby.to_verify = last_point;
+        let kind = standby.operation.as_ref().map(|it| it.kind);
+        if is_restored && kind != Some(StandbyOperation::UnplannedFailover) {
+            standby.overwritten = None;
+        }
         let (name, held_ms) = (standby.name.clone(), standby.report.taken_unix_ms);
         let earlier = if is_restored {
             let last_ms = self.points.of(original).map(|point| point.taken_ms).max();
@@ -207,6 +260,7 @@ impl State {
             let name = format!("{name}{STANDBY_SUFFIX}");
             let undone = (!is_restored).then(|| Branch::new(&active, &name, &[], 0));
             self.workloads.edit_branches(original, |branches| branches.extend(undone));
+            self.points.of(original).for_each(|point| self.workloads.pin(point));
             group = self.group_of(original).map(|(id, _)| id);
         } else {
             pass_on::expected(&mut self.offsite.histories, handover);
@@ -228,6 +282,11 @@ impl State {
         if let Some(standby) = self.standbys.vms.get_mut(&seen.vm) {
             standby.name.clone_from(&seen.name);
             seen.name += if standby.failover.is_some() { ORIGINAL_SUFFIX } else { "" };
+            // What it writes from now on is in no point.
+            if seen.state == "running" && self.vms.get(&seen.vm).is_some_and(|it| it.state == "off")
+            {
+                standby.overwritten = None;
+            }
         }
         let has_started =
             seen.state == "running" && self.vms.get(&seen.vm).is_some_and(|it| it.state == "off");

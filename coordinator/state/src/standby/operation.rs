@@ -1,15 +1,15 @@
-//! The steps of each operation on a standby. Each step is one job, and the first failure ends the operation.
+//! Carries an operation on a standby through its steps. Each step is one job.
 
 use std::collections::VecDeque;
 
 use outrider_proto::ids::{JobId, PointId, VmKey};
-use outrider_proto::rpc::{StandbyOperation as Kind, StandbyPhase};
+use outrider_proto::rpc::StandbyOperation as Kind;
 use serde::{Deserialize, Serialize};
 
-use super::{Advance, OperationName, Standby, StandbyOptions, StandbyResult};
+use super::{Advance, OperationName, StandbyOptions, StandbyResult, Step};
 use crate::facts::Consistency;
 use crate::jobs::{JobEnd, JobStage, Work};
-use crate::{Outcome, Refusal, State, levels};
+use crate::{Outcome, Refusal, State};
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Operation {
@@ -31,44 +31,33 @@ pub struct Operation {
     pub steps: VecDeque<Step>,
     pub job: Option<JobId>,
     pub began_ms: u64,
+    /// Whether others have begun together with it.
+    #[serde(default)]
+    pub is_shared: bool,
+    #[serde(default)]
+    pub log: OperationLog,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Step {
-    Update,
-    Verify,
-    Resync,
-    Test,
-    StopOriginal,
-    BackUpOriginal,
-    Activate,
-    StopStandby,
-    BackUpStandby,
-    RestoreOriginal,
-    Deactivate,
-    ConfirmIdle,
-    StartOriginal,
-    Release,
-    Remove,
+/// What the steps so far leave for the result.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct OperationLog {
+    pub warnings: Vec<String>,
+    /// When the shutdown of a running side began, or 0.
+    pub stopped_ms: u64,
+    /// When a side had started, or 0, and what was seen.
+    pub started_ms: u64,
+    pub summary: Option<String>,
+    /// Why it has failed. The steps that are left start the stopped side again.
+    pub failure: Option<String>,
 }
 
-impl Step {
-    pub fn describe(self) -> &'static str {
-        match self {
-            Self::Update | Self::Resync => "updating the standby",
-            Self::Verify => "comparing the standby with its recovery point",
-            Self::Test => "testing the standby",
-            Self::StopOriginal => "shutting the original down",
-            Self::BackUpOriginal => "backing the original up",
-            Self::Activate => "starting the standby",
-            Self::StopStandby => "shutting the standby down",
-            Self::BackUpStandby => "backing the standby up",
-            Self::RestoreOriginal => "restoring the original",
-            Self::Deactivate => "unregistering the standby",
-            Self::ConfirmIdle => "checking that the standby is off",
-            Self::StartOriginal => "starting the original",
-            Self::Release => "making the failover permanent",
-            Self::Remove => "removing the standby",
+impl OperationLog {
+    fn warn(&mut self, warnings: &[String]) {
+        for warning in warnings {
+            if !self.warnings.contains(warning) {
+                self.warnings.push(warning.clone());
+            }
         }
     }
 }
@@ -88,88 +77,9 @@ impl Operation {
             steps: VecDeque::new(),
             job: None,
             began_ms: 0,
+            is_shared: false,
+            log: OperationLog::default(),
         }
-    }
-
-    /// Whether this step has stopped a side that has to stay off.
-    pub(super) fn relies_on(&self, stop: Step) -> bool {
-        let has_it = matches!(
-            (self.kind, stop),
-            (Kind::Failback, _)
-                | (Kind::PlannedFailover, Step::StopOriginal)
-                | (Kind::Undo, Step::StopStandby)
-        );
-        has_it && !self.steps.contains(&stop) && self.steps != [Step::StartOriginal]
-    }
-
-    fn plan(&self, standby: &Standby, state: &State) -> Result<&'static [Step], Refusal> {
-        use Step::{
-            Activate, BackUpOriginal, BackUpStandby, Deactivate, StartOriginal, StopOriginal,
-            StopStandby, Update,
-        };
-        let refuse = |why: &str| Err(standby.refusal(why));
-        let (phase, is_forced) =
-            (standby.report.phase(), self.options.force || standby.to_verify.is_some());
-        let gives_way = |running: &&Self| {
-            running.kind.is_routine() && !self.kind.is_routine()
-                || running.is_automatic && !self.is_automatic
-        };
-        if let Some(running) = standby.operation.as_ref().filter(|it| !gives_way(it)) {
-            return refuse(&format!(
-                "is busy with its {}: wait, or cancel the job that `outrider standby show` names",
-                running.kind
-            ));
-        }
-        Ok(match (self.kind, &standby.failover) {
-            (Kind::Unspecified, _) => return refuse("has no such operation"),
-            (_, Some(failover)) if failover.is_permanent => {
-                return refuse("has replaced the original for good: delete the original");
-            }
-            (Kind::Failback, Some(_)) => &[
-                StopOriginal,
-                BackUpOriginal,
-                StopStandby,
-                BackUpStandby,
-                Step::RestoreOriginal,
-                Deactivate,
-                StartOriginal,
-            ],
-            (Kind::Undo, Some(_)) => &[StopStandby, BackUpStandby, Deactivate, StartOriginal],
-            (Kind::Commit, Some(_)) => &[Step::Release],
-            (Kind::UnplannedFailover, Some(_)) if self.point.is_none() => &[Activate],
-            (Kind::UnplannedFailover, Some(_)) if state.tracks_workloads() => {
-                &[StopStandby, BackUpStandby, Deactivate, Step::Verify, Update, Activate]
-            }
-            (_, Some(_)) => {
-                return refuse(
-                    "has taken the original's place: end that with `outrider standby failback`, `undo` or `commit`",
-                );
-            }
-            (Kind::Failback | Kind::Commit, None) => {
-                return refuse("is not failed over: `outrider standby undo` starts the original");
-            }
-            (Kind::Undo, None) => &[Step::ConfirmIdle, StartOriginal],
-            (Kind::Resync, None) => &[Step::Resync],
-            (Kind::Verify, None) => &[Step::Verify],
-            _ if phase == StandbyPhase::Changed && !is_forced => {
-                return refuse(&format!(
-                    "was changed ({}): `outrider standby resync` discards that, and --force starts or removes it as it is",
-                    standby.report.detail
-                ));
-            }
-            (Kind::Remove, None) => &[Step::Remove],
-            (Kind::Update, None) => &[Update],
-            // The first update shows that the standby works, while the original still runs.
-            (Kind::PlannedFailover, None) => {
-                &[Update, StopOriginal, BackUpOriginal, Update, Activate]
-            }
-            (Kind::UnplannedFailover, None) if self.point.is_some() => &[Update, Activate],
-            _ if phase == StandbyPhase::Empty => {
-                return refuse("holds no recovery point yet: wait for its first update");
-            }
-            (Kind::UnplannedFailover, None) => &[Activate],
-            (Kind::Test, None) => &[Step::Test],
-        })
     }
 }
 
@@ -179,8 +89,9 @@ impl State {
         wanted: Vec<(VmKey, Operation)>,
         now: u64,
     ) -> Outcome {
-        let mut planned = Vec::new();
-        for (vm, operation) in wanted {
+        let (mut planned, is_shared) = (Vec::new(), wanted.len() > 1 && self.has_switch_plans());
+        for (vm, mut operation) in wanted {
+            operation.is_shared = is_shared;
             let Some(standby) = self.standbys.vms.get(&vm) else {
                 return Refusal::UnknownVm(vm).into();
             };
@@ -190,20 +101,8 @@ impl State {
             {
                 continue;
             }
-            match operation.plan(standby, self) {
-                Ok(steps) => {
-                    let mut steps = VecDeque::from(steps.to_vec());
-                    // It has taken the place of the comparison that follows a failover.
-                    if standby.to_verify.is_some()
-                        && steps.iter().any(|it| {
-                            matches!(it, Step::Update | Step::Activate | Step::Test | Step::Remove)
-                        })
-                        && !operation.options.force
-                    {
-                        steps.push_front(Step::Verify);
-                    }
-                    planned.push((vm, Operation { steps, began_ms: now, ..operation }));
-                }
+            match operation.plan(&vm, self) {
+                Ok(steps) => planned.push((vm, Operation { steps, began_ms: now, ..operation })),
                 Err(refusal) => return refusal.into(),
             }
         }
@@ -232,6 +131,8 @@ impl State {
 
     pub(super) fn advance_operation(&mut self, vm: &VmKey, by: Advance, now: u64) {
         let Some(mut operation) = self.standbys.vms[vm].operation.clone() else { return };
+        let rebuilt = operation.job.filter(|_| operation.steps.front() == Some(&Step::Rebuild));
+        let rebuilt = rebuilt.and_then(|id| self.jobs.get(id)?.restored_vm.clone());
         let advanced = match by {
             Advance::Fail(why) => Err(why),
             Advance::EndStep => self.end_step(vm, &mut operation, now),
@@ -249,27 +150,97 @@ impl State {
                 match self.create_job(*job, now) {
                     Outcome::Refused(Refusal::Busy { .. }) => return,
                     Outcome::Refused(refusal) => Err(refusal.to_string()),
-                    _ => Ok(()),
+                    _ => {
+                        self.begin_step(vm, &mut operation, now);
+                        Ok(())
+                    }
                 }
             }
         };
         match advanced {
-            Err(why) => self.end_operation(vm, &why, now),
+            Err(why) => self.fail_step(vm, &why, now),
             Ok(()) if !operation.steps.is_empty() => {
                 self.standbys.vms[vm].operation = Some(operation);
+                if let Some(rebuilt) = rebuilt.filter(|it| it != vm) {
+                    self.replace_original(vm, &rebuilt, now);
+                }
             }
             Ok(()) if operation.kind == Kind::Remove => drop(self.standbys.vms.remove(vm)),
-            Ok(()) => self.end_operation(vm, "", now),
+            Ok(()) => {
+                if let Some(last) = &mut self.standbys.vms[vm].operation {
+                    last.log = operation.log;
+                }
+                self.end_operation(vm, "", now);
+            }
         }
     }
 
-    fn end_step(&mut self, vm: &VmKey, operation: &mut Operation, now: u64) -> Result<(), String> {
-        if let Some(id) = operation.job.take() {
-            let job = self.jobs.get(id).ok_or("its job is no longer known")?;
-            if !matches!(job.stage, JobStage::Ended { end: JobEnd::Completed, .. }) {
-                return Err(format!("{} (job {id})", job.message));
+    fn begin_step(&mut self, vm: &VmKey, operation: &mut Operation, now: u64) {
+        let Some(&step) = operation.steps.front().filter(|_| self.has_switch_plans()) else {
+            return;
+        };
+        let standby = &mut self.standbys.vms[vm];
+        let side = self.vms.get(standby.active().unwrap_or(vm));
+        if step == operation.shutdown() && side.is_some_and(|it| it.state == "running") {
+            operation.log.stopped_ms = now;
+        }
+        if step == Step::WriteAhead {
+            standby.overwritten = standby.overwritten.or(operation.point);
+            self.workloads.revision += 1;
+            // Change tracking does not see these writes.
+            if let Some(original) = self.vms.get_mut(vm) {
+                original.incarnation = original.incarnation.next();
             }
-            if let Some(point) = job.committed {
+        }
+    }
+
+    /// Ends the operation, but first starts the side that it has stopped, where that is safe.
+    fn fail_step(&mut self, vm: &VmKey, why: &str, now: u64) {
+        let standby = &self.standbys.vms[vm];
+        let Some(mut operation) = standby.operation.clone() else { return };
+        let job = operation.job.and_then(|id| self.jobs.get(id));
+        let steps = operation.fallback(standby, job).filter(|_| self.plans_switches(vm, standby));
+        let Some(steps) = steps else { return self.end_operation(vm, why, now) };
+        operation.log.warn(job.map_or(&[], |it| &it.warnings));
+        operation.log.failure = Some(format!("while {}: {why}", operation.steps[0].describe()));
+        operation.steps = steps.iter().copied().collect();
+        (operation.order, operation.options.boot_check) = (0, None);
+        let object = format!("restart of {} after its failed {}", standby.name, operation.kind);
+        self.audit_switch("the leader".into(), object, now);
+        if let Some(job) = operation.job.take() {
+            self.cancel(job, "the failure of its step", now);
+        }
+        let standby = &mut self.standbys.vms[vm];
+        if let (Step::Deactivate, Some(failover)) = (steps[0], &mut standby.failover) {
+            failover.last_point = operation.point;
+        }
+        standby.operation = Some(operation);
+    }
+
+    fn end_step(&mut self, vm: &VmKey, operation: &mut Operation, now: u64) -> Result<(), String> {
+        if let Some((id, &step)) = operation.job.take().zip(operation.steps.front()) {
+            let job = self.jobs.get(id).ok_or("its job is no longer known")?;
+            let failure = format!("{} (job {id})", job.message);
+            match job.stage {
+                JobStage::Ended { end: JobEnd::Completed, .. } => {}
+                JobStage::Ended { end: JobEnd::Failed, .. } if step == Step::BackUpAhead => {
+                    operation
+                        .log
+                        .warn(&[format!("the backup before the shutdown failed: {failure}")]);
+                }
+                _ => return Err(failure),
+            }
+            if self.has_switch_plans() {
+                operation.log.warn(&job.warnings);
+                if matches!(step, Step::Test | Step::Activate | Step::StartOriginal) {
+                    operation.log.started_ms = now;
+                    operation.log.summary = Some(job.message.clone());
+                }
+            }
+            if let (Step::Rebuild, Work::Restore(restore)) = (step, &job.work) {
+                self.standbys.vms[vm].overwritten = Some(restore.point);
+            }
+            if let Some(point) = job.committed.filter(|_| step != Step::BackUpAhead) {
                 if self.points.get(&point).is_none_or(|it| it.consistency != Consistency::Off) {
                     return Err(
                         "the VM was not off during its last backup, or that was deleted".into()
@@ -282,7 +253,10 @@ impl State {
             self.standbys.vms[vm].to_verify = None;
         }
         if self.tracks_workloads()
-            && matches!(operation.steps.front(), Some(Step::RestoreOriginal | Step::Release))
+            && matches!(
+                operation.steps.front(),
+                Some(Step::RestoreOriginal | Step::WriteBack | Step::Revert | Step::Release)
+            )
         {
             self.workloads.revision += 1;
         }
@@ -297,7 +271,10 @@ impl State {
             (Some(Step::BackUpStandby), Some(it)) => {
                 (it.last_point, it.is_restored) = (operation.point, false);
             }
-            (Some(Step::RestoreOriginal), Some(it)) => it.is_restored = true,
+            (Some(Step::RestoreOriginal | Step::WriteBack), Some(it)) => it.is_restored = true,
+            (Some(Step::Revert), _) => self.standbys.vms[vm].overwritten = None,
+            (Some(Step::Fence), Some(it)) => it.is_fenced = true,
+            (Some(Step::Announce), Some(it)) => it.is_unannounced = false,
             (Some(Step::Release), Some(it)) => it.is_permanent = true,
             // Its host has left the fabric, or has lost its record.
             (Some(Step::Deactivate), Some(_)) => self.end_failover(vm, now),
@@ -312,37 +289,36 @@ impl State {
         let Some(operation) = standby.operation.take() else { return };
         let job = operation.job.and_then(|id| self.jobs.get(id));
         let step = operation.steps.front().filter(|_| !failure.is_empty());
-        // The restore of a failback says how it has adapted the original.
-        let is_failback =
-            operation.kind == Kind::Failback && self.members.level >= levels::FAILBACK_WARNINGS;
-        let restore = self.jobs.iter().take_while(|_| is_failback).filter(|it| {
-            matches!(&it.work, Work::Restore(restore) if Some(restore.point) == operation.point)
-                && it.vm == *vm
-                && Some(it.id) != operation.job
-        });
-        let warnings = restore
-            .flat_map(|it| &it.warnings)
-            .chain(job.iter().flat_map(|it| &it.warnings))
-            .cloned()
-            .collect();
+        let failed = step.map(|step| format!("while {}: {failure}", step.describe()));
+        let mut log = operation.log;
+        log.warn(job.map_or(&[], |it| &it.warnings));
+        let side = if operation.kind == Kind::PlannedFailover { "original" } else { "standby" };
+        let (failure, summary) = match (log.failure, failed) {
+            (None, None) => (String::new(), log.summary.or(job.map(|it| it.message.clone()))),
+            (None, Some(only)) => (only, None),
+            (Some(first), None) => (format!("{first}; the {side} runs again"), None),
+            (Some(first), Some(then)) => {
+                (format!("{first}; the restart of the {side} failed {then}"), None)
+            }
+        };
         let result = Some(StandbyResult {
             id: operation.id.to_string(),
             operation: operation.kind.into(),
             order: operation.order,
             began_unix_ms: operation.began_ms,
             ended_unix_ms: now,
-            failure: step
-                .map(|step| format!("while {}: {failure}", step.describe()))
-                .unwrap_or_default(),
-            summary: job
-                .filter(|_| failure.is_empty())
-                .map(|it| it.message.clone())
-                .unwrap_or_default(),
+            stopped_unix_ms: log.stopped_ms,
+            started_unix_ms: log.started_ms,
+            failure,
+            summary: summary.unwrap_or_default(),
             job_id: job.map(|it| it.id.to_string()).unwrap_or_default(),
-            warnings,
+            warnings: log.warnings,
         });
         match operation.kind {
             Kind::Test => standby.last_test = result,
+            Kind::Fencing if step.is_none() => {
+                standby.last_update.take_if(|it| it.operation() == Kind::Fencing);
+            }
             kind if kind.is_routine() => (standby.last_update, standby.to_verify) = (result, None),
             _ => standby.last_operation = result,
         }

@@ -42,11 +42,15 @@ stored! {
         volumes: Vec<SwitchChoice> => each,
         max_lag_ms: u64,
         test_every_ms: u64,
+        start_order: Vec<String>,
+        test_network: String,
     }
     StandbyOptions {
         boot_check: Option<BootCheck> => optional,
         turn_off: bool,
         force: bool,
+        to_host: String,
+        switches: Vec<SwitchChoice> => each,
     }
     StandbyResult {
         id: String,
@@ -58,6 +62,8 @@ stored! {
         summary: String,
         job_id: String,
         warnings: Vec<String>,
+        stopped_unix_ms: u64,
+        started_unix_ms: u64,
     }
     StandbyWork {
         action: i32,
@@ -69,6 +75,10 @@ stored! {
         options: Option<StandbyOptions> => optional,
         guid: String,
         is_urgent: bool,
+        keeps_autostart: bool,
+        is_dormant: bool,
+        excluded_disks: Vec<String>,
+        group_test: String,
     }
     StandbyReport {
         vm: String,
@@ -80,6 +90,7 @@ stored! {
         taken_unix_ms: u64,
         guid: String,
         name: String,
+        is_dormant: bool,
     }
 }
 
@@ -98,6 +109,7 @@ pub enum OperationName {
     Undo,
     Commit,
     Remove,
+    Fencing,
 }
 
 impl StandbyResult {

@@ -1,7 +1,8 @@
 //! Decides how the network adapters of a restored VM are connected. Pure.
 
-use outrider_hypervisor::{HypervisorError, NetworkMapping, NewVm};
-use outrider_proto::manifest::Switch;
+use outrider_hypervisor::requirements::required;
+use outrider_hypervisor::{HypervisorError, NetworkMapping, NewVm, StartPlan};
+use outrider_proto::manifest::{Nic, Switch};
 use outrider_proto::shell::quote;
 use outrider_wmi::{Object, Value};
 
@@ -62,6 +63,26 @@ fn connection_for<'a>(
 /// Whether an adapter on this switch is disconnected although the operator did not ask for that.
 pub(super) fn lacks_switch(asked: &Switch, switches: &[Switch], networks: &NetworkMapping) -> bool {
     !networks.disconnect && matches!(connection_for(asked, switches, networks), Ok(Connection::Off))
+}
+
+/// The switches that these adapters get, and the chosen ones that the host lacks.
+pub(super) fn start_plan(
+    nics: &[Nic],
+    switches: &[Switch],
+    networks: &NetworkMapping,
+) -> StartPlan {
+    let mut plan = StartPlan::default();
+    for asked in nics.iter().filter_map(|it| it.switch.as_ref()) {
+        match connection_for(asked, switches, networks) {
+            Ok(Connection::Same) => plan.networks.push(asked.name.clone()),
+            Ok(Connection::To(switch)) => plan.networks.push(switch.name.clone()),
+            Ok(Connection::Off) => {}
+            Err(error) => {
+                plan.missing.push(required("switch for", &asked.name, &error.to_string()))
+            }
+        }
+    }
+    plan
 }
 
 /// The connections that have to be changed.

@@ -37,7 +37,7 @@ impl HyperV {
             set_disks(planned, &parts, &new.disks, new.from_own_files, "the VM").await?;
         self.adjust_checkpoints(planned, new, beside, &mut adjustments).await?;
         self.fit_devices(planned, &parts, new, beside, &mut adjustments).await?;
-        if !new.keep_guid && !new.takes_over {
+        if !new.keep_guid && !new.takes_over && new.test_network.is_none() {
             adjustments.extend(release_addresses(planned, &parts, beside).await?);
         }
         set_folders(planned, new, &mut adjustments).await?;

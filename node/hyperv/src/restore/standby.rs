@@ -1,15 +1,23 @@
 //! The disks and the power state of standby VMs and their originals.
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use async_trait::async_trait;
-use outrider_disk::{DiskError, DiskWriter};
+use outrider_disk::{DiskError, DiskWriter, ReadDisk};
 use outrider_hypervisor::lease::Lease;
-use outrider_hypervisor::{HypervisorError, NewDisk, PowerState, StandbyHost, new_child};
+use outrider_hypervisor::requirements::required;
+use outrider_hypervisor::{
+    DiskAccess, DiskAtRest, HostInventory, HypervisorError, NetworkMapping, NewDisk, NewVm,
+    PowerState, StandbyHost, StartPlan, new_child,
+};
 use outrider_proto::ids::VmGuid;
 use outrider_proto::standby::is_standby_name;
 
+use super::adapters::{lacks_switch, start_plan};
 use crate::HyperV;
+use crate::backup::machine::adapters;
+use crate::error::unexpected;
 
 /// A value of AutomaticStartupAction.
 const NO_START: u16 = 2;
@@ -23,8 +31,84 @@ impl HyperV {
     }
 }
 
+/// The file that a guest writes to. Those of its checkpoints are its parents.
+struct Leaf(PathBuf);
+
+impl DiskAccess for Leaf {
+    fn read(&self) -> Result<Box<dyn ReadDisk>, DiskError> {
+        outrider_disk::open_disk(&self.0)
+    }
+
+    fn write(&self) -> Result<Box<dyn NewDisk>, DiskError> {
+        Ok(Box::new(DiskWriter::open(&self.0)?))
+    }
+}
+
 #[async_trait]
 impl StandbyHost for HyperV {
+    async fn plan_new(&self, new: &NewVm) -> Result<StartPlan, HypervisorError> {
+        Ok(start_plan(&new.machine.nics, &self.switches().await?, &new.networks))
+    }
+
+    async fn plan_start(&self, vm: VmGuid) -> Result<StartPlan, HypervisorError> {
+        let settings = self.active_settings(vm).await?.ok_or(HypervisorError::NoSuchVm { vm })?;
+        let (switches, unmapped) = (self.switches().await?, NetworkMapping::default());
+        let nics = adapters(&self.components(&settings).await?, &switches);
+        let asked = nics.iter().filter_map(|it| it.switch.as_ref());
+        let absent = asked.filter(|it| lacks_switch(it, &switches, &unmapped));
+        let missing = absent.map(|it| required("network", &it.name, "create it, or move the VM"));
+        Ok(StartPlan { missing: missing.collect(), ..start_plan(&nics, &switches, &unmapped) })
+    }
+
+    async fn disks_at_rest(&self, vm: VmGuid) -> Result<Vec<DiskAtRest>, HypervisorError> {
+        let mut disks = self.with_cached_cluster().vm_state(vm).await?.vm.disks;
+        disks.retain(|it| it.uncapturable.is_none() && !it.path.is_empty());
+        for disk in &disks {
+            if let (_, Some(why)) = self.chain_of(&disk.path).await {
+                return Err(unexpected(&format!("open the disk {}", disk.path), why));
+            }
+        }
+        let paths = Vec::from_iter(disks.iter().map(|it| PathBuf::from(&it.path)));
+        let is_off = self.local_vm(vm).await?.power == PowerState::Off;
+        let shared = if is_off { self.used_files(&paths, Some(vm)).await? } else { Vec::new() };
+        let at_rest = disks.into_iter().zip(paths).map(|(disk, path)| DiskAtRest {
+            slot: disk.slot,
+            id: disk.disk_id,
+            size: disk.size,
+            is_shared: shared.contains(&path),
+            access: Arc::new(Leaf(path.clone())),
+            path,
+        });
+        Ok(at_rest.collect())
+    }
+
+    async fn firmware_file(
+        &self,
+        vm: VmGuid,
+        name: &str,
+    ) -> Result<Option<PathBuf>, HypervisorError> {
+        let is_guest_state =
+            |file: &Path| file.extension().is_some_and(|it| it.eq_ignore_ascii_case("vmgs"));
+        if !is_guest_state(name.as_ref()) {
+            return Ok(None);
+        }
+        Ok(self.files_of_vm(vm).await?.into_iter().rfind(|it| is_guest_state(it)))
+    }
+
+    async fn adopt_key_protector(
+        &self,
+        lease: &Lease,
+        vm: VmGuid,
+        protector: &[u8],
+    ) -> Result<(), HypervisorError> {
+        self.set_key_protector(lease, vm, protector).await
+    }
+
+    async fn power_off(&self, lease: &Lease, vm: VmGuid) -> Result<(), HypervisorError> {
+        self.take_offline(lease, vm).await?;
+        self.turn_off(lease, vm).await
+    }
+
     fn open_for_update(&self, path: &Path) -> Result<Box<dyn NewDisk>, DiskError> {
         Ok(Box::new(DiskWriter::open(path)?))
     }

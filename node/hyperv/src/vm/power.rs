@@ -13,7 +13,6 @@ use crate::{HyperV, wql};
 /// Values of RequestedState.
 const RUN: u16 = 2;
 const TURN_OFF: u16 = 3;
-const SHUT_DOWN: u16 = 4;
 const SAVE: u16 = 6;
 /// A value of OfflineAction.
 const OFFLINE_SAVES: u64 = 1;
@@ -89,9 +88,20 @@ impl HyperV {
         self.confirm_power(change, &doing, vm, &[PowerState::Off]).await
     }
 
-    /// The guest's shutdown service may take minutes, or ignore it.
+    /// The guest's shutdown service may take minutes, or ignore it. A cluster does not count a
+    /// shutdown by the guest as a failure.
     pub(crate) async fn shut_down(&self, lease: &Lease, vm: VmGuid) -> Result<(), HypervisorError> {
-        self.request_state(lease, &format!("shut down VM {vm}"), vm, SHUT_DOWN).await.map(drop)
+        let (doing, guid) = (format!("shut down VM {vm}"), wql::literal(&wql::guid(vm.0)));
+        let wanted = format!("SELECT * FROM Msvm_ShutdownComponent WHERE SystemName={guid}");
+        let Some(service) = self.provider.query(&doing, &wanted).await?.pop() else {
+            let remedy = "its guest has no shutdown service: shut it down, or add --turn-off";
+            return Err(HypervisorError::Unsupported { doing, remedy });
+        };
+        // Without `Force`, a locked screen keeps the guest running.
+        let call = Call::on(&doing, NS_VIRTUALIZATION, &service.path, "InitiateShutdown")
+            .arg("Force", true)
+            .arg("Reason", "Outrider moves this VM to another host");
+        self.provider.change(lease, call).await.map(drop)
     }
 
     async fn request_state(

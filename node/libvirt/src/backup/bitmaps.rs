@@ -14,8 +14,6 @@ use outrider_proto::ids::{CheckpointId, VmGuid};
 use outrider_qemu::OwnBitmap;
 use outrider_qemu::commands::{self, BitmapRef, ExportMetadata};
 use outrider_qemu::image::nbd_disk::extents;
-use outrider_qemu::image::overlay::qemu_img;
-use outrider_qemu::image::reader::serve_shared;
 use outrider_qemu::{DirtyBitmap, bitmap_granularity};
 
 use super::chain::{Chain, Layer};
@@ -232,8 +230,7 @@ impl Host {
                     ExtentQuery::Dirty(bitmap) => format!("--bitmap={bitmap}"),
                     ExtentQuery::Overlays(_) => "--allocation-depth".into(),
                 };
-                let (server, _first) =
-                    serve_shared(Path::new(&layer.path), &layer.format, 1, &[&option])?;
+                let (server, _first) = layer.source().serve_shared(1, &[&option])?;
                 query.run(&server.socket(), "")
             });
             return read.await.map_err(failed);
@@ -281,9 +278,11 @@ pub(super) fn reference_point(
 
 /// Changes a bitmap in an image that no QEMU has open.
 async fn change_stored(layer: &Layer, action: &[&str], bitmap: &str) -> Result<(), LibvirtError> {
-    let arguments = [&["bitmap", "-f", "qcow2"], action, &[&layer.path, bitmap]].concat();
-    qemu_img(arguments)
-        .await
-        .map(drop)
-        .map_err(LibvirtError::file("change a dirty bitmap of", &layer.path))
+    let (image, bitmap) = (layer.source(), bitmap.to_owned());
+    let action = Vec::from_iter(action.iter().map(ToString::to_string));
+    blocking(move || {
+        image.change_bitmap(&Vec::from_iter(action.iter().map(String::as_str)), &bitmap)
+    })
+    .await
+    .map_err(LibvirtError::file("change a dirty bitmap of", &layer.path))
 }

@@ -5,6 +5,7 @@ use std::path::Path;
 
 use outrider_hypervisor::history::{ImageFile, ImageHistory};
 use outrider_qemu::image::overlay::backing_chain;
+use outrider_qemu::image::source::{ImageSource, Passphrase};
 use outrider_qemu::replies::{BlockNode, ImageInfo};
 use outrider_qemu::{BitmapNames, OwnBitmap};
 use outrider_qemu::{DirtyBitmap, commands, identify_image};
@@ -31,6 +32,7 @@ pub(crate) struct Layer {
     pub(crate) node: Option<String>,
     pub(crate) bitmaps: Vec<DirtyBitmap>,
     info: ImageInfo,
+    passphrase: Option<Passphrase>,
 }
 
 impl Chain {
@@ -71,6 +73,12 @@ impl Chain {
 }
 
 impl Layer {
+    /// For a domain that is off.
+    pub(crate) fn source(&self) -> ImageSource {
+        let Self { path, format, passphrase, .. } = self.clone();
+        ImageSource { path: path.into(), format, passphrase }
+    }
+
     /// The size that the guest sees, in bytes.
     pub(crate) fn size(&self) -> u64 {
         self.info.virtual_size
@@ -99,6 +107,7 @@ impl Layer {
             node: Some(node.node_name.clone()),
             bitmaps: node.bitmaps(),
             info: node.image.clone(),
+            passphrase: None,
         })
     }
 
@@ -115,10 +124,12 @@ impl Layer {
         });
         Self {
             path: info.filename.clone(),
-            format: info.format.clone(),
+            // libvirt calls a LUKS container raw.
+            format: info.format.replace("luks", "raw"),
             node: None,
             bitmaps: bitmaps.collect(),
             info,
+            passphrase: None,
         }
     }
 }
@@ -129,7 +140,7 @@ impl Host {
         if domain.run_id.is_none() {
             let mut chains = Vec::new();
             for disk in domain.captured_disks() {
-                chains.push(chain_at_rest(domain, disk).await?);
+                chains.push(chain_at_rest(self, domain, disk).await?);
             }
             return Ok(chains);
         }
@@ -148,18 +159,32 @@ impl Host {
 
 /// The images that a disk's own files name, top first. Takes no lock.
 pub(crate) async fn layers_in_files(top: &Image) -> Result<Vec<Layer>, LibvirtError> {
-    let infos = backing_chain(Path::new(&top.path), &top.format).await;
+    let format = if top.secret.is_some() && top.format == "raw" { "luks" } else { &top.format };
+    let infos = backing_chain(Path::new(&top.path), format).await;
     let infos = infos.map_err(LibvirtError::file("inspect", &top.path))?;
     Ok(infos.into_iter().map(Layer::of_file).collect())
 }
 
-async fn chain_at_rest(domain: &Domain, disk: &Disk) -> Result<Chain, LibvirtError> {
+pub(crate) async fn chain_at_rest(
+    host: &Host,
+    domain: &Domain,
+    disk: &Disk,
+) -> Result<Chain, LibvirtError> {
     let needs_running = |reason| LibvirtError::NeedsRunning {
         name: domain.name.clone(),
         target: disk.target.clone(),
         reason,
     };
-    if !disk.images().all(|image| image.is_plain) {
+    let passphrase = match disk.top.secret.as_ref().filter(|_| disk.top.path.starts_with('/')) {
+        Some(id) => match host.client.secret_value(id).await {
+            Err(error) if error.code().is_some() => {
+                return Err(needs_running("it is encrypted, and its secret is private or missing"));
+            }
+            value => Some(Passphrase(value.map_err(LibvirtError::host("read a secret"))?)),
+        },
+        None => None,
+    };
+    if !disk.images().skip(passphrase.is_some().into()).all(|image| image.is_plain) {
         return Err(needs_running("it is on the network, encrypted, or in an inactive pool"));
     }
     let mut layers = layers_in_files(&disk.top).await?;
@@ -180,5 +205,5 @@ async fn chain_at_rest(domain: &Domain, disk: &Disk) -> Result<Chain, LibvirtErr
     if !fits || !agree.await {
         return Err(needs_running("its XML names other backing images than its files do"));
     }
-    Ok(Chain { disk: disk.clone(), top: layers.remove(0), backing: layers })
+    Ok(Chain { disk: disk.clone(), top: Layer { passphrase, ..layers.remove(0) }, backing: layers })
 }

@@ -11,7 +11,6 @@ use outrider_export::nbd::NbdClient;
 use outrider_hypervisor::FrozenSource;
 use outrider_qemu::disk_id;
 use outrider_qemu::image::nbd_disk::{ExportInfo, NbdDisk};
-use outrider_qemu::image::reader::serve_shared;
 use outrider_qemu::image::writer::QemuNbd;
 use tokio::runtime::Handle;
 
@@ -41,7 +40,7 @@ impl CheckpointDisk {
         let (socket, name, server) = match &open.job {
             Some(job) => (job.socket.clone(), chain.disk.target.clone(), None),
             None => {
-                let served = serve_shared(&path, &top.format, open.limits.depth, &[]);
+                let served = top.source().serve_shared(open.limits.depth, &[]);
                 let served = served.map_err(|source| DiskError::Io {
                     path: path.clone(),
                     op: "open",

@@ -1,4 +1,4 @@
-//! Calls about what domains need of their host: secrets, network filters and machine types.
+//! Calls about what domains need: names, secrets, networks, filters and machine types.
 
 use super::{Client, remote};
 use crate::definition::requirements::SecretId;
@@ -20,6 +20,21 @@ impl Client {
     pub(crate) async fn define_secret(&self, xml: &str, value: &[u8]) -> Result<(), RpcError> {
         let defined = self.call(remote(142), XdrWriter::default().string(xml).u32(0)).await?;
         self.call(remote(144), as_argument(defined)?.bytes(value).u32(0)).await.map(drop)
+    }
+
+    pub(crate) async fn find_domain(&self, name: &str) -> Result<(), RpcError> {
+        self.call(remote(23), XdrWriter::default().string(name)).await.map(drop)
+    }
+
+    /// Starts a transient network.
+    pub(crate) async fn create_network(&self, xml: &str) -> Result<(), RpcError> {
+        self.call(remote(40), XdrWriter::default().string(xml)).await.map(drop)
+    }
+
+    pub(crate) async fn destroy_network(&self, name: &str) -> Result<(), RpcError> {
+        let mut found = self.call(remote(46), XdrWriter::default().string(name)).await?;
+        let network = XdrWriter::default().string(&found.string()?).uuid(found.array()?);
+        self.call(remote(42), network).await.map(drop)
     }
 
     pub(crate) async fn find_filter(&self, name: &str) -> Result<(), RpcError> {

@@ -115,6 +115,14 @@ pub(crate) fn set_tpm_state_aside(
     Ok(Some(aside))
 }
 
+/// Where a domain has the file of a recovery point with UEFI variables or TPM state.
+pub(crate) fn firmware_file(domain: &Domain, name: &str) -> Option<PathBuf> {
+    match name.strip_prefix(TPM_PREFIX) {
+        Some(name) => Some(tpm_dir(domain)?.join(Path::new(name).file_name()?)),
+        None => domain.nvram.clone().filter(|_| name == NVRAM),
+    }
+}
+
 /// The files of a domain's TPM, by their names in a recovery point. Blocks.
 pub(crate) fn tpm_files(domain: &Domain) -> Result<Vec<(String, PathBuf)>, LibvirtError> {
     let files = tpm_dir(domain).as_deref().map(list).transpose()?.unwrap_or_default();

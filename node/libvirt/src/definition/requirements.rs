@@ -228,7 +228,7 @@ fn of_device_part(node: Node<'_, '_>) -> Option<Requirement> {
     }
 }
 
-fn secret_id(secret: Node<'_, '_>) -> Option<SecretId> {
+pub(crate) fn secret_id(secret: Node<'_, '_>) -> Option<SecretId> {
     if let Some(uuid) = secret.attribute("uuid") {
         return uuid.parse().ok().map(SecretId::Uuid);
     }

@@ -9,7 +9,7 @@ use outrider_proto::rpc::{DiskConversion, RestoreEffects};
 use roxmltree::{Document, Node};
 
 use super::requirements::{Requirement, boot_files};
-use super::{DomainPlan, PAUSE_ON_ERROR, TargetHost, chosen_network, image_format};
+use super::{Attachment, DomainPlan, PAUSE_ON_ERROR, TargetHost, chosen_network, image_format};
 use crate::domain::{Disk, has_nvram};
 use crate::error::LibvirtError;
 use crate::xml::{XmlEdits, child, child_attribute, child_text, children, escape};
@@ -183,10 +183,14 @@ impl Rewriter<'_> {
         let source = child(node, "source");
         let attached = source.and_then(|s| s.attribute("network").or(s.attribute("bridge")));
         let choice = attached.and_then(|name| chosen_network(&new.networks, &[name]));
-        let wanted = choice.or(attached);
+        let (wanted, test) = (choice.or(attached), new.test_network.as_deref());
         // Such an adapter has a device, a socket or a port that only one VM can use.
         let is_exclusive = wanted.is_none() && !matches!(kind, "direct" | "user");
         let replacement = match wanted {
+            // The host makes its own test network once a domain names it.
+            _ if test.is_some() => {
+                Some(test.map(|it| host.attachment(it).unwrap_or(Attachment::Network(it))))
+            }
             _ if new.networks.disconnect => Some(None),
             Some(name) if choice.is_none() && host.attachment(name).is_some() => None,
             Some(name) => Some(host.attachment(name)),
@@ -210,14 +214,27 @@ impl Rewriter<'_> {
                 None => format!("an adapter of type {kind} is disconnected: its device belongs to the original"),
             });
         }
+        let is_mapped = attachment.is_some() && test.is_none();
         let is_kept = |part: &Node<'_, '_>| match part.tag_name().name() {
-            "mac" => new.keep_guid || new.takes_over,
-            name => matches!(name, "model" | "address" | "boot" | "rom"),
+            "mac" => new.keep_guid || new.takes_over || test.is_some(),
+            "model" | "address" | "boot" | "rom" => true,
+            "source" | "" => false,
+            "link" => attachment.is_some(),
+            name => is_mapped && (name != "target" || new.keep_guid),
         };
         let text = node.document().input_text();
         let parts: String =
             node.children().filter(is_kept).map(|part| &text[part.range()]).collect();
-        self.edits.replace(node, super::interface(attachment, &parts));
+        let mut xml = super::interface(attachment, &parts);
+        if is_mapped {
+            let attribute =
+                |of: Node<'_, '_>, name| Some(format!("{name}='{}' ", escape(of.attribute(name)?)));
+            let trust = attribute(node, "trustGuestRxFilters").unwrap_or_default();
+            let group = source.and_then(|it| attribute(it, "portgroup")).unwrap_or_default();
+            xml = xml.replacen("type=", &format!("{trust}type="), 1);
+            xml = xml.replacen("<source network=", &format!("<source {group}network="), 1);
+        }
+        self.edits.replace(node, xml);
     }
 
     /// Keeps a copy away from the files, sockets, ports and devices of the original.

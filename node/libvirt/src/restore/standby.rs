@@ -1,20 +1,113 @@
 //! The disks and the power state of standby VMs and their originals.
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use async_trait::async_trait;
 use outrider_disk::DiskError;
 use outrider_hypervisor::lease::Lease;
-use outrider_hypervisor::{HypervisorError, NewDisk, StandbyHost};
+use outrider_hypervisor::requirements::required;
+use outrider_hypervisor::{DiskAtRest, HypervisorError, NewDisk, NewVm, StandbyHost, StartPlan};
 use outrider_proto::ids::VmGuid;
+use outrider_qemu::disk_id;
 use outrider_qemu::image::writer;
 
 use crate::Libvirt;
+use crate::backup::chain::chain_at_rest;
+use crate::client::NO_DOMAIN;
+use crate::definition::files::firmware_file;
 use crate::error::LibvirtError;
 use crate::xml::{child_attribute, child_text};
 
+/// The networks and bridges of a domain's adapters.
+pub(super) fn networks_of(xml: &str) -> Result<Vec<String>, LibvirtError> {
+    let document = roxmltree::Document::parse(xml)?;
+    let nics = document.descendants().filter(|it| it.has_tag_name("interface"));
+    let names = nics.filter_map(|nic| {
+        ["network", "bridge"].into_iter().find_map(|it| child_attribute(nic, "source", it))
+    });
+    Ok(names.map(str::to_owned).collect())
+}
+
 #[async_trait]
 impl StandbyHost for Libvirt {
+    async fn plan_new(&self, new: &NewVm) -> Result<StartPlan, HypervisorError> {
+        let xml = self.host.plan(new, VmGuid::random(), PathBuf::new()).await?.xml;
+        let remedy = "another domain has it; rename or undefine that one";
+        let missing = match self.host.client.find_domain(&new.name).await {
+            Ok(()) => vec![required("free name", format!("{:?}", new.name), remedy)],
+            Err(error) if error.code() == Some(NO_DOMAIN) => Vec::new(),
+            Err(error) => return Err(LibvirtError::host("look up a name")(error).into()),
+        };
+        Ok(StartPlan { networks: networks_of(&xml)?, missing })
+    }
+
+    async fn plan_start(&self, vm: VmGuid) -> Result<StartPlan, HypervisorError> {
+        let (xml, host) =
+            (self.host.client.inactive_xml(vm).await?, self.host.target_host().await?);
+        // No file counts as restored.
+        let existing = NewVm { folder: self.host.domain_dir(vm), ..NewVm::default() };
+        let mut missing = self.host.missing_resources(&xml, &existing).await?;
+        for lack in &mut missing {
+            lack.prevents_start &= !xml.contains("startupPolicy='optional'");
+        }
+        let networks = networks_of(&xml)?;
+        let absent =
+            networks.iter().filter(|it| !host.networks.contains(it) && !host.bridges.contains(it));
+        missing.extend(absent.map(|it| required("network", it, "create or start it")));
+        Ok(StartPlan { networks, missing })
+    }
+
+    async fn disks_at_rest(&self, vm: VmGuid) -> Result<Vec<DiskAtRest>, HypervisorError> {
+        let (domain, mut disks) = (self.host.read_domain(vm).await?, Vec::new());
+        let next = self.host.resolve_domain(&self.host.client.inactive_xml(vm).await?).await?;
+        for disk in domain.captured_disks() {
+            if next.disks.iter().all(|it| it.top.path != disk.top.path) {
+                return Err(HypervisorError::Unsupported {
+                    doing: format!("keep disk {} after a shutdown", disk.target),
+                    remedy: "it is attached for this run only: attach it with --config, too",
+                });
+            }
+            let top = match chain_at_rest(&self.host, &domain, disk).await {
+                Err(LibvirtError::NeedsRunning { target, reason, .. }) => {
+                    return Err(HypervisorError::Unsupported {
+                        doing: format!("open disk {target} while its VM is off: {reason}"),
+                        remedy: "fail over with --unplanned, and back with --to-host",
+                    });
+                }
+                chain => chain?.top,
+            };
+            let path = PathBuf::from(&top.path);
+            let users = self.host.used_files(std::slice::from_ref(&path), Some(vm)).await?;
+            disks.push(DiskAtRest {
+                slot: disk.slot.clone(),
+                id: Some(disk_id(vm, &disk.slot)),
+                path,
+                size: top.size(),
+                is_shared: !users.is_empty(),
+                access: Arc::new(top.source()),
+            });
+        }
+        Ok(disks)
+    }
+
+    async fn firmware_file(
+        &self,
+        vm: VmGuid,
+        name: &str,
+    ) -> Result<Option<PathBuf>, HypervisorError> {
+        Ok(firmware_file(&self.host.read_domain(vm).await?, name))
+    }
+
+    fn test_network_name(&self, test: &str) -> Option<String> {
+        super::test_network::name(test)
+    }
+
+    async fn sync_test_networks(&self, lease: &Lease) -> Result<(), HypervisorError> {
+        lease.may_mutate()?;
+        Ok(self.host.sync_test_networks().await?)
+    }
+
     fn open_for_update(&self, path: &Path) -> Result<Box<dyn NewDisk>, DiskError> {
         writer::open(path)
     }

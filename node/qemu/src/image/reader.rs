@@ -9,12 +9,13 @@ use outrider_proto::ids::DiskId;
 use uuid::Uuid;
 
 use crate::image::nbd_disk::{ExportInfo, NbdDisk, ReadLimits};
+use crate::image::source::ImageSource;
 use crate::image::writer::QemuNbd;
 
 /// Connections to the server of an image.
 const CONNECTIONS: usize = 4;
 
-/// A qcow2 image, behind a server of its own.
+/// An image, behind a server of its own.
 struct ImageReader {
     disk: NbdDisk,
     _server: (QemuNbd, NbdClient),
@@ -28,8 +29,13 @@ pub fn open(path: &Path, size: u64) -> Result<Box<dyn ReadDisk>, DiskError> {
     if path.extension().is_none_or(|extension| extension != "qcow2") {
         return Ok(Box::new(RawDisk::open(path)?));
     }
+    open_image(&ImageSource { path: path.into(), format: "qcow2".into(), passphrase: None }, size)
+}
+
+pub(super) fn open_image(image: &ImageSource, size: u64) -> Result<Box<dyn ReadDisk>, DiskError> {
+    let path = &image.path;
     let failed = |source| DiskError::Io { path: path.to_owned(), op: "open", source };
-    let (server, first) = serve_shared(path, "qcow2", CONNECTIONS, &[]).map_err(failed)?;
+    let (server, first) = image.serve_shared(CONNECTIONS, &[]).map_err(failed)?;
     let size = if size == 0 { first.size() } else { size };
     let export = ExportInfo {
         socket: server.socket(),
@@ -42,27 +48,6 @@ pub fn open(path: &Path, size: u64) -> Result<Box<dyn ReadDisk>, DiskError> {
     let disk =
         NbdDisk::open(export, ReadLimits { depth: CONNECTIONS, rate: None }, Box::new(|| {}))?;
     Ok(Box::new(ImageReader { disk, _server: (server, first) }))
-}
-
-/// Serves an image for reading without taking its lock, to the returned connection and `connections`
-/// more. The server ends with the last of them, also if the agent is killed. Blocks.
-///
-/// # Errors
-/// `qemu-nbd` is missing, or cannot open the image.
-pub fn serve_shared(
-    path: &Path,
-    format: &str,
-    connections: usize,
-    options: &[&str],
-) -> std::io::Result<(QemuNbd, NbdClient)> {
-    let image = format!("driver={format},force-share=on,file.filename={}", quoted(path));
-    let shared = format!("--shared={}", connections + 1);
-    QemuNbd::start(&[&["--read-only", &shared, "--image-opts"], options].concat(), image.as_ref())
-}
-
-/// A path in QEMU's list of options, where a comma ends a value.
-fn quoted(path: &Path) -> String {
-    path.to_string_lossy().replace(',', ",,")
 }
 
 impl ReadDisk for ImageReader {

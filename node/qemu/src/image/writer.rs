@@ -14,6 +14,8 @@ use outrider_export::nbd::NbdClient;
 use outrider_hypervisor::NewDisk;
 use outrider_proto::manifest::DiskManifest;
 
+use super::source::ImageSource;
+
 /// Formats that QEMU's tools write, by the extensions of their files.
 const NBD_FORMATS: [&str; 2] = ["qcow2", "vmdk"];
 /// Name of a server's socket in its folder.
@@ -65,6 +67,15 @@ pub fn open(path: &Path) -> Result<Box<dyn NewDisk>, DiskError> {
             source,
         })?),
     })
+}
+
+/// Takes the image's lock, and leaves preallocated space as it is.
+pub(super) fn open_in_place(image: &ImageSource) -> Result<Box<dyn NewDisk>, DiskError> {
+    let command = image.command("qemu-nbd", &["--cache=writeback", "--detect-zeroes=on"], "");
+    match command.and_then(|command| ImageWriter::serve(&image.path, command)) {
+        Ok(writer) => Ok(Box::new(writer)),
+        Err(source) => Err(DiskError::Io { path: image.path.clone(), op: "open", source }),
+    }
 }
 
 /// Creates a qcow2 image whose backing file is `parent`.
@@ -140,14 +151,11 @@ pub struct QemuNbd {
 
 impl QemuNbd {
     /// Serves an image, and connects to it.
-    pub(crate) fn start(options: &[&str], image: &OsStr) -> io::Result<(Self, NbdClient)> {
+    pub(crate) fn start(mut command: Command) -> io::Result<(Self, NbdClient)> {
         let folder = tempfile_folder::Folder::new()?;
         let socket = folder.path().join(SOCKET);
-        let child = Command::new("qemu-nbd")
-            .args(options)
+        let child = command
             .arg(format!("--socket={}", socket.display()))
-            .arg(image)
-            .stdin(Stdio::null())
             .stdout(Stdio::null())
             .stderr(Stdio::inherit())
             .spawn()
@@ -194,8 +202,13 @@ impl ImageWriter {
     fn open(path: &Path, format: &str) -> io::Result<Self> {
         let format = format!("--format={format}");
         let options = [&format, "--cache=writeback", "--discard=unmap", "--detect-zeroes=unmap"];
-        let (server, nbd) = QemuNbd::start(&options, path.as_os_str())?;
+        let mut command = Command::new("qemu-nbd");
+        command.args(options).arg(path).stdin(Stdio::null());
+        Self::serve(path, command)
+    }
 
+    fn serve(path: &Path, command: Command) -> io::Result<Self> {
+        let (server, nbd) = QemuNbd::start(command)?;
         let written = FlushCounter::default();
         Ok(Self { path: path.to_owned(), nbd: Some(nbd), written, server })
     }
@@ -253,8 +266,8 @@ fn connect(socket: &Path, child: &mut Child) -> io::Result<NbdClient> {
     }
 }
 
-fn run(command: &mut Command) -> io::Result<()> {
-    let out = command.stdin(Stdio::null()).output().map_err(|e| missing("qemu-img", e))?;
+pub(super) fn run(command: &mut Command) -> io::Result<()> {
+    let out = command.output().map_err(|e| missing("qemu-img", e))?;
     if out.status.success() {
         return Ok(());
     }

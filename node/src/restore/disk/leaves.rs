@@ -35,23 +35,52 @@ pub(super) struct DiskPart {
 /// A disk whose tree is unknown, and follows from its content.
 #[derive(Clone)]
 pub(in crate::restore) struct ExistingDisk {
-    disk: Arc<dyn ReadDisk>,
+    /// `None` once it was compared: `allocated` then holds the chunks that differ.
+    disk: Option<Arc<dyn ReadDisk>>,
     allocated: Arc<RangeSet>,
 }
 
 impl ExistingDisk {
     /// Blocks.
     pub(in crate::restore) fn new(disk: Arc<dyn ReadDisk>) -> Result<Self, DiskError> {
-        Ok(Self { allocated: disk.allocated()?.into(), disk })
+        Ok(Self { allocated: disk.allocated()?.into(), disk: Some(disk) })
+    }
+
+    /// Finds all that differs from a tree and closes the disk, so that it can be written in place.
+    pub(in crate::restore) async fn compared(
+        self,
+        reader: &RestoreReader,
+        size: u64,
+        chunk_size: u32,
+        root: ChunkId,
+    ) -> Result<Self, PipelineError> {
+        let mut leaves = LeafCursor::new(reader, size, chunk_size, root, None).over(Some(self));
+        let mut differing = RangeSet::new();
+        while let parts @ [_, ..] = &leaves.next_window(reader, 0).await?[..] {
+            for part in parts {
+                let data = part.chunks.iter().map(|it| (it.offset, it.len as u64));
+                data.chain(part.zeros.clone())
+                    .for_each(|(start, len)| differing.insert(start, len));
+            }
+        }
+        Ok(Self { disk: None, allocated: differing.into() })
     }
 
     /// Blocks.
-    fn chunk_id(&self, sealer: &Sealer, (offset, len): (u64, usize)) -> Result<ChunkId, DiskError> {
-        if !self.allocated.overlaps(offset, len as u64) {
-            return Ok(ChunkId::HOLE);
-        }
+    fn chunk_id(
+        &self,
+        sealer: &Sealer,
+        (offset, len): (u64, usize),
+        wanted: ChunkId,
+    ) -> Result<ChunkId, DiskError> {
+        let disk = match (&self.disk, self.allocated.overlaps(offset, len as u64)) {
+            (None, true) => return Ok(ChunkId(wanted.0.map(|byte| !byte))),
+            (None, false) => return Ok(wanted),
+            (Some(_), false) => return Ok(ChunkId::HOLE),
+            (Some(disk), true) => disk,
+        };
         let mut bytes = vec![0; len];
-        self.disk.read_at(offset, &mut bytes)?;
+        disk.read_at(offset, &mut bytes)?;
         Ok(if is_zero(&bytes) { ChunkId::HOLE } else { sealer.chunk_id(&bytes) })
     }
 }
@@ -145,13 +174,20 @@ impl LeafCursor {
             let (own, mut below) = (children(own)?, children(below)?);
             if let Some(disk) = self.existing.clone() {
                 let chunks: Vec<_> = (0..self.plan.leaf_len(leaf))
-                    .map(|child| self.plan.chunk_range(leaf, child))
+                    .map(|child| {
+                        (
+                            self.plan.chunk_range(leaf, child),
+                            own.get(child).map_or(ChunkId::HOLE, |it: &ChunkRef| it.id),
+                        )
+                    })
                     .collect();
                 let sealer = reader.sealer.clone();
                 let hash = move || {
                     chunks
                         .into_iter()
-                        .map(|chunk| disk.chunk_id(&sealer, chunk).map(ChunkRef::from))
+                        .map(|(chunk, wanted)| {
+                            disk.chunk_id(&sealer, chunk, wanted).map(ChunkRef::from)
+                        })
                         .collect::<Result<_, _>>()
                 };
                 below = reader.pool.run(hash).await?.map_err(PipelineError::Source)?;

@@ -1,25 +1,25 @@
 //! Tests a standby, starts it in the original's place, and ends that.
 
 use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 
 use outrider_proto::manifest::{CheckpointTree, ConfigFile, DiskManifest, Manifest};
-use outrider_proto::rpc::{BootCheck, StandbyOptions};
+use outrider_proto::rpc::{StandbyOptions, StandbyWork};
 
-use super::open::OpenStandby;
+use super::open::{OVERLAYS_FOLDER, OpenStandby};
 use super::record::{Contents, Phase, StandbyDisk};
 use super::support;
 use super::update::take_same;
 use crate::job::JobError;
 use crate::restore::{DEFINITION_FOLDER, DISKS_FOLDER};
 
-const OVERLAYS_FOLDER: &str = "Test Disks";
-
 impl OpenStandby<'_> {
-    /// Boots it without a network, on overlays. [`Self::repair`] discards the VM and these.
-    pub(super) async fn test(&mut self, check: Option<BootCheck>) -> Result<String, JobError> {
+    /// Boots it in isolation, on overlays. [`Self::repair`] discards the VM and these.
+    pub(super) async fn test(&mut self, work: &StandbyWork) -> Result<String, JobError> {
         self.confirm_idle().await?;
         self.recover().await?;
         self.require_unchanged().await?;
+        self.require_isolation(work).await?;
         self.unregister().await?;
         self.save(|it| {
             (it.phase, it.guid, it.garbage) = (Phase::Testing, None, vec![OVERLAYS_FOLDER.into()]);
@@ -35,8 +35,42 @@ impl OpenStandby<'_> {
             Ok(support(&hypervisor)?.create_overlay(&folder.join(number.to_string()), &disk)?)
         };
         let overlays = self.file.locked(|_| (1..).zip(disks).map(create).collect()).await?;
-        let vm = self.define(overlays, false).await?.vm;
-        self.host.start(vm, &self.record.name, Some(check.unwrap_or_default())).await
+        let (network, support) = (self.test_network(work)?, support(self.host.hypervisor)?);
+        let vm = self.define(overlays, false, network).await?.vm;
+        support.sync_test_networks(self.host.lease).await?;
+        let check = work.options.as_ref().and_then(|it| it.boot_check.clone());
+        let seen = self.host.start(vm, &self.record.name, Some(check.unwrap_or_default())).await?;
+        if !work.group_test.is_empty() {
+            self.save(|it| it.test_passed = Some(SystemTime::now())).await?;
+        }
+        Ok(seen)
+    }
+
+    /// The VM of a test has the addresses of its original.
+    async fn require_isolation(&self, work: &StandbyWork) -> Result<(), JobError> {
+        let chosen = work.policy.as_ref().map(|it| &it.test_network).filter(|it| !it.is_empty());
+        let Some(chosen) = chosen else { return Ok(()) };
+        let plan = self.host.plan_standby(&self.record, false).await?;
+        match plan.iter().any(|it| it.kind == "network" && it.text.eq_ignore_ascii_case(chosen)) {
+            true => Err(self.refusal("has its production network as --test-network: name another")),
+            false => Ok(()),
+        }
+    }
+
+    fn test_network(&mut self, work: &StandbyWork) -> Result<Option<String>, JobError> {
+        let policy = work.policy.clone().unwrap_or_default();
+        if !policy.test_network.is_empty() || work.group_test.is_empty() {
+            return Ok(Some(policy.test_network).filter(|it| !it.is_empty()));
+        }
+        let own = support(self.host.hypervisor)?.test_network_name(&work.group_test);
+        if own.is_none() || policy.hosts.len() > 1 {
+            let others = if own.is_none() { "the other VMs" } else { "VMs on other hosts" };
+            self.notes.push(format!(
+                "it could not reach {others} of the test: name an isolated switch with \
+                 `outrider standby enable --test-network`"
+            ));
+        }
+        Ok(own)
     }
 
     /// Registers it with the name and the networks of the original, and starts it. It can be repeated.
@@ -54,7 +88,7 @@ impl OpenStandby<'_> {
                 }
                 self.unregister().await?;
                 self.save(|it| (it.phase, it.guid) = (Phase::Activating, None)).await?;
-                let defined = self.define(self.record.disk_paths(), true).await?;
+                let defined = self.define(self.record.disk_paths(), true, None).await?;
                 self.notes.extend(defined.adjustments);
                 self.save(|it| (it.phase, it.guid) = (Phase::FailedOver, Some(defined.vm))).await?;
                 defined.vm

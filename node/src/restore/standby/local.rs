@@ -6,17 +6,35 @@ use std::time::Duration;
 
 use outrider_hypervisor::Hypervisor;
 use outrider_hypervisor::lease::Lease;
+use outrider_process::identity::Identity;
+use outrider_process::net::leader::LeaderClient;
+use outrider_process::net::network::Network;
 use outrider_process::runtime::clock::Clock;
 use outrider_proto::ids::{JobId, LeaseEpoch};
-use outrider_proto::rpc::{StandbyOptions, StandbyReport};
+use outrider_proto::rpc::agent_client::AgentClient;
+use outrider_proto::rpc::{ProbeOriginalRequest, StandbyOptions, StandbyReport};
 
 use super::Host;
 use super::open::OpenStandby;
 use super::record::{Record, RecordFile};
+use crate::Config;
 use crate::job::{JobError, record_file};
 
 /// The lock on the record takes the place of the leader's renewals.
 const LEASE_TIME: Duration = Duration::from_secs(24 * 3600);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Why the standby of `vm` should not start, if coordinators answer and see its original running.
+pub async fn running_original(config: &Config, vm: &str) -> Option<String> {
+    let identity = Arc::new(Identity::load(&config.identity_dir).ok()?);
+    let leader = LeaderClient::new(config.coordinators.clone(), identity)
+        .over(Network::new(config.network.clone()));
+    let asked = leader.call(PROBE_TIMEOUT, |channel| async move {
+        AgentClient::new(channel).probe_original(ProbeOriginalRequest { vm: vm.to_owned() }).await
+    });
+    let reply = tokio::time::timeout(PROBE_TIMEOUT, asked).await.ok()?.ok()?;
+    Some(reply.into_inner().obstacle).filter(|it| !it.is_empty())
+}
 
 /// The standbys of this host.
 pub struct LocalStandbys {
@@ -30,31 +48,38 @@ pub struct LocalStandbys {
 
 impl LocalStandbys {
     /// Checks each standby that no job works on, and completes what a crash has interrupted.
+    /// Returns them in their start order.
     ///
     /// # Errors
     /// The folder of the records cannot be listed.
     pub async fn survey(&self) -> Result<Vec<StandbyReport>, JobError> {
+        self.survey_with(true).await
+    }
+
+    /// Without `plans`, it does not ask again whether the host has all that they need.
+    pub(crate) async fn survey_with(&self, plans: bool) -> Result<Vec<StandbyReport>, JobError> {
         let mut paths = record_file::list(RecordFile::folder(&self.state_dir)).await?;
         paths.sort();
-        let mut reports = Vec::new();
+        let mut records = Vec::new();
         for path in paths {
-            match self.check(&path).await {
-                Ok(report) => reports.extend(report),
+            match self.check(&path, plans).await {
+                Ok(record) => records.extend(record),
                 Err(error) => tracing::warn!(%error, "cannot read the record of a standby"),
             }
         }
-        Ok(reports)
+        records.sort_by_key(|it: &Record| it.order.unwrap_or(usize::MAX));
+        Ok(records.iter().map(Record::report).collect())
     }
 
-    async fn check(&self, path: &Path) -> Result<Option<StandbyReport>, JobError> {
+    async fn check(&self, path: &Path, plan: bool) -> Result<Option<Record>, JobError> {
         let lease = self.lease();
         if let Some(file) = RecordFile::try_lock(path.to_owned()).await?
             && let Some(mut standby) = self.open(file, &lease).await?
         {
             // The record has the failure.
-            let _ = standby.repair().await;
+            let _ = standby.repair(plan).await;
         }
-        Ok(record_file::read::<Record>(path.to_owned()).await?.map(|it| it.report()))
+        record_file::read(path.to_owned()).await
     }
 
     /// Starts the standby of the original with this key, when no job works on it any more. Returns it with

@@ -3,17 +3,26 @@
 use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
 
 use outrider_hypervisor::requirements::{PointConfig, SECRET_PREFIX};
-use outrider_hypervisor::{DefinedVm, NetworkMapping, NewVm, PowerState, VmSummary, paths};
+use outrider_hypervisor::{
+    DefinedVm, Hypervisor, NetworkMapping, NewVm, PowerState, VmSummary, paths,
+};
 use outrider_process::causes::with_causes;
 use outrider_process::io::fs::write_private;
+use outrider_proto::ids::VmGuid;
 use outrider_proto::standby::standby_name;
 
 use super::record::{Contents, Phase, Record, RecordFile, Stamp};
-use super::{Host, redo, support};
+use super::{Host, plan, redo, support};
 use crate::job::JobError;
-use crate::restore::{DEFINITION_FOLDER, planned_vms, safe_name, trial};
+use crate::restore::{DEFINITION_FOLDER, blocking, planned_vms, safe_name, trial};
+
+pub(super) const OVERLAYS_FOLDER: &str = "Test Disks";
+/// The VM of a test waits no longer for the rest of its group.
+const MAX_GROUP_TEST: Duration = Duration::from_secs(4 * 3600);
 
 pub(super) struct OpenStandby<'a> {
     pub(super) host: Host<'a>,
@@ -29,6 +38,7 @@ impl OpenStandby<'_> {
         let mut record = Record { revision: self.record.revision + 1, ..self.record.clone() };
         edit(&mut record);
         record.hardware.take_if(|_| record.guid.is_none());
+        record.test_passed.take_if(|_| record.phase != Phase::Testing);
         let text = serde_json::to_vec_pretty(&record);
         let write = move |path: &Path| {
             write_private(path, &text?).map_err(|error| io::Error::other(with_causes(&error)))
@@ -47,7 +57,11 @@ impl OpenStandby<'_> {
     }
 
     /// Leaves the standby registered and ready, or records why it is not.
-    pub(super) async fn repair(&mut self) -> Result<(), JobError> {
+    pub(super) async fn repair(&mut self, with_plan: bool) -> Result<(), JobError> {
+        let waited = self.record.test_passed.and_then(|it| it.elapsed().ok());
+        if waited.is_some_and(|it| it < MAX_GROUP_TEST) {
+            return Ok(());
+        }
         let with_access = self.record.guid.filter(|_| self.record.failure.is_none());
         let repaired = async {
             self.recover().await?;
@@ -56,7 +70,7 @@ impl OpenStandby<'_> {
                 phase: Phase::Idle, contents: Some(_), guid: None, change: None, ..
             } = self.record
             {
-                let vm = self.define(self.record.disk_paths(), false).await?.vm;
+                let vm = self.define(self.record.disk_paths(), false, None).await?.vm;
                 support(self.host.hypervisor)?.set_autostart(self.host.lease, vm, None).await?;
                 // No source says whether an import touches the disks.
                 let stamps = self.stamps().await?;
@@ -74,8 +88,14 @@ impl OpenStandby<'_> {
         let result: Result<(), JobError> = Box::pin(repaired).await;
         self.host.lease.check()?;
         let failure = result.as_ref().err().map(ToString::to_string);
-        if failure != self.record.failure {
-            self.save(|it| it.failure = failure).await?;
+        let mut obstacle = self.record.obstacle.clone();
+        if with_plan || obstacle.is_some() {
+            let items = Box::pin(self.host.plan_standby(&self.record, true)).await;
+            obstacle = items.and_then(plan::enforce).err().map(|it| it.to_string());
+            obstacle.take_if(|_| self.record.phase != Phase::Idle);
+        }
+        if failure != self.record.failure || obstacle != self.record.obstacle {
+            self.save(|it| (it.failure, it.obstacle) = (failure, obstacle)).await?;
         }
         result
     }
@@ -103,14 +123,18 @@ impl OpenStandby<'_> {
             return Ok(());
         }
         planned_vms::remove(hypervisor, lease, &self.record.folder).await?;
-        match (self.record.phase, planned_vms::realized_in(hypervisor, &self.record.folder).await?)
-        {
+        match (self.record.phase, self.registered_vm().await?) {
             (Phase::Idle, None) => Ok(()),
-            (_, None) => self.save(|it| it.phase = Phase::Idle).await,
-            (Phase::Testing, Some(vm)) => {
-                hypervisor.discard_vm(lease, vm).await?;
+            (Phase::Testing, vm) => {
+                if let Some(vm) = vm {
+                    hypervisor.discard_vm(lease, vm).await?;
+                }
+                if let Err(error) = support(hypervisor)?.sync_test_networks(lease).await {
+                    tracing::warn!(%error, "a test network may stay until the next test");
+                }
                 self.save(|it| it.phase = Phase::Idle).await
             }
+            (_, None) => self.save(|it| it.phase = Phase::Idle).await,
             (Phase::Activating, guid) => {
                 self.save(|it| (it.phase, it.guid) = (Phase::FailedOver, guid)).await
             }
@@ -119,6 +143,25 @@ impl OpenStandby<'_> {
                 self.save(|it| it.guid = Some(vm)).await
             }
         }
+    }
+
+    /// The VM with both the files and the name that the record has announced. An administrator's
+    /// clone may have its disks in the same folder.
+    async fn registered_vm(&self) -> Result<Option<VmGuid>, JobError> {
+        let (Record { name, id, folder, phase, .. }, hypervisor) =
+            (&self.record, self.host.hypervisor);
+        let name = if *phase == Phase::Activating { name.clone() } else { standby_name(name, *id) };
+        let own = match phase {
+            Phase::Testing => Some(folder.join(OVERLAYS_FOLDER)),
+            _ => self.record.disk_paths().pop(),
+        };
+        for place in [folder].into_iter().chain(&own) {
+            let Some(vm) = planned_vms::realized_in(hypervisor, place).await? else { break };
+            if hypervisor.local_vm(vm).await?.name == name {
+                return Ok(Some(vm));
+            }
+        }
+        Ok(None)
     }
 
     async fn apply(&mut self) -> Result<(), JobError> {
@@ -268,11 +311,12 @@ impl OpenStandby<'_> {
         self.require_off().await
     }
 
-    /// Registers a VM with these disk files. Unless it `takes_over`, it has no network.
+    /// Registers a VM with these disk files. Unless it `takes_over`, it has at most a test network.
     pub(super) async fn define(
         &self,
         files: Vec<PathBuf>,
         takes_over: bool,
+        test_network: Option<String>,
     ) -> Result<DefinedVm, JobError> {
         let contents = self
             .record
@@ -296,33 +340,39 @@ impl OpenStandby<'_> {
                 .map_err(JobError::file("copy", &from.join(name)))
         };
         self.file.locked(move |_| names.into_iter().try_for_each(copy)).await?;
-        let new = self.new_vm(contents, files, takes_over).await?;
+        let mut new = self.record.new_vm(self.host.hypervisor, contents, files, takes_over).await?;
+        if let Some(network) = test_network {
+            new.networks =
+                NetworkMapping { choices: vec![("*".into(), network.clone())], disconnect: false };
+            new.test_network = Some(network);
+        }
         // Each registration has its own account, and an ACL holds only 64 KiB.
         if let Err(error) = support(self.host.hypervisor)?.revoke_access(&new.folder).await {
             tracing::warn!(%error, "cannot revoke the access of a standby's earlier VMs");
         }
         Ok(self.host.hypervisor.define_vm(self.host.lease, &new).await?)
     }
+}
 
+impl Record {
     pub(super) async fn new_vm(
         &self,
+        hypervisor: &Arc<dyn Hypervisor>,
         contents: &Contents,
         files: Vec<PathBuf>,
         takes_over: bool,
     ) -> Result<NewVm, JobError> {
-        let (Record { name, id, folder, switches, .. }, hypervisor) =
-            (&self.record, self.host.hypervisor);
+        let Self { name, id, folder, switches, .. } = self;
         let is_definition = |name: &&String| hypervisor.is_definition(name.as_ref());
         let definition = contents.config.iter().rfind(is_definition).ok_or_else(|| {
-            self.refusal("cannot be made of a recovery point without a definition")
+            JobError::Unrestorable("a standby needs a recovery point with a definition".into())
         })?;
         let mut config = PointConfig::default();
         for name in &contents.config {
             let path = folder.join(&contents.subfolder).join(config_name(name));
-            let read =
-                self.file.locked(move |_| fs::read(&path).map_err(JobError::file("read", &path)));
+            let read = blocking(move || fs::read(&path).map_err(JobError::file("read", &path)));
             let is_needed = is_definition(&name) || name.starts_with(SECRET_PREFIX);
-            config.0.insert(name.clone(), if is_needed { Some(read.await?) } else { None });
+            config.0.insert(name.clone(), if is_needed { Some(read.await??) } else { None });
         }
         let group =
             contents.machine.group.clone().filter(|_| takes_over && hypervisor.cluster().is_some());

@@ -18,23 +18,36 @@ const REQUEST_INTERVAL: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 impl Host<'_> {
-    /// Also turns its autostart off, until [`Self::start`].
-    pub(super) async fn shut_down(self, vm: VmGuid, turn_off: bool) -> Result<(), JobError> {
+    /// Turns its autostart off, until [`Self::start`].
+    pub(super) async fn fence(self, vm: VmGuid) -> Result<(), JobError> {
         let support = support(self.hypervisor)?;
         if let Some(action) = support.autostart(vm).await? {
             record_file::write(self.autostart_file(vm), &action).await?;
         }
-        support.set_autostart(self.lease, vm, None).await?;
-        if let Err(error) = self.until_off(vm, turn_off).await {
-            self.restore_autostart(vm).await?;
-            return Err(error);
-        }
         Ok(support.set_autostart(self.lease, vm, None).await?)
+    }
+
+    pub(super) async fn shut_down(
+        self,
+        vm: VmGuid,
+        turn_off: bool,
+        keeps_autostart: bool,
+    ) -> Result<(), JobError> {
+        self.fence(vm).await?;
+        let stopped = self.until_off(vm, turn_off).await;
+        if stopped.is_ok() {
+            // Now this takes its cluster role offline.
+            self.fence(vm).await?;
+        }
+        if stopped.is_err() || keeps_autostart {
+            self.restore_autostart(vm).await?;
+        }
+        stopped
     }
 
     async fn until_off(self, vm: VmGuid, turn_off: bool) -> Result<(), JobError> {
         if turn_off {
-            self.hypervisor.stop_vm(self.lease, vm).await?;
+            support(self.hypervisor)?.power_off(self.lease, vm).await?;
         }
         let (began, mut asked) = (Instant::now(), None::<Instant>);
         loop {

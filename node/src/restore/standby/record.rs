@@ -41,6 +41,15 @@ pub(super) struct Record {
     pub(super) failure: Option<String>,
     /// Files and folders below `folder` that are to be removed.
     pub(super) garbage: Vec<PathBuf>,
+    /// Why its plan failed the last time.
+    pub(super) obstacle: Option<String>,
+    /// Its place in the start order of its policy.
+    pub(super) order: Option<usize>,
+    /// Whether its original is gone or was off.
+    #[serde(default)]
+    pub(super) is_dormant: bool,
+    /// Since when the VM of its test runs on for the others of its group.
+    pub(super) test_passed: Option<SystemTime>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -102,7 +111,9 @@ impl Record {
         let (phase, detail) = match self {
             Self { phase: Phase::FailedOver, .. } => (StandbyPhase::FailedOver, None),
             Self { change: Some(why), .. } => (StandbyPhase::Changed, Some(why)),
-            Self { failure: Some(why), .. } => (StandbyPhase::Broken, Some(why)),
+            Self { failure: Some(why), .. } | Self { obstacle: Some(why), .. } => {
+                (StandbyPhase::Broken, Some(why))
+            }
             Self { contents: None, .. } => (StandbyPhase::Empty, None),
             _ => (StandbyPhase::Ready, None),
         };
@@ -111,6 +122,7 @@ impl Record {
             name: self.name.clone(),
             id: self.id.to_string(),
             revision: self.revision,
+            is_dormant: self.is_dormant,
             phase: phase.into(),
             detail: detail.cloned().unwrap_or_default(),
             point_id: self.contents.as_ref().map(|it| it.point.to_string()).unwrap_or_default(),

@@ -54,6 +54,10 @@ pub(super) async fn new_record(
         change: None,
         failure: None,
         garbage: Vec::new(),
+        obstacle: None,
+        order: None,
+        is_dormant: false,
+        test_passed: None,
     })
 }
 
@@ -161,6 +165,7 @@ impl OpenStandby<'_> {
             (record.phase, record.contents, record.guid, record.change) =
                 (Phase::Applying, Some(contents), None, None);
             record.name.clone_from(&work.name);
+            record.is_dormant = work.is_dormant;
         })
         .await?;
         let verb = if action == StandbyAction::Update { "holds" } else { "was read, and equals" };
@@ -369,7 +374,7 @@ impl OpenStandby<'_> {
         contents: &Contents,
     ) -> Result<Vec<String>, JobError> {
         let files = contents.disks.iter().map(|it| self.record.folder.join(it.file())).collect();
-        let new = self.new_vm(contents, files, true).await?;
+        let new = self.record.new_vm(self.host.hypervisor, contents, files, true).await?;
         for missing in self.host.hypervisor.restore_effects(&new).await?.missing {
             let lack = format!("lacks the {} {}: {}", missing.kind, missing.name, missing.remedy);
             // Without its network, a failover would be of no use.

@@ -6,10 +6,10 @@ use std::sync::Arc;
 
 use outrider_api::standbys::LocalStandby;
 use outrider_node::Config;
-use outrider_node::restore::standby::LocalStandbys;
+use outrider_node::restore::standby::{LocalStandbys, running_original};
 use outrider_process::runtime::clock::SystemClock;
 use outrider_process::runtime::tasks::TaskGroup;
-use outrider_proto::rpc::{StandbyOptions, StandbyReport};
+use outrider_proto::rpc::{StandbyOptions, StandbyPhase, StandbyReport};
 use outrider_setup::config::{ProcessRole, load_as_service};
 use outrider_terminal::{CommandError, CommandResult, output};
 use serde::Serialize;
@@ -22,10 +22,11 @@ pub(crate) struct Args {
     /// Start the standbys of these VMs, in this order. Make sure first that the originals are off, and stay off
     #[arg(long, value_name = "VM", num_args = 1..)]
     failover: Vec<String>,
-    /// Likewise for all standbys of this host, after those named
+    /// Likewise for all standbys of this host, after those named. Not if the VM is gone or was off
     #[arg(long)]
     failover_all: bool,
-    /// Also start standbys that were changed outside Outrider, with these changes
+    /// Also start standbys that were changed outside Outrider, with these changes, and those whose
+    /// original is seen running
     #[arg(long)]
     force: bool,
     #[command(flatten)]
@@ -60,11 +61,25 @@ pub(crate) async fn run(args: Args, json: bool) -> CommandResult {
         (0..all.len()).filter(|at| args.failover_all && !chosen.contains(at)),
     ));
     let (options, mut failures) = (
-        StandbyOptions { boot_check: args.boot.check(), force: args.force, turn_off: false },
+        StandbyOptions { boot_check: args.boot.check(), force: args.force, ..Default::default() },
         Vec::new(),
     );
-    for at in &chosen {
-        let StandbyReport { vm, name, .. } = &all[*at];
+    let probes = chosen.iter().map(async |at| match args.force {
+        true => None,
+        false => Some(running_original(&config, &all[*at].vm).await? + ", or add --force"),
+    });
+    let obstacles = futures::future::join_all(probes).await;
+    for (number, (at, obstacle)) in chosen.iter().zip(obstacles).enumerate() {
+        let report @ StandbyReport { vm, name, .. } = &all[*at];
+        let is_left = report.is_dormant
+            && report.phase() != StandbyPhase::FailedOver
+            && number >= args.failover.len();
+        let dormant = "its original is gone or was off: name it with --failover to start it";
+        if let Some(why) = obstacle.or(is_left.then(|| dormant.to_owned())) {
+            eprintln!("{}", output::plain(&format!("{name}: skipped: {why}")));
+            failures.push(format!("{name}: {why}"));
+            continue;
+        }
         let said = match host.fail_over(vm, options.clone()).await {
             Ok((started, notes)) => format!(
                 "{name}: {}; it lacks what the original wrote after {}",

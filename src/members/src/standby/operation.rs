@@ -5,14 +5,15 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{ArgGroup, Args};
-use outrider_api::standbys::StandbyList;
+use outrider_api::standbys::{StandbyList, StandbyRequest, WantedStandby, standby_calls};
+use outrider_client::Operator;
 use outrider_client::standbys::{result_of, step_of};
 use outrider_proto::ids::JobId;
 use outrider_proto::rpc::{self, StandbyOperation};
 use outrider_terminal::{CommandResult, Exit, duration, output};
 
 use crate::connect::Connection;
-use crate::restore::{map, past};
+use crate::restore::{map, past, switch};
 
 #[derive(Debug, Args)]
 #[command(group(ArgGroup::new("which").required(true).multiple(true)))]
@@ -35,8 +36,9 @@ pub(crate) struct Selection {
 
 #[derive(Debug, Args)]
 pub(crate) struct BootArgs {
-    /// Wait so long for each VM to boot; a test always does, by default for 5 minutes
-    #[arg(long, value_parser = duration, value_name = "TIME")]
+    /// Wait so long for each VM to boot. A test always does, by default for 5 minutes
+    #[arg(long = "boot-timeout", alias = "boot-check")]
+    #[arg(value_parser = duration, value_name = "TIME")]
     boot_check: Option<Duration>,
     /// Only this text on the serial console counts as a boot (libvirt)
     #[arg(long, value_name = "TEXT")]
@@ -56,8 +58,23 @@ pub(crate) struct SwitchArgs {
     /// Turn VMs off instead of asking their guests to shut down
     #[arg(long)]
     turn_off: bool,
+    /// Show the plan, and change nothing
+    #[arg(long)]
+    dry_run: bool,
     #[command(flatten)]
     start: StartArgs,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct FailbackArgs {
+    /// The originals are lost: rebuild them on this host first
+    #[arg(long, value_name = "HOST")]
+    to_host: Option<String>,
+    /// There, connect what was connected to the switch OLD to NEW
+    #[arg(long = "switch", value_name = "OLD=NEW", value_parser = switch, requires = "to_host")]
+    switches: Vec<rpc::SwitchChoice>,
+    #[command(flatten)]
+    switch: SwitchArgs,
 }
 
 #[derive(Debug, Args)]
@@ -86,6 +103,7 @@ pub(crate) struct FailoverArgs {
 pub(super) struct PendingOperation {
     selection: Selection,
     request: rpc::OperateStandbysRequest,
+    dry_run: bool,
 }
 
 impl BootArgs {
@@ -104,6 +122,7 @@ impl Selection {
         let request = rpc::OperateStandbysRequest {
             id: JobId::random().to_string(),
             operation: operation.into(),
+            partial: true,
             group: self.group.clone().unwrap_or_default(),
             vms: self
                 .vm
@@ -112,7 +131,7 @@ impl Selection {
                 .collect(),
             ..rpc::OperateStandbysRequest::default()
         };
-        PendingOperation { selection: self, request }
+        PendingOperation { selection: self, request, dry_run: false }
     }
 }
 
@@ -124,7 +143,15 @@ impl StartArgs {
 
 impl SwitchArgs {
     pub(super) fn prepare(self, operation: StandbyOperation) -> PendingOperation {
-        self.start.prepare(operation).with(|it| it.turn_off = self.turn_off)
+        self.start.prepare(operation).with(|it| it.turn_off = self.turn_off).dry(self.dry_run)
+    }
+}
+
+impl FailbackArgs {
+    pub(super) fn prepare(self) -> PendingOperation {
+        self.switch.prepare(StandbyOperation::Failback).with(|it| {
+            (it.to_host, it.switches) = (self.to_host.unwrap_or_default(), self.switches);
+        })
     }
 }
 
@@ -147,13 +174,17 @@ impl FailoverArgs {
 }
 
 impl PendingOperation {
+    pub(super) fn dry(self, dry_run: bool) -> Self {
+        Self { dry_run, ..self }
+    }
+
     pub(super) fn with(mut self, edit: impl FnOnce(&mut rpc::StandbyOptions)) -> Self {
         edit(self.request.options.get_or_insert_default());
         self
     }
 
     pub(super) async fn run(self, json: bool) -> CommandResult {
-        let Self { selection, mut request } = self;
+        let Self { selection, mut request, dry_run } = self;
         if let Some(path) = &selection.map {
             let wanted = |rpc::WantedVm { vm, point_id, order, delay_ms, .. }| rpc::WantedStandby {
                 vm,
@@ -164,6 +195,9 @@ impl PendingOperation {
             request.vms.extend(map::read(path)?.vms.into_iter().map(wanted));
         }
         let (operator, id) = (selection.connection.open()?, request.id.clone());
+        if dry_run {
+            return show_plans(&operator, request, json).await;
+        }
         let mut list = operator.operate_standbys(request).await?;
         let count = list.standbys.len();
         let following = operator.follow_standbys(&id, &mut list.standbys, |standby, step| {
@@ -176,14 +210,18 @@ impl PendingOperation {
             .ok()
             .transpose()?
             .is_some();
-        let ok = list
-            .standbys
-            .iter()
-            .all(|it| result_of(it, &id).is_some_and(|result| result.failure.is_empty()));
+        let ok = list.skipped.is_empty()
+            && list
+                .standbys
+                .iter()
+                .all(|it| result_of(it, &id).is_some_and(|result| result.failure.is_empty()));
         if json {
             output::result(ok, &StandbyList::from(&list));
         } else {
             list.standbys.iter().for_each(|it| println!("{}", output::plain(&outcome(it, &id))));
+            for rpc::SkippedStandby { name, reason } in &list.skipped {
+                println!("{}", output::plain(&format!("{name}: skipped: {reason}")));
+            }
             if count > list.standbys.len() {
                 println!("standbys removed: {}", count - list.standbys.len());
             }
@@ -194,6 +232,45 @@ impl PendingOperation {
             (true, true) => ExitCode::SUCCESS,
         })
     }
+}
+
+async fn show_plans(
+    operator: &Operator,
+    wanted: rpc::OperateStandbysRequest,
+    json: bool,
+) -> CommandResult {
+    let (operation, options) = (wanted.operation(), wanted.options.unwrap_or_default());
+    let vm = |rpc::WantedStandby { vm, point_id, order, delay_ms }| WantedStandby {
+        vm,
+        point_id,
+        order,
+        delay_ms,
+    };
+    let request = StandbyRequest {
+        operation: operation.name(),
+        group: wanted.group,
+        vms: wanted.vms.into_iter().map(vm).collect(),
+        before_unix_ms: wanted.before_unix_ms,
+        partial: wanted.partial,
+        turn_off: options.turn_off,
+        force: options.force,
+        to_host: options.to_host,
+        switches: options.switches.into_iter().map(|it| (it.from, it.to)).collect(),
+        ..StandbyRequest::default()
+    };
+    let answer = operator.call(standby_calls::plan(), &request).await?;
+    let ok = answer.plans.iter().all(|it| it.is_possible);
+    if json {
+        output::result(ok, &answer);
+    }
+    for plan in answer.plans.iter().filter(|_| !json) {
+        let verdict = if plan.is_possible { "possible" } else { "not possible" };
+        println!("{}: the {operation} is {verdict}", output::plain(&plan.name));
+        for item in &plan.items {
+            println!("  {:<9} {}", item.kind, output::plain(&item.text));
+        }
+    }
+    Ok(if ok { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
 fn outcome(standby: &rpc::Standby, id: &str) -> String {

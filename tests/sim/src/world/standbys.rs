@@ -1,6 +1,6 @@
 //! What people do to standbys, and the end of their stories.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::rc::Rc;
 use std::time::Duration;
@@ -27,6 +27,9 @@ pub(super) struct StandbyFacts {
     /// Disks that were written to behind Outrider's back, with the number of their VM.
     pub(super) unsaved: BTreeMap<PathBuf, usize>,
     pub(super) tears: bool,
+    pub(super) last_started: BTreeMap<usize, Side>,
+    /// The places of originals that a failback has written to since they last ran.
+    pub(super) overwritten: BTreeSet<usize>,
     /// The last order was a restore in place, which gives up what the VM has written.
     pub(super) is_replacing: bool,
 }

@@ -75,6 +75,12 @@ fn write_set(vm: &Vm, stem: &Path, checkpoint: Option<Uuid>) -> Result<(), LabEr
     Ok(())
 }
 
+/// The key of the TPM state beside this definition.
+pub(crate) fn state_key(definition: &Path) -> Option<u32> {
+    let guest_state = std::fs::read_to_string(definition.with_extension("vmgs")).ok()?;
+    guest_state.rsplit_once(" with key ")?.1.parse().ok()
+}
+
 /// The runtime state of a saved VM, followed by its memory. Much of it is zeros, and its length is
 /// not a round number.
 fn memory(mut state: Vec<u8>) -> Vec<u8> {

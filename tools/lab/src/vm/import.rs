@@ -43,8 +43,7 @@ pub(crate) fn import(
     let text = std::fs::read(file).map_err(|e| broken(e.to_string()))?;
     let definition: Definition =
         serde_json::from_slice(&text).map_err(|e| broken(e.to_string()))?;
-    let guest_state = std::fs::read_to_string(file.with_extension("vmgs")).unwrap_or_default();
-    let state_key = guest_state.rsplit_once(" with key ").and_then(|(_, key)| key.parse().ok());
+    let state_key = super::definition::state_key(file);
     let parent = file.parent().unwrap_or(file);
     let in_subfolder = parent.file_name().is_some_and(|n| n == VM_FOLDER || n == CHECKPOINT_FOLDER);
     let folder = if in_subfolder { parent.parent().unwrap_or(parent) } else { parent };

@@ -255,6 +255,9 @@ async fn dispatch(cluster: &Arc<Cluster>, call: &Call) -> Result<Outcome, Refusa
         }
         "Msvm_VirtualSystemMigrationService" => migration::move_storage(cluster, call),
         "Msvm_SecurityService" => security::call(cluster, call).unwrap_or_else(|| Err(unknown())),
+        "Msvm_ShutdownComponent" if call.method == "InitiateShutdown" => {
+            Ok(system::shut_down(cluster, &target).await)
+        }
         "Msvm_GuestFileService" if call.method == "CopyFilesToGuest" => {
             guest_files::copy(cluster, call, &target)
         }

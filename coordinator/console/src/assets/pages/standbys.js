@@ -2,10 +2,10 @@
 
 import { ask } from "../api.js";
 import { confirm, dialog } from "../dialog.js";
-import { h } from "../dom.js";
+import { fill, h } from "../dom.js";
 import { check, choice, lines, number, text } from "../form.js";
 import { duration } from "../format.js";
-import { action, badge, empty, may, option, pageTitle, problem, vmName, when } from "../parts.js";
+import { action, badge, empty, failure, may, option, pageTitle, problem, prose, vmName, when } from "../parts.js";
 import { definePage, frame } from "../routes.js";
 import { table } from "../table.js";
 /** @import { Column } from "../table.js" */
@@ -19,18 +19,34 @@ const SHUT_DOWN = ["planned_failover", "failback", "undo"];
 
 const change = (label, run, kind = "") => action(label, () => run().then(() => frame.reload()), { kind });
 
-function operate(operation, name, selection) {
+function planOf(/** @type {Api.StandbyPlan} */ { name, items }) {
+  const levels = { obstacle: "bad", warning: "warn", replace: "warn" };
+  const label = (kind) => (levels[kind] ? badge(levels[kind], word("standbyPlan", kind)) : h("strong", null, word("standbyPlan", kind)));
+  return [h("h3", null, name), h("ul", { class: "rows effects", tabindex: 0 }, items.map((item) => h("li", null, h("span", null, label(item.kind), " ", prose(item.text)))))];
+}
+
+/** Shows the plan of an operation, and begins it. Routine ones begin at once. */
+export async function operate(operation, name, selection) {
   const turnOff = check("turn_off", t("standby.turnOff"));
   const before = text("before", t("standby.before"), "", { type: "datetime-local" });
-  const yes = word("standbyAction", operation);
-  const options = {
-    title: `${yes}: ${name}`,
-    text: word("standbyEffect", operation),
-    content: [SHUT_DOWN.includes(operation) && turnOff.element, operation === "unplanned_failover" && before.element],
-    yes,
-    submit: () => ask("POST", "/standbys/operations", { ...selection, operation, turn_off: turnOff.read(), before_unix_ms: Date.parse(before.read()) || 0 }),
+  const force = check("force", t("standby.force"));
+  const host = text("to_host", t("standby.toHost"), "");
+  const request = () => ({ ...selection, operation, partial: true, turn_off: turnOff.read(), force: force.read(), to_host: host.read(), before_unix_ms: Date.parse(before.read()) || 0 });
+  const plan = h("div", { "aria-live": "polite" });
+  let asked = 0;
+  const showPlan = async () => {
+    const own = ++asked;
+    fill(plan, t("standby.planning"));
+    const content = await ask("POST", "/standbys/plan", request()).then(({ plans }) => plans.map(planOf), failure);
+    if (own === asked) fill(plan, content);
   };
-  return ROUTINE.includes(operation) ? options.submit() : confirm({ ...options, name });
+  if ([...FAILOVERS, ...ENDS].includes(operation)) showPlan();
+  const choices = h("div", { onchange: showPlan }, operation === "unplanned_failover" && [before.element, force.element], operation === "failback" && host.element);
+  const [yes, submit] = [word("standbyAction", operation), () => ask("POST", "/standbys/operations", request())];
+  const content = [choices, plan, SHUT_DOWN.includes(operation) && turnOff.element];
+  const begun = await (ROUTINE.includes(operation) ? submit() : confirm({ title: `${yes}: ${name}`, text: word("standbyEffect", operation), content, yes, submit, name, wide: true }));
+  if (begun?.skipped?.length) await dialog({ title: t("standby.skipped"), content: begun.skipped.map((one) => h("p", null, prose(one.reason))) });
+  return begun;
 }
 
 async function chooseOperation(operations, name, selection) {
@@ -44,19 +60,19 @@ const actions = (operations, name, selection) => may("restore-operator") && oper
 
 function operationsOf(/** @type {Api.Standby} */ { state, active_vm: active, host }) {
   if (state === "permanent" || !host) return [];
-  if (active) return state === "interrupted" ? [...ENDS, "unplanned_failover"] : ENDS;
+  if (active) return [...ENDS, "unplanned_failover"];
   if (state === "interrupted") return [...FAILOVERS, "undo"];
   return state === "changed" ? ["verify", "resync"] : [...ROUTINE, ...FAILOVERS, "remove"];
 }
 
 function stateOf(/** @type {Api.Standby} */ { state, problem: what, progress, missing_disks: n, last_operation: last }) {
   const sound = state === "ready" && n === 0 ? "good" : "warn";
-  const notes = [n > 0 && t("standby.lacks", { n }), progress ? progress.step : last?.failure && `${word("standbyAction", last.operation)}: ${last.failure}`];
+  const notes = [n > 0 && t("standby.lacks", { n }), progress ? progress.step : last?.failure && `${word("standbyAction", last.operation)}: ${last.failure}`, ...(last?.warnings ?? [])];
   return [badge(what ? "bad" : sound, word("standbyState", state)), notes.map((note) => note && h("small", { class: "quiet next" }, note))];
 }
 
 function testOf(/** @type {Api.Standby} */ { last_test: test }) {
-  return test && [when(test.ended_unix_ms), h("small", { class: "quiet next" }, test.failure ? word("standbyState", "test-failed") : duration(test.ended_unix_ms - test.began_unix_ms))];
+  return test && [when(test.ended_unix_ms), h("small", { class: "quiet next" }, test.failure ? word("standbyState", "test-failed") : duration((test.started_unix_ms || test.ended_unix_ms) - test.began_unix_ms)), test.warnings.map((note) => h("small", { class: "quiet next" }, prose(note)))];
 }
 
 async function editPolicy(/** @type {Api.GroupStandbyPolicy} */ known, taken = []) {
@@ -70,12 +86,14 @@ async function editPolicy(/** @type {Api.GroupStandbyPolicy} */ known, taken = [
   const [switches, volumes] = [pairs("switches", t("standby.switches")), pairs("volumes", t("standby.volumes"))];
   const lag = number("max_lag_ms", t("standby.maxLag"), policy.max_lag_ms ?? 3_600_000, { unit: 60_000 });
   const tests = number("test_every_ms", t("standby.testEvery"), policy.test_every_ms, { unit: 3_600_000 });
+  const order = lines("start_order", t("standby.startOrder"), policy.start_order ?? []);
+  const network = text("test_network", t("standby.testNetwork"), policy.test_network ?? "");
   const chosen = () => boxes.filter((box) => box.read()).map((box) => box.path);
   return dialog({
     title: known?.group ?? t("standby.add"),
-    content: [group.element, h("fieldset", null, h("legend", null, t("hosts")), boxes.map((box) => box.element)), [switches, volumes, lag, tests].map((part) => part.element)],
+    content: [group.element, h("fieldset", null, h("legend", null, t("hosts")), boxes.map((box) => box.element)), [switches, volumes, order, lag, tests, network].map((part) => part.element)],
     yes: t("standby.save"),
-    submit: () => ask("POST", `/groups/${encodeURIComponent(group.read())}/standby`, { hosts: chosen(), switches: read(switches), volumes: read(volumes), max_lag_ms: lag.read(), test_every_ms: tests.read() }),
+    submit: () => ask("POST", `/groups/${encodeURIComponent(group.read())}/standby`, { hosts: chosen(), switches: read(switches), volumes: read(volumes), max_lag_ms: lag.read(), test_every_ms: tests.read(), start_order: order.read(), test_network: network.read() }),
   });
 }
 

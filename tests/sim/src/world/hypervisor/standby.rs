@@ -5,21 +5,21 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use outrider_disk::DiskError;
+use outrider_disk::{DiskError, DiskInfo, ReadDisk};
 use outrider_hypervisor::lease::Lease;
 use outrider_hypervisor::{
-    BootCheck, BootEvidence, BootReport, BootTest, DefinedVm, HypervisorError, NewDisk,
-    RestoreTarget, StandbyHost,
+    BootCheck, BootEvidence, BootReport, BootTest, DefinedVm, DiskAccess, DiskAtRest,
+    HypervisorError, NewDisk, RestoreTarget, StandbyHost,
 };
 use outrider_proto::ids::VmGuid;
 use outrider_proto::rpc::StandbyOperation;
 
-use super::Host;
-use super::disk::offset_of;
+use super::disk::{OpenDisk, offset_of, size};
 use super::restore::read_json;
+use super::{Host, SLOT};
 use crate::storage::backup::{CHUNK_SIZE, content_of};
 use crate::world::recorder::Recorder;
-use crate::world::vms::{Instance, Side, write_json};
+use crate::world::vms::{Instance, Side, Vms, write_json};
 
 const KEPT: &str = "what a guest wrote is overwritten only after a backup or a resync";
 
@@ -62,7 +62,12 @@ impl Host {
                 && ![vm.side, Side::Idle].contains(&it.side)
         };
         let Some(other) = self.vms.instances.lock().iter().rfind(is_other).cloned() else { return };
-        let facts = self.vms.facts();
+        let mut facts = self.vms.facts();
+        let last = facts.last_started.insert(vm.definition.identity, vm.side);
+        if facts.overwritten.contains(&place) && !self.is_backed_up(&vm) {
+            self.recorder.fail("no half-written original is started", vm.name.clone());
+        }
+        facts.overwritten.remove(&place);
         let ordered = |operation| facts.may_have_ordered(vm.definition.identity, operation);
         if ordered(StandbyOperation::UnplannedFailover) {
             return self.recorder.reach("an unplanned failover");
@@ -72,6 +77,9 @@ impl Host {
         }
         if ordered(StandbyOperation::Undo) {
             return self.recorder.reach("a failover was undone");
+        }
+        if last.unwrap_or(Side::Original) == vm.side {
+            return self.recorder.reach("a failed switch started the old side again");
         }
         self.recorder.reach(if vm.side == Side::Active {
             "a planned failover"
@@ -102,6 +110,20 @@ impl Host {
 
 #[async_trait]
 impl StandbyHost for Host {
+    async fn disks_at_rest(&self, vm: VmGuid) -> Result<Vec<DiskAtRest>, HypervisorError> {
+        let place = self.place_of(vm)?;
+        let (vm, vms, recorder) = (self.vms.get(place), self.vms.clone(), self.recorder.clone());
+        vm.flush();
+        Ok(vec![DiskAtRest {
+            slot: SLOT.to_owned(),
+            id: Some(vm.definition.disk_id),
+            size: size(vm.disk.len()),
+            path: vm.image,
+            is_shared: false,
+            access: Arc::new(OriginalDisk { vms, recorder, place }),
+        }])
+    }
+
     fn open_for_update(&self, path: &Path) -> Result<Box<dyn NewDisk>, DiskError> {
         if self.vms.instances.lock().iter().any(|it| it.image == path && it.host.is_some()) {
             self.recorder.fail(
@@ -174,6 +196,47 @@ impl BootTest for Host {
 
     async fn save_screenshot(&self, _vm: VmGuid, _stem: &Path) -> Option<PathBuf> {
         None
+    }
+}
+
+/// Change tracking does not see what is written to it.
+#[derive(Clone)]
+struct OriginalDisk {
+    vms: Arc<Vms>,
+    recorder: Arc<Recorder>,
+    place: usize,
+}
+
+impl DiskAccess for OriginalDisk {
+    fn read(&self) -> Result<Box<dyn ReadDisk>, DiskError> {
+        let Instance { image, disk: blocks, .. } = self.vms.get(self.place);
+        let info = DiskInfo::raw(size(blocks.len()));
+        Ok(Box::new(OpenDisk { image, info, blocks, checkpoint: None }))
+    }
+
+    fn write(&self) -> Result<Box<dyn NewDisk>, DiskError> {
+        let vm = self.vms.get(self.place);
+        let is_saved = self.vms.checkpoints.lock().values().any(|it| it.disk == vm.disk);
+        if self.vms.facts().overwritten.insert(self.place) && !is_saved || vm.is_running {
+            self.recorder.fail(KEPT, format!("{} is overwritten with {:?}", vm.name, vm.disk));
+        }
+        Ok(Box::new(self.clone()))
+    }
+}
+
+impl NewDisk for OriginalDisk {
+    fn write_at(&mut self, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {
+        let vm = &mut self.vms.instances.lock()[self.place];
+        let first = (0..vm.disk.len()).find(|it| offset_of(*it) == offset).expect("a block");
+        for (block, chunk) in (first..).zip(bytes.chunks(CHUNK_SIZE as usize)) {
+            vm.disk[block] = content_of(chunk);
+        }
+        vm.flush();
+        Ok(())
+    }
+
+    fn finish(self: Box<Self>) -> Result<(), DiskError> {
+        Ok(())
     }
 }
 

@@ -7,6 +7,7 @@ use outrider_wmi::{Object, Value};
 
 use super::{Call, DONE, INVALID, Outcome};
 use crate::cluster::Cluster;
+use crate::vm::definition::{VM_FOLDER, state_key};
 use crate::vm::hardware::{Security, byte};
 
 /// The value for a VM without a key protector.
@@ -75,10 +76,13 @@ fn modify(cluster: &Cluster, call: &Call) -> Result<Outcome, Refusal> {
         let Some(vm) = super::args::settings_id(&settings).and_then(|id| s.vms.get_mut(&id)) else {
             return INVALID;
         };
+        // Its guest state may have been replaced.
+        let stored = state_key(&vm.folder.join(VM_FOLDER).join(vm.guid()));
         match (guardians, &mut vm.hardware.security) {
             (Some((guardians, key)), security) => {
-                *security =
-                    Some(Security { guardians, key, ..security.take().unwrap_or_default() });
+                let old = security.take().unwrap_or_default();
+                let state_key = stored.unwrap_or(old.state_key);
+                *security = Some(Security { guardians, key, state_key, ..old });
             }
             (None, Some(security)) => security.tpm = settings.bool("TpmEnabled") == Some(true),
             (None, None) => return INVALID,

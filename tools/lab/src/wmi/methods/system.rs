@@ -374,6 +374,17 @@ fn request_state(cluster: &Arc<Cluster>, call: &Call) -> Result<Outcome, Refusal
     }
 }
 
+/// The guest shuts itself down, which its cluster does not count as a failure.
+pub(super) async fn shut_down(cluster: &Arc<Cluster>, service: &Object) -> Outcome {
+    let id = service.str("SystemName").and_then(|it| it.parse().ok()).unwrap_or_default();
+    if !cluster.read(|s| s.vm(id).is_ok_and(|vm| vm.migration.is_none() && vm.busy.is_none())) {
+        return Outcome::code(super::WRONG_STATE);
+    }
+    let inner = cluster.clone();
+    let done = cluster.blocking(move || host::power(&inner, id, Power::Off)).await;
+    Outcome::code(if matches!(done, Ok(Ok(()))) { 0 } else { INVALID })
+}
+
 /// Announces a VM that was not created through WMI.
 pub(crate) fn announce_new(cluster: &Cluster, id: Uuid) {
     cluster.change(|s| {

@@ -1,0 +1,200 @@
+//! What an operation would do, and what is in its way, as far as the coordinators know. Pure.
+
+use outrider_proto::ids::VmKey;
+use outrider_proto::model::HostFeature;
+use outrider_proto::rpc::{PlanItem, StandbyAction, StandbyOperation as Kind};
+use outrider_state::State;
+use outrider_state::facts::Consistency;
+use outrider_state::jobs::NewJob;
+use outrider_state::points::Point;
+use outrider_state::retention::moment;
+use outrider_state::standby::{Advance, Operation, Standby, Step};
+
+use super::steps::{CurrentStep, present, running_original};
+use crate::context::Context;
+use crate::schedule::LeaderFacts;
+
+pub(super) const HELD: &str = "the original has changed unusually, and the standby keeps the \
+    point before that; if the data is sound, run `outrider vm clear-change`";
+
+/// Whether the original is gone, or was already off at its last backup. One that was turned off
+/// for the failover, or was lost with its host, is not.
+pub fn is_dormant(state: &State, live: &LeaderFacts, key: &VmKey, standby: &Standby) -> bool {
+    let Some(vm) = state.vms.get(key) else { return true };
+    if !vm.host.as_ref().is_some_and(|it| live.attached.contains_key(it)) {
+        return standby.report.is_dormant;
+    }
+    let was_off = |point: &Point| {
+        point.consistency == Consistency::Off
+            && standby.last_operation.iter().all(|it| it.ended_unix_ms < point.committed_ms)
+    };
+    vm.gone_since_ms.is_some() || vm.state == "off" && state.latest(key).is_some_and(was_off)
+}
+
+/// The VM's place in the order of its policy.
+pub fn start_order(state: &State, key: &VmKey) -> u32 {
+    let standby = &state.standbys.vms[key];
+    let policy = state.standby_policy(standby.active().unwrap_or(key));
+    let place = policy.and_then(|it| it.start_order.iter().position(|name| *name == standby.name));
+    place.map_or(u32::MAX, |it| it as u32)
+}
+
+/// The host that has this VM.
+pub fn host_of<'s>(state: &'s State, vm: &VmKey) -> Option<&'s String> {
+    present(state, vm)?.host.as_ref()
+}
+
+/// Finds what would stop an operation after it has turned a side off.
+pub fn obstacle(
+    state: &State,
+    live: &LeaderFacts,
+    key: &VmKey,
+    operation: &Operation,
+) -> Option<String> {
+    let (standby, Operation { kind, options, .. }) = (&state.standbys.vms[key], operation);
+    let unusable = |name: &String| match state.hosts.get(name)?.supports(HostFeature::Standbys) {
+        true => (!live.attached.contains_key(name)).then(|| {
+            format!(
+                "the agent on host {name} is not connected; start it, or run \
+                 `outrider host remove` if the host is lost"
+            )
+        }),
+        false => Some(format!("the agent on host {name} is too old; upgrade it")),
+    };
+    let hypervisor = |host: &String| state.hosts.get(host).map(|it| &it.hypervisor);
+    let (to_host, moved) = (&options.to_host, standby.active().and_then(|it| host_of(state, it)));
+    unusable(&standby.host).or_else(|| match (kind, host_of(state, key)) {
+        (Kind::UnplannedFailover, _) if options.force && state.plans_switches(key, standby) => None,
+        (Kind::UnplannedFailover, _) => running_original(state, live, key, options.force),
+        _ if !matches!(kind, Kind::PlannedFailover | Kind::Failback | Kind::Undo) => None,
+        _ if moved.is_some_and(|it| *it != standby.host) => {
+            Some(format!("it has moved; move it back to host {}", standby.host))
+        }
+        (Kind::PlannedFailover, _) if state.unusual_change_of(key).is_some() => Some(HELD.into()),
+        (_, Some(host)) if to_host.is_empty() => unusable(host),
+        (_, Some(host)) => unusable(host).or_else(|| {
+            Some(format!("host {host} has the original; fail back without --to-host, or remove it"))
+        }),
+        (Kind::PlannedFailover, None) => {
+            Some("no host has the original; use `outrider standby failover --unplanned`".into())
+        }
+        _ if to_host.is_empty() => Some(
+            "no host has the original; rebuild it with `outrider standby failback --to-host \
+             HOST`, or keep the standby with `commit`"
+                .into(),
+        ),
+        _ if *to_host == standby.host
+            || hypervisor(to_host) != hypervisor(&standby.host)
+            || !state.knows_plans(to_host) =>
+        {
+            Some("--to-host needs another host with its hypervisor and a current agent".into())
+        }
+        _ => unusable(to_host),
+    })
+}
+
+/// The point that an unplanned failover starts from.
+fn started_point<'s>(state: &'s State, standby: &Standby, of: &Operation) -> Option<&'s Point> {
+    of.point.map_or(state.standby_point(standby), |id| state.points.get(&id))
+}
+
+pub fn warnings(state: &State, key: &VmKey, operation: &Operation) -> Vec<String> {
+    let (standby, mut warnings) = (&state.standbys.vms[key], Vec::new());
+    let clean = state.unusual_change_of(standby.active().unwrap_or(key)).map(|(it, _)| it);
+    let unusual = |it: &Point| format!("its data has changed unusually since point {}", it.id);
+    match (operation.kind, started_point(state, standby, operation)) {
+        (Kind::UnplannedFailover | Kind::PlannedFailover, Some(point)) => {
+            warnings.extend(clean.filter(|it| it.number < point.number).map(unusual));
+            warnings.extend(state.suspicion(point).map(|it| format!("its point is suspect: {it}")));
+            if let lacking @ 1.. = point.missing_disks().len() + point.excluded_disks.len() {
+                warnings.push(format!("the standby lacks {lacking} of the original's disks"));
+            }
+        }
+        (Kind::Failback, _) => warnings.extend(clean.map(unusual)),
+        _ => {}
+    }
+    warnings
+}
+
+/// The lines of the plan, and the jobs about which their hosts have more to say.
+pub fn outline(
+    original: &VmKey,
+    operation: &Operation,
+    live: &LeaderFacts,
+    cx: &Context<'_>,
+) -> Option<(Vec<PlanItem>, Vec<NewJob>)> {
+    let (state, steps) = (cx.state, operation.plan(original, cx.state).ok()?);
+    let (standby, mut jobs) = (&state.standbys.vms[original], Vec::new());
+    let mut items = effect(state, original, operation);
+    let described = Vec::from_iter(steps.iter().map(|it| it.describe()));
+    items.push(PlanItem::new("steps", described.join(", ")));
+    let warnings = warnings(state, original, operation).into_iter();
+    items.extend(warnings.map(|it| PlanItem::new(PlanItem::WARNING, it)));
+    if !state.plans_switches(original, standby) {
+        let text = "until the coordinators and both hosts are upgraded, the hosts check nothing \
+                    first, and a failback replaces the original as `restore --overwrite` does";
+        items.push(PlanItem::new(PlanItem::WARNING, text));
+        return Some((items, jobs));
+    }
+    for &step in &steps {
+        let current = CurrentStep { original, standby, operation, step, live, cx };
+        match step {
+            Step::CheckOriginal if steps.contains(&Step::Rebuild) => {}
+            Step::Activate if !steps.contains(&Step::CheckStandby) => {
+                let work = current.work(&standby.host, StandbyAction::Activate, None);
+                jobs.push(cx.ids.new_job(original.clone(), None, |_| work));
+            }
+            Step::CheckOriginal
+            | Step::CheckStandby
+            | Step::ConfirmOff
+            | Step::Rebuild
+            | Step::Release => match current.begin() {
+                Ok(Advance::StartJob(job)) => jobs.push(*job),
+                Ok(_) => {}
+                Err(why) => items.push(PlanItem::new(PlanItem::OBSTACLE, why)),
+            },
+            _ => {}
+        }
+    }
+    Some((items, jobs))
+}
+
+/// The job that would ask the original of a standby on `host` whether it is off.
+pub fn probe(vm: &VmKey, host: &str, live: &LeaderFacts, cx: &Context<'_>) -> Option<NewJob> {
+    let (original, standby) = cx.state.standby_of_job(vm).filter(|(_, it)| it.host == host)?;
+    let operation = &Operation::new(cx.ids.job(), Kind::UnplannedFailover, None);
+    match (CurrentStep { original, standby, operation, step: Step::ConfirmOff, live, cx }).begin() {
+        Ok(Advance::StartJob(job)) => Some(*job),
+        _ => None,
+    }
+}
+
+/// Where the VM runs afterwards, and with which data.
+fn effect(state: &State, key: &VmKey, operation: &Operation) -> Vec<PlanItem> {
+    let (standby, home) = (&state.standbys.vms[key], host_of(state, key));
+    let (name, home) = (&standby.name, home.unwrap_or(&operation.options.to_host));
+    let last = || Some("a last backup, after the shutdown".to_owned());
+    let set_aside = format!("what the standby wrote stays only as points of \"{name} (standby)\"");
+    let (host, point, data) = match operation.kind {
+        Kind::PlannedFailover => (&standby.host, last(), "nothing is lost".to_owned()),
+        Kind::UnplannedFailover if standby.failover.is_none() || operation.point.is_some() => {
+            let (id, taken_ms) = match started_point(state, standby, operation) {
+                Some(point) => (point.id.to_string(), point.taken_ms),
+                None => (standby.report.point_id.clone(), standby.report.taken_unix_ms),
+            };
+            let lost = format!("it lacks what was written after {}", moment(taken_ms));
+            (&standby.host, Some(id), lost)
+        }
+        Kind::UnplannedFailover => (&standby.host, None, "the standby starts as it is".into()),
+        Kind::Failback => {
+            let kept = format!("the original's own data stays as points of \"{name} (original)\"");
+            (home, last(), format!("nothing of the standby is lost; {kept}"))
+        }
+        Kind::Undo if standby.failover.is_some() => (home, None, set_aside),
+        Kind::Undo => (home, None, "the original starts as it is".into()),
+        Kind::Commit => (&standby.host, None, "nothing is lost, but no failback can follow".into()),
+        _ => return Vec::new(),
+    };
+    let lines = [("host", Some(host.clone())), ("point", point), ("data", Some(data))];
+    lines.into_iter().filter_map(|(kind, text)| Some(PlanItem::new(kind, text?))).collect()
+}

@@ -1,0 +1,238 @@
+//! The steps of each operation on a standby, and those that start the old side again if it fails.
+
+use std::collections::VecDeque;
+
+use outrider_proto::error_code::NOT_BOOTED;
+use outrider_proto::ids::VmKey;
+use outrider_proto::rpc::{StandbyOperation as Kind, StandbyPhase};
+use serde::{Deserialize, Serialize};
+
+use self::Step::{
+    Activate, BackUpAhead, BackUpOriginal, BackUpStandby, CheckOriginal, CheckStandby, ConfirmIdle,
+    ConfirmOff, Deactivate, Fence, StartOriginal, StopOriginal, StopStandby, Update, WriteAhead,
+    WriteBack,
+};
+use super::{Operation, Standby};
+use crate::jobs::Job;
+use crate::{Refusal, State};
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Step {
+    Update,
+    Verify,
+    Resync,
+    Test,
+    StopOriginal,
+    BackUpOriginal,
+    Activate,
+    StopStandby,
+    BackUpStandby,
+    RestoreOriginal,
+    Deactivate,
+    ConfirmIdle,
+    StartOriginal,
+    Release,
+    Remove,
+    CheckOriginal,
+    CheckStandby,
+    /// Of the side that runs. It only shortens the downtime, so it may fail.
+    BackUpAhead,
+    ConfirmOff,
+    Fence,
+    Rebuild,
+    WriteAhead,
+    WriteBack,
+    /// Takes back what a failback has written to the original.
+    Revert,
+    EndTest,
+    Announce,
+}
+
+impl Step {
+    pub fn describe(self) -> &'static str {
+        match self {
+            Self::Update | Self::Resync => "updating the standby",
+            Self::Verify => "comparing the standby with its recovery point",
+            Self::Test => "testing the standby",
+            Self::StopOriginal => "shutting the original down",
+            Self::BackUpOriginal => "backing the original up",
+            Self::Activate => "starting the standby",
+            Self::StopStandby => "shutting the standby down",
+            Self::BackUpStandby => "backing the standby up",
+            Self::RestoreOriginal => "restoring the original",
+            Self::Deactivate => "unregistering the standby",
+            Self::ConfirmIdle => "checking that the standby is off",
+            Self::StartOriginal => "starting the original",
+            Self::Release => "making the failover permanent",
+            Self::Remove => "removing the standby",
+            Self::CheckOriginal => "checking the original",
+            Self::CheckStandby => "checking that the standby can start",
+            Self::BackUpAhead => "backing the running side up",
+            Self::ConfirmOff => "checking that the original is off",
+            Self::Fence => "turning the original's autostart off",
+            Self::Rebuild => "rebuilding the original",
+            Self::WriteAhead => "writing ahead to the original",
+            Self::WriteBack => "writing the last changes to the original",
+            Self::Revert => "giving the original its own data back",
+            Self::EndTest => "ending the test",
+            Self::Announce => "recording the failover",
+        }
+    }
+}
+
+impl Operation {
+    /// Whether this step has stopped a side that has to stay off.
+    pub(super) fn relies_on(&self, stop: Step) -> bool {
+        let has_it = matches!(
+            (self.kind, stop),
+            (Kind::Failback, _) | (Kind::PlannedFailover, StopOriginal) | (Kind::Undo, StopStandby)
+        );
+        has_it
+            && self.log.failure.is_none()
+            && !self.steps.contains(&stop)
+            && self.steps != [StartOriginal]
+    }
+
+    /// The step with which the downtime begins.
+    pub fn shutdown(&self) -> Step {
+        if self.kind == Kind::PlannedFailover { StopOriginal } else { StopStandby }
+    }
+
+    /// The steps that start the stopped side again after the current one has failed. If that one
+    /// may have started the other side, they first prove that it is off.
+    pub(super) fn fallback(&self, standby: &Standby, job: Option<&Job>) -> Option<&'static [Step]> {
+        let has_run = job.is_some_and(|it| it.error_code == NOT_BOOTED.code);
+        if self.log.stopped_ms == 0 || self.log.failure.is_some() || has_run {
+            return None;
+        }
+        Some(match (self.kind, self.steps.front()?, &standby.failover) {
+            (Kind::PlannedFailover, Activate, Some(_)) => &[Deactivate, StartOriginal],
+            (Kind::PlannedFailover, Activate, None) => &[ConfirmIdle, StartOriginal],
+            (Kind::PlannedFailover, _, None) => &[StartOriginal],
+            (Kind::Failback | Kind::Undo, _, Some(_)) => &[Activate],
+            (Kind::Failback, StartOriginal, None) => &[ConfirmOff, Step::Verify, Activate],
+            _ => return None,
+        })
+    }
+
+    /// Its steps, or why the standby of `vm` cannot begin it now.
+    pub fn plan(&self, vm: &VmKey, state: &State) -> Result<VecDeque<Step>, Refusal> {
+        let standby = state.standbys.vms.get(vm).ok_or_else(|| Refusal::UnknownVm(vm.clone()))?;
+        let rebuilds = self.kind == Kind::Failback && !self.options.to_host.is_empty();
+        let is_current = state.plans_switches(vm, standby) || rebuilds;
+        let main = self.main_steps(standby, state, is_current)?;
+        let uses_disks = |it: &Step| matches!(it, Update | Activate | Step::Test | Step::Remove);
+        let before: &[Step] = match self.kind {
+            Kind::Failback if rebuilds => &[Step::Rebuild],
+            Kind::Undo if standby.overwritten.is_some() => &[CheckOriginal, Step::Revert],
+            Kind::Undo if is_current && standby.failover.is_some() => &[CheckOriginal],
+            Kind::UnplannedFailover if self.options.force && is_current => &[ConfirmOff],
+            _ if self.options.force => &[],
+            // It has taken the place of the comparison that follows a failover.
+            _ if standby.to_verify.is_some() && main.iter().any(uses_disks) => &[Step::Verify],
+            _ => &[],
+        };
+        let is_saved = self.kind == Kind::Failback && (rebuilds || standby.overwritten.is_some());
+        let steps = before.iter().chain(main).copied();
+        Ok(steps.filter(|it| !(is_saved && *it == BackUpOriginal)).collect())
+    }
+
+    fn main_steps(
+        &self,
+        standby: &Standby,
+        state: &State,
+        is_current: bool,
+    ) -> Result<&'static [Step], Refusal> {
+        let refuse = |why: &str| Err(standby.refusal(why));
+        let (phase, is_forced) =
+            (standby.report.phase(), self.options.force || standby.to_verify.is_some());
+        let gives_way = |running: &&Self| {
+            running.kind.is_routine() && !self.kind.is_routine()
+                || running.is_automatic && !self.is_automatic
+        };
+        if let Some(running) = standby.operation.as_ref().filter(|it| !gives_way(it)) {
+            return refuse(&format!(
+                "is busy with its {}: wait, or cancel the job that `outrider standby show` names",
+                running.kind
+            ));
+        }
+        Ok(match (self.kind, &standby.failover) {
+            (Kind::Unspecified, _) => return refuse("has no such operation"),
+            (Kind::Fencing, Some(failover)) if failover.is_unannounced => &[Step::Announce],
+            (Kind::Fencing, Some(_)) => &[Fence],
+            (_, Some(failover)) if failover.is_permanent => {
+                return refuse("has replaced the original for good: delete the original");
+            }
+            (Kind::Failback, Some(_)) if is_current => &[
+                BackUpAhead,
+                CheckOriginal,
+                StopOriginal,
+                BackUpOriginal,
+                WriteAhead,
+                StopStandby,
+                BackUpStandby,
+                WriteBack,
+                Deactivate,
+                StartOriginal,
+            ],
+            (Kind::Failback, Some(_)) => &[
+                StopOriginal,
+                BackUpOriginal,
+                StopStandby,
+                BackUpStandby,
+                Step::RestoreOriginal,
+                Deactivate,
+                StartOriginal,
+            ],
+            (Kind::Undo, Some(_)) => &[StopStandby, BackUpStandby, Deactivate, StartOriginal],
+            (Kind::Commit, Some(_)) => &[Step::Release],
+            (Kind::UnplannedFailover, Some(_)) if self.point.is_none() => &[Activate],
+            (Kind::UnplannedFailover, Some(_)) if state.tracks_workloads() => {
+                &[StopStandby, BackUpStandby, Deactivate, Step::Verify, Update, Activate]
+            }
+            (_, Some(_)) => {
+                return refuse(
+                    "has taken the original's place: end that with `outrider standby failback`, \
+                     `undo` or `commit`",
+                );
+            }
+            (Kind::Failback | Kind::Commit | Kind::Fencing, None) => {
+                return refuse("is not failed over: `outrider standby undo` starts the original");
+            }
+            (Kind::Undo, None) => &[ConfirmIdle, StartOriginal],
+            (Kind::Resync, None) => &[Step::Resync],
+            (Kind::Verify, None) => &[Step::Verify],
+            _ if phase == StandbyPhase::Changed && !is_forced => {
+                return refuse(&format!(
+                    "was changed ({}): `outrider standby resync` discards that, and --force \
+                     starts or removes it as it is",
+                    standby.report.detail
+                ));
+            }
+            (Kind::Remove, None) => &[Step::Remove],
+            (Kind::Update, None) => &[Update],
+            // The first update shows that the standby works, while the original still runs.
+            (Kind::PlannedFailover, None) if is_current => &[
+                CheckOriginal,
+                BackUpAhead,
+                Update,
+                CheckStandby,
+                StopOriginal,
+                BackUpOriginal,
+                Fence,
+                Update,
+                Activate,
+            ],
+            (Kind::PlannedFailover, None) => {
+                &[Update, StopOriginal, BackUpOriginal, Update, Activate]
+            }
+            (Kind::UnplannedFailover, None) if self.point.is_some() => &[Update, Activate],
+            _ if phase == StandbyPhase::Empty => {
+                return refuse("holds no recovery point yet: it needs a backup, and an update");
+            }
+            (Kind::UnplannedFailover, None) => &[Activate],
+            (Kind::Test, None) if is_current && self.is_shared => &[Step::Test, Step::EndTest],
+            (Kind::Test, None) => &[Step::Test],
+        })
+    }
+}

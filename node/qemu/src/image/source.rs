@@ -1,0 +1,91 @@
+//! An existing image, as QEMU's tools open it. Blocks.
+
+use std::io::{self, Write};
+use std::path::PathBuf;
+use std::process::{Command, Stdio};
+
+use outrider_disk::{DiskError, ReadDisk};
+use outrider_export::nbd::NbdClient;
+use outrider_hypervisor::{DiskAccess, NewDisk};
+
+use super::writer::{self, QemuNbd};
+
+/// A pipe takes so much without a reader.
+const MAX_PASSPHRASE_BYTES: usize = 4096;
+
+/// A local file or device.
+#[derive(Debug, Clone)]
+pub struct ImageSource {
+    /// Its absolute path.
+    pub path: PathBuf,
+    /// QEMU's name of its format. A LUKS container is `raw`.
+    pub format: String,
+    /// Opens it, if it is encrypted with LUKS.
+    pub passphrase: Option<Passphrase>,
+}
+
+/// Reaches the tools through a pipe, and so is in no file and on no command line.
+#[derive(Clone)]
+pub struct Passphrase(pub Vec<u8>);
+
+impl std::fmt::Debug for Passphrase {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Passphrase")
+    }
+}
+
+impl ImageSource {
+    /// Serves it for reading without taking its lock, to the returned connection and `connections`
+    /// more. The server ends with the last of them, also if the agent is killed.
+    ///
+    /// # Errors
+    /// `qemu-nbd` is missing, or cannot open the image.
+    pub fn serve_shared(
+        &self,
+        connections: usize,
+        options: &[&str],
+    ) -> io::Result<(QemuNbd, NbdClient)> {
+        let shared = format!("--shared={}", connections + 1);
+        let options = [&["--read-only", &shared], options].concat();
+        QemuNbd::start(self.command("qemu-nbd", &options, ",force-share=on")?)
+    }
+
+    /// Runs `qemu-img bitmap`.
+    ///
+    /// # Errors
+    /// It is not installed, or fails.
+    pub fn change_bitmap(&self, action: &[&str], bitmap: &str) -> io::Result<()> {
+        writer::run(self.command("qemu-img", &[&["bitmap"], action].concat(), "")?.arg(bitmap))
+    }
+
+    pub(super) fn command(&self, tool: &str, options: &[&str], more: &str) -> io::Result<Command> {
+        let (mut command, mut driver) = (Command::new(tool), self.format.clone());
+        command.args(options).stdin(Stdio::null());
+        if let Some(Passphrase(bytes)) = &self.passphrase {
+            if bytes.len() > MAX_PASSPHRASE_BYTES {
+                return Err(io::Error::other("its passphrase is too long"));
+            }
+            let (input, mut output) = io::pipe()?;
+            output.write_all(bytes)?;
+            command.args(["--object", "secret,id=key,file=/dev/stdin"]).stdin(input);
+            driver = match driver.as_str() {
+                "raw" => "luks,key-secret=key".to_owned(),
+                format => format!("{format},encrypt.key-secret=key"),
+            };
+        }
+        // A comma ends a value.
+        let file = self.path.to_string_lossy().replace(',', ",,");
+        command.arg("--image-opts").arg(format!("driver={driver}{more},file.filename={file}"));
+        Ok(command)
+    }
+}
+
+impl DiskAccess for ImageSource {
+    fn read(&self) -> Result<Box<dyn ReadDisk>, DiskError> {
+        super::reader::open_image(self, 0)
+    }
+
+    fn write(&self) -> Result<Box<dyn NewDisk>, DiskError> {
+        writer::open_in_place(self)
+    }
+}

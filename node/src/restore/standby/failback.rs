@@ -1,0 +1,244 @@
+//! Writes a recovery point into the disks of an original that is off, as its guest would. Its
+//! definition, its snapshots, and the place and kind of each disk stay as they are.
+
+use std::fs::{self, File};
+use std::io::{self, ErrorKind, Write};
+use std::path::{Path, PathBuf};
+
+use outrider_hypervisor::lease::Lease;
+use outrider_hypervisor::{DiskAtRest, PowerState};
+use outrider_proto::ids::{ChunkId, VmGuid};
+use outrider_proto::manifest::{ConfigFile, DiskManifest, Manifest};
+use outrider_proto::model::parse;
+use outrider_proto::rpc::{PlanItem, RestoreWork, StandbyAction, StandbyWork};
+use serde::{Deserialize, Serialize};
+
+use super::record::{RecordFile, Stamp};
+use super::{Host, plan, support};
+use crate::job::{JobError, JobOutcome, record_file};
+use crate::pipeline::JobCounters;
+use crate::restore::disk::{self, ExistingDisk, WriteOptions};
+use crate::restore::preflight::{self, RestoreInputs};
+use crate::restore::{RestoreError, RestoreReader, blocking, export, guardians};
+
+pub(super) struct FailbackPlan {
+    pub(super) items: Vec<PlanItem>,
+    manifest: Manifest,
+    disks: Vec<(DiskManifest, DiskAtRest)>,
+    firmware: Vec<(ConfigFile, PathBuf)>,
+}
+
+/// A disk that was written ahead. While this is unchanged, it holds the tree that was written.
+#[derive(PartialEq, Serialize, Deserialize)]
+struct DiskVersion {
+    path: PathBuf,
+    stamp: Stamp,
+    size: u64,
+    chunk_size: u32,
+}
+
+impl Host<'_> {
+    /// With a lease, it imports the guardians that this host lacks.
+    pub(super) async fn plan_failback(
+        self,
+        host: &str,
+        reader: &RestoreReader,
+        work: &StandbyWork,
+        lease: Option<&Lease>,
+    ) -> Result<FailbackPlan, JobError> {
+        let Self { hypervisor, state_dir, .. } = self;
+        let (vm, support) = (parse("StandbyWork", "guid", &work.guid)?, support(hypervisor)?);
+        let (point_id, manifest_id) = (work.point_id.clone(), work.manifest_id.clone());
+        let restore = &RestoreWork { point_id, manifest_id, ..RestoreWork::default() };
+        let manifest = preflight::manifest(hypervisor, reader, restore).await?;
+        let mut own = support.disks_at_rest(vm).await.map_err(|error| {
+            JobError::HostUnsuitable(format!(
+                "{error}; if the original's disks are lost, remove its definition, and rebuild it \
+                 with `outrider standby failback --to-host {host}`"
+            ))
+        })?;
+        own.retain(|it| it.id.is_none_or(|id| !work.excluded_disks.contains(&id.to_string())));
+        let (disks, mut items) = pair(&manifest.disks, own);
+        let mut firmware = Vec::new();
+        for file in &manifest.config {
+            let Some(path) = support.firmware_file(vm, &file.name).await? else { continue };
+            let (shown, tried) = (path.display(), path.clone());
+            items.push(match blocking(move || File::options().write(true).open(tried)).await? {
+                Err(error) if error.kind() != ErrorKind::NotFound => {
+                    // Hyper-V may hold the file, which without a TPM has little that changes.
+                    let is_needed = key_protector(&manifest).is_some() || cfg!(unix);
+                    let kind = if is_needed { PlanItem::OBSTACLE } else { PlanItem::WARNING };
+                    PlanItem::new(kind, format!("cannot write the firmware state {shown}: {error}"))
+                }
+                _ => {
+                    firmware.push((file.clone(), path.clone()));
+                    PlanItem::new("replace", format!("{shown}: UEFI variables or TPM state"))
+                }
+            });
+        }
+        let inputs = RestoreInputs {
+            hypervisor,
+            host,
+            state_dir,
+            reader,
+            manifest: &manifest,
+            work: restore,
+        };
+        let access =
+            guardians::provide(inputs, lease, &hypervisor.host_facts().await?, false).await?;
+        items.extend(access.require()?.map(|it| PlanItem::new(PlanItem::WARNING, it)));
+        Ok(FailbackPlan { items, manifest, disks, firmware })
+    }
+
+    /// It can be repeated, with any point: what an interrupted attempt has left is compared.
+    pub(super) async fn write_back(
+        self,
+        host: &str,
+        reader: &RestoreReader,
+        work: &StandbyWork,
+        outcome: &mut JobOutcome,
+    ) -> Result<String, JobError> {
+        let vm: VmGuid = parse("StandbyWork", "guid", &work.guid)?;
+        let record = self.state_dir.join("failbacks").join(format!("{vm}.json"));
+        let lock = RecordFile::lock(record.clone(), self.lease).await?;
+        let FailbackPlan { items, manifest, disks, firmware } =
+            self.plan_failback(host, reader, work, Some(self.lease)).await?;
+        outcome.warnings = plan::enforce(items)?;
+        let before: Vec<(DiskVersion, ChunkId)> =
+            record_file::read(record.clone()).await?.unwrap_or_default();
+        let (mut after, mut written, chunk_size) = (Vec::new(), 0, manifest.chunk_size);
+        record_file::write(record.clone(), &after).await?;
+        for (new, own) in &disks {
+            self.require_stopped(vm).await?;
+            let now = version(own, new.size, chunk_size).await?;
+            let held = before.iter().find(|(it, _)| *it == now).map(|(_, root)| *root);
+            written += match self.write_disk(reader, new, own, chunk_size, held).await {
+                // That point was deleted meanwhile.
+                Err(JobError::Restore(RestoreError::Tree(_))) if held.is_some() => {
+                    self.write_disk(reader, new, own, chunk_size, None).await?
+                }
+                written => written?,
+            };
+            after.push((version(own, new.size, chunk_size).await?, root_of(new)?));
+        }
+        JobCounters::set(&reader.stats.changed_bytes, written);
+        self.require_stopped(vm).await?;
+        if work.action() == StandbyAction::WriteAhead {
+            record_file::write(record, &after).await?;
+        } else {
+            for (file, path) in firmware {
+                let content = export::read_config(reader, &file, chunk_size).await?;
+                self.lease.may_mutate()?;
+                lock.locked(move |_| {
+                    overwrite(&path, &content).map_err(JobError::file("write", &path))
+                })
+                .await?;
+            }
+            if let Some(protector) = key_protector(&manifest) {
+                support(self.hypervisor)?.adopt_key_protector(self.lease, vm, protector).await?;
+            }
+            record_file::remove(record).await;
+        }
+        Ok(format!("the original holds point {}", manifest.point))
+    }
+
+    /// Without the tree that the disk holds, it reads the disk.
+    async fn write_disk(
+        self,
+        reader: &RestoreReader,
+        new: &DiskManifest,
+        own: &DiskAtRest,
+        chunk_size: u32,
+        held: Option<ChunkId>,
+    ) -> Result<u64, JobError> {
+        let mut options = WriteOptions { is_borrowed: true, ..WriteOptions::default() };
+        if held.is_none() {
+            let access = own.access.clone();
+            let existing = blocking(move || ExistingDisk::new(access.read()?.into())).await??;
+            options.existing =
+                Some(existing.compared(reader, new.size, chunk_size, root_of(new)?).await?);
+        }
+        self.lease.wait_to_mutate().await?;
+        let access = own.access.clone();
+        let open = move || Ok((access.write()?, 0));
+        Ok(disk::write_rest(reader, new, held, chunk_size, &own.path, open, options).await?)
+    }
+
+    async fn require_stopped(self, vm: VmGuid) -> Result<(), JobError> {
+        match self.hypervisor.local_vm(vm).await?.power {
+            PowerState::Off => Ok(()),
+            power => Err(JobError::TargetTaken(format!(
+                "the original is {}: turn it off",
+                power.as_str()
+            ))),
+        }
+    }
+}
+
+/// Finds the original's disk for each one of the point: by id, by slot, and then by size, because a
+/// disk that was added to both sides has neither in common.
+fn pair(
+    new: &[DiskManifest],
+    mut own: Vec<DiskAtRest>,
+) -> (Vec<(DiskManifest, DiskAtRest)>, Vec<PlanItem>) {
+    let likenesses: [fn(&DiskManifest, &DiskAtRest) -> bool; 4] = [
+        |new, own| own.id == Some(new.disk_id) && own.slot == new.slot,
+        |new, own| own.id == Some(new.disk_id),
+        |new, own| own.slot == new.slot,
+        |new, own| own.size == new.size,
+    ];
+    let (mut left, mut pairs) = (new.to_vec(), Vec::new());
+    for is_like in likenesses {
+        left.retain(|new| {
+            let at = own.iter().position(|own| is_like(new, own));
+            pairs.extend(at.map(|at| (new.clone(), own.remove(at))));
+            at.is_none()
+        });
+    }
+    let obstacle = |text| PlanItem::new(PlanItem::OBSTACLE, text);
+    let paired =
+        pairs.iter().map(|(new, own): &(DiskManifest, DiskAtRest)| match own.path.display() {
+            path if own.is_shared => obstacle(format!("another VM uses {path}: detach it there")),
+            path if own.size < new.size => obstacle(format!(
+                "the standby's disk has grown: resize {path} to {} bytes",
+                new.size
+            )),
+            path => PlanItem::new("replace", format!("{path}: the blocks that differ, in place")),
+        });
+    let added = left.iter().map(|DiskManifest { slot, size, .. }| {
+        obstacle(format!(
+            "the original has no disk for {slot}: attach an empty one of {size} bytes"
+        ))
+    });
+    let kept = own.iter().map(|it| {
+        PlanItem::new("keep", format!("{}: the standby has no such disk", it.path.display()))
+    });
+    let items = paired.chain(added).chain(kept).collect();
+    (pairs, items)
+}
+
+fn root_of(disk: &DiskManifest) -> Result<ChunkId, RestoreError> {
+    let layer = disk.layers.last();
+    layer.map(|it| it.root).ok_or_else(|| RestoreError::NoLayers { slot: disk.slot.clone() })
+}
+
+fn key_protector(manifest: &Manifest) -> Option<&[u8]> {
+    Some(&manifest.machine.security.as_ref()?.key_protector[..]).filter(|it| !it.is_empty())
+}
+
+async fn version(disk: &DiskAtRest, size: u64, chunk_size: u32) -> Result<DiskVersion, JobError> {
+    let path = disk.path.clone();
+    let stamp = blocking(|| fs::metadata(path).and_then(|it| Ok((it.len(), it.modified()?))));
+    let stamp = stamp.await?.map_err(JobError::file("read", &disk.path))?;
+    Ok(DiskVersion { path: disk.path.clone(), stamp, size, chunk_size })
+}
+
+/// Keeps the owner and the permissions of an existing file. Blocks.
+fn overwrite(path: &Path, content: &[u8]) -> io::Result<()> {
+    path.parent().map_or(Ok(()), fs::create_dir_all)?;
+    let mut options = File::options();
+    #[cfg(unix)]
+    std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
+    let mut file = options.write(true).create(true).truncate(true).open(path)?;
+    file.write_all(content).and_then(|()| file.sync_all())
+}

@@ -1,0 +1,150 @@
+//! A switch of sides is planned, changes only data, and leaves a side running when it fails.
+
+use outrider_lab::{DiskSource, Fault, FaultKind, GuestWrite, NicSetup, VmSetup, VmState};
+use outrider_proto::rpc::BackupKind;
+use outrider_tests::command::{cli, text};
+use outrider_tests::eventually;
+use outrider_tests::fabric::MIB;
+use rand::rngs::StdRng;
+use rand::{Rng, SeedableRng};
+
+use super::{RUNNING, Sites, content, holds, host_is_lost, reaches, refuses, run};
+
+fn empty(mib: u64) -> DiskSource {
+    DiskSource::Empty { size: mib * MIB, block_size: 1 << 20 }
+}
+
+fn failing(method: &str) -> Fault {
+    Fault::new(FaultKind::MethodReturns { method: method.into(), code: 32773 })
+}
+
+fn definition(vm: &VmState) -> String {
+    let VmState { id, name, disks, checkpoints, nics, folders, group, processors, .. } = vm;
+    let rest = (vm.start_action, vm.cluster_failures, vm.enabled_state);
+    format!("{:#?}", (id, name, disks, checkpoints, nics, folders, group, processors, rest))
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_random_vm_comes_back_with_its_definition_and_the_data_of_its_standby() {
+    let (sites, seed) = (Sites::start().await, rand::random());
+    println!("seed {seed}");
+    let (fabric, lab, mut random) = (&sites.fabric, &sites.fabric.lab, StdRng::seed_from_u64(seed));
+    run(fabric, "group edit gold --keep-guardians");
+    run(fabric, "standby enable gold --to-host dr1");
+    for (round, how) in [(1, ""), (2, "--turn-off")] {
+        let nics = (0..random.random_range(0..3)).map(|n| NicSetup {
+            static_mac: random.random_bool(0.5).then(|| format!("00155D0A0{round}0{n}")),
+            ..NicSetup::on("External")
+        });
+        let (nics, processors) = (nics.collect(), Some(random.random_range(1..3)));
+        let setup = VmSetup { nics, processors, tpm: random.random(), ..VmSetup::default() };
+        lab.set_up_vm("web", setup).await.expect("set up");
+        for _ in 0..random.random_range(0..2) {
+            lab.add_disk("web", empty(random.random_range(1..4))).await.expect("added");
+        }
+        if round == 2 {
+            lab.user_checkpoint("web", "before the upgrade").await.expect("made");
+        }
+        let before = fabric.seen("web").await;
+        run(fabric, &format!("standby failover --vm web --planned {how}"));
+        assert_eq!(sites.standby().await.start_action, before.start_action);
+        let written = sites.standby_writes(round).await;
+        let plan = run(fabric, "standby failback --vm web --dry-run").to_string();
+        assert_eq!(plan.matches("in place").count(), before.disks.len(), "{plan}");
+        run(fabric, &format!("standby failback --vm web {how}"));
+        let after = fabric.seen("web").await;
+        assert_eq!(definition(&after), definition(&before));
+        assert!(content(&after) == written);
+    }
+    sites.assert_follows(3).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_switch_that_fails_leaves_the_old_side_running() {
+    let sites = Sites::with_standby("").await;
+    let (fabric, first, second) = (&sites.fabric, &sites.fabric.lab, &sites.second.lab);
+    let (failover, failback) = ("standby failover --vm web --planned", "standby failback --vm web");
+    first.set_up_vm("web", VmSetup { tpm: true, ..VmSetup::default() }).await.expect("set up");
+    refuses(fabric, failover, "dr1 cannot open");
+    assert_eq!((sites.running().await, fabric.seen("web").await.tpm_starts), ([true, false], 0));
+    run(fabric, "group edit gold --keep-guardians");
+
+    second.set_fault(failing("BringOnline")).await.expect("in force");
+    refuses(fabric, failover, "the original runs again");
+    assert_eq!(sites.running().await, [true, false]);
+    second.clear_faults().await.expect("cleared");
+    run(fabric, failover);
+
+    let own = content(&fabric.seen("web").await);
+    sites.standby_writes(2).await;
+    second.add_disk("web", empty(2)).await.expect("added");
+    refuses(fabric, failback, "attach an empty one of 2097152 bytes");
+    first.add_disk("web", empty(2)).await.expect("added");
+    first.set_fault(failing("SetKeyProtector").times(1)).await.expect("in force");
+    refuses(fabric, failback, "the standby runs again");
+    assert_eq!(sites.running().await, [false, true]);
+    assert!(content(&fabric.seen("web").await) != own);
+    run(fabric, "standby undo --vm web");
+    assert!(content(&fabric.seen("web").await) == own);
+
+    run(fabric, failover);
+    let written = sites.standby_writes(3).await;
+    first.set_fault(failing("BringOnline")).await.expect("in force");
+    refuses(fabric, failback, "the standby runs again");
+    assert!(sites.running().await == [false, true] && content(&sites.standby().await) == written);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_disaster_starts_what_can_start_and_the_way_back_leads_to_a_new_host() {
+    let mut sites = Sites::with_standby("").await;
+    let fabric = &sites.fabric;
+    fabric.vm("new", "alpha", 4 * MIB).await;
+    fabric.vm("template", "alpha", 4 * MIB).await;
+    fabric.lab.stop_vm("template").await.expect("stopped");
+    holds(fabric, "template", &fabric.operator.backed_up("template", BackupKind::Full).await).await;
+    eventually("its host knows that it is off", async || {
+        let listed = sites.on_its_host("").to_string();
+        if listed.contains("\"is_dormant\":true") { Ok(()) } else { Err(listed) }
+    })
+    .await;
+    run(fabric, "standby update --vm template");
+    sites.fabric.agent("alpha").kill();
+    let (fabric, lab) = (&sites.fabric, &sites.second.lab);
+    host_is_lost(fabric, "alpha").await;
+    let ended = cli(fabric, &["--json", "standby", "failover", "--group=gold", "--unplanned"]);
+    let skipped = ended.json()["skipped"].as_array().map(Vec::len);
+    assert_eq!((ended.code, skipped), (Some(1), Some(2)), "{ended:?}");
+    let config = fabric.dir().join("node-dr1.toml");
+    refuses(fabric, &format!("node standby --config {} --failover-all", text(&config)), "was off");
+    let mut running = lab.state().await.expect("a state").vms;
+    running.retain(|it| it.enabled_state == RUNNING);
+    assert!(running.len() == 1 && running[0].name == "web", "{running:?}");
+
+    lab.guest_write(GuestWrite::scattered("web", MIB, 2)).await.expect("written");
+    let third = fabric.second_cluster("rebuilt", "gamma").await;
+    run(fabric, "host forget alpha --force");
+    refuses(fabric, "standby failback --vm web", "--to-host");
+    run(fabric, "standby failback --group gold --to-host gamma --dry-run");
+    run(fabric, "standby failback --group gold --to-host gamma");
+    let back = third.lab.vm("web").await.expect("a VM");
+    assert_eq!((back.id, back.enabled_state), (fabric.seen("web").await.id, RUNNING));
+    assert!(content(&back) == content(&running[0]));
+    holds(fabric, "web", &fabric.operator.backed_up("web", BackupKind::Incremental).await).await;
+    assert_eq!(fabric.operator.points("web").await.len(), 4);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_standby_stays_before_an_unusual_change_until_that_is_cleared() {
+    let sites = Sites::with_standby("").await;
+    let (fabric, clean) = (&sites.fabric, sites.assert_follows(2).await);
+    fabric.lab.resize_disk("web", 0, 32 * MIB).await.expect("resized");
+    let noise = GuestWrite { incompressible: true, ..GuestWrite::at("web", 0, 0, 32 * MIB, 9) };
+    fabric.lab.guest_write(noise).await.expect("written");
+    let encrypted = fabric.operator.backed_up("web", BackupKind::Incremental).await;
+    reaches(fabric, "held").await;
+    run(fabric, "standby update --vm web");
+    refuses(fabric, "standby failover --vm web --planned", "clear-change");
+    fabric.assert_disks_are(&sites.standby().await, &clean).await;
+    run(fabric, "vm clear-change web");
+    holds(fabric, "web", &encrypted).await;
+}
