@@ -24,10 +24,14 @@ function Enable-OutriderStandby {
         [hashtable] $SwitchMap = @{},
         [hashtable] $VolumeMap = @{},
         [timespan] $MaxLag = 0,
-        [timespan] $TestEvery = 0
+        [timespan] $TestEvery = 0,
+        [string[]] $StartOrder,
+        [string] $TestNetwork
     )
     if (-not $PSCmdlet.ShouldProcess($Group, 'Enable standbys')) { return }
     $policy = @{ hosts = $HostName; switches = $SwitchMap; volumes = $VolumeMap; max_lag_ms = [long] $MaxLag.TotalMilliseconds; test_every_ms = [long] $TestEvery.TotalMilliseconds }
+    if ($StartOrder) { $policy.start_order = $StartOrder }
+    if ($TestNetwork) { $policy.test_network = $TestNetwork }
     $null = Invoke-Api POST "/groups/$(Format-Segment $Group)/standby" -Body $policy
 }
 
@@ -59,7 +63,7 @@ function Invoke-OutriderStandby {
     )
     begin {
         $id = "$([guid]::NewGuid())"
-        $request = @{ id = $id; operation = $Operation -replace 'Failover', '_failover'; vms = @(); turn_off = [bool] $TurnOff; force = [bool] $EvenIfChanged }
+        $request = @{ id = $id; operation = $Operation -replace 'Failover', '_failover'; vms = @(); partial = $true; turn_off = [bool] $TurnOff; force = [bool] $EvenIfChanged }
         if ($Before) { $request.before_unix_ms = ([DateTimeOffset] $Before).ToUnixTimeMilliseconds() }
     }
     process {
@@ -69,7 +73,8 @@ function Invoke-OutriderStandby {
     }
     end {
         if (-not $request.vms) { return }
-        foreach ($standby in (Invoke-Api POST '/standbys/operations' -Body $request).standbys) {
+        $begun = Invoke-Api POST '/standbys/operations' -Body $request
+        foreach ($standby in $begun.standbys) {
             while ($standby -and $standby.progress -and $standby.progress.id -eq $id) {
                 Start-Sleep -Milliseconds 500
                 $standby = Get-OutriderStandby | Where-Object vm -EQ $standby.vm
@@ -80,5 +85,6 @@ function Invoke-OutriderStandby {
             elseif ($result) { $standby }
             elseif ($Operation -ne 'Remove') { Write-Error "$($standby.name): another operation has taken the place of this one" }
         }
+        foreach ($one in $begun.skipped) { Write-Error $one.reason }
     }
 }
