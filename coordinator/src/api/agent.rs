@@ -328,7 +328,7 @@ impl Agent for AgentService {
         request: Request<rpc::ProbeOriginalRequest>,
     ) -> Result<Response<rpc::ProbeOriginalReply>, Status> {
         let peer = caller::require(&request, Role::Node)?;
-        let vm = model::parse("ProbeOriginalRequest", "vm", &request.get_ref().vm)?;
+        let vm = parse("ProbeOriginalRequest", "vm", &request.get_ref().vm)?;
         self.prove().await?;
         let obstacle = self.leader.probe_original(&vm, &peer.name).await.unwrap_or_default();
         Ok(Response::new(rpc::ProbeOriginalReply { obstacle }))

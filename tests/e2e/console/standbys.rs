@@ -45,4 +45,14 @@ async fn a_vm_gets_a_standby_and_fails_over_by_clicking() {
     assert!(browser.shows("Has taken over").await.contains(VM));
     is_open_to_all(&browser, "standbys");
     fabric.assert_disks_are(&second.lab.vm(VM).await.expect("it has the name"), &point).await;
+
+    outrider_tests::command::done(&fabric, &["standby", "undo", "--vm", VM]);
+    outrider_tests::command::done(&fabric, &["standby", "update", "--vm", VM]);
+    fabric.agent("alpha").kill();
+    crate::standby::host_is_lost(&fabric, "alpha").await;
+    browser.shows("Ready").await;
+    browser.press(VM).await;
+    browser.press("Fail over").await;
+    browser.shows("it lacks what was written after").await;
+    picture(&browser, "standby-plan");
 }

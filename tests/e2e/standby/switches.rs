@@ -122,7 +122,7 @@ async fn a_disaster_starts_what_can_start_and_the_way_back_leads_to_a_new_host()
 
     lab.guest_write(GuestWrite::scattered("web", MIB, 2)).await.expect("written");
     let third = fabric.second_cluster("rebuilt", "gamma").await;
-    run(fabric, "host forget alpha --force");
+    run(fabric, "host remove alpha --force");
     refuses(fabric, "standby failback --vm web", "--to-host");
     run(fabric, "standby failback --group gold --to-host gamma --dry-run");
     run(fabric, "standby failback --group gold --to-host gamma");

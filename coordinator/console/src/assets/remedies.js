@@ -28,6 +28,11 @@ function vmAction(text, name, ...values) {
   return action(text, async () => (await import("./vm-actions.js"))[name](...values));
 }
 
+/** Opens the plan of an unplanned failover. */
+export function failOver(vm, kind = "") {
+  return action(t("failOver"), async () => (await import("./pages/standbys.js")).failOver(vm).finally(frame.reload), { kind });
+}
+
 /**
  * The first words of a command, the least role, and its button. That gets the command's arguments as `names`, the first as `name`,
  * its flags by their names, and its whole text as `command`. It may give null.
@@ -63,6 +68,7 @@ const REMEDIES = [
   ["host", "viewer", () => link(t("hosts"), "#/hosts")],
   ["notification", "admin", () => link(t("notifications"), "#/notifications")],
   ["target confirm-stop", "admin", ({ name, vm, command }) => name && confirmed(t("remedy.confirmStop"), command, () => ask("POST", `/targets/${path(name)}/confirm-stop`, { vms: vm ? [vm] : [] }))],
+  ["standby failover", "restore-operator", ({ vm, unplanned, force }) => (vm && unplanned && !force ? failOver(vm) : link(t("standbys"), "#/standbys"))],
   ["standby", "viewer", () => link(t("standbys"), "#/standbys")],
   ["target", "viewer", () => link(t("targets"), "#/targets")],
 ];

@@ -90,6 +90,30 @@ fn what_an_operator_changes_during_a_failover_returns_with_the_failback() {
 }
 
 #[test]
+fn a_point_stays_on_its_side_of_a_failover_whatever_its_date() {
+    let mut scene = Scene::new(Kind::Vm, levels::LEVEL);
+    let commit = |scene: &mut Scene, vm: &_, taken_ms| {
+        let (job, epoch) = scene.w.leased(vm, "hv1");
+        let mut proposal = scene.w.proposal(job, epoch);
+        proposal.taken_ms = taken_ms;
+        let id = proposal.point;
+        scene.w.apply(Change::Commit(Box::new(proposal)));
+        scene.w.finish(job, epoch, true, None);
+        id
+    };
+    let (vm, tomorrow) = (scene.vm.clone(), scene.w.now + 86_400_000);
+    let shared = commit(&mut scene, &vm, tomorrow);
+    scene.back_up();
+    let original = scene.fail_over();
+    let diverged = commit(&mut scene, &original, 1);
+    for (id, side) in [(shared, &scene.vm), (diverged, &original)] {
+        let mut point = scene.w.state.points.get(&id).expect("listed").clone();
+        scene.w.state.workloads.place_point(&mut point);
+        assert_eq!(point.vm, *side);
+    }
+}
+
+#[test]
 fn a_fabric_that_has_only_the_lineage_lists_a_failed_over_original_only_if_it_is_used() {
     let mut scene = Scene::new(Kind::Vm, levels::LEVEL);
     let original = scene.fail_over();

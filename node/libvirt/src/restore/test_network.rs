@@ -10,8 +10,6 @@ use crate::error::LibvirtError;
 
 const PREFIX: &str = "outrider-test-";
 const ID_DIGITS: usize = 8;
-/// Without these, Linux would answer a guest at the addresses of its other links.
-const SYSCTLS: [(&str, &str); 2] = [("arp_ignore", "8"), ("rp_filter", "1")];
 
 /// The jobs of one test run at the same time.
 static CHANGING: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
@@ -47,11 +45,11 @@ impl Host {
             );
             let created = self.client.create_network(&xml).await;
             created.map_err(LibvirtError::host("create a test network (or set --test-network)"))?;
-            for (key, value) in SYSCTLS {
-                let file = format!("/proc/sys/net/ipv4/conf/ortest{id}/{key}");
-                if let Err(error) = tokio::fs::write(&file, value).await {
-                    tracing::warn!(file, %error, "the VMs of a test may reach their host");
-                }
+            // Otherwise Linux answers a guest at the addresses of its other links.
+            let arguments = ["link", "set", &format!("ortest{id}"), "arp", "off"];
+            let result = tokio::process::Command::new("ip").args(arguments).output().await;
+            if !result.as_ref().is_ok_and(|it| it.status.success()) {
+                tracing::warn!(?result, "the VMs of a test may reach their host");
             }
         }
         Ok(())

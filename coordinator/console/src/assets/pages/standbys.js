@@ -26,7 +26,7 @@ function planOf(/** @type {Api.StandbyPlan} */ { name, items }) {
 }
 
 /** Shows the plan of an operation, and begins it. Routine ones begin at once. */
-export async function operate(operation, name, selection) {
+async function operate(operation, name, selection) {
   const turnOff = check("turn_off", t("standby.turnOff"));
   const before = text("before", t("standby.before"), "", { type: "datetime-local" });
   const force = check("force", t("standby.force"));
@@ -47,6 +47,11 @@ export async function operate(operation, name, selection) {
   const begun = await (ROUTINE.includes(operation) ? submit() : confirm({ title: `${yes}: ${name}`, text: word("standbyEffect", operation), content, yes, submit, name, wide: true }));
   if (begun?.skipped?.length) await dialog({ title: t("standby.skipped"), content: begun.skipped.map((one) => h("p", null, prose(one.reason))) });
   return begun;
+}
+
+export async function failOver(vm) {
+  const { standbys: all } = await ask("GET", "/standbys");
+  return operate("unplanned_failover", all.find((one) => one.vm === vm)?.name ?? vm, { vms: [{ vm }] });
 }
 
 async function chooseOperation(operations, name, selection) {

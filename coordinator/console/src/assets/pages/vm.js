@@ -7,6 +7,7 @@ import { filter } from "../filters.js";
 import { bytes, date, day, moment, relative } from "../format.js";
 import { jobTable, updateJob } from "../job-parts.js";
 import { action, backUp, badge, card, condition, diskName, empty, facts, filesLink, id, kindTag, may, menu, offers, pageTitle, problem, restoreLink, screenshot, streamLink, unusualChange, vmProblem, when } from "../parts.js";
+import { failOver } from "../remedies.js";
 import { definePage } from "../routes.js";
 import { editVmPolicy } from "../policy-form.js";
 import { vmRecovery } from "../recovery.js";
@@ -20,8 +21,17 @@ import { addToGroup, backUpAll, clearChange, excludeDisk, forget, hold, includeD
 const POINT_ROWS = 15;
 const JOB_ROWS = 8;
 
+/** Whether the VM or its host is gone, and its standby can start. Scoped users see no standbys. */
+async function isLostWithStandby(/** @type {Api.Vm} */ found) {
+  if (!found?.standby_host || !may("restore-operator")) return false;
+  const answers = await Promise.all([ask("GET", "/standbys"), ask("GET", "/hosts")]).catch(() => null);
+  if (!answers) return false;
+  const isLost = found.condition === "gone" || answers[1].hosts.some((one) => one.name === found.host && !one.state.startsWith("up"));
+  return isLost && answers[0].standbys.some((one) => one.vm === found.vm && one.point_id && ["ready", "held", "lagging"].includes(one.state));
+}
+
 export const vm = definePage({
-  topics: ["vms", "points", "jobs", "groups", "targets"],
+  topics: ["vms", "points", "jobs", "groups", "targets", "hosts"],
   async load({ vm: wanted }) {
     // Users who are scoped to groups are not shown holds, locks and deleted points.
     const optional = (call) => call.then(({ points }) => points, () => []);
@@ -31,7 +41,7 @@ export const vm = definePage({
       optional(ask("POST", "/retention/preview", { vm: wanted })),
       optional(ask("GET", `/points/deleted${toQuery({ vm: wanted })}`)),
     ]);
-    return { ...found, ...numbers, kept: new Map(kept.map((one) => [one.point?.point_id, one])), deleted: deleted.filter((one) => one.state === "deleted") };
+    return { ...found, ...numbers, failsOver: await isLostWithStandby(found.vm), kept: new Map(kept.map((one) => [one.point?.point_id, one])), deleted: deleted.filter((one) => one.state === "deleted") };
   },
   job: (data, news) => updateJob(data.jobs, news),
   render(data, { vm: wanted }, query) {
@@ -41,7 +51,7 @@ export const vm = definePage({
     const onlyDisk = found?.disks.length === 1 && found.excluded_disks.length === 0 && found.disks[0];
     const present = found && !["gone", "off"].includes(found.condition);
     return [
-      pageTitle([name, found && kindTag(found), " ", found && condition(found)], [offers(points[0], "restore_vm") && restoreLink(wanted, null, "primary"), offers(points[0], "restore_files") && filesLink(wanted), offers(points[0], "read_stream") && streamLink(wanted, data.latest_point_id, "primary")], offers(found, "back_up") && backUp(wanted), testButton(found), moreMenu(data, wanted, present)),
+      pageTitle([name, found && kindTag(found), " ", found && condition(found)], [data.failsOver && failOver(found.vm, "primary"), offers(points[0], "restore_vm") && restoreLink(wanted, null, data.failsOver ? "" : "primary"), offers(points[0], "restore_files") && filesLink(wanted), offers(points[0], "read_stream") && streamLink(wanted, data.latest_point_id, "primary")], offers(found, "back_up") && backUp(wanted), testButton(found), moreMenu(data, wanted, present)),
       found?.unusual_change && changeNotice(found),
       found?.condition_why && h("div", { class: "notice plain" }, vmProblem(found)),
       found &&

@@ -16,6 +16,7 @@ addTexts({
   people: ["Users", "Benutzer", "用户"],
   audit: ["Audit", "Protokoll", "审计"],
   setup: ["Get started", "Erste Schritte", "入门"],
+  failOver: ["Fail over", "Failover", "故障转移"],
   standbys: ["Standby VMs", "Standby-VMs", "备用虚拟机"],
   targets: ["Off-site targets", "Externe Ziele", "异地目标"],
   notifications: ["Notifications", "Benachrichtigungen", "通知"],
