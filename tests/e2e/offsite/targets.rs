@@ -420,6 +420,11 @@ async fn a_share_that_is_not_mounted_is_neither_up_to_date_nor_added_again() {
     target(&fabric, "add nas", &[text(&nas)]);
     target(&fabric, "policy add p --group nightly --to nas", &[]);
     done(&fabric, &copy);
+    let own = std::fs::read_dir(&nas).expect("made").flatten().next().expect("enrolled").path();
+    std::fs::remove_dir_all(own.join("points")).expect("rolled back");
+    done(&fabric, &copy);
+    assert_eq!(std::fs::read_dir(own.join("points")).expect("repaired").count(), 1);
+
     std::fs::rename(&nas, fabric.dir().join("away")).expect("moved");
     std::fs::create_dir_all(&nas).expect("an empty mount point");
     refused(&fabric, &copy, "connect and mount it");

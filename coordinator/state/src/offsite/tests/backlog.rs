@@ -204,3 +204,15 @@ fn the_imported_history_of_a_retired_vm_is_copied_with_the_group_that_matches_it
     assert_eq!(s.catch_up(), [id]);
     assert!(s.w.state.uncopied_imports().is_empty());
 }
+
+#[test]
+fn an_imported_branch_is_copied_by_the_policy_of_its_workload() {
+    let mut s = Scene::new(keeping(0));
+    let (id, branch) = (s.unseen(1)[0], crate::testing::key(8));
+    s.w.state.edit_points(&s.vm, |point| point.pass_to(&branch));
+    s.w.state.hold_imported(id, 1, Some(FormerCopy::Mutable));
+    assert_eq!(s.unqueued(), []);
+    let instances = vec![crate::testing::key(9), s.vm.clone()];
+    s.w.state.workloads.adopt(crate::workloads::Lineage { instances, ..Default::default() });
+    assert_eq!(s.catch_up(), [id]);
+}
