@@ -19,6 +19,14 @@ impl Generator {
             self.site_event();
             self.site_event();
         }
+        // Backups that come faster than the slowest disk takes them.
+        let connect = (0..DISKS).map(|disk| SiteEvent::Connect(disk, true));
+        self.steps.extend(connect.chain([SiteEvent::CheckDisks]).map(Step::Site));
+        let vm = self.any_vm();
+        for _ in 0..3 {
+            self.command(Command::Backup { vm });
+            self.steps.push(Step::Wait(500));
+        }
         Story { shape: self.shape, steps: self.steps }
     }
 

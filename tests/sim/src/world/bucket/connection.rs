@@ -41,6 +41,9 @@ const PACK_BYTES: usize = 1_500;
 pub(super) const READER: &str = "reader";
 const MAX_ATTEMPTS: u32 = 3;
 const RETRY_DELAY: Duration = Duration::from_millis(200);
+/// The last disk falls behind the others.
+const DISK_LATENCIES: [Duration; DISKS] =
+    [Duration::ZERO, Duration::ZERO, Duration::from_millis(60)];
 
 /// Work for the thread-local [`World`].
 type WorldTask = Box<dyn FnOnce(Rc<World>) + Send>;
@@ -66,6 +69,8 @@ struct BucketClient {
     server: Arc<Mutex<Server>>,
     network: Arc<Network>,
     clocks: Arc<Clocks>,
+    /// Added to each request and each answer.
+    latency: Duration,
 }
 
 impl World {
@@ -107,6 +112,7 @@ impl World {
             server: Arc::clone(&self.bucket.server),
             network: Arc::clone(&self.network),
             clocks: Arc::clone(&self.clocks),
+            latency: Duration::ZERO,
         }
     }
 }
@@ -126,6 +132,7 @@ impl TargetEnvironment for NodeEnvironment {
         if let Some(disk) = (0..DISKS).find(is_meant) {
             (config.identities, store.server) =
                 (vec![disk_identity(disk)], self.disks[disk].clone());
+            store.latency = DISK_LATENCIES[disk];
             store.check_connected()?;
         }
         Repository::over(config, Arc::new(store)).await
@@ -250,7 +257,7 @@ impl BucketClient {
         else {
             return false;
         };
-        sleep(delay).await;
+        sleep(delay + self.latency).await;
         true
     }
 }

@@ -38,6 +38,8 @@ struct Sites {
     vault: Rc<World>,
     /// The points that were suspect at any time, which includes removed ones.
     suspects: BTreeSet<PointId>,
+    /// The points at the last check of the disks, while only backups have followed it.
+    checked: Option<BTreeSet<PointId>>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -53,7 +55,8 @@ impl World {
             Shape { coordinators: 1, nodes: 1, replicas: 1, min_durable: 1, ..self.shape.clone() };
         let vault = Box::pin(Self::start(shape)).await;
         vault.bucket.source.get_or_init(|| self.link());
-        let mut sites = Sites { home: Rc::clone(self), vault, suspects: BTreeSet::new() };
+        let mut sites =
+            Sites { home: Rc::clone(self), vault, suspects: BTreeSet::new(), checked: None };
         sites.set_up().await;
         let end = (0..DISKS).map(|disk| SiteEvent::Connect(disk, true));
         let end = end.chain([SiteEvent::CheckDisks, SiteEvent::CheckPulled]).map(Step::Site);
@@ -155,6 +158,14 @@ impl Sites {
         let state = self.home.coordinators.newest_state();
         let suspects = state.points.values().filter(|point| state.incident_of(point).is_some());
         self.suspects.extend(suspects.map(|point| point.id));
+        let is_calm = match &step {
+            Step::Site(SiteEvent::Connect(disk, is_in)) => {
+                self.home.bucket.disks[*disk].lock().is_unplugged != *is_in
+            }
+            Step::Site(_) | Step::Wait(_) | Step::Operator(Command::Backup { .. }) => true,
+            _ => false,
+        };
+        self.checked.take_if(|_| !is_calm);
         let Step::Site(event) = step else {
             self.home.step(step).await;
             return Ok(());
@@ -166,7 +177,11 @@ impl Sites {
             SiteEvent::HarmDisk(disk, object) => {
                 disks[disk].lock().suffer(BucketFault::Delete(object), now_ms);
             }
-            SiteEvent::CheckDisks => self.check_disks().await?,
+            SiteEvent::CheckDisks => {
+                self.check_disks().await?;
+                let state = self.home.coordinators.newest_state();
+                self.checked = Some(state.points.values().map(|point| point.id).collect());
+            }
             SiteEvent::InterruptPull(machine) => self.interrupt_pull(machine).await,
             SiteEvent::HarmPulled(fault) => self.vault.bucket.server.lock().suffer(fault, now_ms),
             SiteEvent::CheckPulled => {
@@ -194,7 +209,13 @@ impl Sites {
                 self.check_copy(&server, *id, copy)?;
             }
             let members = state.groups.keys().flat_map(|group| state.members(*group));
-            for point in members.filter_map(|vm| state.latest(&vm)) {
+            // The policy keeps three, and one more backup may be under way.
+            let is_new = |id| self.checked.as_ref().is_some_and(|known| !known.contains(&id));
+            let owed = members.flat_map(|vm| {
+                let recent = state.history(&vm).into_iter().rev().take(2);
+                recent.filter(|point| is_new(point.id)).chain(state.latest(&vm))
+            });
+            for point in owed {
                 let text = format!("disk {disk} lacks {}", home.claims.label(point.id));
                 require(Contents::actual(&server).is_complete(point.id), SERVED, text)?;
             }
@@ -245,8 +266,12 @@ impl Sites {
         let shown = |id| copies.iter().find(|(other, _)| *other == id).map(|(_, copy)| copy);
         for id in arrived {
             let vm = state.points.get(&id).map(|point| rpc::VmKey::from(&point.vm));
-            let is_right =
-                |it: &rpc::OffsitePoint| it.policies.len() == 1 && (vm.is_none() || it.vm == vm);
+            let is_right = |it: &rpc::OffsitePoint| {
+                it.policies.len() == 1
+                    && (vm.is_none() || it.vm == vm)
+                    && (it.state != "kept"
+                        || it.vm.as_ref().is_some_and(|vm| vm.realm != "(unknown)"))
+            };
             let text = format!("{} is shown as {:?}", home.claims.label(id), shown(id));
             require(shown(id).is_some_and(is_right), LISTED, text)?;
         }
