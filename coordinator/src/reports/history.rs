@@ -406,6 +406,20 @@ mod tests {
     }
 
     #[test]
+    fn a_vm_may_be_between_two_hosts_for_a_moment() {
+        for (absent_ms, is_gap) in [(2_000, false), (90_000, true)] {
+            let mut site = Site::new();
+            site.back_up([101], true);
+            for gone_since_ms in [Some(site.0.now), None] {
+                site.0.state.vms[&site.1].gone_since_ms = gone_since_ms;
+                site.observe();
+                site.0.now += absent_ms;
+            }
+            assert_eq!(site.report(101..999).had_gap, Some(is_gap));
+        }
+    }
+
+    #[test]
     fn a_full_history_gives_up_good_time_and_no_gap() {
         let mut site = Site::new();
         (101..400).for_each(|day| site.back_up([day], day % 2 == 0));

@@ -27,7 +27,9 @@ impl ConditionRecorder {
     pub(super) async fn observe(&mut self, leader: &Leader) {
         let previous = self.0.take();
         // The controllers start when the leader has applied all earlier entries.
-        let Some(term) = leader.member().leads().filter(|_| leader.ask(|_, _| true)) else { return };
+        let Some(term) = leader.member().leads().filter(|_| leader.ask(|_, _| true)) else {
+            return;
+        };
         let (mut state, now) = (leader.member().replica().read(State::clone), leader.now());
         let last_ms = state.conditions.last_ms;
         if state.members.level < levels::CONDITIONS || state.vms.is_empty() && last_ms == 0 {
@@ -121,5 +123,12 @@ fn verdict(state: &State, found: &Protection) -> ProtectionVerdict {
         _ => ProtectionClass::AtRisk,
     };
     let missed = found.recovery.missed.iter().map(|it| it.as_str().to_owned()).collect();
-    ProtectionVerdict { class, condition: found.condition.as_str().to_owned(), missed }
+    let is_transient =
+        found.condition == Condition::Gone || found.newest_ms.is_none() && found.alarm.is_none();
+    ProtectionVerdict {
+        class,
+        condition: found.condition.as_str().to_owned(),
+        missed,
+        is_transient,
+    }
 }

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 /// Of one workload's changes, and of outages. Beyond this, the oldest good time is given up.
 const MAX_ENTRIES: usize = 256;
+const MAX_TRANSIENT_MS: u64 = 60_000;
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
@@ -32,6 +33,9 @@ pub struct ProtectionVerdict {
     pub condition: String,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub missed: Vec<String>,
+    /// Every migration or failover may cause it for a moment, so it counts only if it lasts.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_transient: bool,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -87,7 +91,17 @@ impl ConditionHistory {
         }
         for (vm, verdict) in changed {
             let all = self.vms.entry(vm).or_default();
-            all.push((at_ms, verdict));
+            if let [.., (_, before), (since_ms, last)] = &all[..]
+                && before.class == ProtectionClass::Protected
+                && verdict.class != ProtectionClass::Unlisted
+                && last.is_transient
+                && at_ms.saturating_sub(*since_ms) < MAX_TRANSIENT_MS
+            {
+                all.pop();
+            }
+            if all.last().is_none_or(|(_, last)| *last != verdict) {
+                all.push((at_ms, verdict));
+            }
             all.drain(..all.partition_point(|(from, _)| *from < horizon_ms).saturating_sub(1));
             if all.len() > MAX_ENTRIES {
                 let (_, second) = all.remove(1);
