@@ -177,7 +177,7 @@ async fn operate(fabric: &BenchFabric, operation: StandbyOperation) -> Result<f6
     let request = rpc::OperateStandbysRequest {
         id: id.clone(),
         operation: operation.into(),
-        group: GROUP.into(),
+        vms: vec![rpc::WantedStandby { vm: "vm".into(), ..Default::default() }],
         ..Default::default()
     };
     let mut standbys = fabric.operator.operate_standbys(request).await?.standbys;

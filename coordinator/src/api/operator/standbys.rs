@@ -75,8 +75,7 @@ impl OperatorService {
     pub async fn operate_standbys(&self, request: rpc::OperateStandbysRequest) -> Answer {
         let live = self.leader.live();
         let (operations, mut refusals) = self.read(|state| operations(state, &live, &request))?;
-        if !request.partial && !refusals.is_empty() || operations.is_empty() && refusals.len() == 1
-        {
+        if operations.is_empty() && refusals.len() == 1 {
             return Err(refusals.remove(0).1);
         }
         if operations.is_empty() {
@@ -95,6 +94,7 @@ impl OperatorService {
         &self,
         request: rpc::OperateStandbysRequest,
     ) -> Result<StandbyPlans, Status> {
+        let request = rpc::OperateStandbysRequest { partial: true, ..request };
         let (live, deadline) = (self.leader.live(), tokio::time::Instant::now() + PLAN_TIMEOUT);
         let (mut operations, refusals) = self.read(|state| operations(state, &live, &request))?;
         operations.sort_by_key(|(_, it)| it.order);
@@ -175,6 +175,7 @@ fn operations(
     for one in &request.vms {
         match original(state, &one.vm) {
             Ok(key) => wanted.push((key, one.clone())),
+            Err(refusal) if !request.partial => return Err(refusal),
             Err(refusal) => refusals.push((one.vm.clone(), refusal)),
         }
     }
@@ -183,11 +184,10 @@ fn operations(
             match why {
                 _ if wanted.iter().any(|(named, _)| *named == key) => {}
                 None => wanted.push((key, rpc::WantedStandby::default())),
-                Some(why) if request.partial => {
+                Some(why) => {
                     refusals
                         .push((name.clone(), refused(&Refusal::Standby { name, why: why.into() })));
                 }
-                Some(_) => {}
             }
         }
     }
@@ -209,6 +209,7 @@ fn operations(
         let point = chosen_point(state, &key, &wanted.point_id, request);
         match point.and_then(|point| admitted(state, live, &key, new(point))) {
             Ok(operation) => operations.push((key, operation)),
+            Err(refusal) if !request.partial => return Err(refusal),
             Err(refusal) => refusals.push((state.standbys.vms[&key].name.clone(), refusal)),
         }
     }

@@ -251,7 +251,6 @@ async fn show_plans(
         group: wanted.group,
         vms: wanted.vms.into_iter().map(vm).collect(),
         before_unix_ms: wanted.before_unix_ms,
-        partial: wanted.partial,
         turn_off: options.turn_off,
         force: options.force,
         to_host: options.to_host,
