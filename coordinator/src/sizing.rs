@@ -199,6 +199,7 @@ fn made_up_point(id: PointId, vm: &VmKey, n: u32, host: &str, disks: &[DiskInfo]
         hosts: vec![host.to_owned()].into(),
         parent: Some(PointId::random()),
         number: 0,
+        log: None,
         taken_of: None,
         group: None,
         domain: None,

@@ -61,6 +61,7 @@ use crate::error::{BoundAddresses, NodeError};
 use crate::hooks;
 use crate::metrics::NodeMetrics;
 use crate::pipeline::WorkerPool;
+use crate::postgres::watch::ArchiveWatch;
 use crate::stream::StreamSources;
 use crate::stream::server::StreamServer;
 
@@ -229,7 +230,8 @@ pub async fn run(
     let agent = Agent::assemble(config, environment, metrics)?;
     tasks.spawn("bandwidth", agent.bandwidth.clone().watch(tasks.token()));
     let (sources, leader_timeout) = (agent.streams.clone(), agent.config.jobs.coordinator_wait);
-    StreamServer { sources, leader, leader_timeout, identity }
+    let watch = ArchiveWatch::load(&agent.config.state_dir());
+    StreamServer { sources, leader, leader_timeout, agent: agent.clone(), watch }
         .start(agent.config.socket.as_deref(), &tasks);
     late_hooks::resume(&agent, &tasks).await;
     // Before the first connection, if the hypervisor already answers.

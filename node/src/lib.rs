@@ -29,6 +29,7 @@ pub mod hooks;
 pub mod job;
 pub mod metrics;
 pub mod pipeline;
+pub mod postgres;
 pub mod restore;
 pub mod state_dir;
 pub mod store;

@@ -21,7 +21,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::stream::BoxStream;
-use outrider_postgres::InvalidWalFile;
+use outrider_postgres::{InvalidWalFile, LogEntry};
 use outrider_proto::rpc::OpenStreamReply;
 use outrider_proto::source::check_stream_name;
 use serde::Deserialize;
@@ -86,6 +86,12 @@ pub enum StreamError {
         "the archive has another WAL file {0}, and never replaces one; give each PostgreSQL cluster a stream of its own"
     )]
     Conflict(String),
+    #[error("WAL file {0} has changed while it was read; archive it again")]
+    Changed(String),
+    #[error("the base backup ends before its last file; check the command that writes it")]
+    CutOff,
+    #[error("the database was not recovered: {0}")]
+    Recovery(String),
 }
 
 /// The bytes of a stream. They end with an error unless the stream is complete.
@@ -107,17 +113,24 @@ impl StreamSources {
     pub async fn push<E>(
         &self,
         open: impl Future<Output = Result<OpenStreamReply, E>>,
-        wal_file: &str,
+        (wal_file, entry): (&str, Option<LogEntry>),
         input: StreamInput,
     ) -> Result<(String, oneshot::Receiver<StreamAnswer>), (E, StreamInput)> {
         let mut pushed = self.pushed.lock().await;
-        let OpenStreamReply { archived_hash, job_id } = match open.await {
+        let reply = match open.await {
             Ok(reply) => reply,
             Err(error) => return Err((error, input)),
         };
         let (answer, answered) = oneshot::channel();
-        let wal_file =
-            (!wal_file.is_empty()).then(|| WalUpload { name: wal_file.to_owned(), archived_hash });
+        let (job_id, name) = (reply.job_id.clone(), wal_file.to_owned());
+        if !reply.archived_point_id.is_empty() {
+            let (job_id, point_id) = (job_id.clone(), reply.archived_point_id);
+            let _ =
+                answer.send(Ok(StoredStream { job_id, point_id, read_bytes: 0, sent_bytes: 0 }));
+            return Ok((reply.job_id, answered));
+        }
+        let entry = entry.filter(|_| reply.keeps_log);
+        let wal_file = (!name.is_empty()).then_some(WalUpload { name, entry, reply });
         pushed.insert(job_id.clone(), PushedStream { input, wal_file, answer });
         Ok((job_id, answered))
     }
@@ -135,6 +148,6 @@ pub type StreamAnswer = Result<StoredStream, Failure>;
 
 pub(crate) struct WalUpload {
     pub(crate) name: String,
-    /// Of the file with that name in the archive; empty: it has none.
-    pub(crate) archived_hash: String,
+    pub(crate) entry: Option<LogEntry>,
+    pub(crate) reply: OpenStreamReply,
 }

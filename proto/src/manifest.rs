@@ -40,6 +40,8 @@ const FIRST_VERSION: u16 = 1;
 const VERSION_WITH_FORMER: u16 = 3;
 /// The version with a [`Manifest::stream`], for the same reason.
 const VERSION_WITH_STREAM: u16 = 4;
+/// The version with [`StreamManifest::earlier`] files, for the same reason.
+const VERSION_WITH_FILES: u16 = 5;
 
 /// The content of a recovery point.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -232,7 +234,8 @@ impl Manifest {
             .iter()
             .chain(former)
             .flat_map(|d| &d.layers)
-            .chain(self.stream.iter().map(|stream| &stream.tree))
+            .copied()
+            .chain(self.stream.iter().flat_map(StreamManifest::files).map(|file| file.tree))
             .map(|l| Link { level: l.root_level, id: l.root });
         Links::Manifest(config.chain(trees).filter(|l| !l.id.is_hole()).collect())
     }
@@ -243,7 +246,9 @@ impl Manifest {
         let config = self.config.iter_mut().chain(of_checkpoints).flat_map(|f| &mut f.chunks);
         let former = self.tree.former.iter_mut().map(|f| &mut f.disk);
         let layers = self.disks.iter_mut().chain(former).flat_map(|d| &mut d.layers);
-        let layers = layers.chain(self.stream.iter_mut().map(|stream| &mut stream.tree));
+        let layers = layers.chain(self.stream.iter_mut().flat_map(|stream| {
+            stream.earlier.iter_mut().map(|file| &mut file.tree).chain([&mut stream.tree])
+        }));
         config.map(|id| (0, id)).chain(layers.map(|l| (l.root_level, &mut l.root)))
     }
 
@@ -254,7 +259,8 @@ impl Manifest {
     pub fn seal(&self, sealer: &Sealer) -> Result<Record, ManifestError> {
         let clear = self.links().encode();
         let mut body = Vec::new();
-        body.put_u16(match self.stream {
+        body.put_u16(match &self.stream {
+            Some(stream) if !stream.earlier.is_empty() => VERSION_WITH_FILES,
             Some(_) => VERSION_WITH_STREAM,
             None if self.tree.former.is_empty() => MANIFEST_VERSION,
             None => VERSION_WITH_FORMER,
@@ -279,9 +285,9 @@ impl Manifest {
         let body = |detail: String| ManifestError::Body { id, detail };
         let mut r = Reader::new("manifest body", &plain);
         let version = r.u16().map_err(|e| body(e.to_string()))?;
-        if !(FIRST_VERSION..=VERSION_WITH_STREAM).contains(&version) {
+        if !(FIRST_VERSION..=VERSION_WITH_FILES).contains(&version) {
             return Err(body(format!(
-                "version {version}, this release reads 1 to {VERSION_WITH_STREAM}: upgrade"
+                "version {version}, this release reads 1 to {VERSION_WITH_FILES}: upgrade"
             )));
         }
         let (mut manifest, rest): (Self, &[u8]) =

@@ -122,6 +122,10 @@ codes! {
     BackupIncomplete = "backup-incomplete",
     /// No recovery of PostgreSQL reaches the end of its WAL archive.
     WalGap = "wal-gap",
+    /// Two servers, or one that was set back, have written a WAL archive.
+    WalFork = "wal-fork",
+    /// PostgreSQL writes WAL that does not reach its archive.
+    WalStopped = "wal-stopped",
     /// The last test restore or verification of a VM failed.
     ProofFailed = "proof-failed",
     /// The last successful test restore of a VM is older than twice the interval of its group.
@@ -183,6 +187,8 @@ impl AlarmCode {
                 | Self::BackupLate
                 | Self::BackupMissing
                 | Self::WalGap
+                | Self::WalFork
+                | Self::WalStopped
                 | Self::TrackingMismatch
                 | Self::UnusualChange
                 | Self::FailoverFailed

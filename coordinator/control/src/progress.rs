@@ -59,7 +59,8 @@ impl ProgressTracker {
         vec![Action::ProgressChanged]
     }
 
-    /// Adds a report to the job's timeline. Returns `false` unless the host holds the current lease.
+    /// Adds a report to the job's timeline. Returns `false` unless the host holds the current lease,
+    /// and for WAL files, which would displace all other jobs.
     pub(crate) fn log(
         &mut self,
         host: &str,
@@ -67,7 +68,8 @@ impl ProgressTracker {
         progress: &JobProgress,
         cx: &Context<'_>,
     ) -> bool {
-        let lease = cx.state.jobs.get(job).and_then(|job| job.current(epoch));
+        let lease =
+            cx.state.jobs.get(job).filter(|it| !it.vm.is_log()).and_then(|it| it.current(epoch));
         if lease.is_none_or(|lease| lease.host != host) {
             return false;
         }

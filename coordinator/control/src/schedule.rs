@@ -183,7 +183,7 @@ impl JobPlanner {
             (Load::of(state), BackupWindows::new(state), SkipRules::new(state, now_ms));
         let mut queue = Queue::of(&state.jobs, &load, std::mem::take(&mut self.passed));
         let (mut decisions, mut tried) = (Vec::new(), 0);
-        while !load.is_full(limits)
+        while (queue.has_begun() || !load.is_full(limits))
             && let Some(job) = queue.next(&load)
         {
             if let Ok((host, boot_id, placement)) =

@@ -4,6 +4,7 @@ pub mod due;
 
 use std::time::Duration;
 
+use outrider_postgres::RecoveryPlan;
 use outrider_proto::ids::{ChunkId, GroupId, PointId, VmKey};
 use outrider_proto::model::HostFeature;
 use outrider_proto::workload::WorkloadAction;
@@ -62,6 +63,11 @@ pub fn only_reads(state: &State, point: &Point, host: &str) -> bool {
     let makes_vm = point.workload_kind().supports(WorkloadAction::BootTest)
         || assembles && point.vm_obstacle().is_none();
     !makes_vm
+}
+
+/// What PostgreSQL recovers in a test restore, if the point is a base backup of a database.
+pub fn recovery_plan(state: &State, point: &Point) -> Option<RecoveryPlan> {
+    state.database_of(&state.log_key(&point.vm)?, |_| true).plan_test(point.id)
 }
 
 /// Whether the host's agent and all coordinators know such tests.

@@ -291,7 +291,7 @@ impl ExternalCopy {
         })
     }
 
-    /// One point, those of one VM, or all; the oldest first.
+    /// One point, those of one VM, or all; the oldest first. A base backup comes with its log.
     pub fn select(
         &self,
         id: Option<&str>,
@@ -300,9 +300,11 @@ impl ExternalCopy {
         let vm = vm.unwrap_or_default();
         let points = self.index.list(vm);
         if id.is_some() || points.is_empty() {
-            return Ok(vec![self.find(id.unwrap_or_default(), vm)?.clone()]);
+            return Ok(self
+                .index
+                .with_logs(std::slice::from_ref(self.find(id.unwrap_or_default(), vm)?)));
         }
-        Ok(points)
+        Ok(self.index.with_logs(&points))
     }
 
     /// The keys that open a point.
@@ -389,9 +391,9 @@ async fn look_up(
     // Anybody with the target's key can write a lookup, and two hosts can have streams of one name.
     let owner = |stored: &StoredPoint| {
         let (point, _) = describe(&stored.source, kit)?;
-        point
-            .vm
-            .filter(|_| point.vm_name == archive && point.disks.iter().any(|it| it.slot == file))
+        let disk =
+            point.disks.into_iter().find(|it| point.vm_name == archive && it.slot == file)?;
+        Some((point.vm?, disk.disk_id))
     };
     let mut owners: Vec<_> = list.points.iter().map(owner).collect();
     owners.dedup();

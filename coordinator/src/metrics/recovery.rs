@@ -17,6 +17,8 @@ pub(crate) struct RecoveryGauges {
     earliest: Gauges,
     lacking: Gauges,
     missed: Gauges,
+    window_start: Gauges,
+    window_end: Gauges,
 }
 
 impl RecoveryGauges {
@@ -37,13 +39,25 @@ impl RecoveryGauges {
                 "VMs that miss a recovery objective of their group, on the leader",
                 &self.missed,
             ),
+            (
+                "recovery_window_start_timestamp_seconds",
+                "Start of the newest recovery window of a database in one place, on the leader",
+                &self.window_start,
+            ),
+            (
+                "recovery_window_end_timestamp_seconds",
+                "End of the newest recovery window of a database in one place, on the leader",
+                &self.window_end,
+            ),
         ] {
             registry.register(name, help, gauges.clone());
         }
     }
 
     pub(crate) fn clear(&self) {
-        [&self.earliest, &self.lacking, &self.missed].into_iter().for_each(Family::clear);
+        [&self.earliest, &self.lacking, &self.missed, &self.window_start, &self.window_end]
+            .into_iter()
+            .for_each(Family::clear);
     }
 
     pub(crate) fn update(&self, state: &State, overview: &ProtectionOverview) {
@@ -54,6 +68,17 @@ impl RecoveryGauges {
         }
         let groups: Vec<_> = groups.into_iter().map(|(name, vms)| (name, summary(vms))).collect();
         self.clear();
+        for (key, vm) in &overview.vms {
+            for window in &vm.recovery.windows {
+                let name = state.vms.get(key).map_or("", |vm| &vm.name);
+                let labels =
+                    [("database", label_value(name)), ("target", label_value(&window.target))];
+                let (from, until) =
+                    (window.from_unix_ms.div_ceil(1000), window.until_unix_ms / 1000);
+                self.window_start.get_or_create(&labels).set(from.min(until).cast_signed());
+                self.window_end.get_or_create(&labels).set(until.cast_signed());
+            }
+        }
         for (group, totals) in groups {
             let facts = [totals.point, totals.copy, totals.immutability, totals.restore]
                 .map(Option::unwrap_or_default);

@@ -10,6 +10,7 @@ use outrider_control::receipts::{
 };
 use outrider_control::unusual_change::{self, BackupFigures};
 use outrider_control::wire;
+use outrider_postgres::LogEntry;
 use outrider_process::runtime::blocking;
 use outrider_proto::ids::{JobId, LeaseEpoch, PgId, PlacementEpoch, PointId, Window};
 use outrider_proto::model::{FieldError, parse, parse_optional};
@@ -92,6 +93,7 @@ async fn decide(
     if replica.read(|state| state.members.level < levels::GUARDIANS) {
         proposal.guardians = None;
     }
+    proposal.log.take_if(|_| !replica.read(State::keeps_logs));
     let mut assessed = replica.read(|state| assess_change(state, &proposal, None));
     if let Some((_, Some(earlier))) = assessed
         && request.awaits_comparison
@@ -246,6 +248,7 @@ fn proposal(
     let consistency =
         wire::to_consistency(r.achieved()).ok_or(CommitError::Missing { field: "achieved" })?;
     Ok(CommitProposal {
+        log: LogEntry::from_json(&r.log).map(Arc::new),
         job,
         epoch,
         placement: PlacementEpoch(r.placement_epoch),

@@ -5,6 +5,7 @@
 //! is checked on the storage nodes: a point is added only if each of its chunks is on at least one
 //! of them. Asking for more would hide the newest points after the loss of a node.
 
+use outrider_postgres::LogEntry;
 use outrider_proto::ids::{ChunkId, DomainId, PointId, WriterId};
 use outrider_proto::manifest::{Manifest, ManifestError};
 use outrider_proto::record::Record;
@@ -88,7 +89,7 @@ impl<'a> RootKeys<'a> {
         (domain != self.ring.first().keys.domain).then_some(domain)
     }
 
-    fn sealer(&self, domain: DomainId) -> Result<Sealer, KeysError> {
+    pub(crate) fn sealer(&self, domain: DomainId) -> Result<Sealer, KeysError> {
         let open = self.ring.domain(self.stored.as_ref(), Some(domain))?;
         Ok(Sealer::new(open.keys, self.writer))
     }
@@ -173,6 +174,7 @@ fn point(root: Root, manifest: Manifest) -> Point {
         hosts: Vec::new().into(),
         parent: None,
         number: 0,
+        log: manifest.stream.and_then(|it| LogEntry::from_json(&it.log)).map(Into::into),
         taken_of: None,
         group: None,
         domain: None,

@@ -100,6 +100,8 @@ pub struct DiscoveredFabric {
     pub(super) copy_index: u64,
     /// Whether every storage node that was asked has answered.
     pub(super) all_answered: bool,
+    /// Whether enough of them have answered that no committed point can be missing.
+    pub(crate) has_all_points: bool,
     /// Whether the fabric has rotated its key since the kit was made.
     pub(super) is_kit_outdated: bool,
     /// Whether a state backup could be read. If not, there are only keys and recovery points.
@@ -244,7 +246,9 @@ impl Search<'_> {
         }
         let mut roots = BTreeMap::new();
         let listed = |id: &PointId| histories.iter().any(|one| one.state.points.contains_key(id));
-        match nodes.unknown_roots(listed).await {
+        let search = nodes.unknown_roots(listed).await;
+        let has_searched = search.is_ok();
+        match search {
             Ok(RootDifferences { unknown, removed, .. }) => {
                 histories.iter_mut().for_each(|one| one.state.forget_removed(&removed));
                 roots = unknown;
@@ -271,6 +275,11 @@ impl Search<'_> {
             }
         }
         newer.sort_by_key(|(_, taken)| *taken);
+        let layout = histories[0].state.storage.layout();
+        let silent =
+            layout.nodes.iter().filter(|it| !nodes.listed_roots.contains(&it.name)).count();
+        let has_all_points = has_searched
+            && (silent == 0 || silent < layout.min_durable.into() && left_out.is_empty());
         for (id, why) in left_out {
             remarks.push(format!("root record {id} is not taken for a recovery point: {why}"));
         }
@@ -297,6 +306,7 @@ impl Search<'_> {
             others,
             ca_pem,
             has_backup,
+            has_all_points,
             all_answered: nodes.failures.is_empty(),
             is_kit_outdated: holdings.has_newer_key,
             copy_index: name.index,

@@ -432,7 +432,10 @@ pub enum Refusal {
     UnknownPoint(PointId),
     #[error("no host {0:?} is known; list the hosts with `outrider host list`")]
     UnknownHost(String),
-    #[error("host {0} is a guest, and gets only its own recovery points: choose another host")]
+    #[error(
+        "host {0} is a guest, and gets only its own recovery points and those of its guest \
+         cluster: choose another host"
+    )]
     ForeignToGuest(String),
     /// `why` ends with the remedy.
     #[error("the standby of VM {name:?} {why}")]

@@ -224,6 +224,11 @@ impl Job {
         matches!(self.stage, JobStage::Ended { .. })
     }
 
+    /// Whether it takes a slot. A WAL file must not wait while the server's disk fills.
+    pub fn is_limited(&self) -> bool {
+        self.work.kind().is_limited() && !self.vm.is_log()
+    }
+
     pub fn is_cancelled(&self) -> bool {
         matches!(self.stage, JobStage::Ended { end: JobEnd::Cancelled, .. })
     }
@@ -449,6 +454,16 @@ impl Jobs {
             self.get(id).is_some_and(|job| job.work.follows_vm() && job.lease().is_some());
         if follows {
             self.release(id, "moved", 0, now);
+        }
+    }
+
+    /// Removes the job of the last WAL file of a log without a trace, if it has committed. Its agent
+    /// has reported its end, so it repeats no request.
+    pub(crate) fn drop_last_of(&mut self, log: &VmKey) {
+        let last = self.last_backup(log).filter(|job| job.committed.is_some()).map(|job| job.id);
+        if let Some(id) = last {
+            self.open.retain(|(job, _)| *job != id);
+            self.all.remove(id);
         }
     }
 

@@ -11,7 +11,6 @@ use crate::points::Point;
 impl State {
     /// Also known of a workload of which only recovery points are left.
     pub fn kind_of(&self, key: &VmKey) -> WorkloadKind {
-        let is_known = |key| self.vms.contains_key(&key) || self.points.of(&key).next().is_some();
         let by_host = || {
             let host = self.hosts.get(self.vms.get(key)?.host.as_ref()?)?;
             (!host.capabilities().runs_vms()).then_some(WorkloadKind::Machine)
@@ -21,7 +20,7 @@ impl State {
                 let own = self.points.of(key).find(|point| point.origin() == key);
                 own.map(Point::workload_kind).or_else(by_host).unwrap_or(WorkloadKind::Vm)
             }
-            WorkloadKind::Stream if is_known(key.wal_archive()) => WorkloadKind::Database,
+            WorkloadKind::Stream if self.log_key(key).is_some() => WorkloadKind::Database,
             kind => kind,
         }
     }

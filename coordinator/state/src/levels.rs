@@ -135,6 +135,8 @@ const OBJECTIVES: u32 = 10;
 pub const HOST_FEATURES: u32 = 10;
 /// Since this level, hosts have streams.
 const STREAMS: u32 = 10;
+/// Since this level, points describe their part of a database, and hold runs of WAL files.
+pub const DATABASES: u32 = 11;
 /// Since this level, hosts can be guests.
 const GUESTS: u32 = 10;
 /// Since this level, VMs can have standbys.
@@ -190,6 +192,7 @@ pub fn level_of(change: &Change) -> u32 {
             STANDBYS
         }
         Change::VmSeen(facts) if !facts.vm.profile().is_inventoried => STREAMS,
+        Change::Commit(proposal) if proposal.log.is_some() => DATABASES,
         Change::Commit(proposal) if proposal.change.is_some() => UNUSUAL_CHANGE,
         Change::Commit(proposal) if !proposal.excluded_disks.is_empty() => SINGLE_DISKS,
         Change::Commit(proposal) if proposal.guardians.is_some() => GUARDIANS,
@@ -271,6 +274,7 @@ pub fn level_of(change: &Change) -> u32 {
                 GROUPS
             }
             RetentionChange::MarkMisdated { .. } | RetentionChange::SaveTimers(_) => DATES,
+            RetentionChange::Supersede { .. } => DATABASES,
             RetentionChange::RemoveLost { .. } => LOST_POINTS,
             RetentionChange::AdoptLocks { .. }
             | RetentionChange::EndLocks { .. }

@@ -17,8 +17,10 @@ mod tests;
 mod verdicts;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use imbl::OrdMap;
+use outrider_postgres::LogEntry;
 use outrider_proto::ids::{ChunkId, GroupId, PointId, TargetId, VmGuid, VmKey, VmRole};
 use outrider_proto::target::Usage;
 use outrider_settings::retention::RetentionRule;
@@ -175,6 +177,9 @@ pub struct OffsiteCopy {
     pub commit_number: u64,
     /// An operator wants it removed.
     pub deleted: bool,
+    /// What it holds of a database.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub log: Option<Arc<LogEntry>>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -359,6 +364,7 @@ impl OffsiteCopy {
             sequence: 0,
             commit_number: 0,
             deleted: false,
+            log: None,
         }
     }
 
@@ -383,6 +389,7 @@ impl OffsiteCopy {
             vm_name: point.vm_name.clone(),
             full: point.kind == BackupKind::Full,
             good: state.is_good(point),
+            log: point.log_entry().filter(|_| state.keeps_logs()),
             policies: target.policies_due(&point.id),
             ..Self::new(point.vm.clone(), point.manifest, point.taken_ms)
         }

@@ -13,6 +13,7 @@ mod wal;
 
 use std::sync::Arc;
 
+use outrider_postgres::LogEntry;
 use outrider_proto::ids::{
     ChunkId, DomainId, GroupId, JobId, LayoutEpoch, LeaseEpoch, NodeIncarnation, PlacementEpoch,
     PointId, VmIncarnation, VmKey,
@@ -68,6 +69,9 @@ pub struct Point {
     /// Disks of the VM that were left out on purpose. The point is complete without them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub excluded_disks: Vec<DiskInfo>,
+    /// What it holds of a database. Read it through [`Point::log_entry`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub log: Option<Arc<LogEntry>>,
 }
 
 /// Agents of version 0.1.0 report firmware flash as an omitted disk, with this cause.
@@ -156,6 +160,9 @@ pub struct CommitProposal {
     /// The disks of a guest's machine.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub devices: Vec<BlockDevice>,
+    /// What it holds of a database.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub log: Option<Arc<LogEntry>>,
 }
 
 impl State {
@@ -217,6 +224,7 @@ impl State {
             disks: p.disks.into(),
             hosts,
             parent: p.parent,
+            log: p.log,
             taken_of: None,
             domain: job.domain,
             omitted: if self.stores_typed_facts() { p.omitted } else { Vec::new() },

@@ -153,6 +153,10 @@ pub enum RetentionChange {
     Removed {
         points: Vec<PointId>,
     },
+    /// Removes runs of WAL files. The leader has seen all files of each in the second point.
+    Supersede {
+        runs: Vec<(PointId, PointId)>,
+    },
     SetRule {
         group: GroupId,
         rule: RetentionRule,
@@ -262,6 +266,7 @@ impl RetentionChange {
             Self::Hold { points, .. } => ("hold recovery point", points),
             Self::Release { points } => ("release recovery point", points),
             Self::MarkMisdated { points } => ("mark recovery point as misdated", points),
+            Self::Supersede { .. } => return ("merge WAL files".to_owned(), String::new()),
             Self::SaveTimers(_) => return ("save timers".to_owned(), String::new()),
             Self::Lock { points, .. } => ("lock recovery point", points),
             Self::Remove { points } | Self::Removed { points } => ("remove recovery point", points),
@@ -408,14 +413,21 @@ impl State {
                 if let Some(refusal) = self.not_listed(&points) {
                     return refusal.into();
                 }
-                for point in points {
+                // An import holds the log, too. It stays for as long as its base backup.
+                let log = if self.keeps_logs() { self.log_of(&points) } else { Vec::new() };
+                for point in points.into_iter().chain(log) {
                     self.retention.holds.remove(&point);
                 }
                 Outcome::Done
             }
-            RetentionChange::Lock { points, by, until_ms } => {
+            RetentionChange::Lock { mut points, by, until_ms } => {
+                let log = if self.keeps_logs() { self.log_of(&points) } else { Vec::new() };
+                let is_shorter =
+                    |id: &_| self.lock_of(id, now).is_none_or(|it| it.until_ms < until_ms);
+                points.extend(log.into_iter().filter(is_shorter));
                 self.lock_points(&points, &by, until_ms, now)
             }
+            RetentionChange::Supersede { runs } => self.supersede(&runs, now),
             RetentionChange::AdoptLocks { locks } => self.adopt_locks(locks),
             RetentionChange::EndLocks { locks } => self.end_locks(&locks),
             RetentionChange::AcceptPolicy { group, vms } => self.accept_policy(group, &vms),
@@ -512,9 +524,16 @@ impl State {
                 Err(refusal) => return refusal.into(),
             }
         }
-        for (id, duty) in going {
+        let takes_log = self.keeps_logs() && mode != DeleteMode::Expired;
+        let log = self.log_of(&Vec::from_iter(going.keys().copied().filter(|_| takes_log)));
+        let going = going.into_iter().map(|(id, duty)| (id, Some(duty)));
+        for (id, duty) in going.chain(log.into_iter().map(|id| (id, None))) {
+            // The base backups have left by now, so only the others keep their log.
+            if duty.is_none() && self.may_delete(&id, &BTreeMap::new(), mode, now).is_err() {
+                continue;
+            }
             let Some(point) = self.points.remove(&id) else { continue };
-            self.lose_base(&point, Some(duty));
+            self.lose_base(&point, duty);
             self.unqueue_copies(&id, mode == DeleteMode::Expired);
             let (by, why) = (by.to_owned(), why.to_owned());
             self.retention.deleted.insert(id, DeletedPoint { point, by, why, at_ms: now });

@@ -176,6 +176,7 @@ impl World {
             _ => PointId::random(),
         };
         CommitProposal {
+            log: None,
             comparison: None,
             job,
             epoch,

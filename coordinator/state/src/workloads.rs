@@ -267,9 +267,9 @@ impl State {
         self.vms.get(former).is_some_and(counts) && !self.is_failed_over(former)
     }
 
-    /// One entry for each workload: without the originals whose standbys have taken over.
+    /// One entry for each workload: without logs, and originals whose standbys have taken over.
     pub fn listed(&self) -> impl Iterator<Item = (&VmKey, &Vm)> {
-        self.vms.iter().filter(|(key, _)| self.workload_of(key) == *key)
+        self.vms.iter().filter(|(key, _)| self.workload_of(key) == *key && !key.is_log())
     }
 
     fn is_failed_over(&self, original: &VmKey) -> bool {

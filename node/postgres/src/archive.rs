@@ -1,157 +1,309 @@
-//! Tells a gap in a WAL archive from its end. PostgreSQL takes any missing file for the end, and then
-//! opens the database without the later transactions.
+//! Arranges the points of a database as a tree of branches. Names and positions repeat after a
+//! rollback, a second promotion or `initdb`, so a segment follows another one only by its content.
 
+mod fetch;
+mod recovery;
+
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
-use super::files::{WalFile, WalPosition, segment_start};
+use outrider_proto::ids::PointId;
 
-const DEFAULT_SEGMENT_BYTES: u64 = 16 << 20;
+pub use self::fetch::{FetchAnswer, WalGap};
+pub use self::recovery::{ArchiveFault, LogPart, RecoveryPlan, RecoveryWindow};
+use crate::entry::agree;
+use crate::{BaseBackup, LogEntry, SegmentLink, SegmentRun, WalPosition};
 
-/// A file that recovery needs.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("WAL file {file} is missing or damaged")]
-pub struct WalGap {
-    /// Its name.
-    pub file: String,
-}
-
-/// A recovery point of a WAL archive.
-#[derive(Debug, Clone, Copy)]
-pub struct ArchivedFile<'p> {
-    /// The name of its file.
-    pub name: &'p str,
-    /// The size of its file, bytes.
-    pub size: u64,
-    /// Its checkpoint id.
-    pub checkpoint: &'p str,
-    /// Whether all of its data is in storage.
-    pub is_intact: bool,
-}
-
-/// The segments and timelines of an archive.
-#[derive(Debug)]
-pub struct WalArchive {
-    segment_bytes: u64,
-    timelines: BTreeMap<u32, Timeline>,
-    bases: Vec<WalPosition>,
-}
-
+/// The base backups and the log that one place has of a database.
 #[derive(Debug, Default)]
-struct Timeline {
-    /// From its history file, if that is intact.
-    parent: Option<WalPosition>,
-    /// Whether each segment is intact, by its first LSN.
-    segments: BTreeMap<u64, bool>,
+pub struct WalArchive {
+    /// A parent comes before its children.
+    branches: Vec<Branch>,
+    /// Oldest first.
+    bases: Vec<PlacedBase>,
+    histories: Vec<(PointId, u32, Vec<WalPosition>)>,
+    /// Runs that are damaged or suspect. They show that the log went on.
+    unusable: Vec<Arc<LogEntry>>,
+    superseded: BTreeMap<PointId, PointId>,
 }
 
-impl<'p> FromIterator<ArchivedFile<'p>> for WalArchive {
-    fn from_iter<I: IntoIterator<Item = ArchivedFile<'p>>>(files: I) -> Self {
-        let mut archive = Self {
-            segment_bytes: DEFAULT_SEGMENT_BYTES,
-            timelines: BTreeMap::new(),
-            bases: Vec::new(),
-        };
-        for file in files {
-            match file.name.parse() {
-                Ok(WalFile::Segment(timeline, high, low)) if file.size.is_power_of_two() => {
-                    archive.segment_bytes = file.size;
-                    let segments = &mut archive.timelines.entry(timeline).or_default().segments;
-                    *segments.entry(segment_start(high, low, file.size)).or_default() |=
-                        file.is_intact;
-                }
-                Ok(WalFile::History(timeline)) => {
-                    let parent = &mut archive.timelines.entry(timeline).or_default().parent;
-                    *parent = parent
-                        .or(WalPosition::from_checkpoint(file.checkpoint)
-                            .filter(|_| file.is_intact));
-                }
-                _ => {}
-            }
-        }
-        archive
+/// Segments of one timeline that follow each other without a gap.
+#[derive(Debug)]
+struct Branch {
+    system: u64,
+    timeline: u32,
+    segment_bytes: u64,
+    start: u64,
+    end: u64,
+    pieces: Vec<Piece>,
+    /// It has the segment before `start`.
+    parent: Option<usize>,
+    history: Vec<WalPosition>,
+    /// From this time on, its server wrote to it for certain.
+    began_ms: u64,
+    until_ms: u64,
+    /// The first segment also has the commits of the parent's server up to this time.
+    inherited_ms: u64,
+    /// It began beside a server that went on, and has no base backup.
+    is_copy: bool,
+}
+
+/// The segments of a point, from `start` on.
+#[derive(Debug)]
+struct Piece {
+    point: PointId,
+    entry: Arc<LogEntry>,
+    start: u64,
+}
+
+#[derive(Debug)]
+struct PlacedBase {
+    point: PointId,
+    backup: BaseBackup,
+    /// The branch and the segment from which the log continues it.
+    place: Option<(usize, u64)>,
+}
+
+/// What to do with a segment that a server sends.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Admission {
+    /// This point has it.
+    Archived(PointId),
+    /// It continues the run of this point.
+    Extends(PointId),
+    /// It begins a run.
+    New,
+    /// It begins a run beside another segment of its name.
+    Conflict,
+}
+
+impl Piece {
+    fn run(&self) -> &SegmentRun {
+        self.entry.run().expect("only runs become pieces")
+    }
+}
+
+impl Branch {
+    fn piece(&self, lsn: u64) -> Option<&Piece> {
+        let is_inside = (self.start..self.end).contains(&lsn);
+        is_inside.then(|| &self.pieces[self.pieces.partition_point(|it| it.start <= lsn) - 1])
+    }
+
+    fn segment(&self, lsn: u64) -> Option<(u64, SegmentLink)> {
+        self.piece(lsn)?.run().segment(lsn)
     }
 }
 
 impl WalArchive {
-    /// Adds where base backups begin. The log has come that far, even if archiving had stopped.
-    #[must_use]
-    pub fn with_bases(self, bases: impl Iterator<Item = WalPosition>) -> Self {
-        Self { bases: bases.collect(), ..self }
-    }
-
-    /// For a file that has no intact point: succeeds if it lies outside the archived log.
-    ///
-    /// # Errors
-    /// [`WalGap`]: the log continues behind it.
-    pub fn check_absent(&self, file: WalFile) -> Result<(), WalGap> {
-        match file {
-            WalFile::Segment(timeline, high, low) => {
-                let lsn = segment_start(high, low, self.segment_bytes);
-                let parent = self.timelines.get(&timeline).and_then(|it| it.parent);
-                let first = parent.map_or(0, |parent| self.segment_of(parent.lsn));
-                if (first..self.end_of(timeline)).contains(&lsn) {
-                    return Err(self.missing_segment(timeline, lsn));
+    /// Takes each point with its entry, and whether it is intact and trusted.
+    pub fn new(points: impl IntoIterator<Item = (PointId, Arc<LogEntry>, bool)>) -> Self {
+        let (mut archive, mut pieces) = (Self::default(), Vec::new());
+        for (point, entry, is_usable) in points {
+            match &*entry {
+                _ if !is_usable => archive.unusable.push(entry),
+                LogEntry::Run(run) => pieces.push(Piece { point, start: run.start.lsn, entry }),
+                LogEntry::History { timeline, switches } => {
+                    archive.histories.push((point, *timeline, switches.clone()));
+                }
+                LogEntry::Base(backup) => {
+                    archive.bases.push(PlacedBase { point, backup: backup.clone(), place: None });
                 }
             }
-            // An archive may begin within a timeline, whose history is then in the base backup.
-            WalFile::History(timeline) => {
-                let has = |wanted: fn(&u32, &u32) -> bool| {
-                    self.timelines.keys().any(|it| wanted(it, &timeline))
-                };
-                if has(u32::lt) && has(u32::ge) {
-                    return Err(missing_history(timeline));
-                }
-            }
-            WalFile::Other => {}
         }
-        Ok(())
+        pieces.sort_by_cached_key(|it| {
+            let run = it.run();
+            (it.start, run.start.timeline, run.first_ms, Reverse(run.segments.len()), it.point)
+        });
+        pieces.into_iter().for_each(|piece| archive.add(piece));
+        archive.bases.sort_by_key(|base| (base.backup.consistent_ms, base.point));
+        for at in 0..archive.bases.len() {
+            archive.bases[at].place = archive.place(&archive.bases[at].backup);
+        }
+        archive.mark_copies();
+        archive
     }
 
-    /// The first gap on any way from a base backup to the end of the log. `is_due`: the backup is so old
-    /// that its own first segment must have been archived.
+    /// The points whose segments are all in a longer run, each with the point of that.
     #[must_use]
-    pub fn first_gap(&self, base: WalPosition, is_due: bool) -> Option<WalGap> {
-        if is_due && self.end_of(base.timeline) <= self.segment_of(base.lsn) {
-            return Some(self.missing_segment(base.timeline, base.lsn));
+    pub fn superseded(&self) -> &BTreeMap<PointId, PointId> {
+        &self.superseded
+    }
+
+    /// Decides about a run of one segment.
+    #[must_use]
+    pub fn admit(&self, new: &SegmentRun) -> Admission {
+        let WalPosition { timeline, lsn } = new.start;
+        if let Some((_, piece)) = self.holder(new, lsn) {
+            return Admission::Archived(piece.point);
         }
-        let mut starts = BTreeMap::from([(base.timeline, base.lsn)]);
-        for (&number, timeline) in
-            self.timelines.iter().filter(|(number, _)| **number > base.timeline)
+        let before = self.predecessor(new, timeline).map(|at| &self.branches[at]);
+        match before.filter(|it| it.end == lsn).and_then(|it| it.pieces.last()) {
+            Some(last) if last.run().is_open() => Admission::Extends(last.point),
+            None if self.with_name(timeline, lsn).next().is_some() => Admission::Conflict,
+            _ => Admission::New,
+        }
+    }
+
+    fn add(&mut self, mut piece: Piece) {
+        let entry = Arc::clone(&piece.entry);
+        let Some(run) = entry.run() else { return };
+        let (timeline, mut parent) = (run.start.timeline, None);
+        while let Some((at, known)) = self.holder(run, piece.start) {
+            let longer = known.run();
+            if longer.end() > run.end() && longer.segments.starts_with(&run.segments) {
+                self.superseded.insert(piece.point, known.point);
+                return;
+            }
+            (parent, piece.start) = (Some(at), piece.start + run.segment_bytes);
+        }
+        if piece.start == run.end() {
+            return;
+        }
+        let is_trimmed = parent.is_some();
+        let parent =
+            parent.or_else(|| self.predecessor(run, timeline).filter(|_| run.history.is_empty()));
+        if let Some(branch) = parent.map(|at| &mut self.branches[at])
+            && branch.end == piece.start
         {
-            let Some(parent) = timeline.parent else { return Some(missing_history(number)) };
-            if starts.get(&parent.timeline).is_some_and(|start| *start <= parent.lsn) {
-                starts.insert(number, parent.lsn);
+            (branch.end, branch.until_ms) = (run.end(), branch.until_ms.max(run.until_ms));
+            branch.system = branch.system.max(run.system);
+            if branch.began_ms == 0 {
+                branch.began_ms = run.until_ms;
             }
+            return branch.pieces.push(piece);
         }
-        starts.into_iter().find_map(|(number, start)| {
-            let is_intact = |lsn: &u64| {
-                self.timelines.get(&number).is_some_and(|it| it.segments.get(lsn) == Some(&true))
-            };
-            let mut needed =
-                (self.segment_of(start)..self.end_of(number)).step_by(self.segment_bytes as usize);
-            needed.find(|lsn| !is_intact(lsn)).map(|lsn| self.missing_segment(number, lsn))
+        let history = match parent {
+            Some(at) => self.branches[at].history.clone(),
+            None if run.history.is_empty() => self.archived_history(timeline),
+            None => run.history.clone(),
+        };
+        let parent = parent.or_else(|| {
+            self.predecessor(run, history.iter().find(|it| it.lsn >= piece.start)?.timeline)
+        });
+        // A server that was rolled back repeats the promotion of the branch that it has left.
+        let promotion = run.promotion.filter(|own| {
+            let mut namesakes = self.with_name(timeline, run.start.lsn);
+            namesakes.all(|(_, it)| it.run().promotion.is_none() || it.run().first_ms < own.at_ms)
+        });
+        let first_ms = if is_trimmed || run.first_ms == 0 { run.until_ms } else { run.first_ms };
+        let began_ms = promotion.map_or(first_ms, |it| it.at_ms.min(first_ms));
+        self.branches.push(Branch {
+            system: run.system,
+            timeline,
+            segment_bytes: run.segment_bytes,
+            start: piece.start,
+            end: run.end(),
+            pieces: vec![piece],
+            parent,
+            history,
+            began_ms,
+            until_ms: run.until_ms,
+            inherited_ms: promotion.map_or(0, |it| it.before_ms.min(began_ms)),
+            is_copy: false,
+        });
+    }
+
+    /// The branches that have a segment of this timeline with this LSN.
+    fn with_name(&self, timeline: u32, lsn: u64) -> impl Iterator<Item = (usize, &Piece)> {
+        let named = self.branches.iter().enumerate().filter(move |(_, it)| it.timeline == timeline);
+        named.filter_map(move |(at, branch)| Some((at, branch.piece(lsn)?)))
+    }
+
+    /// Where the archive has this very segment of a run.
+    fn holder(&self, run: &SegmentRun, lsn: u64) -> Option<(usize, &Piece)> {
+        let (hash, _) = run.segment(lsn)?;
+        self.with_name(run.start.timeline, lsn).find(|(_, piece)| {
+            piece.run().segment_bytes == run.segment_bytes
+                && piece.run().segment(lsn).is_some_and(|it| it.0 == hash)
         })
     }
 
-    /// The end of the segments that a timeline is known to have completed. A child has its own copy of the
-    /// segment in which it begins.
-    fn end_of(&self, timeline: u32) -> u64 {
-        let last = self.timelines.get(&timeline).and_then(|it| it.segments.keys().next_back());
-        let reached = self.timelines.values().flat_map(|it| &it.parent).chain(&self.bases);
-        let ends = reached.filter(|it| it.timeline == timeline).map(|it| self.segment_of(it.lsn));
-        ends.chain(last.map(|lsn| lsn.saturating_add(self.segment_bytes))).max().unwrap_or(0)
+    /// The branch of a timeline that has the segment before a run. If the links fit several, it is
+    /// the one that began last before the run.
+    fn predecessor(&self, run: &SegmentRun, timeline: u32) -> Option<usize> {
+        let lsn = run.start.lsn.checked_sub(run.segment_bytes)?;
+        let fits = |(_, (head, last))| agree(head, run.follows.0) && agree(last, run.follows.1);
+        let found = self.with_name(timeline, lsn).map(|(at, _)| (at, &self.branches[at]));
+        found
+            .filter(|(_, it)| agree(it.system, run.system) && it.segment_bytes == run.segment_bytes)
+            .filter(|(_, it)| it.segment(lsn).is_some_and(fits))
+            .max_by_key(|(_, it)| (it.began_ms <= run.first_ms, it.began_ms))
+            .map(|(at, _)| at)
     }
 
-    fn segment_of(&self, lsn: u64) -> u64 {
-        lsn - lsn % self.segment_bytes
+    /// Of a history file without an entry only the last line is known, so its ancestors are added.
+    fn archived_history(&self, mut timeline: u32) -> Vec<WalPosition> {
+        let mut history = Vec::new();
+        while let Some((.., switches)) = self.histories.iter().find(|it| it.1 == timeline)
+            && let Some(first) = switches.first().filter(|first| first.timeline < timeline)
+        {
+            (history, timeline) = ([&switches[..], &history].concat(), first.timeline);
+        }
+        history
     }
 
-    fn missing_segment(&self, timeline: u32, lsn: u64) -> WalGap {
-        let (high, low) = (lsn >> 32, (lsn & u64::from(u32::MAX)) / self.segment_bytes);
-        WalGap { file: format!("{timeline:08X}{high:08X}{low:08X}") }
+    fn place(&self, base: &BaseBackup) -> Option<(usize, u64)> {
+        let (lsn, hash) = base.anchor.unwrap_or((base.start.lsn, 0));
+        let fitting = self.with_name(base.start.timeline, lsn).filter(|(_, piece)| {
+            agree(piece.run().system, base.system)
+                && piece.run().segment(lsn).is_some_and(|it| agree(it.0, hash))
+        });
+        let (at, piece) = fitting.min_by_key(|(_, piece)| {
+            (piece.run().until_ms < base.consistent_ms, piece.run().until_ms)
+        })?;
+        Some((at, lsn - lsn % piece.run().segment_bytes))
     }
-}
 
-fn missing_history(timeline: u32) -> WalGap {
-    WalGap { file: format!("{timeline:08X}.history") }
+    fn mark_copies(&mut self) {
+        let mut has_base = vec![false; self.branches.len()];
+        for (at, _) in self.bases.iter().filter_map(|base| base.place) {
+            self.path(at).for_each(|(at, _)| has_base[at] = true);
+        }
+        let mut order = Vec::from_iter(0..self.branches.len());
+        order.sort_by_key(|at| self.branches[*at].began_ms);
+        let mut written_until = BTreeMap::new();
+        for at in order {
+            let (is_successor, branch) = (self.is_successor(at), &self.branches[at]);
+            let until_ms = written_until.entry(branch.system).or_insert(0);
+            // The clocks of two servers differ, so a parent that has ended does not count.
+            let parent = branch.parent.map(|at| &self.branches[at]);
+            let ended_ms = parent.filter(|_| is_successor).map_or(0, |it| it.until_ms);
+            let is_copy = !has_base[at]
+                && (*until_ms > branch.began_ms.max(ended_ms)
+                    || parent.is_some_and(|it| it.is_copy));
+            *until_ms = (*until_ms).max(if is_copy { 0 } else { branch.until_ms });
+            self.branches[at].is_copy = is_copy;
+        }
+    }
+
+    /// Whether a branch leaves nothing of its parent behind, as after a switchover.
+    fn is_successor(&self, at: usize) -> bool {
+        let branch = &self.branches[at];
+        branch.parent.is_some_and(|parent| self.branches[parent].end == branch.start)
+    }
+
+    /// A branch and its ancestors, each with the LSN at which the way leaves it.
+    fn path(&self, tip: usize) -> impl Iterator<Item = (usize, u64)> {
+        std::iter::successors(Some((tip, self.branches[tip].end)), |(at, _)| {
+            Some((self.branches[*at].parent?, self.branches[*at].start))
+        })
+    }
+
+    fn leads_to(&self, base: &PlacedBase, tip: usize) -> bool {
+        base.place.is_some_and(|(own, lsn)| self.path(tip).any(|(at, end)| at == own && lsn < end))
+    }
+
+    /// All branches; that of production first, then those that it was on before, then copies.
+    fn ranked(&self) -> Vec<usize> {
+        let mut order = Vec::from_iter(0..self.branches.len());
+        order.sort_by_cached_key(|&at| {
+            let branch = &self.branches[at];
+            let base = self.bases.iter().rfind(|base| self.leads_to(base, at));
+            let base_ms = base.map(|base| base.backup.consistent_ms);
+            let chosen_ms = branch.began_ms.max(base_ms.unwrap_or(0));
+            (branch.is_copy, base.is_none(), Reverse((chosen_ms, at)))
+        });
+        order
+    }
 }

@@ -3,9 +3,10 @@
 use std::str::FromStr;
 
 use outrider_proto::ids::CheckpointId;
+use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-const TAR_BLOCK: usize = 512;
+use crate::TAR_BLOCK;
 
 /// A file that PostgreSQL would not have archived.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -18,7 +19,7 @@ pub struct InvalidWalFile {
 }
 
 /// A place in the log: where a segment or a base backup begins, or where a timeline leaves its parent.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WalPosition {
     /// Never 0.
     pub timeline: u32,
@@ -70,7 +71,8 @@ impl WalPosition {
         let (found, why) = match name.parse()? {
             WalFile::Other => return Ok(None),
             WalFile::History(timeline) => (
-                Self::of_history(head)
+                parse_history(head)
+                    .pop()
                     .filter(|parent| parent.timeline < timeline && head.len() as u64 == size),
                 "it names no parent timeline",
             ),
@@ -86,18 +88,14 @@ impl WalPosition {
         found.map(Some).ok_or_else(|| InvalidWalFile { name: name.to_owned(), why })
     }
 
-    fn of_history(content: &[u8]) -> Option<Self> {
-        let text = String::from_utf8_lossy(content);
-        let last = text.lines().rfind(|line| line.starts_with(|c: char| c.is_ascii_digit()))?;
-        let mut words = last.split_whitespace();
-        Self::parse(words.next()?, words.next()?)
-    }
-
     /// Where recovery from a base backup begins. `None` unless `head` begins a tar of `pg_basebackup`.
     #[must_use]
     pub fn of_base_backup(head: &[u8]) -> Option<Self> {
         let label = head.get(TAR_BLOCK..).filter(|_| head.starts_with(b"backup_label\0"))?;
-        let label = String::from_utf8_lossy(label.split(|byte| *byte == 0).next()?);
+        Self::of_label(&String::from_utf8_lossy(label.split(|byte| *byte == 0).next()?))
+    }
+
+    pub(crate) fn of_label(label: &str) -> Option<Self> {
         let value = |key| label.lines().find_map(|line| line.strip_prefix(key)?.split(' ').next());
         Self::parse(value("START TIMELINE: ")?, value("START WAL LOCATION: ")?)
     }
@@ -126,4 +124,28 @@ impl WalPosition {
 
 pub(super) fn segment_start(high: u32, low: u32, segment_bytes: u64) -> u64 {
     (u64::from(high) << 32).wrapping_add(u64::from(low).wrapping_mul(segment_bytes))
+}
+
+/// The name of the segment with this LSN.
+#[must_use]
+pub fn segment_name(timeline: u32, lsn: u64, segment_bytes: u64) -> String {
+    format!("{timeline:08X}{:08X}{:08X}", lsn >> 32, (lsn & u64::from(u32::MAX)) / segment_bytes)
+}
+
+/// Where each timeline of a history file ends.
+#[must_use]
+pub fn parse_history(content: &[u8]) -> Vec<WalPosition> {
+    let switch = |line: &str| {
+        let mut words = line.split_whitespace();
+        WalPosition::parse(words.next()?, words.next()?)
+    };
+    String::from_utf8_lossy(content).lines().filter_map(switch).collect()
+}
+
+/// Reverses [`parse_history`].
+#[must_use]
+pub fn history_text(switches: &[WalPosition]) -> String {
+    let line =
+        |at: &WalPosition| format!("{}\t{:X}/{:X}\n", at.timeline, at.lsn >> 32, at.lsn as u32);
+    switches.iter().map(line).collect()
 }

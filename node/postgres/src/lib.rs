@@ -1,11 +1,21 @@
-//! PostgreSQL's write-ahead log: its files, and the gaps in an archive of them.
-//!
-//! The name of a point's only disk is that of its file, and its checkpoint id is a [`WalPosition`].
+//! PostgreSQL's write-ahead log and base backups, and what they can recover
+//! (docs/internals/databases.md).
 
 mod archive;
+mod base;
+mod entry;
 mod files;
+mod records;
 #[cfg(test)]
 mod tests;
 
-pub use archive::{ArchivedFile, WalArchive, WalGap};
-pub use files::{InvalidWalFile, WalFile, WalPosition};
+pub use archive::{
+    Admission, ArchiveFault, FetchAnswer, LogPart, RecoveryPlan, RecoveryWindow, WalArchive, WalGap,
+};
+pub use base::{BaseScanner, TAR_BLOCK};
+pub use entry::{
+    BaseBackup, DatabaseStatus, LogEntry, LogQuery, MAX_RUN_SEGMENTS, Promotion, SegmentLink,
+    SegmentRun, fingerprint,
+};
+pub use files::{InvalidWalFile, WalFile, WalPosition, history_text, parse_history, segment_name};
+pub use records::{HEAD_BYTES, WalScanner};

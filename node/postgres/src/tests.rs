@@ -1,67 +1,227 @@
+use std::ops::Range;
+use std::sync::Arc;
+
+use outrider_proto::ids::PointId;
+
 use super::*;
 
 const SEGMENT: u64 = 16 << 20;
-const BASE: WalPosition = WalPosition { timeline: 1, lsn: 0xFE00_0028 };
-/// What PostgreSQL reads from [`BASE`] on. Timeline 2 begins within segment `0000000100000001`.
-const FILES: [&str; 6] = [
-    "0000000100000000000000FE",
-    "0000000100000000000000FF",
-    "000000010000000100000000",
-    "00000002.history",
-    "000000020000000100000001",
-    "000000020000000100000002",
-];
 
-fn archive(missing: &str, damaged: &str) -> WalArchive {
-    let history = b"1\t1/10000A0\tno recovery target specified\n";
-    let fork = WalPosition::of_file(FILES[3], history, history.len() as u64).expect("a history");
-    let checkpoint = &WalPosition::to_checkpoint(fork).to_string();
-    let file = |name| ArchivedFile { name, size: SEGMENT, checkpoint, is_intact: name != damaged };
-    FILES.into_iter().filter(|name| *name != missing).map(file).collect()
+/// Archives as agent and leader do. Each segment takes 10 ms.
+#[derive(Default)]
+struct Scene {
+    points: Vec<(PointId, Arc<LogEntry>, bool)>,
+    now_ms: u64,
 }
 
-#[test]
-fn each_lost_file_is_a_gap_unless_nothing_shows_that_it_existed() {
-    for name in FILES {
-        let gap = WalGap { file: name.to_owned() };
-        for (archive, is_gap) in [(archive(name, ""), name != FILES[5]), (archive("", name), true)]
-        {
-            assert_eq!(archive.first_gap(BASE, true), is_gap.then(|| gap.clone()));
-            assert_eq!(
-                archive.check_absent(name.parse().expect("a name")).is_err(),
-                is_gap,
-                "{name}"
-            );
+/// The last segment that a server has written.
+type Server = SegmentRun;
+
+fn initdb(system: u64) -> Server {
+    let (start, segments) = (WalPosition { timeline: 1, lsn: 0 }, vec![(1, (1, 1))]);
+    Server { system, start, segment_bytes: SEGMENT, segments, ..Server::default() }
+}
+
+impl Scene {
+    fn archive(&self) -> WalArchive {
+        WalArchive::new(self.points.clone())
+    }
+
+    fn add(&mut self, entry: LogEntry) -> PointId {
+        let id = PointId::random();
+        self.points.push((id, entry.into(), true));
+        let archive = self.archive();
+        self.points.retain(|it| !archive.superseded().contains_key(&it.0));
+        id
+    }
+
+    fn next(&mut self, last: &Server) -> Server {
+        self.now_ms += 10;
+        Server {
+            start: WalPosition { lsn: last.end(), ..last.start },
+            segments: vec![(self.now_ms, (self.now_ms as u32, 7))],
+            follows: last.segments[0].1,
+            first_ms: self.now_ms,
+            until_ms: self.now_ms,
+            ..initdb(last.system)
         }
     }
+
+    fn write(&mut self, server: &Server, count: usize) -> Server {
+        (0..count).fold(server.clone(), |last, _| {
+            let new = self.next(&last);
+            let admission = self.archive().admit(&new);
+            let open = self.points.iter().find(|it| admission == Admission::Extends(it.0));
+            let run = open.and_then(|it| it.1.run()?.extended(&new));
+            self.add(LogEntry::Run(run.unwrap_or(new.clone())));
+            new
+        })
+    }
+
+    fn promote(&mut self, server: &Server, timeline: u32, before_ms: u64) -> Server {
+        let mut new = self.next(server);
+        new.history = vec![WalPosition { lsn: new.start.lsn + 160, ..new.start }];
+        new.promotion = Some(Promotion { before_ms, at_ms: self.now_ms - 2 });
+        new.start.timeline = timeline;
+        self.add(LogEntry::Run(new.clone()));
+        new
+    }
+
+    /// Its label is its time.
+    fn base(&mut self, server: &Server) -> Server {
+        let last = self.write(server, 1);
+        self.add(LogEntry::Base(BaseBackup {
+            system: last.system,
+            start: last.start,
+            label: self.now_ms,
+            anchor: Some((last.start.lsn, last.segments[0].0)),
+            consistent_ms: self.now_ms,
+        }));
+        last
+    }
+
+    fn windows(&self) -> Vec<(u64, u64)> {
+        self.archive().windows("").iter().map(|it| (it.from_unix_ms, it.until_unix_ms)).collect()
+    }
+
+    fn written_ms(&self, point: PointId, lsn: u64) -> u64 {
+        let entry = &self.points.iter().find(|it| it.0 == point).expect("listed").1;
+        entry.run().and_then(|run| run.segment(lsn)).expect("a segment").0
+    }
+
+    /// When each segment was written that a recovery reads.
+    fn replayed(&self, to_ms: Option<u64>) -> Vec<u64> {
+        let lsns = |range: Range<u64>| range.step_by(SEGMENT as usize);
+        let log = self.archive().plan(to_ms, None).expect("a plan").log;
+        let all = log.iter().flat_map(|it| lsns(it.start.lsn..it.end).map(|lsn| (it.point, lsn)));
+        all.map(|(point, lsn)| self.written_ms(point, lsn)).collect()
+    }
+
+    fn fetch(&self, timeline: u32, segment: u32, label: u64) -> Result<Option<u64>, WalGap> {
+        Ok(match self.archive().fetch(WalFile::Segment(timeline, 0, segment), label)? {
+            FetchAnswer::Point(point) => Some(self.written_ms(point, u64::from(segment) * SEGMENT)),
+            _ => None,
+        })
+    }
+
+    fn fault(&self) -> Option<ArchiveFault> {
+        self.archive().fault(self.now_ms)
+    }
+}
+
+/// A base backup at 10 ms, and a segment at 20 ms.
+fn scene() -> (Scene, Server) {
+    let mut s = Scene::default();
+    let server = s.base(&initdb(1));
+    let server = s.write(&server, 1);
+    (s, server)
 }
 
 #[test]
-fn what_postgresql_only_probes_for_is_no_gap() {
-    for name in [
-        "00000003.history",
-        "000000010000000100000001",
-        "0000000200000000000000FF",
-        "000000020000000100000003",
-    ] {
-        assert_eq!(archive("", "").check_absent(name.parse().expect("a name")), Ok(()), "{name}");
+fn a_year_of_one_segment_a_minute_takes_fewer_than_10_000_points() {
+    let (mut s, first) = scene();
+    s.write(&first, 24 * 60 - 2);
+    assert!(s.points.len() * 365 < 10_000, "{}", s.points.len());
+    assert_eq!((s.windows(), s.replayed(None).len()), (vec![(10, 14_400)], 1439));
+    assert!(matches!(s.archive().admit(&first), Admission::Archived(_)));
+}
+
+#[test]
+fn a_promoted_copy_is_ignored_once_production_goes_on() {
+    let (mut s, early) = scene();
+    let production = s.write(&early, 1);
+    let copy = s.promote(&early, 2, 0);
+    let production = s.write(&production, 1);
+    s.write(&copy, 3);
+    assert_eq!((s.windows(), s.replayed(None)), (vec![(10, 50)], vec![20, 30, 50]));
+    assert_eq!(s.archive().fetch(WalFile::History(2), 10), Ok(FetchAnswer::End));
+    assert_eq!(s.archive().plan(None, Some(2)).map(|plan| plan.to_ms), Some(80));
+    assert!(matches!(s.fault(), Some(ArchiveFault::Fork { followed: 1, .. })));
+    s.base(&production);
+    assert_eq!(s.fault(), None);
+}
+
+#[test]
+fn after_a_rollback_each_moment_recovers_what_the_server_had_then() {
+    let (mut s, snapshot) = scene();
+    s.write(&snapshot, 3);
+    let server = s.write(&snapshot, 2);
+    assert_eq!(s.windows(), [(10, 50), (60, 70)]);
+    assert_eq!((s.replayed(Some(45)), s.replayed(None)), (vec![20, 30, 40, 50], vec![20, 60, 70]));
+    assert_eq!(s.archive().plan(Some(55), None), None);
+    assert_eq!((s.fetch(1, 4, 10), s.fetch(1, 5, 10)), (Ok(Some(70)), Ok(None)));
+    assert!(s.fault().is_some_and(|fault| fault.is_fork()));
+    s.write(&server, 2);
+    assert_eq!(s.replayed(None), [20, 60, 70, 80, 90], "it passes the end of the other branch");
+}
+
+#[test]
+fn only_a_failover_interrupts_the_window() {
+    for (before_ms, windows) in [(u64::MAX, vec![(10, 30)]), (23, vec![(10, 23), (28, 30)])] {
+        let (mut s, primary) = scene();
+        s.promote(&primary, 3, before_ms);
+        assert_eq!((s.windows(), s.fault(), s.replayed(Some(22))), (windows, None, vec![20, 30]));
+        for timeline in [2, 3] {
+            let history = s.archive().fetch(WalFile::History(timeline), 10);
+            assert_eq!(history, Ok(FetchAnswer::Text("1\t0/30000A0\n".into())));
+        }
+        assert_eq!((s.fetch(3, 2, 10), s.fetch(1, 3, 10)), (Ok(None), Ok(None)));
     }
 }
 
 #[test]
-fn a_new_base_backup_ends_a_gap_if_archiving_goes_on() {
-    let (archive, base) = (archive(FILES[1], ""), |lsn| WalPosition { timeline: 2, lsn });
-    assert_eq!(archive.first_gap(base(0x1_0200_0028), true), None);
-    assert_eq!(archive.first_gap(base(0x1_0900_0028), false), None);
-    assert_eq!(
-        archive.first_gap(base(0x1_0900_0028), true).expect("a gap").file,
-        "000000020000000100000009"
-    );
-    let archive = archive.with_bases([base(0x1_0900_0028)].into_iter());
-    assert!(
-        archive.check_absent(WalFile::Segment(2, 1, 3)).is_err(),
-        "an earlier base does not end there"
-    );
+fn each_cluster_recovers_with_its_own_log() {
+    let (mut s, _) = scene();
+    let other = s.write(&initdb(2), 3);
+    assert_eq!(s.fault(), Some(ArchiveFault::OtherCluster { found: 2, expected: 1 }));
+    let other = s.base(&other);
+    s.write(&other, 1);
+    assert_eq!((s.windows(), s.fault()), (vec![(10, 20), (60, 70)], None));
+    assert_eq!([2, 3].map(|it| s.fetch(1, it, 10)), [Ok(Some(20)), Ok(None)]);
+}
+
+#[test]
+fn a_missing_or_damaged_segment_is_a_gap_until_it_is_archived() {
+    for is_damaged in [false, true] {
+        let (mut s, server) = scene();
+        let lost = s.next(&server);
+        match is_damaged {
+            true => s.points.push((PointId::random(), LogEntry::Run(lost.clone()).into(), false)),
+            false => drop(s.write(&lost, 1)),
+        }
+        let gap = WalGap { file: "000000010000000000000003".into() };
+        assert_eq!((s.fetch(1, 3, 10), s.windows()), (Err(gap.clone()), vec![(10, 20)]));
+        assert_eq!(s.fault(), Some(ArchiveFault::Gap(gap)));
+        s.add(LogEntry::Run(lost));
+        assert_eq!((s.windows(), s.fault()), (vec![(10, s.now_ms)], None));
+    }
+}
+
+#[test]
+fn a_base_backup_is_not_continued_by_another_segment_of_the_same_name() {
+    let (mut s, snapshot) = scene();
+    let log = s.points.clone();
+    s.base(&snapshot);
+    s.points.splice(..s.points.len() - 1, log);
+    assert_eq!((s.fault(), s.replayed(None)), (None, vec![]));
+    assert_eq!(s.archive().fault(3_600_000), Some(ArchiveFault::NotContinued));
+    s.write(&snapshot, 2);
+    assert_eq!((s.fetch(1, 4, 30), s.fault()), (Ok(None), Some(ArchiveFault::NotContinued)));
+}
+
+#[test]
+fn files_without_entries_are_one_log_with_later_ones() {
+    let mut s = Scene { now_ms: 30, ..Scene::default() };
+    let start = WalPosition { timeline: 1, lsn: SEGMENT + 40 };
+    s.add(LogEntry::Base(BaseBackup { start, consistent_ms: 5, ..BaseBackup::default() }));
+    let switch = Some(WalPosition { timeline: 1, lsn: 2 * SEGMENT + 160 });
+    let names = ["000000010000000000000001", "00000002.history", "000000020000000000000002"];
+    for (name, at_ms) in names.into_iter().zip([10, 20, 30]) {
+        s.add(LogEntry::of_plain_file((name, SEGMENT, ""), switch, at_ms).expect("an entry"));
+    }
+    s.write(&Server { start: WalPosition { timeline: 2, lsn: 2 * SEGMENT }, ..initdb(1) }, 1);
+    assert_eq!((s.replayed(None), s.fault()), (vec![0, 0, 40], None));
+    assert_eq!(s.archive().log_of(|_| true).len(), 4);
 }
 
 #[test]
@@ -77,6 +237,7 @@ fn other_files_are_refused() {
         assert!(name.parse::<WalFile>().is_err(), "{name}");
     }
     assert_eq!("0000000100000000000000FE.00000028.backup".parse(), Ok(WalFile::Other));
-    assert!(WalPosition::of_file(FILES[0], &[0; 64], SEGMENT).is_err());
-    assert!(WalPosition::of_file(FILES[3], b"", 0).is_err());
+    assert!(WalPosition::of_file("0000000100000000000000FE", &[0; 64], SEGMENT).is_err());
+    assert!(WalPosition::of_file("00000002.history", b"", 0).is_err());
+    assert_eq!(LogEntry::from_json(&LogEntry::Run(SegmentRun::default()).to_json()), None);
 }

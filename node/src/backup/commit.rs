@@ -120,6 +120,7 @@ pub(super) async fn prepare(
         checkpoint_id: manifest.checkpoint.to_string(),
         tracking_unproven: manifest.tracking_unproven,
         disks: manifest.listed_disks().collect(),
+        log: manifest.stream.as_ref().map(|it| it.log.clone()).unwrap_or_default(),
         ..rpc::CommitRequest::default()
     })
 }

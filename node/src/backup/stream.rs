@@ -1,14 +1,14 @@
 //! The backup of a stream. It has no checkpoint and no base, and an interrupted attempt starts over.
 
-use outrider_postgres::WalPosition;
+use outrider_postgres::{BaseScanner, LogEntry, WalPosition};
 use outrider_proto::ids::{DiskId, VmIncarnation};
 use outrider_proto::manifest::{Manifest, StreamManifest};
 use outrider_proto::rpc::{self, Consistency};
 use outrider_proto::workload::PointContent;
-use outrider_repository::{PointError, missing_records};
+use outrider_repository::{PointError, get_one, missing_records};
 
 use super::{BackupAttempt, ask_as_holder, capture, commit, consistency, hooks};
-use crate::job::{JobError, JobOutcome};
+use crate::job::{JobContext, JobError, JobOutcome};
 use crate::pipeline::JobCounters;
 use crate::stream::upload::{MAX_CHUNK_BYTES, StreamUpload};
 use crate::stream::{
@@ -28,7 +28,7 @@ pub(super) async fn run(attempt: BackupAttempt<'_>) -> JobOutcome {
         hooks::after(context, message, vm, work, &mut outcome).await;
         return outcome;
     };
-    let result = store(attempt, input, wal_file).await;
+    let result = Box::pin(store(attempt, input, wal_file)).await;
     let (job_id, point_id, stats) =
         (message.job_id.clone(), work.point_id.clone(), stats.snapshot());
     let reply = match &result {
@@ -70,7 +70,7 @@ async fn run_command(
     let config = config.ok_or(StreamError::NoInput)?;
     context.store.resumed().await;
     hooks::before(context, message, vm, work, warnings).await?;
-    store(attempt, command::output(config.clone()), None).await
+    Box::pin(store(attempt, command::output(config.clone()), None)).await
 }
 
 async fn store(
@@ -81,33 +81,48 @@ async fn store(
     let BackupAttempt { context, message, vm, work, stats, .. } = attempt;
     context.phase("running");
     let taken_unix_ms = context.clock.unix_millis();
-    let upload = StreamUpload::new(&*context.store, &context.sealer, &context.pool, stats);
+    let mut upload = StreamUpload::new(&*context.store, &context.sealer, &context.pool, stats);
+    upload.has_fixed_chunks = wal_file.is_some();
     let (mut head, mut size, mut hash) = (None, 0, blake3::Hasher::new());
+    let mut base = Box::<BaseScanner>::default();
     let mut inspect = |chunk: &[u8]| {
-        head.get_or_insert_with(|| chunk.to_vec());
+        head.get_or_insert_with(|| (chunk.to_vec(), context.clock.unix_millis()));
         size += chunk.len() as u64;
-        if wal_file.is_some() {
-            hash.update(chunk);
+        match wal_file {
+            Some(_) => _ = hash.update(chunk),
+            None => base.feed(chunk),
         }
     };
-    let tree = upload.run(input, &mut inspect).await?;
+    let (tree, longer) =
+        tokio::join!(upload.run(input, &mut inspect), longer_run(context, wal_file.as_ref()));
+    let tree = tree?;
     JobCounters::set(&stats.disk_bytes, size);
     JobCounters::set(&stats.changed_bytes, size);
 
-    let head = head.unwrap_or_default();
-    let (id, position, file_name) = match wal_file {
-        None => (DiskId(vm.guid.0), WalPosition::of_base_backup(&head), message.vm_name.clone()),
-        Some(WalUpload { name, archived_hash }) => {
+    let (head, began_ms) = head.unwrap_or_default();
+    let (id, position, file_name, entry) = match wal_file {
+        None if base.is_cut_off() => return Err(StreamError::CutOff.into()),
+        None => {
+            let entry = base.finish(began_ms, context.clock.unix_millis()).map(LogEntry::Base);
+            (DiskId(vm.guid.0), WalPosition::of_base_backup(&head), message.vm_name.clone(), entry)
+        }
+        Some(WalUpload { name, entry, reply }) => {
             let position = WalPosition::of_file(&name, &head, size).map_err(StreamError::Wal)?;
             let id = DiskId::from_bytes(
                 *hash.finalize().as_bytes().first_chunk().expect("a hash is longer"),
             );
-            if !archived_hash.is_empty() && archived_hash != id.to_string() {
+            if !reply.archived_hash.is_empty() && reply.archived_hash != id.to_string() {
                 return Err(StreamError::Conflict(name).into());
             }
-            (id, position, name)
+            let described = entry.as_ref().and_then(|it| it.run()?.segments.first());
+            if described.is_some_and(|(hash, _)| *hash != id.0.as_u64_pair().0) {
+                return Err(StreamError::Changed(name).into());
+            }
+            (id, position, name, entry)
         }
     };
+    let (entry, earlier) = longer.map_or((entry, Vec::new()), |(run, files)| (Some(run), files));
+    let log = entry.map(|entry| entry.to_json()).unwrap_or_default();
     let (point, job) = (capture::point_of(work)?, context.lease.job());
     let manifest = Manifest {
         incarnation: VmIncarnation(message.incarnation),
@@ -116,10 +131,24 @@ async fn store(
         consistency: consistency::text(Consistency::Application).to_owned(),
         reasons: vec!["a stream is as consistent as its program has written it".to_owned()],
         content: PointContent::Stream,
-        stream: Some(StreamManifest { id, file_name, size, tree }),
+        stream: Some(StreamManifest { id, file_name, size, tree, log, earlier }),
         ..Manifest::empty(point, job, vm.clone(), message.vm_name.clone(), MAX_CHUNK_BYTES as u32)
     };
     commit(attempt, &upload, &manifest).await
+}
+
+/// The open run with this segment, and the files before it. The commit then has receipts for these,
+/// too. `None`: the segment begins a run, also if storage cannot confirm all of the open one.
+async fn longer_run(
+    context: &JobContext,
+    upload: Option<&WalUpload>,
+) -> Option<(LogEntry, Vec<StreamManifest>)> {
+    let id = upload?.reply.open_manifest_id.parse().ok()?;
+    let record = get_one(&*context.store, id).await.ok()?;
+    let open = Manifest::open(&context.sealer, &record).ok()?.stream?;
+    let run = LogEntry::from_json(&open.log)?.run()?.extended(upload?.entry.as_ref()?.run()?)?;
+    let is_stored = missing_records(&*context.store, id).await.ok()? == 0;
+    is_stored.then(|| (LogEntry::Run(run), open.files().collect()))
 }
 
 async fn commit(

@@ -20,6 +20,10 @@ pub(crate) async fn run(
     work: &RestoreWork,
     stats: &Arc<JobCounters>,
 ) -> JobOutcome {
+    if !work.recovery_plan.is_empty() {
+        let reader = RestoreReader::of(context, stats);
+        return crate::postgres::test_restore::run(context, &reader, work).await;
+    }
     let done = JobOutcome { data_safe: true, host_clean: true, ..JobOutcome::default() };
     if work.discard_only {
         return done;

@@ -5,12 +5,14 @@ use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
+use outrider_proto::rpc::ReadAccessRequest;
 use serde::de::DeserializeOwned;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::sync::mpsc;
 
-use super::protocol::{Next, Request, read_next, write_frame, write_message};
+use super::protocol::{MAX_FRAME_BYTES, Next, Request, read_next, write_frame, write_message};
 use super::{Failure, StoredStream, socket};
+use crate::postgres::WalSource;
 
 const FRAME_BYTES: usize = 256 << 10;
 const QUEUED_FRAMES: usize = 8;
@@ -36,8 +38,6 @@ pub struct AgentStream<'a> {
     pub socket: &'a Path,
     /// The stream's name.
     pub name: &'a str,
-    /// A file of its WAL archive; empty: the stream itself.
-    pub wal_file: &'a str,
 }
 
 impl AgentStream<'_> {
@@ -49,7 +49,28 @@ impl AgentStream<'_> {
         self,
         input: impl Read + Send + 'static,
     ) -> Result<StoredStream, AgentError> {
-        self.send(async |to| forward(input, to).await).await
+        self.send("", None, async |to| forward(input, to).await).await
+    }
+
+    /// Adds a file to its WAL archive.
+    ///
+    /// # Errors
+    /// As [`Self::back_up`].
+    pub async fn archive(
+        self,
+        name: &str,
+        source: WalSource,
+        file: std::fs::File,
+    ) -> Result<StoredStream, AgentError> {
+        self.send(name, Some(source.into()), async |mut to| {
+            let mut frame = Vec::with_capacity(MAX_FRAME_BYTES);
+            while (&file).take(MAX_FRAME_BYTES as u64).read_to_end(&mut frame)? > 0 {
+                write_frame(&mut to, &frame).await?;
+                frame.clear();
+            }
+            Ok(())
+        })
+        .await
     }
 
     /// Backs up the standard output of a command, if it exits with 0.
@@ -61,7 +82,7 @@ impl AgentStream<'_> {
         program: &OsStr,
         arguments: &[impl AsRef<OsStr>],
     ) -> Result<StoredStream, AgentError> {
-        self.send(async |to| {
+        self.send("", None, async |to| {
             let failed = |error: &dyn std::fmt::Display| {
                 io::Error::other(format!("{}: {error}", program.display()))
             };
@@ -79,20 +100,23 @@ impl AgentStream<'_> {
         .await
     }
 
-    /// Writes the latest point before a time, or the WAL file, and returns its id. `None`: the file lies
-    /// outside the archived log.
+    /// Writes what the request asks for, and returns the id of its point, if any has it. `None`: the
+    /// WAL file lies outside the archived log.
     ///
     /// # Errors
     /// [`AgentError`]; `output` then has only a beginning of the stream.
     pub async fn restore(
         self,
-        before_unix_ms: Option<u64>,
+        request: ReadAccessRequest,
         output: &mut (dyn AsyncWrite + Send + Unpin),
     ) -> Result<Option<String>, AgentError> {
         let request = Request::Restore {
             name: self.name.to_owned(),
-            wal_file: self.wal_file.to_owned(),
-            before_unix_ms,
+            wal_file: request.wal_file,
+            before_unix_ms: request.before_unix_ms,
+            base_label: Some(request.base_label).filter(|label| *label != 0),
+            point_id: request.point_id,
+            log_query: request.log_query,
         };
         receive(self.connect(request).await?, output).await
     }
@@ -111,10 +135,12 @@ impl AgentStream<'_> {
 
     async fn send(
         self,
+        wal_file: &str,
+        source: Option<Box<WalSource>>,
         write: impl AsyncFnOnce(&mut (dyn AsyncWrite + Unpin)) -> io::Result<()>,
     ) -> Result<StoredStream, AgentError> {
         let request =
-            Request::Backup { name: self.name.to_owned(), wal_file: self.wal_file.to_owned() };
+            Request::Backup { name: self.name.to_owned(), wal_file: wal_file.to_owned(), source };
         let ((from, mut to), mut nothing) =
             (tokio::io::split(self.connect(request).await?), tokio::io::sink());
         let sending = async {

@@ -13,13 +13,31 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
+use crate::postgres::WalSource;
+
 pub(super) const MAX_FRAME_BYTES: usize = 1 << 20;
 
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) enum Request {
-    Backup { name: String, wal_file: String },
-    Restore { name: String, wal_file: String, before_unix_ms: Option<u64> },
+    Backup {
+        name: String,
+        wal_file: String,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        source: Option<Box<WalSource>>,
+    },
+    /// The fields are those of `ReadAccessRequest`.
+    Restore {
+        name: String,
+        wal_file: String,
+        before_unix_ms: Option<u64>,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        base_label: Option<u64>,
+        #[serde(default, skip_serializing_if = "String::is_empty")]
+        point_id: String,
+        #[serde(default, skip_serializing_if = "String::is_empty")]
+        log_query: String,
+    },
 }
 
 /// A stream that is durable, and listed as a recovery point.
@@ -67,6 +85,16 @@ pub(super) async fn write_frame(
 ) -> io::Result<()> {
     to.write_u32(frame.len() as u32).await?;
     to.write_all(frame).await
+}
+
+pub(super) async fn write_frames(
+    to: &mut (impl AsyncWrite + Unpin),
+    data: &[u8],
+) -> io::Result<()> {
+    for frame in data.chunks(MAX_FRAME_BYTES) {
+        write_frame(to, frame).await?;
+    }
+    Ok(())
 }
 
 async fn read_frame(from: &mut (impl AsyncRead + Unpin)) -> io::Result<Bytes> {

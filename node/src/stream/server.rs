@@ -1,24 +1,30 @@
 //! Lists the configured streams at the coordinators, and serves local programs. These need no keys.
 
+use std::collections::HashMap;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::StreamExt;
-use outrider_process::identity::Identity;
+use bytes::Bytes;
+use futures::{StreamExt, TryStreamExt};
+use outrider_postgres::LogEntry;
 use outrider_process::net::leader::LeaderClient;
 use outrider_process::runtime::tasks::TaskGroup;
+use outrider_proto::ids::WriterId;
 use outrider_proto::rpc::streams_client::StreamsClient;
 use outrider_proto::{error_code, rpc};
-use outrider_repository::{OpenPoint, read_stream};
-use tokio::io::{AsyncReadExt, ReadHalf, WriteHalf};
+use outrider_repository::{OpenPoint, stream_chunks};
+use tokio::io::{ReadHalf, WriteHalf};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::protocol::{MAX_FRAME_BYTES, Next, Request, read_next, write_frame, write_message};
+use super::protocol::{Next, Request, read_next, write_frames, write_message};
 use super::socket::{Connection, Listener, is_trusted};
 use super::{Failure, StoredStream, StreamError, StreamInput, StreamSources};
+use crate::agent::Agent;
+use crate::postgres::WalSource;
+use crate::postgres::watch::{self, ArchiveWatch};
 
 const MAX_CONNECTIONS: usize = 64;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
@@ -32,7 +38,8 @@ pub(crate) struct StreamServer {
     pub(crate) sources: Arc<StreamSources>,
     pub(crate) leader: Arc<LeaderClient>,
     pub(crate) leader_timeout: Duration,
-    pub(crate) identity: Arc<Identity>,
+    pub(crate) agent: Arc<Agent>,
+    pub(crate) watch: ArchiveWatch,
 }
 
 impl StreamServer {
@@ -45,7 +52,7 @@ impl StreamServer {
         let (server, stop) = (Arc::new(self), tasks.token());
         tasks.spawn("streams", async move {
             stop.run_until_cancelled(async {
-                tokio::join!(server.keep_listed(), server.accept(listener))
+                tokio::join!(server.keep_listed(), server.report_stalls(), server.accept(listener))
             })
             .await;
         });
@@ -55,12 +62,28 @@ impl StreamServer {
         let mut pause = RETRY_INTERVAL;
         loop {
             for name in self.sources.configured.keys() {
-                if let Err(error) = self.open(name, "", false).await {
+                if let Err(error) = self.open(name, Default::default()).await {
                     tracing::warn!(stream = name, %error, "the coordinators do not list the stream, so no group backs it up");
                 }
             }
             sleep(pause).await;
             pause = LISTING_INTERVAL.min(pause * 2);
+        }
+    }
+
+    async fn report_stalls(&self) {
+        let mut reported = HashMap::new();
+        loop {
+            sleep(watch::POLL_INTERVAL).await;
+            for (name, why) in self.watch.poll().await {
+                let request =
+                    rpc::OpenStreamRequest { stalled: Some(why.clone()), ..Default::default() };
+                // Coordinators that were recovered may have forgotten a stall.
+                let is_news = !why.is_empty() || reported.get(&name) != Some(&why);
+                if is_news && self.open(&name, request).await.is_ok() {
+                    reported.insert(name, why);
+                }
+            }
         }
     }
 
@@ -85,15 +108,29 @@ impl StreamServer {
         let request = self.request(&mut connection).await;
         let (from, mut to) = tokio::io::split(connection);
         match request {
-            Ok(Request::Backup { name, wal_file }) => {
-                write_message(&mut to, self.back_up(&name, &wal_file, input(from)).await).await
+            Ok(Request::Backup { name, wal_file, source }) => {
+                let source = *source.unwrap_or_default();
+                let stored = Box::pin(self.back_up(&name, &wal_file, &source, input(from))).await;
+                if stored.is_ok() {
+                    self.watch.archived(&name, source).await;
+                }
+                write_message(&mut to, stored).await
             }
-            Ok(Request::Restore { name, wal_file, before_unix_ms }) => {
+            Ok(Request::Restore {
+                name,
+                wal_file,
+                before_unix_ms,
+                base_label,
+                point_id,
+                log_query,
+            }) => {
                 let request = rpc::ReadAccessRequest {
                     vm: name,
                     wal_file,
                     before_unix_ms,
-                    ..Default::default()
+                    base_label: base_label.unwrap_or(0),
+                    point_id,
+                    log_query,
                 };
                 let restored = Box::pin(self.restore(request, &mut to)).await;
                 write_message(&mut to, restored).await
@@ -130,18 +167,13 @@ impl StreamServer {
     async fn open(
         &self,
         name: &str,
-        wal_file: &str,
-        start_job: bool,
+        request: rpc::OpenStreamRequest,
     ) -> Result<rpc::OpenStreamReply, Failure> {
         let has_command =
             self.sources.configured.get(name).is_some_and(|it| !it.command.is_empty());
         let call = |channel| {
-            let request = rpc::OpenStreamRequest {
-                name: name.to_owned(),
-                has_command,
-                start_job,
-                wal_file: wal_file.to_owned(),
-            };
+            let request =
+                rpc::OpenStreamRequest { name: name.to_owned(), has_command, ..request.clone() };
             async move { StreamsClient::new(channel).open_stream(request).await }
         };
         match self.leader.call(self.leader_timeout, call).await {
@@ -156,11 +188,20 @@ impl StreamServer {
         &self,
         name: &str,
         wal_file: &str,
+        source: &WalSource,
         mut input: StreamInput,
     ) -> Result<StoredStream, Failure> {
         let until = Instant::now() + BUSY_TIMEOUT;
         let (job, answered) = loop {
-            match self.sources.push(self.open(name, wal_file, true), wal_file, input).await {
+            let request = rpc::OpenStreamRequest {
+                start_job: true,
+                wal_file: wal_file.to_owned(),
+                log: source.entry.as_ref().map(LogEntry::to_json).unwrap_or_default(),
+                may_fork: source.server.is_some(),
+                ..Default::default()
+            };
+            let file = (wal_file, source.entry.clone());
+            match self.sources.push(self.open(name, request), file, input).await {
                 Ok(started) => break started,
                 Err((busy, unread))
                     if busy.code.as_deref() == Some(error_code::BUSY.code)
@@ -191,8 +232,9 @@ impl StreamServer {
         loop {
             sleep(RETRY_INTERVAL).await;
             let is_pending = self.sources.pushed.lock().await.contains_key(job);
-            if is_pending
-                && !self.open(name, wal_file, false).await.is_ok_and(|reply| reply.job_id == job)
+            let request =
+                rpc::OpenStreamRequest { wal_file: wal_file.into(), ..Default::default() };
+            if is_pending && !self.open(name, request).await.is_ok_and(|reply| reply.job_id == job)
             {
                 self.sources.pushed.lock().await.remove(job);
             }
@@ -213,29 +255,36 @@ impl StreamServer {
         if access.end_of_wal {
             return Ok(None);
         }
-        let point = OpenPoint::in_cluster(&access, &self.identity).map_err(Failure::of)?;
-        let sent = send(&point, to).await.map(|()| Some(point.id.to_string()));
-        point.close().await;
-        sent
-    }
-}
-
-async fn send(point: &OpenPoint, to: &mut WriteHalf<Connection>) -> Result<(), Failure> {
-    let stream = point.manifest().await.map_err(Failure::of)?.stream;
-    let stream = stream
-        .ok_or_else(|| Failure::new(format!("recovery point {} holds no stream", point.id)))?;
-    let (mut plain, mut unframed) = tokio::io::duplex(MAX_FRAME_BYTES);
-    let reading =
-        async move { read_stream(&*point.backend(), &point.sealer, &stream, &mut plain).await };
-    let framing = async move {
-        let mut frame = vec![0; MAX_FRAME_BYTES];
-        while let len @ 1.. = unframed.read(&mut frame).await? {
-            write_frame(to, &frame[..len]).await?;
+        if !access.text.is_empty() {
+            write_frames(to, access.text.as_bytes()).await.map_err(Failure::of)?;
+            return Ok(Some(String::new()));
         }
-        io::Result::Ok(())
-    };
-    let (read, framed) = tokio::join!(reading, framing);
-    read.map_err(Failure::of).and(framed.map_err(Failure::of))
+        if !request.log_query.is_empty() {
+            return Err(Failure::new("the coordinators know no recovery windows: upgrade them"));
+        }
+        let Agent { storage, fabric, config, .. } = &*self.agent;
+        let point = OpenPoint::through(storage, &access, WriterId::of(*fabric, &config.name));
+        let point = point.map_err(Failure::of)?;
+        let stream = point.manifest().await.map_err(Failure::of)?.stream;
+        let stream = stream.and_then(|stream| stream.file(&request.wal_file)).ok_or_else(|| {
+            Failure::new(format!("recovery point {} holds no such stream", point.id))
+        })?;
+        let backend = point.backend();
+        let mut batches = stream_chunks(&*backend, &point.sealer, &stream);
+        let mut ready = Some(Vec::<Bytes>::new());
+        while let Some(chunks) = ready {
+            let writing = async {
+                for chunk in chunks {
+                    write_frames(to, &chunk).await?;
+                }
+                io::Result::Ok(())
+            };
+            // An error must not interrupt a frame.
+            let (next, written) = tokio::join!(batches.try_next(), writing);
+            ready = written.map_err(Failure::of).and(next.map_err(Failure::of))?;
+        }
+        Ok(Some(point.id.to_string()))
+    }
 }
 
 fn input(from: ReadHalf<Connection>) -> StreamInput {

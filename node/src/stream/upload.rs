@@ -45,6 +45,8 @@ pub(crate) struct StreamUpload<'a> {
     pool: &'a WorkerPool,
     stats: &'a JobCounters,
     unconfirmed: Mutex<HashMap<ChunkId, Bytes>>,
+    /// For data that never comes again at another offset: each piece of the input is a chunk.
+    pub(crate) has_fixed_chunks: bool,
 }
 
 struct SentBlock {
@@ -61,7 +63,7 @@ impl<'a> StreamUpload<'a> {
         pool: &'a WorkerPool,
         stats: &'a JobCounters,
     ) -> Self {
-        Self { store, sealer, pool, stats, unconfirmed: Mutex::default() }
+        Self { store, sealer, pool, stats, unconfirmed: Mutex::default(), has_fixed_chunks: false }
     }
 
     /// Returns the root of the stream's tree when all of it is durable. `inspect` sees each chunk in order.
@@ -100,6 +102,17 @@ impl<'a> StreamUpload<'a> {
             (Arc::new(Semaphore::new(MAX_BLOCKS)), Bytes::new(), false);
         while !has_ended {
             let memory = memory.clone().acquire_owned().await.expect("it is never closed");
+            if self.has_fixed_chunks {
+                let pieces = input.by_ref().take(BLOCK_BYTES / MAX_CHUNK_BYTES);
+                let chunks: Vec<Bytes> = pieces.try_collect().await?;
+                has_ended = chunks.len() < BLOCK_BYTES / MAX_CHUNK_BYTES;
+                for chunk in &chunks {
+                    JobCounters::add(&self.stats.read_bytes, chunk.len() as u64);
+                    inspect(chunk);
+                }
+                let _ = blocks.send((chunks, memory)).await;
+                continue;
+            }
             let mut block = BytesMut::with_capacity(BLOCK_BYTES + MAX_CHUNK_BYTES);
             block.extend_from_slice(&rest);
             while block.len() < BLOCK_BYTES && !has_ended {
@@ -125,7 +138,12 @@ impl<'a> StreamUpload<'a> {
     ) -> Result<SentBlock, JobError> {
         let sealer = self.sealer.clone();
         let hash = move || {
-            Vec::from_iter(chunks.into_iter().map(|chunk| (sealer.chunk_id(&chunk), chunk)))
+            let mut hashed: Vec<(ChunkId, Bytes)> = Vec::new();
+            for chunk in chunks {
+                let repeated = hashed.last().filter(|last| last.1 == chunk).cloned();
+                hashed.push(repeated.unwrap_or_else(|| (sealer.chunk_id(&chunk), chunk)));
+            }
+            hashed
         };
         let mut new = self.pool.run(hash).await?;
         let ids = |chunks: &[(ChunkId, Bytes)]| Vec::from_iter(chunks.iter().map(|(id, _)| *id));

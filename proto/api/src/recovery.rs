@@ -23,6 +23,9 @@ view! {
         /// The objectives that apply to its kind. Empty in reports of version 0.3.
         #[serde(default)]
         objectives: Vec<String>,
+        /// Of a database: the moments that it can be recovered to.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        windows: Vec<RecoveryWindow>,
     }
 }
 
@@ -47,5 +50,16 @@ view! {
         missed: u32,
         /// Workloads to whose kind the objective does not apply.
         exempt: u32,
+    }
+}
+
+view! {
+    /// Both ends are included, and are by the clock of the database's server.
+    #[derive(Deserialize)]
+    RecoveryWindow from |window: rpc::RecoveryWindow| {
+        /// The off-site target, with the label of its disk. Empty: the fabric.
+        target: String,
+        from_unix_ms: u64,
+        until_unix_ms: u64,
     }
 }

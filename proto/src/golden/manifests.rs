@@ -106,12 +106,8 @@ fn the_tree_and_the_manifest_of_a_stream_stay_the_same() {
     let tree = builder.finish().expect("sealed").expect("a root");
     assert_eq!(tree.root_level, 3);
     let Manifest { point, job, vm, .. } = manifest_with_tree();
-    let stream = crate::manifest::StreamManifest {
-        id: DiskId::from_bytes([7; 16]),
-        file_name: "dump".into(),
-        size: 40_000,
-        tree,
-    };
+    let id = DiskId::from_bytes([7; 16]);
+    let stream = crate::manifest::StreamManifest::new(id, "dump".into(), 40_000, tree);
     let manifest = Manifest {
         stream: Some(stream),
         ..Manifest::empty(point, job, vm, "dump".into(), 1 << 20)

@@ -22,6 +22,8 @@ const EXCLUDED_DISKS: u16 = 10;
 const GUARDIAN_KEYS: u16 = 11;
 const STREAM: u16 = 12;
 const GUEST_OS: u16 = 14;
+const LOG: u16 = 20;
+const EARLIER_FILES: u16 = 21;
 
 /// Why the sections of a manifest cannot be read.
 #[derive(Debug, thiserror::Error)]
@@ -86,6 +88,12 @@ pub(super) fn of(manifest: &Manifest) -> Result<Vec<(u16, Vec<u8>)>, postcard::E
     }
     if let Some(stream) = &manifest.stream {
         sections.push((STREAM, postcard::to_stdvec(stream)?));
+        if !stream.log.is_empty() {
+            sections.push((LOG, postcard::to_stdvec(&stream.log)?));
+        }
+        if !stream.earlier.is_empty() {
+            sections.push((EARLIER_FILES, postcard::to_stdvec(&stream.earlier)?));
+        }
     }
     if let Some(os) = &manifest.machine.guest_os {
         sections.push((GUEST_OS, postcard::to_stdvec(os)?));
@@ -147,6 +155,14 @@ fn read_one(manifest: &mut Manifest, number: u16, content: &[u8]) -> Result<(), 
         STREAM => manifest.stream = Some(postcard::from_bytes(content).map_err(failed)?),
         GUEST_OS => {
             manifest.machine.guest_os = Some(postcard::from_bytes(content).map_err(failed)?);
+        }
+        LOG | EARLIER_FILES => {
+            let stream =
+                manifest.stream.as_mut().ok_or(SectionError::Count { number, found: 1 })?;
+            match number {
+                LOG => stream.log = postcard::from_bytes(content).map_err(failed)?,
+                _ => stream.earlier = postcard::from_bytes(content).map_err(failed)?,
+            }
         }
         // Written by a later release and not needed by this one.
         _ => {}

@@ -24,6 +24,32 @@ pub struct StreamManifest {
     pub size: u64,
     /// The root of its chunks.
     pub tree: Layer,
+    /// What the point holds of a database, as JSON (section 20).
+    #[serde(skip)]
+    pub log: String,
+    /// The WAL files before this one that the point holds, too (section 21).
+    #[serde(skip)]
+    pub earlier: Vec<StreamManifest>,
+}
+
+impl StreamManifest {
+    /// A stream that stands alone.
+    #[must_use]
+    pub fn new(id: DiskId, file_name: String, size: u64, tree: Layer) -> Self {
+        Self { id, file_name, size, tree, log: String::new(), earlier: Vec::new() }
+    }
+
+    /// All files of the point, oldest first.
+    pub fn files(&self) -> impl Iterator<Item = Self> {
+        let last = Self::new(self.id, self.file_name.clone(), self.size, self.tree);
+        self.earlier.iter().cloned().chain([last])
+    }
+
+    /// The file of this name; without a name, the last one.
+    #[must_use]
+    pub fn file(&self, name: &str) -> Option<Self> {
+        self.files().filter(|file| name.is_empty() || file.file_name == name).last()
+    }
 }
 
 /// Builds the tree of a stream. Pages end where their children's ids say so, and not after a fixed

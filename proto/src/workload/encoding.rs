@@ -176,6 +176,12 @@ impl VmKey {
         self.implied_kind().profile()
     }
 
+    /// Whether this is the log of another workload, which lists show in its place.
+    #[must_use]
+    pub fn is_log(&self) -> bool {
+        self.profile().history == super::HistoryShape::Log
+    }
+
     /// The WAL archive that belongs to this stream.
     #[must_use]
     pub fn wal_archive(&self) -> Self {

@@ -131,6 +131,12 @@ pub fn time(unix_ms: u64) -> String {
         )
 }
 
+/// A point in time to the millisecond, in a form that options take.
+pub fn exact_time(unix_ms: u64) -> String {
+    let time = jiff::Timestamp::from_millisecond(unix_ms.cast_signed()).unwrap_or_default();
+    time.to_zoned(jiff::tz::TimeZone::system()).strftime("%FT%T%.3f%:z").to_string()
+}
+
 /// The time, Unix milliseconds.
 pub fn now() -> u64 {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();

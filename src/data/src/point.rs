@@ -14,6 +14,8 @@ use outrider_api::points::{RecoveryPoint, ReplicaCount};
 use outrider_api::retention::{RetainedPoints, RetentionEffect};
 use outrider_api::text;
 use outrider_client::begins;
+use outrider_postgres::LogEntry;
+use outrider_proto::model::vm_key;
 use outrider_proto::rpc;
 use outrider_settings::policy::consistency_name;
 use outrider_terminal::output::{self, bytes};
@@ -112,7 +114,9 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
         output::result(true, &PointListOutput { points: outrider_api::list(&points) });
         return Ok(ExitCode::SUCCESS);
     }
-    let rows = points.iter().map(|p| {
+    // `outrider postgres status` shows what a log covers.
+    let is_log = |p: &rpc::Point| vm_key("Point", p.vm.as_ref()).is_ok_and(|key| key.is_log());
+    let rows = points.iter().filter(|p| !vm.is_empty() || !is_log(p)).map(|p| {
         let stats = p.stats.unwrap_or_default();
         let kind = text::backup_kind(p.kind());
         [
@@ -154,6 +158,17 @@ fn remarks(kind: &str, p: &rpc::Point) -> String {
     }
     if p.verdict.as_ref().is_some_and(|verdict| !verdict.hold.is_empty()) {
         text.push_str(", held");
+    }
+    match LogEntry::from_json(&p.log) {
+        Some(LogEntry::Base(base)) => {
+            let from_ms = base.consistent_ms.saturating_add(999);
+            text.push_str(&format!(", recovers from {}", output::time(from_ms)));
+        }
+        Some(LogEntry::Run(run)) => {
+            let last = p.disks.first().map_or("", |file| &file.slot);
+            text.push_str(&format!(", {} WAL files up to {last}", run.segments.len()));
+        }
+        _ => {}
     }
     if p.tracking_unproven {
         text.push_str(", tracking unproven");

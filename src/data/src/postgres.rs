@@ -1,17 +1,22 @@
-//! `outrider postgres`: what PostgreSQL runs to archive and to fetch its WAL.
+//! `outrider postgres`
+
+mod check;
+mod fetch;
+mod recover;
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
-use outrider_postgres::WalFile;
-use outrider_proto::rpc::ReadAccessRequest;
-use outrider_terminal::{CommandResult, output};
-use serde::Serialize;
+use outrider_node::postgres::WalSource;
+use outrider_node::stream::DEFAULT_SOCKET;
+use outrider_postgres::{DatabaseStatus, LogQuery, WalFile};
+use outrider_reader::CopyScope;
+use outrider_terminal::{CommandError, CommandResult, output};
 
 use super::backup::stream::LocalStream;
 use super::connect::Connection;
-use super::restore::stream::{self, ThroughAgent};
+use super::restore::stream::{StreamSource, ThroughAgent};
 use super::without_coordinators::OfflineAccess;
 
 /// PostgreSQL stops its recovery after a code above 125. It takes any other failure for the end of the log.
@@ -19,24 +24,26 @@ pub const STOP_RECOVERY: u8 = 255;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Command {
-    /// The archive_command: store a WAL file through the agent of this machine; exits with 0 when it is durable
+    /// Show from when to when a database can be recovered
+    Status(Box<Database>),
+    /// Prepare a data folder that PostgreSQL recovers to a moment
+    Recover(Box<recover::Recover>),
+    /// Check the set-up of a running server. Lets it archive a WAL file, and reads that back
+    Check(Box<check::Check>),
+    /// The archive_command: store a WAL file. Exits with 0 when it is durable
     Archive {
         /// %p
         path: PathBuf,
         #[command(flatten)]
         stream: LocalStream,
     },
-    /// The restore_command: write a WAL file; exits with 1 at the end of the log, and with 255 at a gap or after any error
-    Fetch(Box<Fetch>),
+    /// The restore_command: write a WAL file. Exits with 1 at the end of the log, and with 255 at a gap or after any error
+    Fetch(Box<fetch::Fetch>),
 }
 
 #[derive(Debug, Args)]
-pub(super) struct Fetch {
-    /// %f
-    file: String,
-    /// %p, which must not exist
-    path: PathBuf,
-    /// The stream of the base backups
+pub(super) struct Database {
+    /// The database: the name of its stream
     #[arg(long)]
     name: String,
     #[command(flatten)]
@@ -47,54 +54,73 @@ pub(super) struct Fetch {
     connection: Connection,
 }
 
-#[derive(Serialize)]
-struct FetchOutput {
-    point_id: Option<String>,
+impl Database {
+    /// A user without an operator's identity gets the installed agent.
+    async fn open(&self, scope: CopyScope<'_>) -> Result<StreamSource, CommandError> {
+        let is_local = |socket: &PathBuf| {
+            !self.offline.is_requested() && socket.exists() && self.connection.open().is_err()
+        };
+        let agent =
+            self.through.agent.clone().or_else(|| Some(DEFAULT_SOCKET.into()).filter(is_local));
+        let place = (&ThroughAgent { agent }, &self.offline, &self.connection);
+        StreamSource::open(place, scope, &self.name).await
+    }
+
+    async fn open_all(&self) -> Result<StreamSource, CommandError> {
+        self.open(CopyScope::Prefix("")).await
+    }
 }
 
 pub(super) async fn run(command: Command, json: bool) -> CommandResult {
     match command {
+        Command::Status(database) => Box::pin(status(&database, json)).await,
+        Command::Recover(args) => Box::pin(recover::run(&args, json)).await,
+        Command::Check(args) => Box::pin(check::run(&args, json)).await,
         Command::Archive { path, stream } => archive(&path, &stream, json)
             .await
             .map_err(|error| error.during(format!("cannot archive {}", path.display()))),
-        Command::Fetch(args) => fetch(&args, json).await.or_else(|error| {
-            error
-                .during(format!("cannot fetch {} of stream {:?}", args.file, args.name))
-                .print(json);
-            Ok(STOP_RECOVERY.into())
-        }),
+        Command::Fetch(args) => Ok(Box::pin(fetch::run(&args, json)).await),
     }
 }
 
 async fn archive(path: &Path, stream: &LocalStream, json: bool) -> CommandResult {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     name.parse::<WalFile>()?;
-    let stored = stream.at_agent(&name).back_up(std::fs::File::open(path)?).await?;
+    let (source, file) = (WalSource::read(path, &name)?, std::fs::File::open(path)?);
+    let stored = stream.at_agent().archive(&name, source, file).await?;
     if json {
         output::result(true, &stored);
     }
     Ok(ExitCode::SUCCESS)
 }
 
-async fn fetch(args: &Fetch, json: bool) -> CommandResult {
-    args.file.parse::<WalFile>()?;
-    let request = ReadAccessRequest {
-        vm: args.name.clone(),
-        wal_file: args.file.clone(),
-        ..Default::default()
-    };
-    let mut file = tokio::fs::File::create_new(&args.path).await?;
-    let read =
-        stream::read(request, (&args.through, &args.offline, &args.connection), &mut file).await;
-    let is_found = matches!(read, Ok(Some(_)));
-    if !is_found {
-        std::fs::remove_file(&args.path)?;
-    }
-    let point_id = read?;
+async fn status(database: &Database, json: bool) -> CommandResult {
+    let status = database.open_all().await?.ask(LogQuery::Status).await?;
+    print(database, &status, true, json);
+    Ok(ExitCode::SUCCESS)
+}
+
+fn print(database: &Database, status: &DatabaseStatus, ok: bool, json: bool) {
     if json {
-        output::result(is_found, &FetchOutput { point_id });
-    } else if !is_found {
-        eprintln!("{} is beyond the archived log", args.file);
+        return output::result(ok, status);
     }
-    Ok(if is_found { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    if status.timeline > 0 {
+        let (name, system) = (&database.name, output::or_dash(&status.system_identifier));
+        println!("{name}: system identifier {system}, timeline {}", status.timeline);
+    }
+    let here = if database.offline.is_copy() { "this copy" } else { "fabric" };
+    let rows = status.windows.iter().map(|window| {
+        let place = if window.target.is_empty() { here } else { &window.target };
+        [
+            place.to_owned(),
+            output::exact_time(window.from_unix_ms),
+            output::exact_time(window.until_unix_ms),
+        ]
+    });
+    if !status.windows.is_empty() {
+        println!("{}", output::table(["place", "recoverable from", "until"], rows.collect()));
+    }
+    for problem in &status.problems {
+        println!("problem: {}", output::plain(problem));
+    }
 }

@@ -252,18 +252,18 @@ async fn to_standard_output(args: Args, json: bool) -> CommandResult {
         return Err(CommandError::usage("--to - prints one stream, and nothing else")
             .hint("Choose it with --vm and --before, or without --agent also with --point."));
     }
-    let request = rpc::ReadAccessRequest {
-        point_id,
-        vm,
-        before_unix_ms: args.before,
-        wal_file: String::new(),
-    };
-    stream::read(
-        request,
+    let request =
+        rpc::ReadAccessRequest { point_id, vm, before_unix_ms: args.before, ..Default::default() };
+    let (place, scope) = (
         (&args.through, &args.offline, &args.connection),
-        &mut tokio::io::stdout(),
-    )
-    .await?;
+        CopyScope::of(&request.point_id, &request.vm),
+    );
+    let mut source = stream::StreamSource::open(place, scope, &request.vm).await?;
+    let read = source.read(request.clone(), &mut tokio::io::stdout()).await;
+    source.close().await;
+    if let Some(id) = read?.filter(|_| args.through.agent.is_some()) {
+        eprintln!("read recovery point {id}");
+    }
     Ok(ExitCode::SUCCESS)
 }
 

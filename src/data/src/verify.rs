@@ -58,7 +58,9 @@ impl Points {
             let mut vms = BTreeSet::new();
             for point in operator.points("").await? {
                 let vm = vm_key("Point", point.vm.as_ref())?;
-                if action.is_none_or(|action| point.content().kind(&vm).supports(action)) {
+                if !vm.is_log()
+                    && action.is_none_or(|action| point.content().kind(&vm).supports(action))
+                {
                     vms.insert(vm.to_string());
                 }
             }

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use clap::{ArgGroup, Args};
 use outrider_coordinator::recovery::DiscoveredFabric;
+use outrider_postgres::FetchAnswer;
 use outrider_process::identity::TemporaryIdentity;
 use outrider_process::secret::kit::RecoveryKit;
 use outrider_proto::role::Role;
@@ -56,6 +57,11 @@ impl OfflineAccess {
         self.offline || self.from.is_some()
     }
 
+    /// Whether `--from` was given.
+    pub(super) fn is_copy(&self) -> bool {
+        self.from.is_some()
+    }
+
     /// Reads the fabric from its storage nodes, or from a copy. Returns `None` unless requested.
     pub(super) async fn open(&self) -> Result<Option<Fabric>, CommandError> {
         self.open_for(CopyScope::Prefix("")).await
@@ -93,26 +99,21 @@ impl Fabric {
         }
     }
 
-    /// The id of the point that a request means; `None` for a WAL file outside the archived log.
+    /// What a request means.
     pub(super) fn choose(
         &self,
         request: &rpc::ReadAccessRequest,
-    ) -> Result<Option<String>, CommandError> {
+    ) -> Result<FetchAnswer, CommandError> {
         let copy = match self {
             Self::Nodes { found, .. } => return Ok(found.choose(request)?),
             Self::Copy { copy, .. } => copy,
         };
         if let Some(found) = copy.looked_up() {
-            return Ok(Some(found));
+            return Ok(FetchAnswer::Point(found.parse()?));
         }
-        let chosen = copy.index().choose(request)?;
-        if chosen.is_none() && copy.has_unreadable_points {
-            let why = "the copy has points that cannot be read, and the file may be one of them";
-            return Err(CommandError::new(why).hint(
-                "Use another copy, or take the readable points in with `outrider point import`.",
-            ));
-        }
-        Ok(chosen)
+        let doubt = "the copy has points that cannot be read, and the log may go on in them: use \
+                     another copy, or take the readable points in with `outrider point import`";
+        Ok(copy.index().choose(request, copy.has_unreadable_points.then_some(doubt))?)
     }
 
     /// Opens a point for reading. The point is given by its id, or is the latest one of a VM.

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use async_trait::async_trait;
 use outrider_process::identity::Identity;
 use outrider_proto::frame::Presence;
-use outrider_proto::ids::{ChunkId, LeaseEpoch, PointId};
+use outrider_proto::ids::{ChunkId, LeaseEpoch, PointId, WriterId};
 use outrider_proto::manifest::{Manifest, ManifestError};
 use outrider_proto::model::{parse, required};
 use outrider_proto::record::Record;
@@ -81,18 +81,31 @@ impl OpenPoint {
         access: &rpc::ReadAccessReply,
         identity: &Identity,
     ) -> Result<Self, AccessError> {
-        let point = required("ReadAccessReply", "point", access.point.as_ref())?;
-        let sealer = cluster::sealer(identity, cluster::keys(access.keys.as_ref())?)?;
+        let writer = WriterId::of(identity.peer().fabric.parse()?, &identity.peer().name);
         let limits = Limits { in_flight: MAX_IN_FLIGHT, ..Limits::default() };
         let client = cluster::client(identity, access.layout.as_ref(), limits)?;
+        let opened = Self::through(&client, access, writer)?;
+        Ok(Self { client: Some(Box::new(client)), ..opened })
+    }
+
+    /// Like [`Self::in_cluster`], with a client that outlasts the point.
+    ///
+    /// # Errors
+    /// [`AccessError`].
+    pub fn through(
+        client: &StoreClient,
+        access: &rpc::ReadAccessReply,
+        writer: WriterId,
+    ) -> Result<Self, AccessError> {
+        let point = required("ReadAccessReply", "point", access.point.as_ref())?;
+        let sealer = Sealer::new(cluster::keys(access.keys.as_ref())?, writer);
         let store = client.open_job(JobAccess {
             // Storage nodes answer questions about presence only for the job of the ticket.
             job: ticket::job_of(&access.ticket).ok_or(AccessError::Ticket)?,
             ticket: access.ticket.clone().into(),
             lease_epoch: LeaseEpoch(0),
         });
-        let opened = Self::new(point, Arc::new(store.with_keys(sealer.clone())), sealer)?;
-        Ok(Self { client: Some(Box::new(client)), ..opened })
+        Self::new(point, Arc::new(store.with_keys(sealer.clone())), sealer)
     }
 
     /// The backend with the point's records.

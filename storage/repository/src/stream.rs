@@ -2,10 +2,14 @@
 
 use std::io;
 
+use bytes::Bytes;
+use futures::TryStreamExt;
 use futures::future::try_join_all;
+use futures::stream::BoxStream;
 use outrider_process::runtime::blocking;
 use outrider_proto::ids::ChunkId;
 use outrider_proto::manifest::StreamManifest;
+use outrider_proto::record::Record;
 use outrider_proto::seal::{SealError, Sealer};
 use outrider_proto::tree::{PageError, open_page};
 use tokio::io::{AsyncWrite, AsyncWriteExt};
@@ -41,30 +45,47 @@ pub async fn read_stream(
     stream: &StreamManifest,
     output: &mut (dyn AsyncWrite + Send + Unpin),
 ) -> Result<(), StreamReadError> {
-    let (mut pending, mut found) = (vec![(stream.tree.root_level, stream.tree.root)], 0);
-    let mut ready: Vec<Vec<u8>> = Vec::new();
-    while !pending.is_empty() || !ready.is_empty() {
-        let fetching = async {
-            let ids = next_chunks(backend, sealer, &mut pending).await?;
-            let requests: Vec<_> =
-                ids.chunks(CHUNKS_PER_REQUEST).map(|ids| fetch(backend, sealer, ids)).collect();
-            try_join_all(requests).await
-        };
+    let (mut batches, mut ready) =
+        (stream_chunks(backend, sealer, stream), Some(Vec::<Bytes>::new()));
+    while let Some(chunks) = ready {
         let writing = async {
-            for part in ready {
-                output.write_all(&part).await?;
-                found += part.len() as u64;
+            for chunk in chunks {
+                output.write_all(&chunk).await?;
             }
             Ok(())
         };
-        ready = tokio::try_join!(fetching, writing)?.0;
+        ready = tokio::try_join!(batches.try_next(), writing)?.0;
     }
-    output.flush().await?;
-    if found == stream.size {
-        Ok(())
-    } else {
-        Err(StreamReadError::Length { found, expected: stream.size })
-    }
+    Ok(output.flush().await?)
+}
+
+/// The checked chunks of a stream, in batches that are fetched together.
+pub fn stream_chunks<'a>(
+    backend: &'a dyn ReadBackend,
+    sealer: &'a Sealer,
+    stream: &StreamManifest,
+) -> BoxStream<'a, Result<Vec<Bytes>, StreamReadError>> {
+    let (root, expected) = ((stream.tree.root_level, stream.tree.root), stream.size);
+    let next = move |(mut pending, found): (Vec<(u8, ChunkId)>, u64)| async move {
+        let ids = next_chunks(backend, sealer, &mut pending).await?;
+        if ids.is_empty() {
+            return (found == expected)
+                .then_some(None)
+                .ok_or(StreamReadError::Length { found, expected });
+        }
+        // The zeros that fill a WAL file are fetched once.
+        let mut distinct = ids.clone();
+        distinct.dedup();
+        let requests = Vec::from_iter(
+            distinct.chunks(CHUNKS_PER_REQUEST).map(|ids| fetch(backend, sealer, ids)),
+        );
+        let fetched = try_join_all(requests).await?;
+        let runs = ids.chunk_by(ChunkId::eq).zip(fetched.into_iter().flatten());
+        let chunks = Vec::from_iter(runs.flat_map(|(run, chunk)| vec![chunk; run.len()]));
+        let found = chunks.iter().fold(found, |sum, chunk| sum + chunk.len() as u64);
+        Ok(Some((chunks, (pending, found))))
+    };
+    Box::pin(futures::stream::try_unfold((vec![root], 0), next))
 }
 
 /// `pending`: the levels and ids that are left, the next one last.
@@ -91,21 +112,14 @@ async fn fetch(
     backend: &dyn ReadBackend,
     sealer: &Sealer,
     ids: &[ChunkId],
-) -> Result<Vec<u8>, StreamReadError> {
+) -> Result<Vec<Bytes>, StreamReadError> {
     let (records, sealer, ids) = (backend.get(ids).await?, sealer.clone(), ids.to_vec());
     let open = move || {
-        let mut plain =
-            vec![0; records.iter().map(|record| record.header().plain_len as usize).sum()];
-        let mut rest = &mut plain[..];
-        for (record, id) in records.iter().zip(ids) {
-            if record.id() != id {
-                return Err(SealError::WrongContent { id });
-            }
-            let chunk;
-            (chunk, rest) = rest.split_at_mut(record.header().plain_len as usize);
-            sealer.open_into(record, chunk)?;
-        }
-        Ok(plain)
+        let open = |(record, id): (&Record, ChunkId)| match record.id() == id {
+            true => sealer.open(record).map(Bytes::from),
+            false => Err(SealError::WrongContent { id }),
+        };
+        records.iter().zip(ids).map(open).collect::<Result<Vec<_>, _>>()
     };
     Ok(blocking::spawn(open).await.map_err(io::Error::other)??)
 }

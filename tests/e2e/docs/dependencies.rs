@@ -24,7 +24,10 @@ const ALLOWED: &[(&str, &[&str])] = &[
         ],
     ),
     ("outrider-state", &["outrider-postgres", "outrider-settings", "outrider-proto"]),
-    ("outrider-control", &["outrider-proto", "outrider-process", "outrider-state"]),
+    (
+        "outrider-control",
+        &["outrider-postgres", "outrider-proto", "outrider-process", "outrider-state"],
+    ),
     ("outrider-raft", &["outrider-proto", "outrider-process", "outrider-format", "outrider-state"]),
     (
         "outrider-coordinator",

@@ -70,7 +70,9 @@ fn of_group(state: &State, code: AlarmCode, id: Option<GroupId>, names: &[&str])
         AlarmCode::BackupIncomplete => {
             "have recovery points that lack a disk or restore as disks only"
         }
-        AlarmCode::WalGap => "are WAL archives with a gap",
+        AlarmCode::WalGap => "are databases with a gap in their log",
+        AlarmCode::WalFork => "are databases with a fork in their log",
+        AlarmCode::WalStopped => "are databases that do not archive their log",
         AlarmCode::ObjectiveMissed => "miss a recovery objective",
         AlarmCode::ProofFailed => "failed their last test restore or verification",
         _ if group.is_none_or(|group| group.policy.every_ms == 0) => {

@@ -215,7 +215,11 @@ fn work(work: &Work, policy: &BackupPolicy, state: &State) -> WireWork {
 
 fn restore(r: &Restore, state: &State) -> rpc::RestoreWork {
     let point = state.points.get(&r.point);
+    let plan = point.and_then(|point| test_restores::recovery_plan(state, point));
+    let log = plan.iter().flat_map(|plan| &plan.log).filter_map(|it| state.points.get(&it.point));
     rpc::RestoreWork {
+        log_manifest_ids: log.map(|point| point.manifest.to_string()).collect(),
+        recovery_plan: plan.and_then(|it| serde_json::to_string(&it).ok()).unwrap_or_default(),
         point_id: r.point.to_string(),
         manifest_id: r.manifest.to_string(),
         target_name: r.name.clone(),

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use outrider_postgres::LogEntry;
 use outrider_proto::ids::{ChunkId, PointId, VmKey};
 use outrider_proto::rpc;
 use outrider_state::offsite::{
@@ -177,6 +178,7 @@ fn described(
     let mut copy = OffsiteCopy {
         full: point.kind() == rpc::BackupKind::Full,
         good: !point.tracking_unproven && point.suspicion.is_empty(),
+        log: LogEntry::from_json(&point.log).filter(|_| cx.state.keeps_logs()).map(Into::into),
         vm_name: point.vm_name,
         ..OffsiteCopy::new(vm, point.manifest_id.parse().ok()?, point.taken_unix_ms)
     };

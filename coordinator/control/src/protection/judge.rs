@@ -6,6 +6,7 @@ mod guests;
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, HashSet};
 
+use outrider_postgres::WalArchive;
 use outrider_proto::ids::{GroupId, VmKey, VmRole};
 use outrider_proto::shell::quote;
 use outrider_state::State;
@@ -61,6 +62,7 @@ struct Subject<'s> {
     undated: bool,
     /// The host that could have forged the newest points.
     distrusted: Option<&'s str>,
+    database: Option<WalArchive>,
 }
 
 impl Subject<'_> {
@@ -132,6 +134,10 @@ impl<'s> ProtectionEvaluator<'s> {
         let kind = self.state.kind_of(key);
         let mut protection =
             Protection { kind, condition, group, newest_ms, recovery, why, next, alarm, others };
+        if let Some(database) = &subject.database {
+            let windows = [database.windows(""), self.state.offsite_windows(key)].concat();
+            protection.add_windows(windows, self.now_ms);
+        }
         if let Some((_, group)) =
             subject.group.filter(|_| condition.needs_backups() && condition != Condition::Gone)
         {
@@ -196,6 +202,7 @@ impl<'s> ProtectionEvaluator<'s> {
             damaged_ms: None,
             undated: false,
             distrusted: None,
+            database: self.state.log_key(key).map(|log| self.state.database(&log)),
         };
         let history = self.state.history(key);
         let times = order::taken_by(&history);
@@ -232,7 +239,11 @@ impl<'s> ProtectionEvaluator<'s> {
             flaws::failed_test(self.state, key, point, self.now_ms),
             flaws::mismatched(self.state, point, || subject.back_up()),
             flaws::incomplete(point, self.missing_disks(subject, point), accept),
-            super::wal::gap(self.state, key, self.now_ms),
+            super::wal::stopped(self.state, key),
+            subject
+                .database
+                .as_ref()
+                .and_then(|it| super::wal::fault(it, &subject.back_up(), self.now_ms)),
         ];
         all.into_iter().flatten().collect()
     }

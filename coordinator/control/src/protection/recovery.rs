@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 
+use outrider_postgres::RecoveryWindow;
 use outrider_proto::ids::VmKey;
 use outrider_proto::rpc;
 use outrider_proto::shell::quote;
@@ -28,6 +29,7 @@ pub struct RecoveryStatus {
     /// When a restore or a test restore last read all of a point.
     pub restored_ms: Option<u64>,
     pub missed: Vec<Objective>,
+    pub windows: Vec<RecoveryWindow>,
 }
 
 pub(super) struct NewestCopies<'s> {
@@ -67,8 +69,13 @@ impl<'s> NewestCopies<'s> {
 
     pub(super) fn status(&self, state: &State, vm: &VmKey, now_ms: u64) -> RecoveryStatus {
         let copy = self.newest.get(vm).copied();
-        let locked: Vec<_> =
-            self.locked.get(vm).into_iter().flat_map(BTreeMap::values).copied().collect();
+        // The log keeps a locked base backup current.
+        let log = state.log_key(vm).and_then(|log| self.locked.get(&log));
+        let locked = self.locked.get(vm).into_iter().flatten();
+        let locked = Vec::from_iter(
+            locked
+                .map(|(target, own)| *log.and_then(|log| log.get(target)).unwrap_or(own).max(own)),
+        );
         let tested = state.test_restores.get(vm).and_then(|test| test.passed_ms);
         let restored = state.verifications.restores.get(vm).map(|restore| restore.at_ms);
         RecoveryStatus {
@@ -82,11 +89,25 @@ impl<'s> NewestCopies<'s> {
                 .filter(|at_ms| *at_ms <= now_ms + MAX_CLOCK_SKEW_MS)
                 .max(),
             missed: Vec::new(),
+            windows: Vec::new(),
         }
     }
 }
 
 impl Protection {
+    /// A database is as recent as the end of its last window.
+    pub(super) fn add_windows(&mut self, windows: Vec<RecoveryWindow>, now_ms: u64) {
+        for window in windows.iter().filter(|it| it.until_unix_ms <= now_ms + MAX_CLOCK_SKEW_MS) {
+            let (until_ms, recovery) = (Some(window.until_unix_ms), &mut self.recovery);
+            if window.target.is_empty() {
+                self.newest_ms = self.newest_ms.max(until_ms);
+            } else if until_ms > recovery.copy_ms {
+                (recovery.copy_ms, recovery.copy_target) = (until_ms, window.target.clone());
+            }
+        }
+        self.recovery.windows = windows;
+    }
+
     /// The time of one fact, Unix milliseconds.
     pub fn time_of(&self, fact: Objective) -> Option<u64> {
         match fact {
@@ -135,7 +156,7 @@ impl Protection {
                 // Locks are renewed, so a target that no longer gets copies must stop counting.
                 let max_age = Some(goals.max_copy_age_ms).filter(|ms| *ms > 0).unwrap_or(period);
                 let counts = |&(taken, until): &(u64, u64)| {
-                    let is_current = Some(taken) == self.recovery.copy_ms
+                    let is_current = Some(taken) >= self.recovery.copy_ms
                         || now_ms.saturating_sub(taken) <= max_age;
                     is_current && until >= taken.saturating_add(period)
                 };
@@ -167,6 +188,11 @@ impl From<&Protection> for rpc::RecoveryStatus {
             copy_target: vm.recovery.copy_target.clone(),
             immutable_until_unix_ms,
             restored_unix_ms,
+            windows: Vec::from_iter(vm.recovery.windows.iter().map(|it| rpc::RecoveryWindow {
+                target: it.target.clone(),
+                from_unix_ms: it.from_unix_ms,
+                until_unix_ms: it.until_unix_ms,
+            })),
             missed: vm.recovery.missed.iter().map(|fact| fact.as_str().to_owned()).collect(),
             objectives: vm.kind.profile().objectives.iter().map(|it| it.as_str().into()).collect(),
         }

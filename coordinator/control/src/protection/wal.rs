@@ -1,40 +1,27 @@
-//! Judges a WAL archive: whether PostgreSQL can be recovered from the latest base backup to its end.
+//! Judges the log of a database: whether it leads from the newest base backup to the present.
 
+use outrider_postgres::WalArchive;
 use outrider_proto::ids::VmKey;
-use outrider_proto::shell::quote;
 use outrider_state::State;
+use outrider_state::jobs::{JobEnd, JobStage};
 
 use super::{Condition, Finding};
 use crate::alarm::AlarmCode;
 
-/// How long after a base backup its first segment may still be waiting for the archive.
-const ARCHIVE_DELAY_MS: u64 = 15 * 60_000;
+pub(super) fn stopped(state: &State, database: &VmKey) -> Option<Finding> {
+    let log = state.log_key(database)?;
+    let failed = state.jobs.last_backup(&log);
+    let failed =
+        failed.filter(|it| matches!(it.stage, JobStage::Ended { end: JobEnd::Failed, .. }));
+    let stalled = Some(&state.vms.get(&log)?.traits.notes).filter(|why| !why.is_empty());
+    let why = format!("does not archive its WAL: {}", stalled.or(failed.map(|it| &it.message))?);
+    let next = "run `outrider postgres check` on its server, and see PostgreSQL's log";
+    Some(Finding::new(Condition::Failing, why, next).alarm(AlarmCode::WalStopped))
+}
 
-pub(super) fn gap(state: &State, archive: &VmKey, now_ms: u64) -> Option<Finding> {
-    let stream = archive.base_backups()?;
-    let name = state.vms.get(&stream).map_or_else(|| quote(&stream), |vm| quote(&vm.name));
-    let back_up =
-        format!("make a base backup as stream {name}, with `pg_basebackup -D - -Ft -X fetch`");
-    let Some(base) = state.latest(&stream) else {
-        // The stream has an alarm of its own when its first backup is late.
-        return Some(Finding::new(Condition::Incomplete, "has no base backup", back_up));
-    };
-    let (why, next) = match base.wal_position() {
-        None => (
-            format!(
-                "cannot be checked: recovery point {} is not an uncompressed base backup",
-                base.id
-            ),
-            back_up,
-        ),
-        Some(start) => {
-            let is_due = now_ms.saturating_sub(base.committed_ms) > ARCHIVE_DELAY_MS;
-            let gap = state.wal_archive(archive).first_gap(start, is_due)?;
-            (
-                format!("has a gap that no recovery gets past: {gap}"),
-                format!("check `archive_command` in PostgreSQL's log, then {back_up}"),
-            )
-        }
-    };
-    Some(Finding::new(Condition::Incomplete, why, next).alarm(AlarmCode::WalGap))
+pub(super) fn fault(archive: &WalArchive, back_up: &str, now_ms: u64) -> Option<Finding> {
+    let fault = archive.fault(now_ms)?;
+    let next = format!("{}, then make a base backup: {back_up}", fault.remedy());
+    let code = if fault.is_fork() { AlarmCode::WalFork } else { AlarmCode::WalGap };
+    Some(Finding::new(Condition::Incomplete, fault.to_string(), next).alarm(code))
 }

@@ -46,7 +46,7 @@ impl<'s> Load<'s> {
     }
 
     pub(super) fn add(&mut self, job: &Job, host: &str) {
-        if !job.work.kind().is_limited() {
+        if !job.is_limited() {
             return;
         }
         self.fabric += 1;
@@ -82,7 +82,7 @@ impl<'s> Load<'s> {
         live: &LeaderFacts,
         limits: &JobLimits,
     ) -> Result<(), WaitReason> {
-        if !job.work.kind().is_limited() {
+        if !job.is_limited() {
             return Ok(());
         }
         if self.is_full(limits) {

@@ -34,6 +34,11 @@ impl<'s> Queue<'s> {
         queue
     }
 
+    /// Whether jobs are left that come before all groups. Some of them need no slot.
+    pub(super) fn has_begun(&self) -> bool {
+        !self.begun.is_empty()
+    }
+
     /// The job whose turn it is. `load` includes all jobs that were started since the last call.
     pub(super) fn next(&mut self, load: &Load<'_>) -> Option<&'s Job> {
         if let Some(job) = self.begun.pop_front() {

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use outrider_proto::ids::{ChunkId, GroupId, PointId, VmKey};
+use outrider_proto::source::is_guest;
 use outrider_proto::workload::WorkloadAction;
 use outrider_state::State;
 use outrider_state::facts::BackupKind;
@@ -133,8 +134,11 @@ pub fn due(
         let latest = state.latest(key).filter(|point| state.missing(&point.id) == 0);
         let Some(point) = latest else { continue };
         let boots = point.workload_kind().supports(WorkloadAction::BootTest);
+        let recovers = super::recovery_plan(state, point).is_some();
+        // A group may have both kinds, and a host suits only one.
         let host = match rule.host.as_str() {
-            host if boots && !host.is_empty() => host,
+            host if boots && !host.is_empty() && !is_guest(host) => host,
+            host if recovers && is_guest(host) && state.may_have_keys(host, point.domain) => host,
             _ => vm.host.as_deref().unwrap_or_default(),
         };
         if busy.contains(host) || !is_complete(state, live, host) || is_read_in_full(state, key) {

@@ -2,13 +2,14 @@
 
 use std::sync::Arc;
 
-use outrider_postgres::WalFile;
+use outrider_postgres::{Admission, LogEntry, WalFile};
 use outrider_process::runtime::tasks::TaskSpawner;
 use outrider_proto::ids::{VmGuid, VmKey, VmRole};
 use outrider_proto::role::Role;
-use outrider_proto::rpc;
 use outrider_proto::rpc::streams_server::{Streams, StreamsServer};
 use outrider_proto::source::{WAL_SUFFIX, check_stream_name, is_guest};
+use outrider_proto::status::status;
+use outrider_proto::{error_code, rpc};
 use outrider_raft::caller;
 use outrider_state::facts::BackupKind;
 use outrider_state::inventory::vms::VmReport;
@@ -16,10 +17,11 @@ use outrider_state::{Change, Refusal, State};
 use tonic::{Request, Response, Status};
 
 use super::AgentService;
-use crate::api::operator::points::read_access;
+use crate::api::operator::points::{database, read_access};
 use crate::leader::{Leader, backup};
 
 const MAX_STREAMS_PER_HOST: usize = 200;
+const MAX_NOTE_CHARS: usize = 500;
 
 impl AgentService {
     pub(crate) fn streams(leader: Arc<Leader>, tasks: TaskSpawner) -> StreamsServer<Self> {
@@ -31,15 +33,24 @@ impl AgentService {
         let realm = realm.ok_or_else(|| {
             Status::unavailable(format!("the agent of {host} has not connected yet"))
         })?;
-        Ok(VmKey {
-            realm,
-            guid: VmGuid::of_stream(self.leader.settings().fabric, host, name),
-            role: VmRole::Primary,
-        })
+        let guid = VmGuid::of_stream(self.leader.settings().fabric, host, name);
+        let own = VmKey { realm, guid, role: VmRole::Primary };
+        // The nodes of a guest cluster share their streams.
+        let shared = |state: &State| {
+            let is_it = |key: &VmKey| key.realm == own.realm && !key.profile().has_disks;
+            let found = state.listed().find(|(key, vm)| is_it(key) && vm.name == name);
+            found.map(|(key, _)| key.clone())
+        };
+        let is_node = is_guest(host) && own.realm != host;
+        Ok(is_node.then(|| self.read(shared)).flatten().unwrap_or(own))
     }
 
-    async fn list_stream(&self, host: &str, report: VmReport) -> Result<(), Status> {
+    /// A stream stays with another node of the guest cluster unless this one `sends` data.
+    async fn list_stream(&self, host: &str, report: VmReport, sends: bool) -> Result<(), Status> {
         let is_current = self.read(|state| match state.vms.get(&report.vm) {
+            Some(known) if known.is_workable() && known.host.as_deref() != Some(host) => {
+                Ok(!sends || state.jobs.active(&report.vm).is_some_and(|it| it.lease().is_some()))
+            }
             Some(known) => Ok(known.shows(&report) && known.is_workable()),
             None => check_new(state, host, &report.name).map(|()| false),
         })?;
@@ -49,6 +60,40 @@ impl AgentService {
         }
         Ok(())
     }
+}
+
+/// How the archive takes a WAL file.
+fn admit(
+    state: &State,
+    log: &VmKey,
+    r: &rpc::OpenStreamRequest,
+) -> Result<rpc::OpenStreamReply, Status> {
+    let mut reply = rpc::OpenStreamReply { keeps_log: state.keeps_logs(), ..Default::default() };
+    let entry = LogEntry::from_json(&r.log).filter(|_| reply.keeps_log);
+    let Some(run) = entry.as_ref().and_then(LogEntry::run) else {
+        let known = state.wal_file(log, &r.wal_file).filter(|_| !r.may_fork || !reply.keeps_log);
+        reply.archived_hash.extend(known.and_then(|it| it.disks.first()).map(|it| &*it.id));
+        return Ok(reply);
+    };
+    match state.database(log).admit(run) {
+        Admission::Archived(point) => reply.archived_point_id = point.to_string(),
+        Admission::Extends(point) => {
+            let open = state.points.get(&point).filter(|it| it.domain == state.domain_of(log));
+            reply.open_manifest_id.extend(open.map(|it| it.manifest.to_string()));
+        }
+        Admission::Conflict if !r.may_fork => {
+            return Err(status(
+                &error_code::STREAM_FAILED,
+                format!(
+                    "the archive has another WAL file {}, and never replaces one; only \
+                     PostgreSQL's `archive_command` begins a new branch of the log",
+                    r.wal_file
+                ),
+            ));
+        }
+        Admission::New | Admission::Conflict => {}
+    }
+    Ok(reply)
 }
 
 /// A host must not fill the state, nor pass its data off as that of another VM or stream.
@@ -64,7 +109,8 @@ fn check_new(state: &State, host: &str, name: &str) -> Result<(), Status> {
     }
     if state.vms.values().any(|vm| vm.name == name) {
         return Err(Status::failed_precondition(format!(
-            "a VM or another host's stream is called {name:?}: choose another name, or remove that one with `outrider vm forget`"
+            "a VM or another host's stream is called {name:?}: choose another name, or remove that \
+             one with `outrider vm forget`; replicas share a name as nodes of one guest cluster"
         )));
     }
     Ok(())
@@ -77,8 +123,9 @@ impl Streams for AgentService {
         request: Request<rpc::OpenStreamRequest>,
     ) -> Result<Response<rpc::OpenStreamReply>, Status> {
         let host = caller::require(&request, Role::Node)?.name;
-        let rpc::OpenStreamRequest { name, has_command, start_job, wal_file } =
-            request.into_inner();
+        let request = request.into_inner();
+        let rpc::OpenStreamRequest { name, has_command, start_job, wal_file, stalled, .. } =
+            request.clone();
         check_stream_name(&name).map_err(|error| Status::invalid_argument(error.to_string()))?;
         let is_wal = !wal_file.is_empty();
         if is_wal {
@@ -88,12 +135,27 @@ impl Streams for AgentService {
         }
         self.prove().await?;
         let mut key = self.stream_key(&host, &name)?;
-        self.list_stream(&host, VmReport::of_stream(key.clone(), name.clone(), !has_command))
-            .await?;
-        if is_wal {
+        if !is_wal && stalled.is_some() && self.read(|it| !it.vms.contains_key(&key.wal_archive()))
+        {
+            return Ok(Response::new(rpc::OpenStreamReply::default()));
+        }
+        let report = VmReport::of_stream(key.clone(), name.clone(), !has_command);
+        self.list_stream(&host, report, start_job).await?;
+        if is_wal || stalled.is_some() {
             key = key.wal_archive();
-            self.list_stream(&host, VmReport::of_stream(key.clone(), name + WAL_SUFFIX, true))
-                .await?;
+            let mut report = VmReport::of_stream(key.clone(), name + WAL_SUFFIX, true);
+            // The notes of a log say why its server does not archive.
+            let known = self.read(|state| {
+                let own = state.vms.get(&key).filter(|it| it.host.as_ref() == Some(&host));
+                own.map(|it| it.traits.notes.clone())
+            });
+            let notes = stalled.or(known).unwrap_or_default();
+            report.traits.notes = notes.chars().take(MAX_NOTE_CHARS).collect();
+            self.list_stream(&host, report, start_job).await?;
+        }
+        let reply = self.read(|state| admit(state, &key, &request))?;
+        if !reply.archived_point_id.is_empty() {
+            return Ok(Response::new(reply));
         }
         let mut active = self.read(|state| state.jobs.active(&key).map(|job| job.id));
         if start_job {
@@ -107,12 +169,8 @@ impl Streams for AgentService {
             active = Some(job.id);
             self.propose(Change::CreateJob(Box::new(job))).await?;
         }
-        let hash =
-            self.read(|state| Some(state.wal_file(&key, &wal_file)?.disks.first()?.id.clone()));
-        Ok(Response::new(rpc::OpenStreamReply {
-            archived_hash: hash.unwrap_or_default(),
-            job_id: active.map(|id| id.to_string()).unwrap_or_default(),
-        }))
+        let job_id = active.map(|id| id.to_string()).unwrap_or_default();
+        Ok(Response::new(rpc::OpenStreamReply { job_id, ..reply }))
     }
 
     async fn read_stream(
@@ -129,8 +187,9 @@ impl Streams for AgentService {
         self.prove().await?;
         let request = request.into_inner();
         let key = self.stream_key(&host, &request.vm)?;
-        let point = self
-            .read(|state| read_access::choose(state, &key, &request).map(Option::<&_>::cloned))?;
+        let answer =
+            self.read(|it| read_access::choose(it, &key, &request, database::doubt(it)))?;
+        let point = self.read(|state| read_access::point_of(state, &answer).cloned());
         if point.as_ref().is_some_and(|point| {
             !self.read(|state| {
                 state.may_have_keys(&host, point.domain) && state.suspicion(point).is_none()
@@ -140,7 +199,7 @@ impl Streams for AgentService {
                 "that recovery point is suspect, or does not have this guest's keys: restore it as an operator",
             ));
         }
-        let access = read_access::grant(&self.leader, point.as_ref(), &host).await?;
+        let access = read_access::grant(&self.leader, &request, answer, &host).await?;
         Ok(Response::new(rpc::ReadAccessReply { wrapped_keys: Vec::new(), ..access }))
     }
 }

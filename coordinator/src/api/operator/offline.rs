@@ -3,10 +3,11 @@
 
 use std::time::SystemTime;
 
+use outrider_postgres::FetchAnswer;
 use outrider_proto::rpc;
 use tonic::Status;
 
-use super::points::read_access::reply;
+use super::points::read_access::{find, reply};
 use super::refusals::named;
 use super::{list_points, names};
 use crate::leader::operator_ticket;
@@ -21,13 +22,13 @@ impl DiscoveredFabric {
         list_points(&self.state, vm)
     }
 
-    /// The id of the point that a request means; `None` for a WAL file outside the archived log.
+    /// What a request means.
     ///
     /// # Errors
     /// There is no such point, or the file is in a gap.
-    pub fn choose(&self, request: &rpc::ReadAccessRequest) -> Result<Option<String>, Status> {
-        Ok(super::points::read_access::find(&self.state, request)?
-            .map(|point| point.id.to_string()))
+    pub fn choose(&self, request: &rpc::ReadAccessRequest) -> Result<FetchAnswer, Status> {
+        let doubt = "too few storage nodes answer to tell where the log ends: start the others";
+        find(&self.state, request, (!self.has_all_points).then_some(doubt))
     }
 
     /// Ticket, keys and layout that allow `operator` to read a point, given by its id or as the

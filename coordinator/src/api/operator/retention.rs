@@ -289,7 +289,7 @@ impl OperatorService {
             } else if !r.vm.is_empty() {
                 vec![names::vm_with_points(state, &r.vm).map_err(named)?]
             } else if !r.group.is_empty() {
-                state.members(names::group(state, &r.group).map_err(named)?)
+                state.with_logs(state.members(names::group(state, &r.group).map_err(named)?))
             } else {
                 state.vms.keys().cloned().collect()
             };
@@ -319,7 +319,7 @@ impl OperatorService {
         let old = self.read(|state| state.retention.rules.get(&group).copied().unwrap_or_default());
         let what = format!("keep rule of group {group}: {rule:?}");
         let weakens = rule.keeps_less_than(old);
-        let vms = self.read_copy(|state| state.members(group));
+        let vms = self.read_copy(|state| state.with_logs(state.members(group)));
         let change = RetentionChange::SetRule { group, rule };
         let reply = self.change_retention((group, &vms), change, (&what, weakens)).await?;
         tracing::info!(operator = peer.name, group_id = %group, ?rule, "the retention of a group changed");
@@ -336,7 +336,7 @@ impl OperatorService {
             let mut vms = state.members(group);
             if !r.vm.is_empty() {
                 let vm = names::vm(state, &r.vm).map_err(named)?;
-                if !vms.contains(&vm) {
+                if !state.with_logs(vms).contains(&vm) {
                     return Err(Status::failed_precondition(format!(
                         "VM {:?} is not in protection group {:?}; `outrider vm list` shows its group",
                         r.vm, r.group
@@ -344,6 +344,7 @@ impl OperatorService {
                 }
                 vms = vec![vm];
             }
+            vms = state.with_logs(vms);
             vms.retain(|vm| state.has_foreign_points(vm, group));
             Ok((group, vms))
         })?;

@@ -437,6 +437,7 @@ pub(crate) fn point(state: &State, point: &Point) -> rpc::Point {
         taken_unix_ms: point.taken_ms,
         committed_unix_ms: point.committed_ms,
         commit_number: point.number,
+        log: point.log_entry().map(|it| it.to_json()).unwrap_or_default(),
         consistency: wire::consistency(point.consistency).into(),
         kind: wire::backup_kind(point.kind).into(),
         stats: Some(wire::stats(&point.stats)),

@@ -29,6 +29,9 @@ impl State {
         if self.cleanup_tasks.values().any(|duty| duty.vm == *key) {
             return kept(key, ORPHANS_REASON).into();
         }
+        if let Some(log) = self.log_key(key).filter(|_| self.keeps_logs()) {
+            self.retire(&log, now);
+        }
         self.yield_to_restored(key, now);
         self.take_off_the_list(key);
         Outcome::Done

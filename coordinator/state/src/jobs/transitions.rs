@@ -56,6 +56,9 @@ impl State {
             let id = other.id;
             self.jobs.end(id, JobEnd::Cancelled, "another job does the work", now);
         }
+        if new.vm.is_log() && self.keeps_logs() {
+            self.jobs.drop_last_of(&new.vm);
+        }
         let id = new.id;
         let domain = match &new.work {
             Work::Backup { .. } => {

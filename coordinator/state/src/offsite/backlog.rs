@@ -45,6 +45,7 @@ impl State {
             return unqueued;
         }
         let (mut members, roster) = (self.members_by_group(), MembershipIndex::of(self));
+        members.values_mut().for_each(|vms| *vms = self.with_logs(std::mem::take(vms)));
         for (vm, group) in self.imported_without_instance(&roster) {
             members.entry(group).or_default().push(vm.clone());
         }
@@ -121,6 +122,8 @@ impl PolicyReview<'_> {
             history.iter().rev().take_while(|p| Some(p.id) != latest).any(|p| !is_open(p));
         let kept = match self.policy.settings.select {
             _ if vm.profile().history == HistoryShape::Log => {
+                let database = state.database(vm);
+                open.retain(|it| !database.superseded().contains_key(&it.id));
                 open.iter().filter(|it| state.is_needed_wal(it)).map(|it| it.id).collect()
             }
             CopySelection::All => self.kept(vm, &history),

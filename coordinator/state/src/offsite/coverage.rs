@@ -94,7 +94,7 @@ impl<'s> Coverage<'s> {
     fn lacks(&self, key: &VmKey, target: TargetId, name: &str) -> Option<StoppedCopy> {
         let vm = self.state.vms.get(key)?;
         let exists = vm.gone_since_ms.is_none() || self.state.is_off(vm);
-        (exists && !self.covers(key, target)).then(|| StoppedCopy {
+        (exists && !key.is_log() && !self.covers(key, target)).then(|| StoppedCopy {
             vm_name: vm.name.clone(),
             vm: key.clone(),
             target_name: name.to_owned(),

@@ -67,9 +67,14 @@ impl State {
         Some(PointProtection::AwaitsCopy { target: target.settings.name.clone() })
     }
 
-    /// The latest point of each VM of a group.
+    /// The latest point of each VM of a group, with its log.
     fn latest_points(&self, group: GroupId) -> Vec<&Point> {
-        self.members(group).iter().filter_map(|vm| self.latest(vm)).collect()
+        let members = self.members(group);
+        if !self.keeps_logs() {
+            return self.with_logs(members).iter().filter_map(|vm| self.latest(vm)).collect();
+        }
+        let ids = Vec::from_iter(members.iter().filter_map(|vm| Some(self.latest(vm)?.id)));
+        ids.iter().chain(&self.log_of(&ids)).filter_map(|id| self.points.get(id)).collect()
     }
 
     /// For each policy of a target, the latest points of its group that a repository lacks.

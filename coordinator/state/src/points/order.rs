@@ -22,6 +22,11 @@ impl State {
         let mut history = self.history(vm);
         // The times grow with the history.
         history.truncate(taken_by(&history).partition_point(|taken_ms| *taken_ms < before_ms));
+        // A base backup recovers no moment before its end.
+        history.retain(|point| {
+            let end_ms = || point.log_entry().and_then(|it| Some(it.base()?.consistent_ms));
+            before_ms == u64::MAX || end_ms().is_none_or(|end_ms| end_ms <= before_ms)
+        });
         preferred(&history, |point| (self.missing(&point.id), self.suspicion(point))).copied()
     }
 }

@@ -1,35 +1,152 @@
-//! WAL archives in the catalogue, and which of their files base backups need.
+//! Databases in the catalogue and on targets, and which WAL their base backups need.
 
-use outrider_postgres::{ArchivedFile, WalArchive, WalFile, WalPosition};
-use outrider_proto::ids::VmKey;
+use std::collections::BTreeSet;
+use std::sync::Arc;
 
-use crate::State;
+use outrider_postgres::{
+    BaseBackup, LogEntry, RecoveryWindow, SegmentRun, WalArchive, WalFile, WalPosition,
+};
+use outrider_proto::ids::{PointId, VmKey};
+
+use crate::offsite::{CopyPolicy, Repository};
 use crate::points::{Point, order};
+use crate::retention::PendingRemoval;
+use crate::{Outcome, State, levels};
 
 impl Point {
     /// For a base backup or a WAL file: its place in the log.
     pub fn wal_position(&self) -> Option<WalPosition> {
         WalPosition::from_checkpoint(&self.checkpoint)
     }
+
+    /// What it holds of a database. For a point of version 0.3, that is derived.
+    pub fn log_entry(&self) -> Option<Arc<LogEntry>> {
+        if self.log.is_some() || self.vm.profile().has_disks {
+            return self.log.clone();
+        }
+        let (file, position) = (self.disks.first()?, self.wal_position());
+        if self.vm.is_log() {
+            let file = (&*file.slot, file.size_bytes, &*file.id);
+            return LogEntry::of_plain_file(file, position, self.taken_ms).map(Arc::new);
+        }
+        let (start, consistent_ms) = (position?, self.committed_ms);
+        Some(LogEntry::Base(BaseBackup { start, consistent_ms, ..BaseBackup::default() }).into())
+    }
+
+    /// The system identifier of its PostgreSQL cluster.
+    pub fn system(&self) -> Option<u64> {
+        self.log.as_ref()?.system()
+    }
+
+    /// Whether a point with further WAL files may take its place.
+    pub fn is_open_run(&self) -> bool {
+        self.log.as_ref().and_then(|it| it.run()).is_some_and(SegmentRun::is_open)
+    }
 }
 
 impl State {
-    pub fn wal_archive(&self, archive: &VmKey) -> WalArchive {
-        let files = self.points.of(archive).filter_map(|point| {
-            let (file, is_intact) = (point.disks.first()?, self.missing(&point.id) == 0);
-            Some(ArchivedFile {
-                name: &file.slot,
-                size: file.size_bytes,
-                checkpoint: &point.checkpoint,
-                is_intact,
-            })
-        });
-        let stream = archive.base_backups();
-        let bases = stream.iter().flat_map(|stream| self.points.of(stream));
-        WalArchive::from_iter(files).with_bases(bases.filter_map(Point::wal_position))
+    pub fn keeps_logs(&self) -> bool {
+        self.members.level >= levels::DATABASES
     }
 
-    /// The first intact point with this file. A host cannot replace a file by archiving it again.
+    /// The key of a workload's log, if it has one.
+    pub fn log_key(&self, vm: &VmKey) -> Option<VmKey> {
+        let log = (!vm.profile().has_disks && !vm.is_log()).then(|| vm.wal_archive())?;
+        (self.vms.contains_key(&log) || self.points.of(&log).next().is_some()).then_some(log)
+    }
+
+    /// These workloads, each followed by its log.
+    pub fn with_logs(&self, vms: Vec<VmKey>) -> Vec<VmKey> {
+        let both = |vm: VmKey| [self.log_key(&vm), Some(vm)].into_iter().rev().flatten();
+        vms.into_iter().flat_map(both).collect()
+    }
+
+    /// What the fabric has of a database, given by either of its keys, intact and trusted.
+    pub fn database(&self, vm: &VmKey) -> WalArchive {
+        self.database_of(vm, |it| self.missing(&it.id) == 0 && self.suspicion(it).is_none())
+    }
+
+    pub fn database_of(&self, vm: &VmKey, is_usable: impl Fn(&Point) -> bool) -> WalArchive {
+        let (bases, log) = (vm.base_backups().unwrap_or_else(|| vm.clone()), vm.wal_archive());
+        let points = self.points.of(&bases).chain(self.points.of(&log));
+        WalArchive::new(points.filter_map(|it| Some((it.id, it.log_entry()?, is_usable(it)))))
+    }
+
+    /// What a repository has of a database, without the copies that are to be deleted.
+    pub fn database_in(
+        &self,
+        repository: &Repository,
+        vm: &VmKey,
+        is_usable: impl Fn(&PointId) -> bool,
+    ) -> WalArchive {
+        let keys = [vm.base_backups().unwrap_or_else(|| vm.clone()), vm.wal_archive()];
+        let own = repository.copies.iter().filter(|(_, it)| !it.deleted && keys.contains(&it.vm));
+        WalArchive::new(own.filter_map(|(id, copy)| {
+            let entry = copy.log.clone().or_else(|| self.points.get(id)?.log_entry())?;
+            Some((*id, entry, !repository.damaged.contains(id) && is_usable(id)))
+        }))
+    }
+
+    /// The recovery windows of a database on all targets.
+    pub fn offsite_windows(&self, vm: &VmKey) -> Vec<RecoveryWindow> {
+        let mut windows = Vec::new();
+        for target in self.offsite.targets.values().filter(|target| !target.settings.pulls()) {
+            for (identity, repository) in &target.repositories {
+                let name = format!("{} {}", target.settings.name, target.disk_label(identity));
+                let database =
+                    self.database_in(repository, vm, |id| !self.verdict(id).is_suspect());
+                windows.extend(database.windows(name.trim_end()));
+            }
+        }
+        windows
+    }
+
+    /// The points with the log of those of `points` that are base backups, also damaged ones.
+    pub fn log_of(&self, points: &[PointId]) -> Vec<PointId> {
+        let logs = points.iter().filter_map(|id| self.log_key(&self.points.get(id)?.vm));
+        let of_log = |log| self.database_of(&log, |_| true).log_of(|id| points.contains(&id));
+        BTreeSet::from_iter(logs).into_iter().flat_map(of_log).collect()
+    }
+
+    /// The runs of WAL files that can give way to a longer one, each with that one.
+    pub fn superseded_runs(&self, now: u64) -> Vec<(PointId, PointId)> {
+        let logs = self.points.vms().filter(|vm| vm.is_log());
+        let all = logs.flat_map(|log| self.database(log).superseded().clone());
+        all.filter(|(old, new)| self.may_supersede(old, new, now)).collect()
+    }
+
+    fn may_supersede(&self, id: &PointId, by: &PointId, now: u64) -> bool {
+        let Some((old, new)) = self.points.get(id).zip(self.points.get(by)) else { return false };
+        // If each file replaced the copy that is on its way, a slow one would never end.
+        let is_next_copy = |policy: &CopyPolicy| {
+            let due = policy.due().filter_map(|(id, _)| self.points.get(&id));
+            let first = due.filter(|it| it.vm == old.vm).min_by_key(|it| it.number);
+            first.is_some_and(|first| first.id == *id)
+        };
+        old.vm == new.vm
+            && !self.is_unconfirmed()
+            && self.missing(by) == 0
+            && self.may_remove(id, now)
+            && self.hold_of(id).is_none()
+            && self.jobs.restores().all(|job| job.vm.wal_archive() != old.vm)
+            && !self.offsite.targets.values().flat_map(|it| it.policies.values()).any(is_next_copy)
+    }
+
+    /// No data goes with these points, so their removal begins at once.
+    pub(crate) fn supersede(&mut self, runs: &[(PointId, PointId)], now: u64) -> Outcome {
+        for (id, by) in runs {
+            if self.may_supersede(id, by, now)
+                && let Some(Point { vm, vm_name, .. }) = self.points.remove(id)
+            {
+                self.unqueue_copies(id, false);
+                let removal = PendingRemoval { vm, vm_name, at_ms: now, expired: true };
+                self.retention.removing.insert(*id, removal);
+            }
+        }
+        Outcome::Done
+    }
+
+    /// The first intact point whose last file has this name.
     pub fn wal_file(&self, archive: &VmKey, name: &str) -> Option<&Point> {
         let has_it = |point: &&Point| {
             point.disks.iter().any(|file| file.slot == name) && self.missing(&point.id) == 0
@@ -47,9 +164,10 @@ impl State {
             };
             point.taken_ms >= base.taken_ms
                 || matches!(file.slot.parse(), Ok(WalFile::History(_)))
-                || point
-                    .wal_position()
-                    .is_some_and(|own| own.lsn.saturating_add(file.size_bytes) > start.lsn)
+                || point.system().zip(base.system()).is_none_or(|(own, other)| own == other)
+                    && point
+                        .wal_position()
+                        .is_some_and(|own| own.lsn.saturating_add(file.size_bytes) > start.lsn)
         };
         self.points.of(&stream).next().is_none() || self.points.of(&stream).any(needs)
     }

@@ -20,7 +20,7 @@ async fn round_trip(store: &MemoryStore, content: &[u8], piece: usize) -> Layer 
         upload.run(futures::stream::iter(pieces).boxed(), &mut |_| ()).await.expect("stored");
     assert!(store.settled());
     let (size, mut read) = (content.len() as u64, Vec::new());
-    let stream = StreamManifest { id: DiskId::random(), file_name: String::new(), size, tree };
+    let stream = StreamManifest::new(DiskId::random(), String::new(), size, tree);
     read_stream(store, &sealer, &stream, &mut read).await.expect("read");
     assert!(read == content, "{} bytes", content.len());
     tree

@@ -29,13 +29,13 @@ pub(crate) struct LocalStream {
 }
 
 impl LocalStream {
-    pub(crate) fn at_agent<'a>(&'a self, wal_file: &'a str) -> AgentStream<'a> {
-        AgentStream { socket: &self.agent, name: &self.name, wal_file }
+    pub(crate) fn at_agent(&self) -> AgentStream<'_> {
+        AgentStream { socket: &self.agent, name: &self.name }
     }
 }
 
 pub(super) async fn run(args: StreamArgs, json: bool) -> CommandResult {
-    let stream = args.stream.at_agent("");
+    let stream = args.stream.at_agent();
     let stored = match args.command.split_first() {
         Some((program, arguments)) => stream.back_up_command(program, arguments).await,
         None if std::io::stdin().is_terminal() => {

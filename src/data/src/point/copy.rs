@@ -14,6 +14,7 @@ use serde::Serialize;
 
 use crate::connect::Connection;
 use crate::external_copy::open_folder;
+use crate::restore::stream::with_logs;
 use crate::warnings::warn_of;
 use crate::which::PointArgs;
 
@@ -50,7 +51,8 @@ struct CopyOutput<'a> {
 
 pub(super) async fn run(args: Args, json: bool) -> CommandResult {
     let operator = args.connection.open()?;
-    let (mut wanted, missing) = args.which.resolve(&operator).await?;
+    let (wanted, missing) = args.which.resolve(&operator).await?;
+    let mut wanted = with_logs(&operator, wanted).await?;
     for vm in &missing {
         eprintln!("{} has no recovery point to copy", output::plain(vm));
     }

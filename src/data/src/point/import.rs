@@ -89,7 +89,11 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
     let from = args.from.unwrap_or_default();
     let kit = args.kit.as_deref().map(RecoveryKit::load).transpose()?;
     let scope = CopyScope::Prefix(args.point.as_deref().unwrap_or_default());
-    let copy = open_copy(&from, &args.access, kit.as_ref(), scope).await?;
+    let mut copy = open_copy(&from, &args.access, kit.as_ref(), scope).await?;
+    // Only all points together show which ones have the log of a base backup.
+    if args.point.as_ref().is_some_and(|id| copy.find(id, "").is_ok_and(|it| !it.log.is_empty())) {
+        copy = open_copy(&from, &args.access, kit.as_ref(), CopyScope::Prefix("")).await?;
+    }
     let selected = copy.select(args.point.as_deref(), args.vm.as_deref())?;
     let (total, status) = (copy.estimate(&selected).await?, operator.status().await?);
     let estimate = ImportEstimate::new(selected.len(), total, &status);

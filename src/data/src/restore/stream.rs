@@ -1,68 +1,177 @@
-//! Reads a stream for `outrider restore --to -` and `outrider postgres fetch`.
+//! Reads a stream for `outrider restore --to -` and `outrider postgres`.
 
 use std::path::PathBuf;
 
+use outrider_client::Operator;
+use outrider_node::postgres::PointReader;
 use outrider_node::stream::DEFAULT_SOCKET;
 use outrider_node::stream::client::AgentStream;
+use outrider_postgres::{FetchAnswer, LogQuery};
+use outrider_proto::ids::PointId;
+use outrider_proto::manifest::StreamManifest;
 use outrider_proto::rpc::ReadAccessRequest;
 use outrider_reader::CopyScope;
 use outrider_repository::{OpenPoint, read_stream};
 use outrider_terminal::CommandError;
-use tokio::io::AsyncWrite;
+use serde::de::DeserializeOwned;
+use tokio::io::{AsyncWrite, AsyncWriteExt};
 
 use crate::connect::Connection;
 use crate::warnings::announce;
-use crate::without_coordinators::OfflineAccess;
+use crate::without_coordinators::{Fabric, OfflineAccess};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct ThroughAgent {
     /// On a guest: read its own stream through its agent, without an operator's identity
     #[arg(long, value_name = "SOCKET", num_args = 0..=1, default_missing_value = DEFAULT_SOCKET, conflicts_with = "without_coordinators")]
-    pub(super) agent: Option<PathBuf>,
+    pub(crate) agent: Option<PathBuf>,
 }
 
-/// Returns the id of the point, or `None` for a WAL file outside the archived log.
-pub(crate) async fn read(
-    request: ReadAccessRequest,
-    (through, offline, connection): (&ThroughAgent, &OfflineAccess, &Connection),
-    output: &mut (dyn AsyncWrite + Send + Unpin),
-) -> Result<Option<String>, CommandError> {
-    if let Some(socket) = &through.agent {
-        let stream = AgentStream { socket, name: &request.vm, wal_file: &request.wal_file };
-        let point = stream.restore(request.before_unix_ms, output).await?;
-        return Ok(point.inspect(|id| eprintln!("read recovery point {id}")));
-    }
-    let Some(point) = Box::pin(open(request, offline, connection)).await? else { return Ok(None) };
-    let id = point.id;
-    let reading = async {
-        let stream = point.manifest().await?.stream.ok_or_else(|| {
-            CommandError::refused(format!("recovery point {id} holds disks, and no stream"))
-                .hint("`outrider export` writes them as files.")
-        })?;
-        Ok(read_stream(&*point.backend(), &point.sealer, &stream, output).await?)
-    };
-    let read = reading.await.map(|()| Some(id.to_string()));
-    point.close().await;
-    read
+/// One workload, wherever the options say that it is.
+pub(crate) struct StreamSource {
+    name: String,
+    place: Place,
+    /// The point that was read last. A run is read file by file.
+    open: Option<(OpenPoint, StreamManifest)>,
 }
 
-async fn open(
-    request: ReadAccessRequest,
-    offline: &OfflineAccess,
-    connection: &Connection,
-) -> Result<Option<OpenPoint>, CommandError> {
-    let scope = match request.wal_file.as_str() {
-        "" => CopyScope::of(&request.point_id, &request.vm),
-        file => CopyScope::WalFile(&request.vm, file),
-    };
-    if let Some(fabric) = offline.open_for(scope).await? {
-        let Some(id) = fabric.choose(&request)? else { return Ok(None) };
-        return fabric.read(&id, "").await.map(Some);
+enum Place {
+    Agent(PathBuf),
+    Leader(Box<Operator>),
+    Offline(Box<Fabric>),
+}
+
+impl StreamSource {
+    pub(crate) async fn open(
+        (through, offline, connection): (&ThroughAgent, &OfflineAccess, &Connection),
+        scope: CopyScope<'_>,
+        name: &str,
+    ) -> Result<Self, CommandError> {
+        let place = match (&through.agent, Box::pin(offline.open_for(scope)).await?) {
+            (Some(socket), _) => Place::Agent(socket.clone()),
+            (None, Some(fabric)) => Place::Offline(fabric.into()),
+            (None, None) => Place::Leader(connection.open()?.into()),
+        };
+        Ok(Self { name: name.to_owned(), place, open: None })
     }
-    let operator = connection.open()?;
-    let access = operator.grant_access(request).await?;
-    announce(access.point.as_ref());
-    Ok((!access.end_of_wal)
-        .then(|| OpenPoint::in_cluster(&access, operator.identity()))
-        .transpose()?)
+
+    /// Returns the id of the point, which is empty for derived content. `None`: a WAL file outside
+    /// the archived log.
+    pub(crate) async fn read(
+        &mut self,
+        request: ReadAccessRequest,
+        output: &mut (dyn AsyncWrite + Send + Unpin),
+    ) -> Result<Option<String>, CommandError> {
+        let vm = if request.point_id.is_empty() { self.name.clone() } else { String::new() };
+        let request = ReadAccessRequest { vm, ..request };
+        let (file, is_query) = (request.wal_file.clone(), !request.log_query.is_empty());
+        let is_open = self.open.as_ref().is_some_and(|it| it.0.id.to_string() == request.point_id);
+        let (text, point) = match &self.place {
+            Place::Agent(socket) => {
+                return Ok(AgentStream { socket, name: &self.name }
+                    .restore(request, output)
+                    .await?);
+            }
+            _ if is_open => (None, None),
+            Place::Offline(fabric) => match fabric.choose(&request)? {
+                FetchAnswer::End => return Ok(None),
+                FetchAnswer::Text(text) => (Some(text), None),
+                FetchAnswer::Point(id) => {
+                    (None, Some(Box::pin(fabric.read(&id.to_string(), "")).await?))
+                }
+            },
+            Place::Leader(operator) => match Box::pin(operator.grant_access(request)).await? {
+                access if access.end_of_wal => return Ok(None),
+                access if !access.text.is_empty() => (Some(access.text), None),
+                _ if is_query => {
+                    let why = "the coordinators know no recovery windows";
+                    return Err(CommandError::refused(why).hint("Upgrade them."));
+                }
+                access => {
+                    announce(access.point.as_ref());
+                    (None, Some(OpenPoint::in_cluster(&access, operator.identity())?))
+                }
+            },
+        };
+        if let Some(text) = text {
+            output.write_all(text.as_bytes()).await?;
+            output.flush().await?;
+            return Ok(Some(String::new()));
+        }
+        if let Some(point) = point {
+            self.close().await;
+            let id = point.id;
+            let stream = point.manifest().await?.stream.ok_or_else(|| {
+                CommandError::refused(format!("recovery point {id} holds disks, and no stream"))
+                    .hint("`outrider export` writes them as files.")
+            })?;
+            self.open = Some((point, stream));
+        }
+        let found = self.open.as_ref().and_then(|(point, all)| Some((point, all.file(&file)?)));
+        let (point, stream) =
+            found.ok_or_else(|| CommandError::new(format!("the recovery point lacks {file}")))?;
+        read_stream(&*point.backend(), &point.sealer, &stream, output).await?;
+        Ok(Some(point.id.to_string()))
+    }
+
+    pub(crate) async fn ask<T: DeserializeOwned>(
+        &mut self,
+        query: LogQuery,
+    ) -> Result<T, CommandError> {
+        let (log_query, mut answer) = (serde_json::to_string(&query)?, Vec::new());
+        self.read(ReadAccessRequest { log_query, ..Default::default() }, &mut answer).await?;
+        Ok(serde_json::from_slice(&answer)?)
+    }
+
+    pub(crate) async fn close(&mut self) {
+        if let Some((point, _)) = self.open.take() {
+            point.close().await;
+        }
+    }
+}
+
+impl PointReader for StreamSource {
+    type Error = CommandError;
+
+    async fn read(
+        &mut self,
+        point: PointId,
+        file: &str,
+        output: &mut (dyn AsyncWrite + Send + Unpin),
+    ) -> Result<(), CommandError> {
+        let (point_id, wal_file) = (point.to_string(), file.to_owned());
+        let request = ReadAccessRequest { point_id, wal_file, ..Default::default() };
+        match Self::read(self, request, output).await? == Some(point.to_string()) {
+            true => Ok(()),
+            false => {
+                Err(CommandError::new(format!("recovery point {point} was deleted meanwhile"))
+                    .hint("Repeat the command."))
+            }
+        }
+    }
+}
+
+/// These points, each followed by those with its log if it is a base backup.
+pub(crate) async fn with_logs(
+    operator: &Operator,
+    points: Vec<String>,
+) -> Result<Vec<String>, CommandError> {
+    let mut all = Vec::new();
+    for point_id in points {
+        let log_query = serde_json::to_string(&LogQuery::LogOfPoint)?;
+        let request =
+            ReadAccessRequest { point_id: point_id.clone(), log_query, ..Default::default() };
+        let log: Vec<String> = match operator.grant_access(request).await {
+            Ok(reply) if !reply.text.is_empty() => serde_json::from_str(&reply.text)?,
+            // The caller reports a point that cannot be opened.
+            Err(error) if operator.read_access(&point_id).await.is_ok() => return Err(error.into()),
+            _ => Vec::new(),
+        };
+        for id in [point_id].into_iter().chain(log) {
+            if !all.contains(&id) {
+                all.push(id);
+            }
+        }
+    }
+    Ok(all)
 }

@@ -9,6 +9,7 @@ use outrider_repository::{OpenPoint, missing_records};
 use outrider_terminal::CommandError;
 
 use super::{Finding, Points, millis_since};
+use crate::restore::stream::with_logs;
 use crate::verify_storage::read_all;
 use crate::which::PointArgs;
 
@@ -19,7 +20,7 @@ pub(super) async fn run(
 ) -> Result<Vec<Finding>, CommandError> {
     let (operator, which) = points.open(None).await?;
     let (ids, mut findings) = newest(&operator, &which, which.request()).await?;
-    for point_id in ids {
+    for point_id in with_logs(&operator, ids).await? {
         let checked = Box::pin(check(&operator, &point_id, content, json)).await;
         // A check that could not run shows nothing about the point, and is not recorded.
         findings.push(checked.unwrap_or_else(|failure| Finding {

@@ -138,14 +138,13 @@ pub(super) async fn retrieve(args: RetrieveArgs, json: bool) -> CommandResult {
     let mut retrieval = None;
     if wait.wait {
         let ended = |target: &rpc::Target| {
-            target
-                .retrievals
-                .iter()
-                .find(|r| {
-                    r.point_id == point.point_id
-                        && (r.state != "running" || !r.waits_for_disks.is_empty())
-                })
-                .cloned()
+            let is_base = |r: &rpc::Retrieval| r.point_id == point.point_id;
+            let all = target.retrievals.iter();
+            let own = all.filter(|r| is_base(r) || reply.log_point_ids.contains(&r.point_id));
+            let runs = |r: &rpc::Retrieval| r.state == "running" && r.waits_for_disks.is_empty();
+            // The worst of a base backup and its log stands for all.
+            let worst = own.max_by_key(|r| (runs(r), r.retrieved_as.is_empty(), is_base(r)));
+            worst.filter(|r| !runs(r)).cloned()
         };
         retrieval = ended(
             &follow(&operator, &name, (wait, "the retrieval"), |t| ended(t).is_some()).await?,
@@ -157,7 +156,7 @@ pub(super) async fn retrieve(args: RetrieveArgs, json: bool) -> CommandResult {
     }
     match &retrieval {
         Some(failed) if failed.state == "failed" => {
-            let what = format!("recovery point {} was not retrieved", point.point_id);
+            let what = format!("recovery point {} was not retrieved", failed.point_id);
             return Err(CommandError::new(what).because(&failed.failure));
         }
         _ if json => {

@@ -27,7 +27,9 @@ pub(super) struct PointEntry {
     pub(super) point: PointId,
     pub(super) vm: VmKey,
     pub(super) vm_name: String,
-    /// These three are as in [`rpc::Point`].
+    /// These four are as in [`rpc::Point`].
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub(super) log: String,
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub(super) taken_of: String,
     #[serde(default, skip_serializing_if = "String::is_empty")]
@@ -175,6 +177,7 @@ impl PointEntry {
             vm: model::vm_key("Point", point.vm.as_ref())?,
             vm_name: point.vm_name.clone(),
             taken_of: point.taken_of.clone(),
+            log: point.log.clone(),
             lineage: point.lineage.clone(),
             suspicion: point.suspicion.clone(),
             restore_clears: point.verdict.as_ref().is_some_and(|it| it.restore_clears),
@@ -219,6 +222,7 @@ impl From<&PointEntry> for rpc::Point {
             vm: Some((&entry.vm).into()),
             vm_name: entry.vm_name.clone(),
             taken_of: entry.taken_of.clone(),
+            log: entry.log.clone(),
             lineage: entry.lineage.clone(),
             suspicion: entry.suspicion.clone(),
             verdict: entry

@@ -176,7 +176,6 @@ impl World {
         let streams = [
             ("dump", "stream", Source::Dump, stream(HOSTS[0], "dump")),
             ("main", "database", Source::Base, stream(GUEST, "main")),
-            ("main.wal", "wal_archive", Source::Wal, stream(GUEST, "main").wal_archive()),
         ];
         let streams = streams.map(|(name, kind, source, key)| Workload {
             name,

@@ -5,7 +5,6 @@ use std::collections::{BTreeSet, BinaryHeap};
 use outrider_api::text;
 use outrider_proto::ids::{JobId, VmKey};
 use outrider_proto::rpc;
-use outrider_proto::workload::HistoryShape;
 use outrider_state::State;
 use outrider_state::jobs::log::{StorageJob, StorageJobKind};
 use outrider_state::jobs::{Job, JobEnd, JobStage};
@@ -70,6 +69,7 @@ impl JobFilter {
 
     fn takes(&self, job: &Job) -> bool {
         let may_be_in_state = match job.stage {
+            _ if job.vm.is_log() && self.vms.is_none() => false,
             JobStage::Pending { .. } => ["", "pending"].contains(&self.state.as_str()),
             JobStage::Leased(_) => true,
             JobStage::Ended { end, .. } => self.takes_end(end, Some(&job.vm)),
@@ -96,10 +96,9 @@ impl JobFilter {
 
     /// The files of a log would displace all other jobs, so their successes have to be asked for.
     fn takes_end(&self, end: JobEnd, vm: Option<&VmKey>) -> bool {
-        let is_log = |vm: &VmKey| vm.profile().history == HistoryShape::Log;
         let is_routine = end == JobEnd::Completed
-            && vm.is_some_and(is_log)
-            && self.vms.as_ref().is_none_or(|vms| vms.iter().any(|vm| !is_log(vm)));
+            && vm.is_some_and(VmKey::is_log)
+            && self.vms.as_ref().is_none_or(|vms| vms.iter().any(|vm| !vm.is_log()));
         self.state.is_empty() && !is_routine || self.state.starts_with(end_name(end))
     }
 }

@@ -5,6 +5,7 @@ use outrider_control::leases::all_read_patches;
 use outrider_control::receipts::{CommitEvidence, MissingReceipts, verify};
 use outrider_control::sessions::wire_layout;
 use outrider_control::wire;
+use outrider_postgres::LogEntry;
 use outrider_process::causes::with_causes;
 use outrider_proto::ids::{DomainId, FabricId, LeaseEpoch, PointId, VmGuid, VmKey, WriterId};
 use outrider_proto::model::{FieldError, parse, required, vm_key};
@@ -136,6 +137,7 @@ impl OperatorService {
         let mut point =
             Point { kind: wire::to_backup_kind(source.kind), ..point.map_err(invalid)? };
         point.pass_to(&source.vm);
+        point.log.take_if(|_| !self.read(State::keeps_logs));
         Ok(point)
     }
 
@@ -290,8 +292,10 @@ fn local_instance(
     };
     let local = VmKey { guid, ..vm.clone() };
     let log = local.wal_archive();
-    let is_new =
-        state.points.of(&local).chain(state.points.of(&log)).all(|it| it.job == job_of(it.id));
+    // PostgreSQL archives as soon as it can, and its log tells clusters apart by itself.
+    let system = LogEntry::from_json(&point.log).and_then(|entry| entry.system());
+    let is_same = |it: &Point| it.job == job_of(it.id) || system.is_some() && it.system() == system;
+    let is_new = state.points.of(&local).all(is_same);
     let local = if vm.base_backups().is_some() { log } else { local };
     (is_new && local != *vm && !state.vms.contains_key(state.workload_of(vm))).then_some(local)
 }

@@ -1,8 +1,9 @@
 //! Selects among recovery points that are listed outside the coordinators' state, such as those of a
 //! folder, with the resolver that a fabric uses.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
+use outrider_postgres::{FetchAnswer, LogEntry};
 use outrider_proto::ids::{ChunkId, JobId, PointId, VmIncarnation, VmKey};
 use outrider_proto::{model, rpc};
 use outrider_state::State;
@@ -55,15 +56,30 @@ impl PointIndex {
         index
     }
 
-    /// The id of the point that a request means; `None` for a WAL file outside the archived log.
+    /// What a request means. `doubt`: why points may be missing.
     ///
     /// # Errors
     /// There is no such point, or the file is in a gap.
     pub fn choose(
         &self,
         request: &rpc::ReadAccessRequest,
-    ) -> Result<Option<String>, tonic::Status> {
-        Ok(super::read_access::find(&self.state, request)?.map(|point| point.id.to_string()))
+        doubt: Option<&str>,
+    ) -> Result<FetchAnswer, tonic::Status> {
+        super::read_access::find(&self.state, request, doubt)
+    }
+
+    /// These points with the log of their base backups, and without superseded runs of WAL files.
+    #[must_use]
+    pub fn with_logs(&self, points: &[rpc::Point]) -> Vec<rpc::Point> {
+        let ids = Vec::from_iter(points.iter().flat_map(|it| it.point_id.parse::<PointId>()));
+        let mut all = BTreeSet::from_iter(self.state.log_of(&ids).into_iter().chain(ids));
+        for (old, new) in self.state.superseded_runs(0) {
+            if all.contains(&new) {
+                all.remove(&old);
+            }
+        }
+        let sorted = order::sorted(all.iter().filter_map(|id| self.state.points.get(id)));
+        sorted.into_iter().map(|point| self.points[&point.id].clone()).collect()
     }
 
     /// The points in the order of their commits. If `vm` is not empty, those of all VMs that it may
@@ -120,6 +136,7 @@ fn outline(id: PointId, vm: VmKey, point: &rpc::Point) -> Point {
         disks: point.disks.iter().cloned().map(outrider_control::wire::to_disk).collect(),
         hosts: [].into(),
         parent: None,
+        log: LogEntry::from_json(&point.log).map(Into::into),
         taken_of: None,
         domain: None,
         omitted: Vec::new(),

@@ -1,17 +1,17 @@
 //! Gives an operator read access to a recovery point.
 
-use outrider_postgres::WalFile;
+use outrider_postgres::FetchAnswer;
 use outrider_proto::ids::{DomainId, PointId, VmKey};
 use outrider_proto::layout::Layout;
 use outrider_proto::status::status;
-use outrider_proto::workload::HistoryShape;
 use outrider_proto::{error_code, rpc};
 use outrider_raft::ProposeError;
 use outrider_state::points::Point;
 use outrider_state::retention::RetentionChange;
-use outrider_state::{Change, Outcome, State};
+use outrider_state::{Change, Outcome, Refusal, State};
 use tonic::Status;
 
+use super::database;
 use crate::api::operator::refusals::named;
 use crate::api::operator::{OperatorService, names, no_keys, view};
 use crate::api::{proposal, refused};
@@ -26,19 +26,16 @@ impl OperatorService {
         r: rpc::ReadAccessRequest,
     ) -> Result<rpc::ReadAccessReply, Status> {
         let peer = self.caller.clone();
-        let point = self.read(|state| find(state, &r).map(Option::<&_>::cloned))?;
-        let access = grant(&self.leader, point.as_ref(), &peer.name).await?;
+        let answer = self.read_copy(|state| find(state, &r, database::doubt(state)))?;
+        let point = self.read(|state| point_of(state, &answer).cloned());
+        let is_first = self.read(|state| {
+            let read = state.retention.readers.iter().filter(|(_, until)| **until > self.now());
+            let mut read = read.filter_map(|(id, _)| state.points.get(id));
+            read.all(|it| point.as_ref().is_none_or(|point| point.vm != it.vm))
+        });
+        let access = grant(&self.leader, &r, answer, &peer.name).await?;
         // One recovery reads thousands of WAL files, which would displace the rest of the audit log.
-        let is_noted = |point: &Point| {
-            let is_read = |state: &State, id: &PointId| {
-                state.retention.readers.get(id).is_some_and(|until| *until > self.now())
-            };
-            point.vm.profile().history == HistoryShape::Log
-                && self.read(|state| {
-                    state.points.of(&point.vm).any(|it| it.id != point.id && is_read(state, &it.id))
-                })
-        };
-        if let Some(point) = point.filter(|point| !is_noted(point)) {
+        if let Some(point) = point.filter(|point| is_first || !point.vm.is_log()) {
             self.note("read recovery point", &point.vm_name).await?;
         }
         Ok(access)
@@ -46,75 +43,91 @@ impl OperatorService {
 }
 
 /// Like [`choose`], for the point or the VM that the request names.
-pub(in crate::api) fn find<'s>(
-    state: &'s State,
+pub(in crate::api) fn find(
+    state: &State,
     r: &rpc::ReadAccessRequest,
-) -> Result<Option<&'s Point>, Status> {
-    match r.vm.as_str() {
-        "" => names::point(state, &r.point_id, "").map(Some).map_err(named),
-        vm => choose(state, &names::vm_with_points(state, vm).map_err(named)?, r),
+    doubt: Option<&str>,
+) -> Result<FetchAnswer, Status> {
+    if !r.vm.is_empty() {
+        return choose(state, &names::vm_with_points(state, &r.vm).map_err(named)?, r, doubt);
     }
+    let point = names::point(state, &r.point_id, "").map_err(named)?;
+    let r = rpc::ReadAccessRequest { point_id: point.id.to_string(), ..r.clone() };
+    choose(state, &point.vm, &r, doubt)
 }
 
-/// The point of a VM or stream that a request asks for. `None`: a WAL file outside the archived log.
-pub(in crate::api) fn choose<'s>(
-    state: &'s State,
+/// What a request asks for of a workload. `doubt`: why the state may lack points.
+pub(in crate::api) fn choose(
+    state: &State,
     vm: &VmKey,
     r: &rpc::ReadAccessRequest,
-) -> Result<Option<&'s Point>, Status> {
-    let lacks =
-        |what: &str| status(&error_code::UNKNOWN_POINT, format!("{:?} has no {what}", r.vm));
-    if r.wal_file.is_empty() {
-        let what = if r.before_unix_ms.is_some() {
-            "recovery point before that time"
-        } else {
-            "recovery point"
-        };
-        return state
-            .latest_before(vm, r.before_unix_ms.unwrap_or(u64::MAX))
-            .map(Some)
-            .ok_or_else(|| lacks(what));
+    doubt: Option<&str>,
+) -> Result<FetchAnswer, Status> {
+    let named = r.point_id.parse().ok().and_then(|id| state.points.get(&id));
+    let named = named.filter(|it| it.vm == *vm || it.vm == vm.wal_archive()).map(|it| it.id);
+    if !r.log_query.is_empty() {
+        return database::answer(state, vm, named, r, doubt).map(FetchAnswer::Text);
     }
-    let (archive, file) = (vm.wal_archive(), r.wal_file.parse::<WalFile>());
-    let file = file.map_err(|error| Status::invalid_argument(error.to_string()))?;
-    if let Some(point) = state.wal_file(&archive, &r.wal_file) {
-        return Ok(Some(point));
+    if named.is_none() && !r.wal_file.is_empty() {
+        return database::fetch(state, vm, r, doubt);
     }
-    state.points.of(&archive).next().ok_or_else(|| lacks("WAL archive"))?;
-    if state.is_unconfirmed() {
-        return Err(Status::failed_precondition(
-            "the coordinators were recovered, and may not list all WAL files yet: check the archive, and run `outrider fabric confirm-recovery`",
-        ));
-    }
-    state
-        .wal_archive(&archive)
-        .check_absent(file)
-        .map(|()| None)
-        .map_err(|gap| status(&error_code::WAL_GAP, gap.to_string()))
+    let latest = || Some(state.latest_before(vm, r.before_unix_ms.unwrap_or(u64::MAX))?.id);
+    named.or_else(latest).map(FetchAnswer::Point).ok_or_else(|| {
+        let when = if r.before_unix_ms.is_some() { " before that time" } else { "" };
+        status(&error_code::UNKNOWN_POINT, format!("{:?} has no recovery point{when}", r.vm))
+    })
 }
 
-/// The answer for what [`choose`] has found. The point is not removed while it is being read.
+pub(in crate::api) fn point_of<'s>(state: &'s State, answer: &FetchAnswer) -> Option<&'s Point> {
+    if let FetchAnswer::Point(id) = answer { state.points.get(id) } else { None }
+}
+
+/// The reply for what [`choose`] has found. No point is removed while it is being read.
 pub(in crate::api) async fn grant(
     leader: &Leader,
-    point: Option<&Point>,
+    request: &rpc::ReadAccessRequest,
+    answer: FetchAnswer,
     reader: &str,
 ) -> Result<rpc::ReadAccessReply, Status> {
-    let Some(point) = point else {
-        return Ok(rpc::ReadAccessReply { end_of_wal: true, ..Default::default() });
-    };
-    let access = read_access(leader, point, reader)?;
+    let replica = leader.member().replica();
+    match answer {
+        FetchAnswer::End => Ok(rpc::ReadAccessReply { end_of_wal: true, ..Default::default() }),
+        FetchAnswer::Text(text) => {
+            for point in replica.read(|state| database::open_runs(state, request, &text)) {
+                keep_for_reader(leader, point).await?;
+            }
+            Ok(rpc::ReadAccessReply { text, ..Default::default() })
+        }
+        FetchAnswer::Point(id) => {
+            let point = replica.read(|state| state.points.get(&id).cloned());
+            let point = point.ok_or_else(|| refused(&Refusal::UnknownPoint(id)))?;
+            let access = read_access(leader, &point, reader)?;
+            keep_for_reader(leader, id).await?;
+            tracing::info!(operator = reader, point_id = %id, "read access given");
+            Ok(access)
+        }
+    }
+}
+
+async fn keep_for_reader(leader: &Leader, point: PointId) -> Result<(), Status> {
     let read_ms =
         u64::try_from(leader.settings().retention.read_time.as_millis()).unwrap_or(u64::MAX);
     let until_ms = leader.member().clock().unix_millis().saturating_add(read_ms);
-    let read = RetentionChange::Read { point: point.id, until_ms };
-    match leader.propose(Change::Retention(Box::new(read))).await {
-        Ok(Outcome::Refused(refusal)) => return Err(refused(&refusal)),
-        // While some coordinators run a release without deletion, nothing is removed.
-        Ok(_) | Err(ProposeError::Behind(_)) => {}
-        Err(error) => return Err(proposal(leader, error)),
+    // A run is opened once for each of its files.
+    let is_kept = leader.member().replica().read(|state| {
+        state.points.get(&point).is_some_and(|it| it.vm.is_log())
+            && state.retention.readers.get(&point).is_some_and(|it| *it > until_ms - read_ms / 2)
+    });
+    if is_kept {
+        return Ok(());
     }
-    tracing::info!(operator = reader, point_id = %point.id, "read access given");
-    Ok(access)
+    let read = RetentionChange::Read { point, until_ms };
+    match leader.propose(Change::Retention(Box::new(read))).await {
+        Ok(Outcome::Refused(refusal)) => Err(refused(&refusal)),
+        // While some coordinators run a release without deletion, nothing is removed.
+        Ok(_) | Err(ProposeError::Behind(_)) => Ok(()),
+        Err(error) => Err(proposal(leader, error)),
+    }
 }
 
 /// What the holder of the certificate `reader` needs to read a point.
@@ -146,6 +159,6 @@ pub(crate) fn reply(
         keys: Some(domain.keys.as_ref().into()),
         layout: wire_layout(layout),
         wrapped_keys: wrapped(state.keys.as_ref(), point.domain),
-        end_of_wal: false,
+        ..Default::default()
     })
 }

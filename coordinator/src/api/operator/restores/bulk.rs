@@ -7,7 +7,7 @@ mod plan;
 
 use std::collections::BTreeMap;
 
-use outrider_control::test_restores::{TestRestoreRequest, only_reads};
+use outrider_control::test_restores::{TestRestoreRequest, only_reads, recovery_plan};
 use outrider_process::runtime::blocking;
 use outrider_proto::error_code::{NO_LEADER, NOT_LEADER};
 use outrider_proto::ids::JobId;
@@ -162,7 +162,9 @@ fn job(
     let Work::Restore(restore) = &mut job.work else { return Ok(job) };
     if request.test {
         let point = state.points.get(&restore.point);
-        let reads = point.is_some_and(|point| only_reads(state, point, &restore.host));
+        let reads = point.is_some_and(|point| {
+            only_reads(state, point, &restore.host) && recovery_plan(state, point).is_none()
+        });
         let test = TestRestoreRequest {
             point: restore.point,
             manifest: restore.manifest,

@@ -6,8 +6,9 @@ use outrider_proto::ids::PointId;
 use outrider_proto::status::status;
 use outrider_proto::target::Usage;
 use outrider_proto::{error_code, rpc};
-use outrider_state::State;
 use outrider_state::offsite::{OffsiteCopy, OffsiteRefusal, Target, TargetChange};
+use outrider_state::retention::RetentionChange;
+use outrider_state::{Change, Refusal, State};
 use tonic::Status;
 
 use super::refusal;
@@ -44,6 +45,7 @@ impl OperatorService {
             }
         }
         let what = format!("delete {points:?} on target {id}");
+        let points = self.read_copy(|state| with_unneeded_log(state, &target, points))?;
         let change = TargetChange::DeleteCopies { points: points.iter().copied().collect() };
         let state = self.preview(id, &change)?;
         self.change(id, change, Some(&what)).await?;
@@ -78,15 +80,66 @@ impl OperatorService {
             ));
         }
         ImportSource::of_copy(point, copy).listed(&state).map_err(|refusal| refused(&refusal))?;
+        let (mut log, mut bytes) = (BTreeSet::new(), copy.stored_bytes);
+        let mut undeleted = Vec::new();
+        for (_, repository, _) in target.copies_of(point) {
+            for file in state.database_in(repository, &copy.vm, |_| true).log_of(|it| it == point) {
+                let copy = &repository.copies[&file];
+                match ImportSource::of_copy(file, copy).listed(&state) {
+                    Ok(Some(listed)) if state.missing(&listed.id) == 0 => {}
+                    Err(Refusal::PointDeleted(deleted)) => undeleted.push(deleted),
+                    _ => bytes += u64::from(log.insert(file)) * copy.stored_bytes,
+                }
+            }
+        }
         if !r.dry_run {
-            self.propose(TargetChange::Retrieve { point }.of(id)).await?;
+            let all = log.iter().chain([&point]);
+            let mut changes =
+                Vec::from_iter(all.map(|&point| TargetChange::Retrieve { point }.of(id)));
+            // WAL expires after its base backup, and would again before that is back.
+            if !undeleted.is_empty() {
+                let hold_by = Some(self.caller.name.clone());
+                let undelete = RetentionChange::Undelete { points: undeleted, hold_by };
+                changes.insert(0, Change::Retention(Box::new(undelete)));
+            }
+            for change in changes {
+                self.propose(change).await?;
+            }
             self.leader.tell(|controllers, _| controllers.retry_target(id));
         }
         Ok(rpc::RetrievePointReply {
             point: listed.into_iter().find(|shown| shown.point_id == point.to_string()),
-            estimate: Some(Usage::estimate_read(copy.stored_bytes).into()),
+            estimate: Some(Usage::estimate_read(bytes).into()),
+            log_point_ids: log.iter().map(ToString::to_string).collect(),
         })
     }
+}
+
+/// Adds the log that only these base backups need, and refuses what the others need.
+fn with_unneeded_log(
+    state: &State,
+    target: &Target,
+    points: BTreeSet<PointId>,
+) -> Result<BTreeSet<PointId>, Status> {
+    let (mut freed, mut needed) = (BTreeSet::new(), BTreeSet::new());
+    for repository in target.repositories.values() {
+        let vms = points.iter().filter_map(|id| Some(&repository.copies.get(id)?.vm));
+        for vm in BTreeSet::from_iter(vms.filter(|vm| !vm.profile().has_disks)) {
+            let stays = |id: &PointId| !points.contains(id) || repository.copies[id].vm.is_log();
+            let all = state.database_in(repository, vm, |_| true);
+            freed.extend(all.log_of(|id| points.contains(&id)));
+            needed.extend(state.database_in(repository, vm, stays).log_of(|_| true));
+        }
+    }
+    if let Some(id) = points.intersection(&needed).next() {
+        let message = format!(
+            "a base backup on the target needs the WAL in recovery point {id}; delete the base \
+             backup instead, which takes its WAL along"
+        );
+        return Err(status(&error_code::TARGET_REFUSED, message));
+    }
+    freed.retain(|id| !needed.contains(id) && state.verdict(id).hold.is_empty());
+    Ok(&points | &freed)
 }
 
 /// The points on a target, oldest first. Of the VMs with this name or id, unless it is empty.

@@ -88,7 +88,7 @@ impl Scene {
         let (whole, vm) = (&self.w.state, &self.vm);
         for state in [whole, &whole.excerpt(&[self.group].into())] {
             let listed = state.listed().map(|(key, _)| key);
-            assert_eq!(Vec::from_iter(listed.filter(|key| key.base_backups().is_none())), [vm]);
+            assert_eq!(Vec::from_iter(listed), [vm]);
             assert_eq!(
                 (state.workload_of(&self.first), &state.workloads.instances(vm)[0]),
                 (vm, &self.first)

@@ -104,7 +104,11 @@ fn members(state: &State, request: &rpc::RestoresRequest) -> Result<Vec<rpc::Wan
     };
     // Without options, the caller only looks for the recovery points.
     let takes_all = !request.test && request.options.is_none();
-    members.retain(|key| takes_all || state.kind_of(key).supports(action));
+    members.retain(|key| {
+        takes_all
+            || state.kind_of(key).supports(action)
+            || request.test && request.hosts.is_empty() && state.log_key(key).is_some()
+    });
     members.sort_by_key(|key| state.vms.get(key).map(|vm| &vm.name));
     let wanted = members
         .into_iter()

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use outrider_control::schedule::LeaderFacts;
-use outrider_control::test_restores::{can_read, only_reads};
+use outrider_control::test_restores::{can_read, only_reads, recovery_plan};
 use outrider_proto::ids::{JobId, VmKey};
 use outrider_proto::rpc;
 use outrider_proto::workload::WorkloadAction;
@@ -188,6 +188,13 @@ fn one(
     let reads = request.test && hosts.iter().all(|host| only_reads(state, point, host));
     if let Some(host) = hosts.first().filter(|_| reads) {
         shown.obstacles.extend(read_obstacle(state, live, point, host));
+        if !request.disks_only
+            && !point.vm.profile().has_disks
+            && recovery_plan(state, point).is_none()
+        {
+            let why = "a stream does not boot: `outrider verify restore` reads every byte of it";
+            shown.obstacles.push(why.to_owned());
+        }
         (shown.host, shown.needed_bytes) = (host.clone(), 0);
         let request = rpc::RestoreRequest {
             point_id: point.id.to_string(),

@@ -1,0 +1,117 @@
+//! Answers requests for the log of a database: in a fabric, offline and from a copy alike.
+
+use outrider_postgres::{DatabaseStatus, FetchAnswer, LogQuery, RecoveryPlan, WalFile};
+use outrider_proto::ids::{PointId, VmKey};
+use outrider_proto::shell::quote;
+use outrider_proto::status::status;
+use outrider_proto::{error_code, rpc};
+use outrider_state::State;
+use outrider_state::points::Point;
+use tonic::Status;
+
+use super::imports::invalid;
+
+/// Why a leader may not know where a log ends.
+pub(in crate::api) fn doubt(state: &State) -> Option<&'static str> {
+    state.is_unconfirmed().then_some(
+        "the coordinators were recovered, and may not list all WAL files yet: check the archive, \
+         and run `outrider fabric confirm-recovery`",
+    )
+}
+
+pub(super) fn fetch(
+    state: &State,
+    vm: &VmKey,
+    r: &rpc::ReadAccessRequest,
+    doubt: Option<&str>,
+) -> Result<FetchAnswer, Status> {
+    let (log, file) = (vm.wal_archive(), r.wal_file.parse::<WalFile>().map_err(invalid)?);
+    if state.points.of(&log).next().is_none() {
+        return Err(status(&error_code::UNKNOWN_POINT, format!("{:?} has no WAL archive", r.vm)));
+    }
+    let answer = match file {
+        WalFile::Other => state
+            .wal_file(&log, &r.wal_file)
+            .map_or(FetchAnswer::End, |point| FetchAnswer::Point(point.id)),
+        // An operator may read suspect files, and is warned.
+        _ => (state.database(vm).fetch(file, r.base_label))
+            .or_else(|_| {
+                state.database_of(vm, |it| state.missing(&it.id) == 0).fetch(file, r.base_label)
+            })
+            .map_err(|gap| status(&error_code::WAL_GAP, gap.to_string()))?,
+    };
+    match doubt.filter(|_| answer == FetchAnswer::End) {
+        Some(doubt) => Err(Status::failed_precondition(doubt)),
+        None => Ok(answer),
+    }
+}
+
+pub(super) fn answer(
+    state: &State,
+    vm: &VmKey,
+    point: Option<PointId>,
+    r: &rpc::ReadAccessRequest,
+    doubt: Option<&str>,
+) -> Result<String, Status> {
+    let text = match serde_json::from_str(&r.log_query).map_err(invalid)? {
+        LogQuery::LogOfPoint => serde_json::to_string(&state.log_of(point.as_slice())),
+        LogQuery::Route { label } => serde_json::to_string(&state.database(vm).route(label)),
+        LogQuery::Status => serde_json::to_string(&describe(state, vm, &r.vm)),
+        LogQuery::Plan { to_ms, timeline } => {
+            if let Some(doubt) = doubt.filter(|_| to_ms.is_none()) {
+                return Err(Status::failed_precondition(format!("{doubt}; or name a time")));
+            }
+            serde_json::to_string(&state.database(vm).plan(to_ms, timeline))
+        }
+    };
+    text.map_err(invalid)
+}
+
+/// The points of an answer that a longer run could replace before they are read.
+pub(super) fn open_runs(state: &State, r: &rpc::ReadAccessRequest, text: &str) -> Vec<PointId> {
+    let mut points: Vec<PointId> = match serde_json::from_str(&r.log_query) {
+        Ok(LogQuery::LogOfPoint) => serde_json::from_str(text).unwrap_or_default(),
+        Ok(LogQuery::Plan { .. }) => serde_json::from_str::<RecoveryPlan>(text)
+            .map(|plan| plan.log.iter().map(|part| part.point).collect())
+            .unwrap_or_default(),
+        Ok(LogQuery::Status | LogQuery::Route { .. }) | Err(_) => Vec::new(),
+    };
+    points.retain(|id| state.points.get(id).is_some_and(Point::is_open_run));
+    points
+}
+
+fn describe(state: &State, vm: &VmKey, name: &str) -> DatabaseStatus {
+    let database = state.database(vm);
+    let (system, timeline) = database.production().unwrap_or_default();
+    let back_up = format!("`outrider backup run --vm {}`", quote(name));
+    let fault = database.fault(0).map(|it| format!("it {it}; {}, then run {back_up}", it.remedy()));
+    let log = state.vms.get(&vm.wal_archive()).filter(|log| !log.traits.notes.is_empty());
+    let stalled = log.map(|log| format!("{}; see PostgreSQL's log", log.traits.notes));
+    let mut problems = Vec::from_iter(fault.into_iter().chain(stalled));
+    match state.group_of(vm) {
+        // A copy outside the fabric knows no groups.
+        _ if !state.vms.contains_key(vm) => {}
+        None => problems.push(format!(
+            "it is in no protection group; run `outrider group edit GROUP --vm {}`",
+            quote(name)
+        )),
+        Some((id, group)) => {
+            let name = quote(&group.name);
+            problems.extend((group.policy.every_ms == 0).then(|| {
+                format!("it has no schedule; run `outrider group edit {name} --schedule RULE`")
+            }));
+            problems.extend((!state.retention.rules.contains_key(&id)).then(|| {
+                format!(
+                    "its WAL never expires; run `outrider group retention set {name} \
+                     --keep-daily 14`"
+                )
+            }));
+        }
+    }
+    DatabaseStatus {
+        system_identifier: if system == 0 { String::new() } else { system.to_string() },
+        timeline,
+        windows: [database.windows(""), state.offsite_windows(vm)].concat(),
+        problems,
+    }
+}

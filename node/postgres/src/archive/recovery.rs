@@ -1,0 +1,292 @@
+//! What an archive recovers. Windows and plans follow from the same spans, so each moment that is
+//! shown has a plan.
+
+use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
+
+use outrider_proto::ids::PointId;
+use serde::{Deserialize, Serialize};
+
+use super::{Piece, PlacedBase, WalArchive, WalGap};
+use crate::entry::agree;
+use crate::{WalPosition, segment_name};
+
+/// How long after a base backup its last segment may still be waiting for the archive.
+const ARCHIVE_DELAY_MS: u64 = 15 * 60_000;
+
+/// Moments that can be recovered, both ends included.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RecoveryWindow {
+    /// The off-site target, with the label of its disk. Empty: the place that was asked.
+    pub target: String,
+    /// By the clock of the database's server.
+    pub from_unix_ms: u64,
+    /// By the same clock.
+    pub until_unix_ms: u64,
+}
+
+/// What one recovery reads.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RecoveryPlan {
+    /// The base backup.
+    pub base: PointId,
+    /// Its timeline.
+    pub base_timeline: u32,
+    /// The segments that follow it, in order.
+    pub log: Vec<LogPart>,
+    /// Where the ancestors of the last timeline end.
+    pub history: Vec<WalPosition>,
+    /// The highest timeline in the archive.
+    pub last_timeline: u32,
+    /// The moment that is reached.
+    pub to_ms: u64,
+    /// Why that may not be what the operator wants.
+    pub warning: Option<String>,
+}
+
+/// Segments of one point.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LogPart {
+    /// The point.
+    pub point: PointId,
+    /// Of the first segment.
+    pub start: WalPosition,
+    /// The first LSN behind the last one.
+    pub end: u64,
+    /// The size of each.
+    pub segment_bytes: u64,
+}
+
+impl LogPart {
+    /// The names of its files.
+    pub fn files(&self) -> impl Iterator<Item = String> {
+        let all = (self.start.lsn..self.end).step_by(self.segment_bytes as usize);
+        all.map(|lsn| segment_name(self.start.timeline, lsn, self.segment_bytes))
+    }
+}
+
+/// What has happened since the newest base backup. The texts follow the database's name.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages describe the variants")]
+pub enum ArchiveFault {
+    #[error("has no base backup that is an intact, uncompressed tar of `pg_basebackup`")]
+    NoBase,
+    #[error("has no archived WAL that continues its newest base backup")]
+    NotContinued,
+    #[error("has a gap in its log that no recovery gets past: {0}")]
+    Gap(WalGap),
+    #[error(
+        "has a fork in its log at WAL file {file}: a copy was promoted, or the server was set \
+         back; recoveries follow timeline {followed}"
+    )]
+    Fork { file: String, followed: u32 },
+    #[error("gets WAL from cluster {found}, and its newest base backup is of cluster {expected}")]
+    OtherCluster { found: u64, expected: u64 },
+}
+
+impl ArchiveFault {
+    /// Whether two servers have written the log.
+    #[must_use]
+    pub fn is_fork(&self) -> bool {
+        matches!(self, Self::Fork { .. } | Self::OtherCluster { .. })
+    }
+
+    /// What to do before a new base backup.
+    #[must_use]
+    pub fn remedy(&self) -> &'static str {
+        match self {
+            Self::NoBase => "let its stream run `pg_basebackup -D - -Ft -X fetch`",
+            _ if self.is_fork() => "set `archive_mode = off` on any server that is not production",
+            _ => "check `archive_command` in PostgreSQL's log",
+        }
+    }
+}
+
+impl WalArchive {
+    /// The system identifier and the timeline of production.
+    #[must_use]
+    pub fn production(&self) -> Option<(u64, u32)> {
+        self.ranked().first().map(|at| (self.branches[*at].system, self.branches[*at].timeline))
+    }
+
+    /// The windows, oldest first.
+    #[must_use]
+    pub fn windows(&self, target: &str) -> Vec<RecoveryWindow> {
+        let own = (0..self.branches.len()).filter(|at| !self.branches[*at].is_copy);
+        let alone = self.complete_bases().map(|base| base.backup.consistent_ms).map(|at| (at, at));
+        let spans = own.flat_map(|at| self.spans(at)).map(RangeInclusive::into_inner);
+        let mut windows: Vec<RecoveryWindow> = Vec::new();
+        for (from_unix_ms, until_unix_ms) in BTreeSet::from_iter(spans.chain(alone)) {
+            match windows.last_mut().filter(|last| from_unix_ms <= last.until_unix_ms) {
+                Some(last) => last.until_unix_ms = last.until_unix_ms.max(until_unix_ms),
+                None => {
+                    let target = target.to_owned();
+                    windows.push(RecoveryWindow { target, from_unix_ms, until_unix_ms });
+                }
+            }
+        }
+        windows
+    }
+
+    /// Those that open without the archive.
+    fn complete_bases(&self) -> impl DoubleEndedIterator<Item = &PlacedBase> {
+        self.bases.iter().filter(|base| base.backup.anchor.is_some())
+    }
+
+    /// The times for which a branch has the commits of its server, and a base backup.
+    fn spans(&self, at: usize) -> Vec<RangeInclusive<u64>> {
+        let (branch, mut spans) = (&self.branches[at], Vec::new());
+        let own = self.bases.iter().find(|base| base.place.is_some_and(|(own, _)| own == at));
+        spans.extend(own.map(|base| base.backup.consistent_ms..=branch.until_ms));
+        if let Some(first) = self.bases.iter().find(|base| self.leads_to(base, at)) {
+            let first_ms = first.backup.consistent_ms;
+            spans.push(first_ms.max(branch.began_ms)..=branch.until_ms);
+            if let Some(parent) = branch.parent.filter(|_| self.is_successor(at)) {
+                spans.push(first_ms.max(self.branches[parent].until_ms)..=branch.inherited_ms);
+            }
+        }
+        spans.retain(|span| !span.is_empty());
+        spans
+    }
+
+    /// Plans the recovery to a moment, or to the end. `None`: no window has it.
+    #[must_use]
+    pub fn plan(&self, to_ms: Option<u64>, timeline: Option<u32>) -> Option<RecoveryPlan> {
+        let along_log = self.ranked().into_iter().find_map(|at| {
+            let branch = &self.branches[at];
+            let moment = to_ms.unwrap_or(branch.until_ms);
+            let has_it = match timeline {
+                Some(timeline) => branch.timeline == timeline && moment <= branch.until_ms,
+                None => !branch.is_copy && self.spans(at).iter().any(|it| it.contains(&moment)),
+            };
+            let base = self.bases.iter().rfind(|base| {
+                has_it && base.backup.consistent_ms <= moment && self.leads_to(base, at)
+            });
+            Some(self.plan_along(base?, Some(at), to_ms))
+        });
+        let alone = self.complete_bases().rfind(|base| {
+            let at_ms = base.backup.consistent_ms;
+            timeline.is_none_or(|it| it == base.backup.start.timeline)
+                && to_ms.is_none_or(|to_ms| to_ms == at_ms)
+                && along_log.as_ref().is_none_or(|plan| plan.to_ms < at_ms)
+        });
+        alone.map(|base| self.plan_along(base, None, None)).or(along_log)
+    }
+
+    /// Plans the recovery of a base backup with its log, up to the next one.
+    #[must_use]
+    pub fn plan_test(&self, point: PointId) -> Option<RecoveryPlan> {
+        let base = self.bases.iter().find(|base| base.point == point)?;
+        let tip = self.ranked().into_iter().find(|at| self.leads_to(base, *at));
+        let next = tip.and_then(|tip| self.next_base(base, tip));
+        Some(self.plan_along(base, tip, next.map(|next| next.backup.consistent_ms)))
+    }
+
+    /// Where [`Self::fetch`] finds the segments for the base backup with this label.
+    #[must_use]
+    pub fn route(&self, label: u64) -> Vec<LogPart> {
+        let base = self.bases.iter().find(|base| base.backup.label == label);
+        let tip = self.ranked().into_iter().find(|at| base.is_none_or(|it| self.leads_to(it, *at)));
+        let first = tip.and_then(|tip| self.bases.iter().find(|it| self.leads_to(it, tip)));
+        first.map(|first| self.plan_along(first, tip, None).log).unwrap_or_default()
+    }
+
+    fn plan_along(&self, base: &PlacedBase, tip: Option<usize>, to: Option<u64>) -> RecoveryPlan {
+        let (mut log, mut reached_ms) = (Vec::new(), base.backup.consistent_ms);
+        for (piece, end) in tip.map(|tip| self.pieces_from(base, tip)).unwrap_or_default() {
+            let run = piece.run();
+            let included = u64::from(base.backup.anchor.is_some()) * run.segment_bytes;
+            let lsn = piece.start.max(base.place.map_or(0, |(_, lsn)| lsn) + included);
+            let (start, segment_bytes) = (WalPosition { lsn, ..run.start }, run.segment_bytes);
+            let part = LogPart { point: piece.point, start, end, segment_bytes };
+            log.extend((lsn < end).then_some(part));
+            // The time of a run that the way leaves is that of another branch.
+            if end == run.end() {
+                reached_ms = reached_ms.max(run.until_ms);
+                if to.is_some_and(|to_ms| run.until_ms > to_ms) {
+                    break;
+                }
+            }
+        }
+        let timelines = self.branches.iter().map(|it| it.timeline);
+        RecoveryPlan {
+            base: base.point,
+            base_timeline: base.backup.start.timeline,
+            log,
+            history: tip.map(|tip| self.branches[tip].history.clone()).unwrap_or_default(),
+            last_timeline: timelines.chain(self.histories.iter().map(|it| it.1)).max().unwrap_or(0),
+            to_ms: to.unwrap_or(reached_ms),
+            warning: self.fault(0).map(|fault| fault.to_string()),
+        }
+    }
+
+    /// The way from a base backup to the end of a branch; each piece with the LSN that ends it.
+    fn pieces_from(&self, base: &PlacedBase, tip: usize) -> Vec<(&Piece, u64)> {
+        let from = base.place.map_or(u64::MAX, |(_, lsn)| lsn);
+        let backwards = self.path(tip).flat_map(|(at, end)| {
+            let pieces = self.branches[at].pieces.iter().rev().filter(move |it| it.start < end);
+            pieces.map(move |piece| (piece, piece.run().end().min(end)))
+        });
+        let mut pieces = Vec::from_iter(backwards.take_while(|(_, end)| *end > from));
+        pieces.reverse();
+        pieces
+    }
+
+    fn next_base(&self, base: &PlacedBase, tip: usize) -> Option<&PlacedBase> {
+        let lsn = |base: &PlacedBase| base.place.map(|(_, lsn)| lsn);
+        self.bases.iter().find(|next| lsn(next) > lsn(base) && self.leads_to(next, tip))
+    }
+
+    /// The points with the log of the chosen base backups: on each branch of production, up to the
+    /// next base backup.
+    pub fn log_of(&self, is_chosen: impl Fn(PointId) -> bool) -> BTreeSet<PointId> {
+        let (mut points, mut timelines) = (BTreeSet::new(), BTreeSet::new());
+        for base in self.bases.iter().filter(|base| is_chosen(base.point)) {
+            let tips = (0..self.branches.len()).filter(|at| !self.branches[*at].is_copy);
+            for tip in tips.filter(|tip| self.leads_to(base, *tip)) {
+                let next = self.next_base(base, tip).map(|next| next.backup.consistent_ms);
+                for (piece, end) in self.pieces_from(base, tip) {
+                    points.insert(piece.point);
+                    timelines.insert(piece.run().start.timeline);
+                    if end == piece.run().end() && next.is_some_and(|at| piece.run().until_ms >= at)
+                    {
+                        break;
+                    }
+                }
+            }
+        }
+        points.extend(self.histories.iter().filter(|it| timelines.contains(&it.1)).map(|it| it.0));
+        points
+    }
+
+    /// Why the log does not lead from the newest base backup to one end.
+    #[must_use]
+    pub fn fault(&self, now_ms: u64) -> Option<ArchiveFault> {
+        let Some(newest) = self.bases.last() else { return Some(ArchiveFault::NoBase) };
+        let is_due = now_ms.saturating_sub(newest.backup.consistent_ms) > ARCHIVE_DELAY_MS;
+        let (since_ms, expected) = (newest.backup.consistent_ms, newest.backup.system);
+        let later = || self.branches.iter().enumerate().filter(|(_, it)| it.until_ms > since_ms);
+        if let Some((_, other)) = later().find(|(_, it)| !agree(it.system, expected)) {
+            return Some(ArchiveFault::OtherCluster { found: other.system, expected });
+        }
+        let Some((mut tip, _)) = newest.place else {
+            let last = newest.backup.anchor.map_or(newest.backup.start.lsn, |(lsn, _)| lsn);
+            let mut unusable = self.unusable.iter().filter_map(|it| it.run());
+            let is_passed = later().any(|(_, it)| it.end > last)
+                || unusable.any(|it| it.until_ms >= since_ms && it.end() > last);
+            return (is_due || is_passed).then_some(ArchiveFault::NotContinued);
+        };
+        while let Some(next) = (tip..self.branches.len())
+            .find(|at| self.branches[*at].parent == Some(tip) && self.is_successor(*at))
+        {
+            tip = next;
+        }
+        let followed = *self.ranked().first()?;
+        if let Some(gap) = self.gap_after(followed) {
+            return Some(ArchiveFault::Gap(gap));
+        }
+        let (_, other) = later().find(|(at, it)| self.path(tip).all(|on| on != (*at, it.end)))?;
+        let file = segment_name(other.timeline, other.start, other.segment_bytes);
+        Some(ArchiveFault::Fork { file, followed: self.branches[followed].timeline })
+    }
+}

@@ -1,0 +1,184 @@
+//! Follows the records of WAL segments, for their links and the times of commits. The layouts are
+//! those of `xlog_internal.h` and `xlogrecord.h`, which are the same since PostgreSQL 9.5.
+
+use crate::entry::{fingerprint, truncate};
+use crate::{Promotion, SegmentRun, WalPosition};
+
+/// The size of a page. A segment's link has a hash of the first one.
+pub const HEAD_BYTES: usize = 8192;
+const RECORD_HEADER: usize = 24;
+/// Covers the time in each record that is looked at.
+const KEPT_BYTES: usize = 128;
+const CONTINUES_RECORD: u16 = 1;
+const LONG_HEADER: u16 = 2;
+const OVERWRITES_RECORD: u16 = 8;
+/// Resource managers.
+const XLOG: u8 = 0;
+const TRANSACTION: u8 = 1;
+const TABLESPACE: u8 = 5;
+/// 2000-01-01 in Unix microseconds.
+const EPOCH_US: u64 = 946_684_800_000_000;
+
+/// Reads consecutive segments, in pieces of any size.
+#[derive(Debug, Default)]
+pub struct WalScanner {
+    /// The latest commit or abort, Unix microseconds; 0: none.
+    pub last_commit_us: u64,
+    /// LSN of the last complete record; 0: none.
+    pub last_record: u64,
+    /// Whether replaying the log writes outside the data folder.
+    pub creates_tablespace: bool,
+    /// The rest of the segment is unused.
+    pub(crate) is_switched: bool,
+    /// The rest of the segment is not a log.
+    pub is_lost: bool,
+    /// LSN of the next page.
+    position: u64,
+    partial_page: Vec<u8>,
+    /// The last record that has begun: its LSN, its first bytes, and how many are still to come.
+    started: u64,
+    kept: Vec<u8>,
+    remaining: usize,
+    /// `xl_prev` of the first record.
+    previous: Option<u64>,
+    was_shut_down: bool,
+    promotion: Option<Promotion>,
+    /// Of the current segment.
+    run: SegmentRun,
+    head: u32,
+    hash: blake3::Hasher,
+}
+
+fn bytes<const N: usize>(data: &[u8], at: usize) -> [u8; N] {
+    data.get(at..).and_then(<[u8]>::first_chunk).copied().unwrap_or([0; N])
+}
+
+fn u32_at(data: &[u8], at: usize) -> u32 {
+    u32::from_ne_bytes(bytes(data, at))
+}
+
+pub(crate) fn u64_at(data: &[u8], at: usize) -> u64 {
+    u64::from_ne_bytes(bytes(data, at))
+}
+
+impl WalScanner {
+    /// Takes the next bytes.
+    pub fn feed(&mut self, mut data: &[u8]) {
+        self.hash.update(data);
+        while !data.is_empty() {
+            let page;
+            (page, data) = data.split_at(data.len().min(HEAD_BYTES - self.partial_page.len()));
+            if page.len() == HEAD_BYTES {
+                self.page(page);
+            } else {
+                self.partial_page.extend_from_slice(page);
+                if self.partial_page.len() == HEAD_BYTES {
+                    let page = std::mem::take(&mut self.partial_page);
+                    self.page(&page);
+                }
+            }
+        }
+    }
+
+    /// Describes the segment that was fed since the last call.
+    pub fn end_segment(&mut self, timeline: u32) -> SegmentRun {
+        let hash = truncate(std::mem::take(&mut self.hash).finalize());
+        let (run, commit_ms) = (std::mem::take(&mut self.run), self.last_commit_us.div_ceil(1000));
+        let last = if self.is_lost { 0 } else { self.started as u32 };
+        SegmentRun {
+            start: WalPosition { timeline, ..run.start },
+            segments: vec![(hash, (self.head, last))],
+            follows: (0, self.previous.take().unwrap_or(0) as u32),
+            promotion: self.promotion.take(),
+            first_ms: commit_ms,
+            until_ms: commit_ms,
+            ..run
+        }
+    }
+
+    fn page(&mut self, page: &[u8]) {
+        let (flags, address) = (u16::from_ne_bytes(bytes(page, 2)), u64_at(page, 8));
+        if self.run.segment_bytes == 0 {
+            (self.run.system, self.run.start.lsn) = (u64_at(page, 24), address);
+            self.run.segment_bytes = u32_at(page, 32).into();
+            (self.position, self.head) = (address, fingerprint(page) as u32);
+            (self.is_switched, self.is_lost) = (false, u32_at(page, 36) as usize != HEAD_BYTES);
+        }
+        self.is_lost |= !self.is_switched && address != self.position;
+        self.position = self.position.wrapping_add(HEAD_BYTES as u64);
+        let mut at = if flags & LONG_HEADER == 0 { 24 } else { 40 };
+        if flags & CONTINUES_RECORD == 0 {
+            // A crash has cut the record off, and the next one does not point to it.
+            self.previous = self.previous.or((flags & OVERWRITES_RECORD != 0).then_some(0));
+            self.remaining = 0;
+        } else if self.remaining == 0 {
+            at += (u32_at(page, 16) as usize).next_multiple_of(8);
+        }
+        while at < HEAD_BYTES && !self.is_switched && !self.is_lost {
+            if self.remaining == 0 {
+                self.remaining = u32_at(page, at) as usize;
+                self.is_lost = self.remaining < RECORD_HEADER;
+                self.started = address.wrapping_add(at as u64);
+                self.kept.clear();
+            }
+            let part = &page[at..HEAD_BYTES.min(at + self.remaining)];
+            self.kept.extend_from_slice(&part[..part.len().min(KEPT_BYTES - self.kept.len())]);
+            self.remaining -= part.len();
+            at += part.len().next_multiple_of(8);
+            if self.remaining == 0 && !self.is_lost {
+                self.record();
+            }
+        }
+    }
+
+    fn record(&mut self) {
+        let previous = u64_at(&self.kept, 8);
+        if self.last_record != 0 && previous != self.last_record {
+            self.is_lost = true;
+            return;
+        }
+        self.previous.get_or_insert(previous);
+        self.last_record = self.started;
+        let was_shut_down = std::mem::take(&mut self.was_shut_down);
+        let data = main_data(&self.kept);
+        let time_us = || u64_at(data, 0).wrapping_add(EPOCH_US);
+        let mut promoted_ms = None;
+        match (self.kept[17], self.kept[16] >> 4) {
+            // Commit and abort, also of prepared transactions.
+            (TRANSACTION, kind) if matches!(kind & 7, 0 | 2 | 3 | 4) => {
+                self.last_commit_us = self.last_commit_us.max(time_us());
+                if let Some(promotion) = &mut self.promotion {
+                    promotion.at_ms = promotion.at_ms.min(time_us() / 1000);
+                }
+            }
+            // A shutdown checkpoint has this timeline, the one before, and a time in seconds.
+            (XLOG, 0) if u32_at(data, 8) == u32_at(data, 12) => self.was_shut_down = true,
+            (XLOG, 0) => {
+                promoted_ms = Some(u64_at(data, 64).saturating_add(1).saturating_mul(1000))
+            }
+            (XLOG, 4) => self.is_switched = true,
+            // The end of a recovery.
+            (XLOG, 9) => promoted_ms = Some(time_us().div_ceil(1000)),
+            (TABLESPACE, 0) => self.creates_tablespace = true,
+            _ => {}
+        }
+        if let Some(at_ms) = promoted_ms {
+            let own = if was_shut_down { u64::MAX } else { self.last_commit_us.div_ceil(1000) };
+            let before_ms = self.promotion.map_or(own, |earlier| earlier.before_ms.min(own));
+            self.promotion = Some(Promotion { before_ms, at_ms });
+        }
+    }
+}
+
+/// Of a record that refers to no block.
+fn main_data(record: &[u8]) -> &[u8] {
+    let mut rest = &record[RECORD_HEADER..];
+    loop {
+        match rest {
+            // The replication origin, and the top-level transaction.
+            [253, _, _, more @ ..] | [252, _, _, _, _, more @ ..] => rest = more,
+            [255, _, data @ ..] | [254, _, _, _, _, data @ ..] => return data,
+            _ => return &[],
+        }
+    }
+}

@@ -1,0 +1,331 @@
+//! Prepares a data folder in which PostgreSQL recovers to a moment. The folder gets all the WAL that
+//! this takes, so the server needs neither the fabric nor a key.
+
+use std::io;
+use std::path::{Component, Path, PathBuf};
+
+use outrider_postgres::{RecoveryPlan, TAR_BLOCK, WalScanner, history_text};
+use outrider_process::io::fs::FsError;
+use outrider_proto::ids::PointId;
+use tokio::fs;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncSeekExt, AsyncWrite, AsyncWriteExt, BufReader};
+
+const BUFFER_BYTES: usize = 1 << 20;
+/// PostgreSQL removes it after the recovery, so that later backups and replicas do not inherit it.
+pub(super) const SETTINGS: &str = "outrider-recovery.conf";
+pub(super) const AUTO_CONF: &str = "postgresql.auto.conf";
+/// It gets its name last, so that no server starts in an unfinished folder.
+const CONTROL: &str = "global/pg_control";
+const PENDING_CONTROL: &str = "global/pg_control.pending";
+const MAX_RESERVED_TIMELINES: u32 = 1000;
+/// For a backup without a configuration. A recovery needs room for all prepared transactions.
+pub(super) const PLAIN_CONF: &str =
+    "listen_addresses = ''\nhot_standby = off\nmax_prepared_transactions = 1000\n";
+
+/// Why a folder was not prepared.
+#[derive(Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages describe the variants")]
+pub enum FolderError {
+    #[error("a PostgreSQL server uses {}: name a new or an empty folder", .0.display())]
+    InUse(PathBuf),
+    #[error("{} is not empty: name a new or an empty folder", .0.display())]
+    NotEmpty(PathBuf),
+    #[error(transparent)]
+    Io(#[from] FsError),
+}
+
+/// Where the points of a plan are read.
+pub trait PointReader {
+    /// Why a file was not read.
+    type Error: From<FolderError>;
+
+    /// Writes a WAL file of a point; without a name, its stream.
+    fn read(
+        &mut self,
+        point: PointId,
+        file: &str,
+        output: &mut (dyn AsyncWrite + Send + Unpin),
+    ) -> impl Future<Output = Result<(), Self::Error>>;
+}
+
+/// How a recovery ends.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct RecoveryTarget {
+    /// `None`: with the last segment of the plan.
+    pub time: Option<jiff::Timestamp>,
+    /// The server archives as its configuration says.
+    pub keeps_archiving: bool,
+}
+
+/// A folder that was empty. It is emptied again unless it is kept.
+#[derive(Debug)]
+pub struct DataFolder {
+    path: PathBuf,
+    is_new: bool,
+    /// What was created directly in it.
+    created: Vec<PathBuf>,
+    /// Number of the WAL files that were fetched.
+    pub wal_files: u64,
+    /// Replaying them creates a tablespace, in the folder where the original server has it.
+    pub creates_tablespace: bool,
+}
+
+impl DataFolder {
+    /// Writes nothing yet.
+    ///
+    /// # Errors
+    /// [`FolderError`].
+    pub fn check(path: &Path) -> Result<Self, FolderError> {
+        let is_new = match std::fs::read_dir(path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => true,
+            _ if path.join("postmaster.pid").exists() => {
+                return Err(FolderError::InUse(path.into()));
+            }
+            entries => match entries.map_err(FsError::io("read", path))?.next() {
+                Some(_) => return Err(FolderError::NotEmpty(path.into())),
+                None => false,
+            },
+        };
+        let (path, created) = (path.to_owned(), Vec::new());
+        Ok(Self { path, is_new, created, wal_files: 0, creates_tablespace: false })
+    }
+
+    /// Writes the base backup, the WAL and the settings.
+    ///
+    /// # Errors
+    /// That of the reader.
+    pub async fn fill<R: PointReader>(
+        &mut self,
+        reader: &mut R,
+        plan: &RecoveryPlan,
+        target: RecoveryTarget,
+    ) -> Result<(), R::Error> {
+        let root = self.path.clone();
+        let failed = |error| R::Error::from(FsError::io("write to", &root)(error).into());
+        self.create().await.map_err(failed)?;
+        let (mut to, from) = tokio::io::duplex(BUFFER_BYTES);
+        let reading = async {
+            reader.read(plan.base, "", &mut to).await?;
+            to.shutdown().await.map_err(failed)
+        };
+        tokio::try_join!(reading, async { self.unpack(from).await.map_err(failed) })?;
+
+        let (mut log, mut timeline) = (WalScanner::default(), plan.base_timeline);
+        let mut stop = "recovery_target = 'immediate'".to_owned();
+        'log: for part in &plan.log {
+            for name in Vec::from_iter(part.files()) {
+                let (mut to, from) = tokio::io::duplex(BUFFER_BYTES);
+                let reading = async {
+                    reader.read(part.point, &name, &mut to).await?;
+                    to.shutdown().await.map_err(failed)
+                };
+                let writing = async { self.write_wal(&name, from, &mut log).await.map_err(failed) };
+                tokio::try_join!(reading, writing)?;
+                (timeline, self.wal_files) = (part.start.timeline, self.wal_files + 1);
+                log.end_segment(timeline);
+                // PostgreSQL reaches a time only by a later commit.
+                let last_us = log.last_commit_us.cast_signed();
+                if let Some(time) = target.time.filter(|it| last_us > it.as_microsecond()) {
+                    stop = format!("recovery_target_time = '{}'", time.strftime("%F %T%.6f+00"));
+                    break 'log;
+                }
+                if log.is_lost {
+                    let why =
+                        format!("WAL file {name} has an invalid record: name an earlier time");
+                    return Err(failed(io::Error::other(why)));
+                }
+                if let lsn @ 1.. = log.last_record {
+                    stop = format!("recovery_target_lsn = '{:X}/{:X}'", lsn >> 32, lsn as u32);
+                }
+            }
+        }
+        self.creates_tablespace = log.creates_tablespace;
+        self.write_histories(plan, timeline).await.map_err(failed)?;
+        let timeline = if timeline == plan.base_timeline {
+            "current".to_owned()
+        } else {
+            timeline.to_string()
+        };
+        self.configure(&stop, &timeline, target.keeps_archiving).await.map_err(failed)
+    }
+
+    async fn create(&mut self) -> io::Result<()> {
+        fs::create_dir_all(&self.path).await?;
+        #[cfg(unix)]
+        fs::set_permissions(&self.path, std::os::unix::fs::PermissionsExt::from_mode(0o700))
+            .await?;
+        // Of two commands for one folder, the second fails here.
+        fs::File::create_new(self.path.join(SETTINGS)).await?;
+        self.entry(SETTINGS);
+        fs::create_dir_all(self.entry("pg_wal/archive_status")).await
+    }
+
+    /// The path of something that is about to be created.
+    fn entry(&mut self, name: impl AsRef<Path>) -> PathBuf {
+        let top = name.as_ref().iter().next().map(|top| self.path.join(top));
+        self.created.extend(top.filter(|top| !self.created.contains(top)));
+        self.path.join(name)
+    }
+
+    /// Takes only files and folders, so nothing is written outside.
+    async fn unpack(&mut self, tar: impl AsyncRead + Unpin) -> io::Result<()> {
+        let (mut tar, mut block) = (BufReader::with_capacity(BUFFER_BYTES, tar), [0; TAR_BLOCK]);
+        while tar.read(&mut block[..1]).await? > 0 {
+            tar.read_exact(&mut block[1..]).await?;
+            if block == [0; TAR_BLOCK] {
+                continue;
+            }
+            let header = tar::Header::from_byte_slice(&block);
+            let (kind, size) = (header.entry_type(), header.entry_size()?);
+            let name: PathBuf =
+                header.path()?.components().filter(|it| *it != Component::CurDir).collect();
+            let is_inside = name.components().all(|it| matches!(it, Component::Normal(_)));
+            if !is_inside || !kind.is_dir() && !kind.is_file() {
+                let why = format!("{name:?} in the base backup is not a file of a data folder");
+                return Err(io::Error::other(why));
+            }
+            let path =
+                self.entry(if name == Path::new(CONTROL) { PENDING_CONTROL.into() } else { name });
+            if kind.is_dir() {
+                fs::create_dir_all(path).await?;
+                continue;
+            }
+            let mut file = create_private(&path).await?;
+            if tokio::io::copy_buf(&mut (&mut tar).take(size), &mut file).await? < size {
+                return Err(io::ErrorKind::UnexpectedEof.into());
+            }
+            let padding = size.next_multiple_of(TAR_BLOCK as u64) - size;
+            tar.read_exact(&mut block[..padding as usize]).await?;
+        }
+        Ok(())
+    }
+
+    /// The unused rest of a segment takes no space.
+    async fn write_wal(
+        &self,
+        name: &str,
+        mut content: impl AsyncRead + Unpin,
+        log: &mut WalScanner,
+    ) -> io::Result<()> {
+        let mut file = create_private(&self.path.join("pg_wal").join(name)).await?;
+        let (mut buffer, zeros, mut size) = (vec![0; BUFFER_BYTES], vec![0; BUFFER_BYTES], 0);
+        while let len @ 1.. = content.read(&mut buffer).await? {
+            log.feed(&buffer[..len]);
+            if buffer[..len] != zeros[..len] {
+                file.seek(io::SeekFrom::Start(size)).await?;
+                file.write_all(&buffer[..len]).await?;
+                file.flush().await?;
+            }
+            size += len as u64;
+        }
+        file.set_len(size).await?;
+        self.mark_archived(name).await
+    }
+
+    async fn mark_archived(&self, name: &str) -> io::Result<()> {
+        fs::write(self.path.join(format!("pg_wal/archive_status/{name}.done")), "").await
+    }
+
+    /// The files of later timelines make PostgreSQL choose a number that the archive does not have.
+    async fn write_histories(&self, plan: &RecoveryPlan, timeline: u32) -> io::Result<()> {
+        let ancestors = plan.history.partition_point(|it| it.timeline < timeline);
+        let last = plan.last_timeline.min(timeline.saturating_add(MAX_RESERVED_TIMELINES));
+        for number in timeline.max(plan.base_timeline.saturating_add(1))..=last {
+            let name = format!("{number:08X}.history");
+            let text = history_text(&plan.history[..ancestors]);
+            fs::write(self.path.join("pg_wal").join(&name), text).await?;
+            self.mark_archived(&name).await?;
+        }
+        Ok(())
+    }
+
+    async fn configure(&mut self, stop: &str, timeline: &str, archives: bool) -> io::Result<()> {
+        let remove = if cfg!(windows) { "del" } else { "rm" };
+        // The backup may have the settings of an earlier recovery, or of a replica.
+        let unset =
+            ["", "_lsn", "_name", "_time", "_xid"].map(|it| format!("recovery_target{it} = ''\n"));
+        let settings = format!(
+            "{}{stop}\nrecovery_target_timeline = '{timeline}'\nrecovery_target_inclusive = on\n\
+             recovery_target_action = promote\nrecovery_min_apply_delay = 0\n\
+             restore_command = 'exit 1'\narchive_cleanup_command = ''\n\
+             recovery_end_command = '{remove} {SETTINGS}'\n",
+            unset.concat()
+        );
+        fs::write(self.entry(SETTINGS), settings).await?;
+        let mut options = fs::File::options();
+        let mut auto = options.create(true).append(true).open(self.entry(AUTO_CONF)).await?;
+        let archiving = if archives { "" } else { "archive_mode = 'off'\n" };
+        auto.write_all(format!("\n{archiving}include_if_exists = '{SETTINGS}'\n").as_bytes())
+            .await?;
+        auto.flush().await?;
+        // Debian keeps these outside the data folder.
+        for (name, content) in [
+            ("postgresql.conf", PLAIN_CONF),
+            ("pg_hba.conf", "local all all peer\n"),
+            ("pg_ident.conf", ""),
+            ("recovery.signal", ""),
+        ] {
+            if !self.path.join(name).exists() {
+                fs::write(self.entry(name), content).await?;
+            }
+        }
+        if self.path.join("standby.signal").exists() {
+            fs::remove_file(self.path.join("standby.signal")).await?;
+        }
+        fs::rename(self.path.join(PENDING_CONTROL), self.path.join(CONTROL)).await
+    }
+
+    /// PostgreSQL does not run as root. So root passes all files to the folder's owner, or else to
+    /// this user if it exists.
+    ///
+    /// # Errors
+    /// [`FolderError::Io`].
+    pub fn pass_to(&self, user: &str) -> Result<(), FolderError> {
+        Ok(pass_to(&self.path, user).map_err(FsError::io("change the owner of", &self.path))?)
+    }
+
+    /// Leaves the folder to the operator.
+    pub fn keep(mut self) {
+        self.created.clear();
+    }
+}
+
+impl Drop for DataFolder {
+    fn drop(&mut self) {
+        for path in &self.created {
+            let _ = std::fs::remove_dir_all(path).or_else(|_| std::fs::remove_file(path));
+        }
+        if self.is_new && !self.created.is_empty() {
+            let _ = std::fs::remove_dir(&self.path);
+        }
+    }
+}
+
+async fn create_private(path: &Path) -> io::Result<fs::File> {
+    let mut options = fs::File::options();
+    #[cfg(unix)]
+    options.mode(0o600);
+    options.write(true).create(true).truncate(true).open(path).await
+}
+
+#[cfg(unix)]
+fn pass_to(folder: &Path, user: &str) -> io::Result<()> {
+    use std::os::unix::fs::{MetadataExt, lchown};
+    fn change(path: &Path, (uid, gid): (u32, u32)) -> io::Result<()> {
+        if path.symlink_metadata()?.is_dir() {
+            std::fs::read_dir(path)?.try_for_each(|entry| change(&entry?.path(), (uid, gid)))?;
+        }
+        lchown(path, Some(uid), Some(gid))
+    }
+    let owner = Some(folder.metadata()?).map(|it| (it.uid(), it.gid())).filter(|it| it.0 != 0);
+    let named = uzers::get_user_by_name(user).map(|it| (it.uid(), it.primary_group_id()));
+    match owner.or(named) {
+        Some(owner) if uzers::get_effective_uid() == 0 => change(&folder.canonicalize()?, owner),
+        _ => Ok(()),
+    }
+}
+
+#[cfg(not(unix))]
+fn pass_to(_folder: &Path, _user: &str) -> io::Result<()> {
+    Ok(())
+}

@@ -1,0 +1,97 @@
+//! What `archive_command` and `restore_command` learn from the data folder of their server.
+
+use std::fs::File;
+use std::io::{self, Read};
+use std::path::{Path, PathBuf};
+use std::time::UNIX_EPOCH;
+
+use outrider_postgres::{
+    HEAD_BYTES, LogEntry, SegmentRun, WalFile, WalPosition, WalScanner, fingerprint, parse_history,
+    segment_name,
+};
+use serde::{Deserialize, Serialize};
+
+const READ_BYTES: usize = 256 << 10;
+
+/// A file for the archive.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub struct WalSource {
+    /// `None` for files that no recovery reads.
+    pub(crate) entry: Option<LogEntry>,
+    /// The data folder of the server that asks for it to be archived.
+    pub(crate) server: Option<PathBuf>,
+}
+
+impl WalSource {
+    /// Reads the file with this name.
+    ///
+    /// # Errors
+    /// It cannot be read, or is not what its name says.
+    pub fn read(path: &Path, name: &str) -> io::Result<Self> {
+        let path = std::path::absolute(path)?;
+        let is_ready = path.with_file_name("archive_status").join(format!("{name}.ready")).exists();
+        let server = path.ancestors().nth(2).filter(|_| is_ready);
+        let entry = match name.parse().map_err(io::Error::other)? {
+            WalFile::Segment(timeline, ..) => {
+                Some(LogEntry::Run(segment(&path, name, timeline, server)?))
+            }
+            WalFile::History(timeline) => Some(LogEntry::History {
+                timeline,
+                switches: parse_history(&std::fs::read(&path)?),
+            }),
+            WalFile::Other => None,
+        };
+        Ok(Self { entry, server: server.map(Path::to_owned) })
+    }
+}
+
+fn segment(
+    path: &Path,
+    name: &str,
+    timeline: u32,
+    server: Option<&Path>,
+) -> io::Result<SegmentRun> {
+    let (mut file, mut scanner) = (File::open(path)?, WalScanner::default());
+    let (metadata, mut buffer) = (file.metadata()?, vec![0; READ_BYTES]);
+    let start = WalPosition::of_file(name, &head(path)?, metadata.len());
+    let start = start.map_err(io::Error::other)?.unwrap_or_default();
+    while let len @ 1.. = file.read(&mut buffer)? {
+        scanner.feed(&buffer[..len]);
+    }
+    let mut run =
+        SegmentRun { start, segment_bytes: metadata.len(), ..scanner.end_segment(timeline) };
+    // A primary confirms no later commit before it has written the end of this segment.
+    if server.is_some_and(|it| !is_replica(it)) {
+        let written = metadata.modified()?.duration_since(UNIX_EPOCH).unwrap_or_default();
+        run.until_ms = run.until_ms.max(written.as_millis() as u64);
+        run.first_ms = run.until_ms;
+    }
+    let history = std::fs::read(path.with_file_name(format!("{timeline:08X}.history")));
+    let history = parse_history(&history.unwrap_or_default());
+    let parent = history.iter().find(|it| it.lsn >= start.lsn).map(|it| it.timeline);
+    if let Some(lsn) = start.lsn.checked_sub(run.segment_bytes).filter(|_| server.is_some()) {
+        let name = segment_name(parent.unwrap_or(timeline), lsn, run.segment_bytes);
+        let page = head(&path.with_file_name(&name)).unwrap_or_default();
+        if WalPosition::of_file(&name, &page, run.segment_bytes).is_ok() {
+            run.follows.0 = fingerprint(&page) as u32;
+        }
+    }
+    Ok(SegmentRun { history: if parent.is_some() { history } else { Vec::new() }, ..run })
+}
+
+pub(super) fn head(path: &Path) -> io::Result<Vec<u8>> {
+    let mut page = Vec::with_capacity(HEAD_BYTES);
+    File::open(path)?.take(HEAD_BYTES as u64).read_to_end(&mut page)?;
+    Ok(page)
+}
+
+pub(super) fn is_replica(folder: &Path) -> bool {
+    ["standby.signal", "recovery.signal"].iter().any(|name| folder.join(name).exists())
+}
+
+/// Identifies the base backup that is being recovered in the working directory; 0: none.
+#[must_use]
+pub fn base_label() -> u64 {
+    let label = std::fs::read("backup_label").or_else(|_| std::fs::read("backup_label.old"));
+    label.map_or(0, |label| fingerprint(&label))
+}

@@ -1,0 +1,158 @@
+//! The test restore of a database: PostgreSQL recovers it in single-user mode, so it opens no port
+//! and starts no worker. None of the backup's settings are used.
+
+use std::path::{Path, PathBuf};
+
+use futures::TryStreamExt;
+use outrider_postgres::RecoveryPlan;
+use outrider_process::causes::with_causes;
+use outrider_process::io::fs::{FsError, free_space};
+use outrider_proto::ids::PointId;
+use outrider_proto::model::parse;
+use outrider_proto::rpc::RestoreWork;
+use outrider_repository::read_stream;
+use tokio::io::AsyncWrite;
+
+use super::folder::{AUTO_CONF, PLAIN_CONF, SETTINGS};
+use super::{DataFolder, FolderError, PointReader, RecoveryTarget};
+use crate::job::{JobContext, JobError, JobOutcome};
+use crate::pipeline::JobCounters;
+use crate::restore::{RestoreError, RestoreReader, fetch_manifest};
+use crate::stream::{StreamConfig, StreamError, command};
+
+/// Production may be on the same volume.
+const RESERVED_BYTES: u64 = 1 << 30;
+
+struct PlanReader<'a> {
+    reader: &'a RestoreReader,
+    work: &'a RestoreWork,
+    plan: &'a RecoveryPlan,
+    folder: &'a Path,
+}
+
+fn failed(why: impl Into<String>) -> JobError {
+    StreamError::Recovery(why.into()).into()
+}
+
+impl From<FolderError> for JobError {
+    fn from(error: FolderError) -> Self {
+        failed(with_causes(&error))
+    }
+}
+
+pub(crate) async fn run(
+    context: &JobContext,
+    reader: &RestoreReader,
+    work: &RestoreWork,
+) -> JobOutcome {
+    let parent = match work.target_folder.as_str() {
+        // PostgreSQL's user cannot enter the agent's folders.
+        "" if cfg!(unix) => Path::new("/var/tmp"),
+        "" => &context.scratch,
+        folder => Path::new(folder),
+    };
+    let folder = parent.join(format!("outrider-test-{}", context.lease.job()));
+    // An earlier attempt may have left it.
+    let _ = tokio::fs::remove_dir_all(&folder).await;
+    let result = match work.discard_only {
+        true => Ok(String::new()),
+        false => Box::pin(recover(context, reader, work, &folder)).await,
+    };
+    let host_clean = tokio::fs::remove_dir_all(&folder).await.is_ok() || !folder.exists();
+    match result {
+        Ok(summary) => JobOutcome { data_safe: true, host_clean, summary, ..JobOutcome::default() },
+        Err(error) => JobOutcome::failed(error, host_clean),
+    }
+}
+
+async fn recover(
+    context: &JobContext,
+    reader: &RestoreReader,
+    work: &RestoreWork,
+    path: &Path,
+) -> Result<String, JobError> {
+    context.phase("running");
+    let plan = serde_json::from_str::<RecoveryPlan>(&work.recovery_plan);
+    let plan = &plan.map_err(|_| failed("this agent is too old for the plan: upgrade it"))?;
+    let base = parse("RestoreWork", "manifest_id", &work.manifest_id)?;
+    let name = fetch_manifest(reader, base).await?.vm_name;
+    let mut config = context.streams.configured.get(&name).cloned().unwrap_or_default();
+    #[cfg(unix)]
+    if uzers::get_effective_uid() == 0 {
+        config.user.get_or_insert_with(|| "postgres".to_owned());
+    }
+    let mut folder = DataFolder::check(path)?;
+    let mut points = PlanReader { reader, work, plan, folder: path };
+    folder.fill(&mut points, plan, RecoveryTarget::default()).await?;
+    if folder.creates_tablespace {
+        return Err(failed(
+            "the log creates a tablespace, whose files a test would overwrite; tablespaces are \
+             not supported",
+        ));
+    }
+    let io = |error| FolderError::from(FsError::io("prepare", path)(error));
+    let settings = format!("{PLAIN_CONF}fsync = off\ninclude = '{SETTINGS}'\n");
+    tokio::fs::write(path.join("postgresql.conf"), settings).await.map_err(io)?;
+    tokio::fs::write(path.join(AUTO_CONF), "").await.map_err(io)?;
+    let version = tokio::fs::read_to_string(path.join("PG_VERSION")).await.map_err(io)?;
+    let version: u32 =
+        version.trim().parse().map_err(|_| failed("it needs PostgreSQL 12 or later"))?;
+    let program = program(version, &config).ok_or_else(|| {
+        let host = &context.host;
+        failed(format!("{host} has no PostgreSQL {version}: install it, or name another host"))
+    })?;
+    folder.pass_to(config.user.as_deref().unwrap_or_default())?;
+    let files = folder.wal_files;
+    folder.keep();
+    let words =
+        [&*program.to_string_lossy(), "--single", "-D", &path.to_string_lossy(), "template1"]
+            .map(str::to_owned);
+    config.command = words.into();
+    match command::output(config).try_for_each(|_| std::future::ready(Ok(()))).await {
+        Err(StreamError::Command(why)) => Err(failed(why)),
+        Ok(()) if !path.join("recovery.signal").exists() => Ok(format!(
+            "PostgreSQL {version} recovered the base backup and {files} WAL files, and opened"
+        )),
+        _ => Err(failed("the server ended before its recovery; try `outrider postgres recover`")),
+    }
+}
+
+/// The server of a version: where packages put it, or beside the stream's command.
+fn program(version: u32, config: &StreamConfig) -> Option<PathBuf> {
+    let packaged =
+        [format!("/usr/lib/postgresql/{version}/bin"), format!("/usr/pgsql-{version}/bin")];
+    let beside = config.command.first().and_then(|it| Path::new(it).parent());
+    let folders = packaged.iter().map(Path::new).chain(beside).chain([Path::new("/usr/bin")]);
+    let name = format!("postgres{}", std::env::consts::EXE_SUFFIX);
+    folders.map(|folder| folder.join(&name)).find(|path| path.is_file())
+}
+
+impl PointReader for PlanReader<'_> {
+    type Error = JobError;
+
+    async fn read(
+        &mut self,
+        point: PointId,
+        name: &str,
+        output: &mut (dyn AsyncWrite + Send + Unpin),
+    ) -> Result<(), JobError> {
+        let Self { reader, work, plan, folder } = *self;
+        let part = plan.log.iter().position(|part| part.point == point);
+        let id = part.and_then(|at| work.log_manifest_ids.get(at)).unwrap_or(&work.manifest_id);
+        let manifest = fetch_manifest(reader, parse("RestoreWork", "manifest_id", id)?).await?;
+        let file = manifest.stream.and_then(|stream| stream.file(name));
+        let file = file.ok_or_else(|| failed(format!("recovery point {point} lacks {name:?}")))?;
+        if free_space(folder).is_ok_and(|free| free < file.size.saturating_add(RESERVED_BYTES)) {
+            let folder = folder.display();
+            return Err(failed(format!(
+                "too little space is free for {folder}: name another folder"
+            )));
+        }
+        JobCounters::add(&reader.stats.changed_bytes, file.size);
+        read_stream(&*reader.store, &reader.sealer, &file, output)
+            .await
+            .map_err(RestoreError::from)?;
+        JobCounters::add(&reader.stats.read_bytes, file.size);
+        Ok(())
+    }
+}

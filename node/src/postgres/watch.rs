@@ -1,0 +1,124 @@
+//! Tells a server that does not archive from one that is idle. Only its data folder shows that.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use outrider_process::runtime::blocking;
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+
+use super::WalSource;
+use super::source::{head, is_replica};
+
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_secs(5);
+/// How long WAL may wait while nothing is archived.
+const STALL_TIMEOUT: Duration = Duration::from_secs(60);
+const FILE_NAME: &str = "postgres.json";
+
+/// The server that has archived last, for each stream.
+pub(crate) struct ArchiveWatch {
+    file: PathBuf,
+    servers: Mutex<BTreeMap<String, WatchedServer>>,
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+struct WatchedServer {
+    folder: PathBuf,
+    /// The end of the first segment that is not archived.
+    next_end: u64,
+    #[serde(skip)]
+    behind_since: Option<Instant>,
+}
+
+impl ArchiveWatch {
+    /// A lost file costs only the alarm, until the next segment.
+    pub(crate) fn load(state_dir: &Path) -> Self {
+        let file = state_dir.join(FILE_NAME);
+        let servers = serde_json::from_slice(&std::fs::read(&file).unwrap_or_default());
+        Self { file, servers: Mutex::new(servers.unwrap_or_default()) }
+    }
+
+    pub(crate) async fn archived(&self, name: &str, source: WalSource) {
+        let run = source.entry.as_ref().and_then(|entry| entry.run());
+        let Some((folder, run)) = source.server.zip(run) else { return };
+        let next_end = run.end().saturating_add(run.segment_bytes);
+        let content = {
+            let mut servers = self.servers.lock();
+            servers.insert(name.to_owned(), WatchedServer { folder, next_end, behind_since: None });
+            serde_json::to_vec(&*servers).unwrap_or_default()
+        };
+        if let Err(error) = tokio::fs::write(&self.file, content).await {
+            tracing::warn!(%error, "after a restart, stopped archiving is not noticed");
+        }
+    }
+
+    /// For each stream, why it does not archive; empty if it does. Undecided ones are left out.
+    pub(crate) async fn poll(&self) -> Vec<(String, String)> {
+        let (servers, mut found) = (self.servers.lock().clone(), Vec::new());
+        for (name, server) in servers {
+            let lag = blocking::spawn(move || server.lag()).await.ok().flatten();
+            let mut servers = self.servers.lock();
+            let Some(WatchedServer { behind_since, .. }) = servers.get_mut(&name) else { continue };
+            *behind_since = lag.as_ref().map(|_| behind_since.unwrap_or_else(Instant::now));
+            if behind_since.is_none_or(|since| since.elapsed() >= STALL_TIMEOUT) {
+                found.push((name, lag.unwrap_or_default()));
+            }
+        }
+        found
+    }
+}
+
+impl WatchedServer {
+    fn lag(&self) -> Option<String> {
+        let (folder, control) = (&self.folder, self.folder.join("global/pg_control"));
+        if !folder.join("postmaster.pid").exists() || is_replica(folder) || !control.is_file() {
+            return None;
+        }
+        let mut files = std::fs::read_dir(folder.join("pg_wal/archive_status")).ok()?.flatten();
+        if files.any(|file| file.path().extension().is_some_and(|it| it == "ready")) {
+            return Some(format!("files wait in {}", folder.join("pg_wal").display()));
+        }
+        let checkpoint = u64::from_ne_bytes(*head(&control).ok()?.get(32..)?.first_chunk()?);
+        (checkpoint >= self.next_end).then(|| {
+            format!("`archive_mode` or `archive_command` of {} has changed", folder.display())
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use outrider_postgres::{LogEntry, SegmentRun};
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn an_idle_server_is_fine_and_one_that_writes_without_archiving_is_not() {
+        let checkpoint_at = |lsn: u64| [&[0; 32][..], &lsn.to_ne_bytes()].concat();
+        for (file, why) in
+            [("pg_wal/archive_status/1.ready", "wait"), ("global/pg_control", "mode")]
+        {
+            let dir = tempfile::tempdir().expect("a folder");
+            let write = |name: &str, lsn| {
+                let path = dir.path().join(name);
+                std::fs::create_dir_all(path.parent().expect("a folder")).expect("created");
+                std::fs::write(path, checkpoint_at(lsn)).expect("written");
+            };
+            for name in ["postmaster.pid", "global/pg_control", "pg_wal/archive_status/0.done"] {
+                write(name, 2047);
+            }
+            let segments = vec![Default::default()];
+            let run = SegmentRun { segment_bytes: 1024, segments, ..SegmentRun::default() };
+            let source =
+                WalSource { entry: Some(LogEntry::Run(run)), server: Some(dir.path().into()) };
+            ArchiveWatch::load(dir.path()).archived("main", source).await;
+            let watch = ArchiveWatch::load(dir.path());
+            assert_eq!(watch.poll().await, [("main".to_owned(), String::new())]);
+            write(file, 2048);
+            assert_eq!(watch.poll().await, []);
+            tokio::time::advance(STALL_TIMEOUT).await;
+            assert!(watch.poll().await[0].1.contains(why));
+        }
+    }
+}

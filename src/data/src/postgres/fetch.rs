@@ -1,0 +1,108 @@
+//! `outrider postgres fetch`
+
+use std::io::{self, Write};
+use std::path::PathBuf;
+use std::pin::Pin;
+use std::process::ExitCode;
+use std::task::{Context, Poll};
+
+use outrider_node::postgres::base_label;
+use outrider_postgres::{LogPart, LogQuery, WalFile};
+use outrider_proto::rpc::ReadAccessRequest;
+use outrider_reader::CopyScope;
+use outrider_terminal::{CommandError, CommandResult, output};
+use serde::Serialize;
+use tokio::io::AsyncWrite;
+
+use super::{Database, STOP_RECOVERY};
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Fetch {
+    /// %f
+    file: String,
+    /// %p, which must not exist
+    path: PathBuf,
+    #[command(flatten)]
+    database: Database,
+}
+
+#[derive(Serialize)]
+struct FetchOutput {
+    point_id: Option<String>,
+}
+
+pub(super) async fn run(args: &Fetch, json: bool) -> ExitCode {
+    fetch(args, json).await.unwrap_or_else(|error| {
+        let (file, name) = (&args.file, &args.database.name);
+        error.during(format!("cannot fetch {file} of stream {name:?}")).print(json);
+        STOP_RECOVERY.into()
+    })
+}
+
+async fn fetch(args: &Fetch, json: bool) -> CommandResult {
+    args.file.parse::<WalFile>()?;
+    let read = read(args, std::fs::File::create_new(&args.path)?).await;
+    let is_found = matches!(read, Ok(Some(_)));
+    if !is_found {
+        std::fs::remove_file(&args.path)?;
+    }
+    let point_id = read?;
+    if json {
+        output::result(is_found, &FetchOutput { point_id });
+    } else if !is_found {
+        eprintln!("{} is beyond the archived log", args.file);
+    }
+    Ok(if is_found { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+async fn read(args: &Fetch, file: std::fs::File) -> Result<Option<String>, CommandError> {
+    let (Fetch { database, path, .. }, label) = (args, base_label());
+    let mut request =
+        ReadAccessRequest { wal_file: args.file.clone(), base_label: label, ..Default::default() };
+    // Only all points of a copy show the branch of a base backup. They are listed once for a
+    // recovery, and the result is kept in its `pg_wal`.
+    let route = path.with_file_name(format!("outrider-{label:016x}.json"));
+    let route = Some(route).filter(|_| label != 0 && database.offline.is_copy());
+    let known = route.as_ref().and_then(|route| {
+        let parts: Vec<LogPart> = serde_json::from_slice(&std::fs::read(route).ok()?).ok()?;
+        let part = parts.iter().find(|part| part.files().any(|name| name == args.file))?;
+        Some(part.point.to_string())
+    });
+    let scope = match &route {
+        Some(_) => CopyScope::Prefix(known.as_deref().unwrap_or_default()),
+        None => CopyScope::WalFile(&database.name, &args.file),
+    };
+    let mut source = database.open(scope).await?;
+    if let Some(route) = route.as_ref().filter(|_| known.is_none()) {
+        let parts: Vec<LogPart> = source.ask(LogQuery::Route { label }).await?;
+        std::fs::write(route, serde_json::to_vec(&parts)?)?;
+    }
+    request.point_id = known.unwrap_or_default();
+    let read = source.read(request, &mut DirectFile(file)).await;
+    source.close().await;
+    if let Some(route) = route.filter(|_| !matches!(read, Ok(Some(_)))) {
+        std::fs::remove_file(route)?;
+    }
+    read
+}
+
+/// Writes on the calling thread, which has nothing else to do. Tokio's file would copy each byte.
+struct DirectFile(std::fs::File);
+
+impl AsyncWrite for DirectFile {
+    fn poll_write(
+        self: Pin<&mut Self>,
+        _: &mut Context<'_>,
+        data: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        Poll::Ready((&self.0).write(data))
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+}
