@@ -8,11 +8,12 @@ mod kinds;
 mod postgres;
 
 use std::os::unix::fs::PermissionsExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use outrider_proto::role::Role;
 use outrider_proto::rpc::BackupKind;
+use outrider_proto::source::{guest_name, guest_realm};
 use outrider_tests::binary::outrider;
 use outrider_tests::command::{done, refused, text};
 use outrider_tests::process::Process;
@@ -41,21 +42,7 @@ impl Site {
             .or_else(|_| std::fs::copy(outrider(), &program).map(drop))
             .expect("installed");
 
-        let token =
-            done(&fabric, &["fabric", "token", "create", "--role", "guest", "--name", "db1"]);
-        let identity = fabric.dir().join("guest");
-        done(
-            &fabric,
-            &["fabric", "join", "--dir", text(&identity), token["join"].as_str().expect("a token")],
-        );
-        let config = format!(
-            "name = {GUEST:?}\nrealm = {GUEST:?}\nfabric = {:?}\ncoordinators = {:?}\nidentity_dir = {identity:?}\n{}",
-            fabric.ca.fabric(),
-            fabric.addresses,
-            format!("scratch_dir = 'HOME/scratch'\nsocket = 'HOME/socket'\nhypervisor = 'none'\nmachine.volumes = []\n{streams}").replace("HOME", text(home.path()))
-        );
-        let mut agent = Process::start("node", "guest", fabric.dir(), &config);
-        agent.ready().await;
+        let agent = join(&fabric, (None, "db1"), home.path(), streams).await;
         Self { agent, fabric, home }
     }
 
@@ -98,6 +85,33 @@ impl Site {
         ));
         format!("--from offsite --kit {:?}", self.fabric.recovery_kit().await)
     }
+}
+
+/// Starts the agent of a guest, with its socket in `home`.
+async fn join(
+    fabric: &Fabric,
+    (cluster, name): (Option<&str>, &str),
+    home: &Path,
+    streams: &str,
+) -> Process {
+    let mut create = vec!["fabric", "token", "create", "--role", "guest", "--name", name];
+    create.extend(cluster.iter().flat_map(|cluster| ["--cluster", cluster]));
+    let (token, label) = (done(fabric, &create), cluster.map_or("guest", |_| name));
+    let (identity, host) = (fabric.dir().join(label), guest_name(cluster, name));
+    let token = token["join"].as_str().expect("a token");
+    done(fabric, &["fabric", "join", "--dir", text(&identity), token]);
+    let config = format!(
+        "name = {host:?}\nrealm = {:?}\nfabric = {:?}\ncoordinators = {:?}\n\
+         identity_dir = {identity:?}\nscratch_dir = 'HOME/scratch'\nsocket = 'HOME/socket'\n\
+         hypervisor = 'none'\nmachine.volumes = []\n{streams}",
+        guest_realm(&host),
+        fabric.ca.fabric(),
+        fabric.addresses,
+    );
+    let mut agent =
+        Process::start("node", label, fabric.dir(), &config.replace("HOME", text(home)));
+    agent.ready().await;
+    agent
 }
 
 fn succeed(mut command: Command) -> String {

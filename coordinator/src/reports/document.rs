@@ -116,6 +116,7 @@ pub fn render(report: &ProtectionReport) -> String {
     let (site, created) = (&report.installation, time(report.created_unix_ms));
     let title =
         format!("Backup report, {} to {} UTC", time(report.from_unix_ms), time(report.to_unix_ms));
+    let windows = Vec::from_iter(report.vms.iter().flat_map(windows));
     let page = html! {
         (DOCTYPE)
         html lang="en" {
@@ -138,6 +139,10 @@ pub fn render(report: &ProtectionReport) -> String {
                 (table(["Workload", "Condition", "Newest point", "Newest off-site copy",
                     "Immutable until", "Restore proven", "Missed objectives"],
                     &report.vms, recovery))
+                @if !windows.is_empty() {
+                    h2 { "Recovery windows of databases" }
+                    (table(["Database", "Place", "From", "Until"], &windows, Clone::clone))
+                }
                 h2 { "Restores and test restores" }
                 (table(["Ended", "Workload", "Kind", "Measured time", "Result"],
                     &report.restores, restore))
@@ -221,6 +226,17 @@ fn recovery(vm @ VmProtection { condition, recovery, .. }: &VmProtection) -> [St
         if is_tested { optional(recovery.restored_unix_ms) } else { "not applicable".into() },
         recovery.missed.join(", "),
     ]
+}
+
+fn windows(vm: &VmProtection) -> impl Iterator<Item = [String; 4]> {
+    let exact = |ms: u64| {
+        let time = Timestamp::from_millisecond(ms.cast_signed()).unwrap_or(Timestamp::MAX);
+        time.strftime("%F %T%.3f").to_string()
+    };
+    vm.recovery.windows.iter().map(move |it| {
+        let place = if it.target.is_empty() { "fabric" } else { &it.target };
+        [vm.name.clone(), place.to_owned(), exact(it.from_unix_ms), exact(it.until_unix_ms)]
+    })
 }
 
 fn restore(restore: &ReportedRestore) -> [String; 5] {

@@ -216,6 +216,12 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
 
 async fn show_vm(name: &str, connection: &Connection, json: bool) -> CommandResult {
     let vm = show::one("vm", name, connection.open()?.vms(name).await?)?;
+    let windows = vm.recovery.iter().flat_map(|it| &it.windows).map(|it| {
+        let (from, until) =
+            (output::exact_time(it.from_unix_ms), output::exact_time(it.until_unix_ms));
+        let place = if it.target.is_empty() { "fabric" } else { &it.target };
+        ("recoverable", format!("{from} to {until} ({place})"))
+    });
     let fields =
         HEADERS.into_iter().zip(row(&vm, output::time)).filter(|(name, _)| *name != "note").chain(
             [
@@ -234,7 +240,7 @@ async fn show_vm(name: &str, connection: &Connection, json: bool) -> CommandResu
                 ("next", vm.condition_next.clone()),
             ],
         );
-    show::print(json, ("vm", Vm::from(&vm)), fields);
+    show::print(json, ("vm", Vm::from(&vm)), fields.chain(windows));
     if !json && vm.workload_kind().profile().has_disks {
         println!();
         disks::show(&vm, false);

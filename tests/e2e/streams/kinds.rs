@@ -38,7 +38,9 @@ async fn a_group_of_mixed_kinds_runs_is_tested_and_meets_its_objective() {
         assert_eq!(shown["actions"], json!(Vec::from_iter(actions.split(' '))));
         assert!(shown["size_bytes"].as_u64() > Some(0), "{shown}");
     }
-    assert!(!site.sh("outrider job list").contains("main.wal"));
+    let lists = site.sh("outrider job list; outrider vm list; outrider point list");
+    assert!(!lists.contains("main.wal"), "{lists}");
+    site.fails("outrider verify boot --vm dump >&2", "does not boot");
     assert_eq!(fabric.operator.jobs("main.wal").await.len(), 1);
     site.sh("outrider verify restore --group all");
     site.fails("outrider verify restore --vm main.wal >&2", "has no test restore");
@@ -52,8 +54,6 @@ async fn a_group_of_mixed_kinds_runs_is_tested_and_meets_its_objective() {
         if proven.count() == 4 { Ok(()) } else { Err(list.to_string()) }
     })
     .await;
-    let archive = &done(fabric, &["vm", "show", "main.wal"])["vm"]["recovery"];
-    assert_eq!(archive["objectives"], json!(["point", "copy", "immutability"]));
     let jobs = fabric.operator.jobs("later").await;
     let has_read_all = |job: &rpc::Job| job.stats.is_some_and(|stats| stats.read_bytes == 5);
     assert!(jobs.len() == 2 && jobs.iter().all(has_read_all), "{jobs:?}");
@@ -74,10 +74,8 @@ async fn the_console_offers_each_kind_only_its_own_actions() {
     assert_eq!(browser.script(restores), Ok(json!(1)));
     picture(&browser, "kinds");
 
-    browser.press("main.wal").await;
-    let page = browser.shows("postgres fetch --name main %f").await;
-    assert!(!page.contains("Back up now") && !page.contains("--to -"), "{page}");
-    picture(&browser, "wal-archive");
+    browser.press("main").await;
+    browser.shows("postgres recover --name main --to").await;
 
     browser.visit("vms/dump");
     assert!(browser.shows("dump stream").await.contains("--to -"));

@@ -1,14 +1,19 @@
 //! A real PostgreSQL is recovered to a named moment, and its rows are counted.
 
+mod random;
+
 use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::process::Command;
 
 use outrider_proto::rpc::BackupKind;
-use outrider_tests::command::refused;
+use outrider_tests::browser::{self, Browser};
+use outrider_tests::command::{done, refused};
 use outrider_tests::{Plan, eventually};
 
-use super::{GUEST, Site, succeed};
+use super::{GUEST, Site, join, succeed};
+use crate::console::browser::{log_in, picture};
+use crate::console::http::{console, user};
 
 const NOBODY: u32 = 65534;
 const FUNCTIONS: &str = r#"
@@ -22,11 +27,14 @@ work() { pgbench -n -t 100 >&2; sql 'select pg_switch_wal()' >&2; archived; }
 count() { sql 'select count(*), sum(delta) = (select sum(abalance) from pgbench_accounts) from pgbench_history'; }
 unpack() { mkdir -m 700 $1; outrider restore --vm main --to - --agent socket | tar -xi -C $1; touch $1/recovery.signal; }
 recover() { unpack $1; echo "$2" >>$1/postgresql.conf; start $1; await 'select not pg_is_in_recovery()'; }
+open() { start $1; await 'select not pg_is_in_recovery()'; }
+prepare() { outrider postgres recover --name main --agent socket "$@" >&2; }
 "#;
 
 struct Database {
     site: Site,
     programs: PathBuf,
+    streams: String,
 }
 
 impl Database {
@@ -48,6 +56,7 @@ impl Database {
         let database = Self {
             site: Site::start(Plan { coordinator_settings, ..Plan::default() }, &streams).await,
             programs,
+            streams,
         };
         database.site.fabric.operator.placed_on("main", GUEST).await;
         database.site.sh("outrider group create databases --vm main");
@@ -87,7 +96,7 @@ impl Database {
     /// The group has no schedule.
     async fn archive_has_no_gap(&self) {
         let condition = "only on demand";
-        eventually(condition, async || match self.site.sh("outrider vm list | grep main.wal") {
+        eventually(condition, async || match self.site.sh("outrider vm list | grep ^main") {
             line if line.contains(condition) => Ok(()),
             line => Err(line),
         })
@@ -109,14 +118,11 @@ fn is_root() -> bool {
 async fn a_database_returns_to_a_named_moment_after_retention_and_again_on_its_new_timeline() {
     let Some(mut database) = Database::start().await else { return };
     let site = &database.site;
-    let first = site.fabric.operator.points("main.wal").await.remove(0);
     database.sh(r#"work; pgbench -n -t 37; sql "select pg_create_restore_point('before')"; work; work; work; work; stop live"#);
     site.sh("outrider group retention set databases --keep-last 1");
-    eventually("files from before the base backup have expired", async || {
-        match site.fabric.operator.points("main.wal").await.remove(0) {
-            oldest if oldest.point_id == first.point_id => Err(String::new()),
-            _ => Ok(()),
-        }
+    eventually("one point has all segments, and another the `.backup` file", async || {
+        let points = site.fabric.operator.points("main.wal").await;
+        if points.len() == 2 { Ok(()) } else { Err(format!("{} points", points.len())) }
     })
     .await;
     let target = "recovery_target_name = 'before'\nrecovery_target_action = promote";
@@ -125,7 +131,8 @@ async fn a_database_returns_to_a_named_moment_after_retention_and_again_on_its_n
         "237|t"
     );
     assert_eq!(database.sh("recover third 'archive_mode = off'; count; stop third"), "337|t");
-    database.archive_has_no_gap().await;
+    site.fabric.alarm("wal-fork").await;
+    assert_eq!(site.fabric.operator.jobs("main.wal").await.len(), 1);
 
     let last = site.fabric.operator.points("main.wal").await.pop().expect("a file");
     let file = &last.disks[0].slot;
@@ -173,4 +180,105 @@ async fn a_gap_raises_an_alarm_and_stops_a_recovery_until_the_next_base_backup()
     database.base_backup().await;
     database.archive_has_no_gap().await;
     assert_eq!(database.sh("work; stop live; recover third 'archive_mode = off'; count"), "500|t");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_base_backup_is_checked_tested_locked_copied_and_recovered_with_its_log() {
+    let Some(mut database) = Database::start().await else { return };
+    let check = "outrider postgres check --name main --agent socket";
+    let problems = database.sh(&format!("! {check}"));
+    assert!(
+        ["archive_timeout", "no schedule", "never expires"].iter().all(|it| problems.contains(it)),
+        "{problems}"
+    );
+    database.site.sh("outrider group edit databases --schedule 'every 24h'
+        outrider group retention set databases --keep-daily 14");
+    let moment = database.sh(&format!(
+        "sql 'alter system set archive_timeout = 3600' >&2; pg_ctl -s -D live reload
+        work; sql 'select now()'; work; {check} >&2"
+    ));
+    let (copy, site) = (database.site.copy_off_site("databases").await, &database.site);
+    let recover = "outrider postgres recover --name main";
+    site.fails(&format!("{recover} --to latest live"), "server uses");
+    site.fails(&format!("{recover} --to 2001-01-01 none"), "recovery windows are");
+    assert!(!site.path("none").exists());
+    database.sh("stop live");
+    eventually("both places have the same window", async || {
+        let windows = &done(&site.fabric, &["vm", "show", "main"])["vm"]["recovery"]["windows"];
+        let is_same =
+            ["from_unix_ms", "until_unix_ms"].map(|key| windows[0][key] == windows[1][key]);
+        (is_same == [true; 2] && windows[1]["target"] == "vault")
+            .then_some(())
+            .ok_or(windows.to_string())
+    })
+    .await;
+
+    let operator = &site.fabric.operator;
+    let base = operator.points("main").await.remove(0).point_id;
+    let log = operator.points("main.wal").await.pop().expect("a run").point_id;
+    site.sh(&format!("outrider verify boot --vm main --to-host {GUEST} --to $PWD"));
+    assert!(
+        operator.jobs("main").await.iter().any(|job| format!("{job:?}").contains("and opened"))
+    );
+    assert!(site.sh("outrider verify content --group databases").contains(&log));
+    refused(&site.fabric, &["target", "delete-points", "vault", &log], "needs the WAL");
+    site.sh(&format!(
+        "outrider point lock {base} --for 1h; outrider point copy --vm main --to usb"
+    ));
+    refused(&site.fabric, &["point", "delete", &log], "locked");
+
+    database.site.fabric.coordinators[0].kill();
+    for place in ["--from offsite", "--from usb", "--offline"] {
+        let options = copy.replace("--from offsite", place);
+        database.sh("rm -rf back; mkdir back");
+        database.site.sh(&format!("{recover} --to '{moment}' back {options}"));
+        let found = database.sh("open back; count; sql 'show archive_mode'; stop back");
+        assert_eq!(found, "200|t\noff", "{place}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_nodes_of_a_guest_cluster_share_an_archive_across_a_switchover() {
+    let Some(database) = Database::start().await else { return };
+    let (site, mut agents) = (&database.site, Vec::new());
+    let streams = database.streams.replace("main", "shared").replace("HOME", "HOME/..");
+    for node in ["a", "b"] {
+        database.sh(&format!("mkdir {node}"));
+        agents.push(join(&site.fabric, (Some("pg"), node), &site.path(node), &streams).await);
+        site.fabric.operator.placed_on("shared", "guest:pg:a").await;
+    }
+    database.sh(r#"pg_ctl -s -D live stop; sed -i 's/name main/name shared/; /^restore_c/d' live/postgresql.conf
+        OUTRIDER_AGENT=$PWD/a/socket start live; work"#);
+    site.fabric.operator.backed_up("shared", BackupKind::Incremental).await;
+    database.sh(r#"work; pg_basebackup -D next -R -c fast -N
+        OUTRIDER_AGENT=$PWD/b/socket PGPORT=5433 start next
+        await "select state = 'streaming' from pg_stat_replication"
+        pg_ctl -s -D live stop; pg_ctl -s -D next promote; PGPORT=5433 work; stop next"#);
+    site.fabric.operator.placed_on("shared", "guest:pg:b").await;
+    let status = done(&site.fabric, &["postgres", "status", "--name", "shared"]);
+    assert_eq!(status["windows"].as_array().map(Vec::len), Some(1), "{status}");
+    let recover = "outrider postgres recover --name shared --agent a/socket --to latest back >&2";
+    assert_eq!(database.sh(&format!("{recover}; open back; count")), "400|t");
+    site.sh("outrider verify restore --vm shared --to-host guest:pg:a --to $PWD");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_console_shows_the_window_of_each_place_as_a_time_line() {
+    if !browser::is_there() {
+        return;
+    }
+    let Some(mut database) = Database::start().await else { return };
+    database.sh("work");
+    database.site.copy_off_site("databases").await;
+    let password = user(&database.site.fabric, "Ann", "admin").await;
+    let browser = Browser::open(1366, 900, false);
+    log_in(&browser, console(&mut database.site.fabric, 0).await, "Ann", &password).await;
+    browser.visit("vms/main");
+    browser.shows("Recovery windows").await;
+    eventually("a bar for each place", async || {
+        let bars = browser.script("return document.querySelectorAll('.windows rect').length");
+        if bars == Ok(2.into()) { Ok(()) } else { Err(format!("{bars:?}")) }
+    })
+    .await;
+    picture(&browser, "database");
 }

@@ -121,7 +121,8 @@ impl State {
         let is_next_copy = |policy: &CopyPolicy| {
             let due = policy.due().filter_map(|(id, _)| self.points.get(&id));
             let first = due.filter(|it| it.vm == old.vm).min_by_key(|it| it.number);
-            first.is_some_and(|first| first.id == *id)
+            let is_due = |id: &PointId| policy.queue.get(id).is_some_and(Option::is_some);
+            is_due(id) && (!is_due(by) || first.is_some_and(|first| first.id == *id))
         };
         old.vm == new.vm
             && !self.is_unconfirmed()

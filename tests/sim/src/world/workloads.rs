@@ -143,7 +143,10 @@ impl World {
                 state.points.values().filter(|it| self.claims.workload_of(it.id) == Some(identity));
             let link = state.guests.get(GUEST).and_then(|guest| guest.vm.as_ref());
             let has_rule = |group| state.retention.rules.contains_key(&group);
+            let is_wal = |it: &&Point| self.claims.workload_of(it.id) == Some(Source::Wal as usize);
+            let mut log = state.points.values().filter(is_wal).filter(|_| kind == "database");
             let demands = [
+                ("log", log.all(|point| point.vm == key.wal_archive())),
                 ("row", row.kind == kind && rows.iter().filter(|it| it.name == name).count() == 1),
                 ("group", row.group_name == GROUP && row.paused_by.is_empty()),
                 ("retention policy", row.group_id.parse().is_ok_and(has_rule)),

@@ -17,6 +17,7 @@ import { table } from "../table.js";
 import { t, word } from "../texts.js";
 import "../texts/vm.js";
 import { addToGroup, backUpAll, clearChange, excludeDisk, forget, hold, includeDisk, lock, pauseAll, release, remove, testRestore, undelete, verify } from "../vm-actions.js";
+import { windowCard } from "../windows.js";
 
 const POINT_ROWS = 15;
 const JOB_ROWS = 8;
@@ -67,6 +68,7 @@ export const vm = definePage({
         ]),
       points.length > 0 && wayBack(found ?? points[0], data.latest_point_id ?? points[0].point_id, name),
       found && vmRecovery(found),
+      found && windowCard(found),
       h("div", { class: "cards" }, points.length > 0 && calendarCard(points, query), hasDisks && !onlyDisk && diskCard(found, offers(found, "exclude_disk")), found?.proof && (found.proof.result === "failed" || screenshot(found)) && testCard(found)),
       points.length > 0 ? pointCard(data, wanted, query) : empty(t("noPoints"), t("noPointsNext")),
       deleted.length > 0 && deletedCard(deleted),
@@ -81,7 +83,7 @@ function wayBack(/** @type {Api.Vm | Api.RecoveryPoint} */ subject, point, name)
   const ways = [
     ["write_device", t("vm.wayBack"), `outrider disk write --point ${point} --disk 1 --to DEVICE`],
     ["read_stream", t("vm.wayBack"), `outrider restore --point ${point} --to -`],
-    ["replay_log", t("vm.replayLog"), `restore_command = 'outrider postgres fetch --name ${name.replace(/\.wal$/, "")} %f %p --agent'`],
+    ["replay_log", t("vm.replayLog"), `outrider postgres recover --name ${name.replace(/\.wal$/, "")} --to TIME DIR`],
   ].filter(([way]) => offers(subject, way));
   return ways.length > 0 && h("div", { class: "notice plain" }, ways.map(([, text, command]) => h("p", null, text, " ", h("code", null, command))));
 }

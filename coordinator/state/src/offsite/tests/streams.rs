@@ -1,6 +1,6 @@
 //! Retention of streams and WAL files, in the fabric and on a target.
 
-use outrider_postgres::WalPosition;
+use outrider_postgres::{LogEntry, SegmentRun, WalPosition};
 use outrider_proto::ids::{FabricId, VmGuid};
 
 use super::*;
@@ -22,9 +22,13 @@ fn scene() -> Scene {
 }
 
 fn commit(s: &mut Scene, vm: &VmKey, segment: u64) -> PointId {
+    commit_with(s, vm, segment, None)
+}
+
+fn commit_with(s: &mut Scene, vm: &VmKey, segment: u64, log: Option<LogEntry>) -> PointId {
     let (job, epoch) = s.w.leased(vm, "hv1");
     let mut proposal = s.w.proposal(job, epoch);
-    proposal.taken_ms = s.w.now;
+    (proposal.taken_ms, proposal.log) = (s.w.now, log.map(Into::into));
     proposal.checkpoint =
         WalPosition::to_checkpoint(Some(WalPosition { timeline: 1, lsn: segment << 24 }))
             .to_string();
@@ -97,4 +101,49 @@ fn a_flood_of_new_points_does_not_displace_those_of_earlier_days() {
     let flood = s.copied(10);
     assert_eq!(s.w.state.expired(s.w.now), flood[..7]);
     assert!(!s.expired().contains(&earlier));
+}
+
+#[test]
+fn a_run_gives_way_to_a_longer_one_unless_it_is_in_use() {
+    let mut s = scene();
+    s.w.apply(Change::RaiseLevel { level: crate::levels::DATABASES });
+    let log = s.vm.wal_archive();
+    let [copying, held, free, longest] = [1, 2, 3, 4].map(|count| {
+        let segments = (0..count).map(|hash| (hash, (0, 0))).collect();
+        let run = SegmentRun { system: 1, segment_bytes: 1 << 24, segments, ..Default::default() };
+        commit_with(&mut s, &log, count - 1, Some(LogEntry::Run(run)))
+    });
+    assert_eq!(s.w.state.jobs.iter().filter(|job| job.vm == log).count(), 1);
+    let hold = RetentionChange::Hold { points: vec![held], by: "ann".into(), why: String::new() };
+    s.w.apply(Change::Retention(hold.into()));
+    assert_eq!(s.w.state.superseded_runs(s.w.now), [(free, longest)]);
+
+    let supersede = |s: &mut Scene| {
+        let runs = [copying, held, free].map(|id| (id, longest)).into();
+        s.w.apply(Change::Retention(RetentionChange::Supersede { runs }.into()));
+        Vec::from_iter(s.w.state.history(&log).iter().map(|point| point.id))
+    };
+    assert_eq!(supersede(&mut s), [copying, held, longest]);
+    store_copy(&mut s.w, s.target, copying);
+    assert_eq!((supersede(&mut s), s.expired()), (vec![held, longest], [].into()));
+    store_copy(&mut s.w, s.target, longest);
+    assert_eq!(s.expired(), [copying].into());
+}
+
+#[test]
+fn a_deleted_base_backup_takes_along_the_wal_that_no_other_needs() {
+    let mut s = scene();
+    s.w.apply(Change::RaiseLevel { level: crate::levels::DATABASES });
+    let (stream, log) = (s.vm.clone(), s.vm.wal_archive());
+    let days = [0, 1, 2].map(|segment| {
+        s.w.now += DAY_MS;
+        (commit(&mut s, &stream, segment), commit(&mut s, &log, segment))
+    });
+    for (day, files_left) in [(1, 3), (0, 1)] {
+        let (points, (by, why)) =
+            (vec![(days[day].0, CleanupTaskId::random())], Default::default());
+        let delete = RetentionChange::Delete { points, by, why, mode: DeleteMode::Asked };
+        assert_eq!(s.w.apply(Change::Retention(delete.into())), Outcome::Done);
+        assert_eq!(s.w.state.points.of(&log).count(), files_left);
+    }
 }
