@@ -178,7 +178,11 @@ fn wanted_point<'s>(state: &'s State, vm: &VmKey, standby: &Standby) -> Option<&
     let is_undone = held.is_some_and(|it| it.vm != *vm);
     let is_sound = |it: &&Point| state.suspicion(it).is_none();
     // A slow rise is noticed some points after it began.
-    if let Some((clean, _)) = state.unusual_change_of(vm) {
+    if let Some((clean, change)) = state.unusual_change_of(vm) {
+        // It has run since, and was failed back.
+        if !is_undone && held.is_some_and(|it| it.committed_ms > change.noticed_ms) {
+            return held;
+        }
         let is_last_copy = held.is_none() && !state.is_ahead_of_standby(clean, standby);
         return Some(clean).filter(|it| !is_last_copy && is_sound(it)).or(held);
     }

@@ -30,10 +30,12 @@ impl Leader {
             return vec![obstacle("its state has just changed: try again".to_owned())];
         };
         for job in jobs {
-            let Some(preview) = self.preview_restore(&job, false, deadline, false).await else {
+            let Some(mut preview) = self.preview_restore(&job, false, deadline, false).await else {
                 items.push(obstacle("a host has not answered in time: try again".to_owned()));
                 continue;
             };
+            // The host knows only the point that it holds now.
+            preview.items.retain(|it| operation.point.is_none() || it.kind != "disk");
             let missing = preview.effects.unwrap_or_default().missing;
             items.extend(missing.iter().map(|it| PlanItem::lack(it, false)).chain(preview.items));
             items.extend(preview.remarks.iter().map(|it| PlanItem::new(PlanItem::WARNING, it)));

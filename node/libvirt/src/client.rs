@@ -212,6 +212,10 @@ impl Client {
         self.query("read the state of", remote(183), vm, |a| a.u32(0), read_flag).await
     }
 
+    pub(crate) async fn remove_managed_save(&self, vm: VmGuid) -> Result<(), LibvirtError> {
+        self.command("discard the saved state of", remote(184), vm, |a| a.u32(0)).await
+    }
+
     pub(crate) async fn is_persistent(&self, vm: VmGuid) -> Result<bool, LibvirtError> {
         self.query("read the state of", remote(151), vm, |a| a, read_flag).await
     }

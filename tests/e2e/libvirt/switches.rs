@@ -96,7 +96,7 @@ async fn a_random_domain_comes_back_with_its_definition_and_the_data_of_its_stan
     first.virsh("net-destroy default");
     let refused = cli(&site.fabric, &["standby", "failback", "--vm=web", "--dry-run"]);
     assert!(refused.code == Some(1) && refused.stdout.contains("network default"), "{refused:?}");
-    first.virsh("net-start default");
+    first.virsh("net-start default; start web; managedsave web");
     site.outrider("standby failback --vm web --turn-off");
     assert_eq!(definition(), before);
     assert!(written.len() == disks.len() && contents(&site).await == written);

@@ -80,6 +80,15 @@ async fn a_switch_that_fails_leaves_the_old_side_running() {
     second.add_disk("web", empty(2)).await.expect("added");
     refuses(fabric, failback, "attach an empty one of 2097152 bytes");
     first.add_disk("web", empty(2)).await.expect("added");
+    let added = fabric.seen("web").await.disks.remove(1).chain.remove(0);
+    let fill = |byte| {
+        let mut disk = outrider_disk::DiskWriter::open(&added).expect("opened");
+        disk.write_at(0, &[byte; 512]).expect("written");
+        disk.close().expect("closed");
+    };
+    fill(1);
+    refuses(fabric, &format!("{failback} --dry-run"), "has data of its own");
+    fill(0);
     first.set_fault(failing("SetKeyProtector").times(1)).await.expect("in force");
     refuses(fabric, failback, "the standby runs again");
     assert_eq!(sites.running().await, [false, true]);
@@ -130,7 +139,7 @@ async fn a_disaster_starts_what_can_start_and_the_way_back_leads_to_a_new_host()
     assert_eq!((back.id, back.enabled_state), (fabric.seen("web").await.id, RUNNING));
     assert!(content(&back) == content(&running[0]));
     holds(fabric, "web", &fabric.operator.backed_up("web", BackupKind::Incremental).await).await;
-    assert_eq!(fabric.operator.points("web").await.len(), 4);
+    assert_eq!(fabric.operator.points("web").await.len(), 5);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -100,7 +100,10 @@ fn started_point<'s>(state: &'s State, standby: &Standby, of: &Operation) -> Opt
 
 pub fn warnings(state: &State, key: &VmKey, operation: &Operation) -> Vec<String> {
     let (standby, mut warnings) = (&state.standbys.vms[key], Vec::new());
-    let clean = state.unusual_change_of(standby.active().unwrap_or(key)).map(|(it, _)| it);
+    let change = state.unusual_change_of(standby.active().unwrap_or(key));
+    let clean = change.map(|(it, _)| it);
+    let since_ms = standby.failover.as_ref().map_or(u64::MAX, |it| it.since_ms);
+    let is_of_original = change.is_some_and(|(_, it)| it.noticed_ms < since_ms);
     let unusual = |it: &Point| format!("its data has changed unusually since point {}", it.id);
     match (operation.kind, started_point(state, standby, operation)) {
         (Kind::UnplannedFailover | Kind::PlannedFailover, Some(point)) => {
@@ -110,7 +113,16 @@ pub fn warnings(state: &State, key: &VmKey, operation: &Operation) -> Vec<String
                 warnings.push(format!("the standby lacks {lacking} of the original's disks"));
             }
         }
+        (Kind::Failback, Some(start)) if is_of_original => {
+            warnings.extend(clean.filter(|it| it.number < start.number).map(unusual));
+        }
         (Kind::Failback, _) => warnings.extend(clean.map(unusual)),
+        (Kind::Commit, _) if present(state, key).is_some_and(|it| it.state != "off") => {
+            let text = "the original may be running, and its last writes are in no point: turn \
+                        it off, and back it up before you delete it";
+            warnings.push(text.to_owned());
+        }
+        (Kind::Undo, _) if is_of_original => warnings.extend(clean.map(unusual)),
         _ => {}
     }
     warnings
@@ -136,6 +148,7 @@ pub fn outline(
         items.push(PlanItem::new(PlanItem::WARNING, text));
         return Some((items, jobs));
     }
+    items.extend(disks(state, original, operation));
     for &step in &steps {
         let current = CurrentStep { original, standby, operation, step, live, cx };
         match step {
@@ -157,6 +170,33 @@ pub fn outline(
         }
     }
     Some((items, jobs))
+}
+
+/// What the hosts cannot say of the disks, because they judge an earlier point.
+fn disks(state: &State, key: &VmKey, operation: &Operation) -> Vec<PlanItem> {
+    let running = state.standbys.vms[key].active().unwrap_or(key);
+    let chosen = operation.point.and_then(|id| state.points.get(&id));
+    let Some(point) = chosen.or(state.latest(running)) else { return Vec::new() };
+    let mut items = Vec::new();
+    if chosen.is_some() || !operation.options.to_host.is_empty() {
+        let folder = if chosen.is_some() { "the standby's" } else { "the host's default" };
+        items.extend(point.disks.iter().map(|it| {
+            let text = format!("{}: {} bytes, in {folder} folder", it.slot, it.size_bytes);
+            PlanItem::new("disk", text)
+        }));
+    }
+    let now = state.vms.get(running).into_iter().flat_map(|vm| vm.disks.iter());
+    let unknown = now.filter(|disk| {
+        !point.disks.iter().any(|it| it.slot == disk.slot && it.size_bytes >= disk.size_bytes)
+    });
+    if operation.kind == Kind::Failback
+        && unknown.count() > point.missing_disks().len() + point.excluded_disks.len()
+    {
+        let text = "the standby has a new or larger disk, which the original needs, too: back \
+                    the standby up for an exact plan";
+        items.push(PlanItem::new(PlanItem::WARNING, text));
+    }
+    items
 }
 
 /// The job that would ask the original of a standby on `host` whether it is off.

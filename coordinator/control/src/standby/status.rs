@@ -170,6 +170,9 @@ fn problem(
         let what = format!(
             "it has taken over, but the original runs on host {host}, too, and is not backed up"
         );
+        if standby.active().is_none() {
+            return Some(("split-brain", what, "turn the original off, and delete it".into()));
+        }
         return Some((
             "split-brain",
             what,
@@ -244,12 +247,12 @@ fn problem(
         )),
         _ if state
             .unusual_change_of(vm)
-            .is_some_and(|(it, _)| it.id.to_string() == standby.report.point_id) =>
+            .and(super::wanted_point(state, vm, standby))
+            .is_some_and(|it| it.id.to_string() == standby.report.point_id) =>
         {
             Some((
                 "held",
-                "it stays at the last point before an unusual change, and can start from that"
-                    .into(),
+                "it can start, but is not updated because of an unusual change".into(),
                 format!(
                     "once the VM's newest point is sound, run `outrider vm clear-change {name}`"
                 ),

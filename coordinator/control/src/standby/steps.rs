@@ -88,7 +88,11 @@ impl CurrentStep<'_> {
     fn side(&self) -> &VmKey {
         match (self.step, self.standby.active()) {
             (
-                Step::BackUpAhead | Step::StopStandby | Step::BackUpStandby | Step::Deactivate,
+                Step::CheckStandby
+                | Step::BackUpAhead
+                | Step::StopStandby
+                | Step::BackUpStandby
+                | Step::Deactivate,
                 Some(active),
             ) => active,
             _ => self.original,
@@ -129,6 +133,7 @@ impl CurrentStep<'_> {
                 | Step::BackUpOriginal
                 | Step::BackUpStandby
                 | Step::BackUpAhead
+                | Step::CheckStandby
                 | Step::Rebuild
                 | Step::WriteAhead
                 | Step::WriteBack
@@ -199,7 +204,7 @@ impl CurrentStep<'_> {
                 )
             }
             Step::Test => at_standby(StandbyAction::Test, None),
-            Step::CheckStandby => at_standby(StandbyAction::CheckStandby, None),
+            Step::CheckStandby => at_standby(StandbyAction::CheckStandby, self.point(None).ok()),
             Step::Announce => at_standby(StandbyAction::Announce, None),
             Step::CheckOriginal if operation.kind == Kind::PlannedFailover => {
                 self.work(host_of_side?, StandbyAction::CheckShutdown, None)
@@ -297,7 +302,7 @@ impl CurrentStep<'_> {
         Ok(Some(point))
     }
 
-    /// Restores the original as it last was. Without such a point, it is a copy of the standby.
+    /// Restores the original's last definition, or else that of the standby.
     fn rebuild(&self) -> Result<Work, String> {
         let (state, wanted) = (self.cx.state, &self.operation.options);
         let shared = self.standby.active().map(|it| state.history(it)).unwrap_or_default();
@@ -312,7 +317,11 @@ impl CurrentStep<'_> {
             ..RestoreOptions::default()
         };
         let (host, name) = (wanted.to_host.clone(), self.standby.name.clone());
-        let copy = Restore::copy(point.id, point.manifest, host, name);
+        // That definition has no place for disks that the standby has gained.
+        let slots = |of: &Point| Vec::from_iter(of.disks.iter().map(|it| it.slot.clone()));
+        let fits = |it: &&Point| it.domain == point.domain && slots(it) == slots(point);
+        let data = shared.last().copied().filter(fits).unwrap_or(point);
+        let copy = Restore::copy(data.id, data.manifest, host, name);
         Ok(Work::Restore(Box::new(Restore { options, ..copy })))
     }
 
@@ -347,7 +356,11 @@ impl CurrentStep<'_> {
         let excluded = cx.state.excluded_disks(standby.active().unwrap_or(original)).iter();
         let excluded = excluded.chain(cx.state.excluded_disks(original)).filter(|_| is_current);
         let group_test = operation.steps.contains(&Step::EndTest).then(|| operation.id.to_string());
+        let is_untouched = step == Step::CheckOriginal && standby.overwritten.is_none();
+        let common = cx.state.standby_point(standby).filter(|_| is_untouched);
+        let common = common.into_iter().flat_map(|it| it.disks.iter());
         let work = StandbyWork {
+            common_slots: common.map(|it| it.slot.clone()).collect(),
             keeps_autostart: is_current && step == operation.shutdown(),
             is_dormant: is_current
                 && operation.kind.is_routine()

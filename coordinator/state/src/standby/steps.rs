@@ -66,7 +66,7 @@ impl Step {
             Self::Release => "making the failover permanent",
             Self::Remove => "removing the standby",
             Self::CheckOriginal => "checking the original",
-            Self::CheckStandby => "checking that the standby can start",
+            Self::CheckStandby => "checking the standby",
             Self::BackUpAhead => "backing the running side up",
             Self::ConfirmOff => "checking that the original is off",
             Self::Fence => "turning the original's autostart off",
@@ -110,6 +110,7 @@ impl Operation {
             (Kind::PlannedFailover, Activate, None) => &[ConfirmIdle, StartOriginal],
             (Kind::PlannedFailover, _, None) => &[StartOriginal],
             (Kind::Failback | Kind::Undo, _, Some(_)) => &[Activate],
+            (Kind::UnplannedFailover, BackUpStandby, Some(_)) => &[Activate],
             (Kind::Failback, StartOriginal, None) => &[ConfirmOff, Step::Verify, Activate],
             _ => return None,
         })
@@ -123,10 +124,12 @@ impl Operation {
         let main = self.main_steps(standby, state, is_current)?;
         let uses_disks = |it: &Step| matches!(it, Update | Activate | Step::Test | Step::Remove);
         let before: &[Step] = match self.kind {
-            Kind::Failback if rebuilds => &[Step::Rebuild],
+            Kind::Failback if rebuilds => &[CheckStandby, BackUpAhead, Step::Rebuild, Fence],
+            Kind::Failback if is_current => &[CheckStandby],
             Kind::Undo if standby.overwritten.is_some() => &[CheckOriginal, Step::Revert],
             Kind::Undo if is_current && standby.failover.is_some() => &[CheckOriginal],
             Kind::UnplannedFailover if self.options.force && is_current => &[ConfirmOff],
+            Kind::UnplannedFailover if is_current && main.contains(&StopStandby) => &[CheckStandby],
             _ if self.options.force => &[],
             // It has taken the place of the comparison that follows a failover.
             _ if standby.to_verify.is_some() && main.iter().any(uses_disks) => &[Step::Verify],

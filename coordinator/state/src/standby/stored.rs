@@ -79,6 +79,7 @@ stored! {
         is_dormant: bool,
         excluded_disks: Vec<String>,
         group_test: String,
+        common_slots: Vec<String>,
     }
     StandbyReport {
         vm: String,

@@ -99,6 +99,15 @@ impl StandbyHost for Libvirt {
         Ok(firmware_file(&self.host.read_domain(vm).await?, name))
     }
 
+    async fn power_off(&self, lease: &Lease, vm: VmGuid) -> Result<(), HypervisorError> {
+        lease.may_mutate()?;
+        self.host.destroy(vm).await?;
+        if self.host.client.has_managed_save(vm).await? {
+            self.host.client.remove_managed_save(vm).await?;
+        }
+        Ok(self.host.refresh(vm).await.map(drop)?)
+    }
+
     fn test_network_name(&self, test: &str) -> Option<String> {
         super::test_network::name(test)
     }

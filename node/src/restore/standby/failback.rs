@@ -11,6 +11,7 @@ use outrider_proto::ids::{ChunkId, VmGuid};
 use outrider_proto::manifest::{ConfigFile, DiskManifest, Manifest};
 use outrider_proto::model::parse;
 use outrider_proto::rpc::{PlanItem, RestoreWork, StandbyAction, StandbyWork};
+use outrider_proto::seal::is_zero;
 use serde::{Deserialize, Serialize};
 
 use super::record::{RecordFile, Stamp};
@@ -59,6 +60,16 @@ impl Host<'_> {
         })?;
         own.retain(|it| it.id.is_none_or(|id| !work.excluded_disks.contains(&id.to_string())));
         let (disks, mut items) = pair(&manifest.disks, own);
+        for (new, own) in disks.iter().filter(|_| !work.common_slots.is_empty()) {
+            if !work.common_slots.contains(&new.slot) && !is_blank(own).await? {
+                let text = format!(
+                    "{} has data of its own, and the standby a new disk in its place: detach it, \
+                     and attach an empty one",
+                    own.path.display()
+                );
+                items.push(PlanItem::new(PlanItem::OBSTACLE, text));
+            }
+        }
         let mut firmware = Vec::new();
         for file in &manifest.config {
             let Some(path) = support.firmware_file(vm, &file.name).await? else { continue };
@@ -203,6 +214,10 @@ fn pair(
                 "the standby's disk has grown: resize {path} to {} bytes",
                 new.size
             )),
+            path if own.size > new.size => {
+                let text = format!("{path} is written in place, but keeps its own data beyond");
+                PlanItem::new(PlanItem::WARNING, format!("{text} the standby's {} bytes", new.size))
+            }
             path => PlanItem::new("replace", format!("{path}: the blocks that differ, in place")),
         });
     let added = left.iter().map(|DiskManifest { slot, size, .. }| {
@@ -215,6 +230,13 @@ fn pair(
     });
     let items = paired.chain(added).chain(kept).collect();
     (pairs, items)
+}
+
+/// Partition tables and file systems show in the first MiB.
+async fn is_blank(disk: &DiskAtRest) -> Result<bool, JobError> {
+    let (access, mut head) = (disk.access.clone(), vec![0_u8; disk.size.min(1 << 20) as usize]);
+    let read = move || access.read()?.read_at(0, &mut head).map(|()| is_zero(&head));
+    Ok(blocking(read).await??)
 }
 
 fn root_of(disk: &DiskManifest) -> Result<ChunkId, RestoreError> {

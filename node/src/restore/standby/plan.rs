@@ -4,7 +4,8 @@ use std::path::Path;
 use std::sync::Arc;
 
 use outrider_hypervisor::lease::Lease;
-use outrider_hypervisor::{Hypervisor, PowerState, StartPlan};
+use outrider_hypervisor::{Hypervisor, PowerState, StartPlan, paths};
+use outrider_proto::ids::VmGuid;
 use outrider_proto::model::parse;
 use outrider_proto::rpc::{PlanItem, StandbyAction, StandbyWork};
 
@@ -68,11 +69,13 @@ impl Host<'_> {
                 _ => Ok(Vec::new()),
             },
             StandbyAction::CheckShutdown => {
-                Ok(support.disks_at_rest(side).await.map(|_| Vec::new())?)
+                support.disks_at_rest(side).await?;
+                self.plan_shutdown(side, work).await
             }
             StandbyAction::CheckReturn => {
                 let mut items = lines(support.plan_start(side).await?, true);
                 if let Some(reader) = reader.filter(|_| !work.point_id.is_empty()) {
+                    items.extend(self.plan_shutdown(side, work).await?);
                     items.extend(self.plan_failback(name, reader, work, None).await?.items);
                 }
                 Ok(items)
@@ -80,6 +83,12 @@ impl Host<'_> {
             action => match record_file::read::<Record>(RecordFile::path(self.state_dir, vm))
                 .await?
             {
+                Some(record)
+                    if record.phase == Phase::FailedOver
+                        && action == StandbyAction::CheckStandby =>
+                {
+                    self.plan_leaving(&record, !work.point_id.is_empty()).await
+                }
                 Some(record) => {
                     let mut items =
                         self.plan_standby(&record, action == StandbyAction::CheckStandby).await?;
@@ -89,6 +98,49 @@ impl Host<'_> {
                 None => Ok(Vec::new()),
             },
         }
+    }
+
+    async fn plan_shutdown(
+        self,
+        vm: VmGuid,
+        work: &StandbyWork,
+    ) -> Result<Vec<PlanItem>, JobError> {
+        let power = self.hypervisor.local_vm(vm).await?.power;
+        let (kind, next) = match work.options.as_ref().is_some_and(|it| it.turn_off) {
+            _ if !matches!(power, PowerState::Saved | PowerState::Paused) => return Ok(Vec::new()),
+            true => (PlanItem::WARNING, "its memory is discarded"),
+            false => (PlanItem::OBSTACLE, "--turn-off discards its memory"),
+        };
+        Ok(vec![PlanItem::new(kind, format!("the original is {}: {next}", power.as_str()))])
+    }
+
+    /// What an administrator has done to the disks of a standby that has taken over.
+    async fn plan_leaving(
+        self,
+        record: &Record,
+        is_overwritten: bool,
+    ) -> Result<Vec<PlanItem>, JobError> {
+        let (Some(vm), mut items) = (record.guid, Vec::new()) else { return Ok(Vec::new()) };
+        let attached = match self.hypervisor.local_vm(vm).await {
+            Err(error) if error.is_absent() => return Ok(items),
+            vm => vm?.disks,
+        };
+        let has_ids = self.hypervisor.capabilities().stable_disk_ids;
+        for (disk, path) in record.disks().iter().zip(record.disk_paths()) {
+            let found = attached.iter().find(|it| paths::is_same(it.path.as_ref(), &path));
+            let (kind, text) = match found {
+                Some(it) if has_ids || it.slot == disk.manifest.slot => continue,
+                Some(_) => (PlanItem::OBSTACLE, "has another slot now: move it back"),
+                None if is_overwritten => {
+                    (PlanItem::OBSTACLE, "is below a snapshot, or detached: merge or attach it")
+                }
+                None => {
+                    (PlanItem::WARNING, "is below a snapshot, or detached: it may need a resync")
+                }
+            };
+            items.push(PlanItem::new(kind, format!("the standby's {} {text}", path.display())));
+        }
+        Ok(items)
     }
 
     /// In a disaster, a VM without its network is better than none.
