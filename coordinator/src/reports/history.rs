@@ -76,9 +76,7 @@ impl ProtectionHistory {
                 with_verdict(record, &history, key, &period)
             }));
         }
-        let forgotten =
-            runs.into_iter().filter(|(_, runs)| runs.totals.succeeded + runs.totals.failed > 0);
-        records.extend(forgotten.map(|(key, runs)| {
+        let forgotten = runs.into_iter().map(|(key, runs)| {
             let record = VmProtection {
                 vm: key.to_string(),
                 kind: state.kind_of(key).as_str().to_owned(),
@@ -92,7 +90,9 @@ impl ProtectionHistory {
                 ..runs.totals
             };
             with_verdict(record, &history, key, &period)
-        }));
+        });
+        // Forgetting a workload does not hide its gaps.
+        records.extend(forgotten.filter(|it| it.succeeded + it.failed > 0 || !it.gaps.is_empty()));
         records.sort_by_cached_key(|r| (urgency(r), r.name.to_lowercase(), r.vm.clone()));
         let is_older = |vm: &Vm| vm.first_seen_ms + MAX_SILENCE_MS < history.first_ms;
         let began_late = history.first_ms > period.start && state.vms.values().any(is_older);
@@ -136,13 +136,13 @@ fn backups(
         let of_vm = runs.entry(state.workload_of(&job.vm)).or_default();
         let is_complete = |id| state.points.get(&id).map_or(!job.is_incomplete, Point::is_complete);
         let made = job.committed.is_some_and(is_complete).then_some(at_ms);
+        of_vm.totals.name.clone_from(&job.vm_name);
+        of_vm.group = job.group;
         if at_ms < from_ms {
             of_vm.before = of_vm.before.max(made);
             continue;
         }
         of_vm.made.extend(made);
-        of_vm.totals.name.clone_from(&job.vm_name);
-        of_vm.group = job.group;
         let place = usize::try_from((at_ms - first) / DAY_MS).unwrap_or(usize::MAX);
         let Some(day) = days.get_mut(place) else { continue };
         let [succeeded, failed] =
@@ -229,11 +229,11 @@ fn with_verdict(
     });
     let (mut gaps, mut owed) = (Vec::new(), None::<Range<u64>>);
     for (time, verdict) in &spans {
+        let is_still_pending = verdict.class == Pending && time.end > period.end;
         let time = time.start.max(period.start)..time.end.min(period.end);
         for objective in &verdict.missed {
             add_gap(&mut record.missed_objectives, &time, objective);
         }
-        let is_still_pending = verdict.class == Pending && time.end == period.end;
         if owed.is_some() || matches!(verdict.class, Protected | AtRisk) || is_still_pending {
             owed.get_or_insert(time.clone()).end = time.end;
             if verdict.class != Protected {
