@@ -45,6 +45,8 @@ pub struct Standby {
     pub failover: Option<Failover>,
     /// Once a failback writes to the original's disks: the point with what they held before.
     pub overwritten: Option<PointId>,
+    /// Whether the original has run since, so that it needs a backup before the next write.
+    pub has_run_overwritten: bool,
     /// After a failover has ended: the last backup of the standby. It is overwritten only if it equals that.
     pub to_verify: Option<PointId>,
     pub operation: Option<Operation>,
@@ -125,6 +127,11 @@ impl Standby {
     /// The VM that runs in the original's place, until that is permanent.
     pub fn active(&self) -> Option<&VmKey> {
         self.failover.as_ref().filter(|it| !it.is_permanent).map(|it| &it.active)
+    }
+
+    /// Whether the original's disks hold only parts of recovery points.
+    pub(crate) fn is_torn(&self) -> bool {
+        self.overwritten.is_some() && !self.has_run_overwritten
     }
 
     pub fn is_ready(&self) -> bool {

@@ -91,7 +91,7 @@ async fn a_failed_over_vm_goes_back_to_an_earlier_point_and_can_still_fail_back(
     run(fabric, &format!("target add nas {}", text(&nas)));
     run(fabric, "target policy add all --group gold --to nas --keep-last 20");
     let good = fabric.operator.points("web").await.remove(0);
-    sites.assert_follows(2).await;
+    let later = sites.assert_follows(2).await;
     run(fabric, "standby failover --vm web --planned");
     run(fabric, "target copy nas --wait");
     run(fabric, &format!("standby failover --vm web --unplanned --point {}", good.point_id));
@@ -102,6 +102,10 @@ async fn a_failed_over_vm_goes_back_to_an_earlier_point_and_can_still_fail_back(
     let copied = run(fabric, &list)["points"].take();
     assert!(copied[0]["point_id"] == good.point_id && copied[1].is_null(), "{copied}");
     let discarded = fabric.operator.points("web (standby)").await.remove(0).point_id;
+    for point in [&later, &good] {
+        run(fabric, &format!("standby failover --vm web --unplanned --point {}", point.point_id));
+        fabric.assert_disks_are(&sites.standby().await, point).await;
+    }
     run(fabric, "standby failback --vm web");
     fabric.assert_disks_are(&fabric.seen("web").await, &good).await;
 

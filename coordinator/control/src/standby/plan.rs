@@ -63,6 +63,10 @@ pub fn obstacle(
     };
     let hypervisor = |host: &String| state.hosts.get(host).map(|it| &it.hypervisor);
     let (to_host, moved) = (&options.to_host, standby.active().and_then(|it| host_of(state, it)));
+    let has_excluded_disk = |key: &VmKey| {
+        let mut disks = state.vms.get(key).into_iter().flat_map(|vm| &vm.disks);
+        disks.any(|disk| state.excluded_disks(key).iter().any(|it| it.id == disk.id))
+    };
     unusable(&standby.host).or_else(|| match (kind, host_of(state, key)) {
         (Kind::UnplannedFailover, _) if options.force && state.plans_switches(key, standby) => None,
         (Kind::UnplannedFailover, _) => running_original(state, live, key, options.force),
@@ -71,6 +75,9 @@ pub fn obstacle(
             Some(format!("it has moved; move it back to host {}", standby.host))
         }
         (Kind::PlannedFailover, _) if state.unusual_change_of(key).is_some() => Some(HELD.into()),
+        (Kind::Failback, _) if standby.active().is_some_and(has_excluded_disk) => Some(
+            "one of its disks is in no backup; run `outrider vm include-disk`, or detach it".into(),
+        ),
         (_, Some(host)) if to_host.is_empty() => unusable(host),
         (_, Some(host)) => unusable(host).or_else(|| {
             Some(format!("host {host} has the original; fail back without --to-host, or remove it"))

@@ -122,8 +122,12 @@ impl CurrentStep<'_> {
             .jobs
             .open()
             .any(|(job, _)| job.vm == *self.original && matches!(job.work, Work::Standby(_)));
-        // No VM of a group goes down while another one is still being prepared.
-        let prepares = |it: &Operation| it.steps.iter().skip(1).any(|step| *step == it.shutdown());
+        // No VM of a group goes down while another one is still being prepared, and they go
+        // down in the reverse of their start order.
+        let prepares = |it: &Operation| {
+            let is_its_turn = it.order > self.operation.order;
+            it.steps.iter().skip(usize::from(!is_its_turn)).any(|step| *step == it.shutdown())
+        };
         is_open
             || self.step == self.operation.shutdown() && self.peers().any(prepares)
             || match self.step {

@@ -288,7 +288,15 @@ fn chosen_point(
     request: &rpc::OperateStandbysRequest,
 ) -> Result<Option<PointId>, Status> {
     let standby = &state.standbys.vms[vm];
-    let vm = standby.active().unwrap_or(vm);
+    // A failover to an early point has left the later ones with the original.
+    let (original, vm) = (vm, standby.active().unwrap_or(vm));
+    let latest_before = |before_ms| {
+        let shared = state.latest_before(vm, before_ms);
+        shared
+            .filter(|it| it.origin() == vm)
+            .or(state.latest_before(original, before_ms))
+            .or(shared)
+    };
     let point = match (id, request.before_unix_ms) {
         ("", 0) => return Ok(None),
         _ if request.operation() != Kind::UnplannedFailover => {
@@ -296,10 +304,10 @@ fn chosen_point(
                 "only an unplanned failover takes a recovery point",
             ));
         }
-        ("", before_ms) => state.latest_before(vm, before_ms),
-        _ => {
-            Some(names::point(state, id, &vm.to_string()).map_err(named)?).filter(|it| it.vm == *vm)
-        }
+        ("", before_ms) => latest_before(before_ms),
+        ("latest", _) => latest_before(u64::MAX),
+        _ => Some(names::point(state, id, &vm.to_string()).map_err(named)?)
+            .filter(|it| it.vm == *vm || it.vm == *original),
     };
     let name = &standby.name;
     point.map(|it| Some(it.id)).ok_or_else(|| {

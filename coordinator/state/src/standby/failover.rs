@@ -55,7 +55,7 @@ impl State {
 
     /// Why an original must not be backed up: its disks hold parts of two points.
     pub(crate) fn torn_refusal(&self, vm: &VmKey) -> Option<Refusal> {
-        let standby = self.standbys.vms.get(vm).filter(|it| it.overwritten.is_some())?;
+        let standby = self.standbys.vms.get(vm).filter(|it| it.is_torn())?;
         Some(standby.refusal(
             "was partly written to the original: run `outrider standby failback` or `undo`",
         ))
@@ -282,11 +282,7 @@ impl State {
         if let Some(standby) = self.standbys.vms.get_mut(&seen.vm) {
             standby.name.clone_from(&seen.name);
             seen.name += if standby.failover.is_some() { ORIGINAL_SUFFIX } else { "" };
-            // What it writes from now on is in no point.
-            if seen.state == "running" && self.vms.get(&seen.vm).is_some_and(|it| it.state == "off")
-            {
-                standby.overwritten = None;
-            }
+            standby.has_run_overwritten |= standby.overwritten.is_some() && seen.state != "off";
         }
         let has_started =
             seen.state == "running" && self.vms.get(&seen.vm).is_some_and(|it| it.state == "off");

@@ -184,7 +184,8 @@ impl State {
         if step == operation.shutdown() && side.is_some_and(|it| it.state == "running") {
             operation.log.stopped_ms = now;
         }
-        if step == Step::WriteAhead {
+        if matches!(step, Step::WriteAhead | Step::Revert) {
+            standby.has_run_overwritten = false;
             standby.overwritten = standby.overwritten.or(operation.point);
             self.workloads.revision += 1;
             // Change tracking does not see these writes.

@@ -126,7 +126,11 @@ impl Operation {
         let before: &[Step] = match self.kind {
             Kind::Failback if rebuilds => &[CheckStandby, BackUpAhead, Step::Rebuild, Fence],
             Kind::Failback if is_current => &[CheckStandby],
-            Kind::Undo if standby.overwritten.is_some() => &[CheckOriginal, Step::Revert],
+            Kind::Undo if standby.is_torn() => &[CheckOriginal, Step::Revert],
+            // The second backup keeps the first from being the VM's latest point.
+            Kind::Undo if standby.overwritten.is_some() => {
+                &[CheckOriginal, StopOriginal, BackUpOriginal, Step::Revert, BackUpOriginal]
+            }
             Kind::Undo if is_current && standby.failover.is_some() => &[CheckOriginal],
             Kind::UnplannedFailover if self.options.force && is_current => &[ConfirmOff],
             Kind::UnplannedFailover if is_current && main.contains(&StopStandby) => &[CheckStandby],
@@ -135,7 +139,7 @@ impl Operation {
             _ if standby.to_verify.is_some() && main.iter().any(uses_disks) => &[Step::Verify],
             _ => &[],
         };
-        let is_saved = self.kind == Kind::Failback && (rebuilds || standby.overwritten.is_some());
+        let is_saved = self.kind == Kind::Failback && (rebuilds || standby.is_torn());
         let steps = before.iter().chain(main).copied();
         Ok(steps.filter(|it| !(is_saved && *it == BackUpOriginal)).collect())
     }
