@@ -93,6 +93,9 @@ fn with_vm_settings(work: WireWork, job: &Job, state: &State) -> WireWork {
     match (work, &job.work) {
         (WireWork::Backup(mut backup), _) => {
             backup.excluded_disks = excluded(&job.vm).collect();
+            // A stray volume makes a machine incomplete. Only a group can ask to fail instead.
+            backup.require_all_disks &= state.kind_of(&job.vm).profile().has_definition
+                || state.group_of(&job.vm).is_some();
             backup.guardians_confirmed =
                 state.guardians.custody(&job.vm) == Some(KeyCustody::Confirmed);
             match backup.keep_guardians || !backup.excluded_disks.is_empty() {
