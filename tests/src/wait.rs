@@ -9,6 +9,8 @@ pub const DEADLINE: Duration = Duration::from_secs(90);
 
 /// Polling interval for states without events.
 const POLL_INTERVAL: Duration = Duration::from_millis(40);
+/// A probe often starts a process, so a long wait polls less often.
+const MAX_POLL_INTERVAL: Duration = Duration::from_millis(400);
 
 /// Calls `probe` until it succeeds. Panics with its last error after [`DEADLINE`].
 pub async fn eventually<T>(what: &str, probe: impl AsyncFnMut() -> Result<T, String>) -> T {
@@ -21,14 +23,15 @@ pub async fn within<T>(
     what: &str,
     mut probe: impl AsyncFnMut() -> Result<T, String>,
 ) -> T {
-    let until = Instant::now() + deadline;
+    let began = Instant::now();
     loop {
+        let pause = (began.elapsed() / 4).clamp(POLL_INTERVAL, MAX_POLL_INTERVAL);
         match probe().await {
             Ok(answer) => return answer,
-            Err(reason) if Instant::now() >= until => {
+            Err(reason) if began.elapsed() >= deadline => {
                 panic!("timed out after {deadline:?} waiting until {what}: {reason}")
             }
-            Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
+            Err(_) => tokio::time::sleep(pause).await,
         }
     }
 }
