@@ -1,5 +1,5 @@
 //! Follows the records of WAL segments, for their links and the times of commits. The layouts are
-//! those of `xlog_internal.h` and `xlogrecord.h`, which are the same since PostgreSQL 9.5.
+//! those of `xlog_internal.h` and `xlogrecord.h`, which are the same since PostgreSQL 12.
 
 use crate::entry::{fingerprint, truncate};
 use crate::{Promotion, SegmentRun, WalPosition};
@@ -26,8 +26,13 @@ pub struct WalScanner {
     pub last_commit_us: u64,
     /// LSN of the last complete record; 0: none.
     pub last_record: u64,
-    /// Whether replaying the log writes outside the data folder.
-    pub creates_tablespace: bool,
+    /// A moment, Unix microseconds.
+    pub target_us: u64,
+    /// LSN of the first record behind the last transaction that has ended or was prepared by that
+    /// moment; 0: there is none yet.
+    pub behind_target: u64,
+    /// The folders outside the data folder to which replaying the log writes.
+    pub tablespaces: Vec<String>,
     /// The rest of the segment is unused.
     pub(crate) is_switched: bool,
     /// The rest of the segment is not a log.
@@ -139,6 +144,9 @@ impl WalScanner {
         }
         self.previous.get_or_insert(previous);
         self.last_record = self.started;
+        if self.behind_target == 0 {
+            self.behind_target = self.started;
+        }
         let was_shut_down = std::mem::take(&mut self.was_shut_down);
         let data = main_data(&self.kept);
         let time_us = || u64_at(data, 0).wrapping_add(EPOCH_US);
@@ -147,8 +155,17 @@ impl WalScanner {
             // Commit and abort, also of prepared transactions.
             (TRANSACTION, kind) if matches!(kind & 7, 0 | 2 | 3 | 4) => {
                 self.last_commit_us = self.last_commit_us.max(time_us());
+                if self.last_commit_us <= self.target_us {
+                    self.behind_target = 0;
+                }
                 if let Some(promotion) = &mut self.promotion {
                     promotion.at_ms = promotion.at_ms.min(time_us() / 1000);
+                }
+            }
+            (TRANSACTION, 1) => {
+                let prepared_us = u64_at(data, 16).wrapping_add(EPOCH_US);
+                if self.last_commit_us.max(prepared_us) <= self.target_us {
+                    self.behind_target = 0;
                 }
             }
             // A shutdown checkpoint has this timeline, the one before, and a time in seconds.
@@ -159,7 +176,13 @@ impl WalScanner {
             (XLOG, 4) => self.is_switched = true,
             // The end of a recovery.
             (XLOG, 9) => promoted_ms = Some(time_us().div_ceil(1000)),
-            (TABLESPACE, 0) => self.creates_tablespace = true,
+            // No recovery gets past `wal_level = minimal`, and no record has an odd LSN.
+            (XLOG, 6) if u32_at(data, 20) == 0 => self.previous = Some(1),
+            (TABLESPACE, 0) => {
+                // A path that is longer than what is kept may be anywhere.
+                let path = std::ffi::CStr::from_bytes_until_nul(data.get(4..).unwrap_or_default());
+                self.tablespaces.push(path.unwrap_or(c"/").to_string_lossy().into_owned());
+            }
             _ => {}
         }
         if let Some(at_ms) = promoted_ms {

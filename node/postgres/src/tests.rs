@@ -136,6 +136,7 @@ fn a_promoted_copy_is_ignored_once_production_goes_on() {
     assert_eq!((s.windows(), s.replayed(None)), (vec![(10, 50)], vec![20, 30, 50]));
     assert_eq!(s.archive().fetch(WalFile::History(2), 10), Ok(FetchAnswer::End));
     assert_eq!(s.archive().plan(None, Some(2)).map(|plan| plan.to_ms), Some(80));
+    assert_eq!(s.archive().plan(None, None).and_then(|plan| plan.other_timeline), Some(2));
     assert!(matches!(s.fault(), Some(ArchiveFault::Fork { followed: 1, .. })));
     s.base(&production);
     assert_eq!(s.fault(), None);

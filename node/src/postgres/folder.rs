@@ -19,8 +19,9 @@ const CONTROL: &str = "global/pg_control";
 const PENDING_CONTROL: &str = "global/pg_control.pending";
 const MAX_RESERVED_TIMELINES: u32 = 1000;
 /// For a backup without a configuration. A recovery needs room for all prepared transactions.
-pub(super) const PLAIN_CONF: &str =
-    "listen_addresses = ''\nhot_standby = off\nmax_prepared_transactions = 1000\n";
+pub(super) const PLAIN_CONF: &str = "listen_addresses = ''\nmax_prepared_transactions = 1000\n";
+/// A copy must not take the changes that production has subscribed to.
+const COPY_CONF: &str = "archive_mode = 'off'\nmax_logical_replication_workers = '0'\n";
 
 /// Why a folder was not prepared.
 #[derive(Debug, thiserror::Error)]
@@ -66,8 +67,8 @@ pub struct DataFolder {
     created: Vec<PathBuf>,
     /// Number of the WAL files that were fetched.
     pub wal_files: u64,
-    /// Replaying them creates a tablespace, in the folder where the original server has it.
-    pub creates_tablespace: bool,
+    /// Replaying them creates tablespaces in these folders, as on the original server.
+    pub tablespaces: Vec<String>,
 }
 
 impl DataFolder {
@@ -87,7 +88,7 @@ impl DataFolder {
             },
         };
         let (path, created) = (path.to_owned(), Vec::new());
-        Ok(Self { path, is_new, created, wal_files: 0, creates_tablespace: false })
+        Ok(Self { path, is_new, created, wal_files: 0, tablespaces: Vec::new() })
     }
 
     /// Writes the base backup, the WAL and the settings.
@@ -111,9 +112,10 @@ impl DataFolder {
         tokio::try_join!(reading, async { self.unpack(from).await.map_err(failed) })?;
 
         let (mut log, mut timeline) = (WalScanner::default(), plan.base_timeline);
-        let mut stop = "recovery_target = 'immediate'".to_owned();
+        log.target_us = target.time.map_or(u64::MAX, |it| it.as_microsecond().cast_unsigned());
         'log: for part in &plan.log {
             for name in Vec::from_iter(part.files()) {
+                let stop = log.behind_target;
                 let (mut to, from) = tokio::io::duplex(BUFFER_BYTES);
                 let reading = async {
                     reader.read(part.point, &name, &mut to).await?;
@@ -121,12 +123,14 @@ impl DataFolder {
                 };
                 let writing = async { self.write_wal(&name, from, &mut log).await.map_err(failed) };
                 tokio::try_join!(reading, writing)?;
-                (timeline, self.wal_files) = (part.start.timeline, self.wal_files + 1);
+                self.wal_files += 1;
+                // The new timeline descends from that of the file in which the recovery stops.
+                let stops_earlier = stop != 0 && stop == log.behind_target;
+                if !(stops_earlier && plan.is_base_complete && target.time.is_some()) {
+                    timeline = part.start.timeline;
+                }
                 log.end_segment(timeline);
-                // PostgreSQL reaches a time only by a later commit.
-                let last_us = log.last_commit_us.cast_signed();
-                if let Some(time) = target.time.filter(|it| last_us > it.as_microsecond()) {
-                    stop = format!("recovery_target_time = '{}'", time.strftime("%F %T%.6f+00"));
+                if log.last_commit_us > log.target_us {
                     break 'log;
                 }
                 if log.is_lost {
@@ -134,18 +138,16 @@ impl DataFolder {
                         format!("WAL file {name} has an invalid record: name an earlier time");
                     return Err(failed(io::Error::other(why)));
                 }
-                if let lsn @ 1.. = log.last_record {
-                    stop = format!("recovery_target_lsn = '{:X}/{:X}'", lsn >> 32, lsn as u32);
-                }
             }
         }
-        self.creates_tablespace = log.creates_tablespace;
+        self.tablespaces.clone_from(&log.tablespaces);
         self.write_histories(plan, timeline).await.map_err(failed)?;
         let timeline = if timeline == plan.base_timeline {
             "current".to_owned()
         } else {
             timeline.to_string()
         };
+        let stop = stop_setting(&log, target.time, plan.is_base_complete);
         self.configure(&stop, &timeline, target.keeps_archiving).await.map_err(failed)
     }
 
@@ -193,6 +195,9 @@ impl DataFolder {
             let mut file = create_private(&path).await?;
             if tokio::io::copy_buf(&mut (&mut tar).take(size), &mut file).await? < size {
                 return Err(io::ErrorKind::UnexpectedEof.into());
+            }
+            if path.extension().is_some_and(|it| it == "conf") {
+                detach(&path).await?;
             }
             let padding = size.next_multiple_of(TAR_BLOCK as u64) - size;
             tar.read_exact(&mut block[..padding as usize]).await?;
@@ -244,20 +249,23 @@ impl DataFolder {
         // The backup may have the settings of an earlier recovery, or of a replica.
         let unset =
             ["", "_lsn", "_name", "_time", "_xid"].map(|it| format!("recovery_target{it} = ''\n"));
+        // As a hot standby, it would show old rows, and pause where a limit was raised.
         let settings = format!(
-            "{}{stop}\nrecovery_target_timeline = '{timeline}'\nrecovery_target_inclusive = on\n\
+            "{}recovery_target_inclusive = on\n{stop}\nrecovery_target_timeline = '{timeline}'\n\
              recovery_target_action = promote\nrecovery_min_apply_delay = 0\n\
-             restore_command = 'exit 1'\narchive_cleanup_command = ''\n\
+             restore_command = 'exit 1'\narchive_cleanup_command = ''\nhot_standby = off\n\
              recovery_end_command = '{remove} {SETTINGS}'\n",
             unset.concat()
         );
         fs::write(self.entry(SETTINGS), settings).await?;
-        let mut options = fs::File::options();
-        let mut auto = options.create(true).append(true).open(self.entry(AUTO_CONF)).await?;
-        let archiving = if archives { "" } else { "archive_mode = 'off'\n" };
-        auto.write_all(format!("\n{archiving}include_if_exists = '{SETTINGS}'\n").as_bytes())
-            .await?;
-        auto.flush().await?;
+        let (auto, include) =
+            (self.entry(AUTO_CONF), format!("include_if_exists = '{SETTINGS}'\n"));
+        let old = if auto.exists() { fs::read(&auto).await? } else { Vec::new() };
+        let own = format!("{COPY_CONF}{include}");
+        let mut lines = Vec::from_iter(old.split(|byte| *byte == b'\n'));
+        lines.retain(|line| own.lines().all(|own| own.as_bytes() != *line));
+        lines.push(if archives { include.as_bytes() } else { own.as_bytes() });
+        fs::write(auto, lines.join(&b'\n')).await?;
         // Debian keeps these outside the data folder.
         for (name, content) in [
             ("postgresql.conf", PLAIN_CONF),
@@ -299,6 +307,35 @@ impl Drop for DataFolder {
             let _ = std::fs::remove_dir(&self.path);
         }
     }
+}
+
+/// With a target time, PostgreSQL needs a later commit, and replays all that comes before that: the
+/// whole of a `DROP DATABASE`, for example. So a record is named wherever that is known to work.
+fn stop_setting(log: &WalScanner, time: Option<jiff::Timestamp>, is_base_complete: bool) -> String {
+    let at = |lsn: u64| format!("recovery_target_lsn = '{:X}/{:X}'", lsn >> 32, lsn as u32);
+    match time {
+        Some(_) if is_base_complete && log.behind_target != 0 => {
+            at(log.behind_target) + "\nrecovery_target_inclusive = off"
+        }
+        Some(time) if log.last_commit_us > log.target_us => {
+            format!("recovery_target_time = '{}'", time.strftime("%F %T%.6f+00"))
+        }
+        _ if log.last_record != 0 => at(log.last_record),
+        _ => "recovery_target = 'immediate'".to_owned(),
+    }
+}
+
+/// Comments out the settings that would lead a server to the files of the original one.
+async fn detach(configuration: &Path) -> io::Result<()> {
+    let (old, mut new) = (fs::read(configuration).await?, Vec::new());
+    for line in old.split_inclusive(|byte| *byte == b'\n') {
+        let setting = line.trim_ascii_start().to_ascii_lowercase();
+        if setting.starts_with(b"data_directory") || setting.starts_with(b"external_pid_file") {
+            new.push(b'#');
+        }
+        new.extend_from_slice(line);
+    }
+    fs::write(configuration, new).await
 }
 
 async fn create_private(path: &Path) -> io::Result<fs::File> {

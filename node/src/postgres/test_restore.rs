@@ -84,7 +84,7 @@ async fn recover(
     let mut folder = DataFolder::check(path)?;
     let mut points = PlanReader { reader, work, plan, folder: path };
     folder.fill(&mut points, plan, RecoveryTarget::default()).await?;
-    if folder.creates_tablespace {
+    if !folder.tablespaces.is_empty() {
         return Err(failed(
             "the log creates a tablespace, whose files a test would overwrite; tablespaces are \
              not supported",

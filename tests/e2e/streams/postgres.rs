@@ -185,6 +185,8 @@ async fn a_gap_raises_an_alarm_and_stops_a_recovery_until_the_next_base_backup()
 #[tokio::test(flavor = "multi_thread")]
 async fn a_base_backup_is_checked_tested_locked_copied_and_recovered_with_its_log() {
     let Some(mut database) = Database::start().await else { return };
+    database.sh(r#"echo "data_directory = '$PWD/live'" >>live/postgresql.conf"#);
+    database.base_backup().await;
     let check = "outrider postgres check --name main --agent socket";
     let problems = database.sh(&format!("! {check}"));
     assert!(
@@ -194,8 +196,9 @@ async fn a_base_backup_is_checked_tested_locked_copied_and_recovered_with_its_lo
     database.site.sh("outrider group edit databases --schedule 'every 24h'
         outrider group retention set databases --keep-daily 14");
     let moment = database.sh(&format!(
-        "sql 'alter system set archive_timeout = 3600' >&2; pg_ctl -s -D live reload
-        work; sql 'select now()'; work; {check} >&2"
+        "sql 'alter system set archive_timeout = 3600' >&2; stop live
+        echo 'max_connections = 200' >>live/postgresql.conf; start live
+        work; createdb -S file_copy shop; sql 'select now()'; dropdb shop; work; {check} >&2"
     ));
     let (copy, site) = (database.site.copy_off_site("databases").await, &database.site);
     let recover = "outrider postgres recover --name main";
@@ -214,7 +217,7 @@ async fn a_base_backup_is_checked_tested_locked_copied_and_recovered_with_its_lo
     .await;
 
     let operator = &site.fabric.operator;
-    let base = operator.points("main").await.remove(0).point_id;
+    let base = operator.points("main").await.remove(1).point_id;
     let log = operator.points("main.wal").await.pop().expect("a run").point_id;
     site.sh(&format!("outrider verify boot --vm main --to-host {GUEST} --to $PWD"));
     assert!(
@@ -223,7 +226,7 @@ async fn a_base_backup_is_checked_tested_locked_copied_and_recovered_with_its_lo
     assert!(site.sh("outrider verify content --group databases").contains(&log));
     refused(&site.fabric, &["target", "delete-points", "vault", &log], "needs the WAL");
     site.sh(&format!(
-        "outrider point lock {base} --for 1h; outrider point copy --vm main --to usb"
+        "outrider point lock {base} --until 1h; outrider point copy --vm main --to usb"
     ));
     refused(&site.fabric, &["point", "delete", &log], "locked");
 
@@ -232,7 +235,8 @@ async fn a_base_backup_is_checked_tested_locked_copied_and_recovered_with_its_lo
         let options = copy.replace("--from offsite", place);
         database.sh("rm -rf back; mkdir back");
         database.site.sh(&format!("{recover} --to '{moment}' back {options}"));
-        let found = database.sh("open back; count; sql 'show archive_mode'; stop back");
+        let found =
+            database.sh("open back; count; PGDATABASE=shop sql 'show archive_mode'; stop back");
         assert_eq!(found, "200|t\noff", "{place}");
     }
 }

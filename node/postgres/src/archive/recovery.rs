@@ -32,6 +32,8 @@ pub struct RecoveryPlan {
     pub base: PointId,
     /// Its timeline.
     pub base_timeline: u32,
+    /// Whether it is consistent before the first segment of `log`.
+    pub is_base_complete: bool,
     /// The segments that follow it, in order.
     pub log: Vec<LogPart>,
     /// Where the ancestors of the last timeline end.
@@ -40,6 +42,8 @@ pub struct RecoveryPlan {
     pub last_timeline: u32,
     /// The moment that is reached.
     pub to_ms: u64,
+    /// That of another server that has archived then, or later, and may have been production.
+    pub other_timeline: Option<u32>,
     /// Why that may not be what the operator wants.
     pub warning: Option<String>,
 }
@@ -209,9 +213,26 @@ impl WalArchive {
             }
         }
         let timelines = self.branches.iter().map(|it| it.timeline);
+        let is_rival = |at: &usize| {
+            let other = &self.branches[*at];
+            match to {
+                _ if tip.is_none_or(|tip| self.path(tip).any(|on| on == (*at, other.end))) => false,
+                Some(to_ms) => {
+                    !other.is_copy && self.spans(*at).iter().any(|it| it.contains(&to_ms))
+                }
+                None => {
+                    other.until_ms > reached_ms
+                        && !self.spans(*at).is_empty()
+                        && (!other.is_copy || other.began_ms > base.backup.consistent_ms)
+                }
+            }
+        };
+        let rival = (0..self.branches.len()).find(is_rival);
         RecoveryPlan {
+            other_timeline: rival.map(|at| self.branches[at].timeline),
             base: base.point,
             base_timeline: base.backup.start.timeline,
+            is_base_complete: base.backup.anchor.is_some(),
             log,
             history: tip.map(|tip| self.branches[tip].history.clone()).unwrap_or_default(),
             last_timeline: timelines.chain(self.histories.iter().map(|it| it.1)).max().unwrap_or(0),

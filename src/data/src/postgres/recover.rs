@@ -71,7 +71,15 @@ pub(super) async fn run(args: &Recover, json: bool) -> CommandResult {
     let Some(plan) = source.ask::<Option<RecoveryPlan>>(query).await? else {
         return Err(outside(args, to_ms, &source.ask(LogQuery::Status).await?));
     };
+    let timeline = plan.log.last().map_or(plan.base_timeline, |part| part.start.timeline);
     let mut warnings = Vec::from_iter(plan.warning.iter().map(|it| format!("the database {it}")));
+    if let Some(other) = plan.other_timeline.filter(|_| args.timeline.is_none()) {
+        let why = format!("two servers have archived, on timelines {timeline} and {other}");
+        if time.is_none() {
+            return Err(CommandError::refused(why).hint("Choose one with --timeline."));
+        }
+        warnings.push(format!("{why}; --timeline chooses the other one"));
+    }
     if !args.dry_run {
         let target = RecoveryTarget { time: *time, keeps_archiving: args.keep_archiving };
         let filled = tokio::select! {
@@ -82,14 +90,16 @@ pub(super) async fn run(args: &Recover, json: bool) -> CommandResult {
         filled.map_err(|error| error.during(format!("{} was not prepared", dir.display())))?;
         folder.pass_to("postgres")?;
     }
-    warnings.extend(folder.creates_tablespace.then(|| {
-        "the log creates a tablespace at its original path: do not start this server on a machine \
-         where another one uses that"
-            .to_owned()
-    }));
+    for path in &folder.tablespaces {
+        let what = format!("the log creates a tablespace in {path:?}");
+        if std::fs::read_dir(path).is_ok_and(|mut entries| entries.next().is_some()) {
+            return Err(CommandError::refused(format!("{what}, which is not empty"))
+                .hint("Recover on another machine, or to an earlier time."));
+        }
+        warnings.push(format!("{what}: make that folder before you start the server"));
+    }
     let (point_id, wal_files) = (plan.base.to_string(), folder.wal_files);
     folder.keep();
-    let timeline = plan.log.last().map_or(plan.base_timeline, |part| part.start.timeline);
     warnings.iter().for_each(|warning| eprintln!("warning: {warning}"));
     if json {
         let to_unix_ms = plan.to_ms;
