@@ -78,16 +78,24 @@ impl Runner {
 async fn lead(leader: &Leader) {
     let mut applied = leader.member.replica().changes();
     let mut raft = leader.member.metrics();
+    let mut leads = None;
     loop {
+        // Raft publishes its metrics after each heartbeat and each read, which need no round.
+        let role_changes = async {
+            while leader.member.leads() == leads {
+                raft.changed().await.ok()?;
+            }
+            Some(())
+        };
         tokio::select! {
             _ = applied.changed() => {}
             // Raft has stopped for good, and the process is ending.
-            changed = raft.changed() => if changed.is_err() { return },
+            changed = role_changes => if changed.is_none() { return },
             () = leader.signals.dispatch.notified() => {}
             () = tokio::time::sleep(Round::Dispatch.interval()) => {}
         }
         applied.mark_unchanged();
-        raft.mark_unchanged();
+        leads = leader.member.leads();
         update_gauges(leader);
         if !follow_raft_term(leader).await {
             continue;
