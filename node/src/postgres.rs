@@ -13,4 +13,4 @@ pub(crate) mod test_restore;
 pub(crate) mod watch;
 
 pub use folder::{DataFolder, FolderError, PointReader, RecoveryTarget};
-pub use source::{WalSource, base_label};
+pub use source::{WalSource, base_label, insists_on_target};

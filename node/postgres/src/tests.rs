@@ -157,6 +157,17 @@ fn after_a_rollback_each_moment_recovers_what_the_server_had_then() {
 }
 
 #[test]
+fn going_back_to_the_old_server_leaves_the_moments_of_its_replacement() {
+    let (mut s, old) = scene();
+    let new = s.promote(&old, 2, 0);
+    let new = s.base(&new);
+    s.write(&new, 1);
+    s.base(&old);
+    assert_eq!(s.replayed(Some(45)), [50]);
+    assert_eq!(s.archive().plan(Some(45), None).and_then(|plan| plan.other_timeline), Some(1));
+}
+
+#[test]
 fn only_a_failover_interrupts_the_window() {
     for (before_ms, windows) in [(u64::MAX, vec![(10, 30)]), (23, vec![(10, 23), (28, 30)])] {
         let (mut s, primary) = scene();

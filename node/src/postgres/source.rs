@@ -95,3 +95,19 @@ pub fn base_label() -> u64 {
     let label = std::fs::read("backup_label").or_else(|_| std::fs::read("backup_label.old"));
     label.map_or(0, |label| fingerprint(&label))
 }
+
+/// Whether the recovery in the working directory is known to fail by itself if its log ends early:
+/// it has a target, and is not of PostgreSQL 12.
+#[must_use]
+pub fn insists_on_target() -> bool {
+    let read = |name: &str| std::fs::read_to_string(name).unwrap_or_default();
+    let settings = ["postgresql.conf", "postgresql.auto.conf"].map(read).join("\n");
+    let is_set = |kind: &&str| {
+        let name = format!("recovery_target{kind}");
+        let mut pairs = settings.lines().filter_map(|line| line.split_once('='));
+        pairs.rfind(|it| it.0.trim() == name).is_some_and(|it| !it.1.trim().starts_with("''"))
+    };
+    read("PG_VERSION").trim().parse::<u32>().is_ok_and(|version| version > 12)
+        && !read("postmaster.opts").contains("config")
+        && ["", "_lsn", "_name", "_time", "_xid"].iter().any(is_set)
+}

@@ -37,7 +37,7 @@ pub(super) enum Command {
         #[command(flatten)]
         stream: LocalStream,
     },
-    /// The restore_command: write a WAL file. Exits with 1 at the end of the log, and with 255 at a gap or after any error
+    /// The restore_command: write a WAL file. Exits with 1 at the end of the log, and with 255 after any error, or at a gap that PostgreSQL would take for the end
     Fetch(Box<fetch::Fetch>),
 }
 

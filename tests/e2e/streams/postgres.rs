@@ -170,7 +170,12 @@ async fn a_database_returns_to_a_named_moment_after_retention_and_again_on_its_n
 #[tokio::test(flavor = "multi_thread")]
 async fn a_gap_raises_an_alarm_and_stops_a_recovery_until_the_next_base_backup() {
     let Some(database) = Database::start().await else { return };
-    database.sh("work; touch skip; work; rm skip; work");
+    let moment = database.sh("sql 'select now()'; work; touch skip; work; rm skip; work");
+    let target = format!(
+        "archive_mode = off\nrecovery_target_time = '{moment}'\nrecovery_target_action = promote"
+    );
+    let before = format!("export PGPORT=5433; recover early \"{target}\"; count; stop early");
+    assert_eq!(database.sh(&before), "100|t");
     let alarm = database.site.fabric.alarm("wal-gap").await;
     let log = database
         .sh("unpack second; ! timeout 300 postgres -D second -p 5433 -c archive_mode=off 2>&1");

@@ -156,18 +156,24 @@ impl WalArchive {
     /// Plans the recovery to a moment, or to the end. `None`: no window has it.
     #[must_use]
     pub fn plan(&self, to_ms: Option<u64>, timeline: Option<u32>) -> Option<RecoveryPlan> {
-        let along_log = self.ranked().into_iter().find_map(|at| {
+        let candidates = self.ranked().into_iter().rev().filter_map(|at| {
             let branch = &self.branches[at];
             let moment = to_ms.unwrap_or(branch.until_ms);
+            let covers = self.spans(at).iter().any(|it| it.contains(&moment));
             let has_it = match timeline {
                 Some(timeline) => branch.timeline == timeline && moment <= branch.until_ms,
-                None => !branch.is_copy && self.spans(at).iter().any(|it| it.contains(&moment)),
+                None => !branch.is_copy && covers,
             };
             let base = self.bases.iter().rfind(|base| {
                 has_it && base.backup.consistent_ms <= moment && self.leads_to(base, at)
-            });
-            Some(self.plan_along(base?, Some(at), to_ms))
+            })?;
+            // A later base backup does not change which branch a moment is on.
+            let chosen_ms = branch.began_ms.max(base.backup.consistent_ms);
+            let rank = to_ms.map(|_| chosen_ms).or(timeline.map(|_| branch.until_ms));
+            Some(((covers, rank), base, at))
         });
+        let best = candidates.max_by_key(|(rank, ..)| *rank);
+        let along_log = best.map(|(_, base, at)| self.plan_along(base, Some(at), to_ms));
         let alone = self.complete_bases().rfind(|base| {
             let at_ms = base.backup.consistent_ms;
             timeline.is_none_or(|it| it == base.backup.start.timeline)
@@ -217,9 +223,7 @@ impl WalArchive {
             let other = &self.branches[*at];
             match to {
                 _ if tip.is_none_or(|tip| self.path(tip).any(|on| on == (*at, other.end))) => false,
-                Some(to_ms) => {
-                    !other.is_copy && self.spans(*at).iter().any(|it| it.contains(&to_ms))
-                }
+                Some(to_ms) => self.spans(*at).iter().any(|it| it.contains(&to_ms)),
                 None => {
                     other.until_ms > reached_ms
                         && !self.spans(*at).is_empty()

@@ -6,8 +6,9 @@ use std::pin::Pin;
 use std::process::ExitCode;
 use std::task::{Context, Poll};
 
-use outrider_node::postgres::base_label;
+use outrider_node::postgres::{base_label, insists_on_target};
 use outrider_postgres::{LogPart, LogQuery, WalFile};
+use outrider_proto::error_code::WAL_GAP;
 use outrider_proto::rpc::ReadAccessRequest;
 use outrider_reader::CopyScope;
 use outrider_terminal::{CommandError, CommandResult, output};
@@ -34,8 +35,10 @@ struct FetchOutput {
 pub(super) async fn run(args: &Fetch, json: bool) -> ExitCode {
     fetch(args, json).await.unwrap_or_else(|error| {
         let (file, name) = (&args.file, &args.database.name);
+        // PostgreSQL reads ahead, and so also asks for a file behind its target.
+        let is_harmless = error.code() == Some(WAL_GAP.code) && insists_on_target();
         error.during(format!("cannot fetch {file} of stream {name:?}")).print(json);
-        STOP_RECOVERY.into()
+        if is_harmless { ExitCode::FAILURE } else { STOP_RECOVERY.into() }
     })
 }
 

@@ -127,7 +127,6 @@ impl Story {
                 victim.kill();
                 victim.restart();
                 victim.ready().await;
-                site.fabric.settled().await;
                 "stop live; start live".to_owned()
             }
         };
