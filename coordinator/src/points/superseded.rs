@@ -59,7 +59,7 @@ async fn confirmed(
     for (old, new) in claimed {
         if runs.len() < MAX_BATCH
             && let (Some(short), Some(long)) = tokio::join!(files(old), files(new))
-            && long.starts_with(&short)
+            && long.windows(short.len()).any(|part| part == short)
         {
             runs.push((old, new));
         }

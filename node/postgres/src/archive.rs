@@ -13,7 +13,11 @@ use outrider_proto::ids::PointId;
 pub use self::fetch::{FetchAnswer, WalGap};
 pub use self::recovery::{ArchiveFault, LogPart, RecoveryPlan, RecoveryWindow};
 use crate::entry::agree;
-use crate::{BaseBackup, LogEntry, SegmentLink, SegmentRun, WalPosition};
+use crate::{BaseBackup, LogEntry, MAX_RUN_SEGMENTS, SegmentLink, SegmentRun, WalPosition};
+
+/// A target has a pack for each segment, and checks all packs of each point that it gets. So runs
+/// stay this short until they fill a long one together.
+const SHORT_RUN_SEGMENTS: usize = 4;
 
 /// The base backups and the log that one place has of a database.
 #[derive(Debug, Default)]
@@ -66,14 +70,12 @@ struct PlacedBase {
 }
 
 /// What to do with a segment that a server sends.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Admission {
     /// This point has it.
     Archived(PointId),
-    /// It continues the run of this point.
-    Extends(PointId),
-    /// It begins a run.
-    New,
+    /// It forms one run with those of these points, which may be none.
+    Extends(Vec<PointId>),
     /// It begins a run beside another segment of its name.
     Conflict,
 }
@@ -138,11 +140,22 @@ impl WalArchive {
             return Admission::Archived(piece.point);
         }
         let before = self.predecessor(new, timeline).map(|at| &self.branches[at]);
-        match before.filter(|it| it.end == lsn).and_then(|it| it.pieces.last()) {
-            Some(last) if last.run().is_open() => Admission::Extends(last.point),
-            None if self.with_name(timeline, lsn).next().is_some() => Admission::Conflict,
-            _ => Admission::New,
+        let Some(branch) = before.filter(|it| it.end == lsn && new.history.is_empty()) else {
+            let is_taken = self.with_name(timeline, lsn).next().is_some();
+            return if is_taken { Admission::Conflict } else { Admission::Extends(Vec::new()) };
+        };
+        let is_open = |it: &&Piece| it.run().is_open() && it.start == it.run().start.lsn;
+        let (mut points, mut segments) = (Vec::new(), 1);
+        for piece in branch.pieces.iter().rev().take(MAX_RUN_SEGMENTS).take_while(is_open) {
+            points.insert(0, piece.point);
+            segments += piece.run().segments.len();
+            if segments == MAX_RUN_SEGMENTS {
+                return Admission::Extends(points);
+            }
         }
+        let last = branch.pieces.last().filter(is_open);
+        let short = last.filter(|it| it.run().segments.len() < SHORT_RUN_SEGMENTS);
+        Admission::Extends(Vec::from_iter(short.map(|it| it.point)))
     }
 
     fn add(&mut self, mut piece: Piece) {
@@ -151,7 +164,8 @@ impl WalArchive {
         let (timeline, mut parent) = (run.start.timeline, None);
         while let Some((at, known)) = self.holder(run, piece.start) {
             let longer = known.run();
-            if longer.end() > run.end() && longer.segments.starts_with(&run.segments) {
+            let mut parts = longer.segments.windows(run.segments.len());
+            if longer.end() > run.end() && parts.any(|part| part == run.segments) {
                 self.superseded.insert(piece.point, known.point);
                 return;
             }

@@ -213,7 +213,7 @@ impl SegmentRun {
     /// This run followed by `next`, if that continues it and there is room.
     #[must_use]
     pub fn extended(&self, next: &Self) -> Option<Self> {
-        let fits = self.is_open()
+        let fits = self.segments.len() + next.segments.len() <= MAX_RUN_SEGMENTS
             && (self.system, self.segment_bytes) == (next.system, next.segment_bytes)
             && next.start == WalPosition { lsn: self.end(), ..self.start };
         fits.then(|| Self {

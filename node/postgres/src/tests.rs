@@ -50,10 +50,14 @@ impl Scene {
     fn write(&mut self, server: &Server, count: usize) -> Server {
         (0..count).fold(server.clone(), |last, _| {
             let new = self.next(&last);
-            let admission = self.archive().admit(&new);
-            let open = self.points.iter().find(|it| admission == Admission::Extends(it.0));
-            let run = open.and_then(|it| it.1.run()?.extended(&new));
-            self.add(LogEntry::Run(run.unwrap_or(new.clone())));
+            let mut run = new.clone();
+            if let Admission::Extends(points) = self.archive().admit(&new) {
+                for id in points.iter().rev() {
+                    let open = self.points.iter().find(|it| it.0 == *id).expect("listed");
+                    run = open.1.run().and_then(|it| it.extended(&run)).expect("it fits");
+                }
+            }
+            self.add(LogEntry::Run(run));
             new
         })
     }

@@ -1,7 +1,7 @@
 //! The backup of a stream. It has no checkpoint and no base, and an interrupted attempt starts over.
 
 use outrider_postgres::{BaseScanner, LogEntry, WalPosition};
-use outrider_proto::ids::{DiskId, VmIncarnation};
+use outrider_proto::ids::{ChunkId, DiskId, VmIncarnation};
 use outrider_proto::manifest::{Manifest, StreamManifest};
 use outrider_proto::rpc::{self, Consistency};
 use outrider_proto::workload::PointContent;
@@ -137,18 +137,25 @@ async fn store(
     commit(attempt, &upload, &manifest).await
 }
 
-/// The open run with this segment, and the files before it. The commit then has receipts for these,
-/// too. `None`: the segment begins a run, also if storage cannot confirm all of the open one.
+/// The open runs with this segment, and the files before it. The commit then has receipts for these,
+/// too. `None`: the segment begins a run, also if storage cannot confirm all of the others.
 async fn longer_run(
     context: &JobContext,
     upload: Option<&WalUpload>,
 ) -> Option<(LogEntry, Vec<StreamManifest>)> {
-    let id = upload?.reply.open_manifest_id.parse().ok()?;
-    let record = get_one(&*context.store, id).await.ok()?;
-    let open = Manifest::open(&context.sealer, &record).ok()?.stream?;
-    let run = LogEntry::from_json(&open.log)?.run()?.extended(upload?.entry.as_ref()?.run()?)?;
-    let is_stored = missing_records(&*context.store, id).await.ok()? == 0;
-    is_stored.then(|| (LogEntry::Run(run), open.files().collect()))
+    let (mut run, mut files) = (upload?.entry.as_ref()?.run()?.clone(), Vec::new());
+    let ids = upload?.reply.open_manifest_id.rsplit(' ').map(|id| id.parse().ok());
+    let ids: Vec<ChunkId> = ids.collect::<Option<_>>()?;
+    for id in ids {
+        let record = get_one(&*context.store, id).await.ok()?;
+        let open = Manifest::open(&context.sealer, &record).ok()?.stream?;
+        run = LogEntry::from_json(&open.log)?.run()?.extended(&run)?;
+        files.splice(..0, open.files());
+        if missing_records(&*context.store, id).await.ok()? > 0 {
+            return None;
+        }
+    }
+    Some((LogEntry::Run(run), files))
 }
 
 async fn commit(

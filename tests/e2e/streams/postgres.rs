@@ -118,12 +118,21 @@ fn is_root() -> bool {
 async fn a_database_returns_to_a_named_moment_after_retention_and_again_on_its_new_timeline() {
     let Some(mut database) = Database::start().await else { return };
     let site = &database.site;
+    let first = site.fabric.operator.points("main.wal").await.remove(0).disks.remove(0).slot;
     database.sh(r#"work; pgbench -n -t 37; sql "select pg_create_restore_point('before')"; work; work; work; work; stop live"#);
     site.sh("outrider group retention set databases --keep-last 1");
-    eventually("one point has all segments, and another the `.backup` file", async || {
-        let points = site.fabric.operator.points("main.wal").await;
-        if points.len() == 2 { Ok(()) } else { Err(format!("{} points", points.len())) }
-    })
+    eventually(
+        "files from before the base backup have expired, and the others are merged",
+        async || {
+            let points = site.fabric.operator.points("main.wal").await;
+            let has_first = points.iter().any(|it| it.disks[0].slot <= first);
+            if !has_first && points.len() <= 5 {
+                Ok(())
+            } else {
+                Err(format!("{} points", points.len()))
+            }
+        },
+    )
     .await;
     let target = "recovery_target_name = 'before'\nrecovery_target_action = promote";
     assert_eq!(

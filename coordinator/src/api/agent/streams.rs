@@ -77,9 +77,11 @@ fn admit(
     };
     match state.database(log).admit(run) {
         Admission::Archived(point) => reply.archived_point_id = point.to_string(),
-        Admission::Extends(point) => {
-            let open = state.points.get(&point).filter(|it| it.domain == state.domain_of(log));
-            reply.open_manifest_id.extend(open.map(|it| it.manifest.to_string()));
+        Admission::Extends(points) => {
+            let open = points.iter().filter_map(|id| state.points.get(id));
+            let open = open.filter(|it| it.domain == state.domain_of(log));
+            reply.open_manifest_id =
+                Vec::from_iter(open.map(|it| it.manifest.to_string())).join(" ");
         }
         Admission::Conflict if !r.may_fork => {
             return Err(status(
@@ -91,7 +93,7 @@ fn admit(
                 ),
             ));
         }
-        Admission::New | Admission::Conflict => {}
+        Admission::Conflict => {}
     }
     Ok(reply)
 }
