@@ -229,6 +229,9 @@ impl State {
                         .log
                         .warn(&[format!("the backup before the shutdown failed: {failure}")]);
                 }
+                // It was running before this operation, whose own backup may remove the cause.
+                JobStage::Ended { end: JobEnd::Failed, .. }
+                    if step == Step::Update && operation.steps.contains(&Step::BackUpAhead) => {}
                 _ => return Err(failure),
             }
             if self.has_switch_plans() {
