@@ -13,6 +13,7 @@ const HOUR_MS: f64 = 3_600_000.0;
 pub(crate) const STANDBY_STATES: &[&str] = &[
     "a changed standby was resynced",
     "a failback",
+    "a failed switch started the old side again",
     "a failover was undone",
     "a planned failover",
     "a standby was tested",
