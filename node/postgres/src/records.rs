@@ -171,7 +171,7 @@ impl WalScanner {
             // A shutdown checkpoint has this timeline, the one before, and a time in seconds.
             (XLOG, 0) if u32_at(data, 8) == u32_at(data, 12) => self.was_shut_down = true,
             (XLOG, 0) => {
-                promoted_ms = Some(u64_at(data, 64).saturating_add(1).saturating_mul(1000))
+                promoted_ms = Some(u64_at(data, 64).saturating_add(1).saturating_mul(1000));
             }
             (XLOG, 4) => self.is_switched = true,
             // The end of a recovery.
