@@ -119,7 +119,7 @@ pub(super) async fn run(args: &Recover, json: bool) -> CommandResult {
         match args.keep_archiving {
             true => println!("start it with `pg_ctl -D {dir} start`, then make a base backup"),
             false => {
-                println!("start it with `pg_ctl -D {dir} -o '-p 5433' start`; archiving is off")
+                println!("start it with `pg_ctl -D {dir} -o '-p 5433' start`; archiving is off");
             }
         }
     }
