@@ -78,7 +78,7 @@ pub(super) fn start_plan(
             Ok(Connection::To(switch)) => plan.networks.push(switch.name.clone()),
             Ok(Connection::Off) => {}
             Err(error) => {
-                plan.missing.push(required("switch for", &asked.name, &error.to_string()))
+                plan.missing.push(required("switch for", &asked.name, &error.to_string()));
             }
         }
     }
