@@ -127,7 +127,9 @@ function again() {
   const wait = Math.max(200, loadedAt + PAUSE - Date.now());
   due = setTimeout(() => {
     due = null;
-    if (current) refreshing(load);
+    // An open confirmation may be deleting what the page shows.
+    if (document.querySelector("dialog .danger[type=submit]")) again();
+    else if (current) refreshing(load);
   }, wait);
 }
 
