@@ -1,6 +1,7 @@
 //! Standbys of domains. Each guest that starts compares its disks with its own journal.
 
 use std::path::Path;
+use std::process::Command;
 use std::time::Duration;
 
 use outrider_proto::rpc::BackupKind;
@@ -18,9 +19,13 @@ use crate::standby::{holds, reaches};
 
 fn on_its_host(site: &LibvirtFabric, arguments: &[&str]) -> String {
     let config = site.fabric.dir().join("node-kvm2.toml");
-    site.hosts[1].run(
-        &[&[text(outrider()), "node", "standby", "--config", text(&config)], arguments].concat(),
-    )
+    let on_network = site.network.as_ref().map(|it| it.on("kvm2").expect("a host"));
+    let runner = [on_network.unwrap_or_default(), site.hosts[1].runner()].concat();
+    let mut command = Command::new(&runner[0]);
+    command.args(&runner[1..]).arg(outrider()).args(["node", "standby", "--config"]).arg(config);
+    let output = command.args(arguments).output().expect("it runs");
+    assert!(output.status.success(), "{output:?}");
+    String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
 /// Lets the guest write, and returns what a guest prints at its start if it has all of that.
