@@ -21,7 +21,7 @@ use super::{
 };
 
 /// With time for an emulated agent.
-const LEASE_MS: [u64; 3] = [20_000, 2000, 18_000];
+const LEASE_MS: [u64; 3] = [50_000, 2000, 48_000];
 const VOLUMES: [&str; 4] = ["/first", "/thin", "/second", "/plain"];
 const SETUP: &str = "
 mkdir /first /thin /second /plain /efi
