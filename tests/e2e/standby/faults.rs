@@ -142,7 +142,7 @@ async fn a_standby_keeps_its_point_if_the_next_is_refused_and_is_broken_without_
     let (method, description) = ("RealizePlannedSystem".into(), "no such GPU".into());
     let refusal = FaultKind::JobFails { method, code: 32773, description };
     let refusal = lab.set_fault(Fault::new(refusal)).await.expect("in force");
-    let point = sites.back_up(2).await;
+    sites.back_up(2).await;
     reaches(fabric, "lagging").await;
     let after = sites.standby().await;
     assert!(after.id == before.id && content(&after) == held);
@@ -154,6 +154,8 @@ async fn a_standby_keeps_its_point_if_the_next_is_refused_and_is_broken_without_
     assert_eq!(sites.running().await, [true, false]);
     lab.clear_faults().await.expect("cleared");
     run(fabric, "standby update --vm web");
+    // The failover has made a backup before it failed.
+    let point = fabric.operator.points("web").await.pop().expect("a point");
     holds(fabric, "web", &point).await;
     assert!(sites.standby().await.rights);
 }
