@@ -26,7 +26,7 @@ const WRITER: &str = r#"write() {
     while [ -e writing ]; do
         n=$((n + 1))
         for volume; do echo $n >>"$volume/journal"; done
-        sleep 0.05
+        sleep 0.25
     done
 }"#;
 

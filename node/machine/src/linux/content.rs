@@ -3,7 +3,7 @@
 use uuid::Uuid;
 
 /// All signatures lie this close to the start of a device.
-pub(super) const HEAD_BYTES: u64 = 1 << 20;
+pub(super) const HEAD_BYTES: u64 = 68 << 10;
 
 /// The type as `lsblk` names it, the place and bytes of its signature, and the place of its id.
 type Signature = (&'static str, usize, &'static [u8], Option<(usize, usize)>);

@@ -14,6 +14,8 @@ use super::error::MachineError;
 
 /// The kernel counts in these units, whatever the sectors of a disk are.
 pub(super) const SECTOR_BYTES: u64 = 512;
+/// A device that begins with this many zeros counts as empty.
+const BLANK_BYTES: u64 = 1 << 20;
 /// A partition up to this size without a file system may hold a boot loader.
 const MAX_LOADER_BYTES: u64 = 16 << 20;
 /// The partition types for data of Linux, in an MBR and in a GPT.
@@ -92,8 +94,11 @@ impl Node {
             return;
         }
         self.children.iter_mut().for_each(Self::probe);
-        let Some(head) = self.fstype.is_none().then(|| self.head()).flatten() else { return };
-        self.is_blank = is_zero(&head);
+        if self.fstype.is_some() || !self.children.is_empty() && self.kind != "disk" {
+            return;
+        }
+        let Some(head) = self.head(HEAD_BYTES) else { return };
+        self.is_blank = is_zero(&head) && self.head(BLANK_BYTES).is_some_and(|it| is_zero(&it));
         if let Some((kind, uuid)) = identify(&head) {
             (self.fstype, self.uuid) = (Some(kind.to_owned()), uuid);
         }
@@ -103,8 +108,8 @@ impl Node {
         }
     }
 
-    fn head(&self) -> Option<Vec<u8>> {
-        let mut bytes = vec![0; self.size.min(HEAD_BYTES) as usize];
+    fn head(&self, len: u64) -> Option<Vec<u8>> {
+        let mut bytes = vec![0; self.size.min(len) as usize];
         Device::open(self.name.as_ref()).ok()?.read_exact_at(0, &mut bytes).ok().map(|()| bytes)
     }
 

@@ -112,7 +112,7 @@ impl Server {
         each("seq 100000 >rows; seq 90000 >still; seq 80000 >gone; sync; rm gone; touch journal");
         guest.sh("cd /m/full; mkdir site; echo old >site/page; ln -s page site/link
             chown -hR 12:34 site; chmod 640 site/page; touch -d '2001-02-03 04:05' site/page");
-        let writer = WRITER.replace("sleep 0.05", "sleep 0.5");
+        let writer = WRITER.replace("sleep 0.25", "sleep 0.5");
         guest.sh(&format!("{writer}\ntouch writing; (exec >/dev/null 2>&1; write {folders}) &"));
         let job = held_backup(fabric).await;
         each(
