@@ -62,6 +62,7 @@ pub(crate) async fn maintain(
 ) {
     let clock = SystemClock::new();
     let mut written: Option<AgentStatus> = None;
+    let mut has_failed = false;
     loop {
         let ended = token.is_cancelled();
         let (connected, reason) = match &*readiness.borrow_and_update() {
@@ -78,9 +79,13 @@ pub(crate) async fn maintain(
             ended,
             since_unix_ms: clock.unix_millis(),
         };
-        if written.as_ref().is_none_or(|before| before.differs(&now)) {
+        let is_new = written.as_ref().is_none_or(|before| before.differs(&now));
+        // Windows refuses to replace a file that is being read.
+        if is_new || has_failed {
             let json = serde_json::to_vec_pretty(&now).expect("texts and numbers always serialise");
-            if let Err(error) = fs::write_atomic(&path, &json) {
+            let error = fs::write_atomic(&path, &json).err();
+            has_failed = error.is_some();
+            if let Some(error) = error.filter(|_| is_new) {
                 tracing::warn!(%error, "cannot write the status file");
             }
             written = Some(now);
@@ -112,6 +117,24 @@ mod tests {
             }
         };
         tokio::time::timeout(Duration::from_secs(30), poll).await.expect("the file says so")
+    }
+
+    #[tokio::test]
+    async fn a_failed_write_is_repeated() {
+        let dir = tempfile::tempdir().expect("a folder");
+        let path = dir.path().join("status.json");
+        std::fs::create_dir(&path).expect("an obstacle");
+        let (_sender, readiness) = watch::channel(Readiness::Ready);
+        let (metrics, token) = (NodeMetrics::default(), CancellationToken::new());
+        let reader = async {
+            std::fs::remove_dir(&path).expect("removed");
+            until(&path, |status| status.connected).await
+        };
+        tokio::select! {
+            biased;
+            () = maintain(path.clone(), "hv1".into(), readiness, metrics, token) => unreachable!(),
+            status = reader => assert!(!status.ended),
+        }
     }
 
     #[tokio::test]
