@@ -65,12 +65,13 @@ fn read_blocks(_file: &File, _offset: u64, _blocks: &mut [u8]) -> Option<usize> 
 
 #[cfg(test)]
 mod tests {
-    use std::io::Write;
-
     use super::*;
 
     #[test]
+    #[cfg(target_os = "linux")]
     fn a_read_gives_exactly_the_range_or_nothing() {
+        use std::io::Write;
+
         let content: Vec<u8> = (0..3 * ALIGNMENT + 100).map(|n| (n % 251) as u8).collect();
         let mut file = tempfile::tempfile().expect("a file");
         file.write_all(&content).expect("written");
