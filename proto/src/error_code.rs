@@ -95,7 +95,9 @@ codes! {
         "`outrider job show JOB` lists the ranges. Check the file systems and databases of the \
          guest before you use it.";
     DENIED = "OUT-S-0004", Refused, "Certificate or ticket does not allow this.", "Check that the certificate was issued by this fabric for this role and host.";
-    CHECKPOINT_FAILED = "OUT-N-0001", Retry, "The hypervisor could not create the checkpoint.", "Look at the reason given; `outrider node doctor` checks the host.";
+    CHECKPOINT_FAILED = "OUT-N-0001", Retry,
+        "The hypervisor could not create the checkpoint.",
+        "Look at the reason given; `outrider node doctor` checks the host.";
     CHECKPOINT_GONE = "OUT-N-0002", Retry, "The checkpoint that the job read from is gone.", "Nothing: the job starts over; what was stored is not sent again.";
     LOW_SPACE = "OUT-N-0003", Refused, "Too little free space for a checkpoint or a restore.", "Free the space named on the volume, or move the VM's disks.";
     HOST_UNCLEAN = "OUT-N-0004", Retry, "A checkpoint or reference point of Outrider could not be removed yet.", "Outrider keeps trying; look for a stuck merge on the host named.";
@@ -113,7 +115,10 @@ codes! {
     NOT_BOOTED = "OUT-N-0025", Refused, "The VM was restored and started, and was not seen to boot in time.", "Check the console output and the screen that the job reports; the restored VM exists and is left as it is.";
     FILES_NOT_RESTORED = "OUT-N-0026", Refused, "Files could not be restored into a VM or onto a host.", "`outrider job show JOB` has the reasons. Correct them and restore those files again, or restore them to your own machine.";
     FILE_FAILED = "OUT-N-0027", Refused, "The host could not read or write a file of the job.", "Check that the folder named is reachable, has free space, and may be written by the agent's account. On a file server, that is the host's computer account.";
-    HOOK_FAILED = "OUT-N-0032", Retry, "The group's pre-backup hook failed.", "Look at the hook's output in the job (`outrider job show JOB`); repair it on the host, or let backups continue without it (`--pre-hook-must-succeed=false`).";
+    HOOK_FAILED = "OUT-N-0032", Retry,
+        "The group's pre-backup hook failed.",
+        "Look at the hook's output in the job (`outrider job show JOB`); repair it on the host, \
+         or let backups continue without it (`--pre-hook-must-succeed=false`).";
     STREAM_FAILED = "OUT-N-0033", Refused, "A stream was not stored: its command failed, or its data was incomplete or invalid.", "Correct what the error names, and back the stream up again.";
     WAL_GAP = "OUT-C-0163", Broken, "A file is missing in the middle of a WAL archive.", "Recover to a time before that file or from a later base backup, or read the archive from an off-site copy.";
     SECOND_OPERATOR = "OUT-C-0121", Refused, "A second operator has to agree to this deletion.", "Ask another operator to run the same command under their own name within seven days.";

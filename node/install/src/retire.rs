@@ -151,7 +151,11 @@ pub(crate) async fn left_behind(config: &Path) -> Vec<String> {
         }
         Err(e) => left.push(format!("cannot determine what is left in the hypervisor: {e}")),
     }
-    left.push(format!("the name {name:?} stays taken, and its certificate good, until `outrider host remove {} --force`", quote(&name)));
+    left.push(format!(
+        "the name {name:?} stays taken, and its certificate good, until \
+         `outrider host remove {} --force`",
+        quote(&name)
+    ));
     left
 }
 

@@ -34,7 +34,8 @@ pub(crate) struct Check {
     #[arg(long, default_value = "postgres")]
     dbname: String,
     /// How long the server may take to archive the file
-    #[arg(long, default_value = "1m", value_parser = outrider_terminal::duration, value_name = "TIME")]
+    #[arg(long, default_value = "1m", value_name = "TIME")]
+    #[arg(value_parser = outrider_terminal::duration)]
     timeout: Duration,
     #[command(flatten)]
     database: Database,
