@@ -79,6 +79,8 @@ fn explicit(line: &[OsString]) -> Vec<OsString> {
             let value = text.split_once('=').map(|(_, value)| value.into());
             match value.or_else(|| words.next_if(|next| !is_hyphenated(&next.to_string_lossy()))) {
                 Some(value) => named.push((place, value)),
+                // Clap then says that the value is missing, not that the option is unknown.
+                None if command.get_positionals().nth(place).is_some_and(Arg::is_required_set) => {}
                 None => out.push(word),
             }
         } else if !is_hyphenated(&text) && is_about_a_vm(command) && !has_vm(line) && !has_vm(&out)
