@@ -188,6 +188,13 @@ fn proof(proof: &TestRestoreRecord) -> rpc::Proof {
 
 pub(super) fn groups(state: &State) -> Vec<rpc::Group> {
     let mut members = state.members_by_group();
+    // Clients find the group of a recovery point by its key, also that of a WAL archive.
+    for key in state.vms.keys().filter(|key| key.is_log()) {
+        if let Some((id, _)) = state.group_of(key) {
+            let keys = members.entry(id).or_default();
+            keys.insert(keys.partition_point(|it| it < key), key.clone());
+        }
+    }
     let show = |id: &GroupId| group_with(state, *id, &members.remove(id).unwrap_or_default());
     state.groups.keys().filter_map(show).collect()
 }

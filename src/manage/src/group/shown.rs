@@ -74,7 +74,7 @@ pub(super) fn list(groups: &[rpc::Group]) {
         };
         [
             g.name.clone(),
-            g.vms.len().to_string(),
+            workloads(g).count().to_string(),
             output::or_dash(&patterns(g)),
             schedule(g),
             next,
@@ -152,7 +152,7 @@ pub(super) fn preview(reply: &rpc::ChangeGroupReply, vms: &[rpc::Vm], json: bool
         );
         return;
     }
-    let members = group.vms.iter().map(|key| {
+    let members = workloads(group).map(|key| {
         let vm = vms.iter().find(|vm| vm.key.as_ref() == Some(key));
         let moved = reply.moves.iter().find(|moved| moved.vm.as_ref() == Some(key));
         [
@@ -162,7 +162,7 @@ pub(super) fn preview(reply: &rpc::ChangeGroupReply, vms: &[rpc::Vm], json: bool
             text::vm_key(Some(key)),
         ]
     });
-    match group.vms.len() {
+    match workloads(group).count() {
         0 => println!("no VM matches now"),
         count => println!(
             "{count} VMs\n\n{}",
@@ -202,4 +202,10 @@ pub(super) fn preview(reply: &rpc::ChangeGroupReply, vms: &[rpc::Vm], json: bool
     if !group.paused_by.is_empty() {
         println!("  none: paused by {}", group.paused_by);
     }
+}
+
+/// The members without the WAL archives of databases.
+fn workloads(group: &rpc::Group) -> impl Iterator<Item = &rpc::VmKey> {
+    let key = |vm| outrider_proto::model::vm_key("Group", Some(vm));
+    group.vms.iter().filter(move |vm| !key(*vm).is_ok_and(|key| key.is_log()))
 }
