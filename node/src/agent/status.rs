@@ -122,12 +122,13 @@ mod tests {
     #[tokio::test]
     async fn a_failed_write_is_repeated() {
         let dir = tempfile::tempdir().expect("a folder");
-        let path = dir.path().join("status.json");
-        std::fs::create_dir(&path).expect("an obstacle");
+        let (folder, path) = (dir.path().join("agent"), dir.path().join("agent/status.json"));
+        std::fs::write(&folder, "").expect("an obstacle");
         let (_sender, readiness) = watch::channel(Readiness::Ready);
         let (metrics, token) = (NodeMetrics::default(), CancellationToken::new());
         let reader = async {
-            std::fs::remove_dir(&path).expect("removed");
+            std::fs::remove_file(&folder).expect("removed");
+            std::fs::create_dir(&folder).expect("a folder");
             until(&path, |status| status.connected).await
         };
         tokio::select! {
