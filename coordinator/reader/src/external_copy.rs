@@ -65,6 +65,8 @@ pub enum CopyNotice<'a> {
     Unchecked(&'a OffsiteError),
     /// This point is the latest of its VM, but suspect.
     Skipped(&'a rpc::Point),
+    /// This earlier point is held for this reason, such as an unusual change after it.
+    Held(&'a rpc::Point, &'a str),
     /// This point is about to be read.
     Selected(&'a rpc::Point),
     /// What reading all of a point will cost.
@@ -346,6 +348,13 @@ impl ExternalCopy {
             (self.notify)(CopyNotice::Skipped(last));
         }
         (self.notify)(CopyNotice::Selected(point));
+        let history = if id.is_empty() { self.index.list(vm) } else { Vec::new() };
+        let earlier = history.iter().take_while(|it| it.point_id != point.point_id);
+        for held in earlier.filter(|it| it.vm == point.vm) {
+            if let Some(verdict) = held.verdict.as_ref().filter(|it| !it.hold.is_empty()) {
+                (self.notify)(CopyNotice::Held(held, &verdict.hold));
+            }
+        }
         if let CopyStorage::Target { repository, points, .. } = &self.storage
             && repository.identity().is_none()
         {

@@ -254,8 +254,12 @@ impl FabricKeys for KeyRing {
     }
 
     fn seal_point(&self, state: &State, point: &Point) -> Option<rpc::SealedPoint> {
-        let described =
-            rpc::Point { copies: Vec::new(), verdict: None, ..point_view(state, point) };
+        let described = rpc::Point {
+            copies: Vec::new(),
+            verdict: None,
+            change_warning: String::new(),
+            ..point_view(state, point)
+        };
         let description =
             seal_description(&described, &self.description_sealer(state, point.domain)?);
         let wal_file = point.disks.first().filter(|_| point.vm.base_backups().is_some());

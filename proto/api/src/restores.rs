@@ -181,6 +181,8 @@ pub struct BulkRestoreRequest {
     pub hosts: Vec<String>,
     /// Take the newest recovery points before this time; 0: the newest.
     pub before_unix_ms: u64,
+    /// For a VM with an unusual change, take a point before that change.
+    pub before_change: bool,
     /// For all VMs. `point_id`, `vm` and `to_host` are ignored; a `*` in `name` stands for the VM's own name.
     pub options: RestoreRequest,
     /// Test restores: each VM is removed after the check, and the result is recorded.
@@ -208,8 +210,16 @@ pub struct BulkRestoreVm {
 
 impl From<BulkRestoreRequest> for rpc::RestoresRequest {
     fn from(request: BulkRestoreRequest) -> Self {
-        let BulkRestoreRequest { group, vms, hosts, before_unix_ms, options, test, disks_only } =
-            request;
+        let BulkRestoreRequest {
+            group,
+            vms,
+            hosts,
+            before_unix_ms,
+            before_change,
+            options,
+            test,
+            disks_only,
+        } = request;
         let vms = vms.into_iter().map(|vm| rpc::WantedVm {
             vm: vm.vm,
             point_id: vm.point_id,
@@ -226,6 +236,7 @@ impl From<BulkRestoreRequest> for rpc::RestoresRequest {
             vms: vms.collect(),
             hosts,
             before_unix_ms,
+            before_change,
             options: Some(options.into()),
             test,
             disks_only,

@@ -123,6 +123,10 @@ fn show(notice: CopyNotice<'_>) {
             "note: the later recovery point {} is suspect; --point reads it all the same",
             point.point_id
         ),
+        CopyNotice::Held(point, hold) => {
+            let hold = output::plain(hold);
+            eprintln!("note: --point {} is earlier, and {hold}", point.point_id);
+        }
         CopyNotice::Selected(point) => announce(Some(point)),
         CopyNotice::Estimate(id, usage) => {
             eprintln!("note: reading all of recovery point {id} takes about {}", usage_text(usage));

@@ -38,6 +38,9 @@ pub(super) struct Args {
     /// The newest recovery point that was taken before this time: 2026-12-24T18:00, 2026-12-24, or 6h for six hours ago
     #[arg(long, value_name = "TIME", value_parser = past, conflicts_with = "point")]
     before: Option<u64>,
+    /// For a VM with an unusual change, the last recovery point before that change
+    #[arg(long, conflicts_with_all = ["point", "without_coordinators"])]
+    before_change: bool,
     /// The host to restore on; without it where the VM ran last. Several VMs are spread over the hosts given, or over those
     /// of their cluster
     #[arg(long, value_name = "HOST")]
@@ -154,7 +157,7 @@ impl Args {
     /// Whether the request is about more than the newest point of one VM, or one point.
     fn is_for_many(&self) -> bool {
         let several = self.which.is_several() || self.map.is_some() || self.to_host.len() > 1;
-        several || self.before.is_some() || self.test.is_some()
+        several || self.before.is_some() || self.before_change || self.test.is_some()
     }
 
     /// The restore of one VM.

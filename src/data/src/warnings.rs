@@ -15,6 +15,9 @@ pub(crate) fn warn_of(point: Option<&rpc::Point>) {
     if let Some(point) = point.filter(|point| !point.suspicion.is_empty()) {
         eprintln!("warning: recovery point {} is suspect: {}", point.point_id, point.suspicion);
     }
+    if let Some(point) = point.filter(|point| !point.change_warning.is_empty()) {
+        eprintln!("warning: {}", outrider_terminal::output::plain(&point.change_warning));
+    }
 }
 
 /// Says which recovery point a restore takes, and what is wrong with it.

@@ -24,6 +24,20 @@ async fn wait_for_points(fabric: &Fabric, expected: &[&String]) {
     .await;
 }
 
+/// The newest point stays the default, with a warning.
+fn assert_restores_name_the_clean_point(fabric: &Fabric, clean: &str, newest: &str) {
+    let advice = format!("--point {clean}");
+    let plan = ["restore", "--group", "all", "--name", "*-copy", "--dry-run"];
+    for (more, expected) in [(&[][..], newest), (&["--before-change"][..], clean)] {
+        let planned = &done(fabric, &[&plan[..], more].concat())["plan"]["restores"][0];
+        assert_eq!(planned["point"]["point_id"], expected, "{planned}");
+        assert_eq!(planned["remarks"].to_string().contains(&advice), expected == newest);
+    }
+    let folder = fabric.dir().join("newest");
+    let exported = fabric.operator.cli(&["export", "--vm", "erp", "--to", text(&folder)]);
+    assert!(exported.code == Some(0) && format!("{exported:?}").contains(&advice), "{exported:?}");
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_last_clean_point_outlives_retention_and_a_recovery_until_it_is_cleared() {
     let coordinator_settings = "retention = { collect_every = \"1s\" }\n".to_owned();
@@ -48,6 +62,7 @@ async fn the_last_clean_point_outlives_retention_and_a_recovery_until_it_is_clea
     let kept = [&clean.point_id, &later[1], &later[2], &later[3]];
     wait_for_points(&fabric, &kept).await;
     assert!(fabric.alarm("unusual-change").await.what.contains(&clean.point_id));
+    assert_restores_name_the_clean_point(&fabric, &clean.point_id, &later[3]);
     done(&fabric, &["point", "release", &clean.point_id]);
     refused(&fabric, &["point", "delete", &clean.point_id], "outrider vm clear-change");
 

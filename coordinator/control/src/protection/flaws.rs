@@ -7,9 +7,10 @@ use outrider_proto::ids::VmKey;
 use outrider_proto::shell::quote;
 use outrider_proto::workload::WorkloadAction;
 use outrider_state::State;
-use outrider_state::points::Point;
 use outrider_state::points::test_restores::TestRestoreResult;
 use outrider_state::points::verification::{VerificationLevel, VerificationResult};
+use outrider_state::points::{Point, order};
+use outrider_state::retention::moment;
 use outrider_state::storage::disks::mount_remedy;
 
 use super::{Condition, Finding};
@@ -56,7 +57,22 @@ pub fn warnings(state: &State, point: &Point) -> Vec<String> {
             disk.id, disk.slot
         )
     });
-    state.suspicion(point).into_iter().chain(missing).chain(excluded).chain(failed).collect()
+    let doubts = state.suspicion(point).into_iter().chain(change_warning(state, point));
+    doubts.chain(missing).chain(excluded).chain(failed).collect()
+}
+
+/// For a point that was taken after an unusual change. It still counts as the latest one, because
+/// after a false alarm an earlier point would lose data.
+pub fn change_warning(state: &State, point: &Point) -> Option<String> {
+    let (held, _) = state.unusual_change_of(&point.vm)?;
+    order::is_later(point, held).then(|| {
+        format!(
+            "This point follows an unusual change, and may hold encrypted files. The last one \
+             before it is of {}: choose it with --point {}, or restore with --before-change.",
+            moment(held.taken_ms),
+            held.id
+        )
+    })
 }
 
 /// Why a request to create a VM from the point is refused.

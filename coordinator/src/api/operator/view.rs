@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use outrider_control::protection::flaws::change_warning;
 use outrider_control::protection::{Condition, ProtectionOverview};
 use outrider_control::schedule;
 use outrider_control::schedule::{LeaderFacts, WaitReason};
@@ -432,6 +433,7 @@ pub(crate) fn point(state: &State, point: &Point) -> rpc::Point {
         missing_places: state.missing(&point.id),
         verdict: Some(state.verdict(&point.id)).filter(|it| !it.is_empty()).map(Into::into),
         suspicion: state.suspicion(point).unwrap_or_default(),
+        change_warning: change_warning(state, point).unwrap_or_default(),
         damage,
         remedy,
         point_id: point.id.to_string(),

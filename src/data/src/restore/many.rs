@@ -34,6 +34,7 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
         vms,
         hosts: args.to_host.clone(),
         before_unix_ms: args.before.unwrap_or_default(),
+        before_change: args.before_change,
         test: args.test.is_some(),
         disks_only: args.test == Some(super::Check::Disks),
         options: Some(args.options()),

@@ -121,6 +121,7 @@ pub(super) async fn retrieve(args: RetrieveArgs, json: bool) -> CommandResult {
     let RetrieveArgs { target: TargetName { name, connection }, which, dry_run, wait } = args;
     let (operator, point_id, vm) =
         (connection.open()?, which.point.unwrap_or_default(), which.vm.unwrap_or_default());
+    let history = rpc::ListCopiesRequest { target: name.clone(), vm: vm.clone() };
     let reply = operator
         .retrieve_point(rpc::RetrievePointRequest { target: name.clone(), point_id, vm, dry_run })
         .await?;
@@ -134,6 +135,15 @@ pub(super) async fn retrieve(args: RetrieveArgs, json: bool) -> CommandResult {
     }
     if !point.suspicion.is_empty() {
         eprintln!("warning: recovery point {} is suspect: {}", point.point_id, point.suspicion);
+    }
+    if !history.vm.is_empty() {
+        // An unusual change holds the last point before it.
+        for held in operator.list_copies(history).await?.points {
+            if !held.hold.is_empty() && held.taken_unix_ms < point.taken_unix_ms {
+                let hold = output::plain(&held.hold);
+                eprintln!("note: --point {} is earlier, and {hold}", held.point_id);
+            }
+        }
     }
     let mut retrieval = None;
     if wait.wait {

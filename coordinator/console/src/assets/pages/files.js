@@ -5,7 +5,7 @@ import { dialog } from "../dialog.js";
 import { h } from "../dom.js";
 import { showVersions } from "../file-versions.js";
 import { bytes, moment } from "../format.js";
-import { action, badge, empty, field, may, pageTitle, pointSelect, restoreTabs } from "../parts.js";
+import { action, badge, empty, field, may, pageTitle, pointSelect, restoreTabs, unusualChange } from "../parts.js";
 import { definePage } from "../routes.js";
 import { table } from "../table.js";
 import { t } from "../texts.js";
@@ -109,8 +109,9 @@ export const files = definePage({
     const { vm: found, points, latest_point_id, host_features: features } = await ask("GET", `/vms/${encodeURIComponent(vm)}`);
     const name = found?.name ?? points[0]?.vm_name ?? vm;
     if (!may("restore-operator") || points.length === 0) return { name, points };
+    const change = found?.unusual_change;
     /** @type {Record<string, string>} */
-    const place = { point: latest_point_id, ...Object.fromEntries(query) };
+    const place = { point: change?.held_point_id ?? latest_point_id, ...Object.fromEntries(query) };
     const call = query.get("name") ? "/files/search" : "/files";
     /** @type {Api.PointFiles & { alone?: boolean }} */
     let looked = await ask("GET", `${call}${toQuery(place)}`);
@@ -121,9 +122,9 @@ export const files = definePage({
       Object.assign(place, { disk, volume, path: "/" });
       looked = { ...(await ask("GET", `/files${toQuery(place)}`)), alone: true };
     }
-    return { name, points, place, looked, runs: found?.state === "running" && features.includes("guest_file_copy") };
+    return { name, points, place, looked, change, runs: found?.state === "running" && features.includes("guest_file_copy") };
   },
-  render({ name, points, place, looked, runs }, { vm }) {
+  render({ name, points, place, looked, change, runs }, { vm }) {
     const title = pageTitle(t("filesOf", { vm: name }));
     if (!may("restore-operator")) return [title, h("p", null, t("notAllowed"))];
     if (points.length === 0) return [title, h("p", null, t("noPoints"))];
@@ -148,6 +149,7 @@ export const files = definePage({
     return [
       pageTitle(t("filesOf", { vm: name }), path && !wanted && download({ point, disk, volume, path })),
       restoreTabs(vm, "files", point, points),
+      change && unusualChange(change),
       h(
         "div",
         { class: "filters" },

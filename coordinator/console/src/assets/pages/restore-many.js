@@ -29,6 +29,7 @@ export const restoreMany = definePage({
     const modes = MODES.map((value) => h("input", { type: "radio", name: "place", value, checked: value === "lost" }));
     const mode = () => modes.find((radio) => radio.checked).value;
     const before = h("input", { type: "datetime-local", name: "before" });
+    const beforeChange = h("input", { type: "checkbox", name: "before_change", checked: true });
     const start = h("input", { type: "checkbox", name: "start" });
     const targets = hosts.filter((host) => host.state.startsWith("up")).map((host) => h("input", { type: "checkbox", name: "host", value: host.name }));
     const [folder, network] = ["folder", "switch"].map((name) => h("input", { name, autocomplete: "off" }));
@@ -39,6 +40,7 @@ export const restoreMany = definePage({
       vms: [...ticked].map((vm) => ({ vm })),
       hosts: targets.filter((box) => box.checked).map((box) => box.value),
       before_unix_ms: before.value ? new Date(before.value).getTime() : 0,
+      before_change: beforeChange.checked,
       options: {
         power_on: start.checked,
         folder: folder.value.trim(),
@@ -89,6 +91,7 @@ export const restoreMany = definePage({
           tree,
           h("div", { class: "choices", role: "radiogroup", "aria-label": t("where") }, modes.map((radio) => option(radio, word("many", radio.value), word("manyHint", radio.value)))),
           field(t("restore.before", { zone: Intl.DateTimeFormat().resolvedOptions().timeZone }), before),
+          option(beforeChange, t("restore.beforeChange")),
           option(start, t("restore.startAll")),
           folded(t("advanced"), advanced),
         ),

@@ -35,6 +35,7 @@ addTexts({
   "restore.diskNote": ["The disk is written into a new folder. No disk is replaced.", "Der Datenträger wird in einen neuen Ordner geschrieben. Kein Datenträger wird ersetzt.", "磁盘将写入新文件夹，不会替换任何磁盘。"],
   "restore.startMany": ["Restore {n} {n|VM|VMs}", "{n} {n|VM|VMs} wiederherstellen", "恢复 {n} 台虚拟机"],
   "restore.startAll": ["Start them afterwards", "Anschließend starten", "恢复后启动"],
+  "restore.beforeChange": ["After an unusual change, use the last point before it", "Nach einer ungewöhnlichen Änderung den letzten Punkt davor verwenden", "若有异常变更，使用其之前的最后一个恢复点"],
   "restore.before": ["As they were before this time, in {zone}. Empty: the newest recovery points", "Im Stand vor dieser Zeit, in {zone}. Leer: die neuesten Wiederherstellungspunkte", "恢复到此时间之前（{zone}）。留空：最新恢复点"],
   "restore.hosts": ["Spread over these hosts. None: those of their cluster", "Auf diese Hosts verteilen. Keiner: die ihres Clusters", "分布到这些主机。不选：其集群中的主机"],
   "restore.tickSome": ["Tick the virtual machines to restore.", "Die wiederherzustellenden virtuellen Maschinen ankreuzen.", "请勾选要恢复的虚拟机。"],

@@ -74,8 +74,13 @@ pub(super) fn choose<'s>(
         0 => u64::MAX,
         before => before,
     };
-    let mut chosen: Vec<SelectedVm<'s>> =
-        wanted.into_iter().map(|wanted| one(state, wanted, &options, before_ms)).collect();
+    let mut chosen: Vec<SelectedVm<'s>> = wanted
+        .into_iter()
+        .map(|wanted| {
+            let change_ms = request.before_change.then(|| change_time(state, &wanted.vm)).flatten();
+            one(state, wanted, &options, before_ms.min(change_ms.unwrap_or(u64::MAX)))
+        })
+        .collect();
     if request.test {
         // Each test VM gets a name of its own, and a folder in the one that was named.
         for chosen in &mut chosen {
@@ -132,6 +137,12 @@ fn drop_successors(state: &State, chosen: &mut Vec<SelectedVm<'_>>) {
         let has_points = chosen.vm.as_ref().is_some_and(|vm| state.points.of(vm).next().is_some());
         has_points || !restorable.contains(&chosen.vm_name)
     });
+}
+
+/// The moment after the last point that precedes the VM's unusual change.
+fn change_time(state: &State, vm: &str) -> Option<u64> {
+    let (held, _) = state.unusual_change_of(&names::vm_with_points(state, vm).ok()?)?;
+    Some(held.taken_ms.saturating_add(1))
 }
 
 fn one<'s>(
