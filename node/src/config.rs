@@ -114,6 +114,9 @@ impl Default for HypervisorKind {
 pub struct LabConfig {
     /// "ip:port" of the simulated cluster.
     pub address: String,
+    /// A virtual disk that stands in for the volume of a guest that backs up none of its own.
+    #[serde(default)]
+    pub volume_image: Option<PathBuf>,
 }
 
 /// `[limits]`: bounds on the agent's memory and concurrency.

@@ -22,7 +22,7 @@ pub(crate) async fn connect(
         HypervisorKind::Hyperv => this_host(config),
         HypervisorKind::Qemu | HypervisorKind::Libvirt => connect_qemu(config, fabric, tasks).await,
         HypervisorKind::None if config.machine.is_off() => {
-            Ok(Backend::Source(Arc::new(crate::empty::EmptySource::default())))
+            Ok(Backend::Source(Arc::new(crate::without_volumes::ImageSource::new(config, fabric)?)))
         }
         #[cfg(any(target_os = "linux", windows))]
         HypervisorKind::None => Ok(Backend::Source(Arc::new(outrider_machine::Machine::new(

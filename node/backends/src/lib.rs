@@ -2,10 +2,10 @@
 
 mod connect;
 mod doctor;
-mod empty;
 pub mod qualify;
 #[cfg(not(unix))]
 mod without_qemu;
+mod without_volumes;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

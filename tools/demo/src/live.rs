@@ -1,6 +1,10 @@
 //! `outrider demo --live`: a small cluster to look at in the console. One VM after the other writes,
 //! is backed up, and migrates in the middle of its backup.
 
+#[cfg(unix)]
+mod database;
+#[cfg(unix)]
+mod guests;
 mod history;
 
 use std::convert::Infallible;
@@ -29,6 +33,8 @@ const FILE_VMS: [VmRecipe; 3] = [
     ("web-01", &[("web-01", DiskRecipe { shared: 4 * MIB, own: 2 * MIB, part: 1 })]),
     ("sql-01", &[("sql-01", DiskRecipe { shared: 4 * MIB, own: 2 * MIB, part: 2 })]),
 ];
+/// The fourth VM. On Unix it has a pass-through disk, which a guest in it backs up.
+const LINKED_VM: &str = "crm-01";
 /// The further VMs are named after these in turn, and have one disk of this size.
 const SERVICES: [&str; 6] = ["web", "sql", "app", "mail", "build", "test"];
 const DISK_BYTES: u64 = 64 * MIB;
@@ -53,7 +59,11 @@ pub(super) async fn run(
     let demo = setup::start_fabric(dir, options, progress, plans, processes).await?;
     let names = create_vms(&demo, usize::from(options.vms) - FILE_VMS.len()).await?;
     demo.configs.discovered(&demo.operator, options.vms.into()).await?;
+    #[cfg(unix)]
+    guests::start_machines(&demo, &names).await?;
     history.play(&demo, &names).await?;
+    #[cfg(unix)]
+    let _database = database::start(&demo).await?;
     for host in HOSTS.map(str::to_owned) {
         let limit = rpc::LimitHostRequest {
             host,
@@ -68,7 +78,10 @@ pub(super) async fn run(
     let mut round = 0_u64;
     loop {
         // Those with standbys stay where they are, so that a failover can be tried.
-        for name in names.iter().filter(|it| !it.starts_with("sql") && !it.starts_with("mail")) {
+        for name in names
+            .iter()
+            .filter(|it| !["sql", "mail", LINKED_VM].iter().any(|fixed| it.starts_with(fixed)))
+        {
             round += 1;
             let seed = options.seed.wrapping_add(round % MAX_DISTINCT_WRITES);
             // The user may have paused, drained or replaced anything meanwhile.
@@ -90,8 +103,10 @@ async fn create_vms(demo: &LabDemo, count: usize) -> Result<Vec<String>, Command
             .await?;
     }
     for index in 0..count {
-        let name =
-            format!("{}-{:02}", SERVICES[index % SERVICES.len()], index / SERVICES.len() + 2);
+        let name = match index.checked_sub(1) {
+            Some(n) => format!("{}-{:02}", SERVICES[n % SERVICES.len()], n / SERVICES.len() + 2),
+            None => LINKED_VM.to_owned(),
+        };
         let host = HOSTS[(index + index / SERVICES.len()) % HOSTS.len()];
         let disks = vec![DiskSource::Empty { size: DISK_BYTES, block_size: 0 }];
         demo.lab.create_vm(CreateVm::new(&name, host, CSV, disks)).await?;

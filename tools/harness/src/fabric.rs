@@ -10,6 +10,7 @@ use outrider_client::Operator;
 use outrider_process::identity::Identity;
 use outrider_proto::role::Role;
 use outrider_proto::rpc;
+use outrider_proto::source::{guest_name, guest_realm};
 use outrider_setup::fabric::FabricDir;
 use outrider_terminal::CommandError;
 use tokio::time::Instant;
@@ -163,6 +164,33 @@ impl FabricFiles {
     pub fn connect(&self) -> Result<Operator, CommandError> {
         let identity = Arc::new(Identity::load(&self.operator)?);
         Ok(Operator::new(self.coordinators.clone(), identity, Duration::from_secs(30)))
+    }
+
+    /// Configures a guest that backs up no volume of this machine. Its socket is `NAME.sock`.
+    pub fn guest(
+        &self,
+        dir: &Path,
+        name: &str,
+        mut more: Table,
+    ) -> Result<MemberProcess, CommandError> {
+        let (fabric, host) = (FabricDir::open(&dir.join("fabric"))?, guest_name(None, name));
+        more.extend(table([
+            ("hypervisor", text("none")),
+            ("machine", table([("volumes", Vec::<String>::new())]).into()),
+            ("socket", text(dir.join(format!("{name}.sock")).display())),
+        ]));
+        let name = format!("node-{name}");
+        let member = MemberConfig {
+            name: &host,
+            identity: &fabric.issue(Role::Node, &host, CERTIFICATE_LIFETIME)?,
+            data: &dir.join("data").join(&name),
+            observability: outrider_process::net::ports::unused([127, 0, 0, 1].into())?,
+        };
+        std::fs::create_dir_all(member.data)?;
+        let shared = FabricConfig::new(fabric.id(), &self.coordinators);
+        let config = dir.join("conf").join(format!("{name}.toml"));
+        std::fs::write(&config, shared.node(&member, &guest_realm(&host), more).to_string())?;
+        Ok(MemberProcess { name, role: "node", config })
     }
 
     /// Waits until the fabric has its layout, and knows all its members and this number of VMs.

@@ -17,9 +17,10 @@ const DAY_MS: u64 = 24 * HOUR_MS;
 /// Of UTC.
 const BACKUP_HOUR: u64 = 22;
 const NIGHTLY_BYTES: u64 = 128 << 10;
-const GROUPS: [(&str, &str); 3] = [
-    ("databases", "--match sql-* --match mail-* --match erp* --keep-daily 30"),
+const GROUPS: [(&str, &str); 4] = [
+    ("databases", "--match sql-* --match mail-* --keep-daily 30"),
     ("services", "--match web-* --match app-* --match files-* --keep-daily 14"),
+    ("office", "--match crm-* --match guest:* --match erp* --keep-daily 14"),
     ("development", "--match build-* --match test-* --keep-daily 7"),
 ];
 /// It is paused for one night, so that the report has an exception.
@@ -42,17 +43,14 @@ impl History {
 
     pub(super) async fn play(self, demo: &LabDemo, vms: &[String]) -> Result<(), CommandError> {
         demo.progress.step(&format!("The first backup of {} VMs", vms.len()));
-        let (nas, rule) = (demo.dir.join("nas"), format!("daily at {BACKUP_HOUR}:00"));
+        let nas = demo.dir.join("nas");
         std::fs::create_dir_all(&nas)?;
         run(demo, "target add nas --node s1 --allow-local", &[nas.as_ref()]).await?;
         for (name, options) in GROUPS {
-            let create = format!("group create {name} {options} --zone UTC --schedule");
-            run(demo, &create, &[rule.as_ref()]).await?;
-            let copy = format!("target policy add {name} --group {name} --to nas --keep-daily 30");
-            run(demo, &copy, &[]).await?;
+            protect(demo, name, options).await?;
         }
-        for vm in vms {
-            super::start_backup(demo, vm).await?;
+        for vm in demo.operator.vms("").await? {
+            super::start_backup(demo, &vm.name).await?;
         }
         finish_night(demo, 1).await?;
         for (number, &night_ms) in self.0.iter().enumerate() {
@@ -73,8 +71,17 @@ impl History {
         demo.processes.set_lag(0)?;
         run(demo, "standby enable databases --to-host hv-3 --to-host hv-2", &[]).await?;
         run(demo, "group edit databases --test-restore-after-backup", &[]).await?;
+        run(demo, "group edit office --test-restore-every 7d", &[]).await?;
         run(demo, "group edit services --test-restore-every 7d", &[]).await
     }
+}
+
+/// Creates a group with nightly backups and off-site copies.
+pub(super) async fn protect(demo: &LabDemo, name: &str, options: &str) -> Result<(), CommandError> {
+    let create = format!("group create {name} {options} --zone UTC --schedule");
+    run(demo, &create, &[format!("daily at {BACKUP_HOUR}:00").as_ref()]).await?;
+    let copy = format!("target policy add {name} --group {name} --to nas --keep-daily 30");
+    run(demo, &copy, &[]).await
 }
 
 /// Sends a stream, and waits for the backups since this time and for their copies.
@@ -101,7 +108,7 @@ async fn finish_night(demo: &LabDemo, since_ms: u64) -> Result<(), CommandError>
     run(demo, "target copy nas --wait", &[]).await
 }
 
-async fn run(demo: &LabDemo, words: &str, rest: &[&OsStr]) -> Result<(), CommandError> {
+pub(super) async fn run(demo: &LabDemo, words: &str, rest: &[&OsStr]) -> Result<(), CommandError> {
     let arguments = Vec::from_iter(words.split(' ').map(OsStr::new).chain(rest.iter().copied()));
     demo.command(&arguments, 10 * WAIT_TIMEOUT).await.map(drop)
 }
