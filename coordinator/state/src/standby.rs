@@ -186,9 +186,17 @@ impl State {
 
     /// Whether a point of the original is later than what its standby holds.
     pub fn is_ahead_of_standby(&self, point: &Point, standby: &Standby) -> bool {
-        match self.standby_point(standby).map_or(standby.point_number, |held| held.number) {
-            held if held > 0 && point.number > 0 => point.number > held,
-            _ => point.taken_ms > standby.report.taken_unix_ms,
+        !self.held_by(standby)(point.number, point.taken_ms)
+    }
+
+    /// Tells from a point's commit number whether a standby continues its data. The date counts
+    /// only where a number was lost with the state.
+    fn held_by(&self, standby: &Standby) -> impl Fn(u64, u64) -> bool + use<> {
+        let held = self.standby_point(standby).map_or(standby.point_number, |held| held.number);
+        let held_ms = standby.report.taken_unix_ms;
+        move |number, taken_ms| match held.min(number) {
+            0 => taken_ms <= held_ms,
+            _ => number <= held,
         }
     }
 

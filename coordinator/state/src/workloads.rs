@@ -131,15 +131,18 @@ impl Workloads {
 
     /// Sees that [`Self::place`] puts a point where it is now, whatever its host's clock has said.
     pub(crate) fn pin(&mut self, point: &Point) {
-        let (origin, taken_ms) = (point.origin(), point.taken_ms);
+        self.pin_to(&point.vm, point.origin(), point.taken_ms);
+    }
+
+    fn pin_to(&mut self, vm: &VmKey, origin: &VmKey, taken_ms: u64) {
         let lineage = self.current.get(origin).and_then(|it| self.lineages.get_mut(it));
         let Some(Lineage { branches, instances, .. }) = lineage else { return };
-        let own = branches.iter().position(|it| it.vm == point.vm);
-        if own.is_none() && instances.last() != Some(&point.vm) {
+        let own = branches.iter().position(|it| it.vm == *vm);
+        if own.is_none() && instances.last() != Some(vm) {
             return;
         }
         for branch in branches.iter_mut().take(own.map_or(usize::MAX, |it| it + 1)) {
-            let is_new = match (branch.vm == point.vm, branch.has(origin, taken_ms)) {
+            let is_new = match (branch.vm == *vm, branch.has(origin, taken_ms)) {
                 (true, false) => branch.with_ms.insert(taken_ms),
                 (false, true) => branch.without_ms.insert(taken_ms),
                 _ => false,

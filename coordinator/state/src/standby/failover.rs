@@ -13,6 +13,7 @@ use crate::access::audit::AuditEntry;
 use crate::groups::change::PauseRecord;
 use crate::inventory::vms::VmReport;
 use crate::jobs::cleanup::CleanupTask;
+use crate::offsite::OffsiteCopy;
 use crate::parts::Handover;
 use crate::parts::rules::pass_on;
 use crate::points::Point;
@@ -154,8 +155,10 @@ impl State {
     /// The points that the original still has become a branch.
     pub(crate) fn hand_to_standby(&mut self, original: &VmKey, active: &VmKey, now: u64) {
         let standby = self.standbys.vms[original].clone();
-        let (name, held_ms) = (standby.name + ORIGINAL_SUFFIX, standby.report.taken_unix_ms);
-        self.hand_over(Handover { from: original, to: active, overwrites: false }, held_ms, now);
+        let (is_held, held_ms) = (self.held_by(&standby), standby.report.taken_unix_ms);
+        let name = format!("{}{ORIGINAL_SUFFIX}", standby.name);
+        let handover = Handover { from: original, to: active, overwrites: false };
+        self.hand_over(handover, |it| is_held(it.commit_number, it.taken_ms), now);
         if let Some(vm) = self.vms.get_mut(active) {
             vm.paused.take_if(|pause| pause.by == PAUSED_BY);
             vm.host.take_if(|_| vm.gone_since_ms == Some(now));
@@ -165,6 +168,7 @@ impl State {
         let branch = Branch { is_failed_over: true, ..branch };
         self.workloads.edit_branches(original, |branches| branches.push(branch));
         self.points.of(active).for_each(|point| self.workloads.pin(point));
+        self.pin_copies(original, &[(original, &name), (active, &standby.name)]);
         // A new fabric learns of the failover after the group has taken the standby.
         self.keep_in_group(original, self.group_of(active).map(|(id, _)| id));
     }
@@ -233,7 +237,8 @@ impl State {
         if is_restored && kind != Some(StandbyOperation::UnplannedFailover) {
             standby.overwritten = None;
         }
-        let (name, held_ms) = (standby.name.clone(), standby.report.taken_unix_ms);
+        let name = standby.name.clone();
+        let is_held = self.held_by(&self.standbys.vms[original]);
         let earlier = if is_restored {
             let last_ms = self.points.of(original).map(|point| point.taken_ms).max();
             self.set_aside(original, &active, &name, last_ms.unwrap_or(0), |_| true)
@@ -252,15 +257,18 @@ impl State {
         let handover = Handover { from: &active, to: original, overwrites: false };
         let mut group = None;
         if self.tracks_workloads() {
-            self.move_copies(original, &earlier, u64::MAX);
+            self.move_copies(original, &earlier, |_| true);
             // A standby that was forgotten has left no settings.
             let overwrites = self.vms.contains_key(&active);
-            let until_ms = if is_restored { u64::MAX } else { held_ms };
-            self.hand_over(Handover { overwrites, ..handover }, until_ms, now);
-            let name = format!("{name}{STANDBY_SUFFIX}");
-            let undone = (!is_restored).then(|| Branch::new(&active, &name, &[], 0));
+            let follows = |it: &OffsiteCopy| is_restored || is_held(it.commit_number, it.taken_ms);
+            self.hand_over(Handover { overwrites, ..handover }, follows, now);
+            let (ended, suffix) =
+                if is_restored { (&earlier, ORIGINAL_SUFFIX) } else { (&active, STANDBY_SUFFIX) };
+            let branch = format!("{name}{suffix}");
+            let undone = (!is_restored).then(|| Branch::new(&active, &branch, &[], 0));
             self.workloads.edit_branches(original, |branches| branches.extend(undone));
             self.points.of(original).for_each(|point| self.workloads.pin(point));
+            self.pin_copies(original, &[(original, &name), (ended, &branch)]);
             group = self.group_of(original).map(|(id, _)| id);
         } else {
             pass_on::expected(&mut self.offsite.histories, handover);

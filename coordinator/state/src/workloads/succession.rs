@@ -9,6 +9,7 @@ use super::{Branch, Lineage, Workloads};
 use crate::inventory::vms::Vm;
 use crate::jobs::cleanup::CleanupTask;
 use crate::jobs::{RestoreKind, Work};
+use crate::offsite::OffsiteCopy;
 use crate::parts::{Handover, StatePart};
 use crate::points::imports::job_of;
 use crate::standby::{ORIGINAL_SUFFIX, STANDBY_SUFFIX, Standby};
@@ -23,7 +24,7 @@ impl State {
             self.succeed(&log, &to.wal_archive(), now);
         }
         self.edit_points(from, |point| point.pass_to(to));
-        self.hand_over(Handover { from, to, overwrites: false }, u64::MAX, now);
+        self.hand_over(Handover { from, to, overwrites: false }, |_| true, now);
         // A group's patterns may have given the new instance a standby that no host has made yet.
         let is_unused = |own: &Standby| own.report.id.is_empty() && own.operation.is_none();
         if !self.is_failed_over(from)
@@ -36,7 +37,12 @@ impl State {
     }
 
     /// Passes on everything but the recovery points, which the caller has moved, and the standby.
-    pub(crate) fn hand_over(&mut self, handover: Handover<'_>, copies_until_ms: u64, now: u64) {
+    pub(crate) fn hand_over(
+        &mut self,
+        handover: Handover<'_>,
+        follows: impl Fn(&OffsiteCopy) -> bool,
+        now: u64,
+    ) {
         let Handover { from, to, overwrites } = handover;
         let group = self.group_of(from).map(|(id, _)| id);
         if let Some(old) = self.vms.get(from).cloned() {
@@ -52,12 +58,17 @@ impl State {
         }
         self.pass_on(handover);
         self.keep_in_group(to, group);
-        self.move_copies(from, to, copies_until_ms);
+        self.move_copies(from, to, follows);
         self.workloads.link(from, to);
     }
 
-    /// Copies follow their points. Those that have outlived them go to `to`, up to a time.
-    pub(crate) fn move_copies(&mut self, from: &VmKey, to: &VmKey, until_ms: u64) {
+    /// Copies follow their points. `follows` decides for those that have outlived them.
+    pub(crate) fn move_copies(
+        &mut self,
+        from: &VmKey,
+        to: &VmKey,
+        follows: impl Fn(&OffsiteCopy) -> bool,
+    ) {
         let targets = self.offsite.targets.values_mut().filter(|target| !target.settings.pulls());
         for repository in targets.flat_map(|target| target.repositories.values_mut()) {
             let own = repository.copies.iter().filter(|(_, copy)| copy.vm == *from);
@@ -65,8 +76,26 @@ impl State {
                 let copy = &mut repository.copies[&id];
                 if let Some(point) = self.points.get(&id) {
                     (copy.vm, copy.vm_name) = (point.vm.clone(), point.vm_name.clone());
-                } else if copy.taken_ms <= until_ms {
+                } else if follows(copy) {
                     copy.vm = to.clone();
+                }
+            }
+        }
+    }
+
+    /// Records in the lineage on which of these sides each copy is that has outlived its point.
+    pub(crate) fn pin_copies(&mut self, origin: &VmKey, sides: &[(&VmKey, &str)]) {
+        let targets = self.offsite.targets.values_mut().filter(|target| !target.settings.pulls());
+        for repository in targets.flat_map(|target| target.repositories.values_mut()) {
+            let own = repository.copies.iter().filter_map(|(id, copy)| {
+                let (_, name) = sides.iter().find(|(vm, _)| **vm == copy.vm)?;
+                (!self.points.contains_key(id)).then_some((*id, *name))
+            });
+            for (id, name) in Vec::from_iter(own) {
+                let copy = &mut repository.copies[&id];
+                self.workloads.pin_to(&copy.vm, origin, copy.taken_ms);
+                if !copy.vm_name.is_empty() {
+                    name.clone_into(&mut copy.vm_name);
                 }
             }
         }
@@ -126,7 +155,7 @@ impl State {
         if *self.workloads.current(new) == key && self.workloads.is_branch(new) {
             let last_ms = self.points.of(new).map(|point| point.taken_ms).max();
             let branch = self.set_aside(new, &key, &name, last_ms.unwrap_or(0), |_| true);
-            self.move_copies(new, &branch, u64::MAX);
+            self.move_copies(new, &branch, |_| true);
         }
         if is_replaced {
             self.bases.remove(&key);
@@ -244,7 +273,7 @@ impl State {
         }
         for (from, to) in self.workloads.clone().former() {
             self.pass_on(Handover { from, to, overwrites: false });
-            self.move_copies(from, to, 0);
+            self.move_copies(from, to, |_| false);
         }
         for branch in branches {
             let Some(origin) = branch.origins.first().cloned() else { continue };
@@ -253,7 +282,7 @@ impl State {
                 let instances = vec![origin.clone(); 2];
                 self.workloads.adopt(Lineage { instances, branches: Vec::new() });
             }
-            self.move_copies(&origin, &branch.vm, 0);
+            self.move_copies(&origin, &branch.vm, |_| false);
             self.workloads.edit_branches(&origin, |branches| branches.push(branch));
         }
         for (original, standby) in self.standbys.vms.clone() {

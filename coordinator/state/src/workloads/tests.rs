@@ -90,7 +90,7 @@ fn what_an_operator_changes_during_a_failover_returns_with_the_failback() {
 }
 
 #[test]
-fn a_point_stays_on_its_side_of_a_failover_whatever_its_date() {
+fn a_point_or_its_last_copy_stays_on_its_side_of_a_failover_whatever_its_date() {
     let mut scene = Scene::new(Kind::Vm, levels::LEVEL);
     let commit = |scene: &mut Scene, vm: &_, taken_ms| {
         let (job, epoch) = scene.w.leased(vm, "hv1");
@@ -103,8 +103,20 @@ fn a_point_stays_on_its_side_of_a_failover_whatever_its_date() {
     };
     let (vm, tomorrow) = (scene.vm.clone(), scene.w.now + 86_400_000);
     let shared = commit(&mut scene, &vm, tomorrow);
+    let outlive = |scene: &mut Scene, taken_ms| {
+        let id = commit(scene, &vm, taken_ms);
+        crate::testing::store_copy(&mut scene.w, scene.target, id);
+        scene.w.state.points.remove(&id).expect("listed")
+    };
+    let earlier = outlive(&mut scene, tomorrow + 1);
     scene.back_up();
+    let later = outlive(&mut scene, 2);
     let original = scene.fail_over();
+    for (mut point, side) in [(earlier, &scene.vm), (later, &original)] {
+        let copy = &scene.w.state.offsite.targets[&scene.target].repositories[""].copies[&point.id];
+        scene.w.state.workloads.place_point(&mut point);
+        assert_eq!((&copy.vm, &point.vm, &copy.vm_name), (side, side, &point.vm_name));
+    }
     let diverged = commit(&mut scene, &original, 1);
     for (id, side) in [(shared, &scene.vm), (diverged, &original)] {
         let mut point = scene.w.state.points.get(&id).expect("listed").clone();

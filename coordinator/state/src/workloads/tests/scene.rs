@@ -26,7 +26,7 @@ pub(super) struct Scene {
     pub(super) vm: VmKey,
     first: VmKey,
     pub(super) group: GroupId,
-    target: TargetId,
+    pub(super) target: TargetId,
     /// The expected history.
     pub(super) points: Vec<PointId>,
     /// Each point as it was described when it was copied.
