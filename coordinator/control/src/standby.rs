@@ -215,16 +215,22 @@ fn routine(
             Operation { is_automatic: true, ..Operation::new(cx.ids.job(), kind, None) },
         )]))
     };
-    if let Some(failover) = &standby.failover {
-        let host = match failover.is_unannounced {
-            true => &standby.host,
-            false => steps::present(state, vm).filter(|_| !failover.is_fenced)?.host.as_ref()?,
-        };
+    let fence = |host: &String| {
         let has_failed = standby.last_update.as_ref().is_some_and(|it| {
             it.operation() == Kind::Fencing && now_ms.abs_diff(it.ended_unix_ms) < RETRY_MS
         });
         let is_possible = live.attached.contains_key(host) && state.plans_switches(vm, standby);
-        return (is_possible && !has_failed).then(|| begin(Kind::Fencing))?;
+        (is_possible && !has_failed).then(|| begin(Kind::Fencing))?
+    };
+    if let Some(failover) = &standby.failover {
+        return fence(match failover.is_unannounced {
+            true => &standby.host,
+            false => plan::host_of(state, vm).filter(|_| !failover.is_fenced)?,
+        });
+    }
+    let lost = standby.lost_original.as_ref().filter(|it| *it != vm && standby.to_verify.is_none());
+    if let Some(fencing) = lost.and_then(|it| fence(plan::host_of(state, it)?)) {
+        return Some(fencing);
     }
     if !live.attached.contains_key(&standby.host) {
         return None;

@@ -47,6 +47,8 @@ pub struct Standby {
     pub overwritten: Option<PointId>,
     /// Whether the original has run since, so that it needs a backup before the next write.
     pub has_run_overwritten: bool,
+    /// The original that a failback has rebuilt, until it has returned and lost its autostart.
+    pub lost_original: Option<VmKey>,
     /// After a failover has ended: the last backup of the standby. It is overwritten only if it equals that.
     pub to_verify: Option<PointId>,
     pub operation: Option<Operation>,

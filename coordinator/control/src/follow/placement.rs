@@ -69,6 +69,7 @@ impl PlacementTracker {
         // A VM that was placed before, and has lost its host, is not the later of the two.
         if is_primary(key)
             && known.is_none_or(|vm| vm.host.is_none() && vm.placement.0 == 0)
+            && !state.workloads.branches_of(key).any(|it| it.is_failed_over)
             && let Some(original) = original_elsewhere(key, dead, state)
         {
             if !known.is_some_and(|vm| vm.duplicate) {

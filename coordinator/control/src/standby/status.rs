@@ -115,13 +115,14 @@ pub(crate) fn alarms(state: &State, now_ms: u64) -> Vec<Alarm> {
             it.remedy,
         ))
     };
-    // A new fabric knows a failover only from the lineage.
+    // Only the lineage tells of a failover in a new fabric, or once its lost original was rebuilt.
     let running = |key| present(state, key).filter(|vm| vm.state == "running");
     let imported = state.workloads.former().filter_map(|(key, current)| {
         let is_known = state.standbys.vms.get(key).is_some_and(|it| it.failover.is_some());
         state.workloads.branches_of(key).find(|branch| branch.is_failed_over && !is_known)?;
         let name = &running(key).and(running(current))?.name;
-        let what = format!("VM {name:?} was failed over to {current}, but its original runs, too");
+        let host = super::plan::host_of(state, key)?;
+        let what = format!("VM {name:?} continues as {current}, but its original runs on {host}");
         let next = format!(
             "turn one of them off; to keep the original, delete the other one and run \
              `outrider vm inherit {} --from {}`",
@@ -130,11 +131,24 @@ pub(crate) fn alarms(state: &State, now_ms: u64) -> Vec<Alarm> {
         );
         Some(Alarm::new(AlarmCode::SplitBrain, format!("vm/{key}"), what, next))
     });
+    // In the realm of the rebuilt VM, the lost one returns as its clone.
+    let rebuilt = state.standbys.vms.values().filter_map(|it| it.lost_original.as_ref());
+    let cloned = rebuilt.filter_map(|lost| {
+        let (key, vm) = state.vms.iter().find(|(key, vm)| {
+            vm.traits.images.clone_of == Some(lost.guid)
+                && present(state, key).is_some_and(|it| it.state == "running")
+        })?;
+        let (name, host) = (&vm.name, vm.host.as_ref()?);
+        let what = format!("VM {name:?} was rebuilt, but one with its UUID runs on {host}, too");
+        let next = "turn the lost original off, and delete it: it may start with its host";
+        Some(Alarm::new(AlarmCode::SplitBrain, format!("vm/{key}"), what, next))
+    });
     list(state, |_| true, now_ms)
         .into_iter()
         .filter(|it| !it.problem.is_empty())
         .filter_map(alarm)
         .chain(imported)
+        .chain(cloned)
         .collect()
 }
 

@@ -95,6 +95,11 @@ impl CurrentStep<'_> {
                 | Step::Deactivate,
                 Some(active),
             ) => active,
+            (Step::Fence, _)
+                if self.operation.kind == Kind::Fencing && self.standby.failover.is_none() =>
+            {
+                self.standby.lost_original.as_ref().unwrap_or(self.original)
+            }
             _ => self.original,
         }
     }

@@ -161,6 +161,9 @@ impl State {
             Err(why) => self.fail_step(vm, &why, now),
             Ok(()) if !operation.steps.is_empty() => {
                 self.standbys.vms[vm].operation = Some(operation);
+                if rebuilt.is_some() {
+                    self.standbys.vms[vm].lost_original = Some(vm.clone());
+                }
                 if let Some(rebuilt) = rebuilt.filter(|it| it != vm) {
                     self.replace_original(vm, &rebuilt, now);
                 }
@@ -278,6 +281,9 @@ impl State {
             (Some(Step::RestoreOriginal | Step::WriteBack), Some(it)) => it.is_restored = true,
             (Some(Step::Revert), _) => self.standbys.vms[vm].overwritten = None,
             (Some(Step::Fence), Some(it)) => it.is_fenced = true,
+            (Some(Step::Fence), None) if operation.kind == Kind::Fencing => {
+                self.standbys.vms[vm].lost_original = None;
+            }
             (Some(Step::Announce), Some(it)) => it.is_unannounced = false,
             (Some(Step::Release), Some(it)) => it.is_permanent = true,
             // Its host has left the fabric, or has lost its record.

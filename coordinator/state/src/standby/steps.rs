@@ -167,6 +167,7 @@ impl Operation {
             (Kind::Unspecified, _) => return refuse("has no such operation"),
             (Kind::Fencing, Some(failover)) if failover.is_unannounced => &[Step::Announce],
             (Kind::Fencing, Some(_)) => &[Fence],
+            (Kind::Fencing, None) if standby.lost_original.is_some() => &[Fence],
             (_, Some(failover)) if failover.is_permanent => {
                 return refuse("has replaced the original for good: delete the original");
             }
