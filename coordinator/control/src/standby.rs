@@ -306,6 +306,27 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_vm_that_is_off_starts_with_its_group_only_if_it_went_down_with_it() {
+        let mut w = World::new();
+        w.apply(Change::RaiseLevel { level: outrider_state::levels::LEVEL });
+        let vms = [1, 2, 3].map(|number| w.vm(number, "hv1"));
+        for vm in vms.clone() {
+            w.apply(Change::Standby(Box::new(StandbyChange::Add { vm, host: "hv2".into() })));
+        }
+        let mut turn_off = |at: usize, after_minutes: u64| {
+            w.now += after_minutes * 60_000;
+            let mut seen = outrider_state::testing::sighting(&vms[at], "vm");
+            seen.state = "off".into();
+            w.apply(Change::VmSeen(seen.into()));
+            let (state, live) = (&w.state, LeaderFacts::default());
+            vms.each_ref().map(|vm| plan::is_dormant(state, &live, vm, &state.standbys.vms[vm]))
+        };
+        assert_eq!(turn_off(0, 1), [true, false, false]);
+        assert_eq!(turn_off(1, 60), [true, true, false]);
+        assert_eq!(turn_off(2, 1), [true, false, false]);
+    }
+
+    #[test]
     fn an_undo_ends_the_failover_after_the_last_event_about_its_vm() {
         let mut w = World::new();
         let (vm, active) = (w.vm(1, "hv1"), w.vm(2, "hv2"));

@@ -42,6 +42,8 @@ pub struct Standby {
     pub report: StandbyReport,
     /// The commit number of the reported point, which may leave the catalogue. 0: unknown.
     pub point_number: u64,
+    /// When the original was last seen to turn off, or 0.
+    pub turned_off_ms: u64,
     pub failover: Option<Failover>,
     /// Once a failback writes to the original's disks: the point with what they held before.
     pub overwritten: Option<PointId>,

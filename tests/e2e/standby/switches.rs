@@ -113,8 +113,8 @@ async fn a_disaster_starts_what_can_start_and_the_way_back_leads_to_a_new_host()
     let fabric = &sites.fabric;
     fabric.vm("new", "alpha", 4 * MIB).await;
     fabric.vm("template", "alpha", 4 * MIB).await;
-    fabric.lab.stop_vm("template").await.expect("stopped");
     holds(fabric, "template", &fabric.operator.backed_up("template", BackupKind::Full).await).await;
+    fabric.lab.stop_vm("template").await.expect("stopped");
     eventually("its host knows that it is off", async || {
         let listed = sites.on_its_host("").to_string();
         if listed.contains("\"is_dormant\":true") { Ok(()) } else { Err(listed) }

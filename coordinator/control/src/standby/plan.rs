@@ -17,18 +17,30 @@ use crate::schedule::LeaderFacts;
 pub(super) const HELD: &str = "the original has changed unusually, and the standby keeps the \
     point before that; if the data is sound, run `outrider vm clear-change`";
 
-/// Whether the original is gone, or was already off at its last backup. One that was turned off
-/// for the failover, or was lost with its host, is not.
+/// VMs that go off within this time were shut down together, for example by a UPS.
+const GROUP_SHUTDOWN_MS: u64 = 15 * 60_000;
+
+/// Whether the original is gone, was off at its last backup, or was turned off while its group ran
+/// on. One that went down with its group or its host, or for a failover, is not.
 pub fn is_dormant(state: &State, live: &LeaderFacts, key: &VmKey, standby: &Standby) -> bool {
     let Some(vm) = state.vms.get(key) else { return true };
-    if !vm.host.as_ref().is_some_and(|it| live.attached.contains_key(it)) {
-        return standby.report.is_dormant;
+    let is_attached = vm.host.as_ref().is_some_and(|it| live.attached.contains_key(it));
+    if vm.gone_since_ms.is_some() && (is_attached || standby.report.is_dormant) {
+        return true;
     }
-    let was_off = |point: &Point| {
-        point.consistency == Consistency::Off
-            && standby.last_operation.iter().all(|it| it.ended_unix_ms < point.committed_ms)
+    let is_recent = |ms| standby.last_operation.iter().all(|it| it.ended_unix_ms < ms);
+    let was_off = |it: &Point| it.consistency == Consistency::Off && is_recent(it.committed_ms);
+    let group = |vm: &VmKey| state.group_of(vm).map(|(id, _)| id);
+    let ran_on = |(peer, its): (&VmKey, &Standby)| {
+        let is_on = state.vms.get(peer).is_some_and(|it| {
+            it.state != "off" && it.gone_since_ms.is_none_or(|ms| ms > standby.turned_off_ms)
+        });
+        let is_later = its.turned_off_ms > standby.turned_off_ms.saturating_add(GROUP_SHUTDOWN_MS);
+        (is_on || is_later) && group(peer) == group(key)
     };
-    vm.gone_since_ms.is_some() || vm.state == "off" && state.latest(key).is_some_and(was_off)
+    vm.state == "off"
+        && (state.latest(key).is_some_and(was_off)
+            || is_recent(standby.turned_off_ms) && state.standbys.vms.iter().any(ran_on))
 }
 
 /// The VM's place in the order of its policy.

@@ -287,7 +287,13 @@ impl State {
     /// Gives an original that was failed over a name of its own, and ends an operation that relies on a side
     /// which has started again.
     pub(crate) fn note_standby_side(&mut self, seen: &mut VmReport, now: u64) {
+        let has_stopped = self.has_switch_plans()
+            && seen.state == "off"
+            && self.vms.get(&seen.vm).is_some_and(|it| it.state != "off");
         if let Some(standby) = self.standbys.vms.get_mut(&seen.vm) {
+            if has_stopped {
+                standby.turned_off_ms = now;
+            }
             standby.name.clone_from(&seen.name);
             seen.name += if standby.failover.is_some() { ORIGINAL_SUFFIX } else { "" };
             standby.has_run_overwritten |= standby.overwritten.is_some() && seen.state != "off";
