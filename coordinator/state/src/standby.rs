@@ -134,7 +134,7 @@ impl Standby {
     }
 
     /// Whether the original's disks hold only parts of recovery points.
-    pub(crate) fn is_torn(&self) -> bool {
+    pub fn is_torn(&self) -> bool {
         self.overwritten.is_some() && !self.has_run_overwritten
     }
 

@@ -78,6 +78,11 @@ async fn a_switch_that_fails_leaves_the_old_side_running() {
     let own = content(&fabric.seen("web").await);
     sites.standby_writes(2).await;
     second.add_disk("web", empty(2)).await.expect("added");
+    eventually("the plan knows of the disk without a backup", async || {
+        let said = cli(fabric, &["standby", "failback", "--vm=web", "--dry-run"]).stdout;
+        if said.contains("attach an empty one of 2097152 bytes") { Ok(()) } else { Err(said) }
+    })
+    .await;
     refuses(fabric, failback, "attach an empty one of 2097152 bytes");
     first.add_disk("web", empty(2)).await.expect("added");
     let added = fabric.seen("web").await.disks.remove(1).chain.remove(0);

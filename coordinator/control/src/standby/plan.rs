@@ -5,10 +5,10 @@ use outrider_proto::model::HostFeature;
 use outrider_proto::rpc::{PlanItem, StandbyAction, StandbyOperation as Kind};
 use outrider_state::State;
 use outrider_state::facts::Consistency;
-use outrider_state::jobs::NewJob;
+use outrider_state::jobs::{NewJob, Work};
 use outrider_state::points::Point;
 use outrider_state::retention::moment;
-use outrider_state::standby::{Advance, Operation, Standby, Step};
+use outrider_state::standby::{Advance, Operation, PresentDisk, Standby, Step};
 
 use super::steps::{CurrentStep, present, running_original};
 use crate::context::Context;
@@ -141,6 +141,16 @@ pub fn warnings(state: &State, key: &VmKey, operation: &Operation) -> Vec<String
                         it off, and back it up before you delete it";
             warnings.push(text.to_owned());
         }
+        (Kind::Commit, start) if present(state, key).is_some() && !standby.is_torn() => {
+            let is_last = |it: &Point| {
+                it.consistency == Consistency::Off && it.committed_ms >= standby.turned_off_ms
+            };
+            let text =
+                "the original's last writes are in no point: back it up before you delete it";
+            warnings.extend(
+                (!state.latest(key).or(start).is_some_and(is_last)).then(|| text.to_owned()),
+            );
+        }
         (Kind::Undo, _) if is_of_original => warnings.extend(clean.map(unusual)),
         _ => {}
     }
@@ -173,7 +183,8 @@ pub fn outline(
         match step {
             Step::CheckOriginal if steps.contains(&Step::Rebuild) => {}
             Step::Activate if !steps.contains(&Step::CheckStandby) => {
-                let work = current.work(&standby.host, StandbyAction::Activate, None);
+                let chosen = operation.point.and_then(|id| state.points.get(&id));
+                let work = current.work(&standby.host, StandbyAction::Activate, chosen);
                 jobs.push(cx.ids.new_job(original.clone(), None, |_| work));
             }
             Step::CheckOriginal
@@ -181,7 +192,13 @@ pub fn outline(
             | Step::ConfirmOff
             | Step::Rebuild
             | Step::Release => match current.begin() {
-                Ok(Advance::StartJob(job)) => jobs.push(*job),
+                Ok(Advance::StartJob(mut job)) => {
+                    if let (Work::Standby(check), Kind::Failback) = (&mut job.work, operation.kind)
+                    {
+                        check.work.present_disks = present_disks(state, standby);
+                    }
+                    jobs.push(*job);
+                }
                 Ok(_) => {}
                 Err(why) => items.push(PlanItem::new(PlanItem::OBSTACLE, why)),
             },
@@ -204,18 +221,32 @@ fn disks(state: &State, key: &VmKey, operation: &Operation) -> Vec<PlanItem> {
             PlanItem::new("disk", text)
         }));
     }
-    let now = state.vms.get(running).into_iter().flat_map(|vm| vm.disks.iter());
-    let unknown = now.filter(|disk| {
-        !point.disks.iter().any(|it| it.slot == disk.slot && it.size_bytes >= disk.size_bytes)
-    });
-    if operation.kind == Kind::Failback
-        && unknown.count() > point.missing_disks().len() + point.excluded_disks.len()
+    let standby = &state.standbys.vms[key];
+    if let Some(start) =
+        state.standby_point(standby).filter(|_| !operation.options.to_host.is_empty())
     {
-        let text = "the standby has a new or larger disk, which the original needs, too: back \
-                    the standby up for an exact plan";
-        items.push(PlanItem::new(PlanItem::WARNING, text));
+        for PresentDisk { slot, size_bytes } in
+            present_disks(state, standby).into_iter().skip(start.disks.len())
+        {
+            let text = format!(
+                "the rebuilt original lacks a disk, so the failback stops before the shutdown: \
+                 then attach an empty one of {size_bytes} bytes for {slot}, and repeat it"
+            );
+            items.push(PlanItem::new(PlanItem::WARNING, text));
+        }
     }
     items
+}
+
+/// The disks that the next backup of a standby that has taken over will read.
+fn present_disks(state: &State, standby: &Standby) -> Vec<PresentDisk> {
+    let Some(active) = standby.active() else { return Vec::new() };
+    let own = state.latest(active).filter(|it| it.origin() == active);
+    let missing = own.map(Point::missing_disks).unwrap_or_default();
+    let all = present(state, active).into_iter().flat_map(|vm| &vm.disks);
+    all.filter(|disk| missing.iter().all(|it| it.slot != disk.slot))
+        .map(|it| PresentDisk { slot: it.slot.clone(), size_bytes: it.size_bytes })
+        .collect()
 }
 
 /// The job that would ask the original of a standby on `host` whether it is off.
@@ -251,7 +282,7 @@ fn effect(state: &State, key: &VmKey, operation: &Operation) -> Vec<PlanItem> {
         }
         Kind::Undo if standby.failover.is_some() => (home, None, set_aside),
         Kind::Undo => (home, None, "the original starts as it is".into()),
-        Kind::Commit => (&standby.host, None, "nothing is lost, but no failback can follow".into()),
+        Kind::Commit => (&standby.host, None, "nothing is deleted; no failback can follow".into()),
         _ => return Vec::new(),
     };
     let lines = [("host", Some(host.clone())), ("point", point), ("data", Some(data))];

@@ -80,6 +80,11 @@ stored! {
         excluded_disks: Vec<String>,
         group_test: String,
         common_slots: Vec<String>,
+        present_disks: Vec<PresentDisk> => each,
+    }
+    PresentDisk {
+        slot: String,
+        size_bytes: u64,
     }
     StandbyReport {
         vm: String,

@@ -7,10 +7,10 @@ use std::path::{Path, PathBuf};
 
 use outrider_hypervisor::lease::Lease;
 use outrider_hypervisor::{DiskAtRest, PowerState};
-use outrider_proto::ids::{ChunkId, VmGuid};
+use outrider_proto::ids::{ChunkId, DiskId, VmGuid};
 use outrider_proto::manifest::{ConfigFile, DiskManifest, Manifest};
 use outrider_proto::model::parse;
-use outrider_proto::rpc::{PlanItem, RestoreWork, StandbyAction, StandbyWork};
+use outrider_proto::rpc::{PlanItem, PresentDisk, RestoreWork, StandbyAction, StandbyWork};
 use outrider_proto::seal::is_zero;
 use serde::{Deserialize, Serialize};
 
@@ -59,7 +59,7 @@ impl Host<'_> {
             ))
         })?;
         own.retain(|it| it.id.is_none_or(|id| !work.excluded_disks.contains(&id.to_string())));
-        let (disks, mut items) = pair(&manifest.disks, own);
+        let (disks, mut items) = pair(expected(&manifest.disks, &work.present_disks), own);
         for (new, own) in disks.iter().filter(|_| !work.common_slots.is_empty()) {
             if !work.common_slots.contains(&new.slot) && !is_blank(own).await? {
                 let text = format!(
@@ -186,10 +186,29 @@ impl Host<'_> {
     }
 }
 
+/// A dry run has no fresh backup. Its point may be of the original, whose slots have other names.
+fn expected(known: &[DiskManifest], present: &[PresentDisk]) -> Vec<DiskManifest> {
+    let ([first, ..], [_, ..]) = (known, present) else { return known.to_vec() };
+    let is_present = |disk: &DiskManifest| present.iter().any(|it| it.slot == disk.slot);
+    let mut renamed = known.iter().filter(|_| !known.iter().any(is_present));
+    let each = present.iter().filter_map(|PresentDisk { slot, size_bytes }| {
+        let size = *size_bytes;
+        match known.iter().find(|it| it.slot == *slot).or_else(|| renamed.next()) {
+            Some(disk) => Some(DiskManifest { size: size.max(disk.size), ..disk.clone() }),
+            None if size == 0 => None,
+            None => {
+                let (disk_id, slot) = (DiskId::random(), slot.clone());
+                Some(DiskManifest { disk_id, slot, size, ..first.clone() })
+            }
+        }
+    });
+    each.collect()
+}
+
 /// Finds the original's disk for each one of the point: by id, by slot, and then by size, because a
 /// disk that was added to both sides has neither in common.
 fn pair(
-    new: &[DiskManifest],
+    mut left: Vec<DiskManifest>,
     mut own: Vec<DiskAtRest>,
 ) -> (Vec<(DiskManifest, DiskAtRest)>, Vec<PlanItem>) {
     let likenesses: [fn(&DiskManifest, &DiskAtRest) -> bool; 4] = [
@@ -198,7 +217,7 @@ fn pair(
         |new, own| own.slot == new.slot,
         |new, own| own.size == new.size,
     ];
-    let (mut left, mut pairs) = (new.to_vec(), Vec::new());
+    let mut pairs = Vec::new();
     for is_like in likenesses {
         left.retain(|new| {
             let at = own.iter().position(|own| is_like(new, own));

@@ -92,6 +92,8 @@ impl Host<'_> {
                 Some(record) => {
                     let mut items =
                         self.plan_standby(&record, action == StandbyAction::CheckStandby).await?;
+                    // Another point has other disks.
+                    items.retain(|it| it.kind != "disk" || work.point_id.is_empty());
                     items.extend(record.failure.map(|it| PlanItem::new(PlanItem::OBSTACLE, it)));
                     Ok(items)
                 }
