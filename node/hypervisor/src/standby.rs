@@ -26,6 +26,8 @@ pub struct DiskAtRest {
     pub size: u64,
     /// Whether another VM depends on that image.
     pub is_shared: bool,
+    /// Whether [`StandbyHost::grow_disk`] works for it.
+    pub can_grow: bool,
     /// Opens it.
     pub access: Arc<dyn DiskAccess>,
 }
@@ -63,6 +65,18 @@ pub trait StandbyHost: RestoreTarget {
 
     /// The disks that backups read. The VM may run. Fails if one cannot be opened once it is off.
     async fn disks_at_rest(&self, vm: VmGuid) -> Result<Vec<DiskAtRest>, HypervisorError>;
+
+    /// Enlarges a disk of a VM that is off to `size` bytes.
+    async fn grow_disk(
+        &self,
+        _lease: &Lease,
+        _vm: VmGuid,
+        disk: &DiskAtRest,
+        size: u64,
+    ) -> Result<(), HypervisorError> {
+        let doing = format!("enlarge {} to {size} bytes", disk.path.display());
+        Err(HypervisorError::Unsupported { doing, remedy: "resize it yourself" })
+    }
 
     /// Where the VM keeps what a recovery point has under this name, if that is UEFI variables or
     /// TPM state.

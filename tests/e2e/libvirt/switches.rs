@@ -87,7 +87,9 @@ async fn a_random_domain_comes_back_with_its_definition_and_the_data_of_its_stan
     let moved = second.virsh("dumpxml --inactive web");
     assert!(settings.iter().all(|it| moved.contains(it)), "{moved}");
     assert_eq!([autostart(first), autostart(second)], ["", &before.1]);
-    for disk in 0..disks.len() {
+    for (disk, letter) in (0..disks.len()).zip('a'..) {
+        second.virsh(&format!("blockresize web vd{letter} 20M"));
+        guest_write(second, disk, "-P 9 19M 64k");
         guest_write(second, disk, "-z 0 512k");
         guest_write(second, disk, &format!("-P 1{disk} {}k 300k", random.random_range(0..3000)));
     }

@@ -75,7 +75,11 @@ async fn a_switch_that_fails_leaves_the_old_side_running() {
     second.clear_faults().await.expect("cleared");
     run(fabric, failover);
 
-    let own = content(&fabric.seen("web").await);
+    // The failback enlarges the original, and the undo leaves zeros there.
+    let mut own = content(&fabric.seen("web").await);
+    own.resize(20 << 20, 0);
+    second.resize_disk("web", 0, 20 * MIB).await.expect("resized");
+    second.guest_write(GuestWrite::at("web", 0, 18 * MIB, MIB, 1)).await.expect("written");
     sites.standby_writes(2).await;
     second.add_disk("web", empty(2)).await.expect("added");
     eventually("the plan knows of the disk without a backup", async || {

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use serde::Serialize;
 use serde_json::Value as Json;
 use uuid::Uuid;
-pub(crate) use vms::replace_file;
+pub(crate) use vms::{replace_file, resize_disk};
 
 use crate::cluster::Cluster;
 use crate::control::Command;
@@ -85,7 +85,7 @@ async fn execute(cluster: &Arc<Cluster>, command: Command) -> Result<Json, LabEr
         }
         Command::ResizeDisk { vm, disk, size } => {
             let id = id_of(&vm)?;
-            on_disks(cluster, move |c| vms::resize_disk(c, id, disk, size)).await.and_then(json)
+            on_disks(cluster, move |c| resize_disk(c, id, disk, size)).await.and_then(json)
         }
         Command::ReplaceDisk { vm, disk, with } => {
             let id = id_of(&vm)?;

@@ -18,6 +18,7 @@ use super::adapters::{lacks_switch, start_plan};
 use crate::HyperV;
 use crate::backup::machine::adapters;
 use crate::error::unexpected;
+use crate::provider::Call;
 
 /// A value of AutomaticStartupAction.
 const NO_START: u16 = 2;
@@ -63,9 +64,14 @@ impl StandbyHost for HyperV {
     async fn disks_at_rest(&self, vm: VmGuid) -> Result<Vec<DiskAtRest>, HypervisorError> {
         let mut disks = self.with_cached_cluster().vm_state(vm).await?.vm.disks;
         disks.retain(|it| it.uncapturable.is_none() && !it.path.is_empty());
+        let mut without_parent = Vec::new();
         for disk in &disks {
-            if let (_, Some(why)) = self.chain_of(&disk.path).await {
-                return Err(unexpected(&format!("open the disk {}", disk.path), why));
+            match self.chain_of(&disk.path).await {
+                (_, Some(why)) => {
+                    return Err(unexpected(&format!("open the disk {}", disk.path), why));
+                }
+                (chain, None) if chain.len() == 1 => without_parent.extend(chain),
+                _ => {}
             }
         }
         let paths = Vec::from_iter(disks.iter().map(|it| PathBuf::from(&it.path)));
@@ -75,11 +81,29 @@ impl StandbyHost for HyperV {
             slot: disk.slot,
             id: disk.disk_id,
             size: disk.size,
+            can_grow: without_parent.contains(&disk.path),
             is_shared: shared.contains(&path),
             access: Arc::new(Leaf(path.clone())),
             path,
         });
         Ok(at_rest.collect())
+    }
+
+    async fn grow_disk(
+        &self,
+        lease: &Lease,
+        _vm: VmGuid,
+        disk: &DiskAtRest,
+        size: u64,
+    ) -> Result<(), HypervisorError> {
+        let path = disk.path.display().to_string();
+        let doing = format!("enlarge {path} to {size} bytes");
+        let call = Call::service(&doing, "Msvm_ImageManagementService", "ResizeVirtualHardDisk")
+            .arg("Path", path.as_str())
+            .arg("MaxInternalSize", size);
+        let has_grown =
+            || async { Ok(self.disk_settings(&path).await?.u64("MaxInternalSize") >= Some(size)) };
+        self.provider.change(lease, call).await?.confirm("it is smaller", has_grown).await
     }
 
     async fn firmware_file(

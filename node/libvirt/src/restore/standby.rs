@@ -12,12 +12,12 @@ use outrider_proto::ids::VmGuid;
 use outrider_qemu::disk_id;
 use outrider_qemu::image::writer;
 
-use crate::Libvirt;
 use crate::backup::chain::chain_at_rest;
 use crate::client::NO_DOMAIN;
 use crate::definition::files::firmware_file;
 use crate::error::LibvirtError;
 use crate::xml::{child_attribute, child_text};
+use crate::{Libvirt, blocking};
 
 /// The networks and bridges of a domain's adapters.
 pub(super) fn networks_of(xml: &str) -> Result<Vec<String>, LibvirtError> {
@@ -82,6 +82,8 @@ impl StandbyHost for Libvirt {
             disks.push(DiskAtRest {
                 slot: disk.slot.clone(),
                 id: Some(disk_id(vm, &disk.slot)),
+                can_grow: matches!(top.format.as_str(), "qcow2" | "raw")
+                    && tokio::fs::metadata(&path).await.is_ok_and(|it| it.is_file()),
                 path,
                 size: top.size(),
                 is_shared: !users.is_empty(),
@@ -89,6 +91,25 @@ impl StandbyHost for Libvirt {
             });
         }
         Ok(disks)
+    }
+
+    async fn grow_disk(
+        &self,
+        lease: &Lease,
+        vm: VmGuid,
+        disk: &DiskAtRest,
+        size: u64,
+    ) -> Result<(), HypervisorError> {
+        let domain = self.host.read_domain(vm).await?;
+        if let Some(found) = domain.disks.iter().find(|it| it.slot == disk.slot) {
+            let top = chain_at_rest(&self.host, &domain, found).await?.top;
+            let image = top.source();
+            lease.may_mutate()?;
+            blocking(move || image.grow(size))
+                .await
+                .map_err(LibvirtError::file("enlarge", &top.path))?;
+        }
+        Ok(())
     }
 
     async fn firmware_file(

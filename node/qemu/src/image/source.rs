@@ -58,6 +58,14 @@ impl ImageSource {
         writer::run(self.command("qemu-img", &[&["bitmap"], action].concat(), "")?.arg(bitmap))
     }
 
+    /// Runs `qemu-img resize`, which refuses to shrink it.
+    ///
+    /// # Errors
+    /// It is not installed, or fails.
+    pub fn grow(&self, size: u64) -> io::Result<()> {
+        writer::run(self.command("qemu-img", &["resize"], "")?.arg(size.to_string()))
+    }
+
     pub(super) fn command(&self, tool: &str, options: &[&str], more: &str) -> io::Result<Command> {
         let (mut command, mut driver) = (Command::new(tool), self.format.clone());
         command.args(options).stdin(Stdio::null());

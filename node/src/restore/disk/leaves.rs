@@ -46,6 +46,10 @@ impl ExistingDisk {
         Ok(Self { allocated: disk.allocated()?.into(), disk: Some(disk) })
     }
 
+    pub(in crate::restore) fn allocated_beyond(&self, size: u64) -> RangeSet {
+        self.allocated.subtract(&RangeSet::single(0, size))
+    }
+
     /// Finds all that differs from a tree and closes the disk, so that it can be written in place.
     pub(in crate::restore) async fn compared(
         self,

@@ -5,6 +5,7 @@ use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};
 use std::path::{Path, PathBuf};
 
+use outrider_disk::RangeSet;
 use outrider_hypervisor::lease::Lease;
 use outrider_hypervisor::{DiskAtRest, PowerState};
 use outrider_proto::ids::{ChunkId, DiskId, VmGuid};
@@ -121,6 +122,9 @@ impl Host<'_> {
         record_file::write(record.clone(), &after).await?;
         for (new, own) in &disks {
             self.require_stopped(vm).await?;
+            if own.size < new.size {
+                support(self.hypervisor)?.grow_disk(self.lease, vm, own, new.size).await?;
+            }
             let now = version(own, new.size, chunk_size).await?;
             let held = before.iter().find(|(it, _)| *it == now).map(|(_, root)| *root);
             written += match self.write_disk(reader, new, own, chunk_size, held).await {
@@ -163,15 +167,22 @@ impl Host<'_> {
         held: Option<ChunkId>,
     ) -> Result<u64, JobError> {
         let mut options = WriteOptions { is_borrowed: true, ..WriteOptions::default() };
+        // An old partition table at the end of a larger disk would mislead the guest.
+        let mut tail = RangeSet::new();
         if held.is_none() {
             let access = own.access.clone();
             let existing = blocking(move || ExistingDisk::new(access.read()?.into())).await??;
+            tail = existing.allocated_beyond(new.size);
             options.existing =
                 Some(existing.compared(reader, new.size, chunk_size, root_of(new)?).await?);
         }
         self.lease.wait_to_mutate().await?;
         let access = own.access.clone();
-        let open = move || Ok((access.write()?, 0));
+        let open = move || {
+            let mut disk = access.write()?;
+            tail.iter().try_for_each(|it| disk.write_zeroes(it.start, it.len))?;
+            Ok((disk, 0))
+        };
         Ok(disk::write_rest(reader, new, held, chunk_size, &own.path, open, options).await?)
     }
 
@@ -229,13 +240,18 @@ fn pair(
     let paired =
         pairs.iter().map(|(new, own): &(DiskManifest, DiskAtRest)| match own.path.display() {
             path if own.is_shared => obstacle(format!("another VM uses {path}: detach it there")),
+            path if own.size < new.size && own.can_grow => {
+                let text = format!("{path}: enlarged to {} bytes, and written in place", new.size);
+                PlanItem::new("replace", text)
+            }
             path if own.size < new.size => obstacle(format!(
                 "the standby's disk has grown: resize {path} to {} bytes",
                 new.size
             )),
             path if own.size > new.size => {
-                let text = format!("{path} is written in place, but keeps its own data beyond");
-                PlanItem::new(PlanItem::WARNING, format!("{text} the standby's {} bytes", new.size))
+                let text =
+                    format!("{path} is written in place, and zeroed beyond {} bytes", new.size);
+                PlanItem::new(PlanItem::WARNING, text)
             }
             path => PlanItem::new("replace", format!("{path}: the blocks that differ, in place")),
         });

@@ -229,7 +229,7 @@ pub(super) fn replace_disk(
 }
 
 /// Grows a disk and keeps its VirtualDiskId. This resets its change tracking.
-pub(super) fn resize_disk(
+pub(crate) fn resize_disk(
     cluster: &Cluster,
     id: Uuid,
     place: usize,

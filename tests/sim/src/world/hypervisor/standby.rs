@@ -120,6 +120,7 @@ impl StandbyHost for Host {
             size: size(vm.disk.len()),
             path: vm.image,
             is_shared: false,
+            can_grow: false,
             access: Arc::new(OriginalDisk { vms, recorder, place }),
         }])
     }

@@ -25,8 +25,25 @@ pub(super) async fn call(cluster: &Arc<Cluster>, call: &Call) -> Option<Result<O
     Some(match call.method.as_str() {
         "GetVirtualDiskChanges" => changes(cluster, call).await,
         "GetVirtualHardDiskSettingData" => settings(cluster, call).await,
+        "ResizeVirtualHardDisk" => Ok(resize(cluster, call)),
         _ => return None,
     })
+}
+
+fn resize(cluster: &Arc<Cluster>, call: &Call) -> Outcome {
+    let path = host_path(call.args.str("Path"));
+    let found = cluster.read(|s| {
+        let vm = s.vm_of_file(&path)?;
+        Some((vm.id, vm.disks.iter().position(|it| it.leaf() == Some(path.as_path()))?))
+    });
+    let Some(((vm, place), size)) = found.zip(call.args.u64("MaxInternalSize")) else {
+        return Outcome::code(INVALID);
+    };
+    let job = cluster.change(|s| s.begin_job(&call.host, None, &call.method, 0, None));
+    Outcome::job(cluster.run_job(job, move |cluster| {
+        crate::commands::resize_disk(cluster, vm, place, size)?;
+        Ok(Vec::new())
+    }))
 }
 
 /// A disk of a recovery checkpoint.
