@@ -87,6 +87,9 @@ async fn a_random_domain_comes_back_with_its_definition_and_the_data_of_its_stan
     let moved = second.virsh("dumpxml --inactive web");
     assert!(settings.iter().all(|it| moved.contains(it)), "{moved}");
     assert_eq!([autostart(first), autostart(second)], ["", &before.1]);
+    let below = second.disk("web", "vda");
+    second.virsh("snapshot-create-as web evidence --disk-only");
+    second.run(&["qemu-img", "convert", "-U", &below, &format!("{IMAGES}/before.raw")]);
     for (disk, letter) in (0..disks.len()).zip('a'..) {
         second.virsh(&format!("blockresize web vd{letter} 20M"));
         guest_write(second, disk, "-P 9 19M 64k");
@@ -105,6 +108,9 @@ async fn a_random_domain_comes_back_with_its_definition_and_the_data_of_its_stan
     let snapshot = "qemu-img convert -U -l old a,b/saved.qcow2 old.raw
                     qemu-io -f raw -c 'read -q -P 2 0 1M' old.raw";
     assert_eq!(shell(&site, snapshot), "");
+    reaches(&site.fabric, "ready").await;
+    second.run(&["qemu-img", "convert", "-U", &below, &format!("{IMAGES}/after.raw")]);
+    assert_eq!(shell(&site, "cmp before.raw after.raw"), "");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -8,8 +8,8 @@ use outrider_proto::rpc::{StandbyOptions, StandbyWork};
 
 use super::open::{OVERLAYS_FOLDER, OpenStandby};
 use super::record::{Contents, Phase, StandbyDisk};
-use super::support;
 use super::update::take_same;
+use super::{plan, support};
 use crate::job::JobError;
 use crate::restore::{DEFINITION_FOLDER, DISKS_FOLDER};
 
@@ -85,6 +85,10 @@ impl OpenStandby<'_> {
                     return Err(self.refusal(
                         "would lose data: merge its checkpoints and detach added disks first",
                     ));
+                } else if self.record.disks().iter().any(|it| it.is_released) {
+                    return Err(self.refusal(
+                        "lacks what was written after a snapshot: run `outrider standby resync`",
+                    ));
                 }
                 self.unregister().await?;
                 self.save(|it| (it.phase, it.guid) = (Phase::Activating, None)).await?;
@@ -101,6 +105,17 @@ impl OpenStandby<'_> {
     pub(super) async fn deactivate(&mut self) -> Result<(), JobError> {
         if self.record.phase != Phase::FailedOver {
             return self.confirm_idle().await;
+        }
+        if let Some(vm) = self.vm().await? {
+            let mut contents = self.record.contents.clone();
+            for disk in contents.iter_mut().flat_map(|it| &mut it.disks) {
+                let path = self.record.folder.join(disk.file());
+                disk.is_released = self.host.attachment(&vm.disks, disk, &path).is_none();
+                self.notes.extend(disk.is_released.then(|| plan::released(&path)));
+            }
+            if contents != self.record.contents {
+                self.save(|it| it.contents = contents).await?;
+            }
         }
         self.unregister().await?;
         if let Some(vm) = self.record.guid {
@@ -138,6 +153,7 @@ impl OpenStandby<'_> {
                 contents
                     .iter()
                     .flat_map(|it| &it.disks)
+                    .filter(|it| !it.is_released)
                     .map(StandbyDisk::file)
                     .chain(contents.iter().flat_map(Contents::config_paths)),
             );

@@ -4,15 +4,16 @@ use std::path::Path;
 use std::sync::Arc;
 
 use outrider_hypervisor::lease::Lease;
-use outrider_hypervisor::{Hypervisor, PowerState, StartPlan, paths};
+use outrider_hypervisor::{Hypervisor, PowerState, StartPlan, VmDisk, paths};
+use outrider_process::io::fs::free_space;
 use outrider_proto::ids::VmGuid;
 use outrider_proto::model::parse;
 use outrider_proto::rpc::{PlanItem, StandbyAction, StandbyWork};
 
-use super::record::{Phase, Record, RecordFile};
+use super::record::{Phase, Record, RecordFile, StandbyDisk};
 use super::{Host, support};
 use crate::job::{JobError, record_file};
-use crate::restore::RestoreReader;
+use crate::restore::{RestoreReader, blocking};
 
 /// The part of a plan that this host knows. Changes nothing.
 pub(crate) async fn preview(
@@ -40,6 +41,14 @@ pub(super) fn enforce(items: Vec<PlanItem>) -> Result<Vec<String>, JobError> {
     } else {
         Err(JobError::HostUnsuitable(obstacles.join("; ")))
     }
+}
+
+pub(super) fn released(path: &Path) -> String {
+    format!(
+        "{} is below a snapshot, or detached: the standby gets a new file, and this one stays \
+         with its overlays until you delete them",
+        path.display()
+    )
 }
 
 fn lines(plan: StartPlan, needs_network: bool) -> Vec<PlanItem> {
@@ -127,22 +136,41 @@ impl Host<'_> {
             Err(error) if error.is_absent() => return Ok(items),
             vm => vm?.disks,
         };
-        let has_ids = self.hypervisor.capabilities().stable_disk_ids;
+        let (has_ids, mut needed) = (self.hypervisor.capabilities().stable_disk_ids, 0);
         for (disk, path) in record.disks().iter().zip(record.disk_paths()) {
-            let found = attached.iter().find(|it| paths::is_same(it.path.as_ref(), &path));
-            let (kind, text) = match found {
+            let (kind, text) = match self.attachment(&attached, disk, &path) {
+                Some(it) if !paths::is_same(it.path.as_ref(), &path) => {
+                    (PlanItem::WARNING, "was moved, or has checkpoints, which are merged")
+                }
                 Some(it) if has_ids || it.slot == disk.manifest.slot => continue,
                 Some(_) => (PlanItem::OBSTACLE, "has another slot now: move it back"),
-                None if is_overwritten => {
-                    (PlanItem::OBSTACLE, "is below a snapshot, or detached: merge or attach it")
-                }
                 None => {
-                    (PlanItem::WARNING, "is below a snapshot, or detached: it may need a resync")
+                    items.push(PlanItem::new(PlanItem::WARNING, released(&path)));
+                    needed += disk.manifest.size;
+                    let folder = record.folder.clone();
+                    let fits = move || free_space(&folder).is_ok_and(|free| free >= needed);
+                    if !is_overwritten || blocking(fits).await? {
+                        continue;
+                    }
+                    (PlanItem::OBSTACLE, "may not fit twice: free space, or merge its snapshots")
                 }
             };
             items.push(PlanItem::new(kind, format!("the standby's {} {text}", path.display())));
         }
         Ok(items)
+    }
+
+    /// How the VM uses a disk of its standby: directly, or below checkpoints that are merged when
+    /// it is unregistered.
+    pub(super) fn attachment<'d>(
+        self,
+        attached: &'d [VmDisk],
+        disk: &StandbyDisk,
+        path: &Path,
+    ) -> Option<&'d VmDisk> {
+        let has_ids = self.hypervisor.capabilities().stable_disk_ids;
+        let above = attached.iter().find(|it| has_ids && it.disk_id == Some(disk.manifest.disk_id));
+        attached.iter().find(|it| paths::is_same(it.path.as_ref(), path)).or(above)
     }
 
     /// In a disaster, a VM without its network is better than none.

@@ -86,6 +86,10 @@ pub(super) struct StandbyDisk {
     pub(super) file_name: String,
     /// Its redo log, below the standby's folder, with its length in bytes.
     pub(super) redo: Option<(PathBuf, u64)>,
+    /// It was detached or put below a snapshot in a failover. So it lacks the last writes, and has
+    /// a state that no point has: it is neither started, written nor removed.
+    #[serde(default)]
+    pub(super) is_released: bool,
 }
 
 /// Length and modification time of a file.
@@ -101,6 +105,11 @@ impl StandbyDisk {
 impl Record {
     pub(super) fn disks(&self) -> &[StandbyDisk] {
         self.contents.as_ref().map_or(&[], |it| &it.disks)
+    }
+
+    /// Those that may be written and removed.
+    pub(super) fn own_disks(&self) -> impl Iterator<Item = &StandbyDisk> {
+        self.disks().iter().filter(|it| !it.is_released)
     }
 
     pub(super) fn disk_paths(&self) -> Vec<PathBuf> {

@@ -155,8 +155,7 @@ impl OpenStandby<'_> {
         context.lease.may_mutate()?;
         self.save(|record| {
             let dropped = record
-                .disks()
-                .iter()
+                .own_disks()
                 .filter(|old| contents.disks.iter().all(|new| new.file_name != old.file_name));
             record.garbage = dropped
                 .map(StandbyDisk::file)
@@ -189,6 +188,7 @@ impl OpenStandby<'_> {
             ),
             manifest: disk.clone(),
             redo: None,
+            is_released: false,
         };
         let planned: Vec<StandbyDisk> = manifest.disks.iter().enumerate().map(planned).collect();
         self.save(|it| {
@@ -228,6 +228,7 @@ impl OpenStandby<'_> {
         let mut earlier = self.record.disks().to_vec();
         for disk in &mut contents.disks {
             let old = take_same(&mut earlier, &disk.manifest, |it| &it.manifest);
+            let old = old.filter(|it| !it.is_released);
             *disk = self.stage_disk(update, disk.clone(), old).await?;
         }
         for_folders("sync", sync_dir).await?;
@@ -344,6 +345,7 @@ impl OpenStandby<'_> {
             manifest: new.manifest.clone(),
             file_name: old.file_name.clone(),
             redo: Some((log, len)),
+            is_released: false,
         })
     }
 
@@ -352,7 +354,8 @@ impl OpenStandby<'_> {
         let logs: Vec<u64> =
             contents.disks.iter().filter_map(|it| Some(it.redo.as_ref()?.1)).collect();
         let (folder, needed) = (self.record.folder.clone(), logs.iter().sum::<u64>());
-        if action == StandbyAction::Verify && (needed > 0 || logs.len() < self.record.disks().len())
+        if action == StandbyAction::Verify
+            && (needed > 0 || logs.len() < self.record.own_disks().count())
         {
             self.save(|it| {
                 it.change =
