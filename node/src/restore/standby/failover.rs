@@ -39,7 +39,11 @@ impl OpenStandby<'_> {
         let vm = self.define(overlays, false, network).await?.vm;
         support.sync_test_networks(self.host.lease).await?;
         let check = work.options.as_ref().and_then(|it| it.boot_check.clone());
-        let seen = self.host.start(vm, &self.record.name, Some(check.unwrap_or_default())).await?;
+        let seen = tokio::select! {
+            biased;
+            seen = self.host.start(vm, &self.record.name, Some(check.unwrap_or_default())) => seen?,
+            () = self.file.claimed() => return Err(self.refusal("is needed for a failover")),
+        };
         if !work.group_test.is_empty() {
             self.save(|it| it.test_passed = Some(SystemTime::now())).await?;
         }

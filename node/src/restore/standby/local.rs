@@ -93,7 +93,9 @@ impl LocalStandbys {
         options: StandbyOptions,
     ) -> Result<(StandbyReport, Vec<String>), JobError> {
         let lease = self.lease();
-        let file = RecordFile::lock(RecordFile::path(&self.state_dir, vm), &lease).await?;
+        let path = RecordFile::path(&self.state_dir, vm);
+        let _claim = RecordFile::lock(RecordFile::claim_path(&path), &lease).await?;
+        let file = RecordFile::lock(path, &lease).await?;
         let mut standby = self.open(file, &lease).await?.ok_or_else(|| {
             JobError::HostUnsuitable(format!("this host has no standby of VM {vm}"))
         })?;

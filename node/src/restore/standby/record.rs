@@ -16,6 +16,7 @@ use crate::job::{JobError, record_file};
 use crate::restore::{DISKS_FOLDER, blocking};
 
 const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(50);
+const CLAIM_POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The names of the fields are the format of the file.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -163,6 +164,21 @@ impl RecordFile {
     pub(super) fn path(state_dir: &Path, vm: &str) -> PathBuf {
         Self::folder(state_dir)
             .join(format!("{:.32}.json", blake3::hash(vm.as_bytes()).to_string()))
+    }
+
+    /// Locked while a failover without coordinators waits for this record.
+    pub(super) fn claim_path(path: &Path) -> PathBuf {
+        path.with_extension("claim.lock")
+    }
+
+    /// Returns once such a failover waits.
+    pub(super) async fn claimed(&self) {
+        loop {
+            tokio::time::sleep(CLAIM_POLL_INTERVAL).await;
+            if matches!(Self::try_lock(Self::claim_path(&self.path)).await, Ok(None)) {
+                return;
+            }
+        }
     }
 
     pub(super) async fn try_lock(path: PathBuf) -> Result<Option<Self>, JobError> {

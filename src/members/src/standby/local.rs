@@ -80,7 +80,7 @@ pub(crate) async fn run(args: Args, json: bool) -> CommandResult {
             failures.push(format!("{name}: {why}"));
             continue;
         }
-        eprintln!("{}: starting, once no update or test works on it", output::plain(name));
+        eprintln!("{}: starting, once no update works on it", output::plain(name));
         let said = match host.fail_over(vm, options.clone()).await {
             Ok((started, notes)) => format!(
                 "{name}: {}; it lacks what the original wrote after {}",
