@@ -185,6 +185,14 @@ impl Operator {
     pub async fn backed_up(&self, vm: &str, kind: rpc::BackupKind) -> rpc::Point {
         let job = self.backup(vm, kind).await;
         let job = self.done(&job.job_id).await;
+        // No smaller backup is assessed after its commit, except in a slow rise.
+        if job.stats.is_some_and(|it| it.read_bytes >= 16 << 20) {
+            eventually("the backup is assessed", async || match self.vm(vm).await {
+                Ok(it) if it.unassessed_point_id == job.point_id => Err("pending".to_owned()),
+                _ => Ok(()),
+            })
+            .await;
+        }
         self.point(vm, &job.point_id).await
     }
 

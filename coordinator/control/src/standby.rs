@@ -186,7 +186,7 @@ fn wanted_point<'s>(state: &'s State, vm: &VmKey, standby: &Standby) -> Option<&
         let is_last_copy = held.is_none() && !state.is_ahead_of_standby(clean, standby);
         return Some(clean).filter(|it| !is_last_copy && is_sound(it)).or(held);
     }
-    let latest = state.latest(vm).filter(is_sound);
+    let latest = state.latest(vm).filter(|it| is_sound(it) && state.unassessed_point(vm).is_none());
     latest
         .filter(|it| is_undone || state.is_ahead_of_standby(it, standby))
         .or(held.filter(|_| !is_undone))

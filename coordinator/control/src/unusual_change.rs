@@ -94,22 +94,42 @@ impl BackupFigures {
 }
 
 /// Assesses a backup of a VM that is about to be committed. It is stored in `domain`.
-///
-/// Also returns a point if a comparison with its files could change the result.
 pub fn assess(
     state: &State,
     vm: &VmKey,
     backup: &BackupFigures,
     domain: Option<DomainId>,
-) -> (ChangeAssessment, Option<PointId>) {
-    let points = state.history(vm);
-    let mut history = state.changes.histories.get(vm).cloned().unwrap_or_else(|| replay(&points));
+) -> ChangeAssessment {
+    assess_after(&state.history(vm), state, vm, backup, domain)
+}
+
+/// The final assessment of a VM's pending one. Without `files`, the backup's figures decide.
+pub fn conclude(state: &State, vm: &VmKey, files: Option<FileChanges>) -> Option<ChangeAssessment> {
+    let ((id, by_figures), points) = (state.changes.pending.get(vm)?, state.history(vm));
+    let at = points.iter().position(|point| point.id == *id).filter(|_| files.is_some());
+    let by_files = at.map(|at| {
+        let backup = BackupFigures { files, ..BackupFigures::of(points[at]) };
+        assess_after(&points[..at], state, vm, &backup, points[at].domain)
+    });
+    // A deletion or a failover may have changed the history meanwhile.
+    let by_files = by_files.filter(|it| it.compare_with == by_figures.compare_with);
+    Some(ChangeAssessment { compare_with: None, ..by_files.unwrap_or_else(|| by_figures.clone()) })
+}
+
+fn assess_after(
+    points: &[&Point],
+    state: &State,
+    vm: &VmKey,
+    backup: &BackupFigures,
+    domain: Option<DomainId>,
+) -> ChangeAssessment {
+    let mut history = state.changes.histories.get(vm).cloned().unwrap_or_else(|| replay(points));
     // The first backup in a dedup domain sends everything, so it does not show what has changed.
     let first = state.keys.as_ref().map(|keys| keys.default_domain);
     let shares_chunks = |point: &&&Point| point.domain.or(first) == domain.or(first);
     let Some(previous) = points.last().filter(shares_chunks) else {
         learn(&mut history, backup);
-        return (ChangeAssessment { history, passed_limit_bytes: None }, None);
+        return ChangeAssessment { history, passed_limit_bytes: None, compare_with: None };
     };
     // The point before the first suspicious backup must be one that can be restored.
     let before = points.iter().rfind(|point| state.is_good(point)).unwrap_or(previous);
@@ -137,11 +157,11 @@ fn advance(
     (before, previous_ms): (PointId, u64),
     backup: &BackupFigures,
     is_reported: bool,
-) -> (ChangeAssessment, Option<PointId>) {
+) -> ChangeAssessment {
     let (day, mut bytes) = (backup.taken_ms / DAY_MS, backup.incompressible_bytes(&history));
     if is_reported {
         add_to_day(&mut history, day, bytes);
-        return (ChangeAssessment { history, passed_limit_bytes: None }, None);
+        return ChangeAssessment { history, passed_limit_bytes: None, compare_with: None };
     }
     let new = ChangeRise { after: before, first_day: day, excess_bytes: 0 };
     // A rise that has outlasted the usual days of the history is the new normal.
@@ -168,7 +188,7 @@ fn advance(
     let mut is_unusual = rise.excess_bytes >= limit;
     let is_widespread = backup.touched_bytes()
         >= scale(history.data_bytes, WIDESPREAD_PERCENT, 100).max(MIN_LIMIT_BYTES);
-    let doubt = (is_unusual || is_widespread).then_some(rise.after);
+    let compare_with = (is_unusual || is_widespread).then_some(rise.after);
     if let Some(files) = backup.files {
         let days = (day.saturating_sub(rise.first_day) + 1) * u64::from(!is_early);
         let replaced = files
@@ -194,7 +214,7 @@ fn advance(
     if history.rise.is_none() {
         learn(&mut history, backup);
     }
-    (ChangeAssessment { history, passed_limit_bytes: is_unusual.then_some(limit) }, doubt)
+    ChangeAssessment { history, passed_limit_bytes: is_unusual.then_some(limit), compare_with }
 }
 
 fn days_before<'h>(history: &'h ChangeHistory, rise: &ChangeRise) -> &'h [(u64, u64)] {

@@ -8,7 +8,6 @@ use std::task::Poll;
 use outrider_control::receipts::{
     CommitEvidence, JobClaims, MissingReceipts, WindowClaim, fold as fold_claims, verify,
 };
-use outrider_control::unusual_change::{self, BackupFigures};
 use outrider_control::wire;
 use outrider_postgres::LogEntry;
 use outrider_process::runtime::blocking;
@@ -20,10 +19,10 @@ use outrider_state::inventory::guardians::GuardianReport;
 use outrider_state::inventory::guests::BlockDevice;
 use outrider_state::points::CommitProposal;
 use outrider_state::points::comparisons::{Comparison, Mismatch};
-use outrider_state::points::unusual_change::ChangeAssessment;
 use outrider_state::{Change, Outcome, Refusal, State, levels};
 use tokio::sync::Semaphore;
 
+use super::file_changes::assessment;
 use crate::leader::Leader;
 use crate::metrics::OutcomeLabel;
 
@@ -94,18 +93,13 @@ async fn decide(
         proposal.guardians = None;
     }
     proposal.log.take_if(|_| !replica.read(State::keeps_logs));
-    let mut assessed = replica.read(|state| assess_change(state, &proposal, None));
-    if let Some((_, Some(earlier))) = assessed
-        && request.awaits_comparison
-    {
-        let Poll::Ready(files) = super::file_changes::poll(leader, earlier, &proposal).await else {
-            let outcome = rpc::CommitOutcome::ComparingFiles.into();
-            return Ok(rpc::CommitReply { outcome, ..Default::default() });
-        };
-        assessed = replica.read(|state| assess_change(state, &proposal, files));
-    }
-    proposal.change = assessed.map(|(change, _)| change);
-    let is_unusual = proposal.change.as_ref().is_some_and(|c| c.passed_limit_bytes.is_some());
+    let Poll::Ready(change) = assessment(leader, &proposal, request.awaits_comparison).await else {
+        let outcome = rpc::CommitOutcome::ComparingFiles.into();
+        return Ok(rpc::CommitReply { outcome, ..Default::default() });
+    };
+    let is_unusual =
+        change.as_ref().is_some_and(|c| c.passed_limit_bytes.is_some() || c.compare_with.is_some());
+    proposal.change = change;
     let evidence = Arc::new(CommitEvidence {
         claims: claims(leader, job, &request.windows)?,
         point: proposal.point,
@@ -141,20 +135,6 @@ async fn decide(
         Outcome::Refused(refusal) => Err(CommitError::Refused(refusal)),
         other => Err(CommitError::Unexpected(other)),
     }
-}
-
-/// Compares a backup with its VM's history. `None` while members of older releases would ignore it.
-fn assess_change(
-    state: &State,
-    proposal: &CommitProposal,
-    files: Option<rpc::FileChanges>,
-) -> Option<(ChangeAssessment, Option<PointId>)> {
-    let job = state.jobs.get(proposal.job).filter(|job| {
-        state.members.level >= levels::UNUSUAL_CHANGE && job.vm.profile().has_disks
-    })?;
-    let CommitProposal { stats, taken_ms, parent, .. } = *proposal;
-    let backup = BackupFigures { stats, taken_ms, is_full: parent.is_none(), files };
-    Some(unusual_change::assess(state, &job.vm, &backup, job.domain))
 }
 
 /// Folds windows of a running job into one claim, which replaces them in the commit.

@@ -70,6 +70,11 @@ impl Components {
 
         let sealer = StateBackupSealer::new(config.fabric, &kek, &config.name);
         let writer = StateBackupWriter { leader: Arc::clone(&leader), sealer: sealer.clone() };
+        let concluding = crate::points::file_changes::keep_concluding(Arc::clone(&leader));
+        let concluding = group.token().run_until_cancelled_owned(Box::pin(concluding));
+        group.spawn_critical("assessments", async move {
+            concluding.await;
+        });
         let stop = group.token();
         group.spawn_critical("state backups", async move {
             stop.run_until_cancelled(writer.run()).await;

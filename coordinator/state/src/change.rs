@@ -341,6 +341,12 @@ pub enum Change {
         by: String,
         after: usize,
     },
+    /// The leader has compared the files of a point whose assessment was pending.
+    EndAssessment {
+        vm: VmKey,
+        point: PointId,
+        assessment: Box<crate::points::unusual_change::ChangeAssessment>,
+    },
     /// An operator has looked into an unusual change. If it was `expected`, it stays in the VM's
     /// history.
     ClearUnusualChange {

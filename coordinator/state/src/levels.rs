@@ -107,6 +107,8 @@ const SECRETS: u32 = 10;
 const KEY_ROTATION: u32 = 9;
 /// Since this level, backups are compared with the history of their VMs.
 pub const UNUSUAL_CHANGE: u32 = 9;
+/// Since this level, the files of an unusual backup are compared after its commit.
+pub const LATE_ASSESSMENTS: u32 = 11;
 /// Since this level, recovery points are copied to off-site targets.
 pub const OFFSITE: u32 = 9;
 /// Since this level, the leader queues whatever copy policies lack, no policy takes over a copy that was
@@ -193,6 +195,9 @@ pub fn level_of(change: &Change) -> u32 {
         }
         Change::VmSeen(facts) if !facts.vm.profile().is_inventoried => STREAMS,
         Change::Commit(proposal) if proposal.log.is_some() => DATABASES,
+        Change::Commit(it) if it.change.as_ref().is_some_and(|it| it.compare_with.is_some()) => {
+            LATE_ASSESSMENTS
+        }
         Change::Commit(proposal) if proposal.change.is_some() => UNUSUAL_CHANGE,
         Change::Commit(proposal) if !proposal.excluded_disks.is_empty() => SINGLE_DISKS,
         Change::Commit(proposal) if proposal.guardians.is_some() => GUARDIANS,
@@ -326,6 +331,7 @@ pub fn level_of(change: &Change) -> u32 {
         Change::ExcludeDisk { .. } => SINGLE_DISKS,
         Change::ConfirmGuardians { .. } => GUARDIANS,
         Change::RotateKey { .. } => KEY_ROTATION,
+        Change::EndAssessment { .. } => LATE_ASSESSMENTS,
         Change::ClearUnusualChange { .. } => UNUSUAL_CHANGE,
         Change::InheritVm { .. } => INHERITING,
         Change::AdoptLineage(_) => WORKLOADS,

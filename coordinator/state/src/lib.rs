@@ -268,6 +268,9 @@ impl State {
             Change::RotateKey { key_id, by, after } => {
                 self.rotate_key(KeyRotation { key_id, by, at_ms: now }, after)
             }
+            Change::EndAssessment { vm, point, assessment } => {
+                self.end_assessment(&vm, point, *assessment, now)
+            }
             Change::ClearUnusualChange { vm, expected } => self.clear_unusual_change(&vm, expected),
             Change::VmSeen(seen) => {
                 self.noting_dropout(&seen.vm.clone(), now, |state| state.vm_seen(*seen, now))

@@ -138,6 +138,7 @@ parts! {
     VmChanges {
         histories:             copied    removed   own       by_vm     no;
         unusual:               same      kept      jointly   all       no;
+        pending:               copied    removed   jointly   by_vm     no;
     }
     Verifications {
         points:                same      kept      own       all       no;

@@ -237,7 +237,7 @@ impl State {
             self.note_comparison(&point, comparison);
         }
         if let Some(assessment) = p.change {
-            self.note_change(&point.vm, assessment, now);
+            self.note_change(&point, assessment, now);
         }
         if let Some(report) = p.guardians {
             self.guardians.note(&point.vm, report);

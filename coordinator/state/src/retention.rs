@@ -209,6 +209,8 @@ pub enum PointProtection {
     Relocated,
     /// The VM has changed more than usual since the point, but not enough for an alarm.
     BeforeRise,
+    /// The VM's last backup is still being checked for unusual change.
+    AwaitsAssessment,
     /// The point still has to be copied to this target.
     AwaitsCopy {
         target: String,
@@ -237,6 +239,9 @@ impl std::fmt::Display for PointProtection {
             Self::Read => f.write_str("it was opened for reading a short time ago"),
             Self::Relocated => f.write_str("its VM has moved to another cluster, which `outrider vm inherit` has not confirmed yet"),
             Self::BeforeRise => f.write_str("its VM has written more incompressible data than usual since then"),
+            Self::AwaitsAssessment => {
+                f.write_str("its VM's last backup is still being checked for unusual change")
+            }
             Self::AwaitsCopy { target } => write!(f, "it still has to be copied to target {target:?}"),
             Self::NeededWal => f.write_str("a base backup needs this WAL file"),
             Self::Base => f.write_str("the next incremental backup starts from it"),
@@ -366,6 +371,9 @@ impl State {
         }
         if self.vms.get(&point.vm).is_some_and(|vm| vm.relocated_to.is_some()) {
             return Some(PointProtection::Relocated);
+        }
+        if self.unassessed_point(&point.vm).is_some() {
+            return Some(PointProtection::AwaitsAssessment);
         }
         if self.precedes_rise(point) {
             return Some(PointProtection::BeforeRise);
@@ -558,6 +566,7 @@ impl State {
                 PointProtection::Read
                 | PointProtection::Relocated
                 | PointProtection::BeforeRise
+                | PointProtection::AwaitsAssessment
                 | PointProtection::AwaitsCopy { .. }
                 | PointProtection::Base,
             ) if mode != DeleteMode::Expired => {}

@@ -140,6 +140,8 @@ view! {
         paused_unix_ms: u64,
         /// Null if there is none, or an operator has cleared it.
         unusual_change: Option<UnusualChange>,
+        /// The point that is still being checked for unusual change; empty otherwise.
+        unassessed_point_id: String,
         recovery: Option<RecoveryStatus>,
     }
 }

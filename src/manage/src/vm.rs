@@ -335,6 +335,8 @@ fn note(v: &rpc::Vm) -> String {
         "seen on two hosts".to_owned()
     } else if let Some(change) = &v.unusual_change {
         format!("unusual change after {}", output::time(change.held_unix_ms))
+    } else if !v.unassessed_point_id.is_empty() {
+        "checking for unusual change".to_owned()
     } else if !v.duties.is_empty() {
         format!("{} open cleanup tasks", v.duties.len())
     } else {

@@ -151,6 +151,9 @@ impl CurrentStep<'_> {
                     state.jobs.active(self.side()).is_some_and(|job| job.lease().is_some())
                 }
                 Step::Activate | Step::StartOriginal | Step::Test => self.waits_for_turn(),
+                Step::Update | Step::Resync if self.operation.kind != Kind::UnplannedFailover => {
+                    state.unassessed_point(self.original).is_some()
+                }
                 Step::EndTest => self.peers().any(|it| it.steps.contains(&Step::Test)),
                 _ => false,
             }

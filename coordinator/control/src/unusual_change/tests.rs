@@ -50,20 +50,34 @@ impl Guest {
         let parent = w.state.history(vm).last().map(|point| point.id);
         let backup =
             BackupFigures { stats, taken_ms: w.now, is_full: parent.is_none(), files: None };
-        let files = assess(&w.state, vm, &backup, None).1.and_then(compare);
-        let change = Some(assess(&w.state, vm, &BackupFigures { files, ..backup }, None).0);
+        let change = assess(&w.state, vm, &backup, None);
+        let files = change.compare_with.and_then(compare);
+        let at_once = assess(&w.state, vm, &BackupFigures { files, ..backup }, None);
+        let (change, taken_ms) = (Some(change), backup.taken_ms);
         let (job, epoch) = w.leased(vm, "hv1");
-        let proposal = CommitProposal { stats, parent, change, ..w.proposal(job, epoch) };
+        let proposal = CommitProposal { stats, parent, change, taken_ms, ..w.proposal(job, epoch) };
         let Outcome::Committed(point) = w.apply(Change::Commit(Box::new(proposal))) else {
             panic!("it commits")
         };
         w.finish(job, epoch, true, None);
         w.apply(Change::SourcesClosed { job, epoch });
+        if let Some(assessment) = conclude(&w.state, vm, files) {
+            assert_eq!(assessment, ChangeAssessment { compare_with: None, ..at_once });
+            let (vm, kept) = (vm.clone(), w.state.history(vm).len());
+            self.expire();
+            assert_eq!((self.w.state.history(&vm).len(), self.held()), (kept, None));
+            self.w.apply(Change::EndAssessment { vm, point, assessment: assessment.into() });
+        }
+        self.expire();
+        point
+    }
+
+    fn expire(&mut self) {
+        let Self { w, vm } = self;
         let points = w.state.history(vm).into_iter().map(|p| (p.id, CleanupTaskId::random()));
         let (points, by, why) = (points.collect(), String::new(), String::new());
         let expire = RetentionChange::Delete { points, by, why, mode: DeleteMode::Expired };
         w.apply(Change::Retention(Box::new(expire)));
-        point
     }
 
     pub(super) fn held(&self) -> Option<PointId> {

@@ -154,6 +154,10 @@ pub(super) fn vms(state: &State, overview: &ProtectionOverview, keys: Vec<VmKey>
                     .custody(&key)
                     .map_or("", |custody| custody.as_str())
                     .to_owned(),
+                unassessed_point_id: state
+                    .unassessed_point(&key)
+                    .map(|id| id.to_string())
+                    .unwrap_or_default(),
                 unusual_change: state.unusual_change_of(&key).map(|(held, change)| {
                     rpc::UnusualChange {
                         held_point_id: held.id.to_string(),

@@ -56,6 +56,9 @@ impl State {
                         .map(|(id, _)| *id),
                 );
             }
+            if self.unassessed_point(vm).is_some() {
+                kept.extend(history.iter().map(|(id, _)| *id));
+            }
             // A held point may be the last clean one, and may have no copy itself.
             let is_held = |p: &&Point| self.copy_hold(&p.id).is_some() || self.precedes_rise(p);
             let passed_on = inherited.iter().copied().filter(|point| point.origin() == vm);

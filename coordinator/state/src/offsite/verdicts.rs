@@ -178,7 +178,8 @@ impl State {
         let copies = repository.copies.iter().map(|(id, copy)| ((&copy.vm, copy.taken_ms), *id));
         let copies: BTreeMap<_, _> = copies.collect();
         let rises = self.changes.histories.values().filter_map(|it| Some(&it.rise.as_ref()?.after));
-        let held = self.held_points().chain(rises);
+        let compared = self.changes.pending.values().filter_map(|it| it.1.compare_with.as_ref());
+        let held = self.held_points().chain(rises).chain(compared);
         held.filter_map(|id| self.points.get(id))
             .flat_map(|point| [&point.vm, point.origin()].map(|vm| (vm, 0)..=(vm, point.taken_ms)))
             .filter_map(|earlier| Some(*copies.range(earlier).next_back()?.1))

@@ -3,7 +3,8 @@
 //!
 //! The leader assesses each backup (`outrider_control::unusual_change`), and the result is part of the
 //! commit. So retention never sees the new point without the hold, and releases that assess
-//! differently still apply the same log.
+//! differently still apply the same log. Where the guest's files have to be compared, the commit
+//! records a pending assessment instead, which stops the VM's retention and standby until it ends.
 
 use std::collections::BTreeMap;
 
@@ -26,6 +27,9 @@ pub struct VmChanges {
     /// Changes that no operator has cleared, by the point that each holds. So they follow the point
     /// when another VM continues its history.
     pub unusual: BTreeMap<PointId, UnusualChange>,
+    /// Backups whose files are still being compared, with what their figures alone show.
+    #[serde(with = "crate::pairs", skip_serializing_if = "OrdMap::is_empty")]
+    pub pending: OrdMap<VmKey, (PointId, ChangeAssessment)>,
 }
 
 /// What the backups of a VM have shown. It outlives their recovery points.
@@ -69,11 +73,14 @@ pub struct ChangeAssessment {
     pub history: ChangeHistory,
     /// The limit that the history's rise has passed, bytes.
     pub passed_limit_bytes: Option<u64>,
+    /// The result is open until the files have been compared with those of this point.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub compare_with: Option<PointId>,
 }
 
 impl VmChanges {
     pub(crate) fn is_empty(&self) -> bool {
-        self.histories.is_empty() && self.unusual.is_empty()
+        self.histories.is_empty() && self.unusual.is_empty() && self.pending.is_empty()
     }
 }
 
@@ -90,9 +97,38 @@ impl State {
         of_vm.min_by_key(|(held, _)| held.taken_ms)
     }
 
+    /// The point of a VM that may still turn out to have an unusual change.
+    pub fn unassessed_point(&self, vm: &VmKey) -> Option<PointId> {
+        self.changes.pending.get(vm).map(|(point, _)| *point)
+    }
+
     /// Records the assessment of a point that is about to be added.
-    pub(crate) fn note_change(&mut self, vm: &VmKey, assessment: ChangeAssessment, now: u64) {
-        let ChangeAssessment { history, passed_limit_bytes } = assessment;
+    pub(crate) fn note_change(&mut self, point: &Point, assessment: ChangeAssessment, now: u64) {
+        if let Some((_, overtaken)) = self.changes.pending.remove(&point.vm) {
+            self.apply_assessment(&point.vm, overtaken, now);
+        }
+        match assessment.compare_with {
+            Some(_) => _ = self.changes.pending.insert(point.vm.clone(), (point.id, assessment)),
+            None => self.apply_assessment(&point.vm, assessment, now),
+        }
+    }
+
+    pub(crate) fn end_assessment(
+        &mut self,
+        vm: &VmKey,
+        point: PointId,
+        assessment: ChangeAssessment,
+        now: u64,
+    ) -> Outcome {
+        if self.unassessed_point(vm) == Some(point) {
+            self.changes.pending.remove(vm);
+            self.apply_assessment(vm, assessment, now);
+        }
+        Outcome::Done
+    }
+
+    fn apply_assessment(&mut self, vm: &VmKey, assessment: ChangeAssessment, now: u64) {
+        let ChangeAssessment { history, passed_limit_bytes, .. } = assessment;
         if let (Some(rise), Some(limit_bytes)) = (history.rise, passed_limit_bytes)
             && self.unusual_change_of(vm).is_none()
         {
@@ -134,6 +170,9 @@ impl State {
 
     /// Keeps the holds of a state that is merged into this one, or that this one replaces.
     pub(crate) fn adopt_unusual_changes(&mut self, other: VmChanges) {
+        for (vm, pending) in other.pending {
+            self.changes.pending.entry(vm).or_insert(pending);
+        }
         for (held, change) in other.unusual {
             if self.points.contains_key(&held) {
                 self.changes.unusual.entry(held).or_insert(change);
