@@ -32,9 +32,9 @@ pub struct Config {
     pub fabric: FabricId,
     /// Data folder, used by this node alone.
     pub data_dir: PathBuf,
-    /// Type of the disk with `data_dir`.
+    /// Type of the disk with `data_dir`; absent: as measured.
     #[serde(default)]
-    pub disk_type: DiskType,
+    pub disk_type: Option<DiskType>,
     /// Whether backups may patch the chunks on this node; absent: not on hard disks.
     #[serde(default)]
     pub patches: Option<bool>,

@@ -24,7 +24,7 @@ use crate::config::Config;
 use crate::peers::Peers;
 use crate::segment::reader::SegmentReader;
 use crate::server::RequestContext;
-use crate::store::{DiskType, Store};
+use crate::store::{DiskDetector, DiskType, Store};
 
 const PROBE_INTERVAL: Duration = Duration::from_secs(5);
 /// A probe right after a late one would pass on a machine that runs in bursts.
@@ -62,7 +62,7 @@ fn probe(dir: &Path, may_write: bool) -> io::Result<()> {
 /// The results of the probes.
 pub struct HealthMonitor {
     folders: Vec<PathBuf>,
-    disk_type: DiskType,
+    disk: Arc<DiskDetector>,
     peers: Arc<Peers>,
     reader: Arc<SegmentReader>,
     times: Mutex<ProbeTimes>,
@@ -85,14 +85,15 @@ impl HealthMonitor {
         let segments = context.store.segments_dir();
         let monitor = Arc::new(Self {
             folders: [segments].into_iter().chain(config.index_dir.clone()).collect(),
-            disk_type: config.disk_type,
+            disk: Arc::clone(&context.store.disk),
             peers: Arc::clone(&context.peers),
             reader: Arc::clone(&context.store.reader),
             times: Mutex::new(ProbeTimes { ended: VecDeque::new(), due }),
         });
         let (this, context) = (Arc::clone(&monitor), Arc::clone(context));
         let work = async move {
-            tokio::join!(this.probe_disk(probe, &context.store), probe_peers(&context));
+            let measuring = context.store.keep_measuring_disk();
+            tokio::join!(this.probe_disk(probe, &context.store), probe_peers(&context), measuring);
         };
         tasks.spawn("health", tasks.token().run_until_cancelled_owned(work).map(drop));
         monitor
@@ -105,7 +106,8 @@ impl HealthMonitor {
             probe_us: times.ended.iter().map(|time| time.as_micros() as u64).collect(),
             waiting_ms: times.due.elapsed().max(self.reader.longest_wait()).as_millis() as u64,
             folders: folders.join(" or "),
-            is_hdd: self.disk_type == DiskType::Hdd,
+            is_hdd: self.disk.disk_type() == DiskType::Hdd,
+            is_misconfigured: self.disk.is_misconfigured(),
         }
     }
 

@@ -44,7 +44,7 @@ use crate::scrub::repair::{DamageReport, Repairer};
 use crate::scrub::verify::{ScrubProgress, VerifyRequest};
 use crate::server::{self, RequestContext};
 use crate::state_backups::{StateBackupError, StateBackups};
-use crate::store::{DiskType, Store, StoreConfig};
+use crate::store::{Store, StoreConfig};
 
 pub use self::environment::{Environment, ReceiptSigner};
 pub use self::process::run;
@@ -266,7 +266,7 @@ impl StorageServer {
             index_memory: limits.index_memory.as_u64(),
             index_dir: config.index_dir.clone(),
             disk_type: config.disk_type,
-            patches: config.patches.unwrap_or(config.disk_type == DiskType::Ssd),
+            patches: config.patches,
             read_ahead_memory: limits.read_ahead_memory.as_u64(),
             table_cache: limits.table_cache.as_u64(),
             registered_incarnation: registered_incarnation.unwrap_or(NodeIncarnation(0)),

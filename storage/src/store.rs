@@ -6,6 +6,7 @@
 
 mod committer;
 mod config;
+mod disk_type;
 mod frozen;
 pub(crate) mod gc;
 mod incarnation;
@@ -43,6 +44,7 @@ use crate::segment::reader::{ReadCounts, SegmentReader};
 
 use self::committer::{Command, Committer};
 pub use self::config::{DiskType, IndexKind, StoreConfig, TableSource};
+pub(crate) use self::disk_type::DiskDetector;
 use self::gc::CondemnedSet;
 use self::opening::StoreParts;
 use self::read_ahead::ReadAhead;
@@ -122,6 +124,7 @@ pub struct Store {
     shared: Arc<StoreState>,
     pub(crate) reader: Arc<SegmentReader>,
     ahead: Arc<ReadAhead>,
+    pub(crate) disk: Arc<DiskDetector>,
     incarnation: NodeIncarnation,
     commands: Option<mpsc::Sender<Command>>,
     queue: Arc<Semaphore>,
@@ -206,6 +209,7 @@ impl Store {
             thread.map_err(|source| OpenError::Segment { path: segments.clone(), source })?;
         Ok(Self {
             queue: Arc::new(Semaphore::new(shared.config.queue_bytes.max(1))),
+            disk: Arc::new(DiskDetector::new(shared.config.disk_type)),
             ahead: Arc::new(ReadAhead::new(shared.config.read_ahead_memory)),
             shared,
             reader: Arc::new(SegmentReader::new(segments)),
@@ -380,10 +384,6 @@ impl Store {
             self.shared.config.min_free.saturating_add(self.shared.index.working_space());
         let free = self.shared.free_bytes.load(Ordering::Relaxed);
         free.saturating_sub(reserved).min(self.quota_left())
-    }
-
-    pub(crate) fn disk_type(&self) -> DiskType {
-        self.shared.config.disk_type
     }
 
     /// Current statistics.

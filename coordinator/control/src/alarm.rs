@@ -64,6 +64,8 @@ codes! {
     StorageOffline = "storage-offline",
     /// A storage node's disk or a network path to it hangs, or is far slower than the others.
     StorageUnhealthy = "storage-unhealthy",
+    /// The `disk_type` of a storage node contradicts its measurements.
+    DiskTypeWrong = "disk-type-wrong",
     /// Some data is only on storage nodes that are offline.
     StorageUnreadable = "storage-unreadable",
     /// A storage node that held data has found its data folder empty.

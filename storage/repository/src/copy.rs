@@ -85,6 +85,9 @@ impl Copier<'_> {
             }
         }
         self.stats.known_records += (ids.len() - missing.len()) as u64;
+        if page.is_some() && missing.len() > 1 {
+            self.point.backend().read_ahead(&missing).await;
+        }
         for batch in missing.chunks(FETCH_BATCH) {
             let source = self.point.backend();
             let records = match page {

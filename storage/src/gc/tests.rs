@@ -167,7 +167,7 @@ impl World {
             segment_size: 64 << 10,
             min_free: 256 << 10,
             index: self.index,
-            disk_type: self.disk_type,
+            disk_type: Some(self.disk_type),
             ..StoreConfig::new(FabricId::from_bytes([7; 16]), "s1")
         };
         let disk = Arc::clone(&self.disk) as Arc<dyn Disk>;

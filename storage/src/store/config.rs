@@ -55,10 +55,10 @@ pub struct StoreConfig {
     pub index: IndexKind,
     /// Folder for the chunk index; `None`: the data folder.
     pub index_dir: Option<PathBuf>,
-    /// Type of the disk with the data folder.
-    pub disk_type: DiskType,
-    /// Whether backups get the fingerprints that they need for patches.
-    pub patches: bool,
+    /// Type of the disk with the data folder; `None`: as measured.
+    pub disk_type: Option<DiskType>,
+    /// Whether backups get the fingerprints that they need for patches; `None`: on SSDs.
+    pub patches: Option<bool>,
     /// Memory for records that are read ahead from a hard disk, bytes.
     pub read_ahead_memory: u64,
     /// Replaces the databases in the data folder.
@@ -91,8 +91,8 @@ impl StoreConfig {
             quota: u64::MAX,
             index: IndexKind::Disk,
             index_dir: None,
-            disk_type: DiskType::Ssd,
-            patches: true,
+            disk_type: None,
+            patches: None,
             read_ahead_memory: 512 << 20,
             tables: None,
             clock: Arc::new(SystemClock::new()),

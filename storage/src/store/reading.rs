@@ -75,7 +75,7 @@ impl Store {
         &self,
         ids: &[ChunkId],
     ) -> Result<Vec<Option<(Header, Bytes)>>, StoreError> {
-        if !self.shared.config.patches {
+        if !self.shared.config.patches.unwrap_or(self.disk_type() == super::DiskType::Ssd) {
             return Ok(vec![None; ids.len()]);
         }
         let offer = |base: Option<Record>| {

@@ -8,7 +8,7 @@ use super::*;
 async fn announced_records_cost_a_hard_disk_one_seek_a_segment_and_corruption_is_found() {
     for disk_type in [DiskType::Hdd, DiskType::Ssd] {
         let dir = tempfile::tempdir().expect("a directory");
-        let config = StoreConfig { disk_type, ..config(IndexKind::Memory) };
+        let config = StoreConfig { disk_type: Some(disk_type), ..config(IndexKind::Memory) };
         let store = Store::open(dir.path(), config).expect("opened");
         let mut ids = put(&store, 0..20).await;
         store.sync().await.expect("synced");

@@ -166,6 +166,20 @@ impl SessionController {
                 "check that network path for packet loss, and the load of the node's machine",
             )
         });
-        lasting.map(|(member, verdict)| verdict.diagnosis.alarm(member)).chain(flapping)
+        let misconfigured = self.storage.iter().filter_map(|(node, session)| {
+            let disk = session.status.as_ref()?.disk.as_ref().filter(|it| it.is_misconfigured)?;
+            let found = match disk.is_hdd {
+                true => "\"hdd\", but reads as fast as an SSD, and need not defragment",
+                false => "\"ssd\", but seeks like a hard disk, so its restores become slow",
+            };
+            Some(Alarm::new(
+                AlarmCode::DiskTypeWrong,
+                format!("storage/{node}"),
+                format!("storage node {node} has disk_type = {found}"),
+                "remove disk_type from its storage.toml, and restart the node",
+            ))
+        });
+        let diagnosed = lasting.map(|(member, verdict)| verdict.diagnosis.alarm(member));
+        diagnosed.chain(flapping).chain(misconfigured)
     }
 }

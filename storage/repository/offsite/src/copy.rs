@@ -26,6 +26,8 @@ use crate::{OffsiteError, PointSource, Repository, StoredPoint, joined};
 pub(crate) const PAGE_BATCH: usize = 64;
 /// Number of chunks in one request to the source, and number of such requests in flight.
 const FETCH_BATCH: usize = 16;
+/// Records that hard disks read in their own order: as many as a restore announces.
+const READ_AHEAD_RECORDS: usize = 1024;
 const PARALLEL_FETCHES: usize = 4;
 /// A further pass sends again what garbage collection has taken during the one before.
 const MAX_PASSES: usize = 4;
@@ -252,15 +254,9 @@ impl<'a> CopyPass<'a> {
                 self.add(&pages[&id]).await?;
             }
             let missing = self.missing(chunks, avoided).await?;
-            let batches: Vec<_> = missing.chunks(FETCH_BATCH).map(<[_]>::to_vec).collect();
-            let fetches = futures::stream::iter(batches.clone()).map(|batch| source.fetch(batch));
-            let (mut fetches, mut failed) =
-                (fetches.buffered(PARALLEL_FETCHES).boxed(), Vec::new());
-            for batch in batches {
-                match fetches.next().await.transpose() {
-                    Err(OffsiteError::Source(error)) if error.is_lost() => failed.extend(batch),
-                    records => self.add_all(records?.unwrap_or_default()).await?,
-                }
+            let mut failed = Vec::new();
+            for window in missing.chunks(READ_AHEAD_RECORDS) {
+                failed.extend(self.add_readable(window, source).await?);
             }
             let substitutes = Substitutes::below(pages.values().filter(|_| !failed.is_empty()));
             for id in failed {
@@ -280,6 +276,25 @@ impl<'a> CopyPass<'a> {
             self.close_pack().await?;
         }
         self.await_uploads(0).await.map(drop)
+    }
+
+    /// Returns the ids of the batches that have a lost record.
+    async fn add_readable(
+        &mut self,
+        ids: &[ChunkId],
+        source: RecordSource<'_>,
+    ) -> Result<Vec<ChunkId>, OffsiteError> {
+        source.preferred.unwrap_or(source.fallback).read_ahead(ids).await;
+        let batches: Vec<_> = ids.chunks(FETCH_BATCH).map(<[_]>::to_vec).collect();
+        let fetches = futures::stream::iter(batches.clone()).map(|batch| source.fetch(batch));
+        let (mut fetches, mut failed) = (fetches.buffered(PARALLEL_FETCHES).boxed(), Vec::new());
+        for batch in batches {
+            match fetches.next().await.transpose() {
+                Err(OffsiteError::Source(error)) if error.is_lost() => failed.extend(batch),
+                records => self.add_all(records?.unwrap_or_default()).await?,
+            }
+        }
+        Ok(failed)
     }
 
     /// Notes the packs of the records that the target has, and returns the others, each once.

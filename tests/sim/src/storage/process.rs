@@ -193,7 +193,10 @@ impl ProcessParts {
             status_every = "2s"
             "#
         );
-        Config { disk_type: *disk_type, ..toml::from_str(&text).expect("a valid configuration") }
+        Config {
+            disk_type: Some(*disk_type),
+            ..toml::from_str(&text).expect("a valid configuration")
+        }
     }
 }
 

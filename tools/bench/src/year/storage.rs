@@ -99,7 +99,7 @@ impl Storage {
         let segments = dir.join(&nodes[0].peer().name).join("segments");
         let tier = StorageTier::start_with(dir, fabric, &nodes[..1], &|config| {
             config.segment_size = ByteSize::mib(workload.segment_mib);
-            config.disk_type = disk_type;
+            config.disk_type = Some(disk_type);
         })
         .await?;
         let server = tier.first();

@@ -11,7 +11,12 @@ fn status(probe_ms: u64, waiting_s: u64, unreachable: &[&str]) -> Option<Storage
     let fault =
         |node: &&str| PathFault { node: (*node).into(), error: "no answer".into(), age_ms: 0 };
     Some(StorageStatus {
-        disk: Some(DiskHealth { probe_us, waiting_ms, folders: "/data".into(), is_hdd: false }),
+        disk: Some(DiskHealth {
+            probe_us,
+            waiting_ms,
+            folders: "/data".into(),
+            ..Default::default()
+        }),
         peer_faults: unreachable.iter().map(fault).collect(),
         next_report_ms: 5000,
         ..Default::default()
@@ -103,4 +108,13 @@ fn a_hung_node_is_replaced_after_the_repair_delay_and_a_slow_one_never() {
         after(&mut leader, &[report, healthy(), healthy(), healthy()]);
         assert_eq!(leader.w.state.storage.desired.of("s1").away, is_replaced);
     }
+}
+
+#[test]
+fn a_wrong_disk_type_is_an_alarm_and_takes_no_node_out() {
+    let (mut leader, mut wrong) = (TestLeader::with_storage(), healthy());
+    wrong.get_or_insert_default().disk.get_or_insert_default().is_misconfigured = true;
+    assert_eq!(after(&mut leader, &[healthy(), wrong, healthy()]), (vec![], vec![]));
+    let alarms = leader.alarms(AlarmCode::DiskTypeWrong);
+    assert!(matches!(&alarms[..], [it] if it.object == "storage/s2"), "{alarms:?}");
 }
