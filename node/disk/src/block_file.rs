@@ -4,6 +4,7 @@ use std::fs::{File, OpenOptions};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use crate::{DiskError, RangeSet};
 
@@ -18,6 +19,8 @@ mod positional;
 const LONG_WRITE: usize = 512 << 10;
 /// Such a write needs an address, an offset and a length that are multiples of this, bytes.
 const ALIGNMENT: u64 = 4096;
+/// Maximum number of such writes that run at once.
+const WRITES_IN_FLIGHT: usize = 8;
 
 /// Bytes that can be read by position: a file, or memory in tests and fuzzing.
 pub trait ByteSource: Send + Sync {
@@ -49,8 +52,8 @@ pub struct BlockFile {
     path: PathBuf,
     file: File,
     writable: bool,
-    /// A second handle of the file, whose writes bypass the system's cache.
-    uncached: OnceLock<File>,
+    /// Handles whose writes bypass the system's cache. Windows runs one write at a time for each.
+    uncached: OnceLock<Vec<File>>,
 }
 
 impl BlockFile {
@@ -100,10 +103,10 @@ impl BlockFile {
     /// use the file during such a write. Has an effect only on Linux and Windows.
     pub fn bypass_cache(&self) {
         // A handle for reading must not become one for writing.
-        if self.writable
-            && let Some(file) = positional::reopen_uncached(&self.file)
-        {
-            self.uncached.get_or_init(|| file);
+        if self.writable {
+            let handles =
+                (0..WRITES_IN_FLIGHT).map_while(|_| positional::reopen_uncached(&self.file));
+            self.uncached.get_or_init(|| handles.collect());
         }
     }
 
@@ -117,16 +120,39 @@ impl BlockFile {
     /// # Errors
     /// [`DiskError::Io`].
     pub fn write_all_at(&self, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {
-        let numbers = [bytes.as_ptr().addr() as u64, offset, bytes.len() as u64];
-        let suits = bytes.len() >= LONG_WRITE && numbers.iter().all(|n| n % ALIGNMENT == 0);
         // Some file systems accept the handle and refuse its writes. A real error occurs again below.
-        if let Some(file) = self.uncached.get().filter(|_| suits)
+        if let Some(file) = self.uncached_for(&[(offset, bytes)]).first()
             && positional::write_all_at(file, offset, bytes).is_ok()
         {
             return Ok(());
         }
         positional::write_all_at(&self.file, offset, bytes)
             .map_err(DiskError::io(&self.path, "write"))
+    }
+
+    /// Writes ranges that do not overlap. If they [bypass the cache](Self::bypass_cache), several
+    /// are in flight, and they start in their order.
+    ///
+    /// # Errors
+    /// [`DiskError::Io`].
+    pub fn write_batch(&self, writes: &[(u64, &[u8])]) -> Result<(), DiskError> {
+        let write = |file: &File, &(offset, bytes): &(u64, &[u8])| {
+            positional::write_all_at(file, offset, bytes).is_ok()
+        };
+        if all_in_parallel(self.uncached_for(writes), writes, write) {
+            return Ok(());
+        }
+        writes.iter().try_for_each(|&(offset, bytes)| self.write_all_at(offset, bytes))
+    }
+
+    /// No handles unless the writes are aligned, and long on average.
+    fn uncached_for(&self, writes: &[(u64, &[u8])]) -> &[File] {
+        let is_aligned = writes.iter().all(|(offset, bytes)| {
+            (bytes.as_ptr().addr() as u64 | offset | bytes.len() as u64).is_multiple_of(ALIGNMENT)
+        });
+        let total: usize = writes.iter().map(|(_, bytes)| bytes.len()).sum();
+        let suits = is_aligned && total >= LONG_WRITE * writes.len();
+        self.uncached.get().filter(|_| suits).map_or(&[], Vec::as_slice)
     }
 
     /// Sets the file's length to `len` bytes. An extension reads as zeros and takes no space where
@@ -145,6 +171,28 @@ impl BlockFile {
     pub fn sync(&self) -> Result<(), DiskError> {
         self.file.sync_data().map_err(DiskError::io(&self.path, "flush"))
     }
+}
+
+/// Whether `work` succeeds for all items. Each handle has a thread, which takes the next item.
+fn all_in_parallel<H: Sync, T: Sync>(
+    handles: &[H],
+    items: &[T],
+    work: impl Fn(&H, &T) -> bool + Sync,
+) -> bool {
+    let (next, done) = (AtomicUsize::new(0), AtomicUsize::new(0));
+    let run = &|handle: &H| {
+        while items.get(next.fetch_add(1, Ordering::Relaxed)).is_some_and(|it| work(handle, it)) {
+            done.fetch_add(1, Ordering::Relaxed);
+        }
+    };
+    std::thread::scope(|scope| {
+        for handle in handles.iter().take(items.len()).skip(1) {
+            // The others do the work of a thread that cannot start.
+            let _ = std::thread::Builder::new().spawn_scoped(scope, move || run(handle));
+        }
+        handles.iter().take(1).for_each(run);
+    });
+    done.into_inner() == items.len()
 }
 
 impl ByteSource for BlockFile {
@@ -198,6 +246,18 @@ mod tests {
     }
 
     #[test]
+    fn all_handles_work_at_once_and_one_failure_fails_the_batch() {
+        let together = std::sync::Barrier::new(3);
+        let work = |(): &(), succeeds: &bool| {
+            together.wait();
+            *succeeds
+        };
+        assert!(all_in_parallel(&[(); 3], &[true; 6], work));
+        assert!(!all_in_parallel(&[(); 3], &[true, false, true], work));
+        assert!(!all_in_parallel(&[], &[true], work));
+    }
+
+    #[test]
     fn only_a_writable_file_gets_a_handle_for_direct_writes() {
         let dir = tempfile::tempdir().expect("a folder");
         let file = BlockFile::create_new(&dir.path().join("file")).expect("created");
@@ -205,7 +265,7 @@ mod tests {
         read_only.bypass_cache();
         assert!(read_only.uncached.get().is_none());
         file.bypass_cache();
-        let Some(direct) = file.uncached.get() else {
+        let Some(direct) = file.uncached.get().and_then(|it| it.first()) else {
             return outrider_prerequisites::unsupported("a file system with direct I/O");
         };
         let memory = vec![7; 2 * 4096];

@@ -52,6 +52,21 @@ fn scribble(disk: &mut DiskWriter, bytes: &mut [u8], unit: u64, writes: &[Write]
     }
 }
 
+/// Overwrites two thirds of the first pieces of a disk with one batch, past the cache if it can.
+fn overwrite_in_batch(disk: &mut DiskWriter, bytes: &mut [u8], piece: usize) {
+    disk.bypass_cache();
+    let DiskWriter::Vhdx(disk) = disk else { return };
+    let memory = Vec::from_iter(1..=251_u8).repeat(8192);
+    let aligned = &memory[memory.as_ptr().align_offset(4096)..];
+    let mut batch = Vec::new();
+    for (n, expected) in bytes.chunks_mut(piece).enumerate().filter(|it| it.0 % 3 > 0).take(99) {
+        let data = &aligned[n * 4096..][..expected.len()];
+        expected.copy_from_slice(data);
+        batch.push(((n * piece) as u64, data));
+    }
+    disk.write_batch(&batch).expect("within the disk");
+}
+
 fn extension(format: DiskFormat) -> &'static str {
     if format == DiskFormat::Vhd { "vhd" } else { "vhdx" }
 }
@@ -65,12 +80,17 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 16, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn others_read_exactly_what_we_wrote(new in new_disks(), writes in writes()) {
+    fn others_read_exactly_what_we_wrote(
+        new in new_disks(),
+        writes in writes(),
+        piece in prop_oneof![Just(768_usize << 10), 1..300_000_usize],
+    ) {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join(format!("disk.{}", extension(new.format)));
         let mut disk = DiskWriter::create(&path, &new).unwrap();
         let mut bytes = vec![0; new.size as usize];
         scribble(&mut disk, &mut bytes, 1, &writes);
+        overwrite_in_batch(&mut disk, &mut bytes, piece);
         disk.close().unwrap();
         if qemu_is_there() && new.logical_sector == 512 {
             let raw = dir.path().join("qemu.raw");

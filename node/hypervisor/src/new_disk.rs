@@ -20,6 +20,14 @@ pub trait NewDisk: Send {
     /// [`DiskError`].
     fn write_at(&mut self, offset: u64, bytes: &[u8]) -> Result<(), DiskError>;
 
+    /// Writes ascending ranges, several at once if the format allows it.
+    ///
+    /// # Errors
+    /// [`DiskError`].
+    fn write_batch(&mut self, writes: &[(u64, &[u8])]) -> Result<(), DiskError> {
+        writes.iter().try_for_each(|&(offset, bytes)| self.write_at(offset, bytes))
+    }
+
     /// Zeroes a range, also if a parent has other data there.
     ///
     /// # Errors
@@ -62,6 +70,15 @@ impl NewDisk for DiskWriter {
 
     fn write_zeroes(&mut self, offset: u64, len: u64) -> Result<(), DiskError> {
         DiskWriter::write_zeroes(self, offset, len)
+    }
+
+    fn write_batch(&mut self, writes: &[(u64, &[u8])]) -> Result<(), DiskError> {
+        match self {
+            Self::Vhdx(writer) => writer.write_batch(writes),
+            Self::Vhd(writer) => {
+                writes.iter().try_for_each(|&(at, data)| writer.write_at(at, data))
+            }
+        }
     }
 
     fn bypass_cache(&mut self) {

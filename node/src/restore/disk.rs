@@ -2,7 +2,7 @@
 //! are not written.
 //!
 //! Three stages run at once: `leaves` cuts the tree into parts, `fetch` decrypts several parts, each
-//! into the buffer that is then written, and `writer` writes them in ascending order. Out of order,
+//! into the buffer that is then written, and `writer` starts them in ascending order. Out of order,
 //! a hard disk would seek, and NTFS would first fill each gap with zeros.
 
 mod fetch;

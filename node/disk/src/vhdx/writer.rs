@@ -5,6 +5,7 @@
 //! when they fill one log entry. After a crash the disk is consistent and has all data up to the
 //! last flush, like a physical disk with a write cache.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -81,6 +82,51 @@ impl VhdxWriter {
         }
         self.begin(true)?;
         self.fail_on_error(|writer| writer.write_sectors(offset, data))
+    }
+
+    /// Like [`VhdxWriter::write_at`] for each of these ranges, which must not overlap. Unless the
+    /// disk has a parent, it extends the file once and uses [`BlockFile::write_batch`].
+    ///
+    /// # Errors
+    /// As [`VhdxWriter::write_at`].
+    pub fn write_batch(&mut self, writes: &[(u64, &[u8])]) -> Result<(), DiskError> {
+        if self.layer.metadata.kind == DiskKind::Differencing {
+            return writes.iter().try_for_each(|&(offset, data)| self.write_at(offset, data));
+        }
+        let (block_size, mut pieces) = (self.layer.geometry.block_size, Vec::new());
+        for &(mut offset, mut data) in writes {
+            check_bounds(self.layer.path(), self.layer.info.size, offset, data.len())?;
+            while !data.is_empty() {
+                let len = data.len().min((block_size - offset % block_size) as usize);
+                pieces.push((offset, &data[..len]));
+                (offset, data) = (offset + len as u64, &data[len..]);
+            }
+        }
+        for pieces in pieces.chunks_mut(MAX_UPDATES / 2) {
+            self.begin(true)?;
+            self.fail_on_error(|writer| writer.write_pieces(pieces))?;
+        }
+        Ok(())
+    }
+
+    /// Each piece lies within one block. Its offset is replaced by that in the file.
+    fn write_pieces(&mut self, pieces: &mut [(u64, &[u8])]) -> Result<(), DiskError> {
+        self.make_room(pieces.len())?;
+        let (block_size, mut added) = (self.layer.geometry.block_size, BTreeMap::new());
+        let end = self.layer.image.len.next_multiple_of(MIB);
+        for (offset, _) in &mut *pieces {
+            let (block, next) = (*offset / block_size, end + added.len() as u64 * block_size);
+            let at = match self.layer.payload(block)? {
+                Payload::Full(at) | Payload::Partial(at) => at,
+                Payload::NotPresent | Payload::Zero => *added.entry(block).or_insert(next),
+            };
+            *offset = at + *offset % block_size;
+        }
+        if !added.is_empty() {
+            self.allocate(added.len() as u64 * block_size)?;
+        }
+        self.file.write_batch(pieces)?;
+        added.into_iter().try_for_each(|(block, at)| self.set_payload(block, Payload::Full(at)))
     }
 
     /// Writes zeros to a range. Whole blocks are released. On a fixed disk, and for parts of

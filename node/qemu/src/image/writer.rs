@@ -116,8 +116,13 @@ struct RawWriter {
 
 impl NewDisk for RawWriter {
     fn write_at(&mut self, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {
-        self.file.write_all_at(offset, bytes)?;
-        if self.written.is_much(bytes.len()) { self.file.sync() } else { Ok(()) }
+        self.write_batch(&[(offset, bytes)])
+    }
+
+    fn write_batch(&mut self, writes: &[(u64, &[u8])]) -> Result<(), DiskError> {
+        self.file.write_batch(writes)?;
+        let len = writes.iter().map(|(_, bytes)| bytes.len()).sum();
+        if self.written.is_much(len) { self.file.sync() } else { Ok(()) }
     }
 
     fn bypass_cache(&mut self) {

@@ -3,12 +3,14 @@
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
+use futures::StreamExt;
 use outrider_disk::DiskError;
 use outrider_hypervisor::NewDisk;
 use outrider_process::io::uncached;
 use outrider_process::runtime::blocking;
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
 use tokio::task::JoinHandle;
+use tokio_stream::wrappers::ReceiverStream;
 
 use super::DurabilityMarks;
 use super::leaves::DiskPart;
@@ -16,6 +18,8 @@ use crate::pipeline::PlainChunk;
 
 /// Bytes after which the system is asked to write its cache of the file to the disk.
 const WRITE_BACK_BYTES: u64 = 16 << 20;
+/// Maximum number of parts that are written at once.
+const PARTS_PER_BATCH: usize = 4;
 
 /// The place of a part in the order of writes. It is closed if the part cannot be fetched.
 pub(super) type QueuedPart = oneshot::Receiver<FetchedPart>;
@@ -49,7 +53,7 @@ pub(super) fn start(
 async fn write_all(
     mut disk: Box<dyn NewDisk>,
     path: &Path,
-    mut queue: mpsc::Receiver<QueuedPart>,
+    queue: mpsc::Receiver<QueuedPart>,
     marks: Option<DurabilityMarks>,
 ) -> Result<Option<u64>, DiskError> {
     disk.bypass_cache();
@@ -60,37 +64,58 @@ async fn write_all(
         || file.iter().for_each(|file| outrider_process::io::fs::forget_cached(file, 0, 0));
     let (mut written, mut buffer) = (0, Vec::new());
     let mut last = Instant::now();
-    while let Some(queued) = queue.recv().await {
-        let Ok(FetchedPart { part, contents, _budget }) = queued.await else {
-            return Ok(None);
-        };
-        for &(offset, len) in &part.zeros {
-            disk.write_zeroes(offset, len)?;
+    // Parts only pile up while the disk is the slowest stage.
+    let mut batches = ReceiverStream::new(queue).buffered(1).ready_chunks(PARTS_PER_BATCH);
+    while let Some(batch) = batches.next().await {
+        let Ok(parts) = batch.into_iter().collect::<Result<Vec<_>, _>>() else { return Ok(None) };
+        let len = write_parts(&mut *disk, &parts, &mut buffer)?;
+        written += len;
+        if written % WRITE_BACK_BYTES < len {
+            write_back();
         }
-        let mut contents = &contents[..];
-        for run in
-            part.chunks.chunk_by(|chunk, next| chunk.offset + chunk.len as u64 == next.offset)
-        {
-            let chunks;
-            (chunks, contents) = contents.split_at(run.len());
-            let bytes = PlainChunk::adjacent(chunks.iter())
-                .unwrap_or_else(|| uncached::join(&mut buffer, chunks.iter().map(|c| &c[..])));
-            disk.write_at(run[0].offset, bytes)?;
-            written += bytes.len() as u64;
-            if written % WRITE_BACK_BYTES < bytes.len() as u64 {
-                write_back();
-            }
-        }
+        let leaves_done = parts.into_iter().map(|it| it.part.leaves_done).max().unwrap_or(0);
         let due = |marks: &&DurabilityMarks| {
-            part.leaves_done > *marks.durable.borrow() && last.elapsed() >= marks.every
+            leaves_done > *marks.durable.borrow() && last.elapsed() >= marks.every
         };
         if let Some(marks) = marks.as_ref().filter(due) {
             if disk.sync()? {
-                marks.durable.send_replace(part.leaves_done);
+                marks.durable.send_replace(leaves_done);
             }
             last = Instant::now();
         }
     }
     disk.finish()?;
     Ok(Some(written))
+}
+
+/// Returns the number of bytes written. Chunks that are apart in memory are joined in `buffer`.
+fn write_parts(
+    disk: &mut dyn NewDisk,
+    parts: &[FetchedPart],
+    buffer: &mut Vec<u8>,
+) -> Result<u64, DiskError> {
+    let mut runs = Vec::new();
+    for FetchedPart { part, contents, .. } in parts {
+        for &(offset, len) in &part.zeros {
+            disk.write_zeroes(offset, len)?;
+        }
+        let mut contents = &contents[..];
+        for run in part.chunks.chunk_by(|it, next| it.offset + it.len as u64 == next.offset) {
+            let chunks;
+            (chunks, contents) = contents.split_at(run.len());
+            runs.push((run[0].offset, chunks, PlainChunk::adjacent(chunks.iter())));
+        }
+    }
+    let apart = runs.iter().filter(|(.., whole)| whole.is_none()).flat_map(|run| run.1);
+    let (mut joined, mut writes) = (uncached::join(buffer, apart.map(|it| &it[..])), Vec::new());
+    for (offset, chunks, whole) in runs {
+        let bytes = whole.unwrap_or_else(|| {
+            let bytes;
+            (bytes, joined) = joined.split_at(chunks.iter().map(|it| it.len()).sum());
+            bytes
+        });
+        writes.push((offset, bytes));
+    }
+    disk.write_batch(&writes)?;
+    Ok(writes.iter().map(|(_, bytes)| bytes.len() as u64).sum())
 }

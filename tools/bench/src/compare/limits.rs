@@ -168,7 +168,7 @@ fn read_files(folder: &Path, bytes: u64) -> Result<f64, CommandError> {
     Ok(began.elapsed().as_secs_f64() * bytes as f64 / read.max(1) as f64)
 }
 
-/// The seconds that it takes to write one durable file of this size, as a restore does.
+/// The seconds that it takes to write one durable file of this size, with a full queue.
 fn write_file(dir: &Path, bytes: u64) -> Result<f64, CommandError> {
     let folder = files::temporary_in(dir)?;
     let file = BlockFile::create_new(&folder.path().join("alone"))?;
@@ -177,9 +177,8 @@ fn write_file(dir: &Path, bytes: u64) -> Result<f64, CommandError> {
     fill(1, &mut part);
     let part = uncached::join(&mut buffer, std::iter::once(&part[..]));
     let began = Instant::now();
-    for offset in (0..bytes).step_by(part.len()) {
-        file.write_all_at(offset, part)?;
-    }
+    file.set_len(bytes)?;
+    file.write_batch(&Vec::from_iter((0..bytes).step_by(part.len()).map(|at| (at, part))))?;
     file.sync()?;
     Ok(began.elapsed().as_secs_f64())
 }
