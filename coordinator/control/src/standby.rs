@@ -173,7 +173,11 @@ fn suitable_hosts<'s>(
 
 /// The point that an update writes. A standby goes back only from an unusual change: it may be the
 /// last copy of a point that was damaged or deleted.
-fn wanted_point<'s>(state: &'s State, vm: &VmKey, standby: &Standby) -> Option<&'s Point> {
+pub(crate) fn wanted_point<'s>(
+    state: &'s State,
+    vm: &VmKey,
+    standby: &Standby,
+) -> Option<&'s Point> {
     let held = state.standby_point(standby);
     let is_undone = held.is_some_and(|it| it.vm != *vm);
     let is_sound = |it: &&Point| state.suspicion(it).is_none();

@@ -6,6 +6,7 @@ use outrider_state::{Change, Outcome};
 
 use super::*;
 use crate::alarm_rules::unusual_change::alarms;
+use crate::standby::wanted_point;
 
 const GIB: u64 = 1 << 30;
 
@@ -66,8 +67,11 @@ impl Guest {
             let (vm, kept) = (vm.clone(), w.state.history(vm).len());
             self.expire();
             assert_eq!((self.w.state.history(&vm).len(), self.held()), (kept, None));
+            assert_eq!(wanted_point(&self.w.state, &vm, &Default::default()), None);
             self.w.apply(Change::EndAssessment { vm, point, assessment: assessment.into() });
         }
+        let wanted = wanted_point(&self.w.state, &self.vm, &Default::default());
+        assert_eq!(wanted.map(|it| it.id), self.held().or(Some(point)));
         self.expire();
         point
     }
