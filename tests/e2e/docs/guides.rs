@@ -29,6 +29,8 @@ async fn the_guides_protect_verify_and_restore_a_vm() {
     std::fs::write(fabric.dir().join("dr.csv"), "vm,name\nweb,web-dr\n").expect("a map");
     reader.0.extend([
         ("POINT", point.point_id.clone()),
+        ("2026-10-01", "2001-01-01".to_owned()),
+        ("2026-11-01", jiff::Timestamp::now().to_string()),
         ("2026-12-24T18:00", jiff::Timestamp::now().to_string()),
         (r"'D:\Restored'", text(&folder).to_owned()),
     ]);
@@ -37,6 +39,8 @@ async fn the_guides_protect_verify_and_restore_a_vm() {
     reader.follow(&fabric, "guides/verify.md", "Verification and test restores");
     reader.follow(&fabric, "guides/verify.md", "Signed report");
     reader.follow(&fabric, "guides/lost.md", "What did you lose?");
+    reader.follow(&fabric, "guides/reports.md", "Status, objectives and reports");
+    reader.follow(&fabric, "guides/reports.md", "Recovery objectives");
 
     for heading in ["Many VMs", "Restoring VMs"] {
         fabric.write("web", MIB / 2, 2).await;

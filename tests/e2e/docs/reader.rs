@@ -20,18 +20,8 @@ impl Reader {
     /// Runs the `sh` blocks between a heading and the next one, in the fabric's folder. Every
     /// command must succeed.
     pub(crate) fn follow(&self, fabric: &Fabric, page: &str, heading: &str) {
-        let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs").join(page);
-        let text = std::fs::read_to_string(path).expect(page);
-        let (_, rest) = text.split_once(&format!("# {heading}\n")).expect(heading);
-        let section = rest.split("\n##").next().unwrap_or_default();
-        let blocks = section.split("```").filter_map(|block| block.strip_prefix("sh\n"));
-        let lines: Vec<String> = blocks
-            .flat_map(str::lines)
-            .map(|line| line.split(' ').map(|word| self.replace(word)).collect::<Vec<_>>())
-            .map(|words| words.join(" "))
-            .collect();
-        assert!(!lines.is_empty(), "{heading} has no commands");
-        let script = format!("outrider() {{ \"$PROGRAM\" \"$@\"; }}\n{}", lines.join("\n"));
+        let commands = self.commands(page, heading);
+        let script = format!("outrider() {{ \"$PROGRAM\" \"$@\"; }}\n{commands}");
         let mut shell = Command::new("bash");
         shell
             .args(["-eux", "-o", "pipefail", "-c", &script])
@@ -44,5 +34,21 @@ impl Reader {
         let printed = [output.stdout, output.stderr].concat();
         let printed = String::from_utf8_lossy(&printed);
         assert!(output.status.success(), "{page}, {heading}:\n{printed}");
+    }
+
+    /// The same commands as a script, for a reader on another machine.
+    pub(crate) fn commands(&self, page: &str, heading: &str) -> String {
+        let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs").join(page);
+        let text = std::fs::read_to_string(path).expect(page);
+        let (_, rest) = text.split_once(&format!("# {heading}\n")).expect(heading);
+        let section = rest.split("\n##").next().unwrap_or_default();
+        let blocks = section.split("```").filter_map(|block| block.strip_prefix("sh\n"));
+        let lines: Vec<String> = blocks
+            .flat_map(str::lines)
+            .map(|line| line.split(' ').map(|word| self.replace(word)).collect::<Vec<_>>())
+            .map(|words| words.join(" "))
+            .collect();
+        assert!(!lines.is_empty(), "{heading} has no commands");
+        lines.join("\n")
     }
 }

@@ -9,6 +9,7 @@ use serde_json::json;
 use super::{GUEST, Site};
 use crate::console::browser::{log_in, picture};
 use crate::console::http::{console, user};
+use crate::docs::reader::Reader;
 
 /// The group `all` has backed up a VM, a database, and a stream that a program sends.
 async fn mixed_site() -> Site {
@@ -102,4 +103,21 @@ async fn the_console_offers_each_kind_only_its_own_actions() {
     browser.click("//dialog//button[@type='submit']").await;
     browser.shows("node install --join").await;
     assert!(site.sh("outrider fabric token list").contains("guest:db2"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_guide_backs_up_a_dump_and_reads_it_back() {
+    let site = Site::start(Plan::default(), "").await;
+    site.sh("echo rows >accounts.sql");
+    let own = [
+        ("sudo", "echo"),
+        ("psql", "tee"),
+        ("2026-12-24", "2999-01-01"),
+        ("--agent", "--agent=socket"),
+    ];
+    let reader = Reader(own.map(|(word, own)| (word, own.to_owned())).into());
+    for heading in ["Back up", "On a schedule", "Restore"] {
+        site.sh(&reader.commands("guides/streams.md", heading));
+    }
+    assert_eq!(site.sh("cmp erp erp.sql; cat erp"), "-u postgres pg_dump erp");
 }
