@@ -56,20 +56,28 @@ fn describe(command: &clap::Command, described: &mut BTreeMap<String, String>, p
             return arg.hide(true);
         }
         let key = format!("{arg} {:?} {:?}", arg.get_help(), arg.get_default_values());
-        // The options of benchmarks are only named.
-        let source = if path.starts_with("bench ") { "--help" } else { path };
+        // The options of benchmarks and of the chart's own commands are only named.
+        let is_internal = path.starts_with("bench ") || path.starts_with("fabric kubernetes");
+        let source = if is_internal { "--help" } else { path };
         let first = described.entry(key).or_insert_with(|| source.to_owned());
         let is_repeated = first != path;
         if let Some(long) = arg.get_long().filter(|_| is_repeated) {
             repeated.entry(first.clone()).or_default().push(format!("`--{long}`"));
         }
+        let is_bool = arg.get_value_names().is_some_and(|names| names[0] == "BOOL");
+        let arg = if is_bool { arg.hide_possible_values(true) } else { arg };
         arg.hide_short_help(is_repeated)
     });
-    let help = shown.help_template("{about}\n{usage}\n{positionals}\n{options}").render_help();
-    let help = trimmed(&help.to_string()).replace(" [OPTIONS]", "");
-    let help = help.replace(&format!("\n{name}\n"), "\n");
-    let help = help.trim_end_matches(&format!("\n{name}"));
-    page.push_str(&format!("\n## {name}\n\n```text\n{help}\n```\n"));
+    let part = |template: &'static str| {
+        trimmed(&shown.clone().help_template(template).render_help().to_string())
+    };
+    let usage = part("{usage}").replace(" [OPTIONS]", "");
+    let usage = usage.lines().last().unwrap_or(name).trim();
+    page.push_str(&format!("\n## `{usage}`\n\n{}\n", part("{about}")));
+    let options = part("{positionals}\n{options}");
+    if !options.is_empty() {
+        page.push_str(&format!("\n```text\n{options}\n```\n"));
+    }
     for (first, options) in repeated {
         page.push_str(&format!("\nSee `{first}`: {}.\n", options.join(", ")));
     }

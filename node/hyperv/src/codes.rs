@@ -63,7 +63,7 @@ impl Reaction {
             Self::Wait => "waits and asks again",
             Self::Inspect => "looks at what is there, then asks again",
             Self::Follow => "leaves it to the VM's present host",
-            Self::OtherWay => "once more, then the next way that the policy allows",
+            Self::OtherWay => "tries once more, then the next way that the policy allows",
             Self::ReadAll => "reads the disk in full",
             Self::Act => "fails; an administrator has to act",
         }

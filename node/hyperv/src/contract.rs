@@ -273,41 +273,35 @@ mod tests {
     /// `docs/reference/hyperv-errors.md`, in the same way.
     #[test]
     fn the_document_of_codes_is_up_to_date() {
-        use crate::codes::{ALL, CodeOrigin, KnownCode, Reaction};
+        use crate::codes::{ALL, KnownCode, Reaction};
         let mut page = String::from(
-            "# Codes of Hyper-V, guests, cluster and WMI\n\nGenerated from `node/hyperv/src/codes.rs`; a test fails \
-             when it is out of date. Outrider's own codes are in [errors](errors.md). A job that failed says 32768 and names \
-             the cause in its text only: a code that stands there is looked up here, too.\n",
+            "# Codes of Hyper-V, guests, cluster and WMI\n\nGenerated from \
+             `node/hyperv/src/codes.rs`. The job's message says what to do; this page adds the \
+             usual cause. For 32768, look up the code in the message's text. Outrider's own codes \
+             are in [errors](errors.md).\n",
         );
-        page += "\nThe last column says what Outrider does:\n\n";
         let mut reactions: Vec<Reaction> = ALL.iter().map(|known| known.next).collect();
-        reactions.sort_by_key(|reaction| *reaction as u8);
+        reactions.sort_by_key(|reaction| std::cmp::Reverse(*reaction as u8));
         reactions.dedup();
-        page.extend(reactions.iter().map(|next| format!("- {next:?}: {}\n", next.as_str())));
-        let parts = [
-            (CodeOrigin::Method, "Return values of methods, error codes of jobs"),
-            (CodeOrigin::Windows, "Windows"),
-            (CodeOrigin::Cluster, "Failover cluster"),
-            (CodeOrigin::Disk, "Virtual disks and change tracking"),
-            (CodeOrigin::Guest, "Volume shadow copies and writers in the guest"),
-            (CodeOrigin::Wmi, "WMI"),
-        ];
-        for (origin, title) in parts {
-            page += &format!(
-                "\n## {title}\n\n| code and meaning | usual cause | what to do | reaction |\n\
-                 | --- | --- | --- | --- |\n"
-            );
-            let advice = |known: &KnownCode| (known.cause, known.remedy, known.next);
-            let name = |known: &KnownCode| match known.code {
-                0..=0xFFFF => format!("`{}` {}", known.code, known.meaning),
-                _ => format!("`0x{:08X}` {}", known.code, known.meaning),
-            };
-            // Codes with the same advice share a row.
-            let mut rest: Vec<_> = ALL.iter().filter(|known| known.origin == origin).collect();
-            while let Some(row @ (cause, remedy, next)) = rest.first().copied().map(advice) {
-                let same = rest.extract_if(.., |known| advice(known) == row);
-                let names = same.map(name).collect::<Vec<_>>().join("; ");
-                page += &format!("| {names} | {cause} | {remedy} | {next:?} |\n");
+        let code = |known: &&KnownCode| match known.code {
+            0..=0xFFFF => format!("`{}`", known.code),
+            _ => format!("`0x{:08X}`", known.code),
+        };
+        let name = |same: &[&KnownCode]| {
+            format!("{} {}", Vec::from_iter(same.iter().map(code)).join(", "), same[0].meaning)
+        };
+        let advice = |known: &KnownCode| match known.next {
+            Reaction::Act => format!("{}. Remedy: {}", known.cause, known.remedy),
+            _ => known.cause.to_owned(),
+        };
+        for reaction in reactions {
+            let title = reaction.as_str();
+            page += &format!("\n## Outrider {title}\n\n| code | usual cause |\n| --- | --- |\n");
+            let mut rest: Vec<_> = ALL.iter().filter(|known| known.next == reaction).collect();
+            while let Some(cause) = rest.first().copied().map(advice) {
+                let row = Vec::from_iter(rest.extract_if(.., |known| advice(known) == cause));
+                let names = Vec::from_iter(row.chunk_by(|a, b| a.meaning == b.meaning).map(name));
+                page += &format!("| {} | {cause} |\n", names.join("; "));
             }
         }
         let path = std::path::Path::new(env!("CARGO_MANIFEST_DIR"))

@@ -9,7 +9,7 @@ use super::consistency::pages;
 fn every_command_in_the_manual_exists() {
     let reference = read_reference();
     let helps: HashMap<&str, &str> =
-        reference.split("\n## ").filter_map(|section| section.split_once('\n')).collect();
+        reference.split("\n## ").map(|section| (command_of(section), section)).collect();
     let (mut checked, mut flaws) = (0, Vec::new());
     for page in pages() {
         let text = std::fs::read_to_string(&page).expect("page is readable");
@@ -26,6 +26,12 @@ fn every_command_in_the_manual_exists() {
     }
     assert!(flaws.is_empty(), "the help does not show:\n{}", flaws.join("\n"));
     assert!(checked > 200, "only {checked} commands were found");
+}
+
+/// The heading of a section, without the arguments.
+fn command_of(section: &str) -> &str {
+    let heading = section.trim_start_matches('`').split(['\n', '`', '<', '[']).next();
+    heading.and_then(|it| it.split(" --").next()).unwrap_or_default().trim()
 }
 
 fn read_reference() -> String {
@@ -57,7 +63,7 @@ fn unknown_word<'a>(command: &'a str, helps: &HashMap<&str, &str>) -> Option<&'a
             if !known.any(|name| name == option) {
                 return Some(option);
             }
-        } else if help.contains("<COMMAND>\n") && word.starts_with(char::is_lowercase) {
+        } else if help.contains("<COMMAND>`\n") && word.starts_with(char::is_lowercase) {
             return Some(word);
         }
     }

@@ -11,11 +11,13 @@ use crate::http::route::{Route, RouteGroup};
 
 /// The page is written by hand up to this heading.
 pub(super) const FIRST_HEADING: &str = "## Statuses\n";
+/// A request with more is named by its schema.
+const MAX_LISTED_FIELDS: usize = 10;
 
 pub(super) fn reference(groups: &[RouteGroup]) -> String {
     let mut page = format!(
         "{FIRST_HEADING}\nThe rest of this page is generated from the declarations in \
-         `proto/api/src`.\n\n\
+         `proto/api/src`. Calls marked † refuse scoped users.\n\n\
          | status | meaning |\n| --- | --- |\n| 200 | Done. |\n"
     );
     for (status, _, meaning) in ERRORS {
@@ -24,7 +26,7 @@ pub(super) fn reference(groups: &[RouteGroup]) -> String {
     for RouteGroup { title, routes } in groups {
         let _ = writeln!(
             page,
-            "\n## {title}\n\n| call | role | what it does | takes | answers |\n| --- | --- | --- | --- | --- |"
+            "\n## {title}\n\n| call | role | what it does | takes |\n| --- | --- | --- | --- |"
         );
         page.extend(routes.iter().map(row));
         let examples: String = routes.iter().filter_map(example).collect();
@@ -39,23 +41,23 @@ fn row(route: &Route) -> String {
     let mut schemas = SchemaSet::default();
     let signature = (route.signature)(&mut schemas);
     let mut fields = Vec::new();
-    if let Some(RefOr::T(Schema::Object(input))) = signature.input.map(|name| &schemas.0[&name]) {
+    if let Some(name) = signature.input
+        && let RefOr::T(Schema::Object(input)) = &schemas.0[&name]
+    {
         let mark = |name| if input.required.contains(name) { "**" } else { "" };
         fields.extend(input.properties.keys().map(|name| format!("{0}`{name}`{0}", mark(name))));
+        if fields.len() > MAX_LISTED_FIELDS {
+            fields = vec![format!("[`{name}`](openapi.json)")];
+        }
     }
-    let answers = signature
-        .output
-        .iter()
-        .map(|(media, name)| format!("`{}`", name.as_deref().unwrap_or(media)));
     format!(
-        "| `{} {}` | {} | {}{} | {} | {} |\n",
+        "| `{} {}` | {} | {}{} | {} |\n",
         route.method,
         route.full_path(),
         route.role.map_or("anybody", UserRole::as_str),
         route.summary,
-        if route.refuses_scoped { " (not for scoped users)" } else { "" },
-        fields.join(", "),
-        answers.collect::<Vec<_>>().join(" or ")
+        if route.refuses_scoped { "†" } else { "" },
+        fields.join(", ")
     )
 }
 

@@ -1,5 +1,6 @@
 //! `docs/reference/configuration.md`, and the tests that keep the description of the keys complete and true.
 
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::path::Path;
 
@@ -25,15 +26,30 @@ fn page() -> String {
          `OUTRIDER_CONFIG_DIR` is the folder of the file, and `OUTRIDER_DATA_DIR` is the folder `data` in it. Other relative paths \
          start at the working directory of the process. A process reads its file when it starts. A file has at most 4 MiB, and `config check` reports its first 100 problems.\n",
     );
+    // For each row, the file under which it is printed.
+    let mut described = BTreeMap::new();
     for role in ProcessRole::ALL {
-        let _ = write!(page, "\n## {}\n", role.file_name());
+        let file = role.file_name();
+        let _ = write!(page, "\n## {file}\n");
         for section in sections(role.reference()) {
             if !section.name.is_empty() {
                 let _ = write!(page, "\n### [{}]\n\n{}\n", section.name, section.meaning);
             }
-            page.push_str("\n| key | default | meaning |\n| --- | --- | --- |\n");
+            let (mut rows, mut repeated) = (String::new(), BTreeMap::<_, Vec<_>>::new());
             for key in &section.keys {
-                let _ = writeln!(page, "| `{}` | {} | {} |", key.name, default(key), meaning(key));
+                let row = format!("| `{}` | {} | {} |\n", key.name, default(key), meaning(key));
+                let first = described.entry(row.clone()).or_insert_with(|| file.clone());
+                if *first == file {
+                    rows.push_str(&row);
+                } else {
+                    repeated.entry(first.clone()).or_default().push(format!("`{}`", key.name));
+                }
+            }
+            if !rows.is_empty() {
+                let _ = write!(page, "\n| key | default | meaning |\n| --- | --- | --- |\n{rows}");
+            }
+            for (first, keys) in repeated {
+                let _ = write!(page, "\nAs in `{first}`: {}.\n", keys.join(", "));
             }
         }
     }
@@ -51,8 +67,8 @@ fn default(key: &KeyDescription) -> String {
 fn meaning(key: &KeyDescription) -> String {
     let meaning = key.meaning.replace('|', "\\|");
     match key.default {
-        KeyDefault::Shown => meaning,
-        _ => format!("{meaning} Example: `{}`", key.value),
+        KeyDefault::Shown | KeyDefault::Required => meaning,
+        KeyDefault::Text(_) => format!("{meaning} Example: `{}`", key.value),
     }
 }
 
