@@ -64,7 +64,11 @@ pub fn warnings(state: &State, point: &Point) -> Vec<String> {
 /// For a point that was taken after an unusual change. It still counts as the latest one, because
 /// after a false alarm an earlier point would lose data.
 pub fn change_warning(state: &State, point: &Point) -> Option<String> {
-    let (held, _) = state.unusual_change_of(&point.vm)?;
+    let Some((held, _)) = state.unusual_change_of(&point.vm) else {
+        let text = "Much has changed in this point, and it is still being checked for encrypted \
+                    files. That takes up to five minutes.";
+        return (state.unassessed_point(&point.vm) == Some(point.id)).then(|| text.to_owned());
+    };
     order::is_later(point, held).then(|| {
         format!(
             "This point follows an unusual change, and may hold encrypted files. The last one \
